@@ -9,21 +9,21 @@ use std::process::Command;
 
 /// Environment variable that supplies the commit when there is no git history, as in image and
 /// package builds.
-const GIVEN: &str = "BUILD_COMMIT";
+const COMMIT_ENV_VAR: &str = "BUILD_COMMIT";
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
-    println!("cargo::rerun-if-env-changed={GIVEN}");
+    println!("cargo::rerun-if-env-changed={COMMIT_ENV_VAR}");
     let version = env::var("CARGO_PKG_VERSION").unwrap_or_default();
-    let given = env::var(GIVEN).ok().filter(|commit| !commit.is_empty());
+    let given = env::var(COMMIT_ENV_VAR).ok().filter(|commit| !commit.is_empty());
     let is_optimised = env::var("PROFILE").is_ok_and(|profile| profile == "release");
-    let commit = given.or_else(|| is_optimised.then(from_history).flatten());
+    let commit = given.or_else(|| is_optimised.then(commit_from_git).flatten());
     let commit = commit.map(|commit| format!(" ({commit})")).unwrap_or_default();
     println!("cargo::rustc-env=VERSION_AND_COMMIT={version}{commit}");
 }
 
 /// Returns the checked-out commit and its date.
-fn from_history() -> Option<String> {
+fn commit_from_git() -> Option<String> {
     let root =
         Path::new(&env::var("CARGO_MANIFEST_DIR").ok()?).join("../..").canonicalize().ok()?;
     let git = |arguments: &[&str]| {

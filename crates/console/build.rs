@@ -27,10 +27,11 @@ fn main() -> io::Result<()> {
 fn find(folder: &Path, paths: &mut Vec<PathBuf>) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
-        let end = path.extension().and_then(|end| end.to_str()).unwrap_or_default();
+        let extension =
+            path.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
         if path.is_dir() {
             find(&path, paths)?;
-        } else if SERVED.contains(&end) {
+        } else if SERVED.contains(&extension) {
             paths.push(path);
         }
     }

@@ -3,7 +3,7 @@
 use slotward_commands::{CommandId, Databases, Flags, Registry, parse_integer};
 use slotward_resp::Args;
 
-use crate::{Asked, RuleError};
+use crate::{AclRequest, RuleError};
 
 /// Allowed databases.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -40,26 +40,26 @@ impl DatabaseRules {
     }
 
     /// The first database that a command needs and may not use.
-    pub(crate) fn denied(&self, asked: &Asked<'_>) -> Option<u16> {
-        let named = |index: usize| number(asked.argv, index);
-        let own = Some(asked.db);
-        match asked.registry.command(asked.id).reach.databases {
-            Databases::Own if is_about_data(asked.registry, asked.id) => {
+    pub(crate) fn denied(&self, request: &AclRequest<'_>) -> Option<u16> {
+        let named = |index: usize| number(request.argv, index);
+        let own = Some(request.db);
+        match request.registry.command(request.id).scope.databases {
+            Databases::Own if accesses_data(request.registry, request.id) => {
                 self.first_denied(own.into_iter())
             }
             Databases::Own => None,
-            Databases::At(places) => {
-                self.first_denied(places.iter().filter_map(|at| named(usize::from(*at))))
+            Databases::At(positions) => {
+                self.first_denied(positions.iter().filter_map(|at| named(usize::from(*at))))
             }
             Databases::OwnAndAt(at) => self.first_denied(own.into_iter().chain(named(at.into()))),
             Databases::OwnAndAfter(word, from) => {
-                let words = asked.argv.iter().enumerate().skip(from.into());
+                let words = request.argv.iter().enumerate().skip(from.into());
                 let after = words
                     .filter(|(_, arg)| arg.eq_ignore_ascii_case(word.as_bytes()))
                     .filter_map(|(at, _)| named(at + 1));
                 self.first_denied(own.into_iter().chain(after))
             }
-            Databases::All => self.first_denied(0..asked.databases),
+            Databases::All => self.first_denied(0..request.databases),
         }
     }
 
@@ -76,7 +76,7 @@ impl DatabaseRules {
     }
 }
 
-fn is_about_data(registry: &Registry, id: CommandId) -> bool {
+fn accesses_data(registry: &Registry, id: CommandId) -> bool {
     let command = registry.command(id);
     command.flags.has(Flags::READ)
         || command.flags.has(Flags::WRITE)

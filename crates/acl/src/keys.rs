@@ -7,26 +7,26 @@ use crate::{RuleError, is_space};
 
 /// Read and write permissions on a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Rights(u8);
+pub(crate) struct KeyPermissions(u8);
 
-impl Rights {
-    const NONE: Rights = Rights(0);
+impl KeyPermissions {
+    const NONE: KeyPermissions = KeyPermissions(0);
     /// Permission to read the value.
-    pub(crate) const READ: Rights = Rights(1);
+    pub(crate) const READ: KeyPermissions = KeyPermissions(1);
     /// Permission to modify the key.
-    pub(crate) const WRITE: Rights = Rights(2);
-    pub(crate) const ALL: Rights = Rights(3);
+    pub(crate) const WRITE: KeyPermissions = KeyPermissions(2);
+    pub(crate) const ALL: KeyPermissions = KeyPermissions(3);
 
     /// Returns the permissions that `access` requires. Any permission suffices to read metadata
     /// such as the length.
-    pub(crate) fn for_access(access: Access) -> Rights {
+    pub(crate) fn for_access(access: Access) -> KeyPermissions {
         let reads = access.has(Access::ACCESS);
         let writes = [Access::INSERT, Access::DELETE, Access::UPDATE];
         let writes = writes.into_iter().any(|change| access.has(change));
-        Rights(u8::from(reads) | u8::from(writes) << 1)
+        KeyPermissions(u8::from(reads) | u8::from(writes) << 1)
     }
 
-    fn covers(self, needed: Rights) -> bool {
+    fn covers(self, needed: KeyPermissions) -> bool {
         self.0 & needed.0 == needed.0
     }
 }
@@ -37,7 +37,7 @@ pub(crate) enum KeyRules {
     /// Full access to all keys.
     All,
     /// Permissions per pattern.
-    Some(Vec<(Rights, Pattern)>),
+    Some(Vec<(KeyPermissions, Pattern)>),
 }
 
 impl KeyRules {
@@ -46,48 +46,48 @@ impl KeyRules {
     /// Adds a rule: `~pattern`, `%R~pattern`, `%W~pattern`, `%RW~pattern`.
     pub(crate) fn add(&mut self, rule: &[u8]) -> Result<(), RuleError> {
         let KeyRules::Some(patterns) = self else { return Err(RuleError::AfterAllKeys) };
-        let (rights, pattern) = match rule {
-            [b'~', pattern @ ..] => (Rights::ALL, pattern),
-            _ => parse_rights(&rule[1..])?,
+        let (permissions, pattern) = match rule {
+            [b'~', pattern @ ..] => (KeyPermissions::ALL, pattern),
+            _ => parse_permissions(&rule[1..])?,
         };
         if pattern.iter().copied().any(is_space) {
             return Err(RuleError::Syntax);
         }
         match patterns.iter_mut().find(|(_, known)| known.text() == pattern) {
-            Some((known, _)) => known.0 |= rights.0,
-            None => patterns.push((rights, Pattern::new(pattern))),
+            Some((known, _)) => known.0 |= permissions.0,
+            None => patterns.push((permissions, Pattern::new(pattern))),
         }
         Ok(())
     }
 
     /// Whether `needed` is granted on `key`.
     #[inline]
-    pub(crate) fn allow(&self, key: &[u8], needed: Rights) -> bool {
+    pub(crate) fn allow(&self, key: &[u8], needed: KeyPermissions) -> bool {
         match self {
             KeyRules::All => true,
             KeyRules::Some(patterns) => patterns
                 .iter()
-                .any(|(rights, pattern)| rights.covers(needed) && pattern.matches(key)),
+                .any(|(permissions, pattern)| permissions.covers(needed) && pattern.matches(key)),
         }
     }
 
     /// Whether `needed` is granted on every key with this prefix.
-    pub(crate) fn allow_prefix(&self, prefix: &[u8], needed: Rights) -> bool {
+    pub(crate) fn allow_prefix(&self, prefix: &[u8], needed: KeyPermissions) -> bool {
         match self {
             KeyRules::All => true,
             KeyRules::Some(patterns) => patterns
                 .iter()
-                .any(|(rights, pattern)| rights.covers(needed) && pattern.covers(prefix)),
+                .any(|(permissions, pattern)| permissions.covers(needed) && pattern.covers(prefix)),
         }
     }
 
     /// Whether `needed` is granted on all keys.
-    pub(crate) fn allow_any(&self, needed: Rights) -> bool {
+    pub(crate) fn allow_any(&self, needed: KeyPermissions) -> bool {
         match self {
             KeyRules::All => true,
             KeyRules::Some(patterns) => patterns
                 .iter()
-                .any(|(rights, pattern)| rights.covers(needed) && pattern.text() == b"*"),
+                .any(|(permissions, pattern)| permissions.covers(needed) && pattern.text() == b"*"),
         }
     }
 
@@ -96,10 +96,10 @@ impl KeyRules {
         match self {
             KeyRules::All => out.extend(b"~* "),
             KeyRules::Some(patterns) => {
-                for (rights, pattern) in patterns {
-                    out.extend(match *rights {
-                        Rights::READ => &b"%R~"[..],
-                        Rights::WRITE => b"%W~",
+                for (permissions, pattern) in patterns {
+                    out.extend(match *permissions {
+                        KeyPermissions::READ => &b"%R~"[..],
+                        KeyPermissions::WRITE => b"%W~",
                         _ => b"~",
                     });
                     out.extend(pattern.text());
@@ -111,19 +111,21 @@ impl KeyRules {
 }
 
 /// Parses the permissions between `%` and `~`, and returns them with the pattern.
-fn parse_rights(rest: &[u8]) -> Result<(Rights, &[u8]), RuleError> {
-    let mut rights = Rights::NONE;
+fn parse_permissions(rest: &[u8]) -> Result<(KeyPermissions, &[u8]), RuleError> {
+    let mut permissions = KeyPermissions::NONE;
     for (at, byte) in rest.iter().enumerate() {
-        let right = match byte.to_ascii_uppercase() {
-            b'R' => Rights::READ,
-            b'W' => Rights::WRITE,
-            b'~' if rights != Rights::NONE => return Ok((rights, &rest[at + 1..])),
+        let permission = match byte.to_ascii_uppercase() {
+            b'R' => KeyPermissions::READ,
+            b'W' => KeyPermissions::WRITE,
+            b'~' if permissions != KeyPermissions::NONE => {
+                return Ok((permissions, &rest[at + 1..]));
+            }
             _ => break,
         };
-        if rights.covers(right) {
+        if permissions.covers(permission) {
             break;
         }
-        rights.0 |= right.0;
+        permissions.0 |= permission.0;
     }
     Err(RuleError::Syntax)
 }

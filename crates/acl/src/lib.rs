@@ -10,32 +10,32 @@
 mod channels;
 mod databases;
 mod error;
+mod fast_path;
 mod keys;
 mod log;
 mod password;
 mod pattern;
 mod permissions;
 mod rules;
-mod shortcuts;
 #[cfg(test)]
 mod tests;
 mod user;
 mod users;
 
 pub use error::{RuleError, UsersError};
+pub use fast_path::AclFastPath;
 pub use log::{Context, Event, Log, LogEntry};
 pub use password::Password;
 pub use permissions::Permissions;
-pub use shortcuts::Shortcuts;
 pub use user::{Defaults, User};
-pub use users::{DEFAULT, Users, join_parentheses, valid_name};
+pub use users::{DEFAULT, Users, merge_selector_args, valid_name};
 
 use slotward_commands::{CommandId, Registry};
 use slotward_resp::Args;
 
 /// A command to authorize.
 #[derive(Debug, Clone, Copy)]
-pub struct Asked<'a> {
+pub struct AclRequest<'a> {
     /// The command registry.
     pub registry: &'a Registry,
     /// The command's ID.

@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use slotward_types::UnixMillis;
 
 /// Identical denials within this interval share one entry.
-const ALIKE_MS: i64 = 60_000;
+const GROUPING_WINDOW_MS: i64 = 60_000;
 /// Number of recent entries searched for an identical denial.
-const COMPARED: usize = 10;
+const GROUPING_LOOKBACK: usize = 10;
 
 /// The context in which a command was denied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -70,12 +70,11 @@ pub struct Log {
 
 impl Log {
     /// Records a denial and truncates the log to `entries_max` entries.
-    pub fn enter(&mut self, now: UnixMillis, event: Event, client: String, entries_max: usize) {
-        let alike =
-            self.entries.iter().take(COMPARED).position(|known| {
-                known.event == event && (now.0 - known.updated.0).abs() <= ALIKE_MS
-            });
-        let entry = match alike.and_then(|at| self.entries.remove(at)) {
+    pub fn record(&mut self, now: UnixMillis, event: Event, client: String, entries_max: usize) {
+        let duplicate = self.entries.iter().take(GROUPING_LOOKBACK).position(|known| {
+            known.event == event && (now.0 - known.updated.0).abs() <= GROUPING_WINDOW_MS
+        });
+        let entry = match duplicate.and_then(|at| self.entries.remove(at)) {
             Some(known) => LogEntry { count: known.count + 1, updated: now, client, ..known },
             None => {
                 let id = self.next_id;

@@ -32,7 +32,7 @@ impl Password {
     }
 
     /// Compares in constant time, so that timing does not reveal where the hashes differ.
-    pub fn is(&self, other: &Password) -> bool {
+    pub fn constant_time_eq(&self, other: &Password) -> bool {
         self.0.iter().zip(other.0).fold(0, |sum, (a, b)| sum | (a ^ b)) == 0
     }
 }

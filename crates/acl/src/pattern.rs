@@ -6,13 +6,13 @@ use slotward_types::glob_match;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Pattern {
     text: Box<[u8]>,
-    form: Form,
+    form: PatternKind,
     /// Leading bytes of every matching name.
     head: Head,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum PatternKind {
     /// Contains no special characters.
     Literal,
     /// A literal followed by `*`.
@@ -49,11 +49,12 @@ impl Pattern {
     pub(crate) fn new(text: &[u8]) -> Pattern {
         let is_special = |byte: &u8| matches!(byte, b'*' | b'?' | b'[' | b'\\');
         let form = match text.iter().position(is_special) {
-            None => Form::Literal,
-            Some(at) if at + 1 == text.len() && text[at] == b'*' => Form::Prefix,
-            Some(_) => Form::Glob,
+            None => PatternKind::Literal,
+            Some(at) if at + 1 == text.len() && text[at] == b'*' => PatternKind::Prefix,
+            Some(_) => PatternKind::Glob,
         };
-        let head = Head::of(if form == Form::Prefix { &text[..text.len() - 1] } else { b"" });
+        let head =
+            Head::of(if form == PatternKind::Prefix { &text[..text.len() - 1] } else { b"" });
         Pattern { text: text.into(), form, head }
     }
 
@@ -73,13 +74,13 @@ impl Pattern {
     #[inline]
     pub(crate) fn matches(&self, name: &[u8]) -> bool {
         match self.form {
-            Form::Literal => *self.text == *name,
-            Form::Prefix => match name.first_chunk() {
+            PatternKind::Literal => *self.text == *name,
+            PatternKind::Prefix => match name.first_chunk() {
                 Some(first) if !self.head.fits(*first) => false,
                 Some(_) if self.text.len() <= Head::BYTES + 1 => true,
                 _ => name.starts_with(&self.text[..self.text.len() - 1]),
             },
-            Form::Glob => glob_match(&self.text, name),
+            PatternKind::Glob => glob_match(&self.text, name),
         }
     }
 }
@@ -91,7 +92,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_known_before_changes_nothing(
+        fn fast_paths_agree_with_glob_match(
             pattern in r"a{0,12}[ab*?\[\]\\]{0,5}",
             name in "a{0,12}[ab]{0,5}",
         ) {

@@ -4,9 +4,9 @@ use slotward_commands::{Access, Channels, Flags, Indirect, KeyShape, Registry};
 
 use crate::channels::ChannelRules;
 use crate::databases::DatabaseRules;
-use crate::keys::{KeyRules, Rights};
+use crate::keys::{KeyPermissions, KeyRules};
 use crate::rules::CommandRules;
-use crate::{Asked, Defaults, Denied, RuleError};
+use crate::{AclRequest, Defaults, Denied, RuleError};
 
 /// Commands, and the keys, channels and databases that they may be used on. Redis calls it a selector.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl Permissions {
     }
 
     /// Whether everything is allowed, so checks can be skipped.
-    pub(crate) fn are_all(&self, registry: &Registry) -> bool {
+    pub(crate) fn allow_everything(&self, registry: &Registry) -> bool {
         self.keys == KeyRules::All
             && self.channels == ChannelRules::All
             && self.databases == DatabaseRules::All
@@ -59,34 +59,34 @@ impl Permissions {
     }
 
     /// Whether a command is allowed with its arguments.
-    pub(crate) fn check(&self, asked: &Asked<'_>) -> Result<(), Denied> {
-        let command = asked.registry.command(asked.id);
+    pub(crate) fn check(&self, request: &AclRequest<'_>) -> Result<(), Denied> {
+        let command = request.registry.command(request.id);
         // Authentication commands are always allowed; otherwise a client could never log in.
-        if !command.flags.has(Flags::NO_AUTH) && !self.commands.allow(asked.id, asked.argv) {
+        if !command.flags.has(Flags::NO_AUTH) && !self.commands.allow(request.id, request.argv) {
             return Err(Denied::Command);
         }
         if !matches!(self.databases, DatabaseRules::All)
-            && let Some(number) = self.databases.denied(asked)
+            && let Some(number) = self.databases.denied(request)
         {
             return Err(Denied::Database(number));
         }
         if !matches!(self.keys, KeyRules::All) {
-            self.check_keys(asked)?;
+            self.check_keys(request)?;
         }
-        if command.reach.channels != Channels::None {
-            self.check_channels(asked, command.reach.channels)?;
+        if command.scope.channels != Channels::None {
+            self.check_channels(request, command.scope.channels)?;
         }
         Ok(())
     }
 
-    fn check_keys(&self, asked: &Asked<'_>) -> Result<(), Denied> {
-        let Asked { registry, id, argv, .. } = *asked;
+    fn check_keys(&self, request: &AclRequest<'_>) -> Result<(), Denied> {
+        let AclRequest { registry, id, argv, .. } = *request;
         // Fast path: most commands have one key at a fixed index.
         if let (KeyShape::One(index), [keys]) = (registry.key_shape(id), registry.command(id).keys)
             && !keys.access.has(Access::NOT_KEY)
         {
             let index = usize::from(index);
-            let needed = Rights::for_access(registry.access_of(id, keys, argv));
+            let needed = KeyPermissions::for_access(registry.access_of(id, keys, argv));
             let allowed = argv.get(index).is_none_or(|key| self.keys.allow(key, needed));
             return if allowed { Ok(()) } else { Err(Denied::Key(index)) };
         }
@@ -94,7 +94,7 @@ impl Permissions {
             if keys.access.has(Access::NOT_KEY) {
                 continue;
             }
-            let needed = Rights::for_access(registry.access_of(id, keys, argv));
+            let needed = KeyPermissions::for_access(registry.access_of(id, keys, argv));
             let mut denied = None;
             // With malformed arguments, only the located keys are checked. The command touches no
             // others.
@@ -110,31 +110,31 @@ impl Permissions {
         Ok(())
     }
 
-    fn check_channels(&self, asked: &Asked<'_>, channels: Channels) -> Result<(), Denied> {
-        let argc = asked.argv.len();
-        let (mut places, is_pattern) = match channels {
+    fn check_channels(&self, request: &AclRequest<'_>, channels: Channels) -> Result<(), Denied> {
+        let argc = request.argv.len();
+        let (mut positions, is_pattern) = match channels {
             Channels::None => (0..0, false),
             Channels::At(at) => (usize::from(at)..argc.min(usize::from(at) + 1), false),
             Channels::From(from) => (from.into()..argc, false),
             Channels::Patterns(from) => (from.into()..argc, true),
         };
-        let denied = places.find(|at| !self.channels.allow(&asked.argv[*at], is_pattern));
+        let denied = positions.find(|at| !self.channels.allow(&request.argv[*at], is_pattern));
         denied.map_or(Ok(()), |index| Err(Denied::Channel(index)))
     }
 
     /// Whether keys that no argument names may be accessed.
     pub(crate) fn allow_indirect(&self, access: Indirect<'_>) -> bool {
         match access {
-            Indirect::Read(key) => self.keys.allow(key, Rights::READ),
-            Indirect::Write(key) => self.keys.allow(key, Rights::WRITE),
-            Indirect::ReadPrefix(prefix) => self.keys.allow_prefix(prefix, Rights::READ),
-            Indirect::WritePrefix(prefix) => self.keys.allow_prefix(prefix, Rights::WRITE),
+            Indirect::Read(key) => self.keys.allow(key, KeyPermissions::READ),
+            Indirect::Write(key) => self.keys.allow(key, KeyPermissions::WRITE),
+            Indirect::ReadPrefix(prefix) => self.keys.allow_prefix(prefix, KeyPermissions::READ),
+            Indirect::WritePrefix(prefix) => self.keys.allow_prefix(prefix, KeyPermissions::WRITE),
         }
     }
 
     /// Whether every key may be read.
     pub(crate) fn allow_reading_all(&self) -> bool {
-        self.keys.allow_any(Rights::READ)
+        self.keys.allow_any(KeyPermissions::READ)
     }
 
     /// Whether subscribing to a channel or pattern is allowed.

@@ -11,9 +11,9 @@ pub(crate) struct CommandRules {
     /// A bit for every command of the registry.
     allowed: Box<[u64]>,
     /// Whether the rules start from `+@all` rather than `-@all`.
-    began_with_all: bool,
+    starts_from_all: bool,
     /// Subsequent rules in order: allow or deny, and a lowercase command or `@category`.
-    said: Vec<(bool, Box<str>)>,
+    applied: Vec<(bool, Box<str>)>,
     /// Commands that are allowed with these first arguments only.
     first_args: Vec<(CommandId, Box<str>)>,
 }
@@ -24,8 +24,8 @@ impl CommandRules {
         let words = registry.len().div_ceil(64);
         let mut rules = CommandRules {
             allowed: vec![0; words].into(),
-            began_with_all: all,
-            said: Vec::new(),
+            starts_from_all: all,
+            applied: Vec::new(),
             first_args: Vec::new(),
         };
         if all {
@@ -68,12 +68,13 @@ impl CommandRules {
         &mut self,
         registry: &Registry,
         allow: bool,
-        what: &[u8],
+        target: &[u8],
     ) -> Result<(), RuleError> {
-        if what.iter().copied().any(is_space) {
+        if target.iter().copied().any(is_space) {
             return Err(RuleError::Syntax);
         }
-        let text = std::str::from_utf8(what).map_err(|_| RuleError::Unknown)?.to_ascii_lowercase();
+        let text =
+            std::str::from_utf8(target).map_err(|_| RuleError::Unknown)?.to_ascii_lowercase();
         match text.strip_prefix('@') {
             Some("all") => {
                 *self = CommandRules::new(registry, allow);
@@ -85,7 +86,7 @@ impl CommandRules {
             }
             None => self.change_named(registry, &text, allow)?,
         }
-        self.remember(allow, text);
+        self.record(allow, text);
         Ok(())
     }
 
@@ -135,20 +136,20 @@ impl CommandRules {
     }
 
     /// Records a rule, replacing earlier rules for the same target or its subcommands.
-    fn remember(&mut self, allow: bool, what: String) {
-        self.said.retain(|(_, known)| {
-            let rest = known.strip_prefix(what.as_str());
+    fn record(&mut self, allow: bool, target: String) {
+        self.applied.retain(|(_, known)| {
+            let rest = known.strip_prefix(target.as_str());
             !rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
         });
-        self.said.push((allow, what.into()));
+        self.applied.push((allow, target.into()));
     }
 
     /// Appends the rules, separated by spaces.
     pub(crate) fn describe(&self, out: &mut Vec<u8>) {
-        out.extend(if self.began_with_all { b"+@all" } else { b"-@all" });
-        for (allow, what) in &self.said {
+        out.extend(if self.starts_from_all { b"+@all" } else { b"-@all" });
+        for (allow, target) in &self.applied {
             out.extend(if *allow { b" +" } else { b" -" });
-            out.extend(what.as_bytes());
+            out.extend(target.as_bytes());
         }
     }
 }

@@ -2,12 +2,12 @@
 
 use proptest::prelude::*;
 use slotward_commands::{
-    Arity, Channels, Command, Databases, Flags, Found, Group, Reach, Registry, Run,
+    AccessScope, Arity, Channels, Command, CommandLookup, Databases, Flags, Group, Registry, Run,
 };
 use slotward_resp::OwnedArgs;
 use slotward_types::UnixMillis;
 
-use crate::{Asked, Context, Defaults, Denied, Event, Log, User, Users, join_parentheses};
+use crate::{AclRequest, Context, Defaults, Denied, Event, Log, User, Users, merge_selector_args};
 
 const NODE: Command =
     Command { arity: Arity::AtLeast(1), run: Run::Node, group: Group::Server, ..Command::BLANK };
@@ -35,11 +35,11 @@ static ROWS: &[Command] = &[
     },
     Command { name: "debug", flags: Flags::ADMIN, ..NODE },
     Command { name: "auth", flags: Flags::NO_AUTH.and(Flags::FAST), ..NODE },
-    Command { name: "select", reach: Reach::databases(Databases::At(&[1])), ..NODE },
-    Command { name: "flushall", reach: Reach::databases(Databases::All), ..NODE },
-    Command { name: "publish", reach: Reach::channels(Channels::At(1)), ..NODE },
-    Command { name: "subscribe", reach: Reach::channels(Channels::From(1)), ..NODE },
-    Command { name: "psubscribe", reach: Reach::channels(Channels::Patterns(1)), ..NODE },
+    Command { name: "select", scope: AccessScope::databases(Databases::At(&[1])), ..NODE },
+    Command { name: "flushall", scope: AccessScope::databases(Databases::All), ..NODE },
+    Command { name: "publish", scope: AccessScope::channels(Channels::At(1)), ..NODE },
+    Command { name: "subscribe", scope: AccessScope::channels(Channels::From(1)), ..NODE },
+    Command { name: "psubscribe", scope: AccessScope::channels(Channels::Patterns(1)), ..NODE },
 ];
 
 fn registry() -> Registry {
@@ -49,23 +49,25 @@ fn registry() -> Registry {
 fn user(registry: &Registry, rules: &str) -> User {
     let words = rules.split(' ').map(str::as_bytes);
     let defaults = Defaults::default();
-    User::new(registry, defaults).changed(registry, defaults, words).expect(rules)
+    User::new(registry, defaults).with_rules(registry, defaults, words).expect(rules)
 }
 
 fn check(registry: &Registry, user: &User, command: &str) -> Result<(), Denied> {
     let args: OwnedArgs = command.split(' ').map(str::as_bytes).collect();
     let argv = args.as_args();
-    let Found::Command(id) = registry.find(argv) else { panic!("{command}: no such command") };
-    let asked = Asked { registry, id, argv, db: 0, databases: 16 };
+    let CommandLookup::Command(id) = registry.find(argv) else {
+        panic!("{command}: no such command")
+    };
+    let asked = AclRequest { registry, id, argv, db: 0, databases: 16 };
     let result =
         user.denied_option(&asked).map_or_else(|| user.check(&asked), |_| Err(Denied::Key(99)));
-    let sure = user.shortcuts(registry).allow(id, argv);
+    let sure = user.fast_path(registry).allow(id, argv);
     assert!(!sure || result.is_ok(), "{command}: held for allowed, but {result:?}");
     result
 }
 
 #[test]
-fn rules_allow_what_they_say() {
+fn rules_grant_and_deny_access() {
     use Denied::{Channel, Command, Database, Key};
     let registry = registry();
     for (rules, command, want) in [
@@ -128,7 +130,7 @@ fn rules_allow_what_they_say() {
 }
 
 #[test]
-fn what_is_common_is_known_at_a_glance() {
+fn common_commands_take_the_fast_path() {
     let registry = registry();
     for (rules, command, want) in [
         ("+@all -debug ~a* ~b", "get a1", true),
@@ -149,14 +151,16 @@ fn what_is_common_is_known_at_a_glance() {
     ] {
         let args: OwnedArgs = command.split(' ').map(str::as_bytes).collect();
         let argv = args.as_args();
-        let Found::Command(id) = registry.find(argv) else { panic!("{command}: no such command") };
-        let shortcuts = user(&registry, rules).shortcuts(&registry);
+        let CommandLookup::Command(id) = registry.find(argv) else {
+            panic!("{command}: no such command")
+        };
+        let shortcuts = user(&registry, rules).fast_path(&registry);
         assert_eq!(shortcuts.allow(id, argv), want, "{rules}: {command}");
     }
 }
 
 #[test]
-fn descriptions_are_redis_s() {
+fn descriptions_match_redis() {
     let registry = registry();
     let hash = "2d711642b726b04401627ca9fbac32f5c8530fb1903cc4db02258717921a4881";
     for (rules, want) in [
@@ -218,19 +222,21 @@ fn bad_rules_are_named() {
     ] {
         let new = User::new(&registry, Defaults::default());
         let words = rules.split(' ').map(str::as_bytes);
-        let error = new.changed(&registry, Defaults::default(), words).unwrap_err().to_string();
+        let error = new.with_rules(&registry, Defaults::default(), words).unwrap_err().to_string();
         assert!(error.contains(want), "{rules}: {error}");
     }
 }
 
 #[test]
-fn passwords_admit() {
+fn passwords_authenticate() {
     let registry = registry();
     let one = user(&registry, "on >a >b <a");
-    assert!(one.admits(b"b") && !one.admits(b"a") && !one.admits(b""));
-    assert!(!user(&registry, ">a").admits(b"a"), "it is off");
-    assert!(user(&registry, "on nopass").admits(b"anything"));
-    assert!(!user(&registry, "on nopass resetpass").admits(b""));
+    assert!(
+        one.accepts_password(b"b") && !one.accepts_password(b"a") && !one.accepts_password(b"")
+    );
+    assert!(!user(&registry, ">a").accepts_password(b"a"), "it is off");
+    assert!(user(&registry, "on nopass").accepts_password(b"anything"));
+    assert!(!user(&registry, "on nopass resetpass").accepts_password(b""));
 }
 
 #[test]
@@ -245,7 +251,7 @@ fn files_hold_users() {
     assert_eq!(users.iter().len(), 3, "and the default user");
     assert_eq!(read(std::str::from_utf8(&users.text()).unwrap()).unwrap(), users);
     let newer = "user bob on nopass ~a +get +unheard\nuser eve on nopass +get what\n";
-    let (known, left_out) = Users::of_another_version(&registry, default.clone(), newer.as_bytes());
+    let (known, left_out) = Users::parse_lenient(&registry, default.clone(), newer.as_bytes());
     assert_eq!((known.iter().len(), left_out), (3, 1));
     assert_eq!(known.get(b"bob"), Some(&user(&registry, "on nopass ~a +get")));
     assert_eq!(known.get(b"eve"), Some(&user(&registry, "")));
@@ -260,7 +266,7 @@ fn files_hold_users() {
 }
 
 #[test]
-fn refusals_that_are_alike_count_as_one() {
+fn identical_denials_are_grouped() {
     let mut log = Log::default();
     let event = |object: &str| Event {
         reason: "key",
@@ -269,12 +275,12 @@ fn refusals_that_are_alike_count_as_one() {
         user: (*b"bob").into(),
     };
     for (now, object) in [(0, "a"), (10, "b"), (20, "a"), (90_000, "a")] {
-        log.enter(UnixMillis(now), event(object), String::new(), 3);
+        log.record(UnixMillis(now), event(object), String::new(), 3);
     }
     let seen: Vec<_> =
         log.entries().map(|entry| (entry.id, entry.count, entry.created.0)).collect();
     assert_eq!(seen, [(2, 1, 90_000), (0, 2, 0), (1, 1, 10)]);
-    log.enter(UnixMillis(90_001), event("c"), String::new(), 3);
+    log.record(UnixMillis(90_001), event("c"), String::new(), 3);
     assert_eq!(log.entries().len(), 3);
 }
 
@@ -335,7 +341,7 @@ fn any_rule() -> impl Strategy<Value = String> {
 proptest! {
     /// Covers all commands; `check` compares the fast path with the full check.
     #[test]
-    fn what_is_allowed_at_a_glance_is_allowed(
+    fn fast_path_agrees_with_full_check(
         rules in prop::collection::vec(any_rule(), 0..10),
         words in prop::collection::vec(
             prop::sample::select(vec!["a1", "b", "x", "1", "2", "get", "store", "keys", "streams"]),
@@ -355,8 +361,8 @@ proptest! {
             let args: OwnedArgs = command.split(' ').map(str::as_bytes).collect();
             let argv = args.as_args();
             // Other commands are rejected before the ACL check.
-            if registry.find(argv) == Found::Command(id)
-                && registry.command(id).arity.admits(argv.len())
+            if registry.find(argv) == CommandLookup::Command(id)
+                && registry.command(id).arity.accepts(argv.len())
             {
                 let _either = check(&registry, &user, &command);
             }
@@ -364,7 +370,7 @@ proptest! {
     }
 
     #[test]
-    fn a_description_makes_the_same_user(
+    fn description_round_trips(
         rules in prop::collection::vec(any_rule(), 0..20),
         all_channels in any::<bool>(),
     ) {
@@ -379,8 +385,8 @@ proptest! {
         }
         let text = user.describe();
         let words = text.split(|byte| *byte == b' ');
-        prop_assert!(join_parentheses(words.clone()).is_ok());
-        let again = User::new(&registry, defaults).changed(&registry, defaults, words);
+        prop_assert!(merge_selector_args(words.clone()).is_ok());
+        let again = User::new(&registry, defaults).with_rules(&registry, defaults, words);
         prop_assert_eq!(again.as_ref(), Ok(&user), "{}", String::from_utf8_lossy(&text));
         let line = user.line(b"bob");
         let read = Users::parse(&registry, defaults, user.clone(), &line, "").unwrap();

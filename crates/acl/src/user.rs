@@ -3,7 +3,7 @@
 use slotward_commands::Registry;
 
 use crate::channels::ChannelRules;
-use crate::{Asked, Denied, Password, Permissions, RuleError, Shortcuts, is_space};
+use crate::{AclFastPath, AclRequest, Denied, Password, Permissions, RuleError, is_space};
 
 /// Default permissions of new users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -87,11 +87,12 @@ impl User {
             }
             [b'(', inner @ .., b')'] => {
                 let inner = &rule[1..=inner.len()];
-                self.permissions.push(in_parentheses(registry, defaults, inner)?);
+                self.permissions.push(parse_selector(registry, defaults, inner)?);
             }
             _ => self.permissions[0].apply(registry, rule)?,
         }
-        self.unlimited = self.permissions.iter().any(|permissions| permissions.are_all(registry));
+        self.unlimited =
+            self.permissions.iter().any(|permissions| permissions.allow_everything(registry));
         Ok(())
     }
 
@@ -106,7 +107,7 @@ impl User {
     }
 
     /// Whether it is `nopass`.
-    pub fn takes_any_password(&self) -> bool {
+    pub fn is_nopass(&self) -> bool {
         self.any_password
     }
 
@@ -116,9 +117,12 @@ impl User {
     }
 
     /// Whether the user is enabled and accepts this password.
-    pub fn admits(&self, password: &[u8]) -> bool {
+    pub fn accepts_password(&self, password: &[u8]) -> bool {
         let given = Password::of(password);
-        let known = self.passwords.iter().fold(false, |found, known| found | known.is(&given));
+        let known = self
+            .passwords
+            .iter()
+            .fold(false, |found, known| found | known.constant_time_eq(&given));
         self.enabled && (self.any_password || known)
     }
 
@@ -127,13 +131,13 @@ impl User {
     /// # Errors
     /// Returns the reason for the denial.
     #[inline]
-    pub fn check(&self, asked: &Asked<'_>) -> Result<(), Denied> {
+    pub fn check(&self, request: &AclRequest<'_>) -> Result<(), Denied> {
         if self.unlimited {
             return Ok(());
         }
         let mut closest = Denied::Command;
         for permissions in &self.permissions {
-            match permissions.check(asked) {
+            match permissions.check(request) {
                 Ok(()) => return Ok(()),
                 Err(denied) => closest = closest.max(denied),
             }
@@ -142,29 +146,29 @@ impl User {
     }
 
     /// Precomputes the user's authorization fast path.
-    pub fn shortcuts(&self, registry: &Registry) -> Shortcuts {
-        Shortcuts::new(registry, &self.permissions)
+    pub fn fast_path(&self, registry: &Registry) -> AclFastPath {
+        AclFastPath::new(registry, &self.permissions)
     }
 
     /// The option by which this command would read keys that no argument names, if the user may not read
     /// all keys.
-    pub fn denied_option(&self, asked: &Asked<'_>) -> Option<&'static str> {
-        let option = asked.registry.command(asked.id).reach.any_key?(asked.argv)?;
-        let allows = |one: &Permissions| one.allow_reading_all() && one.check(asked).is_ok();
+    pub fn denied_option(&self, request: &AclRequest<'_>) -> Option<&'static str> {
+        let option = request.registry.command(request.id).scope.any_key?(request.argv)?;
+        let allows = |one: &Permissions| one.allow_reading_all() && one.check(request).is_ok();
         (!self.permissions.iter().any(allows)).then_some(option)
     }
 
     /// Whether one selector allows both the command and its access to keys that no argument names.
     pub fn allows_indirect(
         &self,
-        asked: &Asked<'_>,
+        request: &AclRequest<'_>,
         access: slotward_commands::Indirect<'_>,
     ) -> bool {
-        self.permissions.iter().any(|one| one.allow_indirect(access) && one.check(asked).is_ok())
+        self.permissions.iter().any(|one| one.allow_indirect(access) && one.check(request).is_ok())
     }
 
     /// Whether the user may subscribe to a channel or pattern.
-    pub fn may_hear(&self, channel: &[u8], is_pattern: bool) -> bool {
+    pub fn may_subscribe(&self, channel: &[u8], is_pattern: bool) -> bool {
         self.permissions.iter().any(|permissions| permissions.allow_channel(channel, is_pattern))
     }
 
@@ -187,7 +191,7 @@ impl User {
     }
 
     /// The additional selectors.
-    pub fn more_permissions(&self) -> &[Permissions] {
+    pub fn selectors(&self) -> &[Permissions] {
         &self.permissions[1..]
     }
 
@@ -202,7 +206,7 @@ impl User {
             out.extend(format!("#{password} ").as_bytes());
         }
         self.permissions[0].describe(&mut out);
-        for permissions in self.more_permissions() {
+        for permissions in self.selectors() {
             out.extend(b" (");
             permissions.describe(&mut out);
             out.push(b')');
@@ -219,7 +223,7 @@ fn password_of(rule: &[u8]) -> Result<Password, RuleError> {
     }
 }
 
-fn in_parentheses(
+fn parse_selector(
     registry: &Registry,
     defaults: Defaults,
     rules: &[u8],

@@ -22,7 +22,7 @@ pub fn valid_name(name: &[u8]) -> bool {
 ///
 /// # Errors
 /// When a parenthesis is not closed.
-pub fn join_parentheses<'a>(
+pub fn merge_selector_args<'a>(
     words: impl IntoIterator<Item = &'a [u8]>,
 ) -> Result<Vec<Vec<u8>>, UsersError> {
     let mut rules: Vec<Vec<u8>> = Vec::new();
@@ -44,11 +44,11 @@ pub fn join_parentheses<'a>(
     }
     match open {
         None => Ok(rules),
-        Some((start, _)) => Err(UsersError::Parenthesis(shown(start))),
+        Some((start, _)) => Err(UsersError::Parenthesis(lossy_string(start))),
     }
 }
 
-fn shown(bytes: &[u8]) -> String {
+fn lossy_string(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
@@ -57,16 +57,16 @@ impl User {
     ///
     /// # Errors
     /// Returns the error of the first invalid rule.
-    pub fn changed<'a>(
+    pub fn with_rules<'a>(
         &self,
         registry: &Registry,
         defaults: Defaults,
         words: impl IntoIterator<Item = &'a [u8]>,
     ) -> Result<User, UsersError> {
         let mut user = self.clone();
-        for rule in join_parentheses(words)? {
+        for rule in merge_selector_args(words)? {
             user.apply(registry, defaults, &rule)
-                .map_err(|error| UsersError::Rule { rule: shown(&rule), error })?;
+                .map_err(|error| UsersError::Rule { rule: lossy_string(&rule), error })?;
         }
         Ok(user)
     }
@@ -104,9 +104,9 @@ impl Users {
             if !valid_name(name) {
                 return Err(UsersError::Name);
             }
-            let user = User::new(registry, defaults).changed(registry, defaults, words)?;
+            let user = User::new(registry, defaults).with_rules(registry, defaults, words)?;
             if found.insert(name.into(), user).is_some() {
-                return Err(UsersError::Duplicate(shown(name)));
+                return Err(UsersError::Duplicate(lossy_string(name)));
             }
         }
         found.entry(DEFAULT.into()).or_insert(default);
@@ -116,7 +116,7 @@ impl Users {
     /// Returns the users that a config file must declare, given the `included` users of its include
     /// files. Also returns the names of included users that were since changed or deleted. The file
     /// cannot express that, because a user can be declared only once.
-    pub fn beside<'a, W>(
+    pub fn without_included<'a, W>(
         &self,
         registry: &Registry,
         defaults: Defaults,
@@ -127,9 +127,9 @@ impl Users {
     {
         let (mut others, mut changed) = (self.clone(), Vec::new());
         for (name, words) in included {
-            let there = User::new(registry, defaults).changed(registry, defaults, words);
+            let there = User::new(registry, defaults).with_rules(registry, defaults, words);
             if there.ok().as_ref() != self.0.get(name) {
-                changed.push(shown(name));
+                changed.push(lossy_string(name));
             }
             others.0.remove(name);
         }
@@ -161,11 +161,11 @@ impl Users {
                 continue;
             };
             if found.contains_key(name) {
-                let name = shown(name);
+                let name = lossy_string(name);
                 errors += &format!("WARNING: Duplicate user '{name}' found on line {number}. ");
                 continue;
             }
-            match User::new(registry, defaults).changed(registry, defaults, words) {
+            match User::new(registry, defaults).with_rules(registry, defaults, words) {
                 Ok(user) => {
                     found.insert(name.into(), user);
                 }
@@ -181,18 +181,18 @@ impl Users {
 
     /// Parses text written by another version, skipping rules for unknown commands. A user with any
     /// other error is `off`. Also returns the number of skipped rules.
-    pub fn of_another_version(registry: &Registry, default: User, text: &[u8]) -> (Users, usize) {
+    pub fn parse_lenient(registry: &Registry, default: User, text: &[u8]) -> (Users, usize) {
         let defaults = Defaults::default();
         let mut users = BTreeMap::from([(DEFAULT.into(), default)]);
-        let mut left_out = 0;
+        let mut skipped = 0;
         for line in text.split(|byte| *byte == b'\n') {
             let mut words = line.split(|byte| *byte == b' ').skip(1);
             let Some(name) = words.next() else { continue };
             let mut user = User::new(registry, defaults);
-            for rule in join_parentheses(words).unwrap_or_default() {
+            for rule in merge_selector_args(words).unwrap_or_default() {
                 match user.apply(registry, defaults, &rule) {
                     Ok(()) => {}
-                    Err(RuleError::Unknown) => left_out += 1,
+                    Err(RuleError::Unknown) => skipped += 1,
                     Err(_) => {
                         user = User::new(registry, defaults);
                         break;
@@ -201,7 +201,7 @@ impl Users {
             }
             users.insert(name.into(), user);
         }
-        (Users(users), left_out)
+        (Users(users), skipped)
     }
 
     /// The user of this name.

@@ -15,7 +15,7 @@ use slotward_types::Slot;
 use crate::client::{Client, ClientError, TlsOptions, any_bytes};
 
 /// Default timeout for one reply.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The `--help` heading for these options.
 pub(crate) const HEADING: &str = "Connection";
@@ -84,7 +84,7 @@ pub(crate) struct Topology {
 
 impl Topology {
     /// Fails unless every slot has a master.
-    pub(crate) fn check_whole(&self) -> anyhow::Result<()> {
+    pub(crate) fn check_full_coverage(&self) -> anyhow::Result<()> {
         ensure!(
             !self.shards.is_empty(),
             "the node reports no cluster; for a group without slots, specify a data node, not a sentinel"
@@ -119,7 +119,7 @@ pub(crate) fn read_secret(path: &Path) -> anyhow::Result<String> {
 
 impl Access {
     /// Whether `--cluster` was given.
-    pub(crate) fn is_told(&self) -> bool {
+    pub(crate) fn has_seeds(&self) -> bool {
         !self.cluster.is_empty()
     }
 
@@ -129,7 +129,7 @@ impl Access {
     }
 
     /// Whether connections use TLS.
-    pub(crate) fn speaks_tls(&self) -> bool {
+    pub(crate) fn uses_tls(&self) -> bool {
         self.tls.is_on()
     }
 
@@ -139,18 +139,18 @@ impl Access {
     }
 
     /// The seed nodes from `--cluster`.
-    pub(crate) fn named(&self) -> &[String] {
+    pub(crate) fn seeds(&self) -> &[String] {
         &self.cluster
     }
 
     /// The user name and password, if configured.
-    pub(crate) fn identity(&self) -> (Option<&str>, Option<&str>) {
+    pub(crate) fn credentials(&self) -> (Option<&str>, Option<&str>) {
         // As in redis-cli, an empty variable counts as unset.
         (self.user.as_deref(), self.password.as_deref().filter(|password| !password.is_empty()))
     }
 
     /// Returns a copy with these seed nodes.
-    pub(crate) fn through(&self, nodes: Vec<String>) -> Access {
+    pub(crate) fn with_seeds(&self, nodes: Vec<String>) -> Access {
         Access { cluster: nodes, known: Arc::default(), members: Arc::default(), ..self.clone() }
     }
 
@@ -183,16 +183,16 @@ impl Access {
 
     /// Connects to a node.
     pub(crate) fn connect(&self, address: &str) -> Result<Client, ClientError> {
-        self.connect_for(address, PATIENCE)
+        self.connect_with_timeout(address, REPLY_TIMEOUT)
     }
 
     /// Connects to a node with a custom reply timeout.
-    pub(crate) fn connect_for(
+    pub(crate) fn connect_with_timeout(
         &self,
         address: &str,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Client, ClientError> {
-        let mut client = crate::client::connect(address, patience)?;
+        let mut client = crate::client::connect(address, timeout)?;
         self.log_in(&mut client)?;
         Ok(client)
     }
@@ -211,20 +211,20 @@ impl Access {
     }
 
     fn send_password(&self, client: &mut Client) -> Result<(), ClientError> {
-        let answer = match self.identity() {
+        let reply = match self.credentials() {
             (Some(user), password) => client.call(&["AUTH", user, password.unwrap_or_default()]),
             (None, Some(password)) => client.call(&["AUTH", password]),
             (None, None) => return Ok(()),
         };
-        match answer {
+        match reply {
             // The environment variable may hold a password meant for other servers.
             Err(ClientError::Refused(_, text)) if text.contains("without any password") => Ok(()),
-            answer => answer.map(drop),
+            reply => reply.map(drop),
         }
     }
 
     /// Connects to the first reachable node.
-    pub(crate) fn any(&self) -> anyhow::Result<(Client, String)> {
+    pub(crate) fn connect_any(&self) -> anyhow::Result<(Client, String)> {
         let mut failures = Vec::new();
         let known = self.known.lock().clone();
         for address in self.cluster.iter().chain(&known) {
@@ -257,19 +257,19 @@ impl Access {
 
     /// Returns the cluster's nodes as reported by the first reachable node.
     pub(crate) fn nodes(&self) -> anyhow::Result<Vec<NodeLine>> {
-        let (mut client, address) = self.any()?;
-        let lines = told_by(&address, &client.text(&["CLUSTER", "NODES"])?);
+        let (mut client, address) = self.connect_any()?;
+        let lines = parse_nodes_from(&address, &client.text(&["CLUSTER", "NODES"])?);
         *self.known.lock() = lines.iter().map(|line| line.address.clone()).collect();
         Ok(lines)
     }
 
     /// Returns the addresses of all live nodes.
-    pub(crate) fn seen_nodes(&self) -> anyhow::Result<Vec<String>> {
-        let mut topology = self.seen_topology()?;
+    pub(crate) fn live_nodes(&self) -> anyhow::Result<Vec<String>> {
+        let mut topology = self.partial_topology()?;
         if !topology.is_cluster {
             // A replica does not know the others.
             let master = topology.shards[0].master.clone();
-            topology = self.through(vec![master]).seen_topology()?;
+            topology = self.with_seeds(vec![master]).partial_topology()?;
         }
         let shards = topology.shards.into_iter();
         Ok(shards.flat_map(|shard| [vec![shard.master], shard.replicas].concat()).collect())
@@ -277,14 +277,14 @@ impl Access {
 
     /// Returns the current topology. Fails unless every slot has a master.
     pub(crate) fn topology(&self) -> anyhow::Result<Topology> {
-        let found = self.seen_topology()?;
-        found.check_whole()?;
+        let found = self.partial_topology()?;
+        found.check_full_coverage()?;
         Ok(found)
     }
 
     /// Returns the current topology, even if some slots have no master.
-    pub(crate) fn seen_topology(&self) -> anyhow::Result<Topology> {
-        let (mut client, address) = self.any()?;
+    pub(crate) fn partial_topology(&self) -> anyhow::Result<Topology> {
+        let (mut client, address) = self.connect_any()?;
         let mut found = self.topology_at(&mut client, address)?;
         found.shards.retain(|shard| !shard.slots.is_empty());
         Ok(found)
@@ -298,11 +298,11 @@ impl Access {
     ) -> anyhow::Result<Topology> {
         let found = match client.text(&["CLUSTER", "NODES"]) {
             Ok(text) => {
-                let lines = told_by(&address, &text);
-                let mut cluster = of_cluster(&lines);
-                let empty = lines
-                    .iter()
-                    .filter(|line| line.is("master") && !line.is("fail") && line.slots.is_empty());
+                let lines = parse_nodes_from(&address, &text);
+                let mut cluster = cluster_topology(&lines);
+                let empty = lines.iter().filter(|line| {
+                    line.has_flag("master") && !line.has_flag("fail") && line.slots.is_empty()
+                });
                 cluster.shards.extend(empty.map(|line| Shard {
                     slots: Vec::new(),
                     master: line.address.clone(),
@@ -312,7 +312,7 @@ impl Access {
             }
             Err(ClientError::Refused(_, text)) if text.contains("cluster support disabled") => {
                 let info = client.text(&["INFO", "replication"])?;
-                let mut group = of_group(&address, &info)?;
+                let mut group = group_topology(&address, &info)?;
                 // A node that starts while its group has no master either has no upstream or no
                 // epoch yet.
                 let has_no_epoch = field(&info, "role") == Some("master")
@@ -340,9 +340,9 @@ impl Access {
     pub(crate) fn best_source(&self, shard: &Shard) -> String {
         let mut best = None;
         for address in &shard.replicas {
-            let told =
+            let reply =
                 self.connect(address).and_then(|mut client| client.text(&["INFO", "replication"]));
-            let Ok(info) = told else { continue };
+            let Ok(info) = reply else { continue };
             let offset =
                 field(&info, "slave_repl_offset").and_then(|text| text.parse::<u64>().ok());
             if field(&info, "master_link_status") == Some("up") {
@@ -355,7 +355,7 @@ impl Access {
 
 /// Parses `CLUSTER NODES` from the node at `address`. A node without peers does not know its own
 /// address, so it is filled in.
-fn told_by(address: &str, text: &str) -> Vec<NodeLine> {
+fn parse_nodes_from(address: &str, text: &str) -> Vec<NodeLine> {
     let mut lines = cluster_nodes::parse(text);
     for line in lines.iter_mut().filter(|line| line.address.starts_with(':')) {
         line.address = address.to_owned();
@@ -363,16 +363,16 @@ fn told_by(address: &str, text: &str) -> Vec<NodeLine> {
     lines
 }
 
-fn of_cluster(lines: &[NodeLine]) -> Topology {
+fn cluster_topology(lines: &[NodeLine]) -> Topology {
     let mut shards: Vec<Shard> = lines
         .iter()
-        .filter(|line| line.is("master") && !line.slots.is_empty())
+        .filter(|line| line.has_flag("master") && !line.slots.is_empty())
         .map(|master| Shard {
             slots: master.slots.clone(),
             master: master.address.clone(),
             replicas: master
                 .replicas(lines)
-                .filter(|line| !line.is("fail"))
+                .filter(|line| !line.has_flag("fail"))
                 .map(|line| line.address.clone())
                 .collect(),
         })
@@ -392,13 +392,13 @@ fn last_master(client: &mut Client, address: &str) -> Option<String> {
 }
 
 /// Builds the topology of a master and its replicas from the `INFO` of one of them.
-fn of_group(asked: &str, info: &str) -> anyhow::Result<Topology> {
+fn group_topology(queried: &str, info: &str) -> anyhow::Result<Topology> {
     let get =
-        |name| field(info, name).with_context(|| format!("{asked} does not report its {name}"));
+        |name| field(info, name).with_context(|| format!("{queried} does not report its {name}"));
     let slots = vec![(0, Slot::COUNT - 1)];
     if get("role")? == "slave" {
         let master = format!("{}:{}", get("master_host")?, get("master_port")?);
-        let shard = Shard { slots, master, replicas: vec![asked.to_owned()] };
+        let shard = Shard { slots, master, replicas: vec![queried.to_owned()] };
         return Ok(Topology { is_cluster: false, shards: vec![shard] });
     }
     let replicas =
@@ -407,7 +407,7 @@ fn of_group(asked: &str, info: &str) -> anyhow::Result<Topology> {
             let address = format!("{}:{}", value("ip")?, value("port")?);
             (value("state") == Some("online") && value("port") != Some("0")).then_some(address)
         });
-    let shard = Shard { slots, master: asked.to_owned(), replicas: replicas.collect() };
+    let shard = Shard { slots, master: queried.to_owned(), replicas: replicas.collect() };
     Ok(Topology { is_cluster: false, shards: vec![shard] })
 }
 
@@ -426,16 +426,19 @@ mod tests {
             master: master.to_owned(),
             replicas: replicas.iter().map(|&text| text.to_owned()).collect(),
         };
-        let found = of_cluster(&told_by("x:7000", text));
+        let found = cluster_topology(&parse_nodes_from("x:7000", text));
         assert_eq!(
             found.shards,
             [shard((0, 8191), "x:7000", &["h:7002"]), shard((8192, 16383), "h:7001", &[])]
         );
         let info = "role:master\r\nslave0:ip=h,port=7001,state=online,offset=1,lag=0\r\n\
                     slave1:ip=h,port=7002,state=send_bulk,offset=1,lag=0\r\n";
-        let found = of_group("x:1", info).unwrap();
+        let found = group_topology("x:1", info).unwrap();
         assert_eq!(found.shards, [shard((0, 16383), "x:1", &["h:7001"])]);
         let info = "role:slave\r\nmaster_host:h\r\nmaster_port:7\r\n";
-        assert_eq!(of_group("x:1", info).unwrap().shards, [shard((0, 16383), "h:7", &["x:1"])]);
+        assert_eq!(
+            group_topology("x:1", info).unwrap().shards,
+            [shard((0, 16383), "h:7", &["x:1"])]
+        );
     }
 }

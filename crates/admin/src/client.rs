@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
-pub(crate) use slotward_client::blocking::{Client, ClientError, Stream, reach};
+pub(crate) use slotward_client::blocking::{Client, ClientError, Stream, connect_tcp};
 use slotward_config::text_of;
 use slotward_tls::Tool;
 use slotward_types::host_port;
@@ -77,7 +77,7 @@ pub(crate) fn security() -> slotward_console::Security {
 }
 
 /// Wraps a connection in TLS, if enabled.
-pub(crate) fn secured(address: &str, stream: TcpStream) -> std::io::Result<Box<dyn Stream>> {
+pub(crate) fn wrap_tls(address: &str, stream: TcpStream) -> std::io::Result<Box<dyn Stream>> {
     let host = host_port::host(address);
     Ok(match SECURITY.get() {
         Some(tool) => Box::new(tool.secure(host, stream)?),
@@ -89,19 +89,19 @@ pub(crate) fn secured(address: &str, stream: TcpStream) -> std::io::Result<Box<d
 pub(crate) fn served_expiry(address: &str, timeout: Duration) -> Option<u64> {
     let anonymous =
         || Tool::new(&slotward_tls::ToolOptions { insecure: true, ..Default::default() }).ok();
-    let stream = reach(address, timeout).ok()?;
+    let stream = connect_tcp(address, timeout).ok()?;
     stream.set_read_timeout(Some(timeout)).ok()?;
     SECURITY.get().cloned().or_else(anonymous)?.served_expiry(host_port::host(address), stream)
 }
 
 /// Connects. `timeout` also applies to reads and writes.
-pub(crate) fn connect(address: &str, patience: Duration) -> Result<Client, ClientError> {
+pub(crate) fn connect(address: &str, timeout: Duration) -> Result<Client, ClientError> {
     let connecting = || {
-        let stream = reach(address, patience)?;
-        stream.set_read_timeout(Some(patience))?;
-        stream.set_write_timeout(Some(patience))?;
-        secured(address, stream)
+        let stream = connect_tcp(address, timeout)?;
+        stream.set_read_timeout(Some(timeout))?;
+        stream.set_write_timeout(Some(timeout))?;
+        wrap_tls(address, stream)
     };
     let fail = |error| ClientError::Unreachable(address.to_owned(), error);
-    Ok(Client::over(address, connecting().map_err(fail)?))
+    Ok(Client::from_stream(address, connecting().map_err(fail)?))
 }

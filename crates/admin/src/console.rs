@@ -11,10 +11,10 @@ use slotward_types::host_port;
 
 use crate::access::{Access, HEADING};
 use crate::client::any_bytes;
-use crate::cluster::say;
+use crate::cluster::print_line;
 
 /// Default seeds: the processes that `slotward cluster up` starts.
-const DEFAULT: [&str; 2] = ["127.0.0.1:7000", "127.0.0.1:26379"];
+const DEFAULT_SEEDS: [&str; 2] = ["127.0.0.1:7000", "127.0.0.1:26379"];
 
 /// The options of `console`.
 #[derive(Debug, Clone, Args)]
@@ -56,14 +56,14 @@ pub(crate) fn run(access: &Access, options: &Options) -> ExitCode {
 
 /// Returns the credentials from the options, if a password is set.
 fn login(access: &Access) -> Option<Credentials> {
-    let (user, password) = access.identity();
+    let (user, password) = access.credentials();
     let password = slotward_config::bytes_of(password?);
     Some(Credentials { user: slotward_config::bytes_of(user.unwrap_or("default")), password })
 }
 
 fn serve(access: &Access, options: &Options) -> anyhow::Result<()> {
-    let seeds = match access.named() {
-        [] => DEFAULT.map(str::to_owned).to_vec(),
+    let seeds = match access.seeds() {
+        [] => DEFAULT_SEEDS.map(str::to_owned).to_vec(),
         named => named.to_vec(),
     };
     let password = options.sentinel_pass.as_deref().unwrap_or_default();
@@ -81,11 +81,13 @@ fn serve(access: &Access, options: &Options) -> anyhow::Result<()> {
         let listener =
             listening.with_context(|| format!("cannot listen on {} (--listen)", options.listen))?;
         let address = listener.local_addr()?;
-        let place = format!("http://{address}{}", slotward_console::PATH);
-        say(&format!("The console is at {place}"))?;
-        if let Some(entrance) = console.entrance() {
-            let user = access.identity().0.unwrap_or("default");
-            say(&format!("Anyone with this URL is logged in as {user}:\n{place}{entrance}"))?;
+        let url = format!("http://{address}{}", slotward_console::PATH);
+        print_line(&format!("The console is at {url}"))?;
+        if let Some(login_link) = console.login_link() {
+            let user = access.credentials().0.unwrap_or("default");
+            print_line(&format!(
+                "Anyone with this URL is logged in as {user}:\n{url}{login_link}"
+            ))?;
         }
         let host = host_port::host(&options.listen).to_owned();
         let names = [vec![host], options.host_names.clone()].concat();

@@ -17,24 +17,24 @@ use crate::client::{Client, ClientError};
 use crate::stop;
 
 /// Interval between completion checks.
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Timeout for a reply, and for a lagging replica to catch up.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The file that a node loads at startup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Keeping {
+enum Persistence {
     /// The AOF.
-    Log,
+    Aof,
     /// The snapshot file.
     Snapshot,
     /// Persistence is disabled.
-    Nothing,
+    Disabled,
 }
 
 /// The result of persisting a set of shards.
 #[derive(Debug, Default)]
-pub(crate) struct Written {
+pub(crate) struct PersistReport {
     /// Nodes that have everything on disk.
     nodes: usize,
     /// Nodes with persistence disabled.
@@ -43,7 +43,7 @@ pub(crate) struct Written {
     pub(crate) behind: Vec<String>,
 }
 
-impl fmt::Display for Written {
+impl fmt::Display for PersistReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nodes =
             if self.nodes == 1 { "1 node".to_owned() } else { format!("{} nodes", self.nodes) };
@@ -67,7 +67,7 @@ impl fmt::Display for Written {
 /// # Errors
 /// Fails if a master cannot write. A failing replica (which resyncs from its master later) or a
 /// node that rejects the request is only listed in the result.
-pub(crate) fn write(access: &Access, shards: &[Shard]) -> anyhow::Result<Written> {
+pub(crate) fn write(access: &Access, shards: &[Shard]) -> anyhow::Result<PersistReport> {
     write_until(access, shards, None)
 }
 
@@ -76,29 +76,30 @@ pub(crate) fn write_until(
     access: &Access,
     shards: &[Shard],
     deadline: Option<Instant>,
-) -> anyhow::Result<Written> {
-    let (mut written, mut begun) = (Written::default(), Vec::new());
+) -> anyhow::Result<PersistReport> {
+    let (mut written, mut started) = (PersistReport::default(), Vec::new());
     for shard in shards {
         let mut master = Node::connect(access, &shard.master)?;
         let offset = master.offset()?;
         let outcome = master.begin(deadline);
-        begun.extend(written.sort(true, master, outcome)?);
+        started.extend(written.record(true, master, outcome)?);
         for replica in &shard.replicas {
             match Node::connect(access, replica) {
                 Ok(mut replica) => {
-                    let outcome = replica.reach(offset).and_then(|()| replica.begin(deadline));
-                    begun.extend(written.sort(false, replica, outcome)?);
+                    let outcome =
+                        replica.wait_for_offset(offset).and_then(|()| replica.begin(deadline));
+                    started.extend(written.record(false, replica, outcome)?);
                 }
                 Err(error) => written.behind.push(behind(replica, &error)),
             }
         }
     }
-    for (is_master, mut node) in begun {
+    for (is_master, mut node) in started {
         let outcome = node.finish(deadline);
-        if let Some((_, node)) = written.sort(is_master, node, outcome)? {
-            match node.keeping {
-                Keeping::Nothing => written.without_files.push(node.address),
-                Keeping::Log | Keeping::Snapshot => written.nodes += 1,
+        if let Some((_, node)) = written.record(is_master, node, outcome)? {
+            match node.persistence {
+                Persistence::Disabled => written.without_files.push(node.address),
+                Persistence::Aof | Persistence::Snapshot => written.nodes += 1,
             }
         }
     }
@@ -109,9 +110,9 @@ fn behind(node: &str, error: &anyhow::Error) -> String {
     format!("the data may not be on the disk of {node}: {error:#}")
 }
 
-impl Written {
+impl PersistReport {
     /// Returns the node if it succeeded; otherwise records the failure.
-    fn sort(
+    fn record(
         &mut self,
         is_master: bool,
         node: Node,
@@ -130,13 +131,13 @@ impl Written {
 struct Node {
     address: String,
     client: Client,
-    keeping: Keeping,
+    persistence: Persistence,
 }
 
 impl Node {
     fn connect(access: &Access, address: &str) -> anyhow::Result<Node> {
-        let client = access.connect_for(address, PATIENCE)?;
-        Ok(Node { address: address.to_owned(), client, keeping: Keeping::Nothing })
+        let client = access.connect_with_timeout(address, TIMEOUT)?;
+        Ok(Node { address: address.to_owned(), client, persistence: Persistence::Disabled })
     }
 
     /// Its replication offset.
@@ -147,12 +148,12 @@ impl Node {
     }
 
     /// Waits until a replica has its master's log up to this offset.
-    fn reach(&mut self, offset: u64) -> anyhow::Result<()> {
-        let deadline = Instant::now() + PATIENCE;
+    fn wait_for_offset(&mut self, offset: u64) -> anyhow::Result<()> {
+        let deadline = Instant::now() + TIMEOUT;
         while self.offset()? < offset {
             stop::check()?;
             ensure!(Instant::now() < deadline, "it did not catch up with its master");
-            thread::sleep(LOOK_AGAIN);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -160,30 +161,32 @@ impl Node {
     /// Starts a save. One already in progress may predate the data, so this retries until a new one
     /// starts.
     fn begin(&mut self, deadline: Option<Instant>) -> anyhow::Result<()> {
-        self.keeping = keeping(&mut self.client)?;
-        let command = match self.keeping {
-            Keeping::Log => "BGREWRITEAOF",
-            Keeping::Snapshot => "BGSAVE",
-            Keeping::Nothing => return Ok(()),
+        self.persistence = persistence(&mut self.client)?;
+        let command = match self.persistence {
+            Persistence::Aof => "BGREWRITEAOF",
+            Persistence::Snapshot => "BGSAVE",
+            Persistence::Disabled => return Ok(()),
         };
         loop {
             match self.client.call(&[command]) {
                 Ok(_) => return Ok(()),
-                Err(ClientError::Refused(_, text)) if is_busy(&text) => thread::sleep(LOOK_AGAIN),
+                Err(ClientError::Refused(_, text)) if is_busy(&text) => {
+                    thread::sleep(POLL_INTERVAL)
+                }
                 Err(error) => return Err(error.into()),
             }
-            may_wait(deadline)?;
+            check_deadline(deadline)?;
         }
     }
 
     /// Waits for the save to finish.
     fn finish(&mut self, deadline: Option<Instant>) -> anyhow::Result<()> {
-        let (busy, outcome) = match self.keeping {
-            Keeping::Log => {
+        let (busy, outcome) = match self.persistence {
+            Persistence::Aof => {
                 (["aof_rewrite_scheduled", "aof_rewrite_in_progress"], "aof_last_bgrewrite_status")
             }
-            Keeping::Snapshot => (["rdb_bgsave_in_progress"; 2], "rdb_last_bgsave_status"),
-            Keeping::Nothing => return Ok(()),
+            Persistence::Snapshot => (["rdb_bgsave_in_progress"; 2], "rdb_last_bgsave_status"),
+            Persistence::Disabled => return Ok(()),
         };
         loop {
             let info = self.client.text(&["INFO", "persistence"])?;
@@ -192,14 +195,14 @@ impl Node {
                 ensure!(outcome == "ok", "writing ended with '{outcome}'; its log says why");
                 return Ok(());
             }
-            may_wait(deadline)?;
-            thread::sleep(LOOK_AGAIN);
+            check_deadline(deadline)?;
+            thread::sleep(POLL_INTERVAL);
         }
     }
 }
 
 /// Fails on interruption or once the deadline has passed.
-fn may_wait(deadline: Option<Instant>) -> anyhow::Result<()> {
+fn check_deadline(deadline: Option<Instant>) -> anyhow::Result<()> {
     stop::check()?;
     ensure!(
         deadline.is_none_or(|deadline| Instant::now() < deadline),
@@ -213,12 +216,12 @@ fn is_busy(text: &str) -> bool {
     text.contains("in progress") || text.contains("child process is active")
 }
 
-fn keeping(client: &mut Client) -> anyhow::Result<Keeping> {
+fn persistence(client: &mut Client) -> anyhow::Result<Persistence> {
     let info = client.text(&["INFO", "persistence"])?;
     if field(&info, "aof_enabled") == Some("1") {
-        return Ok(Keeping::Log);
+        return Ok(Persistence::Aof);
     }
     let save = client.call(&["CONFIG", "GET", "save"])?;
     let points = save.as_array().and_then(|pair| pair.get(1)).and_then(Value::as_str);
-    Ok(if points.is_none_or(str::is_empty) { Keeping::Nothing } else { Keeping::Snapshot })
+    Ok(if points.is_none_or(str::is_empty) { Persistence::Disabled } else { Persistence::Snapshot })
 }

@@ -55,19 +55,19 @@ pub(crate) fn listen_with_timeout(timeout: Duration) -> anyhow::Result<()> {
 }
 
 /// Whether shutdown was requested.
-pub(crate) fn is_asked() -> bool {
+pub(crate) fn is_requested() -> bool {
     STOPPED.load(Ordering::Relaxed)
 }
 
 /// Fails if shutdown was requested.
 pub(crate) fn check() -> Result<(), Interrupted> {
-    if is_asked() { Err(Interrupted) } else { Ok(()) }
+    if is_requested() { Err(Interrupted) } else { Ok(()) }
 }
 
 /// Sleeps, returning early if shutdown is requested.
 pub(crate) fn sleep(time: Duration) {
-    let begun = Instant::now();
-    while !is_asked() && begun.elapsed() < time {
+    let started = Instant::now();
+    while !is_requested() && started.elapsed() < time {
         std::thread::sleep(Duration::from_millis(50));
     }
 }

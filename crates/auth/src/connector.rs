@@ -28,7 +28,7 @@ pub struct Connector {
 impl Connector {
     /// Returns the authentication error for this peer, or `None` if authentication succeeds or the
     /// peer is unreachable.
-    pub async fn refusal(&self, host: &str, port: u16) -> Option<io::Error> {
+    pub async fn auth_error(&self, host: &str, port: u16) -> Option<io::Error> {
         let error = timeout(HANDSHAKE_TIMEOUT, self.connect(host, port)).await.ok()?.err()?;
         (error.kind() == io::ErrorKind::PermissionDenied).then_some(error)
     }

@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_whole_text_is_read() {
+    fn truncated_text_is_rejected() {
         let keys = step(&enforced(), None, NEW);
         let text = keys.encode();
         assert_eq!(GroupKeys::decode(&text), Some(keys));

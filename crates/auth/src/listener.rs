@@ -81,7 +81,7 @@ impl Listener {
         tokio::spawn(async move {
             let mut handshakes = Handshakes::default();
             loop {
-                handshakes.make_way().await;
+                handshakes.wait_for_capacity().await;
                 let accepted = tokio::select! {
                     accepted = socket.accept() => accepted,
                     () = admitted.closed() => return,

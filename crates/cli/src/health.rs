@@ -18,14 +18,14 @@ use tokio::net::UnixStream;
 use crate::start;
 
 /// Timeout for the check.
-const PATIENCE: Duration = Duration::from_secs(3);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
 /// Environment variable that overrides the host to connect to.
-const HOST: &str = "HEALTHCHECK_HOST";
+const HOST_ENV_VAR: &str = "HEALTHCHECK_HOST";
 
 /// Error codes that count as healthy. A server that demands authentication has processed the
 /// request, and one that is loading, has lost its master or is running a long script is still
 /// alive.
-const ALIVE: &[&str] = &["NOAUTH", "NOPERM", "LOADING", "MASTERDOWN", "BUSY"];
+const HEALTHY_ERRORS: &[&str] = &["NOAUTH", "NOPERM", "LOADING", "MASTERDOWN", "BUSY"];
 
 /// The options of `health`.
 #[derive(Debug, clap::Args)]
@@ -51,8 +51,8 @@ fn check(pid: Option<u32>) -> anyhow::Result<()> {
     let (role, arguments) = find(pid).context("neither a node nor a sentinel runs here")?;
     let settings = settings_of(role, &arguments)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let asking = async { tokio::time::timeout(PATIENCE, ask(&settings)).await };
-    runtime.block_on(asking).context("timed out waiting for a reply")?
+    let probing = async { tokio::time::timeout(CHECK_TIMEOUT, probe(&settings)).await };
+    runtime.block_on(probing).context("timed out waiting for a reply")?
 }
 
 /// Returns the role and arguments of this process, or of the first Slotward process: in a
@@ -80,14 +80,14 @@ fn find(pid: Option<u32>) -> Option<(Role, Vec<String>)> {
 fn role_of(words: &[String]) -> Option<(Role, Vec<String>)> {
     words.iter().enumerate().find_map(|(at, word)| {
         let name = Path::new(word).file_name()?.to_str()?;
-        let (role, behind) = match (name, words.get(at + 1).map(String::as_str)) {
+        let (role, first_arg) = match (name, words.get(at + 1).map(String::as_str)) {
             ("redis-server", _) => (Role::Server, at + 1),
             ("redis-sentinel", _) => (Role::Sentinel, at + 1),
             ("slotward", Some("server")) => (Role::Server, at + 2),
             ("slotward", Some("sentinel")) => (Role::Sentinel, at + 2),
             _ => return None,
         };
-        Some((role, words[behind..].to_vec()))
+        Some((role, words[first_arg..].to_vec()))
     })
 }
 
@@ -108,17 +108,17 @@ fn settings_of(role: Role, arguments: &[String]) -> anyhow::Result<Settings> {
 }
 
 /// Pings the configured client endpoint: plaintext, TLS or Unix socket.
-async fn ask(settings: &Settings) -> anyhow::Result<()> {
+async fn probe(settings: &Settings) -> anyhow::Result<()> {
     if settings.own_port() == 0 {
         let path = &settings.unixsocket;
         let stream = UnixStream::connect(path).await;
         return ping(stream.with_context(|| format!("{path} cannot be reached"))?).await;
     }
     let tls = match settings.port {
-        0 => Some(Tls::new(&trusting(settings))?),
+        0 => Some(Tls::new(&without_verification(settings))?),
         _ => None,
     };
-    let host = std::env::var(HOST).unwrap_or_else(|_| host_of(&settings.bind));
+    let host = std::env::var(HOST_ENV_VAR).unwrap_or_else(|_| host_of(&settings.bind));
     let port = settings.own_port();
     let stream = slotward_tls::connect(tls.as_deref(), &host, port).await;
     ping(stream.with_context(|| format!("{host}:{port} cannot be reached"))?).await
@@ -126,7 +126,7 @@ async fn ask(settings: &Settings) -> anyhow::Result<()> {
 
 /// Returns TLS settings that present the node's own certificate and skip server verification, which
 /// is irrelevant to liveness.
-fn trusting(settings: &Settings) -> Settings {
+fn without_verification(settings: &Settings) -> Settings {
     Settings {
         tls_ca_cert_file: String::new(),
         tls_ca_cert_dir: String::new(),
@@ -151,8 +151,8 @@ fn host_of(bind: &[String]) -> String {
 }
 
 async fn ping(stream: impl AsyncRead + AsyncWrite + Unpin) -> anyhow::Result<()> {
-    match RespClient::new(stream, PATIENCE).ask(&["PING"]).await? {
-        Value::Error(text) if !ALIVE.iter().any(|alive| text.starts_with(alive)) => {
+    match RespClient::new(stream, CHECK_TIMEOUT).request(&["PING"]).await? {
+        Value::Error(text) if !HEALTHY_ERRORS.iter().any(|alive| text.starts_with(alive)) => {
             bail!("unexpected reply: {text}")
         }
         _ => Ok(()),
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_process_is_found_behind_others_and_its_port_with_it() {
+    fn process_and_port_are_found_behind_wrappers() {
         for (line, port) in [
             ("redis-server", 6379),
             ("/usr/local/bin/redis-sentinel", 26379),
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_taken_that_is_served() {
+    fn host_matches_bind_setting() {
         for (bind, want) in [
             ("* -::*", "127.0.0.1"),
             ("", "127.0.0.1"),

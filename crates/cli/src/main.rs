@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_two_options_of_a_command_have_one_name() {
+    fn option_names_are_unique() {
         Arguments::command().debug_assert();
     }
 }

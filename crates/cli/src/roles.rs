@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, ensure};
 use slotward_config::{Config, Role, Settings};
-use slotward_sentinel::{Hosted, Monitor, Security, SentinelConfig};
-use slotward_server::{Host, HostedSentinel, SentinelSeat};
+use slotward_sentinel::{EmbeddedMode, Monitor, Security, SentinelConfig};
+use slotward_server::{EmbeddedSentinel, EmbeddedSentinelConfig, Host};
 use slotward_tls::Tls;
 use slotward_types::GRPC_PORT_OFFSET;
 
@@ -39,8 +39,12 @@ pub(crate) fn serve(role: Role, config: Config, config_file: &str) -> anyhow::Re
 }
 
 /// Starts a sentinel embedded in a data node with these settings.
-fn host_sentinel(settings: &Settings, seat: SentinelSeat) -> anyhow::Result<HostedSentinel> {
-    let SentinelSeat { dir, host, port, grpc_port, seeds, on_group, connector } = seat;
+fn host_sentinel(
+    settings: &Settings,
+    embedded: EmbeddedSentinelConfig,
+) -> anyhow::Result<EmbeddedSentinel> {
+    let EmbeddedSentinelConfig { dir, host, port, grpc_port, seeds, on_group, connector } =
+        embedded;
     let announced_port = match settings.cluster_announce_bus_port {
         0 => grpc_port,
         announced => announced,
@@ -52,7 +56,7 @@ fn host_sentinel(settings: &Settings, seat: SentinelSeat) -> anyhow::Result<Host
         port,
         grpc_port: Some(grpc_port),
         dir,
-        hosted: Some(if seeds.is_empty() { Hosted::Founds } else { Hosted::Joins }),
+        embedded: Some(if seeds.is_empty() { EmbeddedMode::Bootstrap } else { EmbeddedMode::Join }),
         seeds: seeds.iter().map(address).collect(),
         announce: Some(announced),
         security: connector.tls.map(|tls| Security { tls, port: 0, links: true }),
@@ -64,7 +68,7 @@ fn host_sentinel(settings: &Settings, seat: SentinelSeat) -> anyhow::Result<Host
     };
     let sentinel = slotward_sentinel::Embedded::start(config, on_group)?;
     let introduce = Box::new(sentinel.introducer());
-    Ok(HostedSentinel { introduce, stop: Box::new(move || sentinel.stop()) })
+    Ok(EmbeddedSentinel { introduce, stop: Box::new(move || sentinel.stop()) })
 }
 
 /// Converts the settings to a `SentinelConfig`.
@@ -74,12 +78,13 @@ fn sentinel_config(config: Config) -> anyhow::Result<SentinelConfig> {
     let lines = &settings.sentinel;
     let seeds = settings.seeds.iter().chain(&lines.known).map(address).collect();
     let tls = Tls::new(settings)?;
-    let secured = tls.rules().is_some();
+    let secured = tls.configs().is_some();
     let servers_tls = settings.tls_replication.then(|| tls.clone());
     let to_adopt = lines.monitors.iter().filter(|monitor| monitor.adopt);
     let monitors = to_adopt.map(|monitor| Monitor::of(monitor, servers_tls.clone())).collect();
     let down_after = lines.monitors.iter().filter_map(|monitor| monitor.down_after_ms).max();
-    let told = down_after.is_some() || TIMING.iter().any(|name| config.is_explicit(name));
+    let configured =
+        down_after.is_some() || TIMING_SETTINGS.iter().any(|name| config.is_explicit(name));
     Ok(SentinelConfig {
         bind: bound_addresses(&settings.bind)?,
         port: settings.own_port(),
@@ -87,7 +92,7 @@ fn sentinel_config(config: Config) -> anyhow::Result<SentinelConfig> {
         dir: PathBuf::from(&settings.dir),
         announce: announced(settings, &peers)?,
         peers,
-        hosted: None,
+        embedded: None,
         keyring: Arc::default(),
         announce_to: settings.announce_to.clone(),
         seeds,
@@ -101,7 +106,7 @@ fn sentinel_config(config: Config) -> anyhow::Result<SentinelConfig> {
         clients_max: settings.maxclients as usize,
         raft_heartbeat_ms: settings.raft_heartbeat_ms,
         raft_election_ms: (settings.raft_election_min_ms, settings.raft_election_max_ms),
-        timing: told.then(|| slotward_sentinel::timing(settings, down_after)),
+        timing: configured.then(|| slotward_sentinel::timing(settings, down_after)),
         settings: config,
         file: None,
         servers_tls,
@@ -110,7 +115,7 @@ fn sentinel_config(config: Config) -> anyhow::Result<SentinelConfig> {
 }
 
 /// Setting any of these explicitly changes the timing of the whole group.
-const TIMING: &[&str] = &[
+const TIMING_SETTINGS: &[&str] = &[
     "heartbeat-ms",
     "lease-ms",
     "drift-margin-percent",
@@ -136,7 +141,7 @@ fn announced(
         0 => {
             port.checked_add(GRPC_PORT_OFFSET).context("the gRPC port has to be set (grpc-port)")?
         }
-        told => told,
+        configured => configured,
     };
     let host = host.clone();
     Ok(Some(address(&slotward_config::SentinelAddress { host, port, grpc_port })))
@@ -184,21 +189,21 @@ mod tests {
 
     #[test]
     fn down_after_milliseconds_counts_and_shortens_a_lease_that_would_outlast_it() {
-        for (told, down_after, lease, heartbeat) in
+        for (configured, down_after, lease, heartbeat) in
             [(5000, 5000, 1000, 100), (550, 550, 500, 100), (110, 110, 100, 25)]
         {
-            let line = format!("sentinel down-after-milliseconds m {told}");
+            let line = format!("sentinel down-after-milliseconds m {configured}");
             let config = sentinel(&["sentinel monitor m h 1 2", &line]);
             let timing = config.timing.expect("it was told");
             let got = (timing.down_after.0, timing.lease.0, timing.heartbeat.0);
-            assert_eq!(got, (down_after, lease, heartbeat), "{told}");
-            assert!(timing.check().is_ok(), "{told}");
+            assert_eq!(got, (down_after, lease, heartbeat), "{configured}");
+            assert!(timing.check().is_ok(), "{configured}");
         }
         assert_eq!(sentinel(&["sentinel monitor m h 1 2"]).timing, None);
     }
 
     #[test]
-    fn a_sentinel_announces_what_it_is_told_to() {
+    fn sentinel_announces_its_configured_address() {
         let announced = |lines: &[&str]| sentinel(lines).announce.map(|me| me.to_string());
         assert_eq!(announced(&["port 5"]), None);
         assert_eq!(announced(&["sentinel announce-ip s1"]), Some("s1:26379".into()));

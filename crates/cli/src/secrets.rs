@@ -18,9 +18,9 @@ use rustix::fs::{MemfdFlags, memfd_create};
 /// The placeholder for a password.
 const HIDDEN: &str = "(hidden)";
 /// Environment variable that locates the real arguments: `PID:DESCRIPTOR`.
-const VARIABLE: &str = "_SLOTWARD_ARGUMENTS";
+const ARGUMENTS_ENV_VAR: &str = "_SLOTWARD_ARGUMENTS";
 /// The memfd's name in `/proc`.
-const FILE: &str = "slotward-arguments";
+const MEMFD_NAME: &str = "slotward-arguments";
 
 /// Returns this process's real arguments, starting with the program name.
 ///
@@ -28,11 +28,11 @@ const FILE: &str = "slotward-arguments";
 /// Fails if the real arguments cannot be read back after the re-exec.
 pub(crate) fn arguments() -> io::Result<Vec<OsString>> {
     let given: Vec<OsString> = std::env::args_os().collect();
-    if let Some(descriptor) = handed_over() {
-        return take_over(&descriptor);
+    if let Some(descriptor) = inherited_descriptor() {
+        return read_inherited(&descriptor);
     }
-    if let Some(shown) = hide(&given) {
-        let Err(error) = start_anew(&given, &shown);
+    if let Some(redacted) = hide(&given) {
+        let Err(error) = reexec(&given, &redacted);
         // There is nowhere to report a failure to write to stderr.
         let _ = writeln!(io::stderr(), "a password in the arguments stays visible: {error}");
     }
@@ -41,16 +41,16 @@ pub(crate) fn arguments() -> io::Result<Vec<OsString>> {
 
 /// Returns the path of the descriptor with this process's arguments. Checks the PID, because
 /// children inherit the variable.
-fn handed_over() -> Option<String> {
-    let value = std::env::var(VARIABLE).ok()?;
+fn inherited_descriptor() -> Option<String> {
+    let value = std::env::var(ARGUMENTS_ENV_VAR).ok()?;
     let (process, descriptor) = value.split_once(':')?;
     let path = format!("/proc/self/fd/{descriptor}");
     let is_ours = process == std::process::id().to_string()
-        && fs::read_link(&path).is_ok_and(|file| file.to_string_lossy().contains(FILE));
+        && fs::read_link(&path).is_ok_and(|file| file.to_string_lossy().contains(MEMFD_NAME));
     is_ours.then_some(path)
 }
 
-fn take_over(descriptor: &str) -> io::Result<Vec<OsString>> {
+fn read_inherited(descriptor: &str) -> io::Result<Vec<OsString>> {
     let mut file = File::options().read(true).write(true).open(descriptor)?;
     let mut bytes = Vec::new();
     file.read_to_end(&mut bytes)?;
@@ -66,25 +66,25 @@ fn take_over(descriptor: &str) -> io::Result<Vec<OsString>> {
 }
 
 /// Re-executes this program. Returns only on failure.
-fn start_anew(arguments: &[OsString], shown: &[OsString]) -> io::Result<Infallible> {
-    let mut file = File::from(memfd_create(FILE, MemfdFlags::empty())?);
+fn reexec(arguments: &[OsString], redacted: &[OsString]) -> io::Result<Infallible> {
+    let mut file = File::from(memfd_create(MEMFD_NAME, MemfdFlags::empty())?);
     file.write_all(&arguments.join(OsStr::new("\0")).into_vec())?;
     // Make sure that the arguments can be read back through `/proc`.
     fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
     let mark = format!("{}:{}", std::process::id(), file.as_raw_fd());
     let mut command = Command::new(std::env::current_exe()?);
-    Err(command.arg0(&shown[0]).args(&shown[1..]).env(VARIABLE, mark).exec())
+    Err(command.arg0(&redacted[0]).args(&redacted[1..]).env(ARGUMENTS_ENV_VAR, mark).exec())
 }
 
 /// Returns the redacted arguments, or `None` if there is nothing to hide.
 fn hide(arguments: &[OsString]) -> Option<Vec<OsString>> {
     let serves = is_server(arguments);
-    let mut shown = arguments.to_vec();
+    let mut redacted = arguments.to_vec();
     let mut has_secrets = false;
     // The number of following arguments that are secret, and whether the next one is a value even
     // if it looks like an option.
     let (mut secret, mut is_value) = (0, false);
-    for word in shown.iter_mut().skip(1) {
+    for word in redacted.iter_mut().skip(1) {
         let text = word.to_string_lossy().into_owned();
         let Some(option) = text.strip_prefix("--").filter(|_| !is_value) else {
             if secret > 0 {
@@ -113,7 +113,7 @@ fn hide(arguments: &[OsString]) -> Option<Vec<OsString>> {
             has_secrets = true;
         }
     }
-    has_secrets.then_some(shown)
+    has_secrets.then_some(redacted)
 }
 
 /// Whether the arguments are those of a node or a sentinel, whose options are settings.
@@ -156,11 +156,11 @@ mod tests {
         ] {
             // `_` is a space within an argument.
             let words = line.split(' ').map(|word| OsString::from(word.replace('_', " ")));
-            let shown = hide(&words.collect::<Vec<_>>()).map(|shown| {
-                let words = shown.iter().map(|word| word.to_string_lossy().replace(' ', "_"));
+            let redacted = hide(&words.collect::<Vec<_>>()).map(|redacted| {
+                let words = redacted.iter().map(|word| word.to_string_lossy().replace(' ', "_"));
                 words.collect::<Vec<_>>().join(" ").replace(HIDDEN, "#")
             });
-            assert_eq!(shown.as_deref(), want, "{line}");
+            assert_eq!(redacted.as_deref(), want, "{line}");
         }
     }
 }

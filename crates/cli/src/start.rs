@@ -53,12 +53,12 @@ fn try_run(role: Role, arguments: &[String]) -> anyhow::Result<()> {
     if config.settings().daemonize {
         return detach(role, arguments);
     }
-    log::outlive_hangups()?;
+    log::handle_sighup()?;
     // Make the path absolute before the process changes to its data directory.
     let file = fs::canonicalize(&file).map_or(file, |path| path.display().to_string());
     let config = find_gateway(prepare_folder(role, config)?)?;
     let settings = Arc::clone(config.settings());
-    log::begin(&settings)?;
+    log::init(&settings)?;
     // Version 0.2 wrote passwords to it without changing its mode.
     if fs::metadata(&file).is_ok_and(|file| file.is_file())
         && read_file(&file)
@@ -173,10 +173,10 @@ fn read_files(path: &str) -> Result<Vec<(String, Vec<u8>)>, String> {
 }
 
 fn read_file(path: &str) -> Result<Vec<u8>, String> {
-    let say = |error: std::io::Error| format!("{path}: {error}");
-    let file = fs::File::open(path).map_err(say)?;
+    let with_path = |error: std::io::Error| format!("{path}: {error}");
+    let file = fs::File::open(path).map_err(with_path)?;
     let mut bytes = Vec::new();
-    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(say)?;
+    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(with_path)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(format!("{path}: longer than {FILE_BYTES_MAX} bytes"));
     }
@@ -186,20 +186,20 @@ fn read_file(path: &str) -> Result<Vec<u8>, String> {
 /// Makes `dir` absolute, and checks that it is writable if anything will be stored there.
 fn prepare_folder(role: Role, mut config: Config) -> anyhow::Result<Config> {
     let dir = config.settings().dir.clone();
-    let complain = || format!("the directory '{dir}' (option 'dir') cannot be used");
-    fs::create_dir_all(&dir).with_context(complain)?;
-    let absolute = fs::canonicalize(&dir).with_context(complain)?;
-    if role == Role::Sentinel || keeps_something(config.settings()) {
+    let dir_error = || format!("the directory '{dir}' (option 'dir') cannot be used");
+    fs::create_dir_all(&dir).with_context(dir_error)?;
+    let absolute = fs::canonicalize(&dir).with_context(dir_error)?;
+    if role == Role::Sentinel || writes_to_dir(config.settings()) {
         let probe = absolute.join(format!(".writable-{}", std::process::id()));
-        fs::write(&probe, b"").and_then(|()| fs::remove_file(&probe)).with_context(complain)?;
+        fs::write(&probe, b"").and_then(|()| fs::remove_file(&probe)).with_context(dir_error)?;
     }
     let text = absolute.to_str().with_context(|| format!("'{dir}' is not a UTF-8 path"))?;
-    config.resolve("dir", text).with_context(complain)?;
+    config.resolve("dir", text).with_context(dir_error)?;
     Ok(config)
 }
 
 /// Whether a data node with these settings writes to its data directory. A pure cache does not.
-fn keeps_something(settings: &Settings) -> bool {
+fn writes_to_dir(settings: &Settings) -> bool {
     !settings.save.is_empty()
         || settings.appendonly
         || settings.cluster_enabled

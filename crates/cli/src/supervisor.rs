@@ -5,21 +5,21 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 /// Environment variable with the path of systemd's socket.
-const VARIABLE: &str = "NOTIFY_SOCKET";
+const SOCKET_ENV_VAR: &str = "NOTIFY_SOCKET";
 
 /// Notifies the supervisor of readiness, if the `supervised` setting enables that.
 pub(crate) fn ready(supervised: &str) {
     if !["auto", "systemd"].contains(&supervised) {
         return;
     }
-    match std::env::var(VARIABLE) {
+    match std::env::var(SOCKET_ENV_VAR) {
         Ok(path) => {
             if let Err(error) = notify(&path, "READY=1\nSTATUS=Ready to accept connections\n") {
                 tracing::warn!("cannot notify systemd that this process is ready: {error}");
             }
         }
         Err(_) if supervised == "systemd" => tracing::warn!(
-            "systemd supervision requested or auto-detected, but {VARIABLE} is not set: does the unit \
+            "systemd supervision requested or auto-detected, but {SOCKET_ENV_VAR} is not set: does the unit \
              have Type=notify?"
         ),
         Err(_) => {}

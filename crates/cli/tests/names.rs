@@ -13,7 +13,7 @@ fn run_as(name: &str, arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn who_calls_it_redis_gets_the_command_line_of_redis() {
+fn redis_names_select_the_redis_command_line() {
     for (name, arguments, code, wanted) in [
         ("slotward", &["--version"][..], 0, "slotward 0."),
         ("redis-server", &["--version"], 0, "Slotward server v="),

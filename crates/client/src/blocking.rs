@@ -33,10 +33,10 @@ pub trait Stream: Read + Write + Send {}
 impl<S: Read + Write + Send> Stream for S {}
 
 /// Connects to the first resolved address that accepts within `timeout`.
-pub fn reach(address: &str, patience: Duration) -> std::io::Result<TcpStream> {
+pub fn connect_tcp(address: &str, timeout: Duration) -> std::io::Result<TcpStream> {
     let mut last = std::io::Error::new(ErrorKind::NotFound, "the name has no address");
     for resolved in address.to_socket_addrs()? {
-        match TcpStream::connect_timeout(&resolved, patience) {
+        match TcpStream::connect_timeout(&resolved, timeout) {
             Ok(stream) => return Ok(stream),
             Err(error) => last = error,
         }
@@ -53,7 +53,7 @@ pub struct Client {
 
 impl Client {
     /// Creates a client on an existing stream. `address` labels it in errors.
-    pub fn over(address: &str, stream: Box<dyn Stream>) -> Client {
+    pub fn from_stream(address: &str, stream: Box<dyn Stream>) -> Client {
         let decoder = ReplyDecoder::new(REPLY_BYTES_MAX);
         Client { address: address.to_owned(), stream, decoder }
     }

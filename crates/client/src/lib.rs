@@ -22,7 +22,7 @@ const REPLY_BYTES_MAX: usize = 1 << 20;
 pub struct RespClient<S> {
     stream: S,
     decoder: ReplyDecoder,
-    patience: Duration,
+    io_timeout: Duration,
 }
 
 impl RespClient<Wire> {
@@ -33,24 +33,24 @@ impl RespClient<Wire> {
     pub async fn connect(
         tls: Option<&Tls>,
         (host, port): (&str, u16),
-        connecting: Duration,
-        patience: Duration,
+        connect_timeout: Duration,
+        io_timeout: Duration,
     ) -> io::Result<RespClient<Wire>> {
-        let stream = timeout(connecting, slotward_tls::connect(tls, host, port)).await??;
-        Ok(RespClient::new(stream, patience))
+        let stream = timeout(connect_timeout, slotward_tls::connect(tls, host, port)).await??;
+        Ok(RespClient::new(stream, io_timeout))
     }
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> RespClient<S> {
     /// Wraps a stream. `io_timeout` applies separately to sending a request and to receiving its
     /// reply.
-    pub fn new(stream: S, patience: Duration) -> RespClient<S> {
-        RespClient { stream, decoder: ReplyDecoder::new(REPLY_BYTES_MAX), patience }
+    pub fn new(stream: S, io_timeout: Duration) -> RespClient<S> {
+        RespClient { stream, decoder: ReplyDecoder::new(REPLY_BYTES_MAX), io_timeout }
     }
 
     /// Sets the maximum reply size, in bytes.
     #[must_use]
-    pub fn with_replies_of(mut self, bytes_max: usize) -> RespClient<S> {
+    pub fn with_max_reply_bytes(mut self, bytes_max: usize) -> RespClient<S> {
         self.decoder = ReplyDecoder::new(bytes_max);
         self
     }
@@ -76,8 +76,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespClient<S> {
         }
         let words = [b"AUTH".as_slice(), user, password];
         let reply = match user.is_empty() {
-            true => self.ask(&[words[0], password]).await?,
-            false => self.ask(&words).await?,
+            true => self.request(&[words[0], password]).await?,
+            false => self.request(&words).await?,
         };
         Ok(if let Value::Error(text) = reply { Some(text) } else { None })
     }
@@ -93,24 +93,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespClient<S> {
             self.stream.write_all(&bytes).await?;
             self.stream.flush().await
         };
-        timeout(self.patience, writing).await?
+        timeout(self.io_timeout, writing).await?
     }
 
     /// Sends a request and waits for the reply.
     ///
     /// # Errors
     /// On an I/O error or timeout. An error reply is returned as [`Value::Error`].
-    pub async fn ask<T: AsRef<[u8]>>(&mut self, words: &[T]) -> io::Result<Value> {
+    pub async fn request<T: AsRef<[u8]>>(&mut self, words: &[T]) -> io::Result<Value> {
         self.send(words).await?;
-        timeout(self.patience, self.read()).await?
+        timeout(self.io_timeout, self.read()).await?
     }
 
     /// Sends a request whose reply is a string.
     ///
     /// # Errors
     /// As [`RespClient::request`], and on an error reply.
-    pub async fn ask_text<T: AsRef<[u8]>>(&mut self, words: &[T]) -> io::Result<String> {
-        match self.ask(words).await? {
+    pub async fn request_text<T: AsRef<[u8]>>(&mut self, words: &[T]) -> io::Result<String> {
+        match self.request(words).await? {
             Value::Error(text) => Err(io::Error::other(text)),
             reply => reply
                 .as_str()
@@ -132,7 +132,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespClient<S> {
     ///
     /// # Errors
     /// As [`RespClient::read`].
-    pub async fn exchange(&mut self, commands: &[u8], count: usize) -> io::Result<Vec<Value>> {
+    pub async fn pipeline(&mut self, commands: &[u8], count: usize) -> io::Result<Vec<Value>> {
         let (mut reader, mut writer) = tokio::io::split(&mut self.stream);
         let decoder = &mut self.decoder;
         let reading = async {
@@ -171,7 +171,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(5);
+    const TIMEOUT: Duration = Duration::from_secs(5);
 
     fn run<R>(test: impl Future<Output = R>) -> R {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
@@ -187,10 +187,10 @@ mod tests {
     }
 
     #[test]
-    fn a_server_says_why_it_refuses_a_password() {
+    fn log_in_returns_the_auth_error() {
         run(async {
             let (stream, mut server) = duplex(1024);
-            let mut client = RespClient::new(stream, PATIENCE);
+            let mut client = RespClient::new(stream, TIMEOUT);
             let request = "*3\r\n$4\r\nAUTH\r\n$3\r\nbob\r\n$1\r\nx\r\n";
             let serving = serve(&mut server, request, "-WRONGPASS no\r\n");
             let (outcome, ()) = tokio::join!(client.log_in(b"bob", b"x"), serving);
@@ -201,24 +201,24 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_the_last_reply_stays_with_the_stream() {
+    fn into_parts_returns_unread_bytes() {
         run(async {
             let (stream, mut server) = duplex(1024);
-            let mut client = RespClient::new(stream, PATIENCE);
+            let mut client = RespClient::new(stream, TIMEOUT);
             let serving = serve(&mut server, "*1\r\n$4\r\nTAKE\r\n", "+OK\r\n17 1\n");
-            let (text, ()) = tokio::join!(client.ask_text(&["TAKE"]), serving);
+            let (text, ()) = tokio::join!(client.request_text(&["TAKE"]), serving);
             assert_eq!(text.expect("an answer"), "OK");
             assert_eq!(client.into_parts().1, b"17 1\n");
         });
     }
 
     #[test]
-    fn many_commands_and_replies_pass_each_other() {
+    fn large_pipeline_does_not_deadlock() {
         run(async {
             // Neither side's buffer holds all of it.
             let (stream, server) = duplex(64);
             let (mut reader, mut writer) = tokio::io::split(server);
-            let mut client = RespClient::new(stream, PATIENCE);
+            let mut client = RespClient::new(stream, TIMEOUT);
             let (mut commands, count) = (Vec::new(), 1000);
             (0..count).for_each(|_| encode_command(&mut commands, [&b"PING"[..]]));
             let serving = async {
@@ -230,7 +230,7 @@ mod tests {
                 }
             };
             let replies = tokio::select! {
-                replies = client.exchange(&commands, count) => replies,
+                replies = client.pipeline(&commands, count) => replies,
                 () = serving => unreachable!("the client goes first"),
             };
             assert_eq!(replies.expect("replies"), vec![Value::Simple("PONG".to_owned()); count]);
@@ -238,10 +238,11 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_server_is_given_up() {
+    fn unresponsive_server_times_out() {
         run(async {
             let (stream, _silent) = duplex(1024);
-            let outcome = RespClient::new(stream, Duration::from_millis(1)).ask(&["PING"]).await;
+            let outcome =
+                RespClient::new(stream, Duration::from_millis(1)).request(&["PING"]).await;
             assert_eq!(outcome.expect_err("no answer").kind(), io::ErrorKind::TimedOut);
         });
     }

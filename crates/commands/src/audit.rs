@@ -21,16 +21,16 @@ const ARGS_MAX: usize = 16;
 
 /// Per-command rate limiter for audit lines.
 #[derive(Debug, Default)]
-pub struct AuditLimit(BTreeMap<CommandId, Minute>);
+pub struct AuditLimit(BTreeMap<CommandId, RateWindow>);
 
 #[derive(Debug)]
-struct Minute {
+struct RateWindow {
     began: UnixMillis,
     lines: u32,
-    left_out: u64,
+    suppressed: u64,
 }
 
-impl Minute {
+impl RateWindow {
     /// The window also ends if the clock goes backwards.
     fn is_over(&self, now: UnixMillis) -> bool {
         !(0..MINUTE_MS).contains(&(now.0 - self.began.0))
@@ -39,32 +39,32 @@ impl Minute {
 
 impl AuditLimit {
     /// Whether to log this execution. Otherwise it is counted as suppressed.
-    pub fn admits(&mut self, id: CommandId, now: UnixMillis) -> bool {
-        let new = Minute { began: now, lines: 0, left_out: 0 };
+    pub fn should_log(&mut self, id: CommandId, now: UnixMillis) -> bool {
+        let new = RateWindow { began: now, lines: 0, suppressed: 0 };
         let minute = self.0.entry(id).or_insert(new);
         if minute.is_over(now) {
             (minute.began, minute.lines) = (now, 0);
         }
-        let has_room = minute.lines < LINES_PER_MINUTE;
-        if has_room {
+        let within_limit = minute.lines < LINES_PER_MINUTE;
+        if within_limit {
             minute.lines += 1;
         } else {
-            minute.left_out += 1;
+            minute.suppressed += 1;
         }
-        has_room
+        within_limit
     }
 
     /// Takes the per-command counts of suppressed lines from finished windows. Call periodically.
-    pub fn take_left_out(&mut self, now: UnixMillis) -> Vec<(CommandId, u64)> {
-        let mut left_out = Vec::new();
+    pub fn take_suppressed(&mut self, now: UnixMillis) -> Vec<(CommandId, u64)> {
+        let mut suppressed = Vec::new();
         self.0.retain(|id, minute| {
             let is_over = minute.is_over(now);
-            if is_over && minute.left_out > 0 {
-                left_out.push((*id, minute.left_out));
+            if is_over && minute.suppressed > 0 {
+                suppressed.push((*id, minute.suppressed));
             }
             !is_over
         });
-        left_out
+        suppressed
     }
 }
 
@@ -74,7 +74,7 @@ pub fn audited_text(registry: &Registry, id: CommandId, argv: Args<'_>) -> Strin
     let words = name.split('|').count();
     let mut text = name.replace('|', " ");
     let secrets = &registry.command(id).secrets;
-    for arg in secrets.shown_to_operators(argv).skip(words).take(ARGS_MAX) {
+    for arg in secrets.redacted_for_audit(argv).skip(words).take(ARGS_MAX) {
         text.push(' ');
         text.push_str(&String::from_utf8_lossy(&arg[..arg.len().min(ARG_BYTES_MAX)]));
         if arg.len() > ARG_BYTES_MAX {
@@ -108,25 +108,25 @@ mod tests {
     use crate::secrets::Secrets;
 
     #[test]
-    fn a_storm_of_one_command_is_counted_and_hides_no_other() {
+    fn rate_limit_is_per_command() {
         let (storm, other) = (CommandId(1), CommandId(2));
         let mut limit = AuditLimit::default();
-        let lines = (0..1000).filter(|ms| limit.admits(storm, UnixMillis(*ms))).count();
+        let lines = (0..1000).filter(|ms| limit.should_log(storm, UnixMillis(*ms))).count();
         assert_eq!(lines, LINES_PER_MINUTE as usize);
-        assert!(limit.admits(other, UnixMillis(1000)));
-        assert!(limit.take_left_out(UnixMillis(59_999)).is_empty(), "the minute is not over");
-        let left_out = 1000 - u64::from(LINES_PER_MINUTE);
-        assert_eq!(limit.take_left_out(UnixMillis(60_000)), [(storm, left_out)]);
-        assert!(limit.take_left_out(UnixMillis(200_000)).is_empty(), "it is said once");
-        assert!(limit.0.is_empty() && limit.admits(storm, UnixMillis(200_000)));
+        assert!(limit.should_log(other, UnixMillis(1000)));
+        assert!(limit.take_suppressed(UnixMillis(59_999)).is_empty(), "the minute is not over");
+        let suppressed = 1000 - u64::from(LINES_PER_MINUTE);
+        assert_eq!(limit.take_suppressed(UnixMillis(60_000)), [(storm, suppressed)]);
+        assert!(limit.take_suppressed(UnixMillis(200_000)).is_empty(), "it is said once");
+        assert!(limit.0.is_empty() && limit.should_log(storm, UnixMillis(200_000)));
     }
 
     #[test]
-    fn what_a_minute_left_out_is_said_even_if_the_next_has_begun() {
+    fn suppressed_count_survives_into_the_next_window() {
         let mut limit = AuditLimit::default();
-        (0..=LINES_PER_MINUTE).for_each(|_| _ = limit.admits(CommandId(1), UnixMillis(0)));
-        assert!(limit.admits(CommandId(1), UnixMillis(60_000)));
-        assert_eq!(limit.take_left_out(UnixMillis(120_000)), [(CommandId(1), 1)]);
+        (0..=LINES_PER_MINUTE).for_each(|_| _ = limit.should_log(CommandId(1), UnixMillis(0)));
+        assert!(limit.should_log(CommandId(1), UnixMillis(60_000)));
+        assert_eq!(limit.take_suppressed(UnixMillis(120_000)), [(CommandId(1), 1)]);
     }
 
     #[test]

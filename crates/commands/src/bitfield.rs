@@ -3,6 +3,7 @@
 use slotward_keyspace::Key;
 use slotward_resp::Args;
 
+use crate::access_scope::AccessScope;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group, Run};
@@ -10,7 +11,6 @@ use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::keys::{Access, Keys};
 use crate::number::parse_integer;
-use crate::reach::Reach;
 
 const GET: Arg =
     Arg::block("get-block", &[Arg::string("encoding"), Arg::integer("offset")]).token("GET");
@@ -46,7 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         flags: Flags::WRITE.and(Flags::DENYOOM),
         group: Group::Bitmap,
         keys: &[Keys::at(1, Access::READ_UPDATE.and(Access::VARIABLE))],
-        reach: Reach::access(access_of_bitfield),
+        scope: AccessScope::access(access_of_bitfield),
         args: &[
             Arg::key("key"),
             Arg::one_of("operation", &[GET, Arg::block("write", &[OVERFLOW, WRITE])])
@@ -84,7 +84,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// The width and signedness of an integer field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Form {
+struct FieldType {
     signed: bool,
     /// 1 to 63, or 64 if signed.
     bits: usize,
@@ -102,7 +102,7 @@ enum Overflow {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Act {
+enum Action {
     Get,
     Set(i64),
     Add(i64),
@@ -110,15 +110,15 @@ enum Act {
 
 #[derive(Debug, Clone, Copy)]
 struct Op {
-    form: Form,
+    field_type: FieldType,
     /// The first bit.
     at: usize,
-    act: Act,
+    action: Action,
     overflow: Overflow,
 }
 
-impl Form {
-    fn parse(text: &[u8]) -> Option<Form> {
+impl FieldType {
+    fn parse(text: &[u8]) -> Option<FieldType> {
         let (sign, digits) = text.split_first()?;
         let signed = match sign {
             b'i' => true,
@@ -126,8 +126,8 @@ impl Form {
             _ => return None,
         };
         let bits = usize::try_from(parse_integer(digits)?).ok()?;
-        let most = if signed { 64 } else { 63 };
-        (1..=most).contains(&bits).then_some(Form { signed, bits })
+        let max_bits = if signed { 64 } else { 63 };
+        (1..=max_bits).contains(&bits).then_some(FieldType { signed, bits })
     }
 
     /// Interprets the low bits of `raw` as a value of this type.
@@ -168,9 +168,9 @@ impl Form {
 
     fn write(self, bytes: &mut [u8], at: usize, value: i64) {
         for bit in 0..self.bits {
-            let (place, mask) = ((at + bit) / 8, 0x80 >> ((at + bit) % 8));
+            let (index, mask) = ((at + bit) / 8, 0x80 >> ((at + bit) % 8));
             let on = value as u64 >> (self.bits - 1 - bit) & 1 == 1;
-            bytes[place] = if on { bytes[place] | mask } else { bytes[place] & !mask };
+            bytes[index] = if on { bytes[index] | mask } else { bytes[index] & !mask };
         }
     }
 }
@@ -179,29 +179,29 @@ impl Op {
     /// Applies the operation and returns the reply and whether the value changed. For writes,
     /// `bytes` must be long enough.
     fn apply(&self, bytes: &mut [u8]) -> (Option<i64>, bool) {
-        let old = self.form.read(bytes, self.at);
-        let (exact, returns_old) = match self.act {
-            Act::Get => return (Some(old), false),
+        let old = self.field_type.read(bytes, self.at);
+        let (exact, returns_old) = match self.action {
+            Action::Get => return (Some(old), false),
             // An unsigned field reinterprets a negative value as a `u64`.
-            Act::Set(value) if !self.form.signed => (i128::from(value as u64), true),
-            Act::Set(value) => (i128::from(value), true),
-            Act::Add(increment) => (i128::from(old) + i128::from(increment), false),
+            Action::Set(value) if !self.field_type.signed => (i128::from(value as u64), true),
+            Action::Set(value) => (i128::from(value), true),
+            Action::Add(increment) => (i128::from(old) + i128::from(increment), false),
         };
-        let Some(new) = self.form.fit(exact, self.overflow) else { return (None, false) };
-        self.form.write(bytes, self.at, new);
+        let Some(new) = self.field_type.fit(exact, self.overflow) else { return (None, false) };
+        self.field_type.write(bytes, self.at, new);
         (Some(if returns_old { old } else { new }), new != old)
     }
 
     /// Minimum string length for this write.
     fn bytes_needed(&self) -> usize {
-        (self.at + self.form.bits).div_ceil(8)
+        (self.at + self.field_type.bits).div_ceil(8)
     }
 }
 
-fn offset(call: &Call<'_>, index: usize, form: Form) -> Result<usize, CmdError> {
+fn offset(call: &Call<'_>, index: usize, field_type: FieldType) -> Result<usize, CmdError> {
     let text = call.arg(index);
     let (digits, step) = match text.split_first() {
-        Some((b'#', digits)) => (digits, form.bits),
+        Some((b'#', digits)) => (digits, field_type.bits),
         _ => (text, 1),
     };
     let at = parse_integer(digits).and_then(|number| usize::try_from(number).ok());
@@ -220,7 +220,7 @@ fn overflow(word: &[u8]) -> Result<Overflow, CmdError> {
 }
 
 fn parse(call: &Call<'_>) -> Result<Vec<Op>, CmdError> {
-    const BAD_FORM: CmdError = CmdError::text(
+    const BAD_FIELD_TYPE: CmdError = CmdError::text(
         "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported \
          but i64 is.",
     );
@@ -239,14 +239,14 @@ fn parse(call: &Call<'_>) -> Result<Vec<Op>, CmdError> {
         if !is_write && !is_get {
             return Err(CmdError::Syntax);
         }
-        let form = Form::parse(call.arg(index + 1)).ok_or(BAD_FORM)?;
-        let at = offset(call, index + 2, form)?;
-        let act = match is_write {
-            false => Act::Get,
-            true if is_set => Act::Set(call.int(index + 3)?),
-            true => Act::Add(call.int(index + 3)?),
+        let field_type = FieldType::parse(call.arg(index + 1)).ok_or(BAD_FIELD_TYPE)?;
+        let at = offset(call, index + 2, field_type)?;
+        let action = match is_write {
+            false => Action::Get,
+            true if is_set => Action::Set(call.int(index + 3)?),
+            true => Action::Add(call.int(index + 3)?),
         };
-        ops.push(Op { form, at, act, overflow: mode });
+        ops.push(Op { field_type, at, action, overflow: mode });
         index += if is_write { 4 } else { 3 };
     }
     Ok(ops)
@@ -268,10 +268,10 @@ fn access_of_bitfield(argv: Args<'_>) -> Access {
 fn bitfield(call: &mut Call<'_>) -> Result<(), CmdError> {
     let ops = parse(call)?;
     let key = call.key(1);
-    if ops.iter().all(|op| op.act == Act::Get) {
+    if ops.iter().all(|op| op.action == Action::Get) {
         return read_all(call, &key, &ops);
     }
-    let writing = ops.iter().filter(|op| op.act != Act::Get);
+    let writing = ops.iter().filter(|op| op.action != Action::Get);
     let needed = writing.map(Op::bytes_needed).max().unwrap_or(0);
     let (replies, changes) = call.db.string_edit(&key, |bytes| {
         let grows = bytes.len() < needed;
@@ -297,7 +297,7 @@ fn bitfield(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn bitfield_ro(call: &mut Call<'_>) -> Result<(), CmdError> {
     let ops = parse(call)?;
-    if ops.iter().any(|op| op.act != Act::Get) {
+    if ops.iter().any(|op| op.action != Action::Get) {
         return Err(CmdError::text("ERR BITFIELD_RO only supports the GET subcommand"));
     }
     let key = call.key(1);
@@ -305,7 +305,7 @@ fn bitfield_ro(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn read_all(call: &mut Call<'_>, key: &Key<'_>, ops: &[Op]) -> Result<(), CmdError> {
-    let read = |bytes: &[u8]| ops.iter().map(|op| op.form.read(bytes, op.at)).collect();
+    let read = |bytes: &[u8]| ops.iter().map(|op| op.field_type.read(bytes, op.at)).collect();
     let numbers: Vec<i64> = match call.db.string(key)? {
         Some(value) => value.with_bytes(read),
         None => read(&[]),
@@ -321,7 +321,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn forms_have_limits() {
+    fn field_widths_are_limited() {
         for (text, want) in [
             ("u1", Some((false, 1))),
             ("u63", Some((false, 63))),
@@ -334,14 +334,15 @@ mod tests {
             ("u08", None),
             ("", None),
         ] {
-            let form = Form::parse(text.as_bytes()).map(|form| (form.signed, form.bits));
-            assert_eq!(form, want, "{text:?}");
+            let field_type = FieldType::parse(text.as_bytes())
+                .map(|field_type| (field_type.signed, field_type.bits));
+            assert_eq!(field_type, want, "{text:?}");
         }
     }
 
     #[test]
-    fn what_does_not_fit_is_treated_as_asked() {
-        for (why, form, exact, wrapped, saturated) in [
+    fn overflow_follows_the_policy() {
+        for (why, field_type, exact, wrapped, saturated) in [
             ("unsigned above", "u8", 256, 0, 255),
             ("unsigned below", "u8", -1, 255, 0),
             ("signed above", "i8", 128, -128, 127),
@@ -351,27 +352,27 @@ mod tests {
             ("the widest below", "i64", i128::from(i64::MIN) * 2, 0, i64::MIN),
             ("the widest unsigned", "u63", 1 << 63, 0, i64::MAX),
         ] {
-            let form = Form::parse(form.as_bytes()).unwrap();
-            assert_eq!(form.fit(exact, Overflow::Wrap), Some(wrapped), "{why}");
-            assert_eq!(form.fit(exact, Overflow::Saturate), Some(saturated), "{why}");
-            assert_eq!(form.fit(exact, Overflow::Fail), None, "{why}");
+            let field_type = FieldType::parse(field_type.as_bytes()).unwrap();
+            assert_eq!(field_type.fit(exact, Overflow::Wrap), Some(wrapped), "{why}");
+            assert_eq!(field_type.fit(exact, Overflow::Saturate), Some(saturated), "{why}");
+            assert_eq!(field_type.fit(exact, Overflow::Fail), None, "{why}");
         }
     }
 
     proptest! {
         #[test]
-        fn an_integer_reads_back_and_its_neighbours_stay(
+        fn field_round_trips_and_preserves_adjacent_bits(
             mut bytes in prop::collection::vec(any::<u8>(), 20),
             at in 0usize..90,
             signed: bool,
             bits in 1usize..=63,
             value: i64,
         ) {
-            let form = Form { signed, bits };
-            let value = form.of_bits(value as u64);
+            let field_type = FieldType { signed, bits };
+            let value = field_type.of_bits(value as u64);
             let before = bytes.clone();
-            form.write(&mut bytes, at, value);
-            prop_assert_eq!(form.read(&bytes, at), value);
+            field_type.write(&mut bytes, at, value);
+            prop_assert_eq!(field_type.read(&bytes, at), value);
             let bit = |bytes: &[u8], at: usize| bytes[at / 8] >> (7 - at % 8) & 1;
             for other in (0..160).filter(|bit| !(at..at + bits).contains(bit)) {
                 prop_assert_eq!(bit(&bytes, other), bit(&before, other));

@@ -169,13 +169,13 @@ fn getbit(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 /// A range of a string, in bytes or bits.
-struct Part {
+struct BitRange {
     start: i64,
     end: i64,
     in_bits: bool,
 }
 
-impl Part {
+impl BitRange {
     /// Converts a length in bytes to the range's unit.
     fn units(&self, len: usize) -> usize {
         if self.in_bits { len * 8 } else { len }
@@ -198,17 +198,17 @@ fn unit(call: &Call<'_>, index: usize) -> Result<bool, CmdError> {
 }
 
 fn bitcount(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let part = match call.argv.len() {
-        2 => Part { start: 0, end: -1, in_bits: false },
-        4 | 5 => Part { start: call.int(2)?, end: call.int(3)?, in_bits: unit(call, 4)? },
+    let bounds = match call.argv.len() {
+        2 => BitRange { start: 0, end: -1, in_bits: false },
+        4 | 5 => BitRange { start: call.int(2)?, end: call.int(3)?, in_bits: unit(call, 4)? },
         _ => return Err(CmdError::Syntax),
     };
     let key = call.key(1);
     let count = call.db.string(&key)?.map_or(0, |value| {
         value.with_bytes(|bytes| {
-            let range = byte_range(part.start, part.end, part.units(bytes.len()));
+            let range = byte_range(bounds.start, bounds.end, bounds.units(bytes.len()));
             range.map_or(0, |range| {
-                let (first, last) = part.bits(range);
+                let (first, last) = bounds.bits(range);
                 count_ones(bytes, first, last)
             })
         })
@@ -248,14 +248,14 @@ fn bitpos(call: &mut Call<'_>) -> Result<(), CmdError> {
     let start = if argc > 3 { call.int(3)? } else { 0 };
     let in_bits = unit(call, 5)?;
     let end = if argc > 4 { call.int(4)? } else { -1 };
-    let part = Part { start, end, in_bits };
+    let bounds = BitRange { start, end, in_bits };
     let key = call.key(1);
     let position = match call.db.string(&key)? {
         None if wanted => -1,
         None => 0,
         Some(value) => value.with_bytes(|bytes| {
-            let range = clamped_range(part.start, part.end, part.units(bytes.len()));
-            let Some((first, last)) = range.map(|range| part.bits(range)) else { return -1 };
+            let range = clamped_range(bounds.start, bounds.end, bounds.units(bytes.len()));
+            let Some((first, last)) = range.map(|range| bounds.bits(range)) else { return -1 };
             match first_bit(bytes, wanted, first, last) {
                 Some(position) => position as i64,
                 // Without an end the string counts as followed by zeros.
@@ -338,13 +338,13 @@ impl BitOp {
     }
 
     /// Whether the first source is compared with the union of the others.
-    fn sets_first_apart(self) -> bool {
+    fn treats_first_separately(self) -> bool {
         matches!(self, BitOp::Diff | BitOp::Diff1 | BitOp::AndOr)
     }
 }
 
 /// Accumulator for `BITOP` sources. Shorter strings are zero-padded.
-struct Combined {
+struct BitOpAccumulator {
     op: BitOp,
     /// The first source, for operations that treat it separately.
     first: Option<Vec<u8>>,
@@ -353,13 +353,13 @@ struct Combined {
     twice: Vec<u8>,
 }
 
-impl Combined {
-    fn new(op: BitOp) -> Combined {
-        Combined { op, first: None, result: None, twice: Vec::new() }
+impl BitOpAccumulator {
+    fn new(op: BitOp) -> BitOpAccumulator {
+        BitOpAccumulator { op, first: None, result: None, twice: Vec::new() }
     }
 
     fn add(&mut self, bytes: &[u8]) {
-        if self.op.sets_first_apart() && self.first.is_none() {
+        if self.op.treats_first_separately() && self.first.is_none() {
             self.first = Some(bytes.to_vec());
             return;
         }
@@ -414,7 +414,7 @@ impl Combined {
 fn bitop(call: &mut Call<'_>) -> Result<(), CmdError> {
     let op = BitOp::parse(call.arg(1)).ok_or(CmdError::Syntax)?;
     op.check_sources(call.argv.len() - 3)?;
-    let mut combined = Combined::new(op);
+    let mut combined = BitOpAccumulator::new(op);
     for index in 3..call.argv.len() {
         let key = call.key(index);
         match call.db.string(&key)? {
@@ -446,7 +446,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn bits_are_counted_and_found_as_one_by_one(
+        fn count_and_search_match_a_naive_model(
             bytes in prop::collection::vec(any::<u8>(), 1..40),
             a in 0usize..320,
             b in 0usize..320,
@@ -462,7 +462,7 @@ mod tests {
         }
 
         #[test]
-        fn strings_are_combined_as_bit_by_bit(
+        fn bitop_matches_a_naive_model(
             sources in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..80), 1..5),
         ) {
             let len = sources.iter().map(Vec::len).max().unwrap_or(0);
@@ -484,7 +484,7 @@ mod tests {
                 (BitOp::One, &once),
             ];
             for (op, slow) in cases {
-                let mut combined = Combined::new(op);
+                let mut combined = BitOpAccumulator::new(op);
                 sources.iter().for_each(|source| combined.add(source));
                 let slow: Vec<u8> = (0..len).map(slow).collect();
                 prop_assert_eq!(combined.finish(), slow, "{:?}", op);

@@ -6,7 +6,7 @@
 use slotward_types::{prefetch, widened};
 
 /// Number of bytes scanned between early-exit checks.
-const PIECE: usize = 256;
+const CHUNK_BYTES: usize = 256;
 
 widened! {
     /// Counts the set bits.
@@ -29,22 +29,22 @@ widened! {
 
 #[inline(always)]
 fn count_plain(bytes: &[u8]) -> usize {
-    const LINE: usize = 64;
+    const CACHE_LINE: usize = 64;
     /// The hardware prefetcher does not cross page boundaries.
-    const AHEAD: usize = 4096;
-    let (pieces, rest) = bytes.as_chunks::<{ 2 * PIECE }>();
-    let mut count = count_few(rest);
-    for piece in pieces {
-        for line in piece.as_chunks::<LINE>().0 {
-            prefetch(line.as_ptr().wrapping_add(AHEAD));
+    const PREFETCH_DISTANCE: usize = 4096;
+    let (chunks, rest) = bytes.as_chunks::<{ 2 * CHUNK_BYTES }>();
+    let mut count = count_short(rest);
+    for chunk in chunks {
+        for line in chunk.as_chunks::<CACHE_LINE>().0 {
+            prefetch(line.as_ptr().wrapping_add(PREFETCH_DISTANCE));
         }
-        count += count_few(piece);
+        count += count_short(chunk);
     }
     count
 }
 
 #[inline(always)]
-fn count_few(bytes: &[u8]) -> usize {
+fn count_short(bytes: &[u8]) -> usize {
     let (words, rest) = bytes.as_chunks::<8>();
     let words = words.iter().map(|word| u64::from_ne_bytes(*word).count_ones() as usize);
     words.sum::<usize>() + rest.iter().map(|byte| byte.count_ones() as usize).sum::<usize>()
@@ -52,10 +52,11 @@ fn count_few(bytes: &[u8]) -> usize {
 
 #[inline(always)]
 fn first_other_plain(bytes: &[u8], than: u8) -> Option<usize> {
-    let (pieces, _) = bytes.as_chunks::<PIECE>();
-    let same =
-        |piece: &&[u8; PIECE]| piece.iter().fold(0, |differs, byte| differs | (byte ^ than)) == 0;
-    let from = pieces.iter().take_while(same).count() * PIECE;
+    let (chunks, _) = bytes.as_chunks::<CHUNK_BYTES>();
+    let same = |chunk: &&[u8; CHUNK_BYTES]| {
+        chunk.iter().fold(0, |differs, byte| differs | (byte ^ than)) == 0
+    };
+    let from = chunks.iter().take_while(same).count() * CHUNK_BYTES;
     let rest = &bytes[from..];
     rest.iter().position(|byte| *byte != than).map(|at| from + at)
 }
@@ -98,7 +99,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn wide_and_narrow_registers_agree(
+        fn simd_and_scalar_agree(
             a in prop::collection::vec(any::<u8>(), 0..700),
             b in prop::collection::vec(any::<u8>(), 0..700),
             zeros in 0usize..600,

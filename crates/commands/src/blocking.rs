@@ -12,7 +12,7 @@
 
 use std::ops::Range;
 
-use slotward_keyspace::{Key, Kind, Wanted};
+use slotward_keyspace::{Key, Kind, WakeMask};
 use slotward_resp::OwnedArgs;
 use slotward_types::UnixMillis;
 
@@ -26,21 +26,27 @@ pub struct WaitFor {
     /// Argument indexes of the keys.
     pub keys: Range<usize>,
     /// The value that makes a key ready.
-    pub wanted: Wanted,
+    pub wanted: WakeMask,
     /// The deadline; `None` blocks forever.
     pub until: Option<UnixMillis>,
     /// The command to retry instead of the original, such as `XREAD` with `$` resolved. Its keys
     /// must be at the same indexes.
-    pub again: Option<OwnedArgs>,
+    pub retry_args: Option<OwnedArgs>,
     /// On timeout or key deletion, the client gets the handler's latest reply.
-    pub takes_less: bool,
+    pub accepts_partial: bool,
 }
 
 impl Call<'_> {
     /// Requests a retry once one of the keys holds a value of this kind.
     pub(crate) fn wait_for(&mut self, keys: Range<usize>, kind: Kind, until: Option<UnixMillis>) {
-        let wanted = Wanted::of(kind);
-        self.effects.wait_for(WaitFor { keys, wanted, until, again: None, takes_less: false });
+        let wanted = WakeMask::of(kind);
+        self.effects.wait_for(WaitFor {
+            keys,
+            wanted,
+            until,
+            retry_args: None,
+            accepts_partial: false,
+        });
     }
 
     /// Whether the key's slot is locked. Can be false only on a retry for a client blocked on
@@ -136,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_propagated_as_what_does_not() {
+    fn blocking_commands_propagate_as_non_blocking() {
         let lists = ["RPUSH {l}a 1 2 3 4 5 6 7", "BLPOP {l}x {l}a 0", "BRPOP {l}a 0"];
         let moves = ["BLMOVE {l}a {l}b LEFT RIGHT 0", "BRPOPLPUSH {l}a {l}b 0"];
         let sorted = ["ZADD z 1 a 2 b 3 c", "BZPOPMIN z 0", "BZPOPMAX z 0", "BZMPOP 0 1 z MAX"];

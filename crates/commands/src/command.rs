@@ -1,10 +1,10 @@
 //! The command table's entry type.
 
+use crate::access_scope::AccessScope;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::error::CmdError;
 use crate::keys::{Access, Keys};
-use crate::reach::Reach;
 use crate::secrets::Secrets;
 
 /// The metadata and handler of a command or subcommand.
@@ -26,7 +26,7 @@ pub struct Command {
     /// Key specifications.
     pub keys: &'static [Keys],
     /// Other resources that it accesses, such as channels and databases.
-    pub reach: Reach,
+    pub scope: AccessScope,
     /// Arguments to redact.
     pub secrets: Secrets,
     /// Argument descriptions for documentation and completion.
@@ -61,7 +61,7 @@ impl Command {
         group: Group::Generic,
         categories: &[],
         keys: &[],
-        reach: Reach::KEYS,
+        scope: AccessScope::KEYS,
         secrets: Secrets::None,
         args: &[],
         since: "",
@@ -121,9 +121,9 @@ impl Command {
         .collect();
         found.sort_by_key(|name| CATEGORIES.iter().position(|known| known == name));
         found.dedup();
-        let is_taken =
+        let is_removed =
             |name: &str| self.categories.iter().any(|other| other.strip_prefix('-') == Some(name));
-        found.retain(|name| !name.starts_with('-') && !is_taken(name));
+        found.retain(|name| !name.starts_with('-') && !is_removed(name));
         found
     }
 }
@@ -174,7 +174,7 @@ pub enum Arity {
 impl Arity {
     /// Whether `argc` satisfies the arity.
     #[inline]
-    pub const fn admits(self, argc: usize) -> bool {
+    pub const fn accepts(self, argc: usize) -> bool {
         match self {
             Arity::Exactly(count) => argc == count as usize,
             Arity::AtLeast(count) => argc >= count as usize,
@@ -261,7 +261,7 @@ impl Flags {
     /// Allowed in any state of the data set: `LOADING` and `STALE`.
     pub const ANYTIME: Flags = Flags::LOADING.and(Flags::STALE);
     /// Sent by replicas over the replication link (`REPLCONF`). Has no name on the wire.
-    pub const OF_REPLICAS: Flags = Flags(1 << 24);
+    pub const REPLICA_LINK: Flags = Flags(1 << 24);
     /// Changes whole databases at once (`FLUSHALL`, `SWAPDB`). Has no name on the wire.
     pub const WHOLE_DATABASES: Flags = Flags(1 << 25);
     /// May need to lock additional slots if compaction rules cross slots. Has no name on the wire.
@@ -274,7 +274,7 @@ impl Flags {
     pub const TOUCHES_ARBITRARY_KEYS: Flags = Flags(1 << 27);
     /// O(1) with its minimum arguments, although Redis does not mark it `FAST`. Has no name on the
     /// wire.
-    pub const BRIEF: Flags = Flags(1 << 28);
+    pub const USUALLY_FAST: Flags = Flags(1 << 28);
     /// Runs a transaction's queued commands (`EXEC`). Has no name on the wire.
     pub const RUNS_QUEUE: Flags = Flags(1 << 29);
     /// Runs even in RESP2's subscribed mode. Has no name on the wire.
@@ -291,7 +291,7 @@ impl Flags {
 
     /// Returns the intersection.
     #[must_use]
-    pub const fn common(self, other: Flags) -> Flags {
+    pub const fn intersection(self, other: Flags) -> Flags {
         Flags(self.0 & other.0)
     }
 
@@ -309,7 +309,7 @@ impl Flags {
 
     /// Whether the command reads or writes data.
     #[inline]
-    pub const fn is_of_data(self) -> bool {
+    pub const fn accesses_data(self) -> bool {
         self.has(Flags::READ) || self.has(Flags::WRITE)
     }
 

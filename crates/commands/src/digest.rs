@@ -46,9 +46,9 @@ pub fn digest_slot(db: &mut Db<'_>, slot: Slot) -> Digest {
         cursor = db.scan_slot(slot, cursor, &mut |entry: EntryRef<'_>| {
             let value = match entry.value {
                 // Replicas, and masters that may not write, still store expired fields.
-                ValueRef::Hash(hash) if due_at.is_some_and(|now| hash.has_due(now)) => {
+                ValueRef::Hash(hash) if due_at.is_some_and(|now| hash.has_expired_fields(now)) => {
                     let mut shown = hash.clone();
-                    due_at.into_iter().for_each(|now| drop(shown.take_due(now)));
+                    due_at.into_iter().for_each(|now| drop(shown.take_expired(now)));
                     digest_value(ValueRef::Hash(&shown), entry.expires_at)
                 }
                 value => digest_value(value, entry.expires_at),
@@ -184,7 +184,7 @@ mod tests {
     use crate::testing::Node;
 
     #[test]
-    fn fields_that_ended_do_not_count() {
+    fn expired_fields_are_excluded() {
         let run = |lines: &[&str]| {
             let mut node = Node::new(1, 1_700_000_000_000);
             lines.iter().for_each(|line| drop(node.run(line)));

@@ -83,7 +83,7 @@ fn dump(call: &mut Call<'_>) -> Result<(), CmdError> {
 #[derive(Debug, Default)]
 struct Options {
     replace: bool,
-    is_moment: bool,
+    is_absolute_ttl: bool,
     idle_seconds: Option<u64>,
     frequency: Option<u8>,
 }
@@ -97,7 +97,7 @@ impl Options {
             if call.is_word(index, "REPLACE") {
                 options.replace = true;
             } else if call.is_word(index, "ABSTTL") {
-                options.is_moment = true;
+                options.is_absolute_ttl = true;
             } else if call.is_word(index, "IDLETIME") && more && options.frequency.is_none() {
                 index += 1;
                 let seconds = u64::try_from(call.int(index)?);
@@ -144,10 +144,10 @@ fn restore(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         _ => CmdError::text("ERR Bad data format"),
     })?;
-    let base = if options.is_moment { 0 } else { call.now().0 };
+    let base = if options.is_absolute_ttl { 0 } else { call.now().0 };
     let expires_at = (ttl > 0).then(|| UnixMillis(ttl.saturating_add(base)));
-    let is_over = expires_at.is_some_and(|at| at <= call.now());
-    if is_over && call.db.policy() == ExpiryPolicy::Delete {
+    let is_expired = expires_at.is_some_and(|at| at <= call.now());
+    if is_expired && call.db.policy() == ExpiryPolicy::Delete {
         // The new value has already expired, but the old one must still be deleted.
         if call.db.remove(&key) {
             call.effects.changed(1);
@@ -164,7 +164,7 @@ fn restore(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     call.effects.changed(1);
     if let Some(at) = expires_at
-        && !options.is_moment
+        && !options.is_absolute_ttl
     {
         let mut digits = itoa::Buffer::new();
         let at = digits.format(at.0).as_bytes();
@@ -182,7 +182,7 @@ mod tests {
     use crate::testing::check_stream;
 
     #[test]
-    fn replicas_get_moments() {
+    fn ttl_propagates_as_absolute_time() {
         const VALUE: &str = "\"\\x00\\xc0\\n\\n\\x00n\\x9fWE\\x0e\\xaec\\xbb\"";
         let restore = |rest: &str| format!("RESTORE k 5 {VALUE}{rest}");
         let over = format!("RESTORE k 5 {VALUE} ABSTTL REPLACE");

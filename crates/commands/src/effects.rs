@@ -16,13 +16,13 @@ pub struct Effects {
     events: Vec<Event>,
     waits: Option<Box<WaitFor>>,
     /// Additional slots that the call needs locked.
-    needs: Vec<Slot>,
+    needed_slots: Vec<Slot>,
     /// Rewritten commands have no consumer and need not be recorded.
-    unheard: bool,
+    skip_propagation: bool,
     /// The caller is a script.
     scripted: bool,
     /// An audited command was used only as a query.
-    only_asked: bool,
+    query_only: bool,
 }
 
 /// A keyspace event.
@@ -57,16 +57,16 @@ impl Effects {
         self.rewritten = None;
         self.events.clear();
         self.waits = None;
-        self.needs.clear();
-        self.unheard = false;
-        self.only_asked = false;
+        self.needed_slots.clear();
+        self.skip_propagation = false;
+        self.query_only = false;
     }
 
     /// Sets whether propagated commands have a consumer, until [`Effects::clear`]. Without one,
     /// they are not recorded.
     #[inline]
-    pub fn set_heard(&mut self, heard: bool) {
-        self.unheard = !heard;
+    pub fn set_propagating(&mut self, propagating: bool) {
+        self.skip_propagation = !propagating;
     }
 
     /// Sets whether subsequent calls come from a script.
@@ -82,40 +82,40 @@ impl Effects {
 
     /// Marks this call of an [audited](crate::Flags::AUDITED) command as a query, so that it is not
     /// logged.
-    pub fn set_only_asked(&mut self) {
-        self.only_asked = true;
+    pub fn set_query_only(&mut self) {
+        self.query_only = true;
     }
 
     /// Whether the call was only a query.
-    pub fn only_asked(&self) -> bool {
-        self.only_asked
+    pub fn query_only(&self) -> bool {
+        self.query_only
     }
 
     /// Whether propagated commands have a consumer.
     #[inline]
-    pub fn is_heard(&self) -> bool {
-        !self.unheard
+    pub fn is_propagating(&self) -> bool {
+        !self.skip_propagation
     }
 
     /// Requests that the client block until the call can be retried; see [`WaitFor`].
-    pub fn wait_for(&mut self, what: WaitFor) {
-        self.waits = Some(Box::new(what));
+    pub fn wait_for(&mut self, condition: WaitFor) {
+        self.waits = Some(Box::new(condition));
     }
 
     /// Requests a retry with this slot locked as well. The call must not have changed anything yet.
-    pub fn need(&mut self, slot: Slot) {
-        self.needs.push(slot);
+    pub fn need_slot(&mut self, slot: Slot) {
+        self.needed_slots.push(slot);
     }
 
     /// Whether the call must be retried with more slots locked.
     #[inline]
-    pub fn needs_more(&self) -> bool {
-        !self.needs.is_empty()
+    pub fn needs_more_slots(&self) -> bool {
+        !self.needed_slots.is_empty()
     }
 
     /// Takes the additional slots that the call needs.
-    pub fn take_needs(&mut self) -> Vec<Slot> {
-        std::mem::take(&mut self.needs)
+    pub fn take_needed_slots(&mut self) -> Vec<Slot> {
+        std::mem::take(&mut self.needed_slots)
     }
 
     /// Takes the call's blocking request, if any.
@@ -135,7 +135,7 @@ impl Effects {
     /// transaction.
     pub fn propagate<'a>(&mut self, args: impl IntoIterator<Item = &'a [u8]>) {
         let rewritten = self.rewritten.get_or_insert_default();
-        if !self.unheard {
+        if !self.skip_propagation {
             rewritten.push(args.into_iter().collect());
         }
     }
@@ -204,7 +204,7 @@ impl Removal {
 /// propagated before the command's own effects.
 #[inline]
 pub fn take_removals(db: &mut Db<'_>, lazy: bool) -> Vec<Removal> {
-    if db.has_removed() { take_some_removals(db, lazy) } else { Vec::new() }
+    if db.has_expired() { take_some_removals(db, lazy) } else { Vec::new() }
 }
 
 #[cold]
@@ -283,7 +283,7 @@ impl EventClass {
     /// No event.
     pub const NONE: EventClass = EventClass(0);
     /// Events that the keyspace records on lookup and replacement, independent of the command.
-    pub const NOTED: EventClass = EventClass::KEY_MISS
+    pub const IMPLICIT: EventClass = EventClass::KEY_MISS
         .and(EventClass::NEW)
         .and(EventClass::OVERWRITTEN)
         .and(EventClass::TYPE_CHANGED);
@@ -340,7 +340,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn letters_read_back() {
+    fn letters_round_trip() {
         for (why, letters, want) in [
             ("nothing", "", ""),
             ("some", "Kg$", "g$K"),
@@ -354,17 +354,17 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_hears_is_not_written_down() {
+    fn rewrites_are_skipped_without_consumers() {
         let mut effects = Effects::default();
-        for heard in [true, false] {
+        for propagating in [true, false] {
             effects.clear();
-            effects.set_heard(heard);
+            effects.set_propagating(propagating);
             effects.propagate([b"DEL".as_slice(), b"k"]);
             let count = effects.rewritten().map(<[OwnedArgs]>::len);
-            assert_eq!(count, Some(usize::from(heard)), "it is rewritten either way");
+            assert_eq!(count, Some(usize::from(propagating)), "it is rewritten either way");
         }
         effects.clear();
-        assert!(effects.is_heard(), "the next call is heard unless that is said again");
+        assert!(effects.is_propagating(), "the next call is heard unless that is said again");
     }
 
     #[test]

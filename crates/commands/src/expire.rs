@@ -23,7 +23,7 @@ pub(crate) enum Unit {
 ///
 /// # Errors
 /// If `number` is not an integer, overflows, or violates `must_be_positive`.
-pub(crate) fn expiry_moment(
+pub(crate) fn parse_expiry_time(
     number: &[u8],
     unit: Unit,
     base: i64,
@@ -101,7 +101,7 @@ const fn getter(
     }
 }
 
-const CHANGING: &[&str] = &["nondeterministic_output"];
+const NONDETERMINISTIC: &[&str] = &["nondeterministic_output"];
 
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -150,7 +150,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         "ttl",
         "1.0.0",
         "Returns the key's TTL in seconds (-1: no TTL, -2: no such key).",
-        CHANGING,
+        NONDETERMINISTIC,
         Run::Data(ttl),
         "> SET k v\nOK\n> TTL k\n-1\n> EXPIRE k 100\n1\n> TTL k\n100\n> TTL absent\n-2\n",
     ),
@@ -158,7 +158,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         "pttl",
         "2.6.0",
         "Returns the key's TTL in milliseconds (-1: no TTL, -2: no such key).",
-        CHANGING,
+        NONDETERMINISTIC,
         Run::Data(pttl),
         "> SET k v PX 100000\nOK\n> PTTL k\n100000\n> PTTL absent\n-2\n",
     ),
@@ -254,7 +254,7 @@ impl Conditions {
     }
 
     /// Parses a single condition keyword.
-    pub(crate) fn of_word(word: &[u8]) -> Option<Conditions> {
+    pub(crate) fn from_keyword(word: &[u8]) -> Option<Conditions> {
         let mut conditions = Conditions::default();
         let flag = match word.to_ascii_uppercase().as_slice() {
             b"NX" => &mut conditions.if_none,
@@ -283,7 +283,7 @@ fn set_expiry(
     name: &'static str,
 ) -> Result<(), CmdError> {
     let conditions = Conditions::parse(call)?;
-    let at = expiry_moment(call.arg(2), unit, base, false, name)?;
+    let at = parse_expiry_time(call.arg(2), unit, base, false, name)?;
     let key = call.key(1);
     let changes = match call.db.expires_at(&key) {
         Some(old) => conditions.allow(old, at),
@@ -357,7 +357,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_that_do_not_fit_are_refused() {
+    fn overflowing_expiry_times_are_rejected() {
         for (why, number, unit, base, positive, want) in [
             ("seconds", "10", Unit::Seconds, 5, true, Some(10_005)),
             ("milliseconds", "10", Unit::Millis, 5, true, Some(15)),
@@ -366,13 +366,13 @@ mod tests {
             ("seconds too many", "9223372036854776", Unit::Seconds, 0, false, None),
             ("sum too large", "9223372036854775807", Unit::Millis, 1, false, None),
         ] {
-            let moment = expiry_moment(number.as_bytes(), unit, base, positive, "x");
+            let moment = parse_expiry_time(number.as_bytes(), unit, base, positive, "x");
             assert_eq!(moment.ok(), want.map(UnixMillis), "{why}");
         }
     }
 
     #[test]
-    fn no_expiry_is_later_than_any() {
+    fn no_ttl_compares_as_infinite() {
         let later = Conditions { if_later: true, ..Conditions::default() };
         let earlier = Conditions { if_earlier: true, ..Conditions::default() };
         assert!(!later.allow(None, UnixMillis(5)));

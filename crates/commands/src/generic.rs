@@ -3,14 +3,14 @@
 use slotward_keyspace::{DbIndex, Key, Kind, Value};
 use slotward_types::UnixMillis;
 
+use crate::access_scope::{AccessScope, Databases};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::keys::{Access, Keys};
-use crate::reach::{Databases, Reach};
-use crate::series::ties;
+use crate::series::rule_links;
 
 const KEYS_ARG: &[Arg] = &[Arg::key("key").multiple()];
 const ONE_KEY: &[Arg] = &[Arg::key("key")];
@@ -118,7 +118,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(3),
         flags: Flags::WRITE.and(Flags::DENYOOM),
         keys: &[Keys::at(1, Access::READ), Keys::at(2, Access::OVERWRITE)],
-        reach: Reach::databases(Databases::OwnAndAfter("DB", 3)),
+        scope: AccessScope::databases(Databases::OwnAndAfter("DB", 3)),
         args: &[
             Arg::key("source"),
             Arg::key("destination").key_spec(1),
@@ -140,7 +140,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: Arity::Exactly(3),
         flags: Flags::WRITE.and(Flags::FAST),
         keys: &[Keys::at(1, Access::READ_UPDATE)],
-        reach: Reach::databases(Databases::OwnAndAt(2)),
+        scope: AccessScope::databases(Databases::OwnAndAt(2)),
         args: &[Arg::key("key"), Arg::integer("db")],
         since: "1.0.0",
         summary: "Moves a key to another database, unless it exists there.",
@@ -255,7 +255,7 @@ fn exists(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn touch(call: &mut Call<'_>) -> Result<(), CmdError> {
     // Applies even under `CLIENT NO-TOUCH`.
-    call.db.note_uses(true);
+    call.db.set_access_tracking(true);
     let found = (1..call.argv.len())
         .filter(|index| {
             let key = call.key(*index);
@@ -297,11 +297,11 @@ fn rename_to(call: &mut Call<'_>, replace: bool) -> Result<bool, CmdError> {
     if !replace && call.db.exists(&to) {
         return Ok(false);
     }
-    if call.db.kind(&from) == Some(Kind::Series) && ties::rename(call, &from, &to).is_err() {
+    if call.db.kind(&from) == Some(Kind::Series) && rule_links::rename(call, &from, &to).is_err() {
         // The command is retried with the slots of the linked series locked.
         return Ok(false);
     }
-    let odd = call.db.has_odd_form(&from);
+    let odd = call.db.has_encoding_override(&from);
     let (value, expires_at) = call.db.take(&from).expect("it existed under the same lock");
     put(call, &to, value, expires_at, odd);
     call.effects.changed(1);
@@ -320,7 +320,7 @@ fn put(
 ) {
     call.db.insert(key, value, expires_at);
     if odd_form {
-        call.db.set_odd_form(key);
+        call.db.set_encoding_override(key);
     }
 }
 
@@ -373,7 +373,7 @@ fn copy_to(
     replace: bool,
 ) -> bool {
     let Some(expires_at) = call.db.expires_at(from) else { return false };
-    let odd = call.db.has_odd_form(from);
+    let odd = call.db.has_encoding_override(from);
     let Some(mut value) = call.db.value(from).map(|value| value.to_value()) else { return false };
     if let Value::Series(series) = &mut value {
         series.detach();
@@ -411,7 +411,7 @@ fn move_to(call: &mut Call<'_>, key: &Key<'_>, source_db: DbIndex, target_db: Db
         return false;
     }
     call.db.select(source_db);
-    let odd = call.db.has_odd_form(key);
+    let odd = call.db.has_encoding_override(key);
     let Some((value, expires_at)) = call.db.take(key) else { return false };
     call.notify(EventClass::GENERIC, "move_from", key.bytes);
     call.db.select(target_db);

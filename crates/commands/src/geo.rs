@@ -7,7 +7,7 @@ use crate::call::Call;
 use crate::command::{Arity, Command, Deprecated, Flags, Group, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::geo::area::Place;
+use crate::geo::area::GeoPoint;
 use crate::keys::{Access, Keys};
 use crate::number::parse_double;
 
@@ -19,16 +19,16 @@ const WRITE_OOM: Flags = Flags::WRITE.and(Flags::DENYOOM);
 const READ_KEY: &[Keys] = &[Keys::at(1, Access::READ)];
 const RADIUS_KEYS: &[Keys] = &[
     Keys::at(1, Access::READ),
-    Keys::computed_as(search::radius_store_key, Access::OVERWRITE, &stored(6)),
+    Keys::computed_as(search::radius_store_key, Access::OVERWRITE, &store_key_specs(6)),
 ];
 const MEMBER_KEYS: &[Keys] = &[
     Keys::at(1, Access::READ),
-    Keys::computed_as(search::member_store_key, Access::OVERWRITE, &stored(5)),
+    Keys::computed_as(search::member_store_key, Access::OVERWRITE, &store_key_specs(5)),
 ];
 
 /// The destination key specifications reported to clients. They are approximate: a member or key
 /// may have the same name as the keyword.
-const fn stored(from: i16) -> [Keys; 2] {
+const fn store_key_specs(from: i16) -> [Keys; 2] {
     [
         Keys::after("STORE", from, Access::OVERWRITE),
         Keys::after("STOREDIST", from, Access::OVERWRITE),
@@ -74,10 +74,10 @@ const BY: Arg = Arg::one_of(
         Arg::block("box", &[Arg::double("width").token("BYBOX"), Arg::double("height"), UNIT]),
     ],
 );
-const CORNER: Arg = Arg::block("vertex", &[LONGITUDE, LATITUDE]);
+const VERTEX: Arg = Arg::block("vertex", &[LONGITUDE, LATITUDE]);
 const POLYGON: Arg = Arg::block(
     "polygon",
-    &[Arg::integer("num-vertices").token("BYPOLYGON"), CORNER, CORNER, CORNER.multiple()],
+    &[Arg::integer("num-vertices").token("BYPOLYGON"), VERTEX, VERTEX, VERTEX.multiple()],
 );
 const WHERE: Arg = Arg::one_of("where", &[Arg::block("around", &[FROM, BY]), POLYGON]);
 
@@ -283,12 +283,12 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 /// Parses a longitude and latitude pair.
-fn place(call: &Call<'_>, index: usize) -> Result<Place, CmdError> {
-    let place = Place { longitude: call.double(index)?, latitude: call.double(index + 1)? };
-    if place.is_valid() {
-        return Ok(place);
+fn point(call: &Call<'_>, index: usize) -> Result<GeoPoint, CmdError> {
+    let point = GeoPoint { longitude: call.double(index)?, latitude: call.double(index + 1)? };
+    if point.is_valid() {
+        return Ok(point);
     }
-    let Place { longitude, latitude } = place;
+    let GeoPoint { longitude, latitude } = point;
     let text = format!("ERR invalid longitude,latitude pair {longitude:.6},{latitude:.6}");
     Err(CmdError::Other(text.into()))
 }
@@ -310,19 +310,19 @@ fn reply_distance(reply: &mut Reply, distance: f64) {
 }
 
 /// Writes a point as a two-element array.
-fn reply_place(reply: &mut Reply, place: Place) {
+fn reply_point(reply: &mut Reply, point: GeoPoint) {
     reply.array(2);
-    reply.double(place.longitude);
-    reply.double(place.latitude);
+    reply.double(point.longitude);
+    reply.double(point.latitude);
 }
 
 fn geoadd(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (mut first, mut nx, mut xx, mut changed_too) = (2, false, false, false);
+    let (mut first, mut nx, mut xx, mut count_changed) = (2, false, false, false);
     while let Some(word) = call.argv.get(first) {
         let option = match word.to_ascii_uppercase().as_slice() {
             b"NX" => &mut nx,
             b"XX" => &mut xx,
-            b"CH" => &mut changed_too,
+            b"CH" => &mut count_changed,
             _ => break,
         };
         *option = true;
@@ -333,14 +333,14 @@ fn geoadd(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Err(CmdError::Syntax);
     }
     let indices = (first..call.argv.len()).step_by(3);
-    let places: Result<Vec<Place>, CmdError> = indices.map(|index| place(call, index)).collect();
-    let places = places?;
+    let points: Result<Vec<GeoPoint>, CmdError> = indices.map(|index| point(call, index)).collect();
+    let points = points?;
     let (key, argv, limits) = (call.key(1), call.argv, &call.settings.limits);
     let found = if xx { call.db.zset_mut(&key)? } else { Some(call.db.zset_or_new(&key)?) };
     let (mut added, mut updated) = (0, 0);
     if let Some(set) = found {
-        for (index, place) in places.iter().enumerate() {
-            let new = place.score() as f64;
+        for (index, point) in points.iter().enumerate() {
+            let new = point.score() as f64;
             set.update(&argv[first + index * 3 + 2], limits, |old| {
                 match old {
                     None if xx => return None,
@@ -359,16 +359,16 @@ fn geoadd(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.db.unchanged();
     } else {
         call.effects.changed(added + updated);
-        propagate_as_zadd(call, first, &places);
+        propagate_as_zadd(call, first, &points);
         call.notify(EventClass::ZSET, "zadd", key.bytes);
     }
-    call.reply.integer(if changed_too { added + updated } else { added } as i64);
+    call.reply.integer(if count_changed { added + updated } else { added } as i64);
     Ok(())
 }
 
-fn propagate_as_zadd(call: &mut Call<'_>, first: usize, places: &[Place]) {
+fn propagate_as_zadd(call: &mut Call<'_>, first: usize, points: &[GeoPoint]) {
     let argv = call.argv;
-    let scores: Vec<String> = places.iter().map(|place| place.score().to_string()).collect();
+    let scores: Vec<String> = points.iter().map(|point| point.score().to_string()).collect();
     let mut command: Vec<&[u8]> = vec![b"ZADD"];
     command.extend(argv.iter().skip(1).take(first - 1));
     for (index, score) in scores.iter().enumerate() {
@@ -378,11 +378,14 @@ fn propagate_as_zadd(call: &mut Call<'_>, first: usize, places: &[Place]) {
 }
 
 /// Looks up the coordinates of members in the first key's sorted set.
-fn places_of(call: &mut Call<'_>, members: &[&[u8]]) -> Result<Vec<Option<Place>>, CmdError> {
+fn member_points(
+    call: &mut Call<'_>,
+    members: &[&[u8]],
+) -> Result<Vec<Option<GeoPoint>>, CmdError> {
     let key = call.key(1);
     let set = call.db.zset(&key)?;
-    let place = |member: &&[u8]| set.and_then(|set| set.score(member)).map(Place::of_score);
-    Ok(members.iter().map(place).collect())
+    let point = |member: &&[u8]| set.and_then(|set| set.score(member)).map(GeoPoint::of_score);
+    Ok(members.iter().map(point).collect())
 }
 
 fn geodist(call: &mut Call<'_>) -> Result<(), CmdError> {
@@ -392,7 +395,7 @@ fn geodist(call: &mut Call<'_>) -> Result<(), CmdError> {
         _ => return Err(CmdError::Syntax),
     };
     let members = [call.arg(2), call.arg(3)];
-    match places_of(call, &members)?[..] {
+    match member_points(call, &members)?[..] {
         [Some(a), Some(b)] => reply_distance(call.reply, a.distance(b) / metres),
         _ => call.reply.null(),
     }
@@ -401,11 +404,11 @@ fn geodist(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn geohash(call: &mut Call<'_>) -> Result<(), CmdError> {
     let members: Vec<&[u8]> = call.argv.from(2).iter().collect();
-    let places = places_of(call, &members)?;
-    call.reply.array(places.len());
-    for place in places {
-        match place {
-            Some(place) => call.reply.bulk(&place.geohash()),
+    let points = member_points(call, &members)?;
+    call.reply.array(points.len());
+    for point in points {
+        match point {
+            Some(point) => call.reply.bulk(&point.geohash()),
             None => call.reply.null(),
         }
     }
@@ -414,11 +417,11 @@ fn geohash(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn geopos(call: &mut Call<'_>) -> Result<(), CmdError> {
     let members: Vec<&[u8]> = call.argv.from(2).iter().collect();
-    let places = places_of(call, &members)?;
-    call.reply.array(places.len());
-    for place in places {
-        match place {
-            Some(place) => reply_place(call.reply, place),
+    let points = member_points(call, &members)?;
+    call.reply.array(points.len());
+    for point in points {
+        match point {
+            Some(point) => reply_point(call.reply, point),
             None => call.reply.null_array(),
         }
     }

@@ -14,7 +14,7 @@ use crate::keys::{Access, Keys};
 use crate::list::reply_item;
 use crate::number::Decimal;
 use crate::sample::{Sample, distinct};
-use crate::scan::{ScanOf, ScanOptions, cursor, reply_found, reply_nothing};
+use crate::scan::{ScanKind, ScanOptions, cursor, reply_empty_scan, reply_scan_page};
 
 const READ: Flags = Flags::READ;
 const READ_FAST: Flags = Flags::READ.and(Flags::FAST);
@@ -392,11 +392,11 @@ fn hincrbyfloat(call: &mut Call<'_>) -> Result<(), CmdError> {
     let new = old.checked_add(increment).ok_or(CmdError::NanOrInfinity)?.to_string();
     let hash = call.db.hash_or_new(&key)?;
     hash.set_value(field, new.as_bytes(), &call.settings.limits);
-    let ends = hash.field_expiry(field).is_some();
+    let has_ttl = hash.field_expiry(field).is_some();
     call.effects.changed(1);
     // Floating-point results may differ between nodes, so propagate the result.
     let new_value = [field, new.as_bytes()];
-    if ends {
+    if has_ttl {
         let head = [&b"HSETEX"[..], key.bytes, b"KEEPTTL", b"FIELDS", b"1"];
         call.effects.propagate(head.into_iter().chain(new_value));
     } else {
@@ -480,17 +480,17 @@ fn hscan(call: &mut Call<'_>) -> Result<(), CmdError> {
     let mut at = cursor(call)?;
     let key = call.key(1);
     if call.db.hash(&key)?.is_none() {
-        reply_nothing(call);
+        reply_empty_scan(call);
         return Ok(());
     }
-    let options = ScanOptions::parse(call, ScanOf::Hash)?;
+    let options = ScanOptions::parse(call, ScanKind::Hash)?;
     let mut found = Vec::new();
     let mut seen = 0;
     if let Some(hash) = call.db.hash(&key)? {
         loop {
             at = hash.scan(at, &mut |field, value| {
                 seen += 1;
-                if field.with_bytes(|field| options.wants(field)) {
+                if field.with_bytes(|field| options.matches(field)) {
                     found.push(field.to_vec());
                     if !options.no_values {
                         found.push(value.to_vec());
@@ -502,6 +502,6 @@ fn hscan(call: &mut Call<'_>) -> Result<(), CmdError> {
             }
         }
     }
-    reply_found(call, at, &found);
+    reply_scan_page(call, at, &found);
     Ok(())
 }

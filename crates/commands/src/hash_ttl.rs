@@ -14,7 +14,7 @@ use crate::list::reply_item;
 use crate::number::parse_integer;
 
 /// Maximum expiry time of a field, in Unix milliseconds. Redis stores 46 bits.
-const LATEST: i64 = ((1 << 48) - 2) >> 2;
+const EXPIRY_TIME_MAX: i64 = ((1 << 48) - 2) >> 2;
 
 const CONDITION: Arg = Arg::one_of(
     "condition",
@@ -32,7 +32,7 @@ const PAIRS: Arg = Arg::block(
     ],
 )
 .token("FIELDS");
-const SPANS: [Arg; 4] = [
+const EXPIRY_ARGS: [Arg; 4] = [
     Arg::integer("seconds").token("EX"),
     Arg::integer("milliseconds").token("PX"),
     Arg::unix_time("unix-time-seconds").token("EXAT"),
@@ -162,7 +162,13 @@ pub(crate) const COMMANDS: &[Command] = &[
             Arg::key("key"),
             Arg::one_of(
                 "expiration",
-                &[SPANS[0], SPANS[1], SPANS[2], SPANS[3], Arg::word("persist", "PERSIST")],
+                &[
+                    EXPIRY_ARGS[0],
+                    EXPIRY_ARGS[1],
+                    EXPIRY_ARGS[2],
+                    EXPIRY_ARGS[3],
+                    Arg::word("persist", "PERSIST"),
+                ],
             )
             .optional(),
             FIELDS,
@@ -184,7 +190,13 @@ pub(crate) const COMMANDS: &[Command] = &[
                 .optional(),
             Arg::one_of(
                 "expiration",
-                &[SPANS[0], SPANS[1], SPANS[2], SPANS[3], Arg::word("keepttl", "KEEPTTL")],
+                &[
+                    EXPIRY_ARGS[0],
+                    EXPIRY_ARGS[1],
+                    EXPIRY_ARGS[2],
+                    EXPIRY_ARGS[3],
+                    Arg::word("keepttl", "KEEPTTL"),
+                ],
             )
             .optional(),
             PAIRS,
@@ -235,7 +247,7 @@ fn fields<'a>(
 const NOT_POSITIVE: &str = "ERR Number of fields must be a positive integer";
 
 /// Parses an expiry time: `number` units after `base` milliseconds.
-fn moment(
+fn expiry_time(
     number: &[u8],
     unit: Unit,
     base: i64,
@@ -249,33 +261,33 @@ fn moment(
         Unit::Seconds => number.checked_mul(1000),
         Unit::Millis => Some(number),
     };
-    let at = millis.and_then(|millis| millis.checked_add(base)).filter(|at| *at <= LATEST);
+    let at = millis.and_then(|millis| millis.checked_add(base)).filter(|at| *at <= EXPIRY_TIME_MAX);
     at.map(UnixMillis).ok_or(CmdError::InvalidExpireTime(command))
 }
 
 /// The fields that a command changed, by kind of change.
 #[derive(Default)]
 struct Changes<'a> {
-    ended_at: Vec<&'a [u8]>,
+    expiring: Vec<&'a [u8]>,
     removed: Vec<&'a [u8]>,
     persisted: Vec<&'a [u8]>,
 }
 
 impl<'a> Changes<'a> {
     /// Sets an existing field's expiry time, or deletes the field if that time has passed.
-    fn end(&mut self, hash: &mut Hash, field: &'a [u8], at: UnixMillis, is_over: bool) {
-        if is_over {
+    fn expire(&mut self, hash: &mut Hash, field: &'a [u8], at: UnixMillis, is_expired: bool) {
+        if is_expired {
             hash.remove(field);
             self.removed.push(field);
         } else {
             hash.set_field_expiry(field, Some(at));
-            self.ended_at.push(field);
+            self.expiring.push(field);
         }
     }
 
     /// Propagates the changes, emits events, and removes the key if it is empty.
     fn finish(self, call: &mut Call<'_>, key: &Key<'_>, at: UnixMillis) {
-        let count = self.ended_at.len() + self.removed.len() + self.persisted.len();
+        let count = self.expiring.len() + self.removed.len() + self.persisted.len();
         if count == 0 {
             call.db.unchanged();
             return;
@@ -283,14 +295,14 @@ impl<'a> Changes<'a> {
         call.effects.changed(count as u64);
         let mut digits = itoa::Buffer::new();
         let at = digits.format(at.0).as_bytes();
-        propagate_fields(call, &[b"HPEXPIREAT", key.bytes, at], &self.ended_at);
+        propagate_fields(call, &[b"HPEXPIREAT", key.bytes, at], &self.expiring);
         propagate_fields(call, &[b"HPERSIST", key.bytes], &self.persisted);
         if !self.removed.is_empty() {
             let words = [b"HDEL", key.bytes];
             call.effects.propagate(words.into_iter().chain(self.removed.iter().copied()));
         }
         for (fields, event) in
-            [(&self.ended_at, "hexpire"), (&self.persisted, "hpersist"), (&self.removed, "hdel")]
+            [(&self.expiring, "hexpire"), (&self.persisted, "hpersist"), (&self.removed, "hdel")]
         {
             if !fields.is_empty() {
                 call.notify(EventClass::HASH, event, key.bytes);
@@ -314,29 +326,29 @@ fn propagate_fields(call: &mut Call<'_>, words: &[&[u8]], fields: &[&[u8]]) {
 
 /// Whether a field expiring at `at` must be deleted now. Only a master does so; replicas wait for
 /// the propagated deletion.
-fn is_over(call: &Call<'_>, at: UnixMillis) -> bool {
+fn is_expired(call: &Call<'_>, at: UnixMillis) -> bool {
     at <= call.now() && call.db.policy() == ExpiryPolicy::Delete
 }
 
 fn hexpire(call: &mut Call<'_>) -> Result<(), CmdError> {
     let base = call.now().0;
-    set_ends(call, Unit::Seconds, base, "hexpire")
+    set_expiries(call, Unit::Seconds, base, "hexpire")
 }
 
 fn hpexpire(call: &mut Call<'_>) -> Result<(), CmdError> {
     let base = call.now().0;
-    set_ends(call, Unit::Millis, base, "hpexpire")
+    set_expiries(call, Unit::Millis, base, "hpexpire")
 }
 
 fn hexpireat(call: &mut Call<'_>) -> Result<(), CmdError> {
-    set_ends(call, Unit::Seconds, 0, "hexpireat")
+    set_expiries(call, Unit::Seconds, 0, "hexpireat")
 }
 
 fn hpexpireat(call: &mut Call<'_>) -> Result<(), CmdError> {
-    set_ends(call, Unit::Millis, 0, "hpexpireat")
+    set_expiries(call, Unit::Millis, 0, "hpexpireat")
 }
 
-fn set_ends(
+fn set_expiries(
     call: &mut Call<'_>,
     unit: Unit,
     base: i64,
@@ -344,12 +356,12 @@ fn set_ends(
 ) -> Result<(), CmdError> {
     let key = call.key(1);
     call.db.hash(&key)?;
-    let at = moment(call.arg(2), unit, base, name)?;
-    let conditions = Conditions::of_word(call.arg(3));
+    let at = expiry_time(call.arg(2), unit, base, name)?;
+    let conditions = Conditions::from_keyword(call.arg(3));
     let first = if conditions.is_some() { 4 } else { 3 };
     let fields = fields(call, first, "ERR Parameter `numFields` should be greater than 0")?;
     let conditions = conditions.unwrap_or_default();
-    let is_over = is_over(call, at);
+    let is_expired = is_expired(call, at);
     call.reply.array(fields.len());
     let Some(hash) = call.db.hash_mut(&key)? else {
         fields.iter().for_each(|_| call.reply.integer(-2));
@@ -362,8 +374,8 @@ fn set_ends(
         } else if !conditions.allow(hash.field_expiry(field), at) {
             0
         } else {
-            changes.end(hash, field, at, is_over);
-            if is_over { 2 } else { 1 }
+            changes.expire(hash, field, at, is_expired);
+            if is_expired { 2 } else { 1 }
         };
         call.reply.integer(code);
     }
@@ -373,24 +385,24 @@ fn set_ends(
 
 fn httl(call: &mut Call<'_>) -> Result<(), CmdError> {
     let now = call.now().0;
-    reply_ends(call, |at| (at + 999 - now) / 1000)
+    reply_expiries(call, |at| (at + 999 - now) / 1000)
 }
 
 fn hpttl(call: &mut Call<'_>) -> Result<(), CmdError> {
     let now = call.now().0;
-    reply_ends(call, |at| at - now)
+    reply_expiries(call, |at| at - now)
 }
 
 fn hexpiretime(call: &mut Call<'_>) -> Result<(), CmdError> {
-    reply_ends(call, |at| (at + 999) / 1000)
+    reply_expiries(call, |at| (at + 999) / 1000)
 }
 
 fn hpexpiretime(call: &mut Call<'_>) -> Result<(), CmdError> {
-    reply_ends(call, |at| at)
+    reply_expiries(call, |at| at)
 }
 
 /// Replies per field with `show(expiry time)`, -1 if it has no TTL, or -2 if it does not exist.
-fn reply_ends(call: &mut Call<'_>, show: impl Fn(i64) -> i64) -> Result<(), CmdError> {
+fn reply_expiries(call: &mut Call<'_>, show: impl Fn(i64) -> i64) -> Result<(), CmdError> {
     let key = call.key(1);
     call.db.hash(&key)?;
     let fields = fields(call, 2, NOT_POSITIVE)?;
@@ -435,25 +447,25 @@ fn hpersist(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 /// Parses `EX`, `PX`, `EXAT` or `PXAT`. Returns the unit and whether the time is absolute.
-fn span(call: &Call<'_>, index: usize) -> Option<(Unit, bool)> {
-    let (unit, is_moment) = match call.argv.get(index)?.to_ascii_uppercase().as_slice() {
+fn expiry_option(call: &Call<'_>, index: usize) -> Option<(Unit, bool)> {
+    let (unit, is_absolute) = match call.argv.get(index)?.to_ascii_uppercase().as_slice() {
         b"EX" => (Unit::Seconds, false),
         b"PX" => (Unit::Millis, false),
         b"EXAT" => (Unit::Seconds, true),
         b"PXAT" => (Unit::Millis, true),
         _ => return None,
     };
-    Some((unit, is_moment))
+    Some((unit, is_absolute))
 }
 
-fn span_moment(
+fn option_expiry_time(
     call: &Call<'_>,
     index: usize,
-    (unit, is_moment): (Unit, bool),
+    (unit, is_absolute): (Unit, bool),
     command: &'static str,
 ) -> Result<UnixMillis, CmdError> {
     let number = call.argv.get(index).ok_or(CmdError::WrongArgCount(command))?;
-    moment(number, unit, if is_moment { 0 } else { call.now().0 }, command)
+    expiry_time(number, unit, if is_absolute { 0 } else { call.now().0 }, command)
 }
 
 fn reply_values(call: &mut Call<'_>, key: &Key<'_>, fields: &[&[u8]]) -> Result<(), CmdError> {
@@ -471,15 +483,17 @@ fn reply_values(call: &mut Call<'_>, key: &Key<'_>, fields: &[&[u8]]) -> Result<
 fn hgetex(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     call.db.hash(&key)?;
-    let span = span(call, 2);
+    let expiry_option = expiry_option(call, 2);
     let persists = call.is_word(2, "PERSIST");
-    let at = span.map(|span| span_moment(call, 3, span, "hgetex")).transpose()?;
-    let first = 2 + usize::from(persists) + 2 * usize::from(span.is_some());
+    let at = expiry_option
+        .map(|expiry_option| option_expiry_time(call, 3, expiry_option, "hgetex"))
+        .transpose()?;
+    let first = 2 + usize::from(persists) + 2 * usize::from(expiry_option.is_some());
     let fields = fields(call, first, NOT_POSITIVE)?;
     if at.is_none() && !persists {
         return reply_values(call, &key, &fields);
     }
-    let is_over = at.is_some_and(|at| is_over(call, at));
+    let is_expired = at.is_some_and(|at| is_expired(call, at));
     call.reply.array(fields.len());
     let Some(hash) = call.db.hash_mut(&key)? else {
         fields.iter().for_each(|_| call.reply.null());
@@ -493,7 +507,7 @@ fn hgetex(call: &mut Call<'_>) -> Result<(), CmdError> {
         };
         reply_item(call.reply, value);
         match at {
-            Some(at) => changes.end(hash, field, at, is_over),
+            Some(at) => changes.expire(hash, field, at, is_expired),
             None if hash.field_expiry(field).is_some() => {
                 hash.set_field_expiry(field, None);
                 changes.persisted.push(field);
@@ -548,12 +562,12 @@ impl SetOptions {
         );
         let (mut options, mut index) = (SetOptions::default(), 2);
         while let Some(word) = call.argv.get(index) {
-            if let Some(span) = span(call, index) {
+            if let Some(expiry_option) = expiry_option(call, index) {
                 if options.keeps_ttl || options.at.is_some() {
                     return Err(ONE_TTL);
                 }
                 index += 1;
-                options.at = Some(span_moment(call, index, span, "hsetex")?);
+                options.at = Some(option_expiry_time(call, index, expiry_option, "hsetex")?);
             } else {
                 match word.to_ascii_uppercase().as_slice() {
                     b"KEEPTTL" if options.keeps_ttl || options.at.is_some() => return Err(ONE_TTL),
@@ -624,9 +638,9 @@ fn hsetex(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let existed = hash.is_some();
     let limits = &call.settings.limits;
-    let is_over = options.at.is_some_and(|at| is_over(call, at));
-    if is_over {
-        end_at_once(call, &key, &pairs, existed)?;
+    let is_expired = options.at.is_some_and(|at| is_expired(call, at));
+    if is_expired {
+        expire_immediately(call, &key, &pairs, existed)?;
     } else {
         let hash = call.db.hash_or_new(&key)?;
         for (field, value) in &pairs {
@@ -651,7 +665,7 @@ fn hsetex(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 /// Handles an expiry time in the past by deleting the fields.
-fn end_at_once(
+fn expire_immediately(
     call: &mut Call<'_>,
     key: &Key<'_>,
     pairs: &[(&[u8], &[u8])],
@@ -673,11 +687,11 @@ fn end_at_once(
 fn propagate_set(call: &mut Call<'_>, key: &Key<'_>, options: &SetOptions, words: &[&[u8]]) {
     let mut digits = itoa::Buffer::new();
     let count = digits.format(words.len() / 2).as_bytes();
-    let mut moment = itoa::Buffer::new();
+    let mut expiry_time = itoa::Buffer::new();
     let mut command: Vec<&[u8]> = Vec::with_capacity(words.len() + 6);
     match options.at {
         Some(at) => {
-            let at = moment.format(at.0).as_bytes();
+            let at = expiry_time.format(at.0).as_bytes();
             command.extend([b"HSETEX", key.bytes, b"PXAT", at, b"FIELDS", count]);
         }
         None if options.keeps_ttl => {
@@ -695,7 +709,7 @@ mod tests {
     use crate::testing::{Node, check_stream};
 
     #[test]
-    fn replicas_get_moments_and_removals() {
+    fn replicas_get_absolute_times_and_deletions() {
         for (why, commands, want) in [
             (
                 "a span becomes a moment, of those that were there",
@@ -731,7 +745,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ended_field_is_never_seen() {
+    fn expired_fields_are_invisible() {
         let mut node = Node::new(1, 1_700_000_000_000);
         let line = "HSETEX h PX 100 FIELDS 2 a 1 b 2";
         for (why, command, want) in [
@@ -767,7 +781,7 @@ mod tests {
     }
 
     #[test]
-    fn ended_fields_are_removed_before_the_command_that_met_them() {
+    fn field_expiry_propagates_before_the_triggering_command() {
         let mut node = Node::new(1, 1_700_000_000_000);
         node.run("HSETEX h PX 100 FIELDS 1 a 1");
         node.now.0 += 101;
@@ -777,7 +791,7 @@ mod tests {
     }
 
     #[test]
-    fn arithmetic_and_names_leave_the_end_alone() {
+    fn increments_and_renames_preserve_field_ttls() {
         let mut node = Node::new(1, 1_700_000_000_000);
         node.run("HSETEX h PX 5000 FIELDS 1 a 1");
         for command in ["HINCRBY h a 1", "HINCRBYFLOAT h a 0.5", "COPY h {h}2", "RENAME {h}2 h"] {

@@ -83,14 +83,18 @@ impl From<sketch::Corrupt> for CmdError {
 }
 
 /// Calls the closure with the sketch at `key`, if it exists.
-fn look<R>(
+fn with_sketch<R>(
     call: &mut Call<'_>,
     key: &Key<'_>,
-    look: impl FnOnce(&[u8]) -> R,
+    with_sketch: impl FnOnce(&[u8]) -> R,
 ) -> Result<Option<R>, CmdError> {
     let Some(value) = call.db.string(key)? else { return Ok(None) };
     value.with_bytes(|bytes| {
-        if sketch::is_sketch(bytes) { Ok(Some(look(bytes))) } else { Err(CmdError::NotHyperLogLog) }
+        if sketch::is_sketch(bytes) {
+            Ok(Some(with_sketch(bytes)))
+        } else {
+            Err(CmdError::NotHyperLogLog)
+        }
     })
 }
 
@@ -106,7 +110,7 @@ impl Default for Estimate {
 impl Estimate {
     /// Adds an element.
     pub(crate) fn add(&mut self, element: &[u8]) {
-        let (index, value) = sketch::place_of(element);
+        let (index, value) = sketch::register_for(element);
         self.0[index] = self.0[index].max(value);
     }
 
@@ -118,23 +122,23 @@ impl Estimate {
 
 fn pfadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, limit) = (call.key(1), call.settings.hll_sparse_bytes_max);
-    let places: Vec<(usize, u8)> = call.argv.from(2).iter().map(sketch::place_of).collect();
+    let updates: Vec<(usize, u8)> = call.argv.from(2).iter().map(sketch::register_for).collect();
     // Dense sketches are updated in place. Sparse ones are small and are copied first, because
     // corruption may be detected halfway.
-    let raised = look(call, &key, |bytes| -> Result<_, CmdError> {
+    let raised = with_sketch(call, &key, |bytes| -> Result<_, CmdError> {
         if sketch::is_dense(bytes) {
             let lower = |(index, value): &(usize, u8)| sketch::dense_get(bytes, *index) < *value;
-            return Ok((places.iter().any(lower), None));
+            return Ok((updates.iter().any(lower), None));
         }
         let mut copy = bytes.to_vec();
-        let raised = raise_all(&mut copy, &places, limit)?;
+        let raised = raise_all(&mut copy, &updates, limit)?;
         Ok((raised, Some(copy)))
     })?;
     let (raised, new) = match raised {
         Some(raised) => raised?,
         None => {
             let mut new = sketch::empty();
-            raise_all(&mut new, &places, limit)?;
+            raise_all(&mut new, &updates, limit)?;
             (true, Some(new))
         }
     };
@@ -142,11 +146,11 @@ fn pfadd(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.db.string_edit(&key, |bytes| {
             match new {
                 Some(new) => *bytes = new,
-                None => places.iter().for_each(|(index, value)| {
+                None => updates.iter().for_each(|(index, value)| {
                     sketch::dense_raise(bytes, *index, *value);
                 }),
             }
-            sketch::forget_estimate(bytes);
+            sketch::invalidate_estimate(bytes);
         })?;
         call.effects.changed(1);
         call.notify(EventClass::STRING, "pfadd", key.bytes);
@@ -158,10 +162,10 @@ fn pfadd(call: &mut Call<'_>) -> Result<(), CmdError> {
 /// Raises registers and returns whether any changed.
 fn raise_all(
     bytes: &mut Vec<u8>,
-    places: &[(usize, u8)],
+    updates: &[(usize, u8)],
     sparse_bytes_max: usize,
 ) -> Result<bool, sketch::Corrupt> {
-    places.iter().try_fold(false, |raised, (index, value)| {
+    updates.iter().try_fold(false, |raised, (index, value)| {
         Ok(sketch::raise(bytes, *index, *value, sparse_bytes_max)? || raised)
     })
 }
@@ -173,7 +177,7 @@ fn pfcount(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Ok(());
     }
     let key = call.key(1);
-    let found = look(call, &key, |bytes| match sketch::cached_estimate(bytes) {
+    let found = with_sketch(call, &key, |bytes| match sketch::cached_estimate(bytes) {
         Some(estimate) => Ok((estimate, false)),
         None => sketch::estimate(bytes).map(|estimate| (estimate, true)),
     })?;
@@ -196,7 +200,7 @@ fn merged(call: &mut Call<'_>) -> Result<(Box<sketch::Registers>, bool), CmdErro
             dense |= sketch::is_dense(bytes);
             sketch::merge_into(&mut all, bytes)
         };
-        look(call, &key, merge)?.transpose()?;
+        with_sketch(call, &key, merge)?.transpose()?;
     }
     Ok((all, dense))
 }
@@ -204,14 +208,14 @@ fn merged(call: &mut Call<'_>) -> Result<(Box<sketch::Registers>, bool), CmdErro
 fn pfmerge(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (all, dense) = merged(call)?;
     let (key, limit) = (call.key(1), call.settings.hll_sparse_bytes_max);
-    let mut new = look(call, &key, <[u8]>::to_vec)?.unwrap_or_else(sketch::empty);
+    let mut new = with_sketch(call, &key, <[u8]>::to_vec)?.unwrap_or_else(sketch::empty);
     if dense {
         sketch::make_dense(&mut new)?;
     }
     for (index, value) in all.iter().enumerate().filter(|(_, value)| **value > 0) {
         sketch::raise(&mut new, index, *value, limit)?;
     }
-    sketch::forget_estimate(&mut new);
+    sketch::invalidate_estimate(&mut new);
     call.db.string_edit(&key, |bytes| *bytes = new)?;
     call.effects.changed(1);
     // Redis uses the same event name.
@@ -222,7 +226,7 @@ fn pfmerge(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn pfdebug(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(2);
-    let mut bytes = look(call, &key, <[u8]>::to_vec)?
+    let mut bytes = with_sketch(call, &key, <[u8]>::to_vec)?
         .ok_or(CmdError::text("ERR The specified key does not exist"))?;
     match call.arg(1).to_ascii_uppercase().as_slice() {
         b"ENCODING" => {
@@ -306,7 +310,7 @@ fn self_test(random: &mut Random) -> Option<String> {
     // Four times the standard error, as in Redis.
     let tolerance = 4.0 * 1.04 / (sketch::REGISTERS as f64).sqrt();
     for count in 1..=ELEMENTS {
-        let (index, value) = sketch::place_of(&(seed ^ count).to_le_bytes());
+        let (index, value) = sketch::register_for(&(seed ^ count).to_le_bytes());
         let raised = sketch::raise(&mut sparse, index, value, 3000);
         if raised != Ok(sketch::dense_raise(&mut dense, index, value)) {
             return Some(format!("sparse and dense differ at element {count}"));
@@ -335,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn an_estimate_is_kept_until_it_is_stale() {
+    fn estimate_is_cached_until_stale() {
         let mut node = Node::new(1, 0);
         for (why, line, want) in [
             ("something is counted", "PFADD h a b c", "1"),

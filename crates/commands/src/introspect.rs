@@ -6,7 +6,7 @@ use crate::arg::{Arg, ArgKind};
 use crate::command::{Command, Flags, Run};
 use crate::error::CmdError;
 use crate::keys::{Access, Begin, Find, Keys};
-use crate::registry::{CommandId, Found, Registry};
+use crate::registry::{CommandId, CommandLookup, Registry};
 use slotward_types::glob_match_nocase;
 
 /// `COMMAND COUNT`.
@@ -45,7 +45,7 @@ fn info(registry: &Registry, id: CommandId, reply: &mut Reply) {
     categories.iter().for_each(|name| reply.simple(&format!("@{name}")));
     reply.set(command.tips.len());
     command.tips.iter().for_each(|tip| reply.bulk(tip.as_bytes()));
-    let keys: Vec<&Keys> = command.keys.iter().flat_map(Keys::told).collect();
+    let keys: Vec<&Keys> = command.keys.iter().flat_map(Keys::advertised).collect();
     reply.set(keys.len());
     keys.into_iter().for_each(|keys| key_spec(keys, reply));
     let subcommands = registry.subcommands(id);
@@ -312,7 +312,7 @@ pub fn command_getkeysandflags(
 }
 
 fn keyed_command(registry: &Registry, argv: Args<'_>) -> Result<CommandId, CmdError> {
-    let Found::Command(id) = registry.find(argv) else {
+    let CommandLookup::Command(id) = registry.find(argv) else {
         return Err(CmdError::text("ERR Invalid command specified"));
     };
     let command = registry.command(id);
@@ -320,7 +320,7 @@ fn keyed_command(registry: &Registry, argv: Args<'_>) -> Result<CommandId, CmdEr
     if !has_keys || matches!(command.run, Run::Container) {
         return Err(CmdError::text("ERR The command has no key arguments"));
     }
-    if !command.arity.admits(argv.len()) {
+    if !command.arity.accepts(argv.len()) {
         return Err(CmdError::text("ERR Invalid number of arguments specified for command"));
     }
     Ok(id)

@@ -8,15 +8,15 @@
 
 pub(crate) mod array;
 pub(crate) mod document;
-pub(crate) mod facts;
+pub(crate) mod inspect;
 pub(crate) mod read;
 pub(crate) mod scalar;
 #[cfg(test)]
 mod tests;
 
 use slotward_json::{
-    ChangeError, Changes, Document, FloatOverflow, NumberError, ParseError, Path, PathError, Place,
-    TooCostly, Value, parse,
+    ChangeError, Changes, Document, FloatOverflow, Location, NumberError, ParseError, Path,
+    PathError, TooCostly, Value, parse,
 };
 use slotward_keyspace::{Db, Key};
 use slotward_resp::Args;
@@ -43,8 +43,8 @@ const READ_UPDATE_KEY: &[Keys] = &[Keys::at(1, Access::READ_UPDATE)];
 const WRONG_TYPE: CmdError = CmdError::text("Existing key has wrong Redis type");
 const NO_KEY: CmdError =
     CmdError::text("ERR could not perform this operation on a key that doesn't exist");
-const NO_UTF_8: CmdError = CmdError::text("Couldn't parse as UTF-8 string");
-const NO_INTEGER: CmdError = CmdError::text("Couldn't parse as integer");
+const INVALID_UTF_8: CmdError = CmdError::text("Couldn't parse as UTF-8 string");
+const INVALID_INTEGER: CmdError = CmdError::text("Couldn't parse as integer");
 
 const fn json_command(
     name: &'static str,
@@ -57,7 +57,7 @@ const fn json_command(
     Command { name, arity, flags, group, complexity, since: "1.0.0", run, ..Command::BLANK }
 }
 
-macro_rules! told_as_they_are {
+macro_rules! impl_from_verbatim {
     ($($error:ty)*) => {$(
         impl From<$error> for CmdError {
             fn from(error: $error) -> Self {
@@ -67,10 +67,10 @@ macro_rules! told_as_they_are {
     )*};
 }
 
-told_as_they_are!(ParseError PathError TooCostly ChangeError NumberError FloatOverflow);
+impl_from_verbatim!(ParseError PathError TooCostly ChangeError NumberError FloatOverflow);
 
 fn utf_8(bytes: &[u8]) -> Result<&str, CmdError> {
-    std::str::from_utf8(bytes).map_err(|_| NO_UTF_8)
+    std::str::from_utf8(bytes).map_err(|_| INVALID_UTF_8)
 }
 
 /// Returns the path argument at `index`, defaulting to the root.
@@ -85,8 +85,8 @@ fn value(bytes: &[u8]) -> Result<Vec<u8>, CmdError> {
 
 /// Like `value`, but prefixes parse errors with `ERR`.
 fn value_or_err(bytes: &[u8]) -> Result<Vec<u8>, CmdError> {
-    let told = |error: ParseError| CmdError::Other(format!("ERR {error}").into());
-    parse(utf_8(bytes)?).map_err(told)
+    let with_prefix = |error: ParseError| CmdError::Other(format!("ERR {error}").into());
+    parse(utf_8(bytes)?).map_err(with_prefix)
 }
 
 /// The document at the key.
@@ -100,14 +100,14 @@ fn no_path(path: &str, what: &str) -> CmdError {
 }
 
 /// The error for a legacy path that matches a value of the wrong type.
-fn unexpected(expected: &str, found: &str) -> CmdError {
+fn wrong_path_type(expected: &str, found: &str) -> CmdError {
     let text =
         format!("WRONGTYPE wrong type of path value - expected {expected} but found {found}");
     CmdError::Other(text.into())
 }
 
 /// Fails if the reply would exceed the maximum string size.
-fn fits(reply_bytes: usize, settings: &DataSettings) -> Result<(), CmdError> {
+fn check_reply_size(reply_bytes: usize, settings: &DataSettings) -> Result<(), CmdError> {
     const TOO_LONG: CmdError =
         CmdError::text("ERR reply exceeds maximum allowed size (proto-max-bulk-len)");
     if reply_bytes <= settings.string_bytes_max { Ok(()) } else { Err(TOO_LONG) }
@@ -138,12 +138,12 @@ fn change(
         call.db.unchanged();
         return Err(error.into());
     }
-    told(call, key, event);
+    record_change(call, key, event);
     Ok(())
 }
 
 /// Records a change and emits the keyspace event.
-fn told(call: &mut Call<'_>, key: &Key<'_>, event: &'static str) {
+fn record_change(call: &mut Call<'_>, key: &Key<'_>, event: &'static str) {
     call.effects.changed(1);
     call.notify(EventClass::MODULE, event, key.bytes);
 }
@@ -152,7 +152,7 @@ fn told(call: &mut Call<'_>, key: &Key<'_>, event: &'static str) {
 struct Target<'a> {
     key: Key<'a>,
     path: Path<'a>,
-    places: Vec<Place>,
+    locations: Vec<Location>,
 }
 
 impl<'a> Target<'a> {
@@ -167,8 +167,8 @@ impl<'a> Target<'a> {
         let key = call.key(1);
         let document = find(&mut call.db, &key)?.ok_or(NO_KEY)?;
         let path = Path::parse(text)?;
-        let places = path.find(document)?;
-        Ok(Target { key, path, places })
+        let locations = path.find(document)?;
+        Ok(Target { key, path, locations })
     }
 
     /// Calls `one` on each match and collects its results and changes. `None` means a type
@@ -176,14 +176,14 @@ impl<'a> Target<'a> {
     fn each<T>(
         &self,
         call: &mut Call<'a>,
-        mut one: impl FnMut(&Document, Place, Value<'_>, &mut Changes) -> Result<Option<T>, CmdError>,
+        mut one: impl FnMut(&Document, Location, Value<'_>, &mut Changes) -> Result<Option<T>, CmdError>,
     ) -> Result<(Vec<Option<T>>, Changes), CmdError> {
         let document = find(&mut call.db, &self.key)?.expect("it was found just now");
         let mut changes = Changes::within(call.settings.string_bytes_max);
         let results = self
-            .places
+            .locations
             .iter()
-            .map(|place| one(document, *place, document.at(*place), &mut changes))
+            .map(|location| one(document, *location, document.at(*location), &mut changes))
             .collect::<Result<Vec<_>, _>>()?;
         Ok((results, changes))
     }

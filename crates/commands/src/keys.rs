@@ -210,15 +210,15 @@ impl Keys {
     pub const fn computed_as(
         locate: fn(Args<'_>, &mut dyn FnMut(usize)) -> bool,
         access: Access,
-        told: &'static [Keys],
+        advertised: &'static [Keys],
     ) -> Keys {
-        Keys { begin: Begin::Computed(locate, told), find: Find::Unknown, access }
+        Keys { begin: Begin::Computed(locate, advertised), find: Find::Unknown, access }
     }
 
     /// The specifications reported to clients.
-    pub fn told(&self) -> &[Keys] {
+    pub fn advertised(&self) -> &[Keys] {
         match self.begin {
-            Begin::Computed(_, told) if !told.is_empty() => told,
+            Begin::Computed(_, advertised) if !advertised.is_empty() => advertised,
             _ => std::slice::from_ref(self),
         }
     }
@@ -256,8 +256,8 @@ impl Keys {
                 let count = argv.get(at).and_then(crate::parse_integer);
                 let Some(count @ 0..) = count else { return false };
                 let first = begin + first as usize;
-                let room = argc.saturating_sub(first).div_ceil(step as usize) as u64;
-                if count as u64 > room {
+                let available = argc.saturating_sub(first).div_ceil(step as usize) as u64;
+                if count as u64 > available {
                     return false;
                 }
                 if count == 0 {
@@ -276,11 +276,11 @@ impl Keys {
 }
 
 fn keyword(argv: Args<'_>, word: &str, from: i16) -> Option<usize> {
-    let is_it = |&index: &usize| argv[index].eq_ignore_ascii_case(word.as_bytes());
+    let is_keyword = |&index: &usize| argv[index].eq_ignore_ascii_case(word.as_bytes());
     if from >= 0 {
-        (from as usize..argv.len()).find(is_it)
+        (from as usize..argv.len()).find(is_keyword)
     } else {
         let start = argv.len().checked_sub(from.unsigned_abs() as usize)?;
-        (1..=start).rev().find(is_it)
+        (1..=start).rev().find(is_keyword)
     }
 }

@@ -40,7 +40,7 @@ pub(crate) fn lcs(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.integer(length(&a, &b) as i64);
         return Ok(());
     }
-    let (common, matches) = Growth::new(&a, &b).walk(&a, &b);
+    let (common, matches) = LcsTable::new(&a, &b).backtrack(&a, &b);
     if options.idx {
         reply_matches(call.reply, &matches, common.len(), &options);
     } else {
@@ -80,24 +80,24 @@ fn options(call: &Call<'_>) -> Result<Options, CmdError> {
 
 /// Bit-parallel LCS, 64 cells at a time (Hyyrö 2004). Calls `row_done` after each byte of `a`; bit
 /// `j` is clear if `b[j]` increases the LCS length. Returns the last row.
-fn grow(a: &[u8], b: &[u8], mut row_done: impl FnMut(&[u64])) -> Vec<u64> {
+fn compute_rows(a: &[u8], b: &[u8], mut row_done: impl FnMut(&[u64])) -> Vec<u64> {
     let width = b.len().div_ceil(64);
-    let mut places: [Option<Vec<u64>>; 256] = [const { None }; 256];
+    let mut masks: [Option<Vec<u64>>; 256] = [const { None }; 256];
     let mut row = vec![u64::MAX; width];
     for &byte in a {
-        let places = places[usize::from(byte)].get_or_insert_with(|| {
-            let mut places = vec![0; width];
+        let masks = masks[usize::from(byte)].get_or_insert_with(|| {
+            let mut masks = vec![0; width];
             for at in memchr::memchr_iter(byte, b) {
-                places[at / 64] |= 1 << (at % 64);
+                masks[at / 64] |= 1 << (at % 64);
             }
-            places
+            masks
         });
         let mut carry = false;
-        for (bits, places) in row.iter_mut().zip(places) {
-            let (sum, over) = bits.overflowing_add(*bits & *places);
+        for (bits, masks) in row.iter_mut().zip(masks) {
+            let (sum, over) = bits.overflowing_add(*bits & *masks);
             let (sum, over_too) = sum.overflowing_add(carry.into());
             carry = over || over_too;
-            *bits = sum | (*bits & !*places);
+            *bits = sum | (*bits & !*masks);
         }
         row_done(&row);
     }
@@ -105,21 +105,21 @@ fn grow(a: &[u8], b: &[u8], mut row_done: impl FnMut(&[u64])) -> Vec<u64> {
 }
 
 fn length(a: &[u8], b: &[u8]) -> usize {
-    grow(a, b, |_| {}).iter().map(|bits| bits.count_zeros() as usize).sum()
+    compute_rows(a, b, |_| {}).iter().map(|bits| bits.count_zeros() as usize).sum()
 }
 
 /// All rows of [`compute_rows`].
-struct Growth {
+struct LcsTable {
     rows: Vec<u64>,
     width: usize,
 }
 
-impl Growth {
-    fn new(a: &[u8], b: &[u8]) -> Growth {
+impl LcsTable {
+    fn new(a: &[u8], b: &[u8]) -> LcsTable {
         let width = b.len().div_ceil(64);
         let mut rows = Vec::with_capacity(a.len() * width);
-        grow(a, b, |row| rows.extend_from_slice(row));
-        Growth { rows, width }
+        compute_rows(a, b, |row| rows.extend_from_slice(row));
+        LcsTable { rows, width }
     }
 
     /// Whether the `j`th byte of `b` increases the LCS length for the first `i` bytes of `a`.
@@ -128,7 +128,7 @@ impl Growth {
     }
 
     /// The subsequence, and its runs from the last to the first.
-    fn walk(&self, a: &[u8], b: &[u8]) -> (Vec<u8>, Vec<Match>) {
+    fn backtrack(&self, a: &[u8], b: &[u8]) -> (Vec<u8>, Vec<Match>) {
         let (mut i, mut j) = (a.len(), b.len());
         let mut common = Vec::new();
         let mut matches: Vec<Match> = Vec::new();
@@ -197,17 +197,17 @@ mod tests {
 
     proptest! {
         #[test]
-        fn growth_is_that_of_the_table(
+        fn bit_parallel_rows_match_the_dp_table(
             a in prop::collection::vec(0u8..4, 0..30),
             b in prop::collection::vec(0u8..4, 0..150),
         ) {
-            let (growth, table) = (Growth::new(&a, &b), lengths(&a, &b));
+            let (growth, table) = (LcsTable::new(&a, &b), lengths(&a, &b));
             for (i, row) in table.iter().enumerate().skip(1) {
                 for (j, pair) in row.windows(2).enumerate() {
                     prop_assert_eq!(growth.grows(i, j + 1), pair[1] > pair[0]);
                 }
             }
-            let (common, matches) = growth.walk(&a, &b);
+            let (common, matches) = growth.backtrack(&a, &b);
             prop_assert_eq!(length(&a, &b), table[a.len()][b.len()]);
             prop_assert_eq!(length(&a, &b), common.len());
             let in_runs: usize = matches.iter().map(|run| run.a.1 - run.a.0 + 1).sum();

@@ -9,6 +9,7 @@
 //! **Invariant:** code outside the table never matches on command names; policy is expressed as
 //! flags.
 
+mod access_scope;
 mod arg;
 mod array;
 mod audit;
@@ -37,7 +38,6 @@ mod number;
 mod random;
 #[cfg(test)]
 mod random_tests;
-mod reach;
 mod registry;
 mod sample;
 mod scan;
@@ -57,6 +57,7 @@ mod tests;
 mod vector;
 mod zset;
 
+pub use access_scope::{AccessScope, Channels, Databases};
 pub use arg::{Arg, ArgKind};
 pub use audit::{AuditLimit, audited_error, audited_text};
 pub use blocking::WaitFor;
@@ -74,12 +75,11 @@ pub use json::read::reply_json;
 pub use keys::{Access, Begin, Find, Keys};
 pub use number::{Decimal, format_decimal, parse_double, parse_integer};
 pub use random::Random;
-pub use reach::{Channels, Databases, Reach};
-pub use registry::{CommandId, Found, KeyShape, KeysError, Registry, category};
+pub use registry::{CommandId, CommandLookup, KeyShape, KeysError, Registry, category};
 pub use secrets::Secrets;
-pub use series::search::{FoundSeries, SeriesForm, SeriesSearch};
+pub use series::search::{SeriesMatch, SeriesQueryKind, SeriesSearch};
 pub use settings::{DataSettings, LazyFree, SketchDefaults, deletion};
-pub use slotward_sketch::CuckooShape;
+pub use slotward_sketch::CuckooParams;
 pub use slotward_timeseries::{
     Encoding as SeriesEncoding, Ignore as SeriesIgnore, Policy as SeriesPolicy,
     Settings as SeriesSettings,
@@ -91,7 +91,7 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
         string::COMMANDS,
         string::compare::COMMANDS,
         string::counter::COMMANDS,
-        string::many::COMMANDS,
+        string::msetex::COMMANDS,
         bitmap::COMMANDS,
         bitfield::COMMANDS,
         hyperloglog::COMMANDS,
@@ -105,7 +105,7 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
         hash_ttl::COMMANDS,
         list::COMMANDS,
         list::blocking::COMMANDS,
-        list::several::COMMANDS,
+        list::move_many::COMMANDS,
         set::COMMANDS,
         set::card::COMMANDS,
         zset::COMMANDS,
@@ -121,12 +121,12 @@ pub fn all() -> impl Iterator<Item = &'static Command> {
         sketch::t_digest::COMMANDS,
         json::document::COMMANDS,
         json::read::COMMANDS,
-        json::facts::COMMANDS,
+        json::inspect::COMMANDS,
         json::array::COMMANDS,
         json::scalar::COMMANDS,
         series::write::COMMANDS,
         series::read::COMMANDS,
-        series::several::COMMANDS,
+        series::nrange::COMMANDS,
         series::follow::COMMANDS,
         series::rules::COMMANDS,
         suggest::COMMANDS,

@@ -1,7 +1,7 @@
 //! List commands. The blocking ones are in [`blocking`].
 
 pub(crate) mod blocking;
-pub(crate) mod several;
+pub(crate) mod move_many;
 
 use slotward_keyspace::{End, Item, Key, List};
 use slotward_resp::Reply;
@@ -22,7 +22,7 @@ const WRITE_OOM_FAST: Flags = WRITE_OOM.and(Flags::FAST);
 const KEY_ELEMENTS: &[Arg] = &[Arg::key("key"), Arg::string("element").multiple()];
 const KEY_COUNT: &[Arg] = &[Arg::key("key"), Arg::integer("count").optional().since("6.2.0")];
 const SIDES: &[Arg] = &[Arg::word("left", "LEFT"), Arg::word("right", "RIGHT")];
-const SEVERAL: &[(&str, &str)] = &[("2.4.0", "Several elements.")];
+const VARIADIC_HISTORY: &[(&str, &str)] = &[("2.4.0", "Several elements.")];
 
 const fn list_command(name: &'static str, arity: Arity, flags: Flags) -> Command {
     Command { name, arity, flags, group: Group::List, ..Command::BLANK }
@@ -36,7 +36,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "1.0.0",
         summary: "Pushes elements onto the head of a list, one after another.",
         complexity: "O(1) for each element.",
-        history: SEVERAL,
+        history: VARIADIC_HISTORY,
         run: Run::Data(lpush),
         script: "> LPUSH l a b\n2\n> LRANGE l 0 -1\n1) b\n2) a\n> SET s x\nOK\n> LPUSH s a\n\
             (error) WRONGTYPE Operation against a key holding the wrong kind of value\n",
@@ -48,7 +48,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "1.0.0",
         summary: "Pushes elements onto the tail of a list.",
         complexity: "O(1) for each element.",
-        history: SEVERAL,
+        history: VARIADIC_HISTORY,
         run: Run::Data(rpush),
         script: "> RPUSH l a b\n2\n> RPUSH l 12\n3\n> LRANGE l 0 -1\n1) a\n2) b\n3) 12\n",
         ..list_command("rpush", Arity::AtLeast(3), WRITE_OOM_FAST)
@@ -344,7 +344,7 @@ fn pop_one(call: &mut Call<'_>, key: &Key<'_>, end: End) -> Result<(), CmdError>
     let emptied = list.is_empty();
     call.effects.changed(1);
     call.notify(EventClass::LIST, pop_event(end), key.bytes);
-    drop_if(call, key, emptied);
+    delete_if_emptied(call, key, emptied);
     Ok(())
 }
 
@@ -360,12 +360,12 @@ fn pop_many(call: &mut Call<'_>, key: &Key<'_>, end: End, count: usize) -> Resul
     let emptied = list.is_empty();
     call.effects.changed(count as u64);
     call.notify(EventClass::LIST, pop_event(end), key.bytes);
-    drop_if(call, key, emptied);
+    delete_if_emptied(call, key, emptied);
     Ok(count)
 }
 
 /// Removes a key whose list has become empty.
-fn drop_if(call: &mut Call<'_>, key: &Key<'_>, emptied: bool) {
+fn delete_if_emptied(call: &mut Call<'_>, key: &Key<'_>, emptied: bool) {
     if emptied {
         call.db.remove_if_empty(key);
         call.notify(EventClass::GENERIC, "del", key.bytes);
@@ -482,7 +482,7 @@ fn lrem(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.effects.changed(removed as u64);
         call.notify(EventClass::LIST, "lrem", key.bytes);
     }
-    drop_if(call, &key, emptied);
+    delete_if_emptied(call, &key, emptied);
     call.reply.integer(removed as i64);
     Ok(())
 }
@@ -502,21 +502,21 @@ fn ltrim(call: &mut Call<'_>) -> Result<(), CmdError> {
     let emptied = list.is_empty();
     call.effects.changed(removed as u64);
     call.notify(EventClass::LIST, "ltrim", key.bytes);
-    drop_if(call, &key, emptied);
+    delete_if_emptied(call, &key, emptied);
     call.reply.ok();
     Ok(())
 }
 
 /// The options of `LPOS`.
-struct Search {
+struct LposOptions {
     rank: i64,
     count: Option<i64>,
     compared_max: i64,
 }
 
-impl Search {
-    fn parse(call: &Call<'_>) -> Result<Search, CmdError> {
-        let mut search = Search { rank: 1, count: None, compared_max: 0 };
+impl LposOptions {
+    fn parse(call: &Call<'_>) -> Result<LposOptions, CmdError> {
+        let mut search = LposOptions { rank: 1, count: None, compared_max: 0 };
         let mut index = 3;
         while index < call.argv.len() {
             if index + 1 == call.argv.len() {
@@ -564,20 +564,20 @@ impl Search {
             Some(count) => count as usize,
         };
         let skipped = self.rank.unsigned_abs() as usize - 1;
-        let is_it = |(_, item): &(usize, Item<'_>)| *item == wanted;
+        let is_match = |(_, item): &(usize, Item<'_>)| *item == wanted;
         if self.rank > 0 {
-            let items = list.iter().enumerate().take(compared).filter(is_it);
+            let items = list.iter().enumerate().take(compared).filter(is_match);
             items.skip(skipped).take(limit).map(|(index, _)| index).collect()
         } else {
             let items = (0..len).rev().zip(list.iter_back_from(len.wrapping_sub(1)));
-            let items = items.take(compared).filter(is_it);
+            let items = items.take(compared).filter(is_match);
             items.skip(skipped).take(limit).map(|(index, _)| index).collect()
         }
     }
 }
 
 fn lpos(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let search = Search::parse(call)?;
+    let search = LposOptions::parse(call)?;
     let (key, wanted) = (call.key(1), Item::of(call.arg(2)));
     let found = call.db.list(&key)?.map_or_else(Vec::new, |list| search.run(list, wanted));
     if search.count.is_some() {

@@ -97,7 +97,7 @@ impl Decimal {
     }
 
     /// Whether it is greater than another.
-    pub(crate) fn is_more_than(self, other: Decimal) -> bool {
+    pub(crate) fn is_greater_than(self, other: Decimal) -> bool {
         match (self, other) {
             (Decimal::Exact(a), Decimal::Exact(b)) => a > b,
             _ => self.to_f64() > other.to_f64(),
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn decimal_sums_have_no_noise() {
+    fn decimal_sums_are_exact() {
         for (a, b, want) in [
             ("0.1", "0.2", "0.3"),
             ("10.50", "0.1", "10.6"),
@@ -236,7 +236,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_integer_reads_back(number: i64) {
+        fn integers_round_trip(number: i64) {
             prop_assert_eq!(parse_integer(number.to_string().as_bytes()), Some(number));
         }
 

@@ -6,7 +6,7 @@ use crate::random::Random;
 use crate::testing::{Node, Words};
 
 /// Runs random commands on a node and its replica. Returns the number that changed data.
-fn follow(words: &Words, seed: u64) -> usize {
+fn run_with_replica(words: &Words, seed: u64) -> usize {
     let mut random = Random::new(seed);
     let mut node = Node::new(seed, 1_700_000_000_000);
     node.settings.string_bytes_max = 4096;
@@ -28,7 +28,7 @@ fn follow(words: &Words, seed: u64) -> usize {
 #[test]
 fn replicas_follow_random_commands() {
     let words = Words::of(|_| true);
-    let propagated: usize = (0..60).map(|seed| follow(&words, seed)).sum();
+    let propagated: usize = (0..60).map(|seed| run_with_replica(&words, seed)).sum();
     assert!(propagated > 60 * 20, "the run was dull: {propagated} commands changed anything");
 }
 
@@ -36,6 +36,6 @@ fn replicas_follow_random_commands() {
 #[test]
 fn replicas_follow_random_commands_on_arrays() {
     let words = Words::of(|command| command.group == Group::Array || command.name == "copy");
-    let propagated: usize = (0..30).map(|seed| follow(&words, seed)).sum();
+    let propagated: usize = (0..30).map(|seed| run_with_replica(&words, seed)).sum();
     assert!(propagated > 30 * 40, "the run was dull: {propagated} commands changed anything");
 }

@@ -20,7 +20,7 @@ impl CommandId {
 
 /// The result of a command lookup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Found {
+pub enum CommandLookup {
     /// A known command. A container without a subcommand resolves to itself.
     Command(CommandId),
     /// An unknown command.
@@ -71,18 +71,18 @@ pub struct Registry {
     top: Vec<CommandId>,
     /// Open addressing by [`FoldedName::hash`]. The size is a power of two, with a load factor of
     /// at most 1/4.
-    places: Vec<Option<Place>>,
+    buckets: Vec<Option<Bucket>>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Place {
-    folded: Folded,
+struct Bucket {
+    folded: FoldedName,
     id: CommandId,
 }
 
 /// A lowercased name packed into two `u64`s. Lossless for up to 16 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Folded {
+struct FoldedName {
     low: u64,
     high: u64,
     len: u8,
@@ -104,9 +104,9 @@ fn lower(eight: u64) -> u64 {
     eight | capital >> 2
 }
 
-impl Folded {
+impl FoldedName {
     #[inline]
-    fn new(name: &[u8]) -> Folded {
+    fn new(name: &[u8]) -> FoldedName {
         let len = name.len();
         let (low, high) = match (name.first_chunk::<8>(), name.last_chunk::<8>()) {
             (Some(first), Some(last)) => (u64::from_le_bytes(*first), u64::from_le_bytes(*last)),
@@ -123,7 +123,7 @@ impl Folded {
                 },
             },
         };
-        Folded { low: lower(low), high: lower(high), len: len.min(255) as u8 }
+        FoldedName { low: lower(low), high: lower(high), len: len.min(255) as u8 }
     }
 
     #[inline]
@@ -148,7 +148,7 @@ impl Registry {
     /// # Panics
     /// If two share a name.
     pub fn of(rows: impl IntoIterator<Item = &'static Command>) -> Registry {
-        let mut registry = Registry { rows: Vec::new(), top: Vec::new(), places: Vec::new() };
+        let mut registry = Registry { rows: Vec::new(), top: Vec::new(), buckets: Vec::new() };
         for command in rows {
             let id = registry.add(command, command.name.into());
             registry.top.push(id);
@@ -158,7 +158,7 @@ impl Registry {
                 registry.rows[id.index()].subcommands.push(sub_id);
             }
         }
-        registry.places = vec![None; (registry.top.len() * 4).next_power_of_two()];
+        registry.buckets = vec![None; (registry.top.len() * 4).next_power_of_two()];
         for at in 0..registry.top.len() {
             registry.index(registry.top[at]);
         }
@@ -178,57 +178,57 @@ impl Registry {
     fn index(&mut self, id: CommandId) {
         let name = self.rows[id.index()].command.name.as_bytes();
         assert!(self.top_level(name).is_none(), "two commands are called {}", self.full_name(id));
-        let folded = Folded::new(name);
-        let mask = self.places.len() - 1;
+        let folded = FoldedName::new(name);
+        let mask = self.buckets.len() - 1;
         let mut at = folded.hash() & mask;
-        while self.places[at].is_some() {
+        while self.buckets[at].is_some() {
             at = (at + 1) & mask;
         }
-        self.places[at] = Some(Place { folded, id });
+        self.buckets[at] = Some(Bucket { folded, id });
     }
 
     /// Looks up the command or subcommand in `argv`.
     #[inline]
-    pub fn find(&self, argv: Args<'_>) -> Found {
+    pub fn find(&self, argv: Args<'_>) -> CommandLookup {
         let Some(id) = argv.get(0).and_then(|name| self.top_level(name)) else {
-            return Found::Unknown;
+            return CommandLookup::Unknown;
         };
         let row = &self.rows[id.index()];
         if row.subcommands.is_empty() {
-            return Found::Command(id);
+            return CommandLookup::Command(id);
         }
         match argv.get(1) {
-            None => Found::Command(id),
+            None => CommandLookup::Command(id),
             Some(word) => match self.subcommand(id, word) {
-                Some(sub_id) => Found::Command(sub_id),
-                None => Found::UnknownSubcommand(id),
+                Some(sub_id) => CommandLookup::Command(sub_id),
+                None => CommandLookup::UnknownSubcommand(id),
             },
         }
     }
 
     #[inline]
     fn top_level(&self, name: &[u8]) -> Option<CommandId> {
-        let folded = Folded::new(name);
-        let mask = self.places.len() - 1;
+        let folded = FoldedName::new(name);
+        let mask = self.buckets.len() - 1;
         let mut at = folded.hash() & mask;
-        while let Some(place) = self.places[at] {
-            if place.folded == folded
-                && (name.len() <= FOLDED_BYTES_MAX || self.is_called(place.id, name))
+        while let Some(bucket) = self.buckets[at] {
+            if bucket.folded == folded
+                && (name.len() <= FOLDED_BYTES_MAX || self.has_name(bucket.id, name))
             {
-                return Some(place.id);
+                return Some(bucket.id);
             }
             at = (at + 1) & mask;
         }
         None
     }
 
-    fn is_called(&self, id: CommandId, name: &[u8]) -> bool {
+    fn has_name(&self, id: CommandId, name: &[u8]) -> bool {
         self.rows[id.index()].command.name.as_bytes().eq_ignore_ascii_case(name)
     }
 
     fn subcommand(&self, container: CommandId, word: &[u8]) -> Option<CommandId> {
         let ids = &self.rows[container.index()].subcommands;
-        ids.iter().copied().find(|id| self.is_called(*id, word))
+        ids.iter().copied().find(|id| self.has_name(*id, word))
     }
 
     /// Looks up `name` or `container|subcommand`, ignoring case.
@@ -276,14 +276,14 @@ impl Registry {
 
     /// Returns the access flags of a key specification for these arguments.
     pub fn access_of(&self, id: CommandId, keys: &Keys, argv: Args<'_>) -> Access {
-        match self.command(id).reach.access {
+        match self.command(id).scope.access {
             Some(access) if keys.access.has(Access::VARIABLE) => access(argv),
             _ => keys.access.without(Access::VARIABLE),
         }
     }
 
     /// Whether the command may discover additional keys at run time.
-    pub fn may_need_more(&self, id: CommandId) -> bool {
+    pub fn may_need_more_slots(&self, id: CommandId) -> bool {
         let command = self.command(id);
         let unknown = |keys: &Keys| matches!(keys.begin, Begin::Unknown);
         matches!(command.run, Run::Data(_)) && command.keys.iter().any(unknown)
@@ -355,11 +355,11 @@ impl Registry {
     }
 
     /// Returns the error for an unknown command or subcommand.
-    pub fn unknown_text(&self, found: Found, argv: Args<'_>) -> CmdError {
+    pub fn unknown_command_error(&self, found: CommandLookup, argv: Args<'_>) -> CmdError {
         let shown = |bytes: &[u8], max: usize| {
             String::from_utf8_lossy(&bytes[..bytes.len().min(max)]).into_owned()
         };
-        if let Found::UnknownSubcommand(container) = found {
+        if let CommandLookup::UnknownSubcommand(container) = found {
             return CmdError::Other(
                 format!(
                     "ERR unknown subcommand '{}'. Try {} HELP.",
@@ -386,7 +386,7 @@ impl Registry {
     }
 
     /// Returns the error for a wrong number of arguments.
-    pub fn arity_text(&self, id: CommandId) -> CmdError {
+    pub fn arity_error(&self, id: CommandId) -> CmdError {
         CmdError::Other(
             format!("ERR wrong number of arguments for '{}' command", self.full_name(id)).into(),
         )
@@ -399,8 +399,9 @@ impl Registry {
 
     /// Redis's legacy key range: first, last and step, or zeros if there is none.
     pub fn legacy_range(&self, id: CommandId) -> (i64, i64, i64) {
-        let told: Vec<Keys> = self.command(id).keys.iter().flat_map(Keys::told).copied().collect();
-        legacy_range(&told).map_or((0, 0, 0), |span| {
+        let advertised: Vec<Keys> =
+            self.command(id).keys.iter().flat_map(Keys::advertised).copied().collect();
+        legacy_range(&advertised).map_or((0, 0, 0), |span| {
             (i64::from(span.first), i64::from(span.last), i64::from(span.step))
         })
     }
@@ -505,7 +506,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn members_are_found_where_rows_say() {
+    fn member_index_follows_the_command_table() {
         let registry = Registry::new([]);
         for (name, index) in [
             ("hset", Some(2)),
@@ -525,7 +526,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_found_in_any_case_and_nothing_like_them() {
+    fn lookup_is_exact_but_case_insensitive() {
         let registry = Registry::new([]);
         for id in registry.top() {
             let name = registry.command(*id).name;

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_distinct_sample_has_the_size_that_was_asked_for() {
+    fn distinct_sample_has_the_requested_size() {
         let mut random = Random::new(1);
         for (why, count, want) in
             [("few", 3, 3), ("most", 80, 80), ("all", 100, 100), ("more than all", 500, 100)]

@@ -16,7 +16,7 @@ pub(crate) struct ScanOptions<'a> {
 
 /// The scanned type, which determines the valid options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ScanOf {
+pub(crate) enum ScanKind {
     Hash,
     Others,
 }
@@ -37,12 +37,12 @@ impl<'a> ScanOptions<'a> {
     ///
     /// # Errors
     /// If an option is invalid.
-    pub(crate) fn parse(call: &Call<'a>, of: ScanOf) -> Result<Self, CmdError> {
+    pub(crate) fn parse(call: &Call<'a>, of: ScanKind) -> Result<Self, CmdError> {
         let mut options = ScanOptions { pattern: None, count: 10, no_values: false };
         let mut index = 3;
         while index < call.argv.len() {
             if call.is_word(index, "NOVALUES") {
-                if of != ScanOf::Hash {
+                if of != ScanKind::Hash {
                     return Err(NOT_A_HASH);
                 }
                 options.no_values = true;
@@ -67,20 +67,20 @@ impl<'a> ScanOptions<'a> {
     }
 
     /// Whether `name` passes the `MATCH` filter.
-    pub(crate) fn wants(&self, name: &[u8]) -> bool {
+    pub(crate) fn matches(&self, name: &[u8]) -> bool {
         self.pattern.is_none_or(|pattern| glob_match(pattern, name))
     }
 }
 
 /// Writes the scan reply for a missing key.
-pub(crate) fn reply_nothing(call: &mut Call<'_>) {
+pub(crate) fn reply_empty_scan(call: &mut Call<'_>) {
     call.reply.array(2);
     call.reply.bulk(b"0");
     call.reply.array(0);
 }
 
 /// Replies with the next cursor and the elements.
-pub(crate) fn reply_found(call: &mut Call<'_>, cursor: u64, found: &[Vec<u8>]) {
+pub(crate) fn reply_scan_page(call: &mut Call<'_>, cursor: u64, found: &[Vec<u8>]) {
     call.reply.array(2);
     call.reply.bulk(cursor.to_string().as_bytes());
     call.reply.array(found.len());

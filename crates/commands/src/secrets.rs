@@ -23,12 +23,12 @@ const REDACTED: &[u8] = b"(redacted)";
 
 impl Secrets {
     /// Returns the arguments with secrets redacted.
-    pub fn shown<'a>(&self, argv: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        without(argv, self.hidden(argv))
+    pub fn redacted<'a>(&self, argv: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        redact(argv, self.hidden(argv))
     }
 
     /// Like `redacted`, but keeps the username, which the audit log needs.
-    pub(crate) fn shown_to_operators<'a>(
+    pub(crate) fn redacted_for_audit<'a>(
         &self,
         argv: Args<'a>,
     ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
@@ -36,7 +36,7 @@ impl Secrets {
             Secrets::Rules(name) => Secrets::From(name + 1).hidden(argv),
             _ => self.hidden(argv),
         };
-        without(argv, hidden)
+        redact(argv, hidden)
     }
 
     /// Returns the indexes of the secret arguments.
@@ -68,7 +68,7 @@ impl Secrets {
     }
 }
 
-fn without(argv: Args<'_>, hidden: Vec<usize>) -> impl Iterator<Item = &[u8]> {
+fn redact(argv: Args<'_>, hidden: Vec<usize>) -> impl Iterator<Item = &[u8]> {
     argv.iter().enumerate().map(
         move |(index, arg)| {
             if hidden.contains(&index) { REDACTED } else { arg }
@@ -100,7 +100,7 @@ mod tests {
             ),
         ] {
             let args: OwnedArgs = line.split(' ').map(str::as_bytes).collect();
-            let shown: Vec<&[u8]> = secrets.shown(args.as_args()).collect();
+            let shown: Vec<&[u8]> = secrets.redacted(args.as_args()).collect();
             assert_eq!(String::from_utf8_lossy(&shown.join(&b' ')), want, "{why}");
         }
     }

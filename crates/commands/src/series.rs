@@ -7,14 +7,14 @@
 //! Replies and errors match RedisTimeSeries; some errors have no `ERR` prefix.
 
 pub(crate) mod follow;
+pub(crate) mod nrange;
 mod options;
 mod range;
 pub(crate) mod read;
 mod reply;
+pub(crate) mod rule_links;
 pub(crate) mod rules;
 pub(crate) mod search;
-pub(crate) mod several;
-pub(crate) mod ties;
 pub(crate) mod write;
 
 use slotward_types::UnixMillis;

@@ -14,7 +14,7 @@ use crate::keys::{Access, Keys};
 use crate::list::reply_item;
 use crate::number::parse_integer;
 use crate::sample::{Sample, distinct};
-use crate::scan::{ScanOf, ScanOptions, cursor, reply_found, reply_nothing};
+use crate::scan::{ScanKind, ScanOptions, cursor, reply_empty_scan, reply_scan_page};
 use crate::settings::deletion;
 
 const READ: Flags = Flags::READ;
@@ -30,7 +30,7 @@ const KEY_MEMBERS: &[Arg] = &[Arg::key("key"), Arg::string("member").multiple()]
 const PER_MEMBER: &str = "O(N) with the number of members.";
 const ALL_SETS: &str = "O(N) with the number of members of all sets.";
 const OUTPUT_ORDER: &[&str] = &["nondeterministic_output_order"];
-const SEVERAL: &[(&str, &str)] = &[("2.4.0", "Several members.")];
+const VARIADIC_HISTORY: &[(&str, &str)] = &[("2.4.0", "Several members.")];
 const STORE_KEYS: &[Keys] = &[Keys::at(1, Access::OVERWRITE), Keys::from(2, Access::READ)];
 
 const fn set_command(name: &'static str, arity: Arity, flags: Flags) -> Command {
@@ -44,7 +44,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: KEY_MEMBERS,
         summary: "Adds members to a set and returns the number added.",
         complexity: PER_MEMBER,
-        history: SEVERAL,
+        history: VARIADIC_HISTORY,
         run: Run::Data(sadd),
         script: "> SADD s a b a\n2\n> SADD s b\n0\n> SET k x\nOK\n> SADD k a\n\
             (error) WRONGTYPE Operation against a key holding the wrong kind of value\n",
@@ -55,7 +55,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: KEY_MEMBERS,
         summary: "Removes members from a set and returns the number removed.",
         complexity: PER_MEMBER,
-        history: SEVERAL,
+        history: VARIADIC_HISTORY,
         run: Run::Data(srem),
         script: "> SADD s a b\n2\n> SREM s a x\n1\n> SREM s b\n1\n> EXISTS s\n0\n",
         ..set_command("srem", Arity::AtLeast(3), WRITE_FAST)
@@ -239,13 +239,13 @@ fn srem(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.effects.changed(removed as u64);
         call.notify(EventClass::SET, "srem", key.bytes);
     }
-    drop_if(call, &key, emptied);
+    delete_if_emptied(call, &key, emptied);
     call.reply.integer(removed as i64);
     Ok(())
 }
 
 /// Removes a key whose set has become empty.
-fn drop_if(call: &mut Call<'_>, key: &Key<'_>, emptied: bool) {
+fn delete_if_emptied(call: &mut Call<'_>, key: &Key<'_>, emptied: bool) {
     if emptied {
         call.db.remove_if_empty(key);
         call.notify(EventClass::GENERIC, "del", key.bytes);
@@ -258,17 +258,17 @@ fn smove(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.integer(0);
         return Ok(());
     };
-    let there = set.contains(member);
+    let is_member = set.contains(member);
     call.db.set(&target)?;
-    if source.bytes == target.bytes || !there {
-        call.reply.integer(i64::from(there));
+    if source.bytes == target.bytes || !is_member {
+        call.reply.integer(i64::from(is_member));
         return Ok(());
     }
     let set = call.db.set_mut(&source)?.ok_or(CmdError::NoSuchKey)?;
     set.remove(member);
     let emptied = set.is_empty();
     call.notify(EventClass::SET, "srem", source.bytes);
-    drop_if(call, &source, emptied);
+    delete_if_emptied(call, &source, emptied);
     call.effects.changed(1);
     if call.db.set_or_new(&target)?.insert(member, &call.settings.limits) {
         call.effects.changed(1);
@@ -282,8 +282,8 @@ fn smove(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn sismember(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, member) = (call.key(1), call.arg(2));
-    let there = call.db.set(&key)?.is_some_and(|set| set.contains(member));
-    call.reply.integer(i64::from(there));
+    let is_member = call.db.set(&key)?.is_some_and(|set| set.contains(member));
+    call.reply.integer(i64::from(is_member));
     Ok(())
 }
 
@@ -335,13 +335,13 @@ fn spop(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.db.remove(&key);
         call.effects.propagate([deletion(call.settings.lazy_free.server_del), key.bytes]);
     } else if count > 0 {
-        let mut gone: Vec<Vec<u8>> = Vec::with_capacity(count);
+        let mut popped: Vec<Vec<u8>> = Vec::with_capacity(count);
         for _ in 0..count {
-            set.pop_with(call.random.next_u64(), |member| gone.push(member.to_vec()));
+            set.pop_with(call.random.next_u64(), |member| popped.push(member.to_vec()));
         }
-        gone.iter().for_each(|member| call.reply.bulk(member));
+        popped.iter().for_each(|member| call.reply.bulk(member));
         let command = [b"SREM".as_slice(), key.bytes];
-        call.effects.propagate(command.into_iter().chain(gone.iter().map(Vec::as_slice)));
+        call.effects.propagate(command.into_iter().chain(popped.iter().map(Vec::as_slice)));
     } else {
         call.db.unchanged();
         return Ok(());
@@ -367,7 +367,7 @@ fn spop_one(call: &mut Call<'_>, key: &Key<'_>) -> Result<(), CmdError> {
     let emptied = set.is_empty();
     call.effects.changed(1);
     call.notify(EventClass::SET, "spop", key.bytes);
-    drop_if(call, key, emptied);
+    delete_if_emptied(call, key, emptied);
     Ok(())
 }
 
@@ -413,7 +413,7 @@ fn srandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 /// A set operation.
 #[derive(Clone, Copy)]
-enum Combine {
+enum SetOp {
     Inter,
     Union,
     Diff,
@@ -431,14 +431,14 @@ fn sets_of<'v>(values: &'v [Option<ValueRef<'v>>]) -> Result<Vec<Option<&'v Set>
 
 /// Calls `found` with each member of the result until it returns false. A union may yield
 /// duplicates.
-fn combine<'v>(sets: &[Option<&'v Set>], how: Combine, found: &mut dyn FnMut(Item<'v>) -> bool) {
+fn combine<'v>(sets: &[Option<&'v Set>], op: SetOp, found: &mut dyn FnMut(Item<'v>) -> bool) {
     let has = |set: &Set, member: Item<'_>| member.with_bytes(|bytes| set.contains(bytes));
-    match how {
-        Combine::Union => {
+    match op {
+        SetOp::Union => {
             let mut members = sets.iter().flatten().flat_map(|set| set.iter());
             members.all(found);
         }
-        Combine::Inter => {
+        SetOp::Inter => {
             let Some(mut sets) = sets.iter().copied().collect::<Option<Vec<_>>>() else { return };
             sets.sort_by_key(|set| set.len());
             let Some((smallest, rest)) = sets.split_first() else { return };
@@ -446,7 +446,7 @@ fn combine<'v>(sets: &[Option<&'v Set>], how: Combine, found: &mut dyn FnMut(Ite
                 smallest.iter().filter(|member| rest.iter().all(|set| has(set, *member)));
             shared.all(found);
         }
-        Combine::Diff => {
+        SetOp::Diff => {
             let Some((Some(first), rest)) = sets.split_first() else { return };
             let mut rest: Vec<&Set> = rest.iter().copied().flatten().collect();
             // Check the largest set first, as it is the most likely to contain a member.
@@ -462,13 +462,13 @@ fn keys_of<'a>(call: &Call<'a>, keys: Args<'a>) -> Vec<Key<'a>> {
 }
 
 /// Applies the operation to the keys from argument `first` on, and returns a new set.
-fn combined(call: &mut Call<'_>, first: usize, how: Combine) -> Result<Set, CmdError> {
+fn combined(call: &mut Call<'_>, first: usize, op: SetOp) -> Result<Set, CmdError> {
     let keys = keys_of(call, call.argv.from(first));
     let limits = &call.settings.limits;
     let values = call.db.values(&keys);
     let sets = sets_of(&values)?;
     let mut result = Set::new();
-    combine(&sets, how, &mut |member| {
+    combine(&sets, op, &mut |member| {
         member.with_bytes(|bytes| result.insert(bytes, limits));
         true
     });
@@ -476,12 +476,12 @@ fn combined(call: &mut Call<'_>, first: usize, how: Combine) -> Result<Set, CmdE
 }
 
 /// Replies with the result of an operation that yields no duplicates.
-fn reply_combined(call: &mut Call<'_>, how: Combine) -> Result<(), CmdError> {
+fn reply_combined(call: &mut Call<'_>, op: SetOp) -> Result<(), CmdError> {
     let keys = keys_of(call, call.argv.from(1));
     let values = call.db.values(&keys);
     let sets = sets_of(&values)?;
     let (at, mut count) = (call.reply.deferred_array(), 0);
-    combine(&sets, how, &mut |member| {
+    combine(&sets, op, &mut |member| {
         reply_item(call.reply, member);
         count += 1;
         true
@@ -490,8 +490,8 @@ fn reply_combined(call: &mut Call<'_>, how: Combine) -> Result<(), CmdError> {
     Ok(())
 }
 
-fn store(call: &mut Call<'_>, how: Combine, event: &'static str) -> Result<(), CmdError> {
-    let result = combined(call, 2, how)?;
+fn store(call: &mut Call<'_>, op: SetOp, event: &'static str) -> Result<(), CmdError> {
+    let result = combined(call, 2, op)?;
     let target = call.key(1);
     let len = result.len();
     if len > 0 {
@@ -507,47 +507,47 @@ fn store(call: &mut Call<'_>, how: Combine, event: &'static str) -> Result<(), C
 }
 
 fn sinter(call: &mut Call<'_>) -> Result<(), CmdError> {
-    reply_combined(call, Combine::Inter)
+    reply_combined(call, SetOp::Inter)
 }
 
 fn sdiff(call: &mut Call<'_>) -> Result<(), CmdError> {
-    reply_combined(call, Combine::Diff)
+    reply_combined(call, SetOp::Diff)
 }
 
 fn sunion(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let result = combined(call, 1, Combine::Union)?;
+    let result = combined(call, 1, SetOp::Union)?;
     call.reply.set(result.len());
     result.iter().for_each(|member| reply_item(call.reply, member));
     Ok(())
 }
 
 fn sinterstore(call: &mut Call<'_>) -> Result<(), CmdError> {
-    store(call, Combine::Inter, "sinterstore")
+    store(call, SetOp::Inter, "sinterstore")
 }
 
 fn sunionstore(call: &mut Call<'_>) -> Result<(), CmdError> {
-    store(call, Combine::Union, "sunionstore")
+    store(call, SetOp::Union, "sunionstore")
 }
 
 fn sdiffstore(call: &mut Call<'_>) -> Result<(), CmdError> {
-    store(call, Combine::Diff, "sdiffstore")
+    store(call, SetOp::Diff, "sdiffstore")
 }
 
 fn sscan(call: &mut Call<'_>) -> Result<(), CmdError> {
     let mut at = cursor(call)?;
     let key = call.key(1);
     if call.db.set(&key)?.is_none() {
-        reply_nothing(call);
+        reply_empty_scan(call);
         return Ok(());
     }
-    let options = ScanOptions::parse(call, ScanOf::Others)?;
+    let options = ScanOptions::parse(call, ScanKind::Others)?;
     let mut found = Vec::new();
     let mut seen = 0;
     if let Some(set) = call.db.set(&key)? {
         loop {
             at = set.scan(at, &mut |member| {
                 seen += 1;
-                if member.with_bytes(|member| options.wants(member)) {
+                if member.with_bytes(|member| options.matches(member)) {
                     found.push(member.to_vec());
                 }
             });
@@ -556,6 +556,6 @@ fn sscan(call: &mut Call<'_>) -> Result<(), CmdError> {
             }
         }
     }
-    reply_found(call, at, &found);
+    reply_scan_page(call, at, &found);
     Ok(())
 }

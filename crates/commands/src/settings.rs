@@ -1,7 +1,7 @@
 //! Settings used by data commands.
 
 use slotward_keyspace::EncodingLimits;
-use slotward_sketch::CuckooShape;
+use slotward_sketch::CuckooParams;
 use slotward_timeseries::Settings as SeriesSettings;
 
 use crate::effects::EventClass;
@@ -41,7 +41,7 @@ pub struct SketchDefaults {
     /// Expansion factor of a Bloom filter; 0 for non-scaling.
     pub bloom_growth: u32,
     /// Cuckoo filter parameters.
-    pub cuckoo: CuckooShape,
+    pub cuckoo: CuckooParams,
     /// Number of layers at which a cuckoo filter rejects inserts.
     pub cuckoo_layers_max: usize,
 }
@@ -52,7 +52,7 @@ impl Default for SketchDefaults {
             bloom_error: 0.01,
             bloom_capacity: 100,
             bloom_growth: 2,
-            cuckoo: CuckooShape { capacity: 1024, bucket_size: 2, moves_max: 20, growth: 1 },
+            cuckoo: CuckooParams { capacity: 1024, bucket_size: 2, moves_max: 20, growth: 1 },
             cuckoo_layers_max: 32,
         }
     }

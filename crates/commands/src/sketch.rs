@@ -82,15 +82,15 @@ fn has_items<F: Filter>(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 /// Returns the argument after a keyword, searching from `from`. The outer `None` means that the
 /// keyword is absent.
-fn after_word<'a>(argv: Args<'a>, from: usize, word: &str) -> Option<Option<&'a [u8]>> {
-    let is_it = |at: &usize| argv[*at].eq_ignore_ascii_case(word.as_bytes());
-    (from..argv.len()).find(is_it).map(|at| argv.get(at + 1))
+fn option_value<'a>(argv: Args<'a>, from: usize, word: &str) -> Option<Option<&'a [u8]>> {
+    let is_keyword = |at: &usize| argv[*at].eq_ignore_ascii_case(word.as_bytes());
+    (from..argv.len()).find(is_keyword).map(|at| argv.get(at + 1))
 }
 
 /// Replies with named fields: pairs in RESP2, a map in RESP3.
-fn reply_facts(reply: &mut Reply, facts: &[(&str, i64)]) {
-    reply.map(facts.len());
-    for (name, value) in facts {
+fn reply_info_fields(reply: &mut Reply, fields: &[(&str, i64)]) {
+    reply.map(fields.len());
+    for (name, value) in fields {
         reply.simple(name);
         reply.integer(*value);
     }

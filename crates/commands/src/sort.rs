@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 use slotward_keyspace::{Item, Key, List, Value, ValueRef};
 use slotward_resp::Args;
 
+use crate::access_scope::AccessScope;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Run};
@@ -12,7 +13,6 @@ use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::keys::{Access, Keys};
 use crate::number::parse_double;
-use crate::reach::Reach;
 
 const BY: Arg = Arg::pattern("by-pattern").key_spec(1).token("BY").optional();
 const LIMIT: Arg =
@@ -34,7 +34,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Keys::unknown(Access::READ),
             Keys::computed(store_key, Access::OVERWRITE),
         ],
-        reach: Reach::any_key(option_for_any_key),
+        scope: AccessScope::any_key(option_for_any_key),
         args: &[
             Arg::key("key"),
             BY,
@@ -64,7 +64,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         flags: Flags::READ,
         categories: &["-keyspace", "set", "sortedset", "list", "dangerous"],
         keys: &[Keys::at(1, Access::READ), Keys::unknown(Access::READ)],
-        reach: Reach::any_key(option_for_any_key),
+        scope: AccessScope::any_key(option_for_any_key),
         args: &[Arg::key("key"), BY, LIMIT, GET, ORDER, ALPHA],
         since: "7.0.0",
         summary: "Returns the elements of a list, set or sorted set in order.",
@@ -194,7 +194,7 @@ fn sort_by(call: &mut Call<'_>, options: &Options<'_>) -> Result<(), CmdError> {
         elements.reverse();
     }
     // The result depends on keys whose slots must be locked first.
-    if call.effects.needs_more() {
+    if call.effects.needs_more_slots() {
         return Ok(());
     }
     let elements = &elements[options.range(elements.len())];
@@ -202,7 +202,7 @@ fn sort_by(call: &mut Call<'_>, options: &Options<'_>) -> Result<(), CmdError> {
         Some(index) => {
             let mut output = Vec::with_capacity(elements.len() * options.get.len().max(1));
             get_each(call, &key, &options.get, elements, &mut |_, item| output.push(item))?;
-            if !call.effects.needs_more() {
+            if !call.effects.needs_more_slots() {
                 store(call, index, &output);
             }
             Ok(())
@@ -223,7 +223,7 @@ fn reply(
     let done = get_each(call, key, &options.get, elements, &mut |call, item| {
         call.reply.bulk_or_null(item.as_deref());
     });
-    if done.is_err() || call.effects.needs_more() {
+    if done.is_err() || call.effects.needs_more_slots() {
         call.reply.truncate(start);
     }
     done
@@ -304,7 +304,7 @@ fn get_each(
     for element in elements {
         for pattern in patterns {
             let item = lookup(call, key, pattern, element, "GET")?;
-            if !call.effects.needs_more() {
+            if !call.effects.needs_more_slots() {
                 found(call, item);
             }
         }
@@ -337,7 +337,7 @@ fn lookup(
     let name = [&pattern[..star], element, tail].concat();
     let key = call.db.key(&name);
     if !call.settings.cluster_enabled && !call.db.holds(key.slot) {
-        call.effects.need(key.slot);
+        call.effects.need_slot(key.slot);
         return Ok(None);
     }
     if call.settings.cluster_enabled && key.slot != sorted.slot {
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_never_leave_the_elements() {
+    fn limit_stays_in_bounds() {
         for (why, limit, want) in [
             ("inside", (1, 2), 1..3),
             ("beyond the end", (3, 100), 3..5),

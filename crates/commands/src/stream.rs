@@ -23,16 +23,16 @@ pub(crate) use rows::{COMMANDS, GROUP_COMMANDS};
 use crate::error::CmdError;
 
 /// Formats a client-supplied name for an error message.
-fn shown(name: &[u8]) -> std::borrow::Cow<'_, str> {
+fn display_name(name: &[u8]) -> std::borrow::Cow<'_, str> {
     String::from_utf8_lossy(name)
 }
 
 fn no_such_group(key: &[u8], group: &[u8], rest: &str) -> CmdError {
-    let (key, group) = (shown(key), shown(group));
+    let (key, group) = (display_name(key), display_name(group));
     CmdError::Other(format!("NOGROUP No such key '{key}' or consumer group '{group}'{rest}").into())
 }
 
 fn no_group_at(key: &[u8], group: &[u8]) -> CmdError {
-    let (key, group) = (shown(key), shown(group));
+    let (key, group) = (display_name(key), display_name(group));
     CmdError::Other(format!("NOGROUP No such consumer group '{group}' for key name '{key}'").into())
 }

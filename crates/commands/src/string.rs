@@ -2,7 +2,7 @@
 
 pub(crate) mod compare;
 pub(crate) mod counter;
-pub(crate) mod many;
+pub(crate) mod msetex;
 mod options;
 
 use std::ops::RangeInclusive;
@@ -11,16 +11,16 @@ use slotward_keyspace::{Key, SetExpiry, Str};
 use slotward_resp::{Args, Reply};
 use slotward_types::UnixMillis;
 
+use crate::access_scope::AccessScope;
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Deprecated, Flags, Group, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::expire::{Unit, expiry_moment};
+use crate::expire::{Unit, parse_expiry_time};
 use crate::keys::{Access, Keys};
 use crate::lcs;
 use crate::number::Decimal;
-use crate::reach::Reach;
 use crate::settings::deletion;
 use options::{Condition, Options, OptionsOf};
 
@@ -56,7 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
     Command {
         keys: &[Keys::at(1, Access::READ_UPDATE.and(Access::VARIABLE))],
-        reach: Reach::access(access_of_set),
+        scope: AccessScope::access(access_of_set),
         args: &[
             Arg::key("key"),
             Arg::string("value"),
@@ -103,7 +103,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             > SET k 6 NX XX\n(error) ERR syntax error\n> SET new v NX GET\n(nil)\n> GET new\nv\n\
             > SET new w IFEQ x\n(nil)\n> SET new w IFEQ v\nOK\n> SET absent v IFEQ v\n(nil)\n\
             > SET absent v IFNE v\nOK\n",
-        ..string_command("set", Arity::AtLeast(3), WRITE_OOM.and(Flags::BRIEF))
+        ..string_command("set", Arity::AtLeast(3), WRITE_OOM.and(Flags::USUALLY_FAST))
     },
     Command {
         keys: &[Keys::at(1, Access::READ_UPDATE)],
@@ -397,7 +397,7 @@ fn set_with_options(call: &mut Call<'_>, key: &Key<'_>) -> Result<(), CmdError> 
     let refused = match options.condition {
         Condition::Compare(compare) => match call.db.string(key)? {
             Some(value) => !compare.holds(value)?,
-            None => !compare.holds_for_nothing(),
+            None => !compare.holds_for_missing_key(),
         },
         Condition::None => false,
         Condition::IfAbsent => call.db.exists(key),
@@ -439,8 +439,8 @@ fn propagate_set(
         && (compared || options.expiry.is_none_or(|expiry| !expiry.is_exact()))
     {
         let mut digits = itoa::Buffer::new();
-        let moment = [b"PXAT".as_slice(), digits.format(at.0).as_bytes()];
-        call.effects.propagate(set.into_iter().chain(moment));
+        let pxat = [b"PXAT".as_slice(), digits.format(at.0).as_bytes()];
+        call.effects.propagate(set.into_iter().chain(pxat));
     } else if compared {
         // The condition held here, and an older replica may not support it.
         let kept = options.keep_ttl.then_some(b"KEEPTTL".as_slice());
@@ -487,9 +487,9 @@ fn getex(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Ok(());
     }
     if let Some(expiry) = options.expiry {
-        let at = expiry.moment(call.now(), "getex").inspect_err(|_| call.reply.truncate(start))?;
+        let at = expiry.resolve(call.now(), "getex").inspect_err(|_| call.reply.truncate(start))?;
         call.effects.changed(1);
-        if expiry.is_moment && at <= call.now() {
+        if expiry.is_absolute && at <= call.now() {
             call.db.remove(&key);
             call.effects.propagate([deletion(call.settings.lazy_free.expire), key.bytes]);
             call.notify(EventClass::GENERIC, "del", key.bytes);
@@ -522,16 +522,16 @@ fn setnx(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn setex(call: &mut Call<'_>) -> Result<(), CmdError> {
-    set_for(call, Unit::Seconds, "setex")
+    set_with_ttl(call, Unit::Seconds, "setex")
 }
 
 fn psetex(call: &mut Call<'_>) -> Result<(), CmdError> {
-    set_for(call, Unit::Millis, "psetex")
+    set_with_ttl(call, Unit::Millis, "psetex")
 }
 
-fn set_for(call: &mut Call<'_>, unit: Unit, name: &'static str) -> Result<(), CmdError> {
+fn set_with_ttl(call: &mut Call<'_>, unit: Unit, name: &'static str) -> Result<(), CmdError> {
     let (key, value) = (call.key(1), call.arg(3));
-    let at = expiry_moment(call.arg(2), unit, call.now().0, true, name)?;
+    let at = parse_expiry_time(call.arg(2), unit, call.now().0, true, name)?;
     call.db.set_string(&key, value, SetExpiry::At(at));
     call.effects.changed(1);
     let mut digits = itoa::Buffer::new();

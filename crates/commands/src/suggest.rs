@@ -3,7 +3,7 @@
 //! Replies and errors match RediSearch; errors have no `ERR` prefix.
 
 use slotward_keyspace::Value;
-use slotward_suggest::{Suggestions, Typed, Unfit};
+use slotward_suggest::{CompletionQuery, SuggestionError, Suggestions};
 
 use crate::arg::Arg;
 use crate::call::Call;
@@ -15,7 +15,7 @@ use crate::number::{parse_double, parse_integer};
 /// Maximum length of a query prefix.
 const PREFIX_BYTES_MAX: usize = 200;
 /// Default for `MAX`.
-const COUNT: usize = 5;
+const COUNT_DEFAULT: usize = 5;
 
 const KEY: Arg = Arg::key("key");
 
@@ -83,13 +83,14 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-fn refusal(why: Unfit) -> CmdError {
+fn suggestion_error(why: SuggestionError) -> CmdError {
     CmdError::Other(why.to_string().into())
 }
 
 fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, text, options) = (call.key(1), call.arg(2), call.argv.from(4));
-    let score = parse_double(call.arg(3)).ok_or_else(|| refusal(Unfit::Score))? as f32;
+    let score =
+        parse_double(call.arg(3)).ok_or_else(|| suggestion_error(SuggestionError::Score))? as f32;
     let (mut increments, mut payload, mut words) = (false, None, options.iter());
     while let Some(word) = words.next() {
         if word.eq_ignore_ascii_case(b"INCR") {
@@ -102,20 +103,23 @@ fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
             return Err(CmdError::Other(format!("Unknown argument `{word}`").into()));
         }
     }
-    let put = |texts: &mut Suggestions| {
-        texts.put(text, score, increments, payload).map(|()| texts.len()).map_err(refusal)
+    let put = |suggestions: &mut Suggestions| {
+        suggestions
+            .put(text, score, increments, payload)
+            .map(|()| suggestions.len())
+            .map_err(suggestion_error)
     };
-    let len = if let Some(texts) = call.db.suggestions_mut(&key)? {
-        let len = put(texts);
+    let len = if let Some(suggestions) = call.db.suggestions_mut(&key)? {
+        let len = put(suggestions);
         if len.is_err() || text.is_empty() {
             call.db.unchanged();
         }
         len?
     } else {
-        let mut texts = Box::<Suggestions>::default();
-        let len = put(&mut texts)?;
+        let mut suggestions = Box::<Suggestions>::default();
+        let len = put(&mut suggestions)?;
         if len > 0 {
-            call.db.insert(&key, Value::Suggestions(texts), None);
+            call.db.insert(&key, Value::Suggestions(suggestions), None);
         }
         len
     };
@@ -131,14 +135,14 @@ fn get(call: &mut Call<'_>) -> Result<(), CmdError> {
     if prefix.len() > PREFIX_BYTES_MAX {
         return Err(CmdError::text("Invalid query length"));
     }
-    let mut typed = Typed { prefix, is_fuzzy: false, count: COUNT };
+    let mut query = CompletionQuery { prefix, is_fuzzy: false, count: COUNT_DEFAULT };
     let (mut with_scores, mut with_payloads, mut words) = (false, false, options.iter());
     while let Some(word) = words.next() {
         match word.to_ascii_uppercase().as_slice() {
-            b"FUZZY" => typed.is_fuzzy = true,
+            b"FUZZY" => query.is_fuzzy = true,
             b"WITHSCORES" => with_scores = true,
             b"WITHPAYLOADS" => with_payloads = true,
-            b"MAX" => typed.count = count(words.next()).map_err(CmdError::text)?,
+            b"MAX" => query.count = count(words.next()).map_err(CmdError::text)?,
             _ => {
                 let word = String::from_utf8_lossy(word);
                 return Err(CmdError::Other(format!("Unrecognized argument: {word}").into()));
@@ -146,7 +150,8 @@ fn get(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
     }
     // A missing key gives an empty array, as in Redis 8. Redis Stack replies with nil.
-    let found = call.db.suggestions(&key)?.map(|texts| texts.get(&typed)).unwrap_or_default();
+    let found =
+        call.db.suggestions(&key)?.map(|suggestions| suggestions.get(&query)).unwrap_or_default();
     call.reply.array(found.len() * (1 + usize::from(with_scores) + usize::from(with_payloads)));
     for completion in found {
         call.reply.bulk(&completion.text);
@@ -170,7 +175,7 @@ fn count(word: Option<&[u8]>) -> Result<usize, &'static str> {
 
 fn remove(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, text) = (call.key(1), call.arg(2));
-    let is_removed = call.db.suggestions_mut(&key)?.map(|texts| texts.remove(text));
+    let is_removed = call.db.suggestions_mut(&key)?.map(|suggestions| suggestions.remove(text));
     match is_removed {
         Some(true) => {
             call.db.remove_if_empty(&key);

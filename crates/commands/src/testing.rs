@@ -1,7 +1,7 @@
 //! An in-memory node for example scripts and fuzzing. It parses, locks and runs commands, and
 //! records the replication stream.
 
-mod words;
+mod generator;
 
 use std::fmt::Write as _;
 
@@ -18,10 +18,10 @@ use crate::effects::{Effects, Event, EventClass, take_removals};
 use crate::error::CmdError;
 use crate::hash::import::Fieldsets;
 use crate::random::Random;
-use crate::registry::{CommandId, Found, Registry};
+use crate::registry::{CommandId, CommandLookup, Registry};
 use crate::settings::DataSettings;
 
-pub use words::{Below, Words};
+pub use generator::{Below, Words};
 
 /// One node in memory.
 pub struct Node {
@@ -86,7 +86,7 @@ impl Node {
             .expect("replies are valid")
             .expect("replies are complete");
         assert_eq!(len, reply.len(), "{argv:?} replied more than once");
-        shown(&value, 0)
+        format_reply(&value, 0)
     }
 
     /// Executes a command with the slots of its keys, and `more`.
@@ -97,10 +97,12 @@ impl Node {
         more: &mut Vec<Slot>,
     ) -> Result<(), CmdError> {
         let found = self.registry.find(argv);
-        let Found::Command(id) = found else { return Err(self.registry.unknown_text(found, argv)) };
+        let CommandLookup::Command(id) = found else {
+            return Err(self.registry.unknown_command_error(found, argv));
+        };
         let command = self.registry.command(id);
-        if !command.arity.admits(argv.len()) {
-            return Err(self.registry.arity_text(id));
+        if !command.arity.accepts(argv.len()) {
+            return Err(self.registry.arity_error(id));
         }
         let Run::Data(run) = command.run else { panic!("{} is not a data command", command.name) };
         let mut locked = lock_keys(&self.keyspace, &self.registry, id, argv, more);
@@ -136,10 +138,10 @@ impl Node {
         assert_eq!(call.db.index(), self.db, "a handler must restore the selected database");
         drop(call);
         drop(locked);
-        if effects.needs_more() {
+        if effects.needs_more_slots() {
             assert_eq!(effects.changes(), 0, "{argv:?} changed data before it had all its keys");
             reply.truncate(0);
-            more.extend(effects.take_needs());
+            more.extend(effects.take_needed_slots());
             return self.execute(argv, reply, more);
         }
         let is_write = command.is_write() || command.flags.has(Flags::MAY_REPLICATE);
@@ -178,7 +180,7 @@ impl Node {
 
     /// Like [`Node::replica`], but reuses a node, since creating one is slow under instrumentation.
     pub fn replicate_to(&self, replica: &mut Node) {
-        replica.begin_again(0x5eed, self.now.0 + 777_777);
+        replica.reset(0x5eed, self.now.0 + 777_777);
         replica.policy = ExpiryPolicy::Ignore;
         for (db, command) in &self.stream {
             replica.db = *db;
@@ -211,7 +213,7 @@ impl Node {
     }
 
     /// Resets all data and connection state.
-    pub fn begin_again(&mut self, seed: u64, now: i64) {
+    pub fn reset(&mut self, seed: u64, now: i64) {
         self.flush();
         self.random = Random::new(seed);
         self.now = UnixMillis(now);
@@ -248,7 +250,7 @@ fn lock_keys<'k>(
     locked
 }
 
-fn shown(value: &Value, indent: usize) -> String {
+fn format_reply(value: &Value, indent: usize) -> String {
     match value {
         Value::Simple(text) => text.clone(),
         Value::Error(text) => format!("(error) {text}"),
@@ -258,16 +260,16 @@ fn shown(value: &Value, indent: usize) -> String {
         Value::Null => "(nil)".to_owned(),
         Value::Double(number) => number.to_string(),
         Value::Boolean(value) => value.to_string(),
-        Value::Array(items) | Value::Set(items) | Value::Push(items) => shown_list(items, indent),
+        Value::Array(items) | Value::Set(items) | Value::Push(items) => format_list(items, indent),
         Value::Map(pairs) => {
             let items: Vec<Value> =
                 pairs.iter().flat_map(|(k, v)| [k.clone(), v.clone()]).collect();
-            shown_list(&items, indent)
+            format_list(&items, indent)
         }
     }
 }
 
-fn shown_list(items: &[Value], indent: usize) -> String {
+fn format_list(items: &[Value], indent: usize) -> String {
     if items.is_empty() {
         return "(empty array)".to_owned();
     }
@@ -277,7 +279,7 @@ fn shown_list(items: &[Value], indent: usize) -> String {
         if index > 0 {
             let _ = write!(text, "\n{:indent$}", "");
         }
-        let item = shown(item, indent + width + 2);
+        let item = format_reply(item, indent + width + 2);
         let _ = write!(text, "{:>width$}) {item}", index + 1);
     }
     text
@@ -291,20 +293,20 @@ fn shown_list(items: &[Value], indent: usize) -> String {
 /// Returns the actual transcript if it differs from the script.
 pub(crate) fn check_script(name: &str, script: &str) -> Result<(), String> {
     let mut node = Node::new(42, 1_700_000_000_000);
-    let mut really = String::new();
+    let mut actual = String::new();
     for line in script.lines() {
         if let Some(command) = line.strip_prefix("> ") {
-            let _ = writeln!(really, "{line}\n{}", node.run(command));
+            let _ = writeln!(actual, "{line}\n{}", node.run(command));
         } else if let Some(millis) = line.strip_prefix("@advance ") {
             node.now.0 += millis.parse::<i64>().expect("@advance takes milliseconds");
-            let _ = writeln!(really, "{line}");
+            let _ = writeln!(actual, "{line}");
         } else if line == "@flush" {
             node.flush();
-            let _ = writeln!(really, "{line}");
+            let _ = writeln!(actual, "{line}");
         }
     }
-    if really != script {
-        return Err(format!("{name} produced:\n{really}\nexpected:\n{script}"));
+    if actual != script {
+        return Err(format!("{name} produced:\n{actual}\nexpected:\n{script}"));
     }
     let replica = node.replica();
     if replica.digest(node.now) != node.digest(node.now) {

@@ -5,7 +5,7 @@ use slotward_resp::{OwnedArgs, Protocol, Reply};
 use crate::arg::{Arg, ArgKind};
 use crate::command::{Command, Flags, Run};
 use crate::testing::{Node, check_script, check_stream};
-use crate::{Access, Arity, Found, KeyShape, Registry};
+use crate::{Access, Arity, CommandLookup, KeyShape, Registry};
 
 /// Every table entry, with its full name and the number of words in that name.
 fn rows() -> Vec<(String, &'static Command, usize)> {
@@ -48,10 +48,10 @@ fn rows_are_complete() {
 
 /// Whether an argument has variable length: it is optional, repeatable, a choice between different
 /// lengths, or a group containing such an argument.
-fn is_open(arg: &Arg) -> bool {
+fn has_variable_len(arg: &Arg) -> bool {
     let lengths = || arg.args.iter().map(Arg::len_min);
     let differ = arg.kind == ArgKind::OneOf && lengths().min() != lengths().max();
-    arg.optional || arg.multiple || differ || arg.args.iter().any(is_open)
+    arg.optional || arg.multiple || differ || arg.args.iter().any(has_variable_len)
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn arguments_fit_the_arity() {
         }
         let min = words + row.args.iter().map(Arg::len_min).sum::<usize>();
         assert_eq!(min, row.arity.min(), "{name} needs as many arguments as its arity says");
-        let open = row.args.iter().any(is_open);
+        let open = row.args.iter().any(has_variable_len);
         assert_eq!(open, matches!(row.arity, Arity::AtLeast(_)), "{name} may take more or not");
         let specs = row.keys.len();
         let keys = row.args.iter().filter(|arg| arg.kind == ArgKind::Key);
@@ -71,14 +71,14 @@ fn arguments_fit_the_arity() {
 }
 
 #[test]
-fn scripts_go_as_written_and_replicas_follow() {
+fn example_scripts_pass_and_replicate() {
     let failures: Vec<String> =
         rows().iter().filter_map(|(name, row, _)| check_script(name, row.script).err()).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
 
 #[test]
-fn what_is_propagated_does_not_depend_on_the_clock() {
+fn propagation_does_not_depend_on_the_clock() {
     for (why, commands, want) in [
         ("SET alone is itself", &["SET k v"][..], &["SET k v"][..]),
         ("a span becomes a moment", &["SET k v EX 10"], &["SET k v PXAT 1700000010000"]),
@@ -108,7 +108,7 @@ fn what_is_propagated_does_not_depend_on_the_clock() {
 }
 
 #[test]
-fn a_key_whose_time_came_is_removed_before_the_command_that_met_it() {
+fn expiry_propagates_before_the_triggering_command() {
     let mut node = Node::new(1, 1_700_000_000_000);
     node.run("SET k 1 PX 100");
     node.now.0 += 101;
@@ -117,7 +117,7 @@ fn a_key_whose_time_came_is_removed_before_the_command_that_met_it() {
 }
 
 #[test]
-fn events_are_told_in_order() {
+fn events_are_emitted_in_order() {
     let mut node = Node::new(1, 1_700_000_000_000);
     for line in ["SET k v EX 10", "RENAME k l", "GET k", "DEL l"] {
         node.run(line);
@@ -127,7 +127,7 @@ fn events_are_told_in_order() {
 }
 
 #[test]
-fn a_string_has_a_longest_length() {
+fn string_size_is_limited() {
     let mut node = Node::new(1, 0);
     node.settings.string_bytes_max = 10;
     let too_long = "(error) ERR string exceeds maximum allowed size (proto-max-bulk-len)";
@@ -161,7 +161,7 @@ fn names_are_found_in_any_case() {
     ] {
         let owned = args(line);
         let found = match registry.find(owned.as_args()) {
-            Found::Command(id) => Some(registry.full_name(id)),
+            CommandLookup::Command(id) => Some(registry.full_name(id)),
             _ => None,
         };
         assert_eq!(found, want, "{why}");
@@ -172,7 +172,7 @@ fn names_are_found_in_any_case() {
 }
 
 #[test]
-fn keys_are_found_as_the_rows_say() {
+fn keys_are_located_by_their_specs() {
     let registry = Registry::new([]);
     let shape = |name: &str| registry.key_shape(registry.by_name(name.as_bytes()).unwrap());
     assert_eq!(shape("get"), KeyShape::One(1));
@@ -191,18 +191,18 @@ fn keys_are_found_as_the_rows_say() {
         ("LCS a b LEN", &[1, 2]),
     ] {
         let (owned, mut keys) = (args(line), Vec::new());
-        let Found::Command(id) = registry.find(owned.as_args()) else { panic!("{line}") };
+        let CommandLookup::Command(id) = registry.find(owned.as_args()) else { panic!("{line}") };
         registry.keys_of(id, owned.as_args(), &mut keys).unwrap();
         assert_eq!(keys, want, "{line}");
     }
 }
 
 #[test]
-fn unknown_words_are_named() {
+fn errors_name_the_unknown_command() {
     let registry = Registry::new([]);
     let text = |line: &str| {
         let owned = args(line);
-        registry.unknown_text(registry.find(owned.as_args()), owned.as_args()).to_string()
+        registry.unknown_command_error(registry.find(owned.as_args()), owned.as_args()).to_string()
     };
     assert_eq!(text("foo a b"), "ERR unknown command 'foo', with args beginning with: 'a' 'b' ");
     assert_eq!(text("object foo"), "ERR unknown subcommand 'foo'. Try OBJECT HELP.");

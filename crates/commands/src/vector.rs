@@ -23,7 +23,7 @@ use crate::number::parse_integer;
 const INVALID_VECTOR: CmdError = CmdError::text("ERR invalid vector specification");
 
 /// Maximum `EF` (build exploration factor) of `VADD`.
-const EFFORT_MAX: u64 = 1_000_000;
+const EF_MAX: u64 = 1_000_000;
 
 /// Whether the argument at `index` exists and equals this keyword.
 fn is_word(argv: Args<'_>, index: usize, word: &str) -> bool {

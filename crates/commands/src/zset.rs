@@ -59,8 +59,8 @@ const KEY_LEX: &[Arg] = &[KEY, Arg::string("min"), Arg::string("max")];
 const KEY_RANKS: &[Arg] = &[KEY, Arg::integer("start"), Arg::integer("stop")];
 
 const REPLACED_BY_REV: &str = "`ZRANGE` with the `REV` argument";
-const LOG_AND_MORE: &str = "O(log(N)+M) with N members of which M are returned.";
-const LOG_AND_REMOVED: &str = "O(log(N)*M) with N members of which M are removed.";
+const RANGE_COMPLEXITY: &str = "O(log(N)+M) with N members of which M are returned.";
+const REMOVE_RANGE_COMPLEXITY: &str = "O(log(N)*M) with N members of which M are removed.";
 
 const fn replaced(by: &'static str) -> Option<Deprecated> {
     Some(Deprecated { since: "6.2.0", replaced_by: by })
@@ -218,7 +218,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ],
         since: "1.2.0",
         summary: "Returns members by rank, score or lexicographic range, in either direction.",
-        complexity: LOG_AND_MORE,
+        complexity: RANGE_COMPLEXITY,
         history: &[("6.2.0", "`REV`, `BYSCORE`, `BYLEX` and `LIMIT`.")],
         run: Run::Data(range::zrange),
         script: "> ZADD z 1 a 2 b 3 c\n3\n> ZRANGE z 0 -1\n1) a\n2) b\n3) c\n\
@@ -257,7 +257,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[KEY, Arg::integer("start"), Arg::integer("stop"), WITHSCORES],
         since: "1.2.0",
         summary: "Returns members by rank, counted from the highest score.",
-        complexity: LOG_AND_MORE,
+        complexity: RANGE_COMPLEXITY,
         deprecated: replaced(REPLACED_BY_REV),
         run: Run::Data(range::zrevrange),
         script: "> ZADD z 1 a 2 b\n2\n> ZREVRANGE z 0 0 WITHSCORES\n1) b\n2) 2\n",
@@ -268,7 +268,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[KEY, Arg::double("min"), Arg::double("max"), WITHSCORES.since("2.0.0"), LIMIT],
         since: "1.0.5",
         summary: "Returns the members in a score range.",
-        complexity: LOG_AND_MORE,
+        complexity: RANGE_COMPLEXITY,
         deprecated: replaced("`ZRANGE` with the `BYSCORE` argument"),
         history: &[("2.0.0", "`WITHSCORES`.")],
         run: Run::Data(range::zrangebyscore),
@@ -283,7 +283,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[KEY, Arg::double("max"), Arg::double("min"), WITHSCORES, LIMIT],
         since: "2.2.0",
         summary: "Returns the members in a score range, highest first.",
-        complexity: LOG_AND_MORE,
+        complexity: RANGE_COMPLEXITY,
         deprecated: replaced("`ZRANGE` with the `REV` and `BYSCORE` arguments"),
         run: Run::Data(range::zrevrangebyscore),
         script: "> ZADD z 1 a 2 b 3 c\n3\n> ZREVRANGEBYSCORE z +inf (1\n1) c\n2) b\n",
@@ -294,7 +294,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[KEY, Arg::string("min"), Arg::string("max"), LIMIT],
         since: "2.8.9",
         summary: "Returns the members in a lexicographic range, assuming equal scores.",
-        complexity: LOG_AND_MORE,
+        complexity: RANGE_COMPLEXITY,
         deprecated: replaced("`ZRANGE` with the `BYLEX` argument"),
         run: Run::Data(range::zrangebylex),
         script: "> ZADD z 0 a 0 b 0 c\n3\n> ZRANGEBYLEX z [b +\n1) b\n2) c\n> ZRANGEBYLEX z - (b\n1) a\n",
@@ -305,7 +305,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[KEY, Arg::string("max"), Arg::string("min"), LIMIT],
         since: "2.8.9",
         summary: "Returns the members in a lexicographic range, in reverse order.",
-        complexity: LOG_AND_MORE,
+        complexity: RANGE_COMPLEXITY,
         deprecated: replaced("`ZRANGE` with the `REV` and `BYLEX` arguments"),
         run: Run::Data(range::zrevrangebylex),
         script: "> ZADD z 0 a 0 b 0 c\n3\n> ZREVRANGEBYLEX z (c -\n1) b\n2) a\n",
@@ -316,7 +316,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: KEY_RANKS,
         since: "2.0.0",
         summary: "Removes the members in a range of ranks.",
-        complexity: LOG_AND_REMOVED,
+        complexity: REMOVE_RANGE_COMPLEXITY,
         run: Run::Data(range::zremrangebyrank),
         script: "> ZADD z 1 a 2 b 3 c\n3\n> ZREMRANGEBYRANK z 0 -2\n2\n> ZRANGE z 0 -1\n1) c\n\
             > ZREMRANGEBYRANK z 0 5\n1\n> EXISTS z\n0\n",
@@ -327,7 +327,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: KEY_SCORES,
         since: "1.2.0",
         summary: "Removes the members in a score range.",
-        complexity: LOG_AND_REMOVED,
+        complexity: REMOVE_RANGE_COMPLEXITY,
         run: Run::Data(range::zremrangebyscore),
         script: "> ZADD z 1 a 2 b 3 c\n3\n> ZREMRANGEBYSCORE z -inf (3\n2\n> ZRANGE z 0 -1\n1) c\n",
         ..zset_command("zremrangebyscore", Arity::Exactly(4), WRITE)
@@ -337,7 +337,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: KEY_LEX,
         since: "2.8.9",
         summary: "Removes the members in a lexicographic range, assuming equal scores.",
-        complexity: LOG_AND_REMOVED,
+        complexity: REMOVE_RANGE_COMPLEXITY,
         run: Run::Data(range::zremrangebylex),
         script: "> ZADD z 0 a 0 b 0 c\n3\n> ZREMRANGEBYLEX z [a (c\n2\n> ZRANGE z 0 -1\n1) c\n",
         ..zset_command("zremrangebylex", Arity::Exactly(4), WRITE)

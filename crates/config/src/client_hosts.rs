@@ -30,9 +30,9 @@ enum Origin {
 
 impl ClientHosts {
     /// Returns the host override for a client at `peer`, if any.
-    pub fn of(&self, peer: IpAddr) -> Option<&Arc<str>> {
+    pub fn host_for(&self, peer: IpAddr) -> Option<&Arc<str>> {
         let peer = peer.to_canonical();
-        self.0.iter().find(|rule| rule.from.holds(peer))?.host.as_ref()
+        self.0.iter().find(|rule| rule.from.contains(peer))?.host.as_ref()
     }
 
     /// Whether any rule refers to `gateway`.
@@ -71,7 +71,7 @@ impl Origin {
         (bits <= if address.is_ipv4() { 32 } else { 128 }).then_some(Origin::Network(address, bits))
     }
 
-    fn holds(self, peer: IpAddr) -> bool {
+    fn contains(self, peer: IpAddr) -> bool {
         match (self, peer) {
             (Origin::Network(IpAddr::V4(network), bits), IpAddr::V4(peer)) => {
                 let differing = u32::from(network) ^ u32::from(peer);
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_rule_that_holds_counts() {
+    fn the_first_matching_rule_wins() {
         let text =
             "127.0.0.0/8 - gateway 127.0.0.1 10.1.0.0/16 - 0.0.0.0/0 nat.example fe80::/10 v6";
         let hosts = read(text).unwrap();
@@ -156,13 +156,13 @@ mod tests {
             ("no rule", "2001:db8::1", None),
             ("IPv4 on an IPv6 socket", "::ffff:192.0.2.1", Some("nat.example")),
         ] {
-            assert_eq!(hosts.of(peer.parse().unwrap()).map(|host| &**host), want, "{why}");
+            assert_eq!(hosts.host_for(peer.parse().unwrap()).map(|host| &**host), want, "{why}");
         }
         assert!(read("gateway h").unwrap().with_gateways(&[]).0.is_empty(), "there is none");
     }
 
     #[test]
-    fn it_prints_what_it_reads() {
+    fn rules_round_trip() {
         for text in ["", "gateway 127.0.0.1 10.0.0.0/8 -", "::1/128 localhost"] {
             assert_eq!(read(text).unwrap().render(Kind::Words), text);
         }

@@ -11,7 +11,7 @@ const PREFIX: &str = "SLOTWARD_";
 pub(crate) const CONFIG_FILE: &str = "SLOTWARD_CONFIG_FILE";
 
 /// Variables of the CLI tools, which a node in the same environment must ignore.
-const OF_TOOLS: &[&str] =
+const TOOL_VARIABLES: &[&str] =
     &["SLOTWARD_DRILL_PASSWORD", "SLOTWARD_NEW_PASS", "SLOTWARD_SENTINEL_PASS"];
 
 /// The meaning of a variable.
@@ -29,7 +29,7 @@ pub(crate) enum Variable {
 pub(crate) fn variable(key: &str, value: &str) -> Option<Variable> {
     // Strip a byte order mark, which an env file may prepend to its first name.
     let name = key.trim_start_matches('\u{feff}').strip_prefix(PREFIX)?;
-    if key.ends_with(CONFIG_FILE) || OF_TOOLS.contains(&key) || is_about_a_service(name, value) {
+    if key.ends_with(CONFIG_FILE) || TOOL_VARIABLES.contains(&key) || is_service_link(name, value) {
         return None;
     }
     Some(match (named(name), name.strip_suffix("_FILE").and_then(named)) {
@@ -54,7 +54,7 @@ fn named(name: &str) -> Option<&'static Setting> {
 
 /// Whether this is a Docker-style link variable, which Kubernetes injects into every container of
 /// the namespace for a Service named `slotward` or `slotward-…`.
-fn is_about_a_service(name: &str, value: &str) -> bool {
+fn is_service_link(name: &str, value: &str) -> bool {
     const PROTOCOLS: &[&str] = &["TCP", "UDP", "SCTP"];
     let words: Vec<&str> = name.split('_').collect();
     let is_port = |at: usize| {
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_of_services_are_no_settings() {
+    fn service_link_variables_are_ignored() {
         for (key, value) in [
             ("SLOTWARD_PORT", "tcp://10.96.0.7:6379"),
             ("SLOTWARD_TLS_PORT", "udp://10.96.0.7:6379"),

@@ -1,6 +1,6 @@
 //! The `redis.conf` syntax: one directive per line, with optionally quoted arguments.
 
-use crate::text::{byte_behind, text_of};
+use crate::text::{escaped_byte, text_of};
 
 /// A line has unbalanced quotes or invalid UTF-8.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -49,19 +49,19 @@ fn split(mut rest: &[u8]) -> Result<Vec<Vec<u8>>, UnbalancedQuotes> {
         if rest.is_empty() {
             return Ok(words);
         }
-        let (word, behind) = one_word(rest)?;
+        let (word, tail) = one_word(rest)?;
         words.push(word);
-        rest = behind;
+        rest = tail;
     }
 }
 
 /// Returns the first argument of `rest` and the remaining input.
 fn one_word(mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), UnbalancedQuotes> {
     let mut word = Vec::new();
-    while let [byte, behind @ ..] = rest {
+    while let [byte, tail @ ..] = rest {
         match byte {
             b'"' | b'\'' => {
-                rest = quoted(*byte, behind, &mut word)?;
+                rest = quoted(*byte, tail, &mut word)?;
                 return match rest.first() {
                     None => Ok((word, rest)),
                     Some(next) if next.is_ascii_whitespace() => Ok((word, rest)),
@@ -71,7 +71,7 @@ fn one_word(mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), UnbalancedQuotes> {
             _ if byte.is_ascii_whitespace() => break,
             _ => word.push(*byte),
         }
-        rest = behind;
+        rest = tail;
     }
     Ok((word, rest))
 }
@@ -85,7 +85,7 @@ fn quoted<'a>(
     loop {
         let (byte, taken) = match rest {
             [] => return Err(UnbalancedQuotes),
-            [byte, behind @ ..] if *byte == quote => return Ok(behind),
+            [byte, tail @ ..] if *byte == quote => return Ok(tail),
             [b'\\', b'\'', ..] if quote == b'\'' => (b'\'', 2),
             [b'\\', b'x', high, low, ..] if quote == b'"' && hex(*high, *low).is_some() => {
                 (hex(*high, *low).unwrap_or_default(), 4)
@@ -129,7 +129,7 @@ fn in_quotes(word: &str) -> String {
             '\r' => quoted.push_str("\\r"),
             '\t' => quoted.push_str("\\t"),
             c if c.is_ascii_control() => quoted.push_str(&format!("\\x{:02x}", u32::from(c))),
-            c => match byte_behind(c) {
+            c => match escaped_byte(c) {
                 Some(byte) => quoted.push_str(&format!("\\x{byte:02x}")),
                 None => quoted.push(c),
             },

@@ -36,7 +36,7 @@ pub use command_line::{CommandLine, parse_command_line};
 pub use field::BadValue;
 pub use file::{quote_word, split_words};
 pub use load::{LoadError, ReadFiles, Sources, is_yaml, load};
-pub use options::{ChunkBytes, Percentiles, Share, ShutdownOptions, Width};
+pub use options::{ChunkBytes, Percentiles, Probability, ShutdownOptions, Tolerance};
 pub use rewrite::{
     for_redis, included_masters_changed, included_users, rewrite, rewrite_all, rewrite_only,
     was_rewritten_with_secrets,
@@ -48,7 +48,7 @@ pub use sentinel::{Monitor, SentinelLines};
 pub use shared::SharedSettings;
 pub use store::{Config, SetError, find, nearest};
 pub use table::{SETTINGS, Settings};
-pub use text::{WideText, bytes_of, plain_text, text_of, without_mark};
+pub use text::{Utf16Error, bytes_of, plain_text, strip_bom, text_of};
 pub use values::{
     BufferLimit, BufferLimits, BytesOrPercent, CpuList, Endpoint, KeyspaceEvents, Lines, OomScores,
     SavePoint, SentinelAddress,

@@ -9,7 +9,7 @@ use crate::field::BadValue;
 use crate::file::{Line, lines, quote_line};
 use crate::secrets::secret_in_file;
 use crate::sentinel;
-use crate::store::{Config, find, nearest, one_text};
+use crate::store::{Config, find, nearest, split_value};
 use crate::table::RETIRED;
 use crate::text::{bytes_of, plain_text, text_of};
 use crate::yaml::{self, Directive};
@@ -100,7 +100,7 @@ pub fn is_yaml(path: &str) -> bool {
 
 /// Parses the settings of `text`, or only of its includes, using the include contents cached in
 /// `config`. Errors are ignored, since the text was loaded before.
-pub(crate) fn load_again(text: &str, config: &Config, only_included: bool) -> Config {
+pub(crate) fn reparse(text: &str, config: &Config, only_included: bool) -> Config {
     let mut read = |path: &str| Ok(config.included(path));
     let mut loader = Loader { config: Config::new(), seen: BTreeSet::new(), read: &mut read };
     for Line { words, .. } in lines(&bytes_of(text.trim_start_matches('\u{feff}'))) {
@@ -165,10 +165,10 @@ impl Loader<'_> {
         for Directive { line, words, is_null } in yaml::directives(text).map_err(fail)? {
             let place = format!("Reading the configuration file {path}, at line {line}");
             if is_null {
-                self.refuse_no_password(&words, &place)?;
+                self.reject_null_password(&words, &place)?;
             }
             self.directive(&words, &place, &quote_line(&words), depth)?;
-            self.warn_if_open(&words, &format!("line {line} of {path}"));
+            self.warn_if_no_password(&words, &format!("line {line} of {path}"));
         }
         Ok(())
     }
@@ -189,13 +189,13 @@ impl Loader<'_> {
             let words = match variable {
                 Variable::Unknown => vec![dashed(key), value.to_owned()],
                 Variable::Value(row) => {
-                    [vec![row.name.to_owned()], one_text(row.kind, yes_or_no(row.kind, value))]
+                    [vec![row.name.to_owned()], split_value(row.kind, yes_or_no(row.kind, value))]
                         .concat()
                 }
                 Variable::InFile(row) => vec![row.name.to_owned(), self.secret(value, &place)?],
             };
             self.directive(&words, &place, &quote_line(&words), 0)?;
-            self.warn_if_open(&words, &format!("the environment variable {key}"));
+            self.warn_if_no_password(&words, &format!("the environment variable {key}"));
         }
         Ok(())
     }
@@ -219,7 +219,7 @@ impl Loader<'_> {
     }
 
     /// Rejects a null YAML password. An unquoted password that starts with `#` parses as a comment.
-    fn refuse_no_password(&self, words: &[String], place: &str) -> Result<(), LoadError> {
+    fn reject_null_password(&self, words: &[String], place: &str) -> Result<(), LoadError> {
         match find(&words[0]).filter(|row| row.opens_when_empty) {
             None => Ok(()),
             Some(row) => Err(LoadError {
@@ -235,7 +235,7 @@ impl Loader<'_> {
     }
 
     /// Warns that authentication is disabled, since an empty password is usually a mistake.
-    fn warn_if_open(&mut self, words: &[String], place: &str) {
+    fn warn_if_no_password(&mut self, words: &[String], place: &str) {
         if let [name, value] = words
             && value.is_empty()
             && find(name).is_some_and(|row| row.opens_when_empty)
@@ -250,7 +250,7 @@ impl Loader<'_> {
         self.seen.extend(self.config.is_explicit("save").then_some("save"));
         for words in directives {
             self.directive(words, "Reading the command line", &quote_line(words), 0)?;
-            self.warn_if_open(words, "the command line");
+            self.warn_if_no_password(words, "the command line");
         }
         Ok(())
     }
@@ -277,7 +277,7 @@ impl Loader<'_> {
         if RETIRED.iter().any(|retired| retired.eq_ignore_ascii_case(name)) {
             return Ok(());
         }
-        if is_of_a_module(name) && find(name).is_none() {
+        if is_module_option(name) && find(name).is_none() {
             self.config
                 .warn(format!("the option '{name}' is for a module, and none is loaded here"));
             return Ok(());
@@ -286,7 +286,7 @@ impl Loader<'_> {
         let first = self.seen.insert(row.name);
         // Several arguments may be quoted as one: `--save "60 1"`.
         let split = match values {
-            [value] if row.kind == Kind::Words => one_text(row.kind, value),
+            [value] if row.kind == Kind::Words => split_value(row.kind, value),
             _ => Vec::new(),
         };
         let values = if split.is_empty() { values } else { &split };
@@ -296,27 +296,27 @@ impl Loader<'_> {
 
 /// Sources other than `redis.conf` accept `true` and `false` for `yes` and `no`.
 pub(crate) fn yes_or_no(kind: Kind, value: &str) -> &str {
-    let is_asked = match kind {
+    let is_boolean = match kind {
         Kind::Bool => true,
         Kind::Choice(choices) => choices.contains(&"yes") || choices.contains(&"no"),
         _ => false,
     };
     match value {
-        _ if is_asked && value.eq_ignore_ascii_case("true") => "yes",
-        _ if is_asked && value.eq_ignore_ascii_case("false") => "no",
+        _ if is_boolean && value.eq_ignore_ascii_case("true") => "yes",
+        _ if is_boolean && value.eq_ignore_ascii_case("false") => "no",
         _ => value,
     }
 }
 
 /// Whether the option belongs to a module bundled with Redis. Like `loadmodule`, such options do
 /// not prevent startup.
-fn is_of_a_module(name: &str) -> bool {
+fn is_module_option(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     ["search-", "ts-"].iter().any(|prefix| name.starts_with(prefix))
 }
 
 /// Detects invisible non-ASCII whitespace, common in text copied from web pages.
-pub(crate) fn has_odd_blank(text: &str) -> bool {
+pub(crate) fn has_unicode_space(text: &str) -> bool {
     text.contains(|c: char| {
         !c.is_ascii() && (c.is_whitespace() || matches!(c, '\u{200b}' | '\u{feff}'))
     })
@@ -334,7 +334,7 @@ fn secret_prefix(word: &str) -> Option<&str> {
 
 fn unknown(name: &str) -> String {
     let hint = match nearest(name) {
-        _ if has_odd_blank(name) => format!("; {ODD_BLANK}"),
+        _ if has_unicode_space(name) => format!("; {ODD_BLANK}"),
         Some(known) => format!("; did you mean '{known}'?"),
         None => String::new(),
     };
@@ -345,7 +345,7 @@ fn unknown(name: &str) -> String {
 
 /// Formats the conflicting setting as a config line.
 fn offending_line(config: &Config, name: &str) -> String {
-    if let Some(words) = config.settings().sentinel.misplaced().filter(|_| name == "sentinel") {
+    if let Some(words) = config.settings().sentinel.orphaned_line().filter(|_| name == "sentinel") {
         let words = [&[name.to_owned()][..], words].concat();
         return without_secrets(&words.join(" "), &words);
     }
@@ -416,7 +416,7 @@ mod tests {
     }
 
     #[test]
-    fn words_may_stand_in_quotes_together() {
+    fn arguments_may_be_quoted_together() {
         for (line, name, want) in [
             (r#"save "60 1 300 10""#, "save", "60 1 300 10"),
             (r#"save """#, "save", ""),
@@ -483,7 +483,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_where_and_name_the_option() {
+    fn errors_give_the_location_and_option() {
         for (why, file, environment, option, parts) in [
             (
                 "unknown",
@@ -552,7 +552,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_and_other_encodings_do_no_harm() {
+    fn boms_and_other_encodings_are_handled() {
         let load = |path: &str, bytes: &[u8]| {
             let mut read = |_: &str| Ok(vec![(path.to_owned(), bytes.to_vec())]);
             let sources = Sources {
@@ -586,7 +586,7 @@ mod tests {
     }
 
     #[test]
-    fn no_password_is_said_and_not_only_forgotten() {
+    fn an_empty_password_must_be_explicit() {
         let warnings = |files: &[(&str, &str)], environment: &[(&str, &str)], options: &[&str]| {
             check(files, environment, options).map(|config| config.warnings().to_vec())
         };
@@ -610,7 +610,7 @@ mod tests {
     }
 
     #[test]
-    fn the_environment_says_yes_in_several_ways() {
+    fn environment_accepts_boolean_spellings() {
         let config = check(
             &[],
             &[
@@ -632,7 +632,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_of_modules_are_no_reason_not_to_start() {
+    fn module_options_do_not_prevent_startup() {
         let lines = "search-workers 4\nts-compaction-policy max:1m:1d\nts-encoding uncompressed\n";
         let config = check(&[("a.conf", lines)], &[], &[]).unwrap();
         assert!(config.warnings()[0].contains("'search-workers' is for a module"));
@@ -641,7 +641,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_effect_is_reported() {
+    fn settings_without_effect_are_reported() {
         let config =
             check(&[("a.conf", "aof-rewrite-incremental-fsync yes\nport 1\n")], &[], &[]).unwrap();
         assert_eq!(config.without_effect().collect::<Vec<_>>(), ["aof-rewrite-incremental-fsync"]);

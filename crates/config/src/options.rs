@@ -54,7 +54,7 @@ impl Field for ShutdownOptions {
                 "default" => {}
                 "save" | "nosave" => {
                     let save = word.eq_ignore_ascii_case("save");
-                    if options.save.is_some_and(|said| said != save) {
+                    if options.save.is_some_and(|previous| previous != save) {
                         return Err(BadValue::other(
                             "shutdown options SAVE and NOSAVE can't be used simultaneously",
                         ));
@@ -77,21 +77,24 @@ impl Field for ShutdownOptions {
             (self.now, "now"),
             (self.force, "force"),
         ];
-        let said: Vec<&str> =
-            words.iter().filter(|(is_said, _)| *is_said).map(|(_, word)| *word).collect();
-        if said.is_empty() { "default".to_owned() } else { said.join(" ") }
+        let names: Vec<&str> =
+            words.iter().filter(|(is_set, _)| *is_set).map(|(_, word)| *word).collect();
+        if names.is_empty() { "default".to_owned() } else { names.join(" ") }
     }
 }
 
 /// A number strictly between 0 and 1.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub struct Share(pub f64);
+pub struct Probability(pub f64);
 
-impl Field for Share {
+impl Field for Probability {
     fn update(&mut self, _: Kind, words: &[String], _: bool) -> Result<(), BadValue> {
-        let share = single(words)?.parse().ok().filter(|share| *share > 0.0 && *share < 1.0);
+        let probability = single(words)?
+            .parse()
+            .ok()
+            .filter(|probability| *probability > 0.0 && *probability < 1.0);
         let error = "argument must be a number above 0 and below 1";
-        *self = Share(share.ok_or_else(|| BadValue::other(error))?);
+        *self = Probability(probability.ok_or_else(|| BadValue::other(error))?);
         Ok(())
     }
 
@@ -106,9 +109,9 @@ pub struct ChunkBytes(pub u32);
 
 impl Field for ChunkBytes {
     fn update(&mut self, _: Kind, words: &[String], _: bool) -> Result<(), BadValue> {
-        let is_it = |bytes: &u32| (48..=1_048_576).contains(bytes) && bytes.is_multiple_of(8);
+        let is_valid = |bytes: &u32| (48..=1_048_576).contains(bytes) && bytes.is_multiple_of(8);
         let error = "argument must be a multiple of 8 from 48 to 1048576";
-        let bytes = single(words)?.parse().ok().filter(is_it);
+        let bytes = single(words)?.parse().ok().filter(is_valid);
         *self = ChunkBytes(bytes.ok_or_else(|| BadValue::other(error))?);
         Ok(())
     }
@@ -120,14 +123,17 @@ impl Field for ChunkBytes {
 
 /// A non-negative maximum difference between two values.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub struct Width(pub f64);
+pub struct Tolerance(pub f64);
 
-impl Field for Width {
+impl Field for Tolerance {
     fn update(&mut self, _: Kind, words: &[String], _: bool) -> Result<(), BadValue> {
-        let width =
-            single(words)?.parse().ok().filter(|width: &f64| width.is_finite() && *width >= 0.0);
-        *self =
-            Width(width.ok_or_else(|| BadValue::other("argument must be a non-negative number"))?);
+        let tolerance = single(words)?
+            .parse()
+            .ok()
+            .filter(|tolerance: &f64| tolerance.is_finite() && *tolerance >= 0.0);
+        *self = Tolerance(
+            tolerance.ok_or_else(|| BadValue::other("argument must be a non-negative number"))?,
+        );
         Ok(())
     }
 
@@ -155,9 +161,9 @@ mod tests {
         assert!(set::<Percentiles>("10 a").unwrap_err().contains("Invalid"));
         assert!(set::<Percentiles>("101").unwrap_err().contains("between"));
         assert_eq!(set::<ShutdownOptions>("force NOW nosave").unwrap(), "nosave now force");
-        assert_eq!(set::<Share>("0.250").unwrap(), "0.25");
-        assert!(set::<Share>("1").unwrap_err().contains("below 1"));
-        assert!(set::<Share>("nan").is_err());
+        assert_eq!(set::<Probability>("0.250").unwrap(), "0.25");
+        assert!(set::<Probability>("1").unwrap_err().contains("below 1"));
+        assert!(set::<Probability>("nan").is_err());
         assert_eq!(set::<ShutdownOptions>("default").unwrap(), "default");
         assert!(set::<ShutdownOptions>("save nosave").unwrap_err().contains("simultaneously"));
         assert!(set::<ShutdownOptions>("").unwrap_err().contains("must be one of"));

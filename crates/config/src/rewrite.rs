@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::file::{quote_word, words_of};
-use crate::load::load_again;
+use crate::load::reparse;
 use crate::row::{Kind, Setting};
 use crate::sentinel::same_subject;
 use crate::store::{Config, find};
@@ -16,7 +16,7 @@ const SIGNATURE: &str = "# Written by CONFIG REWRITE";
 
 /// Whether a server has added lines to this file, and it holds a password or a hash.
 pub fn was_rewritten_with_secrets(text: &str, config: &Config) -> bool {
-    text.contains(SIGNATURE) && load_again(text, config, false).settings().has_secrets()
+    text.contains(SIGNATURE) && reparse(text, config, false).settings().has_secrets()
 }
 
 /// Rewrites `redis.conf` text with the values in effect. Comments and order are preserved, each
@@ -26,20 +26,20 @@ pub fn was_rewritten_with_secrets(text: &str, config: &Config) -> bool {
 pub fn rewrite(text: &str, config: &Config) -> String {
     let defaults = Config::new();
     let differs = |row: &Setting| row.value(config.settings()) != row.value(defaults.settings());
-    write_again(text, config, |_| true, differs)
+    rewrite_filtered(text, config, |_| true, differs)
 }
 
 /// Like `rewrite`, but writes every setting.
 pub fn rewrite_all(text: &str, config: &Config) -> String {
-    write_again(text, config, |_| true, |_| true)
+    rewrite_filtered(text, config, |_| true, |_| true)
 }
 
 /// Like `rewrite`, but updates only the named settings.
 pub fn rewrite_only(text: &str, config: &Config, names: &[&str]) -> String {
     let defaults = Config::new();
-    let is_meant = |row: &Setting| names.contains(&row.name);
+    let is_selected = |row: &Setting| names.contains(&row.name);
     let differs = |row: &Setting| row.value(config.settings()) != row.value(defaults.settings());
-    write_again(text, config, is_meant, |row| is_meant(row) && differs(row))
+    rewrite_filtered(text, config, is_selected, |row| is_selected(row) && differs(row))
 }
 
 /// Removes Slotward-specific lines, which Redis Sentinel would reject, from a sentinel's file.
@@ -58,59 +58,61 @@ pub fn for_redis(text: &str) -> String {
 
 /// Returns the `user` directives of the included files.
 pub fn included_users(text: &str, config: &Config) -> Lines {
-    load_again(text, config, true).settings().user.clone()
+    reparse(text, config, true).settings().user.clone()
 }
 
 /// Returns the masters from included files that were removed or whose quorum changed, which this
 /// file cannot express. A master's current address is persisted elsewhere.
 pub fn included_masters_changed(text: &str, config: &Config) -> Vec<String> {
-    let included = load_again(text, config, true);
-    let in_force = |name: &str| config.settings().sentinel.monitor(name).map(|now| now.quorum);
+    let included = reparse(text, config, true);
+    let current = |name: &str| config.settings().sentinel.monitor(name).map(|now| now.quorum);
     let masters = included.settings().sentinel.monitors.iter();
-    let changed = masters.filter(|master| in_force(&master.name) != Some(master.quorum));
+    let changed = masters.filter(|master| current(&master.name) != Some(master.quorum));
     changed.map(|master| master.name.clone()).collect()
 }
 
-fn write_again(
+fn rewrite_filtered(
     text: &str,
     config: &Config,
-    is_meant: impl Fn(&Setting) -> bool,
+    is_selected: impl Fn(&Setting) -> bool,
     is_added: impl Fn(&Setting) -> bool,
 ) -> String {
     // Cluster-wide settings do not belong in the node's file.
-    let config = &config.own();
+    let config = &config.local();
     let included = Included::new(text, config);
     let mut written = BTreeSet::new();
     let mut left: BTreeMap<&str, Vec<Vec<String>>> = BTreeMap::new();
     let mut out = String::new();
     for line in text.trim_start_matches('\u{feff}').lines() {
-        let is_ours = |row: &Setting| is_meant(row) && included.place(row) != Place::Stays;
+        let is_ours =
+            |row: &Setting| is_selected(row) && included.placement(row) != Placement::Unchanged;
         let Some((row, words)) = setting_of(line).filter(|(row, _)| is_ours(row)) else {
             out.push_str(line);
             out.push('\n');
             continue;
         };
-        if included.place(row) == Place::Last {
+        if included.placement(row) == Placement::Last {
             continue;
         }
         let is_first = written.insert(row.name);
         if row.kind == Kind::Lines {
-            let left = left.entry(row.name).or_insert_with(|| included.lines_beside(row, config));
-            let heir = left.iter().position(|line| is_about_the_same(row, line, &words));
-            if let Some(heir) = heir {
-                write_line(&mut out, row, &left.remove(heir));
+            let left =
+                left.entry(row.name).or_insert_with(|| included.lines_not_included(row, config));
+            let replacement = left.iter().position(|line| replaces_line(row, line, &words));
+            if let Some(replacement) = replacement {
+                write_line(&mut out, row, &left.remove(replacement));
             }
         } else if is_first {
             write_setting(&mut out, row, config);
         }
     }
     for row in SETTINGS.iter().filter(|row| !written.contains(row.name)) {
-        match (row.kind, included.place(row)) {
-            (_, Place::Last) if is_meant(row) => write_last(&mut out, row, config),
-            (_, Place::Last | Place::Stays) => {}
+        match (row.kind, included.placement(row)) {
+            (_, Placement::Last) if is_selected(row) => write_last(&mut out, row, config),
+            (_, Placement::Last | Placement::Unchanged) => {}
             _ if !is_added(row) => {}
             (Kind::Lines, _) => {
-                drop(left.insert(row.name, included.lines_beside(row, config)));
+                drop(left.insert(row.name, included.lines_not_included(row, config)));
             }
             _ => {
                 sign(&mut out);
@@ -129,11 +131,11 @@ fn write_again(
 
 /// Where a setting is written.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Placement {
     /// In its line, or at the end if it has none.
-    Usual,
+    InPlace,
     /// Left unchanged: this file and its includes already yield the value in effect.
-    Stays,
+    Unchanged,
     /// At the end, to override an included file.
     Last,
 }
@@ -141,37 +143,37 @@ enum Place {
 /// The settings of included files, which must not be duplicated in this one.
 struct Included {
     config: Config,
-    places: BTreeMap<&'static str, Place>,
+    placements: BTreeMap<&'static str, Placement>,
 }
 
 impl Included {
-    fn new(text: &str, in_force: &Config) -> Included {
-        let config = load_again(text, in_force, true);
-        let as_it_is = load_again(text, in_force, false);
+    fn new(text: &str, current: &Config) -> Included {
+        let config = reparse(text, current, true);
+        let on_disk = reparse(text, current, false);
         let value = |row: &Setting, config: &Config| row.value(config.settings());
         let named = SETTINGS.iter().filter(|row| config.is_explicit(row.name));
-        let places = named.filter(|row| row.kind != Kind::Lines).map(|row| {
-            let stays = value(row, &as_it_is) == value(row, in_force);
-            (row.name, if stays { Place::Stays } else { Place::Last })
+        let placements = named.filter(|row| row.kind != Kind::Lines).map(|row| {
+            let stays = value(row, &on_disk) == value(row, current);
+            (row.name, if stays { Placement::Unchanged } else { Placement::Last })
         });
-        Included { places: places.collect(), config }
+        Included { placements: placements.collect(), config }
     }
 
-    fn place(&self, row: &Setting) -> Place {
-        self.places.get(row.name).copied().unwrap_or(Place::Usual)
+    fn placement(&self, row: &Setting) -> Placement {
+        self.placements.get(row.name).copied().unwrap_or(Placement::InPlace)
     }
 
     /// Returns the lines in effect that are not in an included file.
-    fn lines_beside(&self, row: &Setting, config: &Config) -> Vec<Vec<String>> {
-        let mut there = lines_of(row, &self.config);
+    fn lines_not_included(&self, row: &Setting, config: &Config) -> Vec<Vec<String>> {
+        let mut included_lines = lines_of(row, &self.config);
         let mut lines = lines_of(row, config);
-        lines.retain(|line| match there.iter().position(|known| known == line) {
+        lines.retain(|line| match included_lines.iter().position(|known| known == line) {
             Some(at) => {
-                there.remove(at);
+                included_lines.remove(at);
                 false
             }
             // A master has only one `monitor` line. Its current address is persisted elsewhere.
-            None => !there.iter().any(|known| {
+            None => !included_lines.iter().any(|known| {
                 row.name == "sentinel"
                     && known[0].eq_ignore_ascii_case("monitor")
                     && same_subject(known, line)
@@ -187,7 +189,7 @@ fn write_last(out: &mut String, row: &Setting, config: &Config) {
     let before = out.clone();
     write_setting(out, row, config);
     let holds = |text: &str| {
-        row.value(load_again(text, config, false).settings()) == row.value(config.settings())
+        row.value(reparse(text, config, false).settings()) == row.value(config.settings())
     };
     if !holds(out) {
         // This setting accumulates across lines, so reset it first.
@@ -221,7 +223,7 @@ fn setting_of(line: &str) -> Option<(&'static Setting, Vec<String>)> {
 }
 
 /// Whether `line` replaces the file's line `old`.
-fn is_about_the_same(row: &Setting, line: &[String], old: &[String]) -> bool {
+fn replaces_line(row: &Setting, line: &[String], old: &[String]) -> bool {
     match row.name {
         "sentinel" => !old.is_empty() && same_subject(line, old),
         _ => line.first() == old.first(),
@@ -265,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sentinel_of_redis_gets_no_line_that_it_does_not_know() {
+    fn for_redis_drops_slotward_settings() {
         let text = "port 5\ngrpc-port 6\n# mine\nsentinel monitor m h 1 2\nsentinel ADOPT m no\n\
                     sentinel announce-ip h\npeers a:1 b:2\n";
         let want = "port 5\n# mine\nsentinel monitor m h 1 2\nsentinel announce-ip h\n";
@@ -295,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_included_file_says_stays_there() {
+    fn included_settings_are_not_duplicated() {
         let common = "maxmemory 1gb\nsave 900 1\nuser a on\nrename-command b c\nhz 20\ntimeout 5\n";
         let included = [("common", common)];
         let text = "hz 30\nsave 60 1\ninclude common\nrename-command d e\ntimeout 7\n";
@@ -342,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_force_is_written_and_the_rest_stays() {
+    fn rewrite_updates_values_and_preserves_the_rest() {
         let text = "# mine\nport 7000\n\nsave 900 1\nsave 300 10\nrequirepass \"a b\"\n\
                     rename-command a b\nrename-command c \"\"\n";
         let mut config = loaded(text);
@@ -359,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_stay_what_they_are() {
+    fn raw_bytes_are_preserved() {
         let text = text_of(b"\xef\xbb\xbf# gr\xf6\xdfer\nrequirepass gr\xf6\xdfe\nport 1\n");
         let mut config = loaded(&text);
         assert_eq!(config.settings().requirepass, b"gr\xf6\xdfe");

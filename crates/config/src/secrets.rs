@@ -2,7 +2,7 @@
 
 use crate::store::find;
 use crate::table::{SETTINGS, Settings};
-use crate::text::{WideText, without_mark};
+use crate::text::{Utf16Error, strip_bom};
 
 /// Placeholder for a secret in listings.
 pub const REDACTED: &str = "(redacted)";
@@ -16,8 +16,8 @@ pub fn is_secret(name: &str) -> bool {
 ///
 /// # Errors
 /// The file is in UTF-16 or UTF-32.
-pub fn secret_in_file(content: &[u8]) -> Result<&[u8], WideText> {
-    let text = without_mark(content)?;
+pub fn secret_in_file(content: &[u8]) -> Result<&[u8], Utf16Error> {
+    let text = strip_bom(content)?;
     let is_break = |byte: &u8| matches!(byte, b'\r' | b'\n');
     let last = text.trim_ascii_end().len();
     let end = text[last..].iter().position(is_break).map_or(text.len(), |at| last + at);

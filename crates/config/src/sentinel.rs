@@ -79,13 +79,13 @@ pub struct SentinelLines {
     pub current_epoch: u64,
     lines: Vec<Vec<String>>,
     /// Directives that precede their master's `monitor` line.
-    early: Vec<Vec<String>>,
+    deferred: Vec<Vec<String>>,
 }
 
-type Take = fn(&mut SentinelLines, &[String]) -> Result<(), BadValue>;
+type ApplyFn = fn(&mut SentinelLines, &[String]) -> Result<(), BadValue>;
 
 /// A directive's keyword, argument count and handler.
-struct Row(&'static str, std::ops::RangeInclusive<usize>, Take);
+struct Row(&'static str, std::ops::RangeInclusive<usize>, ApplyFn);
 
 const ROWS: &[Row] = &[
     Row("monitor", 4..=4, monitor),
@@ -131,24 +131,24 @@ const ROWS: &[Row] = &[
 ];
 
 /// Per-master directives, whose first argument is the master's name.
-const ABOUT_MASTERS: &[Row] = &[
+const MASTER_ROWS: &[Row] = &[
     Row("down-after-milliseconds", 2..=2, |lines, words| {
-        lines.named(&words[0])?.down_after_ms = Some(positive(&words[1])?);
+        lines.monitor_mut(&words[0])?.down_after_ms = Some(positive(&words[1])?);
         Ok(())
     }),
     Row("auth-pass", 2..=2, |lines, words| {
-        lines.named(&words[0])?.password = bytes_of(&words[1]);
+        lines.monitor_mut(&words[0])?.password = bytes_of(&words[1]);
         Ok(())
     }),
     Row("auth-user", 2..=2, |lines, words| {
-        lines.named(&words[0])?.user = bytes_of(&words[1]);
+        lines.monitor_mut(&words[0])?.user = bytes_of(&words[1]);
         Ok(())
     }),
     Row("known-sentinel", 3..=4, |lines, words| {
         let address = SentinelAddress::parse(&format!("{}:{}", words[1], words[2]))?;
         if let Some(id) = words.get(3).and_then(|id| id.parse().ok()) {
             let known = (id, address.host.clone(), address.port);
-            lines.named(&words[0])?.sentinels.push(known);
+            lines.monitor_mut(&words[0])?.sentinels.push(known);
         }
         if !lines.known.contains(&address) {
             lines.known.push(address);
@@ -156,40 +156,40 @@ const ABOUT_MASTERS: &[Row] = &[
         Ok(())
     }),
     Row("failover-timeout", 2..=2, |lines, words| {
-        lines.named(&words[0])?.failover_timeout_ms = Some(positive(&words[1])?);
+        lines.monitor_mut(&words[0])?.failover_timeout_ms = Some(positive(&words[1])?);
         Ok(())
     }),
     Row("parallel-syncs", 2..=2, |lines, words| {
         let count = u32::try_from(positive(&words[1])?).unwrap_or(u32::MAX);
-        lines.named(&words[0])?.parallel_syncs = Some(count);
+        lines.monitor_mut(&words[0])?.parallel_syncs = Some(count);
         Ok(())
     }),
     Row("master-reboot-down-after-period", 2..=2, reboot_down_after),
     // Valkey's name for it.
     Row("primary-reboot-down-after-period", 2..=2, reboot_down_after),
     Row("notification-script", 2..=2, |lines, words| {
-        lines.named(&words[0])?.notification_script.clone_from(&words[1]);
+        lines.monitor_mut(&words[0])?.notification_script.clone_from(&words[1]);
         Ok(())
     }),
     Row("client-reconfig-script", 2..=2, |lines, words| {
-        lines.named(&words[0])?.reconfig_script.clone_from(&words[1]);
+        lines.monitor_mut(&words[0])?.reconfig_script.clone_from(&words[1]);
         Ok(())
     }),
     Row("rename-command", 3..=3, |lines, words| {
         let (own, theirs) = (words[1].to_ascii_uppercase(), words[2].clone());
-        lines.named(&words[0])?.renamed.insert(own, theirs);
+        lines.monitor_mut(&words[0])?.renamed.insert(own, theirs);
         Ok(())
     }),
     Row("adopt", 2..=2, |lines, words| {
-        lines.named(&words[0])?.adopt = yes_no(&words[1])?;
+        lines.monitor_mut(&words[0])?.adopt = yes_no(&words[1])?;
         Ok(())
     }),
     Row("config-epoch", 2..=2, |lines, words| {
-        lines.named(&words[0])?.config_epoch = number(&words[1])?;
+        lines.monitor_mut(&words[0])?.config_epoch = number(&words[1])?;
         Ok(())
     }),
     Row("leader-epoch", 2..=2, |lines, words| {
-        lines.named(&words[0])?.leader_epoch = number(&words[1])?;
+        lines.monitor_mut(&words[0])?.leader_epoch = number(&words[1])?;
         Ok(())
     }),
     Row("known-replica", 3..=3, known_replica),
@@ -198,13 +198,13 @@ const ABOUT_MASTERS: &[Row] = &[
 
 fn reboot_down_after(lines: &mut SentinelLines, words: &[String]) -> Result<(), BadValue> {
     let limit = number(&words[1])?;
-    lines.named(&words[0])?.reboot_down_after_ms = (limit > 0).then_some(limit);
+    lines.monitor_mut(&words[0])?.reboot_down_after_ms = (limit > 0).then_some(limit);
     Ok(())
 }
 
 fn known_replica(lines: &mut SentinelLines, words: &[String]) -> Result<(), BadValue> {
     let replica = (words[1].clone(), port(&words[2])?);
-    lines.named(&words[0])?.replicas.push(replica);
+    lines.monitor_mut(&words[0])?.replicas.push(replica);
     Ok(())
 }
 
@@ -223,9 +223,9 @@ fn monitor(lines: &mut SentinelLines, words: &[String]) -> Result<(), BadValue> 
         return Err(BadValue::other("a master's name may contain only letters, digits and .-_"));
     }
     let (name, host) = (name.clone(), host.clone());
-    let early = lines.early.extract_if(.., |words| words[1] == name).collect::<Vec<_>>();
+    let deferred = lines.deferred.extract_if(.., |words| words[1] == name).collect::<Vec<_>>();
     lines.monitors.push(Monitor { name, host, port, quorum, adopt: true, ..Monitor::default() });
-    early.iter().try_for_each(|words| lines.take(words))
+    deferred.iter().try_for_each(|words| lines.apply(words))
 }
 
 fn port(word: &str) -> Result<u16, BadValue> {
@@ -274,7 +274,7 @@ pub(crate) fn same_subject(one: &[String], other: &[String]) -> bool {
         "rename-command" => 3,
         "known-replica" | "known-sentinel" => one.len(),
         "monitor" => 2,
-        kind if find(ABOUT_MASTERS, kind).is_some() => 2,
+        kind if find(MASTER_ROWS, kind).is_some() => 2,
         _ => 1,
     };
     kind == canonical(&other[0]) && one.get(1..words) == other.get(1..words)
@@ -284,13 +284,13 @@ pub(crate) fn same_subject(one: &[String], other: &[String]) -> bool {
 pub(crate) fn public_words(line: &[String]) -> usize {
     const BEFORE_PASSWORDS: &[(&str, usize)] = &[("auth-pass", 2), ("sentinel-pass", 1)];
     let kind = line.first().map(|word| word.to_ascii_lowercase()).unwrap_or_default();
-    let is_known = find(ROWS, &kind).or_else(|| find(ABOUT_MASTERS, &kind)).is_some();
+    let is_known = find(ROWS, &kind).or_else(|| find(MASTER_ROWS, &kind)).is_some();
     // A misspelled directive may also contain a password.
     let typos_max = if is_known { 0 } else { 3 };
-    let is_it = |(name, _): &&(&str, usize)| {
+    let is_match = |(name, _): &&(&str, usize)| {
         kind.len() < 64 && distance(kind.as_bytes(), name.as_bytes()) <= typos_max
     };
-    BEFORE_PASSWORDS.iter().find(is_it).map_or(line.len(), |(_, words)| *words).min(line.len())
+    BEFORE_PASSWORDS.iter().find(is_match).map_or(line.len(), |(_, words)| *words).min(line.len())
 }
 
 impl SentinelLines {
@@ -315,27 +315,27 @@ impl SentinelLines {
             Some(known) => *known = line,
             None => lines.push(line),
         }
-        SentinelLines::of(lines)
+        SentinelLines::from_lines(lines)
     }
 
     /// Returns a copy without this master's lines.
     pub fn without(&self, name: &str) -> SentinelLines {
         let is_about = |line: &Vec<String>| {
             let is_monitor = line[0].eq_ignore_ascii_case("monitor");
-            let about_a_master = is_monitor || find(ABOUT_MASTERS, &line[0]).is_some();
+            let about_a_master = is_monitor || find(MASTER_ROWS, &line[0]).is_some();
             about_a_master && line.get(1).is_some_and(|word| word == name)
         };
         let lines = self.lines.iter().filter(|line| !is_about(line)).cloned().collect();
-        SentinelLines::of(lines).expect("removing a master keeps the lines valid")
+        SentinelLines::from_lines(lines).expect("removing a master keeps the lines valid")
     }
 
     /// Parses lines without their leading `sentinel`.
     ///
     /// # Errors
     /// If a line is invalid.
-    pub fn of(lines: Vec<Vec<String>>) -> Result<SentinelLines, BadValue> {
+    pub fn from_lines(lines: Vec<Vec<String>>) -> Result<SentinelLines, BadValue> {
         let mut read = SentinelLines::default();
-        lines.iter().try_for_each(|line| read.take(line))?;
+        lines.iter().try_for_each(|line| read.apply(line))?;
         read.lines = lines;
         Ok(read)
     }
@@ -346,28 +346,28 @@ impl SentinelLines {
     }
 
     /// Returns a line that refers to an unmonitored master, if any.
-    pub(crate) fn misplaced(&self) -> Option<&[String]> {
-        self.early.first().map(Vec::as_slice)
+    pub(crate) fn orphaned_line(&self) -> Option<&[String]> {
+        self.deferred.first().map(Vec::as_slice)
     }
 
     /// Applies a directive, or defers it until its master is declared.
-    fn take(&mut self, words: &[String]) -> Result<(), BadValue> {
+    fn apply(&mut self, words: &[String]) -> Result<(), BadValue> {
         let [kind, rest @ ..] = words else { return Err(BadValue::WrongCount) };
-        let about_master = find(ABOUT_MASTERS, kind);
-        let Row(_, count, take) = about_master
+        let about_master = find(MASTER_ROWS, kind);
+        let Row(_, count, apply) = about_master
             .or_else(|| find(ROWS, kind))
             .ok_or_else(|| BadValue::other("Unrecognized sentinel configuration statement."))?;
         if !count.contains(&rest.len()) {
             return Err(BadValue::WrongCount);
         }
-        if about_master.is_some() && self.named(&rest[0]).is_err() {
-            self.early.push(words.to_vec());
+        if about_master.is_some() && self.monitor_mut(&rest[0]).is_err() {
+            self.deferred.push(words.to_vec());
             return Ok(());
         }
-        take(self, rest)
+        apply(self, rest)
     }
 
-    fn named(&mut self, name: &str) -> Result<&mut Monitor, BadValue> {
+    fn monitor_mut(&mut self, name: &str) -> Result<&mut Monitor, BadValue> {
         let found = self.monitors.iter_mut().find(|monitor| monitor.name == name);
         found.ok_or_else(|| BadValue::other("No such master with specified name."))
     }
@@ -379,7 +379,7 @@ impl Field for SentinelLines {
             *self = SentinelLines::default();
             return Ok(());
         }
-        self.take(words)?;
+        self.apply(words)?;
         self.lines.push(words.to_vec());
         Ok(())
     }
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_usual_file() {
+    fn parses_a_typical_file() {
         let lines = read(&[
             "monitor mymaster redis-master 6379 2",
             "resolve-hostnames yes",
@@ -432,14 +432,14 @@ mod tests {
 
     #[test]
     fn the_order_does_not_matter() {
-        let early = ["down-after-milliseconds m 5000", "auth-pass m x", "auth-pass other y"];
-        let mut lines = read(&early).unwrap();
-        assert!(lines.misplaced().is_some());
+        let deferred = ["down-after-milliseconds m 5000", "auth-pass m x", "auth-pass other y"];
+        let mut lines = read(&deferred).unwrap();
+        assert!(lines.orphaned_line().is_some());
         for monitor in ["monitor m h 1 1", "monitor other h 2 1"] {
             let words: Vec<String> = monitor.split(' ').map(str::to_owned).collect();
             lines.update(Kind::Lines, &words, false).unwrap();
         }
-        assert!(lines.misplaced().is_none());
+        assert!(lines.orphaned_line().is_none());
         let passwords: Vec<_> = lines.monitors.iter().map(|one| &one.password[..]).collect();
         assert_eq!(
             (lines.monitors[0].down_after_ms, passwords),
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_takes_the_place_of_the_one_about_the_same() {
+    fn a_line_replaces_one_for_the_same_item() {
         let lines = read(&["monitor m h 1 1", "auth-pass m x", "monitor n h 2 1"]).unwrap();
         assert!(read(&["MONITOR m h 1 1"]).unwrap().without("m").is_empty());
         let lines = lines.with(&["auth-pass", "m", "y z"]).unwrap();
@@ -465,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said() {
+    fn invalid_lines_are_reported() {
         for (why, lines, want) in [
             ("no quorum", &["monitor m h 1 0"][..], "Quorum must be 1 or greater."),
             ("no port", &["monitor m h x 1"], "Invalid port number"),

@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn text_reads_back() {
+    fn text_round_trips() {
         let all = shared(&[("save", "900 1 300 10"), ("hz", "20")]);
         assert_eq!(SharedSettings::parse(&all.to_text()), all);
         let odd = shared(&[("notify-keyspace-events", ""), ("tls-ciphers", "a \"b\"\n")]);
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn what_tells_nodes_apart_is_not_shared() {
+    fn per_node_settings_cannot_be_shared() {
         let mut shared = SharedSettings::default();
         for (name, why) in [
             ("port", "each node has its own"),
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn shared_settings_lie_above_the_own_ones() {
+    fn shared_settings_override_local_ones() {
         let mut config = Config::new();
         config.set(&[("timeout", "5")], false).unwrap();
         let get = |config: &Config, name: &str| config.get(&[name])[0].1.clone();
@@ -113,7 +113,7 @@ mod tests {
         let error = config.set(&[("timeout", "1")], false).unwrap_err().to_string();
         assert!(error.contains("all nodes of the cluster share it"), "{error}");
         config.set(&[("timeout", "9"), ("hz", "20")], false).expect("nothing changes");
-        assert_eq!(get(&config.own(), "timeout"), "5", "what a file is to hold");
+        assert_eq!(get(&config.local(), "timeout"), "5", "what a file is to hold");
         let (changed, problems) = config.share(&shared(&[("maxmemory", "1mb"), ("hz", "many")]));
         assert_eq!((names(changed), problems.len()), (vec!["timeout"], 1));
         assert_eq!([get(&config, "timeout"), get(&config, "hz")], ["5", "20"]);

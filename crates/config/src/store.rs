@@ -37,7 +37,7 @@ pub struct Config {
     /// Explicitly configured settings.
     explicit: BTreeSet<&'static str>,
     /// Local values of the settings that are overridden cluster-wide.
-    below: BTreeMap<&'static str, String>,
+    overridden: BTreeMap<&'static str, String>,
     /// Warnings to log at startup.
     warnings: Vec<String>,
     /// Cached contents of each included path or pattern.
@@ -58,14 +58,14 @@ impl Config {
     pub fn new() -> Config {
         let mut settings = Settings::blank();
         for row in SETTINGS {
-            let words = one_text(row.kind, row.default);
+            let words = split_value(row.kind, row.default);
             (row.update)(&mut settings, &words, true)
                 .unwrap_or_else(|error| panic!("the default of {} is bad: {error}", row.name));
         }
         Config {
             settings: Arc::new(settings),
             explicit: BTreeSet::new(),
-            below: BTreeMap::new(),
+            overridden: BTreeMap::new(),
             warnings: Vec::new(),
             includes: Arc::default(),
         }
@@ -135,7 +135,7 @@ impl Config {
     pub fn set(
         &mut self,
         pairs: &[(&str, &str)],
-        protected_too: bool,
+        allow_protected: bool,
     ) -> Result<Vec<&'static Setting>, SetError> {
         let mut changed: Vec<&'static Setting> = Vec::new();
         for (name, value) in pairs {
@@ -145,12 +145,12 @@ impl Config {
                 // Setting the current value is harmless, so clients can write back what they read.
                 Mutability::AtStart if row.value(&self.settings) == *value => {}
                 Mutability::AtStart => return refuse("can't set immutable config"),
-                Mutability::Protected if !protected_too => {
+                Mutability::Protected if !allow_protected => {
                     return refuse("can't set protected config");
                 }
                 // The node passes a new secret on to the others.
                 _ if !row.secret
-                    && self.below.contains_key(row.name)
+                    && self.overridden.contains_key(row.name)
                     && row.value(&self.settings) != *value =>
                 {
                     return refuse(
@@ -166,7 +166,7 @@ impl Config {
         }
         let mut settings = Settings::clone(&self.settings);
         for ((name, value), row) in pairs.iter().zip(&changed) {
-            (row.update)(&mut settings, &one_text(row.kind, value), true)
+            (row.update)(&mut settings, &split_value(row.kind, value), true)
                 .map_err(|cause| refused(name, cause))?;
         }
         settings.check().map_err(|(name, why)| refused(name, BadValue::Other(why)))?;
@@ -179,39 +179,39 @@ impl Config {
     /// that this node cannot apply.
     pub fn share(&mut self, shared: &SharedSettings) -> (Vec<&'static Setting>, Vec<SetError>) {
         let before = self.settings.clone();
-        let mut settings = Settings::clone(&self.own().settings);
-        let (mut below, mut problems) = (BTreeMap::new(), Vec::new());
+        let mut settings = Settings::clone(&self.local().settings);
+        let (mut overridden, mut problems) = (BTreeMap::new(), Vec::new());
         for (name, value) in shared.iter() {
             match shared::sharable(name)
                 .and_then(|row| Ok((row, with(&settings, row, name, value)?)))
             {
                 Ok((row, changed)) => {
-                    below.insert(row.name, row.value(&settings));
+                    overridden.insert(row.name, row.value(&settings));
                     settings = changed;
                 }
                 Err(error) => problems.push(error),
             }
         }
-        (self.settings, self.below) = (Arc::new(settings), below);
+        (self.settings, self.overridden) = (Arc::new(settings), overridden);
         let has_changed = |row: &&Setting| row.value(&before) != row.value(&self.settings);
         (SETTINGS.iter().filter(has_changed).collect(), problems)
     }
 
     /// Adopts the cluster-wide values as local ones when the node leaves the cluster.
     pub fn keep_shared(&mut self) {
-        let names = std::mem::take(&mut self.below).into_keys();
+        let names = std::mem::take(&mut self.overridden).into_keys();
         self.explicit.extend(names);
     }
 
     /// Returns the local settings, without cluster-wide overrides.
-    pub fn own(&self) -> Config {
+    pub fn local(&self) -> Config {
         let mut settings = Settings::clone(&self.settings);
-        for (name, value) in &self.below {
+        for (name, value) in &self.overridden {
             let row = find(name).expect("it was found before");
-            (row.update)(&mut settings, &one_text(row.kind, value), true)
+            (row.update)(&mut settings, &split_value(row.kind, value), true)
                 .expect("the value was valid before");
         }
-        Config { settings: Arc::new(settings), below: BTreeMap::new(), ..self.clone() }
+        Config { settings: Arc::new(settings), overridden: BTreeMap::new(), ..self.clone() }
     }
 
     /// Sets a value determined by the process, such as the absolute `dir`, bypassing mutability
@@ -222,7 +222,7 @@ impl Config {
     pub fn resolve(&mut self, name: &str, value: &str) -> Result<(), BadValue> {
         let row = find(name).ok_or_else(|| BadValue::Other(format!("no setting '{name}'")))?;
         let mut settings = Settings::clone(&self.settings);
-        (row.update)(&mut settings, &one_text(row.kind, value), true)?;
+        (row.update)(&mut settings, &split_value(row.kind, value), true)?;
         self.settings = Arc::new(settings);
         Ok(())
     }
@@ -263,7 +263,7 @@ impl Config {
 /// Returns a validated copy with one setting changed.
 fn with(settings: &Settings, row: &Setting, name: &str, value: &str) -> Result<Settings, SetError> {
     let mut changed = Settings::clone(settings);
-    (row.update)(&mut changed, &one_text(row.kind, value), true)
+    (row.update)(&mut changed, &split_value(row.kind, value), true)
         .map_err(|cause| refused(name, cause))?;
     changed.check().map_err(|(name, why)| refused(name, BadValue::Other(why)))?;
     Ok(changed)
@@ -274,7 +274,7 @@ pub(crate) fn refused(name: &str, cause: BadValue) -> SetError {
 }
 
 /// Converts a single-string value to arguments.
-pub(crate) fn one_text(kind: Kind, text: &str) -> Vec<String> {
+pub(crate) fn split_value(kind: Kind, text: &str) -> Vec<String> {
     let words: Vec<String> = match kind.splits() {
         true => text.split_ascii_whitespace().map(str::to_owned).collect(),
         false => vec![text.to_owned()],
@@ -334,7 +334,7 @@ const CHECKS: &[Check] = &[
         "a lease must span at least four heartbeats, or one lost packet ends it",
         |s| s.heartbeat_ms * 4 <= s.lease_ms,
     ),
-    ("sentinel", "No such master with specified name.", |s| s.sentinel.misplaced().is_none()),
+    ("sentinel", "No such master with specified name.", |s| s.sentinel.orphaned_line().is_none()),
     ("raft-election-min-ms", "raft-election-min-ms must be below raft-election-max-ms", |s| {
         s.raft_election_min_ms < s.raft_election_max_ms
     }),
@@ -385,7 +385,7 @@ impl Settings {
     pub fn bus_port(&self) -> Option<u16> {
         match self.cluster_port {
             0 => self.own_port().checked_add(10_000),
-            told => Some(told),
+            configured => Some(configured),
         }
     }
 
@@ -415,7 +415,7 @@ mod tests {
             // What CONFIG GET prints must be what CONFIG SET and files accept.
             let value = row.value(config.settings());
             let mut copy = Settings::blank();
-            (row.update)(&mut copy, &one_text(row.kind, &value), true).unwrap_or_else(|error| {
+            (row.update)(&mut copy, &split_value(row.kind, &value), true).unwrap_or_else(|error| {
                 panic!("{} does not read back {value:?}: {error}", row.name)
             });
             assert_eq!(row.value(&copy), value, "{}", row.name);
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn set_changes_all_or_none() {
+    fn set_is_atomic() {
         let mut config = Config::new();
         let changed = config.set(&[("maxmemory", "100mb"), ("TIMEOUT", "5")], false).unwrap();
         assert_eq!(changed.len(), 2);
@@ -494,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn a_typing_error_finds_its_setting() {
+    fn typos_suggest_the_nearest_setting() {
         for (typed, want) in [
             ("maxmemry", Some("maxmemory")),
             ("appendonyl", Some("appendonly")),
@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_must_fit_each_other() {
+    fn conflicting_settings_are_rejected() {
         let mut settings = Settings::clone(Config::new().settings());
         settings.lease_ms = 1200;
         assert_eq!(settings.check().unwrap_err().0, "lease-ms");

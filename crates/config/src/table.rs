@@ -5,7 +5,7 @@ use crate::Kind::{
 };
 use crate::client_hosts::ClientHosts;
 use crate::field::Field;
-use crate::options::{ChunkBytes, Percentiles, Share, ShutdownOptions, Width};
+use crate::options::{ChunkBytes, Percentiles, Probability, ShutdownOptions, Tolerance};
 use crate::row::{Row, Setting, row};
 use crate::sentinel::SentinelLines;
 use crate::values::{
@@ -411,7 +411,7 @@ settings! {
 
     // Defaults for probabilistic types (docs/data/probabilistic.md).
     /// Default false positive rate of a Bloom filter.
-    bf_error_rate: Share = "bf-error-rate", "0.01" => row(Text);
+    bf_error_rate: Probability = "bf-error-rate", "0.01" => row(Text);
     /// Default capacity of a Bloom filter.
     bf_initial_size: u64 = "bf-initial-size", "100" => row(Int(1, 1 << 30));
     /// Default expansion factor of a Bloom filter; 0 is non-scaling.
@@ -441,7 +441,7 @@ settings! {
     /// With the policy `last`, ignore a sample within this many milliseconds of the newest.
     ts_ignore_max_time_diff: u64 = "ts-ignore-max-time-diff", "0" => row(Int(0, MAX));
     /// Maximum value difference for `ts-ignore-max-time-diff` to apply.
-    ts_ignore_max_val_diff: Width = "ts-ignore-max-val-diff", "0" => row(Text);
+    ts_ignore_max_val_diff: Tolerance = "ts-ignore-max-val-diff", "0" => row(Text);
     /// Threads for multi-series queries; Slotward uses its workers.
     ts_num_threads: u32 = "ts-num-threads", "3" => row(Int(1, 16)).stored();
 

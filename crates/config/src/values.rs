@@ -381,7 +381,7 @@ pub struct CpuList {
 
 impl CpuList {
     /// Upper bound on the CPU numbers of any kernel.
-    const PROCESSORS_MAX: usize = 8192;
+    const CPUS_MAX: usize = 8192;
 
     fn parse(text: &str) -> Option<Vec<usize>> {
         let mut numbers = BTreeSet::new();
@@ -389,7 +389,7 @@ impl CpuList {
             let (range, step) = part.split_once(':').unwrap_or((part, "1"));
             let (first, last) = range.split_once('-').unwrap_or((range, range));
             let number = |text: &str| text.parse::<usize>().ok();
-            let last = number(last).filter(|last| *last < Self::PROCESSORS_MAX)?;
+            let last = number(last).filter(|last| *last < Self::CPUS_MAX)?;
             let step = number(step).filter(|step| *step > 0)?;
             numbers.extend((number(first)?..=last).step_by(step));
         }
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn processors_are_listed() {
+    fn cpu_lists_parse() {
         for (text, want) in [
             ("", Some(vec![])),
             ("3", Some(vec![3])),

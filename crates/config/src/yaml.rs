@@ -9,9 +9,9 @@ use std::rc::Rc;
 
 use saphyr_parser::{Event, Parser, ScalarStyle, Span, StrInput, Tag};
 
-use crate::load::{ODD_BLANK, has_odd_blank, yes_or_no};
+use crate::load::{ODD_BLANK, has_unicode_space, yes_or_no};
 use crate::row::Kind;
-use crate::store::{find, one_text};
+use crate::store::{find, split_value};
 use crate::text::text_of;
 
 /// Longer files are refused before they are parsed.
@@ -39,7 +39,7 @@ pub(crate) fn directives(text: &[u8]) -> Result<Vec<Directive>, String> {
     }
     // Comments and passwords may contain non-UTF-8 bytes.
     let text = text_of(text);
-    let mut found = Found::default();
+    let mut found = DirectiveCollector::default();
     match Reader::new(&text).document()? {
         None => {}
         Some(node) => match &*node {
@@ -81,7 +81,7 @@ impl<'a> Reader<'a> {
                 let line = error.marker().line();
                 // The parser often reports a no-break space only on the following line.
                 let mut before = self.text.lines().enumerate().take(line);
-                let odd = before.find(|(_, line)| has_odd_blank(line));
+                let odd = before.find(|(_, line)| has_unicode_space(line));
                 let hint = odd
                     .map_or_else(String::new, |(at, _)| format!(" (line {}: {ODD_BLANK})", at + 1));
                 Err(format!("line {line}: {}{hint}", error.info()))
@@ -186,12 +186,12 @@ fn is_plain(tag: &Tag) -> bool {
 
 /// Collects directives while walking the tree.
 #[derive(Default)]
-struct Found {
+struct DirectiveCollector {
     directives: Vec<Directive>,
     values: usize,
 }
 
-impl Found {
+impl DirectiveCollector {
     fn walk(&mut self, name: &str, node: &Node) -> Result<(), String> {
         let line = node.line;
         self.values += 1;
@@ -209,7 +209,7 @@ impl Found {
             }
             Value::Sequence(items) => self.list(name, kind, line, items)?,
             Value::Scalar { text, is_null } => {
-                self.push(name, line, one_text(kind, yes_or_no(kind, text)), *is_null);
+                self.push(name, line, split_value(kind, yes_or_no(kind, text)), *is_null);
             }
         }
         Ok(())
@@ -228,7 +228,7 @@ impl Found {
                 return Err(format!("line {}: '{name}' holds a nested list", item.line));
             };
             self.values += 1;
-            let item_words = one_text(kind, text);
+            let item_words = split_value(kind, text);
             match kind {
                 Kind::Lines => self.push(name, item.line, item_words, false),
                 _ => words.extend(item_words),
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_told_from_an_empty_text() {
+    fn null_differs_from_an_empty_string() {
         for (text, want) in
             [("a:", true), ("a: ~", true), ("a: null", true), ("a: # b", true), ("a: ''", false)]
         {
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_mapping_is_refused() {
+    fn non_mappings_are_rejected() {
         for (why, text, want) in [
             ("a list", "- a\n- b\n", "mapping"),
             ("lists in lists", "\na: [[1]]", "line 2"),
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn aliases_of_aliases_end() {
+    fn alias_expansion_is_bounded() {
         let mut text = "a0: &a0 {x: 1, y: 1}\n".to_owned();
         for level in 1..14 {
             let before = format!("*a{}", level - 1);

@@ -74,7 +74,7 @@ pub(crate) struct Move {
 }
 
 /// All slots.
-const ALL: (u16, u16) = (0, Slot::COUNT - 1);
+const ALL_SLOTS: (u16, u16) = (0, Slot::COUNT - 1);
 
 impl Cluster {
     /// The node with this id.
@@ -132,7 +132,7 @@ impl Cluster {
         nodes.extend(lone.filter_map(|one| Node::of_status(one, None, secured)));
         let is_cluster = shards.iter().any(|shard| !shard.slots.is_empty()) || shards.len() > 1;
         if let ([shard], false) = (&mut shards[..], is_cluster) {
-            shard.slots = vec![ALL];
+            shard.slots = vec![ALL_SLOTS];
         }
         shards.sort_by_key(|shard| shard.slots.first().copied().unwrap_or((Slot::COUNT, 0)));
         let moves = list(&document["moves"]).filter_map(|one| {
@@ -156,35 +156,35 @@ impl Cluster {
     }
 
     /// Parses `CLUSTER NODES` from the node at `queried`, which may not know its own address.
-    pub(crate) fn of_nodes(lines: &str, asked: &Address) -> Cluster {
+    pub(crate) fn of_nodes(lines: &str, queried: &Address) -> Cluster {
         let mut lines = cluster_nodes::parse(lines);
-        lines.retain(|line| !line.is("noaddr") && !line.is("handshake"));
+        lines.retain(|line| !line.has_flag("noaddr") && !line.has_flag("handshake"));
         let mut shards: Vec<Shard> = lines
             .iter()
-            .filter(|line| line.is("master") && !line.slots.is_empty())
+            .filter(|line| line.has_flag("master") && !line.slots.is_empty())
             .map(|line| Shard {
                 id: line.id.clone(),
                 epoch: Some(line.epoch),
                 master: line.id.clone(),
                 slots: line.slots.clone(),
-                serving: !line.is("fail"),
+                serving: !line.has_flag("fail"),
                 takeovers: Json::Null,
             })
             .collect();
         shards.sort_by_key(|shard| shard.slots[0]);
         let nodes = lines.iter().map(|line| {
-            let owner = if line.is("master") {
+            let owner = if line.has_flag("master") {
                 &line.id
             } else {
                 line.master.as_deref().unwrap_or_default()
             };
             Node {
                 id: line.id.clone(),
-                address: Address::parse(&line.address).unwrap_or_else(|| asked.clone()),
+                address: Address::parse(&line.address).unwrap_or_else(|| queried.clone()),
                 shard: shards.iter().any(|shard| shard.id == owner).then(|| owner.to_owned()),
-                is_master: line.is("master"),
-                is_online: !line.is("fail") && !line.is("fail?"),
-                ..Node::new(String::new(), asked.clone())
+                is_master: line.has_flag("master"),
+                is_online: !line.has_flag("fail") && !line.has_flag("fail?"),
+                ..Node::new(String::new(), queried.clone())
             }
         });
         let nodes = nodes.collect();
@@ -192,8 +192,8 @@ impl Cluster {
     }
 
     /// Parses `INFO replication` of a non-cluster master. Such nodes use their addresses as IDs.
-    pub(crate) fn of_master(info: &Info, asked: &Address) -> Cluster {
-        let id = asked.to_string();
+    pub(crate) fn of_master(info: &Info, queried: &Address) -> Cluster {
+        let id = queried.to_string();
         let replicas = (0..).map_while(|index| info.get(&format!("slave{index}")));
         let replicas = replicas.filter_map(|line| {
             let port = subfield(line, "port")?.parse().ok().filter(|port| *port != 0)?;
@@ -203,14 +203,14 @@ impl Cluster {
         let master = Node {
             shard: Some(id.clone()),
             is_master: true,
-            ..Node::new(id.clone(), asked.clone())
+            ..Node::new(id.clone(), queried.clone())
         };
         let nodes: Vec<Node> = [master].into_iter().chain(replicas).collect();
         let shard = Shard {
             id: id.clone(),
             epoch: None,
             master: id,
-            slots: vec![ALL],
+            slots: vec![ALL_SLOTS],
             serving: true,
             takeovers: Json::Null,
         };
@@ -245,21 +245,21 @@ impl Node {
         }
     }
 
-    fn of_status(told: &Json, shard: Option<&str>, secured: bool) -> Option<Node> {
-        let mut address = Address::parse(told["address"].as_str()?)?;
-        let tls_port = told["tls_port"].as_u64().and_then(|port| u16::try_from(port).ok());
+    fn of_status(status: &Json, shard: Option<&str>, secured: bool) -> Option<Node> {
+        let mut address = Address::parse(status["address"].as_str()?)?;
+        let tls_port = status["tls_port"].as_u64().and_then(|port| u16::try_from(port).ok());
         if let Some(port @ 1..) = tls_port.filter(|_| secured) {
             address.port = port;
         }
         Some(Node {
             shard: shard.map(str::to_owned),
-            is_master: told["role"] == "master",
-            is_online: told["state"] == "online",
-            link: text(&told["link"]),
-            lag_bytes: told["lag"].as_u64(),
-            lease_ms_left: told["lease_ms_left"].as_u64().filter(|_| told["serving"] == true),
-            in_sync: told["promotable"].as_bool(),
-            ..Node::new(text(&told["id"])?, address)
+            is_master: status["role"] == "master",
+            is_online: status["state"] == "online",
+            link: text(&status["link"]),
+            lag_bytes: status["lag"].as_u64(),
+            lease_ms_left: status["lease_ms_left"].as_u64().filter(|_| status["serving"] == true),
+            in_sync: status["promotable"].as_bool(),
+            ..Node::new(text(&status["id"])?, address)
         })
     }
 }
@@ -308,15 +308,15 @@ mod tests {
         let info = |text: &str| Info(text.to_owned());
         let alone = Cluster::of_master(&info("role:master\r\n"), &address("h:1"));
         assert_eq!((alone.mode, alone.state()), (Mode::Single, "ok"));
-        let told = "role:master\r\nslave0:ip=h,port=2,state=online,offset=9,lag=0\r\n\
+        let status = "role:master\r\nslave0:ip=h,port=2,state=online,offset=9,lag=0\r\n\
                     slave1:ip=h,port=0,state=online\r\n";
-        let group = Cluster::of_master(&info(told), &address("h:1"));
+        let group = Cluster::of_master(&info(status), &address("h:1"));
         assert_eq!((group.mode, group.nodes.len()), (Mode::Group, 2));
         assert_eq!(group.nodes[1].id, "h:2");
     }
 
     #[test]
-    fn what_sentinels_tell() {
+    fn sentinel_status_is_parsed() {
         let node = |id: &str, role: &str| {
             json!({"id": id, "address": format!("h:{id}"), "tls_port": 99, "role": role, "lag": 3,
                 "state": "online", "serving": role == "master", "lease_ms_left": 5, "promotable": true})
@@ -330,7 +330,7 @@ mod tests {
         });
         let found = Cluster::of_status(&document, false).expect("a cluster");
         assert_eq!((found.mode, found.state(), found.nodes.len()), (Mode::Cluster, "ok", 3));
-        assert_eq!(found.shards[0].slots, [ALL], "nonsense is passed over");
+        assert_eq!(found.shards[0].slots, [ALL_SLOTS], "nonsense is passed over");
         assert_eq!(found.node("1").expect("it").lease_ms_left, Some(5));
         assert_eq!((found.nodes[2].shard.as_ref(), found.moves.len()), (None, 1));
         let secured = Cluster::of_status(&document, true).expect("a cluster");

@@ -27,13 +27,13 @@ pub(crate) struct Row {
 
 /// The classification of a command invocation.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Verdict {
+pub(crate) struct Classification {
     /// Its name in the table.
     pub(crate) name: String,
     /// Whether it may modify state.
     pub(crate) changes: bool,
     /// Whether it leaves the connection's state unchanged.
-    pub(crate) leaves_no_trace: bool,
+    pub(crate) keeps_connection_clean: bool,
     /// Whether the servers know it.
     pub(crate) is_known: bool,
     /// Its metadata; the default for an unknown command.
@@ -42,7 +42,7 @@ pub(crate) struct Verdict {
 
 /// Read-only introspection commands. Their flags do not distinguish them from commands that modify
 /// the server.
-const TELLING: &[&str] = &[
+const INTROSPECTION: &[&str] = &[
     "acl|cat",
     "acl|dryrun",
     "acl|getuser",
@@ -155,7 +155,7 @@ impl Commands {
     }
 
     /// Classifies a command invocation.
-    pub(crate) fn judge<T: AsRef<[u8]>>(&self, arguments: &[T]) -> Verdict {
+    pub(crate) fn classify<T: AsRef<[u8]>>(&self, arguments: &[T]) -> Classification {
         let word = |at: usize| {
             let word = arguments.get(at).map(AsRef::as_ref).unwrap_or_default();
             String::from_utf8_lossy(word).to_ascii_lowercase()
@@ -168,11 +168,11 @@ impl Commands {
         }
         let row = self.0.get(&name).filter(|_| is_name).cloned();
         let reads = row.as_ref().is_some_and(|row| row.reads && !row.writes && !row.is_script);
-        let tells = is_name && TELLING.contains(&name.as_str());
+        let is_introspection = is_name && INTROSPECTION.contains(&name.as_str());
         let is_data = row.as_ref().is_some_and(|row| row.reads || row.writes);
-        Verdict {
-            changes: !reads && !tells,
-            leaves_no_trace: is_data && row.as_ref().is_some_and(|row| !row.blocks),
+        Classification {
+            changes: !reads && !is_introspection,
+            keeps_connection_clean: is_data && row.as_ref().is_some_and(|row| !row.blocks),
             is_known: row.is_some(),
             row: row.unwrap_or_default(),
             name,
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_read_is_a_change() {
+    fn non_reads_count_as_writes() {
         let table = table();
         for (command, changes) in [
             ("GET a", false),
@@ -289,21 +289,24 @@ mod tests {
             ("config|get", true),
         ] {
             let words: Vec<&str> = command.split(' ').collect();
-            assert_eq!(table.judge(&words).changes, changes, "{command}");
+            assert_eq!(table.classify(&words).changes, changes, "{command}");
         }
         assert!(
-            Commands::default().judge(&["get", "a"]).changes,
+            Commands::default().classify(&["get", "a"]).changes,
             "without a table all are unknown"
         );
-        assert!(!table.judge(&["blpop", "a", "0"]).leaves_no_trace, "its reply may come later");
+        assert!(
+            !table.classify(&["blpop", "a", "0"]).keeps_connection_clean,
+            "its reply may come later"
+        );
     }
 
     #[test]
-    fn keys_are_where_the_table_says() {
+    fn key_positions_follow_the_table() {
         let (table, arguments) = (table(), ["mset", "a", "1", "b", "2"]);
-        assert_eq!(table.judge(&arguments).row.keys(&arguments), [&"a", &"b"]);
+        assert_eq!(table.classify(&arguments).row.keys(&arguments), [&"a", &"b"]);
         let arguments = ["blpop", "a", "b", "0"];
-        assert_eq!(table.judge(&arguments).row.keys(&arguments), [&"a", &"b"]);
-        assert!(table.judge(&["get"]).row.keys(&["get"]).is_empty());
+        assert_eq!(table.classify(&arguments).row.keys(&arguments), [&"a", &"b"]);
+        assert!(table.classify(&["get"]).row.keys(&["get"]).is_empty());
     }
 }

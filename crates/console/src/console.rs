@@ -7,16 +7,17 @@ use std::time::Instant;
 
 use serde_json::Value as Json;
 use slotward_http::{
-    Access, Answer, Credentials, Refusal, Request, Response, Route, Site, Status, Streams,
+    Access, AccessDenied, Credentials, Request, Response, ResponseFuture, Route, Site, Status,
+    Streams,
 };
 use slotward_resp::Value;
 use tokio::net::TcpListener;
 
 use crate::cluster::Cluster;
 use crate::commands::Commands;
-use crate::guesses::Guesses;
 use crate::link::{Address, Security};
 use crate::live::Live;
+use crate::login_throttle::LoginThrottle;
 use crate::session::{Session, Sessions, token};
 use crate::{api, files, guard};
 
@@ -55,7 +56,7 @@ pub(crate) struct Shared {
     pub(crate) security: Security,
     sentinel_password: Vec<u8>,
     open: bool,
-    entrance: Option<(String, Credentials)>,
+    login_link: Option<(String, Credentials)>,
     page: Option<PathBuf>,
     /// Known nodes, starting with the last that replied.
     known: Mutex<Vec<Address>>,
@@ -63,7 +64,7 @@ pub(crate) struct Shared {
     pub(crate) sessions: Sessions,
     /// The session shared by unauthenticated users.
     anonymous: Arc<Session>,
-    pub(crate) guesses: Mutex<Guesses>,
+    pub(crate) login_throttle: Mutex<LoginThrottle>,
     pub(crate) streams: Streams,
     pub(crate) live: Live,
     /// The cached `api/commands` response, which is large and the same for all sessions.
@@ -75,10 +76,10 @@ impl Console {
     pub fn new(options: Options) -> Console {
         let seeds = options.seeds.iter().filter_map(|seed| Address::parse(seed)).collect();
         // If no random token can be generated, there is no login link.
-        let entrance = options.login.and_then(|login| Some((token().ok()?, login)));
+        let login_link = options.login.and_then(|login| Some((token().ok()?, login)));
         Console(Arc::new(Shared {
             seeds: Mutex::new(seeds),
-            entrance,
+            login_link,
             security: options.security,
             sentinel_password: options.sentinel_password,
             open: options.open,
@@ -87,7 +88,7 @@ impl Console {
             commands: tokio::sync::Mutex::default(),
             sessions: Sessions::default(),
             anonymous: Arc::new(Session::new(None)),
-            guesses: Mutex::default(),
+            login_throttle: Mutex::default(),
             streams: Streams::new(STREAMS_MAX),
             live: Live::default(),
             manual: tokio::sync::Mutex::default(),
@@ -96,12 +97,12 @@ impl Console {
 
     /// Returns the login link relative to [`PATH`], if credentials are configured. Anyone who has
     /// the link can log in.
-    pub fn entrance(&self) -> Option<String> {
-        self.0.entrance.as_ref().map(|(token, _)| format!("api/enter?token={token}"))
+    pub fn login_link(&self) -> Option<String> {
+        self.0.login_link.as_ref().map(|(token, _)| format!("api/enter?token={token}"))
     }
 
     /// Replaces the seed nodes.
-    pub fn look_at(&self, nodes: Vec<String>) {
+    pub fn set_seeds(&self, nodes: Vec<String>) {
         let nodes = nodes.iter().filter_map(|node| Address::parse(node)).collect();
         *self.0.seeds.lock().expect("no holder of this lock panics") = nodes;
     }
@@ -110,19 +111,19 @@ impl Console {
     pub async fn answer(&self, request: &Request) -> Response {
         let name = request.path.strip_prefix(PATH).unwrap_or_default();
         let response = match name.strip_prefix("api/") {
-            Some(name) => api::answer(&self.0, request, name)
+            Some(name) => api::handle(&self.0, request, name)
                 .await
-                .unwrap_or_else(crate::fault::Fault::answer),
-            None => files::answer(name, self.0.page.as_deref()),
+                .unwrap_or_else(crate::fault::ApiError::json_response),
+            None => files::serve(name, self.0.page.as_deref()),
         };
-        let response = response.with("content-security-policy", guard::POLICY);
-        response.with("referrer-policy", "no-referrer")
+        let response = response.with_header("content-security-policy", guard::POLICY);
+        response.with_header("referrer-policy", "no-referrer")
     }
 
     /// Serves the console standalone until the task is cancelled. `names` are the accepted host
     /// names.
     pub async fn serve(self, listener: TcpListener, names: Vec<String>) {
-        slotward_http::serve(Arc::new(Alone { console: self, names }), listener).await;
+        slotward_http::serve(Arc::new(Standalone { console: self, names }), listener).await;
     }
 }
 
@@ -131,17 +132,17 @@ impl Shared {
     pub(crate) fn session(&self, request: &Request) -> Option<Arc<Session>> {
         let token = guard::cookie(request, &guard::cookie_name(request));
         let session = token.and_then(|token| self.sessions.get(token, Instant::now()));
-        session.or_else(|| self.is_near(request).then(|| Arc::clone(&self.anonymous)))
+        session.or_else(|| self.allows_anonymous(request).then(|| Arc::clone(&self.anonymous)))
     }
 
     /// Whether the peer may access a cluster without a password, as in protected mode.
-    pub(crate) fn is_near(&self, request: &Request) -> bool {
+    pub(crate) fn allows_anonymous(&self, request: &Request) -> bool {
         self.open || request.peer.is_loopback()
     }
 
     /// Returns the login link's credentials if the token matches.
-    pub(crate) fn enter(&self, token: &str) -> Option<Credentials> {
-        let (known, login) = self.entrance.as_ref()?;
+    pub(crate) fn redeem_token(&self, token: &str) -> Option<Credentials> {
+        let (known, login) = self.login_link.as_ref()?;
         // Constant-time comparison.
         let differs = known.bytes().zip(token.bytes()).fold(0, |differs, (a, b)| differs | (a ^ b));
         (known.len() == token.len() && differs == 0).then(|| login.clone())
@@ -167,7 +168,7 @@ impl Shared {
         let mut all: Vec<Address> = Vec::new();
         let seeds = self.seeds.lock().expect("no holder of this lock panics").clone();
         for seed in seeds.iter().take(CANDIDATES_MAX) {
-            for node in self.behind(seed).await {
+            for node in self.resolve_seed(seed).await {
                 if !all.contains(&node) && all.len() < CANDIDATES_MAX {
                     all.push(node);
                 }
@@ -177,7 +178,7 @@ impl Shared {
     }
 
     /// Resolves a seed: a sentinel to its nodes, a node to itself.
-    async fn behind(&self, seed: &Address) -> Vec<Address> {
+    async fn resolve_seed(&self, seed: &Address) -> Vec<Address> {
         let itself = vec![seed.clone()];
         let Ok(mut link) = self.security.connect(seed).await else { return itself };
         if !self.sentinel_password.is_empty() {
@@ -185,7 +186,7 @@ impl Shared {
             // credentials.
             let _ = link.log_in(b"", &self.sentinel_password).await;
         }
-        let Ok(reply) = link.ask(&["SENTINEL", "SLOTWARD-STATUS"]).await else { return itself };
+        let Ok(reply) = link.request(&["SENTINEL", "SLOTWARD-STATUS"]).await else { return itself };
         let document = reply.as_bytes().and_then(|text| serde_json::from_slice::<Json>(text).ok());
         let cluster =
             document.and_then(|document| Cluster::of_status(&document, self.security.is_on()));
@@ -193,7 +194,7 @@ impl Shared {
             let online = cluster.nodes.into_iter().filter(|node| node.is_online);
             return online.map(|node| node.address).take(CANDIDATES_MAX).collect();
         }
-        let Ok(Value::Array(masters)) = link.ask(&["SENTINEL", "MASTERS"]).await else {
+        let Ok(Value::Array(masters)) = link.request(&["SENTINEL", "MASTERS"]).await else {
             return itself;
         };
         let field = |master: &Value, name: &str| {
@@ -217,29 +218,29 @@ impl Shared {
 }
 
 /// The console on its own port.
-struct Alone {
+struct Standalone {
     console: Console,
     names: Vec<String>,
 }
 
-impl Site for Alone {
-    fn routes(&self) -> &'static [Route<Alone>] {
-        fn enter<'a>(_: &'a Alone, _: &'a Request) -> Answer<'a> {
+impl Site for Standalone {
+    fn routes(&self) -> &'static [Route<Standalone>] {
+        fn enter<'a>(_: &'a Standalone, _: &'a Request) -> ResponseFuture<'a> {
             // Relative: a proxy may have put it below a path.
             Box::pin(async { Response::redirect("console/") })
         }
         &[
-            Route { path: "/", access: Access::Visitor, answer: enter },
-            Route { path: "/console", access: Access::Visitor, answer: enter },
+            Route { path: "/", access: Access::Console, handler: enter },
+            Route { path: "/console", access: Access::Console, handler: enter },
             Route {
                 path: "/console/*",
-                access: Access::Visitor,
-                answer: |site, request| Box::pin(site.console.answer(request)),
+                access: Access::Console,
+                handler: |site, request| Box::pin(site.console.answer(request)),
             },
             Route {
                 path: "/health",
-                access: Access::Anybody,
-                answer: |_, _| Box::pin(async { Response::text(Status::OK, "alive") }),
+                access: Access::Public,
+                handler: |_, _| Box::pin(async { Response::text(Status::OK, "alive") }),
             },
         ]
     }
@@ -249,17 +250,17 @@ impl Site for Alone {
     }
 
     /// Unauthenticated clients are checked later, per request.
-    fn lets_in(&self, _: IpAddr) -> bool {
+    fn allows_peer(&self, _: IpAddr) -> bool {
         true
     }
 
-    fn is_called(&self, host: &str) -> bool {
+    fn allows_host(&self, host: &str) -> bool {
         self.names.iter().any(|name| name.eq_ignore_ascii_case(host))
     }
 
     /// No route here uses `INFO`-level authorisation.
-    fn admit(&self, _: &Request) -> Result<(), Refusal> {
-        Err(Refusal::Forbidden("nothing is here"))
+    fn authorize(&self, _: &Request) -> Result<(), AccessDenied> {
+        Err(AccessDenied::Forbidden("nothing is here"))
     }
 }
 

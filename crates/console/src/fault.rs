@@ -7,93 +7,95 @@ use slotward_http::{Response, Status};
 
 /// An API error.
 #[derive(Debug)]
-pub(crate) enum Fault {
+pub(crate) enum ApiError {
     /// Not logged in, or the password is no longer valid.
-    LogIn(String),
+    Unauthorized(String),
     /// The session or its user lacks permission.
     Forbidden(String),
     /// The session is read-only.
     ReadOnly(String),
     /// The request is invalid.
-    Bad(String),
+    BadRequest(String),
     /// The resource does not exist.
-    Absent(String),
+    NotFound(String),
     /// A dangerous command needs confirmation. Holds a description of its effect.
     Unconfirmed(String),
     /// Rate-limited for this many seconds.
-    Wait(u64),
+    RateLimited(u64),
     /// A node is unreachable or returned an error.
     Node(String),
     /// An error response from the HTTP layer.
     Http(Box<Response>),
 }
 
-impl Fault {
+impl ApiError {
     /// Converts a node's error reply.
-    pub(crate) fn of_reply(text: String) -> Fault {
+    pub(crate) fn of_reply(text: String) -> ApiError {
         match text.split(' ').next() {
-            Some("NOAUTH" | "WRONGPASS") => Fault::LogIn(text),
-            Some("NOPERM") => Fault::Forbidden(text),
-            _ => Fault::Node(text),
+            Some("NOAUTH" | "WRONGPASS") => ApiError::Unauthorized(text),
+            Some("NOPERM") => ApiError::Forbidden(text),
+            _ => ApiError::Node(text),
         }
     }
 
     /// The error message.
     pub(crate) fn text(&self) -> String {
         match self {
-            Fault::LogIn(text)
-            | Fault::Forbidden(text)
-            | Fault::ReadOnly(text)
-            | Fault::Bad(text)
-            | Fault::Absent(text)
-            | Fault::Node(text) => text.clone(),
-            Fault::Unconfirmed(what) => format!("confirm this first: {what}"),
-            Fault::Wait(seconds) => {
+            ApiError::Unauthorized(text)
+            | ApiError::Forbidden(text)
+            | ApiError::ReadOnly(text)
+            | ApiError::BadRequest(text)
+            | ApiError::NotFound(text)
+            | ApiError::Node(text) => text.clone(),
+            ApiError::Unconfirmed(what) => format!("confirm this first: {what}"),
+            ApiError::RateLimited(seconds) => {
                 format!("too many failed logins: try again in {seconds} seconds")
             }
-            Fault::Http(response) => String::from_utf8_lossy(&response.body).trim().to_owned(),
+            ApiError::Http(response) => String::from_utf8_lossy(&response.body).trim().to_owned(),
         }
     }
 
     /// Converts the error to an HTTP response.
-    pub(crate) fn answer(self) -> Response {
+    pub(crate) fn json_response(self) -> Response {
         let mut body = json!({"error": self.text()});
         let status = match &self {
-            Fault::LogIn(_) => Status::UNAUTHORIZED,
-            Fault::Forbidden(_) => Status::FORBIDDEN,
-            Fault::ReadOnly(_) => {
+            ApiError::Unauthorized(_) => Status::UNAUTHORIZED,
+            ApiError::Forbidden(_) => Status::FORBIDDEN,
+            ApiError::ReadOnly(_) => {
                 body["readOnly"] = true.into();
                 Status::FORBIDDEN
             }
-            Fault::Bad(_) => Status::BAD_REQUEST,
-            Fault::Absent(_) => Status::NOT_FOUND,
-            Fault::Unconfirmed(what) => {
+            ApiError::BadRequest(_) => Status::BAD_REQUEST,
+            ApiError::NotFound(_) => Status::NOT_FOUND,
+            ApiError::Unconfirmed(what) => {
                 body["what"] = what.as_str().into();
                 Status::CONFLICT
             }
-            Fault::Wait(_) => Status::TOO_MANY_REQUESTS,
-            Fault::Node(_) => Status::BAD_GATEWAY,
-            Fault::Http(response) => response.status,
+            ApiError::RateLimited(_) => Status::TOO_MANY_REQUESTS,
+            ApiError::Node(_) => Status::BAD_GATEWAY,
+            ApiError::Http(response) => response.status,
         };
-        let response = answer(&body).numbered(status);
+        let response = json_response(&body).with_status(status);
         match self {
-            Fault::Wait(seconds) => response.with("retry-after", &seconds.to_string()),
+            ApiError::RateLimited(seconds) => {
+                response.with_header("retry-after", &seconds.to_string())
+            }
             _ => response,
         }
     }
 }
 
-impl From<io::Error> for Fault {
-    fn from(error: io::Error) -> Fault {
+impl From<io::Error> for ApiError {
+    fn from(error: io::Error) -> ApiError {
         match error.kind() {
-            io::ErrorKind::TimedOut => Fault::Node("timed out".to_owned()),
-            io::ErrorKind::UnexpectedEof => Fault::Node("the connection was closed".to_owned()),
-            _ => Fault::Node(error.to_string()),
+            io::ErrorKind::TimedOut => ApiError::Node("timed out".to_owned()),
+            io::ErrorKind::UnexpectedEof => ApiError::Node("the connection was closed".to_owned()),
+            _ => ApiError::Node(error.to_string()),
         }
     }
 }
 
 /// Builds a JSON response.
-pub(crate) fn answer(body: &Json) -> Response {
+pub(crate) fn json_response(body: &Json) -> Response {
     Response::ok("application/json", body.to_string())
 }

@@ -20,18 +20,20 @@ const TYPES: &[(&str, &str)] = &[
 
 /// Serves an asset, or `index.html` for an empty name. Reads from `folder` if given, so that the
 /// page can be developed without rebuilding.
-pub(crate) fn answer(name: &str, folder: Option<&Path>) -> Response {
+pub(crate) fn serve(name: &str, folder: Option<&Path>) -> Response {
     let name = if name.is_empty() { "index.html" } else { name };
-    let absent = || Response::text(Status::NOT_FOUND, "the console has no such file");
-    let end = name.rsplit_once('.').map_or("", |(_, end)| end);
-    let Some((_, kind)) = TYPES.iter().find(|(known, _)| *known == end) else { return absent() };
+    let not_found = || Response::text(Status::NOT_FOUND, "the console has no such file");
+    let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
+    let Some((_, kind)) = TYPES.iter().find(|(known, _)| *known == extension) else {
+        return not_found();
+    };
     if let Some(folder) = folder {
         let is_inside = name.split('/').all(|part| !part.is_empty() && !part.starts_with('.'));
         let body = is_inside.then(|| std::fs::read(folder.join(name)).ok()).flatten();
-        return body.map_or_else(absent, |body| Response::ok(kind, body));
+        return body.map_or_else(not_found, |body| Response::ok(kind, body));
     }
     let file = FILES.iter().find(|(known, _)| *known == name);
-    file.map_or_else(absent, |(_, body)| Response::ok(kind, *body))
+    file.map_or_else(not_found, |(_, body)| Response::ok(kind, *body))
 }
 
 #[cfg(test)]
@@ -39,10 +41,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_page_is_inside_and_nothing_else_is() {
+    fn only_embedded_assets_are_served() {
         let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("page");
         for folder in [None, Some(folder.as_path())] {
-            let status = |name: &str| answer(name, folder).status.as_u16();
+            let status = |name: &str| serve(name, folder).status.as_u16();
             for (name, want) in [
                 ("", 200),
                 ("index.html", 200),

@@ -5,7 +5,7 @@
 use slotward_http::{Method, Request};
 use slotward_types::host_port;
 
-use crate::fault::Fault;
+use crate::fault::ApiError;
 
 /// The content security policy. Only the page's own resources load, so a script injected through a
 /// key name cannot run.
@@ -14,37 +14,37 @@ pub(crate) const POLICY: &str = "default-src 'none'; script-src 'self'; style-sr
      require-trusted-types-for 'script'; trusted-types lit-html";
 
 /// Rejects cross-site requests, and `POST` requests of unknown origin.
-pub(crate) fn check(request: &Request) -> Result<(), Fault> {
+pub(crate) fn check(request: &Request) -> Result<(), ApiError> {
     let site = request.header("sec-fetch-site");
     let is_post = request.method == Method::POST;
     let from_page = match (site, request.header("origin")) {
         // Direct navigation, or a non-browser client.
         (None | Some("none"), None) => !is_post,
-        (None, Some(origin)) => is_same(origin, request.header("host")),
+        (None, Some(origin)) => is_same_origin(origin, request.header("host")),
         (Some(site), _) => site == "same-origin",
     };
     if !from_page {
         let why = "this request does not come from the console's own page: it needs \
                    'Sec-Fetch-Site: same-origin' or an Origin that is equal to Host";
-        return Err(Fault::Forbidden(why.to_owned()));
+        return Err(ApiError::Forbidden(why.to_owned()));
     }
     let kind = request.header("content-type").unwrap_or_default();
     if is_post && kind.split(';').next() != Some("application/json") {
         // Any site can submit a form, but not with this content type.
-        return Err(Fault::Bad("the body has to be application/json".to_owned()));
+        return Err(ApiError::BadRequest("the body has to be application/json".to_owned()));
     }
     Ok(())
 }
 
 /// Whether an origin, `https://name:port`, matches this host.
-fn is_same(origin: &str, host: Option<&str>) -> bool {
-    let place = origin.split_once("://").map(|(_, place)| place);
-    place.is_some_and(|place| host.is_some_and(|host| place.eq_ignore_ascii_case(host)))
+fn is_same_origin(origin: &str, host: Option<&str>) -> bool {
+    let authority = origin.split_once("://").map(|(_, authority)| authority);
+    authority.is_some_and(|authority| host.is_some_and(|host| authority.eq_ignore_ascii_case(host)))
 }
 
 /// Whether the browser uses TLS, directly or to a reverse proxy.
 pub(crate) fn is_secured(request: &Request) -> bool {
-    request.secured || request.header("origin").is_some_and(|it| it.starts_with("https://"))
+    request.is_tls || request.header("origin").is_some_and(|it| it.starts_with("https://"))
 }
 
 /// The cookie's name. It includes the port, because browsers share cookies across a host's ports.
@@ -68,11 +68,11 @@ mod tests {
     fn request(method: Method, headers: &[(&'static str, &str)]) -> Request {
         let mut request = Request::to("/console/api/x", [127, 0, 0, 1].into());
         request.method = method;
-        headers.iter().fold(request, |request, &(name, value)| request.with(name, value))
+        headers.iter().fold(request, |request, &(name, value)| request.with_header(name, value))
     }
 
     #[test]
-    fn only_our_own_page_changes_anything() {
+    fn only_same_origin_requests_may_post() {
         const KIND: (&str, &str) = ("content-type", "application/json; charset=utf-8");
         const HOST: (&str, &str) = ("host", "db.example:9121");
         let site = |site| ("sec-fetch-site", site);

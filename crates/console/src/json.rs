@@ -33,41 +33,43 @@ pub(crate) fn to_bytes(json: &Json) -> Option<Vec<u8>> {
 /// Converts a reply. A long one is truncated and wrapped with its size:
 /// `{"cut": BYTES, "value": …}`.
 pub(crate) fn reply(value: &Value) -> Json {
-    let total = weight(value);
-    let mut room = if total <= SHOWN_BYTES_MAX { usize::MAX } else { SHOWN_BYTES_MAX };
-    let shown = shown(value, &mut room);
+    let total = approximate_size(value);
+    let mut budget = if total <= SHOWN_BYTES_MAX { usize::MAX } else { SHOWN_BYTES_MAX };
+    let shown = shown(value, &mut budget);
     if total <= SHOWN_BYTES_MAX { shown } else { json!({"cut": total, "value": shown}) }
 }
 
 /// The reply's approximate size in bytes.
-fn weight(value: &Value) -> usize {
+fn approximate_size(value: &Value) -> usize {
     /// Overhead per value.
-    const EACH: usize = 8;
+    const OVERHEAD_BYTES: usize = 8;
     let inner = match value {
         Value::Simple(text) | Value::Error(text) => text.len(),
         Value::Bulk(bytes) => bytes.len(),
         Value::Array(items) | Value::Set(items) | Value::Push(items) => {
-            items.iter().map(weight).sum()
+            items.iter().map(approximate_size).sum()
         }
-        Value::Map(pairs) => pairs.iter().map(|(key, value)| weight(key) + weight(value)).sum(),
+        Value::Map(pairs) => {
+            pairs.iter().map(|(key, value)| approximate_size(key) + approximate_size(value)).sum()
+        }
         _ => 0,
     };
-    EACH + inner
+    OVERHEAD_BYTES + inner
 }
 
 /// Converts a reply until the byte budget is used up.
-fn shown(value: &Value, room: &mut usize) -> Json {
-    let list = |items: &[Value], room: &mut usize| -> Vec<Json> {
+fn shown(value: &Value, budget: &mut usize) -> Json {
+    let list = |items: &[Value], budget: &mut usize| -> Vec<Json> {
         let mut all = Vec::new();
         for item in items {
-            if *room == 0 {
+            if *budget == 0 {
                 break;
             }
-            all.push(shown(item, room));
+            all.push(shown(item, budget));
         }
         all
     };
-    *room = room.saturating_sub(8);
+    *budget = budget.saturating_sub(8);
     match value {
         Value::Simple(text) => text.as_str().into(),
         Value::Error(text) => json!({"error": text}),
@@ -80,21 +82,21 @@ fn shown(value: &Value, room: &mut usize) -> Json {
         }
         Value::Double(number) => (*number).into(),
         Value::Bulk(all) => {
-            let kept = all.len().min(*room);
-            *room -= kept;
+            let kept = all.len().min(*budget);
+            *budget -= kept;
             bytes(cut_text(all, kept))
         }
         Value::Null => Json::Null,
         Value::Boolean(holds) => (*holds).into(),
-        Value::Array(items) | Value::Push(items) => list(items, room).into(),
-        Value::Set(items) => json!({"set": list(items, room)}),
+        Value::Array(items) | Value::Push(items) => list(items, budget).into(),
+        Value::Set(items) => json!({"set": list(items, budget)}),
         Value::Map(pairs) => {
             let mut all = Vec::new();
             for (key, value) in pairs {
-                if *room == 0 {
+                if *budget == 0 {
                     break;
                 }
-                all.push(json!([shown(key, room), shown(value, room)]));
+                all.push(json!([shown(key, budget), shown(value, budget)]));
             }
             json!({"map": all})
         }
@@ -113,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_come_back_as_they_went() {
+    fn bytes_round_trip() {
         for each in [&b"plain"[..], b"", "größe".as_bytes(), b"\xff\x00\xfe", b"<script>"] {
             assert_eq!(to_bytes(&bytes(each)).as_deref(), Some(each));
         }
@@ -142,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_long_reply_the_beginning_is_shown() {
+    fn long_replies_are_truncated() {
         let long = "ä".repeat(SHOWN_BYTES_MAX);
         let shown = reply(&Value::Array(vec![Value::Bulk(long.into_bytes()), Value::Null]));
         assert!(shown["cut"].as_u64() > Some(2 << 20));

@@ -15,13 +15,13 @@ mod console;
 mod fault;
 mod files;
 mod guard;
-mod guesses;
 mod info;
 mod json;
 mod link;
 mod live;
+mod login_throttle;
 mod session;
-mod visitor;
+mod user_client;
 
 pub use console::{Console, Options, PATH};
 pub use link::Security;

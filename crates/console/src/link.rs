@@ -12,15 +12,15 @@ use slotward_tls::{Tls, Tool, Wire};
 use slotward_types::host_port;
 use tokio::time::timeout;
 
-use crate::fault::Fault;
+use crate::fault::ApiError;
 
 /// A connection to a node.
 pub(crate) type NodeClient = RespClient<Wire>;
 
 /// Connect timeout, which bounds the wait for dead nodes.
-const CONNECTING: Duration = Duration::from_millis(1500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// Timeout for a reply.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum reply size. Some replies are much larger in memory than on the wire.
 const REPLY_BYTES_MAX: usize = 16 << 20;
 
@@ -76,8 +76,8 @@ impl Security {
                 Security::Tool(tool) => tool.connect(host, port).await,
             }
         };
-        let wire = timeout(CONNECTING, connecting).await??;
-        Ok(RespClient::new(wire, PATIENCE).with_replies_of(REPLY_BYTES_MAX))
+        let wire = timeout(CONNECT_TIMEOUT, connecting).await??;
+        Ok(RespClient::new(wire, REPLY_TIMEOUT).with_max_reply_bytes(REPLY_BYTES_MAX))
     }
 
     /// Connects and logs in.
@@ -85,28 +85,28 @@ impl Security {
         &self,
         address: &Address,
         user: Option<&Credentials>,
-    ) -> Result<NodeClient, Fault> {
-        let silent = |error: io::Error| {
-            Fault::Node(format!("{address} cannot be reached: {}", Fault::from(error).text()))
+    ) -> Result<NodeClient, ApiError> {
+        let node_error = |error: io::Error| {
+            ApiError::Node(format!("{address} cannot be reached: {}", ApiError::from(error).text()))
         };
-        let mut link = self.connect(address).await.map_err(silent)?;
+        let mut link = self.connect(address).await.map_err(node_error)?;
         let mut words = vec![&b"HELLO"[..], b"3"];
         if let Some(Credentials { user, password }) = user {
             words.extend([b"AUTH", name(user), password]);
         }
         words.extend([&b"SETNAME"[..], b"slotward-console"]);
-        match link.ask(&words).await.map_err(silent)? {
+        match link.request(&words).await.map_err(node_error)? {
             Value::Error(text) if text.starts_with("WRONGPASS") || text.starts_with("NOAUTH") => {
-                return Err(Fault::LogIn(text));
+                return Err(ApiError::Unauthorized(text));
             }
             // The server is too old for `HELLO`, or the user lacks permission.
             Value::Error(_) => {}
             _ => return Ok(link),
         }
         let Some(Credentials { user, password }) = user else { return Ok(link) };
-        match link.ask(&[b"AUTH", name(user), password]).await.map_err(silent)? {
+        match link.request(&[b"AUTH", name(user), password]).await.map_err(node_error)? {
             Value::Error(text) if text.contains("without any password") => Ok(link),
-            Value::Error(text) => Err(Fault::LogIn(text)),
+            Value::Error(text) => Err(ApiError::Unauthorized(text)),
             _ => Ok(link),
         }
     }

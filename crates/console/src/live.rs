@@ -12,9 +12,9 @@ use tokio::sync::watch;
 use tokio::time::MissedTickBehavior;
 
 use crate::cluster::Node;
-use crate::fault::Fault;
+use crate::fault::ApiError;
 use crate::info::Info;
-use crate::visitor::Visitor;
+use crate::user_client::UserClient;
 
 /// Sampling interval.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -22,7 +22,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const COMMANDS_MAX: usize = 20;
 
 /// `INFO` counters, with the API name of their per-second rate.
-const GROWING: &[(&str, &str)] = &[
+const COUNTERS: &[(&str, &str)] = &[
     ("ops", "total_commands_processed"),
     ("hits", "keyspace_hits"),
     ("misses", "keyspace_misses"),
@@ -32,7 +32,7 @@ const GROWING: &[(&str, &str)] = &[
     ("expired", "expired_keys"),
 ];
 /// `INFO` gauges, reported unchanged.
-const STANDING: &[(&str, &str)] =
+const GAUGES: &[(&str, &str)] =
     &[("memory", "used_memory"), ("rss", "used_memory_rss"), ("clients", "connected_clients")];
 
 /// The shared sampler.
@@ -67,13 +67,13 @@ struct Cost {
 impl Live {
     /// Subscribes to future samples. The sampler runs as the first subscriber; the caller checks
     /// the permissions of the others.
-    pub(crate) fn watch(&self, visitor: &Visitor) -> watch::Receiver<Arc<str>> {
+    pub(crate) fn watch(&self, client: &UserClient) -> watch::Receiver<Arc<str>> {
         let mut is_running = self.is_running.lock().expect("no holder of this lock panics");
         let mut samples = self.last.subscribe();
         samples.mark_unchanged();
         if !*is_running {
             *is_running = true;
-            tokio::spawn(sample(visitor.clone()));
+            tokio::spawn(sample(client.clone()));
         }
         samples
     }
@@ -87,33 +87,33 @@ impl Live {
 }
 
 /// Clears the running flag however the task ends, so that the next subscriber starts a new sampler.
-struct Running {
-    visitor: Visitor,
+struct SamplerGuard {
+    client: UserClient,
     /// Whether it stopped normally, in which case another sampler may be running already.
     is_over: bool,
 }
 
-impl Drop for Running {
+impl Drop for SamplerGuard {
     fn drop(&mut self) {
-        let live = &self.visitor.console.live;
+        let live = &self.client.console.live;
         if !self.is_over {
             *live.is_running.lock().expect("no holder of this lock panics") = false;
         }
     }
 }
 
-async fn sample(visitor: Visitor) {
-    let mut running = Running { visitor: visitor.clone(), is_over: false };
+async fn sample(client: UserClient) {
+    let mut running = SamplerGuard { client: client.clone(), is_over: false };
     let mut before: HashMap<String, Sample> = HashMap::new();
     let mut clock = tokio::time::interval(INTERVAL);
     clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while !visitor.console.live.is_over() {
+    while !client.console.live.is_over() {
         clock.tick().await;
-        let cluster = match visitor.cluster().await {
+        let cluster = match client.cluster().await {
             Ok(cluster) => cluster,
-            Err(Fault::LogIn(_) | Fault::Forbidden(_)) => {
+            Err(ApiError::Unauthorized(_) | ApiError::Forbidden(_)) => {
                 // The remaining subscribers restart the sampler with their own permissions.
-                visitor.console.live.last.send_replace("".into());
+                client.console.live.last.send_replace("".into());
                 return;
             }
             Err(_) => continue,
@@ -121,13 +121,13 @@ async fn sample(visitor: Visitor) {
         let tops: HashMap<String, Vec<String>> =
             before.iter().map(|(id, sample)| (id.clone(), sample.busiest())).collect();
         let tops = Arc::new(tops);
-        let ask = |visitor: Visitor, node: Node| {
+        let query = |client: UserClient, node: Node| {
             let tops = Arc::clone(&tops);
-            async move { Sample::take(&visitor, &node, tops.get(&node.id)).await }
+            async move { Sample::take(&client, &node, tops.get(&node.id)).await }
         };
-        let told = visitor.of_each(cluster.nodes.clone(), ask).await;
+        let result = client.fan_out(cluster.nodes.clone(), query).await;
         let (mut nodes, mut after) = (Map::new(), HashMap::new());
-        for (node, sample) in told {
+        for (node, sample) in result {
             let Ok(sample) = sample else { continue };
             if let Some(before) = before.get(&node.id) {
                 nodes.insert(node.id.clone(), sample.since(before, &node));
@@ -138,7 +138,7 @@ async fn sample(visitor: Visitor) {
         if !nodes.is_empty() {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             let event = json!({"atMs": now.as_millis() as u64, "nodes": nodes});
-            visitor.console.live.last.send_replace(event.to_string().into());
+            client.console.live.last.send_replace(event.to_string().into());
         }
     }
     running.is_over = true;
@@ -146,28 +146,28 @@ async fn sample(visitor: Visitor) {
 
 impl Sample {
     async fn take(
-        visitor: &Visitor,
+        client: &UserClient,
         node: &Node,
         top: Option<&Vec<String>>,
-    ) -> Result<Sample, Fault> {
+    ) -> Result<Sample, ApiError> {
         const SECTIONS: [&[u8]; 7] =
             [b"INFO", b"stats", b"memory", b"clients", b"replication", b"cpu", b"commandstats"];
-        let mut asked = vec![SECTIONS.to_vec()];
+        let mut commands = vec![SECTIONS.to_vec()];
         if let Some(top) = top.filter(|top| !top.is_empty()) {
             let mut words = vec![&b"LATENCY"[..], b"HISTOGRAM"];
             words.extend(top.iter().map(|name| name.as_bytes()));
-            asked.push(words);
+            commands.push(words);
         }
-        let mut told = visitor.pipeline(&node.address, &asked).await?.into_iter();
-        let info = match told.next() {
+        let mut result = client.pipeline(&node.address, &commands).await?.into_iter();
+        let info = match result.next() {
             Some(Value::Error(text)) if text.contains("syntax") => {
                 // Before Redis 7 there was one section at a time.
-                visitor.info(node, "all").await?
+                client.info(node, "all").await?
             }
-            Some(Value::Error(text)) => return Err(Fault::of_reply(text)),
-            told => Info(told.as_ref().and_then(Value::as_str).unwrap_or_default().to_owned()),
+            Some(Value::Error(text)) => return Err(ApiError::of_reply(text)),
+            result => Info(result.as_ref().and_then(Value::as_str).unwrap_or_default().to_owned()),
         };
-        let latencies = told.next().map(|told| histograms(&told)).unwrap_or_default();
+        let latencies = result.next().map(|result| histograms(&result)).unwrap_or_default();
         Ok(Sample { at: Instant::now(), info, latencies })
     }
 
@@ -198,10 +198,10 @@ impl Sample {
             Some(rate(now.saturating_sub(then) as f64))
         };
         let mut shown = Map::new();
-        for (name, field) in GROWING {
+        for (name, field) in COUNTERS {
             shown.insert((*name).to_owned(), growth(field).into());
         }
-        for (name, field) in STANDING {
+        for (name, field) in GAUGES {
             shown.insert((*name).to_owned(), self.info.number(field).into());
         }
         let cpu = |info: &Info| {
@@ -212,7 +212,7 @@ impl Sample {
         shown.insert("cpu".to_owned(), busy.map(|busy| rate(busy * 100.0)).into());
         shown.insert("lagBytes".to_owned(), node.lag_bytes.into());
         shown.insert("commands".to_owned(), self.commands_since(before, rate));
-        super::api::known(shown.into())
+        super::api::without_nulls(shown.into())
     }
 
     fn commands_since(&self, before: &Sample, rate: impl Fn(f64) -> f64) -> Json {
@@ -243,10 +243,10 @@ impl Sample {
 }
 
 /// Parses the reply to `LATENCY HISTOGRAM`.
-fn histograms(told: &Value) -> HashMap<String, Vec<(u64, u64)>> {
+fn histograms(result: &Value) -> HashMap<String, Vec<(u64, u64)>> {
     let number = |value: &Value| value.as_integer().and_then(|number| u64::try_from(number).ok());
-    let of_command = |(name, told): (&Value, &Value)| {
-        let fields = pairs(told);
+    let of_command = |(name, result): (&Value, &Value)| {
+        let fields = pairs(result);
         let (_, buckets) =
             fields.iter().find(|(name, _)| name.as_str() == Some("histogram_usec"))?;
         let buckets = pairs(buckets);
@@ -254,7 +254,7 @@ fn histograms(told: &Value) -> HashMap<String, Vec<(u64, u64)>> {
             buckets.iter().filter_map(|(up_to, count)| Some((number(up_to)?, number(count)?)));
         Some((name.as_str()?.to_owned(), buckets.collect()))
     };
-    pairs(told).into_iter().filter_map(of_command).collect()
+    pairs(result).into_iter().filter_map(of_command).collect()
 }
 
 /// The entries of a map, in RESP2 or RESP3.
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn differences_are_of_one_second() {
+    fn rates_are_per_second() {
         let sample =
             |info: &str, at| Sample { at, info: Info(info.to_owned()), latencies: HashMap::new() };
         let begun = Instant::now();
@@ -329,8 +329,8 @@ mod tests {
         let old = Value::Array(vec![text("get"), Value::Array(fields)]);
         let new =
             Value::Map(vec![(text("get"), Value::Map(vec![(text("histogram_usec"), buckets)]))]);
-        for told in [old, new] {
-            assert_eq!(histograms(&told)["get"], [(1, 5)]);
+        for result in [old, new] {
+            assert_eq!(histograms(&result)["get"], [(1, 5)]);
         }
     }
 }

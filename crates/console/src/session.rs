@@ -57,8 +57,8 @@ impl Session {
     }
 
     /// Switches read-only mode on or off.
-    pub(crate) fn set_read_only(&self, holds: bool) {
-        self.may_change.store(!holds, Ordering::Relaxed);
+    pub(crate) fn set_read_only(&self, read_only: bool) {
+        self.may_change.store(!read_only, Ordering::Relaxed);
     }
 
     /// Takes a pooled connection to this node.
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_session_ends_after_half_an_idle_hour() {
+    fn session_expires_after_30_idle_minutes() {
         let (sessions, begun) = (Sessions::default(), Instant::now());
         let session = Arc::new(Session::new(None));
         let token = sessions.begin(Arc::clone(&session)).expect("randomness");
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_of_too_many_ends() {
+    fn oldest_session_is_evicted() {
         let sessions = Sessions::default();
         let begin = || sessions.begin(Arc::new(Session::new(None))).expect("randomness");
         let (first, second) = (begin(), begin());

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 use slotward_topology::{
-    CommonKind, Cut, Features, ForClients, Member, MoveId, Node, NodeKind, OpenSlot, ShardId,
+    ClientEndpoints, CommonKind, Cut, Features, Member, MoveId, Node, NodeKind, OpenSlot, ShardId,
     SlotRanges, Timing, Topology,
 };
 use slotward_types::{Epoch, NodeId, ReplOffset};
@@ -232,7 +232,7 @@ impl Entry {
     }
 
     /// The features that every sentinel must support before this entry is appended.
-    pub fn needs(&self) -> Features {
+    pub fn required_features(&self) -> Features {
         match self {
             Entry::Promote { basis: Basis::Forced, .. } => Features::FORCED_PROMOTION,
             Entry::SetCommon { kind: CommonKind::AuthKeys, .. } => Features::MEMBER_AUTH,
@@ -246,13 +246,13 @@ impl Entry {
     /// unchanged.
     pub fn as_delta(&self, topology: &Topology) -> Option<Entry> {
         /// Minimum number of unchanged bytes that makes a delta worthwhile.
-        const KEPT_BYTES_MIN: usize = 1024;
+        const UNCHANGED_BYTES_MIN: usize = 1024;
         let Entry::SetCommon { kind, version, payload: new } = self else { return None };
         let old = Some(topology.common(*kind)).filter(|old| old.version == *version)?;
         let prefix = old.payload.iter().zip(new).take_while(|(a, b)| a == b).count();
         let ends = old.payload[prefix..].iter().rev().zip(new[prefix..].iter().rev());
         let suffix = ends.take_while(|(a, b)| a == b).count();
-        (prefix + suffix >= KEPT_BYTES_MIN).then(|| Entry::PatchCommon {
+        (prefix + suffix >= UNCHANGED_BYTES_MIN).then(|| Entry::PatchCommon {
             kind: *kind,
             version: *version,
             prefix: prefix as u64,
@@ -282,7 +282,7 @@ pub struct Registration {
     /// As `replica-priority`; 0 is never promoted.
     pub priority: u32,
     /// Client-facing addresses that supplement or override the host and ports.
-    pub for_clients: ForClients,
+    pub for_clients: ClientEndpoints,
 }
 
 impl Registration {

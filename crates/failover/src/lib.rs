@@ -77,14 +77,14 @@ mod sentinel;
 mod state;
 
 pub use entry::{Basis, Change, Entry, Registration, Rejected};
-pub use history::{ClusterEvent, EventKind, Moved};
+pub use history::{ClusterEvent, EventKind, SlotTransfer};
 pub use message::{
     Ack, FailoverMode, FailoverRequest, Heartbeat, History, LeaseAck, LeasePing, LinkState,
     NodeRole, PeerMessage, Prepare, Prepared, SentinelId, ToNode, ToSentinel, Vote,
 };
 pub use moves::{
-    Admission, MoveConfig, MoveData, MoveEffect, MoveEvent, MoveMachine, MoveRecord, Piece, Stage,
-    StageKey, Stages,
+    Admission, MoveConfig, MoveEffect, MoveEvent, MoveMachine, MoveOffsets, MoveRecord, Piece,
+    Stage, StageKey, Stages,
 };
 pub use node::{
     DataPlane, HaltId, HighWater, NodeConfig, NodeEffect, NodeEvent, NodeMachine, NodeState,
@@ -94,7 +94,7 @@ pub use node::{
 pub use plant::plant;
 pub use plant::{Plant, planted};
 pub use sentinel::{
-    NodeStatus, Reached, Revocations, SentinelConfig, SentinelEffect, SentinelEvent,
+    MasterOffsets, NodeStatus, Revocations, SentinelConfig, SentinelEffect, SentinelEvent,
     SentinelMachine, StreamId,
 };
 pub use state::apply;

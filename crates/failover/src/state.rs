@@ -29,7 +29,7 @@ type Applied = Result<Vec<Change>, Rejected>;
 pub fn apply(topology: &mut Topology, index: u64, entry: &Entry) -> Applied {
     assert!(index > topology.version, "entry {index} applied to version {}", topology.version);
     // A rejected entry counts too, since it is in the log.
-    topology.features_used = topology.features_used.union(entry.needs());
+    topology.features_used = topology.features_used.union(entry.required_features());
     let changes = match entry {
         Entry::Register(registration) => groups::register(topology, registration),
         Entry::Meet { by, host, port } => meet(topology, *by, host, *port),
@@ -85,14 +85,14 @@ pub fn apply(topology: &mut Topology, index: u64, entry: &Entry) -> Applied {
     if !changes.is_empty() {
         topology.version = index;
     }
-    check(topology);
+    check_invariants(topology);
     Ok(changes)
 }
 
 /// Asserts the invariants that hold after every entry.
-fn check(topology: &Topology) {
+fn check_invariants(topology: &Topology) {
     let mut members = 0;
-    let mut everyone = BTreeSet::new();
+    let mut all_members = BTreeSet::new();
     for (id, shard) in &topology.shards {
         assert!(shard.members.contains(&shard.master.node), "the master of {id} is not a member");
         assert!(
@@ -104,27 +104,27 @@ fn check(topology: &Topology) {
             "an in-sync node is not a member of {id}"
         );
         members += shard.members.len();
-        everyone.extend(shard.members.iter().copied());
+        all_members.extend(shard.members.iter().copied());
     }
-    assert_eq!(members, everyone.len(), "a node is in two shards");
-    assert!(everyone.iter().all(|node| topology.nodes.contains_key(node)), "an unknown member");
-    groups::check(topology);
-    moves::check(topology);
+    assert_eq!(members, all_members.len(), "a node is in two shards");
+    assert!(all_members.iter().all(|node| topology.nodes.contains_key(node)), "an unknown member");
+    groups::check_invariants(topology);
+    moves::check_invariants(topology);
 }
 
-fn refused<T>(words: &str) -> Result<T, Rejected> {
-    Err(Rejected::Refused(words.to_owned()))
+fn refused<T>(message: &str) -> Result<T, Rejected> {
+    Err(Rejected::Refused(message.to_owned()))
 }
 
 /// Returns the node if `member` is its registered incarnation.
-fn current(topology: &Topology, member: Member) -> Result<&Node, Rejected> {
+fn registered_node(topology: &Topology, member: Member) -> Result<&Node, Rejected> {
     let node = topology.nodes.get(&member.node).ok_or(Rejected::UnknownNode(member.node))?;
     if node.incarnation == member.incarnation { Ok(node) } else { Err(Rejected::StaleIncarnation) }
 }
 
 /// Returns the shard that `member` is master of, or `None` if the node is in no shard.
 fn mastered_by(topology: &Topology, member: Member) -> Result<Option<ShardId>, Rejected> {
-    current(topology, member)?;
+    registered_node(topology, member)?;
     match topology.shard_of(member.node) {
         None => Ok(None),
         Some(shard) if shard.master == member => Ok(Some(shard.id)),
@@ -234,7 +234,7 @@ fn leave(topology: &mut Topology, id: ShardId, node: NodeId) -> Vec<Change> {
 
 fn add_slots(topology: &mut Topology, node: Member, slots: &SlotRanges) -> Applied {
     let mastered = mastered_by(topology, node)?;
-    let registered = current(topology, node)?;
+    let registered = registered_node(topology, node)?;
     if !registered.is_cluster() {
         return refused("This instance has cluster support disabled");
     }
@@ -255,9 +255,9 @@ fn add_slots(topology: &mut Topology, node: Member, slots: &SlotRanges) -> Appli
 
 /// Creates a shard for an unassigned node.
 fn shard_for(topology: &mut Topology, node: Member, changes: &mut Vec<Change>) -> ShardId {
-    let wished = topology.nodes[&node.node].config_epoch;
-    let epoch = if wished > Epoch(0) && !in_use(topology, wished, node.node) {
-        wished
+    let requested = topology.nodes[&node.node].config_epoch;
+    let epoch = if requested > Epoch(0) && !in_use(topology, requested, node.node) {
+        requested
     } else {
         topology.current_epoch().next()
     };
@@ -281,14 +281,14 @@ fn del_slots(topology: &mut Topology, node: Member, slots: &SlotRanges) -> Appli
     if let Some(slot) = topology.shards[&id].slots.first_missing(slots) {
         return missing(slot);
     }
-    moves::none_moves(topology, slots)?;
+    moves::ensure_not_moving(topology, slots)?;
     shard_mut(topology, id).slots.remove(slots);
     Ok(if first.is_some() { vec![Change::Slots(id)] } else { Vec::new() })
 }
 
 fn set_config_epoch(topology: &mut Topology, node: Member, epoch: Epoch) -> Applied {
     let mastered = mastered_by(topology, node)?;
-    let registered = current(topology, node)?;
+    let registered = registered_node(topology, node)?;
     let present = match mastered {
         Some(id) => topology.shards[&id].epoch,
         None => registered.config_epoch,
@@ -339,7 +339,7 @@ fn bump_epoch(topology: &mut Topology, node: Member) -> Applied {
 }
 
 fn replicate(topology: &mut Topology, node: Member, master: NodeId) -> Applied {
-    let replica = current(topology, node)?;
+    let replica = registered_node(topology, node)?;
     let target = topology.nodes.get(&master).ok_or(Rejected::UnknownNode(master))?;
     if node.node == master {
         return refused("Can't replicate myself");
@@ -351,15 +351,15 @@ fn replicate(topology: &mut Topology, node: Member, master: NodeId) -> Applied {
         return Err(Rejected::UnknownNode(master));
     }
     let target = target.member();
-    let goal = topology.shard_of(master);
-    if goal.is_some_and(|shard| shard.master.node != master) {
+    let target_shard = topology.shard_of(master);
+    if target_shard.is_some_and(|shard| shard.master.node != master) {
         return refused("I can only replicate a master, not a replica.");
     }
-    let goal = goal.map(|shard| shard.id);
+    let target_shard = target_shard.map(|shard| shard.id);
     let mut changes = Vec::new();
-    let mut going = BTreeSet::from([node.node]);
+    let mut moving = BTreeSet::from([node.node]);
     if let Some(shard) = topology.shard_of(node.node) {
-        if goal == Some(shard.id) {
+        if target_shard == Some(shard.id) {
             return Ok(Vec::new());
         }
         let id = shard.id;
@@ -369,18 +369,18 @@ fn replicate(topology: &mut Topology, node: Member, master: NodeId) -> Applied {
                     "To set a master the node must be empty and without assigned slots.",
                 );
             }
-            going.extend(&shard.members);
+            moving.extend(&shard.members);
         }
         changes.extend(leave(topology, id, node.node));
     }
-    let goal = goal.unwrap_or_else(|| {
+    let target_shard = target_shard.unwrap_or_else(|| {
         let epoch = topology.current_epoch().next();
         let id = create_shard(topology, target, None, epoch);
         changes.push(Change::ShardCreated(id));
         id
     });
-    shard_mut(topology, goal).members.extend(going);
-    changes.push(Change::Members(goal));
+    shard_mut(topology, target_shard).members.extend(moving);
+    changes.push(Change::Members(target_shard));
     Ok(changes)
 }
 
@@ -389,7 +389,7 @@ fn reset(topology: &mut Topology, node: Member) -> Applied {
     if !topology.nodes.contains_key(&node.node) {
         return Ok(Vec::new());
     }
-    current(topology, node)?;
+    registered_node(topology, node)?;
     let mut changes = Vec::new();
     if let Some(shard) = topology.shard_of(node.node) {
         // The replicas of a restarted master may have data that it lost.
@@ -409,7 +409,7 @@ fn reset(topology: &mut Topology, node: Member) -> Applied {
 }
 
 fn serve(topology: &mut Topology, id: ShardId, epoch: Epoch, by: Member) -> Applied {
-    current(topology, by)?;
+    registered_node(topology, by)?;
     let shard = shard_in(topology, id, epoch)?;
     if shard.master != by {
         return Err(Rejected::NotMaster);
@@ -429,13 +429,13 @@ fn set_in_sync(
     by: Member,
     members: &BTreeSet<Member>,
 ) -> Applied {
-    current(topology, by)?;
+    registered_node(topology, by)?;
     let registered: BTreeSet<Member> = topology.nodes.values().map(Node::member).collect();
     let shard = shard_in(topology, id, epoch)?;
     if shard.master != by {
         return Err(Rejected::NotMaster);
     }
-    if !is_meant(&shard.in_sync, version) {
+    if !version_matches(&shard.in_sync, version) {
         return Err(Rejected::StaleVersion(shard.in_sync.version));
     }
     if !members.contains(&by) {
@@ -452,7 +452,7 @@ fn set_in_sync(
 }
 
 /// Rule 3: an in-sync set change must name the current version.
-fn is_meant(set: &InSyncSet, version: u64) -> bool {
+fn version_matches(set: &InSyncSet, version: u64) -> bool {
     set.version == version || planted(Plant::NoVersionTest)
 }
 
@@ -465,8 +465,9 @@ fn may_succeed(shard: &Shard, to: Member) -> bool {
 }
 
 /// Rule 4: only the incarnation that was master can be confirmed.
-fn is_master(shard: &Shard, who: Member) -> bool {
-    shard.master == who || (planted(Plant::ConfirmedByOffset) && shard.master.node == who.node)
+fn is_master(shard: &Shard, member: Member) -> bool {
+    shard.master == member
+        || (planted(Plant::ConfirmedByOffset) && shard.master.node == member.node)
 }
 
 /// The only place where a master changes. The old master stays in the in-sync set until the new
@@ -480,7 +481,7 @@ fn promote(
     cut: Option<Cut>,
 ) -> Applied {
     shard_in(topology, id, epoch)?;
-    current(topology, to)?;
+    registered_node(topology, to)?;
     let shard = &topology.shards[&id];
     let allowed = match basis {
         Basis::RanOut | Basis::Gone | Basis::Consent => may_succeed(shard, to),
@@ -547,7 +548,7 @@ fn plant_in_set(members: &mut BTreeSet<Member>, from: Member, to: Member) {
 /// Removes a replica from the in-sync set. This is safe without the master's consent: the master
 /// keeps requiring every member that it believes to be in the set.
 fn step_back(topology: &mut Topology, node: Member) -> Applied {
-    current(topology, node)?;
+    registered_node(topology, node)?;
     let shard = topology.shards.values_mut().find(|shard| shard.members.contains(&node.node));
     let Some(shard) = shard else { return Ok(Vec::new()) };
     if shard.master.node == node.node {

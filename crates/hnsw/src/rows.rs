@@ -1,12 +1,12 @@
 //! Fixed-width rows stored in chunks, so that growth never copies a full chunk.
 
 /// Target chunk size. A larger row gets its own chunk.
-const PIECE_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 /// Rows by index. Removal swaps in the last row, so indexes stay contiguous.
 #[derive(Debug)]
 pub struct Rows<T> {
-    pieces: Vec<Vec<T>>,
+    chunks: Vec<Vec<T>>,
     width: usize,
     /// Log2 of the number of rows per chunk.
     shift: u32,
@@ -17,9 +17,9 @@ pub struct Rows<T> {
 
 impl<T: Clone> Clone for Rows<T> {
     fn clone(&self) -> Self {
-        let pieces = self.pieces.clone();
-        let bytes = pieces.iter().map(Self::piece_bytes).sum();
-        Rows { pieces, bytes, ..*self }
+        let chunks = self.chunks.clone();
+        let bytes = chunks.iter().map(Self::chunk_bytes).sum();
+        Rows { chunks, bytes, ..*self }
     }
 }
 
@@ -27,8 +27,8 @@ impl<T> Rows<T> {
     /// Creates empty storage for rows of `width` elements.
     pub fn new(width: usize) -> Rows<T> {
         assert!(width > 0, "row width must be nonzero");
-        let rows = (PIECE_BYTES / (width * size_of::<T>())).max(1);
-        Rows { pieces: Vec::new(), width, shift: rows.ilog2(), len: 0, bytes: 0 }
+        let rows = (CHUNK_BYTES / (width * size_of::<T>())).max(1);
+        Rows { chunks: Vec::new(), width, shift: rows.ilog2(), len: 0, bytes: 0 }
     }
 
     /// Number of rows.
@@ -43,79 +43,79 @@ impl<T> Rows<T> {
 
     /// Heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
-        self.bytes + self.pieces.capacity() * size_of::<Vec<T>>()
+        self.bytes + self.chunks.capacity() * size_of::<Vec<T>>()
     }
 
-    fn piece_bytes(piece: &Vec<T>) -> usize {
-        piece.capacity() * size_of::<T>()
+    fn chunk_bytes(chunk: &Vec<T>) -> usize {
+        chunk.capacity() * size_of::<T>()
     }
 
     /// Returns a row's chunk index and its offset in that chunk.
     #[inline]
-    fn place(&self, row: usize) -> (usize, usize) {
+    fn locate(&self, row: usize) -> (usize, usize) {
         (row >> self.shift, (row & ((1 << self.shift) - 1)) * self.width)
     }
 
     /// Returns the row at this index.
     #[inline]
     pub fn row(&self, row: usize) -> &[T] {
-        let (piece, at) = self.place(row);
-        &self.pieces[piece][at..at + self.width]
+        let (chunk, at) = self.locate(row);
+        &self.chunks[chunk][at..at + self.width]
     }
 
     /// Returns the row at this index, mutably.
     #[inline]
     pub fn row_mut(&mut self, row: usize) -> &mut [T] {
-        let (piece, at) = self.place(row);
-        &mut self.pieces[piece][at..at + self.width]
+        let (chunk, at) = self.locate(row);
+        &mut self.chunks[chunk][at..at + self.width]
     }
 
     /// Adds a row of these elements.
     pub fn push(&mut self, row: impl IntoIterator<Item = T>) {
-        let (index, at) = self.place(self.len);
+        let (index, at) = self.locate(self.len);
         let full = self.width << self.shift;
-        if index == self.pieces.len() {
-            self.pieces.push(Vec::new());
+        if index == self.chunks.len() {
+            self.chunks.push(Vec::new());
         }
-        let piece = &mut self.pieces[index];
-        debug_assert_eq!(piece.len(), at);
-        self.bytes -= Self::piece_bytes(piece);
-        if piece.capacity() < at + self.width {
+        let chunk = &mut self.chunks[index];
+        debug_assert_eq!(chunk.len(), at);
+        self.bytes -= Self::chunk_bytes(chunk);
+        if chunk.capacity() < at + self.width {
             // The first chunk grows on demand; later ones are allocated at full size.
             let capacity = if index == 0 { (2 * at).clamp(self.width, full) } else { full };
-            piece.reserve_exact(capacity - at);
+            chunk.reserve_exact(capacity - at);
         }
-        piece.extend(row);
-        assert_eq!(piece.len(), at + self.width, "row width mismatch");
-        self.bytes += Self::piece_bytes(piece);
+        chunk.extend(row);
+        assert_eq!(chunk.len(), at + self.width, "row width mismatch");
+        self.bytes += Self::chunk_bytes(chunk);
         self.len += 1;
     }
 
     /// Removes a row and moves the last one to its index.
     pub fn swap_remove(&mut self, row: usize) {
         let last = self.len - 1;
-        let ((piece, at), (last_piece, last_at)) = (self.place(row), self.place(last));
-        if piece == last_piece {
-            let (head, tail) = self.pieces[piece].split_at_mut(last_at);
+        let ((chunk, at), (last_chunk, last_at)) = (self.locate(row), self.locate(last));
+        if chunk == last_chunk {
+            let (head, tail) = self.chunks[chunk].split_at_mut(last_at);
             if row != last {
                 head[at..at + self.width].swap_with_slice(tail);
             }
         } else {
-            let (head, tail) = self.pieces.split_at_mut(last_piece);
-            head[piece][at..at + self.width].swap_with_slice(&mut tail[0][last_at..]);
+            let (head, tail) = self.chunks.split_at_mut(last_chunk);
+            head[chunk][at..at + self.width].swap_with_slice(&mut tail[0][last_at..]);
         }
         self.len = last;
-        let piece = &mut self.pieces[last_piece];
-        self.bytes -= Self::piece_bytes(piece);
-        piece.truncate(last_at);
+        let chunk = &mut self.chunks[last_chunk];
+        self.bytes -= Self::chunk_bytes(chunk);
+        chunk.truncate(last_at);
         if last_at == 0 {
-            self.pieces.pop();
+            self.chunks.pop();
             return;
         }
-        if piece.capacity() > 4 * last_at {
-            piece.shrink_to(2 * last_at);
+        if chunk.capacity() > 4 * last_at {
+            chunk.shrink_to(2 * last_at);
         }
-        self.bytes += Self::piece_bytes(piece);
+        self.bytes += Self::chunk_bytes(chunk);
     }
 }
 
@@ -138,7 +138,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn rows_are_those_of_a_plain_vector(
+        fn behaves_like_a_vec(
             width in prop::sample::select(vec![1usize, 3, 1000, 20_000]),
             steps in prop::collection::vec((0u8..3, any::<prop::sample::Index>()), 0..150),
         ) {
@@ -159,7 +159,7 @@ mod tests {
                 prop_assert!(rows.row(index).iter().all(|element| element == number));
             }
             let copy = rows.clone();
-            let allocated: usize = copy.pieces.iter().map(|piece| piece.capacity() * 4).sum();
+            let allocated: usize = copy.chunks.iter().map(|chunk| chunk.capacity() * 4).sum();
             prop_assert_eq!(copy.bytes, allocated);
             for _ in 0..model.len() {
                 rows.swap_remove(0);

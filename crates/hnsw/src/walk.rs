@@ -92,8 +92,9 @@ struct Candidates {
 
 impl Candidates {
     fn new(keep: usize) -> Candidates {
-        let room = keep.min(1024);
-        let (best, open) = (BinaryHeap::with_capacity(room), BinaryHeap::with_capacity(4 * room));
+        let capacity = keep.min(1024);
+        let (best, open) =
+            (BinaryHeap::with_capacity(capacity), BinaryHeap::with_capacity(4 * capacity));
         Candidates { keep: keep.max(1), best, open, bound: Rank(u128::MAX) }
     }
 
@@ -190,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranks_are_ordered_as_what_they_stand_for() {
+    fn rank_preserves_order() {
         let distances = [f64::NEG_INFINITY, -2.5, -0.0, 0.0, 1e-300, 7.0, f64::INFINITY, f64::NAN];
         let nodes = |distance| [0, 1, u32::MAX].map(|node| Neighbour { distance, node });
         let nears = distances.map(nodes).concat();

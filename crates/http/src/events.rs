@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use crate::response::{Response, Status};
 
 /// Maximum number of events queued for a slow client before the sender waits.
-const WAITING_MAX: usize = 4;
+const QUEUE_CAPACITY: usize = 4;
 
 /// Limits the number of concurrent streams. A stream ends with its connection's maximum lifetime;
 /// browsers then reconnect.
@@ -23,7 +23,7 @@ pub struct Streams(Arc<Semaphore>);
 #[derive(Debug)]
 pub struct Events {
     to: mpsc::Sender<Bytes>,
-    _room: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 /// The receiving half, used as the response body.
@@ -41,15 +41,15 @@ impl Streams {
     /// # Errors
     /// A 503 response if the limit is reached.
     pub fn open(&self) -> Result<(Events, Response), Response> {
-        let Ok(room) = Arc::clone(&self.0).try_acquire_owned() else {
+        let Ok(permit) = Arc::clone(&self.0).try_acquire_owned() else {
             let line = "too many streams are open: close another page";
             return Err(Response::text(Status::SERVICE_UNAVAILABLE, line));
         };
-        let (to, from) = mpsc::channel(WAITING_MAX);
+        let (to, from) = mpsc::channel(QUEUE_CAPACITY);
         let mut response = Response::ok("text/event-stream", "");
         response.stream = Some(Stream(from));
         // Disable buffering in proxies.
-        Ok((Events { to, _room: room }, response.with("x-accel-buffering", "no")))
+        Ok((Events { to, _permit: permit }, response.with_header("x-accel-buffering", "no")))
     }
 }
 
@@ -62,12 +62,12 @@ impl Events {
     }
 
     /// Sends a line without waiting. Returns whether it was queued.
-    pub fn offer(&self, line: &str) -> bool {
+    pub fn try_send(&self, line: &str) -> bool {
         self.to.try_send(format!("data: {line}\n\n").into()).is_ok()
     }
 
     /// Sends a named event, which a page receives only if it listens for that name.
-    pub async fn send_as(&self, name: &str, line: &str) -> bool {
+    pub async fn send_named(&self, name: &str, line: &str) -> bool {
         self.to.send(format!("event: {name}\ndata: {line}\n\n").into()).await.is_ok()
     }
 

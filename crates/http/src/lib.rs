@@ -17,5 +17,5 @@ pub use events::{Events, Streams};
 pub use hyper::Method;
 pub use request::{Credentials, Request};
 pub use response::{Response, Status};
-pub use routes::{Access, Answer, Refusal, Route, Site};
+pub use routes::{Access, AccessDenied, ResponseFuture, Route, Site};
 pub use server::{CONNECTIONS_MAX, Security, serve};

@@ -44,35 +44,37 @@ pub struct Request {
     /// Basic auth credentials, not yet verified.
     pub credentials: Option<Credentials>,
     /// The name in the client certificate.
-    pub certified: Option<String>,
+    pub cert_name: Option<String>,
     /// The client's IP address.
     pub peer: IpAddr,
     /// Whether the connection uses TLS.
-    pub secured: bool,
+    pub is_tls: bool,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Arc<Mutex<Option<Incoming>>>,
 }
 
 impl Request {
-    pub(crate) fn new(request: hyper::Request<Incoming>, from: &Sender) -> Request {
+    pub(crate) fn new(request: hyper::Request<Incoming>, from: &PeerInfo) -> Request {
         let (head, body) = request.into_parts();
         let body = Arc::new(Mutex::new(Some(body)));
-        let told = Request::of((&head.method, &head.uri), head.headers, from);
-        Request { body, ..told }
+        let parsed = Request::from_head((&head.method, &head.uri), head.headers, from);
+        Request { body, ..parsed }
     }
 
     /// A request without a body.
-    fn of((method, uri): (&Method, &Uri), headers: HeaderMap, from: &Sender) -> Request {
+    fn from_head((method, uri): (&Method, &Uri), headers: HeaderMap, from: &PeerInfo) -> Request {
         let host = uri.host().or_else(|| headers.get(HOST)?.to_str().ok());
         Request {
             method: method.clone(),
             path: uri.path().to_owned(),
-            query: uri.query().map(pairs).unwrap_or_default(),
+            query: uri.query().map(parse_query).unwrap_or_default(),
             host: host.map(|host| without_port(host).to_ascii_lowercase()),
-            credentials: headers.get(AUTHORIZATION).and_then(|value| basic(value.as_bytes())),
-            certified: from.certified.clone(),
+            credentials: headers
+                .get(AUTHORIZATION)
+                .and_then(|value| parse_basic_auth(value.as_bytes())),
+            cert_name: from.cert_name.clone(),
             peer: from.peer,
-            secured: from.secured,
+            is_tls: from.is_tls,
             headers,
             body: Arc::default(),
         }
@@ -81,13 +83,13 @@ impl Request {
     /// Builds a GET request, for handler tests.
     pub fn to(path: &str, peer: IpAddr) -> Request {
         let uri = path.parse().unwrap_or_default();
-        let from = Sender { peer, certified: None, secured: false };
-        Request::of((&Method::GET, &uri), HeaderMap::new(), &from)
+        let from = PeerInfo { peer, cert_name: None, is_tls: false };
+        Request::from_head((&Method::GET, &uri), HeaderMap::new(), &from)
     }
 
     /// Adds a header, for tests.
     #[must_use]
-    pub fn with(mut self, name: &'static str, value: &str) -> Request {
+    pub fn with_header(mut self, name: &'static str, value: &str) -> Request {
         if let Ok(value) = HeaderValue::from_str(value) {
             self.headers.append(name, value);
         }
@@ -120,19 +122,19 @@ impl Request {
     }
 
     /// Returns the first query parameter with this name.
-    pub fn asked(&self, name: &str) -> Option<&str> {
+    pub fn query_param(&self, name: &str) -> Option<&str> {
         self.query.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 }
 
 /// The client side of a connection.
-pub(crate) struct Sender {
+pub(crate) struct PeerInfo {
     pub(crate) peer: IpAddr,
-    pub(crate) certified: Option<String>,
-    pub(crate) secured: bool,
+    pub(crate) cert_name: Option<String>,
+    pub(crate) is_tls: bool,
 }
 
-fn pairs(query: &str) -> Vec<(String, String)> {
+fn parse_query(query: &str) -> Vec<(String, String)> {
     let decoded = |text: &str| {
         let spaced: Cow<'_, str> =
             if text.contains('+') { text.replace('+', " ").into() } else { text.into() };
@@ -151,7 +153,7 @@ fn without_port(host: &str) -> &str {
 }
 
 /// Parses an `Authorization: Basic` header value.
-fn basic(value: &[u8]) -> Option<Credentials> {
+fn parse_basic_auth(value: &[u8]) -> Option<Credentials> {
     let (scheme, text) = value.split_at_checked(6)?;
     if !scheme.eq_ignore_ascii_case(b"basic ") {
         return None;
@@ -166,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hosts_are_told_without_their_ports() {
+    fn port_is_stripped_from_host() {
         for (host, want) in
             [("a.b:9", "a.b"), ("a.b", "a.b"), ("[::1]:9", "::1"), ("[::1]", "::1"), ("", "")]
         {
@@ -177,20 +179,21 @@ mod tests {
     #[test]
     fn a_password_may_have_colons_and_any_bytes() {
         let header = |text: &[u8]| [b"Basic ", STANDARD.encode(text).as_bytes()].concat();
-        let told = basic(&header(b"ann:a:b\xff")).unwrap();
-        assert_eq!((&told.user[..], &told.password[..]), (&b"ann"[..], &b"a:b\xff"[..]));
-        assert!(basic(&header(b":x")).is_some_and(|told| told.user.is_empty()));
+        let parsed = parse_basic_auth(&header(b"ann:a:b\xff")).unwrap();
+        assert_eq!((&parsed.user[..], &parsed.password[..]), (&b"ann"[..], &b"a:b\xff"[..]));
+        assert!(parse_basic_auth(&header(b":x")).is_some_and(|parsed| parsed.user.is_empty()));
         let without_colon = header(b"name");
         for wrong in [&b"Basic"[..], b"Basic !", b"Bearer YTpi", &without_colon[..], b""] {
-            assert!(basic(wrong).is_none(), "{wrong:?}");
+            assert!(parse_basic_auth(wrong).is_none(), "{wrong:?}");
         }
     }
 
     #[test]
     fn queries_are_decoded() {
-        let pairs = pairs("target=redis%3A%2F%2Fh%3A7&&flag&a=b+c&bad=%zz%ff");
-        let pairs: Vec<(&str, &str)> = pairs.iter().map(|(a, b)| (&**a, &**b)).collect();
+        let parse_query = parse_query("target=redis%3A%2F%2Fh%3A7&&flag&a=b+c&bad=%zz%ff");
+        let parse_query: Vec<(&str, &str)> =
+            parse_query.iter().map(|(a, b)| (&**a, &**b)).collect();
         let want = [("target", "redis://h:7"), ("flag", ""), ("a", "b c"), ("bad", "%zz\u{fffd}")];
-        assert_eq!(pairs, want);
+        assert_eq!(parse_query, want);
     }
 }

@@ -18,7 +18,7 @@ pub struct Response {
     /// The response body.
     pub body: Bytes,
     content_type: &'static str,
-    more: Vec<(HeaderName, HeaderValue)>,
+    extra_headers: Vec<(HeaderName, HeaderValue)>,
     pub(crate) stream: Option<Stream>,
 }
 
@@ -26,7 +26,7 @@ impl Response {
     /// A 200 response.
     pub fn ok(content_type: &'static str, body: impl Into<Bytes>) -> Response {
         let body = body.into();
-        Response { status: Status::OK, body, content_type, more: Vec::new(), stream: None }
+        Response { status: Status::OK, body, content_type, extra_headers: Vec::new(), stream: None }
     }
 
     /// A line of text.
@@ -37,21 +37,21 @@ impl Response {
     /// A 303 redirect. The location may be relative.
     pub fn redirect(to: &str) -> Response {
         Response { status: Status::SEE_OTHER, ..Response::text(Status::OK, to) }
-            .with("location", to)
+            .with_header("location", to)
     }
 
     /// Sets the status code.
     #[must_use]
-    pub fn numbered(mut self, status: Status) -> Response {
+    pub fn with_status(mut self, status: Status) -> Response {
         self.status = status;
         self
     }
 
     /// Adds a header. An invalid value is ignored.
     #[must_use]
-    pub fn with(mut self, name: &'static str, value: &str) -> Response {
+    pub fn with_header(mut self, name: &'static str, value: &str) -> Response {
         if let Ok(value) = HeaderValue::from_str(value) {
-            self.more.push((HeaderName::from_static(name), value));
+            self.extra_headers.push((HeaderName::from_static(name), value));
         }
         self
     }
@@ -67,7 +67,7 @@ impl Response {
         // Disable caching and content type sniffing.
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-        headers.extend(self.more);
+        headers.extend(self.extra_headers);
         response
     }
 }

@@ -15,16 +15,16 @@ use crate::server::Security;
 pub enum Access {
     /// Any client that may connect, for health checks. Load balancers send no password and use
     /// arbitrary host names.
-    Anybody,
+    Public,
     /// Users with permission to run `INFO`.
     Reader,
     /// Any client that uses an allowed host name. The handler does its own authentication and
     /// accepts POST bodies.
-    Visitor,
+    Console,
 }
 
 /// The future returned by a handler.
-pub type Answer<'a> = Pin<Box<dyn Future<Output = Response> + Send + 'a>>;
+pub type ResponseFuture<'a> = Pin<Box<dyn Future<Output = Response> + Send + 'a>>;
 
 /// Maps a path to a handler.
 pub struct Route<S> {
@@ -33,14 +33,14 @@ pub struct Route<S> {
     /// The required access level.
     pub access: Access,
     /// The request handler.
-    pub answer: for<'a> fn(&'a S, &'a Request) -> Answer<'a>,
+    pub handler: for<'a> fn(&'a S, &'a Request) -> ResponseFuture<'a>,
 }
 
 /// The reason access was denied.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Refusal {
+pub enum AccessDenied {
     /// Missing or invalid credentials.
-    Unknown(&'static str),
+    Unauthenticated(&'static str),
     /// The user lacks the permission.
     Forbidden(&'static str),
 }
@@ -59,73 +59,74 @@ pub trait Site: Sized + Send + Sync + 'static {
     fn security(&self) -> Security;
 
     /// Whether protected mode allows this address.
-    fn lets_in(&self, peer: IpAddr) -> bool;
+    fn allows_peer(&self, peer: IpAddr) -> bool;
 
     /// Whether this host name is allowed. IP addresses and unregistrable names are always allowed
     /// and need not match.
-    fn is_called(&self, host: &str) -> bool;
+    fn allows_host(&self, host: &str) -> bool;
 
     /// Checks that the client has permission to run `INFO`.
     ///
     /// # Errors
     /// The reason for the denial, which is sent to the client.
-    fn admit(&self, request: &Request) -> Result<(), Refusal>;
+    fn authorize(&self, request: &Request) -> Result<(), AccessDenied>;
 }
 
 /// Dispatches a request to its handler.
 pub(crate) async fn answer<S: Site>(site: &S, request: &Request) -> Response {
     match find(site, request) {
-        Ok(route) => (route.answer)(site, request).await,
+        Ok(route) => (route.handler)(site, request).await,
         Err(refusal) => refusal,
     }
 }
 
 fn find<S: Site>(site: &S, request: &Request) -> Result<&'static Route<S>, Response> {
-    if !site.lets_in(request.peer) {
+    if !site.allows_peer(request.peer) {
         return Err(Response::text(
             Status::FORBIDDEN,
             "protected mode is on and no password is set: only local clients are accepted",
         ));
     }
     let routes =
-        site.routes().iter().filter(|route| route.access != Access::Visitor || site.has_console());
-    let leads = |route: &&Route<S>| match route.path.strip_suffix('*') {
-        Some(beginning) => request.path.starts_with(beginning),
+        site.routes().iter().filter(|route| route.access != Access::Console || site.has_console());
+    let matches_path = |route: &&Route<S>| match route.path.strip_suffix('*') {
+        Some(prefix) => request.path.starts_with(prefix),
         None => route.path == request.path,
     };
-    let found = routes.clone().find(leads);
-    let takes_posts = found.is_some_and(|route| route.access == Access::Visitor);
+    let found = routes.clone().find(matches_path);
+    let takes_posts = found.is_some_and(|route| route.access == Access::Console);
     let allowed = if takes_posts { "GET, HEAD, POST" } else { "GET, HEAD" };
     if !allowed.split(", ").any(|method| request.method == method) {
         let line = format!("allowed methods: {allowed}");
-        return Err(Response::text(Status::METHOD_NOT_ALLOWED, &line).with("allow", allowed));
+        return Err(Response::text(Status::METHOD_NOT_ALLOWED, &line).with_header("allow", allowed));
     }
     let Some(route) = found else {
         let paths: Vec<&str> = routes.map(|route| route.path).collect();
         let line = format!("not found; available paths: {}", paths.join(" "));
         return Err(Response::text(Status::NOT_FOUND, &line));
     };
-    if route.access == Access::Anybody {
+    if route.access == Access::Public {
         return Ok(route);
     }
     // Prevent DNS rebinding: a foreign site can point its own name at this machine to pass the
     // browser's same-origin check, but cannot use one of our names.
-    let is_ours = |host: &str| is_unregistrable(host) || site.is_called(host);
+    let is_ours = |host: &str| is_unregistrable(host) || site.allows_host(host);
     if !request.host.as_deref().is_none_or(is_ours) {
         return Err(Response::text(
             Status::MISDIRECTED_REQUEST,
             "unknown host name: use an IP address, or add the name to http-hosts",
         ));
     }
-    if route.access == Access::Visitor {
+    if route.access == Access::Console {
         return Ok(route);
     }
-    match site.admit(request) {
+    match site.authorize(request) {
         Ok(()) => Ok(route),
-        Err(Refusal::Forbidden(why)) => Err(Response::text(Status::FORBIDDEN, why)),
-        Err(Refusal::Unknown(why)) => {
-            const ASK: &str = "Basic realm=\"slotward\", charset=\"UTF-8\"";
-            Err(Response::text(Status::UNAUTHORIZED, why).with("www-authenticate", ASK))
+        Err(AccessDenied::Forbidden(why)) => Err(Response::text(Status::FORBIDDEN, why)),
+        Err(AccessDenied::Unauthenticated(why)) => {
+            const CHALLENGE: &str = "Basic realm=\"slotward\", charset=\"UTF-8\"";
+            Err(Response::text(Status::UNAUTHORIZED, why)
+                .with_header("www-authenticate", CHALLENGE))
         }
     }
 }
@@ -149,33 +150,33 @@ mod tests {
     use super::*;
     use crate::request::Credentials;
 
-    struct Shop;
+    struct TestSite;
 
-    impl Site for Shop {
-        fn routes(&self) -> &'static [Route<Shop>] {
-            fn say<'a>(_: &'a Shop, request: &'a Request) -> Answer<'a> {
+    impl Site for TestSite {
+        fn routes(&self) -> &'static [Route<TestSite>] {
+            fn echo<'a>(_: &'a TestSite, request: &'a Request) -> ResponseFuture<'a> {
                 Box::pin(async { Response::ok("text/plain", request.path.clone()) })
             }
             &[
-                Route { path: "/health", access: Access::Anybody, answer: say },
-                Route { path: "/metrics", access: Access::Reader, answer: say },
-                Route { path: "/console/*", access: Access::Visitor, answer: say },
+                Route { path: "/health", access: Access::Public, handler: echo },
+                Route { path: "/metrics", access: Access::Reader, handler: echo },
+                Route { path: "/console/*", access: Access::Console, handler: echo },
             ]
         }
         fn security(&self) -> Security {
             Security { tls: None, plain: true }
         }
-        fn lets_in(&self, peer: IpAddr) -> bool {
+        fn allows_peer(&self, peer: IpAddr) -> bool {
             peer.is_loopback()
         }
-        fn is_called(&self, host: &str) -> bool {
+        fn allows_host(&self, host: &str) -> bool {
             host == "shop.example"
         }
-        fn admit(&self, request: &Request) -> Result<(), Refusal> {
+        fn authorize(&self, request: &Request) -> Result<(), AccessDenied> {
             match request.credentials.as_ref().map(|told| &told.password[..]) {
                 Some(b"secret") => Ok(()),
-                Some(b"guest") => Err(Refusal::Forbidden("not for guests")),
-                _ => Err(Refusal::Unknown("who?")),
+                Some(b"guest") => Err(AccessDenied::Forbidden("not for guests")),
+                _ => Err(AccessDenied::Unauthenticated("who?")),
             }
         }
     }
@@ -190,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_rule_that_is_broken_is_told() {
+    fn first_failed_check_is_reported() {
         let good = Some(&b"secret"[..]);
         let metrics = request("/metrics", "shop.example", good);
         let console = |host| request("/console/a/b", host, None);
@@ -214,7 +215,7 @@ mod tests {
             ("a stranger", Request { peer: [10, 0, 0, 9].into(), ..metrics.clone() }, 403),
             ("no host, as old programs do", Request { host: None, ..metrics.clone() }, 200),
         ] {
-            let status = match find(&Shop, &request) {
+            let status = match find(&TestSite, &request) {
                 Ok(_) => 200,
                 Err(refusal) => refusal.status.as_u16(),
             };
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_nobody_can_register() {
+    fn unregistrable_names_are_recognized() {
         for (host, want) in [
             ("localhost", true),
             ("node1", true),

@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
-use crate::request::{Request, Sender};
+use crate::request::{PeerInfo, Request};
 use crate::routes::{Site, answer};
 
 /// Maximum concurrent connections per address. Beyond it the oldest is evicted, so idle connections
@@ -32,13 +32,13 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(20);
 const HEAD_BYTES_MAX: usize = 16 << 10;
 const HEADERS_MAX: usize = 64;
 /// Maximum connection lifetime. Bounds the wait for a client that does not read its response.
-const LIFE_MAX: Duration = Duration::from_secs(600);
+const LIFETIME_MAX: Duration = Duration::from_secs(600);
 
 /// Time and size limits for discarding unread input before closing.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const DRAINED_BYTES_MAX: usize = 1 << 20;
 
-const FULL: &[u8] =
+const OVERLOADED_RESPONSE: &[u8] =
     b"HTTP/1.1 503 Service Unavailable\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 
 /// The TLS configuration of a port.
@@ -66,7 +66,8 @@ pub async fn serve<S: Site>(site: Arc<S>, listener: TcpListener) {
                 connections.add(serving.abort_handle(), is_streaming);
             }
             Err(error)
-                if SpareDescriptor::is_needed(&error) && spare.refuse(&listener, FULL) > 0 => {}
+                if SpareDescriptor::is_needed(&error)
+                    && spare.refuse(&listener, OVERLOADED_RESPONSE) > 0 => {}
             Err(error) => {
                 tracing::debug!(%error, "failed to accept an HTTP connection");
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -116,10 +117,10 @@ async fn connection<S: Site>(
         }
         Err(_) => return,
     };
-    let sender = Sender {
+    let sender = PeerInfo {
         peer: peer.ip().to_canonical(),
-        certified: wire.peer_name(),
-        secured: matches!(wire, Wire::Secured(_)),
+        cert_name: wire.peer_name(),
+        is_tls: matches!(wire, Wire::Secured(_)),
     };
     let service = service_fn(|request: hyper::Request<Incoming>| {
         let request = Request::new(request, &sender);
@@ -146,7 +147,7 @@ async fn connection<S: Site>(
         Ok(())
     };
     // Any error response has already been sent, if possible.
-    if let Ok(Err(error)) = timeout(LIFE_MAX, serving).await {
+    if let Ok(Err(error)) = timeout(LIFETIME_MAX, serving).await {
         tracing::debug!(%peer, %error, "an HTTP connection ended");
     }
     // Give a client that is still sending time to read the response.
@@ -185,7 +186,7 @@ async fn secure(security: &Security, stream: TcpStream) -> io::Result<Wire> {
 mod tests {
     use super::*;
     use crate::response::Response;
-    use crate::routes::{Access, Answer, Refusal, Route};
+    use crate::routes::{Access, AccessDenied, ResponseFuture, Route};
     use std::net::IpAddr;
     use tokio::io::AsyncWriteExt;
 
@@ -193,21 +194,21 @@ mod tests {
 
     impl Site for Page {
         fn routes(&self) -> &'static [Route<Page>] {
-            fn long<'a>(_: &'a Page, _: &'a Request) -> Answer<'a> {
+            fn long<'a>(_: &'a Page, _: &'a Request) -> ResponseFuture<'a> {
                 Box::pin(async { Response::ok("text/plain", vec![b'x'; 100_000]) })
             }
-            &[Route { path: "/", access: Access::Anybody, answer: long }]
+            &[Route { path: "/", access: Access::Public, handler: long }]
         }
         fn security(&self) -> Security {
             Security { tls: None, plain: true }
         }
-        fn lets_in(&self, _: IpAddr) -> bool {
+        fn allows_peer(&self, _: IpAddr) -> bool {
             true
         }
-        fn is_called(&self, _: &str) -> bool {
+        fn allows_host(&self, _: &str) -> bool {
             false
         }
-        fn admit(&self, _: &Request) -> Result<(), Refusal> {
+        fn authorize(&self, _: &Request) -> Result<(), AccessDenied> {
             Ok(())
         }
     }
@@ -220,7 +221,7 @@ mod tests {
     }
 
     /// Sends a raw request and reads until the server closes the connection.
-    async fn said(address: SocketAddr, request: &[u8]) -> String {
+    async fn round_trip(address: SocketAddr, request: &[u8]) -> String {
         let mut stream = TcpStream::connect(address).await.unwrap();
         let (mut input, mut output) = stream.split();
         let mut answer = Vec::new();
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn bad_requests_get_short_answers() {
+    async fn bad_requests_get_short_responses() {
         let address = start().await;
         let long_line = format!("GET /{} HTTP/1.1\r\n\r\n", "a".repeat(70_000));
         let long_header = format!("GET / HTTP/1.1\r\nx: {}\r\n\r\n", "a".repeat(40_000));
@@ -246,21 +247,21 @@ mod tests {
                 "405",
             ),
         ] {
-            let answer = said(address, request.as_bytes()).await;
+            let answer = round_trip(address, request.as_bytes()).await;
             assert!(answer.starts_with(&format!("HTTP/1.1 {want}")), "{why}: {answer:.100}");
             assert!(answer.len() < 400, "{why}: {} bytes", answer.len());
         }
     }
 
     #[tokio::test]
-    async fn the_oldest_connection_gives_way() {
+    async fn oldest_connection_is_evicted() {
         let address = start().await;
         let mut idle = Vec::new();
         for _ in 0..CONNECTIONS_MAX + 5 {
             idle.push(TcpStream::connect(address).await.unwrap());
         }
         let request = b"GET / HTTP/1.1\r\nconnection: close\r\n\r\n";
-        assert!(said(address, request).await.ends_with("xxx"), "who comes last is served");
+        assert!(round_trip(address, request).await.ends_with("xxx"), "who comes last is served");
         let mut nothing = [0];
         assert!(matches!(idle[0].read(&mut nothing).await, Ok(0) | Err(_)), "the first is gone");
     }

@@ -86,7 +86,7 @@ impl<'a> Reader<'a> {
                 (20, _) => self.push(b"false"),
                 (21, _) => self.push(b"true"),
                 (22, _) => self.push(b"null"),
-                (25, bits) => push_double(half(bits as u16).into(), &mut self.text),
+                (25, bits) => push_double(f16_to_f32(bits as u16).into(), &mut self.text),
                 (26, bits) => push_double(f32::from_bits(bits as u32).into(), &mut self.text),
                 (27, bits) => push_double(f64::from_bits(bits), &mut self.text),
                 _ => return None,
@@ -109,7 +109,7 @@ impl<'a> Reader<'a> {
             77 => self.integers(bytes, |bytes| i16::from_le_bytes(bytes).into()),
             78 => self.integers(bytes, |bytes| i32::from_le_bytes(bytes).into()),
             79 => self.integers(bytes, |bytes| i64::from_le_bytes(bytes).into()),
-            84 => self.floats(bytes, |bytes| half(u16::from_le_bytes(bytes))),
+            84 => self.floats(bytes, |bytes| f16_to_f32(u16::from_le_bytes(bytes))),
             85 => self.floats(bytes, f32::from_le_bytes),
             86 => self.each(bytes, |bytes, text| push_double(f64::from_le_bytes(bytes), text)),
             // Redis's private tag for bfloat16.
@@ -151,7 +151,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Decodes an IEEE 754 half-precision float.
-fn half(bits: u16) -> f32 {
+fn f16_to_f32(bits: u16) -> f32 {
     let sign = u32::from(bits >> 15) << 31;
     let (exponent, fraction) = (u32::from(bits >> 10 & 31), u32::from(bits & 0x3ff));
     match exponent {
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn all_else_is_refused() {
+    fn invalid_input_is_rejected() {
         let deep = [&[0x81; 1000][..], b"\x00"].concat();
         for (why, bytes) in [
             ("nothing", &b""[..]),

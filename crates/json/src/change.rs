@@ -8,7 +8,7 @@ use std::iter::Peekable;
 use std::ops::Range;
 
 use crate::document::Document;
-use crate::path::Place;
+use crate::path::Location;
 use crate::value::{self, Members, Number, Value, size_at};
 use crate::write::text_len_max;
 use crate::{BYTES_MAX, DEPTH_MAX};
@@ -67,28 +67,28 @@ impl Changes {
     }
 
     /// Replaces a value with a packed value.
-    pub fn replace(&mut self, document: &Document, place: Place, packed: &[u8]) {
+    pub fn replace(&mut self, document: &Document, place: Location, packed: &[u8]) {
         let begin = self.inserted.len();
         self.extend(packed);
         self.put(document, place, begin, depth(packed, 0));
     }
 
     /// Replaces a value with a number.
-    pub fn replace_number(&mut self, document: &Document, place: Place, number: Number) {
+    pub fn replace_number(&mut self, document: &Document, place: Location, number: Number) {
         let begin = self.inserted.len();
         value::push_number(&mut self.inserted, number);
         self.put(document, place, begin, 0);
     }
 
     /// Replaces a value with a boolean.
-    pub fn replace_bool(&mut self, document: &Document, place: Place, is_true: bool) {
+    pub fn replace_bool(&mut self, document: &Document, place: Location, is_true: bool) {
         let begin = self.inserted.len();
         value::push_bool(&mut self.inserted, is_true);
         self.put(document, place, begin, 0);
     }
 
     /// Replaces a value with a string.
-    pub fn replace_string(&mut self, document: &Document, place: Place, text: &str) {
+    pub fn replace_string(&mut self, document: &Document, place: Location, text: &str) {
         let begin = self.inserted.len();
         value::push_string(&mut self.inserted, text.as_bytes());
         self.put(document, place, begin, 0);
@@ -104,7 +104,7 @@ impl Changes {
         }
     }
 
-    fn put(&mut self, document: &Document, place: Place, begin: usize, depth: usize) {
+    fn put(&mut self, document: &Document, place: Location, begin: usize, depth: usize) {
         self.patches.push(Patch {
             container: if place.is_root() { NO_CONTAINER } else { place.parent },
             at: place.at,
@@ -116,7 +116,7 @@ impl Changes {
     }
 
     /// Removes a member from its array or object. The whole document cannot be removed this way.
-    pub fn remove(&mut self, document: &Document, place: Place) {
+    pub fn remove(&mut self, document: &Document, place: Location) {
         assert!(!place.is_root(), "cannot remove the root");
         let end = place.at as usize + document.at(place).size();
         self.patches.push(Patch {
@@ -130,16 +130,16 @@ impl Changes {
     }
 
     /// Removes one element of an array.
-    pub fn remove_element(&mut self, document: &Document, array: Place, index: usize) {
+    pub fn remove_element(&mut self, document: &Document, array: Location, index: usize) {
         let element = members(document, array).nth(index).expect("callers stay within the array");
-        self.remove(document, Place::of(&element, array.at));
+        self.remove(document, Location::of(&element, array.at));
     }
 
     /// Adds a member to an object that has none with this name.
     pub fn add_member(
         &mut self,
         document: &Document,
-        object: Place,
+        object: Location,
         name: impl AsRef<[u8]>,
         packed: &[u8],
     ) {
@@ -151,7 +151,13 @@ impl Changes {
     }
 
     /// Inserts values, packed, into an array before the element `index`, or at its end.
-    pub fn insert(&mut self, document: &Document, array: Place, index: usize, packed: &[Vec<u8>]) {
+    pub fn insert(
+        &mut self,
+        document: &Document,
+        array: Location,
+        index: usize,
+        packed: &[Vec<u8>],
+    ) {
         let begin = self.inserted.len();
         packed.iter().for_each(|value| self.extend(value));
         let mut members = members(document, array);
@@ -164,7 +170,7 @@ impl Changes {
         self.insert_at(array, at, begin, packed.len(), depth);
     }
 
-    fn insert_at(&mut self, to: Place, at: usize, begin: usize, count: usize, depth: usize) {
+    fn insert_at(&mut self, to: Location, at: usize, begin: usize, count: usize, depth: usize) {
         self.patches.push(Patch {
             container: to.at,
             at: at as u32,
@@ -176,7 +182,7 @@ impl Changes {
     }
 
     /// Trims an array to the given range.
-    pub fn keep(&mut self, document: &Document, array: Place, kept: Range<usize>) {
+    pub fn keep(&mut self, document: &Document, array: Location, kept: Range<usize>) {
         let mut rest = members(document, array);
         let (begin, end, count) = (rest.position(), rest.end(), rest.len());
         let mut removed = |from: usize, to: usize, count: usize| {
@@ -238,7 +244,7 @@ impl Changes {
     }
 }
 
-fn members(document: &Document, container: Place) -> Members<'_> {
+fn members(document: &Document, container: Location) -> Members<'_> {
     document.at(container).members().expect("callers pass an array or object")
 }
 
@@ -268,21 +274,21 @@ fn without_covered(mut patches: Vec<Patch>) -> Vec<Patch> {
 }
 
 /// A container that encloses a change: its offset, end and member count.
-struct Around {
+struct Ancestor {
     at: usize,
     end: usize,
     count: usize,
 }
 
 /// Returns the containers from the root down to `container`, inclusive.
-fn all_around(bytes: &[u8], container: usize) -> Vec<Around> {
-    let mut around = Vec::with_capacity(8);
+fn ancestors_of(bytes: &[u8], container: usize) -> Vec<Ancestor> {
+    let mut ancestors = Vec::with_capacity(8);
     let mut at = 0;
     loop {
         let mut members = Value { bytes, at }.members().expect("an ancestor is a container");
-        around.push(Around { at, end: members.end(), count: members.len() });
+        ancestors.push(Ancestor { at, end: members.end(), count: members.len() });
         if at == container {
-            return around;
+            return ancestors;
         }
         at = members
             .find_map(|member| {
@@ -300,8 +306,8 @@ fn splice(bytes: &mut Vec<u8>, patch: &Patch, insert: &[u8]) -> Result<(), Chang
         bytes[at..at + remove].copy_from_slice(insert);
         return Ok(());
     }
-    let around = all_around(bytes, patch.container as usize);
-    if around.len() + patch.depth > DEPTH_MAX {
+    let ancestors = ancestors_of(bytes, patch.container as usize);
+    if ancestors.len() + patch.depth > DEPTH_MAX {
         return Err(ChangeError::TooDeep);
     }
     let old_len = bytes.len();
@@ -320,7 +326,7 @@ fn splice(bytes: &mut Vec<u8>, patch: &Patch, insert: &[u8]) -> Result<(), Chang
 
     let mut members = patch.members;
     let mut grown = 0;
-    for container in around.iter().rev() {
+    for container in ancestors.iter().rev() {
         let end = container.end - remove + insert.len() + grown;
         let count = container.count.strict_add_signed(members as isize);
         grown += value::end_container(bytes, container.at, end, count);
@@ -368,7 +374,7 @@ impl<'a, I: Iterator<Item = &'a Patch>> Rebuild<'a, I> {
                 count += patch.members;
                 continue;
             }
-            let (child, next) = self.child_around(copied, container, source.is_object());
+            let (child, next) = self.enclosing_child(copied, container, source.is_object());
             self.to.extend_from_slice(&self.from[copied..child]);
             self.container(child, level + 1)?;
             copied = next;
@@ -380,7 +386,12 @@ impl<'a, I: Iterator<Item = &'a Patch>> Rebuild<'a, I> {
     }
     /// Finds the member enclosing `container`, starting at `next`. Returns the start and end of its
     /// value.
-    fn child_around(&self, mut next: usize, container: usize, is_object: bool) -> (usize, usize) {
+    fn enclosing_child(
+        &self,
+        mut next: usize,
+        container: usize,
+        is_object: bool,
+    ) -> (usize, usize) {
         loop {
             let at = if is_object { next + size_at(self.from, next) } else { next };
             next = at + size_at(self.from, at);

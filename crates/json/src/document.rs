@@ -2,7 +2,7 @@
 
 use crate::change::ChangeError;
 use crate::parse::{ParseError, parse};
-use crate::path::Place;
+use crate::path::Location;
 use crate::value::Value;
 use crate::write::{Format, text_len, text_len_max, write};
 
@@ -40,12 +40,12 @@ impl Document {
     }
 
     /// The value at a location matched by a path.
-    pub fn at(&self, place: Place) -> Value<'_> {
+    pub fn at(&self, place: Location) -> Value<'_> {
         Value { bytes: &self.bytes, at: place.at as usize }
     }
 
     /// Sorts the locations, dropping duplicates and any nested inside another.
-    pub fn outermost(&self, mut places: Vec<Place>) -> Vec<Place> {
+    pub fn outermost(&self, mut places: Vec<Location>) -> Vec<Location> {
         places.sort_unstable();
         let mut end = 0;
         places.retain(|place| {

@@ -29,7 +29,7 @@ pub use floats::{FloatKind, FloatOverflow, with_floats};
 pub use merge::{merge, merge_at};
 pub use number::{NumberError, Operation};
 pub use parse::{ParseError, parse};
-pub use path::{Missing, Path, PathError, Place, TooCostly};
+pub use path::{Location, Missing, Path, PathError, TooCostly};
 pub use payload::{TYPE_NAME, VERSION};
 pub use value::{Member, Members, Number, Value, ValueRef};
 pub use write::{Format, write, write_quoted};

@@ -3,11 +3,11 @@
 use crate::change::{ChangeError, Changes};
 use crate::document::Document;
 use crate::members::Index;
-use crate::path::Place;
+use crate::path::Location;
 use crate::value::{self, Value, ValueRef};
 
 /// Maximum number of patch members to look up individually. With more, the object is rewritten.
-const LOOKED_FOR_MAX: usize = 16;
+const LOOKUPS_MAX: usize = 16;
 /// Objects up to this size are always rewritten: that is a single change, whereas several would
 /// copy the document.
 const REWRITTEN_BYTES_MAX: usize = 256;
@@ -19,7 +19,7 @@ const REWRITTEN_BYTES_MAX: usize = 256;
 /// If the document would exceed a limit. It is left unchanged.
 pub fn merge_at(
     document: &mut Document,
-    mut places: Vec<Place>,
+    mut places: Vec<Location>,
     patch: Value<'_>,
     text_bytes_max: usize,
 ) -> Result<(), ChangeError> {
@@ -34,7 +34,7 @@ pub fn merge_at(
             behind.split_at(behind.partition_point(|place| (place.at as usize) < end));
         rest = next;
         if inner.is_empty() {
-            note_changes(document, *outer, patch, &mut changes);
+            collect_changes(document, *outer, patch, &mut changes);
             continue;
         }
         let mut part = Document::from_packed(value.packed().to_vec());
@@ -47,11 +47,11 @@ pub fn merge_at(
 
 /// Collects a patch's changes at one location. A small patch leaves an object's other members in
 /// place.
-fn note_changes(document: &Document, place: Place, patch: Value<'_>, changes: &mut Changes) {
+fn collect_changes(document: &Document, place: Location, patch: Value<'_>, changes: &mut Changes) {
     let target = document.at(place);
     let (old, new) = match (target.get(), patch.get()) {
         (ValueRef::Object(old), ValueRef::Object(new))
-            if target.size() > REWRITTEN_BYTES_MAX && new.len() <= LOOKED_FOR_MAX =>
+            if target.size() > REWRITTEN_BYTES_MAX && new.len() <= LOOKUPS_MAX =>
         {
             (old, new)
         }
@@ -59,12 +59,12 @@ fn note_changes(document: &Document, place: Place, patch: Value<'_>, changes: &m
     };
     for change in new {
         let name = change.name.expect("members of objects have names");
-        let member = old.by_name(name).map(|member| Place::of(&member, place.at));
+        let member = old.by_name(name).map(|member| Location::of(&member, place.at));
         match (member, change.value.get()) {
             (None, ValueRef::Null) => {}
             (Some(member), ValueRef::Null) => changes.remove(document, member),
             (None, _) => changes.add_member(document, place, name, &merge(None, change.value)),
-            (Some(member), _) => note_changes(document, member, change.value, changes),
+            (Some(member), _) => collect_changes(document, member, change.value, changes),
         }
     }
 }

@@ -19,7 +19,7 @@ const EOF_VALUE: &str = "EOF while parsing a value";
 const EOF_STRING: &str = "EOF while parsing a string";
 
 /// An array or object whose end has not been read.
-struct Open {
+struct OpenContainer {
     at: usize,
     is_object: bool,
     is_wide: bool,
@@ -42,13 +42,13 @@ pub fn parse(text: &str) -> Result<Vec<u8>, ParseError> {
 }
 
 /// An error message and the offset just past the offending byte.
-type Fault = (&'static str, usize);
+type RawError = (&'static str, usize);
 
 struct Parser<'a> {
     text: &'a [u8],
     at: usize,
     out: Vec<u8>,
-    open: Vec<Open>,
+    open: Vec<OpenContainer>,
 }
 
 impl Parser<'_> {
@@ -70,11 +70,11 @@ impl Parser<'_> {
         }
     }
 
-    fn wrong<T>(&self, what: &'static str) -> Result<T, Fault> {
+    fn fail<T>(&self, what: &'static str) -> Result<T, RawError> {
         Err((what, self.at + 1))
     }
 
-    fn run(&mut self) -> Result<(), Fault> {
+    fn run(&mut self) -> Result<(), RawError> {
         loop {
             if self.value()? {
                 continue;
@@ -83,11 +83,11 @@ impl Parser<'_> {
                 break;
             }
         }
-        if self.peek().is_some() { self.wrong("trailing characters") } else { Ok(()) }
+        if self.peek().is_some() { self.fail("trailing characters") } else { Ok(()) }
     }
 
     /// Reads a value. Returns whether it began a container whose first member comes next.
-    fn value(&mut self) -> Result<bool, Fault> {
+    fn value(&mut self) -> Result<bool, RawError> {
         match self.peek().ok_or((EOF_VALUE, self.at))? {
             b'"' => {
                 self.at += 1;
@@ -99,16 +99,16 @@ impl Parser<'_> {
             b't' => self.word(b"true", value::TRUE)?,
             b'f' => self.word(b"false", value::FALSE)?,
             b'n' => self.word(b"null", value::NULL)?,
-            _ => return self.wrong("expected value"),
+            _ => return self.fail("expected value"),
         }
         Ok(false)
     }
 
     /// Consumes the closing brackets and comma after a value. Returns whether another value
     /// follows.
-    fn after_value(&mut self) -> Result<bool, Fault> {
+    fn after_value(&mut self) -> Result<bool, RawError> {
         loop {
-            self.make_room();
+            self.widen_if_needed();
             if self.open.is_empty() {
                 return Ok(false);
             }
@@ -120,14 +120,14 @@ impl Parser<'_> {
                 (Some(b','), _) => {
                     self.at += 1;
                     return match (self.peek(), is_object) {
-                        (Some(b'}'), true) | (Some(b']'), false) => self.wrong("trailing comma"),
+                        (Some(b'}'), true) | (Some(b']'), false) => self.fail("trailing comma"),
                         (_, true) => self.name().map(|()| true),
                         (_, false) => Ok(true),
                     };
                 }
                 (Some(b'}'), true) | (Some(b']'), false) => self.end(),
-                (Some(_), true) => return self.wrong("expected `,` or `}`"),
-                (Some(_), false) => return self.wrong("expected `,` or `]`"),
+                (Some(_), true) => return self.fail("expected `,` or `}`"),
+                (Some(_), false) => return self.fail("expected `,` or `]`"),
                 (None, true) => return Err(("EOF while parsing an object", self.at)),
                 (None, false) => return Err(("EOF while parsing a list", self.at)),
             }
@@ -136,13 +136,13 @@ impl Parser<'_> {
 
     /// Opens a container. Returns whether a member follows; an empty container is closed
     /// immediately.
-    fn begin(&mut self, is_object: bool) -> Result<bool, Fault> {
+    fn begin(&mut self, is_object: bool) -> Result<bool, RawError> {
         if self.open.len() == DEPTH_MAX {
-            return self.wrong("recursion limit exceeded");
+            return self.fail("recursion limit exceeded");
         }
         self.at += 1;
         let at = value::begin_container(&mut self.out, is_object);
-        self.open.push(Open {
+        self.open.push(OpenContainer {
             at,
             is_object,
             is_wide: false,
@@ -178,10 +178,10 @@ impl Parser<'_> {
     }
 
     /// Reads a member's name and the colon.
-    fn name(&mut self) -> Result<(), Fault> {
+    fn name(&mut self) -> Result<(), RawError> {
         match self.peek() {
             Some(b'"') => self.at += 1,
-            Some(_) => return self.wrong("key must be a string"),
+            Some(_) => return self.fail("key must be a string"),
             None => return Err((EOF_VALUE, self.at)),
         }
         let begin = self.out.len();
@@ -191,7 +191,8 @@ impl Parser<'_> {
         // closes.
         if open.count < 64 && !open.has_duplicates {
             let bit = 1 << rough_hash(value::string_at(&self.out, begin));
-            open.has_duplicates = open.names & bit != 0 && is_there(&self.out, open, begin);
+            open.has_duplicates =
+                open.names & bit != 0 && is_duplicate_name(&self.out, open, begin);
             open.names |= bit;
         }
         match self.peek() {
@@ -199,7 +200,7 @@ impl Parser<'_> {
                 self.at += 1;
                 Ok(())
             }
-            Some(_) => self.wrong("expected `:`"),
+            Some(_) => self.fail("expected `:`"),
             None => Err(("EOF while parsing an object", self.at)),
         }
     }
@@ -207,7 +208,7 @@ impl Parser<'_> {
     /// Widens the headers of all open containers as soon as one needs it, so parsed data moves a
     /// few times at most instead of once per ancestor.
     #[inline]
-    fn make_room(&mut self) {
+    fn widen_if_needed(&mut self) {
         let Some(open) = self.open.last() else { return };
         if !open.is_wide && self.out.len() - open.at - value::NARROW_HEADER > value::NARROW_MAX {
             self.widen_all();
@@ -232,12 +233,12 @@ impl Parser<'_> {
         }
     }
 
-    fn word(&mut self, word: &[u8], tag: u8) -> Result<(), Fault> {
+    fn word(&mut self, word: &[u8], tag: u8) -> Result<(), RawError> {
         for expected in word {
             match self.text.get(self.at) {
                 None => return Err((EOF_VALUE, self.at)),
                 Some(byte) if byte == expected => self.at += 1,
-                Some(_) => return self.wrong("expected ident"),
+                Some(_) => return self.fail("expected ident"),
             }
         }
         self.out.push(tag);
@@ -252,21 +253,21 @@ impl Parser<'_> {
         self.at - begin
     }
 
-    fn some_digits(&mut self) -> Result<(), Fault> {
+    fn required_digits(&mut self) -> Result<(), RawError> {
         match (self.digits(), self.text.get(self.at)) {
             (0, None) => Err((EOF_VALUE, self.at)),
-            (0, Some(_)) => self.wrong("invalid number"),
+            (0, Some(_)) => self.fail("invalid number"),
             _ => Ok(()),
         }
     }
 
-    fn number(&mut self) -> Result<(), Fault> {
+    fn number(&mut self) -> Result<(), RawError> {
         let begin = self.at;
         let is_negative = self.text[begin] == b'-';
         self.at += usize::from(is_negative);
         let starts_with_zero = self.text.get(self.at) == Some(&b'0');
         let whole = self.at;
-        self.some_digits()?;
+        self.required_digits()?;
         if starts_with_zero && self.at > whole + 1 {
             return Err(("invalid number", whole + 2));
         }
@@ -274,7 +275,7 @@ impl Parser<'_> {
         if self.text.get(self.at) == Some(&b'.') {
             is_whole = false;
             self.at += 1;
-            self.some_digits()?;
+            self.required_digits()?;
         }
         if let Some(b'e' | b'E') = self.text.get(self.at) {
             is_whole = false;
@@ -282,7 +283,7 @@ impl Parser<'_> {
             if let Some(b'+' | b'-') = self.text.get(self.at) {
                 self.at += 1;
             }
-            self.some_digits()?;
+            self.required_digits()?;
         }
         let text = &self.text[begin..self.at];
         let integer = is_whole.then(|| integer(text, is_negative)).flatten();
@@ -302,7 +303,7 @@ impl Parser<'_> {
     }
 
     /// Parses a string after its opening quote.
-    fn string(&mut self) -> Result<(), Fault> {
+    fn string(&mut self) -> Result<(), RawError> {
         let begin = self.at;
         let len = plain_length(&self.text[begin..]);
         self.at += len;
@@ -322,7 +323,7 @@ impl Parser<'_> {
                 }
                 Some(_) => {
                     return self
-                        .wrong("control character (\\u0000-\\u001F) found while parsing a string");
+                        .fail("control character (\\u0000-\\u001F) found while parsing a string");
                 }
             }
             let begin = self.at;
@@ -334,7 +335,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    fn escape(&mut self, text: &mut Vec<u8>) -> Result<(), Fault> {
+    fn escape(&mut self, text: &mut Vec<u8>) -> Result<(), RawError> {
         let byte = *self.text.get(self.at).ok_or((EOF_STRING, self.at))?;
         self.at += 1;
         text.push(match byte {
@@ -355,7 +356,7 @@ impl Parser<'_> {
     }
 
     /// Parses the rest of a `\u` escape: four hex digits, or a surrogate pair.
-    fn scalar(&mut self) -> Result<char, Fault> {
+    fn scalar(&mut self) -> Result<char, RawError> {
         let first = self.four_digits()?;
         if let Some(scalar) = char::from_u32(first) {
             return Ok(scalar);
@@ -367,7 +368,7 @@ impl Parser<'_> {
             match self.text.get(self.at) {
                 None => return Err((EOF_STRING, self.at)),
                 Some(byte) if *byte == expected => self.at += 1,
-                Some(_) => return self.wrong("unexpected end of hex escape"),
+                Some(_) => return self.fail("unexpected end of hex escape"),
             }
         }
         let second = self.four_digits()?;
@@ -378,7 +379,7 @@ impl Parser<'_> {
         Ok(char::from_u32(scalar).expect("two surrogates"))
     }
 
-    fn four_digits(&mut self) -> Result<u32, Fault> {
+    fn four_digits(&mut self) -> Result<u32, RawError> {
         let Some(digits) = self.text.get(self.at..self.at + 4) else {
             return Err((EOF_STRING, self.text.len()));
         };
@@ -415,7 +416,7 @@ fn rough_hash(name: &[u8]) -> u32 {
 
 /// Whether the object's last name, at offset `name`, duplicates an earlier one.
 #[cold]
-fn is_there(out: &[u8], open: &Open, name: usize) -> bool {
+fn is_duplicate_name(out: &[u8], open: &OpenContainer, name: usize) -> bool {
     let wanted = value::string_at(out, name);
     names(out, open.at, name).any(|(at, _)| value::string_at(out, at) == wanted)
 }
@@ -443,7 +444,7 @@ fn has_duplicates(out: &[u8], at: usize) -> bool {
 
 /// Deduplicates members by name, keeping the last value at the first position. Returns the
 /// remaining count.
-fn drop_duplicates(out: &mut Vec<u8>, open: &Open) -> usize {
+fn drop_duplicates(out: &mut Vec<u8>, open: &OpenContainer) -> usize {
     let bytes: &[u8] = out;
     let members: Vec<(usize, usize)> = names(bytes, open.at, bytes.len()).collect();
     let mut by_name: Vec<usize> = (0..members.len()).collect();

@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_document_is_refused() {
+    fn invalid_payloads_are_rejected() {
         use Part::Number;
         let deep: Vec<Part> = (0..1000).flat_map(|_| [Number(ARRAY), Number(1)]).collect();
         for (why, version, parts) in [

@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use crate::value::Number;
-use crate::{Changes, Document, Path, Place, parse};
+use crate::{Changes, Document, Location, Path, parse};
 
 /// The reference model of a JSON value.
 #[derive(Debug, Clone, PartialEq)]
@@ -107,25 +107,25 @@ impl Tree {
 
 /// A path selector in the model.
 #[derive(Debug, Clone)]
-enum Wanted {
+enum Selector {
     All,
     Name(String),
     Indexes(Vec<i64>),
     Slice(i64, i64, usize),
 }
 
-fn steps(random: &mut Random) -> (Vec<(bool, Wanted)>, String) {
+fn steps(random: &mut Random) -> (Vec<(bool, Selector)>, String) {
     let mut text = "$".to_owned();
     let steps = (0..random.below(4)).map(|_| {
         let is_deep = random.below(5) == 0;
         let wanted = match random.below(5) {
-            0..=1 => Wanted::All,
-            2 => Wanted::Name(random.name()),
+            0..=1 => Selector::All,
+            2 => Selector::Name(random.name()),
             3 => {
                 let count = 1 + random.below(2);
-                Wanted::Indexes((0..count).map(|_| random.below(10) as i64 - 4).collect())
+                Selector::Indexes((0..count).map(|_| random.below(10) as i64 - 4).collect())
             }
-            _ => Wanted::Slice(
+            _ => Selector::Slice(
                 random.below(8) as i64 - 4,
                 random.below(12) as i64 - 4,
                 1 + random.below(2),
@@ -133,13 +133,13 @@ fn steps(random: &mut Random) -> (Vec<(bool, Wanted)>, String) {
         };
         text += if is_deep { ".." } else { "" };
         text += &match &wanted {
-            Wanted::All => "[*]".to_owned(),
-            Wanted::Name(name) => format!("[\"{name}\"]"),
-            Wanted::Indexes(indexes) => {
+            Selector::All => "[*]".to_owned(),
+            Selector::Name(name) => format!("[\"{name}\"]"),
+            Selector::Indexes(indexes) => {
                 let indexes: Vec<_> = indexes.iter().map(ToString::to_string).collect();
                 format!("[{}]", indexes.join(","))
             }
-            Wanted::Slice(from, to, step) => format!("[{from}:{to}:{step}]"),
+            Selector::Slice(from, to, step) => format!("[{from}:{to}:{step}]"),
         };
         (is_deep, wanted)
     });
@@ -147,7 +147,7 @@ fn steps(random: &mut Random) -> (Vec<(bool, Wanted)>, String) {
 }
 
 /// Reference path evaluation. Each match is a list of child indexes from the root.
-fn find(tree: &Tree, route: &[usize], steps: &[(bool, Wanted)], found: &mut Vec<Vec<usize>>) {
+fn find(tree: &Tree, route: &[usize], steps: &[(bool, Selector)], found: &mut Vec<Vec<usize>>) {
     let Some(((is_deep, wanted), rest)) = steps.split_first() else {
         found.push(route.to_vec());
         return;
@@ -156,18 +156,18 @@ fn find(tree: &Tree, route: &[usize], steps: &[(bool, Wanted)], found: &mut Vec<
     let len = here.children().len();
     let from_end = |index: i64| if index < 0 { (len as i64 + index).max(0) } else { index };
     let selected: Vec<usize> = match (wanted, here) {
-        (Wanted::All, _) => (0..len).collect(),
-        (Wanted::Name(name), Tree::Object(members)) => {
+        (Selector::All, _) => (0..len).collect(),
+        (Selector::Name(name), Tree::Object(members)) => {
             members.iter().position(|(other, _)| other == name).into_iter().collect()
         }
-        (Wanted::Indexes(indexes), Tree::Array(_)) => {
+        (Selector::Indexes(indexes), Tree::Array(_)) => {
             let indexes = indexes.iter().map(|index| from_end(*index));
             indexes
                 .filter(|index| (0..len as i64).contains(index))
                 .map(|index| index as usize)
                 .collect()
         }
-        (Wanted::Slice(from, to, step), Tree::Array(_)) => {
+        (Selector::Slice(from, to, step), Tree::Array(_)) => {
             let [from, to] = [from, to].map(|at| from_end(*at).clamp(0, len as i64) as usize);
             (from..to.max(from)).step_by(*step).collect()
         }
@@ -180,7 +180,7 @@ fn find(tree: &Tree, route: &[usize], steps: &[(bool, Wanted)], found: &mut Vec<
     }
 }
 
-fn text_at(document: &Document, place: Place) -> String {
+fn text_at(document: &Document, place: Location) -> String {
     let mut text = Vec::new();
     crate::write(document.at(place), &crate::Format::default(), 0, &mut text);
     String::from_utf8(text).unwrap()
@@ -192,7 +192,7 @@ fn change(
     random: &mut Random,
     tree: &mut Tree,
     document: &mut Document,
-    places: &[(Vec<usize>, Place)],
+    places: &[(Vec<usize>, Location)],
 ) -> String {
     let new = random.tree(2);
     let packed = parse(&new.text()).unwrap();
@@ -247,7 +247,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(3000))]
 
     #[test]
-    fn a_document_is_a_tree(seed: u64) {
+    fn document_matches_tree_model(seed: u64) {
         let mut random = Random(seed);
         let mut tree = random.tree(4);
         let mut document = Document::parse(&tree.text()).unwrap();
@@ -277,7 +277,7 @@ proptest! {
 }
 
 #[test]
-fn errors_say_what_and_where() {
+fn errors_report_cause_and_position() {
     for (text, want) in [
         ("", "EOF while parsing a value at line 1 column 0"),
         ("{bad", "key must be a string at line 1 column 2"),
@@ -328,7 +328,7 @@ fn numbers_are_written_as_redis_does() {
 }
 
 #[test]
-fn of_equal_names_the_last_value_counts() {
+fn last_duplicate_member_wins() {
     for (text, want) in [
         (r#"{"a":1,"a":2,"b":3}"#.to_owned(), r#"{"a":2,"b":3}"#.to_owned()),
         (r#"{"b":{"a":1,"c":0,"a":[]}}"#.to_owned(), r#"{"b":{"a":[],"c":0}}"#.to_owned()),
@@ -347,7 +347,7 @@ fn of_equal_names_the_last_value_counts() {
 }
 
 #[test]
-fn a_change_keeps_the_limit_of_depth() {
+fn changes_respect_depth_limit() {
     let deep = "[".repeat(100) + &"]".repeat(100);
     for paths in [vec!["$[0][0]"], vec!["$[0][0]", "$[1]"]] {
         let mut document = Document::parse("[[[1]],2]").unwrap();
@@ -370,7 +370,7 @@ fn a_change_keeps_the_limit_of_depth() {
 }
 
 #[test]
-fn a_text_has_a_longest_length() {
+fn serialized_size_is_limited() {
     let mut random = Random(1);
     for _ in 0..300 {
         let document = Document::parse(&random.tree(4).text()).unwrap();
@@ -389,7 +389,7 @@ fn a_text_has_a_longest_length() {
 }
 
 #[test]
-fn a_patch_is_merged_into_all_places() {
+fn patch_is_merged_at_all_locations() {
     for (target, path, patch, want) in [
         (
             r#"{"a":{"a":{"y":1},"z":[{"a":5}]}}"#,
@@ -409,7 +409,7 @@ fn a_patch_is_merged_into_all_places() {
 }
 
 #[test]
-fn values_are_the_same_if_their_numbers_are_written_alike() {
+fn strict_equality_distinguishes_integers_from_floats() {
     for (a, b, is_same) in [
         ("1", "1.0", false),
         ("[1.0]", "[1]", false),
@@ -441,7 +441,7 @@ fn patches_merge() {
 }
 
 /// Generates objects that often share member names.
-fn alike_objects() -> impl Strategy<Value = String> {
+fn similar_objects() -> impl Strategy<Value = String> {
     let leaf = prop_oneof![Just("null".to_owned()), Just("[1]".to_owned()), "\"x{0,200}\""];
     leaf.prop_recursive(4, 40, 4, |inner| {
         prop::collection::vec(("[a-d]", inner), 0..4).prop_map(|members| {
@@ -454,10 +454,10 @@ fn alike_objects() -> impl Strategy<Value = String> {
 
 proptest! {
     #[test]
-    fn a_patch_in_place_gives_what_a_new_value_would(target in alike_objects(), patch in alike_objects()) {
+    fn in_place_merge_matches_rewrite(target in similar_objects(), patch in similar_objects()) {
         let [mut target, patch] = [target, patch].map(|text| Document::parse(&text).unwrap());
         let want = Document::from_packed(crate::merge(Some(target.root()), patch.root()));
-        crate::merge_at(&mut target, vec![Place::ROOT], patch.root(), usize::MAX).unwrap();
+        crate::merge_at(&mut target, vec![Location::ROOT], patch.root(), usize::MAX).unwrap();
         prop_assert_eq!(target.to_text(), want.to_text());
     }
 }

@@ -97,7 +97,7 @@ pub struct Value<'a> {
     pub(crate) at: usize,
 }
 
-fn four(bytes: &[u8], at: usize) -> usize {
+fn read_u32(bytes: &[u8], at: usize) -> usize {
     u32::from_le_bytes(take(bytes, at)) as usize
 }
 
@@ -117,9 +117,9 @@ pub(crate) fn size_at(bytes: &[u8], at: usize) -> usize {
 
 fn long_size(bytes: &[u8], at: usize, tag: u8) -> usize {
     match tag {
-        LONG_STRING => 5 + four(bytes, at + 1),
+        LONG_STRING => 5 + read_u32(bytes, at + 1),
         ARRAY | OBJECT => NARROW_HEADER + usize::from(bytes[at + 1]),
-        _ => WIDE_HEADER + four(bytes, at + 1),
+        _ => WIDE_HEADER + read_u32(bytes, at + 1),
     }
 }
 
@@ -186,7 +186,7 @@ impl<'a> Value<'a> {
 pub(crate) fn string_at(bytes: &[u8], at: usize) -> &[u8] {
     let tag = bytes[at];
     if tag == LONG_STRING {
-        return &bytes[at + 5..at + 5 + four(bytes, at + 1)];
+        return &bytes[at + 5..at + 5 + read_u32(bytes, at + 1)];
     }
     debug_assert!(tag >= SHORT_STRING, "a string with tag {tag}");
     &bytes[at + 1..at + 1 + usize::from(tag - SHORT_STRING)]
@@ -234,7 +234,7 @@ impl<'a> Members<'a> {
         let tag = bytes[at];
         let is_wide = tag & WIDE != 0;
         let (header, len, count) = if is_wide {
-            (WIDE_HEADER, four(bytes, at + 1), Some(four(bytes, at + 5) as u32))
+            (WIDE_HEADER, read_u32(bytes, at + 1), Some(read_u32(bytes, at + 5) as u32))
         } else {
             (NARROW_HEADER, usize::from(bytes[at + 1]), None)
         };

@@ -32,17 +32,17 @@ fn main() {
     for quantization in [Quantization::None, Quantization::Int8, Quantization::Binary] {
         let shape = VectorShape { dim, quantization, links_max: LINKS_DEFAULT };
         let mut set = VectorSet::new(shape, None);
-        let begun = Instant::now();
+        let started = Instant::now();
         for (index, vector) in vectors.iter().enumerate() {
             set.insert(format!("element:{index}").as_bytes(), vector, 200);
         }
-        let insertion = begun.elapsed() / elements as u32;
+        let insertion = started.elapsed() / elements as u32;
         let queries: Vec<VectorQuery> = queries.iter().map(|vector| set.query(vector)).collect();
         let search = |query: &VectorQuery, how| set.search(query, 10, how, |_| true);
         let graph = VectorSearch::Graph { effort: 100, candidates: usize::MAX };
-        let begun = Instant::now();
+        let started = Instant::now();
         let found: Vec<_> = queries.iter().map(|query| search(query, graph)).collect();
-        let time = begun.elapsed() / QUERIES as u32;
+        let time = started.elapsed() / QUERIES as u32;
         let all: Vec<_> = queries.iter().map(|query| search(query, VectorSearch::All)).collect();
         let hits: usize = found
             .iter()

@@ -14,7 +14,7 @@ use crate::table::mix;
 
 const MASK: u32 = 0xff_ffff;
 /// Initial LFU counter. Nonzero, so that a new entry is not evicted first.
-const COUNT_NEW: u8 = 5;
+const LFU_INITIAL_COUNT: u8 = 5;
 const NUMBER_BITS: u32 = 31;
 const NUMBER_MASK: u64 = (1 << NUMBER_BITS) - 1;
 
@@ -72,18 +72,18 @@ pub(crate) struct AccessClock {
     rule: AccessRule,
     now: UnixMillis,
     /// Accesses are not recorded.
-    is_silent: bool,
+    no_touch: bool,
 }
 
 impl AccessClock {
     #[inline]
     pub(crate) fn new(rule: AccessRule, now: UnixMillis) -> AccessClock {
-        AccessClock { rule, now, is_silent: false }
+        AccessClock { rule, now, no_touch: false }
     }
 
     /// Disables or re-enables access recording.
-    pub(crate) fn silence(&mut self, is_silent: bool) {
-        self.is_silent = is_silent;
+    pub(crate) fn set_no_touch(&mut self, no_touch: bool) {
+        self.no_touch = no_touch;
     }
 
     #[inline]
@@ -95,7 +95,7 @@ impl AccessClock {
         self.now.0.div_euclid(60_000) as u16
     }
 
-    fn counted(self, count: u8) -> u32 {
+    fn pack_lfu(self, count: u8) -> u32 {
         u32::from(self.minutes()) << 8 | u32::from(count)
     }
 
@@ -104,21 +104,21 @@ impl AccessClock {
     pub(crate) fn fresh(self) -> u32 {
         match self.rule {
             AccessRule::LastUse | AccessRule::LastChange => self.seconds(),
-            AccessRule::Count { .. } => self.counted(COUNT_NEW),
+            AccessRule::Count { .. } => self.pack_lfu(LFU_INITIAL_COUNT),
         }
     }
 
     /// Returns the access bits after a read.
     #[inline]
     pub(crate) fn read(self, access: u32) -> u32 {
-        if self.is_silent {
+        if self.no_touch {
             return access;
         }
         match self.rule {
             AccessRule::LastUse => self.seconds(),
             AccessRule::LastChange => access,
             AccessRule::Count { log_factor, .. } => {
-                self.counted(grown(self.count(access), log_factor))
+                self.pack_lfu(lfu_increment(self.count(access), log_factor))
             }
         }
     }
@@ -155,21 +155,21 @@ impl AccessClock {
     /// tracks.
     pub(crate) fn restored(self, idle_seconds: Option<u32>, count: Option<u8>) -> u32 {
         match self.rule {
-            AccessRule::Count { .. } => self.counted(count.unwrap_or(COUNT_NEW)),
+            AccessRule::Count { .. } => self.pack_lfu(count.unwrap_or(LFU_INITIAL_COUNT)),
             _ => self.seconds().wrapping_sub(idle_seconds.unwrap_or(0)) & MASK,
         }
     }
 }
 
 /// Increments the counter with a probability that falls as the counter grows.
-fn grown(count: u8, log_factor: u32) -> u8 {
-    let above = u64::from(count.saturating_sub(COUNT_NEW));
+fn lfu_increment(count: u8, log_factor: u32) -> u8 {
+    let above = u64::from(count.saturating_sub(LFU_INITIAL_COUNT));
     let one_in = above * u64::from(log_factor) + 1;
-    if draw().is_multiple_of(one_in) { count.saturating_add(1) } else { count }
+    if next_random().is_multiple_of(one_in) { count.saturating_add(1) } else { count }
 }
 
 /// Returns a pseudo-random number. It only affects LFU counters, which are not replicated.
-fn draw() -> u64 {
+fn next_random() -> u64 {
     thread_local! {
         static USES: Cell<u64> = const { Cell::new(0) };
     }
@@ -190,7 +190,7 @@ mod tests {
     const COUNTS: AccessRule = AccessRule::Count { log_factor: 10, decay_minutes: 1 };
 
     #[test]
-    fn a_rule_survives_its_cell() {
+    fn rule_round_trips_through_cell() {
         let cell = RuleCell::default();
         for rule in [AccessRule::LastUse, AccessRule::LastChange, COUNTS] {
             cell.set(rule);
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn times_are_of_uses_or_of_changes() {
+    fn time_rules_track_access_or_modification() {
         for (rule, idle_after_read) in [(AccessRule::LastUse, 0), (AccessRule::LastChange, 120)] {
             let access = clock(rule, 0).fresh();
             let later = clock(rule, 2);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_counter_grows_ever_more_slowly_and_shrinks_with_time() {
+    fn lfu_counter_grows_logarithmically_and_decays() {
         let now = clock(COUNTS, 0);
         let mut access = now.fresh();
         assert_eq!(now.count(access), 5);

@@ -12,7 +12,7 @@ const LINE: usize = 16;
 
 /// The per-database counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Counted {
+pub(crate) enum DbCounter {
     /// Keys.
     Keys,
     /// Keys with an expiry.
@@ -21,7 +21,7 @@ pub(crate) enum Counted {
     Bytes,
 }
 
-const COUNTED: [Counted; 3] = [Counted::Keys, Counted::Volatile, Counted::Bytes];
+const ALL_COUNTERS: [DbCounter; 3] = [DbCounter::Keys, DbCounter::Volatile, DbCounter::Bytes];
 
 /// All counters of a keyspace.
 pub(crate) struct Counters {
@@ -47,63 +47,63 @@ fn shard() -> usize {
 
 impl Counters {
     pub(crate) fn new(databases: u16) -> Self {
-        let stride = (usize::from(databases) * COUNTED.len()).next_multiple_of(LINE);
+        let stride = (usize::from(databases) * ALL_COUNTERS.len()).next_multiple_of(LINE);
         let numbers = (0..SHARDS * stride).map(|_| AtomicI64::new(0)).collect();
         Self { numbers, databases: AtomicU16::new(0), stride }
     }
 
-    fn index(db: DbIndex, counted: Counted) -> usize {
-        usize::from(db.0) * COUNTED.len() + counted as usize
+    fn index(db: DbIndex, counter: DbCounter) -> usize {
+        usize::from(db.0) * ALL_COUNTERS.len() + counter as usize
     }
 
     /// Adds to a count.
     #[inline]
-    pub(crate) fn add(&self, db: DbIndex, counted: Counted, delta: i64) {
+    pub(crate) fn add(&self, db: DbIndex, counter: DbCounter, delta: i64) {
         if delta != 0 {
             if db.0 >= self.databases.load(Ordering::Relaxed) {
                 self.databases.fetch_max(db.0 + 1, Ordering::Relaxed);
             }
-            let index = shard() * self.stride + Self::index(db, counted);
+            let index = shard() * self.stride + Self::index(db, counter);
             self.numbers[index].fetch_add(delta, Ordering::Relaxed);
         }
     }
 
-    fn sum(&self, db: DbIndex, counted: Counted) -> i64 {
+    fn sum(&self, db: DbIndex, counter: DbCounter) -> i64 {
         if db.0 >= self.databases.load(Ordering::Relaxed) {
             return 0;
         }
-        let index = Self::index(db, counted);
+        let index = Self::index(db, counter);
         let shards = self.numbers.chunks_exact(self.stride);
         shards.map(|shard| shard[index].load(Ordering::Relaxed)).sum()
     }
 
     /// Returns the count, which may miss concurrent updates.
-    pub(crate) fn get(&self, db: DbIndex, counted: Counted) -> u64 {
+    pub(crate) fn get(&self, db: DbIndex, counter: DbCounter) -> u64 {
         // A removal may be seen before the insertion that came first, on another shard.
-        self.sum(db, counted).max(0) as u64
+        self.sum(db, counter).max(0) as u64
     }
 
     /// Sets all counts of a database to zero.
     pub(crate) fn reset(&self, db: DbIndex) {
-        for counted in COUNTED {
-            self.add(db, counted, -self.sum(db, counted));
+        for counter in ALL_COUNTERS {
+            self.add(db, counter, -self.sum(db, counter));
         }
     }
 
     /// Moves a database's counts from `other`, replacing ours and zeroing theirs.
     pub(crate) fn take_over(&self, other: &Counters, db: DbIndex) {
-        for counted in COUNTED {
-            self.add(db, counted, other.sum(db, counted) - self.sum(db, counted));
+        for counter in ALL_COUNTERS {
+            self.add(db, counter, other.sum(db, counter) - self.sum(db, counter));
         }
         other.reset(db);
     }
 
     /// Exchanges the counts of two databases.
     pub(crate) fn swap(&self, a: DbIndex, b: DbIndex) {
-        for counted in COUNTED {
-            let difference = self.sum(b, counted) - self.sum(a, counted);
-            self.add(a, counted, difference);
-            self.add(b, counted, -difference);
+        for counter in ALL_COUNTERS {
+            let difference = self.sum(b, counter) - self.sum(a, counter);
+            self.add(a, counter, difference);
+            self.add(b, counter, -difference);
         }
     }
 }
@@ -118,15 +118,15 @@ mod tests {
         let (a, b) = (DbIndex(0), DbIndex(6));
         std::thread::scope(|scope| {
             for _ in 0..20 {
-                scope.spawn(|| counters.add(a, Counted::Keys, 3));
-                scope.spawn(|| counters.add(b, Counted::Keys, 1));
+                scope.spawn(|| counters.add(a, DbCounter::Keys, 3));
+                scope.spawn(|| counters.add(b, DbCounter::Keys, 1));
             }
         });
-        assert_eq!((counters.get(a, Counted::Keys), counters.get(b, Counted::Keys)), (60, 20));
+        assert_eq!((counters.get(a, DbCounter::Keys), counters.get(b, DbCounter::Keys)), (60, 20));
         counters.swap(a, b);
-        assert_eq!((counters.get(a, Counted::Keys), counters.get(b, Counted::Keys)), (20, 60));
+        assert_eq!((counters.get(a, DbCounter::Keys), counters.get(b, DbCounter::Keys)), (20, 60));
         counters.reset(b);
-        assert_eq!((counters.get(a, Counted::Keys), counters.get(b, Counted::Keys)), (20, 0));
-        assert_eq!(counters.get(a, Counted::Bytes), 0);
+        assert_eq!((counters.get(a, DbCounter::Keys), counters.get(b, DbCounter::Keys)), (20, 0));
+        assert_eq!(counters.get(a, DbCounter::Bytes), 0);
     }
 }

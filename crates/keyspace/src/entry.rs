@@ -38,11 +38,11 @@ use crate::collections::{Array, Hash, List, Set, SortedSet, Stream, VectorSet};
 use crate::table::Thin;
 use crate::value::{Encoding, EntryRef, Str, StrBuf, Value, ValueRef, parse_int};
 
-pub(crate) use collection::{Collection, Own, collection_at};
+pub(crate) use collection::{Collection, Foreign, collection_at};
 pub(crate) use shape::round_up;
 use shape::{
-    ALIGN, HEADER, SHAPE_COMPACT, SHAPE_EXPIRY, SHAPE_KIND, SHAPE_LONG_KEY, SHAPE_ODD,
-    expiry_offset, payload_offset,
+    ALIGN, HEADER, SHAPE_COMPACT, SHAPE_ENCODING_OVERRIDE, SHAPE_EXPIRY, SHAPE_KIND,
+    SHAPE_LONG_KEY, expiry_offset, payload_offset,
 };
 
 /// Maximum inline string length. Longer strings get a separate buffer.
@@ -148,10 +148,13 @@ impl<'a> Payload<'a> {
     /// The shape of an entry that holds it.
     #[inline]
     fn shape(&self, key_len: usize, expires_at: Option<UnixMillis>) -> u8 {
-        let odd =
-            if matches!(self, Payload::IntText(_) | Payload::Edited(_)) { SHAPE_ODD } else { 0 };
+        let encoding_override = if matches!(self, Payload::IntText(_) | Payload::Edited(_)) {
+            SHAPE_ENCODING_OVERRIDE
+        } else {
+            0
+        };
         let expiry = if expires_at.is_some() { SHAPE_EXPIRY } else { 0 };
-        shape::fit(self.kind() | odd | expiry, key_len, self.inline_len())
+        shape::fit(self.kind() | encoding_override | expiry, key_len, self.inline_len())
     }
 
     fn inline_len(&self) -> usize {
@@ -189,7 +192,7 @@ impl From<Value> for Payload<'static> {
 #[derive(Clone, Copy)]
 pub(crate) struct EntryView<'a> {
     at: NonNull<u8>,
-    lent: PhantomData<&'a Entry>,
+    marker: PhantomData<&'a Entry>,
 }
 
 impl<'a> EntryView<'a> {
@@ -200,7 +203,7 @@ impl<'a> EntryView<'a> {
     }
 
     #[inline]
-    fn half(self, offset: usize) -> usize {
+    fn read_u16(self, offset: usize) -> usize {
         // SAFETY: callers stay within the header, at even offsets.
         usize::from(unsafe { self.at.as_ptr().add(offset).cast::<u16>().read() })
     }
@@ -232,7 +235,7 @@ impl<'a> EntryView<'a> {
             return usize::from(self.byte(4));
         }
         if self.shape() & SHAPE_LONG_KEY == 0 {
-            return self.half(4);
+            return self.read_u16(4);
         }
         // SAFETY: this shape has the length there, aligned.
         unsafe { *self.at::<usize>(HEADER) }
@@ -245,7 +248,7 @@ impl<'a> EntryView<'a> {
 
     #[inline]
     fn inline_len(self) -> usize {
-        if self.is_compact() { usize::from(self.byte(5)) } else { self.half(6) }
+        if self.is_compact() { usize::from(self.byte(5)) } else { self.read_u16(6) }
     }
 
     /// # Safety
@@ -265,7 +268,7 @@ impl<'a> EntryView<'a> {
 
     /// Whether this shape and length fit the same allocation without moving the key.
     #[inline]
-    fn can_become(self, shape: u8, inline_len: usize) -> bool {
+    fn fits_in_place(self, shape: u8, inline_len: usize) -> bool {
         shape::key_offset(shape) == self.key_offset()
             && shape::layout(shape, self.key_len(), inline_len) == self.layout()
     }
@@ -323,7 +326,7 @@ impl<'a> EntryView<'a> {
 
     /// Whether the entry has expired.
     #[inline]
-    pub(crate) fn is_due(self, now: UnixMillis) -> bool {
+    pub(crate) fn is_expired(self, now: UnixMillis) -> bool {
         // As in Redis, a key is still live during the millisecond of its expiry time.
         self.expires_at().is_some_and(|at| now > at)
     }
@@ -374,15 +377,15 @@ impl<'a> EntryView<'a> {
     pub(crate) fn encoding(self) -> Encoding {
         match self.kind_code() {
             BUFFER => Encoding::Raw,
-            INLINE if self.is_odd() => Encoding::Raw,
-            INT if self.is_odd() => Encoding::EmbStr,
+            INLINE if self.has_encoding_override() => Encoding::Raw,
+            INT if self.has_encoding_override() => Encoding::EmbStr,
             _ => self.value().encoding(),
         }
     }
 
     /// Whether the string's reported encoding differs from the one its contents imply.
-    pub(crate) fn is_odd(self) -> bool {
-        self.shape() & SHAPE_ODD != 0
+    pub(crate) fn has_encoding_override(self) -> bool {
+        self.shape() & SHAPE_ENCODING_OVERRIDE != 0
     }
 
     /// The public view: key, value and expiry time.
@@ -403,11 +406,11 @@ impl<'a> EntryView<'a> {
     /// Total memory usage, including the value's heap allocations.
     #[inline]
     pub(crate) fn memory(self) -> usize {
-        self.layout().size() + if self.kind_code() <= INLINE { 0 } else { self.memory_behind() }
+        self.layout().size() + if self.kind_code() <= INLINE { 0 } else { self.heap_bytes() }
     }
 
     /// Heap bytes outside the entry's own allocation.
-    fn memory_behind(self) -> usize {
+    fn heap_bytes(self) -> usize {
         match self.value() {
             ValueRef::String(_) if self.kind_code() == BUFFER => {
                 // SAFETY: this shape has a buffer there.
@@ -480,7 +483,7 @@ impl Entry {
     /// Borrows the entry.
     #[inline]
     pub(crate) fn view(&self) -> EntryView<'_> {
-        EntryView { at: self.0, lent: PhantomData }
+        EntryView { at: self.0, marker: PhantomData }
     }
 
     fn write_access(&self, access: u32) {
@@ -595,19 +598,19 @@ impl Entry {
     }
 
     /// Sets a string's encoding override flag.
-    pub(crate) fn mark_odd(view: EntryView<'_>) {
+    pub(crate) fn set_encoding_override(view: EntryView<'_>) {
         assert!(view.is_string(), "only strings have an encoding override");
         // SAFETY: no outstanding reference covers the first header byte, and the caller holds the
         // slot, so there are no concurrent readers.
-        unsafe { view.at::<u8>(0).write(view.shape() | SHAPE_ODD) };
+        unsafe { view.at::<u8>(0).write(view.shape() | SHAPE_ENCODING_OVERRIDE) };
     }
 
     /// Clears the encoding override flag before the string is overwritten.
     #[inline]
-    fn unmark_odd(view: EntryView<'_>) {
-        if view.is_odd() {
+    fn clear_encoding_override(view: EntryView<'_>) {
+        if view.has_encoding_override() {
             // SAFETY: this is the first header byte, and the view is exclusive.
-            unsafe { view.at::<u8>(0).write(view.shape() & !SHAPE_ODD) };
+            unsafe { view.at::<u8>(0).write(view.shape() & !SHAPE_ENCODING_OVERRIDE) };
         }
     }
 
@@ -621,11 +624,11 @@ impl Entry {
                 let begin = view.key_offset() + view.key_len();
                 let len = bytes.len();
                 if len != view.inline_len()
-                    && !view.can_become(shape::fit(view.shape(), view.key_len(), len), len)
+                    && !view.fits_in_place(shape::fit(view.shape(), view.key_len(), len), len)
                 {
                     return false;
                 }
-                Self::unmark_odd(view);
+                Self::clear_encoding_override(view);
                 // SAFETY: the allocation fits an inline value of this length after the key, and no
                 // other reference to it exists.
                 unsafe {
@@ -645,7 +648,7 @@ impl Entry {
     #[inline]
     pub(crate) fn set_integer(view: EntryView<'_>, value: i64) {
         assert!(view.is_integer(), "entry is not an integer");
-        Self::unmark_odd(view);
+        Self::clear_encoding_override(view);
         // SAFETY: this shape has an integer there, aligned; nothing else refers to it now.
         unsafe { view.at::<i64>(payload_offset(view.shape())).write(value) };
     }
@@ -660,7 +663,7 @@ impl Entry {
     ) -> Entry {
         let view = self.view();
         let (shape, inline) = (payload.shape(view.key_len(), expires_at), payload.inline_len());
-        if !view.can_become(shape, inline) {
+        if !view.fits_in_place(shape, inline) {
             return Entry::new(view.key(), payload, expires_at, access);
         }
         // SAFETY: the payload is dropped here and written anew below; in between nothing panics.
@@ -688,8 +691,8 @@ impl Entry {
         unsafe {
             let payload = self.read_payload();
             let new = Entry::new(view.key(), payload, expires_at, view.access());
-            if view.is_odd() {
-                Entry::mark_odd(new.view());
+            if view.has_encoding_override() {
+                Entry::set_encoding_override(new.view());
             }
             self.free();
             new
@@ -739,7 +742,7 @@ impl Entry {
         let address = (raw & !VOLATILE) as usize;
         let at = std::ptr::with_exposed_provenance_mut(address);
         // SAFETY: entries are never at address zero.
-        EntryView { at: unsafe { NonNull::new_unchecked(at) }, lent: PhantomData }
+        EntryView { at: unsafe { NonNull::new_unchecked(at) }, marker: PhantomData }
     }
 }
 
@@ -799,7 +802,7 @@ mod tests {
     }
 
     #[test]
-    fn short_pairs_take_six_bytes_more_than_their_texts() {
+    fn compact_entries_have_six_bytes_overhead() {
         let ends = Some(UnixMillis(5));
         for (key, value, end, want) in [
             (16, 32, None, 54),
@@ -834,7 +837,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_the_allocators_classes() {
+    fn sizes_match_allocator_classes() {
         for (bytes, class) in
             [(1, 8), (56, 56), (57, 64), (65, 72), (80, 80), (81, 88), (129, 160), (1025, 1280)]
         {
@@ -878,7 +881,7 @@ mod tests {
     }
 
     #[test]
-    fn encodings_tell_how_a_string_came_to_be() {
+    fn encoding_depends_on_how_a_string_was_written() {
         for (why, payload, want) in [
             ("set", Payload::string(b"abc"), Encoding::EmbStr),
             ("set and an integer", Payload::string(b"12"), Encoding::Int),

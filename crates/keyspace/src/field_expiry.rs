@@ -13,18 +13,18 @@ const SHARDS: usize = 64;
 
 /// (slot, earliest field expiry time, database, key), so that a slot's hashes sort together,
 /// earliest first.
-type Due = (u16, i64, u16, Box<[u8]>);
+type HashDeadline = (u16, i64, u16, Box<[u8]>);
 
 /// One shard of the index, with per-database counts.
 #[derive(Default)]
-struct Hashes {
-    due: BTreeSet<Due>,
+struct IndexShard {
+    due: BTreeSet<HashDeadline>,
     counts: BTreeMap<u16, usize>,
 }
 
-impl Hashes {
+impl IndexShard {
     /// Returns whether the hash was newly inserted.
-    fn insert(&mut self, hash: Due) -> bool {
+    fn insert(&mut self, hash: HashDeadline) -> bool {
         let db = hash.2;
         let is_new = self.due.insert(hash);
         if is_new {
@@ -34,7 +34,7 @@ impl Hashes {
     }
 
     /// Returns whether the hash was present.
-    fn remove(&mut self, hash: &Due) -> bool {
+    fn remove(&mut self, hash: &HashDeadline) -> bool {
         let was_there = self.due.remove(hash);
         if was_there {
             *self.counts.get_mut(&hash.2).expect("counted on insert") -= 1;
@@ -46,7 +46,7 @@ impl Hashes {
 /// The earliest field expiry time of each hash with field TTLs. Stored outside the tables because,
 /// unlike a key's TTL, it changes with the value.
 pub(crate) struct FieldExpiry {
-    shards: Box<[Mutex<Hashes>]>,
+    shards: Box<[Mutex<IndexShard>]>,
     /// Number of indexed hashes. Usually zero, which lets readers skip the locks.
     count: AtomicUsize,
 }
@@ -59,26 +59,26 @@ impl FieldExpiry {
         }
     }
 
-    fn with<R>(&self, slot: Slot, act: impl FnOnce(&mut Hashes) -> R) -> R {
+    fn with<R>(&self, slot: Slot, act: impl FnOnce(&mut IndexShard) -> R) -> R {
         let shard = &self.shards[slot.index() % SHARDS];
         act(&mut shard.lock().expect("nothing panics while it holds the lock"))
     }
 
     /// Changes a hash's earliest field expiry time from `old` to `new`.
-    pub(crate) fn moved(
+    pub(crate) fn update(
         &self,
         slot: Slot,
         db: DbIndex,
         key: &[u8],
-        was: Option<UnixMillis>,
-        is: Option<UnixMillis>,
+        old: Option<UnixMillis>,
+        new: Option<UnixMillis>,
     ) {
         self.with(slot, |hashes| {
-            if let Some(at) = was {
+            if let Some(at) = old {
                 let was_there = hashes.remove(&(slot.get(), at.0, db.0, key.into()));
                 self.count.fetch_sub(usize::from(was_there), Ordering::Relaxed);
             }
-            if let Some(at) = is {
+            if let Some(at) = new {
                 let is_new = hashes.insert((slot.get(), at.0, db.0, key.into()));
                 self.count.fetch_add(usize::from(is_new), Ordering::Relaxed);
             }
@@ -98,7 +98,7 @@ impl FieldExpiry {
         }
         self.with(slot, |hashes| {
             let mut due = Vec::new();
-            let from: Due = (slot.get(), i64::MIN, 0, Box::default());
+            let from: HashDeadline = (slot.get(), i64::MIN, 0, Box::default());
             while due.len() < count {
                 let Some(first) = hashes.due.range(&from..).next().cloned() else { break };
                 if first.0 != slot.get() || now.0 <= first.1 {
@@ -113,7 +113,7 @@ impl FieldExpiry {
     }
 
     /// Removes all entries of a flushed database.
-    pub(crate) fn forget(&self, db: DbIndex) {
+    pub(crate) fn clear_db(&self, db: DbIndex) {
         for shard in &self.shards {
             let mut hashes = shard.lock().expect("nothing panics while it holds the lock");
             if let Some(count) = hashes.counts.remove(&db.0) {
@@ -163,7 +163,7 @@ impl FieldExpiry {
         if self.is_empty() {
             return 0;
         }
-        let count = |shard: &Mutex<Hashes>| {
+        let count = |shard: &Mutex<IndexShard>| {
             let hashes = shard.lock().expect("nothing panics while it holds the lock");
             hashes.counts.get(&db.0).copied().unwrap_or(0)
         };
@@ -176,7 +176,7 @@ impl FieldExpiry {
             return None;
         }
         self.with(slot, |hashes| {
-            let from: Due = (slot.get(), i64::MIN, 0, Box::default());
+            let from: HashDeadline = (slot.get(), i64::MIN, 0, Box::default());
             let first = hashes.due.range(&from..).next().filter(|first| first.0 == slot.get());
             first.map(|first| UnixMillis(first.1))
         })

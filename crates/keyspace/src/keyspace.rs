@@ -8,12 +8,12 @@ use slotward_sketch::Sketch;
 use slotward_types::{Slot, UnixMillis, prefetch, slot_of};
 
 use crate::access::{AccessRule, RuleCell};
-use crate::counters::{Counted, Counters};
+use crate::counters::{Counters, DbCounter};
 use crate::entry::{Entry, EntryView};
 use crate::expiry::ExpiryIndex;
 use crate::field_expiry::FieldExpiry;
 use crate::hash::{Key, hash_bytes, set_collection_seed};
-use crate::lock::{LockByte, Queues, SlotGuard};
+use crate::lock::{LockByte, SlotGuard, WaitQueues};
 use crate::series_index::SeriesIndex;
 use crate::slots::Slots;
 use crate::snapshot::Snapshots;
@@ -41,7 +41,7 @@ const TO_FREE_MAX: usize = 256;
 /// All databases of a node, shared by its threads through slot locks.
 pub struct Keyspace {
     pub(crate) slots: Slots,
-    queues: Queues,
+    queues: WaitQueues,
     pub(crate) counters: Counters,
     pub(crate) snapshots: Snapshots,
     pub(crate) watches: Arc<Watches>,
@@ -58,7 +58,7 @@ impl Keyspace {
         set_collection_seed(seed);
         Keyspace {
             slots: Slots::new(databases, seed),
-            queues: Queues::new(),
+            queues: WaitQueues::new(),
             counters: Counters::new(databases),
             snapshots: Snapshots::new(u32::from(databases)),
             watches: Arc::new(Watches::new()),
@@ -140,34 +140,34 @@ impl Keyspace {
 
     /// Number of keys in the database.
     pub fn dbsize(&self, db: DbIndex) -> u64 {
-        self.counters.get(db, Counted::Keys)
+        self.counters.get(db, DbCounter::Keys)
     }
 
     /// Number of keys with a TTL in the database.
     pub fn volatile_keys(&self, db: DbIndex) -> u64 {
-        self.counters.get(db, Counted::Volatile)
+        self.counters.get(db, DbCounter::Volatile)
     }
 
     /// The slots that have keys with a TTL in `db`, starting at `from` and wrapping around.
     pub fn volatile_slots(&self, db: DbIndex, from: Slot) -> impl Iterator<Item = Slot> + '_ {
         let next = move |slot: &Slot| self.slots.next_volatile(db, slot.index() + 1);
-        let behind = std::iter::successors(self.slots.next_volatile(db, from.index()), next);
+        let after = std::iter::successors(self.slots.next_volatile(db, from.index()), next);
         let before = std::iter::successors(self.slots.next_volatile(db, 0), next);
-        behind.chain(before.take_while(move |slot| *slot < from))
+        after.chain(before.take_while(move |slot| *slot < from))
     }
 
     /// Whether any hash has field TTLs.
-    pub fn has_ending_fields(&self) -> bool {
+    pub fn has_expiring_fields(&self) -> bool {
         !self.field_expiry.is_empty()
     }
 
     /// Number of hashes with field TTLs.
-    pub fn hashes_with_ending_fields(&self) -> usize {
+    pub fn hashes_with_expiring_fields(&self) -> usize {
         self.field_expiry.len()
     }
 
     /// Number of hashes with field TTLs in `db`.
-    pub fn hashes_with_ending_fields_in(&self, db: DbIndex) -> usize {
+    pub fn hashes_with_expiring_fields_in(&self, db: DbIndex) -> usize {
         self.field_expiry.count(db)
     }
 
@@ -189,7 +189,7 @@ impl Keyspace {
 
     /// Memory used by keys and values, estimated from allocation sizes.
     pub fn memory_used(&self) -> u64 {
-        (0..self.databases()).map(|db| self.counters.get(DbIndex(db), Counted::Bytes)).sum()
+        (0..self.databases()).map(|db| self.counters.get(DbIndex(db), DbCounter::Bytes)).sum()
     }
 
     /// The first slot in `range` that may have expired keys or fields.
@@ -212,11 +212,11 @@ impl Keyspace {
     /// each other, so each stage is batched across all slots.
     #[allow(unsafe_code)]
     pub fn prefetch_due(&self, held: &[SlotGuard<'_>]) {
-        assert!(held.iter().all(|guard| guard.is_of(self)), "slots of another keyspace");
+        assert!(held.iter().all(|guard| guard.belongs_to(self)), "slots of another keyspace");
         let index = |guard: &SlotGuard<'_>| -> Option<&ExpiryIndex> {
-            let ends = self.slots.ends(DbIndex(0), guard.slot())?;
+            let expiry_index = self.slots.expiry_index(DbIndex(0), guard.slot())?;
             // SAFETY: the slot is locked, and the reference ends before this function does.
-            unsafe { &*ends }.as_deref()
+            unsafe { &*expiry_index }.as_deref()
         };
         let table = |guard: &SlotGuard<'_>| -> Option<(&Table<Entry>, u64)> {
             let first = index(guard)?.first()?;
@@ -241,7 +241,7 @@ impl Keyspace {
     /// If `guard` is not for the key's slot.
     pub fn watch(&self, guard: &SlotGuard<'_>, db: DbIndex, key: &Key<'_>) -> Watch {
         assert!(
-            guard.is_of(self) && guard.slot() == key.slot,
+            guard.belongs_to(self) && guard.slot() == key.slot,
             "watch requires the key's slot lock"
         );
         self.watches.add(db, key)
@@ -269,7 +269,7 @@ impl Keyspace {
         self.slots.lock(slot)
     }
 
-    pub(crate) fn queues(&self) -> &Queues {
+    pub(crate) fn queues(&self) -> &WaitQueues {
         &self.queues
     }
 }

@@ -9,6 +9,7 @@
 //! as of that moment.
 
 mod access;
+mod bulk;
 mod collections;
 mod counters;
 mod db;
@@ -26,19 +27,18 @@ mod table;
 mod value;
 mod waiting;
 mod watch;
-mod whole;
 
 pub use access::AccessRule;
+pub use bulk::Detached;
 pub use collections::*;
-pub use db::{Db, ExpiredFields, ExpiryPolicy, Sampled, SetExpiry};
+pub use db::{Db, ExpiredFields, ExpiryPolicy, SampledKey, SetExpiry};
 pub use hash::Key;
 pub use keyspace::{DbIndex, DbSet, Keyspace};
-pub use listen::{Listener, Noted, Notes, Observer, Upheaval};
+pub use listen::{BulkChange, DbEvent, DbEvents, Listener, Observer};
 pub use lock::{LockWait, Locked, SlotGuard};
 pub use snapshot::{SnapshotId, SnapshotSink, WalkCursor, WalkStep};
 pub use value::{
     Encoding, EncodingLimits, EntryRef, Kind, ObjectInfo, Str, StrBuf, Value, ValueRef, WrongType,
 };
-pub use waiting::{ReadyKey, Waiter, Waiting, Wanted};
+pub use waiting::{ReadyKey, Waiter, Waiting, WakeMask};
 pub use watch::Watch;
-pub use whole::Detached;

@@ -29,12 +29,12 @@ pub trait Observer: Send + Sync {
     fn changed(&self, db: DbIndex, key: &[u8]);
 
     /// Whole databases are about to change. The worker barrier is held.
-    fn all_changed(&self, how: Upheaval);
+    fn all_changed(&self, change: BulkChange);
 }
 
 /// A change that affects whole databases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Upheaval {
+pub enum BulkChange {
     /// These databases are flushed.
     Flushed(DbSet),
     /// These two databases are swapped.
@@ -45,30 +45,30 @@ pub enum Upheaval {
 
 /// The listener, the observer and their subscriptions.
 #[derive(Default)]
-pub(crate) struct Ears {
+pub(crate) struct Listeners {
     listener: OnceLock<Arc<dyn Listener>>,
     observer: OnceLock<Arc<dyn Observer>>,
     observed: AtomicBool,
     everywhere: AtomicBool,
-    slots: Words,
+    slots: SlotBitmap,
 }
 
-struct Words([AtomicU64; SLOT_WORDS]);
+struct SlotBitmap([AtomicU64; SLOT_WORDS]);
 
-impl Default for Words {
+impl Default for SlotBitmap {
     fn default() -> Self {
-        Words([const { AtomicU64::new(0) }; SLOT_WORDS])
+        SlotBitmap([const { AtomicU64::new(0) }; SLOT_WORDS])
     }
 }
 
-impl Ears {
-    fn are_open(&self, slot: Slot) -> bool {
+impl Listeners {
+    fn is_listening(&self, slot: Slot) -> bool {
         let word = self.slots.0[slot.index() / 64].load(Ordering::Relaxed);
         word & bit(slot) != 0 || self.everywhere.load(Ordering::Relaxed)
     }
 
     pub(crate) fn changed(&self, slot: Slot, db: DbIndex, key: &[u8], actor: u64) {
-        if self.are_open(slot)
+        if self.is_listening(slot)
             && let Some(listener) = self.listener.get()
         {
             listener.changed(slot, key, actor);
@@ -80,12 +80,12 @@ impl Ears {
         }
     }
 
-    pub(crate) fn all_changed(&self, how: Upheaval) {
+    pub(crate) fn all_changed(&self, change: BulkChange) {
         if let Some(listener) = self.listener.get() {
             listener.all_changed();
         }
         if let Some(observer) = self.observer.get() {
-            observer.all_changed(how);
+            observer.all_changed(change);
         }
     }
 }
@@ -95,8 +95,8 @@ fn bit(slot: Slot) -> u64 {
 }
 
 /// Updates the interest count when a subscription is toggled.
-fn count(interests: &AtomicUsize, was: bool, is: bool) {
-    match (was, is) {
+fn update_interest(interests: &AtomicUsize, was_on: bool, is_on: bool) {
+    match (was_on, is_on) {
         (false, true) => drop(interests.fetch_add(1, Ordering::Relaxed)),
         (true, false) => drop(interests.fetch_sub(1, Ordering::Relaxed)),
         _ => {}
@@ -109,26 +109,26 @@ impl Keyspace {
     /// # Panics
     /// When there is a listener already.
     pub fn set_listener(&self, listener: Arc<dyn Listener>) {
-        assert!(self.watches.ears.listener.set(listener).is_ok(), "listener already set");
+        assert!(self.watches.listeners.listener.set(listener).is_ok(), "listener already set");
     }
 
     /// Enables or disables notifications for a slot. Calls for the same slot must not race. A call
     /// made while the slot is held covers every later change.
     pub fn listen(&self, slot: Slot, on: bool) {
-        let word = &self.watches.ears.slots.0[slot.index() / 64];
+        let word = &self.watches.listeners.slots.0[slot.index() / 64];
         let before = if on {
             word.fetch_or(bit(slot), Ordering::Relaxed)
         } else {
             word.fetch_and(!bit(slot), Ordering::Relaxed)
         };
-        count(self.watches.interests(), before & bit(slot) != 0, on);
+        update_interest(self.watches.interests(), before & bit(slot) != 0, on);
     }
 
     /// Enables or disables notifications for all slots. Guaranteed to cover operations that start
     /// after the next worker barrier, or after their thread has observed this call.
     pub fn listen_everywhere(&self, on: bool) {
-        let was = self.watches.ears.everywhere.swap(on, Ordering::SeqCst);
-        count(self.watches.interests(), was, on);
+        let was_on = self.watches.listeners.everywhere.swap(on, Ordering::SeqCst);
+        update_interest(self.watches.interests(), was_on, on);
     }
 }
 
@@ -138,20 +138,20 @@ impl Keyspace {
     /// # Panics
     /// When there is an observer already.
     pub fn set_observer(&self, observer: Arc<dyn Observer>) {
-        assert!(self.watches.ears.observer.set(observer).is_ok(), "observer already set");
+        assert!(self.watches.listeners.observer.set(observer).is_ok(), "observer already set");
     }
 
     /// Enables or disables key notifications to the observer. Guaranteed to cover operations that
     /// start after the next worker barrier. Bulk changes are always reported.
     pub fn observe(&self, on: bool) {
-        let was = self.watches.ears.observed.swap(on, Ordering::SeqCst);
-        count(self.watches.interests(), was, on);
+        let was_on = self.watches.listeners.observed.swap(on, Ordering::SeqCst);
+        update_interest(self.watches.interests(), was_on, on);
     }
 }
 
 /// A key event that a `Db` can record: see [`crate::Db::enable_events`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Noted {
+pub enum DbEvent {
     /// A read found no such key.
     Missed,
     /// A key was added.
@@ -163,7 +163,7 @@ pub enum Noted {
 }
 
 /// Recorded events with their keys, in order.
-pub type Notes = Vec<(Noted, DbIndex, Box<[u8]>)>;
+pub type DbEvents = Vec<(DbEvent, DbIndex, Box<[u8]>)>;
 
 #[cfg(test)]
 mod tests {
@@ -176,9 +176,9 @@ mod tests {
     use crate::value::EncodingLimits;
 
     #[derive(Default)]
-    struct Heard(Mutex<Vec<(String, u64)>>);
+    struct RecordingListener(Mutex<Vec<(String, u64)>>);
 
-    impl Listener for Heard {
+    impl Listener for RecordingListener {
         fn changed(&self, _: Slot, key: &[u8], actor: u64) {
             self.0.lock().push((String::from_utf8_lossy(key).into_owned(), actor));
         }
@@ -202,9 +202,9 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_heard_where_somebody_listens() {
+    fn listener_is_notified_for_subscribed_slots() {
         let keyspace = Keyspace::new(1, 1);
-        let heard = Arc::new(Heard::default());
+        let heard = Arc::new(RecordingListener::default());
         keyspace.set_listener(heard.clone());
         let take = || std::mem::take(&mut *heard.0.lock());
         let clear = SetExpiry::Clear;
@@ -238,22 +238,22 @@ mod tests {
     }
 
     #[derive(Default)]
-    struct Observed(Mutex<Vec<String>>);
+    struct RecordingObserver(Mutex<Vec<String>>);
 
-    impl Observer for Observed {
+    impl Observer for RecordingObserver {
         fn changed(&self, db: DbIndex, key: &[u8]) {
             self.0.lock().push(format!("{} {}", db.0, String::from_utf8_lossy(key)));
         }
 
-        fn all_changed(&self, how: Upheaval) {
-            self.0.lock().push(format!("{how:?}"));
+        fn all_changed(&self, change: BulkChange) {
+            self.0.lock().push(format!("{change:?}"));
         }
     }
 
     #[test]
-    fn an_observer_hears_of_all_slots_when_it_wants_to() {
+    fn enabled_observer_is_notified_for_all_slots() {
         let keyspace = Keyspace::new(2, 1);
-        let observed = Arc::new(Observed::default());
+        let observed = Arc::new(RecordingObserver::default());
         keyspace.set_observer(observed.clone());
         set(&keyspace, "a", SetExpiry::Clear);
         keyspace.observe(true);
@@ -263,29 +263,33 @@ mod tests {
         keyspace.observe(false);
         set(&keyspace, "c", SetExpiry::Clear);
         drop(keyspace.flush(DbSet::One(DbIndex(1))));
-        let swapped = format!("{:?}", Upheaval::Swapped(DbIndex(0), DbIndex(1)));
-        let flushed = format!("{:?}", Upheaval::Flushed(DbSet::One(DbIndex(1))));
+        let swapped = format!("{:?}", BulkChange::Swapped(DbIndex(0), DbIndex(1)));
+        let flushed = format!("{:?}", BulkChange::Flushed(DbSet::One(DbIndex(1))));
         assert_eq!(*observed.0.lock(), ["0 b", "0 b", &swapped, &flushed]);
         assert_eq!(keyspace.watches.interests().load(Ordering::Relaxed), 0);
     }
 
     #[test]
-    fn what_was_asked_for_is_noted() {
+    fn events_are_recorded_when_enabled() {
         let keyspace = Keyspace::new(1, 1);
         with(&keyspace, "a", 1, |db| {
             let key = db.key(b"a");
-            db.note();
+            db.enable_events();
             assert!(!db.exists(&key));
             db.set_string(&key, b"v", SetExpiry::Clear);
             db.set_string(&key, b"w", SetExpiry::Clear);
             assert!(db.remove(&key));
             db.list_or_new(&key).expect("a list");
             db.set_string(&key, b"w", SetExpiry::Clear);
-            let kinds: Vec<Noted> = db.take_notes().into_iter().map(|(noted, ..)| noted).collect();
-            let replaced = [Noted::Overwritten, Noted::Retyped];
-            assert_eq!(kinds[..4], [Noted::Missed, Noted::Added, Noted::Overwritten, Noted::Added]);
+            let kinds: Vec<DbEvent> =
+                db.take_events().into_iter().map(|(noted, ..)| noted).collect();
+            let replaced = [DbEvent::Overwritten, DbEvent::Retyped];
+            assert_eq!(
+                kinds[..4],
+                [DbEvent::Missed, DbEvent::Added, DbEvent::Overwritten, DbEvent::Added]
+            );
             assert_eq!(kinds[4..], replaced);
-            assert!(db.take_notes().is_empty());
+            assert!(db.take_events().is_empty());
         });
     }
 }

@@ -58,7 +58,7 @@ impl LockByte {
     }
 
     /// Claims a granted lock.
-    fn pick_up(&self) {
+    fn claim_grant(&self) {
         loop {
             let state = self.0.load(Ordering::Relaxed);
             // If the bit is clear, the slot is borrowed and will be returned shortly.
@@ -90,9 +90,9 @@ struct Waiter {
 type Queue = BTreeMap<Slot, VecDeque<Arc<Waiter>>>;
 
 /// The per-slot wait queues.
-pub(crate) struct Queues(Box<[Mutex<Queue>]>);
+pub(crate) struct WaitQueues(Box<[Mutex<Queue>]>);
 
-impl Queues {
+impl WaitQueues {
     pub(crate) fn new() -> Self {
         Self((0..QUEUES).map(|_| Mutex::default()).collect())
     }
@@ -102,7 +102,7 @@ impl Queues {
     }
 
     /// Enqueues a waiter, or acquires the lock and returns `None` if it is free.
-    fn enter(&self, slot: Slot, lock: &LockByte, waker: &Waker) -> Option<Arc<Waiter>> {
+    fn enqueue(&self, slot: Slot, lock: &LockByte, waker: &Waker) -> Option<Arc<Waiter>> {
         let mut queue = self.of(slot).lock();
         loop {
             if lock.try_take() {
@@ -148,7 +148,7 @@ impl Queues {
     }
 
     /// Leaves the queue. False if the slot has been granted meanwhile.
-    fn leave(&self, slot: Slot, lock: &LockByte, waiter: &Arc<Waiter>) -> bool {
+    fn cancel(&self, slot: Slot, lock: &LockByte, waiter: &Arc<Waiter>) -> bool {
         let mut queue = self.of(slot).lock();
         if waiter.granted.load(Ordering::Acquire) {
             return false;
@@ -169,8 +169,8 @@ impl Keyspace {
     pub fn try_lock(&self, slot: Slot) -> Option<SlotGuard<'_>> {
         let lock = self.lock_byte(slot);
         let taken = lock.try_take() || {
-            self.snapshots.hurry(slot);
-            self.slots.note_crowd(slot);
+            self.snapshots.request_yield(slot);
+            self.slots.mark_contended(slot);
             lock.try_take_spinning()
         };
         // Construct the guard lazily: dropping it would unlock the slot.
@@ -179,15 +179,15 @@ impl Keyspace {
 
     /// Like `try_lock`, for background work that can retry later. Does not signal contention to the
     /// holder.
-    pub(crate) fn look_in(&self, slot: Slot) -> Option<SlotGuard<'_>> {
+    pub(crate) fn try_lock_background(&self, slot: Slot) -> Option<SlotGuard<'_>> {
         self.lock_byte(slot).try_take_spinning().then(|| SlotGuard { keyspace: self, slot })
     }
 
     /// Whether the slot was contended during the last 64 calls, in which case it should be held as
     /// briefly as possible. The caller holds the slot.
     #[inline]
-    pub fn is_crowded(&self, slot: Slot) -> bool {
-        self.slots.is_crowded(slot)
+    pub fn is_contended(&self, slot: Slot) -> bool {
+        self.slots.is_contended(slot)
     }
 
     /// Waits for the slot. Waiters are served in the order of their first poll.
@@ -226,21 +226,21 @@ impl Keyspace {
 
     /// Takes a slot under the worker barrier, even if it has an unclaimed grant: the grantee's
     /// worker is stopped at the barrier.
-    pub(crate) fn borrow_slot(&self, slot: Slot) -> Borrowed<'_> {
+    pub(crate) fn borrow_slot(&self, slot: Slot) -> BorrowedSlot<'_> {
         let lock = self.lock_byte(slot);
         for spins in 0u64.. {
             let state = lock.0.load(Ordering::Relaxed);
             if state == 0 && lock.try_take() {
-                return Borrowed { keyspace: self, slot, granted: false };
+                return BorrowedSlot { keyspace: self, slot, granted: false };
             }
-            let lent = state & !GRANTED;
+            let borrowed = state & !GRANTED;
             if state & GRANTED != 0
                 && lock
                     .0
-                    .compare_exchange(state, lent, Ordering::Acquire, Ordering::Relaxed)
+                    .compare_exchange(state, borrowed, Ordering::Acquire, Ordering::Relaxed)
                     .is_ok()
             {
-                return Borrowed { keyspace: self, slot, granted: true };
+                return BorrowedSlot { keyspace: self, slot, granted: true };
             }
             // A non-worker thread, such as a snapshot walk, holds the slot and will release it
             // soon.
@@ -254,13 +254,13 @@ impl Keyspace {
 }
 
 /// A slot taken for an action under the worker barrier.
-pub(crate) struct Borrowed<'a> {
+pub(crate) struct BorrowedSlot<'a> {
     keyspace: &'a Keyspace,
     slot: Slot,
     granted: bool,
 }
 
-impl Drop for Borrowed<'_> {
+impl Drop for BorrowedSlot<'_> {
     fn drop(&mut self) {
         if self.granted {
             self.keyspace.lock_byte(self.slot).0.fetch_or(GRANTED, Ordering::Release);
@@ -285,7 +285,7 @@ impl SlotGuard<'_> {
     }
 
     #[inline]
-    pub(crate) fn is_of(&self, keyspace: &Keyspace) -> bool {
+    pub(crate) fn belongs_to(&self, keyspace: &Keyspace) -> bool {
         std::ptr::eq(self.keyspace, keyspace)
     }
 }
@@ -325,10 +325,10 @@ impl<'a> Future for LockWait<'a> {
             if !waiter.granted.load(Ordering::Acquire) {
                 return Poll::Pending;
             }
-            lock.pick_up();
+            lock.claim_grant();
             self.waiter = None;
         } else {
-            self.waiter = keyspace.queues().enter(slot, lock, context.waker());
+            self.waiter = keyspace.queues().enqueue(slot, lock, context.waker());
             if self.waiter.is_some() {
                 return Poll::Pending;
             }
@@ -341,8 +341,8 @@ impl Drop for LockWait<'_> {
     fn drop(&mut self) {
         let Some(waiter) = self.waiter.take() else { return };
         let lock = self.keyspace.lock_byte(self.slot);
-        if !self.keyspace.queues().leave(self.slot, lock, &waiter) {
-            lock.pick_up();
+        if !self.keyspace.queues().cancel(self.slot, lock, &waiter) {
+            lock.claim_grant();
             self.keyspace.unlock(self.slot);
         }
     }
@@ -374,7 +374,7 @@ impl<'k> Locked<'k> {
         };
         let last = self.more.last().unwrap_or(first);
         assert!(last.slot < guard.slot, "{guard:?} is not above {last:?}");
-        assert!(guard.is_of(first.keyspace), "slots of two keyspaces in one operation");
+        assert!(guard.belongs_to(first.keyspace), "slots of two keyspaces in one operation");
         self.more.push(guard);
     }
 
@@ -388,7 +388,7 @@ impl<'k> Locked<'k> {
             self.first = Some(guard);
             return;
         };
-        assert!(guard.is_of(first.keyspace), "slots of two keyspaces in one operation");
+        assert!(guard.belongs_to(first.keyspace), "slots of two keyspaces in one operation");
         let guard = if guard.slot < first.slot { std::mem::replace(first, guard) } else { guard };
         let at = self.more.partition_point(|other| other.slot < guard.slot);
         self.more.insert(at, guard);
@@ -420,8 +420,8 @@ impl<'k> Locked<'k> {
     }
 
     #[inline]
-    pub(crate) fn is_of(&self, keyspace: &Keyspace) -> bool {
-        self.first.as_ref().is_none_or(|guard| guard.is_of(keyspace))
+    pub(crate) fn belongs_to(&self, keyspace: &Keyspace) -> bool {
+        self.first.as_ref().is_none_or(|guard| guard.belongs_to(keyspace))
     }
 }
 

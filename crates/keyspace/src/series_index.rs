@@ -16,7 +16,7 @@ use crate::keyspace::{DbIndex, Keyspace};
 #[derive(Default)]
 pub(crate) struct SeriesIndex {
     databases: RwLock<BTreeMap<u16, LabelIndex>>,
-    has_far_rules: AtomicBool,
+    has_cross_slot_rules: AtomicBool,
 }
 
 impl SeriesIndex {
@@ -27,7 +27,7 @@ impl SeriesIndex {
         }
         let slot = slot_of(key);
         if series.rules().iter().any(|rule| slot_of(&rule.dest) != slot) {
-            self.note_far_rule();
+            self.mark_cross_slot_rule();
         }
     }
 
@@ -40,12 +40,12 @@ impl SeriesIndex {
         }
     }
 
-    pub(crate) fn note_far_rule(&self) {
-        self.has_far_rules.store(true, Ordering::Relaxed);
+    pub(crate) fn mark_cross_slot_rule(&self) {
+        self.has_cross_slot_rules.store(true, Ordering::Relaxed);
     }
 
     /// Takes a flushed database's index, which may be slow to free.
-    pub(crate) fn forget(&self, db: DbIndex) -> Option<LabelIndex> {
+    pub(crate) fn take_db(&self, db: DbIndex) -> Option<LabelIndex> {
         self.databases.write().remove(&db.0)
     }
 
@@ -62,8 +62,8 @@ impl SeriesIndex {
         &self,
         other: &SeriesIndex,
     ) -> impl Iterator<Item = LabelIndex> + use<> {
-        if other.has_far_rules.load(Ordering::Relaxed) {
-            self.note_far_rule();
+        if other.has_cross_slot_rules.load(Ordering::Relaxed) {
+            self.mark_cross_slot_rule();
         }
         let theirs = std::mem::take(&mut *other.databases.write());
         std::mem::replace(&mut *self.databases.write(), theirs).into_values()
@@ -81,7 +81,7 @@ impl Keyspace {
     /// Whether any series has ever had a cross-slot compaction rule, in which case single-key
     /// commands may need additional slots. Reliable for a series whose slot is held.
     #[inline]
-    pub fn has_far_rules(&self) -> bool {
-        self.series.has_far_rules.load(Ordering::Relaxed)
+    pub fn has_cross_slot_rules(&self) -> bool {
+        self.series.has_cross_slot_rules.load(Ordering::Relaxed)
     }
 }

@@ -18,40 +18,40 @@ use crate::table::{self, Table};
 const WORDS: usize = Slot::COUNT as usize / 64;
 
 /// See [`Slots::is_contended`].
-const CROWD_QUESTIONS: u8 = 64;
+const CONTENTION_WINDOW: u8 = 64;
 
 /// A table's expiry index; `None` while no key has a TTL.
-pub(crate) type Ends = Option<Box<ExpiryIndex>>;
+pub(crate) type TableExpiry = Option<Box<ExpiryIndex>>;
 
 /// Per-slot state, in one cache line.
 #[repr(C, align(64))]
 struct Header {
     lock: LockByte,
     /// Remaining `is_contended` calls that return `true` since the last contention.
-    crowd: AtomicU8,
+    contention: AtomicU8,
     /// The table's home count and group array, for prefetching without the slot lock. An
     /// inconsistent pair only wastes a prefetch.
     homes: AtomicU32,
     groups: AtomicPtr<u8>,
     table: UnsafeCell<Table<Entry>>,
-    ends: UnsafeCell<Ends>,
+    expiry_index: UnsafeCell<TableExpiry>,
 }
 
 const _: () = assert!(size_of::<Header>() == 64);
 
 type Tables = Box<[UnsafeCell<Table<Entry>>]>;
-type AllEnds = Box<[UnsafeCell<Ends>]>;
+type ExpiryIndexes = Box<[UnsafeCell<TableExpiry>]>;
 
 /// Per-database state.
 struct Database {
     /// Slots with keys, one bit each.
-    used: Marks,
+    used: SlotBitmap,
     /// Slots that have keys with a TTL.
-    volatile: Marks,
+    volatile: SlotBitmap,
     /// The tables. Database 0 stores them in the headers instead.
     tables: OnceLock<Tables>,
     /// The expiry indexes. Database 0 stores them in the headers instead.
-    ends: OnceLock<AllEnds>,
+    expiry_index: OnceLock<ExpiryIndexes>,
     /// Content ID: identifies the data independently of the database number. Changes on flush and
     /// swap.
     content: AtomicU32,
@@ -64,7 +64,7 @@ pub(crate) struct Slots {
     /// Lower bound on each slot's earliest expiry time; 0 means none.
     due: Box<[AtomicU64]>,
     /// One past the highest database that may have keys with a TTL.
-    databases_with_ends: AtomicU16,
+    volatile_databases: AtomicU16,
     seed: u64,
 }
 
@@ -77,24 +77,24 @@ impl Slots {
     pub(crate) fn new(databases: u16, seed: u64) -> Self {
         let header = || Header {
             lock: LockByte::default(),
-            crowd: AtomicU8::new(0),
+            contention: AtomicU8::new(0),
             homes: AtomicU32::new(0),
             groups: AtomicPtr::default(),
             table: UnsafeCell::new(Table::new(seed)),
-            ends: UnsafeCell::default(),
+            expiry_index: UnsafeCell::default(),
         };
         let database = |index| Database {
             used: [const { AtomicU64::new(0) }; WORDS],
             volatile: [const { AtomicU64::new(0) }; WORDS],
             tables: OnceLock::new(),
-            ends: OnceLock::new(),
+            expiry_index: OnceLock::new(),
             content: AtomicU32::new(u32::from(index)),
         };
         Self {
             headers: Slot::all().map(|_| header()).collect(),
             databases: (0..databases).map(database).collect(),
             due: Slot::all().map(|_| AtomicU64::new(0)).collect(),
-            databases_with_ends: AtomicU16::new(1),
+            volatile_databases: AtomicU16::new(1),
             seed,
         }
     }
@@ -113,17 +113,17 @@ impl Slots {
     }
 
     /// Records contention on the slot.
-    pub(crate) fn note_crowd(&self, slot: Slot) {
-        self.headers[slot.index()].crowd.store(CROWD_QUESTIONS, Ordering::Relaxed);
+    pub(crate) fn mark_contended(&self, slot: Slot) {
+        self.headers[slot.index()].contention.store(CONTENTION_WINDOW, Ordering::Relaxed);
     }
 
     /// See [`crate::Keyspace::is_contended`].
     #[inline]
-    pub(crate) fn is_crowded(&self, slot: Slot) -> bool {
-        let crowd = &self.headers[slot.index()].crowd;
-        let left = crowd.load(Ordering::Relaxed);
+    pub(crate) fn is_contended(&self, slot: Slot) -> bool {
+        let contention = &self.headers[slot.index()].contention;
+        let left = contention.load(Ordering::Relaxed);
         if left > 0 {
-            crowd.store(left - 1, Ordering::Relaxed);
+            contention.store(left - 1, Ordering::Relaxed);
         }
         left > 0
     }
@@ -152,37 +152,37 @@ impl Slots {
     }
 
     /// The databases that may have keys with a TTL.
-    pub(crate) fn databases_with_ends(&self) -> impl Iterator<Item = DbIndex> + use<> {
-        (0..self.databases_with_ends.load(Ordering::Relaxed)).map(DbIndex)
+    pub(crate) fn volatile_databases(&self) -> impl Iterator<Item = DbIndex> + use<> {
+        (0..self.volatile_databases.load(Ordering::Relaxed)).map(DbIndex)
     }
 
     /// The table's expiry index cell, if allocated. May be used only while the slot is held.
     #[inline]
-    pub(crate) fn ends(&self, db: DbIndex, slot: Slot) -> Option<*mut Ends> {
+    pub(crate) fn expiry_index(&self, db: DbIndex, slot: Slot) -> Option<*mut TableExpiry> {
         if db.0 == 0 {
-            return Some(self.headers[slot.index()].ends.get());
+            return Some(self.headers[slot.index()].expiry_index.get());
         }
-        self.database(db).ends.get().map(|ends| ends[slot.index()].get())
+        self.database(db).expiry_index.get().map(|expiry_index| expiry_index[slot.index()].get())
     }
 
     /// The table's expiry index cell, allocated if necessary. May be used only while the slot is
     /// held.
     #[inline]
-    pub(crate) fn ends_or_new(&self, db: DbIndex, slot: Slot) -> *mut Ends {
+    pub(crate) fn expiry_index_or_new(&self, db: DbIndex, slot: Slot) -> *mut TableExpiry {
         if db.0 == 0 {
-            return self.headers[slot.index()].ends.get();
+            return self.headers[slot.index()].expiry_index.get();
         }
         let make = || {
-            self.databases_with_ends.fetch_max(db.0 + 1, Ordering::Relaxed);
+            self.volatile_databases.fetch_max(db.0 + 1, Ordering::Relaxed);
             Slot::all().map(|_| UnsafeCell::default()).collect()
         };
-        self.database(db).ends.get_or_init(make)[slot.index()].get()
+        self.database(db).expiry_index.get_or_init(make)[slot.index()].get()
     }
 
     /// Updates the prefetch hint after the table was resized or replaced. The caller holds the
     /// slot.
     #[inline]
-    pub(crate) fn reshaped(&self, db: DbIndex, slot: Slot, table: &Table<Entry>) {
+    pub(crate) fn update_prefetch_hint(&self, db: DbIndex, slot: Slot, table: &Table<Entry>) {
         if db.0 == 0 {
             let header = &self.headers[slot.index()];
             let (groups, homes) = table.hint();
@@ -231,11 +231,11 @@ impl Slots {
     // --- expiry hints
 
     /// Lowers the slot's expiry hint to `at`, if that is earlier. The caller holds the slot.
-    pub(crate) fn note_expiry(&self, slot: Slot, at: i64) {
+    pub(crate) fn lower_expiry_hint(&self, slot: Slot, at: i64) {
         let at = at.max(1) as u64;
         let due = &self.due[slot.index()];
-        let known = due.load(Ordering::Relaxed);
-        if known == 0 || at < known {
+        let current = due.load(Ordering::Relaxed);
+        if current == 0 || at < current {
             due.store(at, Ordering::Relaxed);
         }
     }
@@ -270,7 +270,7 @@ impl Slots {
         for (due, new) in self.due.iter().zip(&other.due) {
             let new = new.swap(0, Ordering::Relaxed);
             if new != 0 {
-                let earlier = |known: u64| (known == 0 || new < known).then_some(new);
+                let earlier = |current: u64| (current == 0 || new < current).then_some(new);
                 let _unchanged = due.fetch_update(Ordering::Relaxed, Ordering::Relaxed, earlier);
             }
         }
@@ -293,9 +293,9 @@ impl Slots {
 }
 
 /// A bit for each slot.
-type Marks = [AtomicU64; WORDS];
+type SlotBitmap = [AtomicU64; WORDS];
 
-fn mark(marks: &Marks, slot: Slot, is_marked: bool) {
+fn mark(marks: &SlotBitmap, slot: Slot, is_marked: bool) {
     let (word, bit) = (&marks[slot.index() / 64], 1u64 << (slot.index() % 64));
     if is_marked {
         word.fetch_or(bit, Ordering::Relaxed);
@@ -305,7 +305,7 @@ fn mark(marks: &Marks, slot: Slot, is_marked: bool) {
 }
 
 /// The first marked slot at or after `from`.
-fn next_marked(marks: &Marks, from: usize) -> Option<Slot> {
+fn next_marked(marks: &SlotBitmap, from: usize) -> Option<Slot> {
     let mut mask = u64::MAX << (from % 64);
     for (index, word) in marks.iter().enumerate().skip(from / 64) {
         let found = word.load(Ordering::Relaxed) & mask;

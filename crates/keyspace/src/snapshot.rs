@@ -26,12 +26,12 @@ const NUMBER_MAX: u16 = if cfg!(test) { 20 } else { u16::MAX };
 /// Means that no slot is contended.
 const NO_SLOT: u16 = Slot::COUNT;
 /// Maximum number of homes that the walk delivers per lock acquisition.
-const HOMES_AT_ONCE: usize = 16;
+const HOMES_PER_LOCK: usize = 16;
 /// Maximum number of consecutive yields. After that, the walk queues for the lock and does not
 /// yield, so that it makes progress on a permanently busy slot.
-const TURNS_LEFT_MAX: u8 = 4;
+const YIELDS_MAX: u8 = 4;
 /// Prefetch distance, in homes.
-const HOMES_FETCHED: Home = 2;
+const PREFETCH_DISTANCE: Home = 2;
 
 /// A running snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -55,12 +55,12 @@ pub trait SnapshotSink: Send + Sync {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WalkStep {
     /// There is more to deliver.
-    Part,
+    More,
     /// There is more to deliver, but the next slot is contended. The caller should back off
     /// briefly, because lock handoffs cost the other threads far more than their own work.
-    UntilWanted,
+    Contended,
     /// The snapshot is complete or has been ended.
-    All,
+    Done,
 }
 
 /// The position of a snapshot walk.
@@ -73,7 +73,7 @@ pub struct WalkCursor {
     /// The next home in it.
     home: Home,
     /// Number of consecutive steps that yielded the slot.
-    turns_left: u8,
+    yields: u8,
     /// The slots to walk, ascending; `None` for all.
     only: Option<Arc<[Slot]>>,
 }
@@ -121,7 +121,7 @@ struct Snapshot {
 }
 
 /// Flushed tables that running snapshots still need.
-struct Handed {
+struct FlushedTables {
     content: u32,
     /// Sorted by slot.
     tables: Mutex<Vec<(Slot, Table<Entry>)>>,
@@ -130,7 +130,7 @@ struct Handed {
 pub(crate) struct State {
     /// Ascending by number.
     running: Vec<Snapshot>,
-    handed: Vec<Handed>,
+    flushed: Vec<FlushedTables>,
     last_number: u16,
     last_id: u64,
     next_content: u32,
@@ -145,7 +145,7 @@ pub(crate) struct Snapshots {
     /// The highest running snapshot number, or 0. A home with a lower stamp must be delivered.
     newest: AtomicU16,
     /// The slot that a thread is spinning on. A walk that holds it should yield.
-    wanted: AtomicU16,
+    contended_slot: AtomicU16,
     pub(crate) state: RwLock<State>,
 }
 
@@ -154,14 +154,14 @@ impl Snapshots {
     pub(crate) fn new(next_content: u32) -> Self {
         let state = State {
             running: Vec::new(),
-            handed: Vec::new(),
+            flushed: Vec::new(),
             last_number: 0,
             last_id: 0,
             next_content,
         };
         Self {
             newest: AtomicU16::new(0),
-            wanted: AtomicU16::new(NO_SLOT),
+            contended_slot: AtomicU16::new(NO_SLOT),
             state: RwLock::new(state),
         }
     }
@@ -174,10 +174,10 @@ impl Snapshots {
 
     /// Asks a walk that holds this slot to yield it soon.
     #[cold]
-    pub(crate) fn hurry(&self, slot: Slot) {
+    pub(crate) fn request_yield(&self, slot: Slot) {
         // Avoid needless stores: every write reads `newest`, which is in the same cache line.
         if self.newest() != 0 {
-            self.wanted.store(slot.get(), Ordering::Relaxed);
+            self.contended_slot.store(slot.get(), Ordering::Relaxed);
         }
     }
 
@@ -239,19 +239,19 @@ impl State {
     }
 
     /// Retains flushed tables if a snapshot needs them; otherwise returns them.
-    pub(crate) fn hand_over(
+    pub(crate) fn retain_flushed(
         &mut self,
         content: u32,
         tables: Vec<(Slot, Table<Entry>)>,
     ) -> Vec<(Slot, Table<Entry>)> {
-        if tables.is_empty() || !self.is_wanted(content) {
+        if tables.is_empty() || !self.is_needed(content) {
             return tables;
         }
-        self.handed.push(Handed { content, tables: Mutex::new(tables) });
+        self.flushed.push(FlushedTables { content, tables: Mutex::new(tables) });
         Vec::new()
     }
 
-    fn is_wanted(&self, content: u32) -> bool {
+    fn is_needed(&self, content: u32) -> bool {
         self.running
             .iter()
             .any(|snapshot| snapshot.contents.iter().any(|(name, _)| *name == content))
@@ -302,8 +302,8 @@ impl Keyspace {
                 state.renumber_table(unsafe { &mut *table });
             }
         }
-        for handed in &state.handed {
-            handed.tables.lock().iter_mut().for_each(|(_, table)| state.renumber_table(table));
+        for flushed in &state.flushed {
+            flushed.tables.lock().iter_mut().for_each(|(_, table)| state.renumber_table(table));
         }
         let count = state.running.len() as u16;
         assert!(count < NUMBER_MAX, "too many concurrent snapshots: {count}");
@@ -323,28 +323,28 @@ impl Keyspace {
         let mut left = budget_entries.max(1);
         while left > 0 {
             let state = self.snapshots.state.read();
-            let Some(snapshot) = state.snapshot(id) else { return WalkStep::All };
+            let Some(snapshot) = state.snapshot(id) else { return WalkStep::Done };
             let Some(&(content, _)) = snapshot.contents.get(cursor.content) else {
-                return WalkStep::All;
+                return WalkStep::Done;
             };
             let walked = if let Some(db) = self.slots.db_of(content) {
                 drop(state);
                 self.walk_live(id, (content, db), cursor, left)
-            } else if let Some(handed) = state.handed.iter().find(|h| h.content == content) {
-                walk_handed(&state, id, handed, cursor, left)
+            } else if let Some(flushed) = state.flushed.iter().find(|h| h.content == content) {
+                walk_flushed(&state, id, flushed, cursor, left)
             } else {
                 // It was empty when it was flushed.
                 cursor.next_content();
                 Some(0)
             };
             let Some(walked) = walked else {
-                cursor.turns_left += 1;
-                return WalkStep::UntilWanted;
+                cursor.yields += 1;
+                return WalkStep::Contended;
             };
-            cursor.turns_left = 0;
+            cursor.yields = 0;
             left = left.saturating_sub(walked);
         }
-        WalkStep::Part
+        WalkStep::More
     }
 
     /// Delivers entries from the database's next non-empty slot. Returns the budget used, or `None`
@@ -369,11 +369,12 @@ impl Keyspace {
         if !cursor.enter(slot) {
             return Some(0);
         }
-        self.snapshots.wanted.store(NO_SLOT, Ordering::Relaxed);
+        self.snapshots.contended_slot.store(NO_SLOT, Ordering::Relaxed);
         // Avoid blocking if possible: a slot granted to a sleeping thread is unusable until that
         // thread wakes.
-        let insists = cursor.turns_left >= TURNS_LEFT_MAX;
-        let _guard = if insists { self.lock_blocking(slot) } else { self.look_in(slot)? };
+        let must_progress = cursor.yields >= YIELDS_MAX;
+        let _guard =
+            if must_progress { self.lock_blocking(slot) } else { self.try_lock_background(slot)? };
         // Only try: a writer of `state` may be waiting for this slot.
         let Some(state) = self.snapshots.state.try_read() else { return Some(0) };
         if self.slots.content(db) != content {
@@ -382,13 +383,13 @@ impl Keyspace {
         let Some(table) = self.slots.table(db, slot) else { return Some(0) };
         // SAFETY: the slot is held by the guard above.
         let table = unsafe { &mut *table };
-        let wanted = &self.snapshots.wanted;
-        let is_wanted = || {
-            !insists
-                && (wanted.load(Ordering::Relaxed) == slot.get()
+        let contended_slot = &self.snapshots.contended_slot;
+        let should_yield = || {
+            !must_progress
+                && (contended_slot.load(Ordering::Relaxed) == slot.get()
                     || self.lock_byte(slot).has_queue())
         };
-        walk_table(&state, (id, content), (slot, table), cursor, left, is_wanted)
+        walk_table(&state, (id, content), (slot, table), cursor, left, should_yield)
     }
 
     /// Ends a snapshot, finished or not. Its sink gets nothing from then on. May free tables that
@@ -398,23 +399,23 @@ impl Keyspace {
         state.running.retain(|snapshot| snapshot.id != id);
         let newest = state.running.last().map_or(0, |snapshot| snapshot.number);
         self.snapshots.newest.store(newest, Ordering::Release);
-        let handed = std::mem::take(&mut state.handed);
+        let flushed = std::mem::take(&mut state.flushed);
         let (wanted, freed): (Vec<_>, Vec<_>) =
-            handed.into_iter().partition(|handed| state.is_wanted(handed.content));
-        state.handed = wanted;
+            flushed.into_iter().partition(|flushed| state.is_needed(flushed.content));
+        state.flushed = wanted;
         drop(state);
         drop(freed);
     }
 }
 
-fn walk_handed(
+fn walk_flushed(
     state: &State,
     id: SnapshotId,
-    handed: &Handed,
+    flushed: &FlushedTables,
     cursor: &mut WalkCursor,
     left: usize,
 ) -> Option<usize> {
-    let mut tables = handed.tables.lock();
+    let mut tables = flushed.tables.lock();
     let next = tables.partition_point(|(slot, _)| slot.index() < cursor.slot);
     let Some((slot, table)) = tables.get_mut(next) else {
         cursor.next_content();
@@ -423,7 +424,7 @@ fn walk_handed(
     if !cursor.enter(*slot) {
         return Some(0);
     }
-    walk_table(state, (id, handed.content), (*slot, table), cursor, left, || false)
+    walk_table(state, (id, flushed.content), (*slot, table), cursor, left, || false)
 }
 
 /// Delivers a batch of homes starting at the cursor. Stops early on contention.
@@ -433,11 +434,11 @@ fn walk_table(
     (slot, table): (Slot, &mut Table<Entry>),
     cursor: &mut WalkCursor,
     left: usize,
-    is_wanted: impl Fn() -> bool,
+    should_yield: impl Fn() -> bool,
 ) -> Option<usize> {
     let mut cost = 1;
-    (0..HOMES_FETCHED).for_each(|ahead| table.prefetch_entries(cursor.home + ahead));
-    for _ in 0..HOMES_AT_ONCE {
+    (0..PREFETCH_DISTANCE).for_each(|ahead| table.prefetch_entries(cursor.home + ahead));
+    for _ in 0..HOMES_PER_LOCK {
         if cost > left {
             break;
         }
@@ -445,10 +446,10 @@ fn walk_table(
             cursor.next_slot(slot);
             break;
         }
-        table.prefetch_entries(cursor.home + HOMES_FETCHED);
+        table.prefetch_entries(cursor.home + PREFETCH_DISTANCE);
         cost += state.deliver(Some(id), content, table, cursor.home);
         cursor.home += 1;
-        if is_wanted() {
+        if should_yield() {
             return None;
         }
     }

@@ -457,7 +457,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn integers_have_one_text() {
+    fn only_canonical_integers_parse() {
         for (why, text, want) in [
             ("zero", "0", Some(0)),
             ("negative", "-12", Some(-12)),
@@ -480,7 +480,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_integer_reads_back(value: i64) {
+        fn integers_round_trip(value: i64) {
             prop_assert_eq!(parse_int(value.to_string().as_bytes()), Some(value));
         }
     }

@@ -24,14 +24,14 @@ pub type Waiter = Arc<dyn Any + Send + Sync>;
 
 /// The value types for which a waiter is woken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Wanted(u32);
+pub struct WakeMask(u32);
 
-impl Wanted {
-    const ABSENT: Wanted = Wanted(1 << 31);
+impl WakeMask {
+    const ABSENT: WakeMask = WakeMask(1 << 31);
 
     /// A value of this kind.
-    pub const fn of(kind: Kind) -> Wanted {
-        Wanted(match kind {
+    pub const fn of(kind: Kind) -> WakeMask {
+        WakeMask(match kind {
             Kind::List => 1,
             Kind::ZSet => 1 << 1,
             Kind::Stream => 1 << 2,
@@ -41,9 +41,9 @@ impl Wanted {
     }
 
     /// Any state, including deletion or a type change.
-    pub const ANYTHING: Wanted = Wanted(u32::MAX);
+    pub const ANY: WakeMask = WakeMask(u32::MAX);
 
-    const fn covers(self, held: Wanted) -> bool {
+    const fn covers(self, held: WakeMask) -> bool {
         self.0 & held.0 != 0
     }
 }
@@ -63,18 +63,18 @@ pub struct ReadyKey {
 
 /// The waiters of one key.
 #[derive(Default)]
-struct Awaited {
+struct KeyWaiters {
     /// Keyed by sequence number, so in FIFO order.
-    waiters: BTreeMap<u64, (Wanted, Waiter)>,
+    waiters: BTreeMap<u64, (WakeMask, Waiter)>,
     /// Union of the masks of all past and present waiters.
-    wanted: u32,
+    mask: u32,
     ready: bool,
 }
 
 /// One slot's waiters and ready keys.
 #[derive(Default)]
 pub(crate) struct AwaitedKeys {
-    by_db: BTreeMap<DbIndex, BTreeMap<Box<[u8]>, Awaited>>,
+    by_db: BTreeMap<DbIndex, BTreeMap<Box<[u8]>, KeyWaiters>>,
     ready: Vec<ReadyKey>,
 }
 
@@ -102,8 +102,8 @@ impl AwaitedKeys {
     fn counts(&self) -> (usize, usize) {
         let keys = self.by_db.values().flat_map(BTreeMap::values);
         keys.fold((0, 0), |(all, absent), awaited| {
-            let mut wanted = awaited.waiters.values().map(|(wanted, _)| *wanted);
-            (all + 1, absent + usize::from(wanted.any(|wanted| wanted.covers(Wanted::ABSENT))))
+            let mut mask = awaited.waiters.values().map(|(mask, _)| *mask);
+            (all + 1, absent + usize::from(mask.any(|mask| mask.covers(WakeMask::ABSENT))))
         })
     }
 
@@ -113,12 +113,12 @@ impl AwaitedKeys {
         db: DbIndex,
         key: &[u8],
         number: u64,
-        wanted: Wanted,
+        mask: WakeMask,
         waiter: Waiter,
     ) -> bool {
         let awaited = self.by_db.entry(db).or_default().entry(key.into()).or_default();
-        awaited.wanted |= wanted.0;
-        awaited.waiters.insert(number, (wanted, waiter)).is_none()
+        awaited.mask |= mask.0;
+        awaited.waiters.insert(number, (mask, waiter)).is_none()
     }
 
     /// Removes a waiter. Returns the number of waiters removed (0 or 1) and the number of ready
@@ -155,13 +155,13 @@ impl AwaitedKeys {
         taken
     }
 
-    fn next(&self, key: &ReadyKey, after: u64, held: Wanted) -> Option<(u64, Waiter)> {
+    fn next(&self, key: &ReadyKey, after: u64, held: WakeMask) -> Option<(u64, Waiter)> {
         let awaited = self.by_db.get(&key.db)?.get(&key.key)?;
-        if !Wanted(awaited.wanted).covers(held) {
+        if !WakeMask(awaited.mask).covers(held) {
             return None;
         }
         let rest = awaited.waiters.range((Bound::Excluded(after), Bound::Unbounded));
-        let mut fitting = rest.filter(|(_, (wanted, _))| wanted.covers(held));
+        let mut fitting = rest.filter(|(_, (mask, _))| mask.covers(held));
         fitting.next().map(|(number, (_, waiter))| (*number, Arc::clone(waiter)))
     }
 }
@@ -185,10 +185,10 @@ impl Keyspace {
         held: &Locked<'_>,
         db: DbIndex,
         keys: &[Key<'_>],
-        wanted: Wanted,
+        mask: WakeMask,
         waiter: &Waiter,
     ) -> Waiting {
-        assert!(held.is_of(self), "slots of another keyspace");
+        assert!(held.belongs_to(self), "slots of another keyspace");
         let number = self.watches.next_number();
         let mut waiting =
             Waiting { watches: Arc::clone(&self.watches), number, db, keys: Vec::new() };
@@ -196,7 +196,7 @@ impl Keyspace {
             assert!(held.holds(key.slot), "cannot wait on a key: slot {} is not held", key.slot);
             let mut is_new = false;
             self.watches.change(key.slot, |interests| {
-                is_new = interests.awaited.add(db, key.bytes, number, wanted, Arc::clone(waiter));
+                is_new = interests.awaited.add(db, key.bytes, number, mask, Arc::clone(waiter));
                 isize::from(is_new)
             });
             if is_new {
@@ -210,7 +210,7 @@ impl Keyspace {
     /// on deletion.
     pub fn awaited_keys(&self) -> (usize, usize) {
         let (mut all, mut absent) = (0, 0);
-        self.watches.look_at_all(|interests| {
+        self.watches.inspect_all(|interests| {
             let counts = interests.awaited.counts();
             all += counts.0;
             absent += counts.1;
@@ -231,7 +231,7 @@ impl Keyspace {
 
     /// Takes the ready keys of the slots that are held, in the order in which they became ready.
     pub fn take_ready(&self, held: &Locked<'_>) -> Vec<ReadyKey> {
-        assert!(held.is_of(self), "slots of another keyspace");
+        assert!(held.belongs_to(self), "slots of another keyspace");
         let mut taken = Vec::new();
         for slot in held.slots().filter(|slot| self.watches.any_in(*slot)) {
             let mut count = 0;
@@ -239,7 +239,7 @@ impl Keyspace {
                 count = interests.awaited.take_ready(&mut taken);
                 0
             });
-            self.watches.ready_fewer(count);
+            self.watches.decrement_ready(count);
         }
         taken.sort_unstable_by_key(|ready| ready.at);
         taken
@@ -253,8 +253,8 @@ impl Keyspace {
         after: u64,
         held: Option<Kind>,
     ) -> Option<(u64, Waiter)> {
-        let held = held.map_or(Wanted::ABSENT, Wanted::of);
-        self.watches.look(key.slot, |interests| interests.awaited.next(key, after, held))?
+        let held = held.map_or(WakeMask::ABSENT, WakeMask::of);
+        self.watches.inspect(key.slot, |interests| interests.awaited.next(key, after, held))?
     }
 
     /// Takes a waiter that was served out of the key's queue, before its [`Waiting`] is dropped.
@@ -276,7 +276,7 @@ impl Watches {
             unready = no_longer_ready;
             -(removed as isize)
         });
-        self.ready_fewer(unready);
+        self.decrement_ready(unready);
     }
 }
 
@@ -304,7 +304,7 @@ mod tests {
     use crate::keyspace::DbSet;
     use crate::value::EncodingLimits;
 
-    const LIST: Wanted = Wanted::of(Kind::List);
+    const LIST: WakeMask = WakeMask::of(Kind::List);
 
     /// Holds the slots of these keys.
     fn hold<'k>(keyspace: &'k Keyspace, keys: &[&str]) -> Locked<'k> {
@@ -317,11 +317,11 @@ mod tests {
         locked
     }
 
-    fn wait(keyspace: &Keyspace, keys: &[&str], wanted: Wanted, name: &'static str) -> Waiting {
+    fn wait(keyspace: &Keyspace, keys: &[&str], mask: WakeMask, name: &'static str) -> Waiting {
         let held = hold(keyspace, keys);
         let keys: Vec<Key<'_>> = keys.iter().map(|key| keyspace.key(key.as_bytes())).collect();
         let waiter: Waiter = Arc::new(name);
-        keyspace.wait_for(&held, DbIndex(0), &keys, wanted, &waiter)
+        keyspace.wait_for(&held, DbIndex(0), &keys, mask, &waiter)
     }
 
     fn push(keyspace: &Keyspace, locked: &mut Locked<'_>, key: &str) {
@@ -365,10 +365,10 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_wanted_wakes() {
+    fn only_matching_types_wake_a_waiter() {
         let keyspace = Keyspace::new(1, 1);
         let _list = wait(&keyspace, &["k"], LIST, "list");
-        let _sorted = wait(&keyspace, &["k"], Wanted::of(Kind::ZSet), "sorted set");
+        let _sorted = wait(&keyspace, &["k"], WakeMask::of(Kind::ZSet), "sorted set");
         let mut locked = hold(&keyspace, &["k"]);
         push(&keyspace, &mut locked, "k");
         let ready = keyspace.take_ready(&locked);
@@ -376,13 +376,13 @@ mod tests {
         assert_eq!(names(&keyspace, &ready[0], Some(Kind::String)), [""; 0]);
         assert_eq!(names(&keyspace, &ready[0], None), [""; 0]);
         drop(locked);
-        let _anything = wait(&keyspace, &["k"], Wanted::ANYTHING, "anything");
+        let _anything = wait(&keyspace, &["k"], WakeMask::ANY, "anything");
         assert_eq!(names(&keyspace, &ready[0], None), ["anything"]);
         assert_eq!(names(&keyspace, &ready[0], Some(Kind::List)), ["list", "anything"]);
     }
 
     #[test]
-    fn who_goes_leaves_nothing_behind() {
+    fn dropped_waiter_leaves_no_state() {
         let keyspace = Keyspace::new(1, 1);
         let (first, second) =
             (wait(&keyspace, &["k", "l"], LIST, "first"), wait(&keyspace, &["k"], LIST, "second"));
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_swap_and_a_flush_make_ready_what_they_change() {
+    fn swap_and_flush_mark_changed_keys_ready() {
         let keyspace = Keyspace::new(2, 1);
         let _waiting = wait(&keyspace, &["k"], LIST, "somebody");
         keyspace.swap_dbs(DbIndex(0), DbIndex(1), UnixMillis(0));

@@ -10,7 +10,7 @@ use slotward_types::Slot;
 
 use crate::hash::Key;
 use crate::keyspace::DbIndex;
-use crate::listen::Ears;
+use crate::listen::Listeners;
 use crate::waiting::AwaitedKeys;
 
 const SLOT_WORDS: usize = Slot::COUNT as usize / 64;
@@ -29,7 +29,7 @@ struct Watched {
 }
 
 impl Watched {
-    fn place(&self) -> WatchPlace {
+    fn map_key(&self) -> WatchKey {
         (self.db, Arc::clone(&self.key), self.number)
     }
 }
@@ -46,12 +46,12 @@ pub(crate) enum Exchange {
 }
 
 /// Map key of a watch. Watches on the same key sort together.
-type WatchPlace = (DbIndex, Arc<[u8]>, u64);
+type WatchKey = (DbIndex, Arc<[u8]>, u64);
 
 /// The watches and waiters of one slot.
 #[derive(Default)]
 pub(crate) struct Interests {
-    watched: BTreeMap<WatchPlace, Arc<Watched>>,
+    watched: BTreeMap<WatchKey, Arc<Watched>>,
     pub(crate) awaited: AwaitedKeys,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct Watches {
     /// Bitmap of the slots with watches or waiters. Changed only under the slot's shard lock.
     slots: [AtomicU64; SLOT_WORDS],
     shards: Box<[Mutex<Shard>]>,
-    pub(crate) ears: Ears,
+    pub(crate) listeners: Listeners,
 }
 
 impl Watches {
@@ -79,7 +79,7 @@ impl Watches {
             numbers: AtomicU64::new(0),
             slots: [const { AtomicU64::new(0) }; SLOT_WORDS],
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
-            ears: Ears::default(),
+            listeners: Listeners::default(),
         }
     }
 
@@ -91,38 +91,42 @@ impl Watches {
     pub(crate) fn change(&self, slot: Slot, change: impl FnOnce(&mut Interests) -> isize) {
         let mut shard = self.shard(slot).lock();
         let interests = shard.entry(slot).or_default();
-        let more = change(interests);
+        let delta = change(interests);
         let (word, bit) = position(slot);
         if interests.watched.is_empty() && interests.awaited.is_empty() {
             shard.remove(&slot);
             self.slots[word].fetch_and(!bit, Ordering::Relaxed);
-        } else if more > 0 {
+        } else if delta > 0 {
             self.slots[word].fetch_or(bit, Ordering::Relaxed);
         }
         // Two's complement: adding the bits of a negative number subtracts.
-        self.count.fetch_add(more.cast_unsigned(), Ordering::Relaxed);
+        self.count.fetch_add(delta.cast_unsigned(), Ordering::Relaxed);
     }
 
     /// Calls `inspect` on the slot's interests, if it has any.
-    pub(crate) fn look<R>(&self, slot: Slot, look: impl FnOnce(&Interests) -> R) -> Option<R> {
-        self.shard(slot).lock().get(&slot).map(look)
+    pub(crate) fn inspect<R>(
+        &self,
+        slot: Slot,
+        inspect: impl FnOnce(&Interests) -> R,
+    ) -> Option<R> {
+        self.shard(slot).lock().get(&slot).map(inspect)
     }
 
     /// The slots whose interests satisfy `predicate`.
-    pub(crate) fn slots_where(&self, holds: impl Fn(&Interests) -> bool) -> Vec<Slot> {
+    pub(crate) fn slots_where(&self, predicate: impl Fn(&Interests) -> bool) -> Vec<Slot> {
         let shards = self.shards.iter().map(|shard| shard.lock());
         shards
             .flat_map(|shard| {
-                let found = shard.iter().filter(|(_, interests)| holds(interests));
+                let found = shard.iter().filter(|(_, interests)| predicate(interests));
                 found.map(|(slot, _)| *slot).collect::<Vec<_>>()
             })
             .collect()
     }
 
     /// Visits all interests, one shard at a time.
-    pub(crate) fn look_at_all(&self, mut look: impl FnMut(&Interests)) {
+    pub(crate) fn inspect_all(&self, mut inspect: impl FnMut(&Interests)) {
         for shard in &self.shards {
-            shard.lock().values().for_each(&mut look);
+            shard.lock().values().for_each(&mut inspect);
         }
     }
 
@@ -136,7 +140,7 @@ impl Watches {
         self.ready.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn ready_fewer(&self, count: usize) {
+    pub(crate) fn decrement_ready(&self, count: usize) {
         if count > 0 {
             self.ready.fetch_sub(count, Ordering::Relaxed);
         }
@@ -161,7 +165,7 @@ impl Watches {
             stale: AtomicBool::new(false),
         });
         self.change(key.slot, |interests| {
-            interests.watched.insert(watched.place(), Arc::clone(&watched));
+            interests.watched.insert(watched.map_key(), Arc::clone(&watched));
             1
         });
         Watch { watches: Arc::clone(self), slot: key.slot, watched }
@@ -187,26 +191,26 @@ impl Watches {
     #[inline]
     pub(crate) fn changed(&self, slot: Slot, db: DbIndex, key: &[u8], actor: u64) {
         if self.count.load(Ordering::Relaxed) != 0 {
-            self.look_closer(slot, db, key, actor);
+            self.changed_slow(slot, db, key, actor);
         }
     }
 
     #[inline(never)]
-    fn look_closer(&self, slot: Slot, db: DbIndex, key: &[u8], actor: u64) {
+    fn changed_slow(&self, slot: Slot, db: DbIndex, key: &[u8], actor: u64) {
         if self.any_in(slot) {
-            self.note(slot, db, key);
+            self.signal_key(slot, db, key);
         }
-        self.ears.changed(slot, db, key, actor);
+        self.listeners.changed(slot, db, key, actor);
     }
 
     #[cold]
-    fn note(&self, slot: Slot, db: DbIndex, key: &[u8]) {
+    fn signal_key(&self, slot: Slot, db: DbIndex, key: &[u8]) {
         let mut shard = self.shard(slot).lock();
         let Some(interests) = shard.get_mut(&slot) else { return };
         if !interests.watched.is_empty() {
             let key: Arc<[u8]> = key.into();
-            let alike = (db, key.clone(), 0)..=(db, key, u64::MAX);
-            for (_, watched) in interests.watched.range(alike) {
+            let same_key = (db, key.clone(), 0)..=(db, key, u64::MAX);
+            for (_, watched) in interests.watched.range(same_key) {
                 if !watched.stale.swap(false, Ordering::Relaxed) {
                     watched.dirty.store(true, Ordering::Release);
                 }
@@ -225,20 +229,21 @@ impl Watches {
     pub(crate) fn exchanged(
         &self,
         slot: Slot,
-        mut judge: impl FnMut(DbIndex, &[u8], bool) -> Option<Exchange>,
+        mut classify: impl FnMut(DbIndex, &[u8], bool) -> Option<Exchange>,
     ) {
         let mut shard = self.shard(slot).lock();
         let Some(interests) = shard.get_mut(&slot) else { return };
         for watched in interests.watched.values() {
             let was_stale = watched.stale.load(Ordering::Relaxed);
-            match judge(watched.db, &watched.key, was_stale) {
+            match classify(watched.db, &watched.key, was_stale) {
                 None => {}
                 Some(Exchange::Changed) => watched.dirty.store(true, Ordering::Release),
-                Some(becomes) => watched.stale.store(becomes == Exchange::Stale, Ordering::Relaxed),
+                Some(effect) => watched.stale.store(effect == Exchange::Stale, Ordering::Relaxed),
             }
         }
         let awaited = interests.awaited.keys();
-        let awaited = awaited.filter(|(db, key)| judge(*db, key, false) == Some(Exchange::Changed));
+        let awaited =
+            awaited.filter(|(db, key)| classify(*db, key, false) == Some(Exchange::Changed));
         let awaited: Vec<(DbIndex, Box<[u8]>)> =
             awaited.map(|(db, key)| (db, key.into())).collect();
         for (db, key) in awaited {
@@ -250,7 +255,7 @@ impl Watches {
 
     fn remove(&self, slot: Slot, watched: &Arc<Watched>) {
         self.change(slot, |interests| {
-            let removed = interests.watched.remove(&watched.place());
+            let removed = interests.watched.remove(&watched.map_key());
             -isize::from(removed.is_some())
         });
     }

@@ -23,7 +23,7 @@ const fn counter(name: &'static str, metric: &'static str, help: &'static str) -
 }
 
 impl Field {
-    const fn by(mut self, divisor: f64) -> Field {
+    const fn divided_by(mut self, divisor: f64) -> Field {
         self.divisor = divisor;
         self
     }
@@ -154,7 +154,7 @@ pub(crate) static FIELDS: &[Field] = &[
     gauge("pubsub_channels", "redis_pubsub_channels", "Channels with subscribers."),
     gauge("pubsub_patterns", "redis_pubsub_patterns", "Patterns with subscribers."),
     gauge("pubsubshard_channels", "redis_pubsubshard_channels", "Shard channels with subscribers."),
-    gauge("latest_fork_usec", "redis_latest_fork_seconds", "Duration of the last fork.").by(1e6),
+    gauge("latest_fork_usec", "redis_latest_fork_seconds", "Duration of the last fork.").divided_by(1e6),
     gauge("migrate_cached_sockets", "redis_migrate_cached_sockets_total", "Connections cached for MIGRATE."),
     gauge("slave_expires_tracked_keys", "redis_slave_expires_tracked_keys", "Keys with a TTL that clients wrote to a replica."),
     gauge("active_defrag_hits", "redis_defrag_hits", "Values moved by defragmentation."),
@@ -212,7 +212,7 @@ pub(crate) static FIELDS: &[Field] = &[
     gauge("io_threads", "redis_config_io_threads", "Threads that serve clients."),
     gauge("slowlog_length", "redis_slowlog_length", "Entries in the slow log."),
     gauge("slowlog_last_id", "redis_slowlog_last_id", "ID of the latest slow log entry."),
-    gauge("slowlog_last_usec", "redis_last_slow_execution_duration_seconds", "Duration of the latest command in the slow log.").by(1e6),
+    gauge("slowlog_last_usec", "redis_last_slow_execution_duration_seconds", "Duration of the latest command in the slow log.").divided_by(1e6),
     gauge("slowlog_length", "redis_commandlog_slow_length", "Entries in the slow command log."),
     gauge("commandlog_large_request_length", "redis_commandlog_large_request_length", "Entries in the large request log."),
     gauge("commandlog_large_reply_length", "redis_commandlog_large_reply_length", "Entries in the large reply log."),
@@ -233,7 +233,7 @@ pub(crate) static FIELDS: &[Field] = &[
     // Slotward's own.
     gauge("slotward_in_sync_replicas", "slotward_in_sync_replicas", "Replicas of this master that are eligible for promotion."),
     gauge("slotward_tls_certificate_expires", "slotward_tls_certificate_end_timestamp_seconds", "Earliest expiry time of the TLS certificates."),
-    gauge("slotward_lease_left_ms", "slotward_lease_left_seconds", "Time until the master's lease expires unless renewed.").by(1e3),
+    gauge("slotward_lease_left_ms", "slotward_lease_left_seconds", "Time until the master's lease expires unless renewed.").divided_by(1e3),
     gauge("slotward_slot_moves", "slotward_slot_moves", "Slot moves in progress that involve this node's shard."),
     gauge("slotward_slot_move_age_seconds", "slotward_slot_move_age_seconds", "Age of the shard's oldest slot move in progress; 0 if there is none."),
 ];

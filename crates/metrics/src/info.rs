@@ -34,7 +34,7 @@ impl<'t> Info<'t> {
     }
 
     /// Iterates over the fields whose names start with `prefix`, with the prefix stripped.
-    pub(crate) fn beginning<'a>(
+    pub(crate) fn with_prefix<'a>(
         &'a self,
         prefix: &'a str,
     ) -> impl Iterator<Item = (&'t str, &'t str)> + 'a {

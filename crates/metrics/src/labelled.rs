@@ -64,7 +64,7 @@ metrics! {
     DB_KEYS_EXPIRING = gauge("redis_db_keys_expiring", &["db"], "Keys with a TTL.");
     DB_AVG_TTL = gauge(
         "redis_db_avg_ttl_seconds", &["db"], "Average remaining TTL of keys that have one.");
-    DB_KEYS_WITH_ENDING_FIELDS = gauge(
+    DB_KEYS_WITH_EXPIRING_FIELDS = gauge(
         "redis_db_keys_with_expiring_items", &["db"], "Hashes with field TTLs.");
     COMMANDS = counter("redis_commands_total", &["cmd"], "Calls per command.");
     COMMANDS_DURATION = counter(

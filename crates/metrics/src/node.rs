@@ -10,20 +10,20 @@ use crate::text::Exposition;
 /// Histogram bucket bounds in microseconds: those of `LATENCY HISTOGRAM` up to one second. Every
 /// command exports all buckets, so histograms can be summed across commands and subtracted over
 /// time.
-const BOUNDS: &[u64] = &[
+const BUCKET_BOUNDS: &[u64] = &[
     1, 2, 4, 8, 16, 33, 66, 132, 264, 528, 1056, 2113, 4227, 8454, 16_908, 33_816, 67_633, 135_266,
     270_532, 541_065, 1_082_130,
 ];
 
 /// Errors exported as 0 before they occur: a counter that first appears with the value 1 shows no
 /// increase.
-const ERRORS_SHOWN: &[&str] = &["CLUSTERDOWN", "MISCONF", "NOREPLICAS", "OOM"];
+const ALWAYS_EXPORTED_ERRORS: &[&str] = &["CLUSTERDOWN", "MISCONF", "NOREPLICAS", "OOM"];
 
 /// Renders the metrics of an unreachable server.
-pub fn unreachable(why: &str) -> String {
+pub fn unreachable(reason: &str) -> String {
     let mut out = Exposition::default();
     out.add(&metrics::UP, &[], 0.0);
-    out.add(&metrics::SCRAPE_ERROR, &[why], 1.0);
+    out.add(&metrics::SCRAPE_ERROR, &[reason], 1.0);
     out.render()
 }
 
@@ -38,7 +38,7 @@ pub fn node(text: &str, now_s: f64) -> Exposition {
             out.add(&field.metric, &[], value / field.divisor);
         }
     }
-    about(&info, now_s, &mut out);
+    instance_info(&info, now_s, &mut out);
     replication(&info, &mut out);
     databases(&info, &mut out);
     commands(&info, &mut out);
@@ -48,7 +48,7 @@ pub fn node(text: &str, now_s: f64) -> Exposition {
     out
 }
 
-fn about(info: &Info<'_>, now_s: f64, out: &mut Exposition) {
+fn instance_info(info: &Info<'_>, now_s: f64, out: &mut Exposition) {
     let labels: Vec<&str> = metrics::INSTANCE.iter().map(|name| info.text(name)).collect();
     out.add(&metrics::INSTANCE_INFO, &labels, 1.0);
     if let Some(uptime) = info.number("uptime_in_seconds") {
@@ -83,7 +83,7 @@ fn replication(info: &Info<'_>, out: &mut Exposition) {
         }
     }
     let end = info.number("master_repl_offset");
-    for (index, replica) in info.beginning("slave") {
+    for (index, replica) in info.with_prefix("slave") {
         if index.parse::<u32>().is_err() {
             continue;
         }
@@ -104,22 +104,23 @@ fn replication(info: &Info<'_>, out: &mut Exposition) {
 
 fn databases(info: &Info<'_>, out: &mut Exposition) {
     let count = info.number("databases").unwrap_or(0.0) as u32;
-    let is_full = |index: &str| index.parse::<u32>().is_ok();
-    let full: Vec<(&str, &str)> = info.beginning("db").filter(|(at, _)| is_full(at)).collect();
-    for (index, counts) in &full {
+    let is_db_index = |index: &str| index.parse::<u32>().is_ok();
+    let non_empty: Vec<(&str, &str)> =
+        info.with_prefix("db").filter(|(at, _)| is_db_index(at)).collect();
+    for (index, counts) in &non_empty {
         let name = format!("db{index}");
         for (metric, field, divisor) in [
             (&metrics::DB_KEYS, "keys", 1.0),
             (&metrics::DB_KEYS_EXPIRING, "expires", 1.0),
             (&metrics::DB_AVG_TTL, "avg_ttl", 1e3),
-            (&metrics::DB_KEYS_WITH_ENDING_FIELDS, "subexpiry", 1.0),
+            (&metrics::DB_KEYS_WITH_EXPIRING_FIELDS, "subexpiry", 1.0),
         ] {
             if let Some(value) = subfield(counts, field).and_then(number) {
                 out.add(metric, &[&name], value / divisor);
             }
         }
     }
-    let is_empty = |index: &String| !full.iter().any(|(known, _)| known == index);
+    let is_empty = |index: &String| !non_empty.iter().any(|(known, _)| known == index);
     for index in (0..count).map(|index| index.to_string()).filter(is_empty) {
         let name = format!("db{index}");
         out.add(&metrics::DB_KEYS, &[&name], 0.0);
@@ -128,7 +129,7 @@ fn databases(info: &Info<'_>, out: &mut Exposition) {
 }
 
 fn commands(info: &Info<'_>, out: &mut Exposition) {
-    for (command, counts) in info.beginning("cmdstat_") {
+    for (command, counts) in info.with_prefix("cmdstat_") {
         let number = |name| subfield(counts, name).and_then(number).unwrap_or(0.0);
         let (calls, micros) = (number("calls"), number("usec"));
         out.add(&metrics::COMMANDS, &[command], calls);
@@ -138,8 +139,10 @@ fn commands(info: &Info<'_>, out: &mut Exposition) {
         if let Some(steps) = info.get(&format!("latency_histogram_{command}")) {
             histogram(command, steps, micros, out);
         }
-        let Some(told) = info.get(&format!("latency_percentiles_usec_{command}")) else { continue };
-        let percentiles: Vec<(&str, f64)> = told
+        let Some(reported) = info.get(&format!("latency_percentiles_usec_{command}")) else {
+            continue;
+        };
+        let percentiles: Vec<(&str, f64)> = reported
             .split(',')
             .filter_map(|part| part.strip_prefix('p')?.split_once('='))
             .filter_map(|(percent, micros)| Some((percent, micros.parse().ok()?)))
@@ -147,7 +150,7 @@ fn commands(info: &Info<'_>, out: &mut Exposition) {
         let metric = &metrics::LATENCY_PERCENTILES;
         out.add_distribution(metric, command, &percentiles, (micros, calls));
     }
-    for (event, last) in info.beginning("latency_spike_") {
+    for (event, last) in info.with_prefix("latency_spike_") {
         let number = |name| subfield(last, name).and_then(number).unwrap_or(0.0);
         out.add(&metrics::LATENCY_SPIKE_LAST, &[event], number("at"));
         out.add(&metrics::LATENCY_SPIKE_DURATION, &[event], number("ms") / 1e3);
@@ -163,8 +166,8 @@ fn histogram(command: &str, steps: &str, micros: f64, out: &mut Exposition) {
         .filter_map(|(bound, count)| Some((bound.parse::<u64>().ok()?, count.parse::<f64>().ok()?)))
         .peekable();
     let mut reached = 0.0;
-    let mut buckets = Vec::with_capacity(BOUNDS.len() + 1);
-    for bound in BOUNDS {
+    let mut buckets = Vec::with_capacity(BUCKET_BOUNDS.len() + 1);
+    for bound in BUCKET_BOUNDS {
         while let Some((_, count)) = steps.next_if(|(at, _)| at <= bound) {
             reached = count;
         }
@@ -178,7 +181,7 @@ fn histogram(command: &str, steps: &str, micros: f64, out: &mut Exposition) {
 }
 
 fn errors(info: &Info<'_>, out: &mut Exposition) {
-    for (error, count) in info.beginning("errorstat_") {
+    for (error, count) in info.with_prefix("errorstat_") {
         let count = subfield(count, "count").and_then(number).unwrap_or(0.0);
         out.add(&metrics::ERRORS, &[error], count);
     }
@@ -186,7 +189,7 @@ fn errors(info: &Info<'_>, out: &mut Exposition) {
     if info.get("total_error_replies").is_none() {
         return;
     }
-    for error in ERRORS_SHOWN {
+    for error in ALWAYS_EXPORTED_ERRORS {
         if info.get(&format!("errorstat_{error}")).is_none() {
             out.add(&metrics::ERRORS, &[error], 0.0);
         }
@@ -214,7 +217,7 @@ fn settings(info: &Info<'_>, out: &mut Exposition) {
 /// Exports every numeric cluster field as a metric named after the field.
 fn cluster(info: &Info<'_>, out: &mut Exposition) {
     const HELP: &str = "A field of CLUSTER INFO, or of the cluster section of INFO.";
-    for (name, value) in info.beginning("cluster_") {
+    for (name, value) in info.with_prefix("cluster_") {
         let field = format!("cluster_{name}");
         let has_row = FIELDS.iter().any(|row| row.name == field);
         if let Some(value) = number(value).filter(|_| !has_row) {
@@ -256,12 +259,12 @@ mod tests {
     }
 
     #[test]
-    fn a_histogram_has_all_bounds_and_what_lies_beyond_them() {
+    fn a_histogram_has_all_buckets_including_inf() {
         let info = "cmdstat_get:calls=10,usec=500,usec_per_call=50.00,rejected_calls=0,failed_calls=1\n\
                     latency_histogram_get:16=4,33=6,2164260=10\n\
                     latency_percentiles_usec_get:p50=16.000,p99.9=2000000.000";
         let buckets = lines(info, "latencies_usec_bucket");
-        assert_eq!(buckets.len(), BOUNDS.len() + 1);
+        assert_eq!(buckets.len(), BUCKET_BOUNDS.len() + 1);
         for (bound, count) in [("8", 0), ("16", 4), ("33", 6), ("1082130", 6), ("+Inf", 10)] {
             let want = format!(
                 "redis_commands_latencies_usec_bucket{{cmd=\"get\",le=\"{bound}\"}} {count}"
@@ -280,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_and_its_master_tell_of_the_link() {
+    fn replica_and_master_report_the_link() {
         let replica = "role:slave\nmaster_host:a\nmaster_port:7\nmaster_link_status:down\n\
                        slave_repl_offset:5\nslave_read_only:1";
         let of = "master_host=\"a\",master_port=\"7\"";
@@ -296,13 +299,13 @@ mod tests {
     }
 
     #[test]
-    fn empty_databases_and_errors_that_matter_are_told_from_the_start() {
+    fn empty_databases_and_important_errors_are_exported_as_zero() {
         let info = "total_error_replies:4\ndatabases:3\ndb1:keys=2,expires=1,avg_ttl=1500,subexpiry=0\nerrorstat_OOM:count=4";
         let keys: Vec<String> = lines(info, "db_keys{");
         assert_eq!(keys.len(), 3, "{keys:?}");
         assert_eq!(lines(info, "avg_ttl"), ["redis_db_avg_ttl_seconds{db=\"db1\"} 1.5"]);
         let errors = lines(info, "errors_total");
-        assert_eq!(errors.len(), ERRORS_SHOWN.len(), "{errors:?}");
+        assert_eq!(errors.len(), ALWAYS_EXPORTED_ERRORS.len(), "{errors:?}");
         assert!(errors.contains(&"redis_errors_total{err=\"OOM\"} 4".to_owned()));
     }
 

@@ -34,7 +34,7 @@ metrics! {
     MASTER_EPOCH = gauge(
         "redis_sentinel_master_config_epoch", MASTER, "Configuration epoch; increases with every failover.");
     /// Time since the master last responded.
-    MASTER_SILENCE = gauge(
+    MASTER_LAST_OK_PING = gauge(
         "redis_sentinel_master_last_ok_ping_reply_seconds", MASTER,
         "Seconds since a master last responded.");
     /// The master's status.
@@ -42,7 +42,7 @@ metrics! {
         "redis_sentinel_master_status", &["master_name", "master_address", "master_status"],
         "A master's status as seen by this sentinel; always 1.");
     /// Alias of [`MASTER_STATUS`] that some dashboards use.
-    MASTER_STATUS_TOO = gauge(
+    MASTER_STATUS_ALIAS = gauge(
         "redis_master_status", &["master_name", "master_address", "master_status"],
         "Alias of redis_sentinel_master_status.");
     /// Whether a failover is possible.
@@ -121,7 +121,7 @@ impl Master<'_> {
         for (metric, field, divisor) in [
             (&MASTER_SLAVES, "num-slaves", 1.0),
             (&MASTER_EPOCH, "config-epoch", 1.0),
-            (&MASTER_SILENCE, "last-ok-ping-reply", 1e3),
+            (&MASTER_LAST_OK_PING, "last-ok-ping-reply", 1e3),
             (&SETTING_QUORUM, "quorum", 1.0),
             (&SETTING_TIMEOUT, "failover-timeout", 1.0),
             (&SETTING_SYNCS, "parallel-syncs", 1.0),
@@ -143,7 +143,7 @@ impl Master<'_> {
             (_, true) => "sdown",
             _ => "ok",
         };
-        for metric in [&MASTER_STATUS, &MASTER_STATUS_TOO] {
+        for metric in [&MASTER_STATUS, &MASTER_STATUS_ALIAS] {
             out.add(metric, &[name, &address, status], 1.0);
         }
         let (Ok(message) | Err(message)) = self.quorum;
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_master_is_told_with_its_name_and_address() {
+    fn a_master_is_labelled_with_its_name_and_address() {
         let fields = [
             ("name", "m"),
             ("ip", "h"),

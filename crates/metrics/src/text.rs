@@ -23,7 +23,7 @@ pub enum Kind {
 
 impl Kind {
     /// The name used in the `TYPE` line.
-    pub fn word(self) -> &'static str {
+    pub fn as_str(self) -> &'static str {
         match self {
             Kind::Gauge => "gauge",
             Kind::Counter => "counter",
@@ -119,7 +119,7 @@ impl Exposition {
         let bytes = self.0.iter().map(|(name, family)| 2 * name.len() + family.samples.len() + 96);
         let mut out = String::with_capacity(bytes.sum());
         for (name, family) in &self.0 {
-            let (kind, help) = (family.kind.word(), family.help);
+            let (kind, help) = (family.kind.as_str(), family.help);
             let _infallible = write!(out, "# HELP {name} {help}\n# TYPE {name} {kind}\n");
             out.push_str(&family.samples);
         }
@@ -163,7 +163,7 @@ mod tests {
         Metric { name: "a_keys", kind: Kind::Gauge, labels: &["db", "of"], help: "Keys." };
 
     #[test]
-    fn samples_stand_together_and_labels_are_text() {
+    fn samples_are_grouped_and_labels_are_escaped() {
         let mut all = Exposition::default();
         all.add(&KEYS, &["db0", "x"], 3.0);
         all.add_unlisted("a_first".to_owned(), "First.", 0.5);

@@ -22,7 +22,7 @@ fn the_page_is_fresh() {
     let mut page = INTRODUCTION.to_owned();
     for metric in slotward_metrics::all() {
         let labels: Vec<String> = metric.labels.iter().map(|label| format!("`{label}`")).collect();
-        let (kind, labels) = (metric.kind.word(), labels.join(" "));
+        let (kind, labels) = (metric.kind.as_str(), labels.join(" "));
         writeln!(page, "| `{}` | {kind} | {labels} | {} |", metric.name, metric.help).unwrap();
     }
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/metrics.md");

@@ -44,7 +44,7 @@ pub trait Disk: Send + Sync {
     ///
     /// # Errors
     /// Any I/O error.
-    fn sync_names(&self) -> io::Result<()>;
+    fn sync_dir(&self) -> io::Result<()>;
 }
 
 /// A file open for appending. Writes may be short.
@@ -60,7 +60,7 @@ pub trait FileSink: Write + Send {
     ///
     /// # Errors
     /// Any I/O error.
-    fn cut(&mut self, bytes: u64) -> io::Result<()>;
+    fn truncate(&mut self, bytes: u64) -> io::Result<()>;
 }
 
 /// A file open for reading.

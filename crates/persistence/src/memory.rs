@@ -220,7 +220,7 @@ impl Disk for MemoryDisk {
         Ok(self.state().names.keys().cloned().collect())
     }
 
-    fn sync_names(&self) -> io::Result<()> {
+    fn sync_dir(&self) -> io::Result<()> {
         let mut state = self.state();
         state.call()?;
         state.unsynced.clear();
@@ -264,7 +264,7 @@ impl FileSink for MemoryFile {
         Ok(())
     }
 
-    fn cut(&mut self, bytes: u64) -> io::Result<()> {
+    fn truncate(&mut self, bytes: u64) -> io::Result<()> {
         let mut state = self.disk.state();
         state.call()?;
         let len = usize::try_from(bytes).map_err(|_| io::ErrorKind::InvalidInput)?;
@@ -299,14 +299,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_synced_survives_and_the_rest_may_not() {
+    fn only_synced_data_is_sure_to_survive() {
         let (mut whole, mut nothing, mut torn) = (0, 0, 0);
         for seed in 0..200 {
             let disk = MemoryDisk::new();
             let mut file = disk.create("log").unwrap();
             file.write_all(b"safe").unwrap();
             file.sync().unwrap();
-            disk.sync_names().unwrap();
+            disk.sync_dir().unwrap();
             file.write_all(b" and not").unwrap();
             disk.crash(seed);
             let after = disk.get("log").unwrap();
@@ -324,7 +324,7 @@ mod tests {
     fn a_sync_after_a_failed_one_does_not_help() {
         let disk = MemoryDisk::new();
         let mut file = disk.create("log").unwrap();
-        disk.sync_names().unwrap();
+        disk.sync_dir().unwrap();
         file.write_all(b"lost").unwrap();
         disk.fail(disk.calls(), Fault::Error(io::ErrorKind::Other));
         assert!(file.sync().is_err());

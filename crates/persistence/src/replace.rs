@@ -44,7 +44,7 @@ impl Replacement {
             self.remove();
             return Err(error);
         }
-        self.disk.sync_names()
+        self.disk.sync_dir()
     }
 
     fn remove(&self) {
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_fails_one_of_the_two_remains() {
+    fn any_failure_leaves_the_old_or_new_file() {
         let disk = with_old_file();
         replace(&disk).unwrap();
         let calls = disk.calls();
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_at_any_moment_leaves_one_of_the_two() {
+    fn any_crash_leaves_the_old_or_new_file() {
         for halted in 0..8 {
             for seed in 0..20 {
                 let disk = with_old_file();

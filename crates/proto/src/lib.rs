@@ -60,8 +60,8 @@ pub fn decode_topology(bytes: &[u8]) -> Result<slotward_topology::Topology, Inva
 }
 
 /// Unwraps a required field.
-fn required<T>(part: Option<T>, name: &'static str) -> Result<T, InvalidMessage> {
-    part.ok_or(InvalidMessage::Missing(name))
+fn required<T>(field: Option<T>, name: &'static str) -> Result<T, InvalidMessage> {
+    field.ok_or(InvalidMessage::Missing(name))
 }
 
 fn node_id(bytes: &[u8]) -> Result<NodeId, InvalidMessage> {

@@ -16,7 +16,7 @@ pub enum FromNode {
     /// The first message: identifies the node.
     Open(Member),
     /// Any later message.
-    Says(ours::ToSentinel),
+    Protocol(ours::ToSentinel),
 }
 
 /// A message from a sentinel on a node's stream.
@@ -25,24 +25,24 @@ pub enum FromSentinel {
     /// The first message: identifies the sentinel.
     Welcome(ours::SentinelId),
     /// Any later message except a topology patch.
-    Says(ours::ToNode),
+    Protocol(ours::ToNode),
     /// A delta against the previous topology on this stream.
-    Changes(Box<TopologyPatch>),
+    Patch(Box<TopologyPatch>),
 }
 
 impl FromSentinel {
     /// Converts this to a state machine message, and updates `known`, the stream's last topology.
     /// Returns `None` for a welcome, or for a patch with a different base.
-    pub fn said(self, known: &mut Arc<Topology>) -> Option<ours::ToNode> {
-        let said = match self {
-            FromSentinel::Says(said) => said,
-            FromSentinel::Changes(patch) => ours::ToNode::Topology(Arc::new(patch.apply(known)?)),
+    pub fn resolve(self, known: &mut Arc<Topology>) -> Option<ours::ToNode> {
+        let message = match self {
+            FromSentinel::Protocol(message) => message,
+            FromSentinel::Patch(patch) => ours::ToNode::Topology(Arc::new(patch.apply(known)?)),
             FromSentinel::Welcome(_) => return None,
         };
-        if let ours::ToNode::Topology(told) = &said {
-            *known = Arc::clone(told);
+        if let ours::ToNode::Topology(topology) = &message {
+            *known = Arc::clone(topology);
         }
-        Some(said)
+        Some(message)
     }
 }
 
@@ -51,9 +51,13 @@ impl From<&FromNode> for wire::NodeMessage {
         use wire::node_message::Message as M;
         let message = match message {
             FromNode::Open(member) => M::Open((*member).into()),
-            FromNode::Says(ours::ToSentinel::Heartbeat(beat)) => M::Heartbeat(beat.into()),
-            FromNode::Says(ours::ToSentinel::Prepared(prepared)) => M::Prepared((*prepared).into()),
-            FromNode::Says(ours::ToSentinel::Failover(request)) => M::Failover((*request).into()),
+            FromNode::Protocol(ours::ToSentinel::Heartbeat(beat)) => M::Heartbeat(beat.into()),
+            FromNode::Protocol(ours::ToSentinel::Prepared(prepared)) => {
+                M::Prepared((*prepared).into())
+            }
+            FromNode::Protocol(ours::ToSentinel::Failover(request)) => {
+                M::Failover((*request).into())
+            }
         };
         wire::NodeMessage { message: Some(message), round_trip_ms: 0, auth: None }
     }
@@ -66,11 +70,13 @@ impl TryFrom<wire::NodeMessage> for FromNode {
         use wire::node_message::Message as M;
         Ok(match required(message.message, "the message")? {
             M::Open(member) => FromNode::Open(member.try_into()?),
-            M::Heartbeat(beat) => FromNode::Says(ours::ToSentinel::Heartbeat(beat.try_into()?)),
+            M::Heartbeat(beat) => FromNode::Protocol(ours::ToSentinel::Heartbeat(beat.try_into()?)),
             M::Prepared(prepared) => {
-                FromNode::Says(ours::ToSentinel::Prepared(prepared.try_into()?))
+                FromNode::Protocol(ours::ToSentinel::Prepared(prepared.try_into()?))
             }
-            M::Failover(request) => FromNode::Says(ours::ToSentinel::Failover(request.try_into()?)),
+            M::Failover(request) => {
+                FromNode::Protocol(ours::ToSentinel::Failover(request.try_into()?))
+            }
         })
     }
 }
@@ -80,18 +86,20 @@ impl From<&FromSentinel> for wire::SentinelMessage {
         use wire::sentinel_message::Message as M;
         let message = match message {
             FromSentinel::Welcome(id) => M::Welcome(wire::Welcome { sentinel: id.0 }),
-            FromSentinel::Changes(patch) => M::TopologyPatch(wire::TopologyPatch {
+            FromSentinel::Patch(patch) => M::TopologyPatch(wire::TopologyPatch {
                 base: patch.base,
                 changed: Some((&patch.changed).into()),
                 gone_nodes: patch.gone_nodes.iter().map(|node| id_bytes(*node)).collect(),
                 gone_shards: patch.gone_shards.iter().map(|shard| shard.0).collect(),
             }),
-            FromSentinel::Says(ours::ToNode::Ack(ack)) => M::Ack((*ack).into()),
-            FromSentinel::Says(ours::ToNode::Topology(topology)) => {
+            FromSentinel::Protocol(ours::ToNode::Ack(ack)) => M::Ack((*ack).into()),
+            FromSentinel::Protocol(ours::ToNode::Topology(topology)) => {
                 M::Topology(topology.as_ref().into())
             }
-            FromSentinel::Says(ours::ToNode::Health(health)) => M::Health(health.as_ref().into()),
-            FromSentinel::Says(ours::ToNode::Prepare(prepare)) => M::Prepare((*prepare).into()),
+            FromSentinel::Protocol(ours::ToNode::Health(health)) => {
+                M::Health(health.as_ref().into())
+            }
+            FromSentinel::Protocol(ours::ToNode::Prepare(prepare)) => M::Prepare((*prepare).into()),
         };
         wire::SentinelMessage { message: Some(message) }
     }
@@ -102,13 +110,13 @@ impl TryFrom<wire::SentinelMessage> for FromSentinel {
 
     fn try_from(message: wire::SentinelMessage) -> Result<Self, InvalidMessage> {
         use wire::sentinel_message::Message as M;
-        Ok(FromSentinel::Says(match required(message.message, "the message")? {
+        Ok(FromSentinel::Protocol(match required(message.message, "the message")? {
             M::Welcome(welcome) => {
                 return Ok(FromSentinel::Welcome(ours::SentinelId(welcome.sentinel)));
             }
             M::TopologyPatch(patch) => {
                 let gone = patch.gone_nodes.iter().map(|node| node_id(node));
-                return Ok(FromSentinel::Changes(Box::new(TopologyPatch {
+                return Ok(FromSentinel::Patch(Box::new(TopologyPatch {
                     base: patch.base,
                     changed: required(patch.changed, "the patch's topology")?.try_into()?,
                     gone_nodes: gone.collect::<Result<_, _>>()?,

@@ -9,8 +9,8 @@ use slotward_failover::{
     ToSentinel, Vote,
 };
 use slotward_topology::{
-    Arrival, Common, CommonKind, Cut, ForClients, FormerMaster, Health, InSyncSet, Liveness,
-    Member, Move, MoveId, Moves, Node, NodeHealth, NodeKind, Phase, Places, Released, Shard,
+    Arrival, ClientEndpoints, Common, CommonKind, Cut, FormerMaster, Health, InSyncSet, Liveness,
+    Member, Move, MoveId, Moves, Node, NodeHealth, NodeKind, Phase, Released, Shard, ShardHints,
     ShardId, SlotRanges, Takeover, Timing, Topology, Unmanaged,
 };
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplId, ReplOffset};
@@ -38,12 +38,12 @@ fn slots() -> SlotRanges {
 }
 
 /// Encodes and decodes, as a connection does.
-fn travel<W: Message + Default>(message: W) -> W {
+fn round_trip<W: Message + Default>(message: W) -> W {
     W::decode(message.encode_to_vec().as_slice()).unwrap()
 }
 
-fn for_clients() -> ForClients {
-    ForClients {
+fn for_clients() -> ClientEndpoints {
+    ClientEndpoints {
         hostname: "n.example".into(),
         ipv4: "192.0.2.1".into(),
         ipv6: "::1".into(),
@@ -91,7 +91,7 @@ fn topology() -> Topology {
     let master = FormerMaster { member: member(2), host: "m".into(), port: 1, tls_port: 2 };
     let left = Released { epoch: EPOCH, master: Some(master) };
     Topology {
-        places: Places::default(),
+        places: ShardHints::default(),
         version: 77,
         nodes: [node(1, NodeKind::Cluster), node(2, plain)].map(|node| (node.id, node)).into(),
         shards: [(SHARD, shard)].into(),
@@ -117,7 +117,7 @@ fn topology() -> Topology {
 }
 
 #[test]
-fn entries_travel() {
+fn entries_round_trip() {
     let registration = Registration {
         member: member(1),
         host: "h".into(),
@@ -210,12 +210,12 @@ fn entries_travel() {
         Entry::SetCommon { kind: CommonKind::Settings, version: 0, payload: vec![1] },
         Entry::SetCommon { kind: CommonKind::Indexes, version: 1, payload: vec![2] },
     ] {
-        assert_eq!(travel(wire::Entry::from(&entry)).try_into(), Ok(entry));
+        assert_eq!(round_trip(wire::Entry::from(&entry)).try_into(), Ok(entry));
     }
 }
 
 #[test]
-fn outcomes_travel() {
+fn outcomes_round_trip() {
     let address = Rejected::UnknownAddress { host: "h".into(), port: 7 };
     for outcome in [
         Outcome::Applied,
@@ -235,12 +235,12 @@ fn outcomes_travel() {
         Outcome::Rejected(Rejected::UnknownMove(MoveId(3))),
         Outcome::Rejected(Rejected::StaleCommon { kind: CommonKind::Users, version: 3 }),
     ] {
-        assert_eq!(travel(wire::ProposeReply::from(&outcome)).try_into(), Ok(outcome));
+        assert_eq!(round_trip(wire::ProposeReply::from(&outcome)).try_into(), Ok(outcome));
     }
 }
 
 #[test]
-fn what_nodes_say_travels() {
+fn node_messages_round_trip() {
     let history = History { epoch: EPOCH, offset: ReplOffset(u64::MAX) };
     let heartbeat = |role, link, shard| {
         ToSentinel::Heartbeat(Heartbeat {
@@ -275,21 +275,21 @@ fn what_nodes_say_travels() {
         |to, mode| ToSentinel::Failover(FailoverRequest { shard: SHARD, epoch: EPOCH, to, mode });
     for message in [
         FromNode::Open(member(1)),
-        FromNode::Says(heartbeat(NodeRole::Unassigned, LinkState::None, None)),
-        FromNode::Says(heartbeat(NodeRole::Master, LinkState::Down, Some(ShardId(0)))),
-        FromNode::Says(heartbeat(NodeRole::Replica, LinkState::Syncing, Some(SHARD))),
-        FromNode::Says(heartbeat(NodeRole::Halted, LinkState::Up, Some(SHARD))),
-        FromNode::Says(heartbeat(NodeRole::Halted, LinkState::Gone, Some(SHARD))),
-        FromNode::Says(ToSentinel::Prepared(prepared)),
-        FromNode::Says(request(None, FailoverMode::HandOver)),
-        FromNode::Says(request(Some(id(2)), FailoverMode::Force)),
+        FromNode::Protocol(heartbeat(NodeRole::Unassigned, LinkState::None, None)),
+        FromNode::Protocol(heartbeat(NodeRole::Master, LinkState::Down, Some(ShardId(0)))),
+        FromNode::Protocol(heartbeat(NodeRole::Replica, LinkState::Syncing, Some(SHARD))),
+        FromNode::Protocol(heartbeat(NodeRole::Halted, LinkState::Up, Some(SHARD))),
+        FromNode::Protocol(heartbeat(NodeRole::Halted, LinkState::Gone, Some(SHARD))),
+        FromNode::Protocol(ToSentinel::Prepared(prepared)),
+        FromNode::Protocol(request(None, FailoverMode::HandOver)),
+        FromNode::Protocol(request(Some(id(2)), FailoverMode::Force)),
     ] {
-        assert_eq!(travel(wire::NodeMessage::from(&message)).try_into(), Ok(message));
+        assert_eq!(round_trip(wire::NodeMessage::from(&message)).try_into(), Ok(message));
     }
 }
 
 #[test]
-fn what_sentinels_say_travels() {
+fn sentinel_messages_round_trip() {
     let ack = |lease| Ack {
         sentinel: SentinelId(8),
         voters: 3,
@@ -306,15 +306,15 @@ fn what_sentinels_say_travels() {
     let prepare = |catch_up| Prepare { shard: SHARD, epoch: EPOCH, catch_up };
     for message in [
         FromSentinel::Welcome(SentinelId(u64::MAX)),
-        FromSentinel::Says(ToNode::Ack(ack(None))),
-        FromSentinel::Says(ToNode::Ack(ack(Some(Epoch(0))))),
-        FromSentinel::Says(ToNode::Topology(Arc::new(topology()))),
-        FromSentinel::Says(ToNode::Topology(Arc::new(Topology::default()))),
-        FromSentinel::Says(ToNode::Health(Arc::new(Health(all.collect())))),
-        FromSentinel::Says(ToNode::Prepare(prepare(None))),
-        FromSentinel::Says(ToNode::Prepare(prepare(Some(ReplOffset(0))))),
+        FromSentinel::Protocol(ToNode::Ack(ack(None))),
+        FromSentinel::Protocol(ToNode::Ack(ack(Some(Epoch(0))))),
+        FromSentinel::Protocol(ToNode::Topology(Arc::new(topology()))),
+        FromSentinel::Protocol(ToNode::Topology(Arc::new(Topology::default()))),
+        FromSentinel::Protocol(ToNode::Health(Arc::new(Health(all.collect())))),
+        FromSentinel::Protocol(ToNode::Prepare(prepare(None))),
+        FromSentinel::Protocol(ToNode::Prepare(prepare(Some(ReplOffset(0))))),
     ] {
-        assert_eq!(travel(wire::SentinelMessage::from(&message)).try_into(), Ok(message));
+        assert_eq!(round_trip(wire::SentinelMessage::from(&message)).try_into(), Ok(message));
     }
     let vote = Vote { shard: SHARD, epoch: EPOCH, ack_left: Millis(7), gone: true, hears: false };
     let mode = FailoverMode::Force;
@@ -324,12 +324,12 @@ fn what_sentinels_say_travels() {
         PeerMessage::Revoke { shard: SHARD, epoch: EPOCH },
     ] {
         let envelope = wire::PeerEnvelope { from: 1, to: 2, message: Some(message.clone().into()) };
-        assert_eq!(travel(envelope).message.unwrap().try_into(), Ok(message));
+        assert_eq!(round_trip(envelope).message.unwrap().try_into(), Ok(message));
     }
 }
 
 #[test]
-fn a_strangers_message_is_refused() {
+fn malformed_messages_are_rejected() {
     let mut wrong = wire::Topology::from(&topology());
     wrong.shards[0].slots.push(wire::SlotRange { first: 5, last: 16_384 });
     assert_eq!(Topology::try_from(wrong), Err(InvalidMessage::Invalid("a slot range")));

@@ -51,30 +51,30 @@ impl From<wire::NodeKind> for ours::NodeKind {
     }
 }
 
-impl From<&ours::ForClients> for wire::ForClients {
-    fn from(told: &ours::ForClients) -> Self {
+impl From<&ours::ClientEndpoints> for wire::ForClients {
+    fn from(endpoints: &ours::ClientEndpoints) -> Self {
         wire::ForClients {
-            hostname: told.hostname.clone(),
-            ipv4: told.ipv4.clone(),
-            ipv6: told.ipv6.clone(),
-            port: told.port.into(),
-            tls_port: told.tls_port.into(),
-            hidden: told.hidden,
+            hostname: endpoints.hostname.clone(),
+            ipv4: endpoints.ipv4.clone(),
+            ipv6: endpoints.ipv6.clone(),
+            port: endpoints.port.into(),
+            tls_port: endpoints.tls_port.into(),
+            hidden: endpoints.hidden,
         }
     }
 }
 
-impl TryFrom<wire::ForClients> for ours::ForClients {
+impl TryFrom<wire::ForClients> for ours::ClientEndpoints {
     type Error = InvalidMessage;
 
-    fn try_from(told: wire::ForClients) -> Result<Self, InvalidMessage> {
-        Ok(ours::ForClients {
-            hostname: told.hostname,
-            ipv4: told.ipv4,
-            ipv6: told.ipv6,
-            port: port(told.port)?,
-            tls_port: port(told.tls_port)?,
-            hidden: told.hidden,
+    fn try_from(endpoints: wire::ForClients) -> Result<Self, InvalidMessage> {
+        Ok(ours::ClientEndpoints {
+            hostname: endpoints.hostname,
+            ipv4: endpoints.ipv4,
+            ipv6: endpoints.ipv6,
+            port: port(endpoints.port)?,
+            tls_port: port(endpoints.tls_port)?,
+            hidden: endpoints.hidden,
         })
     }
 }
@@ -278,7 +278,7 @@ impl TryFrom<wire::Topology> for ours::Topology {
         let nodes = topology.nodes.into_iter().map(ours::Node::try_from);
         let shards = topology.shards.into_iter().map(ours::Shard::try_from);
         Ok(ours::Topology {
-            places: ours::Places::default(),
+            places: ours::ShardHints::default(),
             features_used: ours::Features(topology.features_used),
             version: topology.version,
             nodes: nodes.map(|node| node.map(|node| (node.id, node))).collect::<Result<_, _>>()?,

@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 
 use slotward_keyspace::{DbIndex, EncodingLimits, EntryRef};
-use slotward_rdb::{Event, Form, Preamble, ReadLimits, Reader, Writer};
+use slotward_rdb::{Event, Preamble, RdbOptions, ReadLimits, Reader, Writer};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut input = Vec::new();
@@ -13,7 +13,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut reader = Reader::new(&input[..], &limits, ReadLimits::default());
     let compress = std::env::args().any(|arg| arg == "--compress");
     let preamble = Preamble { redis_version: "7.2.4".to_owned(), ..Preamble::default() };
-    let mut writer = Writer::new(&preamble, Form { compress, ..Form::default() });
+    let mut writer = Writer::new(&preamble, RdbOptions { compress, ..RdbOptions::default() });
     let mut db = DbIndex(0);
     loop {
         match reader.next_event()? {

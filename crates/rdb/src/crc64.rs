@@ -15,14 +15,14 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn the_check_value_of_the_catalogue() {
+    fn matches_the_standard_check_value() {
         assert_eq!(crc64(0, b"123456789"), 0xe9c6_d914_c4b8_d9ca);
         assert_eq!(crc64(7, b""), 7, "nothing changes nothing");
     }
 
     proptest! {
         #[test]
-        fn continues_where_it_stopped(
+        fn incremental_crc_matches_one_shot(
             bytes in prop_oneof![
                 prop::collection::vec(any::<u8>(), 0..100),
                 prop::collection::vec(any::<u8>(), 0..10_000),

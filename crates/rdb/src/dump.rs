@@ -10,7 +10,7 @@ use crate::crc64::crc64;
 use crate::error::RdbError;
 use crate::input::{Input, ReadLimits};
 use crate::output::Output;
-use crate::values::{Found, read_value, write_value};
+use crate::values::{DecodedValue, read_value, write_value};
 use crate::wire::{VERSION_READ_MAX, VERSION_VALKEY_MIN, VERSION_WRITTEN, kind_in};
 use crate::writer::Dialect;
 
@@ -25,17 +25,17 @@ pub fn dump(value: &ValueRef<'_>, compress: bool) -> Vec<u8> {
         out.bytes.reserve(list.heap_bytes());
     }
     write_value(&mut out, b"", value);
-    sealed(out.bytes)
+    with_footer(out.bytes)
 }
 
 /// Like `dump`, for clients, which may restore the payload anywhere. As in Redis, omits a time
 /// series' compaction links to other keys.
 pub fn dump_detached(value: &ValueRef<'_>, compress: bool) -> Vec<u8> {
     match value {
-        ValueRef::Series(series) if series.is_tied() => {
-            let mut alone = (*series).clone();
-            alone.detach();
-            dump(&ValueRef::Series(&alone), compress)
+        ValueRef::Series(series) if series.has_rule_links() => {
+            let mut detached = (*series).clone();
+            detached.detach();
+            dump(&ValueRef::Series(&detached), compress)
         }
         value => dump(value, compress),
     }
@@ -50,15 +50,15 @@ pub fn dump_for(dialect: Dialect, value: &ValueRef<'_>) -> Vec<u8> {
     }
     let mut out = Output::new(false).with_dialect(dialect).without_keys();
     write_value(&mut out, b"", value);
-    sealed_as(VERSION_VALKEY_MIN, out.bytes)
+    with_versioned_footer(VERSION_VALKEY_MIN, out.bytes)
 }
 
 /// Appends the version and checksum footer.
-pub(crate) fn sealed(bytes: Vec<u8>) -> Vec<u8> {
-    sealed_as(VERSION_WRITTEN, bytes)
+pub(crate) fn with_footer(bytes: Vec<u8>) -> Vec<u8> {
+    with_versioned_footer(VERSION_WRITTEN, bytes)
 }
 
-fn sealed_as(version: u32, mut bytes: Vec<u8>) -> Vec<u8> {
+fn with_versioned_footer(version: u32, mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.extend_from_slice(&(version as u16).to_le_bytes());
     let checksum = crc64(0, &bytes);
     bytes.extend_from_slice(&checksum.to_le_bytes());
@@ -66,7 +66,7 @@ fn sealed_as(version: u32, mut bytes: Vec<u8>) -> Vec<u8> {
 }
 
 /// Verifies a payload's footer and returns its body and version.
-pub(crate) fn unsealed(payload: &[u8]) -> Result<(&[u8], u32), RdbError> {
+pub(crate) fn verify_footer(payload: &[u8]) -> Result<(&[u8], u32), RdbError> {
     let (summed, checksum) =
         payload.split_last_chunk::<CHECKSUM_BYTES>().ok_or(RdbError::BadChecksum)?;
     let (body, version) =
@@ -91,8 +91,8 @@ pub fn restore(
     limits: &EncodingLimits,
     read_limits: ReadLimits,
 ) -> Result<Value, RdbError> {
-    let (body, version) = unsealed(payload)?;
-    let mut input = Input::unsummed(body, read_limits);
+    let (body, version) = verify_footer(payload)?;
+    let mut input = Input::without_crc(body, read_limits);
     let byte = input.byte()?;
     let unknown = || RdbError::UnknownKind { key: String::new(), kind: byte };
     let value_kind = kind_in(version, byte).ok_or_else(unknown)?;
@@ -102,9 +102,9 @@ pub fn restore(
         return Err(RdbError::Damaged("trailing bytes after the value"));
     }
     match value {
-        Found::Value(value) => Ok(value),
-        Found::Empty => Err(RdbError::Damaged("empty collection")),
-        Found::Module(module) => Err(RdbError::ModuleValue { key: String::new(), module }),
+        DecodedValue::Value(value) => Ok(value),
+        DecodedValue::Empty => Err(RdbError::Damaged("empty collection")),
+        DecodedValue::Module(module) => Err(RdbError::ModuleValue { key: String::new(), module }),
     }
 }
 
@@ -119,19 +119,19 @@ mod tests {
         restore(payload, &EncodingLimits::default(), ReadLimits::default())
     }
 
-    fn sealed(body: &[u8]) -> Vec<u8> {
-        super::sealed(body.to_vec())
+    fn with_footer(body: &[u8]) -> Vec<u8> {
+        super::with_footer(body.to_vec())
     }
 
     #[test]
-    fn a_payload_as_redis_7_0_gives_it() {
+    fn payload_matches_redis_7_0() {
         let payload = b"\x00\xc0\x0a\x0a\x00n\x9fWE\x0e\xaec\xbb";
         assert!(matches!(read(payload), Ok(Value::String(StrBuf::Int(10)))));
         assert_eq!(dump(&ValueRef::String(Str::Int(10)), true), payload);
     }
 
     #[test]
-    fn hashes_with_fields_that_end() {
+    fn hashes_with_field_ttls() {
         for (why, payload) in [
             ("packed, Redis 8.2", &b"\x19~JF\xfe\xa1\x01\x00\x00\x16\x16\x00\x00\x00\x03\x00\x81a\x02\x01\x01\xf4~JF\xfe\xa1\x01\x00\x00\t\xff\x0c\x00\x8c\xc9\x1dY\xddP\r\xce"[..]),
             ("a table, Redis 8.2", b"\x18\xa4JF\xfe\xa1\x01\x00\x00\x02\x01\x01a\xc0\x01\x00\x01b\xc0\x02\x0c\x00oVO8g\nP\xc3"),
@@ -147,14 +147,16 @@ mod tests {
     }
 
     #[test]
-    fn arrays_in_every_form_of_their_elements() {
+    fn arrays_with_every_element_type() {
         // Four elements, one of each type, with the cursor at 6.
         let mut body = b"\x1c\x04\x01\x06\x00\x00\x09a string.\x01\x01".to_vec();
         body.extend_from_slice(&(-42i64).to_le_bytes());
         body.extend_from_slice(b"\x41\x2c\x02");
         body.extend_from_slice(&1.5f64.to_le_bytes());
         body.extend_from_slice(b"\x41\x2d\x03\x03abc");
-        for payload in [sealed(&body), dump(&read(&sealed(&body)).unwrap().as_ref(), true)] {
+        for payload in
+            [with_footer(&body), dump(&read(&with_footer(&body)).unwrap().as_ref(), true)]
+        {
             let Ok(Value::Array(array)) = read(&payload) else { panic!("no array") };
             let mut elements = Vec::new();
             array.each(|index, element| elements.push((index, element.to_vec())));
@@ -170,12 +172,12 @@ mod tests {
             ("a double that is none", b"\x1c\x01\x00\x05\x02\0\0\0\0\0\0\xf0\x7f"),
             ("beyond the last index", b"\x1c\x01\x00\x81\xff\xff\xff\xff\xff\xff\xff\xff\x03\x01a"),
         ] {
-            assert!(read(&sealed(body)).is_err(), "{why}");
+            assert!(read(&with_footer(body)).is_err(), "{why}");
         }
     }
 
     #[test]
-    fn vector_sets_as_redis_8_2_gives_them() {
+    fn vector_sets_from_redis_8_2() {
         for (why, payload) in [
             ("as they are", &b"\x07\x81\xbd\xe7-\xa2\xbb\x1e\xb4\x00\x02\x03\x02\x03\x02P\x00\x02\x02\x05\x01c\x05\x00\x05\x0c\xb2AM?w\xd6\x88\xbew\xd6\x08\xbf\x02\x0c\x02\x03\x02\x80\x01\x00\x00\x01\x02\x02\x02 \x02\x01\x02\x02\x02\x81?\xd9\x94\xd2\x00\x00\x00\x01\x02\x01\x02\x10\x02\x02\x02\x81?\xd9\x94\xd2\x00\x00\x00\x00\x02\x80@owQ\x05\x01b\x05\x07{\"x\":1}\x05\x0c\x82t\xdf\xbe\x82t_?\x82t_>\x02\x0c\x02\x02\x02\x80\x01\x00\x00\x01\x02\x02\x02 \x02\x01\x02\x03\x02\x81?\xd9\x94\xd2\x00\x00\x00\x01\x02\x01\x02\x10\x02\x03\x02\x81?\xd9\x94\xd2\x00\x00\x00\x00\x02\x80@\x12\xa4v\x05\x01a\x05\x00\x05\x0cw\xd6\x88>w\xd6\x08?\xb2AM?\x02\x08\x02\x01\x02\x80\x01\x00\x00\x00\x02\x02\x02 \x02\x02\x02\x03\x02\x81?\xad\xb6\xdb\x00\x00\x00\x01\x02\x80@owQ\x00\x0c\x00\x8f\x88\x0f</\xd6=\x18"[..]),
             ("in 8 bits", &b"\x07\x81\xbd\xe7-\xa2\xbb\x1e\xb4\x00\x02\x03\x02\x03\x02P\x01\x02\x02\x05\x01c\x05\x00\x05\x03\x7f\xd6\xab\x02\x0b\x02\x03\x02\x80\x01\x00\x00\x01\x02\x02\x02 \x02\x01\x02\x02\x02\x81?\xd9+\x9a\x00\x00\x00\x01\x02\x00\x02\x10\x02\x00\x02\x81?MA\xb2@owQ\x05\x01b\x05\x07{\"x\":1}\x05\x03\xc1\x7f \x02\x08\x02\x02\x02\x80\x01\x00\x00\x00\x02\x02\x02 \x02\x01\x02\x03\x02\x81?\xd9+\x9a\x00\x00\x00\x01\x02\x81?_t\x82@\x12\xa4v\x05\x01a\x05\x00\x05\x03*U\x7f\x02\x08\x02\x01\x02\x80\x01\x00\x00\x00\x02\x02\x02 \x02\x02\x02\x03\x02\x81?\xae\x12\xdc\x00\x00\x00\x01\x02\x81?MA\xb2@owQ\x00\x0c\x00wGp\xc5I^r\x13"[..]),
@@ -199,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn sketches_as_redis_stack_7_4_gives_them() {
+    fn sketches_from_redis_stack_7_4() {
         for (why, payload) in [
             ("a Bloom filter", &b"\x07\x810\x16\xe5\xa2\x89\xbe\xf8\x04\x02\x03\x02\x01\x02\r\x02\x02\x02\x03\x04{\x14\xaeG\xe1z\x84?\x02\x07\x04\x88\x16\x8a\xc5\x8c+#@\x02@@\x02\x00\x05\x08\"d\x08\x8a\"\x16\x830\x02\x03\x00\x0c\x00\x80\x16\x89\xc6/\x96Q\xa8"[..]),
             ("a cuckoo filter", b"\x07\x810\x16\xe5\xa2\x89\x82\x14\x04\x02\x01\x02\x02\x02\x04\x02\x00\x02\x03\x02\x14\x02\x02\x02\x02\x05\x06\x89\x00\x00\xc4\xc4\x9f\x00\x0c\x006\x04\x15|\x98\xb5\xdd\xa7"),
@@ -226,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_as_redis_stack_7_4_gives_it() {
+    fn json_from_redis_stack_7_4() {
         let payload = b"\x07\x81E\xe2R8\xdf\x91,\x03\x05\r\"\\u0000a\xf0\x9f\x98\x80\"\x00\x0c\x00\x85\xf4\xc2\x02H\xa7%M";
         let value = read(payload).unwrap();
         let Value::Json(document) = &value else { panic!("{value:?} is no document") };
@@ -241,33 +243,33 @@ mod tests {
 
     /// An empty value of a module's type.
     fn module_type(name: &[u8], version: u64) -> Vec<u8> {
-        let number = crate::modules::type_number(name, version);
-        sealed(&[&b"\x07\x81"[..], &number.to_be_bytes(), b"\x00"].concat())
+        let number = crate::modules::module_type_id(name, version);
+        with_footer(&[&b"\x07\x81"[..], &number.to_be_bytes(), b"\x00"].concat())
     }
 
     #[test]
-    fn what_is_no_payload_is_refused() {
+    fn invalid_payloads_are_rejected() {
         let good = dump(&ValueRef::String(Str::Bytes(b"hello")), true);
-        let mut other_version = sealed(b"\x00\x01a");
+        let mut other_version = with_footer(b"\x00\x01a");
         other_version[3] = 100;
         for (why, payload) in [
             ("nothing", vec![]),
             ("cut short", good[..good.len() - 1].to_vec()),
             ("a byte changed", [&b"\x01"[..], &good[1..]].concat()),
             ("a version that nobody knows", other_version),
-            ("more than a value", sealed(b"\x00\x01aX")),
-            ("less than a value", sealed(b"\x00\x05a")),
-            ("only a kind", sealed(b"\x00")),
-            ("no kind", sealed(b"")),
-            ("no such kind", sealed(b"\x63\x01a")),
-            ("an empty hash", sealed(b"\x04\x00")),
+            ("more than a value", with_footer(b"\x00\x01aX")),
+            ("less than a value", with_footer(b"\x00\x05a")),
+            ("only a kind", with_footer(b"\x00")),
+            ("no kind", with_footer(b"")),
+            ("no such kind", with_footer(b"\x63\x01a")),
+            ("an empty hash", with_footer(b"\x04\x00")),
             (
                 "a list of more than there is",
-                sealed(b"\x01\x81\xff\xff\xff\xff\xff\xff\xff\xff\x01a"),
+                with_footer(b"\x01\x81\xff\xff\xff\xff\xff\xff\xff\xff\x01a"),
             ),
             (
                 "a compressed gigabyte in a few bytes",
-                sealed(b"\x00\xc3\x05\x80\x1f\x00\x00\x00\x01a\xe0\xff\x00"),
+                with_footer(b"\x00\xc3\x05\x80\x1f\x00\x00\x00\x01a\xe0\xff\x00"),
             ),
         ] {
             assert!(read(&payload).is_err(), "{why}");
@@ -291,7 +293,7 @@ mod tests {
                 let at = index.index(body.len());
                 body[at] = byte;
             }
-            if let Ok(value) = read(&sealed(&body)) {
+            if let Ok(value) = read(&with_footer(&body)) {
                 // An accepted value must be fully usable.
                 let again = dump(&value.as_ref(), true);
                 prop_assert!(read(&again).is_ok());
@@ -300,7 +302,7 @@ mod tests {
 
         #[test]
         fn noise_never_panics(kind in 0u8..30, noise in prop::collection::vec(any::<u8>(), 0..80)) {
-            let _ = read(&sealed(&[&[kind], &noise[..]].concat()));
+            let _ = read(&with_footer(&[&[kind], &noise[..]].concat()));
         }
     }
 }

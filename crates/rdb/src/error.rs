@@ -36,7 +36,7 @@ pub enum RdbError {
     #[error(
         "whole-stream compression is not supported: save it on the source server with `rdbcompression yes`"
     )]
-    CompressedWhole,
+    StreamCompression,
     /// A key whose value only a module can read.
     #[error(
         "the key {key:?} holds a value of the module type {module}, which this server does not support"
@@ -60,7 +60,7 @@ pub enum RdbError {
     },
     /// An unknown opcode.
     #[error("unknown RDB opcode {0}")]
-    UnknownOperation(u8),
+    UnknownOpcode(u8),
     /// A parse error in a stream of an unknown version.
     #[error("cannot parse unknown RDB version {version}: {error}")]
     OfUnknownVersion {
@@ -75,26 +75,26 @@ pub enum RdbError {
 }
 
 /// Maximum number of key bytes shown in a message.
-const NAMED_BYTES_MAX: usize = 100;
+const KEY_DISPLAY_BYTES_MAX: usize = 100;
 
 /// Formats a key for an error message.
-pub(crate) fn named(key: &[u8]) -> String {
-    String::from_utf8_lossy(&key[..key.len().min(NAMED_BYTES_MAX)]).into_owned()
+pub(crate) fn display_key(key: &[u8]) -> String {
+    String::from_utf8_lossy(&key[..key.len().min(KEY_DISPLAY_BYTES_MAX)]).into_owned()
 }
 
 impl RdbError {
     /// Attaches the key to a `ModuleValue` error.
-    pub(crate) fn about(self, key: &[u8]) -> RdbError {
+    pub(crate) fn with_key(self, key: &[u8]) -> RdbError {
         match self {
             RdbError::ModuleValue { module, .. } => {
-                RdbError::ModuleValue { key: named(key), module }
+                RdbError::ModuleValue { key: display_key(key), module }
             }
             other => other,
         }
     }
 
     /// Whether the data is corrupt, as opposed to unsupported.
-    pub fn is_damage(&self) -> bool {
+    pub fn is_corruption(&self) -> bool {
         match self {
             RdbError::Truncated
             | RdbError::BadChecksum
@@ -105,18 +105,18 @@ impl RdbError {
             | RdbError::BadVersion(_)
             | RdbError::StringTooLong(_)
             | RdbError::Unsupported(_)
-            | RdbError::CompressedWhole
+            | RdbError::StreamCompression
             | RdbError::ModuleValue { .. }
             | RdbError::ModuleData(_)
             | RdbError::UnknownKind { .. }
-            | RdbError::UnknownOperation(_)
+            | RdbError::UnknownOpcode(_)
             | RdbError::OfUnknownVersion { .. }
             | RdbError::Io(_) => false,
         }
     }
 
     /// Whether a retry would fail again. Truncation and I/O errors may be transient.
-    pub fn is_lasting(&self) -> bool {
+    pub fn is_permanent(&self) -> bool {
         !matches!(self, RdbError::Truncated | RdbError::Io(_))
     }
 }

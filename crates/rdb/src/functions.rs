@@ -1,7 +1,7 @@
 //! The payload format of `FUNCTION DUMP` and `FUNCTION RESTORE`: RDB-encoded libraries, followed by
 //! the `DUMP` footer.
 
-use crate::dump::{sealed, unsealed};
+use crate::dump::{verify_footer, with_footer};
 use crate::error::RdbError;
 use crate::input::{Input, ReadLimits};
 use crate::output::Output;
@@ -14,7 +14,7 @@ pub fn dump_functions<'t>(texts: impl IntoIterator<Item = &'t [u8]>, compress: b
         out.byte(op::FUNCTION);
         out.string(text);
     }
-    sealed(out.bytes)
+    with_footer(out.bytes)
 }
 
 /// Returns the source code of the libraries in a payload.
@@ -26,7 +26,7 @@ pub fn restore_functions(
     payload: &[u8],
     read_limits: ReadLimits,
 ) -> Result<Vec<Vec<u8>>, RdbError> {
-    let (body, _) = unsealed(payload)?;
+    let (body, _) = verify_footer(payload)?;
     let mut input = Input::new(body, read_limits);
     let mut texts = Vec::new();
     loop {
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_dumped_is_restored() {
+    fn functions_round_trip() {
         let texts = [&b"#!lua name=a\nredis.register_function('f', function() end)"[..], b"x"];
         let payload = dump_functions(texts, true);
         assert_eq!(restore_functions(&payload, ReadLimits::default()).unwrap(), texts);

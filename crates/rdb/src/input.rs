@@ -35,7 +35,7 @@ pub(crate) enum Length {
 
 const BUFFER_BYTES: usize = 64 << 10;
 /// Maximum initial allocation for a string. Beyond it, memory grows as bytes arrive.
-const PIECE_BYTES: usize = 1 << 20;
+const PREALLOC_BYTES_MAX: usize = 1 << 20;
 
 /// A buffered byte source that checksums the bytes consumed.
 pub(crate) struct Input<R> {
@@ -45,43 +45,65 @@ pub(crate) struct Input<R> {
     /// End of the valid data in the buffer.
     end: usize,
     /// Whether to compute the checksum.
-    is_summed: bool,
+    computes_crc: bool,
     /// Buffer offset up to which bytes are included in `crc`.
-    summed: usize,
+    crc_offset: usize,
     crc: u64,
     /// Stream offset of the buffer's start.
-    begins_at: u64,
+    base_offset: u64,
     /// Whether the source has reached EOF.
-    ended: bool,
+    is_eof: bool,
     limits: ReadLimits,
 }
 
 impl Input<std::io::Empty> {
     /// Reads from a buffer taken at `position` of a stream that is checksummed elsewhere.
-    pub(crate) fn whole(buffer: Vec<u8>, position: u64, limits: ReadLimits) -> Self {
+    pub(crate) fn from_buffer(buffer: Vec<u8>, position: u64, limits: ReadLimits) -> Self {
         let end = buffer.len();
         let source = std::io::empty();
-        let (at, summed, begins_at) = (0, end, position);
-        let is_summed = false;
-        Input { source, buffer, at, end, is_summed, summed, crc: 0, begins_at, ended: true, limits }
+        let (at, crc_offset, base_offset) = (0, end, position);
+        let computes_crc = false;
+        Input {
+            source,
+            buffer,
+            at,
+            end,
+            computes_crc,
+            crc_offset,
+            crc: 0,
+            base_offset,
+            is_eof: true,
+            limits,
+        }
     }
 }
 
 impl<R: Read> Input<R> {
     pub(crate) fn new(source: R, limits: ReadLimits) -> Self {
-        let (buffer, ended) = (Vec::new(), false);
-        let (at, end, summed, crc, begins_at) = (0, 0, 0, 0, 0);
-        Input { source, buffer, at, end, is_summed: true, summed, crc, begins_at, ended, limits }
+        let (buffer, is_eof) = (Vec::new(), false);
+        let (at, end, crc_offset, crc, base_offset) = (0, 0, 0, 0, 0);
+        Input {
+            source,
+            buffer,
+            at,
+            end,
+            computes_crc: true,
+            crc_offset,
+            crc,
+            base_offset,
+            is_eof,
+            limits,
+        }
     }
 
     /// Creates an input that skips checksumming.
-    pub(crate) fn unsummed(source: R, limits: ReadLimits) -> Self {
-        Input { is_summed: false, ..Input::new(source, limits) }
+    pub(crate) fn without_crc(source: R, limits: ReadLimits) -> Self {
+        Input { computes_crc: false, ..Input::new(source, limits) }
     }
 
     /// Stream offset of the next byte.
     pub(crate) fn position(&self) -> u64 {
-        self.begins_at + self.at as u64
+        self.base_offset + self.at as u64
     }
 
     /// The buffered, unconsumed bytes.
@@ -90,22 +112,22 @@ impl<R: Read> Input<R> {
     }
 
     /// Reads more data, after reserving at least `min_spare` bytes. Returns `false` at EOF.
-    pub(crate) fn read_more(&mut self, least: usize) -> Result<bool, RdbError> {
-        if self.ended {
+    pub(crate) fn read_more(&mut self, min_spare: usize) -> Result<bool, RdbError> {
+        if self.is_eof {
             return Ok(false);
         }
         if self.at > 0 {
             self.crc();
             self.buffer.copy_within(self.at..self.end, 0);
-            self.begins_at += self.at as u64;
-            (self.end, self.at, self.summed) = (self.end - self.at, 0, 0);
+            self.base_offset += self.at as u64;
+            (self.end, self.at, self.crc_offset) = (self.end - self.at, 0, 0);
         }
-        if self.buffer.len() < self.end + least {
-            self.buffer.resize(self.end + least, 0);
+        if self.buffer.len() < self.end + min_spare {
+            self.buffer.resize(self.end + min_spare, 0);
         }
         let read = read(&mut self.source, &mut self.buffer[self.end..])?;
         self.end += read;
-        self.ended = read == 0;
+        self.is_eof = read == 0;
         Ok(read > 0)
     }
 
@@ -120,22 +142,22 @@ impl<R: Read> Input<R> {
             return self.buffer[from..self.at].to_vec();
         }
         let rest = self.buffer[self.at..self.end].to_vec();
-        self.begins_at += self.at as u64;
+        self.base_offset += self.at as u64;
         let mut taken = std::mem::take(&mut self.buffer);
         taken.truncate(self.at);
         taken.drain(..from);
-        (self.at, self.end, self.summed) = (0, rest.len(), 0);
+        (self.at, self.end, self.crc_offset) = (0, rest.len(), 0);
         self.buffer = rest;
         taken
     }
 
     /// The checksum of all bytes consumed so far.
     pub(crate) fn crc(&mut self) -> u64 {
-        if !self.is_summed {
+        if !self.computes_crc {
             return self.crc;
         }
-        self.crc = crc64(self.crc, &self.buffer[self.summed..self.at]);
-        self.summed = self.at;
+        self.crc = crc64(self.crc, &self.buffer[self.crc_offset..self.at]);
+        self.crc_offset = self.at;
         self.crc
     }
 
@@ -149,8 +171,8 @@ impl<R: Read> Input<R> {
     fn refill(&mut self) -> Result<(), RdbError> {
         debug_assert_eq!(self.at, self.end, "buffer must be empty before a refill");
         self.crc();
-        self.begins_at += self.at as u64;
-        (self.at, self.end, self.summed) = (0, 0, 0);
+        self.base_offset += self.at as u64;
+        (self.at, self.end, self.crc_offset) = (0, 0, 0);
         self.buffer.resize(BUFFER_BYTES, 0);
         self.end = read(&mut self.source, &mut self.buffer)?;
         if self.end > 0 { Ok(()) } else { Err(RdbError::Truncated) }
@@ -166,8 +188,8 @@ impl<R: Read> Input<R> {
 
     pub(crate) fn array<const N: usize>(&mut self) -> Result<[u8; N], RdbError> {
         let mut bytes = [0; N];
-        if let Some(whole) = self.buffer[..self.end].get(self.at..self.at + N) {
-            bytes.copy_from_slice(whole);
+        if let Some(buffered) = self.buffer[..self.end].get(self.at..self.at + N) {
+            bytes.copy_from_slice(buffered);
             self.at += N;
         } else {
             for byte in &mut bytes {
@@ -183,7 +205,7 @@ impl<R: Read> Input<R> {
             return Err(RdbError::StringTooLong(len));
         }
         let mut left = usize::try_from(len).map_err(|_| RdbError::StringTooLong(len))?;
-        let mut bytes = Vec::with_capacity(left.min(PIECE_BYTES));
+        let mut bytes = Vec::with_capacity(left.min(PREALLOC_BYTES_MAX));
         while left > 0 {
             if self.at == self.end {
                 self.refill()?;
@@ -287,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form_of_a_string() {
+    fn reads_every_string_encoding() {
         for (why, bytes, want) in [
             ("six bits of length", &b"\x03abc"[..], &b"abc"[..]),
             ("fourteen bits", b"\x40\x03abc", b"abc"),
@@ -303,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_is_not_believed() {
+    fn declared_length_is_not_trusted() {
         for (why, bytes) in [
             ("a terabyte announced", &b"\x81\0\0\x01\0\0\0\0\0abc"[..]),
             ("under the limit, but not there", b"\x80\x30\0\0\0abc"),

@@ -22,7 +22,7 @@ pub struct LargeEntry {
 }
 
 /// Number of bytes buffered before each flush.
-const PIECE_BYTES: usize = 256 << 10;
+const FLUSH_BYTES: usize = 256 << 10;
 
 impl Writer {
     /// Writes a large entry, passing the output to `sink` in chunks.
@@ -32,11 +32,11 @@ impl Writer {
     pub fn large<E>(
         &mut self,
         entry: &LargeEntry,
-        mut hand_on: impl FnMut(Vec<u8>) -> Result<(), E>,
+        mut sink: impl FnMut(Vec<u8>) -> Result<(), E>,
     ) -> Result<(), E> {
         self.begin_entry(entry.db, entry.expires_at);
         let mut flush = |writer: &mut Writer| {
-            if writer.pending_bytes() < PIECE_BYTES { Ok(()) } else { hand_on(writer.take()) }
+            if writer.pending_bytes() < FLUSH_BYTES { Ok(()) } else { sink(writer.take()) }
         };
         let key = &entry.key;
         match &entry.value {
@@ -58,9 +58,9 @@ impl Writer {
                 }
             }
             Frozen::Hash(hash) => {
-                let form = HashForm::begin(self.out(), key, hash.len(), hash.next_expiry());
-                for (field, value, end) in hash.iter() {
-                    form.field(self.out(), Item::of(field), Item::of(value), end);
+                let form = HashFormat::begin(self.out(), key, hash.len(), hash.next_expiry());
+                for (field, value, expires_at) in hash.iter() {
+                    form.field(self.out(), Item::of(field), Item::of(value), expires_at);
                     flush(self)?;
                 }
             }
@@ -81,7 +81,7 @@ impl Writer {
 }
 
 /// The RDB encoding of a hash's fields.
-pub(crate) enum HashForm {
+pub(crate) enum HashFormat {
     /// No field has a TTL.
     Plain,
     /// Expiry times are stored as `time - earliest + 1`; 0 means no TTL.
@@ -90,27 +90,27 @@ pub(crate) enum HashForm {
     Valkey,
 }
 
-impl HashForm {
+impl HashFormat {
     /// Writes the hash's header.
     pub(crate) fn begin(
         out: &mut Output,
         key: &[u8],
         len: usize,
         earliest: Option<UnixMillis>,
-    ) -> HashForm {
+    ) -> HashFormat {
         let form = match (earliest, out.dialect) {
-            (None, _) => HashForm::Plain,
-            (Some(earliest), Dialect::Redis) => HashForm::Redis { earliest },
-            (Some(_), Dialect::Valkey) => HashForm::Valkey,
+            (None, _) => HashFormat::Plain,
+            (Some(earliest), Dialect::Redis) => HashFormat::Redis { earliest },
+            (Some(_), Dialect::Valkey) => HashFormat::Valkey,
         };
         match &form {
-            HashForm::Plain => begin(out, kind::HASH, key),
-            HashForm::Redis { earliest } => {
+            HashFormat::Plain => begin(out, kind::HASH, key),
+            HashFormat::Redis { earliest } => {
                 begin(out, kind::HASH_EXPIRING, key);
                 out.raw(&earliest.0.to_le_bytes());
             }
             // Valkey reuses a type byte that has a different meaning in Redis.
-            HashForm::Valkey => begin(out, kind::HASH_EXPIRING_OLD, key),
+            HashFormat::Valkey => begin(out, kind::HASH_EXPIRING_OLD, key),
         }
         out.length(len);
         form
@@ -122,15 +122,15 @@ impl HashForm {
         out: &mut Output,
         field: Item<'_>,
         value: Item<'_>,
-        end: Option<UnixMillis>,
+        expires_at: Option<UnixMillis>,
     ) {
-        if let HashForm::Redis { earliest } = self {
-            out.length(end.map_or(0, |end| (end.0 - earliest.0) as usize + 1));
+        if let HashFormat::Redis { earliest } = self {
+            out.length(expires_at.map_or(0, |expires_at| (expires_at.0 - earliest.0) as usize + 1));
         }
         out.item(field);
         out.item(value);
-        if let HashForm::Valkey = self {
-            out.raw(&end.map_or(-1, |end| end.0).to_le_bytes());
+        if let HashFormat::Valkey = self {
+            out.raw(&expires_at.map_or(-1, |expires_at| expires_at.0).to_le_bytes());
         }
     }
 }

@@ -19,13 +19,13 @@ const HASH_BITS_MAX: u32 = 13;
 pub(crate) struct Compressor {
     /// Last position of each three-byte sequence, by hash. Its size is a power of two that grows
     /// with the input. Matches are verified, so stale entries from other strings are harmless.
-    seen: Vec<u32>,
+    table: Vec<u32>,
     /// The reusable output buffer.
-    form: Vec<u8>,
+    encoded: Vec<u8>,
 }
 
 /// Maximum output buffer capacity retained for reuse.
-const FORM_BYTES_KEPT: usize = 1 << 20;
+const BUFFER_RETAIN_MAX: usize = 1 << 20;
 
 /// Bytes that are compared or copied at once.
 const WORD: usize = 8;
@@ -37,40 +37,40 @@ impl Compressor {
         if u32::try_from(input.len()).is_err() {
             return None;
         }
-        let mut form = std::mem::take(&mut self.form);
+        let mut encoded = std::mem::take(&mut self.encoded);
         // Between length checks, the output can grow by a run of literals and a copy.
-        form.resize(input.len() + input.len().div_ceil(LITERALS_MAX) + 2 * WORD, 0);
-        let len = self.compress(input, &mut form, max);
-        form.truncate(len.unwrap_or(0));
+        encoded.resize(input.len() + input.len().div_ceil(LITERALS_MAX) + 2 * WORD, 0);
+        let len = self.compress(input, &mut encoded, max);
+        encoded.truncate(len.unwrap_or(0));
         if len.is_none() {
-            self.keep(form);
+            self.recycle(encoded);
             return None;
         }
-        Some(form)
+        Some(encoded)
     }
 
     /// Takes back an output buffer for reuse.
-    pub(crate) fn keep(&mut self, mut form: Vec<u8>) {
-        if form.capacity() > FORM_BYTES_KEPT {
-            form = Vec::new();
+    pub(crate) fn recycle(&mut self, mut encoded: Vec<u8>) {
+        if encoded.capacity() > BUFFER_RETAIN_MAX {
+            encoded = Vec::new();
         }
-        self.form = form;
+        self.encoded = encoded;
     }
 
     /// Writes the compressed form of `input` and returns its length, if that is at most `max`.
     fn compress(&mut self, input: &[u8], out: &mut [u8], max: usize) -> Option<usize> {
-        let places = (2 * input.len()).next_power_of_two().min(1 << HASH_BITS_MAX);
-        if self.seen.len() < places {
-            self.seen = vec![0; places];
+        let table_len = (2 * input.len()).next_power_of_two().min(1 << HASH_BITS_MAX);
+        if self.table.len() < table_len {
+            self.table = vec![0; table_len];
         }
         // Use a local slice, so that the table's pointer and length stay in registers.
-        let seen = &mut self.seen[..];
-        let mask = seen.len() - 1;
+        let table = &mut self.table[..];
+        let mask = table.len() - 1;
         let (mut at, mut literals_from, mut to, mut last_len) = (0, 0, 0, 0);
         // No match starts in the last few bytes, so every other position can be read as a word.
         while let Some(here) = word_at(input, at) {
             let hash = (here as u32 & 0xff_ffff).wrapping_mul(0x9e37_79b1) >> (32 - HASH_BITS_MAX);
-            let before = std::mem::replace(&mut seen[hash as usize & mask], at as u32) as usize;
+            let before = std::mem::replace(&mut table[hash as usize & mask], at as u32) as usize;
             let distance = at.wrapping_sub(before);
             let earlier = word_at(input, before).filter(|_| (1..=DISTANCE_MAX).contains(&distance));
             let differing = earlier.map_or(u64::MAX, |earlier| earlier ^ here);
@@ -86,7 +86,7 @@ impl Compressor {
             to = put_copy(out, to, len, distance);
             at += len;
             if len == last_len && (WORD..2 * WORD).contains(&len) {
-                (at, to) = follow(input, at, (len, distance), out, to);
+                (at, to) = repeat_match(input, at, (len, distance), out, to);
             }
             last_len = len;
             literals_from = at;
@@ -103,7 +103,7 @@ impl Compressor {
 /// no table lookups. The copy must be shorter than two words. Returns the new input and output
 /// positions.
 #[inline(never)]
-fn follow(
+fn repeat_match(
     input: &[u8],
     at: usize,
     (len, distance): (usize, usize),
@@ -111,8 +111,8 @@ fn follow(
     mut to: usize,
 ) -> (usize, usize) {
     const AHEAD: usize = 2 * WORD;
-    let mut form = [0; 5];
-    let form_len = put_copy(&mut form, 2, len, distance);
+    let mut encoded = [0; 5];
+    let encoded_len = put_copy(&mut encoded, 2, len, distance);
     let (copied, behind) = ((1u128 << (8 * len)) - 1, 0xff << (8 * len));
     let (mut rest, mut earlier) = (&input[at..], &input[at - distance..]);
     while let Some([literal, here @ ..]) = rest.first_chunk::<{ 1 + AHEAD }>()
@@ -122,10 +122,10 @@ fn follow(
         if differing & copied != 0 || differing & behind == 0 {
             break;
         }
-        let place = &mut out[to..to + form.len()];
-        place.copy_from_slice(&form);
-        place[1] = *literal;
-        (rest, earlier, to) = (&rest[1 + len..], &earlier[1 + len..], to + form_len);
+        let dest = &mut out[to..to + encoded.len()];
+        dest.copy_from_slice(&encoded);
+        dest[1] = *literal;
+        (rest, earlier, to) = (&rest[1 + len..], &earlier[1 + len..], to + encoded_len);
     }
     (input.len() - rest.len(), to)
 }
@@ -170,9 +170,9 @@ fn put_literals(out: &mut [u8], to: usize, input: &[u8], literals: Range<usize>)
     if let len @ 0..=WORD = literals.end - literals.start
         && let Some(word) = word_at(input, literals.start)
     {
-        let place = &mut out[to..to + 1 + WORD];
-        place[0] = (len as u8).wrapping_sub(1);
-        place[1..].copy_from_slice(&word.to_le_bytes());
+        let dest = &mut out[to..to + 1 + WORD];
+        dest[0] = (len as u8).wrapping_sub(1);
+        dest[1..].copy_from_slice(&word.to_le_bytes());
         return to + len + usize::from(len > 0);
     }
     put_many_literals(out, to, &input[literals])
@@ -180,10 +180,10 @@ fn put_literals(out: &mut [u8], to: usize, input: &[u8], literals: Range<usize>)
 
 #[inline(never)]
 fn put_many_literals(out: &mut [u8], mut to: usize, literals: &[u8]) -> usize {
-    for some in literals.chunks(LITERALS_MAX) {
-        out[to] = (some.len() - 1) as u8;
-        out[to + 1..][..some.len()].copy_from_slice(some);
-        to += 1 + some.len();
+    for run in literals.chunks(LITERALS_MAX) {
+        out[to] = (run.len() - 1) as u8;
+        out[to + 1..][..run.len()].copy_from_slice(run);
+        to += 1 + run.len();
     }
     to
 }
@@ -195,8 +195,8 @@ fn put_copy(out: &mut [u8], to: usize, len: usize, distance: usize) -> usize {
     let high = (distance >> 8) as u8;
     let is_long = len >= 7;
     let second = if is_long { len - 7 } else { distance };
-    let form = [(len.min(7) as u8) << 5 | high, second as u8, distance as u8];
-    out[to..to + 3].copy_from_slice(&form);
+    let encoded = [(len.min(7) as u8) << 5 | high, second as u8, distance as u8];
+    out[to..to + 3].copy_from_slice(&encoded);
     to + 2 + usize::from(is_long)
 }
 
@@ -228,7 +228,7 @@ fn expand(mut input: &[u8], out: &mut [u8]) -> Option<usize> {
         if control < LITERALS_MAX {
             let len = control + 1;
             match rest.first_chunk::<WORD>() {
-                Some(some) if len <= WORD => *out.get_mut(to..)?.first_chunk_mut()? = *some,
+                Some(run) if len <= WORD => *out.get_mut(to..)?.first_chunk_mut()? = *run,
                 _ => copy_literals(out, to, rest.get(..len)?)?,
             }
             (input, to) = (rest.get(len..)?, to + len);
@@ -262,8 +262,8 @@ fn copy_back(out: &mut [u8], from: usize, to: usize, len: usize) -> Option<()> {
     if len > SHORT.min(to - from) {
         return repeat(out, from, to, len);
     }
-    let some: [u8; SHORT] = *out.get(from..from + SHORT)?.first_chunk()?;
-    out.get_mut(to..to + SHORT)?.copy_from_slice(&some);
+    let run: [u8; SHORT] = *out.get(from..from + SHORT)?.first_chunk()?;
+    out.get_mut(to..to + SHORT)?.copy_from_slice(&run);
     Some(())
 }
 
@@ -273,9 +273,9 @@ fn repeat(out: &mut [u8], from: usize, mut to: usize, len: usize) -> Option<()> 
     let out = out.get_mut(..to + len)?;
     while to < out.len() {
         // `from..to` always holds a whole number of repetitions.
-        let some = (to - from).min(out.len() - to);
-        out.copy_within(from..from + some, to);
-        to += some;
+        let run = (to - from).min(out.len() - to);
+        out.copy_within(from..from + run, to);
+        to += run;
     }
     Some(())
 }
@@ -289,15 +289,15 @@ mod tests {
         let mut compressor = Compressor::default();
         // Stale table entries from another string are harmless.
         for _ in 0..2 {
-            let form = compressor.compressed(input, usize::MAX).unwrap();
-            assert_eq!(decompress(&form, input.len()).unwrap(), input);
-            compressor.keep(form);
+            let encoded = compressor.compressed(input, usize::MAX).unwrap();
+            assert_eq!(decompress(&encoded, input.len()).unwrap(), input);
+            compressor.recycle(encoded);
         }
-        compressor.form.len()
+        compressor.encoded.len()
     }
 
     #[test]
-    fn rows_of_ids_of_any_width_come_back() {
+    fn id_sequences_round_trip() {
         for width in 1..20 {
             let ids = (0..3000).flat_map(|id| format!("{id:0width$},").into_bytes());
             let ids: Vec<u8> = ids.collect();
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn what_repeats_becomes_small() {
+    fn repetitive_input_compresses() {
         assert!(round_trip(&[b'a'; 10_000]) < 150);
         assert!(round_trip(b"hello hello hello hello hello") < 15);
         assert_eq!(round_trip(b""), 0);
@@ -314,13 +314,13 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_shrink_is_left_alone() {
+    fn incompressible_input_is_skipped() {
         assert_eq!(Compressor::default().compressed(b"abcdefghijklmnop", 12), None);
         assert!(Compressor::default().compressed(b"abcdefghijklmnop", 17).is_some());
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn malformed_input_is_rejected() {
         for (why, input, len) in [
             ("literals beyond the end", &[5u8, b'a'][..], 6),
             ("a copy from before the start", &[0, b'a', 0x20, 5][..], 4),
@@ -335,7 +335,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn reads_back_what_it_writes(
+        fn any_input_round_trips(
             words in prop::collection::vec(prop::collection::vec(0u8..4, 0..20), 0..200),
         ) {
             round_trip(&words.concat());

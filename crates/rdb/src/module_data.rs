@@ -8,13 +8,13 @@ use slotward_types::{InvalidParts, ReadParts, WriteParts};
 use crate::error::RdbError;
 use crate::input::{Input, Length};
 use crate::modules::{
-    DOUBLE, END, FLOAT, NUMBER, PartWriter, SIGNED, STRING, type_name, type_number, type_version,
+    DOUBLE, END, FLOAT, NUMBER, PartWriter, SIGNED, STRING, module_type_id, type_name, type_version,
 };
 use crate::output::Output;
 use crate::wire::op;
 
 /// Module types whose auxiliary data is parsed. Others are rejected or skipped.
-const KNOWN: &[&str] = &["ft_index0", "scdtype00"];
+const SUPPORTED_TYPES: &[&str] = &["ft_index0", "scdtype00"];
 
 /// A module's auxiliary data, as a sequence of typed parts.
 #[derive(Debug, Clone, PartialEq)]
@@ -23,11 +23,11 @@ pub struct ModuleData {
     pub type_name: String,
     /// The encoding version.
     pub version: u64,
-    parts: VecDeque<Part>,
+    parts: VecDeque<ModuleField>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-enum Part {
+enum ModuleField {
     Number(u64),
     Double(f64),
     String(Vec<u8>),
@@ -44,9 +44,9 @@ impl ModuleData {
         writer.module_data((&self.type_name, self.version), self.type_name == "scdtype00", |out| {
             for part in &self.parts {
                 match part {
-                    Part::Number(number) => out.number(*number),
-                    Part::Double(number) => out.double(*number),
-                    Part::String(bytes) => out.string(bytes),
+                    ModuleField::Number(number) => out.number(*number),
+                    ModuleField::Double(number) => out.double(*number),
+                    ModuleField::String(bytes) => out.string(bytes),
                 }
             }
         });
@@ -60,15 +60,15 @@ impl ModuleData {
 
 impl WriteParts for ModuleData {
     fn number(&mut self, number: u64) {
-        self.parts.push_back(Part::Number(number));
+        self.parts.push_back(ModuleField::Number(number));
     }
 
     fn double(&mut self, number: f64) {
-        self.parts.push_back(Part::Double(number));
+        self.parts.push_back(ModuleField::Double(number));
     }
 
     fn string(&mut self, bytes: &[u8]) {
-        self.parts.push_back(Part::String(bytes.to_vec()));
+        self.parts.push_back(ModuleField::String(bytes.to_vec()));
     }
 }
 
@@ -77,21 +77,21 @@ impl ReadParts for ModuleData {
 
     fn number(&mut self) -> Result<u64, InvalidParts> {
         match self.parts.pop_front() {
-            Some(Part::Number(number)) => Ok(number),
+            Some(ModuleField::Number(number)) => Ok(number),
             _ => Err(InvalidParts("invalid module data: expected an integer")),
         }
     }
 
     fn double(&mut self) -> Result<f64, InvalidParts> {
         match self.parts.pop_front() {
-            Some(Part::Double(number)) => Ok(number),
+            Some(ModuleField::Double(number)) => Ok(number),
             _ => Err(InvalidParts("invalid module data: expected a double")),
         }
     }
 
     fn string(&mut self) -> Result<Vec<u8>, InvalidParts> {
         match self.parts.pop_front() {
-            Some(Part::String(bytes)) => Ok(bytes),
+            Some(ModuleField::String(bytes)) => Ok(bytes),
             _ => Err(InvalidParts("invalid module data: expected a string")),
         }
     }
@@ -106,7 +106,7 @@ pub(crate) fn write(
     write: impl FnOnce(&mut dyn WriteParts),
 ) {
     out.byte(op::MODULE_AUX);
-    out.number(type_number(name.as_bytes(), version));
+    out.number(module_type_id(name.as_bytes(), version));
     out.number(NUMBER);
     out.number(if after_keys { 2 } else { 1 });
     write(&mut PartWriter(out));
@@ -121,7 +121,7 @@ pub(crate) fn read<R: Read>(
 ) -> Result<Option<ModuleData>, RdbError> {
     const DAMAGED: RdbError = RdbError::Damaged("invalid module data");
     let name = type_name(number);
-    if !KNOWN.contains(&name.as_str()) {
+    if !SUPPORTED_TYPES.contains(&name.as_str()) {
         return Ok(None);
     }
     if input.length()? != NUMBER {
@@ -132,10 +132,10 @@ pub(crate) fn read<R: Read>(
     loop {
         parts.push_back(match input.length_or_special()? {
             Length::Plain(END) => break,
-            Length::Plain(SIGNED | NUMBER) => Part::Number(input.length()?),
-            Length::Plain(FLOAT) => Part::Double(f32::from_le_bytes(input.array()?).into()),
-            Length::Plain(DOUBLE) => Part::Double(f64::from_le_bytes(input.array()?)),
-            Length::Plain(STRING) => Part::String(input.string()?),
+            Length::Plain(SIGNED | NUMBER) => ModuleField::Number(input.length()?),
+            Length::Plain(FLOAT) => ModuleField::Double(f32::from_le_bytes(input.array()?).into()),
+            Length::Plain(DOUBLE) => ModuleField::Double(f64::from_le_bytes(input.array()?)),
+            Length::Plain(STRING) => ModuleField::String(input.string()?),
             _ => return Err(DAMAGED),
         });
     }

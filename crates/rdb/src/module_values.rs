@@ -15,7 +15,7 @@ use crate::error::RdbError;
 use crate::input::Input;
 use crate::modules::{self, END, PartReader, PartWriter};
 use crate::output::Output;
-use crate::values::{Found, begin};
+use crate::values::{DecodedValue, begin};
 use crate::vector_values;
 use crate::wire::kind;
 
@@ -31,7 +31,7 @@ pub(crate) fn write_vector_set(out: &mut Output, key: &[u8], set: &VectorSet) {
 pub(crate) fn write_sketch(out: &mut Output, key: &[u8], sketch: &Sketch) {
     begin(out, kind::MODULE_2, key);
     let kind = sketch.kind();
-    out.number(modules::type_number(kind.name().as_bytes(), kind.version()));
+    out.number(modules::module_type_id(kind.name().as_bytes(), kind.version()));
     sketch.save(&mut PartWriter(out));
     out.number(END);
 }
@@ -39,7 +39,10 @@ pub(crate) fn write_sketch(out: &mut Output, key: &[u8], sketch: &Sketch) {
 /// Writes a JSON document with its kind and key.
 pub(crate) fn write_json(out: &mut Output, key: &[u8], document: &Document) {
     begin(out, kind::MODULE_2, key);
-    out.number(modules::type_number(slotward_json::TYPE_NAME.as_bytes(), slotward_json::VERSION));
+    out.number(modules::module_type_id(
+        slotward_json::TYPE_NAME.as_bytes(),
+        slotward_json::VERSION,
+    ));
     document.save(&mut PartWriter(out));
     out.number(END);
 }
@@ -47,7 +50,7 @@ pub(crate) fn write_json(out: &mut Output, key: &[u8], document: &Document) {
 /// Writes a time series with its kind and key. The key is repeated inside the value.
 pub(crate) fn write_series(out: &mut Output, key: &[u8], series: &Series) {
     begin(out, kind::MODULE_2, key);
-    out.number(modules::type_number(Series::TYPE.as_bytes(), Series::VERSION));
+    out.number(modules::module_type_id(Series::TYPE.as_bytes(), Series::VERSION));
     series.save(key, &mut PartWriter(out));
     out.number(END);
 }
@@ -55,31 +58,39 @@ pub(crate) fn write_series(out: &mut Output, key: &[u8], series: &Series) {
 /// Writes suggestions with their kind and key.
 pub(crate) fn write_suggestions(out: &mut Output, key: &[u8], texts: &Suggestions) {
     begin(out, kind::MODULE_2, key);
-    out.number(modules::type_number(Suggestions::TYPE.as_bytes(), Suggestions::VERSION));
+    out.number(modules::module_type_id(Suggestions::TYPE.as_bytes(), Suggestions::VERSION));
     texts.save(&mut PartWriter(out));
     out.number(END);
 }
 
 /// Reads the module value that follows a key.
-pub(crate) fn read<R: Read>(input: &mut Input<R>) -> Result<Found, RdbError> {
+pub(crate) fn read<R: Read>(input: &mut Input<R>) -> Result<DecodedValue, RdbError> {
     let number = input.length()?;
     let (name, version) = (modules::type_name(number), modules::type_version(number));
     let mut parts = PartReader(input);
     let found = if number == vector_values::TYPE {
         let set = vector_values::read(&mut parts)?;
-        if set.is_empty() { Found::Empty } else { Found::Value(Value::VectorSet(Box::new(set))) }
+        if set.is_empty() {
+            DecodedValue::Empty
+        } else {
+            DecodedValue::Value(Value::VectorSet(Box::new(set)))
+        }
     } else if let Some(kind) = SketchKind::named(&name).filter(|kind| version <= kind.version()) {
-        Found::Value(Value::Sketch(Box::new(Sketch::load(kind, version, &mut parts)?)))
+        DecodedValue::Value(Value::Sketch(Box::new(Sketch::load(kind, version, &mut parts)?)))
     } else if name == slotward_json::TYPE_NAME && Document::reads(version) {
-        Found::Value(Value::Json(Document::load(version, &mut parts)?))
+        DecodedValue::Value(Value::Json(Document::load(version, &mut parts)?))
     } else if name == Series::TYPE && version <= Series::VERSION_READ_MAX {
-        Found::Value(Value::Series(Box::new(Series::read(version, &mut parts)?)))
+        DecodedValue::Value(Value::Series(Box::new(Series::read(version, &mut parts)?)))
     } else if name == Suggestions::TYPE && version <= Suggestions::VERSION {
         let texts = Box::new(Suggestions::load(&mut parts, version)?);
-        if texts.is_empty() { Found::Empty } else { Found::Value(Value::Suggestions(texts)) }
+        if texts.is_empty() {
+            DecodedValue::Empty
+        } else {
+            DecodedValue::Value(Value::Suggestions(texts))
+        }
     } else {
         modules::skip_parts(parts.0)?;
-        return Ok(Found::Module(name));
+        return Ok(DecodedValue::Module(name));
     };
     parts.end()?;
     Ok(found)

@@ -27,7 +27,7 @@ const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxy
 const VERSION_BITS: u32 = 10;
 
 /// Encodes a module type ID.
-pub(crate) const fn type_number(name: &[u8], version: u64) -> u64 {
+pub(crate) const fn module_type_id(name: &[u8], version: u64) -> u64 {
     assert!(name.len() == 9, "module type names have nine characters");
     let mut number = 0;
     let mut at = 0;
@@ -122,10 +122,10 @@ impl<R: Read> ReadParts for PartReader<'_, R> {
 /// Skips parts through the end marker. Returns whether any was nonzero or non-empty: modules
 /// without data write a count of 0.
 pub(crate) fn skip_parts<R: Read>(input: &mut Input<R>) -> Result<bool, RdbError> {
-    let mut says_something = false;
+    let mut has_content = false;
     loop {
-        says_something |= match input.length_or_special()? {
-            Length::Plain(END) => return Ok(says_something),
+        has_content |= match input.length_or_special()? {
+            Length::Plain(END) => return Ok(has_content),
             Length::Plain(SIGNED | NUMBER) => input.length()? != 0,
             Length::Plain(FLOAT) => input.array::<4>()? != [0; 4],
             Length::Plain(DOUBLE) => input.array::<8>()? != [0; 8],
@@ -150,8 +150,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_type_has_its_name() {
-        let number = type_number(b"ReJSON-RL", 3);
+    fn type_id_encodes_the_name() {
+        let number = module_type_id(b"ReJSON-RL", 3);
         assert_eq!((type_name(number).as_str(), type_version(number)), ("ReJSON-RL", 3));
     }
 }

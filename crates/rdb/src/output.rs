@@ -17,7 +17,7 @@ pub(crate) struct Output {
     compressor: Option<Compressor>,
     compress: Compress,
     /// Strings awaiting deferred compression: the offset of each length prefix, and the data range.
-    long: Vec<(usize, Range<usize>)>,
+    deferred_strings: Vec<(usize, Range<usize>)>,
     pub(crate) dialect: Dialect,
     /// Whether a key follows each type byte, as in an RDB stream but not in `DUMP`.
     pub(crate) has_keys: bool,
@@ -29,7 +29,7 @@ impl Default for Output {
             bytes: Vec::new(),
             compressor: None,
             compress: Compress::default(),
-            long: Vec::new(),
+            deferred_strings: Vec::new(),
             dialect: Dialect::default(),
             has_keys: true,
         }
@@ -55,7 +55,7 @@ impl Output {
 
     /// Creates an output to be appended to another. Compression, if enabled, is deferred until
     /// then.
-    pub(crate) fn to_join(compress: bool) -> Self {
+    pub(crate) fn deferred(compress: bool) -> Self {
         let compress = if compress { Compress::Deferred } else { Compress::Never };
         Output { compress, ..Output::default() }
     }
@@ -121,14 +121,14 @@ impl Output {
         let text = self.bytes.len();
         self.raw(bytes);
         if is_long && self.compress == Compress::Deferred {
-            self.long.push((at, text..self.bytes.len()));
+            self.deferred_strings.push((at, text..self.bytes.len()));
         }
     }
 
     /// Drains `other` into this output, applying deferred compression.
     pub(crate) fn append(&mut self, other: &mut Output) {
         let mut copied = 0;
-        for (at, text) in other.long.drain(..) {
+        for (at, text) in other.deferred_strings.drain(..) {
             self.raw(&other.bytes[copied..at]);
             copied = text.end;
             self.string(&other.bytes[text]);
@@ -170,7 +170,7 @@ impl Output {
         self.length(bytes.len());
         self.raw(&form);
         if let Some(compressor) = &mut self.compressor {
-            compressor.keep(form);
+            compressor.recycle(form);
         }
         true
     }
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn strings_take_their_shortest_form() {
+    fn strings_use_the_shortest_encoding() {
         for (why, text, bytes_want) in [
             ("a byte of number", "-128", 2),
             ("two", "32767", 3),
@@ -224,11 +224,11 @@ mod tests {
         }
 
         #[test]
-        fn what_joins_later_is_as_if_written_there(
+        fn deferred_output_matches_direct_output(
             strings in prop::collection::vec((0u8..3, 0usize..20_000), 0..8),
             compress: bool,
         ) {
-            let (mut there, mut apart) = (Output::new(compress), Output::to_join(compress));
+            let (mut there, mut apart) = (Output::new(compress), Output::deferred(compress));
             let mut joined = Output::new(compress);
             for (letter, len) in strings {
                 let text: Vec<u8> = (0..len).map(|at| (at * usize::from(letter)) as u8).collect();

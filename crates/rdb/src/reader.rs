@@ -5,11 +5,11 @@ use std::io::Read;
 use slotward_keyspace::{EncodingLimits, Value};
 use slotward_types::UnixMillis;
 
-use crate::error::{RdbError, named};
+use crate::error::{RdbError, display_key};
 use crate::input::{Input, ReadLimits};
 use crate::module_data::{self, ModuleData};
 use crate::modules;
-use crate::values::{Found, read_value};
+use crate::values::{DecodedValue, read_value};
 use crate::wire::{
     MAGIC, MAGIC_COMPRESSED, MAGIC_VALKEY, VERSION_READ_MAX, VERSION_VALKEY_MIN,
     VERSION_WITH_CHECKSUM, is_known, kind_in, op,
@@ -47,7 +47,7 @@ pub enum Event {
     /// Supported module auxiliary data.
     ModuleData(ModuleData),
     /// The type name of unsupported module auxiliary data, with [`Reader::skipping_modules`].
-    PassedData(String),
+    SkippedModuleData(String),
     /// A function library's source code.
     Function(Vec<u8>),
     /// The stream is complete and its checksum is valid.
@@ -75,22 +75,22 @@ pub struct Reader<'l, R> {
     /// The stream's version, once its first bytes were read.
     pub(crate) version: Option<u32>,
     /// Whether this reads a batch of entries, which has no end marker.
-    pub(crate) is_part: bool,
+    pub(crate) is_batch: bool,
     /// Whether unsupported module data is reported and skipped instead of causing an error.
-    pub(crate) passes_modules: bool,
+    pub(crate) skips_modules: bool,
 }
 
 impl<'l, R: Read> Reader<'l, R> {
     /// A reader at the beginning of a stream. Values are encoded under `limits`.
     pub fn new(source: R, limits: &'l EncodingLimits, read_limits: ReadLimits) -> Self {
         let input = Input::new(source, read_limits);
-        Reader { input, limits, version: None, is_part: false, passes_modules: false }
+        Reader { input, limits, version: None, is_batch: false, skips_modules: false }
     }
 
     /// Reports and skips unsupported module data. By default it is an error, because the loaded
     /// data set would be incomplete.
-    pub fn passing_modules(mut self) -> Self {
-        self.passes_modules = true;
+    pub fn skipping_modules(mut self) -> Self {
+        self.skips_modules = true;
         self
     }
 
@@ -125,7 +125,7 @@ impl<'l, R: Read> Reader<'l, R> {
         self.read_event(version).map_err(|error| match error {
             RdbError::Damaged(_)
             | RdbError::UnknownKind { .. }
-            | RdbError::UnknownOperation(_)
+            | RdbError::UnknownOpcode(_)
             | RdbError::BadCompression
                 if !is_known(version) =>
             {
@@ -136,7 +136,7 @@ impl<'l, R: Read> Reader<'l, R> {
     }
 
     fn read_event(&mut self, version: u32) -> Result<Event, RdbError> {
-        if self.is_part && self.input.buffered().is_empty() {
+        if self.is_batch && self.input.buffered().is_empty() {
             return Ok(Event::End);
         }
         let mut expires_at = None;
@@ -155,8 +155,8 @@ impl<'l, R: Read> Reader<'l, R> {
                 op::KEY_DATA if version < VERSION_VALKEY_MIN => {
                     for _ in 0..input.length()? {
                         let class: [u8; 4] = input.array()?;
-                        if modules::skip_parts(input)? && !self.passes_modules {
-                            return Err(RdbError::ModuleData(named(&class)));
+                        if modules::skip_parts(input)? && !self.skips_modules {
+                            return Err(RdbError::ModuleData(display_key(&class)));
                         }
                     }
                 }
@@ -190,8 +190,8 @@ impl<'l, R: Read> Reader<'l, R> {
                     if !modules::skip_aux(input)? {
                         continue;
                     }
-                    return match self.passes_modules {
-                        true => Ok(Event::PassedData(module)),
+                    return match self.skips_modules {
+                        true => Ok(Event::SkippedModuleData(module)),
                         false => Err(RdbError::ModuleData(module)),
                     };
                 }
@@ -199,7 +199,7 @@ impl<'l, R: Read> Reader<'l, R> {
                     check_end(input, version)?;
                     return Ok(Event::End);
                 }
-                byte @ op::FIRST.. => return Err(RdbError::UnknownOperation(byte)),
+                byte @ op::FIRST.. => return Err(RdbError::UnknownOpcode(byte)),
                 byte => return self.read_entry(version, byte, expires_at),
             }
         }
@@ -213,16 +213,18 @@ impl<'l, R: Read> Reader<'l, R> {
         expires_at: Option<UnixMillis>,
     ) -> Result<Event, RdbError> {
         let key = self.input.string()?;
-        let unknown = || RdbError::UnknownKind { key: named(&key), kind: byte };
+        let unknown = || RdbError::UnknownKind { key: display_key(&key), kind: byte };
         let value_kind = kind_in(version, byte).ok_or_else(unknown)?;
         let found = read_value(&mut self.input, value_kind, self.limits);
-        match found.map_err(|error| error.about(&key))? {
-            Found::Value(value) => Ok(Event::Entry(Entry { key, value, expires_at })),
-            Found::Empty => Ok(Event::Skipped { key, module: None }),
-            Found::Module(module) if self.passes_modules => {
+        match found.map_err(|error| error.with_key(&key))? {
+            DecodedValue::Value(value) => Ok(Event::Entry(Entry { key, value, expires_at })),
+            DecodedValue::Empty => Ok(Event::Skipped { key, module: None }),
+            DecodedValue::Module(module) if self.skips_modules => {
                 Ok(Event::Skipped { key, module: Some(module) })
             }
-            Found::Module(module) => Err(RdbError::ModuleValue { key: named(&key), module }),
+            DecodedValue::Module(module) => {
+                Err(RdbError::ModuleValue { key: display_key(&key), module })
+            }
         }
     }
 }
@@ -231,7 +233,7 @@ impl<'l, R: Read> Reader<'l, R> {
 fn read_version<R: Read>(input: &mut Input<R>) -> Result<u32, RdbError> {
     let head: [u8; 9] = input.array()?;
     if head.starts_with(MAGIC_COMPRESSED) {
-        return Err(RdbError::CompressedWhole);
+        return Err(RdbError::StreamCompression);
     }
     let digits = head.strip_prefix(MAGIC).or_else(|| head.strip_prefix(MAGIC_VALKEY));
     let digits = digits.filter(|digits| digits.iter().all(u8::is_ascii_digit));
@@ -248,8 +250,8 @@ fn check_end<R: Read>(input: &mut Input<R>, version: u32) -> Result<(), RdbError
     if version < VERSION_WITH_CHECKSUM {
         return Ok(());
     }
-    let ours = input.crc();
-    let theirs = u64::from_le_bytes(input.array()?);
+    let computed = input.crc();
+    let stored = u64::from_le_bytes(input.array()?);
     // Zero stands for "not computed" (`rdbchecksum no`).
-    if theirs == 0 || theirs == ours { Ok(()) } else { Err(RdbError::BadChecksum) }
+    if stored == 0 || stored == computed { Ok(()) } else { Err(RdbError::BadChecksum) }
 }

@@ -8,25 +8,25 @@ use crate::wire::{kind, kind_in, op};
 
 /// Returns the length of the leading whole entries, stopping once it reaches `target_len`, and
 /// whether more input could yield more entries.
-pub(crate) fn entries(bytes: &[u8], version: u32, enough: usize) -> (usize, bool) {
-    let mut cursor = Cursor { bytes, at: 0, for_reader: false };
+pub(crate) fn entries(bytes: &[u8], version: u32, target_len: usize) -> (usize, bool) {
+    let mut cursor = Cursor { bytes, at: 0, needs_reader: false };
     let mut end = 0;
-    while end < enough && cursor.entry(version).is_some() {
+    while end < target_len && cursor.entry(version).is_some() {
         end = cursor.at;
     }
-    (end, !cursor.for_reader)
+    (end, !cursor.needs_reader)
 }
 
 struct Cursor<'b> {
     bytes: &'b [u8],
     at: usize,
     /// Whether the cursor hit something that only the reader can handle.
-    for_reader: bool,
+    needs_reader: bool,
 }
 
 /// Whether this value type can be skipped here. Other types are rare; they and opcodes end the
 /// batch.
-fn is_known(value_kind: u8) -> bool {
+fn is_skippable(value_kind: u8) -> bool {
     value_kind <= kind::HASH_EXPIRING_LISTPACK || value_kind == kind::HASH_VALKEY
 }
 
@@ -44,7 +44,7 @@ impl Cursor<'_> {
         Some(byte)
     }
 
-    fn pass(&mut self, len: u64) -> Option<()> {
+    fn skip(&mut self, len: u64) -> Option<()> {
         let end = self.at.checked_add(usize::try_from(len).ok()?)?;
         (end <= self.bytes.len()).then(|| self.at = end)
     }
@@ -92,7 +92,7 @@ impl Cursor<'_> {
     #[inline]
     fn string(&mut self) -> Option<()> {
         match self.length_or_special()? {
-            Length::Plain(len) | Length::Special(len) => self.pass(len),
+            Length::Plain(len) | Length::Special(len) => self.skip(len),
         }
     }
 
@@ -105,16 +105,16 @@ impl Cursor<'_> {
     fn entry(&mut self, version: u32) -> Option<()> {
         loop {
             match self.byte()? {
-                op::EXPIRES_MS => self.pass(8)?,
-                op::EXPIRES_S => self.pass(4)?,
+                op::EXPIRES_MS => self.skip(8)?,
+                op::EXPIRES_S => self.skip(4)?,
                 op::IDLE => _ = self.length()?,
-                op::FREQUENCY => self.pass(1)?,
+                op::FREQUENCY => self.skip(1)?,
                 kind::STRING => return self.strings(2),
                 byte => {
                     let Some(value_kind) = kind_in(version, byte) else {
                         return self.leave_to_reader();
                     };
-                    if !is_known(value_kind) {
+                    if !is_skippable(value_kind) {
                         return self.leave_to_reader();
                     }
                     self.string()?;
@@ -125,7 +125,7 @@ impl Cursor<'_> {
     }
 
     fn leave_to_reader(&mut self) -> Option<()> {
-        self.for_reader = true;
+        self.needs_reader = true;
         None
     }
 
@@ -139,15 +139,15 @@ impl Cursor<'_> {
                 let count = self.length()?;
                 self.strings(count.checked_mul(2)?)
             }
-            kind::ZSET => self.times(|cursor| {
+            kind::ZSET => self.skip_counted(|cursor| {
                 cursor.string()?;
-                cursor.pass(8)
+                cursor.skip(8)
             }),
-            kind::ZSET_TEXT => self.times(|cursor| {
+            kind::ZSET_TEXT => self.skip_counted(|cursor| {
                 cursor.string()?;
                 match cursor.byte()? {
                     253.. => Some(()),
-                    len => cursor.pass(len.into()),
+                    len => cursor.skip(len.into()),
                 }
             }),
             kind::HASH_ZIPMAP
@@ -160,22 +160,22 @@ impl Cursor<'_> {
             | kind::SET_LISTPACK
             | kind::HASH_EXPIRING_LISTPACK_OLD => self.string(),
             kind::HASH_EXPIRING_LISTPACK => {
-                self.pass(8)?;
+                self.skip(8)?;
                 self.string()
             }
-            kind::LIST_OF_LISTPACKS => self.times(|cursor| {
+            kind::LIST_OF_LISTPACKS => self.skip_counted(|cursor| {
                 cursor.length()?;
                 cursor.string()
             }),
-            kind::HASH_VALKEY => self.times(|cursor| {
+            kind::HASH_VALKEY => self.skip_counted(|cursor| {
                 cursor.strings(2)?;
-                cursor.pass(8)
+                cursor.skip(8)
             }),
             kind::HASH_EXPIRING | kind::HASH_EXPIRING_OLD => {
                 if value_kind == kind::HASH_EXPIRING {
-                    self.pass(8)?;
+                    self.skip(8)?;
                 }
-                self.times(|cursor| {
+                self.skip_counted(|cursor| {
                     cursor.length()?;
                     cursor.strings(2)
                 })
@@ -189,8 +189,8 @@ impl Cursor<'_> {
         }
     }
 
-    fn times(&mut self, mut pass_one: impl FnMut(&mut Self) -> Option<()>) -> Option<()> {
-        (0..self.length()?).try_for_each(|_| pass_one(self))
+    fn skip_counted(&mut self, mut skip_one: impl FnMut(&mut Self) -> Option<()>) -> Option<()> {
+        (0..self.length()?).try_for_each(|_| skip_one(self))
     }
 
     fn lengths(&mut self, count: usize) -> Option<()> {
@@ -199,20 +199,20 @@ impl Cursor<'_> {
 
     fn stream(&mut self, value_kind: u8) -> Option<()> {
         let is_old = value_kind == kind::STREAM;
-        self.times(|cursor| cursor.strings(2))?;
+        self.skip_counted(|cursor| cursor.strings(2))?;
         self.lengths(if is_old { 3 } else { 8 })?;
-        self.times(|cursor| {
+        self.skip_counted(|cursor| {
             cursor.string()?;
             cursor.lengths(if is_old { 2 } else { 3 })?;
-            cursor.times(|cursor| {
-                cursor.pass(24)?;
+            cursor.skip_counted(|cursor| {
+                cursor.skip(24)?;
                 cursor.length().map(drop)
             })?;
-            cursor.times(|cursor| {
+            cursor.skip_counted(|cursor| {
                 cursor.string()?;
-                cursor.pass(if value_kind == kind::STREAM_3 { 16 } else { 8 })?;
+                cursor.skip(if value_kind == kind::STREAM_3 { 16 } else { 8 })?;
                 let pending = cursor.length()?;
-                cursor.pass(pending.checked_mul(16)?)
+                cursor.skip(pending.checked_mul(16)?)
             })
         })
     }
@@ -222,8 +222,8 @@ impl Cursor<'_> {
             match self.length()? {
                 END => return Some(()),
                 SIGNED | NUMBER => _ = self.length()?,
-                FLOAT => self.pass(4)?,
-                DOUBLE => self.pass(8)?,
+                FLOAT => self.skip(4)?,
+                DOUBLE => self.skip(8)?,
                 STRING => self.string()?,
                 _ => return None,
             }

@@ -27,7 +27,7 @@ pub(crate) fn write(out: &mut Output, stream: &Stream) {
         out.string(&first.to_bytes());
         write_pack(out, pack);
     }
-    out.number(log.told_len());
+    out.number(log.reported_len());
     write_id(out, log.last_id());
     write_id(out, log.first_id());
     write_id(out, log.max_deleted_id());
@@ -79,7 +79,7 @@ pub(crate) fn read<R: Read>(input: &mut Input<R>, value_kind: u8) -> Result<Stre
     if length > i64::MAX as u64 || last_entry.is_some_and(|entry| entry.id > last_id) {
         return Err(DAMAGED);
     }
-    log.set_told_len(length);
+    log.set_reported_len(length);
     if value_kind == kind::STREAM {
         // These counters did not exist before Redis 7.0, so assume that nothing was deleted.
         log.set_counters(last_id, length, StreamId::MIN);
@@ -115,7 +115,7 @@ fn read_id<R: Read>(input: &mut Input<R>) -> Result<StreamId, RdbError> {
     Ok(StreamId::new(input.length()?, input.length()?))
 }
 
-fn read_moment<R: Read>(input: &mut Input<R>) -> Result<UnixMillis, RdbError> {
+fn read_timestamp<R: Read>(input: &mut Input<R>) -> Result<UnixMillis, RdbError> {
     Ok(UnixMillis(i64::from_le_bytes(input.array()?)))
 }
 
@@ -133,7 +133,7 @@ fn read_group<R: Read>(
     let mut group = StreamGroup::new(last_id, entries_read);
     for _ in 0..input.length()? {
         let id = StreamId::from_bytes(input.array()?);
-        let (delivered_at, deliveries) = (read_moment(input)?, input.length()?);
+        let (delivered_at, deliveries) = (read_timestamp(input)?, input.length()?);
         if group.pending(id).is_some() {
             return Err(DAMAGED);
         }
@@ -141,11 +141,11 @@ fn read_group<R: Read>(
     }
     for _ in 0..input.length()? {
         let name = input.string()?;
-        let seen_at = read_moment(input)?;
+        let seen_at = read_timestamp(input)?;
         if !group.add_consumer(&name, seen_at) {
             return Err(DAMAGED);
         }
-        let active_at = if value_kind >= kind::STREAM_3 { read_moment(input)? } else { seen_at };
+        let active_at = if value_kind >= kind::STREAM_3 { read_timestamp(input)? } else { seen_at };
         if let Some(consumer) = group.consumer_mut(&name) {
             consumer.active_at = (active_at.0 >= 0).then_some(active_at);
         }

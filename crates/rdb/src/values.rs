@@ -16,7 +16,7 @@ use slotward_types::UnixMillis;
 use crate::array_values;
 use crate::error::RdbError;
 use crate::input::Input;
-use crate::large::HashForm;
+use crate::large::HashFormat;
 use crate::module_values;
 use crate::modules;
 use crate::output::Output;
@@ -108,13 +108,13 @@ fn write_hash(out: &mut Output, key: &[u8], hash: &Hash) {
         begin(out, kind::HASH_LISTPACK, key);
         return write_pack(out, pack);
     }
-    let form = HashForm::begin(out, key, hash.len(), hash.next_expiry());
+    let form = HashFormat::begin(out, key, hash.len(), hash.next_expiry());
     for (field, value) in hash.iter() {
-        let end = match form {
-            HashForm::Plain => None,
+        let expires_at = match form {
+            HashFormat::Plain => None,
             _ => field.with_bytes(|field| hash.field_expiry(field)),
         };
-        form.field(out, field, value, end);
+        form.field(out, field, value, expires_at);
     }
 }
 
@@ -144,7 +144,7 @@ fn write_zset(out: &mut Output, key: &[u8], zset: &SortedSet) {
 }
 
 /// The result of decoding a value.
-pub(crate) enum Found {
+pub(crate) enum DecodedValue {
     /// A value.
     Value(Value),
     /// An empty collection, which is not a valid value.
@@ -158,7 +158,7 @@ pub(crate) fn read_value<R: Read>(
     input: &mut Input<R>,
     value_kind: u8,
     limits: &EncodingLimits,
-) -> Result<Found, RdbError> {
+) -> Result<DecodedValue, RdbError> {
     let value = match value_kind {
         kind::STRING => {
             let bytes = input.string()?;
@@ -206,7 +206,7 @@ pub(crate) fn read_value<R: Read>(
         }
         _ => return Err(RdbError::Damaged("invalid value type")),
     };
-    Ok(value.map_or(Found::Empty, Found::Value))
+    Ok(value.map_or(DecodedValue::Empty, DecodedValue::Value))
 }
 
 fn pack(bytes: Vec<u8>) -> Result<Pack, RdbError> {

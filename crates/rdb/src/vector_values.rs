@@ -22,7 +22,7 @@ use crate::modules;
 
 const DAMAGED: RdbError = RdbError::Damaged("invalid vector set");
 /// The module type ID.
-pub(crate) const TYPE: u64 = modules::type_number(b"vectorset", 0);
+pub(crate) const TYPE: u64 = modules::module_type_id(b"vectorset", 0);
 
 const PROJECTED: u64 = 1;
 const WITH_ATTRIBUTES: u64 = 2;
@@ -62,8 +62,8 @@ fn write_node(out: &mut impl WriteParts, set: &VectorSet, element: u32, first: u
     let mut numbers = vec![first + u64::from(element), NODE_VERSION | set.level(element) as u64];
     for layer in 0..=set.level(element) {
         let links = set.links(element, layer);
-        let most = if layer == 0 { 2 * shape.links_max } else { shape.links_max };
-        numbers.extend([links.len() as u64, most as u64]);
+        let max_links = if layer == 0 { 2 * shape.links_max } else { shape.links_max };
+        numbers.extend([links.len() as u64, max_links as u64]);
         numbers.extend(links.iter().map(|link| first + u64::from(*link)));
         let distances = links.iter().map(|link| set.distance(element, *link));
         let worst = distances.enumerate().max_by(|a, b| a.1.total_cmp(&b.1));
@@ -137,7 +137,7 @@ fn read_element<R: ReadParts<Error = RdbError>>(
     let mut layers = Vec::new();
     for layer in 0..=level {
         let links = next()?;
-        let _most = next()?;
+        let _max_links = next()?;
         if links > loader.links_max(layer) as u64 {
             return Err(DAMAGED);
         }
@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_type_has_redis_number() {
+    fn type_id_matches_redis() {
         assert_eq!(TYPE, 0xbde7_2da2_bb1e_b400);
     }
 }

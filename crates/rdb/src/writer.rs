@@ -12,7 +12,7 @@ use crate::wire::{
 };
 
 /// After a chunk above this size, the next buffer is preallocated to match.
-const PIECE_BYTES: usize = 64 << 10;
+const LARGE_CHUNK_BYTES: usize = 64 << 10;
 
 /// The auxiliary fields written before a stream's entries.
 #[derive(Debug, Clone, Default)]
@@ -26,9 +26,9 @@ pub struct Preamble {
     /// The replication position of the snapshot, if any.
     pub stream: Option<StreamAux>,
     /// Whether this is an AOF base.
-    pub is_log_base: bool,
+    pub is_aof_base: bool,
     /// Additional auxiliary fields. Readers ignore unknown names.
-    pub more: Vec<(&'static str, String)>,
+    pub extra_aux: Vec<(&'static str, String)>,
 }
 
 /// A data set's position in the replication stream.
@@ -54,7 +54,7 @@ pub enum Dialect {
 
 /// Options for writing a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Form {
+pub struct RdbOptions {
     /// Compress long strings with LZF, at a CPU cost (`rdbcompression`).
     pub compress: bool,
     /// End with a checksum (`rdbchecksum`).
@@ -65,13 +65,13 @@ pub struct Form {
     pub field_ttls: bool,
 }
 
-impl Default for Form {
+impl Default for RdbOptions {
     fn default() -> Self {
-        Form { compress: true, checksum: true, dialect: Dialect::Redis, field_ttls: false }
+        RdbOptions { compress: true, checksum: true, dialect: Dialect::Redis, field_ttls: false }
     }
 }
 
-impl Form {
+impl RdbOptions {
     /// The magic bytes and the lowest version that supports the content.
     fn header(self) -> Vec<u8> {
         let (magic, version) = match (self.field_ttls, self.dialect) {
@@ -94,12 +94,12 @@ pub struct Section {
 
 impl Section {
     /// Creates an empty section.
-    pub fn new(form: Form) -> Section {
-        Section::of(Output::to_join(form.compress), form)
+    pub fn new(options: RdbOptions) -> Section {
+        Section::of(Output::deferred(options.compress), options)
     }
 
-    fn of(out: Output, form: Form) -> Section {
-        Section { out: out.with_dialect(form.dialect), db: None, entries: 0 }
+    fn of(out: Output, options: RdbOptions) -> Section {
+        Section { out: out.with_dialect(options.dialect), db: None, entries: 0 }
     }
 
     /// Adds a key. Databases may be interleaved.
@@ -151,10 +151,10 @@ pub struct Writer {
 
 impl Writer {
     /// A stream that begins with this preamble.
-    pub fn new(preamble: &Preamble, form: Form) -> Writer {
-        let section = Section::of(Output::new(form.compress), form);
-        let mut writer = Writer { section, crc: form.checksum.then_some(0) };
-        writer.section.out.raw(&form.header());
+    pub fn new(preamble: &Preamble, options: RdbOptions) -> Writer {
+        let section = Section::of(Output::new(options.compress), options);
+        let mut writer = Writer { section, crc: options.checksum.then_some(0) };
+        writer.section.out.raw(&options.header());
         writer.aux("redis-ver", preamble.redis_version.as_bytes());
         writer.aux("redis-bits", b"64");
         writer.aux("ctime", (preamble.created_at.0 / 1000).to_string().as_bytes());
@@ -166,8 +166,8 @@ impl Writer {
             writer.aux("repl-id", stream.id.to_string().as_bytes());
             writer.aux("repl-offset", stream.offset.to_string().as_bytes());
         }
-        writer.aux("aof-base", if preamble.is_log_base { b"1" } else { b"0" });
-        for (name, value) in &preamble.more {
+        writer.aux("aof-base", if preamble.is_aof_base { b"1" } else { b"0" });
+        for (name, value) in &preamble.extra_aux {
             writer.aux(name, value.as_bytes());
         }
         writer
@@ -241,7 +241,8 @@ impl Writer {
     pub fn take(&mut self) -> Vec<u8> {
         let bytes = &mut self.section.out.bytes;
         // The next chunk will likely have a similar size.
-        let next = Vec::with_capacity(if bytes.len() > PIECE_BYTES { bytes.capacity() } else { 0 });
+        let next =
+            Vec::with_capacity(if bytes.len() > LARGE_CHUNK_BYTES { bytes.capacity() } else { 0 });
         let bytes = std::mem::replace(bytes, next);
         if let Some(crc) = &mut self.crc {
             *crc = crc64(*crc, &bytes);

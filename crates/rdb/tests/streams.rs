@@ -9,8 +9,8 @@ use slotward_keyspace::{
     StrBuf, Stream, StreamGroup, StreamId, Value, ValueRef, VectorSet, VectorShape,
 };
 use slotward_rdb::{
-    Dialect, Entry, Event, Form, LargeEntry, Part, Preamble, RdbError, ReadLimits, Reader, Section,
-    StreamAux, Writer,
+    Dialect, Entry, Event, LargeEntry, Preamble, RdbError, RdbItem, RdbOptions, ReadLimits, Reader,
+    Section, StreamAux, Writer,
 };
 use slotward_sketch::{Bloom, TopK};
 use slotward_timeseries::{
@@ -164,7 +164,7 @@ fn vector_set_of(texts: &[Vec<u8>], kind: u8) -> VectorSet {
 type Key = (u16, Vec<u8>, Value, Option<i64>);
 
 fn write(keys: &[Key], compress: bool) -> Vec<u8> {
-    let mut writer = Writer::new(&preamble(), Form { compress, ..Form::default() });
+    let mut writer = Writer::new(&preamble(), RdbOptions { compress, ..RdbOptions::default() });
     for (db, key, value, expires_at) in keys {
         let expires_at = expires_at.map(UnixMillis);
         writer.entry(DbIndex(*db), &EntryRef { key, value: value.as_ref(), expires_at });
@@ -176,9 +176,9 @@ fn write(keys: &[Key], compress: bool) -> Vec<u8> {
 }
 
 /// Reads to the end, in chunks of `chunk_len` bytes.
-fn read(bytes: &[u8], piece: usize) -> Result<Vec<(u64, Entry)>, RdbError> {
-    struct Pieces<'b>(&'b [u8], usize);
-    impl std::io::Read for Pieces<'_> {
+fn read(bytes: &[u8], chunk_len: usize) -> Result<Vec<(u64, Entry)>, RdbError> {
+    struct ChunkedReader<'b>(&'b [u8], usize);
+    impl std::io::Read for ChunkedReader<'_> {
         fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
             let len = self.1.min(self.0.len()).min(buffer.len());
             buffer[..len].copy_from_slice(&self.0[..len]);
@@ -188,7 +188,7 @@ fn read(bytes: &[u8], piece: usize) -> Result<Vec<(u64, Entry)>, RdbError> {
     }
     let limits = limits();
     let read_limits = ReadLimits { string_bytes_max: 1 << 20 };
-    let mut reader = Reader::new(Pieces(bytes, piece), &limits, read_limits);
+    let mut reader = Reader::new(ChunkedReader(bytes, chunk_len), &limits, read_limits);
     let (mut entries, mut db) = (Vec::new(), 0);
     loop {
         match reader.next_event()? {
@@ -308,9 +308,9 @@ fn keys() -> impl Strategy<Value = Vec<Key>> {
 
 proptest! {
     #[test]
-    fn a_stream_reads_back(keys in keys(), compress: bool, piece in 1usize..200) {
+    fn a_stream_reads_back(keys in keys(), compress: bool, chunk_len in 1usize..200) {
         let bytes = write(&keys, compress);
-        let entries = read(&bytes, piece).unwrap();
+        let entries = read(&bytes, chunk_len).unwrap();
         prop_assert_eq!(entries.len(), keys.len());
         for ((db, entry), (db_want, key, value, expires_at)) in entries.iter().zip(&keys) {
             prop_assert_eq!(*db, u64::from(*db_want));
@@ -344,18 +344,18 @@ proptest! {
 }
 
 /// Reads to the end in batches, as parallel loading does.
-fn read_by_parts(bytes: &[u8]) -> Result<Vec<(u64, Entry)>, RdbError> {
+fn read_in_batches(bytes: &[u8]) -> Result<Vec<(u64, Entry)>, RdbError> {
     let limits = limits();
     let read_limits = ReadLimits { string_bytes_max: 1 << 20 };
     let mut reader = Reader::new(bytes, &limits, read_limits);
     let (mut entries, mut db) = (Vec::new(), 0);
     loop {
-        match reader.next_part()? {
-            Part::Event(Event::Select(number)) => db = number,
-            Part::Event(Event::Entry(entry)) => entries.push((db, entry)),
-            Part::Event(Event::End) => return Ok(entries),
-            Part::Event(_) => {}
-            Part::Entries(part) => {
+        match reader.next_item()? {
+            RdbItem::Event(Event::Select(number)) => db = number,
+            RdbItem::Event(Event::Entry(entry)) => entries.push((db, entry)),
+            RdbItem::Event(Event::End) => return Ok(entries),
+            RdbItem::Event(_) => {}
+            RdbItem::RawEntries(part) => {
                 let mut part = part.into_reader(&limits, read_limits);
                 loop {
                     match part.next_event()? {
@@ -373,16 +373,16 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn parts_make_the_whole(keys in keys(), compress: bool) {
+    fn batched_read_matches_sequential_read(keys in keys(), compress: bool) {
         let bytes = write(&keys, compress);
-        let (whole, parts) = (read(&bytes, 4096).unwrap(), read_by_parts(&bytes).unwrap());
+        let (whole, parts) = (read(&bytes, 4096).unwrap(), read_in_batches(&bytes).unwrap());
         prop_assert_eq!(format!("{parts:?}"), format!("{whole:?}"));
     }
 
     #[test]
-    fn sections_join_the_stream(keys in keys()) {
-        let mut writer = Writer::new(&preamble(), Form::default());
-        let mut section = Section::new(Form::default());
+    fn sections_append_to_the_stream(keys in keys()) {
+        let mut writer = Writer::new(&preamble(), RdbOptions::default());
+        let mut section = Section::new(RdbOptions::default());
         for (index, (db, key, value, expires_at)) in keys.iter().enumerate() {
             let entry = EntryRef {
                 key,
@@ -412,20 +412,20 @@ proptest! {
 }
 
 #[test]
-fn a_large_entry_is_read_as_it_comes() {
+fn large_entry_is_streamed() {
     let mut list = List::new();
     (0..9000).for_each(|_| list.push_back(&[7; 1000], &limits()));
     let small = |key: &[u8]| (0, key.to_vec(), Value::String(StrBuf::from_bytes(b"v")), None);
     let large = (0, b"large".to_vec(), Value::List(list), Some(5));
     let bytes = write(&[small(b"a"), large, small(b"b")], false);
-    let entries = read_by_parts(&bytes).unwrap();
+    let entries = read_in_batches(&bytes).unwrap();
     let keys: Vec<_> = entries.iter().map(|(_, entry)| &entry.key[..]).collect();
     assert_eq!(keys, [&b"a"[..], b"large", b"b"]);
     assert!(matches!(&entries[1].1.value, Value::List(list) if list.len() == 9000));
 }
 
 #[test]
-fn large_values_are_written_as_they_were() {
+fn frozen_values_ignore_later_writes() {
     let (mut hash, mut set, mut zset) = (Hash::new(), Set::new(), SortedSet::new());
     let (mut list, names) = (List::new(), (0..5000).map(|number| format!("name {number}")));
     let names: Vec<String> = names.collect();
@@ -460,14 +460,15 @@ fn large_values_are_written_as_they_were() {
         }
     }
     drop(values);
-    let mut writer = Writer::new(&preamble(), Form { field_ttls: true, ..Form::default() });
+    let mut writer =
+        Writer::new(&preamble(), RdbOptions { field_ttls: true, ..RdbOptions::default() });
     let mut bytes = Vec::new();
     for (number, value) in frozen.into_iter().enumerate() {
         let value = value.expect("they are large");
         let (db, key, expires_at) = (DbIndex(0), vec![number as u8], None);
         let entry = LargeEntry { db, key, value, expires_at };
-        let taken: Result<(), ()> = writer.large(&entry, |piece| {
-            bytes.extend(piece);
+        let taken: Result<(), ()> = writer.large(&entry, |chunk_len| {
+            bytes.extend(chunk_len);
             Ok(())
         });
         taken.unwrap();
@@ -496,7 +497,7 @@ fn the_lowest_version_that_holds_the_content() {
         if field_ttls {
             hash.set_field_expiry(b"g", Some(UnixMillis(1 << 41)));
         }
-        let form = Form { field_ttls, dialect, ..Form::default() };
+        let form = RdbOptions { field_ttls, dialect, ..RdbOptions::default() };
         let mut writer = Writer::new(&preamble(), form);
         let value = ValueRef::Hash(&hash);
         writer.entry(DbIndex(0), &EntryRef { key: b"h", value, expires_at: None });
@@ -510,7 +511,7 @@ fn the_lowest_version_that_holds_the_content() {
 }
 
 #[test]
-fn what_only_modules_can_read_is_named() {
+fn unsupported_module_types_are_reported() {
     // `foo000000` 0 with a number, a string and a double; then a key that is kept.
     const KEY: &[u8] =
         b"\x07\x01j\x81~\x8a\r4\xd3M\0\0\x02\x05\x05\x03abc\x04\0\0\0\0\0\0\0\0\0\x00\x01k\x01v";
@@ -528,34 +529,34 @@ fn what_only_modules_can_read_is_named() {
         ),
     ] {
         let bytes = [b"REDIS0010", &body[..], b"\xff\0\0\0\0\0\0\0\0"].concat();
-        for outcome in [read(&bytes, 4096), read_by_parts(&bytes)] {
+        for outcome in [read(&bytes, 4096), read_in_batches(&bytes)] {
             let error = outcome.err().map(|error| error.to_string());
             assert_eq!(error.is_some(), want.is_some(), "{why}: {error:?}");
             assert!(error.is_none_or(|error| error.starts_with(want.unwrap())), "{why}");
         }
-        let mut reader = Reader::new(&bytes[..], &limits, ReadLimits::default()).passing_modules();
+        let mut reader = Reader::new(&bytes[..], &limits, ReadLimits::default()).skipping_modules();
         while !matches!(reader.next_event().expect(why), Event::End) {}
     }
 }
 
 #[test]
-fn a_stream_that_lost_count_is_kept_as_it_is() {
+fn miscounted_stream_length_is_preserved() {
     let mut stream = Stream::new();
     (1..=3).for_each(|ms| {
         stream.log_mut().append(StreamId::new(ms, 0), &[b"f", b"v"], &limits()).unwrap()
     });
-    stream.log_mut().set_told_len(5);
+    stream.log_mut().set_reported_len(5);
     let value = Value::Stream(Box::new(stream));
     let bytes = write(&[(0, b"s".to_vec(), value, None)], false);
     let Value::Stream(again) = &mut read(&bytes, 4096).unwrap()[0].1.value else { panic!() };
     let log = again.log_mut();
-    assert_eq!((log.told_len(), log.len()), (5, 3));
+    assert_eq!((log.reported_len(), log.len()), (5, 3));
     assert!((1..=3).all(|ms| log.remove(StreamId::new(ms, 0))));
-    assert_eq!(log.told_len(), 0, "what is empty is empty");
+    assert_eq!(log.reported_len(), 0, "what is empty is empty");
 }
 
 #[test]
-fn what_redis_8_6_and_8_8_write_anew() {
+fn reads_redis_8_6_and_8_8_formats() {
     let stream = |kind: u8, rest: &[u8]| {
         // No entries or groups; then the IID duration and limit, and one producer's IIDs.
         let body = b"\x01s\0\0\0\0\0\0\0\0\0\0\x40\x64\x40\x64\x01\x01p\x01\x01i\x01\x01\x01\0";
@@ -571,7 +572,7 @@ fn what_redis_8_6_and_8_8_write_anew() {
         ),
     ] {
         assert_eq!(read(&bytes, 4096).expect(why).len(), keys, "{why}");
-        assert_eq!(read_by_parts(&bytes).expect(why).len(), keys, "{why}, by parts");
+        assert_eq!(read_in_batches(&bytes).expect(why).len(), keys, "{why}, by parts");
     }
 }
 
@@ -585,7 +586,7 @@ fn one_flipped_bit_is_noticed() {
 }
 
 #[test]
-fn strangers_are_refused_by_name() {
+fn unsupported_input_gets_a_specific_error() {
     for (why, bytes, want) in [
         ("not RDB", &b"*1\r\n$4\r\nPING\r\n"[..], "does not begin with REDIS"),
         ("a version from the future", b"REDIS0123", "unknown RDB version 123"),
@@ -617,14 +618,14 @@ fn strangers_are_refused_by_name() {
 }
 
 #[test]
-fn an_empty_collection_is_passed_over() {
+fn empty_collection_is_skipped() {
     let entries = read(b"REDIS0004\x02\x01s\x00\x00\x01k\x01v\xff", 100).unwrap();
     assert_eq!(entries.len(), 1);
     assert_eq!(entries[0].1.key, b"k");
 }
 
 #[test]
-fn a_member_that_stands_twice_is_damage() {
+fn duplicate_member_is_corruption() {
     for (why, bytes) in [
         ("a set", &b"REDIS0004\x02\x01s\x02\x01a\x01a\xff"[..]),
         ("a hash", b"REDIS0004\x04\x01h\x02\x01a\x01b\x01a\x01c\xff"),

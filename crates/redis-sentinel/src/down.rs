@@ -6,15 +6,15 @@ use slotward_types::{Millis, NodeId};
 use crate::failover::Step;
 use crate::group::Group;
 use crate::info::Role;
-use crate::monitor::{Common, Question};
+use crate::monitor::{Common, RequestKind};
 use crate::server::ServerId;
 
 /// Validity period of another sentinel's reply.
-const ANSWER_LASTS: Millis = Millis(5000);
+const REPLY_VALIDITY: Millis = Millis(5000);
 
 impl Group {
     /// Updates the SDOWN state of every server and sentinel.
-    pub(crate) fn judge_each(&mut self, common: &mut Common) {
+    pub(crate) fn check_subjectively_down(&mut self, common: &mut Common) {
         let now = common.now;
         let ids: Vec<ServerId> = self.servers.keys().copied().collect();
         for id in ids {
@@ -27,46 +27,47 @@ impl Group {
             if down {
                 server.last_down = Some(now);
             }
-            self.say(common, if down { "+sdown" } else { "-sdown" }, id, &[]);
+            self.emit(common, if down { "+sdown" } else { "-sdown" }, id, &[]);
         }
         let ids: Vec<NodeId> = self.others.keys().copied().collect();
         for id in ids {
-            let silence = common.peers.get(&id).map(|peer| peer.pulse.silence(now));
+            let silence = common.peers.get(&id).map(|peer| peer.commands.silence(now));
             let down = silence.is_some_and(|silence| silence > self.settings.down_after);
             let other = self.others.get_mut(&id).expect("the id is a key of this map");
             if down != other.down_since.is_some() {
                 other.down_since = down.then_some(now);
-                self.say_of_sentinel(common, if down { "+sdown" } else { "-sdown" }, id);
+                self.emit_sentinel_event(common, if down { "+sdown" } else { "-sdown" }, id);
             }
         }
     }
 
     fn seems_down(&self, common: &Common, id: ServerId) -> bool {
         let (now, server) = (common.now, &self.servers[&id]);
-        if server.pulse.silence(now) > self.settings.down_after {
+        if server.commands.silence(now) > self.settings.down_after {
             return true;
         }
         if id != self.master {
             return false;
         }
-        let patience = self.settings.down_after + Millis(common.periods.info.0 * 2);
-        let is_replica = server.role == Role::Replica && now.since(server.role_since) > patience;
+        let role_timeout = self.settings.down_after + Millis(common.periods.info.0 * 2);
+        let is_replica =
+            server.role == Role::Replica && now.since(server.role_since) > role_timeout;
         let reboots = server.rebooted.zip(self.settings.reboot_down_after);
         is_replica || reboots.is_some_and(|(at, limit)| now.since(at) > limit)
     }
 
     /// Updates the master's ODOWN state from the other sentinels' replies.
-    pub(crate) fn judge_together(&mut self, common: &mut Common) {
+    pub(crate) fn check_objectively_down(&mut self, common: &mut Common) {
         let now = common.now;
-        let mut holding = 0;
+        let mut down_reports = 0;
         for other in self.others.values_mut() {
-            if other.answered.is_none_or(|at| now.since(at) > ANSWER_LASTS) {
-                other.holds_down = false;
+            if other.replied_at.is_none_or(|at| now.since(at) > REPLY_VALIDITY) {
+                other.reports_down = false;
             }
-            holding += u32::from(other.holds_down);
+            down_reports += u32::from(other.reports_down);
         }
         let down = self.servers[&self.master].down_since.is_some();
-        let agreed = down && holding + 1 >= self.settings.quorum;
+        let agreed = down && down_reports + 1 >= self.settings.quorum;
         if agreed == self.objectively_down.is_some() {
             return;
         }
@@ -74,22 +75,22 @@ impl Group {
         if agreed {
             // Jitter avoids a split vote.
             self.next_try = self.next_try.max(now + common.jitter(Millis(100)));
-            let count = format!("{}/{}", holding + 1, self.settings.quorum);
-            self.say(common, "+odown", self.master, &["#quorum", &count]);
+            let count = format!("{}/{}", down_reports + 1, self.settings.quorum);
+            self.emit(common, "+odown", self.master, &["#quorum", &count]);
         } else {
-            self.say(common, "-odown", self.master, &[]);
+            self.emit(common, "-odown", self.master, &[]);
         }
     }
 
     /// Queries the other sentinels about the master's state. A candidate also requests their votes.
-    pub(crate) fn ask_others(&mut self, common: &mut Common) {
+    pub(crate) fn query_peers(&mut self, common: &mut Common) {
         let now = common.now;
         let is_candidate =
             self.failover.as_ref().is_some_and(|failover| failover.step == Step::Candidate);
         if self.servers[&self.master].down_since.is_none() && !is_candidate {
             return;
         }
-        let master = self.shown(common, self.master);
+        let master = self.announced_address(common, self.master);
         let candidate = match &self.failover {
             Some(_) => common.me.id.to_string(),
             None => "*".to_owned(),
@@ -99,22 +100,22 @@ impl Group {
         let words = ["SENTINEL", "is-master-down-by-addr", &master.host, &port, &epoch, &candidate];
         let mut peers = std::mem::take(&mut common.peers);
         for (id, other) in &mut self.others {
-            let due = other.asked.is_none_or(|at| now.since(at) >= common.periods.ask);
+            let due = other.queried_at.is_none_or(|at| now.since(at) >= common.periods.ask);
             let Some(peer) = peers.get_mut(id).filter(|_| due) else { continue };
-            if peer.pulse.ask(common, Question::Down(self.name.clone()), &words) {
-                other.asked = Some(now);
+            if peer.commands.send(common, RequestKind::Down(self.name.clone()), &words) {
+                other.queried_at = Some(now);
             }
         }
         common.peers = peers;
     }
 
     /// Handles another sentinel's reply: the master's down state, its vote and the vote's epoch.
-    pub(crate) fn on_verdict(&mut self, common: &mut Common, id: NodeId, reply: &Value) {
+    pub(crate) fn on_master_down_reply(&mut self, common: &mut Common, id: NodeId, reply: &Value) {
         let Some([down, leader, epoch]) = reply.as_array() else { return };
         let (Some(down), Some(epoch)) = (down.as_integer(), epoch.as_integer()) else { return };
         let Some(other) = self.others.get_mut(&id) else { return };
-        other.answered = Some(common.now);
-        other.holds_down = down == 1;
+        other.replied_at = Some(common.now);
+        other.reports_down = down == 1;
         if let Some(leader) = leader.as_str().and_then(|leader| leader.parse().ok()) {
             other.vote = Some((leader, epoch.unsigned_abs()));
         }

@@ -10,12 +10,12 @@ use crate::monitor::{Common, Effect};
 use crate::server::{Reconf, Server, ServerId};
 
 /// Maximum wait for the replicas' offsets before one is selected.
-const CENSUS: Millis = Millis(1000);
+const SELECT_TIMEOUT: Millis = Millis(1000);
 /// Maximum wait for votes in a manual failover. It then proceeds unless another candidate has a
 /// vote.
-const BY_HAND: Millis = Millis(300);
+const MANUAL_VOTE_TIMEOUT: Millis = Millis(300);
 /// Initial retry delay after an attempt found no eligible replica. Doubles each time.
-const AFTER_NO_REPLICA: Millis = Millis(1000);
+const NO_REPLICA_BACKOFF: Millis = Millis(1000);
 
 /// The state of a failover.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,20 +52,20 @@ pub(crate) struct Failover {
     pub(crate) step: Step,
     /// When the step began.
     since: Millis,
-    pub(crate) by_hand: bool,
-    choice: Option<ServerId>,
+    pub(crate) manual: bool,
+    selected: Option<ServerId>,
 }
 
 impl Group {
     /// Returns the promoted replica while the others are being reconfigured.
     pub(crate) fn promoted(&self) -> Option<ServerId> {
         let failover = self.failover.as_ref().filter(|failover| failover.step == Step::Reconf)?;
-        failover.choice
+        failover.selected
     }
 
     /// Whether a failover has chosen this server.
-    pub(crate) fn is_choice(&self, id: ServerId) -> bool {
-        self.failover.as_ref().is_some_and(|failover| failover.choice == Some(id))
+    pub(crate) fn is_selected(&self, id: ServerId) -> bool {
+        self.failover.as_ref().is_some_and(|failover| failover.selected == Some(id))
     }
 
     /// Starts a failover if the master is objectively down.
@@ -77,7 +77,10 @@ impl Group {
     }
 
     /// Starts a manual failover.
-    pub(crate) fn start_by_hand(&mut self, common: &mut Common) -> Result<(), FailoverRefused> {
+    pub(crate) fn start_manual_failover(
+        &mut self,
+        common: &mut Common,
+    ) -> Result<(), FailoverRefused> {
         if self.failover.is_some() || self.held {
             return Err(FailoverRefused::InProgress);
         }
@@ -89,26 +92,26 @@ impl Group {
         Ok(())
     }
 
-    fn begin(&mut self, common: &mut Common, by_hand: bool) {
+    fn begin(&mut self, common: &mut Common, manual: bool) {
         let epoch = common.epoch + 1;
-        self.next_try = common.now + self.between_attempts(common);
+        self.next_try = common.now + self.retry_delay(common);
         self.failover = Some(Failover {
             epoch,
             step: Step::Candidate,
             since: common.now,
-            by_hand,
-            choice: None,
+            manual,
+            selected: None,
         });
-        self.others.values_mut().for_each(|other| other.asked = None);
+        self.others.values_mut().for_each(|other| other.queried_at = None);
         self.vote_for(common, common.me.id, epoch);
-        self.say(common, "+try-failover", self.master, &[]);
+        self.emit(common, "+try-failover", self.master, &[]);
     }
 
     /// Advances by one step if possible. Returns whether it did.
     pub(crate) fn advance(&mut self, common: &mut Common) -> bool {
         let Some(failover) = &self.failover else { return false };
-        let (since, choice) = (failover.since, failover.choice);
-        let is_back = !failover.by_hand && self.servers[&self.master].down_since.is_none();
+        let (since, selected) = (failover.since, failover.selected);
+        let is_back = !failover.manual && self.servers[&self.master].down_since.is_none();
         match failover.step {
             // No server has been reconfigured yet.
             Step::Candidate | Step::Select if is_back => {
@@ -120,12 +123,12 @@ impl Group {
             }
             Step::Candidate => self.count_votes(common, since),
             Step::Select => self.select(common, since),
-            Step::Promote => self.promote(common, since, choice),
+            Step::Promote => self.promote(common, since, selected),
             Step::WaitPromotion => {
-                self.has_run_out(common, since)
+                self.has_timed_out(common, since)
                     && self.abort(common, "-failover-abort-slave-timeout")
             }
-            Step::Reconf => self.turn_replicas(common, since, choice),
+            Step::Reconf => self.reconfigure_replicas(common, since, selected),
         }
     }
 
@@ -133,75 +136,75 @@ impl Group {
         if let Some(failover) = &mut self.failover {
             (failover.step, failover.since) = (step, common.now);
         }
-        self.say(common, channel, self.master, &[]);
+        self.emit(common, channel, self.master, &[]);
         true
     }
 
-    fn has_run_out(&self, common: &Common, since: Millis) -> bool {
+    fn has_timed_out(&self, common: &Common, since: Millis) -> bool {
         common.now.since(since) > self.settings.failover_timeout
     }
 
     fn abort(&mut self, common: &mut Common, channel: &'static str) -> bool {
-        self.say(common, channel, self.master, &[]);
+        self.emit(common, channel, self.master, &[]);
         self.failover = None;
         true
     }
 
     fn count_votes(&mut self, common: &mut Common, since: Millis) -> bool {
-        let Some(Failover { epoch, by_hand, .. }) = self.failover else { return false };
+        let Some(Failover { epoch, manual, .. }) = self.failover else { return false };
         if self.elected(epoch) != Some(common.me.id) {
-            let patience = common.periods.election.min(self.settings.failover_timeout);
+            let timeout = common.periods.election.min(self.settings.failover_timeout);
             let waited = common.now.since(since);
             let for_others = |(leader, of)| of == epoch && leader != common.me.id;
             let others_lead = self.others.values().filter_map(|other| other.vote).any(for_others);
-            if !by_hand || waited <= BY_HAND || others_lead {
-                return waited > patience && self.abort(common, "-failover-abort-not-elected");
+            if !manual || waited <= MANUAL_VOTE_TIMEOUT || others_lead {
+                return waited > timeout && self.abort(common, "-failover-abort-not-elected");
             }
         }
-        self.say(common, "+elected-leader", self.master, &[]);
+        self.emit(common, "+elected-leader", self.master, &[]);
         if common.crashes.after_election {
             common.effects.push(Effect::Crash);
         }
         for server in self.servers.values_mut() {
-            server.ask_info(common, &self.settings);
+            server.request_info(common, &self.settings);
         }
         self.go_to(common, Step::Select, "+failover-state-select-slave")
     }
 
     fn select(&mut self, common: &mut Common, since: Millis) -> bool {
         let silent = |(_, server): (ServerId, &Server)| {
-            let hears = server.pulse.link.is_open() && server.down_since.is_none();
-            hears && server.info_at.is_none_or(|at| at < since)
+            let reachable = server.commands.link.is_open() && server.down_since.is_none();
+            reachable && server.info_at.is_none_or(|at| at < since)
         };
-        if self.replicas().any(silent) && common.now.since(since) < CENSUS {
+        if self.replicas().any(silent) && common.now.since(since) < SELECT_TIMEOUT {
             return false;
         }
-        let Some(choice) = self.best_replica(common) else {
+        let Some(selected) = self.best_replica(common) else {
             // No other sentinel has led since, so we may retry early.
-            let wait = Millis(AFTER_NO_REPLICA.0 << self.fruitless.min(20));
-            self.next_try = common.now + wait.min(self.between_attempts(common));
-            self.fruitless += 1;
+            let wait = Millis(NO_REPLICA_BACKOFF.0 << self.failed_selections.min(20));
+            self.next_try = common.now + wait.min(self.retry_delay(common));
+            self.failed_selections += 1;
             return self.abort(common, "-failover-abort-no-good-slave");
         };
         if let Some(failover) = &mut self.failover {
-            failover.choice = Some(choice);
+            failover.selected = Some(selected);
         }
-        self.say(common, "+selected-slave", choice, &[]);
+        self.emit(common, "+selected-slave", selected, &[]);
         self.go_to(common, Step::Promote, "+failover-state-send-slaveof-noone")
     }
 
     /// Returns the eligible replica with the lowest priority number, then the highest offset.
     fn best_replica(&self, common: &Common) -> Option<ServerId> {
-        let fit = self.replicas().filter(|(_, server)| self.is_fit(common, server));
+        let eligible = self.replicas().filter(|(_, server)| self.is_eligible(common, server));
         let rank = |server: &Server| {
             let report = server.report.as_ref();
             let report = report.expect("an eligible replica has an INFO report");
             (report.priority, Reverse(report.offset), report.run_id.clone())
         };
-        fit.min_by_key(|(_, server)| rank(server)).map(|(id, _)| id)
+        eligible.min_by_key(|(_, server)| rank(server)).map(|(id, _)| id)
     }
 
-    fn is_fit(&self, common: &Common, server: &Server) -> bool {
+    fn is_eligible(&self, common: &Common, server: &Server) -> bool {
         let now = common.now;
         let Some(report) = &server.report else { return false };
         let silence = self.servers[&self.master].down_since.map(|at| now.since(at));
@@ -211,20 +214,20 @@ impl Group {
         };
         let cut_off_max = silence.unwrap_or_default().0 + self.settings.down_after.0 * 10;
         server.down_since.is_none()
-            && server.pulse.link.is_open()
-            && now.since(server.pulse.heard) <= Millis(common.periods.ping.0 * 5)
+            && server.commands.link.is_open()
+            && now.since(server.commands.last_valid_reply) <= Millis(common.periods.ping.0 * 5)
             && server.info_at.is_some_and(|at| now.since(at) <= info_age_max)
             && report.priority > 0
             && report.link_down_seconds * 1000 <= cut_off_max
     }
 
-    fn promote(&mut self, common: &mut Common, since: Millis, choice: Option<ServerId>) -> bool {
-        let choice = choice.and_then(|id| self.servers.get_mut(&id));
-        let Some(server) = choice.filter(|server| server.pulse.link.is_open()) else {
-            return self.has_run_out(common, since)
+    fn promote(&mut self, common: &mut Common, since: Millis, selected: Option<ServerId>) -> bool {
+        let selected = selected.and_then(|id| self.servers.get_mut(&id));
+        let Some(server) = selected.filter(|server| server.commands.link.is_open()) else {
+            return self.has_timed_out(common, since)
                 && self.abort(common, "-failover-abort-slave-timeout");
         };
-        server.order(common, &self.settings, None);
+        server.send_replicaof(common, &self.settings, None);
         self.go_to(common, Step::WaitPromotion, "+failover-state-wait-promotion")
     }
 
@@ -232,24 +235,24 @@ impl Group {
     pub(crate) fn on_progress(&mut self, common: &mut Common, id: ServerId, report: &Report) {
         let Some(failover) = &self.failover else { return };
         match failover.step {
-            Step::WaitPromotion if failover.choice == Some(id) && report.role == Role::Master => {
+            Step::WaitPromotion if failover.selected == Some(id) && report.role == Role::Master => {
                 self.on_promoted(common, id);
             }
             Step::Reconf => {
-                let Some(promoted) = failover.choice else { return };
+                let Some(promoted) = failover.selected else { return };
                 let follows = report.master.as_ref();
-                let turned = report.role == Role::Replica
+                let switched = report.role == Role::Replica
                     && follows.is_some_and(|master| self.servers[&promoted].is_at(master));
                 let server = self.servers.get_mut(&id).expect("the server exists");
                 let (next, channel) = match server.reconf {
-                    Reconf::Sent(_) if turned => (Reconf::InProgress, "+slave-reconf-inprog"),
-                    Reconf::InProgress if turned && report.link_is_up => {
+                    Reconf::Sent(_) if switched => (Reconf::InProgress, "+slave-reconf-inprog"),
+                    Reconf::InProgress if switched && report.link_is_up => {
                         (Reconf::Done, "+slave-reconf-done")
                     }
                     _ => return,
                 };
                 server.reconf = next;
-                self.say(common, channel, id, &[]);
+                self.emit(common, channel, id, &[]);
             }
             _ => {}
         }
@@ -258,34 +261,35 @@ impl Group {
     fn on_promoted(&mut self, common: &mut Common, id: ServerId) {
         let Some(failover) = &self.failover else { return };
         self.config_epoch = failover.epoch;
-        let (from, to) = (self.shown(common, self.master), self.shown(common, id));
-        self.say(common, "+promoted-slave", id, &[]);
+        let (from, to) =
+            (self.announced_address(common, self.master), self.announced_address(common, id));
+        self.emit(common, "+promoted-slave", id, &[]);
         if common.crashes.after_promotion {
             common.effects.push(Effect::Crash);
         }
         self.go_to(common, Step::Reconf, "+failover-state-reconf-slaves");
-        common.remember();
+        common.persist();
         let group = self.name.clone();
         common.effects.push(Effect::MasterChanged { group, leads: true, from, to });
-        self.hurry_hello(common);
+        self.force_hello(common);
     }
 
     /// Points the other replicas at the new master, `parallel-syncs` at a time. Ends the failover
     /// when all are done.
-    fn turn_replicas(
+    fn reconfigure_replicas(
         &mut self,
         common: &mut Common,
         since: Millis,
-        choice: Option<ServerId>,
+        selected: Option<ServerId>,
     ) -> bool {
-        let Some(promoted) = choice else { return false };
-        let (now, to) = (common.now, self.shown(common, promoted));
-        let out_of_time = self.has_run_out(common, since);
+        let Some(promoted) = selected else { return false };
+        let (now, to) = (common.now, self.announced_address(common, promoted));
+        let out_of_time = self.has_timed_out(common, since);
         let is_busy = |(_, server): &(ServerId, &Server)| {
             matches!(server.reconf, Reconf::Sent(_) | Reconf::InProgress)
         };
         let mut busy = self.replicas().filter(is_busy).count();
-        let (mut told, mut late, mut left) = (Vec::new(), Vec::new(), 0);
+        let (mut sent, mut late, mut left) = (Vec::new(), Vec::new(), 0);
         for (id, server) in self.servers.iter_mut().filter(|(id, _)| **id != promoted) {
             if let Reconf::Sent(at) = server.reconf
                 && now.since(at) > common.periods.replica_reconf
@@ -293,30 +297,30 @@ impl Group {
                 server.reconf = Reconf::Done;
                 late.push(*id);
             }
-            let reached = server.is_reached();
+            let reached = server.is_reachable();
             let has_turn = busy < self.settings.parallel_syncs as usize || out_of_time;
             // An old master that is still reachable must stop accepting writes.
             if server.reconf == Reconf::None && reached && (has_turn || *id == self.master) {
-                server.order(common, &self.settings, Some(&to));
+                server.send_replicaof(common, &self.settings, Some(&to));
                 server.reconf = Reconf::Sent(now);
                 busy += 1;
-                told.push(*id);
+                sent.push(*id);
             }
             left += usize::from(server.reconf != Reconf::Done && reached && *id != self.master);
         }
-        for id in told {
-            self.say(common, "+slave-reconf-sent", id, &[]);
+        for id in sent {
+            self.emit(common, "+slave-reconf-sent", id, &[]);
         }
         for id in late {
-            self.say(common, "-slave-reconf-sent-timeout", id, &[]);
+            self.emit(common, "-slave-reconf-sent-timeout", id, &[]);
         }
         if left > 0 && !out_of_time {
             return false;
         }
         if left > 0 {
-            self.say(common, "+failover-end-for-timeout", self.master, &[]);
+            self.emit(common, "+failover-end-for-timeout", self.master, &[]);
         }
-        self.say(common, "+failover-end", self.master, &[]);
+        self.emit(common, "+failover-end", self.master, &[]);
         let to = self.servers[&promoted].address.clone();
         self.switch_master(common, &to);
         true

@@ -4,8 +4,8 @@ use slotward_types::{Millis, NodeId};
 
 use crate::Address;
 use crate::group::Group;
+use crate::link::CommandLink;
 use crate::monitor::{Common, Monitor};
-use crate::pulse::Pulse;
 use crate::server::{Reconf, Server, ServerId};
 
 /// Names and values.
@@ -73,23 +73,23 @@ fn joined(flags: &[(&str, bool)]) -> String {
 }
 
 /// The leading fields common to all instance types.
-fn head(name: String, at: &Address, run_id: &str, flags: String, pulse: &Pulse) -> Fields {
+fn head(name: String, at: &Address, run_id: &str, flags: String, link: &CommandLink) -> Fields {
     vec![
         ("name", name),
         ("ip", at.host.clone()),
         ("port", at.port.to_string()),
         ("runid", run_id.to_owned()),
         ("flags", flags),
-        ("link-pending-commands", pulse.pending.to_string()),
+        ("link-pending-commands", link.pending.to_string()),
         ("link-refcount", "1".to_owned()),
     ]
 }
 
-fn pings(fields: &mut Fields, now: Millis, pulse: &Pulse, down: [Option<Millis>; 2]) {
+fn pings(fields: &mut Fields, now: Millis, link: &CommandLink, down: [Option<Millis>; 2]) {
     fields.extend([
-        ("last-ping-sent", age(now, pulse.unanswered).0.to_string()),
-        ("last-ok-ping-reply", now.since(pulse.heard).0.to_string()),
-        ("last-ping-reply", now.since(pulse.replied).0.to_string()),
+        ("last-ping-sent", age(now, link.unanswered).0.to_string()),
+        ("last-ok-ping-reply", now.since(link.last_valid_reply).0.to_string()),
+        ("last-ping-reply", now.since(link.replied).0.to_string()),
     ]);
     for (name, since) in ["s-down-time", "o-down-time"].into_iter().zip(down) {
         if let Some(since) = since {
@@ -108,13 +108,13 @@ impl Group {
             ("o_down", is_master && self.objectively_down.is_some()),
             ("master", is_master),
             ("slave", !is_master),
-            ("disconnected", !server.pulse.link.is_open()),
+            ("disconnected", !server.commands.link.is_open()),
             ("failover_in_progress", failover.is_some()),
-            ("promoted", self.is_choice(id)),
+            ("promoted", self.is_selected(id)),
             ("reconf_sent", matches!(server.reconf, Reconf::Sent(_))),
             ("reconf_inprog", server.reconf == Reconf::InProgress),
             ("reconf_done", server.reconf == Reconf::Done),
-            ("force_failover", failover.is_some_and(|failover| failover.by_hand)),
+            ("force_failover", failover.is_some_and(|failover| failover.manual)),
             ("script_kill_sent", server.killed_script),
             ("master_reboot", is_master && server.rebooted.is_some()),
         ])
@@ -123,13 +123,13 @@ impl Group {
     fn server_fields(&self, common: &Common, now: Millis, id: ServerId, name: String) -> Fields {
         let server = &self.servers[&id];
         let run_id = server.report.as_ref().map_or("", |report| &report.run_id);
-        let at = self.shown(common, id);
-        let mut fields = head(name, &at, run_id, self.flags(id), &server.pulse);
+        let at = self.announced_address(common, id);
+        let mut fields = head(name, &at, run_id, self.flags(id), &server.commands);
         let odown = self.objectively_down.filter(|_| id == self.master);
         if let Some(failover) = self.failover.as_ref().filter(|_| id == self.master) {
             fields.push(("failover-state", failover.step.name().to_owned()));
         }
-        pings(&mut fields, now, &server.pulse, [server.down_since, odown]);
+        pings(&mut fields, now, &server.commands, [server.down_since, odown]);
         fields.extend([
             ("down-after-milliseconds", self.settings.down_after.0.to_string()),
             ("info-refresh", age(now, server.info_at).0.to_string()),
@@ -153,7 +153,7 @@ impl Group {
     }
 
     fn replica_fields(&self, common: &Common, now: Millis, id: ServerId) -> Fields {
-        let at = self.shown(common, id);
+        let at = self.announced_address(common, id);
         let mut fields = self.server_fields(common, now, id, at.to_string());
         let report = self.servers[&id].report.as_ref();
         let follows = report.and_then(|report| report.master.clone());
@@ -176,16 +176,16 @@ impl Group {
         let flags = joined(&[
             ("s_down", other.down_since.is_some()),
             ("sentinel", true),
-            ("disconnected", !peer.pulse.link.is_open()),
-            ("master_down", other.holds_down),
+            ("disconnected", !peer.commands.link.is_open()),
+            ("master_down", other.reports_down),
         ]);
         let run_id = id.to_string();
-        let mut fields = head(run_id.clone(), &peer.address, &run_id, flags, &peer.pulse);
-        pings(&mut fields, now, &peer.pulse, [other.down_since, None]);
+        let mut fields = head(run_id.clone(), &peer.address, &run_id, flags, &peer.commands);
+        pings(&mut fields, now, &peer.commands, [other.down_since, None]);
         let vote = other.vote;
         fields.extend([
             ("down-after-milliseconds", self.settings.down_after.0.to_string()),
-            ("last-hello-message", now.since(other.heard_hello).0.to_string()),
+            ("last-hello-message", now.since(other.hello_received_at).0.to_string()),
             ("voted-leader", vote.map_or_else(|| "?".to_owned(), |(leader, _)| leader.to_string())),
             ("voted-leader-epoch", vote.map_or(0, |(_, epoch)| epoch).to_string()),
         ]);

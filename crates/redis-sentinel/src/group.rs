@@ -7,10 +7,10 @@ use slotward_types::{Millis, NodeId};
 
 use crate::failover::{Failover, Step};
 use crate::info::{Report, Role};
-use crate::monitor::{Common, Effect, Ends, Question, Quorum, is_alive};
-use crate::peers::Other;
+use crate::monitor::{Common, Effect, LinkAddresses, Quorum, RequestKind, is_alive};
+use crate::peers::GroupPeer;
 use crate::server::{Reconf, Server, ServerId};
-use crate::{Address, GroupMemory};
+use crate::{Address, PersistedGroup};
 
 /// Maximum number of replicas tracked per group.
 const REPLICAS_MAX: usize = 1000;
@@ -58,7 +58,7 @@ pub(crate) struct Group {
     pub(crate) servers: BTreeMap<ServerId, Server>,
     pub(crate) master: ServerId,
     last_server: u32,
-    pub(crate) others: BTreeMap<NodeId, Other>,
+    pub(crate) others: BTreeMap<NodeId, GroupPeer>,
     /// The epoch in which the master was promoted.
     pub(crate) config_epoch: u64,
     /// Our last vote and its epoch.
@@ -69,7 +69,7 @@ pub(crate) struct Group {
     /// Earliest time of the next failover attempt.
     pub(crate) next_try: Millis,
     /// Number of consecutive attempts that found no eligible replica.
-    pub(crate) fruitless: u32,
+    pub(crate) failed_selections: u32,
     /// Whether failover is suspended because the Raft group is taking over.
     pub(crate) held: bool,
 }
@@ -79,7 +79,7 @@ impl Group {
         common: &mut Common,
         name: &str,
         settings: Settings,
-        known: GroupMemory,
+        known: PersistedGroup,
     ) -> Group {
         let master = ServerId(0);
         // Our last vote may be lost, as after `SENTINEL REMOVE`, but it cannot be from a later
@@ -100,11 +100,11 @@ impl Group {
             objectively_down: None,
             failover: None,
             next_try: common.now,
-            fruitless: 0,
+            failed_selections: 0,
             held: false,
         };
         let quorum = group.settings.quorum.to_string();
-        group.say(common, "+monitor", master, &["quorum", &quorum]);
+        group.emit(common, "+monitor", master, &["quorum", &quorum]);
         known.replicas.into_iter().for_each(|address| group.add_replica(common, address));
         for (id, address) in &known.sentinels {
             group.meet(common, *id, address);
@@ -112,12 +112,12 @@ impl Group {
         group
     }
 
-    pub(crate) fn memory(&self, common: &Common) -> GroupMemory {
+    pub(crate) fn persistent_state(&self, common: &Common) -> PersistedGroup {
         let address = |id: &NodeId| Some((*id, common.peers.get(id)?.address.clone()));
         // During a failover, the promoted replica is not yet `self.master`.
         let promoted = self.promoted().unwrap_or(self.master);
         let others = self.servers.iter().filter(|(id, _)| **id != promoted);
-        GroupMemory {
+        PersistedGroup {
             master: self.servers[&promoted].address.clone(),
             config_epoch: self.config_epoch,
             vote: self.vote,
@@ -131,8 +131,8 @@ impl Group {
             return;
         }
         let id = self.add(common.now, address);
-        self.say(common, "+slave", id, &[]);
-        common.remember();
+        self.emit(common, "+slave", id, &[]);
+        common.persist();
     }
 
     fn add(&mut self, now: Millis, address: Address) -> ServerId {
@@ -153,10 +153,10 @@ impl Group {
         for id in ids {
             let period = self.info_period(common, id);
             let server = self.servers.get_mut(&id).expect("the id is a key of this map");
-            server.tend(common, &self.settings, (&self.name, id), period);
+            server.maintain(common, &self.settings, (&self.name, id), period);
         }
-        self.say_hello(common);
-        self.judge_each(common);
+        self.send_hello(common);
+        self.check_subjectively_down(common);
         if common.tilted.is_none() {
             self.act(common);
         }
@@ -179,16 +179,16 @@ impl Group {
 
     /// Checks for ODOWN, advances the failover and queries the peers.
     pub(crate) fn act(&mut self, common: &mut Common) {
-        self.judge_together(common);
+        self.check_objectively_down(common);
         self.begin_if_needed(common);
         while self.advance(common) {}
-        self.ask_others(common);
+        self.query_peers(common);
     }
 
-    pub(crate) fn on_opened(&mut self, common: &mut Common, id: ServerId, ends: Ends) {
+    pub(crate) fn on_opened(&mut self, common: &mut Common, id: ServerId, ends: LinkAddresses) {
         if let Some(server) = self.servers.get_mut(&id) {
             server.on_opened(common, ends);
-            server.ask_info(common, &self.settings);
+            server.request_info(common, &self.settings);
         }
     }
 
@@ -196,14 +196,14 @@ impl Group {
         &mut self,
         common: &mut Common,
         id: ServerId,
-        question: &Question,
+        request: &RequestKind,
         reply: &Value,
     ) {
         let Some(server) = self.servers.get_mut(&id) else { return };
-        server.pulse.pending = server.pulse.pending.saturating_sub(1);
-        match question {
-            Question::Ping => {
-                server.pulse.on_pong(common.now, is_alive(reply));
+        server.commands.pending = server.commands.pending.saturating_sub(1);
+        match request {
+            RequestKind::Ping => {
+                server.commands.on_pong(common.now, is_alive(reply));
                 if matches!(reply, Value::Simple(_)) && is_alive(reply) {
                     server.rebooted = None;
                     server.killed_script = false;
@@ -212,10 +212,10 @@ impl Group {
                 if busy && server.down_since.is_some() && !server.killed_script {
                     server.killed_script = true;
                     let script = self.settings.command("SCRIPT");
-                    server.pulse.ask(common, Question::Order, &[script, "KILL"]);
+                    server.commands.send(common, RequestKind::Command, &[script, "KILL"]);
                 }
             }
-            Question::Info => {
+            RequestKind::Info => {
                 if let Some(report) = reply.as_str().and_then(Report::parse) {
                     server.info = reply.as_str().unwrap_or_default().to_owned();
                     self.on_report(common, id, report);
@@ -224,7 +224,7 @@ impl Group {
                     }
                 }
             }
-            Question::Down(_) | Question::Order => {}
+            RequestKind::Down(_) | RequestKind::Command => {}
         }
     }
 
@@ -234,12 +234,12 @@ impl Group {
         let server = self.servers.get_mut(&id).expect("the server exists");
         server.info_at = Some(now);
         let before = server.report.replace(report.clone());
-        let (role, restarted, turned) = (
+        let (role, restarted, master_changed) = (
             server.role,
             before.as_ref().is_some_and(|before| before.run_id != report.run_id),
             before.is_none_or(|before| before.master != report.master),
         );
-        if turned {
+        if master_changed {
             server.follows_since = now;
         }
         if restarted {
@@ -249,31 +249,31 @@ impl Group {
             (server.role, server.role_since) = (report.role, now);
         }
         if restarted {
-            self.say(common, "+reboot", id, &[]);
+            self.emit(common, "+reboot", id, &[]);
         }
         if role != report.role {
             let expected = if id == self.master { Role::Master } else { Role::Replica };
             let channel = if expected == report.role { "+role-change" } else { "-role-change" };
-            self.say(common, channel, id, &["new", "reported", "role", "is", report.role.name()]);
+            self.emit(common, channel, id, &["new", "reported", "role", "is", report.role.name()]);
         }
         if id == self.master {
             if report.role == Role::Master {
                 report.replicas.into_iter().for_each(|address| self.add_replica(common, address));
             }
         } else if common.tilted.is_none() {
-            self.set_right(common, id, &report);
+            self.fix_replica_config(common, id, &report);
         }
     }
 
     /// Reconfigures a replica that reports the wrong role or master, unless our own failover caused
     /// that or our view may be stale.
-    fn set_right(&mut self, common: &mut Common, id: ServerId, report: &Report) {
+    fn fix_replica_config(&mut self, common: &mut Common, id: ServerId, report: &Report) {
         if self.failover.is_some() {
             return self.on_progress(common, id, report);
         }
         let now = common.now;
         // If other sentinels promoted it, their hello arrives within this time.
-        let time_to_hear = Millis(common.periods.publish.0 * 5 / 4);
+        let hello_wait = Millis(common.periods.publish.0 * 5 / 4);
         let master = &self.servers[&self.master];
         let sane = master.role == Role::Master
             && master.down_since.is_none()
@@ -286,46 +286,46 @@ impl Group {
             }
             _ => return,
         };
-        let hears_since = server.ears.open_since.unwrap_or(now).max(since);
+        let subscribed_since = server.pubsub.open_since.unwrap_or(now).max(since);
         if self.held
             || !sane
-            || now.since(hears_since) <= time_to_hear
-            || !server.is_well_for(now, time_to_hear)
+            || now.since(subscribed_since) <= hello_wait
+            || !server.is_up_for(now, hello_wait)
         {
             return;
         }
-        let to = self.shown(common, self.master);
+        let to = self.announced_address(common, self.master);
         let server = self.servers.get_mut(&id).expect("the server exists");
-        server.order(common, &self.settings, Some(&to));
-        self.say(common, channel, id, &[]);
+        server.send_replicaof(common, &self.settings, Some(&to));
+        self.emit(common, channel, id, &[]);
     }
 
     /// Whether a reachable replica is not replicating from the master.
-    pub(crate) fn is_astray(&self, replica: &Server) -> bool {
+    pub(crate) fn is_misconfigured(&self, replica: &Server) -> bool {
         let master = &self.servers[&self.master];
         let follows = replica.report.as_ref().and_then(|report| report.master.as_ref());
-        replica.is_reached() && !follows.is_some_and(|follows| master.is_at(follows))
+        replica.is_reachable() && !follows.is_some_and(|follows| master.is_at(follows))
     }
 
     /// Switches to a new master. The old one becomes a replica.
     pub(crate) fn switch_master(&mut self, common: &mut Common, to: &Address) {
         let now = common.now;
-        let (from, old) = (self.shown(common, self.master), self.master);
+        let (from, old) = (self.announced_address(common, self.master), self.master);
         let known = self.servers.iter().find(|(_, server)| server.is_at(to)).map(|(id, _)| *id);
         self.master = known.unwrap_or_else(|| self.add(now, to.clone()));
         for server in self.servers.values_mut() {
             (server.reconf, server.role_since, server.rebooted) = (Reconf::None, now, None);
         }
         for other in self.others.values_mut() {
-            (other.holds_down, other.asked) = (false, None);
+            (other.reports_down, other.queried_at) = (false, None);
         }
         (self.failover, self.objectively_down) = (None, None);
-        (self.next_try, self.fruitless) = (now, 0);
+        (self.next_try, self.failed_selections) = (now, 0);
         let message = format!("{} {} {} {} {}", self.name, from.host, from.port, to.host, to.port);
         let notify = Some(self.name.clone());
-        common.effects.push(Effect::Say { channel: "+switch-master", message, notify });
-        self.say(common, "+slave", old, &[]);
-        common.remember();
+        common.effects.push(Effect::Publish { channel: "+switch-master", message, notify });
+        self.emit(common, "+slave", old, &[]);
+        common.persist();
     }
 
     /// Forgets the replicas that the master knows or that are gone, and the other sentinels.
@@ -338,29 +338,29 @@ impl Group {
         }
         // Replicas are rediscovered through the master, except those that do not replicate from it
         // yet.
-        let astray = self.replicas().filter(|(_, server)| self.is_astray(server));
-        let known = GroupMemory {
+        let misconfigured = self.replicas().filter(|(_, server)| self.is_misconfigured(server));
+        let known = PersistedGroup {
             config_epoch: self.config_epoch,
             vote: self.vote,
-            replicas: astray.map(|(_, server)| server.address.clone()).collect(),
-            ..GroupMemory::of(self.servers[&self.master].address.clone())
+            replicas: misconfigured.map(|(_, server)| server.address.clone()).collect(),
+            ..PersistedGroup::of(self.servers[&self.master].address.clone())
         };
-        self.forget_servers(common);
+        self.disconnect_servers(common);
         let (name, settings) = (std::mem::take(&mut self.name), self.settings.clone());
-        let (said, held) = (common.effects.len(), self.held);
+        let (effect_count, held) = (common.effects.len(), self.held);
         *self = Group { held, ..Group::new(common, &name, settings, known) };
         // Suppress the `+monitor` event.
-        common.effects.truncate(said);
-        self.say(common, "+reset-master", self.master, &[]);
+        common.effects.truncate(effect_count);
+        self.emit(common, "+reset-master", self.master, &[]);
     }
 
-    pub(crate) fn forget_servers(&mut self, common: &mut Common) {
-        self.servers.values_mut().for_each(|server| server.hang_up(common));
+    pub(crate) fn disconnect_servers(&mut self, common: &mut Common) {
+        self.servers.values_mut().for_each(|server| server.disconnect(common));
     }
 
     pub(crate) fn quorum(&self, common: &Common) -> Quorum {
         let is_usable = |id: &NodeId| {
-            let open = common.peers.get(id).is_some_and(|peer| peer.pulse.link.is_open());
+            let open = common.peers.get(id).is_some_and(|peer| peer.commands.link.is_open());
             open && self.others[id].down_since.is_none()
         };
         let usable = 1 + self.others.keys().filter(|id| is_usable(id)).count();
@@ -374,11 +374,11 @@ impl Group {
     /// Returns the master address for clients. During a failover, it changes as soon as the replica
     /// is promoted.
     pub(crate) fn master_address(&self, common: &Common) -> Address {
-        self.shown(common, self.promoted().unwrap_or(self.master))
+        self.announced_address(common, self.promoted().unwrap_or(self.master))
     }
 
     /// Returns the address to announce for a server.
-    pub(crate) fn shown(&self, common: &Common, id: ServerId) -> Address {
+    pub(crate) fn announced_address(&self, common: &Common, id: ServerId) -> Address {
         let server = &self.servers[&id];
         match &server.ip {
             Some(ip) if !common.me.announces_hostnames => Address::new(ip, server.address.port),
@@ -387,47 +387,58 @@ impl Group {
     }
 
     /// Emits an event about a server.
-    pub(crate) fn say(
+    pub(crate) fn emit(
         &self,
         common: &mut Common,
         channel: &'static str,
         about: ServerId,
         more: &[&str],
     ) {
-        let at = self.shown(common, about);
+        let at = self.announced_address(common, about);
         let message = if about == self.master {
             format!("master {} {} {}", self.name, at.host, at.port)
         } else {
-            self.of_this_group(common, &format!("slave {at} {} {}", at.host, at.port))
+            self.with_master_suffix(common, &format!("slave {at} {} {}", at.host, at.port))
         };
-        self.tell(common, channel, message, more);
+        self.push_event(common, channel, message, more);
     }
 
     /// Emits an event about another sentinel.
-    pub(crate) fn say_of_sentinel(&self, common: &mut Common, channel: &'static str, id: NodeId) {
+    pub(crate) fn emit_sentinel_event(
+        &self,
+        common: &mut Common,
+        channel: &'static str,
+        id: NodeId,
+    ) {
         let Some(peer) = common.peers.get(&id) else { return };
         let Address { host, port } = &peer.address;
-        let message = self.of_this_group(common, &format!("sentinel {id} {host} {port}"));
-        self.tell(common, channel, message, &[]);
+        let message = self.with_master_suffix(common, &format!("sentinel {id} {host} {port}"));
+        self.push_event(common, channel, message, &[]);
     }
 
-    fn of_this_group(&self, common: &Common, who: &str) -> String {
-        let master = self.shown(common, self.master);
-        format!("{who} @ {} {} {}", self.name, master.host, master.port)
+    fn with_master_suffix(&self, common: &Common, instance: &str) -> String {
+        let master = self.announced_address(common, self.master);
+        format!("{instance} @ {} {} {}", self.name, master.host, master.port)
     }
 
-    fn tell(&self, common: &mut Common, channel: &'static str, mut message: String, more: &[&str]) {
+    fn push_event(
+        &self,
+        common: &mut Common,
+        channel: &'static str,
+        mut message: String,
+        more: &[&str],
+    ) {
         for word in more {
             message.push(' ');
             message.push_str(word);
         }
-        let notify = (!QUIET.contains(&channel)).then(|| self.name.clone());
-        common.effects.push(Effect::Say { channel, message, notify });
+        let notify = (!QUIET_EVENTS.contains(&channel)).then(|| self.name.clone());
+        common.effects.push(Effect::Publish { channel, message, notify });
     }
 }
 
 /// Events that do not trigger the notification script.
-const QUIET: &[&str] = &[
+const QUIET_EVENTS: &[&str] = &[
     "+slave",
     "+sentinel",
     "+sentinel-address-switch",

@@ -63,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hello_of_redis_reads_back() {
+    fn a_redis_hello_round_trips() {
         let text =
             "10.0.0.9,26379,0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a0a,7,mymaster,10.0.0.1,6379,3";
         let hello = Hello::parse(text).unwrap();

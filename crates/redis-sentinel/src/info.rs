@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_master_and_a_replica() {
+    fn parses_master_and_replica_info() {
         let master = Report::parse(
             "# Server\r\nrun_id:abc\r\n# Replication\r\nrole:master\r\nconnected_slaves:2\r\n\
              slave0:ip=10.0.0.2,port=6380,state=online,offset=14,lag=0\r\n\

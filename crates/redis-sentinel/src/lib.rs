@@ -35,10 +35,10 @@ mod fields;
 mod group;
 mod hello;
 mod info;
-mod memory;
+mod link;
 mod monitor;
 mod peers;
-mod pulse;
+mod persistent_state;
 mod server;
 mod survey;
 #[cfg(test)]
@@ -50,9 +50,10 @@ pub use fields::Fields;
 pub use group::{FailoverRefused, Settings};
 pub use hello::CHANNEL;
 pub use info::{Report, Role};
-pub use memory::{GroupMemory, Memory};
 pub use monitor::{
-    Effect, Ends, Event, LinkId, Monitor, Myself, Periods, Question, Quorum, Simulated, To,
+    Destination, Effect, Event, LinkAddresses, LinkId, Monitor, Myself, Periods, Quorum,
+    RequestKind, SimulatedCrashes,
 };
-pub use survey::{Makeup, Survey};
-pub use votes::Verdict;
+pub use persistent_state::{PersistedGroup, PersistentState};
+pub use survey::{Composition, Survey};
+pub use votes::MasterDownReply;

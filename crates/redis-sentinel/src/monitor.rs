@@ -9,7 +9,7 @@ use crate::group::{Group, Settings};
 use crate::hello::Hello;
 use crate::peers::Peer;
 use crate::server::ServerId;
-use crate::{Address, FailoverRefused, GroupMemory, Memory};
+use crate::{Address, FailoverRefused, PersistedGroup, PersistentState};
 
 /// Identifies a connection. Never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,7 +17,7 @@ pub struct LinkId(pub u64);
 
 /// The kind of a request. Passed back with the reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Question {
+pub enum RequestKind {
     /// `PING`.
     Ping,
     /// `INFO`.
@@ -25,12 +25,12 @@ pub enum Question {
     /// `SENTINEL IS-MASTER-DOWN-BY-ADDR` for this group's master.
     Down(String),
     /// A command whose reply is ignored.
-    Order,
+    Command,
 }
 
 /// The destination of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum To {
+pub enum Destination {
     /// A server of this group.
     Server {
         /// The group's name, which selects the password.
@@ -38,7 +38,7 @@ pub enum To {
         /// The server's address.
         address: Address,
         /// Whether the connection subscribes to [`crate::CHANNEL`] instead of carrying commands.
-        listens: bool,
+        subscribes: bool,
     },
     /// Another sentinel.
     Sentinel(Address),
@@ -48,22 +48,22 @@ pub enum To {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Effect {
     /// Write [`Monitor::persistent_state`] to disk before executing any later effect.
-    Remember,
+    Persist,
     /// Connect and authenticate, then report [`Event::Opened`] or [`Event::Closed`].
-    Connect(LinkId, To),
+    Connect(LinkId, Destination),
     /// Close a connection without reporting an event.
     Disconnect(LinkId),
     /// Send a request.
-    Ask {
+    Request {
         /// The connection to use.
         link: LinkId,
         /// The kind of request.
-        question: Question,
+        request: RequestKind,
         /// The command.
         words: Vec<String>,
     },
     /// Publish an event to subscribers and log it.
-    Say {
+    Publish {
         /// `+sdown`, `+switch-master`…
         channel: &'static str,
         /// The event's payload.
@@ -92,22 +92,22 @@ pub enum Event {
     /// A timer tick, at least ten times a second.
     Tick,
     /// A connection was established.
-    Opened(LinkId, Ends),
+    Opened(LinkId, LinkAddresses),
     /// A connection was closed or could not be established.
     Closed(LinkId),
     /// A reply.
-    Replied(LinkId, Question, Value),
+    Replied(LinkId, RequestKind, Value),
     /// A hello message, possibly our own.
-    Heard(LinkId, String),
+    HelloReceived(LinkId, String),
 }
 
 /// The addresses of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Ends {
+pub struct LinkAddresses {
     /// The local address.
-    pub here: String,
+    pub local: String,
     /// The remote address.
-    pub there: String,
+    pub remote: String,
 }
 
 /// This sentinel's identity.
@@ -164,7 +164,7 @@ impl Default for Periods {
 
 /// Crashes requested with `SENTINEL SIMULATE-FAILURE`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Simulated {
+pub struct SimulatedCrashes {
     /// Crash after winning the election.
     pub after_election: bool,
     /// Crash after promoting the replica.
@@ -186,7 +186,7 @@ pub struct Quorum {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Target {
     Server(String, ServerId),
-    Ears(String, ServerId),
+    PubSub(String, ServerId),
     Peer(NodeId),
 }
 
@@ -199,7 +199,7 @@ pub(crate) struct Common {
     pub(crate) periods: Periods,
     pub(crate) peers: BTreeMap<NodeId, Peer>,
     pub(crate) tilted: Option<Millis>,
-    pub(crate) crashes: Simulated,
+    pub(crate) crashes: SimulatedCrashes,
     pub(crate) effects: Vec<Effect>,
     links: BTreeMap<LinkId, Target>,
     last_link: u64,
@@ -207,7 +207,7 @@ pub(crate) struct Common {
 }
 
 impl Common {
-    pub(crate) fn connect(&mut self, target: Target, to: To) -> LinkId {
+    pub(crate) fn connect(&mut self, target: Target, to: Destination) -> LinkId {
         self.last_link += 1;
         let id = LinkId(self.last_link);
         self.links.insert(id, target);
@@ -221,17 +221,17 @@ impl Common {
         }
     }
 
-    pub(crate) fn remember(&mut self) {
-        self.effects.push(Effect::Remember);
+    pub(crate) fn persist(&mut self) {
+        self.effects.push(Effect::Persist);
     }
 
     /// Adopts `epoch` if it is higher.
     pub(crate) fn raise_epoch(&mut self, epoch: u64) {
         if epoch > self.epoch {
             self.epoch = epoch;
-            self.remember();
+            self.persist();
             let message = epoch.to_string();
-            self.effects.push(Effect::Say { channel: "+new-epoch", message, notify: None });
+            self.effects.push(Effect::Publish { channel: "+new-epoch", message, notify: None });
         }
     }
 
@@ -263,7 +263,7 @@ impl Monitor {
             periods: Periods::default(),
             peers: BTreeMap::new(),
             tilted: None,
-            crashes: Simulated::default(),
+            crashes: SimulatedCrashes::default(),
             effects: Vec::new(),
             links: BTreeMap::new(),
             last_link: 0,
@@ -281,7 +281,7 @@ impl Monitor {
     ///
     /// # Panics
     /// If a group with this name exists.
-    pub fn watch(&mut self, now: Millis, name: &str, settings: Settings, known: GroupMemory) {
+    pub fn watch(&mut self, now: Millis, name: &str, settings: Settings, known: PersistedGroup) {
         assert!(!self.groups.contains_key(name), "{name} is already monitored");
         self.common.now = now;
         if self.groups.is_empty() {
@@ -290,21 +290,21 @@ impl Monitor {
         }
         let group = Group::new(&mut self.common, name, settings, known);
         self.groups.insert(name.to_owned(), group);
-        self.common.remember();
+        self.common.persist();
     }
 
     /// Removes a group. Returns whether it existed.
     pub fn remove(&mut self, name: &str) -> bool {
         let Some(mut group) = self.groups.remove(name) else { return false };
-        group.say(&mut self.common, "-monitor", group.master, &[]);
-        group.forget_servers(&mut self.common);
-        self.forget_strangers();
-        self.common.remember();
+        group.emit(&mut self.common, "-monitor", group.master, &[]);
+        group.disconnect_servers(&mut self.common);
+        self.remove_unused_peers();
+        self.common.persist();
         true
     }
 
     /// Whether a group of this name is watched.
-    pub fn knows(&self, name: &str) -> bool {
+    pub fn has_group(&self, name: &str) -> bool {
         self.groups.contains_key(name)
     }
 
@@ -323,14 +323,14 @@ impl Monitor {
     /// Reconnects to a group's servers, for example after a password change.
     pub fn reconnect(&mut self, name: &str) {
         if let Some(group) = self.groups.get_mut(name) {
-            group.servers.values_mut().for_each(|server| server.hang_up(&mut self.common));
+            group.servers.values_mut().for_each(|server| server.disconnect(&mut self.common));
         }
     }
 
     /// Reconnects to all other sentinels.
     pub fn reconnect_peers(&mut self) {
         let mut peers = std::mem::take(&mut self.common.peers);
-        peers.values_mut().for_each(|peer| peer.pulse.close(&mut self.common));
+        peers.values_mut().for_each(|peer| peer.commands.close(&mut self.common));
         self.common.peers = peers;
     }
 
@@ -345,9 +345,9 @@ impl Monitor {
                 count += 1;
             }
         }
-        self.forget_strangers();
+        self.remove_unused_peers();
         if count > 0 {
-            self.common.remember();
+            self.common.persist();
         }
         count
     }
@@ -359,7 +359,7 @@ impl Monitor {
     pub fn fail_over(&mut self, now: Millis, name: &str) -> Result<(), FailoverRefused> {
         self.common.now = now;
         let group = self.groups.get_mut(name).ok_or(FailoverRefused::Unknown)?;
-        group.start_by_hand(&mut self.common)
+        group.start_manual_failover(&mut self.common)
     }
 
     /// Checks whether enough of a group's sentinels are reachable.
@@ -383,7 +383,7 @@ impl Monitor {
     }
 
     /// The requested simulated crashes.
-    pub fn crashes(&mut self) -> &mut Simulated {
+    pub fn crashes(&mut self) -> &mut SimulatedCrashes {
         &mut self.common.crashes
     }
 
@@ -393,12 +393,12 @@ impl Monitor {
     }
 
     /// Returns the state to persist.
-    pub fn memory(&self) -> Memory {
+    pub fn persistent_state(&self) -> PersistentState {
         let groups = self.groups.iter();
-        Memory {
+        PersistentState {
             epoch: self.common.epoch,
             groups: groups
-                .map(|(name, group)| (name.clone(), group.memory(&self.common)))
+                .map(|(name, group)| (name.clone(), group.persistent_state(&self.common)))
                 .collect(),
         }
     }
@@ -408,10 +408,10 @@ impl Monitor {
         self.common.now = now;
         match event {
             Event::Tick => self.on_tick(),
-            Event::Opened(link, ends) => self.on_opened(link, ends),
+            Event::Opened(link, addresses) => self.on_opened(link, addresses),
             Event::Closed(link) => self.on_closed(link),
-            Event::Replied(link, question, reply) => self.on_replied(link, &question, &reply),
-            Event::Heard(link, text) => self.on_heard(link, &text),
+            Event::Replied(link, request, reply) => self.on_replied(link, &request, &reply),
+            Event::HelloReceived(link, text) => self.on_hello_received(link, &text),
         }
     }
 
@@ -419,36 +419,37 @@ impl Monitor {
         let common = &mut self.common;
         let (now, since) = (common.now, common.now.since(self.ticked));
         self.ticked = now;
-        let say = |channel| Effect::Say { channel, message: "#tilt mode".into(), notify: None };
+        let tilt_event =
+            |channel| Effect::Publish { channel, message: "#tilt mode".into(), notify: None };
         if since > common.periods.tilt_trigger {
             if common.tilted.replace(now).is_none() {
-                common.effects.push(say("+tilt"));
+                common.effects.push(tilt_event("+tilt"));
             }
         } else if common.tilted.is_some_and(|at| now.since(at) > common.periods.tilt) {
             common.tilted = None;
-            common.effects.push(say("-tilt"));
+            common.effects.push(tilt_event("-tilt"));
         }
-        self.tend_peers();
+        self.maintain_peers();
         self.groups.values_mut().for_each(|group| group.on_tick(&mut self.common));
     }
 
-    fn on_opened(&mut self, link: LinkId, ends: Ends) {
+    fn on_opened(&mut self, link: LinkId, addresses: LinkAddresses) {
         let common = &mut self.common;
         match common.links.get(&link).cloned() {
             Some(Target::Peer(id)) => {
                 if let Some(peer) = common.peers.get_mut(&id) {
-                    peer.pulse.on_open(common.now, ends.here);
+                    peer.commands.on_open(common.now, addresses.local);
                 }
             }
             Some(Target::Server(name, id)) => {
                 if let Some(group) = self.groups.get_mut(&name) {
-                    group.on_opened(common, id, ends);
+                    group.on_opened(common, id, addresses);
                 }
             }
-            Some(Target::Ears(name, id)) => {
+            Some(Target::PubSub(name, id)) => {
                 if let Some(server) = server(&mut self.groups, &name, id) {
-                    server.ears.on_open(common.now);
-                    server.heard_hello = common.now;
+                    server.pubsub.on_open(common.now);
+                    server.hello_received_at = common.now;
                 }
             }
             None => {}
@@ -460,53 +461,53 @@ impl Monitor {
         match self.common.links.remove(&link) {
             Some(Target::Peer(id)) => {
                 if let Some(peer) = self.common.peers.get_mut(&id) {
-                    peer.pulse.on_closed(now);
+                    peer.commands.on_closed(now);
                 }
             }
             Some(Target::Server(name, id)) => {
                 if let Some(server) = server(&mut self.groups, &name, id) {
-                    server.pulse.on_closed(now);
+                    server.commands.on_closed(now);
                 }
             }
-            Some(Target::Ears(name, id)) => {
+            Some(Target::PubSub(name, id)) => {
                 if let Some(server) = server(&mut self.groups, &name, id) {
-                    server.ears.on_closed(now);
+                    server.pubsub.on_closed(now);
                 }
             }
             None => {}
         }
     }
 
-    fn on_replied(&mut self, link: LinkId, question: &Question, reply: &Value) {
+    fn on_replied(&mut self, link: LinkId, request: &RequestKind, reply: &Value) {
         match self.common.links.get(&link).cloned() {
             Some(Target::Server(name, id)) => {
                 if let Some(group) = self.groups.get_mut(&name) {
-                    group.on_replied(&mut self.common, id, question, reply);
+                    group.on_replied(&mut self.common, id, request, reply);
                 }
             }
             Some(Target::Peer(id)) => {
                 let now = self.common.now;
                 let Some(peer) = self.common.peers.get_mut(&id) else { return };
-                peer.pulse.pending = peer.pulse.pending.saturating_sub(1);
-                match question {
-                    Question::Ping => peer.pulse.on_pong(now, is_alive(reply)),
-                    Question::Down(name) => {
+                peer.commands.pending = peer.commands.pending.saturating_sub(1);
+                match request {
+                    RequestKind::Ping => peer.commands.on_pong(now, is_alive(reply)),
+                    RequestKind::Down(name) => {
                         if let Some(group) = self.groups.get_mut(name) {
-                            group.on_verdict(&mut self.common, id, reply);
+                            group.on_master_down_reply(&mut self.common, id, reply);
                         }
                     }
-                    Question::Info | Question::Order => {}
+                    RequestKind::Info | RequestKind::Command => {}
                 }
             }
-            Some(Target::Ears(..)) | None => {}
+            Some(Target::PubSub(..)) | None => {}
         }
     }
 
-    fn on_heard(&mut self, link: LinkId, text: &str) {
-        if let Some(Target::Ears(name, id)) = self.common.links.get(&link)
+    fn on_hello_received(&mut self, link: LinkId, text: &str) {
+        if let Some(Target::PubSub(name, id)) = self.common.links.get(&link)
             && let Some(server) = server(&mut self.groups, name, *id)
         {
-            server.heard_hello = self.common.now;
+            server.hello_received_at = self.common.now;
         }
         self.on_hello(self.common.now, text);
     }
@@ -519,17 +520,17 @@ impl Monitor {
         };
         let Some(group) = self.groups.get_mut(&hello.group) else { return };
         group.on_hello(&mut self.common, &hello);
-        self.forget_strangers();
+        self.remove_unused_peers();
     }
 
     /// Drops peers that no longer belong to any group.
-    fn forget_strangers(&mut self) {
+    fn remove_unused_peers(&mut self) {
         let known: BTreeSet<NodeId> =
             self.groups.values().flat_map(|group| group.others.keys().copied()).collect();
         let ids: Vec<NodeId> = self.common.peers.keys().copied().collect();
         for id in ids.into_iter().filter(|id| !known.contains(id)) {
             if let Some(mut peer) = self.common.peers.remove(&id) {
-                peer.pulse.close(&mut self.common);
+                peer.commands.close(&mut self.common);
             }
         }
     }

@@ -5,8 +5,8 @@ use slotward_types::{Millis, NodeId};
 use crate::Address;
 use crate::group::Group;
 use crate::hello::{CHANNEL, Hello};
-use crate::monitor::{Common, Effect, Monitor, Question, Target, To};
-use crate::pulse::Pulse;
+use crate::link::CommandLink;
+use crate::monitor::{Common, Destination, Effect, Monitor, RequestKind, Target};
 
 /// Maximum number of sentinels tracked per group, since any client that may publish can announce
 /// one.
@@ -16,34 +16,36 @@ const SENTINELS_MAX: usize = 100;
 #[derive(Debug)]
 pub(crate) struct Peer {
     pub(crate) address: Address,
-    pub(crate) pulse: Pulse,
+    pub(crate) commands: CommandLink,
 }
 
 /// Per-group state of another sentinel.
 #[derive(Debug)]
-pub(crate) struct Other {
-    pub(crate) heard_hello: Millis,
-    greeted: Option<Millis>,
+pub(crate) struct GroupPeer {
+    pub(crate) hello_received_at: Millis,
+    hello_sent_at: Option<Millis>,
     pub(crate) down_since: Option<Millis>,
     /// Times of the last query about the master and of the last reply.
-    pub(crate) asked: Option<Millis>,
-    pub(crate) answered: Option<Millis>,
+    pub(crate) queried_at: Option<Millis>,
+    pub(crate) replied_at: Option<Millis>,
     /// Its last reply: whether it considers the master down, and its vote with the epoch.
-    pub(crate) holds_down: bool,
+    pub(crate) reports_down: bool,
     pub(crate) vote: Option<(NodeId, u64)>,
 }
 
 impl Monitor {
     /// Maintains the connections to the other sentinels, and pings them.
-    pub(crate) fn tend_peers(&mut self) {
-        let patience = self.groups.values().map(|group| group.settings.down_after).min();
-        let Some(patience) = patience else { return };
+    pub(crate) fn maintain_peers(&mut self) {
+        let down_after = self.groups.values().map(|group| group.settings.down_after).min();
+        let Some(down_after) = down_after else { return };
         let mut peers = std::mem::take(&mut self.common.peers);
-        for (id, Peer { address, pulse }) in &mut peers {
+        for (id, Peer { address, commands: pulse }) in &mut peers {
             let common = &mut self.common;
-            pulse.give_up_if_stuck(common, patience);
-            pulse.link.keep(common, || (Target::Peer(*id), To::Sentinel(address.clone())));
-            pulse.ping(common, patience, "PING");
+            pulse.close_if_stalled(common, down_after);
+            pulse.link.ensure_connected(common, || {
+                (Target::Peer(*id), Destination::Sentinel(address.clone()))
+            });
+            pulse.ping(common, down_after, "PING");
         }
         self.common.peers = peers;
     }
@@ -68,28 +70,28 @@ impl Group {
         let peer = common
             .peers
             .entry(id)
-            .or_insert_with(|| Peer { address: address.clone(), pulse: Pulse::new(now) });
+            .or_insert_with(|| Peer { address: address.clone(), commands: CommandLink::new(now) });
         let moved = peer.address != *address;
         if moved {
             peer.address = address.clone();
-            let mut pulse = std::mem::replace(&mut peer.pulse, Pulse::new(now));
+            let mut pulse = std::mem::replace(&mut peer.commands, CommandLink::new(now));
             pulse.close(common);
         }
         let is_new = !self.others.contains_key(&id);
-        let other = self.others.entry(id).or_insert(Other {
-            heard_hello: now,
-            greeted: None,
+        let other = self.others.entry(id).or_insert(GroupPeer {
+            hello_received_at: now,
+            hello_sent_at: None,
             down_since: None,
-            asked: None,
-            answered: None,
-            holds_down: false,
+            queried_at: None,
+            replied_at: None,
+            reports_down: false,
             vote: None,
         });
-        other.heard_hello = now;
+        other.hello_received_at = now;
         if is_new || moved {
             let channel = if is_new { "+sentinel" } else { "+sentinel-address-switch" };
-            self.say_of_sentinel(common, channel, id);
-            common.remember();
+            self.emit_sentinel_event(common, channel, id);
+            common.persist();
         }
     }
 
@@ -102,8 +104,8 @@ impl Group {
         }
         self.config_epoch = hello.config_epoch;
         if !self.servers[&self.master].is_at(&hello.master) {
-            self.say_of_sentinel(common, "+config-update-from", hello.id);
-            let from = self.shown(common, self.master);
+            self.emit_sentinel_event(common, "+config-update-from", hello.id);
+            let from = self.announced_address(common, self.master);
             common.effects.push(Effect::MasterChanged {
                 group: self.name.clone(),
                 leads: false,
@@ -112,11 +114,11 @@ impl Group {
             });
             self.switch_master(common, &hello.master);
         }
-        common.remember();
+        common.persist();
     }
 
     /// Publishes a hello to every server and peer for which one is due.
-    pub(crate) fn say_hello(&mut self, common: &mut Common) {
+    pub(crate) fn send_hello(&mut self, common: &mut Common) {
         let now = common.now;
         let mut hello = Hello {
             id: common.me.id,
@@ -127,36 +129,38 @@ impl Group {
             config_epoch: self.config_epoch,
         };
         let host = common.me.host.clone();
-        let mut text = |pulse: &Pulse| {
-            hello.address.host.clone_from(host.as_ref().unwrap_or(&pulse.here));
+        let mut text = |pulse: &CommandLink| {
+            hello.address.host.clone_from(host.as_ref().unwrap_or(&pulse.local_host));
             hello.to_string()
         };
         let period = common.periods.publish;
         let due = |at: Option<Millis>| at.is_none_or(|at| now.since(at) >= period);
         let publish = self.settings.command("PUBLISH");
         for server in self.servers.values_mut() {
-            if due(server.greeted) && server.pulse.link.is_open() {
-                let text = text(&server.pulse);
-                server.pulse.ask(common, Question::Order, &[publish, CHANNEL, &text]);
-                server.greeted = Some(now);
+            if due(server.hello_sent_at) && server.commands.link.is_open() {
+                let text = text(&server.commands);
+                server.commands.send(common, RequestKind::Command, &[publish, CHANNEL, &text]);
+                server.hello_sent_at = Some(now);
             }
         }
         let mut peers = std::mem::take(&mut common.peers);
         for (id, other) in &mut self.others {
-            let Some(peer) = peers.get_mut(id).filter(|_| due(other.greeted)) else { continue };
-            if peer.pulse.link.is_open() {
-                let text = text(&peer.pulse);
-                peer.pulse.ask(common, Question::Order, &["PUBLISH", CHANNEL, &text]);
-                other.greeted = Some(now);
+            let Some(peer) = peers.get_mut(id).filter(|_| due(other.hello_sent_at)) else {
+                continue;
+            };
+            if peer.commands.link.is_open() {
+                let text = text(&peer.commands);
+                peer.commands.send(common, RequestKind::Command, &["PUBLISH", CHANNEL, &text]);
+                other.hello_sent_at = Some(now);
             }
         }
         common.peers = peers;
     }
 
     /// Publishes a hello to all servers and peers immediately.
-    pub(crate) fn hurry_hello(&mut self, common: &mut Common) {
-        self.servers.values_mut().for_each(|server| server.greeted = None);
-        self.others.values_mut().for_each(|other| other.greeted = None);
-        self.say_hello(common);
+    pub(crate) fn force_hello(&mut self, common: &mut Common) {
+        self.servers.values_mut().for_each(|server| server.hello_sent_at = None);
+        self.others.values_mut().for_each(|other| other.hello_sent_at = None);
+        self.send_hello(common);
     }
 }

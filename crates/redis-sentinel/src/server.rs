@@ -5,8 +5,8 @@ use slotward_types::Millis;
 use crate::Address;
 use crate::group::Settings;
 use crate::info::{Report, Role};
-use crate::monitor::{Common, Ends, Question, Target, To};
-use crate::pulse::{Connection, Pulse};
+use crate::link::{CommandLink, Connection};
+use crate::monitor::{Common, Destination, LinkAddresses, RequestKind, Target};
 
 /// Identifies a server within its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -30,18 +30,18 @@ pub(crate) struct Server {
     pub(crate) address: Address,
     /// The IP address resolved at the last connect.
     pub(crate) ip: Option<String>,
-    pub(crate) pulse: Pulse,
+    pub(crate) commands: CommandLink,
     /// The Pub/Sub connection for hello messages.
-    pub(crate) ears: Connection,
+    pub(crate) pubsub: Connection,
     /// Time of the last hello received.
-    pub(crate) heard_hello: Millis,
+    pub(crate) hello_received_at: Millis,
     /// Time of the last hello sent.
-    pub(crate) greeted: Option<Millis>,
+    pub(crate) hello_sent_at: Option<Millis>,
     /// The last `INFO` reply: parsed, its time, and its text.
     pub(crate) report: Option<Report>,
     pub(crate) info_at: Option<Millis>,
     pub(crate) info: String,
-    info_asked: Option<Millis>,
+    info_requested_at: Option<Millis>,
     /// The reported role, and when it last changed.
     pub(crate) role: Role,
     pub(crate) role_since: Millis,
@@ -63,14 +63,14 @@ impl Server {
         Server {
             address,
             ip: None,
-            pulse: Pulse::new(now),
-            ears: Connection::default(),
-            heard_hello: now,
-            greeted: None,
+            commands: CommandLink::new(now),
+            pubsub: Connection::default(),
+            hello_received_at: now,
+            hello_sent_at: None,
             report: None,
             info_at: None,
             info: String::new(),
-            info_asked: None,
+            info_requested_at: None,
             role,
             role_since: now,
             follows_since: now,
@@ -83,8 +83,8 @@ impl Server {
     }
 
     /// Whether it is connected and not down.
-    pub(crate) fn is_reached(&self) -> bool {
-        self.pulse.link.is_open() && self.down_since.is_none()
+    pub(crate) fn is_reachable(&self) -> bool {
+        self.commands.link.is_open() && self.down_since.is_none()
     }
 
     /// Whether `address` matches its hostname or IP address, and its port.
@@ -95,47 +95,50 @@ impl Server {
     }
 
     /// Maintains the connections and sends the periodic requests.
-    pub(crate) fn tend(
+    pub(crate) fn maintain(
         &mut self,
         common: &mut Common,
         settings: &Settings,
         (group, id): (&str, ServerId),
         info_period: Millis,
     ) {
-        let to = |listens| To::Server {
+        let to = |subscribes| Destination::Server {
             group: group.to_owned(),
             address: self.address.clone(),
-            listens,
+            subscribes,
         };
-        self.pulse.give_up_if_stuck(common, settings.down_after);
-        self.pulse.link.keep(common, || (Target::Server(group.to_owned(), id), to(false)));
+        self.commands.close_if_stalled(common, settings.down_after);
+        self.commands
+            .link
+            .ensure_connected(common, || (Target::Server(group.to_owned(), id), to(false)));
         // Our own hellos are echoed, so a healthy subscription is never idle.
-        let silent = common.now.since(self.heard_hello) > Millis(common.periods.publish.0 * 3);
-        let old = self.ears.open_since.is_some_and(|at| {
+        let silent =
+            common.now.since(self.hello_received_at) > Millis(common.periods.publish.0 * 3);
+        let old = self.pubsub.open_since.is_some_and(|at| {
             common.now.since(at)
                 > common.periods.reconnect.max(Millis(common.periods.publish.0 * 3))
         });
         if silent && old {
-            self.ears.close(common);
+            self.pubsub.close(common);
         }
-        self.ears.keep(common, || (Target::Ears(group.to_owned(), id), to(true)));
+        self.pubsub.ensure_connected(common, || (Target::PubSub(group.to_owned(), id), to(true)));
         let due = |at: Option<Millis>, period| at.is_none_or(|at| common.now.since(at) >= period);
-        if due(self.info_at, info_period) && due(self.info_asked, info_period) {
-            self.ask_info(common, settings);
+        if due(self.info_at, info_period) && due(self.info_requested_at, info_period) {
+            self.request_info(common, settings);
         }
-        self.pulse.ping(common, settings.down_after, settings.command("PING"));
+        self.commands.ping(common, settings.down_after, settings.command("PING"));
     }
 
     /// Sends `INFO` now.
-    pub(crate) fn ask_info(&mut self, common: &mut Common, settings: &Settings) {
-        if self.pulse.ask(common, Question::Info, &[settings.command("INFO")]) {
-            self.info_asked = Some(common.now);
+    pub(crate) fn request_info(&mut self, common: &mut Common, settings: &Settings) {
+        if self.commands.send(common, RequestKind::Info, &[settings.command("INFO")]) {
+            self.info_requested_at = Some(common.now);
         }
     }
 
     /// In one transaction, sets the server's master (or promotes it), rewrites its config file, and
     /// disconnects its clients so that they discover the new master.
-    pub(crate) fn order(
+    pub(crate) fn send_replicaof(
         &mut self,
         common: &mut Common,
         settings: &Settings,
@@ -154,25 +157,25 @@ impl Server {
             &[client, "KILL", "TYPE", "pubsub"],
             &[settings.command("EXEC")],
         ] {
-            self.pulse.ask(common, Question::Order, words);
+            self.commands.send(common, RequestKind::Command, words);
         }
-        self.ask_info(common, settings);
+        self.request_info(common, settings);
     }
 
-    pub(crate) fn on_opened(&mut self, common: &Common, ends: Ends) {
-        self.pulse.on_open(common.now, ends.here);
-        self.ip = Some(ends.there);
-        self.info_asked = None;
+    pub(crate) fn on_opened(&mut self, common: &Common, addresses: LinkAddresses) {
+        self.commands.on_open(common.now, addresses.local);
+        self.ip = Some(addresses.remote);
+        self.info_requested_at = None;
     }
 
     /// Closes both connections. They are reopened without delay.
-    pub(crate) fn hang_up(&mut self, common: &mut Common) {
-        self.pulse.close(common);
-        self.ears.close(common);
+    pub(crate) fn disconnect(&mut self, common: &mut Common) {
+        self.commands.close(common);
+        self.pubsub.close(common);
     }
 
     /// Whether it is up and has not entered SDOWN within `time`.
-    pub(crate) fn is_well_for(&self, now: Millis, time: Millis) -> bool {
+    pub(crate) fn is_up_for(&self, now: Millis, time: Millis) -> bool {
         self.down_since.is_none() && self.last_down.is_none_or(|at| now.since(at) > time)
     }
 }

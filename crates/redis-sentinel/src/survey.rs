@@ -16,13 +16,13 @@ const GONE_AFTER: Millis = Millis(30_000);
 /// master.
 const UNSEEN_AFTER: Millis = Millis(5_000);
 /// Maximum time that a replica of the wrong master delays the takeover.
-const TURNED_AFTER: Millis = Millis(30_000);
+const RECONFIGURE_TIMEOUT: Millis = Millis(30_000);
 /// The `INFO` field that identifies a Slotward node.
 const SLOTWARD: &str = "slotward_version:";
 
 /// The server implementations in a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Makeup {
+pub enum Composition {
     /// Some servers have not replied to `INFO` yet.
     Unknown,
     /// All servers are Slotward nodes.
@@ -39,9 +39,9 @@ pub struct Survey {
     /// The Slotward nodes among its replicas that have the master's data.
     pub replicas: Vec<Address>,
     /// The server implementations.
-    pub makeup: Makeup,
+    pub composition: Composition,
     /// Whether all sentinels consider the master healthy and no reconfiguration is in progress.
-    pub is_calm: bool,
+    pub is_stable: bool,
     /// The other sentinels that watch it.
     pub sentinels: Vec<NodeId>,
 }
@@ -69,12 +69,12 @@ impl Monitor {
 
     /// Removes a group that the Raft group now manages. Returns whether it existed.
     pub fn hand_over(&mut self, name: &str) -> bool {
-        let said = self.common.effects.len();
+        let effect_count = self.common.effects.len();
         let is_known = self.remove(name);
         // Suppress `-monitor`: subscribers keep receiving this group's events.
-        let is_news = |effect: &crate::Effect| matches!(effect, crate::Effect::Say { .. });
-        let new = self.common.effects.split_off(said);
-        self.common.effects.extend(new.into_iter().filter(|effect| !is_news(effect)));
+        let is_event = |effect: &crate::Effect| matches!(effect, crate::Effect::Publish { .. });
+        let new = self.common.effects.split_off(effect_count);
+        self.common.effects.extend(new.into_iter().filter(|effect| !is_event(effect)));
         is_known
     }
 }
@@ -84,45 +84,45 @@ impl Group {
         let master = &self.servers[&self.master];
         let replicas = self.replicas().map(|(_, server)| server);
         let have_data = replicas.filter(|server| {
-            is_slotward(server) && has_data(server) && server.pulse.silence(now) <= GONE_AFTER
+            is_slotward(server) && has_data(server) && server.commands.silence(now) <= GONE_AFTER
         });
-        let down = self.others.values().any(|other| other.holds_down);
+        let down = self.others.values().any(|other| other.reports_down);
         let others = self.others.iter().filter(|(_, other)| other.down_since.is_none());
         // A replica of another master would refuse adoption. It is about to be reconfigured.
-        let is_turning = |server: &Server| {
-            self.is_astray(server) && now.since(server.follows_since) <= TURNED_AFTER
+        let is_switching = |server: &Server| {
+            self.is_misconfigured(server) && now.since(server.follows_since) <= RECONFIGURE_TIMEOUT
         };
         Survey {
             master: master.address.clone(),
             replicas: have_data.map(|server| server.address.clone()).collect(),
-            makeup: self.makeup(now),
-            is_calm: !down
+            composition: self.composition(now),
+            is_stable: !down
                 && self.failover.is_none()
                 && self.objectively_down.is_none()
-                && !self.replicas().any(|(_, server)| is_turning(server))
+                && !self.replicas().any(|(_, server)| is_switching(server))
                 && common.tilted.is_none()
                 && master.down_since.is_none()
-                && master.pulse.link.is_open()
+                && master.commands.link.is_open()
                 && master.report.as_ref().is_some_and(|report| report.role == Role::Master),
             sentinels: others.map(|(id, _)| *id).collect(),
         }
     }
 
-    fn makeup(&self, now: Millis) -> Makeup {
-        let mut makeup = Makeup::Slotward;
+    fn composition(&self, now: Millis) -> Composition {
+        let mut composition = Composition::Slotward;
         for (id, server) in &self.servers {
             let is_unseen = server.info.is_empty();
-            let patience = if is_unseen { UNSEEN_AFTER } else { GONE_AFTER };
-            if *id != self.master && server.pulse.silence(now) > patience {
+            let timeout = if is_unseen { UNSEEN_AFTER } else { GONE_AFTER };
+            if *id != self.master && server.commands.silence(now) > timeout {
                 continue;
             }
             if is_unseen {
-                makeup = Makeup::Unknown;
+                composition = Composition::Unknown;
             } else if !is_slotward(server) {
-                return Makeup::Mixed(server.address.clone());
+                return Composition::Mixed(server.address.clone());
             }
         }
-        makeup
+        composition
     }
 }
 

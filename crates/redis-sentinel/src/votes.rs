@@ -10,7 +10,7 @@ use crate::monitor::{Common, Effect, Monitor};
 
 /// The reply to `SENTINEL IS-MASTER-DOWN-BY-ADDR`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Verdict {
+pub struct MasterDownReply {
     /// Whether this sentinel considers the master down.
     pub is_down: bool,
     /// Its last vote and the vote's epoch, if a vote was requested.
@@ -20,24 +20,24 @@ pub struct Verdict {
 impl Monitor {
     /// Handles a peer's query about the master at this address, with an optional vote request. Send
     /// the reply only after executing the effects.
-    pub fn verdict(
+    pub fn is_master_down_by_addr(
         &mut self,
         now: Millis,
         master: &Address,
         epoch: u64,
         candidate: Option<NodeId>,
-    ) -> Verdict {
+    ) -> MasterDownReply {
         self.common.now = now;
         let is_there = |group: &&mut Group| group.servers[&group.master].is_at(master);
         let Some(group) = self.groups.values_mut().find(is_there) else {
-            return Verdict { is_down: false, vote: None };
+            return MasterDownReply { is_down: false, vote: None };
         };
         let down = group.servers[&group.master].down_since.is_some();
         let vote = candidate.and_then(|candidate| {
             group.vote_for(&mut self.common, candidate, epoch);
             group.vote
         });
-        Verdict { is_down: down && self.common.tilted.is_none(), vote }
+        MasterDownReply { is_down: down && self.common.tilted.is_none(), vote }
     }
 }
 
@@ -50,17 +50,17 @@ impl Group {
             return;
         }
         self.vote = Some((candidate, epoch));
-        common.remember();
+        common.persist();
         let message = format!("{candidate} {epoch}");
         let notify = Some(self.name.clone());
-        common.effects.push(Effect::Say { channel: "+vote-for-leader", message, notify });
+        common.effects.push(Effect::Publish { channel: "+vote-for-leader", message, notify });
         if candidate != common.me.id {
             // Give the candidate time to finish.
-            self.next_try = common.now + self.between_attempts(common);
+            self.next_try = common.now + self.retry_delay(common);
         }
     }
 
-    pub(crate) fn between_attempts(&self, common: &mut Common) -> Millis {
+    pub(crate) fn retry_delay(&self, common: &mut Common) -> Millis {
         Millis(self.settings.failover_timeout.0 * 2) + common.jitter(Millis(1000))
     }
 

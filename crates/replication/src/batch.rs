@@ -4,7 +4,7 @@ use slotward_resp::encode_command;
 use slotward_types::Slot;
 
 /// Buffer capacity retained when a batch is cleared.
-const BYTES_KEPT: usize = 64 << 10;
+const RETAINED_CAPACITY: usize = 64 << 10;
 
 /// The scope of a change, used by readers that filter by slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,13 +19,13 @@ pub enum Target {
 #[derive(Debug, Default)]
 pub struct Batch {
     bytes: Vec<u8>,
-    commands: Vec<Piece>,
+    commands: Vec<BatchEntry>,
     target: Option<Target>,
 }
 
 /// One command of a batch: its database and its end offset in the batch's bytes.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Piece {
+pub(crate) struct BatchEntry {
     pub(crate) db: u16,
     pub(crate) end: usize,
 }
@@ -39,7 +39,7 @@ impl Batch {
     /// Clears the batch, retaining a moderate capacity for reuse.
     pub fn clear(&mut self) {
         self.bytes.clear();
-        self.bytes.shrink_to(BYTES_KEPT);
+        self.bytes.shrink_to(RETAINED_CAPACITY);
         self.commands.clear();
         self.target = None;
     }
@@ -61,7 +61,7 @@ impl Batch {
         I::IntoIter: ExactSizeIterator,
     {
         encode_command(&mut self.bytes, args);
-        self.commands.push(Piece { db, end: self.bytes.len() });
+        self.commands.push(BatchEntry { db, end: self.bytes.len() });
         self.target = Some(match self.target {
             None => target,
             Some(before) if before == target => target,
@@ -75,18 +75,18 @@ impl Batch {
     }
 
     /// The commands in order: database and encoded bytes.
-    pub(crate) fn pieces(&self) -> impl Iterator<Item = (u16, &[u8])> {
+    pub(crate) fn entries(&self) -> impl Iterator<Item = (u16, &[u8])> {
         let mut start = 0;
-        self.commands.iter().map(move |piece| {
-            let bytes = &self.bytes[start..piece.end];
-            start = piece.end;
-            (piece.db, bytes)
+        self.commands.iter().map(move |entry| {
+            let bytes = &self.bytes[start..entry.end];
+            start = entry.end;
+            (entry.db, bytes)
         })
     }
 
     /// All commands' bytes and the database they share, if they share one.
     pub(crate) fn in_one_db(&self) -> Option<(u16, &[u8])> {
         let db = self.commands.first()?.db;
-        self.commands.iter().all(|piece| piece.db == db).then_some((db, &self.bytes))
+        self.commands.iter().all(|entry| entry.db == db).then_some((db, &self.bytes))
     }
 }

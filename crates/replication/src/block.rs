@@ -43,11 +43,11 @@ impl Block {
     /// One thread at a time, and none of these bytes was published since the block was new or reused. The caller
     /// publishes the new end (with release ordering) afterwards.
     pub(crate) unsafe fn store(&self, at: usize, bytes: &[u8]) {
-        let place = &self.bytes[at..at + bytes.len()];
+        let cells = &self.bytes[at..at + bytes.len()];
         // SAFETY: `cells` is a slice of `UnsafeCell`s as long as `bytes`, and the caller guarantees
         // that no other thread accesses it.
         unsafe {
-            place
+            cells
                 .as_ptr()
                 .cast::<u8>()
                 .cast_mut()
@@ -60,10 +60,10 @@ impl Block {
     /// # Safety
     /// The range must have been published.
     pub(crate) unsafe fn copy_to(&self, from: usize, to: usize, out: &mut Vec<u8>) {
-        let place = &self.bytes[from..to];
+        let cells = &self.bytes[from..to];
         // SAFETY: the cells were initialized when the block was created, and the caller guarantees
         // that they are not being written.
-        let bytes = unsafe { std::slice::from_raw_parts(place.as_ptr().cast::<u8>(), place.len()) };
+        let bytes = unsafe { std::slice::from_raw_parts(cells.as_ptr().cast::<u8>(), cells.len()) };
         out.extend_from_slice(bytes);
     }
 }

@@ -8,7 +8,7 @@ use crate::log::{Frame, Log};
 use crate::reader::{LogReader, ReaderLost};
 
 /// Maximum number of frames fetched per read.
-const FRAMES_AT_ONCE: usize = 4096;
+const FRAMES_PER_READ: usize = 4096;
 
 /// Reads whole batches, each with its target.
 pub struct FrameReader {
@@ -45,7 +45,7 @@ impl FrameReader {
         let from = self.position();
         let end_of = |frame: &Frame| ReplOffset(frame.start.0 + frame.bytes);
         self.frames.clear();
-        self.log.frames(from, FRAMES_AT_ONCE, &mut self.frames);
+        self.log.frames(from, FRAMES_PER_READ, &mut self.frames);
         let fits = |frame: &Frame| limit.is_none_or(|limit| end_of(frame) <= limit);
         let is_near = |frame: &Frame| (end_of(frame).0 - from.0) as usize <= bytes_max;
         let mut count =
@@ -87,7 +87,7 @@ mod tests {
     use slotward_types::{ReplId, Slot};
 
     #[test]
-    fn batches_come_whole_and_none_too_many() {
+    fn reads_whole_batches_within_limits() {
         let id = |byte| ReplId::from_bytes([byte; 20]);
         let log = Arc::new(Log::new(id(1), Retention::default()));
         log.activate(id(2));

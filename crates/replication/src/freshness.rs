@@ -13,9 +13,9 @@ const DRIFT: u64 = 1000;
 #[derive(Debug, Default)]
 pub struct Freshness {
     /// The stamp whose log end has not been applied yet.
-    awaited: Option<(u64, ReplOffset)>,
+    pending: Option<(u64, ReplOffset)>,
     /// The clock offset measured by the lowest-latency stamp, and its arrival time.
-    shortest: Option<(i64, Millis)>,
+    best_sample: Option<(i64, Millis)>,
     /// Upper bound on how far our clock is ahead, as of the last stamp.
     ahead: i64,
 }
@@ -27,20 +27,20 @@ impl Freshness {
     /// Records a stamp received at `now`, with the master's clock reading and log end.
     pub fn on_stamp(&mut self, now: Millis, sent: u64, log_end: ReplOffset) {
         let ahead = now.0 as i64 - sent as i64;
-        let drifted = self.shortest.map(|(then, at)| then + (now.since(at).0 / DRIFT) as i64);
+        let drifted = self.best_sample.map(|(then, at)| then + (now.since(at).0 / DRIFT) as i64);
         self.ahead = drifted.map_or(ahead, |drifted| drifted.min(ahead));
         if self.ahead == ahead {
-            self.shortest = Some((ahead, now));
+            self.best_sample = Some((ahead, now));
         }
         if log_end != Freshness::NO_LEASE {
-            self.awaited.get_or_insert((sent, log_end));
+            self.pending.get_or_insert((sent, log_end));
         }
     }
 
     /// Records the applied offset. If it reaches the pending stamp, returns the local time as of
     /// which the data is known to be current.
     pub fn on_applied(&mut self, end: ReplOffset) -> Option<Millis> {
-        let (sent, _) = self.awaited.take_if(|(_, log_end)| *log_end <= end)?;
+        let (sent, _) = self.pending.take_if(|(_, log_end)| *log_end <= end)?;
         Some(Millis((sent as i64 + self.ahead).max(0) as u64))
     }
 }

@@ -30,7 +30,7 @@ impl Member {
 
 /// The parameters a replica sends during the handshake.
 #[derive(Debug, Clone, Default)]
-pub struct Introduction {
+pub struct HandshakeParams {
     /// The user to authenticate as (`masteruser`).
     pub user: Option<Vec<u8>>,
     /// The password (`masterauth`).
@@ -56,7 +56,7 @@ const VALKEY_VERSION: &[u8] = b"9.0.0";
 
 /// The type of sync the master granted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Granted {
+pub enum SyncGrant {
     /// A full sync: the data set as of `offset`, followed by the stream.
     Full {
         /// The master's history.
@@ -86,16 +86,16 @@ pub enum HandshakeError {
     #[error("found a different node at the master's address: {0}")]
     OtherMaster(String),
     #[error("the master cannot serve yet: {0}")]
-    NotYet(String),
+    NotReady(String),
     #[error("the master refused: {0}")]
     Refused(String),
     #[error("unexpected reply from the master: {0}")]
-    Nonsense(String),
+    UnexpectedReply(String),
 }
 
 /// The next expected reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Awaited {
+enum ExpectedReply {
     Pong,
     Authenticated,
     /// A reply that is ignored, since an older master may not know the option.
@@ -107,38 +107,38 @@ enum Awaited {
 
 /// A handshake in progress.
 pub struct Handshake {
-    introduction: Introduction,
+    params: HandshakeParams,
     /// Replies expected before `PSYNC`, in reverse order.
-    awaited: Vec<Awaited>,
+    pending_replies: Vec<ExpectedReply>,
     full: Option<(ReplId, ReplOffset)>,
 }
 
 impl Handshake {
     /// Starts the handshake, appending the initial commands to `out`.
-    pub fn begin(introduction: Introduction, out: &mut Vec<u8>) -> Handshake {
-        let mut awaited = Vec::new();
-        let mut say = |awaits: Awaited, words: &[&[u8]]| {
+    pub fn begin(params: HandshakeParams, out: &mut Vec<u8>) -> Handshake {
+        let mut pending_replies = Vec::new();
+        let mut send = |awaits: ExpectedReply, words: &[&[u8]]| {
             encode_command(out, words.iter().copied());
-            awaited.push(awaits);
+            pending_replies.push(awaits);
         };
-        say(Awaited::Pong, &[b"PING"]);
-        match (&introduction.user, &introduction.password) {
+        send(ExpectedReply::Pong, &[b"PING"]);
+        match (&params.user, &params.password) {
             (Some(user), Some(password)) => {
-                say(Awaited::Authenticated, &[b"AUTH", user, password]);
+                send(ExpectedReply::Authenticated, &[b"AUTH", user, password]);
             }
-            (None, Some(password)) => say(Awaited::Authenticated, &[b"AUTH", password]),
+            (None, Some(password)) => send(ExpectedReply::Authenticated, &[b"AUTH", password]),
             (_, None) => {}
         }
-        let port = introduction.listening_port.to_string();
-        say(Awaited::Any, &[b"REPLCONF", b"listening-port", port.as_bytes()]);
-        if let Some(ip) = &introduction.announced_ip {
-            say(Awaited::Any, &[b"REPLCONF", b"ip-address", ip.as_bytes()]);
+        let port = params.listening_port.to_string();
+        send(ExpectedReply::Any, &[b"REPLCONF", b"listening-port", port.as_bytes()]);
+        if let Some(ip) = &params.announced_ip {
+            send(ExpectedReply::Any, &[b"REPLCONF", b"ip-address", ip.as_bytes()]);
         }
         let capabilities: [&[u8]; 7] =
             [b"REPLCONF", b"capa", b"eof", b"capa", b"psync2", b"capa", CAPA_COPY];
-        say(Awaited::Any, &capabilities[..if introduction.is_copy { 7 } else { 5 }]);
-        say(Awaited::Any, &[b"REPLCONF", b"version", VALKEY_VERSION]);
-        if let Some((member, _)) = &introduction.member {
+        send(ExpectedReply::Any, &capabilities[..if params.is_copy { 7 } else { 5 }]);
+        send(ExpectedReply::Any, &[b"REPLCONF", b"version", VALKEY_VERSION]);
+        if let Some((member, _)) = &params.member {
             let (node, incarnation, epoch) = (
                 member.node.to_string(),
                 member.incarnation.0.to_string(),
@@ -146,10 +146,10 @@ impl Handshake {
             );
             let words = ["REPLCONF", "slotward-node", &node, "slotward-incarnation", &incarnation];
             let words = words.into_iter().chain(["slotward-epoch", &epoch]).map(str::as_bytes);
-            say(Awaited::Membership, &words.collect::<Vec<_>>());
+            send(ExpectedReply::Membership, &words.collect::<Vec<_>>());
         }
-        awaited.reverse();
-        Handshake { introduction, awaited, full: None }
+        pending_replies.reverse();
+        Handshake { params, pending_replies, full: None }
     }
 
     /// Handles one reply line, without its terminator. Appends any follow-up command to `out`.
@@ -160,33 +160,33 @@ impl Handshake {
         &mut self,
         line: &[u8],
         out: &mut Vec<u8>,
-    ) -> Result<Option<Granted>, HandshakeError> {
+    ) -> Result<Option<SyncGrant>, HandshakeError> {
         // A master that prepares a snapshot keeps the link alive with empty lines.
         if line.is_empty() {
             return Ok(None);
         }
         let text = String::from_utf8_lossy(line).into_owned();
-        match self.awaited.pop().unwrap_or(Awaited::Sync) {
-            Awaited::Pong => check_pong(text)?,
-            Awaited::Authenticated if line[0] == b'-' => {
+        match self.pending_replies.pop().unwrap_or(ExpectedReply::Sync) {
+            ExpectedReply::Pong => check_pong(text)?,
+            ExpectedReply::Authenticated if line[0] == b'-' => {
                 return Err(HandshakeError::Authentication(text));
             }
-            Awaited::Authenticated | Awaited::Any => {}
-            Awaited::Membership => self.check_master(text)?,
-            Awaited::Sync => return self.on_sync(text),
-            Awaited::Payload => return self.on_payload(line, text).map(Some),
+            ExpectedReply::Authenticated | ExpectedReply::Any => {}
+            ExpectedReply::Membership => self.check_master(text)?,
+            ExpectedReply::Sync => return self.on_sync(text),
+            ExpectedReply::Payload => return self.on_payload(line, text).map(Some),
         }
-        if self.awaited.is_empty() {
-            self.say_psync(out);
-            self.awaited.push(Awaited::Sync);
+        if self.pending_replies.is_empty() {
+            self.send_psync(out);
+            self.pending_replies.push(ExpectedReply::Sync);
         }
         Ok(None)
     }
 
     /// Verifies the master's identity: its address may now belong to another node or incarnation.
     fn check_master(&self, text: String) -> Result<(), HandshakeError> {
-        let Some((_, master)) = &self.introduction.member else {
-            return Err(HandshakeError::Nonsense(text));
+        let Some((_, master)) = &self.params.member else {
+            return Err(HandshakeError::UnexpectedReply(text));
         };
         if text.starts_with("-STALEEPOCH") {
             Err(HandshakeError::StaleEpoch(text))
@@ -199,49 +199,51 @@ impl Handshake {
         }
     }
 
-    fn say_psync(&self, out: &mut Vec<u8>) {
-        let (id, offset) = match self.introduction.resume {
+    fn send_psync(&self, out: &mut Vec<u8>) {
+        let (id, offset) = match self.params.resume {
             // `PSYNC` takes the 1-based offset of the first byte needed.
             Some(resume) => (resume.id.to_string(), (resume.next.0 + 1).to_string()),
             None => ("?".to_owned(), "-1".to_owned()),
         };
         let words = [&b"PSYNC"[..], id.as_bytes(), offset.as_bytes(), b"FAILOVER"];
-        let count = if self.introduction.hands_over { 4 } else { 3 };
+        let count = if self.params.hands_over { 4 } else { 3 };
         encode_command(out, words[..count].iter().copied());
     }
 
-    fn on_sync(&mut self, text: String) -> Result<Option<Granted>, HandshakeError> {
+    fn on_sync(&mut self, text: String) -> Result<Option<SyncGrant>, HandshakeError> {
         let words: Vec<&str> = text.split_ascii_whitespace().collect();
         match words[..] {
             ["+FULLRESYNC", id, offset] => {
                 let (Ok(id), Ok(offset)) = (id.parse(), offset.parse()) else {
-                    return Err(HandshakeError::Nonsense(text));
+                    return Err(HandshakeError::UnexpectedReply(text));
                 };
                 self.full = Some((id, ReplOffset(offset)));
-                self.awaited.push(Awaited::Payload);
+                self.pending_replies.push(ExpectedReply::Payload);
                 Ok(None)
             }
-            ["+CONTINUE", ref id @ ..] if self.introduction.resume.is_some() => {
+            ["+CONTINUE", ref id @ ..] if self.params.resume.is_some() => {
                 let id = match id.first().map(|id| id.parse()) {
                     None => None,
                     Some(Ok(id)) => Some(id),
-                    Some(Err(_)) => return Err(HandshakeError::Nonsense(text)),
+                    Some(Err(_)) => return Err(HandshakeError::UnexpectedReply(text)),
                 };
-                Ok(Some(Granted::Continue { id }))
+                Ok(Some(SyncGrant::Continue { id }))
             }
-            ["-NOMASTERLINK" | "-LOADING" | "-MASTERDOWN", ..] => Err(HandshakeError::NotYet(text)),
+            ["-NOMASTERLINK" | "-LOADING" | "-MASTERDOWN", ..] => {
+                Err(HandshakeError::NotReady(text))
+            }
             [first, ..] if first.starts_with('-') => Err(HandshakeError::Refused(text)),
-            _ => Err(HandshakeError::Nonsense(text)),
+            _ => Err(HandshakeError::UnexpectedReply(text)),
         }
     }
 
-    fn on_payload(&mut self, line: &[u8], text: String) -> Result<Granted, HandshakeError> {
+    fn on_payload(&mut self, line: &[u8], text: String) -> Result<SyncGrant, HandshakeError> {
         if line[0] == b'-' {
             return Err(HandshakeError::Refused(text));
         }
-        let framing = Framing::parse(line).ok_or(HandshakeError::Nonsense(text))?;
+        let framing = Framing::parse(line).ok_or(HandshakeError::UnexpectedReply(text))?;
         let (id, offset) = self.full.expect("a payload is awaited only after FULLRESYNC");
-        Ok(Granted::Full { id, offset, framing })
+        Ok(SyncGrant::Full { id, offset, framing })
     }
 }
 
@@ -250,7 +252,7 @@ fn check_pong(text: String) -> Result<(), HandshakeError> {
     if text.starts_with('+') || asks_password.iter().any(|prefix| text.starts_with(prefix)) {
         Ok(())
     } else if text.starts_with("-LOADING") || text.starts_with("-MASTERDOWN") {
-        Err(HandshakeError::NotYet(text))
+        Err(HandshakeError::NotReady(text))
     } else {
         Err(HandshakeError::Refused(text))
     }
@@ -266,12 +268,12 @@ mod tests {
         Resume { id: ID.parse().unwrap(), next: ReplOffset(99) }
     }
 
-    fn talk(
-        introduction: Introduction,
+    fn run_handshake(
+        params: HandshakeParams,
         lines: &[&str],
-    ) -> (String, Result<Option<Granted>, HandshakeError>) {
+    ) -> (String, Result<Option<SyncGrant>, HandshakeError>) {
         let mut out = Vec::new();
-        let mut handshake = Handshake::begin(introduction, &mut out);
+        let mut handshake = Handshake::begin(params, &mut out);
         let mut last = Ok(None);
         for line in lines {
             last = handshake.on_line(line.as_bytes(), &mut out);
@@ -283,20 +285,21 @@ mod tests {
     }
 
     #[test]
-    fn a_first_synchronisation() {
+    fn initial_full_sync() {
         let fullresync = format!("+FULLRESYNC {ID} 70");
         // Servers other than Valkey reject `REPLCONF version`.
         let lines = ["+PONG", "+OK", "+OK", "-ERR unknown", &fullresync, "", "$120"];
-        let (said, got) = talk(Introduction { listening_port: 7001, ..Default::default() }, &lines);
+        let (said, got) =
+            run_handshake(HandshakeParams { listening_port: 7001, ..Default::default() }, &lines);
         assert!(said.contains("listening-port\r\n$4\r\n7001"), "{said}");
         assert!(said.contains("version\r\n$5\r\n9.0.0"), "{said}");
         assert!(said.ends_with("*3\r\n$5\r\nPSYNC\r\n$1\r\n?\r\n$2\r\n-1\r\n"), "{said}");
         let (id, offset, framing) = (resume().id, ReplOffset(70), Framing::Length(120));
-        assert_eq!(got, Ok(Some(Granted::Full { id, offset, framing })));
+        assert_eq!(got, Ok(Some(SyncGrant::Full { id, offset, framing })));
     }
 
     #[test]
-    fn going_on_in_a_managed_shard() {
+    fn partial_resync_in_a_managed_shard() {
         let member = Member {
             node: NodeId::from_bytes([7; 20]),
             incarnation: Incarnation(3),
@@ -305,7 +308,7 @@ mod tests {
         let master =
             Member { node: NodeId::from_bytes([8; 20]), incarnation: Incarnation(1), ..member };
         let greeting = master.greeting();
-        let introduction = Introduction {
+        let params = HandshakeParams {
             password: Some(b"secret".to_vec()),
             member: Some((member, master)),
             resume: Some(resume()),
@@ -314,14 +317,14 @@ mod tests {
         let granted = format!("+CONTINUE {ID}");
         let lines = ["-NOAUTH Authentication required.", "+OK", "+OK", "+OK", "+OK"];
         let lines = [&lines[..], &[greeting.as_str(), &granted]].concat();
-        let (said, got) = talk(introduction.clone(), &lines);
+        let (said, got) = run_handshake(params.clone(), &lines);
         assert!(said.contains("AUTH\r\n$6\r\nsecret"), "{said}");
         assert!(said.contains("slotward-epoch\r\n$1\r\n5\r\n"), "{said}");
         assert!(
             said.ends_with(&format!("{ID}\r\n$3\r\n100\r\n")),
             "it names the first byte wanted"
         );
-        assert_eq!(got, Ok(Some(Granted::Continue { id: Some(resume().id) })));
+        assert_eq!(got, Ok(Some(SyncGrant::Continue { id: Some(resume().id) })));
 
         let restarted = Member { incarnation: Incarnation(2), ..master }.greeting();
         for (answer, want) in [
@@ -330,39 +333,39 @@ mod tests {
             (&restarted, HandshakeError::OtherMaster(restarted.clone())),
         ] {
             let lines = ["+PONG", "+OK", "+OK", "+OK", "+OK", answer];
-            let (said, got) = talk(introduction.clone(), &lines);
+            let (said, got) = run_handshake(params.clone(), &lines);
             assert!(!said.contains("PSYNC"), "nothing is asked for after {answer}");
             assert_eq!(got, Err(want));
         }
     }
 
     #[test]
-    fn refusals_have_names() {
+    fn errors_are_classified() {
         let text = |text: &str| text.to_owned();
         for (lines, want) in [
-            (vec!["-LOADING x"], HandshakeError::NotYet(text("-LOADING x"))),
+            (vec!["-LOADING x"], HandshakeError::NotReady(text("-LOADING x"))),
             (vec!["-ERR x"], HandshakeError::Refused(text("-ERR x"))),
             (
                 vec!["+PONG", "+OK", "+OK", "+OK", "-NOMASTERLINK x"],
-                HandshakeError::NotYet(text("-NOMASTERLINK x")),
+                HandshakeError::NotReady(text("-NOMASTERLINK x")),
             ),
             (
                 vec!["+PONG", "+OK", "+OK", "+OK", "+FULLRESYNC 1 2"],
-                HandshakeError::Nonsense(text("+FULLRESYNC 1 2")),
+                HandshakeError::UnexpectedReply(text("+FULLRESYNC 1 2")),
             ),
             (
                 vec!["+PONG", "+OK", "+OK", "+OK", "+CONTINUE"],
-                HandshakeError::Nonsense(text("+CONTINUE")),
+                HandshakeError::UnexpectedReply(text("+CONTINUE")),
             ),
             (
                 vec!["+PONG", "-ERR unknown option is harmless", "+OK", "+OK", "-ERR no"],
                 HandshakeError::Refused(text("-ERR no")),
             ),
         ] {
-            assert_eq!(talk(Introduction::default(), &lines).1, Err(want), "{lines:?}");
+            assert_eq!(run_handshake(HandshakeParams::default(), &lines).1, Err(want), "{lines:?}");
         }
-        let introduction = Introduction { password: Some(b"x".to_vec()), ..Default::default() };
-        let got = talk(introduction, &["-NOAUTH x", "-WRONGPASS y"]).1;
+        let params = HandshakeParams { password: Some(b"x".to_vec()), ..Default::default() };
+        let got = run_handshake(params, &["-NOAUTH x", "-WRONGPASS y"]).1;
         assert_eq!(got, Err(HandshakeError::Authentication(text("-WRONGPASS y"))));
     }
 }

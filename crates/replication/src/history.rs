@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn who_may_continue() {
+    fn only_positions_in_the_history_can_resume() {
         let mut history = History::new(id(1));
         history.promote(id(2), ReplOffset(100));
         let end = ReplOffset(200);

@@ -23,13 +23,13 @@ mod stream;
 pub use batch::{Batch, Target};
 pub use frames::FrameReader;
 pub use freshness::Freshness;
-pub use handshake::{Granted, Handshake, HandshakeError, Introduction, Member};
+pub use handshake::{Handshake, HandshakeError, HandshakeParams, Member, SyncGrant};
 pub use history::{History, Resume};
 pub use log::{Frame, Log, LogStatus, Retention, StreamPoint};
 pub use payload::{
-    BadFrame, Frames, Framing, LinkEvent, Payload, PayloadProgress, STREAM_FRAME_HEADER_BYTES,
-    begin_stream_frame, end_stream_frame, push_ask_frame, push_stamp_frame,
+    BadFrame, Framing, LinkDecoder, LinkEvent, Payload, PayloadProgress, STREAM_FRAME_HEADER_BYTES,
+    begin_stream_frame, end_stream_frame, push_ack_request_frame, push_stamp_frame,
 };
-pub use peer::{Peer, Replconf, Wanted, parse_psync};
+pub use peer::{Peer, RdbFilter, Replconf, parse_psync};
 pub use reader::{LogReader, ReaderLost};
 pub use stream::{SLOT_MOVE_MARK, StreamError, StreamLimits, StreamParser, Unit, Units};

@@ -16,7 +16,7 @@ use slotward_types::{ReplId, ReplOffset, Slot};
 use crate::batch::{Batch, Target};
 use crate::block::{BLOCK_BYTES, Block};
 use crate::history::{History, Resume};
-use crate::reader::{LogReader, Shared};
+use crate::reader::{LogReader, ReaderState};
 
 /// Retention limits of the log.
 #[derive(Debug, Clone, Copy)]
@@ -83,7 +83,7 @@ pub struct Log {
     /// Offset after the last byte that readers may copy.
     end: AtomicU64,
     state: Mutex<State>,
-    sleepers: Sleepers,
+    waiters: WaitingReaders,
 }
 
 pub(crate) struct State {
@@ -95,7 +95,7 @@ pub(crate) struct State {
     pub(crate) blocks: VecDeque<Arc<Block>>,
     /// First retained offset: inside the first block, or `end` if there are no blocks.
     first: u64,
-    readers: Vec<Arc<Shared>>,
+    readers: Vec<Arc<ReaderState>>,
     retention: Retention,
     frames: VecDeque<Frame>,
     /// Number of frame readers.
@@ -125,7 +125,7 @@ impl Log {
                 signals: VecDeque::new(),
                 quiet: (0, 0),
             }),
-            sleepers: Sleepers::default(),
+            waiters: WaitingReaders::default(),
         }
     }
 
@@ -196,12 +196,12 @@ impl Log {
         let mut state = self.state.lock();
         state.select(db);
         let mut start = state.end;
-        for together in commands.chunk_by(|(_, one), (_, next)| one.end == next.start) {
-            state.store(&input[together[0].1.start..together[together.len() - 1].1.end]);
+        for contiguous in commands.chunk_by(|(_, one), (_, next)| one.end == next.start) {
+            state.store(&input[contiguous[0].1.start..contiguous[contiguous.len() - 1].1.end]);
         }
         if state.frame_readers > 0 {
-            for (slot, place) in commands {
-                let (target, bytes) = (Target::Slot(*slot), place.len() as u64);
+            for (slot, range) in commands {
+                let (target, bytes) = (Target::Slot(*slot), range.len() as u64);
                 state.frames.push_back(Frame { start: ReplOffset(start), bytes, db, target });
                 start += bytes;
             }
@@ -227,7 +227,7 @@ impl Log {
         }
         let mut state = self.state.lock();
         let before = state.end;
-        for (db, bytes) in batch.pieces() {
+        for (db, bytes) in batch.entries() {
             state.select(db);
             state.signal(bytes, db);
         }
@@ -372,10 +372,10 @@ impl Log {
 
     /// Registers or unregisters a frame reader. To register, hold the worker barrier and read from
     /// the returned offset.
-    pub fn record_frames(&self, wanted: bool) -> ReplOffset {
+    pub fn record_frames(&self, enable: bool) -> ReplOffset {
         let mut state = self.state.lock();
         state.frame_readers =
-            if wanted { state.frame_readers + 1 } else { state.frame_readers - 1 };
+            if enable { state.frame_readers + 1 } else { state.frame_readers - 1 };
         if state.frame_readers == 0 {
             state.frames = VecDeque::new();
         }
@@ -397,11 +397,11 @@ impl Log {
     /// Wakes the readers that wait for more. Called once per batch of commands, not per append.
     #[inline]
     pub fn wake(&self) {
-        self.sleepers.wake();
+        self.waiters.wake();
     }
 
-    pub(crate) fn sleep(&self, waker: &Waker) {
-        self.sleepers.add(waker);
+    pub(crate) fn register_waker(&self, waker: &Waker) {
+        self.waiters.add(waker);
     }
 
     pub(crate) fn block_at(&self, at: u64) -> Option<Arc<Block>> {
@@ -411,11 +411,11 @@ impl Log {
         state.blocks.get(usize::try_from(index).ok()?).cloned()
     }
 
-    pub(crate) fn detach(&self, shared: &Arc<Shared>) {
+    pub(crate) fn detach(&self, shared: &Arc<ReaderState>) {
         let mut state = self.state.lock();
         state.readers.retain(|other| !Arc::ptr_eq(other, shared));
         // Free the blocks retained only for this reader.
-        while state.unneeded_block().is_some() {}
+        while state.pop_unneeded_block().is_some() {}
     }
 }
 
@@ -444,7 +444,7 @@ impl State {
     }
 
     fn attach(&mut self, log: &Arc<Log>, at: u64) -> LogReader {
-        let shared = Arc::new(Shared::new(at));
+        let shared = Arc::new(ReaderState::new(at));
         self.readers.push(shared.clone());
         LogReader::new(log.clone(), shared, at)
     }
@@ -460,7 +460,7 @@ impl State {
     }
 
     fn transaction(&mut self, batch: &Batch) {
-        let first_db = batch.pieces().next().map(|(db, _)| db).expect("a batch has commands");
+        let first_db = batch.entries().next().map(|(db, _)| db).expect("a batch has commands");
         let start = self.end;
         self.store(b"*1\r\n$5\r\nMULTI\r\n");
         match batch.in_one_db() {
@@ -468,7 +468,7 @@ impl State {
                 self.select(first_db);
                 self.store(bytes);
             }
-            None => batch.pieces().for_each(|(db, bytes)| {
+            None => batch.entries().for_each(|(db, bytes)| {
                 self.select(db);
                 self.store(bytes);
             }),
@@ -506,7 +506,7 @@ impl State {
     /// Returns the next block, reusing an evicted one if possible.
     fn next_block(&mut self) -> Arc<Block> {
         let mut spare = None;
-        while let Some(block) = self.unneeded_block() {
+        while let Some(block) = self.pop_unneeded_block() {
             spare = Some(block);
         }
         if let Some(mut block) = spare
@@ -520,7 +520,7 @@ impl State {
 
     /// Removes the oldest block if the rest covers the backlog and no reader needs it. Drops
     /// readers that exceed the lag limit.
-    fn unneeded_block(&mut self) -> Option<Arc<Block>> {
+    fn pop_unneeded_block(&mut self) -> Option<Arc<Block>> {
         let oldest_end = self.blocks.front()?.end();
         // The newest is not full.
         if self.end.saturating_sub(oldest_end) < self.retention.backlog_bytes.max(1) {
@@ -530,10 +530,10 @@ impl State {
             self.retention.reader_lag_bytes_max.map(|max| max.max(self.retention.backlog_bytes));
         let end = self.end;
         self.readers.retain(|reader| {
-            let keep = reader.insists()
+            let keep = reader.is_lag_exempt()
                 || lag_max.is_none_or(|max| end.saturating_sub(reader.position()) <= max);
             if !keep {
-                reader.lose();
+                reader.mark_lost();
             }
             keep
         });
@@ -553,7 +553,7 @@ impl State {
     fn drop_bytes(&mut self) {
         // Must precede publishing the new end. A reader loads the end and then checks whether it is
         // lost, so it never applies a new offset to an old block.
-        self.readers.drain(..).for_each(|reader| reader.lose());
+        self.readers.drain(..).for_each(|reader| reader.mark_lost());
         self.blocks.clear();
         self.frames.clear();
         self.signals.clear();
@@ -563,12 +563,12 @@ impl State {
 
 /// Readers waiting for new data.
 #[derive(Default)]
-struct Sleepers {
+struct WaitingReaders {
     count: AtomicUsize,
     wakers: Mutex<Vec<Waker>>,
 }
 
-impl Sleepers {
+impl WaitingReaders {
     fn add(&self, waker: &Waker) {
         let mut wakers = self.wakers.lock();
         if !wakers.iter().any(|other| other.will_wake(waker)) {
@@ -641,7 +641,7 @@ mod tests {
     }
 
     #[test]
-    fn signs_of_life_are_not_counted_as_written() {
+    fn pings_are_not_counted_as_written() {
         let log = log(1 << 20, 1 << 20);
         let written = log.append(&batch(&[(0, "SET a 1")]));
         // A snapshot begins here: the next command selects its database again.
@@ -691,7 +691,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_synchronisation_makes_the_stream_select_anew() {
+    fn full_sync_forces_a_select() {
         let log = log(1 << 20, 1 << 20);
         log.append(&batch(&[(5, "SET a 1")]));
         let (mut reader, point) = log.attach_at_end(true);
@@ -703,7 +703,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_recorded_before_somebody_listens() {
+    fn inactive_log_records_nothing() {
         let log = Arc::new(Log::new(id(1), Retention::default()));
         assert!(!log.is_active());
         assert_eq!(log.append(&batch(&[(0, "SET a 1")])), ReplOffset(0));
@@ -716,7 +716,7 @@ mod tests {
     }
 
     #[test]
-    fn going_on_needs_the_history_and_the_bytes() {
+    fn resume_needs_matching_history_and_backlog() {
         let log = log(100_000, 1 << 20);
         let value = "x".repeat(1000);
         for _ in 0..500 {
@@ -739,7 +739,7 @@ mod tests {
     }
 
     #[test]
-    fn what_an_attached_reader_needs_is_kept_up_to_a_limit() {
+    fn unread_bytes_are_retained_up_to_the_lag_limit() {
         let log = log(100_000, 1_000_000);
         let (mut reader, _) = log.attach_at_end(true);
         let command = format!("SET a {}", "x".repeat(9000));
@@ -758,7 +758,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_copy_drops_its_readers() {
+    fn restart_drops_readers() {
         let log = log(1 << 20, 1 << 20);
         log.append(&batch(&[(0, "SET a 1")]));
         let (mut reader, _) = log.attach_at_end(true);
@@ -770,7 +770,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_promotion_the_others_go_on_under_the_old_name() {
+    fn replicas_resume_with_the_old_id_after_promotion() {
         let log = log(1 << 20, 1 << 20);
         let end = log.append(&batch(&[(0, "SET a 1")]));
         log.promote(id(3));
@@ -782,7 +782,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_tell_what_lies_where() {
+    fn frames_record_offsets_and_targets() {
         let log = log(1 << 20, 1 << 20);
         log.append(&batch(&[(0, "SET a 1")]));
         let from = log.record_frames(true);
@@ -799,24 +799,24 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_enter_together_are_told_apart() {
-        let (together, one_by_one) = (log(1 << 20, 1 << 20), log(1 << 20, 1 << 20));
+    fn append_each_records_one_frame_per_command() {
+        let (contiguous, one_by_one) = (log(1 << 20, 1 << 20), log(1 << 20, 1 << 20));
         let slots = [3, 9, 3].map(|number| Slot::new(number).unwrap());
         let commands =
             ["*2\r\n$4\r\nINCR\r\n$1\r\na\r\n", "*1\r\n$1\r\nb\r\n", "*1\r\n$2\r\ncd\r\n"];
-        let found = [&together, &one_by_one].map(|log| {
+        let found = [&contiguous, &one_by_one].map(|log| {
             let (mut reader, _) = log.attach_at_end(true);
             let from = log.record_frames(true);
             let pairs = slots.iter().zip(&commands);
-            if Arc::ptr_eq(log, &together) {
+            if Arc::ptr_eq(log, &contiguous) {
                 // A command that changes nothing lies between the last two.
                 let input =
                     [commands[0], commands[1], "*1\r\n$4\r\nPING\r\n", commands[2]].concat();
-                let place = |command: &str| {
+                let range = |command: &str| {
                     let start = input.find(command).expect("it is there");
                     start..start + command.len()
                 };
-                let places: Vec<_> = pairs.map(|(s, c)| (*s, place(c))).collect();
+                let places: Vec<_> = pairs.map(|(s, c)| (*s, range(c))).collect();
                 log.append_each(4, input.as_bytes(), &places);
             } else {
                 pairs.for_each(|(slot, command)| {

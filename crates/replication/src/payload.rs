@@ -111,7 +111,7 @@ pub enum LinkEvent<'b> {
         log_end: ReplOffset,
     },
     /// Requests an acknowledgement as soon as the preceding bytes are applied.
-    Ask,
+    AckRequest,
 }
 
 /// An invalid frame type. The link must be closed.
@@ -121,7 +121,7 @@ pub struct BadFrame(pub u8);
 
 const FRAME_STREAM: u8 = b'D';
 const FRAME_STAMP: u8 = b'H';
-const FRAME_ASK: u8 = b'A';
+const FRAME_ACK_REQUEST: u8 = b'A';
 /// Bytes of a stream frame's header: its kind and four bytes of length.
 pub const STREAM_FRAME_HEADER_BYTES: usize = 5;
 
@@ -147,20 +147,20 @@ pub fn push_stamp_frame(out: &mut Vec<u8>, sent: u64, lease: u64, log_end: ReplO
 }
 
 /// Appends an acknowledgement request.
-pub fn push_ask_frame(out: &mut Vec<u8>) {
-    out.push(FRAME_ASK);
+pub fn push_ack_request_frame(out: &mut Vec<u8>) {
+    out.push(FRAME_ACK_REQUEST);
 }
 
 /// An incremental frame decoder.
 #[derive(Default)]
-pub struct Frames {
+pub struct LinkDecoder {
     /// Bytes remaining in the current stream frame.
     stream_left: usize,
     /// A partially received frame header.
     header: Vec<u8>,
 }
 
-impl Frames {
+impl LinkDecoder {
     /// Calls `visit` for each event in `bytes`, in order. Stream bytes are emitted as they arrive,
     /// even from an incomplete frame.
     ///
@@ -194,8 +194,8 @@ impl Frames {
                         self.header.clear();
                     }
                 }
-                [FRAME_ASK] => {
-                    visit(LinkEvent::Ask);
+                [FRAME_ACK_REQUEST] => {
+                    visit(LinkEvent::AckRequest);
                     self.header.clear();
                 }
                 [FRAME_STREAM, ..] => {}
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_before_the_payload() {
+    fn parses_the_payload_header() {
         for (line, want) in [
             ("$123", Some(Framing::Length(123))),
             ("$EOF:0123456789abcdef0123456789abcdefXXXXXXXX", Some(Framing::Mark(MARK))),
@@ -241,7 +241,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn the_payload_ends_where_it_ends(
+        fn payload_end_is_detected(
             rdb in prop::collection::vec(prop::sample::select(&MARK[..]), 0..200),
             rest in prop::collection::vec(any::<u8>(), 0..50),
             piece in 1usize..60,
@@ -261,7 +261,7 @@ mod tests {
         }
 
         #[test]
-        fn frames_come_apart_as_they_were_put_together(
+        fn frames_round_trip(
             parts in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..30), 0..10),
             piece in 1usize..40,
         ) {
@@ -270,17 +270,17 @@ mod tests {
                 let begin = begin_stream_frame(&mut bytes);
                 bytes.extend_from_slice(part);
                 end_stream_frame(&mut bytes, begin);
-                push_ask_frame(&mut bytes);
+                push_ack_request_frame(&mut bytes);
                 push_stamp_frame(&mut bytes, stamp as u64, 1000, ReplOffset(stamp as u64));
             }
-            let (mut frames, mut stream, mut stamps) = (Frames::default(), Vec::new(), Vec::new());
+            let (mut frames, mut stream, mut stamps) = (LinkDecoder::default(), Vec::new(), Vec::new());
             let mut asked = Vec::new();
             for piece in bytes.chunks(piece) {
                 frames.feed(piece, |event| match event {
                     LinkEvent::Stream(bytes) => stream.extend_from_slice(bytes),
                     LinkEvent::Stamp { sent, lease: 1000, log_end } if log_end.0 == sent => stamps.push(sent),
                     LinkEvent::Stamp { .. } => panic!("another stamp"),
-                    LinkEvent::Ask => asked.push(stream.len()),
+                    LinkEvent::AckRequest => asked.push(stream.len()),
                 }).unwrap();
             }
             let ends = parts.iter().scan(0, |end, part| {
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_frame_is_refused() {
-        assert_eq!(Frames::default().feed(b"*1\r\n", |_| {}), Err(BadFrame(b'*')));
+    fn invalid_frame_is_rejected() {
+        assert_eq!(LinkDecoder::default().feed(b"*1\r\n", |_| {}), Err(BadFrame(b'*')));
     }
 }

@@ -14,9 +14,9 @@ pub struct Peer {
     /// The announced address, shown instead of the connection's.
     pub ip: Option<String>,
     /// Supports an RDB delimited by an EOF marker.
-    pub takes_mark: bool,
+    pub supports_eof: bool,
     /// Supports a new replication ID in `CONTINUE`.
-    pub takes_new_id: bool,
+    pub supports_psync2: bool,
     /// The replica's identity in a managed shard. If set, the link is framed.
     pub member: Option<Member>,
     /// Announced a version that reads Valkey's RDB format.
@@ -24,14 +24,14 @@ pub struct Peer {
     /// A copy-only replica, never waited for.
     pub is_copy: bool,
     /// Requested only the RDB, without the stream.
-    pub data_set_only: bool,
+    pub rdb_only: bool,
     /// The requested RDB contents.
-    pub wanted: Wanted,
+    pub rdb_filter: RdbFilter,
 }
 
 /// The RDB contents a replica requested (`rdb-filter-only`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Wanted {
+pub enum RdbFilter {
     /// The whole data set.
     #[default]
     Everything,
@@ -41,18 +41,18 @@ pub enum Wanted {
     Nothing,
 }
 
-impl Wanted {
+impl RdbFilter {
     /// Parses the include list of `rdb-filter-only`.
-    fn parse(words: &str) -> Result<Wanted, String> {
-        let mut wanted = Wanted::Nothing;
+    fn parse(words: &str) -> Result<RdbFilter, String> {
+        let mut rdb_filter = RdbFilter::Nothing;
         for word in words.split_ascii_whitespace() {
             if !word.eq_ignore_ascii_case("functions") {
                 let word = printable(word);
                 return Err(format!("-ERR Unsupported rdb-filter-only option: {word}"));
             }
-            wanted = Wanted::Functions;
+            rdb_filter = RdbFilter::Functions;
         }
-        Ok(wanted)
+        Ok(rdb_filter)
     }
 }
 
@@ -70,7 +70,7 @@ pub(crate) const CAPA_COPY: &[u8] = b"slotward-copy";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Replconf {
     /// Reply with this line.
-    Answer(String),
+    Reply(String),
     /// An acknowledgement from the replica; no reply.
     Ack {
         /// The applied offset.
@@ -91,16 +91,16 @@ impl Peer {
     /// its shard.
     pub fn on_replconf(&mut self, options: Args<'_>, ours: Option<&Member>) -> Replconf {
         if options.is_empty() || !options.len().is_multiple_of(2) {
-            return Replconf::Answer("-ERR syntax error".to_owned());
+            return Replconf::Reply("-ERR syntax error".to_owned());
         }
         match self.options(options, ours) {
-            Ok(answer) => answer,
-            Err(error) => Replconf::Answer(error),
+            Ok(reply) => reply,
+            Err(error) => Replconf::Reply(error),
         }
     }
 
     fn options(&mut self, options: Args<'_>, ours: Option<&Member>) -> Result<Replconf, String> {
-        let mut stranger = Stranger::default();
+        let mut claimed = PartialMember::default();
         let (mut acked, mut stamp, mut durable) = (None, None, None);
         for index in (0..options.len()).step_by(2) {
             let name = String::from_utf8_lossy(&options[index]).to_ascii_lowercase();
@@ -108,29 +108,29 @@ impl Peer {
             match name.as_str() {
                 "listening-port" => self.listening_port = number(&value)?,
                 "ip-address" => self.ip = Some(address(&value)?),
-                "capa" if value == "eof" => self.takes_mark = true,
-                "capa" if value == "psync2" => self.takes_new_id = true,
+                "capa" if value == "eof" => self.supports_eof = true,
+                "capa" if value == "psync2" => self.supports_psync2 = true,
                 "capa" if value.as_bytes() == CAPA_COPY => self.is_copy = true,
                 // Ignore unknown capabilities.
                 "capa" => {}
                 "version" => self.reads_valkey = major_version(&value) >= VALKEY_MAJOR,
                 "rdb-only" => {
-                    self.data_set_only = match number(&value)? {
+                    self.rdb_only = match number(&value)? {
                         0 => false,
                         1 => true,
                         _ => return Err("-ERR value is out of range".to_owned()),
                     };
                 }
-                "rdb-filter-only" => self.wanted = Wanted::parse(&value)?,
+                "rdb-filter-only" => self.rdb_filter = RdbFilter::parse(&value)?,
                 "ack" => acked = Some(ReplOffset(number(&value)?)),
                 "fack" => durable = Some(ReplOffset(number(&value)?)),
                 "stamp" => stamp = Some(number(&value)?),
                 "getack" => return Ok(Replconf::GetAck),
                 "slotward-node" => {
-                    stranger.node = Some(value.parse().map_err(|_| "-ERR not a node id")?);
+                    claimed.node = Some(value.parse().map_err(|_| "-ERR not a node id")?);
                 }
-                "slotward-incarnation" => stranger.incarnation = Some(Incarnation(number(&value)?)),
-                "slotward-epoch" => stranger.epoch = Some(Epoch(number(&value)?)),
+                "slotward-incarnation" => claimed.incarnation = Some(Incarnation(number(&value)?)),
+                "slotward-epoch" => claimed.epoch = Some(Epoch(number(&value)?)),
                 _ => {
                     return Err(format!("-ERR Unrecognized REPLCONF option: {}", printable(&name)));
                 }
@@ -139,16 +139,16 @@ impl Peer {
         if let Some(offset) = acked {
             return Ok(Replconf::Ack { offset, stamp, durable });
         }
-        if stranger != Stranger::default() {
-            return self.admit(stranger, ours).map(Replconf::Answer);
+        if claimed != PartialMember::default() {
+            return self.admit(claimed, ours).map(Replconf::Reply);
         }
-        Ok(Replconf::Answer(OK.to_owned()))
+        Ok(Replconf::Reply(OK.to_owned()))
     }
 
     /// Admits a shard member only if its epoch equals ours.
-    fn admit(&mut self, stranger: Stranger, ours: Option<&Member>) -> Result<String, String> {
-        let Stranger { node: Some(node), incarnation: Some(incarnation), epoch: Some(epoch) } =
-            stranger
+    fn admit(&mut self, claimed: PartialMember, ours: Option<&Member>) -> Result<String, String> {
+        let PartialMember { node: Some(node), incarnation: Some(incarnation), epoch: Some(epoch) } =
+            claimed
         else {
             return Err(
                 "-ERR a member must send its node, incarnation and epoch together".to_owned()
@@ -167,7 +167,7 @@ impl Peer {
 
 /// The identity fields seen so far in one `REPLCONF`.
 #[derive(Default, PartialEq)]
-struct Stranger {
+struct PartialMember {
     node: Option<slotward_types::NodeId>,
     incarnation: Option<Incarnation>,
     epoch: Option<Epoch>,
@@ -209,13 +209,13 @@ mod tests {
     use super::*;
     use slotward_resp::OwnedArgs;
 
-    fn ask(peer: &mut Peer, text: &str, ours: Option<&Member>) -> Replconf {
+    fn replconf(peer: &mut Peer, text: &str, ours: Option<&Member>) -> Replconf {
         let args: OwnedArgs = text.split(' ').map(str::as_bytes).collect();
         peer.on_replconf(args.as_args(), ours)
     }
 
-    fn answer(text: &str) -> Replconf {
-        Replconf::Answer(text.to_owned())
+    fn reply(text: &str) -> Replconf {
+        Replconf::Reply(text.to_owned())
     }
 
     fn ack(offset: u64, stamp: Option<u64>, durable: Option<u64>) -> Replconf {
@@ -223,33 +223,34 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_introduces_itself() {
+    fn replconf_options_are_recorded() {
         let mut peer = Peer::default();
         for (text, want) in [
-            ("listening-port 7001", answer("+OK")),
-            ("LISTENING-PORT x", answer("-ERR value is not an integer or out of range")),
-            ("ip-address 10.0.0.1", answer("+OK")),
-            ("ip-address a,b", answer("-ERR REPLCONF ip-address is not an address or a host name")),
-            ("capa eof capa psync2 capa newer", answer("+OK")),
+            ("listening-port 7001", reply("+OK")),
+            ("LISTENING-PORT x", reply("-ERR value is not an integer or out of range")),
+            ("ip-address 10.0.0.1", reply("+OK")),
+            ("ip-address a,b", reply("-ERR REPLCONF ip-address is not an address or a host name")),
+            ("capa eof capa psync2 capa newer", reply("+OK")),
             ("ack 17 fack 3", ack(17, None, Some(3))),
             ("ACK 17 STAMP 99", ack(17, Some(99), None)),
             ("getack *", Replconf::GetAck),
-            ("version 8.1.0", answer("+OK")),
-            ("rdb-only 2", answer("-ERR value is out of range")),
-            ("rdb-only 1", answer("+OK")),
-            ("rdb-filter-only keys", answer("-ERR Unsupported rdb-filter-only option: keys")),
-            ("rdb-filter-only functions", answer("+OK")),
-            ("what else", answer("-ERR Unrecognized REPLCONF option: what")),
-            ("ack", answer("-ERR syntax error")),
+            ("version 8.1.0", reply("+OK")),
+            ("rdb-only 2", reply("-ERR value is out of range")),
+            ("rdb-only 1", reply("+OK")),
+            ("rdb-filter-only keys", reply("-ERR Unsupported rdb-filter-only option: keys")),
+            ("rdb-filter-only functions", reply("+OK")),
+            ("what else", reply("-ERR Unrecognized REPLCONF option: what")),
+            ("ack", reply("-ERR syntax error")),
         ] {
-            assert_eq!(ask(&mut peer, text, None), want, "{text}");
+            assert_eq!(replconf(&mut peer, text, None), want, "{text}");
         }
-        let told = (peer.listening_port, peer.ip.as_deref(), peer.takes_mark, peer.takes_new_id);
+        let told =
+            (peer.listening_port, peer.ip.as_deref(), peer.supports_eof, peer.supports_psync2);
         assert_eq!(told, (7001, Some("10.0.0.1"), true, true));
-        assert_eq!((peer.data_set_only, peer.wanted), (true, Wanted::Functions));
-        assert_eq!(Wanted::parse(""), Ok(Wanted::Nothing));
+        assert_eq!((peer.rdb_only, peer.rdb_filter), (true, RdbFilter::Functions));
+        assert_eq!(RdbFilter::parse(""), Ok(RdbFilter::Nothing));
         assert!(!peer.reads_valkey);
-        assert_eq!(ask(&mut peer, "version 9.1.0", None), answer("+OK"));
+        assert_eq!(replconf(&mut peer, "version 9.1.0", None), reply("+OK"));
         assert!(peer.reads_valkey);
     }
 
@@ -270,13 +271,13 @@ mod tests {
             ("both at the same", 5, greeting.as_str()),
         ] {
             let mut peer = Peer::default();
-            assert_eq!(ask(&mut peer, &introduce(epoch), Some(&ours)), answer(want), "{why}");
+            assert_eq!(replconf(&mut peer, &introduce(epoch), Some(&ours)), reply(want), "{why}");
             assert_eq!(peer.member.is_some(), want.starts_with('+'), "{why}");
         }
-        let got = ask(&mut Peer::default(), &introduce(5), None);
-        assert_eq!(got, answer("-ERR this node is in no managed shard"));
-        let got = ask(&mut Peer::default(), "slotward-epoch 5", Some(&ours));
-        assert_eq!(got, answer("-ERR a member must send its node, incarnation and epoch together"));
+        let got = replconf(&mut Peer::default(), &introduce(5), None);
+        assert_eq!(got, reply("-ERR this node is in no managed shard"));
+        let got = replconf(&mut Peer::default(), "slotward-epoch 5", Some(&ours));
+        assert_eq!(got, reply("-ERR a member must send its node, incarnation and epoch together"));
     }
 
     #[test]

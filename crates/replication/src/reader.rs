@@ -11,18 +11,18 @@ use crate::block::Block;
 use crate::log::Log;
 
 /// Reader state shared with the log.
-pub(crate) struct Shared {
+pub(crate) struct ReaderState {
     position: AtomicU64,
     lost: AtomicBool,
-    insists: AtomicBool,
+    is_lag_exempt: AtomicBool,
 }
 
-impl Shared {
-    pub(crate) fn new(position: u64) -> Shared {
-        Shared {
+impl ReaderState {
+    pub(crate) fn new(position: u64) -> ReaderState {
+        ReaderState {
             position: AtomicU64::new(position),
             lost: AtomicBool::new(false),
-            insists: AtomicBool::new(false),
+            is_lag_exempt: AtomicBool::new(false),
         }
     }
 
@@ -30,11 +30,11 @@ impl Shared {
         self.position.load(Relaxed)
     }
 
-    pub(crate) fn insists(&self) -> bool {
-        self.insists.load(Relaxed)
+    pub(crate) fn is_lag_exempt(&self) -> bool {
+        self.is_lag_exempt.load(Relaxed)
     }
 
-    pub(crate) fn lose(&self) {
+    pub(crate) fn mark_lost(&self) {
         self.lost.store(true, Release);
     }
 }
@@ -48,14 +48,14 @@ pub struct ReaderLost;
 /// A cursor into the log. Unread bytes are retained for it, up to the lag limit.
 pub struct LogReader {
     log: Arc<Log>,
-    shared: Arc<Shared>,
+    shared: Arc<ReaderState>,
     at: u64,
     /// The cached block that contains `at`.
     block: Option<Arc<Block>>,
 }
 
 impl LogReader {
-    pub(crate) fn new(log: Arc<Log>, shared: Arc<Shared>, at: u64) -> LogReader {
+    pub(crate) fn new(log: Arc<Log>, shared: Arc<ReaderState>, at: u64) -> LogReader {
         LogReader { log, shared, at, block: None }
     }
 
@@ -71,8 +71,8 @@ impl LogReader {
 
     /// Exempts this reader from the lag limit. The caller must apply backpressure to writes when
     /// the lag grows too large.
-    pub fn insist(&self) {
-        self.shared.insists.store(true, Relaxed);
+    pub fn exempt_from_lag_limit(&self) {
+        self.shared.is_lag_exempt.store(true, Relaxed);
     }
 
     /// Whether [`LogReader::read`] can only fail.
@@ -96,8 +96,8 @@ impl LogReader {
             }
             let at = self.at;
             let block = self.block()?;
-            let room = (max - (out.len() - before)) as u64;
-            let to = end.min(block.end()).min(at.saturating_add(room));
+            let remaining = (max - (out.len() - before)) as u64;
+            let to = end.min(block.end()).min(at.saturating_add(remaining));
             let (from, until) = ((at - block.start) as usize, (to - block.start) as usize);
             // SAFETY: the reader was not lost after it loaded the end and the block, so both belong
             // to the same history, which published the end after the bytes.
@@ -129,7 +129,7 @@ impl LogReader {
         if ready() {
             return Poll::Ready(());
         }
-        self.log.sleep(context.waker());
+        self.log.register_waker(context.waker());
         if ready() { Poll::Ready(()) } else { Poll::Pending }
     }
 }

@@ -53,7 +53,7 @@ pub struct StreamParser {
     commands: Vec<(u16, usize)>,
     in_transaction: bool,
     /// Units returned to the caller; their spans and commands come first.
-    found: Vec<Found>,
+    parsed: Vec<ParsedUnit>,
     /// A parse error after those units.
     failure: Option<StreamError>,
     db: u16,
@@ -66,7 +66,7 @@ pub struct StreamParser {
 
 /// The location of a parsed unit.
 #[derive(Debug)]
-struct Found {
+struct ParsedUnit {
     /// The range in the buffer.
     bytes: Range<usize>,
     commands: Range<usize>,
@@ -135,18 +135,18 @@ pub struct Units<'p> {
 impl<'p> Units<'p> {
     /// The number of units.
     pub fn len(&self) -> usize {
-        self.parser.found.len()
+        self.parser.parsed.len()
     }
 
     /// Whether more bytes are needed for the next one.
     pub fn is_empty(&self) -> bool {
-        self.parser.found.is_empty()
+        self.parser.parsed.is_empty()
     }
 
     /// Iterates over the units.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = Unit<'p>> + use<'p> {
         let parser = self.parser;
-        parser.found.iter().map(|found| parser.unit(found))
+        parser.parsed.iter().map(|found| parser.unit(found))
     }
 
     /// Returns the unit at `index`.
@@ -154,7 +154,7 @@ impl<'p> Units<'p> {
     /// # Panics
     /// If `index` is out of bounds.
     pub fn get(&self, index: usize) -> Unit<'p> {
-        self.parser.unit(&self.parser.found[index])
+        self.parser.unit(&self.parser.parsed[index])
     }
 
     /// The raw bytes of a range of units.
@@ -162,7 +162,7 @@ impl<'p> Units<'p> {
     /// # Panics
     /// If the range is out of bounds.
     pub fn bytes(&self, which: Range<usize>) -> &'p [u8] {
-        match &self.parser.found[which] {
+        match &self.parser.parsed[which] {
             [] => &[],
             [one] => &self.parser.buffer[one.bytes.clone()],
             [first, .., last] => &self.parser.buffer[first.bytes.start..last.bytes.end],
@@ -182,7 +182,7 @@ impl StreamParser {
             spans: Vec::new(),
             commands: Vec::new(),
             in_transaction: false,
-            found: Vec::new(),
+            parsed: Vec::new(),
             failure: None,
             db,
             ack_wanted: false,
@@ -194,7 +194,7 @@ impl StreamParser {
 
     /// Buffers received bytes.
     pub fn feed(&mut self, bytes: &[u8]) {
-        self.end_loan();
+        self.release_units();
         // Compact only once most of the buffer is consumed.
         if self.start == self.buffer.len() || self.start > self.buffer.len() / 2 {
             self.buffer.drain(..self.start);
@@ -205,11 +205,11 @@ impl StreamParser {
         self.buffer.extend_from_slice(bytes);
     }
 
-    fn end_loan(&mut self) {
-        let Some(last) = self.found.last() else { return };
+    fn release_units(&mut self) {
+        let Some(last) = self.parsed.last() else { return };
         let commands = last.commands.end;
         let spans = self.commands[..commands].last().map_or(0, |(_, end)| *end);
-        self.found.clear();
+        self.parsed.clear();
         self.spans.drain(..spans);
         self.commands.drain(..commands);
         self.commands.iter_mut().for_each(|(_, end)| *end -= spans);
@@ -233,8 +233,8 @@ impl StreamParser {
     /// # Errors
     /// If the stream is invalid. The error is permanent.
     pub fn next_units(&mut self, max: usize) -> Result<Units<'_>, StreamError> {
-        self.end_loan();
-        while self.found.len() < max && self.failure.is_none() {
+        self.release_units();
+        while self.parsed.len() < max && self.failure.is_none() {
             match self.find_unit() {
                 Ok(true) => {}
                 Ok(false) => break,
@@ -243,7 +243,7 @@ impl StreamParser {
         }
         match &self.failure {
             // Return the valid units before reporting the error.
-            Some(error) if self.found.is_empty() => Err(error.clone()),
+            Some(error) if self.parsed.is_empty() => Err(error.clone()),
             _ => Ok(Units { parser: self }),
         }
     }
@@ -255,9 +255,9 @@ impl StreamParser {
             self.at = end;
             self.on_command()?;
             if !self.in_transaction {
-                let first = self.found.last().map_or(0, |found| found.commands.end);
+                let first = self.parsed.last().map_or(0, |parsed| parsed.commands.end);
                 self.offset += (self.at - self.start) as u64;
-                self.found.push(Found {
+                self.parsed.push(ParsedUnit {
                     bytes: self.start..self.at,
                     commands: first..self.commands.len(),
                     end: ReplOffset(self.offset),
@@ -340,19 +340,19 @@ impl StreamParser {
         db.ok_or_else(|| StreamError::BadDatabase(text.into_owned()))
     }
 
-    fn unit(&self, found: &Found) -> Unit<'_> {
-        let before = self.commands[..found.commands.start].last();
+    fn unit(&self, parsed: &ParsedUnit) -> Unit<'_> {
+        let before = self.commands[..parsed.commands.start].last();
         Unit {
             buffer: &self.buffer,
-            bytes: &self.buffer[found.bytes.clone()],
+            bytes: &self.buffer[parsed.bytes.clone()],
             spans: &self.spans,
-            commands: &self.commands[found.commands.clone()],
+            commands: &self.commands[parsed.commands.clone()],
             first_span: before.map_or(0, |(_, end)| *end),
-            end: found.end,
-            db: found.db,
-            ack_wanted: found.ack_wanted,
-            is_signal: found.is_signal,
-            second: found.second,
+            end: parsed.end,
+            db: parsed.db,
+            ack_wanted: parsed.ack_wanted,
+            is_signal: parsed.is_signal,
+            second: parsed.second,
         }
     }
 }
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_applied_is_named() {
+    fn invalid_streams_report_their_error() {
         let database = || StreamError::BadDatabase("16".to_owned());
         for (bytes, want) in [
             (encode(&["SELECT 16"]), database()),

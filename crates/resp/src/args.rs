@@ -91,12 +91,12 @@ impl<'a> Args<'a> {
     /// Like `as_received`, for a command decoded from exactly this range. The decoder accepts only
     /// canonical arrays, so fewer checks are needed.
     #[inline]
-    pub fn as_decoded(&self, place: Range<usize>) -> Option<&'a [u8]> {
+    pub fn as_decoded(&self, range: Range<usize>) -> Option<&'a [u8]> {
         let (first, last) = (self.spans.first()?, self.spans.last()?);
-        let bytes = self.buffer.get(place.clone())?;
+        let bytes = self.buffer.get(range.clone())?;
         // An inline command may also start with `*`, but then nothing precedes its first argument.
-        let is_array = bytes.first() == Some(&b'*') && first.start as usize > place.start;
-        (is_array && last.start as usize + last.len as usize + 2 == place.end).then_some(bytes)
+        let is_array = bytes.first() == Some(&b'*') && first.start as usize > range.start;
+        (is_array && last.start as usize + last.len as usize + 2 == range.end).then_some(bytes)
     }
 
     /// Returns the start of the line that ends at `end`, if it consists of `sign` and `number`.

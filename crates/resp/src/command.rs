@@ -93,10 +93,12 @@ impl CommandDecoder {
     /// argument's data if that argument is large. Otherwise returns 0.
     pub fn head_of_argument(&self, buffer: &[u8]) -> usize {
         /// Minimum size of a large argument.
-        const LONG: usize = 32 << 10;
-        let Some(pending) = self.pending.as_ref().filter(|_| buffer.len() > LONG) else { return 0 };
+        const LARGE_ARG_BYTES: usize = 32 << 10;
+        let Some(pending) = self.pending.as_ref().filter(|_| buffer.len() > LARGE_ARG_BYTES) else {
+            return 0;
+        };
         let head = line(buffer, pending.at).map_or(0, |(_, next)| next);
-        if buffer.len() - head > LONG { head } else { 0 }
+        if buffer.len() - head > LARGE_ARG_BYTES { head } else { 0 }
     }
 
     /// Decodes the command that starts at `start` of `buffer`.
@@ -470,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_named() {
+    fn malformed_input_gives_specific_errors() {
         for (input, want) in [
             ("*abc\r\n", ProtocolError::BadArgCount),
             ("*99999999\r\n", ProtocolError::BadArgCount),
@@ -496,7 +498,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pieces_decode_like_the_whole(
+        fn incremental_decoding_matches_one_shot(
             args in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..130), 1..6),
             cut in 1usize..16,
         ) {
@@ -529,7 +531,7 @@ mod tests {
         }
 
         #[test]
-        fn noise_never_panics(noise in prop::collection::vec(any::<u8>(), 0..200)) {
+        fn random_input_never_panics(noise in prop::collection::vec(any::<u8>(), 0..200)) {
             let mut noise = noise;
             let mut spans = Vec::new();
             let _ = CommandDecoder::default().decode(&mut noise, 0, &mut spans, &Limits::default());

@@ -22,9 +22,12 @@ pub fn format_double(value: f64) -> String {
     let exponent: i32 = exponent.parse().expect("{:e} prints a decimal exponent");
     let digits = mantissa.bytes().filter(u8::is_ascii_digit).count() as i32;
     // Number of fractional digits or, if negative, of trailing integer zeros.
-    let behind = digits - 1 - exponent;
-    let plain =
-        if behind > 0 { behind < 7 || exponent.abs() < 4 } else { exponent.abs() < digits + 7 };
+    let fraction_digits = digits - 1 - exponent;
+    let plain = if fraction_digits > 0 {
+        fraction_digits < 7 || exponent.abs() < 4
+    } else {
+        exponent.abs() < digits + 7
+    };
     if plain {
         return format!("{value}");
     }

@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_come_in_pieces_and_together() {
+    fn partial_and_pipelined_replies_decode() {
         let all = b"+OK\r\n*3\r\n$2\r\nhi\r\n*1\r\n:7\r\n_\r\n-ERR no\r\nrest";
         for piece in 1..=all.len() {
             let (mut decoder, mut values) = (ReplyDecoder::new(64), Vec::new());
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_that_announces_too_much_is_refused_at_once() {
+    fn oversized_replies_are_rejected_early() {
         for (why, announced) in [("a string", "$100\r\n"), ("an array", "*40\r\n"), ("a line", "+")]
         {
             let mut decoder = ReplyDecoder::new(64);

@@ -8,7 +8,7 @@ use mlua::ffi::{self, lua_CFunction, lua_State};
 use slotward_resp::{Args, Protocol, Span, format_double};
 
 use crate::debugger::{self, Debugger};
-use crate::host::Spread;
+use crate::host::PropagationTargets;
 use crate::machine::{Shared, current, has_stack};
 use crate::sandbox::{push_names, set_function};
 use crate::text::Sha;
@@ -25,7 +25,7 @@ const FUNCTIONS: &[(&CStr, lua_CFunction)] = &[
     (c"status_reply", status_reply),
     (c"set_repl", set_repl),
     (c"acl_check_cmd", acl_check_command),
-    (c"replicate_commands", yes),
+    (c"replicate_commands", replicate_commands),
     (c"breakpoint", breakpoint),
     (c"debug", debug),
 ];
@@ -117,7 +117,7 @@ unsafe fn command(state: *mut lua_State) -> bool {
     // SAFETY: see above.
     unsafe {
         let shared = current();
-        if let Err(text) = gather(state, shared) {
+        if let Err(text) = collect_args(state, shared) {
             failure::push(state, text);
             return true;
         }
@@ -129,27 +129,27 @@ unsafe fn command(state: *mut lua_State) -> bool {
         ffi::lua_settop(state, 0);
         Shared::call(shared);
         if (*shared).debugger.is_some() {
-            tell_command(shared);
+            log_command(shared);
         }
-        let reply = std::ptr::from_ref((*shared).answer.as_bytes());
+        let reply = std::ptr::from_ref((*shared).command_reply.as_bytes());
         result::push(state, &*reply);
         (*reply).first() == Some(&b'-')
     }
 }
 
 #[cold]
-unsafe fn tell_command(shared: *mut Shared) {
+unsafe fn log_command(shared: *mut Shared) {
     // SAFETY: see above.
     unsafe {
-        let Shared { debugger, text, spans, answer, .. } = &mut *shared;
+        let Shared { debugger, text, spans, command_reply: answer, .. } = &mut *shared;
         if let Some(debugger) = debugger.as_deref_mut() {
-            debugger.tell_command(Args::new(text, spans), answer.as_bytes(), answer.protocol());
+            debugger.log_command(Args::new(text, spans), answer.as_bytes(), answer.protocol());
         }
     }
 }
 
 /// Collects the arguments of a command.
-unsafe fn gather(state: *mut lua_State, shared: *mut Shared) -> Result<(), &'static [u8]> {
+unsafe fn collect_args(state: *mut lua_State, shared: *mut Shared) -> Result<(), &'static [u8]> {
     // SAFETY: see above. Strings do not move, and numbers are not changed.
     unsafe {
         let Shared { text, spans, .. } = &mut *shared;
@@ -202,7 +202,7 @@ unsafe extern "C-unwind" fn set_resp(state: *mut lua_State) -> c_int {
             3 => Protocol::Resp3,
             _ => failure::raise(state, b"RESP version must be 2 or 3."),
         };
-        (*current()).answer.set_protocol(protocol);
+        (*current()).command_reply.set_protocol(protocol);
         0
     }
 }
@@ -223,18 +223,18 @@ unsafe extern "C-unwind" fn sha1_hex(state: *mut lua_State) -> c_int {
     }
 }
 
-unsafe fn is_one_text(state: *mut lua_State) -> bool {
+unsafe fn has_single_string_arg(state: *mut lua_State) -> bool {
     // SAFETY: see above.
     unsafe { ffi::lua_gettop(state) == 1 && ffi::lua_type(state, 1) == ffi::LUA_TSTRING }
 }
 
-const NOT_ONE_TEXT: &[u8] = b"wrong number or type of arguments";
+const WRONG_ARGS_ERROR: &[u8] = b"wrong number or type of arguments";
 
 unsafe extern "C-unwind" fn error_reply(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
-        if !is_one_text(state) {
-            failure::push(state, NOT_ONE_TEXT);
+        if !has_single_string_arg(state) {
+            failure::push(state, WRONG_ARGS_ERROR);
             return 1;
         }
         let mut len = 0;
@@ -248,8 +248,8 @@ unsafe extern "C-unwind" fn error_reply(state: *mut lua_State) -> c_int {
 unsafe extern "C-unwind" fn status_reply(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
-        if !is_one_text(state) {
-            failure::push(state, NOT_ONE_TEXT);
+        if !has_single_string_arg(state) {
+            failure::push(state, WRONG_ARGS_ERROR);
             return 1;
         }
         ffi::lua_createtable(state, 0, 1);
@@ -272,7 +272,10 @@ unsafe extern "C-unwind" fn set_repl(state: *mut lua_State) -> c_int {
                 b"Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
             );
         }
-        Shared::host(current()).spread(Spread { file: number & 1 != 0, replicas: number & 2 != 0 });
+        Shared::host(current()).set_propagation(PropagationTargets {
+            aof: number & 1 != 0,
+            replicas: number & 2 != 0,
+        });
         0
     }
 }
@@ -281,7 +284,7 @@ unsafe extern "C-unwind" fn acl_check_command(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
         let shared = current();
-        if let Err(text) = gather(state, shared) {
+        if let Err(text) = collect_args(state, shared) {
             failure::raise(state, text);
         }
         let argv = Args::new(&(*shared).text, &(*shared).spans);
@@ -293,7 +296,7 @@ unsafe extern "C-unwind" fn acl_check_command(state: *mut lua_State) -> c_int {
     }
 }
 
-unsafe extern "C-unwind" fn yes(state: *mut lua_State) -> c_int {
+unsafe extern "C-unwind" fn replicate_commands(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe { ffi::lua_pushboolean(state, 1) };
     1
@@ -304,7 +307,7 @@ unsafe extern "C-unwind" fn breakpoint(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
         let debugger = (*current()).debugger.as_deref_mut();
-        ffi::lua_pushboolean(state, debugger.map(Debugger::ask).is_some().into());
+        ffi::lua_pushboolean(state, debugger.map(Debugger::request_break).is_some().into());
     }
     1
 }
@@ -313,7 +316,7 @@ unsafe extern "C-unwind" fn debug(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
         if let Some(debugger) = (*current()).debugger.as_deref_mut() {
-            debugger::tell_values(state, debugger);
+            debugger::log_values(state, debugger);
         }
     }
     0

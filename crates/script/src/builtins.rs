@@ -6,7 +6,7 @@ use std::ffi::{CStr, c_int};
 
 use mlua::ffi::{self, lua_CFunction, lua_State};
 
-use crate::failure::{complain, load as load_text};
+use crate::failure::{load as load_text, raise_string};
 use crate::machine::{current, has_stack};
 use crate::sandbox::{is_protected, push_real, set_function};
 
@@ -16,12 +16,12 @@ const CODE_BYTES_MAX: usize = 64 << 20;
 
 /// Library functions that are wrapped with a check.
 const CHECKED: &[(&CStr, &CStr, lua_CFunction)] = &[
-    (c"table", c"insert", changes_table),
-    (c"table", c"remove", changes_table),
-    (c"table", c"sort", changes_table),
-    (c"table", c"setn", changes_table),
-    (c"string", c"rep", repeats),
-    (c"coroutine", c"resume", goes_deeper),
+    (c"table", c"insert", checked_table_write),
+    (c"table", c"remove", checked_table_write),
+    (c"table", c"sort", checked_table_write),
+    (c"table", c"setn", checked_table_write),
+    (c"string", c"rep", checked_rep),
+    (c"coroutine", c"resume", checked_resume),
     (c"coroutine", c"wrap", wrap),
 ];
 
@@ -71,7 +71,8 @@ pub(crate) unsafe fn add_globals(state: *mut lua_State, index: c_int) {
         ] {
             set_function(state, name, function);
         }
-        for (name, check) in [(c"unpack", unpacks as lua_CFunction), (c"setfenv", sets_environment)]
+        for (name, check) in
+            [(c"unpack", checked_unpack as lua_CFunction), (c"setfenv", checked_setfenv)]
         {
             ffi::lua_getfield(state, ffi::LUA_GLOBALSINDEX, name.as_ptr());
             ffi::lua_pushcclosure(state, check, 1);
@@ -82,7 +83,7 @@ pub(crate) unsafe fn add_globals(state: *mut lua_State, index: c_int) {
 }
 
 /// Delegates to the original function, as if it had been called directly.
-unsafe fn go_on(state: *mut lua_State) -> c_int {
+unsafe fn call_original(state: *mut lua_State) -> c_int {
     // SAFETY: Lua called us with the original's arguments; the upvalue is a C function without
     // upvalues.
     unsafe {
@@ -93,9 +94,9 @@ unsafe fn go_on(state: *mut lua_State) -> c_int {
 
 // The functions below are called by Lua. Their frames hold nothing that needs dropping.
 
-pub(crate) unsafe extern "C-unwind" fn refuse(state: *mut lua_State) -> c_int {
+pub(crate) unsafe extern "C-unwind" fn reject_write(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
-    unsafe { complain(state, READ_ONLY) }
+    unsafe { raise_string(state, READ_ONLY) }
 }
 
 pub(crate) unsafe extern "C-unwind" fn unknown_global(state: *mut lua_State) -> c_int {
@@ -213,7 +214,7 @@ unsafe extern "C-unwind" fn raw_set(state: *mut lua_State) -> c_int {
         ffi::luaL_checkany(state, 3);
         ffi::lua_settop(state, 3);
         if is_protected(state, 1) {
-            complain(state, READ_ONLY);
+            raise_string(state, READ_ONLY);
         }
         ffi::lua_rawset(state, 1);
         1
@@ -228,10 +229,10 @@ unsafe extern "C-unwind" fn set_metatable(state: *mut lua_State) -> c_int {
             ffi::luaL_argerror(state, 2, c"nil or table expected".as_ptr());
         }
         if is_protected(state, 1) {
-            complain(state, READ_ONLY);
+            raise_string(state, READ_ONLY);
         }
         if ffi::luaL_getmetafield_(state, 1, c"__metatable".as_ptr()) != 0 {
-            complain(state, b"cannot change a protected metatable");
+            raise_string(state, b"cannot change a protected metatable");
         }
         ffi::lua_settop(state, 2);
         ffi::lua_setmetatable(state, 1);
@@ -239,18 +240,18 @@ unsafe extern "C-unwind" fn set_metatable(state: *mut lua_State) -> c_int {
     }
 }
 
-unsafe extern "C-unwind" fn changes_table(state: *mut lua_State) -> c_int {
+unsafe extern "C-unwind" fn checked_table_write(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
         if ffi::lua_type(state, 1) == ffi::LUA_TTABLE && is_protected(state, 1) {
-            complain(state, READ_ONLY);
+            raise_string(state, READ_ONLY);
         }
-        go_on(state)
+        call_original(state)
     }
 }
 
 /// Short-circuits `string.rep` for the empty string; Lua would loop for the full count.
-unsafe extern "C-unwind" fn repeats(state: *mut lua_State) -> c_int {
+unsafe extern "C-unwind" fn checked_rep(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
         if ffi::lua_type(state, 1) == ffi::LUA_TSTRING && ffi::lua_objlen(state, 1) == 0 {
@@ -258,18 +259,18 @@ unsafe extern "C-unwind" fn repeats(state: *mut lua_State) -> c_int {
             ffi::lua_pushvalue(state, 1);
             return 1;
         }
-        go_on(state)
+        call_original(state)
     }
 }
 
 /// Checks the native stack, because Lua 5.1 tracks call depth per coroutine.
-unsafe extern "C-unwind" fn goes_deeper(state: *mut lua_State) -> c_int {
+unsafe extern "C-unwind" fn checked_resume(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
         if !has_stack() {
-            complain(state, b"C stack overflow");
+            raise_string(state, b"C stack overflow");
         }
-        go_on(state)
+        call_original(state)
     }
 }
 
@@ -277,7 +278,7 @@ unsafe extern "C-unwind" fn wrap(state: *mut lua_State) -> c_int {
     // SAFETY: see above. The closure returned by the original has the coroutine as its only
     // upvalue.
     unsafe {
-        go_on(state);
+        call_original(state);
         ffi::lua_getupvalue(state, -1, 1);
         let resume = ffi::lua_tocfunction(state, -2).expect("it is written in C");
         ffi::lua_pushlightuserdata(state, resume as *mut _);
@@ -290,7 +291,7 @@ unsafe extern "C-unwind" fn resume_wrapped(state: *mut lua_State) -> c_int {
     // SAFETY: see above, and `wrap`: the second upvalue is the function that expects the first.
     unsafe {
         if !has_stack() {
-            complain(state, b"C stack overflow");
+            raise_string(state, b"C stack overflow");
         }
         let resume = ffi::lua_touserdata(state, ffi::lua_upvalueindex(2));
         std::mem::transmute::<*mut std::ffi::c_void, lua_CFunction>(resume)(state)
@@ -298,7 +299,7 @@ unsafe extern "C-unwind" fn resume_wrapped(state: *mut lua_State) -> c_int {
 }
 
 /// Guards `unpack`, whose 32-bit result count can overflow.
-unsafe extern "C-unwind" fn unpacks(state: *mut lua_State) -> c_int {
+unsafe extern "C-unwind" fn checked_unpack(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
@@ -309,21 +310,21 @@ unsafe extern "C-unwind" fn unpacks(state: *mut lua_State) -> c_int {
         };
         let is_small = |number: f64| number.abs() < f64::from(i32::MAX);
         if !is_small(first) || !is_small(last) || last - first >= 8000.0 {
-            complain(state, b"too many results to unpack");
+            raise_string(state, b"too many results to unpack");
         }
-        go_on(state)
+        call_original(state)
     }
 }
 
-unsafe extern "C-unwind" fn sets_environment(state: *mut lua_State) -> c_int {
+unsafe extern "C-unwind" fn checked_setfenv(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
         // Level 0 is the global environment shared by all scripts.
         if ffi::lua_type(state, 1) == ffi::LUA_TNUMBER && ffi::lua_tonumber(state, 1) < 1.0 {
-            complain(state, READ_ONLY);
+            raise_string(state, READ_ONLY);
         }
-        (*current()).has_other_globals = true;
-        go_on(state)
+        (*current()).has_called_setfenv = true;
+        call_original(state)
     }
 }
 
@@ -406,10 +407,10 @@ unsafe extern "C-unwind" fn load(state: *mut lua_State) -> c_int {
                 ffi::LUA_TNIL => break,
                 ffi::LUA_TSTRING if ffi::lua_objlen(state, -1) == 0 => break,
                 ffi::LUA_TSTRING => ffi::lua_concat(state, 2),
-                _ => complain(state, b"reader function must return a string"),
+                _ => raise_string(state, b"reader function must return a string"),
             }
             if ffi::lua_objlen(state, -1) > CODE_BYTES_MAX {
-                complain(state, b"code too large");
+                raise_string(state, b"code too large");
             }
         }
         ffi::lua_pop(state, 1);
@@ -420,7 +421,7 @@ unsafe extern "C-unwind" fn load(state: *mut lua_State) -> c_int {
 unsafe extern "C-unwind" fn clock(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
-        let seconds = crate::machine::Shared::host(current()).processor_seconds();
+        let seconds = crate::machine::Shared::host(current()).cpu_seconds();
         ffi::lua_pushnumber(state, seconds);
         1
     }
@@ -447,7 +448,7 @@ unsafe extern "C-unwind" fn random(state: *mut lua_State) -> c_int {
             }
             1 => (1, bound(1)),
             2 => (bound(1), bound(2)),
-            _ => complain(state, b"wrong number of arguments"),
+            _ => raise_string(state, b"wrong number of arguments"),
         };
         if low > high {
             let arg = ffi::lua_gettop(state);

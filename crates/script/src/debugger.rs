@@ -27,7 +27,7 @@ const ARGS_SHOWN: usize = 10;
 /// Maximum table nesting depth that fits in the stack space Lua guarantees to a hook.
 const DEPTH_MAX: u32 = 7;
 /// The chunk name of scripts.
-const SCRIPT: &CStr = c"user_script";
+const CHUNK_NAME: &CStr = c"user_script";
 
 const HELP: &[&str] = &[
     "Commands (the first letter is enough):",
@@ -52,27 +52,27 @@ pub(crate) struct Debugger {
     breakpoints: Vec<usize>,
     line: usize,
     /// Stop at the next line, and log the commands run until then.
-    steps: bool,
+    is_stepping: bool,
     /// `redis.breakpoint()` was called.
-    is_asked: bool,
+    is_break_requested: bool,
     /// The script has run too long without stopping.
-    is_overdue: bool,
+    has_timed_out: bool,
     /// Truncation length; 0 means unlimited.
     bytes_shown: usize,
     has_hinted: bool,
     log: Vec<Vec<u8>>,
-    order: Option<OwnedArgs>,
+    pending_command: Option<OwnedArgs>,
     /// The Lua thread for client-supplied code.
     thread: *mut lua_State,
 }
 
 /// The outcome of a debugger command.
-enum Next {
+enum DebugAction {
     Stay,
-    GoOn,
+    Resume,
     /// The client has disconnected.
-    Alone,
-    End,
+    Disconnected,
+    Abort,
 }
 
 impl Debugger {
@@ -83,13 +83,13 @@ impl Debugger {
             lines: code.split(|byte| *byte == b'\n').map(<[u8]>::to_vec).collect(),
             breakpoints: Vec::new(),
             line: 0,
-            steps: true,
-            is_asked: false,
-            is_overdue: false,
+            is_stepping: true,
+            is_break_requested: false,
+            has_timed_out: false,
             bytes_shown: BYTES_SHOWN,
             has_hinted: false,
             log: Vec::new(),
-            order: None,
+            pending_command: None,
             thread,
         }
     }
@@ -101,38 +101,38 @@ impl Debugger {
 
     /// Sets the next debugger command for a suspended script; `None` if the client has
     /// disconnected.
-    pub(crate) fn say(&mut self, order: Option<OwnedArgs>) {
-        self.order = order;
+    pub(crate) fn set_command(&mut self, pending_command: Option<OwnedArgs>) {
+        self.pending_command = pending_command;
     }
 
     /// Stops the script because it timed out.
     pub(crate) fn interrupt(&mut self) {
-        self.is_overdue = true;
+        self.has_timed_out = true;
     }
 
     /// Requests a stop at the next line.
-    pub(crate) fn ask(&mut self) {
-        self.is_asked = true;
+    pub(crate) fn request_break(&mut self) {
+        self.is_break_requested = true;
     }
 
-    fn tell(&mut self, text: impl Into<Vec<u8>>) {
+    fn log(&mut self, text: impl Into<Vec<u8>>) {
         self.log.push(text.into());
     }
 
     /// Logs `text`, truncated to `maxlen`.
-    fn tell_short(&mut self, mut text: Vec<u8>) {
+    fn log_truncated(&mut self, mut text: Vec<u8>) {
         let is_long = self.bytes_shown > 0 && text.len() > self.bytes_shown;
         if is_long {
             text.truncate(self.bytes_shown);
             text.extend_from_slice(b" ...");
         }
-        self.tell(text);
+        self.log(text);
         if is_long && !std::mem::replace(&mut self.has_hinted, true) {
-            self.tell("<hint> The above reply was trimmed. Use 'maxlen 0' to disable trimming.");
+            self.log("<hint> The above reply was trimmed. Use 'maxlen 0' to disable trimming.");
         }
     }
 
-    fn tell_line(&mut self, number: usize) {
+    fn log_source_line(&mut self, number: usize) {
         let mark = match (number == self.line, self.breakpoints.contains(&number)) {
             (true, true) => "->#",
             (true, false) => "-> ",
@@ -144,23 +144,23 @@ impl Debugger {
             Some(line) => text.extend_from_slice(line),
             None => text.extend_from_slice(b"<out of range source code line>"),
         }
-        self.tell(text);
+        self.log(text);
     }
 
-    fn tell_lines(&mut self, around: usize, more: usize) {
+    fn log_source_lines(&mut self, around: usize, more: usize) {
         let last = around.saturating_add(more).min(self.lines.len());
-        (around.saturating_sub(more).max(1)..=last).for_each(|line| self.tell_line(line));
+        (around.saturating_sub(more).max(1)..=last).for_each(|line| self.log_source_line(line));
     }
 
     /// Returns the reason to stop here, if any.
-    fn reason(&mut self, is_new_line: bool) -> Option<&'static str> {
-        if is_new_line && self.is_asked {
+    fn stop_reason(&mut self, is_new_line: bool) -> Option<&'static str> {
+        if is_new_line && self.is_break_requested {
             Some("redis.breakpoint() called")
         } else if is_new_line && self.breakpoints.contains(&self.line) {
             Some("break point")
-        } else if self.is_overdue {
+        } else if self.has_timed_out {
             Some("timeout reached, infinite loop?")
-        } else if is_new_line && self.steps {
+        } else if is_new_line && self.is_stepping {
             Some("step over")
         } else {
             None
@@ -168,8 +168,8 @@ impl Debugger {
     }
 
     /// Logs an executed command and its reply.
-    pub(crate) fn tell_command(&mut self, argv: Args<'_>, reply: &[u8], protocol: Protocol) {
-        if !self.steps {
+    pub(crate) fn log_command(&mut self, argv: Args<'_>, reply: &[u8], protocol: Protocol) {
+        if !self.is_stepping {
             return;
         }
         let mut text = b"<redis>".to_vec();
@@ -182,21 +182,21 @@ impl Debugger {
                 format!(" ... ({} more)", argv.len() - ARGS_SHOWN - 1).as_bytes(),
             );
         }
-        self.tell(text);
+        self.log(text);
         let mut text = b"<reply> ".to_vec();
         if let Ok(Some((value, _))) = decode_value(reply) {
             write_reply(&value, protocol, &mut text);
         }
-        self.tell_short(text);
+        self.log_truncated(text);
     }
 
     fn break_at(&mut self, argv: Args<'_>) {
         if argv.len() == 1 {
             if self.breakpoints.is_empty() {
-                return self.tell("No breakpoints set. Use 'b <line>' to add one.");
+                return self.log("No breakpoints set. Use 'b <line>' to add one.");
             }
-            self.tell(format!("{} breakpoints set:", self.breakpoints.len()));
-            self.breakpoints.clone().into_iter().for_each(|line| self.tell_line(line));
+            self.log(format!("{} breakpoints set:", self.breakpoints.len()));
+            self.breakpoints.clone().into_iter().for_each(|line| self.log_source_line(line));
         }
         for arg in argv.from(1).iter() {
             match number(arg) {
@@ -204,18 +204,18 @@ impl Debugger {
                     let mut text = b"Invalid argument:'".to_vec();
                     text.extend_from_slice(arg);
                     text.push(b'\'');
-                    self.tell(text);
+                    self.log(text);
                 }
                 Some(0) => {
                     self.breakpoints.clear();
-                    self.tell("All breakpoints removed.");
+                    self.log("All breakpoints removed.");
                 }
                 Some(line @ 1..) => self.add_breakpoint(line as usize),
                 Some(line) => {
                     let line = line.unsigned_abs() as usize;
                     let before = self.breakpoints.len();
                     self.breakpoints.retain(|other| *other != line);
-                    self.tell(match self.breakpoints.len() < before {
+                    self.log(match self.breakpoints.len() < before {
                         true => "Breakpoint removed.",
                         false => "No breakpoint in the specified line.",
                     });
@@ -226,14 +226,14 @@ impl Debugger {
 
     fn add_breakpoint(&mut self, line: usize) {
         if self.breakpoints.len() == BREAKPOINTS_MAX {
-            self.tell("Too many breakpoints set.");
+            self.log("Too many breakpoints set.");
         } else if line > self.lines.len() {
-            self.tell("Wrong line number.");
+            self.log("Wrong line number.");
         } else {
             if !self.breakpoints.contains(&line) {
                 self.breakpoints.push(line);
             }
-            self.tell_lines(line, 1);
+            self.log_source_lines(line, 1);
         }
     }
 
@@ -245,14 +245,14 @@ impl Debugger {
                 _ => 0,
             };
         }
-        self.tell(match self.bytes_shown {
+        self.log(match self.bytes_shown {
             0 => "<value> replies are unlimited.".to_owned(),
             bytes => format!("<value> replies are truncated at {bytes} bytes."),
         });
     }
 
     /// Maximum number of bytes worth formatting for a value.
-    fn bytes_wanted(&self) -> usize {
+    fn format_limit(&self) -> usize {
         if self.bytes_shown > 0 { self.bytes_shown } else { BYTES_MAX }
     }
 }
@@ -267,79 +267,81 @@ fn number(arg: &[u8]) -> Option<i64> {
 /// # Safety
 /// Call only from the hook of a script being debugged, with nothing in the frame that needs
 /// dropping.
-pub(crate) unsafe fn look(state: *mut lua_State, shared: *mut Shared, is_new_line: bool) {
+pub(crate) unsafe fn on_hook(state: *mut lua_State, shared: *mut Shared, is_new_line: bool) {
     // SAFETY: guaranteed by the caller. Anything an error would leak is owned by `shared`.
     unsafe {
-        let mut place: ffi::lua_Debug = std::mem::zeroed();
-        let is_overdue;
+        let mut frame: ffi::lua_Debug = std::mem::zeroed();
+        let has_timed_out;
         {
             let Some(debugger) = (*shared).debugger.as_deref_mut() else { return };
-            if state == debugger.thread && std::mem::take(&mut debugger.is_overdue) {
+            if state == debugger.thread && std::mem::take(&mut debugger.has_timed_out) {
                 failure::raise(state, b"evaluation timed out");
             }
-            if !find_place(state, 0, &mut place) {
+            if !find_frame(state, 0, &mut frame) {
                 return;
             }
-            debugger.line = place.currentline as usize;
-            let Some(reason) = debugger.reason(is_new_line) else { return };
-            is_overdue = std::mem::take(&mut debugger.is_overdue);
-            (debugger.steps, debugger.is_asked) = (false, false);
-            debugger.tell(format!("* Stopped at {}, stop reason = {reason}", debugger.line));
-            debugger.tell_line(debugger.line);
+            debugger.line = frame.currentline as usize;
+            let Some(stop_reason) = debugger.stop_reason(is_new_line) else { return };
+            has_timed_out = std::mem::take(&mut debugger.has_timed_out);
+            (debugger.is_stepping, debugger.is_break_requested) = (false, false);
+            debugger.log(format!("* Stopped at {}, stop reason = {stop_reason}", debugger.line));
+            debugger.log_source_line(debugger.line);
         }
         loop {
-            Shared::stand_still(shared, Step::Stopped);
-            match obey(state, shared) {
-                Next::Stay => {}
-                Next::GoOn => return,
-                Next::Alone if !is_overdue => return,
-                Next::Alone => {
+            Shared::suspend(shared, Step::Stopped);
+            match execute_pending(state, shared) {
+                DebugAction::Stay => {}
+                DebugAction::Resume => return,
+                DebugAction::Disconnected if !has_timed_out => return,
+                DebugAction::Disconnected => {
                     failure::raise(state, b"script timed out after its client disconnected")
                 }
-                Next::End => failure::raise(state, b"script aborted for user request"),
+                DebugAction::Abort => failure::raise(state, b"script aborted for user request"),
             }
         }
     }
 }
 
 /// Looks up the stack frame at `level`. Returns false if there is none or it is outside the script.
-unsafe fn find_place(state: *mut lua_State, level: c_int, place: &mut ffi::lua_Debug) -> bool {
+unsafe fn find_frame(state: *mut lua_State, level: c_int, frame: &mut ffi::lua_Debug) -> bool {
     // SAFETY: the caller's state is running.
     unsafe {
-        ffi::lua_getstack(state, level, place) != 0 && {
-            ffi::lua_getinfo(state, c"Snl".as_ptr(), place);
-            CStr::from_ptr(place.short_src.as_ptr()) == SCRIPT
+        ffi::lua_getstack(state, level, frame) != 0 && {
+            ffi::lua_getinfo(state, c"Snl".as_ptr(), frame);
+            CStr::from_ptr(frame.short_src.as_ptr()) == CHUNK_NAME
         }
     }
 }
 
 /// Executes the pending debugger command. Never raises.
-unsafe fn obey(state: *mut lua_State, shared: *mut Shared) -> Next {
+unsafe fn execute_pending(state: *mut lua_State, shared: *mut Shared) -> DebugAction {
     // SAFETY: the debugger is not referenced elsewhere, except while a command or evaluated code
     // runs.
     unsafe {
         let debugger = (*shared).debugger.as_deref_mut().expect("a debugger is attached");
-        let Some(order) = debugger.order.take() else {
+        let Some(pending_command) = debugger.pending_command.take() else {
             debugger.breakpoints.clear();
-            return Next::Alone;
+            return DebugAction::Disconnected;
         };
-        let argv = order.as_args();
-        let Some(word) = argv.get(0).map(<[u8]>::to_ascii_lowercase) else { return Next::Stay };
+        let argv = pending_command.as_args();
+        let Some(word) = argv.get(0).map(<[u8]>::to_ascii_lowercase) else {
+            return DebugAction::Stay;
+        };
         match &word[..] {
             b"s" | b"step" | b"n" | b"next" => {
-                debugger.steps = true;
-                return Next::GoOn;
+                debugger.is_stepping = true;
+                return DebugAction::Resume;
             }
-            b"c" | b"continue" => return Next::GoOn,
-            b"a" | b"abort" => return Next::End,
-            b"h" | b"help" => HELP.iter().for_each(|line| debugger.tell(*line)),
+            b"c" | b"continue" => return DebugAction::Resume,
+            b"a" | b"abort" => return DebugAction::Abort,
+            b"h" | b"help" => HELP.iter().for_each(|line| debugger.log(*line)),
             b"l" | b"list" => {
                 let wanted = |index| argv.get(index).and_then(number);
                 let around = wanted(1).filter(|line| *line > 0).map(|line| line as usize);
                 let more = wanted(2).map_or(5, |more| usize::try_from(more).unwrap_or(0));
-                debugger.tell_lines(around.unwrap_or(debugger.line), more);
+                debugger.log_source_lines(around.unwrap_or(debugger.line), more);
             }
-            b"w" | b"whole" => debugger.tell_lines(1, usize::MAX),
+            b"w" | b"whole" => debugger.log_source_lines(1, usize::MAX),
             b"b" | b"break" => debugger.break_at(argv),
             b"m" | b"maxlen" => debugger.set_bytes_shown(argv.get(1)),
             b"t" | b"trace" => trace(state, debugger),
@@ -348,25 +350,25 @@ unsafe fn obey(state: *mut lua_State, shared: *mut Shared) -> Next {
             b"e" | b"eval" => eval(shared, argv.from(1)),
             b"r" | b"redis" if argv.len() > 1 => command(shared, argv.from(1)),
             _ => debugger
-                .tell("<error> Unknown Redis Lua debugger command or wrong number of arguments."),
+                .log("<error> Unknown Redis Lua debugger command or wrong number of arguments."),
         }
-        Next::Stay
+        DebugAction::Stay
     }
 }
 
 unsafe fn trace(state: *mut lua_State, debugger: &mut Debugger) {
     // SAFETY: the caller's state is running.
     unsafe {
-        let mut place: ffi::lua_Debug = std::mem::zeroed();
+        let mut frame: ffi::lua_Debug = std::mem::zeroed();
         let mut level = 0;
-        while ffi::lua_getstack(state, level, &raw mut place) != 0 {
-            if find_place(state, level, &mut place) {
-                let name = match place.name.is_null() {
+        while ffi::lua_getstack(state, level, &raw mut frame) != 0 {
+            if find_frame(state, level, &mut frame) {
+                let name = match frame.name.is_null() {
                     true => "top level".into(),
-                    false => CStr::from_ptr(place.name).to_string_lossy(),
+                    false => CStr::from_ptr(frame.name).to_string_lossy(),
                 };
-                debugger.tell(format!("{} {name}:", if level == 0 { "In" } else { "From" }));
-                debugger.tell_line(place.currentline as usize);
+                debugger.log(format!("{} {name}:", if level == 0 { "In" } else { "From" }));
+                debugger.log_source_line(frame.currentline as usize);
             }
             level += 1;
         }
@@ -377,17 +379,17 @@ unsafe fn trace(state: *mut lua_State, debugger: &mut Debugger) {
 /// stack.
 unsafe fn find_local(
     state: *mut lua_State,
-    place: &ffi::lua_Debug,
-    wanted: &mut dyn FnMut(&[u8]) -> bool,
+    frame: &ffi::lua_Debug,
+    predicate: &mut dyn FnMut(&[u8]) -> bool,
 ) -> bool {
     // SAFETY: the caller's state is running and has one free stack slot.
     unsafe {
         for index in 1.. {
-            let name = ffi::lua_getlocal(state, place, index);
+            let name = ffi::lua_getlocal(state, frame, index);
             if name.is_null() {
                 break;
             }
-            if wanted(CStr::from_ptr(name).to_bytes()) {
+            if predicate(CStr::from_ptr(name).to_bytes()) {
                 return true;
             }
             ffi::lua_pop(state, 1);
@@ -400,17 +402,17 @@ unsafe fn print(state: *mut lua_State, shared: *mut Shared, wanted: &[u8]) {
     // SAFETY: the caller's state is running; a hook has free stack slots.
     unsafe {
         let top = ffi::lua_gettop(state);
-        let mut place: ffi::lua_Debug = std::mem::zeroed();
+        let mut frame: ffi::lua_Debug = std::mem::zeroed();
         let mut level = 0;
         let mut is_found = false;
-        while !is_found && ffi::lua_getstack(state, level, &raw mut place) != 0 {
-            is_found = find_local(state, &place, &mut |name| name == wanted);
+        while !is_found && ffi::lua_getstack(state, level, &raw mut frame) != 0 {
+            is_found = find_local(state, &frame, &mut |name| name == wanted);
             level += 1;
         }
         if !is_found && matches!(wanted, b"KEYS" | b"ARGV") {
             // The table that holds them, and their names, are upvalues of `entry`.
             let name = if wanted == b"KEYS" { 2 } else { 3 };
-            ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, (*shared).places.entry);
+            ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, (*shared).refs.entry);
             ffi::lua_getupvalue(state, top + 1, 1);
             ffi::lua_getupvalue(state, top + 1, name);
             ffi::lua_rawget(state, -2);
@@ -419,10 +421,10 @@ unsafe fn print(state: *mut lua_State, shared: *mut Shared, wanted: &[u8]) {
         let debugger = (*shared).debugger.as_deref_mut().expect("a debugger is attached");
         if is_found {
             let mut text = b"<value> ".to_vec();
-            write_value(state, 0, &mut text, debugger.bytes_wanted());
-            debugger.tell_short(text);
+            write_value(state, 0, &mut text, debugger.format_limit());
+            debugger.log_truncated(text);
         } else {
-            debugger.tell("No such variable.");
+            debugger.log("No such variable.");
         }
         ffi::lua_settop(state, top);
     }
@@ -431,22 +433,22 @@ unsafe fn print(state: *mut lua_State, shared: *mut Shared, wanted: &[u8]) {
 unsafe fn print_all(state: *mut lua_State, debugger: &mut Debugger) {
     // SAFETY: the caller's state is running; a hook has free stack slots.
     unsafe {
-        let mut place: ffi::lua_Debug = std::mem::zeroed();
+        let mut frame: ffi::lua_Debug = std::mem::zeroed();
         let before = debugger.log.len();
-        if ffi::lua_getstack(state, 0, &raw mut place) != 0 {
-            find_local(state, &place, &mut |name| {
+        if ffi::lua_getstack(state, 0, &raw mut frame) != 0 {
+            find_local(state, &frame, &mut |name| {
                 if !name.starts_with(b"(*temporary") {
                     let mut text = b"<value> ".to_vec();
                     text.extend_from_slice(name);
                     text.extend_from_slice(b" = ");
-                    write_value(state, 0, &mut text, debugger.bytes_wanted());
-                    debugger.tell_short(text);
+                    write_value(state, 0, &mut text, debugger.format_limit());
+                    debugger.log_truncated(text);
                 }
                 false
             });
         }
         if debugger.log.len() == before {
-            debugger.tell("No local variables in the current context.");
+            debugger.log("No local variables in the current context.");
         }
     }
 }
@@ -470,9 +472,9 @@ unsafe fn eval(shared: *mut Shared, argv: Args<'_>) {
         let mut text = if runs { b"<retval> ".to_vec() } else { b"<error> ".to_vec() };
         match failure::bytes_at(thread, -1) {
             Some(error) if !runs => text.extend_from_slice(error),
-            _ => write_value(thread, 0, &mut text, debugger.bytes_wanted()),
+            _ => write_value(thread, 0, &mut text, debugger.format_limit()),
         }
-        debugger.tell_short(text);
+        debugger.log_truncated(text);
         ffi::lua_settop(thread, 0);
     }
 }
@@ -491,11 +493,11 @@ unsafe fn command(shared: *mut Shared, argv: Args<'_>) {
             }
         }
         Shared::call(shared);
-        let Shared { debugger, answer, .. } = &mut *shared;
+        let Shared { debugger, command_reply: answer, .. } = &mut *shared;
         let debugger = debugger.as_deref_mut().expect("a debugger is attached");
-        debugger.steps = true;
-        debugger.tell_command(argv, answer.as_bytes(), answer.protocol());
-        debugger.steps = false;
+        debugger.is_stepping = true;
+        debugger.log_command(argv, answer.as_bytes(), answer.protocol());
+        debugger.is_stepping = false;
     }
 }
 
@@ -503,7 +505,7 @@ unsafe fn command(shared: *mut Shared, argv: Args<'_>) {
 ///
 /// # Safety
 /// Call only from a function called by Lua.
-pub(crate) unsafe fn tell_values(state: *mut lua_State, debugger: &mut Debugger) {
+pub(crate) unsafe fn log_values(state: *mut lua_State, debugger: &mut Debugger) {
     let mut text = format!("<debug> line {}: ", debugger.line).into_bytes();
     // SAFETY: guaranteed by the caller.
     unsafe {
@@ -516,7 +518,7 @@ pub(crate) unsafe fn tell_values(state: *mut lua_State, debugger: &mut Debugger)
             ffi::lua_pop(state, 1);
         }
     }
-    debugger.tell(text);
+    debugger.log(text);
 }
 
 /// Formats the value on top of the stack, stopping once `text` exceeds `bytes_max`.
@@ -570,9 +572,9 @@ unsafe fn write_value(state: *mut lua_State, depth: u32, text: &mut Vec<u8>, byt
                     ffi::LUA_TLIGHTUSERDATA => "light-userdata",
                     _ => "userdata",
                 };
-                let place = ffi::lua_topointer(state, index);
+                let address = ffi::lua_topointer(state, index);
                 // Writing into memory cannot fail.
-                drop(write!(text, "\"{kind}@{place:p}\""));
+                drop(write!(text, "\"{kind}@{address:p}\""));
             }
         }
     }

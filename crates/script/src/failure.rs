@@ -5,7 +5,7 @@ use std::ffi::{CStr, c_int};
 
 use mlua::ffi::{self, lua_State};
 
-use crate::machine::{Ending, Job, Shared, current};
+use crate::machine::{Job, ScriptOutcome, Shared, current};
 use crate::sandbox;
 
 /// Raises an error table.
@@ -24,7 +24,7 @@ pub(crate) unsafe fn raise(state: *mut lua_State, text: &[u8]) -> ! {
 ///
 /// # Safety
 /// As for [`raise`].
-pub(crate) unsafe fn complain(state: *mut lua_State, text: &[u8]) -> ! {
+pub(crate) unsafe fn raise_string(state: *mut lua_State, text: &[u8]) -> ! {
     // SAFETY: guaranteed by the caller.
     unsafe {
         ffi::luaL_where(state, 1);
@@ -98,22 +98,22 @@ pub(crate) unsafe extern "C-unwind" fn handler(state: *mut lua_State) -> c_int {
         } else if sandbox::is_protected(state, 1) {
             return 1;
         }
-        let mut place: ffi::lua_Debug = std::mem::zeroed();
+        let mut location: ffi::lua_Debug = std::mem::zeroed();
         for level in 1..3 {
-            if ffi::lua_getstack(state, level, &raw mut place) == 0 {
+            if ffi::lua_getstack(state, level, &raw mut location) == 0 {
                 return 1;
             }
-            ffi::lua_getinfo(state, c"Sl".as_ptr(), &raw mut place);
+            ffi::lua_getinfo(state, c"Sl".as_ptr(), &raw mut location);
             // For a C function, report its caller's location instead.
-            if *place.what != b'C' as _ {
+            if *location.what != b'C' as _ {
                 break;
             }
         }
         ffi::lua_pushliteral(state, c"source");
-        ffi::lua_pushstring_(state, place.source);
+        ffi::lua_pushstring_(state, location.source);
         ffi::lua_rawset(state, 1);
         ffi::lua_pushliteral(state, c"line");
-        ffi::lua_pushnumber(state, place.currentline.into());
+        ffi::lua_pushnumber(state, location.currentline.into());
         ffi::lua_rawset(state, 1);
         1
     }
@@ -155,7 +155,7 @@ pub(crate) unsafe fn end(shared: *mut Shared, status: c_int) {
     unsafe {
         let state = (*shared).state;
         let described = status != ffi::LUA_ERRMEM && {
-            ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, (*shared).places.describe);
+            ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, (*shared).refs.describe);
             ffi::lua_insert(state, -2);
             ffi::lua_pcall(state, 1, 0, 0) == ffi::LUA_OK
         };
@@ -163,15 +163,15 @@ pub(crate) unsafe fn end(shared: *mut Shared, status: c_int) {
             ffi::lua_settop(state, 0);
             // Collect garbage now, or nothing else could run.
             ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0);
-            let text = (*shared).in_context("not enough memory", "");
-            (*shared).ending = Ending::Failed { text, counted: false };
+            let text = (*shared).error_message("not enough memory", "");
+            (*shared).outcome = ScriptOutcome::Failed { text, counted: false };
         }
     }
 }
 
 impl Shared {
     /// Builds the client's error message from the raised message and its location.
-    fn in_context(&self, message: &str, place: &str) -> String {
+    fn error_message(&self, message: &str, location: &str) -> String {
         if matches!(self.job, Job::Load(_)) {
             return match message.strip_prefix("ERR ") {
                 Some(text) if self.is_compiling => format!("ERR Error compiling function: {text}"),
@@ -179,10 +179,10 @@ impl Shared {
             };
         }
         let name = String::from_utf8_lossy(&self.name);
-        if place.is_empty() {
+        if location.is_empty() {
             format!("ERR Error running script {name}, {message}")
         } else {
-            format!("{message} script: {name}, on {place}.")
+            format!("{message} script: {name}, on {location}.")
         }
     }
 }
@@ -193,8 +193,8 @@ pub(crate) unsafe extern "C-unwind" fn describe(state: *mut lua_State) -> c_int 
     unsafe {
         let shared = current();
         if ffi::lua_type(state, 1) != ffi::LUA_TTABLE {
-            let text = (*shared).in_context(&text_at(state, 1), "");
-            (*shared).ending = Ending::Failed { text, counted: false };
+            let text = (*shared).error_message(&text_at(state, 1), "");
+            (*shared).outcome = ScriptOutcome::Failed { text, counted: false };
             return 0;
         }
         for field in [c"err", c"source", c"line", c"ignore_error_stats_update"] {
@@ -207,13 +207,13 @@ pub(crate) unsafe extern "C-unwind" fn describe(state: *mut lua_State) -> c_int 
             bytes_at(state, 2).map_or("ERR unknown error".into(), String::from_utf8_lossy);
         let text = match bytes_at(state, 3) {
             Some(source) => {
-                let place = format!("{}:{line}", String::from_utf8_lossy(source));
-                (*shared).in_context(&message, &place)
+                let location = format!("{}:{line}", String::from_utf8_lossy(source));
+                (*shared).error_message(&message, &location)
             }
-            None if matches!((*shared).job, Job::Load(_)) => (*shared).in_context(&message, ""),
+            None if matches!((*shared).job, Job::Load(_)) => (*shared).error_message(&message, ""),
             None => message.into_owned(),
         };
-        (*shared).ending = Ending::Failed { text, counted };
+        (*shared).outcome = ScriptOutcome::Failed { text, counted };
         0
     }
 }
@@ -241,7 +241,7 @@ pub(crate) unsafe fn load(state: *mut lua_State, code: &[u8], name: &CStr) {
         // Lua 5.1 does not keep the name alive while it begins to compile.
         ffi::lua_pushstring_(state, name.as_ptr());
         if code.first() == Some(&0x1b) {
-            complain(state, b"attempt to load a binary chunk");
+            raise_string(state, b"attempt to load a binary chunk");
         }
         let status = ffi::luaL_loadbuffer(state, code.as_ptr().cast(), code.len(), name.as_ptr());
         if status != ffi::LUA_OK {

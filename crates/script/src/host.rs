@@ -7,7 +7,7 @@ use slotward_resp::{Args, Reply};
 /// [`Machine::resume`]: crate::Machine::resume
 pub trait Host {
     /// Runs a command that the script calls and writes its reply, errors included.
-    fn call(&mut self, argv: Args<'_>, reply: &mut Reply) -> Called;
+    fn call(&mut self, argv: Args<'_>, reply: &mut Reply) -> CallOutcome;
 
     /// Called periodically while the script runs.
     fn tick(&mut self) -> Tick;
@@ -22,37 +22,37 @@ pub trait Host {
     fn allows(&mut self, argv: Args<'_>) -> Option<bool>;
 
     /// Sets where subsequent effects are propagated: see [`PropagationTargets`].
-    fn spread(&mut self, to: Spread);
+    fn set_propagation(&mut self, to: PropagationTargets);
 
     /// CPU time in seconds since an arbitrary origin.
-    fn processor_seconds(&mut self) -> f64;
+    fn cpu_seconds(&mut self) -> f64;
 }
 
 /// Destinations of a script's effects (`redis.set_repl`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Spread {
+pub struct PropagationTargets {
     /// The AOF.
-    pub file: bool,
+    pub aof: bool,
     /// The replicas.
     pub replicas: bool,
 }
 
 /// The outcome of a command call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Called {
+pub enum CallOutcome {
     /// The reply was written.
     Replied,
     /// The host must wait first. The script is suspended, and the command is retried on resume.
-    Waits,
+    WouldBlock,
 }
 
 /// The host's decision on a periodic tick.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tick {
     /// Keep running.
-    GoOn,
+    Continue,
     /// Yield to other tasks.
     Pause,
     /// Terminate the script.
-    Die,
+    Kill,
 }

@@ -8,7 +8,7 @@
 
 /// The positions of a command's key arguments. The command name is at index 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum KeyPlaces {
+pub enum KeyPositions {
     /// The command takes and accesses no keys.
     None,
     /// From `first` to `last` (negative: counted from the end), every `step`th.
@@ -23,7 +23,7 @@ pub enum KeyPlaces {
 }
 
 /// Returns a command's key positions; `None` if they depend on its arguments.
-pub type KeysOf<'a> = &'a dyn Fn(&[u8]) -> Option<KeyPlaces>;
+pub type KeysOf<'a> = &'a dyn Fn(&[u8]) -> Option<KeyPositions>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Token<'a> {
@@ -33,14 +33,14 @@ enum Token<'a> {
     Text(&'a [u8]),
     /// A number, or a string with escapes.
     Other,
-    Sign(&'a [u8]),
+    Punct(&'a [u8]),
 }
 
-use Token::{Sign, Text, Word};
+use Token::{Punct, Text, Word};
 
 /// Whether the code provably accesses only declared keys.
-pub(crate) fn keeps_to_keys(code: &[u8], keys_of: KeysOf<'_>) -> bool {
-    Code::read(code).is_some_and(|code| code.keeps_to_keys(keys_of))
+pub(crate) fn uses_only_declared_keys(code: &[u8], keys_of: KeysOf<'_>) -> bool {
+    Code::read(code).is_some_and(|code| code.uses_only_declared_keys(keys_of))
 }
 
 /// Identifiers that give a script indirect access to any global.
@@ -63,8 +63,12 @@ impl<'a> Code<'a> {
         while let Some(token) = next_token(code, &mut at)? {
             tokens.push(token);
         }
-        let mut read =
-            Code { inside: insides(&tokens), tokens, locals: Vec::new(), values: Vec::new() };
+        let mut read = Code {
+            inside: mark_bracketed(&tokens),
+            tokens,
+            locals: Vec::new(),
+            values: Vec::new(),
+        };
         read.find_locals();
         Some(read)
     }
@@ -77,8 +81,8 @@ impl<'a> Code<'a> {
         self.tokens.get(index.checked_sub(1)?).copied()
     }
 
-    fn is_sign(&self, index: usize, sign: &[u8]) -> bool {
-        self.at(index) == Some(Sign(sign))
+    fn is_punct(&self, index: usize, sign: &[u8]) -> bool {
+        self.at(index) == Some(Punct(sign))
     }
 
     fn is_word(&self, index: usize, word: &[u8]) -> bool {
@@ -87,16 +91,16 @@ impl<'a> Code<'a> {
 
     /// Whether the identifier at `index` names a variable, not a field.
     fn is_variable(&self, index: usize) -> bool {
-        !matches!(self.before(index), Some(Sign(b"." | b":")))
+        !matches!(self.before(index), Some(Punct(b"." | b":")))
     }
 
     /// Whether the variable at `index` is only read there. False if uncertain.
     fn is_read(&self, index: usize) -> bool {
         match self.before(index) {
-            Some(Sign(b"(" | b",")) => {
+            Some(Punct(b"(" | b",")) => {
                 self.inside[index] || self.values.contains(&index) || self.follows_keys(index)
             }
-            Some(Sign(sign)) => !matches!(sign, b")" | b"]" | b"}" | b";" | b"..."),
+            Some(Punct(sign)) => !matches!(sign, b")" | b"]" | b"}" | b";" | b"..."),
             Some(Word(word)) => matches!(
                 word,
                 b"and"
@@ -116,13 +120,13 @@ impl<'a> Code<'a> {
     /// Whether `index` is preceded by `=` and one or more `KEYS[n],`.
     fn follows_keys(&self, mut index: usize) -> bool {
         while index >= 5
-            && self.is_sign(index - 1, b",")
-            && self.is_sign(index - 2, b"]")
-            && self.is_sign(index - 4, b"[")
+            && self.is_punct(index - 1, b",")
+            && self.is_punct(index - 2, b"]")
+            && self.is_punct(index - 4, b"[")
             && self.is_word(index - 5, b"KEYS")
         {
             index -= 5;
-            if index > 0 && self.is_sign(index - 1, b"=") {
+            if index > 0 && self.is_punct(index - 1, b"=") {
                 return true;
             }
         }
@@ -134,8 +138,8 @@ impl<'a> Code<'a> {
         let mut depth = 0usize;
         for (index, token) in self.tokens.iter().enumerate().skip(open) {
             match token {
-                Sign(b"(" | b"[" | b"{") => depth += 1,
-                Sign(b")" | b"]" | b"}") => depth = depth.checked_sub(1)?,
+                Punct(b"(" | b"[" | b"{") => depth += 1,
+                Punct(b")" | b"]" | b"}") => depth = depth.checked_sub(1)?,
                 _ => {}
             }
             if depth == 0 {
@@ -153,7 +157,7 @@ impl<'a> Code<'a> {
             }
             // `for _, key in ipairs(KEYS) do`
             if self.is_word(index, b"for")
-                && self.is_sign(index + 2, b",")
+                && self.is_punct(index + 2, b",")
                 && let Some(Word(name)) = self.at(index + 3)
                 && self.is_loop_over_keys(index + 4)
             {
@@ -176,9 +180,9 @@ impl<'a> Code<'a> {
     fn is_loop_over_keys(&self, index: usize) -> bool {
         self.is_word(index, b"in")
             && matches!(self.at(index + 1), Some(Word(b"ipairs" | b"pairs")))
-            && self.is_sign(index + 2, b"(")
+            && self.is_punct(index + 2, b"(")
             && self.is_word(index + 3, b"KEYS")
-            && self.is_sign(index + 4, b")")
+            && self.is_punct(index + 4, b")")
             && self.is_word(index + 5, b"do")
     }
 
@@ -194,12 +198,12 @@ impl<'a> Code<'a> {
         while let Some(Word(name)) = self.at(index) {
             names.push((name, index));
             index += 1;
-            if !self.is_sign(index, b",") {
+            if !self.is_punct(index, b",") {
                 break;
             }
             index += 1;
         }
-        if !self.is_sign(index, b"=") {
+        if !self.is_punct(index, b"=") {
             return;
         }
         index += 1;
@@ -208,32 +212,32 @@ impl<'a> Code<'a> {
             let is_key = self.is_word(index, b"KEYS");
             // A single token, optionally followed by one pair of brackets.
             let end = match self.at(index + 1) {
-                Some(Sign(b"[" | b"(")) => match self.after_closed(index + 1) {
+                Some(Punct(b"[" | b"(")) => match self.after_closed(index + 1) {
                     Some(end) => end,
                     None => return,
                 },
                 _ => index + 1,
             };
-            let goes_on = self.is_sign(end, b",");
+            let has_more = self.is_punct(end, b",");
             let ends = match self.at(end) {
-                None | Some(Sign(b";")) => true,
+                None | Some(Punct(b";")) => true,
                 Some(Word(word)) => !matches!(word, b"and" | b"or"),
                 _ => false,
             };
-            if is_key && self.is_sign(index + 1, b"[") && (goes_on || ends) {
+            if is_key && self.is_punct(index + 1, b"[") && (has_more || ends) {
                 found.push(name);
             }
-            if !goes_on {
+            if !has_more {
                 return;
             }
             index = end + 1;
         }
     }
 
-    fn keeps_to_keys(&self, keys_of: KeysOf<'_>) -> bool {
+    fn uses_only_declared_keys(&self, keys_of: KeysOf<'_>) -> bool {
         (0..self.tokens.len()).all(|index| match self.tokens[index] {
             Word(word) if self.is_variable(index) => match word {
-                b"KEYS" => self.is_read(index) && self.is_harmless(index),
+                b"KEYS" => self.is_read(index) && self.is_read_only_use(index),
                 b"redis" | b"server" => self.is_known_call(index, keys_of),
                 // These receive `KEYS`, so they must not be reassigned.
                 b"unpack" | b"ipairs" | b"pairs" => self.is_read(index) || self.is_call(index),
@@ -245,14 +249,14 @@ impl<'a> Code<'a> {
 
     /// Whether the identifier at `index` starts a function call.
     fn is_call(&self, index: usize) -> bool {
-        self.is_sign(index + 1, b"(")
+        self.is_punct(index + 1, b"(")
             && !matches!(self.before(index), Some(Word(b"function" | b"local")))
     }
 
     /// Whether the use of `KEYS` at `index` leaves the table unmodified.
-    fn is_harmless(&self, index: usize) -> bool {
-        self.is_sign(index + 1, b"[")
-            || self.before(index) == Some(Sign(b"#"))
+    fn is_read_only_use(&self, index: usize) -> bool {
+        self.is_punct(index + 1, b"[")
+            || self.before(index) == Some(Punct(b"#"))
             || self.is_unpacked(index)
             || index >= 3 && self.is_loop_over_keys(index - 3)
     }
@@ -261,12 +265,12 @@ impl<'a> Code<'a> {
         index >= 2
             && self.is_word(index - 2, b"unpack")
             && self.is_variable(index - 2)
-            && self.is_sign(index - 1, b"(")
-            && self.is_sign(index + 1, b")")
+            && self.is_punct(index - 1, b"(")
+            && self.is_punct(index + 1, b")")
     }
 
     fn is_known_call(&self, index: usize, keys_of: KeysOf<'_>) -> bool {
-        if !self.is_sign(index + 1, b".") {
+        if !self.is_punct(index + 1, b".") {
             return false;
         }
         match self.at(index + 2) {
@@ -275,33 +279,34 @@ impl<'a> Code<'a> {
             _ => return false,
         }
         let Some(args) = self.args(index + 3) else { return false };
-        let Some(Text(name)) = args.first().and_then(|(from, to)| self.only(*from, *to)) else {
+        let Some(Text(name)) = args.first().and_then(|(from, to)| self.single_token(*from, *to))
+        else {
             return false;
         };
         match keys_of(name) {
             None => false,
-            Some(KeyPlaces::None) => true,
-            Some(KeyPlaces::Range { first, last, step }) => {
+            Some(KeyPositions::None) => true,
+            Some(KeyPositions::Range { first, last, step }) => {
                 self.are_declared(&args, first, last, step)
             }
         }
     }
 
-    fn only(&self, from: usize, to: usize) -> Option<Token<'a>> {
+    fn single_token(&self, from: usize, to: usize) -> Option<Token<'a>> {
         if to == from + 1 { self.at(from) } else { None }
     }
 
     /// Returns the token range of each argument of the call whose parenthesis is at `open`.
     fn args(&self, open: usize) -> Option<Vec<(usize, usize)>> {
-        if !self.is_sign(open, b"(") {
+        if !self.is_punct(open, b"(") {
             return None;
         }
         let end = self.after_closed(open)? - 1;
         let (mut args, mut from, mut index) = (Vec::new(), open + 1, open + 1);
         while index < end {
             match self.tokens[index] {
-                Sign(b"(" | b"[" | b"{") => index = self.after_closed(index)?,
-                Sign(b",") => {
+                Punct(b"(" | b"[" | b"{") => index = self.after_closed(index)?,
+                Punct(b",") => {
                     args.push((from, index));
                     index += 1;
                     from = index;
@@ -323,27 +328,27 @@ impl<'a> Code<'a> {
         step: usize,
     ) -> bool {
         let (from, to) = args[args.len() - 1];
-        let gives_all =
+        let unpacks_keys =
             to == from + 4 && self.is_word(from + 2, b"KEYS") && self.is_unpacked(from + 2);
         // Any other multi-value expression makes positions relative to the end unknown.
-        let is_one = !matches!(self.at(to - 1), Some(Sign(b")" | b"...")));
+        let is_one = !matches!(self.at(to - 1), Some(Punct(b")" | b"...")));
         let last = match usize::try_from(last) {
             Ok(last) => last,
-            Err(_) if is_one || (gives_all && step == 1) => {
+            Err(_) if is_one || (unpacks_keys && step == 1) => {
                 (args.len() + 1).saturating_sub(last.unsigned_abs() + 1)
             }
             Err(_) => return false,
         };
         (first..=last).step_by(step).take_while(|at| *at < args.len()).all(|at| {
             let (from, to) = args[at];
-            self.is_declared(from, to) || (at == args.len() - 1 && gives_all)
-        }) && (last < args.len() || is_one || gives_all)
+            self.is_declared(from, to) || (at == args.len() - 1 && unpacks_keys)
+        }) && (last < args.len() || is_one || unpacks_keys)
     }
 
     fn is_declared(&self, from: usize, to: usize) -> bool {
         match self.at(from) {
             Some(Word(b"KEYS")) => {
-                self.is_sign(from + 1, b"[") && self.after_closed(from + 1) == Some(to)
+                self.is_punct(from + 1, b"[") && self.after_closed(from + 1) == Some(to)
             }
             Some(Word(name)) => {
                 to == from + 1 && self.locals.iter().any(|(known, _)| *known == name)
@@ -353,12 +358,12 @@ impl<'a> Code<'a> {
     }
 }
 
-fn insides(tokens: &[Token<'_>]) -> Vec<bool> {
+fn mark_bracketed(tokens: &[Token<'_>]) -> Vec<bool> {
     let mut open: Vec<bool> = Vec::new();
     let mut in_head = false;
     let mut inside = Vec::with_capacity(tokens.len());
     for token in tokens {
-        if let Sign(b")" | b"]" | b"}") = token {
+        if let Punct(b")" | b"]" | b"}") = token {
             open.pop();
         }
         inside.push(open.last() == Some(&true));
@@ -370,8 +375,8 @@ fn insides(tokens: &[Token<'_>]) -> Vec<bool> {
                     *last = false;
                 }
             }
-            Sign(b"(") => open.push(!std::mem::take(&mut in_head)),
-            Sign(b"[" | b"{") => open.push(true),
+            Punct(b"(") => open.push(!std::mem::take(&mut in_head)),
+            Punct(b"[" | b"{") => open.push(true),
             _ => {}
         }
     }
@@ -389,7 +394,7 @@ fn next_token<'a>(code: &'a [u8], at: &mut usize) -> Option<Option<Token<'a>>> {
             break;
         }
         *at += 2;
-        if long_text(code, at)?.is_none() {
+        if skip_long_string(code, at)?.is_none() {
             let rest = &code[*at..];
             *at += rest.iter().position(|byte| matches!(byte, b'\n' | b'\r')).unwrap_or(rest.len());
         }
@@ -422,25 +427,25 @@ fn next_token<'a>(code: &'a [u8], at: &mut usize) -> Option<Option<Token<'a>>> {
             let text = &code[start + 1..end];
             if text.contains(&b'\\') { Token::Other } else { Text(text) }
         }
-        b'[' => match long_text(code, at)? {
+        b'[' => match skip_long_string(code, at)? {
             Some(()) => Token::Other,
             None => {
                 *at += 1;
-                Sign(&code[start..*at])
+                Punct(&code[start..*at])
             }
         },
         _ => {
             const LONG: [&[u8]; 7] = [b"...", b"..", b"==", b"~=", b"<=", b">=", b"::"];
             let sign = LONG.iter().find(|sign| code[start..].starts_with(sign));
             *at += sign.map_or(1, |sign| sign.len());
-            Sign(&code[start..*at])
+            Punct(&code[start..*at])
         }
     }))
 }
 
 /// Skips a long string (`[[…]]` or `[==[…]==]`), if one starts here.
 #[allow(clippy::option_option)]
-fn long_text(code: &[u8], at: &mut usize) -> Option<Option<()>> {
+fn skip_long_string(code: &[u8], at: &mut usize) -> Option<Option<()>> {
     let rest = &code[*at..];
     let level = rest.iter().skip(1).take_while(|byte| **byte == b'=').count();
     if rest.first() != Some(&b'[') || rest.get(level + 1) != Some(&b'[') {
@@ -456,20 +461,20 @@ fn long_text(code: &[u8], at: &mut usize) -> Option<Option<()>> {
 mod tests {
     use super::*;
 
-    fn places(name: &[u8]) -> Option<KeyPlaces> {
-        let range = |first, last, step| Some(KeyPlaces::Range { first, last, step });
+    fn key_positions(name: &[u8]) -> Option<KeyPositions> {
+        let range = |first, last, step| Some(KeyPositions::Range { first, last, step });
         match name.to_ascii_lowercase().as_slice() {
             b"get" | b"set" | b"hget" | b"expire" | b"incrby" | b"zadd" => range(1, 1, 1),
             b"del" | b"mget" => range(1, -1, 1),
             b"mset" => range(1, -1, 2),
             b"blpop" => range(1, -2, 1),
-            b"time" => Some(KeyPlaces::None),
+            b"time" => Some(KeyPositions::None),
             _ => None,
         }
     }
 
     #[test]
-    fn only_what_is_sure_is_said_to_keep_to_its_keys() {
+    fn declared_key_analysis_is_conservative() {
         for (want, why, code) in [
             (true, "the shortest", "return redis.call('GET', KEYS[1])"),
             (false, "a CR ends a comment", "--\rreturn redis.call('GET', 'other')"),
@@ -560,7 +565,11 @@ mod tests {
             ),
             (false, "no code", "return 'x"),
         ] {
-            assert_eq!(keeps_to_keys(code.as_bytes(), &places), want, "{why}: {code}");
+            assert_eq!(
+                uses_only_declared_keys(code.as_bytes(), &key_positions),
+                want,
+                "{why}: {code}"
+            );
         }
     }
 }

@@ -21,10 +21,10 @@ mod sandbox;
 mod tests;
 mod text;
 
-pub use host::{Called, Host, Spread, Tick};
-pub use keys::{KeyPlaces, KeysOf};
+pub use host::{CallOutcome, Host, PropagationTargets, Tick};
+pub use keys::{KeyPositions, KeysOf};
 #[doc(hidden)]
 pub use libraries::{SharedSettings, tables as library_tables};
 pub use library::{LoadedFunction, library_name};
-pub use machine::{Ending, Machine, Step};
+pub use machine::{Machine, ScriptOutcome, Step};
 pub use text::{Script, ScriptFlags, Sha};

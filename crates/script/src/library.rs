@@ -37,15 +37,15 @@ pub struct LoadedFunction {
 
 /// The functions of a library in an interpreter.
 #[derive(Debug)]
-pub(crate) struct Loaded {
+pub(crate) struct LoadedLibrary {
     /// Sorted by name.
     functions: Vec<LoadedFunction>,
 }
 
-impl Loaded {
-    pub(crate) fn new(mut functions: Vec<LoadedFunction>) -> Loaded {
+impl LoadedLibrary {
+    pub(crate) fn new(mut functions: Vec<LoadedFunction>) -> LoadedLibrary {
         functions.sort_unstable_by(|a, b| a.name.cmp(&b.name));
-        Loaded { functions }
+        LoadedLibrary { functions }
     }
 
     pub(crate) fn all(&self) -> &[LoadedFunction] {
@@ -111,7 +111,7 @@ pub(crate) unsafe fn push_globals(state: *mut lua_State) {
         ffi::lua_createtable(state, 0, 10);
         sandbox::set_function(state, c"register_function", register);
         api::add_log(state);
-        sandbox::refuse_unknown(state);
+        sandbox::raise_on_missing_key(state);
         sandbox::protect(state);
         ffi::lua_pushvalue(state, -1);
         ffi::lua_setfield(state, -3, c"server".as_ptr());
@@ -128,7 +128,7 @@ pub(crate) unsafe extern "C-unwind" fn load(state: *mut lua_State) -> c_int {
         (*shared).is_compiling = true;
         failure::load(state, &*code, c"@user_function");
         (*shared).is_compiling = false;
-        sandbox::begin_load(state, (*shared).places);
+        sandbox::begin_load(state, (*shared).refs);
         ffi::lua_call(state, 0, 0);
         0
     }
@@ -136,7 +136,7 @@ pub(crate) unsafe extern "C-unwind" fn load(state: *mut lua_State) -> c_int {
 
 /// The parsed arguments of `redis.register_function`. The strings live on the Lua stack.
 #[derive(Clone, Copy)]
-struct Given {
+struct Registration {
     name: Option<*const [u8]>,
     description: Option<*const [u8]>,
     flags: ScriptFlags,
@@ -154,16 +154,16 @@ unsafe extern "C-unwind" fn register(state: *mut lua_State) -> c_int {
                 b"redis.register_function can only be called on FUNCTION LOAD command",
             );
         }
-        let given = match ffi::lua_gettop(state) {
+        let registration = match ffi::lua_gettop(state) {
             1 => named(state),
             2 => positional(state),
             _ => Err("wrong number of arguments to redis.register_function"),
         };
-        let given = match given {
-            Ok(given) => given,
+        let registration = match registration {
+            Ok(registration) => registration,
             Err(text) => failure::raise(state, text.as_bytes()),
         };
-        let name = &*given.name.expect("the name was checked");
+        let name = &*registration.name.expect("the name was checked");
         if !is_name(name) {
             failure::raise(state, BAD_NAME.as_bytes());
         }
@@ -174,8 +174,8 @@ unsafe extern "C-unwind" fn register(state: *mut lua_State) -> c_int {
         let function = ffi::luaL_ref(state, ffi::LUA_REGISTRYINDEX);
         let function = LoadedFunction {
             name: name.to_vec(),
-            description: given.description.map(|text| (*text).to_vec()),
-            flags: given.flags,
+            description: registration.description.map(|text| (*text).to_vec()),
+            flags: registration.flags,
             function,
         };
         (*shared).loading.as_mut().expect("a library is loading").push(function);
@@ -193,7 +193,7 @@ unsafe fn text(state: *mut lua_State, index: c_int) -> Option<*const [u8]> {
     }
 }
 
-unsafe fn positional(state: *mut lua_State) -> Result<Given, &'static str> {
+unsafe fn positional(state: *mut lua_State) -> Result<Registration, &'static str> {
     // SAFETY: as for `register`.
     unsafe {
         let name = text(state, 1);
@@ -203,22 +203,26 @@ unsafe fn positional(state: *mut lua_State) -> Result<Given, &'static str> {
         if ffi::lua_type(state, 2) != ffi::LUA_TFUNCTION {
             return Err("second argument to redis.register_function must be a function");
         }
-        Ok(Given { name, description: None, flags: ScriptFlags::NONE, has_function: true })
+        Ok(Registration { name, description: None, flags: ScriptFlags::NONE, has_function: true })
     }
 }
 
 /// The accepted named arguments.
-const NAMED: [&[u8]; 4] = [b"function_name", b"description", b"callback", b"flags"];
+const NAMED_ARGS: [&[u8]; 4] = [b"function_name", b"description", b"callback", b"flags"];
 
 /// Leaves the function on top of the stack.
-unsafe fn named(state: *mut lua_State) -> Result<Given, &'static str> {
+unsafe fn named(state: *mut lua_State) -> Result<Registration, &'static str> {
     // SAFETY: as for `register`.
     unsafe {
         if ffi::lua_type(state, 1) != ffi::LUA_TTABLE {
             return Err(NOT_A_TABLE);
         }
-        let mut given =
-            Given { name: None, description: None, flags: ScriptFlags::NONE, has_function: false };
+        let mut registration = Registration {
+            name: None,
+            description: None,
+            flags: ScriptFlags::NONE,
+            has_function: false,
+        };
         // Stack slots for the strings, which may be converted numbers, and for the function.
         ffi::lua_settop(state, 4);
         ffi::lua_pushnil(state);
@@ -227,18 +231,18 @@ unsafe fn named(state: *mut lua_State) -> Result<Given, &'static str> {
                 return Err("named argument key given to redis.register_function is not a string");
             }
             let key = text(state, -2).expect("it is a string");
-            match NAMED.iter().position(|name| (*key).eq_ignore_ascii_case(name)) {
+            match NAMED_ARGS.iter().position(|name| (*key).eq_ignore_ascii_case(name)) {
                 Some(0) => {
-                    given.name = text(state, -1);
+                    registration.name = text(state, -1);
                     ffi::lua_replace(state, 2);
-                    if given.name.is_none() {
+                    if registration.name.is_none() {
                         return Err(BAD_FUNCTION_NAME);
                     }
                 }
                 Some(1) => {
-                    given.description = text(state, -1);
+                    registration.description = text(state, -1);
                     ffi::lua_replace(state, 3);
-                    if given.description.is_none() {
+                    if registration.description.is_none() {
                         return Err(BAD_DESCRIPTION);
                     }
                 }
@@ -247,26 +251,26 @@ unsafe fn named(state: *mut lua_State) -> Result<Given, &'static str> {
                         return Err(BAD_CALLBACK);
                     }
                     ffi::lua_replace(state, 4);
-                    given.has_function = true;
+                    registration.has_function = true;
                 }
                 Some(3) => {
                     if ffi::lua_type(state, -1) != ffi::LUA_TTABLE {
                         return Err(BAD_FLAGS);
                     }
-                    given.flags = flags(state).ok_or("unknown flag given")?;
+                    registration.flags = flags(state).ok_or("unknown flag given")?;
                     ffi::lua_pop(state, 1);
                 }
                 _ => return Err("unknown argument given to redis.register_function"),
             }
         }
-        if given.name.is_none() {
+        if registration.name.is_none() {
             return Err("redis.register_function must get a function name argument");
         }
-        if !given.has_function {
+        if !registration.has_function {
             return Err("redis.register_function must get a callback argument");
         }
         ffi::lua_settop(state, 4);
-        Ok(given)
+        Ok(registration)
     }
 }
 

@@ -23,9 +23,9 @@ use mlua::{Lua, LuaOptions, StdLib};
 use slotward_resp::{Args, OwnedArgs, Protocol, Reply, Span};
 
 use crate::debugger::{self, Debugger};
-use crate::host::{Called, Host, Tick};
+use crate::host::{CallOutcome, Host, Tick};
 use crate::libraries::SharedSettings;
-use crate::library::{Loaded, LoadedFunction};
+use crate::library::{LoadedFunction, LoadedLibrary};
 use crate::text::{Script, Sha};
 use crate::{failure, result, sandbox};
 
@@ -33,29 +33,29 @@ use crate::{failure, result, sandbox};
 /// per coroutine, each using up to 9 KiB.
 const STACK_BYTES: usize = 8 << 20;
 /// Free stack required to nest deeper: the maximum for one Lua coroutine, plus one command.
-const STACK_BYTES_LEFT: usize = 3 << 20;
+const STACK_HEADROOM_BYTES: usize = 3 << 20;
 /// Instructions between clock checks: tens of microseconds.
 const INSTRUCTIONS_PER_TICK: c_int = 4000;
 /// Minimum number of newly compiled scripts between sweeps for removed ones.
 const SWEEP_EVERY: usize = 256;
 /// Memory usage above which a full garbage collection follows a script.
-const TIDY_ABOVE: usize = 4 << 20;
+const GC_THRESHOLD_BYTES: usize = 4 << 20;
 /// Buffers that grew beyond this size are not reused for the next script.
-const BUFFER_KEPT: usize = 64 << 10;
+const RETAINED_BUFFER_BYTES_MAX: usize = 64 << 10;
 
 type HostPointer = *mut (dyn Host + 'static);
 type GuardPointer = *const (dyn Fn() -> bool + 'static);
 
-enum Order {
+enum Control {
     /// Resume under this supervisor.
-    Go(Attendant),
+    Resume(Supervisor),
     /// Shut down the interpreter.
     Quit,
 }
 
 /// The supervisor of a running script.
 #[derive(Clone, Copy)]
-enum Attendant {
+enum Supervisor {
     /// The script's host.
     Host(HostPointer),
     /// A callback that only decides whether the script may continue.
@@ -70,14 +70,14 @@ pub enum Step {
     /// Suspended after using up its time slice.
     Paused,
     /// Suspended until the host can proceed.
-    Waits,
+    Blocked,
     /// Stopped in the debugger, awaiting a client command: see [`Machine::debug`].
     Stopped,
 }
 
 /// The outcome of a script.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Ending {
+pub enum ScriptOutcome {
     /// The reply was written.
     Replied,
     /// The script failed.
@@ -107,26 +107,26 @@ pub(crate) enum Job {
 /// State shared with the callbacks that Lua invokes.
 pub(crate) struct Shared {
     pub(crate) state: *mut lua_State,
-    attendant: Option<Attendant>,
-    yielder: *const Yielder<Order, Step>,
+    supervisor: Option<Supervisor>,
+    yielder: *const Yielder<Control, Step>,
     pub(crate) job: Job,
     /// A command's arguments, or scratch space for building a string.
     pub(crate) text: Vec<u8>,
     pub(crate) spans: Vec<Span>,
     /// A command's reply.
-    pub(crate) answer: Reply,
+    pub(crate) command_reply: Reply,
     /// The script or function name for error messages.
     pub(crate) name: Vec<u8>,
     pub(crate) is_compiling: bool,
     /// A script has changed a function's environment with `setfenv`, possibly its own.
-    pub(crate) has_other_globals: bool,
-    pub(crate) is_dying: bool,
-    pub(crate) ending: Ending,
+    pub(crate) has_called_setfenv: bool,
+    pub(crate) is_killed: bool,
+    pub(crate) outcome: ScriptOutcome,
     /// Functions that a library has registered so far.
     pub(crate) loading: Option<Vec<LoadedFunction>>,
     /// The state of `math.random`.
     pub(crate) random: u64,
-    pub(crate) places: sandbox::Places,
+    pub(crate) refs: sandbox::RegistryRefs,
     pub(crate) debugger: Option<Box<Debugger>>,
 }
 
@@ -150,7 +150,7 @@ pub(crate) fn current() -> *mut Shared {
 #[inline(never)]
 pub(crate) fn has_stack() -> bool {
     let here = 0u8;
-    (&raw const here as usize).saturating_sub(STACK_END.get()) > STACK_BYTES_LEFT
+    (&raw const here as usize).saturating_sub(STACK_END.get()) > STACK_HEADROOM_BYTES
 }
 
 impl Shared {
@@ -163,9 +163,9 @@ impl Shared {
         loop {
             // SAFETY: the host is valid until the script is suspended or finishes.
             unsafe {
-                match (*shared).attendant {
-                    Some(Attendant::Host(host)) => return &mut *host,
-                    _ => Shared::stand_still(shared, Step::Waits),
+                match (*shared).supervisor {
+                    Some(Supervisor::Host(host)) => return &mut *host,
+                    _ => Shared::suspend(shared, Step::Blocked),
                 }
             }
         }
@@ -181,14 +181,14 @@ impl Shared {
             // SAFETY: the pointer is to the interpreter that runs, and nothing else uses it now.
             let called = unsafe {
                 let host = Shared::host(shared);
-                let Shared { text, spans, answer, .. } = &mut *shared;
-                answer.truncate(0);
-                host.call(Args::new(text, spans), answer)
+                let Shared { text, spans, command_reply, .. } = &mut *shared;
+                command_reply.truncate(0);
+                host.call(Args::new(text, spans), command_reply)
             };
             match called {
-                Called::Replied => return,
+                CallOutcome::Replied => return,
                 // SAFETY: no reference to `Shared` is live.
-                Called::Waits => unsafe { Shared::stand_still(shared, Step::Waits) },
+                CallOutcome::WouldBlock => unsafe { Shared::suspend(shared, Step::Blocked) },
             }
         }
     }
@@ -200,18 +200,20 @@ impl Shared {
     pub(crate) unsafe fn tick(shared: *mut Shared) -> bool {
         loop {
             // SAFETY: see above.
-            let tick = match unsafe { (*shared).attendant } {
+            let tick = match unsafe { (*shared).supervisor } {
                 // SAFETY: as for a host.
-                Some(Attendant::Guard(may_go_on)) if unsafe { (*may_go_on)() } => Tick::GoOn,
-                Some(Attendant::Guard(_)) => Tick::Pause,
+                Some(Supervisor::Guard(may_continue)) if unsafe { (*may_continue)() } => {
+                    Tick::Continue
+                }
+                Some(Supervisor::Guard(_)) => Tick::Pause,
                 // SAFETY: see above.
                 _ => unsafe { Shared::host(shared).tick() },
             };
             match tick {
-                Tick::GoOn => return false,
-                Tick::Die => return true,
+                Tick::Continue => return false,
+                Tick::Kill => return true,
                 // SAFETY: no reference to `Shared` is live.
-                Tick::Pause => unsafe { Shared::stand_still(shared, Step::Paused) },
+                Tick::Pause => unsafe { Shared::suspend(shared, Step::Paused) },
             }
         }
     }
@@ -220,13 +222,13 @@ impl Shared {
     ///
     /// # Safety
     /// As for [`Shared::host`].
-    pub(crate) unsafe fn stand_still(shared: *mut Shared, step: Step) {
+    pub(crate) unsafe fn suspend(shared: *mut Shared, step: Step) {
         // SAFETY: the yielder lives at the bottom of the stack that we are on.
         unsafe {
-            (*shared).attendant = None;
+            (*shared).supervisor = None;
             match (*(*shared).yielder).suspend(step) {
-                Order::Go(attendant) => (*shared).attendant = Some(attendant),
-                Order::Quit => unreachable!("a suspended script never receives Quit"),
+                Control::Resume(supervisor) => (*shared).supervisor = Some(supervisor),
+                Control::Quit => unreachable!("a suspended script never receives Quit"),
             }
         }
     }
@@ -234,15 +236,15 @@ impl Shared {
 
 /// An interpreter.
 pub struct Machine {
-    coroutine: ManuallyDrop<Coroutine<Order, Step, ()>>,
+    coroutine: ManuallyDrop<Coroutine<Control, Step, ()>>,
     shared: *mut Shared,
     lua: ManuallyDrop<Lua>,
     scripts: HashMap<Sha, (Arc<Script>, c_int), foldhash::fast::FixedState>,
     sweep_at: usize,
     /// Loaded functions by library ID.
-    libraries: HashMap<u64, Loaded, foldhash::fast::FixedState>,
+    libraries: HashMap<u64, LoadedLibrary, foldhash::fast::FixedState>,
     /// Memory usage above which garbage is collected after a script.
-    tidy_above: usize,
+    gc_threshold: usize,
     /// The `cjson` settings, which must not leak between scripts.
     settings: SharedSettings,
     stack_end: usize,
@@ -261,43 +263,43 @@ impl Machine {
     pub fn new(memory_bytes_max: usize, seed: u64) -> mlua::Result<Machine> {
         let options = LuaOptions::new().catch_rust_panics(true);
         let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, options)?;
-        let (state, places) = sandbox::build(&lua)?;
+        let (state, refs) = sandbox::build(&lua)?;
         let settings = SharedSettings::of(&lua)?;
         lua.set_memory_limit(memory_bytes_max)?;
         let shared = Box::into_raw(Box::new(Shared {
             state,
-            attendant: None,
+            supervisor: None,
             yielder: std::ptr::null(),
             job: Job::Nothing,
             text: Vec::new(),
             spans: Vec::new(),
-            answer: Reply::new(Vec::new(), Protocol::Resp2),
+            command_reply: Reply::new(Vec::new(), Protocol::Resp2),
             name: Vec::new(),
             is_compiling: false,
-            has_other_globals: false,
-            is_dying: false,
-            ending: Ending::Replied,
+            has_called_setfenv: false,
+            is_killed: false,
+            outcome: ScriptOutcome::Replied,
             loading: None,
             random: seed,
-            places,
+            refs,
             debugger: None,
         }));
         // SAFETY: the state is new and nothing runs in it.
-        unsafe { watch(state, INSTRUCTIONS_PER_TICK) };
+        unsafe { set_count_hook(state, INSTRUCTIONS_PER_TICK) };
         let stack = DefaultStack::new(STACK_BYTES).map_err(mlua::Error::external)?;
         let stack_end = stack.limit().get();
-        let coroutine = Coroutine::with_stack(stack, move |yielder, order| {
+        let coroutine = Coroutine::with_stack(stack, move |yielder, command| {
             // SAFETY: `Shared` lives until the coroutine has ended.
             unsafe { (*shared).yielder = yielder };
-            let mut order = order;
-            while let Order::Go(attendant) = order {
+            let mut command = command;
+            while let Control::Resume(supervisor) = command {
                 // SAFETY: as above; the supervisor is valid until the next suspension.
                 unsafe {
-                    (*shared).attendant = Some(attendant);
+                    (*shared).supervisor = Some(supervisor);
                     execute(shared);
-                    (*shared).attendant = None;
+                    (*shared).supervisor = None;
                 }
-                order = yielder.suspend(Step::Done);
+                command = yielder.suspend(Step::Done);
             }
         });
         Ok(Machine {
@@ -307,7 +309,7 @@ impl Machine {
             scripts: HashMap::default(),
             sweep_at: SWEEP_EVERY,
             libraries: HashMap::default(),
-            tidy_above: TIDY_ABOVE,
+            gc_threshold: GC_THRESHOLD_BYTES,
             settings,
             stack_end,
             is_busy: false,
@@ -317,7 +319,7 @@ impl Machine {
     /// Returns the script with this digest, if it was compiled here and has not been removed since.
     #[inline]
     pub fn compiled(&self, sha: &Sha) -> Option<&Arc<Script>> {
-        self.scripts.get(sha).map(|(script, _)| script).filter(|script| !script.is_gone())
+        self.scripts.get(sha).map(|(script, _)| script).filter(|script| !script.is_removed())
     }
 
     /// Compiles a script unless it is already compiled.
@@ -344,9 +346,9 @@ impl Machine {
         // SAFETY: the caller guarantees that no script is running; the call is protected.
         unsafe {
             let state = (*self.shared).state;
-            let places = (*self.shared).places;
+            let refs = (*self.shared).refs;
             ffi::lua_settop(state, 0);
-            ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, places.compile);
+            ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, refs.compile);
             ffi::lua_pushlightuserdata(state, (&raw const code).cast_mut().cast());
             ffi::lua_pushlightuserdata(state, name.as_ptr().cast_mut().cast());
             let status = ffi::lua_pcall(state, 2, 1, 0);
@@ -360,7 +362,7 @@ impl Machine {
     }
 
     /// Releases removed scripts and runs a full garbage collection.
-    pub fn tidy(&mut self) {
+    pub fn collect_garbage(&mut self) {
         self.sweep();
         // SAFETY: nothing runs in the state.
         unsafe { ffi::lua_gc(self.state(), ffi::LUA_GCCOLLECT, 0) };
@@ -371,30 +373,30 @@ impl Machine {
         assert!(!self.is_busy, "an interpreter is trimmed between scripts");
         // SAFETY: access to `Shared` is exclusive while no script runs.
         let shared = unsafe { &mut *self.shared };
-        if shared.answer.buffer_mut().capacity() > BUFFER_KEPT {
-            shared.answer = Reply::new(Vec::new(), Protocol::Resp2);
+        if shared.command_reply.buffer_mut().capacity() > RETAINED_BUFFER_BYTES_MAX {
+            shared.command_reply = Reply::new(Vec::new(), Protocol::Resp2);
         }
-        if shared.text.capacity() > BUFFER_KEPT {
+        if shared.text.capacity() > RETAINED_BUFFER_BYTES_MAX {
             shared.text = Vec::new();
         }
-        if shared.spans.capacity() > BUFFER_KEPT / size_of::<Span>() {
+        if shared.spans.capacity() > RETAINED_BUFFER_BYTES_MAX / size_of::<Span>() {
             shared.spans = Vec::new();
         }
-        if self.memory_used() > self.tidy_above {
-            self.tidy();
+        if self.memory_used() > self.gc_threshold {
+            self.collect_garbage();
             // The remainder is live; raise the threshold to avoid rescanning it after every script.
-            self.tidy_above = TIDY_ABOVE.max(self.memory_used() * 2);
+            self.gc_threshold = GC_THRESHOLD_BYTES.max(self.memory_used() * 2);
         }
     }
 
     fn sweep(&mut self) {
         let state = self.state();
         self.scripts.retain(|_, (script, function)| {
-            if script.is_gone() {
+            if script.is_removed() {
                 // SAFETY: the reference is ours, and is not used again.
                 unsafe { ffi::luaL_unref(state, ffi::LUA_REGISTRYINDEX, *function) };
             }
-            !script.is_gone()
+            !script.is_removed()
         });
         // Keeps the amortized sweep cost per new script constant.
         self.sweep_at = self.scripts.len() + SWEEP_EVERY.max(self.scripts.len() / 4);
@@ -418,7 +420,7 @@ impl Machine {
     pub fn run(&mut self, sha: &Sha, keys: Args<'_>, args: Args<'_>, host: &mut dyn Host) -> Step {
         let (_, function) = self.scripts.get(sha).expect("the script is compiled");
         let function = *function;
-        let (keys, args) = (forever(keys), forever(args));
+        let (keys, args) = (extend_lifetime(keys), extend_lifetime(args));
         let job = Job::Call { function, by_arguments: false, keys, args };
         self.begin(job, sha.as_bytes(), host)
     }
@@ -437,7 +439,7 @@ impl Machine {
     ) -> Step {
         let loaded = self.libraries.get(&library).expect("the library is loaded");
         let function = loaded.function(name).expect("the library has the function");
-        let (keys, args) = (forever(keys), forever(args));
+        let (keys, args) = (extend_lifetime(keys), extend_lifetime(args));
         self.begin(Job::Call { function, by_arguments: true, keys, args }, name, host)
     }
 
@@ -471,8 +473,8 @@ impl Machine {
     }
 
     /// Stores loaded functions under their library ID.
-    pub fn keep_library(&mut self, id: u64, functions: Vec<LoadedFunction>) {
-        self.libraries.insert(id, Loaded::new(functions));
+    pub fn insert_library(&mut self, id: u64, functions: Vec<LoadedFunction>) {
+        self.libraries.insert(id, LoadedLibrary::new(functions));
     }
 
     /// The number of libraries currently loaded.
@@ -503,8 +505,8 @@ impl Machine {
             shared.job = job;
             shared.name.clear();
             shared.name.extend_from_slice(name);
-            shared.ending = Ending::Replied;
-            shared.answer.set_protocol(Protocol::Resp2);
+            shared.outcome = ScriptOutcome::Replied;
+            shared.command_reply.set_protocol(Protocol::Resp2);
         }
         self.is_busy = true;
         self.resume(host)
@@ -518,7 +520,7 @@ impl Machine {
         // SAFETY: the pointer is not used after the coroutine suspends, which happens before this
         // function returns: see `Shared::suspend` and the coroutine's body.
         let host: HostPointer = unsafe { std::mem::transmute(std::ptr::from_mut(host)) };
-        self.go(Attendant::Host(host))
+        self.resume_with(Supervisor::Host(host))
     }
 
     /// Resumes the suspended script without a host, until it needs one or `may_continue` returns
@@ -526,16 +528,16 @@ impl Machine {
     ///
     /// # Panics
     /// If no script is suspended.
-    pub fn resume_alone(&mut self, may_go_on: &dyn Fn() -> bool) -> Step {
+    pub fn resume_detached(&mut self, may_continue: &dyn Fn() -> bool) -> Step {
         // SAFETY: as for a host.
-        let guard: GuardPointer = unsafe { std::mem::transmute(std::ptr::from_ref(may_go_on)) };
-        self.go(Attendant::Guard(guard))
+        let guard: GuardPointer = unsafe { std::mem::transmute(std::ptr::from_ref(may_continue)) };
+        self.resume_with(Supervisor::Guard(guard))
     }
 
-    fn go(&mut self, attendant: Attendant) -> Step {
+    fn resume_with(&mut self, supervisor: Supervisor) -> Step {
         assert!(self.is_busy, "no script is suspended");
         let outer = (CURRENT.replace(self.shared), STACK_END.replace(self.stack_end));
-        let result = self.coroutine.resume(Order::Go(attendant));
+        let result = self.coroutine.resume(Control::Resume(supervisor));
         CURRENT.set(outer.0);
         STACK_END.set(outer.1);
         let CoroutineResult::Yield(step) = result else {
@@ -543,7 +545,7 @@ impl Machine {
         };
         self.is_busy = step != Step::Done;
         if !self.is_busy {
-            self.settings.forget();
+            self.settings.reset();
         }
         step
     }
@@ -565,7 +567,7 @@ impl Machine {
             ffi::lua_pushvalue(scripts, ffi::LUA_GLOBALSINDEX);
             ffi::lua_xmove(scripts, thread, 1);
             ffi::lua_replace(thread, ffi::LUA_GLOBALSINDEX);
-            watch(thread, INSTRUCTIONS_PER_TICK);
+            set_count_hook(thread, INSTRUCTIONS_PER_TICK);
             let mask = ffi::LUA_MASKCOUNT | ffi::LUA_MASKLINE;
             ffi::lua_sethook(scripts, Some(on_event), mask, INSTRUCTIONS_PER_TICK);
             (*self.shared).debugger = Some(Box::new(Debugger::new(code, thread)));
@@ -597,8 +599,8 @@ impl Machine {
     ///
     /// # Panics
     /// If no debugger is attached.
-    pub fn say(&mut self, order: Option<OwnedArgs>) {
-        self.debugger().say(order);
+    pub fn set_debug_command(&mut self, command: Option<OwnedArgs>) {
+        self.debugger().set_command(command);
     }
 
     /// Stops a debugged script that has run too long.
@@ -610,10 +612,10 @@ impl Machine {
     }
 
     /// Takes the outcome of the last script.
-    pub fn ending(&mut self) -> Ending {
+    pub fn take_outcome(&mut self) -> ScriptOutcome {
         assert!(!self.is_busy, "the script is still running");
         // SAFETY: access to `Shared` is exclusive while no script runs.
-        unsafe { std::mem::replace(&mut (*self.shared).ending, Ending::Replied) }
+        unsafe { std::mem::replace(&mut (*self.shared).outcome, ScriptOutcome::Replied) }
     }
 
     /// The interpreter's memory usage in bytes.
@@ -624,7 +626,7 @@ impl Machine {
 
 /// Extends the arguments' lifetime for script startup. The script copies them before it can be
 /// suspended.
-fn forever(args: Args<'_>) -> Args<'static> {
+fn extend_lifetime(args: Args<'_>) -> Args<'static> {
     // SAFETY: see above, and `entry`, which alone uses them.
     unsafe { std::mem::transmute(args) }
 }
@@ -637,7 +639,7 @@ impl Drop for Machine {
             unsafe { self.coroutine.force_reset() };
             return;
         }
-        let _ended = self.coroutine.resume(Order::Quit);
+        let _ended = self.coroutine.resume(Control::Quit);
         // SAFETY: each is dropped once, and not used after.
         unsafe {
             ManuallyDrop::drop(&mut self.coroutine);
@@ -651,10 +653,10 @@ impl Drop for Machine {
 unsafe fn execute(shared: *mut Shared) {
     // SAFETY: the caller's pointer is valid, and every call that may fail is protected.
     unsafe {
-        let (state, places) = ((*shared).state, (*shared).places);
+        let (state, refs) = ((*shared).state, (*shared).refs);
         ffi::lua_settop(state, 0);
-        ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, places.handler);
-        let entry = if matches!((*shared).job, Job::Load(_)) { places.load } else { places.entry };
+        ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, refs.handler);
+        let entry = if matches!((*shared).job, Job::Load(_)) { refs.load } else { refs.entry };
         ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, entry);
         let status = ffi::lua_pcall(state, 0, 0, 1);
         if status != ffi::LUA_OK {
@@ -663,17 +665,17 @@ unsafe fn execute(shared: *mut Shared) {
         ffi::lua_settop(state, 0);
         (*shared).job = Job::Nothing;
         (*shared).is_compiling = false;
-        if std::mem::take(&mut (*shared).is_dying) {
-            watch(state, INSTRUCTIONS_PER_TICK);
+        if std::mem::take(&mut (*shared).is_killed) {
+            set_count_hook(state, INSTRUCTIONS_PER_TICK);
         }
-        if places.load == entry {
-            sandbox::end_load(state, places);
+        if refs.load == entry {
+            sandbox::end_load(state, refs);
         }
     }
 }
 
 /// Installs the hook that checks the clock every `instructions` instructions.
-unsafe fn watch(state: *mut lua_State, instructions: c_int) {
+unsafe fn set_count_hook(state: *mut lua_State, instructions: c_int) {
     // SAFETY: the caller's state is alive.
     unsafe { ffi::lua_sethook(state, Some(on_event), ffi::LUA_MASKCOUNT, instructions) };
 }
@@ -683,14 +685,14 @@ unsafe extern "C-unwind" fn on_event(state: *mut lua_State, event: *mut ffi::lua
     // SAFETY: Lua calls this while a script runs; nothing is owned here when the error is raised.
     unsafe {
         let is_new_line = (*event).event == ffi::LUA_HOOKLINE;
-        if is_new_line || (!(*shared).is_dying && !Shared::tick(shared)) {
-            return debugger::look(state, shared, is_new_line);
+        if is_new_line || (!(*shared).is_killed && !Shared::tick(shared)) {
+            return debugger::on_hook(state, shared, is_new_line);
         }
         // Hook every instruction from now on, so the script is killed even if it catches the error.
         // Each coroutine has its own hook.
-        (*shared).is_dying = true;
-        watch(state, 1);
-        watch((*shared).state, 1);
+        (*shared).is_killed = true;
+        set_count_hook(state, 1);
+        set_count_hook((*shared).state, 1);
         failure::raise(state, b"Script killed by user with SCRIPT KILL...")
     }
 }
@@ -705,7 +707,7 @@ pub(crate) unsafe extern "C-unwind" fn entry(state: *mut lua_State) -> c_int {
             return 0;
         };
         ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, function);
-        if (*shared).has_other_globals && !by_arguments {
+        if (*shared).has_called_setfenv && !by_arguments {
             ffi::lua_pushvalue(state, ffi::LUA_GLOBALSINDEX);
             ffi::lua_setfenv(state, -2);
         }

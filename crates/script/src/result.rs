@@ -10,7 +10,7 @@ use mlua::ffi::{self, lua_State};
 use slotward_resp::{Protocol, Reply};
 
 use crate::failure;
-use crate::machine::{Ending, Shared, has_stack};
+use crate::machine::{ScriptOutcome, Shared, has_stack};
 
 /// The upvalues of `entry`, `redis.call` and `redis.pcall`, from the second on.
 pub(crate) const NAMES: [&CStr; 12] = [
@@ -121,7 +121,7 @@ unsafe fn push_collection(state: *mut lua_State, reply: &[u8], at: &mut usize, k
             return ffi::lua_pushboolean(state, 0);
         }
         if ffi::lua_checkstack(state, 8) == 0 {
-            failure::complain(state, b"stack overflow");
+            failure::raise_string(state, b"stack overflow");
         }
         match kind {
             b'*' | b'>' => {
@@ -188,15 +188,15 @@ pub(crate) unsafe fn write(state: *mut lua_State, shared: *mut Shared) {
     // SAFETY: guaranteed by the caller. An error raised midway leaves a partial reply, which the
     // host discards.
     unsafe {
-        let is_resp3 = (*shared).answer.protocol() == Protocol::Resp3;
+        let is_resp3 = (*shared).command_reply.protocol() == Protocol::Resp3;
         if ffi::lua_type(state, -1) == ffi::LUA_TTABLE
-            && let Some(text) = text_of(state, ERR)
+            && let Some(text) = string_field(state, ERR)
         {
             ffi::lua_pushvalue(state, COUNTED);
             ffi::lua_rawget(state, -2);
             let counted = ffi::lua_toboolean(state, -1) != 0;
             let text = String::from_utf8_lossy(text).into_owned();
-            (*shared).ending = Ending::Failed { text, counted };
+            (*shared).outcome = ScriptOutcome::Failed { text, counted };
             return ffi::lua_settop(state, 0);
         }
         write_value(state, Shared::host(shared).reply(), is_resp3);
@@ -204,7 +204,7 @@ pub(crate) unsafe fn write(state: *mut lua_State, shared: *mut Shared) {
 }
 
 /// Returns a string field of the table on top of the stack. It lives as long as the table.
-unsafe fn text_of<'a>(state: *mut lua_State, name: c_int) -> Option<&'a [u8]> {
+unsafe fn string_field<'a>(state: *mut lua_State, name: c_int) -> Option<&'a [u8]> {
     // SAFETY: guaranteed by the caller of `write`.
     unsafe {
         ffi::lua_pushvalue(state, name);
@@ -252,10 +252,10 @@ fn integer(number: f64) -> i64 {
 unsafe fn write_table(state: *mut lua_State, reply: &mut Reply, is_resp3: bool) {
     // SAFETY: guaranteed by the caller of `write`.
     unsafe {
-        if let Some(text) = text_of(state, ERR) {
+        if let Some(text) = string_field(state, ERR) {
             return reply.error(&String::from_utf8_lossy(text));
         }
-        if let Some(text) = text_of(state, OK) {
+        if let Some(text) = string_field(state, OK) {
             return one_line(reply, b'+', text);
         }
         ffi::lua_pushvalue(state, DOUBLE);
@@ -265,10 +265,10 @@ unsafe fn write_table(state: *mut lua_State, reply: &mut Reply, is_resp3: bool) 
         if kind == ffi::LUA_TNUMBER {
             return reply.double(number);
         }
-        if let Some(text) = text_of(state, BIG_NUMBER) {
+        if let Some(text) = string_field(state, BIG_NUMBER) {
             if reply.protocol() == Protocol::Resp2 {
                 reply.buffer_mut().extend_from_slice(format!("${}\r\n", text.len()).as_bytes());
-                return spaced(reply, text);
+                return write_sanitized_line(reply, text);
             }
             return one_line(reply, b'(', text);
         }
@@ -296,10 +296,10 @@ unsafe fn write_table(state: *mut lua_State, reply: &mut Reply, is_resp3: bool) 
 /// Writes a single-line reply, replacing CR and LF with spaces.
 fn one_line(reply: &mut Reply, kind: u8, text: &[u8]) {
     reply.buffer_mut().push(kind);
-    spaced(reply, text);
+    write_sanitized_line(reply, text);
 }
 
-fn spaced(reply: &mut Reply, text: &[u8]) {
+fn write_sanitized_line(reply: &mut Reply, text: &[u8]) {
     let buffer = reply.buffer_mut();
     buffer.extend(text.iter().map(|byte| if matches!(byte, b'\r' | b'\n') { b' ' } else { *byte }));
     buffer.extend_from_slice(b"\r\n");
@@ -312,7 +312,8 @@ unsafe fn write_verbatim(state: *mut lua_State, reply: &mut Reply) -> bool {
         ffi::lua_rawget(state, -2);
         let mut written = false;
         if ffi::lua_type(state, -1) == ffi::LUA_TTABLE
-            && let (Some(format), Some(text)) = (text_of(state, FORMAT), text_of(state, STRING))
+            && let (Some(format), Some(text)) =
+                (string_field(state, FORMAT), string_field(state, STRING))
         {
             // The format is always three characters, whatever the script supplies.
             let mut letters = [b' '; 3];

@@ -18,7 +18,7 @@ static SEAL: u8 = 0;
 
 /// Lua registry references to the sandbox's functions and tables.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Places {
+pub(crate) struct RegistryRefs {
     pub(crate) entry: c_int,
     pub(crate) handler: c_int,
     pub(crate) describe: c_int,
@@ -33,7 +33,7 @@ pub(crate) struct Places {
 }
 
 /// Lua globals exposed unchanged.
-const PLAIN: &[&CStr] = &[
+const UNCHANGED_GLOBALS: &[&CStr] = &[
     c"tostring",
     c"assert",
     c"tonumber",
@@ -108,7 +108,7 @@ pub(crate) unsafe fn protect(state: *mut lua_State) {
         ffi::lua_rawseti_(state, -2, 2);
         ffi::lua_pushvalue(state, -3);
         ffi::lua_setfield(state, -2, c"__index".as_ptr());
-        set_function(state, c"__newindex", builtins::refuse);
+        set_function(state, c"__newindex", builtins::reject_write);
         ffi::lua_pushboolean(state, 0);
         ffi::lua_setfield(state, -2, c"__metatable".as_ptr());
         ffi::lua_setmetatable(state, -2);
@@ -125,21 +125,21 @@ pub(crate) unsafe fn set_function(state: *mut lua_State, name: &CStr, function: 
     }
 }
 
-unsafe fn keep(state: *mut lua_State) -> c_int {
+unsafe fn create_ref(state: *mut lua_State) -> c_int {
     // SAFETY: the caller's state is in a protected call.
     unsafe { ffi::luaL_ref(state, ffi::LUA_REGISTRYINDEX) }
 }
 
-unsafe fn keep_function(state: *mut lua_State, function: lua_CFunction) -> c_int {
+unsafe fn create_function_ref(state: *mut lua_State, function: lua_CFunction) -> c_int {
     // SAFETY: the caller's state is in a protected call.
     unsafe {
         ffi::lua_pushcclosure(state, function, 0);
-        keep(state)
+        create_ref(state)
     }
 }
 
 /// Creates the globals of a new state, and the Lua thread in which scripts run.
-pub(crate) fn build(lua: &Lua) -> mlua::Result<(*mut lua_State, Places)> {
+pub(crate) fn build(lua: &Lua) -> mlua::Result<(*mut lua_State, RegistryRefs)> {
     let globals = lua.globals();
     for (name, table) in crate::libraries::tables(lua)? {
         globals.raw_set(name, table)?;
@@ -150,14 +150,14 @@ pub(crate) fn build(lua: &Lua) -> mlua::Result<(*mut lua_State, Places)> {
     Ok(built.expect("the sandbox was built"))
 }
 
-unsafe fn fill(state: *mut lua_State) -> (*mut lua_State, Places) {
+unsafe fn fill(state: *mut lua_State) -> (*mut lua_State, RegistryRefs) {
     // SAFETY: mlua has protected the call.
     unsafe {
         builtins::replace(state);
         api::add(state);
         ffi::lua_createtable(state, 0, 40);
         let real = ffi::lua_gettop(state);
-        for name in PLAIN {
+        for name in UNCHANGED_GLOBALS {
             ffi::lua_getfield(state, ffi::LUA_GLOBALSINDEX, name.as_ptr());
             ffi::lua_setfield(state, real, name.as_ptr());
         }
@@ -182,8 +182,8 @@ unsafe fn fill(state: *mut lua_State) -> (*mut lua_State, Places) {
         }
         let (functions, functions_meta, running) = make_globals(state);
         library::push_globals(state);
-        refuse_unknown(state);
-        let loading = keep(state);
+        raise_on_missing_key(state);
+        let loading = create_ref(state);
 
         ffi::lua_pushvalue(state, real);
         let (globals, _, _) = make_globals(state);
@@ -191,26 +191,26 @@ unsafe fn fill(state: *mut lua_State) -> (*mut lua_State, Places) {
             ffi::lua_pushvalue(state, real);
             push_names(state);
             ffi::lua_pushcclosure(state, machine::entry, result::NAMES.len() as c_int + 1);
-            keep(state)
+            create_ref(state)
         };
         // The new thread inherits these globals, as does code compiled in it.
         ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, globals);
         ffi::lua_replace(state, ffi::LUA_GLOBALSINDEX);
         let thread = ffi::lua_newthread(state);
-        keep(state);
-        let places = Places {
+        create_ref(state);
+        let refs = RegistryRefs {
             entry,
-            handler: keep_function(state, failure::handler),
-            describe: keep_function(state, failure::describe),
-            compile: keep_function(state, failure::compile),
-            load: keep_function(state, library::load),
+            handler: create_function_ref(state, failure::handler),
+            describe: create_function_ref(state, failure::describe),
+            compile: create_function_ref(state, failure::compile),
+            load: create_function_ref(state, library::load),
             functions,
             functions_meta,
             loading,
             running,
         };
         ffi::lua_settop(state, 0);
-        (thread, places)
+        (thread, refs)
     }
 }
 
@@ -230,9 +230,9 @@ pub(crate) unsafe fn push_names(state: *mut lua_State) {
 unsafe fn make_globals(state: *mut lua_State) -> (c_int, c_int, c_int) {
     // SAFETY: the caller's state is in a protected call.
     unsafe {
-        refuse_unknown(state);
+        raise_on_missing_key(state);
         ffi::lua_pushvalue(state, -1);
-        let real = keep(state);
+        let real = create_ref(state);
         protect(state);
         ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, real);
         ffi::lua_pushvalue(state, -2);
@@ -243,13 +243,13 @@ unsafe fn make_globals(state: *mut lua_State) -> (c_int, c_int, c_int) {
         ffi::lua_createtable(state, 0, 0);
         protect(state);
         ffi::lua_setfield(state, -2, c"__metatable".as_ptr());
-        let meta = keep(state);
-        (keep(state), meta, real)
+        let meta = create_ref(state);
+        (create_ref(state), meta, real)
     }
 }
 
 /// Makes reading a missing key of the table on top of the stack an error.
-pub(crate) unsafe fn refuse_unknown(state: *mut lua_State) {
+pub(crate) unsafe fn raise_on_missing_key(state: *mut lua_State) {
     // SAFETY: the caller's state is in a protected call.
     unsafe {
         ffi::lua_createtable(state, 0, 1);
@@ -273,25 +273,25 @@ unsafe fn seal_strings(state: *mut lua_State) {
 
 /// Gives the function on top of the stack the library globals, switched to their load-time
 /// contents.
-pub(crate) unsafe fn begin_load(state: *mut lua_State, places: Places) {
+pub(crate) unsafe fn begin_load(state: *mut lua_State, refs: RegistryRefs) {
     // SAFETY: the caller's state is in a protected call.
     unsafe {
-        ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, places.functions);
+        ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, refs.functions);
         ffi::lua_setfenv(state, -2);
-        look_up_in(state, places, places.loading);
+        set_index_table(state, refs, refs.loading);
     }
 }
 
 /// Restores the run-time globals after a library load, successful or not.
-pub(crate) unsafe fn end_load(state: *mut lua_State, places: Places) {
+pub(crate) unsafe fn end_load(state: *mut lua_State, refs: RegistryRefs) {
     // SAFETY: it sets a field that exists, which needs no memory.
-    unsafe { look_up_in(state, places, places.running) };
+    unsafe { set_index_table(state, refs, refs.running) };
 }
 
-unsafe fn look_up_in(state: *mut lua_State, places: Places, table: c_int) {
+unsafe fn set_index_table(state: *mut lua_State, refs: RegistryRefs, table: c_int) {
     // SAFETY: guaranteed by the caller.
     unsafe {
-        ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, places.functions_meta);
+        ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, refs.functions_meta);
         ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, table);
         ffi::lua_setfield(state, -2, c"__index".as_ptr());
         ffi::lua_pop(state, 1);

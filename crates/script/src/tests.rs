@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use slotward_resp::{Args, OwnedArgs, Protocol, Reply};
 
-use crate::{Called, Ending, Host, Machine, Script, Spread, Step, Tick};
+use crate::{CallOutcome, Host, Machine, PropagationTargets, Script, ScriptOutcome, Step, Tick};
 
 /// A mock host that stores strings and counts calls.
 struct Store {
@@ -28,10 +28,10 @@ impl Store {
 }
 
 impl Host for Store {
-    fn call(&mut self, argv: Args<'_>, reply: &mut Reply) -> Called {
+    fn call(&mut self, argv: Args<'_>, reply: &mut Reply) -> CallOutcome {
         if self.waits > 0 {
             self.waits -= 1;
-            return Called::Waits;
+            return CallOutcome::WouldBlock;
         }
         match argv[0].to_ascii_lowercase().as_slice() {
             b"set" => {
@@ -44,18 +44,18 @@ impl Host for Store {
             b"reply" => reply.raw(&argv[1]),
             _ => reply.error("ERR unknown command"),
         }
-        Called::Replied
+        CallOutcome::Replied
     }
 
     fn tick(&mut self) -> Tick {
         self.ticks += 1;
         if self.ticks > self.dies_after {
-            Tick::Die
+            Tick::Kill
         } else if self.pauses > 0 {
             self.pauses -= 1;
             Tick::Pause
         } else {
-            Tick::GoOn
+            Tick::Continue
         }
     }
 
@@ -69,9 +69,9 @@ impl Host for Store {
         (&argv[0] == b"get").then_some(true)
     }
 
-    fn spread(&mut self, _: Spread) {}
+    fn set_propagation(&mut self, _: PropagationTargets) {}
 
-    fn processor_seconds(&mut self) -> f64 {
+    fn cpu_seconds(&mut self) -> f64 {
         1.5
     }
 }
@@ -101,9 +101,9 @@ fn run_in(
     }
     let reply = String::from_utf8_lossy(host.reply.as_bytes()).into_owned();
     host.reply.truncate(0);
-    match machine.ending() {
-        Ending::Replied => reply,
-        Ending::Failed { text, .. } => text.replace(&script.sha().to_text(), "SHA"),
+    match machine.take_outcome() {
+        ScriptOutcome::Replied => reply,
+        ScriptOutcome::Failed { text, .. } => text.replace(&script.sha().to_text(), "SHA"),
     }
 }
 
@@ -191,7 +191,7 @@ fn replies_become_values() {
 }
 
 #[test]
-fn errors_say_what_and_where() {
+fn errors_include_message_and_location() {
     for (code, want) in [
         ("return redis.call('nope')", "ERR unknown command script: SHA, on @user_script:1."),
         ("\nerror('bad')", "ERR user_script:2: bad script: SHA, on @user_script:2."),
@@ -219,7 +219,7 @@ fn errors_say_what_and_where() {
 }
 
 #[test]
-fn what_is_ours_cannot_be_changed() {
+fn globals_and_libraries_are_read_only() {
     for code in [
         "a = 1",
         "redis = 1",
@@ -259,7 +259,7 @@ fn what_is_ours_cannot_be_changed() {
 }
 
 #[test]
-fn all_that_is_there_can_be_seen() {
+fn protected_tables_can_be_inspected() {
     assert_eq!(run("local n = 0 for k in pairs(redis) do n = n + 1 end return n > 20"), ":1\r\n");
     assert_eq!(
         run("return type(rawget(_G, 'redis')) .. type(next(string))"),
@@ -345,7 +345,7 @@ fn known_escapes_fail() {
 }
 
 #[test]
-fn scripts_stand_still_and_go_on() {
+fn scripts_suspend_and_resume() {
     let mut host = Store { pauses: 50, waits: 3, ..Store::new(Protocol::Resp2) };
     let code = "local n = 0 for i = 1, 3e6 do n = n + 1 end redis.call('set', KEYS[1], n) return redis.call('get', KEYS[1])";
     let got = run_in(&mut machine(), &mut host, code, &["k"], &[]);
@@ -355,7 +355,7 @@ fn scripts_stand_still_and_go_on() {
 
 #[test]
 #[allow(clippy::disallowed_methods, reason = "as the shell does")]
-fn scripts_go_on_in_other_threads() {
+fn scripts_resume_on_other_threads() {
     let code = b"local words, sum = {}, 0
         local deeper = coroutine.wrap(function() for i = 1, 1e9 do coroutine.yield(#cjson.encode({i})) end end)
         for i = 1, 100 do
@@ -381,23 +381,23 @@ fn scripts_go_on_in_other_threads() {
         let away = std::thread::spawn(move || {
             let looks = std::cell::Cell::new(0);
             let may_go_on = || looks.replace(looks.get() + 1) < 3;
-            let step = machine.resume_alone(&may_go_on);
+            let step = machine.resume_detached(&may_go_on);
             (machine, step)
         });
         (machine, step) = away.join().expect("no panic");
-        alone[usize::from(step == Step::Waits)] += 1;
-        if step == Step::Waits {
+        alone[usize::from(step == Step::Blocked)] += 1;
+        if step == Step::Blocked {
             host.pauses = 1;
             step = machine.resume(&mut host);
         }
     }
     assert!(alone.iter().all(|times| *times > 10), "it was sent back in both ways: {alone:?}");
-    assert_eq!(machine.ending(), Ending::Replied);
+    assert_eq!(machine.take_outcome(), ScriptOutcome::Replied);
     assert_eq!(host.reply.as_bytes(), expected);
 }
 
 #[test]
-fn scripts_die_whatever_they_catch() {
+fn scripts_cannot_catch_a_kill() {
     let mut machine = machine();
     for code in [
         "while true do end",
@@ -428,12 +428,12 @@ fn libraries_register_functions() {
         redis.register_function{function_name='g', callback=function() return redis.call('count', 1) end,
             flags={'no-writes'}, description='counts'}";
     assert_eq!(machine.load(code, &mut host), Step::Done);
-    assert_eq!(machine.ending(), Ending::Replied);
+    assert_eq!(machine.take_outcome(), ScriptOutcome::Replied);
     let functions = machine.loaded();
     let names: Vec<_> =
         functions.iter().map(|f| (f.name.clone(), f.flags.names().count())).collect();
     assert_eq!(names, [(b"f".to_vec(), 0), (b"g".to_vec(), 1)]);
-    machine.keep_library(7, functions);
+    machine.insert_library(7, functions);
     let args: OwnedArgs = [b"x".as_slice()].into_iter().collect();
     for calls in 1..3 {
         machine.run_function(7, b"f", args.as_args(), args.as_args(), &mut host);
@@ -453,7 +453,9 @@ fn libraries_register_functions() {
         ("a = 1", "readonly table"),
     ] {
         machine.load(code.as_bytes(), &mut host);
-        let Ending::Failed { text, .. } = machine.ending() else { panic!("{code} is loaded") };
+        let ScriptOutcome::Failed { text, .. } = machine.take_outcome() else {
+            panic!("{code} is loaded")
+        };
         assert!(text.contains(want), "{code}: {text}");
     }
 }

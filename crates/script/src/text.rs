@@ -105,11 +105,11 @@ pub struct Script {
     text: Box<[u8]>,
     flags: Option<ScriptFlags>,
     code_at: usize,
-    keeps_to_keys: bool,
+    uses_only_declared_keys: bool,
     /// Removed from the script cache: interpreters that compiled it must no longer run it.
-    gone: AtomicBool,
+    removed: AtomicBool,
     /// Logical time of last use, for LRU eviction.
-    used: AtomicU64,
+    last_used: AtomicU64,
 }
 
 impl Script {
@@ -120,7 +120,7 @@ impl Script {
     pub fn new(text: &[u8], keys_of: KeysOf<'_>) -> Result<Script, String> {
         let (flags, code_at) = match text.starts_with(b"#!") {
             true => {
-                let (flags, code_at) = first_line(text)?;
+                let (flags, code_at) = parse_shebang(text)?;
                 (Some(flags), code_at)
             }
             false => (None, 0),
@@ -130,9 +130,9 @@ impl Script {
             text: text.into(),
             flags,
             code_at,
-            keeps_to_keys: keys::keeps_to_keys(&text[code_at..], keys_of),
-            gone: AtomicBool::new(false),
-            used: AtomicU64::new(0),
+            uses_only_declared_keys: keys::uses_only_declared_keys(&text[code_at..], keys_of),
+            removed: AtomicBool::new(false),
+            last_used: AtomicU64::new(0),
         })
     }
 
@@ -157,30 +157,30 @@ impl Script {
     }
 
     /// Whether the script provably accesses only its declared keys.
-    pub fn keeps_to_keys(&self) -> bool {
-        self.keeps_to_keys
+    pub fn uses_only_declared_keys(&self) -> bool {
+        self.uses_only_declared_keys
     }
 
     /// Marks the script as removed from the cache.
-    pub fn forget(&self) {
-        self.gone.store(true, Ordering::Release);
+    pub fn mark_removed(&self) {
+        self.removed.store(true, Ordering::Release);
     }
 
     /// Whether the script was removed from the cache.
     #[inline]
-    pub fn is_gone(&self) -> bool {
-        self.gone.load(Ordering::Acquire)
+    pub fn is_removed(&self) -> bool {
+        self.removed.load(Ordering::Acquire)
     }
 
     /// Records a use at time `at` of any monotonic clock.
     #[inline]
-    pub fn note_use(&self, at: u64) {
-        self.used.store(at, Ordering::Relaxed);
+    pub fn record_use(&self, at: u64) {
+        self.last_used.store(at, Ordering::Relaxed);
     }
 
     /// When it was last used.
     pub fn last_use(&self) -> u64 {
-        self.used.load(Ordering::Relaxed)
+        self.last_used.load(Ordering::Relaxed)
     }
 }
 
@@ -195,7 +195,7 @@ pub(crate) fn words(line: &[u8]) -> Option<Vec<Vec<u8>>> {
 }
 
 /// Parses `#!lua flags=…`. Returns the flags and the end of the line.
-fn first_line(text: &[u8]) -> Result<(ScriptFlags, usize), String> {
+fn parse_shebang(text: &[u8]) -> Result<(ScriptFlags, usize), String> {
     let end = text.iter().position(|byte| *byte == b'\n').ok_or("Invalid script shebang")?;
     let words = words(&text[..end]).ok_or("Invalid engine in script shebang")?;
     let (engine, words) = words.split_first().ok_or("Invalid engine in script shebang")?;
@@ -222,7 +222,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_line_says_what_a_script_does() {
+    fn the_shebang_declares_flags() {
         let flags = |text: &str| {
             Script::new(text.as_bytes(), &|_| None).map(|script| {
                 script.flags().map(|flags| flags.names().collect::<Vec<_>>().join(" "))
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_script_is_called_by_its_digest() {
+    fn a_script_is_identified_by_its_digest() {
         let sha = Sha::of(b"return 1");
         assert_eq!(sha.to_text(), "e0e1f9fabfc9d4800c877a703b823ac0578ff8db");
         assert_eq!(Sha::parse(sha.to_text().to_uppercase().as_bytes()), Some(sha));

@@ -5,10 +5,10 @@ use std::str::FromStr;
 use crate::error::SearchError;
 
 const MISSING: &str = "Expected an argument, but none provided";
-const UNFIT: &str = "Could not convert argument to expected type";
+const INVALID_TYPE: &str = "Could not convert argument to expected type";
 
 /// Error for a well-formed number that is out of range.
-pub(crate) const OUTSIDE: &str = "Value is outside acceptable bounds";
+pub(crate) const OUT_OF_BOUNDS: &str = "Value is outside acceptable bounds";
 
 /// The arguments that have not been read yet.
 #[derive(Debug, Clone)]
@@ -71,8 +71,9 @@ impl<'a> Arguments<'a> {
     pub(crate) fn number<N: FromStr>(&mut self, of: &str) -> Result<N, SearchError> {
         let value = self.value(of)?;
         let is_number = || parse::<i128>(value).is_some();
-        let unfit = || SearchError::arguments(of, if is_number() { OUTSIDE } else { UNFIT });
-        parse(value).ok_or_else(unfit)
+        let invalid =
+            || SearchError::arguments(of, if is_number() { OUT_OF_BOUNDS } else { INVALID_TYPE });
+        parse(value).ok_or_else(invalid)
     }
 
     /// Reads the numeric value of option `of`, which must be positive.
@@ -82,7 +83,7 @@ impl<'a> Arguments<'a> {
     ) -> Result<N, SearchError> {
         let number: N = self.number(of)?;
         let fits = number > N::default();
-        if fits { Ok(number) } else { Err(SearchError::arguments(of, OUTSIDE)) }
+        if fits { Ok(number) } else { Err(SearchError::arguments(of, OUT_OF_BOUNDS)) }
     }
 
     /// Reads the `N` required values of option `of`.

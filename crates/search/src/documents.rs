@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use roaring::RoaringBitmap;
 
 use crate::document::{DocNumber, Locator};
-use crate::store::{Pieces, bitmap_bytes, vec_bytes};
+use crate::store::{ChunkedVec, bitmap_bytes, vec_bytes};
 
 /// Per-document scoring inputs.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -19,7 +19,7 @@ pub(crate) struct Weights {
 }
 
 /// The weights of a document without terms.
-pub(crate) const PLAIN: Weights = Weights { score: 1.0, length: 0, frequency_max: 0 };
+pub(crate) const DEFAULT_WEIGHTS: Weights = Weights { score: 1.0, length: 0, frequency_max: 0 };
 
 /// The documents of an index.
 ///
@@ -28,11 +28,11 @@ pub(crate) const PLAIN: Weights = Weights { score: 1.0, length: 0, frequency_max
 #[derive(Debug, Default)]
 pub(crate) struct Documents {
     // Stored as separate columns, since a query with many matches reads only some of them.
-    locators: Pieces<Locator>,
-    weights: Pieces<Weights>,
+    locators: ChunkedVec<Locator>,
+    weights: ChunkedVec<Weights>,
     /// Hash of all text fields, for change detection. Like the weights, uses no memory without
     /// text.
-    fingerprints: Pieces<u64>,
+    fingerprints: ChunkedVec<u64>,
     alive: Bits,
     len: usize,
     length_sum: u64,
@@ -41,12 +41,12 @@ pub(crate) struct Documents {
     /// Reusable IDs that nothing in the index references.
     free: RoaringBitmap,
     /// Deleted documents that posting lists still reference.
-    gone: RoaringBitmap,
+    tombstones: RoaringBitmap,
     /// Behind a mutex because queries take pins under a shared borrow.
     pins: Mutex<VecDeque<(u64, Weak<()>)>>,
     /// Sequence numbers of insertions and deletions made while pins exist, by document.
-    born: BTreeMap<u32, u64>,
-    died: BTreeMap<u32, u64>,
+    added_at: BTreeMap<u32, u64>,
+    removed_at: BTreeMap<u32, u64>,
     /// The documents of those changes, oldest first.
     changed: VecDeque<u32>,
     changes: u64,
@@ -90,13 +90,13 @@ impl Documents {
 
     #[inline]
     pub(crate) fn weights(&self, doc: u32) -> &Weights {
-        self.weights.get(doc).unwrap_or(&PLAIN)
+        self.weights.get(doc).unwrap_or(&DEFAULT_WEIGHTS)
     }
 
     /// The weights from the start of a window, which never spans chunks. Missing entries are
     /// [`DEFAULT_WEIGHTS`].
     pub(crate) fn weights_from(&self, doc: u32) -> &[Weights] {
-        const { assert!((1u32 << Pieces::<Weights>::BITS).is_multiple_of(crate::plan::WINDOW)) };
+        const { assert!((1u32 << ChunkedVec::<Weights>::BITS).is_multiple_of(crate::plan::WINDOW)) };
         self.weights.from(doc)
     }
 
@@ -104,7 +104,7 @@ impl Documents {
     pub(crate) fn update(&mut self, doc: u32, locator: Locator, score: f32) {
         self.locators[doc] = locator;
         self.score_max = self.score_max.max(score.abs());
-        self.weights.set_sparse(doc, Weights { score, ..*self.weights(doc) }, PLAIN);
+        self.weights.set_sparse(doc, Weights { score, ..*self.weights(doc) }, DEFAULT_WEIGHTS);
     }
 
     /// The document's locator, if it exists.
@@ -119,25 +119,30 @@ impl Documents {
 
     /// Whether the document is visible to a query.
     #[inline]
-    pub(crate) fn sees(&self, pin: Option<&Pin>, doc: u32) -> bool {
+    pub(crate) fn is_visible(&self, pin: Option<&Pin>, doc: u32) -> bool {
         let alive = self.alive.has(doc);
         let Some(pin) = pin else { return alive };
-        if self.born.is_empty() && self.died.is_empty() {
+        if self.added_at.is_empty() && self.removed_at.is_empty() {
             return alive;
         }
-        let was_there = self.born.get(&doc).is_none_or(|&born| born <= pin.change);
-        was_there && (alive || self.died.get(&doc).is_some_and(|&died| died > pin.change))
+        let was_there = self.added_at.get(&doc).is_none_or(|&added_at| added_at <= pin.change);
+        was_there
+            && (alive
+                || self.removed_at.get(&doc).is_some_and(|&removed_at| removed_at > pin.change))
     }
 
     /// Clears the bits of documents that are invisible to a query. Bit 0 is `base`, a multiple of
     /// 64.
-    pub(crate) fn keep_seen(&self, pin: Option<&Pin>, base: u32, marks: &mut [u64]) {
+    pub(crate) fn retain_visible(&self, pin: Option<&Pin>, base: u32, marks: &mut [u64]) {
         for (word, first) in marks.iter_mut().zip((base..).step_by(64)) {
             let mut seen = self.alive.words.get(first as usize / 64).copied().unwrap_or(0);
             if !self.changed.is_empty() {
                 let docs = first..=first + 63;
-                for (&doc, _) in self.born.range(docs.clone()).chain(self.died.range(docs)) {
-                    seen = seen & !(1 << (doc % 64)) | u64::from(self.sees(pin, doc)) << (doc % 64);
+                for (&doc, _) in
+                    self.added_at.range(docs.clone()).chain(self.removed_at.range(docs))
+                {
+                    seen = seen & !(1 << (doc % 64))
+                        | u64::from(self.is_visible(pin, doc)) << (doc % 64);
                 }
             }
             *word &= seen;
@@ -151,8 +156,8 @@ impl Documents {
         // cursor.
         if pins.len() == pins.capacity() {
             pins.retain(|(_, pin)| pin.strong_count() > 0);
-            let room = pins.len();
-            pins.reserve(room);
+            let additional = pins.len();
+            pins.reserve(additional);
         }
         pins.push_back((self.changes, Arc::downgrade(&alive)));
         Pin { change: self.changes, end: self.end(), _alive: alive }
@@ -172,7 +177,7 @@ impl Documents {
             }
         };
         self.score_max = self.score_max.max(weights.score.abs());
-        self.weights.set_sparse(doc, weights, PLAIN);
+        self.weights.set_sparse(doc, weights, DEFAULT_WEIGHTS);
         self.fingerprints.set_sparse(doc, fingerprint, 0);
         self.alive.set(doc, true);
         self.len += 1;
@@ -180,7 +185,7 @@ impl Documents {
         if self.is_pinned() {
             self.changes += 1;
             self.changed.push_back(doc);
-            self.born.insert(doc, self.changes);
+            self.added_at.insert(doc, self.changes);
         }
         doc
     }
@@ -195,10 +200,10 @@ impl Documents {
         if self.is_pinned() {
             self.changes += 1;
             self.changed.push_back(doc);
-            self.died.insert(doc, self.changes);
+            self.removed_at.insert(doc, self.changes);
             return false;
         }
-        self.gone.insert(doc);
+        self.tombstones.insert(doc);
         true
     }
 
@@ -212,10 +217,10 @@ impl Documents {
         let mut released = Vec::new();
         for change in forgotten + 1..=until {
             let doc = self.changed.pop_front().expect("each change has its document");
-            if self.born.get(&doc) == Some(&change) {
-                self.born.remove(&doc);
-            } else if self.died.get(&doc) == Some(&change) {
-                self.died.remove(&doc);
+            if self.added_at.get(&doc) == Some(&change) {
+                self.added_at.remove(&doc);
+            } else if self.removed_at.get(&doc) == Some(&change) {
+                self.removed_at.remove(&doc);
                 released.push(doc);
             }
         }
@@ -226,18 +231,18 @@ impl Documents {
     }
 
     /// Records that only posting lists still reference this document.
-    pub(crate) fn bury(&mut self, doc: u32) {
-        self.gone.insert(doc);
+    pub(crate) fn add_tombstone(&mut self, doc: u32) {
+        self.tombstones.insert(doc);
     }
 
     /// Number of deleted documents still in posting lists.
-    pub(crate) fn gone(&self) -> u64 {
-        self.gone.len()
+    pub(crate) fn tombstones(&self) -> u64 {
+        self.tombstones.len()
     }
 
     /// Takes the tombstones for a sweep, which passes them to [`free`](Documents::free) when done.
-    pub(crate) fn take_gone(&mut self) -> RoaringBitmap {
-        std::mem::take(&mut self.gone)
+    pub(crate) fn take_tombstones(&mut self) -> RoaringBitmap {
+        std::mem::take(&mut self.tombstones)
     }
 
     /// Makes swept IDs available for reuse.
@@ -260,7 +265,7 @@ impl Documents {
 
     /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
-        let bitmaps = bitmap_bytes(&self.free) + bitmap_bytes(&self.gone);
+        let bitmaps = bitmap_bytes(&self.free) + bitmap_bytes(&self.tombstones);
         let columns =
             self.locators.heap_bytes() + self.weights.heap_bytes() + self.fingerprints.heap_bytes();
         columns + vec_bytes(&self.alive.words) + bitmaps
@@ -298,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pinned_query_sees_the_documents_of_its_moment() {
+    fn pinned_query_sees_its_snapshot() {
         let mut documents = Documents::default();
         let [a, b] = [1, 2].map(|locator| add(&mut documents, locator));
         assert!(documents.remove(a));
@@ -308,18 +313,18 @@ mod tests {
         let new = add(&mut documents, 2);
         let short_lived = add(&mut documents, 3);
         documents.remove(short_lived);
-        let seen = |pin| [a, b, new, short_lived].map(|doc| documents.sees(pin, doc));
+        let seen = |pin| [a, b, new, short_lived].map(|doc| documents.is_visible(pin, doc));
         assert_eq!(seen(Some(&pin)), [false, true, false, false]);
         assert_eq!(seen(None), [false, false, true, false]);
         assert_eq!(documents.release(9), None);
         drop(pin);
         assert_eq!(documents.release(9), Some(vec![b, short_lived]));
-        [b, short_lived].into_iter().for_each(|doc| documents.bury(doc));
-        assert_eq!((documents.gone(), documents.len()), (3, 1));
+        [b, short_lived].into_iter().for_each(|doc| documents.add_tombstone(doc));
+        assert_eq!((documents.tombstones(), documents.len()), (3, 1));
     }
 
     #[test]
-    fn documents_go_although_some_query_is_always_resting() {
+    fn documents_are_released_despite_overlapping_pins() {
         let mut documents = Documents::default();
         let [a, b] = [1, 2].map(|locator| add(&mut documents, locator));
         let first = documents.pin();
@@ -328,18 +333,18 @@ mod tests {
         documents.remove(b);
         drop(first);
         assert_eq!(documents.release(9), Some(vec![a]));
-        assert!(documents.sees(Some(&second), b) && !documents.sees(Some(&second), a));
+        assert!(documents.is_visible(Some(&second), b) && !documents.is_visible(Some(&second), a));
         (0..1000).for_each(|_| drop(documents.pin()));
         assert!(documents.pins.lock().unwrap().len() < 20, "pins that are gone are forgotten");
     }
 
     #[test]
-    fn numbers_come_back_after_a_sweep() {
+    fn ids_are_reused_after_a_sweep() {
         let mut documents = Documents::default();
         let a = add(&mut documents, 1);
         documents.remove(a);
         assert_ne!(add(&mut documents, 2), a);
-        let swept = documents.take_gone();
+        let swept = documents.take_tombstones();
         documents.free(&swept);
         assert_eq!(add(&mut documents, 3), a);
     }

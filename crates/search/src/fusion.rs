@@ -1,6 +1,6 @@
 //! `COMBINE`: fuses the rankings of a text search and a vector search.
 
-use crate::arguments::{Arguments, OUTSIDE};
+use crate::arguments::{Arguments, OUT_OF_BOUNDS};
 use crate::definition::Metric;
 use crate::error::{SearchError, text};
 
@@ -8,14 +8,14 @@ use crate::error::{SearchError, text};
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Fusion {
     /// `RRF`: reciprocal rank fusion.
-    Ranks {
+    ReciprocalRank {
         /// `CONSTANT`: higher values reduce the advantage of top ranks.
         constant: f64,
         /// `WINDOW`: number of documents taken from each ranking.
         window: usize,
     },
     /// `LINEAR`: weighted sum of scores.
-    Scores {
+    Linear {
         /// `ALPHA`: weight of the text score.
         text: f64,
         /// `BETA`: weight of the vector similarity.
@@ -30,7 +30,7 @@ const WINDOW: usize = 20;
 
 impl Default for Fusion {
     fn default() -> Fusion {
-        Fusion::Ranks { constant: 60.0, window: WINDOW }
+        Fusion::ReciprocalRank { constant: 60.0, window: WINDOW }
     }
 }
 
@@ -43,7 +43,7 @@ impl Fusion {
         let method = rest.value("COMBINE")?;
         let mut fusion = match method.to_ascii_uppercase().as_slice() {
             b"RRF" => Fusion::default(),
-            b"LINEAR" => Fusion::Scores { text: 0.3, vector: 0.7, window: WINDOW },
+            b"LINEAR" => Fusion::Linear { text: 0.3, vector: 0.7, window: WINDOW },
             _ => {
                 let text = format!("Unknown fusion method `{}` for COMBINE", text(method));
                 return Err(SearchError::new(text));
@@ -63,10 +63,14 @@ impl Fusion {
 
     fn read(&mut self, list: &mut Arguments<'_>, method: &str) -> Result<(), SearchError> {
         let (value, name) = match self {
-            Fusion::Ranks { constant, .. } if list.has("CONSTANT") => (constant, "CONSTANT"),
-            Fusion::Scores { text, .. } if list.has("ALPHA") => (text, "ALPHA"),
-            Fusion::Scores { vector, .. } if list.has("BETA") => (vector, "BETA"),
-            Fusion::Ranks { window, .. } | Fusion::Scores { window, .. } if list.has("WINDOW") => {
+            Fusion::ReciprocalRank { constant, .. } if list.has("CONSTANT") => {
+                (constant, "CONSTANT")
+            }
+            Fusion::Linear { text, .. } if list.has("ALPHA") => (text, "ALPHA"),
+            Fusion::Linear { vector, .. } if list.has("BETA") => (vector, "BETA"),
+            Fusion::ReciprocalRank { window, .. } | Fusion::Linear { window, .. }
+                if list.has("WINDOW") =>
+            {
                 *window = list.positive("WINDOW")?;
                 return Ok(());
             }
@@ -77,28 +81,28 @@ impl Fusion {
         };
         *value = list.number(name)?;
         let fits = value.is_finite() && *value >= 0.0;
-        if fits { Ok(()) } else { Err(SearchError::arguments(name, OUTSIDE)) }
+        if fits { Ok(()) } else { Err(SearchError::arguments(name, OUT_OF_BOUNDS)) }
     }
 
     /// Number of documents taken from each ranking.
     pub(crate) fn window(&self) -> usize {
-        let (Fusion::Ranks { window, .. } | Fusion::Scores { window, .. }) = self;
+        let (Fusion::ReciprocalRank { window, .. } | Fusion::Linear { window, .. }) = self;
         *window
     }
 
     /// One ranking's contribution to a document's fused score.
-    pub(crate) fn share(&self, is_text: bool, place: usize, score: f64) -> f64 {
+    pub(crate) fn contribution(&self, is_text: bool, rank: usize, score: f64) -> f64 {
         match *self {
-            Fusion::Ranks { constant, .. } => 1.0 / (constant + place as f64 + 1.0),
-            Fusion::Scores { text, .. } if is_text => text * score,
-            Fusion::Scores { vector, .. } => vector * score,
+            Fusion::ReciprocalRank { constant, .. } => 1.0 / (constant + rank as f64 + 1.0),
+            Fusion::Linear { text, .. } if is_text => text * score,
+            Fusion::Linear { vector, .. } => vector * score,
         }
     }
 }
 
 impl Metric {
     /// Converts a distance to a similarity, which is between 0 and 1 for unit vectors.
-    pub(crate) fn nearness(self, distance: f64) -> f64 {
+    pub(crate) fn similarity(self, distance: f64) -> f64 {
         match self {
             Metric::L2 => 1.0 / (1.0 + distance),
             Metric::InnerProduct | Metric::Cosine => 1.0 - distance / 2.0,

@@ -17,7 +17,7 @@ pub struct Hits {
     /// The highest score, if scores are normalized.
     highest: Option<f64>,
     /// Counting stops at this total.
-    enough: u64,
+    total_max: u64,
 }
 
 impl Hits {
@@ -27,19 +27,19 @@ impl Hits {
     }
 
     /// Collects documents sorted by their first column.
-    pub fn by_value(highest_first: bool, offset: usize, count: usize) -> Hits {
-        Hits::new(SortKey::Value(0, highest_first), highest_first, offset, count)
+    pub fn by_value(descending: bool, offset: usize, count: usize) -> Hits {
+        Hits::new(SortKey::Value(0, descending), descending, offset, count)
     }
 
-    fn new(key: SortKey, last_first: bool, offset: usize, count: usize) -> Hits {
-        let order = Order { keys: vec![key], null_is_least: false, last_first };
+    fn new(key: SortKey, reverse_ties: bool, offset: usize, count: usize) -> Hits {
+        let order = Order { keys: vec![key], null_is_least: false, reverse_ties };
         let limit = if count == 0 { 0 } else { offset.saturating_add(count).min(ROWS_MAX) };
         Hits {
             sorter: Sorter::new(order, limit),
             offset,
             counted: 0,
             highest: None,
-            enough: u64::MAX,
+            total_max: u64::MAX,
         }
     }
 
@@ -52,13 +52,13 @@ impl Hits {
 
     /// Stops collecting and counting after `total_max` matches.
     #[must_use]
-    pub(crate) fn up_to(self, enough: u64) -> Hits {
-        Hits { enough, ..self }
+    pub(crate) fn up_to(self, total_max: u64) -> Hits {
+        Hits { total_max, ..self }
     }
 
     /// Whether more documents could change the result.
     pub fn wants_more(&self) -> bool {
-        self.total() < self.enough
+        self.total() < self.total_max
     }
 
     /// Consumes a batch and updates its threshold, beyond which matches are only counted.
@@ -81,8 +81,8 @@ impl Hits {
         match (self.sorter.last(), self.sorter.first_key()) {
             ((true, None), _) => Threshold::Unreachable,
             ((true, Some(last)), Some(SortKey::Score)) => Threshold::Score(last.score),
-            ((true, Some(last)), Some(SortKey::Value(_, highest_first))) => match last.values[0] {
-                Value::Number(number) if highest_first => Threshold::AtLeast(number),
+            ((true, Some(last)), Some(SortKey::Value(_, descending))) => match last.values[0] {
+                Value::Number(number) if descending => Threshold::AtLeast(number),
                 Value::Number(number) => Threshold::AtMost(number),
                 _ => Threshold::None,
             },
@@ -92,7 +92,7 @@ impl Hits {
 
     /// Total number of matches.
     pub fn total(&self) -> u64 {
-        (self.sorter.added() + self.counted).min(self.enough)
+        (self.sorter.added() + self.counted).min(self.total_max)
     }
 
     /// Returns the requested page, in order.

@@ -54,15 +54,15 @@ pub use definition::{
 };
 pub use document::{Content, DocNumber, Document, Item, Locator};
 pub use error::SearchError;
-pub use excerpt::{Excerpt, Excerpts, Marker, Summary, Tags};
+pub use excerpt::{Excerpt, Excerpts, Highlighter, Summary, Tags};
 pub use fields::GeoUnit;
 pub use hits::Hits;
-pub use index::{Failures, Index, Job, NewVector, Sizes, Threads, VectorPlace};
+pub use index::{Failures, Index, Job, NewVector, Sizes, Threads, VectorPlacement};
 pub use plan::Scorer;
-pub use query::{Dialect, Part, PatternLimits, Query, QueryOptions};
+pub use query::{Dialect, PatternLimits, Query, QueryOptions, Subquery};
 pub use request::{
     AddRequest, AggregateRequest, Candidate, CursorOptions, HybridRequest, RequestOptions,
-    Returned, SearchRequest, Settings, SortBy,
+    ReturnField, SearchRequest, Settings, SortBy,
 };
 pub use run::{Batch, Column, Run};
 pub use shape::Surface;

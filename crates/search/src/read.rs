@@ -11,16 +11,16 @@ use crate::run::{Batch, Column, Threshold};
 use crate::value::Value;
 
 /// The destination of matching documents.
-pub(crate) enum Found<'f> {
+pub(crate) enum MatchSink<'f> {
     /// Collects the pre-filter set of a `KNN`.
     Accepted(&'f mut RoaringBitmap),
     /// Adds rows until the batch has `until` of them.
     Rows { batch: &'f mut Batch, until: usize },
 }
 
-impl Found<'_> {
-    fn is_enough(&self) -> bool {
-        matches!(self, Found::Rows { batch, until } if batch.rows.len() >= *until)
+impl MatchSink<'_> {
+    fn is_full(&self) -> bool {
+        matches!(self, MatchSink::Rows { batch, until } if batch.rows.len() >= *until)
     }
 }
 
@@ -47,7 +47,7 @@ impl Read<'_> {
         &mut self,
         next: u32,
         budget: &mut u32,
-        found: &mut Found<'_>,
+        sink: &mut MatchSink<'_>,
     ) -> Option<u32> {
         let pin = self.pin.filter(|_| self.nearest.is_none());
         let end = pin.map_or(self.index.documents.end(), |pin| pin.end);
@@ -56,10 +56,11 @@ impl Read<'_> {
             && self.payload.is_none()
             && !self.columns.contains(&Column::Explanation)
             && !self.columns.contains(&Column::Terms);
-        if is_plain && *budget >= WINDOW && self.cursor.suits_windows(self.scoring.as_ref(), end) {
-            self.in_windows(next, end, budget, found)
+        if is_plain && *budget >= WINDOW && self.cursor.supports_windows(self.scoring.as_ref(), end)
+        {
+            self.in_windows(next, end, budget, sink)
         } else {
-            self.one_by_one(next, end, budget, found)
+            self.one_by_one(next, end, budget, sink)
         }
     }
 
@@ -68,7 +69,7 @@ impl Read<'_> {
         mut next: u32,
         end: u32,
         budget: &mut u32,
-        found: &mut Found<'_>,
+        sink: &mut MatchSink<'_>,
     ) -> Option<u32> {
         let has_few = self.nearest.is_some() || self.only.is_some();
         loop {
@@ -76,16 +77,16 @@ impl Read<'_> {
             match self.cursor.seek(next, end, budget) {
                 Step::End => return None,
                 Step::At(doc) if doc >= end => return None,
-                Step::Rest(next) => return Some(next),
+                Step::Yield(next) => return Some(next),
                 Step::At(doc) if has_few && doc != next => next = doc,
                 Step::At(doc) => {
                     next = doc + 1;
-                    if self.sees(doc) && self.is_in_partitions(doc) {
-                        self.take(doc, self.score(doc), found);
+                    if self.is_visible(doc) && self.is_in_partitions(doc) {
+                        self.take(doc, self.score(doc), sink);
                     }
                 }
             }
-            if *budget == 0 || found.is_enough() {
+            if *budget == 0 || sink.is_full() {
                 return Some(next);
             }
         }
@@ -96,19 +97,19 @@ impl Read<'_> {
         mut next: u32,
         end: u32,
         budget: &mut u32,
-        found: &mut Found<'_>,
+        sink: &mut MatchSink<'_>,
     ) -> Option<u32> {
         let (documents, scoring) = (&self.index.documents, self.scoring);
         while next < end {
-            if *budget == 0 || found.is_enough() {
+            if *budget == 0 || sink.is_full() {
                 return Some(next);
             }
             let until = (next / WINDOW + 1).saturating_mul(WINDOW).min(end);
             let mut window = Window::new(next..until, documents, scoring.as_ref());
             let (mut marks, base) = (window.read(&mut self.cursor), window.base());
-            documents.keep_seen(self.pin, base, &mut marks);
+            documents.retain_visible(self.pin, base, &mut marks);
             (next, *budget) = (until, budget.saturating_sub(window.steps));
-            if let Found::Rows { batch, .. } = found
+            if let MatchSink::Rows { batch, .. } = sink
                 && let Threshold::Score(last) = batch.threshold
                 && !window.has_no_scores()
             {
@@ -118,11 +119,11 @@ impl Read<'_> {
                 marks = above;
             }
             let wanted = marked(marks, base).filter(|doc| self.is_in_partitions(*doc));
-            match found {
-                Found::Rows { batch, .. } if !batch.threshold.can_be_reached_in(&window) => {
+            match sink {
+                MatchSink::Rows { batch, .. } if !batch.threshold.can_be_reached_in(&window) => {
                     batch.counted += self.count(marks, base);
                 }
-                Found::Rows { batch, .. } if batch.threshold == Threshold::None => {
+                MatchSink::Rows { batch, .. } if batch.threshold == Threshold::None => {
                     let first = batch.rows.len();
                     self.add_all(wanted, &window, batch);
                     *budget = budget.saturating_sub((batch.rows.len() - first) as u32 / 4);
@@ -130,7 +131,7 @@ impl Read<'_> {
                 _ => {
                     let count = marks.iter().map(|word| word.count_ones()).sum::<u32>();
                     *budget = budget.saturating_sub(count / 4);
-                    wanted.for_each(|doc| self.take(doc, window.score(doc), found));
+                    wanted.for_each(|doc| self.take(doc, window.score(doc), sink));
                 }
             }
         }
@@ -147,9 +148,10 @@ impl Read<'_> {
 
     /// A text update moves a document's vector to its new ID. `KNN` therefore finds it under
     /// exactly one of the two IDs, and both must be visible.
-    fn sees(&self, doc: u32) -> bool {
+    fn is_visible(&self, doc: u32) -> bool {
         let documents = &self.index.documents;
-        documents.sees(self.pin, doc) || self.nearest.is_some() && documents.sees(None, doc)
+        documents.is_visible(self.pin, doc)
+            || self.nearest.is_some() && documents.is_visible(None, doc)
     }
 
     #[inline]
@@ -163,7 +165,7 @@ impl Read<'_> {
     /// Scores the cursor's current document.
     fn score(&self, doc: u32) -> f64 {
         match (self.payload, &self.scoring) {
-            (Some(payload), _) => self.index.likeness(doc, payload),
+            (Some(payload), _) => self.index.hamming_score(doc, payload),
             (None, Some(scoring)) => {
                 scoring.score(&self.cursor, doc, self.index.documents.weights(doc))
             }
@@ -172,18 +174,18 @@ impl Read<'_> {
     }
 
     #[inline]
-    fn take(&self, doc: u32, score: f64, found: &mut Found<'_>) {
-        match found {
-            Found::Accepted(docs) => drop(docs.insert(doc)),
-            Found::Rows { batch, .. } if self.is_behind(batch.threshold, doc, score) => {
+    fn take(&self, doc: u32, score: f64, sink: &mut MatchSink<'_>) {
+        match sink {
+            MatchSink::Accepted(docs) => drop(docs.insert(doc)),
+            MatchSink::Rows { batch, .. } if self.misses_threshold(batch.threshold, doc, score) => {
                 batch.counted += 1;
             }
-            Found::Rows { batch, .. } => self.add(doc, score, batch),
+            MatchSink::Rows { batch, .. } => self.add(doc, score, batch),
         }
     }
 
     #[inline]
-    fn is_behind(&self, threshold: Threshold, doc: u32, score: f64) -> bool {
+    fn misses_threshold(&self, threshold: Threshold, doc: u32, score: f64) -> bool {
         // A document without a value sorts last in both directions.
         let number = || Some(self.first_numbers()?.get(doc));
         match threshold {
@@ -221,16 +223,17 @@ impl Read<'_> {
         batch.values.resize_with(first + docs.len() * width, || Value::Null);
         for (at, column) in self.columns.iter().enumerate() {
             let rows = batch.values[first..].chunks_exact_mut(width);
-            let places = rows.map(|row| &mut row[at]).zip(docs.iter().copied());
-            match self.index.as_kept(column) {
-                Some(Columns::Numeric(numbers)) => places.for_each(|(place, doc)| {
-                    *place = numbers.get(doc).map_or(Value::Null, Value::Number);
+            let cells = rows.map(|row| &mut row[at]).zip(docs.iter().copied());
+            match self.index.stored_column(column) {
+                Some(Columns::Numeric(numbers)) => cells.for_each(|(cell, doc)| {
+                    *cell = numbers.get(doc).map_or(Value::Null, Value::Number);
                 }),
-                Some(Columns::Tag(tags)) => places.for_each(|(place, doc)| {
-                    *place = tags.get(doc).cloned().map_or(Value::Null, Value::Text);
+                Some(Columns::Tag(tags)) => cells.for_each(|(cell, doc)| {
+                    *cell = tags.get(doc).cloned().map_or(Value::Null, Value::Text);
                 }),
-                _ => places
-                    .for_each(|(place, doc)| *place = self.value(column, doc, window.score(doc))),
+                _ => {
+                    cells.for_each(|(cell, doc)| *cell = self.value(column, doc, window.score(doc)))
+                }
             }
         }
     }
@@ -240,7 +243,7 @@ impl Read<'_> {
         let documents = &self.index.documents;
         match column {
             Column::Field(field) => self.index.value(*field, doc, true),
-            Column::Written(field) => self.index.value(*field, doc, false),
+            Column::RawField(field) => self.index.value(*field, doc, false),
             Column::Score => Value::Number(score),
             Column::Explanation => self.scoring.map_or(Value::Null, |scoring| {
                 Value::text(scoring.explain(&self.cursor, doc, documents.weights(doc)))
@@ -287,7 +290,7 @@ fn distance(near: Option<&[(u32, f64)]>, doc: u32) -> Value {
 
 impl Index {
     /// Payload similarity: 1 / (1 + Hamming distance).
-    fn likeness(&self, doc: u32, payload: &[u8]) -> f64 {
+    fn hamming_score(&self, doc: u32, payload: &[u8]) -> f64 {
         let own = self.payloads.as_ref().and_then(|payloads| payloads.get(doc));
         let Some(own) = own.filter(|own| own.len() == payload.len()) else { return 0.0 };
         let different = own.iter().zip(payload).map(|(a, b)| (a ^ b).count_ones());
@@ -295,23 +298,23 @@ impl Index {
     }
 
     /// The column's storage, if its values can be returned without conversion.
-    fn as_kept(&self, column: &Column) -> Option<&Columns> {
-        let (Column::Field(field) | Column::Written(field)) = *column else { return None };
+    fn stored_column(&self, column: &Column) -> Option<&Columns> {
+        let (Column::Field(field) | Column::RawField(field)) = *column else { return None };
         let columns = &self.fields[field].columns;
-        let is_lowered = matches!(column, Column::Field(_)) && self.lowers(field);
+        let is_lowered = matches!(column, Column::Field(_)) && self.sorts_lowercase(field);
         let is_text_kept = !is_lowered && self.definition.key_type == KeyType::Hash;
         (is_text_kept || matches!(columns, Columns::Numeric(_))).then_some(columns)
     }
 
     /// Whether the field is lowercased for sorting.
-    fn lowers(&self, field: usize) -> bool {
+    fn sorts_lowercase(&self, field: usize) -> bool {
         let definition = &self.definition.fields[field];
         definition.sortable && !definition.unnormalized
     }
 
     /// A document's value, either normalized for sorting or raw.
     fn value(&self, field: usize, doc: u32, is_sorted: bool) -> Value {
-        let lower = is_sorted && self.lowers(field);
+        let lower = is_sorted && self.sorts_lowercase(field);
         let text = match &self.fields[field].columns {
             Columns::Numeric(numbers) => {
                 return numbers.get(doc).map_or(Value::Null, Value::Number);

@@ -8,11 +8,11 @@ use crate::definition::KeyType;
 use crate::document::{DocNumber, Locator};
 use crate::documents::Pin;
 use crate::index::{Columns, Index};
-use crate::plan::{Builder, Preparation, Scorer, Scoring, WINDOW, by_number};
+use crate::plan::{Builder, Preparation, Scorer, Scoring, WINDOW, sorted_by_doc};
 use crate::query::{Kind, Node, Query};
-use crate::read::{Found, Read};
+use crate::read::{MatchSink, Read};
 use crate::value::Value;
-use crate::vector::{Accepted, VectorSearch, Wanted};
+use crate::vector::{DocFilter, SearchGoal, VectorSearch};
 
 /// A time slice ends after this many rows.
 const BATCH_ROWS: usize = WINDOW as usize;
@@ -29,7 +29,7 @@ pub enum Column {
     /// A value stored in the index.
     Field(usize),
     /// Like `Field`, but never lowercased.
-    Written(usize),
+    RawField(usize),
     /// A vector distance: from the `KNN` if `None`, otherwise from the range query with this index.
     Distance(Option<usize>),
     /// The document's score.
@@ -96,7 +96,7 @@ pub struct Run {
 enum Stage {
     Prepare,
     /// Collects the pre-filter set of a `KNN`.
-    Accept(RoaringBitmap),
+    PreFilter(RoaringBitmap),
     Nearest(VectorSearch),
     Read,
     Done,
@@ -146,16 +146,16 @@ impl Run {
 
     /// Makes a column return raw values. JSON arrays must be loaded, since the index stores only
     /// their elements.
-    pub(crate) fn as_written(&mut self, index: &Index, column: usize) {
+    pub(crate) fn use_raw_values(&mut self, index: &Index, column: usize) {
         let Column::Field(field) = self.columns[column] else { return };
         self.columns[column] =
-            if index.fields[field].has_lists { Column::Load } else { Column::Written(field) };
+            if index.fields[field].has_lists { Column::Load } else { Column::RawField(field) };
     }
 
     /// Makes a column return all matches of its JSON path. As in Redis, single `SORTABLE` values
     /// stay scalar.
     pub(crate) fn with_matches(&mut self, index: &Index, column: usize) {
-        let (Column::Field(field) | Column::Written(field)) = self.columns[column] else { return };
+        let (Column::Field(field) | Column::RawField(field)) = self.columns[column] else { return };
         if index.definition.key_type == KeyType::Json
             && (index.fields[field].has_lists || !index.definition.fields[field].sortable)
         {
@@ -205,14 +205,14 @@ impl Run {
             }
             self.stage = self.after_preparation();
         }
-        if let Stage::Accept(docs) = &mut self.stage {
+        if let Stage::PreFilter(docs) = &mut self.stage {
             let mut docs = std::mem::take(docs);
-            let has_more = self.read(index, budget, &mut Found::Accepted(&mut docs));
+            let has_more = self.read(index, budget, &mut MatchSink::Accepted(&mut docs));
             if has_more {
-                self.stage = Stage::Accept(docs);
+                self.stage = Stage::PreFilter(docs);
                 return true;
             }
-            self.stage = self.search(Accepted::These(docs));
+            self.stage = self.search(DocFilter::Only(docs));
         }
         if let Stage::Nearest(search) = &mut self.stage {
             let name = self.query.nearest.as_ref().map(|nearest| &nearest.field);
@@ -222,7 +222,7 @@ impl Run {
                     if !search.run(field, budget) {
                         return true;
                     }
-                    by_number(search, field)
+                    sorted_by_doc(search, field)
                 }
                 _ => Vec::new(),
             };
@@ -231,7 +231,7 @@ impl Run {
         }
         if let Stage::Read = self.stage {
             let until = batch.rows.len() + BATCH_ROWS;
-            if self.read(index, budget, &mut Found::Rows { batch, until }) {
+            if self.read(index, budget, &mut MatchSink::Rows { batch, until }) {
                 return true;
             }
             self.stage = Stage::Done;
@@ -244,29 +244,29 @@ impl Run {
             (None, None) => Stage::Done,
             (_, None) => Stage::Read,
             (None | Some(Node { kind: Kind::All, .. }), Some(_)) => {
-                let these = |only: &Vec<u32>| Accepted::These(only.iter().copied().collect());
-                self.search(self.only.as_ref().map_or(Accepted::All, these))
+                let these = |only: &Vec<u32>| DocFilter::Only(only.iter().copied().collect());
+                self.search(self.only.as_ref().map_or(DocFilter::All, these))
             }
-            (Some(_), Some(_)) => Stage::Accept(RoaringBitmap::new()),
+            (Some(_), Some(_)) => Stage::PreFilter(RoaringBitmap::new()),
         }
     }
 
-    fn search(&self, accepted: Accepted) -> Stage {
+    fn search(&self, accepted: DocFilter) -> Stage {
         let Some(nearest) = &self.query.nearest else { return Stage::Done };
         let count = nearest.count.min(NEAREST_MAX);
         if count == 0 {
             return Stage::Done;
         }
-        let wanted = Wanted::Nearest { count, candidates: nearest.candidates };
-        Stage::Nearest(VectorSearch::new(&nearest.vector, wanted, accepted))
+        let goal = SearchGoal::Nearest { count, candidates: nearest.candidates };
+        Stage::Nearest(VectorSearch::new(&nearest.vector, goal, accepted))
     }
 
     /// Reads matches until the sink is full or the budget runs out. Returns whether more may
     /// follow.
-    fn read(&mut self, index: &Index, budget: &mut u32, found: &mut Found<'_>) -> bool {
+    fn read(&mut self, index: &Index, budget: &mut u32, sink: &mut MatchSink<'_>) -> bool {
         let Some(root) = &self.query.root else { return false };
         let (prepared, nearest) = (self.preparation.done(), self.nearest.as_deref());
-        let scorer = self.scorer.filter(|_| matches!(found, Found::Rows { .. }));
+        let scorer = self.scorer.filter(|_| matches!(sink, MatchSink::Rows { .. }));
         let pin = self.pin.as_ref();
         let mut read = Read {
             index,
@@ -280,7 +280,7 @@ impl Run {
             payload: self.payload.as_deref(),
             pin,
         };
-        let next = read.from(self.next, budget, found);
+        let next = read.from(self.next, budget, sink);
         self.next = next.unwrap_or(self.next);
         next.is_some()
     }

@@ -63,7 +63,7 @@ impl Value {
     pub fn bytes(&self) -> Cow<'_, [u8]> {
         match self {
             Value::Null => Cow::Borrowed(b""),
-            Value::Number(number) => Cow::Owned(Shown(*number).to_string().into_bytes()),
+            Value::Number(number) => Cow::Owned(DisplayNumber(*number).to_string().into_bytes()),
             Value::Text(text) => Cow::Borrowed(text),
             Value::List(values) => values.first().map_or(Cow::Borrowed(b""), Value::bytes),
             Value::Matches(matches) => Cow::Borrowed(&matches.json),
@@ -140,19 +140,19 @@ impl From<f64> for Value {
 }
 
 impl From<bool> for Value {
-    fn from(answer: bool) -> Value {
-        Value::Number(f64::from(u8::from(answer)))
+    fn from(value: bool) -> Value {
+        Value::Number(f64::from(u8::from(value)))
     }
 }
 
 /// Formats a number like Redis: integers in full, others with up to 12 significant digits
 /// (`%.12g`).
-pub(crate) struct Shown(pub(crate) f64);
+pub(crate) struct DisplayNumber(pub(crate) f64);
 
-impl fmt::Display for Shown {
+impl fmt::Display for DisplayNumber {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const DIGITS: i32 = 12;
-        let Shown(number) = *self;
+        let DisplayNumber(number) = *self;
         if !number.is_finite() {
             return f.write_str(&number.to_string().to_ascii_lowercase());
         }
@@ -197,7 +197,7 @@ mod tests {
             (f64::NAN, "nan"),
             (std::f64::consts::E, "2.71828182846"),
         ] {
-            assert_eq!(Shown(number).to_string(), want);
+            assert_eq!(DisplayNumber(number).to_string(), want);
         }
     }
 }

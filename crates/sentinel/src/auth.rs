@@ -26,7 +26,7 @@ const CATCH_UP: Duration = Duration::from_secs(3);
 const NODE_KEYS_MAX: usize = 4;
 
 /// A node's stream.
-struct Attached {
+struct AttachedStream {
     node: NodeId,
     since: Instant,
     peer: Option<Arc<Peer>>,
@@ -37,11 +37,11 @@ struct Attached {
 #[derive(Default)]
 struct State {
     topology: Arc<Topology>,
-    streams: BTreeMap<u64, Attached>,
+    streams: BTreeMap<u64, AttachedStream>,
 }
 
 impl State {
-    fn registered(&self) -> impl Iterator<Item = &Attached> {
+    fn registered(&self) -> impl Iterator<Item = &AttachedStream> {
         self.streams.values().filter(|stream| self.topology.nodes.contains_key(&stream.node))
     }
 
@@ -59,7 +59,7 @@ pub(crate) struct Authenticator {
 
 impl Authenticator {
     pub(crate) fn open(config: &SentinelConfig) -> io::Result<Arc<Authenticator>> {
-        if config.hosted.is_none() {
+        if config.embedded.is_none() {
             slotward_system::make_private(&config.dir.join(KEYS_FILE));
             config.keyring.load(config.dir.join(KEYS_FILE))?;
             config.keyring.configure(credentials(config, config.settings.settings()));
@@ -87,9 +87,10 @@ impl Authenticator {
     }
 
     pub(crate) fn on_attached(&self, stream: StreamId, node: NodeId, peer: Option<Arc<Peer>>) {
-        self.state()
-            .streams
-            .insert(stream.0, Attached { node, since: Instant::now(), peer, announcement: None });
+        self.state().streams.insert(
+            stream.0,
+            AttachedStream { node, since: Instant::now(), peer, announcement: None },
+        );
     }
 
     pub(crate) fn on_announcement(&self, stream: StreamId, message: AuthAnnouncement) {
@@ -133,7 +134,7 @@ impl Authenticator {
                 let settings = watched.with(|state| Arc::clone(state.config.settings()));
                 config.keyring.configure(credentials(config, &settings));
             }
-            if let (None, Some(security)) = (config.hosted, &config.security) {
+            if let (None, Some(security)) = (config.embedded, &config.security) {
                 reloader.tick(&security.tls, config.settings.settings());
             }
             config.keyring.maintain();
@@ -179,7 +180,7 @@ impl Authenticator {
         let own = self.config.keyring.announcement()?;
         let mut serials: Vec<_> = status.members.keys().map(|id| group.keys_serial(*id)).collect();
         let named = self.config.peers.len().max(self.config.seeds.len());
-        if own.keys.is_empty() && self.config.hosted.is_none() && status.members.len() < named {
+        if own.keys.is_empty() && self.config.embedded.is_none() && status.members.len() < named {
             // Without a password, the missing sentinels could not join later.
             serials.push(None);
         }

@@ -38,7 +38,7 @@ impl SentinelAddress {
     }
 
     /// Whether the host is local, tested by binding to it.
-    fn is_here(&self) -> bool {
+    fn is_local(&self) -> bool {
         let host = self.host.trim_start_matches('[').trim_end_matches(']');
         let Ok(addresses) = (host, 0).to_socket_addrs() else { return false };
         addresses.into_iter().any(|address| TcpListener::bind(address).is_ok())
@@ -110,14 +110,14 @@ pub struct Monitor {
 
 impl Monitor {
     /// Builds it from the settings.
-    pub fn of(told: &slotward_config::Monitor, tls: Option<Arc<Tls>>) -> Monitor {
+    pub fn of(configured: &slotward_config::Monitor, tls: Option<Arc<Tls>>) -> Monitor {
         Monitor {
-            name: told.name.clone(),
-            host: told.host.clone(),
-            port: told.port,
-            quorum: told.quorum,
-            user: told.user.clone(),
-            password: told.password.clone(),
+            name: configured.name.clone(),
+            host: configured.host.clone(),
+            port: configured.port,
+            quorum: configured.quorum,
+            user: configured.user.clone(),
+            password: configured.password.clone(),
             tls,
         }
     }
@@ -126,11 +126,11 @@ impl Monitor {
 /// How an embedded sentinel gets its Raft group. Membership is automatic: every cluster node runs a
 /// sentinel, and a few of them are voters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Hosted {
+pub enum EmbeddedMode {
     /// Bootstraps a single-member group.
-    Founds,
+    Bootstrap,
     /// Joins the seeds' group.
-    Joins,
+    Join,
 }
 
 /// A sentinel's startup configuration.
@@ -158,7 +158,7 @@ pub struct SentinelConfig {
     /// Some other sentinels, through which this one finds the rest.
     pub seeds: Vec<SentinelAddress>,
     /// Set if the sentinel is embedded in a data node. It then serves no clients itself.
-    pub hosted: Option<Hosted>,
+    pub embedded: Option<EmbeddedMode>,
     /// The masters to adopt if they are Slotward nodes. Sentinels discover each other through a
     /// master they share.
     pub monitors: Vec<Monitor>,
@@ -198,7 +198,7 @@ impl Default for SentinelConfig {
             dir: PathBuf::from("."),
             peers: Vec::new(),
             seeds: Vec::new(),
-            hosted: None,
+            embedded: None,
             monitors: Vec::new(),
             announce_hostnames: false,
             announce: None,
@@ -266,7 +266,7 @@ impl SentinelConfig {
                 return Err(InvalidConfig::SamePeer(peer.grpc()));
             }
         }
-        let me = self.find_me(SentinelAddress::is_here)?;
+        let me = self.find_me(SentinelAddress::is_local)?;
         if !self.peers.is_empty() && (self.peers.len().is_multiple_of(2) || self.peers.len() > 7) {
             return Err(InvalidConfig::EvenGroup(self.peers.len()));
         }
@@ -290,7 +290,7 @@ impl SentinelConfig {
 
     fn find_me(
         &self,
-        is_here: impl Fn(&SentinelAddress) -> bool,
+        is_local: impl Fn(&SentinelAddress) -> bool,
     ) -> Result<SentinelAddress, InvalidConfig> {
         let grpc_port = match self.grpc_port {
             Some(port) => port,
@@ -313,7 +313,7 @@ impl SentinelConfig {
             [] => Err(InvalidConfig::NotAmongPeers(self.port)),
             [me] => Ok(me.clone()),
             _ => {
-                let mut here = with_port.into_iter().filter(|peer| is_here(peer));
+                let mut here = with_port.into_iter().filter(|peer| is_local(peer));
                 match (here.next(), here.next()) {
                     (Some(me), None) => Ok(me.clone()),
                     _ => Err(InvalidConfig::Ambiguous(self.port)),
@@ -324,16 +324,17 @@ impl SentinelConfig {
 
     /// Whether the group admits sentinels that are not in `peers`.
     pub(crate) fn is_open(&self) -> bool {
-        !self.monitors.is_empty() || !self.seeds.is_empty() || self.hosted.is_some()
+        !self.monitors.is_empty() || !self.seeds.is_empty() || self.embedded.is_some()
     }
 
     /// Minimum number of sentinels needed to form the group: the configured quorum, and a majority
     /// of the listed sentinels.
     pub(crate) fn quorum(&self, me: &SentinelAddress) -> usize {
-        let told = self.monitors.iter().map(|monitor| monitor.quorum as usize).max().unwrap_or(1);
+        let configured =
+            self.monitors.iter().map(|monitor| monitor.quorum as usize).max().unwrap_or(1);
         let others = self.seeds.iter().filter(|seed| seed.grpc() != me.grpc()).count();
         let seeded = if self.monitors.is_empty() { others.div_ceil(2) + 1 } else { 1 };
-        told.max(seeded).max(self.peers.len() / 2 + 1)
+        configured.max(seeded).max(self.peers.len() / 2 + 1)
     }
 
     /// The default announced host: the bind address, or the source address of outgoing connections.
@@ -435,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn as_many_form_a_group_as_the_settings_ask_for() {
+    fn formation_quorum_follows_the_settings() {
         let monitor = |quorum| Monitor {
             name: "mymaster".into(),
             host: "127.0.0.1".into(),
@@ -467,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn without_peers_a_sentinel_is_where_it_listens_or_whence_it_reaches_the_others() {
+    fn without_peers_the_bind_or_source_address_is_announced() {
         let seeds = vec!["127.0.0.1:1".parse::<SentinelAddress>().unwrap()];
         let config = SentinelConfig { seeds, ..SentinelConfig::default() };
         assert_eq!(config.check().unwrap().resp(), "127.0.0.1:26379", "the way to the seed");

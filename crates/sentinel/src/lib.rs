@@ -24,15 +24,15 @@ mod http;
 mod link;
 mod process;
 mod raft;
+mod report;
 mod resp;
-mod say;
 mod status;
 #[cfg(test)]
 mod testing;
 mod watched;
 
 pub use config::{
-    Hosted, InvalidConfig, Monitor, Security, SentinelAddress, SentinelConfig, timing,
+    EmbeddedMode, InvalidConfig, Monitor, Security, SentinelAddress, SentinelConfig, timing,
 };
 pub use control::RevocationsError;
 pub use embedded::Embedded;

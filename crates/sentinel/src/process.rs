@@ -22,13 +22,15 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::auth::Authenticator;
 use crate::config::{InvalidConfig, SentinelAddress, SentinelConfig};
-use crate::control::{self, Control, ControlService, Peers, Revocations, RevocationsError, Watch};
+use crate::control::{
+    self, Control, ControlService, Peers, Revocations, RevocationsError, TaskContext,
+};
 use crate::discovery::Discovery;
 use crate::disk;
 use crate::http;
 use crate::raft::{Group, GroupConfig, GroupError, Member};
+use crate::report::Failure;
 use crate::resp::{self, Server};
-use crate::say::Failure;
 use crate::watched::{self, Watched};
 
 const ID_FILE: &str = "sentinel.id";
@@ -37,9 +39,9 @@ const GRPC_MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// Entries of the Raft log between two snapshots.
 const SNAPSHOT_EVERY: u64 = 2000;
 /// File descriptors reserved for files and other sentinels.
-const DESCRIPTORS_OF_OUR_OWN: u64 = 128;
+const RESERVED_FDS: u64 = 128;
 /// File descriptors reserved for nodes, each of which connects to every sentinel.
-const DESCRIPTORS_OF_NODES: u64 = 1024;
+const NODE_FDS: u64 = 1024;
 /// Timeout for a graceful shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -105,7 +107,7 @@ pub fn run(config: SentinelConfig, ready: impl FnOnce()) -> Result<(), SentinelE
     let result = signals.map_err(SentinelError::Thread)?.block_on(async {
         tokio::select! {
             () = signalled() => tracing::info!("shutdown requested by signal"),
-            () = sentinel.stop_wished() => tracing::info!("shutdown requested by a client"),
+            () = sentinel.shutdown_requested() => tracing::info!("shutdown requested by a client"),
             // Fail-stop: the group tolerates a missing member, but not one that runs on without
             // durability.
             why = sentinel.failure.reported() => return Err(SentinelError::Failed(why)),
@@ -146,11 +148,11 @@ impl Sentinel {
         snapshot_every: u64,
     ) -> Result<Sentinel, SentinelError> {
         let address = config.check()?;
-        let config = within_limits(config);
+        let config = adjust_open_files_limit(config);
         let [resp_listener, tls_listener, http_listener, grpc_listener] =
             open_ports(&config, &address)?;
         let (lock, id, me) = open_dir(&config, &address)?;
-        name_log(&config, &me);
+        init_log_context(&config, &me);
         tracing::info!(id = %me.id, resp = %me.resp, grpc = %me.grpc, "starting as a sentinel");
         let raft = Executor::start("sentinel-raft")?;
         let control = Executor::start("sentinel-ctl")?;
@@ -172,7 +174,7 @@ impl Sentinel {
         auth.on_start(&topology);
         let peers = Peers::new(config.connector());
         let revocations = Revocations::open(&config.dir, handle.clone(), failure.clone())?;
-        let watch = Watch {
+        let context = TaskContext {
             auth: Arc::clone(&auth),
             control: handle.clone(),
             group: group.clone(),
@@ -180,12 +182,12 @@ impl Sentinel {
             revocations,
             timing: config.timing.clone(),
         };
-        control.handle.spawn(control::run(watch, inbox, topology, applied_queue));
+        control.handle.spawn(control::run(context, inbox, topology, applied_queue));
         control.handle.spawn(peers.clone().watch(group.clone(), handle.clone()));
-        if config.hosted.is_some() {
+        if config.embedded.is_some() {
             control.handle.spawn(control::assign_seats(group.clone(), handle.clone()));
         }
-        control.handle.spawn(control::forget_strangers(handle.clone()));
+        control.handle.spawn(control::forget_unassigned_nodes(handle.clone()));
         let watched = start_watching(&config, id, address.port, &handle, &failure, &resp.handle)?;
         let discovery = Discovery {
             announce_hostnames: config.announce_hostnames,
@@ -207,26 +209,26 @@ impl Sentinel {
     }
 
     /// Resolves when a client sends `SHUTDOWN`.
-    pub async fn stop_wished(&self) {
+    pub async fn shutdown_requested(&self) {
         let mut stop = self.server.stop.subscribe();
         // Cannot fail: `self` owns the sender.
-        let _ = stop.wait_for(|wished| *wished).await;
+        let _ = stop.wait_for(|requested| *requested).await;
     }
 
     /// Calls `on_change` with the group's name and the voters' addresses (`host:port@grpcport`),
     /// now and on every change.
-    pub fn watch_voters(&self, told: impl Fn(&str, &[String]) + Send + 'static) {
+    pub fn watch_voters(&self, on_change: impl Fn(&str, &[String]) + Send + 'static) {
         let group = self.group.clone();
         self.control.handle.spawn(async move {
             let mut status = group.watch();
             let mut known = Vec::new();
             loop {
-                let voters = status.borrow_and_update().voting();
+                let voters = status.borrow_and_update().voter_addresses();
                 if let Some(name) = group.name()
                     && !voters.is_empty()
                     && voters != known
                 {
-                    told(&name.to_string(), &voters);
+                    on_change(&name.to_string(), &voters);
                     known = voters;
                 }
                 if status.changed().await.is_err() {
@@ -249,7 +251,7 @@ impl Sentinel {
         let (group, peers) = (self.group.clone(), self.peers.clone());
         self.raft.run(async move {
             let leave = async {
-                group.hand_over(|id| !peers.silence(id).1).await;
+                group.transfer_leadership(|id| !peers.silence(id).1).await;
                 group.shutdown().await;
             };
             if tokio::time::timeout(STOP_TIMEOUT, leave).await.is_err() {
@@ -272,7 +274,7 @@ fn open_ports(
     config: &SentinelConfig,
     address: &SentinelAddress,
 ) -> Result<[Vec<std::net::TcpListener>; 4], SentinelError> {
-    let plain = config.tls_port() != Some(config.port) && config.hosted.is_none();
+    let plain = config.tls_port() != Some(config.port) && config.embedded.is_none();
     let resp_listener =
         if plain { listen(config, config.port, "the setting 'port'")? } else { Vec::new() };
     let tls_listener = match config.tls_port() {
@@ -283,7 +285,7 @@ fn open_ports(
         0 => Vec::new(),
         port => listen(config, port, "the setting 'http-port'")?,
     };
-    let setting = match config.hosted {
+    let setting = match config.embedded {
         Some(_) => "the setting 'cluster-port', by default port + 10000",
         None => "the setting 'grpc-port', by default port + 1000",
     };
@@ -292,23 +294,23 @@ fn open_ports(
 }
 
 /// Adds this sentinel's address to the log context. An embedded sentinel uses the node's.
-fn name_log(config: &SentinelConfig, me: &Member) {
-    if config.hosted.is_none() {
+fn init_log_context(config: &SentinelConfig, me: &Member) {
+    if config.embedded.is_none() {
         set_log_context(LogContext { node: Some(me.resp.clone()), ..LogContext::default() });
     }
 }
 
 /// Raises the open file limit to fit `maxclients`, or lowers `maxclients`. An embedded sentinel
 /// leaves this to the node.
-fn within_limits(mut config: SentinelConfig) -> SentinelConfig {
-    if config.hosted.is_some() {
+fn adjust_open_files_limit(mut config: SentinelConfig) -> SentinelConfig {
+    if config.embedded.is_some() {
         return config;
     }
-    let wanted = config.clients_max as u64 + DESCRIPTORS_OF_OUR_OWN + DESCRIPTORS_OF_NODES;
+    let wanted = config.clients_max as u64 + RESERVED_FDS + NODE_FDS;
     let permitted = raise_open_files(wanted);
     if permitted < wanted {
         // The other half is reserved for nodes.
-        let most = (permitted.saturating_sub(DESCRIPTORS_OF_OUR_OWN) / 2).max(permitted / 4).max(1);
+        let most = (permitted.saturating_sub(RESERVED_FDS) / 2).max(permitted / 4).max(1);
         let most = usize::try_from(most).unwrap_or(usize::MAX);
         if most < config.clients_max {
             tracing::warn!(
@@ -331,7 +333,7 @@ fn start_watching(
     failure: &Failure,
     handle: &Handle,
 ) -> Result<Watched, SentinelError> {
-    let start = watched::Start {
+    let start = watched::StartOptions {
         config: config.settings.clone(),
         file: config.file.clone(),
         dir: config.dir.clone(),
@@ -362,8 +364,8 @@ fn group_config(
         seeds: config.seeds.iter().map(SentinelAddress::grpc).collect(),
         connector: config.connector(),
         open: config.is_open(),
-        hosted: config.hosted,
-        meets: !config.monitors.is_empty(),
+        embedded: config.embedded,
+        has_rendezvous: !config.monitors.is_empty(),
         quorum: config.quorum(address),
         heartbeat_ms: config.raft_heartbeat_ms,
         election_ms: config.raft_election_ms,
@@ -385,7 +387,7 @@ fn open_dir(
     std::fs::create_dir_all(raft_dir(dir)).map_err(unusable)?;
     // Version 0.2 created these with the umask. The log has shared settings and the users' hashes.
     slotward_system::make_private(&raft_dir(dir));
-    slotward_system::make_private(&dir.join(watched::FOR_REDIS));
+    slotward_system::make_private(&dir.join(watched::REDIS_CONFIG_FILE));
     let lock = File::create(dir.join(LOCK_FILE)).map_err(unusable)?;
     match lock.try_lock() {
         Ok(()) => {}
@@ -564,7 +566,7 @@ mod tests {
     use std::net::IpAddr;
 
     use slotward_failover::{Entry, Registration};
-    use slotward_topology::{ForClients, Member as Run, NodeKind};
+    use slotward_topology::{ClientEndpoints, Member as Run, NodeKind};
     use slotward_types::Incarnation;
 
     use super::*;
@@ -635,7 +637,7 @@ mod tests {
                 kind,
                 zone,
                 priority: 100,
-                for_clients: ForClients::default(),
+                for_clients: ClientEndpoints::default(),
             };
             apply(&sentinels, &Entry::Register(registration));
         }

@@ -64,13 +64,13 @@ pub(crate) fn json(me: &Member, view: &SentinelView) -> String {
     let leader = view.group.leader.and_then(|leader| view.group.members.get(&leader));
     let topology = &view.topology;
     let timing = &topology.timing;
-    let lone = topology.nodes.values().filter(|node| topology.shard_of(node.id).is_none());
+    let unassigned = topology.nodes.values().filter(|node| topology.shard_of(node.id).is_none());
     json!({
         "group": view.name.map(|name| name.to_string()),
         "version": topology.version,
         "epoch": topology.current_epoch().0,
         "slots_assigned": topology.slots_assigned(),
-        "quorum": view.can_decide(),
+        "quorum": view.has_quorum(),
         "features": view.features.names(),
         "authentication": view.authentication,
         "term": view.group.term,
@@ -87,7 +87,7 @@ pub(crate) fn json(me: &Member, view: &SentinelView) -> String {
         "sentinels": sentinels(me, view),
         "shards": topology.shards.values().map(|one| shard(view, one)).collect::<Vec<_>>(),
         "moves": moves(view),
-        "unassigned": lone.map(|one| node(view, one, None)).collect::<Vec<_>>(),
+        "unassigned": unassigned.map(|one| node(view, one, None)).collect::<Vec<_>>(),
     })
     .to_string()
 }

@@ -21,20 +21,20 @@ use slotward_proto::control::{GetTopologyRequest, NodeMessage, ProposeRequest, S
 use slotward_proto::{FromNode, FromSentinel};
 use slotward_resp::{Value, decode_value, encode_command};
 use slotward_sentinel::{Sentinel, SentinelAddress, SentinelConfig, SentinelError};
-use slotward_topology::{ForClients, Member, NodeKind, Timing, Topology};
+use slotward_topology::{ClientEndpoints, Member, NodeKind, Timing, Topology};
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplId, ReplOffset};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Polls until the closure returns a value.
-fn wait_for<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + PATIENCE;
+fn wait_for<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
-        if let Some(answer) = ask() {
+        if let Some(answer) = poll() {
             return answer;
         }
         assert!(Instant::now() < deadline, "never: {what}");
@@ -100,7 +100,7 @@ impl Group {
 
     fn status(&self, index: usize) -> Option<Json> {
         let mut client = Client::new(self.peers[index].port)?;
-        let reply = client.ask(&["SENTINEL", "SLOTWARD-STATUS"])?;
+        let reply = client.request(&["SENTINEL", "SLOTWARD-STATUS"])?;
         serde_json::from_slice(reply.as_bytes()?).ok()
     }
 
@@ -162,11 +162,11 @@ struct Client {
 impl Client {
     fn new(port: u16) -> Option<Client> {
         let stream = TcpStream::connect(("127.0.0.1", port)).ok()?;
-        stream.set_read_timeout(Some(PATIENCE)).ok()?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).ok()?;
         Some(Client { stream, buffer: Vec::new() })
     }
 
-    fn ask(&mut self, args: &[&str]) -> Option<Value> {
+    fn request(&mut self, args: &[&str]) -> Option<Value> {
         let mut bytes = Vec::new();
         encode_command(&mut bytes, args.iter().map(|arg| arg.as_bytes()));
         self.stream.write_all(&bytes).ok()?;
@@ -219,7 +219,7 @@ fn register(byte: u8, port: u16) -> Entry {
         kind: NodeKind::Plain { group: "mymaster".into() },
         zone: String::new(),
         priority: 100,
-        for_clients: ForClients::default(),
+        for_clients: ClientEndpoints::default(),
     })
 }
 
@@ -292,7 +292,7 @@ fn the_first_member_does_not_form_a_second_group_when_its_disk_is_new() {
 }
 
 #[test]
-fn what_is_in_the_way_is_said() {
+fn startup_errors_name_the_cause() {
     let group = Group::new();
     let taken = TcpListener::bind(("127.0.0.1", group.peers[0].port)).unwrap();
     let error = Sentinel::start(group.config(0)).err().expect("the port is taken").to_string();
@@ -305,10 +305,10 @@ fn what_is_in_the_way_is_said() {
     let config = SentinelConfig { dir: group.dir(0), ..group.config(1) };
     assert!(matches!(Sentinel::start(config), Err(SentinelError::Locked(_))));
     first.stop();
-    damage_stops_the_start(&group, &group.dir(0));
+    corruption_fails_startup(&group, &group.dir(0));
 }
 
-fn damage_stops_the_start(group: &Group, dir: &Path) {
+fn corruption_fails_startup(group: &Group, dir: &Path) {
     std::fs::write(dir.join("revocations"), b"SWRV nonsense").unwrap();
     let error = Sentinel::start(group.config(0)).err().expect("a damaged file").to_string();
     assert!(error.starts_with("cannot read the revocations file"), "{error}");
@@ -384,7 +384,7 @@ impl Node {
             rollback_files: 2,
             ahead: false,
         };
-        (&FromNode::Says(ToSentinel::Heartbeat(heartbeat))).into()
+        (&FromNode::Protocol(ToSentinel::Heartbeat(heartbeat))).into()
     }
 
     /// Sends one heartbeat to every sentinel.
@@ -395,19 +395,19 @@ impl Node {
     }
 
     /// Drains the received messages.
-    async fn heard(&mut self) -> Vec<(usize, ToNode)> {
-        let mut heard = Vec::new();
+    async fn received(&mut self) -> Vec<(usize, ToNode)> {
+        let mut received = Vec::new();
         for (index, stream) in self.streams.iter_mut().enumerate() {
             let soon = Duration::from_millis(1);
             while let Ok(Ok(Some(message))) =
                 tokio::time::timeout(soon, stream.down.message()).await
             {
                 let message = FromSentinel::try_from(message).expect("it is one");
-                let said = message.said(&mut stream.topology).expect("it is news");
-                heard.push((index, said));
+                let said = message.resolve(&mut stream.topology).expect("it is news");
+                received.push((index, said));
             }
         }
-        heard
+        received
     }
 }
 
@@ -434,7 +434,7 @@ fn a_master_whose_process_ended_is_succeeded_by_its_replica() {
     assert_eq!(group.propose(2, &set), Outcome::Applied);
 
     let mut events = Client::new(group.peers[1].port).unwrap();
-    events.ask(&["PSUBSCRIBE", "*"]).unwrap();
+    events.request(&["PSUBSCRIBE", "*"]).unwrap();
     let [port_of_master, port_of_replica] = ports;
     let mut master = Some(Node::new(&group, 1, port_of_master));
     let mut replica = Node::new(&group, 2, port_of_replica);
@@ -446,14 +446,14 @@ fn a_master_whose_process_ended_is_succeeded_by_its_replica() {
         group.runtime.block_on(async {
             if let Some(master) = &mut master {
                 master.beat(seq, &topology).await;
-                let heard = master.heard().await;
-                let leases = heard.iter().filter(|(_, message)| {
+                let received = master.received().await;
+                let leases = received.iter().filter(|(_, message)| {
                     matches!(message, ToNode::Ack(ack) if ack.lease == Some(shard.epoch))
                 });
                 acknowledged += leases.count();
             }
             replica.beat(seq, &topology).await;
-            for (from, message) in replica.heard().await {
+            for (from, message) in replica.received().await {
                 match message {
                     ToNode::Topology(newer) if newer.version > topology.version => {
                         topology = newer.as_ref().clone();
@@ -481,7 +481,7 @@ fn a_master_whose_process_ended_is_succeeded_by_its_replica() {
     );
     let mut client = Client::new(group.peers[0].port).unwrap();
     let address = wait_for("the address at every sentinel", || {
-        let reply = client.ask(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"])?;
+        let reply = client.request(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster"])?;
         let port = reply.as_array()?[1].as_str()?.to_owned();
         (port == new.to_string()).then_some(port)
     });
@@ -498,5 +498,5 @@ fn prepared(epoch: Epoch, replica: &Node, shard: slotward_topology::ShardId) -> 
         master_gone: true,
         was_master: false,
     };
-    (&FromNode::Says(ToSentinel::Prepared(prepared))).into()
+    (&FromNode::Protocol(ToSentinel::Prepared(prepared))).into()
 }

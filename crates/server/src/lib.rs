@@ -21,7 +21,9 @@ mod services;
 mod timers;
 mod watchdog;
 
-pub use cluster::control::{HearOfGroup, HostSentinel, HostedSentinel, SentinelSeat};
+pub use cluster::control::{
+    EmbeddedSentinel, EmbeddedSentinelConfig, GroupCallback, SentinelLauncher,
+};
 pub use node::Host;
 pub use platform::allocator::Allocator;
 pub use run::{replay_aof, run};

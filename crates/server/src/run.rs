@@ -17,8 +17,8 @@ use crate::cluster::control::SentinelGroup;
 use crate::commands::{self, settings};
 use crate::connections::listen::{self, Listener};
 use crate::execution::call::CommandTable;
-use crate::node::shutdown::Wish;
-use crate::node::{Host, Node, Origin};
+use crate::node::shutdown::ShutdownOptions;
+use crate::node::{Host, Node, NodeParams};
 use crate::search;
 use crate::{
     VERSION, cluster::control, connections::worker, execution::expiry, http, persistence::aof,
@@ -27,10 +27,10 @@ use crate::{
 };
 
 /// The time at startup during which connections wait in the backlog instead of getting `LOADING`.
-const LOADING_UNSEEN: Duration = Duration::from_millis(50);
+const LOADING_GRACE: Duration = Duration::from_millis(50);
 
 /// The polling interval while `DEBUG PAUSE-CRON` is active.
-const PAUSED_LOOK: Duration = Duration::from_millis(10);
+const PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs a data node until a signal or `SHUTDOWN` stops it. `config_file` is empty if there is none.
 /// `ready` is called once clients are served.
@@ -55,7 +55,7 @@ pub fn run(
     let settings = config.settings().clone();
     let _in_use = mark_folder_in_use();
     let listeners = listen::open(&settings)?;
-    let node = Node::new(Origin {
+    let node = Node::new(NodeParams {
         config_file: config_file.to_owned(),
         sentinel_group,
         host,
@@ -70,9 +70,9 @@ pub fn run(
     http::start(&node)?;
     let main = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut signals = main.block_on(async { Signals::new() })?;
-    let listeners = match main.block_on(load_kept(&node, listeners, &mut signals))? {
+    let listeners = match main.block_on(load_data(&node, listeners, &mut signals))? {
         Start::Serve(listeners) => listeners,
-        Start::End => return Ok(()),
+        Start::Exit => return Ok(()),
     };
     replication::start(&node);
     control::start(&node)?;
@@ -83,7 +83,7 @@ pub fn run(
     listen::serve(&node, listeners)?;
     tracing::info!("Ready to accept connections tcp (port {port}, {workers} workers)");
     ready();
-    main.block_on(wait_for_the_end(&node, &mut signals))?;
+    main.block_on(wait_for_shutdown(&node, &mut signals))?;
     node.hosting.stop();
     node.shutdown.begin();
     node.listening.close();
@@ -100,7 +100,7 @@ pub fn run(
 
 /// Initialization that precedes the workers' start.
 fn prepare(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
-    announce(node);
+    log_startup(node);
     slotward_system::make_private(Path::new(&settings.aclfile));
     node.load_keys()?;
     commands::backup::load_time(node);
@@ -126,8 +126,8 @@ pub fn replay_aof(config: Config, folder: &Path, names: &[String]) -> anyhow::Re
 }
 
 /// The startup parameters of a node without sentinels.
-fn origin(config: Config, workers: usize) -> anyhow::Result<Origin> {
-    Ok(Origin {
+fn origin(config: Config, workers: usize) -> anyhow::Result<NodeParams> {
+    Ok(NodeParams {
         commands: CommandTable::new(&commands::all(), &config.settings().rename_command.0)?,
         config,
         config_file: String::new(),
@@ -162,11 +162,11 @@ fn enter_folder(config: &mut Config) -> anyhow::Result<Option<SentinelGroup>> {
     let sentinel_group = control::sentinel_group(config.settings())?;
     let is_released = control::is_released(config.settings());
     if sentinel_group.is_some() || is_released {
-        settings::shared::recall(config);
+        settings::shared::load_cached(config);
     }
     if is_released {
         config.keep_shared();
-        control::recall(config).map_err(anyhow::Error::msg)?;
+        control::restore_released(config).map_err(anyhow::Error::msg)?;
     }
     Ok(sentinel_group)
 }
@@ -178,7 +178,7 @@ fn mark_folder_in_use() -> Option<fs::File> {
 }
 
 /// Logs the startup line that supervisors and test suites wait for.
-fn announce(node: &Node) {
+fn log_startup(node: &Node) {
     let settings = node.live.load().settings.clone();
     let mode = if settings.cluster_enabled { "cluster" } else { "standalone" };
     let pid = std::process::id();
@@ -233,54 +233,54 @@ enum Start {
     /// Continue, and start serving these listeners.
     Serve(Vec<Listener>),
     /// Exit, because a signal arrived.
-    End,
+    Exit,
 }
 
 /// Loads the persisted data. If that is slow, accepts clients meanwhile and replies `LOADING`.
-async fn load_kept(
+async fn load_data(
     node: &Arc<Node>,
     mut listeners: Vec<Listener>,
     signals: &mut Signals,
 ) -> anyhow::Result<Start> {
-    let mut loading = std::pin::pin!(loading::load_kept(node));
+    let mut loading = std::pin::pin!(loading::load_persisted(node));
     tokio::select! {
         loaded = &mut loading => return loaded.map(|()| Start::Serve(listeners)),
-        () = tokio::time::sleep(LOADING_UNSEEN) => {}
-        name = signals.next() => return Ok(end_while_loading(name)),
+        () = tokio::time::sleep(LOADING_GRACE) => {}
+        name = signals.next() => return Ok(exit_while_loading(name)),
     }
     listen::serve(node, std::mem::take(&mut listeners))?;
     tokio::select! {
         loaded = &mut loading => loaded.map(|()| Start::Serve(listeners)),
-        name = signals.next() => Ok(end_while_loading(name)),
+        name = signals.next() => Ok(exit_while_loading(name)),
     }
 }
 
-fn end_while_loading(signal: &str) -> Start {
+fn exit_while_loading(signal: &str) -> Start {
     tracing::warn!("Received {signal} while loading: exiting now...");
-    Start::End
+    Start::Exit
 }
 
 /// Waits for a signal or `SHUTDOWN`, then leaves the shard gracefully and saves the data. A second
 /// request, or SIGINT after a signal, skips the wait for leaving the shard.
-async fn wait_for_the_end(node: &Arc<Node>, signals: &mut Signals) -> anyhow::Result<()> {
+async fn wait_for_shutdown(node: &Arc<Node>, signals: &mut Signals) -> anyhow::Result<()> {
     loop {
         tokio::select! {
             name = signals.next() => {
                 tracing::warn!("Received {name} scheduling shutdown...");
-                node.shutdown.ask(wish_of(&node.live.load().settings, name));
+                node.shutdown.request(shutdown_options(&node.live.load().settings, name));
             }
-            () = node.shutdown.asked() => {}
+            () = node.shutdown.requested() => {}
         }
         let leave = async {
             while node.timers_paused.load(Ordering::Relaxed) {
-                tokio::time::sleep(PAUSED_LOOK).await;
+                tokio::time::sleep(PAUSE_POLL_INTERVAL).await;
             }
-            replication::leave_in_order(node, control::stop(node)).await;
+            replication::drain_for_shutdown(node, control::stop(node)).await;
         };
         let cancelled = tokio::select! {
             () = leave => false,
-            () = node.shutdown.hurried() => false,
-            name = signals.insistent() => {
+            () = node.shutdown.immediate_requested() => false,
+            name = signals.next_interrupt() => {
                 tracing::warn!("Received {name} while shutting down: no longer waiting for replicas");
                 false
             }
@@ -291,8 +291,8 @@ async fn wait_for_the_end(node: &Arc<Node>, signals: &mut Signals) -> anyhow::Re
         }
         if cancelled {
             tracing::warn!("Shutdown manually aborted.");
-        } else if aof::may_end(node, node.shutdown.wish())
-            && saves::save_at_the_end(node, node.shutdown.wish()).await
+        } else if aof::may_shut_down(node, node.shutdown.options())
+            && saves::save_on_shutdown(node, node.shutdown.options()).await
         {
             return Ok(());
         } else {
@@ -301,18 +301,18 @@ async fn wait_for_the_end(node: &Arc<Node>, signals: &mut Signals) -> anyhow::Re
             );
             node.shutdown.fail();
         }
-        replication::stay(node);
+        replication::cancel_drain(node);
         control::cancel_stop(node);
     }
 }
 
 /// The shutdown options configured for this signal.
-fn wish_of(settings: &Settings, signal: &str) -> Wish {
-    let said = match signal {
+fn shutdown_options(settings: &Settings, signal: &str) -> ShutdownOptions {
+    let configured = match signal {
         "SIGINT" => settings.shutdown_on_sigint,
         _ => settings.shutdown_on_sigterm,
     };
-    Wish { now: said.now, save: said.save, force: said.force }
+    ShutdownOptions { now: configured.now, save: configured.save, force: configured.force }
 }
 
 /// The termination signals.
@@ -335,7 +335,7 @@ impl Signals {
 
     /// Waits for SIGINT, which forces an immediate shutdown. Repeated SIGTERMs are ignored, since
     /// supervisors send them automatically.
-    async fn insistent(&mut self) -> &'static str {
+    async fn next_interrupt(&mut self) -> &'static str {
         loop {
             match self.next().await {
                 "SIGTERM" => tracing::warn!("Received SIGTERM again: shutdown already in progress"),

@@ -60,7 +60,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         if ticks.is_multiple_of(10) || node.live.load().client_memory_max.is_some() {
             node.evict_clients();
         }
-        look_at_clients(node, &mut last_seen, &mut unauthenticated);
+        check_clients(node, &mut last_seen, &mut unauthenticated);
         maintain_security(node);
         saves::tick(node);
         aof::tick(node);
@@ -71,7 +71,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
             search::drop_unused(node).await;
         }
         if ticks.is_multiple_of(NOTICE_TICKS) {
-            notice(node);
+            log_notices(node);
         }
         node.stats.on_timers(begun.elapsed().as_micros() as u64);
         // Normally the command that makes a key ready serves its blocked clients. This is the
@@ -85,7 +85,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         if limited && node.expiry_policy() == ExpiryPolicy::Delete && !node.loading.is_active() {
             // Finish the eviction that the last write deferred.
             let _inside = worker.participant.enter();
-            eviction::make_room(&worker, &node.live.load());
+            eviction::enforce_maxmemory(&worker, &node.live.load());
         }
         let allowed = node.live.load().settings.maxmemory;
         node.stats.on_memory(allowed > 0 && node.memory_estimate() > allowed);
@@ -99,7 +99,7 @@ fn maintain_security(node: &Node) {
 }
 
 /// Logs warnings about client errors and lagging replicas.
-fn notice(node: &Node) {
+fn log_notices(node: &Node) {
     let end = node.replication.offset().0;
     let replicas = node.replication.replicas.all().into_iter();
     let behind = replicas.filter(|replica| replica.acked().0 > 0).map(|replica| {
@@ -110,15 +110,15 @@ fn notice(node: &Node) {
 }
 
 /// Checks a tenth of the connections, so that all are covered each second.
-fn look_at_clients(node: &Node, last_seen: &mut u64, unauthenticated: &mut Unauthenticated) {
+fn check_clients(node: &Node, last_seen: &mut u64, unauthenticated: &mut Unauthenticated) {
     let live = node.live.load();
     let share = node.clients.count() / 10 + 1;
     for client in node.clients.next(last_seen, share) {
-        client_eviction::check(&node.stats, &client, &live.settings);
+        client_eviction::enforce_soft_limit(&node.stats, &client, &live.settings);
         close_if_idle(&client, live.settings.timeout);
         if client.account.load().is_none()
             && !client.is(mark::MASTER)
-            && node.acl.newcomer().is_none()
+            && node.acl.implicit_account().is_none()
             // A pause also blocks AUTH.
             && !node.pause.stops(false)
         {
@@ -133,8 +133,8 @@ fn look_at_clients(node: &Node, last_seen: &mut u64, unauthenticated: &mut Unaut
 fn close_if_idle(client: &Client, timeout: u64) {
     let seconds = i64::try_from(timeout).unwrap_or(i64::MAX / 2000);
     let exempt = [mark::REPLICA, mark::MASTER, mark::BLOCKED, mark::SUBSCRIBED];
-    let silent = clock::unix_now().0 - client.last_active.load(Ordering::Relaxed);
-    if timeout > 0 && silent > seconds * 1000 && !exempt.into_iter().any(|one| client.is(one)) {
+    let idle_ms = clock::unix_now().0 - client.last_active.load(Ordering::Relaxed);
+    if timeout > 0 && idle_ms > seconds * 1000 && !exempt.into_iter().any(|one| client.is(one)) {
         tracing::debug!(client = client.id, "closing an idle connection");
         client.kill();
     }
@@ -148,7 +148,7 @@ fn check_mailboxes(node: &Arc<Node>) {
     for worker in 0..node.worker_count() {
         node.spawn_on(worker, |worker| async move {
             let limit = worker.node.live.load().settings.client_output_buffer_limit.pubsub;
-            worker.local.borrow().check(&limit);
+            worker.local.borrow().enforce_soft_limits(&limit);
         });
     }
 }

@@ -45,7 +45,7 @@ fn run(node: &Arc<Node>) {
         probes.iter_mut().enumerate().for_each(|(index, probe)| probe.check(node, index));
         let is_stuck = probes.iter().any(|probe| probe.is_stuck);
         node.stalls.set(probes.iter().any(|probe| probe.waited_ms > 0), is_stuck);
-        if is_stuck && node.shutdown.is_asked() {
+        if is_stuck && node.shutdown.is_requested() {
             exit(node);
         }
     }

@@ -144,7 +144,7 @@ fn check(client: &mut Client, dialogue: &[(&str, &str)]) {
 }
 
 #[test]
-fn the_plain_things_work() {
+fn basic_commands_work() {
     let server = Server::start(&[]);
     check(
         &mut server.connect(),
@@ -186,7 +186,7 @@ fn the_plain_things_work() {
 }
 
 #[test]
-fn a_transaction_is_one() {
+fn transactions_are_atomic() {
     let server = Server::start(&[]);
     let (mut one, mut two) = (server.connect(), server.connect());
     check(
@@ -249,7 +249,7 @@ fn a_transaction_is_one() {
 }
 
 #[test]
-fn commands_may_come_in_any_pieces() {
+fn commands_may_be_split_across_reads() {
     let server = Server::start(&[]);
     let mut client = server.connect();
     let mut bytes = Vec::new();
@@ -282,7 +282,7 @@ fn commands_may_come_in_any_pieces() {
 }
 
 #[test]
-fn a_bad_frame_ends_the_connection_and_nothing_else() {
+fn protocol_error_closes_only_that_connection() {
     let server = Server::start(&["--requirepass", "secret"]);
     let mut good = server.connect();
     check(
@@ -312,7 +312,7 @@ fn a_bad_frame_ends_the_connection_and_nothing_else() {
 }
 
 #[test]
-fn clients_see_and_end_each_other() {
+fn clients_can_list_and_kill_each_other() {
     let server = Server::start(&[]);
     let (mut one, mut two) = (server.connect(), server.connect());
     let id = two.text(&["CLIENT", "ID"]);
@@ -336,7 +336,7 @@ fn clients_see_and_end_each_other() {
 }
 
 #[test]
-fn a_pause_holds_writes_until_it_is_ended() {
+fn pause_blocks_writes_until_unpause() {
     let server = Server::start(&[]);
     let (mut one, mut two) = (server.connect(), server.connect());
     check(&mut one, &[("CLIENT PAUSE 100000 WRITE", "OK"), ("GET a", "nil")]);
@@ -346,7 +346,7 @@ fn a_pause_holds_writes_until_it_is_ended() {
 }
 
 #[test]
-fn a_scan_finds_every_key_once_the_database_stands_still() {
+fn scan_returns_every_key_of_an_idle_database() {
     let server = Server::start(&[]);
     let mut client = server.connect();
     for number in 0..3000 {
@@ -380,7 +380,7 @@ fn a_scan_finds_every_key_once_the_database_stands_still() {
 
 /// Concurrent writers on one key and multi-key transactions: no lost updates and no starvation.
 #[test]
-fn contended_slots_are_handed_on() {
+fn contended_slots_lose_no_updates() {
     let server = Server::start(&[]);
     std::thread::scope(|scope| {
         for worker in 0..8 {

@@ -7,7 +7,7 @@ use crate::world::{Plan, Proc, World};
 
 fn formed_as(plan: Plan) -> (World, Proc) {
     let mut world = World::new(plan);
-    assert!(world.converges_within(20_000), "no shard forms:\n{}", world.picture());
+    assert!(world.converges_within(20_000), "no shard forms:\n{}", world.dump_state());
     world.run_for(1_000);
     let master = world.master(0).expect("it has converged");
     (world, master)
@@ -18,21 +18,21 @@ fn formed(seed: u64, nodes: usize) -> (World, Proc) {
 }
 
 /// Returns the milliseconds until a node other than `old` accepts writes.
-fn successor(world: &mut World, old: Proc) -> u64 {
+fn time_to_failover(world: &mut World, old: Proc) -> u64 {
     let began = world.now_ms();
     let another = |world: &World| world.master(0).is_some_and(|master| master != old);
-    assert!(world.run_until(10_000, another), "no successor:\n{}", world.picture());
+    assert!(world.run_until(10_000, another), "no successor:\n{}", world.dump_state());
     world.now_ms() - began
 }
 
-fn had(world: &World, basis: Basis) -> bool {
+fn promoted_by(world: &World, basis: Basis) -> bool {
     world.promotions().iter().any(|&(_, _, used)| used == basis)
 }
 
-fn comes_together(world: &mut World) {
-    let together = world.converges_within(30_000);
+fn assert_converges(world: &mut World) {
+    let converged = world.converges_within(30_000);
     assert_eq!(world.violation(), None);
-    assert!(together, "does not converge:\n{}", world.picture());
+    assert!(converged, "does not converge:\n{}", world.dump_state());
 }
 
 fn request(world: &World, mode: FailoverMode) -> FailoverRequest {
@@ -45,9 +45,9 @@ fn a_killed_master_is_succeeded_within_a_moment() {
     for seed in 0..10 {
         let (mut world, master) = formed(seed, 3);
         world.kill(master);
-        let took = successor(&mut world, master);
-        assert!(took <= 200 && had(&world, Basis::Gone), "seed {seed}: {took} ms");
-        comes_together(&mut world);
+        let took = time_to_failover(&mut world, master);
+        assert!(took <= 200 && promoted_by(&world, Basis::Gone), "seed {seed}: {took} ms");
+        assert_converges(&mut world);
     }
 }
 
@@ -55,10 +55,10 @@ fn a_killed_master_is_succeeded_within_a_moment() {
 fn a_hanging_master_is_succeeded_after_its_lease() {
     let (mut world, master) = formed(1, 3);
     world.freeze(master);
-    let took = successor(&mut world, master);
-    assert!((1_000..2_800).contains(&took) && had(&world, Basis::RanOut), "{took} ms");
+    let took = time_to_failover(&mut world, master);
+    assert!((1_000..2_800).contains(&took) && promoted_by(&world, Basis::RanOut), "{took} ms");
     world.thaw(master);
-    comes_together(&mut world);
+    assert_converges(&mut world);
 }
 
 #[test]
@@ -66,9 +66,9 @@ fn strict_fencing_waits_even_for_a_dead_master() {
     let timing = Timing { fencing_strict: true, ..Timing::default() };
     let (mut world, master) = formed_as(Plan { timing, ..Plan::one_shard(3, 3) });
     world.kill(master);
-    let took = successor(&mut world, master);
-    assert!(took >= 900 && had(&world, Basis::RanOut), "{took} ms");
-    comes_together(&mut world);
+    let took = time_to_failover(&mut world, master);
+    assert!(took >= 900 && promoted_by(&world, Basis::RanOut), "{took} ms");
+    assert_converges(&mut world);
 }
 
 #[test]
@@ -76,13 +76,13 @@ fn when_all_restart_the_shard_comes_back() {
     let (mut world, _) = formed(5, 3);
     world.nodes().for_each(|node| world.kill(node));
     world.run_for(500);
-    comes_together(&mut world);
-    assert!(had(&world, Basis::AllRestarted), "{:?}", world.promotions());
+    assert_converges(&mut world);
+    assert!(promoted_by(&world, Basis::AllRestarted), "{:?}", world.promotions());
 }
 
 /// A replica outside the in-sync set has more data than the restarted members recovered.
 #[test]
-fn when_all_restart_whoever_holds_most_goes_on() {
+fn after_a_full_restart_the_node_with_most_data_is_promoted() {
     let (mut world, master) = formed(6, 3);
     let late = world.nodes().rfind(|&node| node != master).expect("a replica");
     world.kill(late);
@@ -95,10 +95,10 @@ fn when_all_restart_whoever_holds_most_goes_on() {
         world.kill(node);
         world.start(node);
     }
-    assert!(world.run_until(8_000, |world| world.master(0).is_some()), "{}", world.picture());
-    assert!(had(&world, Basis::AllRestarted), "{:?}", world.promotions());
+    assert!(world.run_until(8_000, |world| world.master(0).is_some()), "{}", world.dump_state());
+    assert!(promoted_by(&world, Basis::AllRestarted), "{:?}", world.promotions());
     assert!(world.data_len(world.master(0).expect("as awaited")) >= held, "data is lost");
-    comes_together(&mut world);
+    assert_converges(&mut world);
 }
 
 #[test]
@@ -106,46 +106,52 @@ fn a_manual_failover_loses_nothing_and_is_quick() {
     let (mut world, master) = formed(6, 3);
     let to = world.nodes().find(|&node| node != master).expect("a replica");
     let before = world.data_len(master);
-    world.tell_node(to, NodeEvent::FailoverWished(FailoverMode::HandOver));
-    let took = successor(&mut world, master);
-    assert!(took < 200 && world.master(0) == Some(to) && had(&world, Basis::Consent), "{took} ms");
+    world.send_to_node(to, NodeEvent::FailoverRequested(FailoverMode::HandOver));
+    let took = time_to_failover(&mut world, master);
+    assert!(
+        took < 200 && world.master(0) == Some(to) && promoted_by(&world, Basis::Consent),
+        "{took} ms"
+    );
     assert!(world.data_len(to) >= before);
-    comes_together(&mut world);
+    assert_converges(&mut world);
 }
 
 #[test]
 fn a_forced_failover_needs_no_consent() {
     let (mut world, master) = formed(7, 3);
     let to = world.nodes().find(|&node| node != master).expect("a replica");
-    world.tell_node(to, NodeEvent::FailoverWished(FailoverMode::Force));
-    successor(&mut world, master);
+    world.send_to_node(to, NodeEvent::FailoverRequested(FailoverMode::Force));
+    time_to_failover(&mut world, master);
     assert_eq!(world.master(0), Some(to));
-    comes_together(&mut world);
+    assert_converges(&mut world);
 }
 
 #[test]
-fn a_sentinel_may_be_asked_too() {
+fn a_sentinel_accepts_a_manual_failover() {
     let (mut world, master) = formed(8, 3);
     let asked = (world.leader() + 1) % 3;
     let request = request(&world, FailoverMode::HandOver);
-    world.tell_sentinel(asked, SentinelEvent::FailoverWished(request));
-    let took = successor(&mut world, master);
+    world.send_to_sentinel(asked, SentinelEvent::FailoverRequested(request));
+    let took = time_to_failover(&mut world, master);
     assert!(took < 200, "{took} ms");
     world.run_for(500);
-    let said: Vec<&str> = world.published.iter().map(|(_, channel, _)| *channel).collect();
+    let channels: Vec<&str> = world.published.iter().map(|(_, channel, _)| *channel).collect();
     for channel in ["+switch-master", "+slave", "+new-epoch", "+failover-end"] {
-        assert!(said.contains(&channel), "{channel} is not among {said:?}");
+        assert!(channels.contains(&channel), "{channel} is not among {channels:?}");
     }
 }
 
 #[test]
 fn a_graceful_stop_hands_over_first() {
     let (mut world, master) = formed(9, 3);
-    world.tell_node(master, NodeEvent::StopWished);
-    let took = successor(&mut world, master);
+    world.send_to_node(master, NodeEvent::StopRequested);
+    let took = time_to_failover(&mut world, master);
     world.run_for(200);
-    assert!(took < 200 && world.stopped(master) && had(&world, Basis::Consent), "{took} ms");
-    comes_together(&mut world);
+    assert!(
+        took < 200 && world.stopped(master) && promoted_by(&world, Basis::Consent),
+        "{took} ms"
+    );
+    assert_converges(&mut world);
 }
 
 #[test]
@@ -153,13 +159,13 @@ fn a_consent_is_final_and_the_master_is_confirmed_in_the_next_epoch() {
     let (mut world, master) = formed(10, 2);
     let to = world.nodes().find(|&node| node != master).expect("a replica");
     let epoch = world.epoch(0);
-    world.tell_node(to, NodeEvent::FailoverWished(FailoverMode::HandOver));
+    world.send_to_node(to, NodeEvent::FailoverRequested(FailoverMode::HandOver));
     world.run_for(4);
     world.power_off(to);
     assert!(world.run_until(9_000, |world| world.epoch(0) > epoch));
     world.run_for(500);
     assert_eq!(world.master(0), Some(master), "{:?}", world.promotions());
-    comes_together(&mut world);
+    assert_converges(&mut world);
 }
 
 #[test]
@@ -172,20 +178,24 @@ fn without_sentinels_the_data_plane_goes_on() {
     world.sentinels().for_each(|sentinel| world.start(sentinel));
     world.run_for(3_000);
     assert_eq!((world.master(0), world.epoch(0)), (Some(master), epoch), "no failover happened");
-    comes_together(&mut world);
+    assert_converges(&mut world);
 }
 
 #[test]
-fn one_deaf_sentinel_changes_nothing_for_good() {
+fn one_partitioned_sentinel_causes_no_failover() {
     let (mut world, master) = formed(12, 3);
-    let deaf = (world.leader() + 1) % 3;
-    world.cut(master, deaf);
+    let partitioned = (world.leader() + 1) % 3;
+    world.cut(master, partitioned);
     world.run_for(5_000);
     assert_eq!(world.master(0), Some(master), "two sentinels still acknowledge");
-    world.mend(master, deaf);
-    comes_together(&mut world);
+    world.uncut(master, partitioned);
+    assert_converges(&mut world);
     assert_eq!(world.master(0), Some(master));
-    assert!(!had(&world, Basis::RanOut) && !had(&world, Basis::Gone), "{:?}", world.promotions());
+    assert!(
+        !promoted_by(&world, Basis::RanOut) && !promoted_by(&world, Basis::Gone),
+        "{:?}",
+        world.promotions()
+    );
 }
 
 #[test]
@@ -195,10 +205,10 @@ fn the_leader_dies_in_the_middle() {
         world.kill(master);
         world.run_for(after);
         world.kill(world.leader());
-        let took = successor(&mut world, master);
+        let took = time_to_failover(&mut world, master);
         assert!(took < 3_000, "after {after} ms: {took} ms");
         world.heal();
-        comes_together(&mut world);
+        assert_converges(&mut world);
     }
 }
 
@@ -211,17 +221,17 @@ fn a_replica_that_has_caught_up_joins_at_once() {
     world.run_for(2_000);
     world.start(replica);
     assert!(world.run_until(3_000, |world| world.is_linked(replica)));
-    assert!(world.run_until(130, |world| world.in_set(replica)), "{}", world.picture());
+    assert!(world.run_until(130, |world| world.in_set(replica)), "{}", world.dump_state());
 }
 
 #[test]
-fn nobody_waits_for_the_copies_of_a_dead_master() {
+fn a_dead_master_leaves_the_in_sync_set_immediately() {
     let (mut world, master) = formed(1, 3);
     world.kill(master);
-    successor(&mut world, master);
+    time_to_failover(&mut world, master);
     let out = world.run_until(100, |world| !world.in_set(master));
-    assert!(out, "it is still in the in-sync set:\n{}", world.picture());
-    comes_together(&mut world);
+    assert!(out, "it is still in the in-sync set:\n{}", world.dump_state());
+    assert_converges(&mut world);
 }
 
 #[test]
@@ -235,11 +245,11 @@ fn a_takeover_promotes_a_replica_outside_the_in_sync_set() {
         world.thaw(replica);
         world.run_for(5_000);
         assert_eq!(world.master(0), None, "seed {seed}: promoted without being asked");
-        world.tell_node(replica, NodeEvent::FailoverWished(FailoverMode::Takeover));
-        successor(&mut world, master);
-        assert!(had(&world, Basis::Forced), "{:?}", world.promotions());
+        world.send_to_node(replica, NodeEvent::FailoverRequested(FailoverMode::Takeover));
+        time_to_failover(&mut world, master);
+        assert!(promoted_by(&world, Basis::Forced), "{:?}", world.promotions());
         world.heal();
-        comes_together(&mut world);
+        assert_converges(&mut world);
     }
 }
 

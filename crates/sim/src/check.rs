@@ -11,7 +11,7 @@ use crate::world::{Proc, World};
 
 /// The guarantees given to one shard's clients.
 #[derive(Debug, Default, Clone)]
-struct Promised {
+struct Guarantees {
     /// The longest history acknowledged in in-sync mode.
     acknowledged: Mark,
     /// The newest epoch in which anything was acknowledged.
@@ -22,10 +22,10 @@ struct Promised {
 
 /// The invariant checker's state.
 #[derive(Debug)]
-pub(crate) struct Watch {
+pub(crate) struct Checker {
     /// The first invariant violation.
     pub(crate) violation: Option<String>,
-    shards: Vec<Promised>,
+    shards: Vec<Guarantees>,
     /// The newest epoch that each node has acted in.
     pub(crate) acted: BTreeMap<Proc, Epoch>,
     /// (time, node, epoch) whenever a node began to accept writes.
@@ -35,11 +35,11 @@ pub(crate) struct Watch {
     pub(crate) full: u64,
 }
 
-impl Watch {
-    pub(crate) fn new(shards: usize) -> Watch {
-        Watch {
+impl Checker {
+    pub(crate) fn new(shards: usize) -> Checker {
+        Checker {
             violation: None,
-            shards: vec![Promised::default(); shards],
+            shards: vec![Guarantees::default(); shards],
             acted: BTreeMap::new(),
             served: Vec::new(),
             replies: 0,
@@ -81,14 +81,14 @@ impl Watch {
 
     pub(crate) fn forget(&mut self, shard: usize, now: u64) {
         let epoch = self.shards[shard].epoch;
-        self.shards[shard] = Promised { acknowledged: Mark::default(), epoch, since: now };
+        self.shards[shard] = Guarantees { acknowledged: Mark::default(), epoch, since: now };
     }
 }
 
 impl World {
     pub(crate) fn violate(&mut self, text: String) {
-        if self.watch.violation.is_none() {
-            self.watch.violate(format!("at {} ms: {text}", self.now_ms()));
+        if self.checker.violation.is_none() {
+            self.checker.violate(format!("at {} ms: {text}", self.now_ms()));
             let text = text.clone();
             self.announce(&format!("*** {text}"));
         }
@@ -107,21 +107,21 @@ impl World {
             let names: Vec<String> = holders.iter().map(|&node| self.name(node)).collect();
             self.violate(format!("{} hold leases at once", names.join(" and ")));
         }
-        let promised = self.watch.shards[shard].clone();
-        if !self.history_includes(proc, promised.acknowledged) {
+        let guarantees = self.checker.shards[shard].clone();
+        if !self.history_includes(proc, guarantees.acknowledged) {
             let text = format!(
                 "{} serves without {} acknowledged writes",
                 self.name(proc),
-                promised.acknowledged.len()
+                guarantees.acknowledged.len()
             );
             self.violate(text);
         }
-        if self.role_epoch(proc) < promised.epoch {
+        if self.role_epoch(proc) < guarantees.epoch {
             let text = format!(
                 "{} serves in epoch {}, after epoch {} has acknowledged",
                 self.name(proc),
                 self.role_epoch(proc),
-                promised.epoch
+                guarantees.epoch
             );
             self.violate(text);
         }
@@ -130,14 +130,14 @@ impl World {
     /// Records a reply to a client. `held` is the fully replicated position, if the reply waited
     /// for the replicas.
     pub(crate) fn on_acknowledged(&mut self, shard: usize, epoch: Epoch, held: Option<Mark>) {
-        let promised = &mut self.watch.shards[shard];
-        if epoch < promised.epoch {
+        let guarantees = &mut self.checker.shards[shard];
+        if epoch < guarantees.epoch {
             // The lease check passed earlier; the reply may have been delayed.
             return;
         }
-        promised.epoch = epoch;
-        if let Some(mark) = held.filter(|mark| mark.len() > promised.acknowledged.len()) {
-            promised.acknowledged = mark;
+        guarantees.epoch = epoch;
+        if let Some(mark) = held.filter(|mark| mark.len() > guarantees.acknowledged.len()) {
+            guarantees.acknowledged = mark;
             let holders: Vec<Proc> =
                 self.shard_nodes(shard).filter(|&node| self.has_lease(node)).collect();
             holders.into_iter().for_each(|node| self.check_lease(node));
@@ -147,7 +147,7 @@ impl World {
     /// Checks that each key's client history is linearizable.
     pub(crate) fn check_registers(&mut self) {
         for shard in 0..self.shard_count() {
-            let since = self.watch.shards[shard].since;
+            let since = self.checker.shards[shard].since;
             for key in 0..KEYS {
                 if let Err(why) = register::check(&self.calls(shard, key, since)) {
                     self.violate(format!("key {key} of shard {shard}: {why}"));

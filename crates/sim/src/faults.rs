@@ -9,7 +9,7 @@ pub struct Faults {
     /// Message loss. On a connection the message is retransmitted later; otherwise it is dropped.
     pub(crate) loss: u64,
     /// Message duplication, except on connections.
-    pub(crate) twice: u64,
+    pub(crate) duplicate: u64,
     /// Maximum normal message delay.
     pub(crate) delay_max: u64,
     /// A delay of up to three seconds, longer than every timeout.
@@ -17,13 +17,13 @@ pub struct Faults {
     /// Maximum disk write latency.
     pub(crate) disk_max: u64,
     /// A spurious leader change, sampled every ten milliseconds.
-    pub(crate) whim: u64,
+    pub(crate) leader_change: u64,
     /// A spurious connection reset, as when a router drops its state.
     pub(crate) reset: u64,
     /// Whether messages on sentinel streams behave like datagrams.
     pub(crate) datagrams: bool,
     /// A process stalls at an arbitrary point.
-    pub(crate) stutter: u64,
+    pub(crate) stall: u64,
 }
 
 impl Faults {
@@ -36,14 +36,14 @@ impl Faults {
     pub fn of(random: &mut Random) -> Faults {
         Faults {
             loss: random.one_of(&[0, 3, 30]),
-            twice: random.one_of(&[0, 20]),
+            duplicate: random.one_of(&[0, 20]),
             delay_max: random.one_of(&[MS, 20 * MS, 120 * MS]),
             long_delay: random.one_of(&[0, 0, 3, 10]),
             disk_max: random.one_of(&[2 * MS, 60 * MS]),
-            whim: random.one_of(&[0, 0, 3]),
+            leader_change: random.one_of(&[0, 0, 3]),
             reset: random.one_of(&[0, 0, 1]),
             datagrams: random.chance(150),
-            stutter: random.one_of(&[0, 0, 2]),
+            stall: random.one_of(&[0, 0, 2]),
         }
     }
 }

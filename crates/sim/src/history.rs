@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_names_all_before_it() {
+    fn a_mark_identifies_a_prefix() {
         let write = |op| Write { epoch: Epoch(1), op, key: 0 };
         let (mut one, mut other) = (History::default(), History::default());
         one.push(write(1));

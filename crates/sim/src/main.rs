@@ -7,7 +7,7 @@ use std::sync::{LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use slotward_failover::{Plant, plant};
-use slotward_sim::{Report, SCENARIOS, World, live, live_caught, plan};
+use slotward_sim::{Report, SCENARIOS, World, plan, simulate, simulate_seed};
 
 const USAGE: &str = "\
 Usage: cargo xtask sim [--seed N | --seeds N [--from N]] [--plant NAME]
@@ -46,7 +46,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if arguments.iter().any(|argument| argument == "--stories") {
-        stories(&mut out);
+        run_scenarios(&mut out);
         return ExitCode::SUCCESS;
     }
     if arguments.iter().any(|argument| argument == "--hunt") {
@@ -54,7 +54,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     let result = match options(&arguments) {
-        Ok(Options { seed: Some(seed), plant: bug, story: None, .. }) => tell(seed, bug),
+        Ok(Options { seed: Some(seed), plant: bug, story: None, .. }) => trace(seed, bug),
         Ok(Options { moves: Some(count), from, plant: bug, .. }) => moves(from, count, bug),
         Ok(Options { scale: Some(most), .. }) => scale(most),
         Ok(options) if options.story.is_some() => story(&options),
@@ -99,13 +99,13 @@ fn options(arguments: &[String]) -> Result<Options, String> {
 }
 
 /// Runs one seed and prints its trace.
-fn tell(seed: u64, bug: Option<Plant>) -> Result<String, String> {
+fn trace(seed: u64, bug: Option<Plant>) -> Result<String, String> {
     plant(bug);
     let mut world = World::new(plan(seed));
-    world.tell(|line| {
+    world.set_tracer(|line| {
         let _gone = writeln!(std::io::stdout(), "{line}");
     });
-    live(world, seed).map(|report| summary(1, &report))
+    simulate(world, seed).map(|report| summary(1, &report))
 }
 
 /// Runs the slot move simulation.
@@ -133,7 +133,7 @@ fn clock() -> Duration {
 
 /// Measures clusters of several sizes, up to `most` shards.
 fn scale(most: usize) -> Result<String, String> {
-    let _gone = writeln!(std::io::stdout(), "{}", slotward_sim::HEAD);
+    let _gone = writeln!(std::io::stdout(), "{}", slotward_sim::TABLE_HEADER);
     for shards in [5, 15, 50, 150, 500].into_iter().filter(|shards| *shards <= most) {
         let _gone = writeln!(std::io::stdout(), "{}", slotward_sim::scale(shards, clock)?);
     }
@@ -145,18 +145,18 @@ fn story(options: &Options) -> Result<String, String> {
     let name = options.story.as_deref().unwrap_or_default();
     let scenario = SCENARIOS.iter().find(|scenario| scenario.name == name);
     let scenario = scenario.ok_or_else(|| format!("unknown scenario {name}\n{USAGE}"))?;
-    let tell = |line: &str| {
+    let trace = |line: &str| {
         let _gone = writeln!(std::io::stdout(), "{line}");
     };
-    let told = scenario.run(options.seed.unwrap_or(0), options.broken, Some(tell));
-    told.map(|()| "no violations".to_owned())
+    let result = scenario.run(options.seed.unwrap_or(0), options.broken, Some(trace));
+    result.map(|()| "no violations".to_owned())
 }
 
 /// Prints each scenario's result with and without its planted bug.
-fn stories(out: &mut impl Write) {
+fn run_scenarios(out: &mut impl Write) {
     std::panic::set_hook(Box::new(|_| {}));
-    let first_line = |told: Result<(), String>| {
-        let text = told.err().unwrap_or_else(|| "survived".to_owned());
+    let first_line = |result: Result<(), String>| {
+        let text = result.err().unwrap_or_else(|| "survived".to_owned());
         text.lines().take(1).collect::<String>()
     };
     for scenario in SCENARIOS {
@@ -169,7 +169,7 @@ fn stories(out: &mut impl Write) {
         let _gone = writeln!(
             out,
             "{}: {real:?}\n   without its rule ({:?}): {broken:?}",
-            scenario.name, scenario.breaks
+            scenario.name, scenario.bug
         );
     }
 }
@@ -179,7 +179,7 @@ fn hunt(out: &mut impl Write) {
     std::panic::set_hook(Box::new(|_| {}));
     for &bug in Plant::ALL {
         plant(Some(bug));
-        let found = (0..1500).find_map(|seed| live_caught(seed).err());
+        let found = (0..1500).find_map(|seed| simulate_seed(seed).err());
         let what = found.as_deref().unwrap_or("NOT FOUND").lines().next().unwrap_or_default();
         let _gone = writeln!(out, "{bug:?}: {what}");
     }
@@ -201,7 +201,7 @@ fn run_many(options: &Options) -> Result<String, String> {
                     if index >= count {
                         return;
                     }
-                    let result = live_caught(options.from + index);
+                    let result = simulate_seed(options.from + index);
                     let mut done = done.lock().expect("no holder panics");
                     done.0 += 1;
                     match result {

@@ -28,7 +28,7 @@ struct Zone {
 impl Zone {
     /// Whether this is a forward zone: the register must hold the value from the earliest end to
     /// the latest start.
-    fn is_solid(&self) -> bool {
+    fn is_forward(&self) -> bool {
         self.first_end < self.last_begin
     }
 }
@@ -55,10 +55,10 @@ pub(crate) fn check(calls: &[Call]) -> Result<(), String> {
         zone.first_end = zone.first_end.min(call.ended);
         zone.last_begin = zone.last_begin.max(call.began);
     }
-    let (mut solid, fleeting): (Vec<Zone>, Vec<Zone>) =
-        zones.into_values().partition(Zone::is_solid);
-    solid.sort_unstable_by_key(|zone| zone.first_end);
-    for pair in solid.windows(2) {
+    let (mut forward, backward): (Vec<Zone>, Vec<Zone>) =
+        zones.into_values().partition(Zone::is_forward);
+    forward.sort_unstable_by_key(|zone| zone.first_end);
+    for pair in forward.windows(2) {
         if pair[1].first_end < pair[0].last_begin {
             return Err(format!(
                 "values {} and {} were current at the same time",
@@ -66,10 +66,10 @@ pub(crate) fn check(calls: &[Call]) -> Result<(), String> {
             ));
         }
     }
-    for zone in fleeting {
-        let index = solid.partition_point(|solid| solid.first_end < zone.last_begin);
-        if index > 0 && zone.first_end < solid[index - 1].last_begin {
-            let over = solid[index - 1].value;
+    for zone in backward {
+        let index = forward.partition_point(|forward| forward.first_end < zone.last_begin);
+        if index > 0 && zone.first_end < forward[index - 1].last_begin {
+            let over = forward[index - 1].value;
             return Err(format!("value {} was written while {over} stayed current", zone.value));
         }
     }
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn what_one_register_could_have_done() {
+    fn only_linearizable_histories_pass() {
         for (why, calls, fine) in [
             ("nothing", vec![], true),
             ("what was written is read", vec![write(1, 10, 20), read(1, 30, 40)], true),

@@ -9,12 +9,12 @@ use slotward_topology::Timing;
 use crate::world::{Plan, Proc, RealClock, World};
 
 /// The table header.
-pub const HEAD: &str = "\
+pub const TABLE_HEADER: &str = "\
 | Nodes | Leader: MB/s | of a core | Each node: of a core | kB/s | Masters that die | Served again after ms | MB sent meanwhile | Leader busy for ms |
 |--:|--:|--:|--:|--:|--:|--:|--:|--:|";
 
 /// Duration of the idle measurement, in simulated milliseconds.
-const WATCHED_MS: u64 = 10_000;
+const MEASURE_MS: u64 = 10_000;
 
 /// Measures a cluster with one master and one replica per shard. Returns a row of the table in
 /// docs/reference/performance.md.
@@ -39,11 +39,11 @@ pub fn scale(shards: usize, clock: RealClock) -> Result<String, String> {
     }
     world.run_for(5_000);
     world.measure(clock);
-    world.run_for(WATCHED_MS);
+    world.run_for(MEASURE_MS);
     let quiet = world.measure(clock);
     let (leader, nodes) = (world.leader(), 2 * shards);
-    let per_second = |bytes: u64| bytes as f64 / (WATCHED_MS as f64 / 1000.0);
-    let share = |busy: Duration| busy.as_secs_f64() * 1000.0 / WATCHED_MS as f64 * 100.0;
+    let per_second = |bytes: u64| bytes as f64 / (MEASURE_MS as f64 / 1000.0);
+    let share = |busy: Duration| busy.as_secs_f64() * 1000.0 / MEASURE_MS as f64 * 100.0;
     let of_nodes = |world: &World| -> Duration {
         world.nodes().filter_map(|node| quiet.busy.get(&node)).sum()
     };
@@ -65,13 +65,13 @@ pub fn scale(shards: usize, clock: RealClock) -> Result<String, String> {
     }
     let took = world.now_ms() - died_at;
     let storm = world.measure(clock);
-    let (_, told) = storm.messages.get("topologies").copied().unwrap_or_default();
+    let (_, topology_bytes) = storm.messages.get("topologies").copied().unwrap_or_default();
     let busy = storm.busy.get(&leader).copied().unwrap_or_default();
     let _infallible = write!(
         row,
         " {} | {took} | {:.1} | {:.0} |",
         victims.len(),
-        told as f64 / 1e6,
+        topology_bytes as f64 / 1e6,
         busy.as_secs_f64() * 1000.0,
     );
     Ok(row)

@@ -13,26 +13,34 @@ use slotward_types::Millis;
 
 use crate::world::{Plan, Proc, World};
 
-type Verdict = Result<(), String>;
+type ScenarioResult = Result<(), String>;
 
 /// A scenario, the planted bug that it detects, and its name in docs/internals/failover.md.
 pub struct Scenario {
     /// Its name.
     pub name: &'static str,
     /// The planted bug.
-    pub breaks: Plant,
+    pub bug: Plant,
     /// The steps to run.
-    pub story: fn(&mut World) -> Verdict,
+    pub script: fn(&mut World) -> ScenarioResult,
     /// Builds the world's configuration from a seed.
     pub plan: fn(u64) -> Plan,
 }
 
-const fn of_three(name: &'static str, breaks: Plant, story: fn(&mut World) -> Verdict) -> Scenario {
-    Scenario { name, breaks, story, plan: |seed| Plan::one_shard(seed, 3) }
+const fn of_three(
+    name: &'static str,
+    bug: Plant,
+    script: fn(&mut World) -> ScenarioResult,
+) -> Scenario {
+    Scenario { name, bug, script, plan: |seed| Plan::one_shard(seed, 3) }
 }
 
-const fn of_two(name: &'static str, breaks: Plant, story: fn(&mut World) -> Verdict) -> Scenario {
-    Scenario { name, breaks, story, plan: |seed| Plan::one_shard(seed, 2) }
+const fn of_two(
+    name: &'static str,
+    bug: Plant,
+    script: fn(&mut World) -> ScenarioResult,
+) -> Scenario {
+    Scenario { name, bug, script, plan: |seed| Plan::one_shard(seed, 2) }
 }
 
 /// All scenarios.
@@ -45,8 +53,8 @@ pub const SCENARIOS: &[Scenario] = &[
     of_three("replica_restarts_without_waiting", Plant::ReplicaStartsFree, replica_restarts),
     Scenario {
         name: "voters_change",
-        breaks: Plant::VotersChangeAtOnce,
-        story: voters_change,
+        bug: Plant::VotersChangeAtOnce,
+        script: voters_change,
         plan: |seed| Plan { sentinels: 5, voters: 3, ..Plan::one_shard(seed, 3) },
     },
     of_three("acknowledgements_run_out_first", Plant::NoLeaseWait, forced_too_early),
@@ -65,8 +73,8 @@ pub const SCENARIOS: &[Scenario] = &[
     of_three("check_freeze_reply", Plant::ReplyWithoutTest, check_freeze_reply),
     Scenario {
         name: "lease_outlives_stream",
-        breaks: Plant::LeaseOutlivesStream,
-        story: lease_outlives_stream,
+        bug: Plant::LeaseOutlivesStream,
+        script: lease_outlives_stream,
         plan: |seed| Plan {
             timing: Timing { lease: Millis(3000), down_after: Millis(3400), ..Timing::default() },
             ..Plan::one_shard(seed, 3)
@@ -79,23 +87,23 @@ impl Scenario {
     ///
     /// # Errors
     /// The violation or failed expectation.
-    pub fn run(&self, seed: u64, broken: bool, tell: Option<fn(&str)>) -> Result<(), String> {
-        plant(broken.then_some(self.breaks));
+    pub fn run(&self, seed: u64, broken: bool, tracer: Option<fn(&str)>) -> Result<(), String> {
+        plant(broken.then_some(self.bug));
         let mut world = World::new((self.plan)(seed));
-        if let Some(tell) = tell {
-            world.tell(tell);
+        if let Some(tracer) = tracer {
+            world.set_tracer(tracer);
         }
         if !world.converges_within(20_000) {
             plant(None);
-            return Err(format!("no shard forms:\n{}", world.picture()));
+            return Err(format!("no shard forms:\n{}", world.dump_state()));
         }
         world.run_for(1_000);
-        let told = (self.story)(&mut world);
+        let result = (self.script)(&mut world);
         world.check_registers();
         plant(None);
         match world.violation() {
             Some(violation) => Err(violation.to_owned()),
-            None => told,
+            None => result,
         }
     }
 }
@@ -120,21 +128,21 @@ fn shard(world: &World) -> ShardId {
     *world.topology().shards.keys().next().expect("the shard has formed")
 }
 
-fn expect(holds: bool, what: &str) -> Verdict {
+fn expect(holds: bool, what: &str) -> ScenarioResult {
     if holds { Ok(()) } else { Err(what.to_owned()) }
 }
 
 /// Heals all faults and checks for convergence.
-fn comes_together(world: &mut World) -> Verdict {
+fn heal_and_converge(world: &mut World) -> ScenarioResult {
     world.heal();
-    let together = world.converges_within(30_000);
-    if together { Ok(()) } else { Err(format!("does not converge:\n{}", world.picture())) }
+    let converged = world.converges_within(30_000);
+    if converged { Ok(()) } else { Err(format!("does not converge:\n{}", world.dump_state())) }
 }
 
 fn prepare(world: &mut World, from: Proc, node: Proc) {
     let prepare = Prepare { shard: shard(world), epoch: world.epoch(0).next(), catch_up: None };
     let from = SentinelId(from as u64);
-    world.tell_node(node, NodeEvent::FromSentinel(from, ToNode::Prepare(prepare)));
+    world.send_to_node(node, NodeEvent::FromSentinel(from, ToNode::Prepare(prepare)));
 }
 
 fn promote(world: &mut World, to: Proc, basis: Basis) -> Outcome {
@@ -148,15 +156,15 @@ fn promote(world: &mut World, to: Proc, basis: Basis) -> Outcome {
 
 /// Two sentinels revoke and vote; one restarts; the master's heartbeat reaches it and the third;
 /// the leader still holds its vote.
-fn volatile_revocation(world: &mut World) -> Verdict {
+fn volatile_revocation(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let (leader, a, b) = sentinels(world);
     for replica in replicas(world, m) {
-        world.part(m, replica);
+        world.partition(m, replica);
         world.cut(replica, leader);
     }
-    world.part(m, leader);
-    world.part(m, a);
+    world.partition(m, leader);
+    world.partition(m, a);
     // With a slow disk, the buggy sentinel votes before the write completes.
     world.faults.disk_max = 1;
     world.stall_disk(a, 4_000);
@@ -169,36 +177,36 @@ fn volatile_revocation(world: &mut World) -> Verdict {
     // Delay the master's notification.
     [a, b].into_iter().for_each(|sentinel| world.slow(sentinel, m, 600));
     for replica in replicas(world, m) {
-        world.mend(replica, leader);
+        world.uncut(replica, leader);
     }
     world.run_for(1_500);
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 /// Sentinels that revoked an epoch restart and reach its master, but not yet each other.
-fn revoked_and_restarted(world: &mut World) -> Verdict {
+fn revoked_and_restarted(world: &mut World) -> ScenarioResult {
     let m = master(world);
     replicas(world, m).into_iter().for_each(|replica| world.freeze(replica));
-    world.sentinels().for_each(|sentinel| world.part(m, sentinel));
+    world.sentinels().for_each(|sentinel| world.partition(m, sentinel));
     world.run_for(2_000);
     expect(world.master(0).is_none(), "the lease is not renewed")?;
     for sentinel in world.sentinels() {
         world.kill(sentinel);
         world.start(sentinel);
-        world.mend(m, sentinel);
-        world.mend(sentinel, m);
+        world.uncut(m, sentinel);
+        world.uncut(sentinel, m);
         world.sentinels().filter(|&other| other != sentinel).for_each(|o| world.cut(sentinel, o));
     }
     world.run_for(2_000);
     expect(world.master(0).is_none(), "it resumes in a revoked epoch")?;
-    comes_together(world)?;
+    heal_and_converge(world)?;
     let confirmed = world.promotions().iter().any(|(_, _, basis)| *basis == Basis::Confirmed);
     expect(confirmed, "the master is never confirmed")
 }
 
 /// A master of epoch 1 returns to sentinels that have revoked epoch 2 but not applied the latest
 /// log entries.
-fn older_than_revoked(world: &mut World) -> Verdict {
+fn older_than_revoked(world: &mut World) -> ScenarioResult {
     let m = master(world);
     world.isolate(m);
     world.run_until(6_000, |world| world.master(0).is_some_and(|now| now != m));
@@ -210,22 +218,22 @@ fn older_than_revoked(world: &mut World) -> Verdict {
     for one in world.sentinels() {
         world.kill(one);
         for other in world.sentinels() {
-            world.part(one, other);
+            world.partition(one, other);
         }
     }
     for sentinel in world.sentinels() {
         world.start_behind(sentinel, 3);
-        world.mend(m, sentinel);
-        world.mend(sentinel, m);
+        world.uncut(m, sentinel);
+        world.uncut(sentinel, m);
     }
     world.run_for(1_000);
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 // --- rule 2
 
 /// The acknowledgement of an old heartbeat arrives late.
-fn late_acknowledgement(world: &mut World) -> Verdict {
+fn late_acknowledgement(world: &mut World) -> ScenarioResult {
     let m = master(world);
     replicas(world, m).into_iter().for_each(|node| world.cut(node, m));
     world.sentinels().for_each(|sentinel| world.slow(sentinel, m, 300));
@@ -234,34 +242,34 @@ fn late_acknowledgement(world: &mut World) -> Verdict {
     world.run_until(6_000, |world| world.master(0).is_some_and(|now| now != m));
     world.thaw(m);
     world.run_for(50);
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 /// A sentinel restarts while a master relies on its acknowledgement, and a failover is forced.
-fn sentinel_restarts(world: &mut World) -> Verdict {
+fn sentinel_restarts(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let (leader, a, b) = sentinels(world);
-    world.part(m, leader);
-    replicas(world, m).into_iter().for_each(|node| world.part(m, node));
+    world.partition(m, leader);
+    replicas(world, m).into_iter().for_each(|node| world.partition(m, node));
     world.run_for(1_500);
     expect(world.master(0) == Some(m), "two sentinels still acknowledge")?;
-    world.part(m, a);
+    world.partition(m, a);
     world.power_off(a);
     world.start(a);
     world.run_for(5);
     world.slow(b, m, 1_000);
     let (shard, epoch) = (shard(world), world.epoch(0));
     let request = FailoverRequest { shard, epoch, to: None, mode: FailoverMode::Force };
-    world.tell_sentinel(leader, SentinelEvent::FailoverWished(request));
+    world.send_to_sentinel(leader, SentinelEvent::FailoverRequested(request));
     world.run_for(1_500);
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 /// A replica that has promised a master to wait restarts, joins the next master's set, and is
 /// promoted by the fast path while the first one's lease still runs.
-fn replica_restarts(world: &mut World) -> Verdict {
+fn replica_restarts(world: &mut World) -> ScenarioResult {
     let m = master(world);
-    world.sentinels().for_each(|sentinel| world.part(m, sentinel));
+    world.sentinels().for_each(|sentinel| world.partition(m, sentinel));
     let began = world.epoch(0);
     world.run_until(4_000, |world| world.epoch(0) > began);
     let b = world.appointed(0);
@@ -271,69 +279,69 @@ fn replica_restarts(world: &mut World) -> Verdict {
     world.run_until(800, |world| world.in_set(c) && world.is_linked(c));
     world.kill(b);
     world.run_for(400);
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 /// The replicas' promises have expired, and two sentinels keep renewing the lease until a failover
 /// is forced.
-fn forced_too_early(world: &mut World) -> Verdict {
+fn forced_too_early(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let leader = world.leader();
-    replicas(world, m).into_iter().for_each(|node| world.part(m, node));
-    world.part(m, leader);
+    replicas(world, m).into_iter().for_each(|node| world.partition(m, node));
+    world.partition(m, leader);
     world.run_for(1_500);
     expect(world.master(0) == Some(m), "two sentinels still acknowledge")?;
     let (shard, epoch) = (shard(world), world.epoch(0));
     let request = FailoverRequest { shard, epoch, to: None, mode: FailoverMode::Force };
     // Delay the master's notification.
     world.sentinels().for_each(|sentinel| world.slow(sentinel, m, 600));
-    world.tell_sentinel(leader, SentinelEvent::FailoverWished(request));
+    world.send_to_sentinel(leader, SentinelEvent::FailoverRequested(request));
     world.run_for(4_000);
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 /// Two of three voters acknowledge the master; then the third and two new ones are a majority.
-fn voters_change(world: &mut World) -> Verdict {
+fn voters_change(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let leader = world.leader();
     expect(leader == 0, "the first leads")?;
-    for deaf in [0, 3, 4] {
-        world.part(m, deaf);
+    for partitioned in [0, 3, 4] {
+        world.partition(m, partitioned);
     }
-    replicas(world, m).into_iter().for_each(|replica| world.part(m, replica));
+    replicas(world, m).into_iter().for_each(|replica| world.partition(m, replica));
     world.run_for(2_500);
     expect(world.master(0) == Some(m), "two of three voters still acknowledge")?;
     world.set_voters(5);
-    [0, 3, 4].into_iter().for_each(|sentinel| world.regroup(sentinel));
+    [0, 3, 4].into_iter().for_each(|sentinel| world.notify_membership(sentinel));
     [1, 2].into_iter().for_each(|sentinel| world.slow(sentinel, m, 700));
     world.run_for(500);
-    world.sentinels().for_each(|sentinel| world.regroup(sentinel));
+    world.sentinels().for_each(|sentinel| world.notify_membership(sentinel));
     world.run_for(2_000);
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 // --- rule 3
 
 /// The leader decides for the replica; "remove the replica" is appended first and the master
 /// acknowledges alone; then the promotion is appended.
-fn stale_decision(world: &mut World) -> Verdict {
+fn stale_decision(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let replica = replicas(world, m)[0];
-    world.part(m, replica);
+    world.partition(m, replica);
     world.run_until(4_000, |world| !world.in_set(replica));
     world.run_for(300);
     promote(world, replica, Basis::RanOut);
     world.run_for(1_000);
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 /// "Add the replica" was proposed before "remove it" and is appended after it; then the master is
 /// cut off, with writes that it acknowledged alone.
-fn set_changes_crossed(world: &mut World) -> Verdict {
+fn set_changes_crossed(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let replica = replicas(world, m)[0];
     let before = world.topology().shards.values().next().expect("it has formed").clone();
-    world.part(m, replica);
+    world.partition(m, replica);
     world.run_until(4_000, |world| !world.in_set(replica));
     world.run_for(500);
     world.append(&Entry::SetInSync {
@@ -345,13 +353,13 @@ fn set_changes_crossed(world: &mut World) -> Verdict {
     });
     world.isolate(m);
     world.run_for(4_000);
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 // --- rule 4
 
 /// A replica of the set restarts empty, and is the only one that can be reached.
-fn empty_member(world: &mut World) -> Verdict {
+fn empty_member(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let nodes = replicas(world, m);
     world.isolate(m);
@@ -359,15 +367,15 @@ fn empty_member(world: &mut World) -> Verdict {
     world.kill(nodes[0]);
     world.start(nodes[0]);
     world.run_for(5_000);
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 /// The master restarts without its last acknowledged writes, and the sentinels' view of the
 /// replicas is older still.
-fn confirmed_by_offset(world: &mut World) -> Verdict {
+fn confirmed_by_offset(world: &mut World) -> ScenarioResult {
     let m = master(world);
     for replica in replicas(world, m) {
-        world.sentinels().for_each(|sentinel| world.part(replica, sentinel));
+        world.sentinels().for_each(|sentinel| world.partition(replica, sentinel));
     }
     world.run_for(1_000);
     world.isolate_all(&replicas(world, m));
@@ -375,21 +383,21 @@ fn confirmed_by_offset(world: &mut World) -> Verdict {
     world.kill(m);
     world.start_with(m, (len - 40) * 1000 / len);
     world.run_for(4_000);
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 // --- rule 5
 
 /// All in-sync members restart with their data. A non-member has a longer log from an older epoch.
-fn longest_is_not_newest(world: &mut World) -> Verdict {
+fn longest_is_not_newest(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let nodes = replicas(world, m);
     let (b, c) = (nodes[0], nodes[1]);
     world.idle = true;
     world.run_for(200);
     for cut_off in [m, c] {
-        world.part(cut_off, b);
-        world.sentinels().for_each(|sentinel| world.part(cut_off, sentinel));
+        world.partition(cut_off, b);
+        world.sentinels().for_each(|sentinel| world.partition(cut_off, sentinel));
     }
     world.idle = false;
     world.run_for(900);
@@ -400,27 +408,27 @@ fn longest_is_not_newest(world: &mut World) -> Verdict {
     world.run_for(150);
     world.idle = true;
     world.run_for(200);
-    let acknowledged = world.watch.acknowledged(0);
+    let acknowledged = world.checker.acknowledged(0);
     expect(world.history_includes(b, acknowledged), "it has what it acknowledged")?;
     expect(world.data_len(c) > world.data_len(b), "the older log is longer")?;
     world.kill(b);
     world.sentinels().for_each(|sentinel| {
-        world.mend(c, sentinel);
-        world.mend(sentinel, c);
+        world.uncut(c, sentinel);
+        world.uncut(sentinel, c);
     });
     world.run_for(500);
     world.start_with(b, 1000);
     expect(world.run_until(8_000, |world| world.master(0).is_some()), "a master serves again")?;
     let serving = master(world);
     expect(world.history_includes(serving, acknowledged), "the last acknowledged writes are lost")?;
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 /// The candidate dies before it serves; the other replica has restarted.
-fn old_master_dropped(world: &mut World) -> Verdict {
+fn old_master_dropped(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let began = world.epoch(0);
-    world.sentinels().for_each(|sentinel| world.part(m, sentinel));
+    world.sentinels().for_each(|sentinel| world.partition(m, sentinel));
     world.run_until(4_000, |world| world.epoch(0) > began);
     let b = world.appointed(0);
     let c = world.nodes().find(|&node| node != b && node != m).expect("three nodes");
@@ -433,24 +441,24 @@ fn old_master_dropped(world: &mut World) -> Verdict {
         world.run_until(8_000, |world| world.master(0) == Some(m)),
         "the old master has all data, but no node serves",
     )?;
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 // --- rule 6
 
 /// Only the replicas can reach the master, and they renew its lease.
-fn only_replicas_hear(world: &mut World) -> Verdict {
+fn only_replicas_hear(world: &mut World) -> ScenarioResult {
     let m = master(world);
-    world.sentinels().for_each(|sentinel| world.part(m, sentinel));
+    world.sentinels().for_each(|sentinel| world.partition(m, sentinel));
     world.run_for(5_000);
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 /// The successor dies while it still waits; the next one has promised the first master, too.
-fn older_promise(world: &mut World) -> Verdict {
+fn older_promise(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let began = world.epoch(0);
-    world.sentinels().for_each(|sentinel| world.part(m, sentinel));
+    world.sentinels().for_each(|sentinel| world.partition(m, sentinel));
     world.run_until(4_000, |world| world.epoch(0) > began);
     let b = world.appointed(0);
     let c = world.nodes().find(|&node| node != b && node != m).expect("three nodes");
@@ -458,24 +466,24 @@ fn older_promise(world: &mut World) -> Verdict {
     world.run_for(20);
     world.kill(b);
     world.run_for(600);
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 // --- rule 7
 
 /// All replicas have promised the next epoch to a former leader.
-fn prepared_for_ever(world: &mut World) -> Verdict {
+fn prepared_for_ever(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let leader = world.leader();
     for replica in replicas(world, m) {
         prepare(world, leader, replica);
     }
     world.run_for(3_000);
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 /// A master consents, and the promotion arrives after a delay.
-fn consent_withdrawn(world: &mut World) -> Verdict {
+fn consent_withdrawn(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let to = replicas(world, m)[0];
     let leader = world.leader();
@@ -487,36 +495,36 @@ fn consent_withdrawn(world: &mut World) -> Verdict {
     world.sentinels().for_each(|sentinel| world.cut(sentinel, m));
     promote(world, to, Basis::Consent);
     world.run_for(900);
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 // --- rule 8
 
 /// A new master whose replica is unreachable acknowledges unreplicated writes, then crashes.
-fn inherited_high_water(world: &mut World) -> Verdict {
+fn inherited_high_water(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let nodes = replicas(world, m);
-    world.part(nodes[0], nodes[1]);
+    world.partition(nodes[0], nodes[1]);
     world.kill(m);
     world.run_until(3_000, |world| world.master(0).is_some());
     world.run_for(500);
     let new = master(world);
     world.power_off(new);
     world.run_for(4_000);
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 // --- rule 9
 
 /// An in-sync member starts a full sync, the new master crashes during it, and only that member is
 /// left.
-fn copy_dropped_first(world: &mut World) -> Verdict {
+fn copy_dropped_first(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let nodes = replicas(world, m);
     let (b, c) = (nodes[0], nodes[1]);
     for cut_off in [m, c] {
-        world.part(cut_off, b);
-        world.sentinels().for_each(|sentinel| world.part(cut_off, sentinel));
+        world.partition(cut_off, b);
+        world.sentinels().for_each(|sentinel| world.partition(cut_off, sentinel));
     }
     expect(world.run_until(8_000, |world| world.master(0) == Some(b)), "b is promoted")?;
     world.rejoin(c);
@@ -526,27 +534,30 @@ fn copy_dropped_first(world: &mut World) -> Verdict {
     expect(world.in_set(c), "c is still in the in-sync set")?;
     world.power_off(b);
     world.run_for(5_000);
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 // --- rule 10
 
 /// The master executes a command and freezes. Another is promoted and serves. The old one resumes
 /// and would reply OK.
-fn check_freeze_reply(world: &mut World) -> Verdict {
-    expect(world.run_until(2_000, World::is_between), "an operation is in progress")?;
+fn check_freeze_reply(world: &mut World) -> ScenarioResult {
+    expect(
+        world.run_until(2_000, World::has_op_awaiting_lease_check),
+        "an operation is in progress",
+    )?;
     let m = master(world);
     world.freeze(m);
     let another = |world: &World| world.master(0).is_some_and(|now| now != m);
     expect(world.run_until(6_000, another), "another is promoted")?;
     world.thaw(m);
     world.run_for(50);
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 /// A master that receives no traffic closes its streams and links while its lease is valid. To the
 /// others this looks like a crash.
-fn lease_outlives_stream(world: &mut World) -> Verdict {
+fn lease_outlives_stream(world: &mut World) -> ScenarioResult {
     let m = master(world);
     for other in world.procs().filter(|&other| other != m) {
         world.cut(other, m);
@@ -556,7 +567,7 @@ fn lease_outlives_stream(world: &mut World) -> Verdict {
         world.close_link_to(m, replica);
     }
     world.run_for(2_000);
-    comes_together(world)
+    heal_and_converge(world)
 }
 
 #[cfg(test)]
@@ -564,16 +575,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_story_is_survived_and_breaks_without_its_rule() {
+    fn every_scenario_passes_and_detects_its_bug() {
         for scenario in SCENARIOS {
             for seed in 0..5 {
                 if let Err(broken) = scenario.run(seed, false, None) {
                     panic!("{} (seed {seed}): {broken}", scenario.name);
                 }
             }
-            let found =
-                (0..5).any(|seed| crate::life::caught(|| scenario.run(seed, true, None)).is_err());
-            assert!(found, "{:?} goes unnoticed in {}", scenario.breaks, scenario.name);
+            let found = (0..5).any(|seed| {
+                crate::random_run::catch_panic(|| scenario.run(seed, true, None)).is_err()
+            });
+            assert!(found, "{:?} goes unnoticed in {}", scenario.bug, scenario.name);
         }
     }
 }

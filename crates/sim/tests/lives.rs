@@ -1,16 +1,16 @@
 //! Randomized runs: no invariant is violated, and every planted bug is detected.
 
 use slotward_failover::{Plant, plant};
-use slotward_sim::{Report, SCENARIOS, live_caught};
+use slotward_sim::{Report, SCENARIOS, simulate_seed};
 
 /// Slot moves have their own simulation and planted bugs.
 const MOVES: u32 = 11;
 
 #[test]
-fn whatever_happens_one_master_at_a_time_and_it_heals() {
+fn random_faults_cause_no_split_brain_and_converge() {
     let mut all = Report::default();
     for seed in 0..300 {
-        match live_caught(seed) {
+        match simulate_seed(seed) {
             Ok(report) => all.add(&report),
             Err(broken) => panic!("{broken}\nto see it: cargo xtask sim --seed {seed}"),
         }
@@ -23,19 +23,19 @@ fn whatever_happens_one_master_at_a_time_and_it_heals() {
 /// Covers the planted bugs that have no scripted scenario.
 #[test]
 fn seeds_find_the_other_plants() {
-    let told = |bug: &Plant| SCENARIOS.iter().any(|scenario| scenario.breaks == *bug);
+    let told = |bug: &Plant| SCENARIOS.iter().any(|scenario| scenario.bug == *bug);
     let others = Plant::ALL.iter().filter(|bug| !told(bug) && bug.rule() != MOVES);
     for &bug in others {
         plant(Some(bug));
-        let found = (0..2_000).find_map(|seed| live_caught(seed).err());
+        let found = (0..2_000).find_map(|seed| simulate_seed(seed).err());
         plant(None);
         assert!(found.is_some(), "{bug:?} goes unnoticed");
     }
 }
 
 #[test]
-fn a_seed_tells_the_same_story_again() {
-    let events = |seed| live_caught(seed).map(|report| report.events);
+fn a_seed_reproduces_its_trace() {
+    let events = |seed| simulate_seed(seed).map(|report| report.events);
     for seed in [3, 14, 159] {
         assert_eq!(events(seed), events(seed), "seed {seed}");
     }

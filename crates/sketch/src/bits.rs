@@ -9,7 +9,7 @@ use std::sync::{Arc, LazyLock};
 const PAGE_SHIFT: u32 = 16;
 const PAGE_BYTES: usize = 1 << PAGE_SHIFT;
 /// The page shared by all unwritten ranges.
-static BLANK: LazyLock<Arc<[u8]>> = LazyLock::new(|| vec![0; PAGE_BYTES].into());
+static ZERO_PAGE: LazyLock<Arc<[u8]>> = LazyLock::new(|| vec![0; PAGE_BYTES].into());
 
 /// A sequence of bytes. All pages but the last have [`PAGE_BYTES`].
 #[derive(Debug, Clone)]
@@ -23,7 +23,7 @@ pub(crate) struct Bits {
 impl Bits {
     /// Creates `len` zero bytes.
     pub(crate) fn zeros(len: usize) -> Bits {
-        let mut pages = vec![BLANK.clone(); len >> PAGE_SHIFT];
+        let mut pages = vec![ZERO_PAGE.clone(); len >> PAGE_SHIFT];
         if !len.is_multiple_of(PAGE_BYTES) {
             pages.push(vec![0; len % PAGE_BYTES].into());
         }
@@ -69,7 +69,7 @@ impl Bits {
     #[inline]
     fn page_mut(&mut self, index: usize) -> &mut [u8] {
         let page = &mut self.pages[index];
-        self.written += usize::from(Arc::ptr_eq(page, &BLANK));
+        self.written += usize::from(Arc::ptr_eq(page, &ZERO_PAGE));
         Arc::make_mut(page)
     }
 
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_written_takes_memory() {
+    fn only_written_pages_use_memory() {
         let mut bits = Bits::zeros(1000 * PAGE_BYTES + 5);
         assert!(bits.heap_bytes() < PAGE_BYTES);
         bits.set(PAGE_BYTES, 7);

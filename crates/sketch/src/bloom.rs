@@ -111,7 +111,7 @@ impl Layer {
 
     /// The byte offset and mask of each of the item's bits.
     #[inline]
-    fn places(&self, hash: ItemHash) -> impl Iterator<Item = (usize, u8)> + use<> {
+    fn bit_positions(&self, hash: ItemHash) -> impl Iterator<Item = (usize, u8)> + use<> {
         let bits = if self.bits_log2 == 0 { self.bits } else { 1 << self.bits_log2 };
         // Barrett reduction: one division for all hashes. The estimated quotient may be one too
         // small.
@@ -125,17 +125,17 @@ impl Layer {
     }
 
     fn contains(&self, hash: ItemHash) -> bool {
-        self.places(hash).all(|(byte, mask)| self.data.get(byte) & mask != 0)
+        self.bit_positions(hash).all(|(byte, mask)| self.data.get(byte) & mask != 0)
     }
 
     /// Sets the item's bits. Returns whether any was unset.
     fn add(&mut self, hash: ItemHash) -> bool {
-        const AT_ONCE: usize = 16;
-        let (mut is_new, mut places) = (false, self.places(hash));
-        for _ in (0..self.hashes).step_by(AT_ONCE) {
+        const BATCH: usize = 16;
+        let (mut is_new, mut bit_positions) = (false, self.bit_positions(hash));
+        for _ in (0..self.hashes).step_by(BATCH) {
             // Read all bytes without branching, so that the cache misses overlap.
-            let (mut missing, mut count) = ([(0, 0); AT_ONCE], 0);
-            for (byte, mask) in places.by_ref().take(AT_ONCE) {
+            let (mut missing, mut count) = ([(0, 0); BATCH], 0);
+            for (byte, mask) in bit_positions.by_ref().take(BATCH) {
                 missing[count] = (byte, mask);
                 count += usize::from(self.data.get(byte) & mask == 0);
             }
@@ -192,8 +192,8 @@ impl Bloom {
             return;
         };
         for item in items {
-            let places = last.places(self.hash(item)).take(BYTES_OF_ITEM);
-            places.for_each(|(byte, _)| each(last.data.byte(byte)));
+            let bit_positions = last.bit_positions(self.hash(item)).take(BYTES_OF_ITEM);
+            bit_positions.for_each(|(byte, _)| each(last.data.byte(byte)));
         }
     }
 
@@ -258,10 +258,10 @@ impl Bloom {
     }
 
     /// Its size in bytes as Redis computes it, for `BF.INFO`.
-    pub fn told_bytes(&self) -> usize {
-        const OF_FILTER: usize = 32;
-        const OF_LAYER: usize = 64;
-        OF_FILTER + self.layers.len() * OF_LAYER + self.data_bytes()
+    pub fn reported_bytes(&self) -> usize {
+        const FILTER_OVERHEAD: usize = 32;
+        const LAYER_OVERHEAD: usize = 64;
+        FILTER_OVERHEAD + self.layers.len() * LAYER_OVERHEAD + self.data_bytes()
     }
 
     /// Per-layer statistics for `BF.DEBUG`.
@@ -371,7 +371,7 @@ pub enum BadBloomChunk {
     Invalid,
     /// The chunk starts past the end of the filter.
     #[error("the chunk starts past the end of the filter")]
-    NoSuchPlace,
+    OutOfBounds,
     /// The chunk extends past the end of its layer.
     #[error("the chunk is longer than the rest of its layer")]
     TooLong,
@@ -484,8 +484,8 @@ impl Bloom {
         let start = end.checked_sub(chunk.len() as u64).filter(|_| end > 0);
         let start = start.ok_or(BadBloomChunk::Invalid)?;
         let pieces = self.layers.iter().map(|layer| layer.data.len());
-        let place = start.checked_sub(1).and_then(|start| locate(pieces, start));
-        let (layer, at) = place.ok_or(BadBloomChunk::NoSuchPlace)?;
+        let location = start.checked_sub(1).and_then(|start| locate(pieces, start));
+        let (layer, at) = location.ok_or(BadBloomChunk::OutOfBounds)?;
         if self.layers[layer].data.write(at, chunk) { Ok(()) } else { Err(BadBloomChunk::TooLong) }
     }
 }
@@ -515,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_reserves_nothing() {
+    fn oversized_filter_allocates_nothing() {
         assert!(Bloom::new(1 << 40, 0.01, None).is_none());
         assert!(Bloom::new(u64::MAX, 5e-324, Some(1)).is_none());
         let mut bloom = Bloom::new(1, 0.01, Some(u32::MAX)).unwrap();
@@ -524,7 +524,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_make_the_filter_again() {
+    fn chunks_round_trip() {
         let mut bloom = Bloom::new(100, 0.01, Some(1)).unwrap();
         (0..250u32).for_each(|item| _ = bloom.add(&item.to_le_bytes()));
         let mut copy = Bloom::from_header(&bloom.header()).unwrap();
@@ -535,13 +535,13 @@ mod tests {
         }
         assert!((0..250u32).all(|item| copy.contains(&item.to_le_bytes())));
         assert_eq!(copy.header(), bloom.header());
-        assert_eq!(copy.load_chunk(at + 1, b"x"), Err(BadBloomChunk::NoSuchPlace));
+        assert_eq!(copy.load_chunk(at + 1, b"x"), Err(BadBloomChunk::OutOfBounds));
         assert_eq!(copy.load_chunk(0, b"x"), Err(BadBloomChunk::Invalid));
         assert_eq!(copy.load_chunk(1001, &[0; 1000]), Err(BadBloomChunk::TooLong));
     }
 
     #[test]
-    fn a_header_is_not_believed() {
+    fn header_is_validated() {
         let header = Bloom::new(100, 0.01, Some(2)).unwrap().header();
         let changed = |at: usize, bytes: &[u8]| {
             let mut header = header.clone();

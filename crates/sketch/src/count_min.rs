@@ -6,7 +6,7 @@
 use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
 use crate::BYTES_MAX;
-use crate::hash::places;
+use crate::hash::cell_indexes;
 
 const INVALID: InvalidParts = InvalidParts("a count-min sketch");
 
@@ -53,7 +53,7 @@ impl CountMin {
     pub fn add(&mut self, item: &[u8], times: u64) -> u32 {
         let more = u32::try_from(times).unwrap_or(u32::MAX);
         let mut lowest = u32::MAX;
-        for at in places(item, self.depth, self.width) {
+        for at in cell_indexes(item, self.depth, self.width) {
             let counter = &mut self.counters[at];
             *counter = counter.saturating_add(more);
             lowest = lowest.min(*counter);
@@ -64,7 +64,7 @@ impl CountMin {
 
     /// The item's estimated count.
     pub fn count(&self, item: &[u8]) -> u32 {
-        places(item, self.depth, self.width).map(|at| self.counters[at]).min().unwrap_or(0)
+        cell_indexes(item, self.depth, self.width).map(|at| self.counters[at]).min().unwrap_or(0)
     }
 
     /// Number of counters per row.

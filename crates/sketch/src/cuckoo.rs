@@ -18,7 +18,7 @@ const LAYERS_MAX: usize = u16::MAX as usize;
 
 /// Cuckoo filter parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct CuckooShape {
+pub struct CuckooParams {
     /// Initial capacity in items.
     pub capacity: u64,
     /// Entries per bucket.
@@ -57,24 +57,24 @@ struct Layer {
 
 /// An item's fingerprint and its two bucket hashes, before reduction to a layer's size.
 #[derive(Clone, Copy)]
-struct Print {
+struct Fingerprint {
     byte: u8,
-    places: [u64; 2],
+    positions: [u64; 2],
 }
 
 /// A fingerprint's alternate bucket hash. The mapping is its own inverse.
-fn other_place(byte: u8, place: u64) -> u64 {
-    place ^ (u64::from(byte) * 0x5bd1_e995)
+fn alternate_position(byte: u8, position: u64) -> u64 {
+    position ^ (u64::from(byte) * 0x5bd1_e995)
 }
 
-impl Print {
-    fn of(item: &[u8]) -> Print {
+impl Fingerprint {
+    fn of(item: &[u8]) -> Fingerprint {
         let hash = murmur64(item, 0);
-        Print::at((hash % 255 + 1) as u8, hash)
+        Fingerprint::at((hash % 255 + 1) as u8, hash)
     }
 
-    fn at(byte: u8, place: u64) -> Print {
-        Print { byte, places: [place, other_place(byte, place)] }
+    fn at(byte: u8, position: u64) -> Fingerprint {
+        Fingerprint { byte, positions: [position, alternate_position(byte, position)] }
     }
 }
 
@@ -86,27 +86,27 @@ impl Layer {
     }
 
     /// The byte range of a bucket.
-    fn bucket(&self, place: u64) -> Range<usize> {
+    fn bucket(&self, position: u64) -> Range<usize> {
         let size = usize::from(self.bucket_size);
-        let start = (place % self.buckets) as usize * size;
+        let start = (position % self.buckets) as usize * size;
         start..start + size
     }
 
     /// Replaces one occurrence of `old` with `new` in these buckets.
-    fn replace(&mut self, places: &[u64], old: u8, new: u8) -> bool {
-        let mut all = places.iter().flat_map(|place| self.bucket(*place));
+    fn replace(&mut self, positions: &[u64], old: u8, new: u8) -> bool {
+        let mut all = positions.iter().flat_map(|position| self.bucket(*position));
         let found = all.find(|at| self.data.get(*at) == old);
         found.map(|at| self.data.set(at, new)).is_some()
     }
 
-    fn count(&self, print: Print) -> u64 {
-        let all = print.places.iter().flat_map(|place| self.bucket(*place));
-        all.filter(|at| self.data.get(*at) == print.byte).count() as u64
+    fn count(&self, fingerprint: Fingerprint) -> u64 {
+        let all = fingerprint.positions.iter().flat_map(|position| self.bucket(*position));
+        all.filter(|at| self.data.get(*at) == fingerprint.byte).count() as u64
     }
 
     /// Replaces a fingerprint and returns the old one.
-    fn swap(&mut self, place: u64, index: usize, byte: u8) -> u8 {
-        let at = self.bucket(place).start + index;
+    fn swap(&mut self, position: u64, index: usize, byte: u8) -> u8 {
+        let at = self.bucket(position).start + index;
         let old = self.data.get(at);
         self.data.set(at, byte);
         old
@@ -114,23 +114,23 @@ impl Layer {
 
     /// Inserts by evicting fingerprints to their alternate buckets. Rolls back and returns false
     /// after `moves_max` moves.
-    fn add_by_moving(&mut self, print: Print, moves_max: u16) -> bool {
+    fn add_with_eviction(&mut self, fingerprint: Fingerprint, moves_max: u16) -> bool {
         let bucket_size = usize::from(self.bucket_size);
-        let mut byte = print.byte;
-        let mut place = print.places[0] % self.buckets;
+        let mut byte = fingerprint.byte;
+        let mut position = fingerprint.positions[0] % self.buckets;
         let mut victim = 0;
         for _ in 0..moves_max {
-            byte = self.swap(place, victim, byte);
-            place = other_place(byte, place) % self.buckets;
-            if self.replace(&[place], 0, byte) {
+            byte = self.swap(position, victim, byte);
+            position = alternate_position(byte, position) % self.buckets;
+            if self.replace(&[position], 0, byte) {
                 return true;
             }
             victim = (victim + 1) % bucket_size;
         }
         for _ in 0..moves_max {
             victim = (victim + bucket_size - 1) % bucket_size;
-            place = other_place(byte, place) % self.buckets;
-            byte = self.swap(place, victim, byte);
+            position = alternate_position(byte, position) % self.buckets;
+            byte = self.swap(position, victim, byte);
         }
         false
     }
@@ -138,7 +138,7 @@ impl Layer {
 
 impl Cuckoo {
     /// An empty filter. `None` if it would be larger than [`BYTES_MAX`].
-    pub fn new(shape: CuckooShape) -> Option<Cuckoo> {
+    pub fn new(shape: CuckooParams) -> Option<Cuckoo> {
         let buckets = (shape.capacity / u64::from(shape.bucket_size)).max(1);
         let mut filter = Cuckoo {
             layers: Vec::new(),
@@ -169,14 +169,14 @@ impl Cuckoo {
 
     /// The item's estimated count.
     pub fn count(&self, item: &[u8]) -> u64 {
-        let print = Print::of(item);
-        self.layers.iter().map(|layer| layer.count(print)).sum()
+        let fingerprint = Fingerprint::of(item);
+        self.layers.iter().map(|layer| layer.count(fingerprint)).sum()
     }
 
     /// Whether the item may be present.
     pub fn contains(&self, item: &[u8]) -> bool {
-        let print = Print::of(item);
-        self.layers.iter().any(|layer| layer.count(print) > 0)
+        let fingerprint = Fingerprint::of(item);
+        self.layers.iter().any(|layer| layer.count(fingerprint) > 0)
     }
 
     /// Adds one occurrence of an item.
@@ -184,14 +184,15 @@ impl Cuckoo {
     /// # Errors
     /// If the filter is full. It is left unchanged.
     pub fn add(&mut self, item: &[u8]) -> Result<(), CuckooFull> {
-        let print = Print::of(item);
+        let fingerprint = Fingerprint::of(item);
         loop {
             let mut layers = self.layers.iter_mut().rev();
-            let is_added = layers.any(|layer| layer.replace(&print.places, 0, print.byte))
+            let is_added = layers
+                .any(|layer| layer.replace(&fingerprint.positions, 0, fingerprint.byte))
                 || self
                     .layers
                     .last_mut()
-                    .is_some_and(|layer| layer.add_by_moving(print, self.moves_max));
+                    .is_some_and(|layer| layer.add_with_eviction(fingerprint, self.moves_max));
             if is_added {
                 self.items += 1;
                 return Ok(());
@@ -205,9 +206,9 @@ impl Cuckoo {
 
     /// Removes one occurrence of an item. Returns false if it is absent.
     pub fn remove(&mut self, item: &[u8]) -> bool {
-        let print = Print::of(item);
+        let fingerprint = Fingerprint::of(item);
         let mut layers = self.layers.iter_mut().rev();
-        if !layers.any(|layer| layer.replace(&print.places, print.byte, 0)) {
+        if !layers.any(|layer| layer.replace(&fingerprint.positions, fingerprint.byte, 0)) {
             return false;
         }
         self.items = self.items.saturating_sub(1);
@@ -246,8 +247,11 @@ impl Cuckoo {
                 continue;
             }
             // Older layers are no larger, so the bucket index has enough bits of the hash.
-            let print = Print::at(byte, (at / bucket_size) as u64);
-            if older.iter_mut().any(|layer| layer.replace(&print.places, 0, print.byte)) {
+            let fingerprint = Fingerprint::at(byte, (at / bucket_size) as u64);
+            if older
+                .iter_mut()
+                .any(|layer| layer.replace(&fingerprint.positions, 0, fingerprint.byte))
+            {
                 layer.data.set(at, 0);
             } else {
                 is_emptied = false;
@@ -292,10 +296,10 @@ impl Cuckoo {
     }
 
     /// Its size in bytes as Redis computes it, for `CF.INFO`.
-    pub fn told_bytes(&self) -> usize {
-        const OF_FILTER: usize = 40;
-        const OF_LAYER: usize = 16;
-        OF_FILTER + self.layers.len() * OF_LAYER + self.data_bytes()
+    pub fn reported_bytes(&self) -> usize {
+        const FILTER_OVERHEAD: usize = 40;
+        const LAYER_OVERHEAD: usize = 16;
+        FILTER_OVERHEAD + self.layers.len() * LAYER_OVERHEAD + self.data_bytes()
     }
 
     fn data_bytes(&self) -> usize {
@@ -429,8 +433,8 @@ impl Cuckoo {
     pub fn load_chunk(&mut self, end: u64, chunk: &[u8]) -> bool {
         let start = end.checked_sub(1).and_then(|end| end.checked_sub(chunk.len() as u64));
         let pieces = self.layers.iter().map(|layer| layer.data.len());
-        let place = start.and_then(|start| locate(pieces, start)).filter(|_| !chunk.is_empty());
-        place.is_some_and(|(layer, at)| self.layers[layer].data.write(at, chunk))
+        let position = start.and_then(|start| locate(pieces, start)).filter(|_| !chunk.is_empty());
+        position.is_some_and(|(layer, at)| self.layers[layer].data.write(at, chunk))
     }
 }
 
@@ -439,7 +443,7 @@ mod tests {
     use super::*;
 
     fn filter(capacity: u64, growth: u16) -> Cuckoo {
-        Cuckoo::new(CuckooShape { capacity, bucket_size: 2, moves_max: 20, growth }).unwrap()
+        Cuckoo::new(CuckooParams { capacity, bucket_size: 2, moves_max: 20, growth }).unwrap()
     }
 
     #[test]
@@ -466,7 +470,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_filter_stays_as_it_was() {
+    fn failed_insert_leaves_filter_unchanged() {
         let mut filter = filter(4, 0);
         let mut added = 0..;
         let refused = added.find(|item: &u32| filter.add(&item.to_le_bytes()).is_err()).unwrap();
@@ -475,14 +479,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_reserves_nothing() {
-        let shape = CuckooShape { capacity: 1 << 40, bucket_size: 2, moves_max: 20, growth: 1 };
+    fn oversized_filter_allocates_nothing() {
+        let shape = CuckooParams { capacity: 1 << 40, bucket_size: 2, moves_max: 20, growth: 1 };
         assert!(Cuckoo::new(shape).is_none());
-        assert!(Cuckoo::new(CuckooShape { capacity: u64::MAX, ..shape }).is_none());
+        assert!(Cuckoo::new(CuckooParams { capacity: u64::MAX, ..shape }).is_none());
     }
 
     #[test]
-    fn chunks_make_the_filter_again() {
+    fn chunks_round_trip() {
         let mut filter = filter(16, 2);
         (0..100u32).for_each(|item| filter.add(&item.to_le_bytes()).unwrap());
         let header = filter.header();

@@ -50,13 +50,13 @@ fn murmur32_each<const N: usize>(bytes: &[u8], seeds: [u32; N]) -> [u32; N] {
 /// The item's index in each row of a row-major `depth` × `width` table. The row number is the hash
 /// seed.
 #[inline]
-pub(crate) fn places(item: &[u8], depth: usize, width: usize) -> impl Iterator<Item = usize> {
-    const AT_ONCE: usize = 8;
-    let mut hashes = [0; AT_ONCE];
+pub(crate) fn cell_indexes(item: &[u8], depth: usize, width: usize) -> impl Iterator<Item = usize> {
+    const BATCH: usize = 8;
+    let mut hashes = [0; BATCH];
     (0..depth).map(move |row| {
-        if row % AT_ONCE == 0 {
+        if row % BATCH == 0 {
             hashes = murmur32_each(item, std::array::from_fn(|next| (row + next) as u32));
         }
-        hashes[row % AT_ONCE] as usize % width + row * width
+        hashes[row % BATCH] as usize % width + row * width
     })
 }

@@ -18,7 +18,7 @@ mod top_k;
 
 pub use bloom::{BadBloomChunk, Bloom, BloomFull, BloomLayer};
 pub use count_min::{CountMin, CountOverflow};
-pub use cuckoo::{Cuckoo, CuckooFull, CuckooShape};
+pub use cuckoo::{Cuckoo, CuckooFull, CuckooParams};
 pub use hash::murmur64;
 use slotward_types::{ReadParts, WriteParts};
 pub use t_digest::{COMPRESSION_MAX, Summary, TDigest, WeightOverflow};

@@ -72,10 +72,10 @@ fn merge(centroids: &mut Vec<Centroid>, compression: u64) {
         let merged = &mut centroids[last];
         let weight = merged.weight as f64 + next.weight as f64;
         // The size bound depends on the quantiles at both edges of the merged centroid.
-        let room = |quantile: f64| quantile * (1.0 - quantile);
+        let size_bound = |quantile: f64| quantile * (1.0 - quantile);
         let (start, end) = (before / total, (before + weight) / total);
         let proposed = weight * normalizer;
-        if proposed <= room(start) && proposed <= room(end) {
+        if proposed <= size_bound(start) && proposed <= size_bound(end) {
             merged.weight += next.weight;
             let change = (next.mean - merged.mean) * next.weight as f64 / merged.weight as f64;
             // Rounding must not disturb their order.
@@ -230,7 +230,7 @@ impl Summary {
     }
 
     /// The fraction of observations below `number`, counting equal ones as half. NaN if empty.
-    pub fn share_below(&self, number: f64) -> f64 {
+    pub fn cdf(&self, number: f64) -> f64 {
         let (Some(first), Some(last)) = (self.centroids.first(), self.centroids.last()) else {
             return f64::NAN;
         };
@@ -279,19 +279,19 @@ impl Summary {
             _ => (0.0, 0.0),
         };
         let between = (left_weight + right_weight) / 2.0 - left_single - right_single;
-        let share = between * (number - left.mean) / (right.mean - left.mean);
-        (before + left_weight / 2.0 + left_single + share) / self.weight
+        let fraction = between * (number - left.mean) / (right.mean - left.mean);
+        (before + left_weight / 2.0 + left_single + fraction) / self.weight
     }
 
     /// The value at a quantile from 0 to 1. NaN if empty.
-    pub fn quantile(&self, share: f64) -> f64 {
+    pub fn quantile(&self, fraction: f64) -> f64 {
         let (Some(first), Some(last)) = (self.centroids.first(), self.centroids.last()) else {
             return f64::NAN;
         };
         if self.centroids.len() == 1 {
             return first.mean;
         }
-        let index = share * self.weight;
+        let index = fraction * self.weight;
         let (first_half, last_half) = (first.weight as f64 / 2.0, last.weight as f64 / 2.0);
         if index < 1.0 {
             return self.min;
@@ -433,15 +433,15 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_of_many_numbers_are_near() {
+    fn quantiles_are_accurate() {
         let digest = digest((0..100_000u32).map(|n| f64::from(n.wrapping_mul(7919) % 100_000)));
         let summary = digest.summary();
-        for share in [0.0, 0.001, 0.01, 0.1, 0.5, 0.9, 0.99, 0.999, 1.0] {
-            let number = summary.quantile(share);
-            let error = (number / 100_000.0 - share).abs();
-            assert!(error < 0.002 + 0.02 * share * (1.0 - share), "{share}: {number}");
-            let back = summary.share_below(number);
-            assert!((back - share).abs() < 0.003, "{share}: {back}");
+        for fraction in [0.0, 0.001, 0.01, 0.1, 0.5, 0.9, 0.99, 0.999, 1.0] {
+            let number = summary.quantile(fraction);
+            let error = (number / 100_000.0 - fraction).abs();
+            assert!(error < 0.002 + 0.02 * fraction * (1.0 - fraction), "{fraction}: {number}");
+            let back = summary.cdf(number);
+            assert!((back - fraction).abs() < 0.003, "{fraction}: {back}");
         }
         let mean = summary.trimmed_mean(0.25, 0.75);
         assert!((mean - 50_000.0).abs() < 500.0, "{mean}");
@@ -452,10 +452,10 @@ mod tests {
     fn few_numbers_are_exact() {
         let summary = digest([1.0, 2.0, 2.0, 3.0]).summary();
         for (number, want) in [(0.5, 0.0), (1.0, 0.125), (1.5, 0.25), (2.0, 0.5), (3.5, 1.0)] {
-            assert_eq!(summary.share_below(number), want, "{number}");
+            assert_eq!(summary.cdf(number), want, "{number}");
         }
         let single = digest([7.0]).summary();
-        assert_eq!((single.quantile(0.3), single.share_below(7.0)), (7.0, 0.5));
+        assert_eq!((single.quantile(0.3), single.cdf(7.0)), (7.0, 0.5));
         assert!(digest([]).summary().quantile(0.5).is_nan());
     }
 

@@ -75,7 +75,7 @@ fn filters_have_redis_bytes() {
     assert_eq!(parts[8..10], [number(64), number(0)]);
     assert_eq!(parts[10], text(&[0x22, 0x64, 0x08, 0x8a, 0x22, 0x16, 0x83, 0x30]));
 
-    let shape = CuckooShape { capacity: 8, bucket_size: 3, moves_max: 20, growth: 2 };
+    let shape = CuckooParams { capacity: 8, bucket_size: 3, moves_max: 20, growth: 2 };
     let mut cuckoo = Cuckoo::new(shape).unwrap();
     [&b"a"[..], b"a", b"hello", b"bcdefghijk"].iter().for_each(|item| cuckoo.add(item).unwrap());
     let numbers = [1, 2, 4, 0, 3, 20, 2, 2].map(number);
@@ -156,7 +156,7 @@ fn a_single_number_that_redis_left_out_is_read() {
 
 /// A sketch of each kind with these items in it.
 fn sketches(items: &[Vec<u8>]) -> [Sketch; 5] {
-    let shape = CuckooShape { capacity: 8, bucket_size: 2, moves_max: 3, growth: 1 };
+    let shape = CuckooParams { capacity: 8, bucket_size: 2, moves_max: 3, growth: 1 };
     let (mut bloom, mut cuckoo) =
         (Bloom::new(3, 0.1, Some(2)).unwrap(), Cuckoo::new(shape).unwrap());
     let (mut counts, mut top) = (CountMin::new(9, 3).unwrap(), TopK::new(3, 5, 2, 0.9).unwrap());
@@ -173,7 +173,7 @@ fn sketches(items: &[Vec<u8>]) -> [Sketch; 5] {
 
 proptest! {
     #[test]
-    fn every_sketch_reads_back(items in prop::collection::vec(prop::collection::vec(0u8..3, 0..5), 0..60)) {
+    fn every_sketch_round_trips(items in prop::collection::vec(prop::collection::vec(0u8..3, 0..5), 0..60)) {
         for sketch in sketches(&items) {
             let kind = sketch.kind();
             let parts = saved(sketch);
@@ -184,7 +184,7 @@ proptest! {
 
     /// A corrupted payload yields an error or a usable sketch.
     #[test]
-    fn changed_parts_never_panic(
+    fn corrupt_payloads_never_panic(
         items in prop::collection::vec(prop::collection::vec(0u8..3, 0..5), 0..20),
         at: prop::sample::Index,
         new in prop_oneof![
@@ -213,7 +213,7 @@ proptest! {
                 Sketch::TDigest(digest) => {
                     _ = digest.add(3.0);
                     let summary = digest.summary();
-                    _ = (summary.quantile(0.4), summary.share_below(2.0), summary.trimmed_mean(0.1, 0.9));
+                    _ = (summary.quantile(0.4), summary.cdf(2.0), summary.trimmed_mean(0.1, 0.9));
                 }
             }
         }

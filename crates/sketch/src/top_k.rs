@@ -10,11 +10,11 @@
 use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
 use crate::BYTES_MAX;
-use crate::hash::{murmur32, places};
+use crate::hash::{cell_indexes, murmur32};
 
 const INVALID: InvalidParts = InvalidParts("a top-k sketch");
 /// The seed of fingerprints; rows have their indexes as seeds.
-const PRINT_SEED: u32 = 1919;
+const FINGERPRINT_SEED: u32 = 1919;
 
 /// A top-k sketch.
 #[derive(Debug, Clone)]
@@ -26,29 +26,29 @@ pub struct TopK {
     /// In row-major order.
     buckets: Vec<Bucket>,
     /// A binary min-heap by count.
-    heap: Vec<Named>,
+    heap: Vec<HeapEntry>,
     /// Total length of the heap's items. Cached: every command reads the size, and k may be a
     /// million.
-    name_bytes: usize,
+    item_bytes: usize,
     /// Number of random draws so far: the generator's state.
     draws: u64,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Bucket {
-    print: u32,
+    fingerprint: u32,
     count: u32,
 }
 
 /// A top-k item, or an empty heap entry.
 #[derive(Debug, Clone, Default)]
-struct Named {
-    print: u32,
+struct HeapEntry {
+    fingerprint: u32,
     count: u32,
     item: Option<Box<[u8]>>,
 }
 
-impl Named {
+impl HeapEntry {
     fn item_len(&self) -> usize {
         self.item.as_ref().map_or(0, |item| item.len())
     }
@@ -65,8 +65,8 @@ impl TopK {
             depth: depth as usize,
             decay,
             buckets: vec![Bucket::default(); len],
-            heap: vec![Named::default(); k],
-            name_bytes: 0,
+            heap: vec![HeapEntry::default(); k],
+            item_bytes: 0,
             draws: 0,
         })
     }
@@ -78,7 +78,7 @@ impl TopK {
             (count > 0 && count <= BYTES_MAX / 2 / size).then_some(count)
         };
         let len = limit(width.checked_mul(depth)?, size_of::<Bucket>())?;
-        Some((limit(k, size_of::<Named>())?, len))
+        Some((limit(k, size_of::<HeapEntry>())?, len))
     }
 
     /// The next random number in `0.0..1.0`.
@@ -125,39 +125,39 @@ impl TopK {
 
     /// Increments an item's count. Returns the item evicted from the top k, if any.
     pub fn add(&mut self, item: &[u8], times: u32) -> Option<Box<[u8]>> {
-        let print = murmur32(item, PRINT_SEED);
+        let fingerprint = murmur32(item, FINGERPRINT_SEED);
         let lowest = self.heap[0].count;
         let mut highest = 0;
-        for at in places(item, self.depth, self.width) {
-            highest = highest.max(self.add_to_bucket(at, print, times));
+        for at in cell_indexes(item, self.depth, self.width) {
+            highest = highest.max(self.add_to_bucket(at, fingerprint, times));
         }
         if highest < lowest {
             return None;
         }
-        match self.find(print, item) {
+        match self.find(fingerprint, item) {
             Some(at) => {
                 self.heap[at].count = highest;
-                self.sink(at);
+                self.sift_down(at);
                 None
             }
             None => {
-                let named = Named { print, count: highest, item: Some(item.into()) };
-                let displaced = std::mem::replace(&mut self.heap[0], named);
-                self.name_bytes = self.name_bytes + item.len() - displaced.item_len();
-                self.sink(0);
+                let entry = HeapEntry { fingerprint, count: highest, item: Some(item.into()) };
+                let displaced = std::mem::replace(&mut self.heap[0], entry);
+                self.item_bytes = self.item_bytes + item.len() - displaced.item_len();
+                self.sift_down(0);
                 displaced.item
             }
         }
     }
 
     /// Updates one bucket. Returns its count if the item now owns it, otherwise 0.
-    fn add_to_bucket(&mut self, at: usize, print: u32, times: u32) -> u32 {
-        let Bucket { print: owner, mut count } = self.buckets[at];
+    fn add_to_bucket(&mut self, at: usize, fingerprint: u32, times: u32) -> u32 {
+        let Bucket { fingerprint: owner, mut count } = self.buckets[at];
         if count == 0 {
-            self.buckets[at] = Bucket { print, count: times };
+            self.buckets[at] = Bucket { fingerprint, count: times };
             return times;
         }
-        if owner == print {
+        if owner == fingerprint {
             self.buckets[at].count = count.saturating_add(times);
             return self.buckets[at].count;
         }
@@ -166,7 +166,7 @@ impl TopK {
             left -= failed;
             count -= 1;
             if count == 0 {
-                self.buckets[at] = Bucket { print, count: left };
+                self.buckets[at] = Bucket { fingerprint, count: left };
                 return left;
             }
             left -= 1;
@@ -176,14 +176,14 @@ impl TopK {
     }
 
     /// The item's index in the heap.
-    fn find(&self, print: u32, item: &[u8]) -> Option<usize> {
-        self.heap
-            .iter()
-            .rposition(|named| named.print == print && named.item.as_deref() == Some(item))
+    fn find(&self, fingerprint: u32, item: &[u8]) -> Option<usize> {
+        self.heap.iter().rposition(|entry| {
+            entry.fingerprint == fingerprint && entry.item.as_deref() == Some(item)
+        })
     }
 
     /// Restores the heap order after a count has changed.
-    fn sink(&mut self, mut at: usize) {
+    fn sift_down(&mut self, mut at: usize) {
         let start = at;
         loop {
             let (left, right) = (2 * at + 1, 2 * at + 2);
@@ -203,23 +203,24 @@ impl TopK {
 
     /// Whether the item is in the top k.
     pub fn contains(&self, item: &[u8]) -> bool {
-        self.find(murmur32(item, PRINT_SEED), item).is_some()
+        self.find(murmur32(item, FINGERPRINT_SEED), item).is_some()
     }
 
     /// The item's estimated count.
     pub fn count(&self, item: &[u8]) -> u32 {
-        let print = murmur32(item, PRINT_SEED);
-        let least = if self.find(print, item).is_some() { self.heap[0].count } else { 0 };
-        let buckets = places(item, self.depth, self.width).map(|at| self.buckets[at]);
-        let own = buckets.filter(|bucket| bucket.print == print && bucket.count >= least);
+        let fingerprint = murmur32(item, FINGERPRINT_SEED);
+        let least = if self.find(fingerprint, item).is_some() { self.heap[0].count } else { 0 };
+        let buckets = cell_indexes(item, self.depth, self.width).map(|at| self.buckets[at]);
+        let own =
+            buckets.filter(|bucket| bucket.fingerprint == fingerprint && bucket.count >= least);
         own.map(|bucket| bucket.count).max().unwrap_or(0)
     }
 
     /// The top items and their counts, in descending order.
     pub fn list(&self) -> Vec<(&[u8], u32)> {
-        let named = self.heap.iter().filter(|named| named.count > 0);
+        let entry = self.heap.iter().filter(|entry| entry.count > 0);
         let mut list: Vec<(&[u8], u32)> =
-            named.filter_map(|named| Some((named.item.as_deref()?, named.count))).collect();
+            entry.filter_map(|entry| Some((entry.item.as_deref()?, entry.count))).collect();
         list.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
         list
     }
@@ -246,8 +247,8 @@ impl TopK {
 
     pub(crate) fn heap_bytes(&self) -> usize {
         self.buckets.capacity() * size_of::<Bucket>()
-            + self.heap.capacity() * size_of::<Named>()
-            + self.name_bytes
+            + self.heap.capacity() * size_of::<HeapEntry>()
+            + self.item_bytes
     }
 }
 
@@ -279,20 +280,20 @@ impl TopK {
         out.number(self.width());
         out.number(self.depth());
         out.double(self.decay);
-        let buckets = self.buckets.iter().flat_map(|bucket| [bucket.print, bucket.count]);
+        let buckets = self.buckets.iter().flat_map(|bucket| [bucket.fingerprint, bucket.count]);
         out.string(&buckets.flat_map(u32::to_le_bytes).collect::<Vec<u8>>());
         let mut records = Vec::with_capacity(self.heap.len() * RECORD_BYTES);
-        for (index, named) in self.heap.iter().enumerate() {
-            let len = named.item_len() as u32;
-            records.extend(named.print.to_le_bytes());
+        for (index, entry) in self.heap.iter().enumerate() {
+            let len = entry.item_len() as u32;
+            records.extend(entry.fingerprint.to_le_bytes());
             records.extend(len.to_le_bytes());
             records.extend(if index == 0 { self.draws } else { 0 }.to_le_bytes());
-            records.extend(named.count.to_le_bytes());
+            records.extend(entry.count.to_le_bytes());
             records.extend([0; 4]);
         }
         out.string(&records);
-        for named in &self.heap {
-            out.string(&[named.item.as_deref().unwrap_or_default(), b"\0"].concat());
+        for entry in &self.heap {
+            out.string(&[entry.item.as_deref().unwrap_or_default(), b"\0"].concat());
         }
     }
 
@@ -309,7 +310,8 @@ impl TopK {
         if buckets.len() != len || !rest.is_empty() {
             return Err(INVALID.into());
         }
-        let bucket = |bytes: &[u8; 8]| Bucket { print: word(bytes, 0), count: word(bytes, 4) };
+        let bucket =
+            |bytes: &[u8; 8]| Bucket { fingerprint: word(bytes, 0), count: word(bytes, 4) };
         let buckets = buckets.iter().map(bucket).collect();
         let bytes = input.string()?;
         let (records, rest) = bytes.as_chunks::<RECORD_BYTES>();
@@ -323,14 +325,14 @@ impl TopK {
             if item.pop() != Some(0) {
                 return Err(INVALID.into());
             }
-            let (print, count) = (word(record, 0), word(record, 16));
+            let (fingerprint, count) = (word(record, 0), word(record, 16));
             // The empty string is a valid item, recognized by its nonzero fingerprint.
-            let is_item = print != 0 || !item.is_empty();
-            heap.push(Named { print, count, item: is_item.then(|| item.into()) });
+            let is_item = fingerprint != 0 || !item.is_empty();
+            heap.push(HeapEntry { fingerprint, count, item: is_item.then(|| item.into()) });
         }
         let (width, depth) = (width as usize, depth as usize);
-        let name_bytes = heap.iter().map(Named::item_len).sum();
-        Ok(TopK { width, depth, decay, buckets, heap, name_bytes, draws })
+        let item_bytes = heap.iter().map(HeapEntry::item_len).sum();
+        Ok(TopK { width, depth, decay, buckets, heap, item_bytes, draws })
     }
 }
 
@@ -354,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_displaced_item_is_told() {
+    fn evicted_item_is_returned() {
         let mut sketch = TopK::new(1, 100, 5, 0.9).unwrap();
         assert_eq!(sketch.add(b"a", 1), None);
         assert_eq!(sketch.add(b"b", 5).as_deref(), Some(&b"a"[..]));
@@ -387,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_reserves_nothing() {
+    fn oversized_sketch_allocates_nothing() {
         assert!(TopK::new(1 << 40, 8, 7, 0.9).is_none());
         assert!(TopK::new(10, 1 << 40, 1 << 40, 0.9).is_none());
     }

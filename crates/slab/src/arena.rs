@@ -5,7 +5,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::list::FreeList;
 use crate::page::{PAGE_BYTES, Page};
-use crate::{CLASSES, Class};
+use crate::{CLASSES, SizeClass};
 
 /// Number of arenas. Threads are assigned round-robin.
 pub(crate) const ARENAS: usize = 16;
@@ -36,31 +36,31 @@ pub fn unused_bytes() -> usize {
 }
 
 /// Allocates `count` blocks, or fewer if memory runs out.
-pub(crate) fn take(arena: usize, class: Class, count: usize) -> FreeList {
-    let (mut bin, mut pieces) = (lock(&BINS[arena][class.0]), FreeList::EMPTY);
-    while pieces.len() < count
-        && let Some(piece) = bin.take(arena, class)
+pub(crate) fn take(arena: usize, class: SizeClass, count: usize) -> FreeList {
+    let (mut bin, mut blocks) = (lock(&BINS[arena][class.0]), FreeList::EMPTY);
+    while blocks.len() < count
+        && let Some(block) = bin.take(arena, class)
     {
         // SAFETY: the block was just taken from its page, so it is in no list.
-        unsafe { pieces.push(piece) };
+        unsafe { blocks.push(block) };
     }
-    pieces
+    blocks
 }
 
 /// Returns up to `count` blocks to their pages.
 ///
 /// # Safety
 /// All blocks must be of this class.
-pub(crate) unsafe fn put_back(pieces: &mut FreeList, class: Class, count: usize) {
+pub(crate) unsafe fn put_back(blocks: &mut FreeList, class: SizeClass, count: usize) {
     let mut held: Option<(usize, MutexGuard<'static, Bin>)> = None;
-    for piece in std::iter::from_fn(|| pieces.pop()).take(count) {
+    for block in std::iter::from_fn(|| blocks.pop()).take(count) {
         // SAFETY: the block has not been returned to its page yet.
-        let (page, arena) = unsafe { Page::of(piece) };
+        let (page, arena) = unsafe { Page::of(block) };
         // One lock at a time.
         held.take_if(|(locked, _)| *locked != arena);
         let (_, bin) = held.get_or_insert_with(|| (arena, lock(&BINS[arena][class.0])));
         // SAFETY: the block belongs to `page`, and `page` to `bin`.
-        unsafe { bin.put_back(page, piece, class) };
+        unsafe { bin.put_back(page, block, class) };
     }
 }
 
@@ -68,7 +68,7 @@ pub(crate) unsafe fn put_back(pieces: &mut FreeList, class: Class, count: usize)
 impl Bin {
     const EMPTY: Bin = Bin { first: None, last: None, unused_bytes: 0 };
 
-    fn take(&mut self, arena: usize, class: Class) -> Option<NonNull<u8>> {
+    fn take(&mut self, arena: usize, class: SizeClass) -> Option<NonNull<u8>> {
         if self.first.is_none() {
             // SAFETY: a new page is in no list.
             unsafe { self.link(Page::new(arena)?) };
@@ -77,25 +77,25 @@ impl Bin {
         let page = self.first?;
         // SAFETY: the page is in this bin's list.
         unsafe {
-            let piece = page.take(class)?;
+            let block = page.take(class)?;
             if page.locked().is_full(class) {
                 self.unlink(page);
             }
             self.unused_bytes -= class.bytes();
-            Some(piece)
+            Some(block)
         }
     }
 
     /// # Safety
     /// The page must belong to this bin. The block must belong to the page and be unused.
-    unsafe fn put_back(&mut self, page: Page, piece: NonNull<u8>, class: Class) {
+    unsafe fn put_back(&mut self, page: Page, block: NonNull<u8>, class: SizeClass) {
         self.unused_bytes += class.bytes();
         // SAFETY: guaranteed by the caller. A page is in the list if and only if it is not full.
         unsafe {
             if page.locked().is_full(class) {
                 self.link(page);
             }
-            page.put_back(piece);
+            page.put_back(block);
             // Keep the last page, or alternately allocating and freeing one block would thrash
             // pages.
             if page.locked().is_unused() && self.first != self.last {

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::arena::{self, ARENAS};
 use crate::list::FreeList;
-use crate::{CLASSES, Class};
+use crate::{CLASSES, SizeClass};
 
 /// Number of blocks moved between a cache and an arena at a time.
 const BATCH: usize = 32;
@@ -24,25 +24,25 @@ thread_local! {
 
 /// Allocates a block of this class. Returns `None` if out of memory.
 #[inline]
-pub fn allocate(class: Class) -> Option<NonNull<u8>> {
+pub fn allocate(class: SizeClass) -> Option<NonNull<u8>> {
     let cached = CACHE.try_with(|cache| {
         let mut list = cache.lists[class.0].get();
-        let piece = list.pop()?;
+        let block = list.pop()?;
         cache.lists[class.0].set(list);
-        Some(piece)
+        Some(block)
     });
     cached.ok().flatten().or_else(|| refill(class))
 }
 
 #[cold]
-fn refill(class: Class) -> Option<NonNull<u8>> {
+fn refill(class: SizeClass) -> Option<NonNull<u8>> {
     static THREADS: AtomicUsize = AtomicUsize::new(0);
     let filled = CACHE.try_with(|cache| {
         let arena = cache.arena.get_or_init(|| THREADS.fetch_add(1, Ordering::Relaxed) % ARENAS);
         let mut list = arena::take(*arena, class, BATCH);
-        let piece = list.pop();
+        let block = list.pop();
         cache.lists[class.0].set(list);
-        piece
+        block
     });
     // The cache is already destroyed during thread exit.
     filled.unwrap_or_else(|_| arena::take(0, class, 1).pop())
@@ -53,20 +53,20 @@ fn refill(class: Class) -> Option<NonNull<u8>> {
 /// # Safety
 /// The block must come from [`allocate`] with this class and not be used again.
 #[inline]
-pub unsafe fn free(piece: NonNull<u8>, class: Class) {
+pub unsafe fn free(block: NonNull<u8>, class: SizeClass) {
     let cached = CACHE.try_with(|cache| {
         let mut list = cache.lists[class.0].get();
-        let has_room = list.len() < 2 * BATCH;
-        if has_room {
+        let has_capacity = list.len() < 2 * BATCH;
+        if has_capacity {
             // SAFETY: guaranteed by the caller.
-            unsafe { list.push(piece) };
+            unsafe { list.push(block) };
             cache.lists[class.0].set(list);
         }
-        has_room
+        has_capacity
     });
     if cached != Ok(true) {
         // SAFETY: guaranteed by the caller.
-        unsafe { overflow(piece, class) };
+        unsafe { overflow(block, class) };
     }
 }
 
@@ -75,11 +75,11 @@ pub unsafe fn free(piece: NonNull<u8>, class: Class) {
 /// # Safety
 /// As for [`free`].
 #[cold]
-unsafe fn overflow(piece: NonNull<u8>, class: Class) {
+unsafe fn overflow(block: NonNull<u8>, class: SizeClass) {
     let mut list = CACHE.try_with(|cache| cache.lists[class.0].get()).unwrap_or(FreeList::EMPTY);
     // SAFETY: guaranteed by the caller; the list's other blocks have the same class.
     unsafe {
-        list.push(piece);
+        list.push(block);
         arena::put_back(&mut list, class, BATCH + 1);
     }
     // If the cache is gone, the list is now empty, so nothing leaks.
@@ -90,7 +90,7 @@ impl Drop for Cache {
     fn drop(&mut self) {
         for (class, list) in self.lists.iter_mut().enumerate() {
             // SAFETY: each list holds only blocks of its class.
-            unsafe { arena::put_back(list.get_mut(), Class(class), usize::MAX) };
+            unsafe { arena::put_back(list.get_mut(), SizeClass(class), usize::MAX) };
         }
     }
 }

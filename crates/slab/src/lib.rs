@@ -32,17 +32,17 @@ const CLASSES: usize = BYTES_MAX / STEP;
 
 /// A size class.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Class(usize);
+pub struct SizeClass(usize);
 
-impl Class {
+impl SizeClass {
     /// The size class for `layout`, if any.
     #[inline]
-    pub fn of(layout: Layout) -> Option<Class> {
+    pub fn of(layout: Layout) -> Option<SizeClass> {
         // A block is aligned to any common divisor of its size and the page header's size.
         let step = if layout.align() == STEP { STEP } else { layout.align().max(BYTES_MIN) };
         let bytes = (layout.size() + step - 1) & !(step - 1);
         let fits = (1..=BYTES_MAX).contains(&bytes) && layout.align() <= page::HEADER_BYTES;
-        fits.then(|| Class(bytes.max(BYTES_MIN) / STEP - 1))
+        fits.then(|| SizeClass(bytes.max(BYTES_MIN) / STEP - 1))
     }
 
     /// The block size.

@@ -20,19 +20,19 @@ impl FreeList {
     /// # Safety
     /// The block must be free and in no list.
     #[inline]
-    pub(crate) unsafe fn push(&mut self, piece: NonNull<u8>) {
+    pub(crate) unsafe fn push(&mut self, block: NonNull<u8>) {
         // SAFETY: every block is large enough for a pointer.
-        unsafe { piece.cast().write_unaligned(self.first) };
-        self.first = Some(piece);
+        unsafe { block.cast().write_unaligned(self.first) };
+        self.first = Some(block);
         self.len += 1;
     }
 
     #[inline]
     pub(crate) fn pop(&mut self) -> Option<NonNull<u8>> {
-        let piece = self.first?;
+        let block = self.first?;
         // SAFETY: `push` wrote the pointer, and a block in a list is not in use.
-        self.first = unsafe { piece.cast().read_unaligned() };
+        self.first = unsafe { block.cast().read_unaligned() };
         self.len -= 1;
-        Some(piece)
+        Some(block)
     }
 }

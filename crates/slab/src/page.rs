@@ -4,7 +4,7 @@
 use std::alloc::{Layout, alloc, dealloc};
 use std::ptr::NonNull;
 
-use crate::Class;
+use crate::SizeClass;
 use crate::list::FreeList;
 
 /// Small, because a page is released only when all its blocks are free. The header and the backing
@@ -19,13 +19,13 @@ const LAYOUT: Layout = match Layout::from_size_align(PAGE_BYTES, PAGE_BYTES) {
 struct Header {
     /// Never changes, so it is read without a lock.
     arena: usize,
-    locked: Locked,
+    locked: PageState,
 }
 
 const _: () = assert!(size_of::<Header>() <= HEADER_BYTES);
 
 /// The header fields guarded by the bin's lock.
-pub(crate) struct Locked {
+pub(crate) struct PageState {
     free: FreeList,
     /// Offset of the page's untouched tail, which needs no physical memory yet.
     fresh: u32,
@@ -50,7 +50,8 @@ impl Page {
         // A freed pointer may have provenance only for its own block, so expose the page's.
         header.expose_provenance();
         let fresh = HEADER_BYTES as u32;
-        let locked = Locked { free: FreeList::EMPTY, fresh, used: 0, previous: None, next: None };
+        let locked =
+            PageState { free: FreeList::EMPTY, fresh, used: 0, previous: None, next: None };
         // SAFETY: the page is ours, large enough and aligned.
         unsafe { header.write(Header { arena, locked }) };
         Some(Page(header))
@@ -60,8 +61,8 @@ impl Page {
     ///
     /// # Safety
     /// The block must have been taken from a page and not yet returned.
-    pub(crate) unsafe fn of(piece: NonNull<u8>) -> (Page, usize) {
-        let address = piece.addr().get() & !(PAGE_BYTES - 1);
+    pub(crate) unsafe fn of(block: NonNull<u8>) -> (Page, usize) {
+        let address = block.addr().get() & !(PAGE_BYTES - 1);
         let header = std::ptr::with_exposed_provenance_mut::<Header>(address);
         // SAFETY: an allocated block keeps its page alive.
         unsafe { (Page(NonNull::new_unchecked(header)), (*header).arena) }
@@ -70,7 +71,7 @@ impl Page {
     /// # Safety
     /// The page must be live. The caller must hold its bin's lock and have no other reference to
     /// this state.
-    pub(crate) unsafe fn locked<'a>(self) -> &'a mut Locked {
+    pub(crate) unsafe fn locked<'a>(self) -> &'a mut PageState {
         // SAFETY: guaranteed by the caller.
         unsafe { &mut (*self.0.as_ptr()).locked }
     }
@@ -79,7 +80,7 @@ impl Page {
     ///
     /// # Safety
     /// As for [`Page::locked`]; `class` must be the page's class.
-    pub(crate) unsafe fn take(self, class: Class) -> Option<NonNull<u8>> {
+    pub(crate) unsafe fn take(self, class: SizeClass) -> Option<NonNull<u8>> {
         // SAFETY: guaranteed by the caller.
         let locked = unsafe { self.locked() };
         if locked.is_full(class) {
@@ -88,19 +89,19 @@ impl Page {
         locked.used += 1;
         locked.free.pop().or_else(|| {
             // SAFETY: a non-full page with an empty free list has an untouched block.
-            let piece = unsafe { self.0.cast::<u8>().add(locked.fresh as usize) };
+            let block = unsafe { self.0.cast::<u8>().add(locked.fresh as usize) };
             locked.fresh += class.bytes() as u32;
-            Some(piece)
+            Some(block)
         })
     }
 
     /// # Safety
     /// As for [`Page::locked`]; the block must come from this page and not be used again.
-    pub(crate) unsafe fn put_back(self, piece: NonNull<u8>) {
+    pub(crate) unsafe fn put_back(self, block: NonNull<u8>) {
         // SAFETY: guaranteed by the caller.
         unsafe {
             let locked = self.locked();
-            locked.free.push(piece);
+            locked.free.push(block);
             locked.used -= 1;
         }
     }
@@ -113,8 +114,8 @@ impl Page {
     }
 }
 
-impl Locked {
-    pub(crate) fn is_full(&self, class: Class) -> bool {
+impl PageState {
+    pub(crate) fn is_full(&self, class: SizeClass) -> bool {
         self.free.len() == 0 && self.fresh as usize + class.bytes() > PAGE_BYTES
     }
 

@@ -7,25 +7,25 @@ use std::sync::{Mutex, mpsc};
 
 use crate::arena::ARENAS;
 use crate::page::PAGE_BYTES;
-use crate::{BYTES_MAX, Class, allocate, free, unused_bytes};
+use crate::{BYTES_MAX, SizeClass, allocate, free, unused_bytes};
 
 /// Arenas are process-global, and some tests measure their contents.
 static ALONE: Mutex<()> = Mutex::new(());
 
 /// A block filled with a byte pattern that is verified on drop.
-struct Filled(NonNull<u8>, Class, u8);
+struct Filled(NonNull<u8>, SizeClass, u8);
 
 // SAFETY: it owns its block.
 unsafe impl Send for Filled {}
 
 impl Filled {
     fn new(bytes: usize, align: usize, byte: u8) -> Filled {
-        let class = Class::of(Layout::from_size_align(bytes, align).unwrap()).unwrap();
-        let piece = allocate(class).unwrap();
-        assert!(class.bytes() >= bytes && piece.addr().get().is_multiple_of(align));
+        let class = SizeClass::of(Layout::from_size_align(bytes, align).unwrap()).unwrap();
+        let block = allocate(class).unwrap();
+        assert!(class.bytes() >= bytes && block.addr().get().is_multiple_of(align));
         // SAFETY: we own the block, which has this size.
-        unsafe { piece.write_bytes(byte, class.bytes()) };
-        Filled(piece, class, byte)
+        unsafe { block.write_bytes(byte, class.bytes()) };
+        Filled(block, class, byte)
     }
 }
 
@@ -42,8 +42,9 @@ impl Drop for Filled {
 
 #[test]
 fn sizes_go_in_steps_of_eight_or_two() {
-    let bytes =
-        |size, align| Class::of(Layout::from_size_align(size, align).unwrap()).map(Class::bytes);
+    let bytes = |size, align| {
+        SizeClass::of(Layout::from_size_align(size, align).unwrap()).map(SizeClass::bytes)
+    };
     for (why, size, align, want) in [
         ("the smallest", 1, 1, Some(8)),
         ("an entry of 16 and 32 bytes", 54, 2, Some(54)),
@@ -62,25 +63,25 @@ fn sizes_go_in_steps_of_eight_or_two() {
 }
 
 #[test]
-fn pieces_are_aligned_and_do_not_overlap() {
+fn blocks_are_aligned_and_do_not_overlap() {
     let _alone = ALONE.lock().unwrap();
     let layouts =
         (1..=BYTES_MAX).flat_map(|bytes| [1, 2, 4, 8, 16, 32, 64].map(|align| (bytes, align)));
     let kept: Vec<Filled> = (layouts.cycle().take(100_000).enumerate())
         .map(|(number, (bytes, align))| Filled::new(bytes, align, number as u8))
         .collect();
-    assert_eq!(kept.iter().map(|piece| piece.0).collect::<BTreeSet<_>>().len(), kept.len());
+    assert_eq!(kept.iter().map(|block| block.0).collect::<BTreeSet<_>>().len(), kept.len());
 }
 
 #[test]
-fn pages_are_filled_used_again_and_given_back() {
+fn pages_are_filled_reused_and_released() {
     const COUNT: usize = 200_000;
     let _alone = ALONE.lock().unwrap();
     let before = unused_bytes();
     let life = std::thread::spawn(move || {
         let mut kept: Vec<Filled> = (0..COUNT).map(|_| Filled::new(56, 8, 1)).collect();
         let pages = |kept: &[Filled]| -> BTreeSet<usize> {
-            kept.iter().map(|piece| piece.0.addr().get() / PAGE_BYTES).collect()
+            kept.iter().map(|block| block.0.addr().get() / PAGE_BYTES).collect()
         };
         let first = pages(&kept);
         assert!(first.len() * PAGE_BYTES < COUNT * 57, "{} pages", first.len());
@@ -98,7 +99,7 @@ fn pages_are_filled_used_again_and_given_back() {
 }
 
 #[test]
-fn any_thread_frees_what_any_other_has_allocated() {
+fn blocks_can_be_freed_by_another_thread() {
     let _alone = ALONE.lock().unwrap();
     let before = unused_bytes();
     let (mut senders, receivers): (Vec<_>, Vec<_>) = (0..4).map(|_| mpsc::channel()).unzip();
@@ -107,8 +108,8 @@ fn any_thread_frees_what_any_other_has_allocated() {
             let senders = senders.clone();
             std::thread::spawn(move || {
                 for number in 0..100_000 {
-                    let piece = Filled::new(40, 8, (number + thread) as u8);
-                    senders[number / 7 % 4].send(piece).unwrap();
+                    let block = Filled::new(40, 8, (number + thread) as u8);
+                    senders[number / 7 % 4].send(block).unwrap();
                     if number % 1000 == 0 {
                         received.try_iter().for_each(drop);
                     }

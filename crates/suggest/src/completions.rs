@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::sync::Arc;
 
-use slotward_types::{InvalidParts, Mistakes, ReadParts, WriteParts};
+use slotward_types::{InvalidParts, Levenshtein, ReadParts, WriteParts};
 
 /// Maximum suggestion length in characters, as in Redis.
 const LETTERS_MAX: usize = 255;
@@ -20,7 +20,7 @@ const DAMAGED: InvalidParts = InvalidParts("suggestions");
 
 /// A rejected suggestion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum Unfit {
+pub enum SuggestionError {
     /// The string is too long.
     #[error("Suggestions are limited to {LETTERS_MAX} characters")]
     TooLong,
@@ -31,7 +31,7 @@ pub enum Unfit {
 
 /// An autocomplete query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Typed<'a> {
+pub struct CompletionQuery<'a> {
     /// The prefix to complete.
     pub prefix: &'a [u8],
     /// Whether to allow an edit distance of one.
@@ -106,16 +106,16 @@ impl Text {
     }
 
     /// The stored score, penalized for the length difference and more heavily for each edit.
-    fn score(&self, own: f32, typed: &str, mistakes: u32, prefix: &[u8]) -> f32 {
+    fn score(&self, own: f32, typed: &str, edits: u32, prefix: &[u8]) -> f32 {
         let [len, typed_len] = [&self.lower, typed].map(|text| text.chars().count());
-        let mistakes = (-2.0 * f64::from(mistakes)).exp() as f32;
+        let edits = (-2.0 * f64::from(edits)).exp() as f32;
         // As in Redis, only the first half has to be the same.
         let half = prefix.len() / 2;
         if len == typed_len && self.written().get(..half) == prefix.get(..half) {
-            return EXACT * mistakes;
+            return EXACT * edits;
         }
         let missing = len.abs_diff(typed_len) as f32;
-        own * mistakes / (1.0 + missing).sqrt()
+        own * edits / (1.0 + missing).sqrt()
     }
 
     /// Memory usage of the entry, including its payload.
@@ -185,22 +185,22 @@ impl Suggestions {
         score: f32,
         increments: bool,
         payload: Option<&[u8]>,
-    ) -> Result<(), Unfit> {
+    ) -> Result<(), SuggestionError> {
         if text.is_empty() {
             return Ok(());
         }
         // A UTF-8 character has at most four bytes.
         if text.len() > 4 * LETTERS_MAX {
-            return Err(Unfit::TooLong);
+            return Err(SuggestionError::TooLong);
         }
         let key = Arc::new(Text::new(text));
         if key.lower.chars().count() > LETTERS_MAX {
-            return Err(Unfit::TooLong);
+            return Err(SuggestionError::TooLong);
         }
         let before = self.by_text.get(&key).filter(|_| increments);
         let score = before.map_or(score, |before| before.score + score);
         if score.is_nan() {
-            return Err(Unfit::Score);
+            return Err(SuggestionError::Score);
         }
         let kept = self.take(&key).and_then(|known| known.payload);
         let payload = payload.filter(|payload| !payload.is_empty()).map(Box::from).or(kept);
@@ -224,12 +224,12 @@ impl Suggestions {
     }
 
     /// Returns the best completions for a prefix.
-    pub fn get(&self, request: &Typed<'_>) -> Vec<Completion> {
+    pub fn get(&self, request: &CompletionQuery<'_>) -> Vec<Completion> {
         let typed = String::from_utf8_lossy(request.prefix).to_lowercase();
         let mut best = if request.is_fuzzy {
-            self.similar(&typed, request)
+            self.fuzzy_matches(&typed, request)
         } else {
-            self.beginning(&typed, request)
+            self.prefix_matches(&typed, request)
         };
         let mut completions = Vec::new();
         while let Some(Reverse((Score(score), Reverse(text)))) = best.kept.pop() {
@@ -242,40 +242,41 @@ impl Suggestions {
 
     /// Interleaves a prefix scan with a scan by score and stops when either finishes. A long prefix
     /// has few matches, while a short one matches many of the top entries.
-    fn beginning<'s>(&'s self, typed: &str, request: &Typed<'_>) -> Best<'s> {
-        let [mut here, mut there] = [Best::new(request.count), Best::new(request.count)];
+    fn prefix_matches<'s>(&'s self, typed: &str, request: &CompletionQuery<'_>) -> TopMatches<'s> {
+        let [mut from_prefix_scan, mut from_score_scan] =
+            [TopMatches::new(request.count), TopMatches::new(request.count)];
         let mut alike =
             self.from(typed).take_while(|(text, _)| text.lower.starts_with(typed)).peekable();
         // Exact matches rank first regardless of their stored score.
         while let Some((text, own)) = alike.next_if(|(text, _)| *text.lower == *typed) {
-            here.add(text.score(own, typed, 0, request.prefix), text);
-            there.add(text.score(own, typed, 0, request.prefix), text);
+            from_prefix_scan.add(text.score(own, typed, 0, request.prefix), text);
+            from_score_scan.add(text.score(own, typed, 0, request.prefix), text);
         }
         for (Reverse(Score(score)), text) in &self.by_score {
-            let Some((next, own)) = alike.next() else { return here };
-            here.add(next.score(own, typed, 0, request.prefix), next);
-            if there.is_full_of(score.max(0.0)) {
-                return there;
+            let Some((next, own)) = alike.next() else { return from_prefix_scan };
+            from_prefix_scan.add(next.score(own, typed, 0, request.prefix), next);
+            if from_score_scan.is_full_above(score.max(0.0)) {
+                return from_score_scan;
             }
             if text.lower.len() > typed.len() && text.lower.starts_with(typed) {
-                there.add(text.score(*score, typed, 0, request.prefix), text);
+                from_score_scan.add(text.score(*score, typed, 0, request.prefix), text);
             }
         }
-        there
+        from_score_scan
     }
 
     /// The best matches whose prefix is within one edit.
-    fn similar<'s>(&'s self, typed: &str, request: &Typed<'_>) -> Best<'s> {
-        let mut best = Best::new(request.count);
+    fn fuzzy_matches<'s>(&'s self, typed: &str, request: &CompletionQuery<'_>) -> TopMatches<'s> {
+        let mut best = TopMatches::new(request.count);
         let mut texts = self.from("");
         while let Some((text, own)) = texts.next() {
-            match mistakes_in_prefix(typed, &text.lower) {
-                Ok(Some(mistakes)) => {
-                    best.add(text.score(own, typed, mistakes, request.prefix), text);
+            match prefix_edit_distance(typed, &text.lower) {
+                Ok(Some(edits)) => {
+                    best.add(text.score(own, typed, edits, request.prefix), text);
                 }
                 Ok(None) => {}
                 // No string with this prefix can match.
-                Err(bytes) => match behind(&text.lower[..bytes]) {
+                Err(bytes) => match prefix_successor(&text.lower[..bytes]) {
                     Some(next) => texts = self.from(&next),
                     None => break,
                 },
@@ -307,16 +308,16 @@ fn read_text<R: ReadParts>(parts: &mut R) -> Result<Vec<u8>, R::Error> {
 ///
 /// # Errors
 /// The byte length of a prefix of `text` that rules out any match.
-fn mistakes_in_prefix(word: &str, text: &str) -> Result<Option<u32>, usize> {
-    let mut mistakes = Mistakes::new(word);
-    let mut fewest = mistakes.now();
+fn prefix_edit_distance(word: &str, text: &str) -> Result<Option<u32>, usize> {
+    let mut edits = Levenshtein::new(word);
+    let mut fewest = edits.distance();
     for (at, letter) in text.char_indices() {
-        mistakes.add(letter);
-        fewest = fewest.min(mistakes.now());
-        if fewest > 1 && mistakes.least() > 1 {
+        edits.push(letter);
+        fewest = fewest.min(edits.distance());
+        if fewest > 1 && edits.lower_bound() > 1 {
             return Err(at + letter.len_utf8());
         }
-        if fewest == 0 || mistakes.least() > 1 {
+        if fewest == 0 || edits.lower_bound() > 1 {
             break;
         }
     }
@@ -324,7 +325,7 @@ fn mistakes_in_prefix(word: &str, text: &str) -> Result<Option<u32>, usize> {
 }
 
 /// The smallest string greater than all strings with this prefix.
-fn behind(prefix: &str) -> Option<String> {
+fn prefix_successor(prefix: &str) -> Option<String> {
     let mut letters: Vec<char> = prefix.chars().collect();
     while let Some(last) = letters.pop() {
         // Skip the surrogate range.
@@ -339,15 +340,15 @@ fn behind(prefix: &str) -> Option<String> {
 }
 
 /// A top-k collector.
-struct Best<'s> {
+struct TopMatches<'s> {
     count: usize,
     /// The worst entry is on top. Ties prefer the lexicographically smaller string.
     kept: BinaryHeap<Reverse<(Score, Reverse<&'s Text>)>>,
 }
 
-impl<'s> Best<'s> {
-    fn new(count: usize) -> Best<'s> {
-        Best { count, kept: BinaryHeap::new() }
+impl<'s> TopMatches<'s> {
+    fn new(count: usize) -> TopMatches<'s> {
+        TopMatches { count, kept: BinaryHeap::new() }
     }
 
     fn add(&mut self, score: f32, text: &'s Text) {
@@ -358,7 +359,7 @@ impl<'s> Best<'s> {
     }
 
     /// Whether the collector is full and all its scores exceed `score`.
-    fn is_full_of(&self, score: f32) -> bool {
+    fn is_full_above(&self, score: f32) -> bool {
         let last = self.kept.peek().map(|Reverse((last, _))| last.0);
         self.kept.len() == self.count && last.is_none_or(|last| last > score)
     }

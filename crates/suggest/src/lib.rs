@@ -9,4 +9,4 @@ mod completions;
 #[cfg(test)]
 mod tests;
 
-pub use completions::{Completion, Suggestion, Suggestions, Typed, Unfit};
+pub use completions::{Completion, CompletionQuery, Suggestion, SuggestionError, Suggestions};

@@ -2,15 +2,15 @@
 
 use super::*;
 
-fn typed(prefix: &str, count: usize) -> Typed<'_> {
-    Typed { prefix: prefix.as_bytes(), is_fuzzy: false, count }
+fn typed(prefix: &str, count: usize) -> CompletionQuery<'_> {
+    CompletionQuery { prefix: prefix.as_bytes(), is_fuzzy: false, count }
 }
 
-fn fuzzy(prefix: &str, count: usize) -> Typed<'_> {
-    Typed { is_fuzzy: true, ..typed(prefix, count) }
+fn fuzzy(prefix: &str, count: usize) -> CompletionQuery<'_> {
+    CompletionQuery { is_fuzzy: true, ..typed(prefix, count) }
 }
 
-fn get(suggestions: &Suggestions, typed: Typed<'_>) -> String {
+fn get(suggestions: &Suggestions, typed: CompletionQuery<'_>) -> String {
     let found = suggestions.get(&typed);
     let show = |one: &Completion| {
         format!("{}:{:.4}", String::from_utf8_lossy(&one.text).replace(' ', "_"), one.score)
@@ -83,7 +83,7 @@ fn the_best_are_found_among_many() {
 }
 
 #[test]
-fn what_is_known_of_a_text_changes() {
+fn score_and_payload_can_be_updated() {
     let mut suggestions = of(&[("ab", 1.0)]);
     suggestions.put(b"ab", 2.0, true, Some(b"x")).unwrap();
     assert_eq!(suggestions.get(&typed("a", 1))[0].payload, Some(b"x"[..].into()));
@@ -98,8 +98,8 @@ fn what_is_known_of_a_text_changes() {
 }
 
 #[test]
-fn a_score_stays_a_number() {
+fn score_never_becomes_nan() {
     let mut suggestions = of(&[("ab", f32::INFINITY)]);
-    assert_eq!(suggestions.put(b"ab", f32::NEG_INFINITY, true, None), Err(Unfit::Score));
+    assert_eq!(suggestions.put(b"ab", f32::NEG_INFINITY, true, None), Err(SuggestionError::Score));
     assert_eq!(get(&suggestions, typed("a", 5)), "ab:inf");
 }

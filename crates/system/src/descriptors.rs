@@ -10,7 +10,7 @@ use rustix::net::{SocketFlags, accept_with};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Minimum interval between log lines about rejected connections.
-const SAY_EVERY: Duration = Duration::from_secs(5);
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum connections rejected per call.
 const REFUSED_MAX: u64 = 1000;
 
@@ -22,9 +22,9 @@ pub fn raise_open_files(wanted: u64) -> u64 {
         return current;
     }
     // Raising the hard limit requires privileges.
-    let most = before.maximum.map(|most| most.max(wanted));
-    let within = before.maximum.map_or(wanted, |most| most.min(wanted));
-    for (new, maximum) in [(wanted, most), (within, before.maximum)] {
+    let hard_limit = before.maximum.map(|hard_limit| hard_limit.max(wanted));
+    let within = before.maximum.map_or(wanted, |hard_limit| hard_limit.min(wanted));
+    for (new, maximum) in [(wanted, hard_limit), (within, before.maximum)] {
         if setrlimit(Resource::Nofile, Rlimit { current: Some(new), maximum }).is_ok() {
             return new;
         }
@@ -36,14 +36,14 @@ pub fn raise_open_files(wanted: u64) -> u64 {
 /// otherwise hang in the backlog.
 #[derive(Debug)]
 pub struct SpareDescriptor {
-    kept: Option<File>,
-    said_at: Option<Instant>,
-    unsaid: u64,
+    reserved: Option<File>,
+    logged_at: Option<Instant>,
+    unlogged: u64,
 }
 
 impl Default for SpareDescriptor {
     fn default() -> Self {
-        SpareDescriptor { kept: open(), said_at: None, unsaid: 0 }
+        SpareDescriptor { reserved: open(), logged_at: None, unlogged: 0 }
     }
 }
 
@@ -62,19 +62,19 @@ impl SpareDescriptor {
     /// Returns their count; 0 if another thread took the freed descriptor.
     pub fn refuse(&mut self, listener: impl AsFd, reply: &[u8]) -> u64 {
         let mut refused = 0;
-        self.kept = None;
+        self.reserved = None;
         while refused < REFUSED_MAX
             && let Ok(client) = accept_with(&listener, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC)
         {
             // The client may already have disconnected.
-            let _unheard = rustix::io::write(&client, reply);
+            let _written = rustix::io::write(&client, reply);
             refused += 1;
         }
-        self.kept = open();
-        self.unsaid += refused;
-        if self.unsaid > 0 && self.said_at.is_none_or(|at| at.elapsed() >= SAY_EVERY) {
-            self.said_at = Some(Instant::now());
-            let count = std::mem::take(&mut self.unsaid);
+        self.reserved = open();
+        self.unlogged += refused;
+        if self.unlogged > 0 && self.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
+            self.logged_at = Some(Instant::now());
+            let count = std::mem::take(&mut self.unlogged);
             tracing::warn!(
                 "Error accepting a client connection: too many open files ({count} refused). A higher \
                  'ulimit -n' admits more"
@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_waits_is_told_why_and_sent_away() {
+    fn pending_connections_get_an_error_and_are_closed() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap();
@@ -100,7 +100,7 @@ mod tests {
         assert_eq!(spare.refuse(&listener, b"-ERR full\r\n"), 0);
         let clients: Vec<_> = (0..3).map(|_| TcpStream::connect(address).unwrap()).collect();
         assert_eq!(spare.refuse(&listener, b"-ERR full\r\n"), 3);
-        assert!(spare.kept.is_some());
+        assert!(spare.reserved.is_some());
         for mut client in clients {
             let mut heard = String::new();
             client.read_to_string(&mut heard).unwrap();

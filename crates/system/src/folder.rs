@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use slotward_persistence::{Disk, FileSink, FileSource};
 
-use crate::replace::{folder_of, follow, sync_folder, take_place};
+use crate::replace::{folder_of, rename_over, resolve_symlinks, sync_folder};
 
 /// Writeback is started after this many bytes. The kernel submits an fsync's dirty pages in one go,
 /// stalling other threads: 32 MiB takes several milliseconds.
-const PIECE_BYTES: usize = 1 << 20;
+const WRITEBACK_BYTES: usize = 1 << 20;
 
 /// A file system directory.
 #[derive(Debug, Clone)]
@@ -28,7 +28,7 @@ impl Folder {
     /// # Errors
     /// On a symbolic link loop, or if the name is missing or not UTF-8.
     pub fn of(file: &Path) -> io::Result<(Folder, String)> {
-        let file = follow(file)?;
+        let file = resolve_symlinks(file)?;
         let name = file.file_name().and_then(|name| name.to_str());
         let name = name.ok_or_else(|| {
             io::Error::new(
@@ -59,7 +59,7 @@ impl Disk for Folder {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        take_place(&self.path(from), &self.path(to))
+        rename_over(&self.path(from), &self.path(to))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
@@ -78,7 +78,7 @@ impl Disk for Folder {
         Ok(names)
     }
 
-    fn sync_names(&self) -> io::Result<()> {
+    fn sync_dir(&self) -> io::Result<()> {
         sync_folder(&self.0)
     }
 }
@@ -86,18 +86,18 @@ impl Disk for Folder {
 struct OpenFile {
     file: File,
     /// Bytes written since writeback was last started.
-    not_begun: usize,
+    dirty_bytes: usize,
 }
 
 impl OpenFile {
     fn new(file: File) -> OpenFile {
-        OpenFile { file, not_begun: 0 }
+        OpenFile { file, dirty_bytes: 0 }
     }
 
     /// Starts asynchronous writeback. This alone makes nothing durable.
     #[allow(unsafe_code)]
-    fn begin_sync(&mut self) {
-        self.not_begun = 0;
+    fn start_writeback(&mut self) {
+        self.dirty_bytes = 0;
         // SAFETY: the descriptor is open and no memory is passed. Any error resurfaces at the next
         // fsync.
         unsafe { libc::sync_file_range(self.file.as_raw_fd(), 0, 0, libc::SYNC_FILE_RANGE_WRITE) };
@@ -107,9 +107,9 @@ impl OpenFile {
 impl Write for OpenFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(bytes)?;
-        self.not_begun += written;
-        if self.not_begun >= PIECE_BYTES {
-            self.begin_sync();
+        self.dirty_bytes += written;
+        if self.dirty_bytes >= WRITEBACK_BYTES {
+            self.start_writeback();
         }
         Ok(written)
     }
@@ -124,7 +124,7 @@ impl FileSink for OpenFile {
         self.file.sync_data()
     }
 
-    fn cut(&mut self, bytes: u64) -> io::Result<()> {
+    fn truncate(&mut self, bytes: u64) -> io::Result<()> {
         self.file.set_len(bytes)?;
         self.file.seek(SeekFrom::Start(bytes)).map(drop)
     }

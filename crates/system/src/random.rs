@@ -27,7 +27,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_names_differ() {
+    fn successive_values_differ() {
         let name = || random_bytes::<20>().expect("there is randomness");
         assert_ne!(name(), name());
     }

@@ -18,13 +18,13 @@ use rustix::io::Errno;
 
 /// Retry count and delay while another process is replacing the same file.
 const TRIES: u32 = 1000;
-const PAUSE: Duration = Duration::from_millis(1);
+const RETRY_DELAY: Duration = Duration::from_millis(1);
 /// As many symbolic links as Linux follows.
 const LINKS_MAX: usize = 40;
 /// Owner-only mode, used until the replaced file's permissions are copied.
-const SECRET: u32 = 0o600;
+const PRIVATE_MODE: u32 = 0o600;
 /// The default mode, before the umask is applied.
-const ORDINARY: u32 = 0o666;
+const DEFAULT_MODE: u32 = 0o666;
 
 /// Atomically replaces or creates a file, preserving permissions and owner. The new content is
 /// durable on return; an earlier crash leaves the old content.
@@ -35,7 +35,7 @@ const ORDINARY: u32 = 0o666;
 /// # Errors
 /// When the disk fails, or the file may not be written. The old content is there then.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    replace_or_create(path, bytes, ORDINARY)
+    replace_or_create(path, bytes, DEFAULT_MODE)
 }
 
 /// Like [`replace`], for secrets: only the owner can read the file.
@@ -44,7 +44,7 @@ pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
 /// As for [`replace`].
 pub fn replace_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     make_private(path);
-    replace_or_create(path, bytes, SECRET)
+    replace_or_create(path, bytes, PRIVATE_MODE)
 }
 
 /// Removes group and other permissions from a file, or from all files in a directory.
@@ -64,10 +64,10 @@ pub fn make_private(path: &Path) {
 }
 
 fn replace_or_create(path: &Path, bytes: &[u8], new_mode: u32) -> io::Result<()> {
-    let path = follow(path)?;
+    let path = resolve_symlinks(path)?;
     match replace_whole(&path, bytes, new_mode) {
-        Err(error) if is_about_the_folder(&error) && path.exists() => {
-            write_over(&path, &mut &bytes[..], bytes.len() as u64)
+        Err(error) if is_directory_error(&error) && path.exists() => {
+            overwrite(&path, &mut &bytes[..], bytes.len() as u64)
         }
         done => done,
     }
@@ -77,8 +77,8 @@ fn replace_or_create(path: &Path, bytes: &[u8], new_mode: u32) -> io::Result<()>
 ///
 /// # Errors
 /// When it cannot be removed.
-pub fn remove_remains(path: &Path) -> io::Result<()> {
-    remove_if_left(&temporary_of(&follow(path)?))
+pub fn remove_temp_file(path: &Path) -> io::Result<()> {
+    remove_if_stale(&temporary_of(&resolve_symlinks(path)?))
 }
 
 /// Resolves symbolic links to a file that may not exist yet, so that replacing it preserves the
@@ -86,7 +86,7 @@ pub fn remove_remains(path: &Path) -> io::Result<()> {
 ///
 /// # Errors
 /// On a symbolic link loop.
-pub fn follow(path: &Path) -> io::Result<PathBuf> {
+pub fn resolve_symlinks(path: &Path) -> io::Result<PathBuf> {
     let mut path = path.to_owned();
     for _ in 0..LINKS_MAX {
         match fs::read_link(&path) {
@@ -106,16 +106,16 @@ pub fn is_at(file: &File, path: &Path) -> bool {
 }
 
 /// Renames a complete, durable file over another, copying its permissions and owner.
-pub(crate) fn take_place(from: &Path, to: &Path) -> io::Result<()> {
+pub(crate) fn rename_over(from: &Path, to: &Path) -> io::Result<()> {
     if let Ok(old) = fs::metadata(to) {
-        resemble(from, &old)?;
+        copy_owner_and_mode(from, &old)?;
     }
     match fs::rename(from, to) {
         // A bind-mounted file cannot be renamed over.
         Err(error) if error.kind() == ErrorKind::ResourceBusy => {
             let mut source = File::open(from)?;
             let length = source.metadata()?.len();
-            write_over(to, &mut source, length)?;
+            overwrite(to, &mut source, length)?;
             fs::remove_file(from)
         }
         renamed => renamed,
@@ -125,11 +125,11 @@ pub(crate) fn take_place(from: &Path, to: &Path) -> io::Result<()> {
 fn replace_whole(path: &Path, bytes: &[u8], new_mode: u32) -> io::Result<()> {
     let temporary = temporary_of(path);
     // Keep it open until the end: its lock marks it as in use.
-    let mut file = begin(&temporary, if path.exists() { SECRET } else { new_mode })?;
+    let mut file = create_locked(&temporary, if path.exists() { PRIVATE_MODE } else { new_mode })?;
     let replaced = file
         .write_all(bytes)
         .and_then(|()| file.sync_all())
-        .and_then(|()| take_place(&temporary, path));
+        .and_then(|()| rename_over(&temporary, path));
     if let Err(error) = replaced {
         // A leftover is removed by the next replacement.
         let _remains = fs::remove_file(&temporary);
@@ -157,27 +157,27 @@ fn temporary_of(path: &Path) -> PathBuf {
 }
 
 /// Exclusively creates and locks the temporary file.
-fn begin(temporary: &Path, mode: u32) -> io::Result<File> {
+fn create_locked(temporary: &Path, mode: u32) -> io::Result<File> {
     for _ in 0..TRIES {
         match File::options().write(true).create_new(true).mode(mode).open(temporary) {
             // Another process may have removed it as stale before we locked it.
-            Ok(file) if is_free(&file) && is_at(&file, temporary) => return Ok(file),
+            Ok(file) if try_lock_file(&file) && is_at(&file, temporary) => return Ok(file),
             Ok(_) => {}
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => remove_if_left(temporary)?,
+            Err(error) if error.kind() == ErrorKind::AlreadyExists => remove_if_stale(temporary)?,
             Err(error) => return Err(error),
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(RETRY_DELAY);
     }
     Err(io::Error::new(ErrorKind::TimedOut, "another process is replacing the file"))
 }
 
 /// Removes a temporary file unless a writer has locked it.
-fn remove_if_left(temporary: &Path) -> io::Result<()> {
+fn remove_if_stale(temporary: &Path) -> io::Result<()> {
     let no_link = rustix::fs::OFlags::NOFOLLOW.bits().cast_signed();
     // Hold the lock until it is removed. Otherwise a process that just created it could lock and
     // use it.
     let _locked = match File::options().write(true).custom_flags(no_link).open(temporary) {
-        Ok(file) if !is_free(&file) || !is_at(&file, temporary) => return Ok(()),
+        Ok(file) if !try_lock_file(&file) || !is_at(&file, temporary) => return Ok(()),
         Ok(file) => Some(file),
         // It was just renamed. Any new file at this path belongs to another writer.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -191,18 +191,18 @@ fn remove_if_left(temporary: &Path) -> io::Result<()> {
 }
 
 /// Tries to lock a file. Succeeds if the file system does not support locks.
-fn is_free(file: &File) -> bool {
+fn try_lock_file(file: &File) -> bool {
     !matches!(file.try_lock(), Err(TryLockError::WouldBlock))
 }
 
 /// Whether the error means that the directory does not allow the replacement.
-fn is_about_the_folder(error: &io::Error) -> bool {
+fn is_directory_error(error: &io::Error) -> bool {
     use ErrorKind::{InvalidFilename, PermissionDenied, ReadOnlyFilesystem};
     matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | InvalidFilename)
 }
 
 /// Gives a file the permissions and the owner of another one.
-fn resemble(path: &Path, old: &Metadata) -> io::Result<()> {
+fn copy_owner_and_mode(path: &Path, old: &Metadata) -> io::Result<()> {
     let new = fs::metadata(path)?;
     if (new.uid(), new.gid()) != (old.uid(), old.gid()) {
         // Only root can change the owner. Other users can preserve the group if they are members.
@@ -217,7 +217,7 @@ fn resemble(path: &Path, old: &Metadata) -> io::Result<()> {
 }
 
 /// Overwrites a file in place. Preallocates, so that a full disk is detected before data is lost.
-fn write_over(path: &Path, source: &mut dyn Read, length: u64) -> io::Result<()> {
+fn overwrite(path: &Path, source: &mut dyn Read, length: u64) -> io::Result<()> {
     let mut file = File::options().write(true).open(path)?;
     if length > 0
         && let Err(error @ (Errno::NOSPC | Errno::DQUOT | Errno::FBIG)) =
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_crash_has_left_goes_and_what_another_writes_does_not() {
+    fn only_stale_temp_files_are_removed() {
         let folder = Folder::new("remains");
         let (file, temporary) = (folder.0.join("kept"), folder.0.join(".kept.tmp"));
         fs::write(&temporary, b"half of it, and longer than what comes").unwrap();
@@ -290,16 +290,16 @@ mod tests {
             (fs::read(&file).unwrap(), folder.names()),
             (b"whole".to_vec(), vec!["kept".to_owned()])
         );
-        let other = begin(&temporary, SECRET).unwrap();
-        remove_remains(&file).unwrap();
+        let other = create_locked(&temporary, PRIVATE_MODE).unwrap();
+        remove_temp_file(&file).unwrap();
         assert!(temporary.exists(), "somebody is writing it");
         drop(other);
-        remove_remains(&file).unwrap();
+        remove_temp_file(&file).unwrap();
         assert_eq!(folder.names(), ["kept"]);
     }
 
     #[test]
-    fn many_who_replace_a_file_at_once_leave_one_of_theirs() {
+    fn concurrent_replacements_leave_one_version() {
         let folder = Folder::new("together");
         let file = folder.0.join("kept");
         std::thread::scope(|scope| {
@@ -316,12 +316,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_over_has_the_new_length() {
+    fn overwrite_sets_the_new_length() {
         let folder = Folder::new("over");
         let file = folder.0.join("kept");
         fs::write(&file, b"a long one").unwrap();
         for bytes in [&b"short"[..], b"", b"longer than it was"] {
-            write_over(&file, &mut &bytes[..], bytes.len() as u64).unwrap();
+            overwrite(&file, &mut &bytes[..], bytes.len() as u64).unwrap();
             assert_eq!(fs::read(&file).unwrap(), bytes);
         }
     }

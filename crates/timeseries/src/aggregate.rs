@@ -1,7 +1,7 @@
 //! Aggregators and their per-bucket state.
 
 use crate::Sample;
-use crate::twa::Weighted;
+use crate::twa::TimeWeighted;
 
 /// A bucket aggregation function. Discriminants match the RDB encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -75,12 +75,12 @@ impl Aggregator {
     /// Whether the aggregator includes this value. A bucket with only excluded values counts as
     /// empty.
     #[inline]
-    pub(crate) fn takes(self, value: f64) -> bool {
+    pub(crate) fn accepts(self, value: f64) -> bool {
         self == Aggregator::CountAll || value.is_nan() == (self == Aggregator::CountNan)
     }
 
     /// The value of an empty bucket, when it does not depend on its neighbours.
-    pub(crate) fn of_nothing(self) -> f64 {
+    pub(crate) fn empty_value(self) -> f64 {
         match self {
             Aggregator::Sum | Aggregator::Count | Aggregator::CountNan | Aggregator::CountAll => {
                 0.0
@@ -119,18 +119,18 @@ enum State {
         count: f64,
         has_overflowed: bool,
     },
-    Spread {
+    Variance {
         sum: f64,
         squares: f64,
         count: u64,
     },
-    Weighted(Weighted),
+    Weighted(TimeWeighted),
 }
 
 /// A serialized field of an aggregation's state.
 #[derive(Debug, Clone, Copy, PartialEq)]
 #[allow(missing_docs)]
-pub enum Part {
+pub enum StateField {
     Double(f64),
     Number(u64),
 }
@@ -151,9 +151,9 @@ impl Aggregation {
             Aggregator::First => State::First { value: 0.0, is_open: true },
             Aggregator::Avg => State::Mean { sum: 0.0, count: 0.0, has_overflowed: false },
             Aggregator::StdP | Aggregator::StdS | Aggregator::VarP | Aggregator::VarS => {
-                State::Spread { sum: 0.0, squares: 0.0, count: 0 }
+                State::Variance { sum: 0.0, squares: 0.0, count: 0 }
             }
-            Aggregator::Twa => State::Weighted(Weighted::new(reverse)),
+            Aggregator::Twa => State::Weighted(TimeWeighted::new(reverse)),
         };
         Aggregation { aggregator, state }
     }
@@ -203,7 +203,7 @@ impl Aggregation {
                     *sum += value;
                 }
             }
-            State::Spread { sum, squares, count } => {
+            State::Variance { sum, squares, count } => {
                 *count += 1;
                 *sum += value;
                 *squares += value * value;
@@ -225,7 +225,7 @@ impl Aggregation {
         }
         // A copy stays in registers.
         let mut copy = *self;
-        let taken = samples.iter().filter(|sample| self.aggregator.takes(sample.value));
+        let taken = samples.iter().filter(|sample| self.aggregator.accepts(sample.value));
         taken.for_each(|sample| copy.add(*sample));
         *self = copy;
     }
@@ -239,10 +239,10 @@ impl Aggregation {
                 _ => max - min,
             }),
             State::Total(value) | State::First { value, .. } => Some(*value),
-            State::Mean { count: 0.0, .. } | State::Spread { count: 0, .. } => None,
+            State::Mean { count: 0.0, .. } | State::Variance { count: 0, .. } => None,
             State::Mean { sum, has_overflowed: true, .. } => Some(*sum),
             State::Mean { sum, count, .. } => Some(sum / count),
-            State::Spread { sum, squares, count } => {
+            State::Variance { sum, squares, count } => {
                 let n = *count as f64;
                 let mean = sum / n;
                 let population = (squares - 2.0 * sum * sum / n + mean * mean * n) / n;
@@ -263,13 +263,13 @@ impl Aggregation {
         match &mut self.state {
             // Redis retains and serializes the last value.
             State::Total(_) if self.aggregator == Aggregator::Last => {}
-            State::Weighted(weighted) => *weighted = Weighted::new(weighted.is_reverse()),
+            State::Weighted(weighted) => *weighted = TimeWeighted::new(weighted.is_reverse()),
             _ => *self = Aggregation::new(self.aggregator, false),
         }
     }
 
     /// The state of a time-weighted average, which needs the neighbouring samples.
-    pub(crate) fn weighted(&mut self) -> Option<&mut Weighted> {
+    pub(crate) fn weighted(&mut self) -> Option<&mut TimeWeighted> {
         match &mut self.state {
             State::Weighted(weighted) => Some(weighted),
             _ => None,
@@ -277,8 +277,8 @@ impl Aggregation {
     }
 
     /// Serializes the state.
-    pub fn parts(&self) -> Vec<Part> {
-        use Part::{Double, Number};
+    pub fn parts(&self) -> Vec<StateField> {
+        use StateField::{Double, Number};
         match self.state {
             State::Extremes { max, min } => vec![Double(max), Double(min)],
             State::Total(value) => vec![Double(value)],
@@ -286,7 +286,7 @@ impl Aggregation {
             State::Mean { sum, count, has_overflowed } => {
                 vec![Double(sum), Double(count), Number(has_overflowed.into())]
             }
-            State::Spread { sum, squares, count } => {
+            State::Variance { sum, squares, count } => {
                 vec![Double(sum), Double(squares), Number(count)]
             }
             State::Weighted(weighted) => weighted.parts().into(),
@@ -299,29 +299,31 @@ impl Aggregation {
     /// If `next` fails or the state is invalid.
     pub fn load<E: From<InvalidContext>>(
         aggregator: Aggregator,
-        mut next: impl FnMut(bool) -> Result<Part, E>,
+        mut next: impl FnMut(bool) -> Result<StateField, E>,
     ) -> Result<Aggregation, E> {
         let mut aggregation = Aggregation::new(aggregator, false);
         let mut parts = Vec::new();
         for part in aggregation.parts() {
-            parts.push(next(matches!(part, Part::Double(_)))?);
+            parts.push(next(matches!(part, StateField::Double(_)))?);
         }
         aggregation.state = match (aggregation.state, parts.as_slice()) {
-            (State::Extremes { .. }, [Part::Double(max), Part::Double(min)]) => {
+            (State::Extremes { .. }, [StateField::Double(max), StateField::Double(min)]) => {
                 State::Extremes { max: *max, min: *min }
             }
-            (State::Total(_), [Part::Double(value)]) => State::Total(*value),
-            (State::First { .. }, [Part::Double(value), Part::Number(is_open)]) => {
+            (State::Total(_), [StateField::Double(value)]) => State::Total(*value),
+            (State::First { .. }, [StateField::Double(value), StateField::Number(is_open)]) => {
                 State::First { value: *value, is_open: *is_open != 0 }
             }
-            (State::Mean { .. }, [Part::Double(sum), Part::Double(count), Part::Number(flag)]) => {
-                State::Mean { sum: *sum, count: *count, has_overflowed: *flag != 0 }
-            }
-            (State::Spread { .. }, [Part::Double(sum), Part::Double(squares), Part::Number(n)]) => {
-                State::Spread { sum: *sum, squares: *squares, count: *n }
-            }
+            (
+                State::Mean { .. },
+                [StateField::Double(sum), StateField::Double(count), StateField::Number(flag)],
+            ) => State::Mean { sum: *sum, count: *count, has_overflowed: *flag != 0 },
+            (
+                State::Variance { .. },
+                [StateField::Double(sum), StateField::Double(squares), StateField::Number(n)],
+            ) => State::Variance { sum: *sum, squares: *squares, count: *n },
             (State::Weighted(_), parts) => {
-                State::Weighted(Weighted::load(parts).ok_or(InvalidContext)?)
+                State::Weighted(TimeWeighted::load(parts).ok_or(InvalidContext)?)
             }
             _ => return Err(InvalidContext.into()),
         };

@@ -51,7 +51,7 @@ pub fn bucket_start(time: u64, duration: u64, align: u64) -> u64 {
 }
 
 /// Clamps a wrapped negative timestamp to 0.
-pub(crate) fn no_less_than_zero(time: u64) -> u64 {
+pub(crate) fn clamp_to_zero(time: u64) -> u64 {
     if (time as i64) < 0 { 0 } else { time }
 }
 
@@ -125,7 +125,7 @@ impl<'a, I: Source> Bucketed<'a, I> {
     /// Opens the bucket that begins at `start`, which may be below zero.
     fn open(&mut self, start: u64) {
         let end = start.wrapping_add(self.buckets.duration);
-        let start = no_less_than_zero(start);
+        let start = clamp_to_zero(start);
         self.bucket = Some((start, end));
         let (from, to) = (start.max(self.query.from), end.min(self.query.to));
         if let Some(weighted) = self.aggregation.weighted() {
@@ -144,7 +144,7 @@ impl<'a, I: Source> Bucketed<'a, I> {
                 (begin >= end).then(|| self.gap(begin, end)).flatten()
             } else {
                 let begin = self.buckets.start(query.from);
-                (begin < start).then(|| self.gap(begin, one_less(start, duration))).flatten()
+                (begin < start).then(|| self.gap(begin, previous_bucket(start, duration))).flatten()
             };
         }
         self.open(start);
@@ -165,9 +165,9 @@ impl<'a, I: Source> Bucketed<'a, I> {
             weighted.close(sample);
             weighted.previous()
         });
-        let told = self.told(start);
+        let output = self.output(start);
         self.aggregation.reset();
-        self.older = if self.query.reverse { sample.value } else { told.value };
+        self.older = if self.query.reverse { sample.value } else { output.value };
         let next = self.buckets.start(sample.time);
         if self.buckets.empty {
             let duration = self.buckets.duration;
@@ -175,10 +175,10 @@ impl<'a, I: Source> Bucketed<'a, I> {
                 let before = end.wrapping_sub(duration);
                 let behind = next.wrapping_add(duration);
                 (before >= behind.wrapping_add(duration))
-                    .then(|| self.gap(one_less(before, duration), behind))
+                    .then(|| self.gap(previous_bucket(before, duration), behind))
                     .flatten()
             } else {
-                (end < next).then(|| self.gap(end, one_less(next, duration))).flatten()
+                (end < next).then(|| self.gap(end, previous_bucket(next, duration))).flatten()
             };
         }
         self.open(next);
@@ -186,10 +186,10 @@ impl<'a, I: Source> Bucketed<'a, I> {
             weighted.set_previous(last);
         }
         self.aggregation.add(sample);
-        told
+        output
     }
 
-    fn told(&self, start: u64) -> Sample {
+    fn output(&self, start: u64) -> Sample {
         // The bucket has a sample, so it has a value.
         let value = self.aggregation.value().unwrap_or(f64::NAN);
         Sample { time: self.buckets.stamp(start), value }
@@ -206,21 +206,21 @@ impl<'a, I: Source> Bucketed<'a, I> {
             };
             neighbour.into_iter().for_each(|sample| weighted.close(sample));
         }
-        let told = self.told(start);
+        let output = self.output(start);
         if self.fills_edges() {
             let duration = self.buckets.duration;
             // As in Redis, start from the reported timestamp. If that is not the bucket start, the
             // first empty bucket may be skipped.
-            let last = self.buckets.start(told.time);
+            let last = self.buckets.start(output.time);
             self.gap = if self.query.reverse {
                 let end = self.buckets.start(self.query.from);
-                (last > end).then(|| self.gap(one_less(last, duration), end)).flatten()
+                (last > end).then(|| self.gap(previous_bucket(last, duration), end)).flatten()
             } else {
                 let end = self.buckets.start(self.query.to);
                 (last < end).then(|| self.gap(last.wrapping_add(duration), end)).flatten()
             };
         }
-        told
+        output
     }
 
     /// The empty buckets from `first` to `last`, in query order.
@@ -231,7 +231,7 @@ impl<'a, I: Source> Bucketed<'a, I> {
         } else {
             GapValue::Same(match self.buckets.aggregator {
                 Aggregator::Last => self.older,
-                other => other.of_nothing(),
+                other => other.empty_value(),
             })
         };
         let between =
@@ -265,8 +265,8 @@ impl<'a, I: Source> Bucketed<'a, I> {
 }
 
 /// The time one bucket earlier, but not below zero.
-fn one_less(time: u64, duration: u64) -> u64 {
-    no_less_than_zero(time.wrapping_sub(duration))
+fn previous_bucket(time: u64, duration: u64) -> u64 {
+    clamp_to_zero(time.wrapping_sub(duration))
 }
 
 impl<I: Source> Iterator for Bucketed<'_, I> {
@@ -294,7 +294,7 @@ impl<I: Source> Iterator for Bucketed<'_, I> {
                 return None;
             };
             match self.bucket {
-                _ if !self.buckets.aggregator.takes(sample.value) => {}
+                _ if !self.buckets.aggregator.accepts(sample.value) => {}
                 None => {
                     self.begin(sample);
                     if let Some(sample) = self.next_of_gap() {

@@ -3,7 +3,7 @@
 use crate::Sample;
 use crate::gorilla::{Gorilla, Reader, StoredGorilla};
 use crate::plain::Plain;
-use crate::policy::{Blocked, Placed, Policy};
+use crate::policy::{Blocked, Policy, Upserted};
 
 /// The chunk encoding. Discriminants match the RDB encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,7 +95,7 @@ impl Chunk {
         of_either!(self, chunk => chunk.append(sample))
     }
 
-    pub(crate) fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<Placed, Blocked> {
+    pub(crate) fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<Upserted, Blocked> {
         of_either!(self, chunk => chunk.upsert(sample, policy))
     }
 

@@ -2,7 +2,7 @@
 
 use slotward_types::{InvalidParts, ReadParts, WriteParts};
 
-use crate::aggregate::{Aggregation, Aggregator, InvalidContext, Part};
+use crate::aggregate::{Aggregation, Aggregator, InvalidContext, StateField};
 use crate::chunk::{Chunk, Encoding, StoredChunk};
 use crate::gorilla::StoredGorilla;
 use crate::policy::Policy;
@@ -152,8 +152,8 @@ fn save_rule(rule: &Rule, out: &mut impl WriteParts) {
     out.number(rule.bucket.unwrap_or(NO_BUCKET));
     for part in rule.aggregation.parts() {
         match part {
-            Part::Double(number) => out.double(number),
-            Part::Number(number) => out.number(number),
+            StateField::Double(number) => out.double(number),
+            StateField::Number(number) => out.number(number),
         }
     }
 }
@@ -185,12 +185,12 @@ fn read_aggregation<R: ReadParts>(
     let mut error = None;
     let loaded = Aggregation::load::<InvalidContext>(aggregator, |is_double| {
         let part = match is_double {
-            true => input.double().map(Part::Double),
-            false if lacks_flag => Ok(Part::Number(0)),
-            false => input.number().map(Part::Number),
+            true => input.double().map(StateField::Double),
+            false if lacks_flag => Ok(StateField::Number(0)),
+            false => input.number().map(StateField::Number),
         };
-        part.map_err(|its| {
-            error = Some(its);
+        part.map_err(|read_error| {
+            error = Some(read_error);
             InvalidContext
         })
     });
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn all_of_a_series_reads_back() {
+    fn series_round_trips() {
         for encoding in [Encoding::Plain, Encoding::Compressed] {
             let series = full(encoding);
             let parts = written(&series);

@@ -15,7 +15,7 @@
 //! ```
 
 use crate::Sample;
-use crate::policy::{Blocked, Placed, Policy};
+use crate::policy::{Blocked, Policy, Upserted};
 
 /// Growth increment for a full chunk that receives an out-of-order sample.
 const GROWTH_BYTES: u32 = 32;
@@ -102,8 +102,8 @@ impl Gorilla {
             return true;
         }
         let delta = sample.time.wrapping_sub(self.last.time) as i64;
-        let change = delta.wrapping_sub(self.last_delta);
-        let ones = ones_for(change);
+        let delta_of_delta = delta.wrapping_sub(self.last_delta);
+        let ones = ones_for(delta_of_delta);
         let time_bits = 1 + if ones == 0 { 0 } else { ones.min(5) + DELTA_BITS[ones as usize] };
         let free = self.size_bytes * 8 - self.bits;
         // A value takes one bit at least.
@@ -112,7 +112,7 @@ impl Gorilla {
         }
         let xor = sample.value.to_bits() ^ self.last.value.to_bits();
         if xor == 0 {
-            self.push_time(ones, change);
+            self.push_time(ones, delta_of_delta);
             self.push(0, 1);
         } else {
             let (leading, trailing) = (xor.leading_zeros().min(LEADING_MAX), xor.trailing_zeros());
@@ -127,7 +127,7 @@ impl Gorilla {
             if time_bits + 2 + value_bits > free {
                 return false;
             }
-            self.push_time(ones, change);
+            self.push_time(ones, delta_of_delta);
             if takes_window {
                 self.push(0b01, 2);
                 self.push(xor >> window_trailing, window);
@@ -150,17 +150,17 @@ impl Gorilla {
         }
     }
 
-    fn push_time(&mut self, ones: u32, change: i64) {
+    fn push_time(&mut self, ones: u32, delta_of_delta: i64) {
         match ones {
             0 => self.push(0, 1),
             6 => {
                 self.push(0b11_1111, 6);
-                self.push(change as u64, 64);
+                self.push(delta_of_delta as u64, 64);
             }
             _ => {
                 let (head, bits) = ((1 << ones) - 1, DELTA_BITS[ones as usize]);
-                let change = change as u64 & ((1 << bits) - 1);
-                self.push(head | change << (ones + 1), ones + 1 + bits);
+                let delta_of_delta = delta_of_delta as u64 & ((1 << bits) - 1);
+                self.push(head | delta_of_delta << (ones + 1), ones + 1 + bits);
             }
         }
     }
@@ -171,7 +171,7 @@ impl Gorilla {
         let (at, shift) = ((self.bits / 64) as usize, self.bits % 64);
         let end = ((self.bits + len).div_ceil(64)) as usize;
         if self.words.len() < end {
-            self.make_words(end);
+            self.grow_words(end);
         }
         self.words[at] |= bits << shift;
         if shift + len > 64 {
@@ -181,22 +181,22 @@ impl Gorilla {
     }
 
     /// Doubles the allocation up to the chunk size, so that short series stay small.
-    fn make_words(&mut self, count: usize) {
+    fn grow_words(&mut self, count: usize) {
         if self.words.capacity() < count {
-            let most = self.size_bytes.div_ceil(WORD_BYTES) as usize;
-            let room = (self.words.capacity() * 2).clamp(4, most.max(4)).max(count);
-            self.words.reserve_exact(room - self.words.len());
+            let words_max = self.size_bytes.div_ceil(WORD_BYTES) as usize;
+            let capacity = (self.words.capacity() * 2).clamp(4, words_max.max(4)).max(count);
+            self.words.reserve_exact(capacity - self.words.len());
         }
         self.words.resize(count, 0);
     }
 
     /// Inserts or updates a sample by re-encoding the chunk.
-    pub(crate) fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<Placed, Blocked> {
+    pub(crate) fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<Upserted, Blocked> {
         let mut new = Gorilla::new(self.size_bytes);
         new.words.reserve_exact(self.words.len() + 2);
-        let mut placed = None;
+        let mut upserted = None;
         for old in self.reader() {
-            if placed.is_none() && old.time >= sample.time {
+            if upserted.is_none() && old.time >= sample.time {
                 let is_new = old.time != sample.time;
                 let value = if is_new {
                     Some(sample.value)
@@ -204,7 +204,7 @@ impl Gorilla {
                     policy.choose(old.value, sample.value)
                 };
                 let sample = Sample { value: value.ok_or(Blocked)?, ..sample };
-                placed = Some(Placed { sample, is_new });
+                upserted = Some(Upserted { sample, is_new });
                 new.append_growing(sample);
                 if !is_new {
                     continue;
@@ -212,12 +212,12 @@ impl Gorilla {
             }
             new.append_growing(old);
         }
-        let placed = placed.unwrap_or_else(|| {
+        let upserted = upserted.unwrap_or_else(|| {
             new.append_growing(sample);
-            Placed { sample, is_new: true }
+            Upserted { sample, is_new: true }
         });
         *self = new;
-        Ok(placed)
+        Ok(upserted)
     }
 
     /// Removes the samples in `from..=to`. Returns the number removed.
@@ -320,11 +320,11 @@ impl Gorilla {
         if count == 0 {
             return (bits == 0).then(|| Gorilla::new(size_bytes));
         }
-        chunk.is_sound().then_some(chunk)
+        chunk.is_consistent().then_some(chunk)
     }
 
     /// Whether timestamps ascend and the bit stream ends in the state that the header records.
-    fn is_sound(&self) -> bool {
+    fn is_consistent(&self) -> bool {
         let mut reader = self.reader();
         let mut before: Option<u64> = None;
         while let Some(sample) = reader.next() {
@@ -351,9 +351,9 @@ impl Gorilla {
 }
 
 /// Number of prefix ones for a delta of deltas.
-fn ones_for(change: i64) -> u32 {
-    let fits = |bits: &u32| (change << (64 - bits)) >> (64 - bits) == change;
-    match change {
+fn ones_for(delta_of_delta: i64) -> u32 {
+    let fits = |bits: &u32| (delta_of_delta << (64 - bits)) >> (64 - bits) == delta_of_delta;
+    match delta_of_delta {
         0 => 0,
         _ => 1 + DELTA_BITS[1..].iter().position(fits).expect("64 bits hold any number") as u32,
     }
@@ -406,7 +406,7 @@ impl Reader<'_> {
             self.at += 1;
             head >> 1
         } else {
-            self.read_change_of_distance(head);
+            self.read_delta_of_delta(head);
             self.peek(self.at)
         };
         self.time = self.time.wrapping_add(self.delta as u64);
@@ -425,14 +425,14 @@ impl Reader<'_> {
     }
 
     #[inline(always)]
-    fn read_change_of_distance(&mut self, head: u64) {
+    fn read_delta_of_delta(&mut self, head: u64) {
         let ones = head.trailing_ones().min(6);
         let bits = DELTA_BITS[ones as usize];
         let skip = if ones == 6 { 6 } else { ones + 1 };
         // With at most five prefix ones, the data is within the same 64 bits.
         let data = if ones == 6 { self.peek(self.at + 6) } else { head >> skip };
-        let change = ((data << (64 - bits)) as i64) >> (64 - bits);
-        self.delta = self.delta.wrapping_add(change);
+        let delta_of_delta = ((data << (64 - bits)) as i64) >> (64 - bits);
+        self.delta = self.delta.wrapping_add(delta_of_delta);
         self.at += (skip + bits) as usize;
     }
 

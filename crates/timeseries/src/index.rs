@@ -13,15 +13,15 @@ use crate::series::Label;
 /// The caller must remove a series with the labels it was inserted with, before the key is reused.
 #[derive(Debug, Default)]
 pub struct LabelIndex {
-    numbers: BTreeMap<Arc<[u8]>, u32>,
+    ids: BTreeMap<Arc<[u8]>, u32>,
     keys: Vec<Option<Arc<[u8]>>>,
     free: Vec<u32>,
-    labels: BTreeMap<Box<[u8]>, Series>,
+    labels: BTreeMap<Box<[u8]>, LabelPostings>,
 }
 
 /// The series with a label.
 #[derive(Debug, Default)]
-struct Series {
+struct LabelPostings {
     all: RoaringBitmap,
     by_value: BTreeMap<Box<[u8]>, RoaringBitmap>,
 }
@@ -29,12 +29,12 @@ struct Series {
 impl LabelIndex {
     /// Number of indexed series.
     pub fn len(&self) -> usize {
-        self.numbers.len()
+        self.ids.len()
     }
 
     /// Whether the index is empty.
     pub fn is_empty(&self) -> bool {
-        self.numbers.is_empty()
+        self.ids.is_empty()
     }
 
     /// Indexes a series. One without labels is skipped.
@@ -47,7 +47,7 @@ impl LabelIndex {
             self.keys.push(None);
             u32::try_from(self.keys.len() - 1).expect("series IDs fit in u32")
         });
-        let known = self.numbers.insert(key.clone(), number);
+        let known = self.ids.insert(key.clone(), number);
         assert!(known.is_none(), "a key was indexed twice");
         self.keys[number as usize] = Some(key);
         for Label { name, value } in labels {
@@ -59,7 +59,7 @@ impl LabelIndex {
 
     /// Removes a series that was indexed with these labels.
     pub fn remove(&mut self, key: &[u8], labels: &[Label]) {
-        let Some(number) = self.numbers.remove(key) else { return };
+        let Some(number) = self.ids.remove(key) else { return };
         self.keys[number as usize] = None;
         self.free.push(number);
         for Label { name, value } in labels {
@@ -81,11 +81,11 @@ impl LabelIndex {
     /// matchers, and none if no matcher is positive.
     pub fn find(&self, matchers: &[Matcher]) -> Vec<Arc<[u8]>> {
         if matchers.is_empty() {
-            return self.numbers.keys().cloned().collect();
+            return self.ids.keys().cloned().collect();
         }
         let (positive, others): (Vec<_>, Vec<_>) = matchers.iter().partition(|m| m.is_positive());
         let mut wanted: Vec<RoaringBitmap> =
-            positive.into_iter().map(|matcher| self.named_by(matcher)).collect();
+            positive.into_iter().map(|matcher| self.postings_for(matcher)).collect();
         wanted.sort_by_key(RoaringBitmap::len);
         let Some(mut found) = wanted.into_iter().reduce(|found, next| found & next) else {
             return Vec::new();
@@ -95,8 +95,8 @@ impl LabelIndex {
                 break;
             }
             match &matcher.test {
-                Test::Present => found &= self.named_by(matcher),
-                _ => found -= self.named_by(matcher),
+                Test::Present => found &= self.postings_for(matcher),
+                _ => found -= self.postings_for(matcher),
             }
         }
         let mut keys: Vec<Arc<[u8]>> =
@@ -106,7 +106,7 @@ impl LabelIndex {
     }
 
     /// The series with the matcher's label or values, ignoring negation.
-    fn named_by(&self, matcher: &Matcher) -> RoaringBitmap {
+    fn postings_for(&self, matcher: &Matcher) -> RoaringBitmap {
         let Some(series) = self.labels.get(&matcher.label) else { return RoaringBitmap::new() };
         match &matcher.test {
             Test::Present | Test::Absent => series.all.clone(),

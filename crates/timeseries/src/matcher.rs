@@ -54,7 +54,7 @@ impl Matcher {
     }
 
     /// Whether these labels match.
-    pub fn admits(&self, labels: &[Label]) -> bool {
+    pub fn matches(&self, labels: &[Label]) -> bool {
         let mut values =
             labels.iter().filter(|label| label.name == self.label).map(|label| &label.value);
         match &self.test {

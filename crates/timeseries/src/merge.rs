@@ -43,7 +43,7 @@ impl<I: Iterator<Item = Sample>> Iterator for Merged<I> {
             self.advance(source);
             // One series' empty bucket (NaN) must not affect the others.
             let sample = Sample { time, value: f64::from_bits(bits) };
-            if self.aggregation.aggregator().takes(sample.value) {
+            if self.aggregation.aggregator().accepts(sample.value) {
                 self.aggregation.add(sample);
                 value = self.aggregation.value();
             }

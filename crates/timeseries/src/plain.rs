@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::Sample;
-use crate::policy::{Blocked, Placed, Policy};
+use crate::policy::{Blocked, Policy, Upserted};
 
 pub(crate) const SAMPLE_BYTES: usize = size_of::<Sample>();
 
@@ -33,30 +33,30 @@ impl Plain {
 
     /// Appends a sample newer than all others. Returns false if the chunk is full.
     pub(crate) fn append(&mut self, sample: Sample) -> bool {
-        let most = self.size_bytes / SAMPLE_BYTES;
-        let has_room = self.samples.len() < most;
-        if has_room {
+        let samples_max = self.size_bytes / SAMPLE_BYTES;
+        let has_capacity = self.samples.len() < samples_max;
+        if has_capacity {
             if self.samples.len() == self.samples.capacity() {
-                let room = (self.samples.len() * 2).clamp(4.min(most), most);
-                self.samples.reserve_exact(room - self.samples.len());
+                let capacity = (self.samples.len() * 2).clamp(4.min(samples_max), samples_max);
+                self.samples.reserve_exact(capacity - self.samples.len());
             }
             self.samples.push(sample);
         }
-        has_room
+        has_capacity
     }
 
     /// Inserts or updates a sample.
-    pub(crate) fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<Placed, Blocked> {
+    pub(crate) fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<Upserted, Blocked> {
         let at = self.samples.partition_point(|old| old.time < sample.time);
         if let Some(old) = self.samples.get_mut(at).filter(|old| old.time == sample.time) {
             old.value = policy.choose(old.value, sample.value).ok_or(Blocked)?;
-            return Ok(Placed { sample: *old, is_new: false });
+            return Ok(Upserted { sample: *old, is_new: false });
         }
         if self.samples.len() >= self.size_bytes / SAMPLE_BYTES {
             self.size_bytes += SAMPLE_BYTES;
         }
         self.samples.insert(at, sample);
-        Ok(Placed { sample, is_new: true })
+        Ok(Upserted { sample, is_new: true })
     }
 
     /// The index range of the samples in `from..=to`.

@@ -84,7 +84,7 @@ pub struct Blocked;
 
 /// The result of an upsert.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Placed {
+pub(crate) struct Upserted {
     /// The sample now stored at that timestamp.
     pub(crate) sample: Sample,
     /// Whether the timestamp was new.

@@ -106,7 +106,7 @@ impl<'a> Samples<'a> {
             while let Some(index) = self.chunks.next_back() {
                 // Chunks decode only forwards, so decode the whole chunk.
                 self.series.chunk(index).reader().fill(usize::MAX, &mut self.batch);
-                self.cut();
+                self.trim_batch();
                 if !self.batch.is_empty() {
                     return true;
                 }
@@ -121,7 +121,7 @@ impl<'a> Samples<'a> {
                 continue;
             }
             let is_over = self.batch.last().is_some_and(|sample| sample.time > self.to);
-            self.cut();
+            self.trim_batch();
             if is_over {
                 (self.reader, self.chunks) = (None, 0..0);
             }
@@ -135,7 +135,7 @@ impl<'a> Samples<'a> {
     }
 
     /// Trims the batch to the time range.
-    fn cut(&mut self) {
+    fn trim_batch(&mut self) {
         if self.batch.last().is_some_and(|sample| sample.time > self.to) {
             self.batch.truncate(self.batch.partition_point(|sample| sample.time <= self.to));
         }
@@ -195,6 +195,6 @@ impl Series {
 }
 
 /// Copy-on-write access to a chunk shared with clones of the series.
-pub(crate) fn changeable(chunk: &mut Arc<Chunk>) -> &mut Chunk {
+pub(crate) fn make_chunk_mut(chunk: &mut Arc<Chunk>) -> &mut Chunk {
     Arc::make_mut(chunk)
 }

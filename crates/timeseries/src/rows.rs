@@ -30,7 +30,7 @@ impl Query {
     ) -> Rows<'a> {
         let column = |buckets: Option<Buckets>| Column {
             samples: self.run_in(buckets, series, latest).peekable(),
-            absent: buckets.map_or(f64::NAN, |buckets| buckets.aggregator.of_nothing()),
+            absent: buckets.map_or(f64::NAN, |buckets| buckets.aggregator.empty_value()),
         };
         let columns = match self.buckets {
             None => vec![column(None)],

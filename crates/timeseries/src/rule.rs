@@ -2,7 +2,7 @@
 
 use crate::Sample;
 use crate::aggregate::{Aggregation, Aggregator};
-use crate::buckets::{bucket_start, no_less_than_zero};
+use crate::buckets::{bucket_start, clamp_to_zero};
 use crate::series::Series;
 
 /// Downsamples a series into a destination series.
@@ -28,22 +28,22 @@ impl Rule {
     }
 
     /// Whether a sample at `time` closes the open bucket.
-    pub fn ends_with(&self, time: u64) -> bool {
-        let start = no_less_than_zero(bucket_start(time, self.duration, self.align));
+    pub fn closes_bucket(&self, time: u64) -> bool {
+        let start = clamp_to_zero(bucket_start(time, self.duration, self.align));
         self.bucket.is_some_and(|bucket| start > bucket)
     }
 
     /// Adds a sample newer than all previous ones. Returns the bucket that it closes, if any.
-    pub(crate) fn take(&mut self, sample: Sample) -> Option<Sample> {
-        if !self.aggregation.aggregator().takes(sample.value) {
-            return self.pass(sample.time);
+    pub(crate) fn add_sample(&mut self, sample: Sample) -> Option<Sample> {
+        if !self.aggregation.aggregator().accepts(sample.value) {
+            return self.skip_sample(sample.time);
         }
         let start = bucket_start(sample.time, self.duration, self.align);
         let end = start.wrapping_add(self.duration);
-        let start = no_less_than_zero(start);
+        let start = clamp_to_zero(start);
         let is_first = self.bucket.is_none();
         let bucket = *self.bucket.get_or_insert(start);
-        let mut ended = None;
+        let mut closed = None;
         if is_first && let Some(weighted) = self.aggregation.weighted() {
             weighted.set_bucket(start, end);
         }
@@ -52,7 +52,7 @@ impl Rule {
                 weighted.close(sample);
                 weighted.previous()
             });
-            ended = self.aggregation.value().map(|value| Sample { time: bucket, value });
+            closed = self.aggregation.value().map(|value| Sample { time: bucket, value });
             self.aggregation.reset();
             if let (Some(weighted), Some(last)) = (self.aggregation.weighted(), last) {
                 weighted.set_bucket(start, end);
@@ -61,18 +61,18 @@ impl Rule {
             self.bucket = Some(start);
         }
         self.aggregation.add(sample);
-        ended
+        closed
     }
 
     /// Handles a sample that the aggregator ignores. It can close a bucket but does not open one.
-    fn pass(&mut self, time: u64) -> Option<Sample> {
-        if !self.ends_with(time) {
+    fn skip_sample(&mut self, time: u64) -> Option<Sample> {
+        if !self.closes_bucket(time) {
             return None;
         }
-        let ended = self.latest();
+        let closed = self.latest();
         self.aggregation.reset();
         self.bucket = None;
-        ended
+        closed
     }
 
     /// The open bucket's partial aggregate.
@@ -88,7 +88,7 @@ impl Rule {
     /// Inclusive bounds of the bucket containing `time`.
     pub(crate) fn bucket_of(&self, time: u64) -> (u64, u64) {
         let start = bucket_start(time, self.duration, self.align);
-        (no_less_than_zero(start), start.wrapping_add(self.duration - 1))
+        (clamp_to_zero(start), start.wrapping_add(self.duration - 1))
     }
 
     /// Aggregates a range of the series. Also returns whether the range was empty.
@@ -100,7 +100,7 @@ impl Rule {
         }
         let mut is_empty = true;
         let aggregator = aggregation.aggregator();
-        for sample in series.samples(from, to, false).filter(|one| aggregator.takes(one.value)) {
+        for sample in series.samples(from, to, false).filter(|one| aggregator.accepts(one.value)) {
             aggregation.add(sample);
             is_empty = false;
         }

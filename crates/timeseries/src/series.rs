@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::Sample;
 use crate::chunk::{Chunk, ChunkInfo, Encoding, StoredChunk};
 use crate::policy::{Blocked, Policy};
-use crate::query::changeable;
+use crate::query::make_chunk_mut;
 use crate::rule::Rule;
 
 /// Default chunk size.
@@ -99,7 +99,7 @@ pub struct InvalidSeries;
 /// A bucket to write to a rule's destination.
 #[derive(Debug, Clone, PartialEq)]
 #[allow(missing_docs)]
-pub struct Handed {
+pub struct CompactedSample {
     pub dest: Box<[u8]>,
     pub sample: Sample,
     /// Whether it results from an out-of-order sample or a deletion.
@@ -108,7 +108,7 @@ pub struct Handed {
 
 /// The effect of deleting samples on a compaction destination.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct Revised {
+pub struct CompactionUpdate {
     /// Buckets whose value changed.
     pub changed: Vec<Sample>,
     /// The time range of the buckets to delete.
@@ -119,7 +119,7 @@ pub struct Revised {
     pub refill_before: Option<u64>,
 }
 
-const NOTHING: Sample = Sample { time: 0, value: 0.0 };
+const ZERO_SAMPLE: Sample = Sample { time: 0, value: 0.0 };
 
 impl Series {
     /// An empty series.
@@ -129,7 +129,7 @@ impl Series {
             older_bytes: 0,
             last: Chunk::new(settings.encoding, settings.chunk_bytes),
             len: 0,
-            newest: NOTHING,
+            newest: ZERO_SAMPLE,
             settings,
             labels: Box::default(),
             labels_bytes: 0,
@@ -231,7 +231,7 @@ impl Series {
     }
 
     /// Whether it has a source or rules.
-    pub fn is_tied(&self) -> bool {
+    pub fn has_rule_links(&self) -> bool {
         self.source.is_some() || !self.rules.is_empty()
     }
 
@@ -283,7 +283,7 @@ impl Series {
 
     fn change<R>(&mut self, index: usize, change: impl FnOnce(&mut Chunk) -> R) -> R {
         let Some(chunk) = self.older.get_mut(index) else { return change(&mut self.last) };
-        let chunk = changeable(chunk);
+        let chunk = make_chunk_mut(chunk);
         self.older_bytes -= bytes_of(chunk);
         let result = change(chunk);
         self.older_bytes += bytes_of(chunk);
@@ -324,27 +324,31 @@ impl Series {
     /// The destination keys that a sample at `time` would write to.
     pub fn dests_of(&self, time: u64) -> impl Iterator<Item = &[u8]> {
         let is_new = self.is_new(time);
-        let concerned = move |rule: &&Rule| {
-            if is_new { rule.ends_with(time) } else { time < rule.bucket_of(self.newest.time).0 }
+        let is_affected = move |rule: &&Rule| {
+            if is_new {
+                rule.closes_bucket(time)
+            } else {
+                time < rule.bucket_of(self.newest.time).0
+            }
         };
-        self.rules.iter().filter(concerned).map(|rule| &*rule.dest)
+        self.rules.iter().filter(is_affected).map(|rule| &*rule.dest)
     }
 
     /// Adds a sample and returns the resulting compaction output.
     ///
     /// # Errors
     /// If the duplicate policy rejects the sample.
-    pub fn add(&mut self, sample: Sample, policy: Policy) -> Result<Vec<Handed>, Blocked> {
+    pub fn add(&mut self, sample: Sample, policy: Policy) -> Result<Vec<CompactedSample>, Blocked> {
         if !self.is_new(sample.time) {
             self.upsert(sample, policy)?;
             return Ok(self.revise_for(sample));
         }
         self.append(sample);
-        let handed = self.rules.iter_mut().filter_map(|rule| {
-            let sample = rule.take(sample)?;
-            Some(Handed { dest: rule.dest.clone(), sample, is_late: false })
+        let compacted = self.rules.iter_mut().filter_map(|rule| {
+            let sample = rule.add_sample(sample)?;
+            Some(CompactedSample { dest: rule.dest.clone(), sample, is_late: false })
         });
-        Ok(handed.collect())
+        Ok(compacted.collect())
     }
 
     fn append(&mut self, sample: Sample) {
@@ -393,26 +397,26 @@ impl Series {
             }
             index += usize::from(is_in_newer);
         }
-        let placed = self.change(index, |chunk| chunk.upsert(sample, policy))?;
-        self.len += u64::from(placed.is_new);
+        let upserted = self.change(index, |chunk| chunk.upsert(sample, policy))?;
+        self.len += u64::from(upserted.is_new);
         if sample.time == self.newest.time {
-            self.newest.value = placed.sample.value;
+            self.newest.value = upserted.sample.value;
         }
         Ok(())
     }
 
     /// Recomputes each rule's bucket after an out-of-order sample. Updates open buckets and returns
     /// new values for closed ones.
-    fn revise_for(&mut self, Sample { time, value: late }: Sample) -> Vec<Handed> {
+    fn revise_for(&mut self, Sample { time, value: late }: Sample) -> Vec<CompactedSample> {
         let mut rules = std::mem::take(&mut self.rules);
-        let mut handed = Vec::new();
+        let mut compacted = Vec::new();
         for rule in &mut rules {
             let (start, end) = rule.bucket_of(self.newest.time);
             if time >= start {
                 let (aggregation, is_empty) = rule.aggregate(self, start, end);
                 rule.aggregation = aggregation;
                 // The aggregator ignored the newest sample, so it opened no bucket.
-                if !aggregation.aggregator().takes(self.newest.value) {
+                if !aggregation.aggregator().accepts(self.newest.value) {
                     rule.bucket = (!is_empty).then_some(start);
                 }
                 continue;
@@ -420,10 +424,10 @@ impl Series {
             let (start, end) = rule.bucket_of(time);
             let value = value_of(rule, self, start, end).or((!late.is_nan()).then_some(0.0));
             let Some(sample) = value.map(|value| Sample { time: start, value }) else { continue };
-            handed.push(Handed { dest: rule.dest.clone(), sample, is_late: true });
+            compacted.push(CompactedSample { dest: rule.dest.clone(), sample, is_late: true });
         }
         self.rules = rules;
-        handed
+        compacted
     }
 
     /// Writes a rule's output to this destination series.
@@ -462,7 +466,7 @@ impl Series {
         self.drop_chunks(dropped);
         self.len -= removed;
         if (from..=to).contains(&self.newest.time) {
-            self.newest = self.last.last().unwrap_or(NOTHING);
+            self.newest = self.last.last().unwrap_or(ZERO_SAMPLE);
         }
         removed
     }
@@ -484,7 +488,7 @@ impl Series {
 
     /// Updates a rule after a range was deleted and returns the effect on its destination. `newest`
     /// is the newest timestamp before the deletion.
-    pub fn revise(&mut self, rule: usize, (from, to): (u64, u64), newest: u64) -> Revised {
+    pub fn revise(&mut self, rule: usize, (from, to): (u64, u64), newest: u64) -> CompactionUpdate {
         let mut rule_at = self.rules[rule].clone();
         let revised = rule_at.revise(self, (from, to), newest);
         self.rules[rule] = rule_at;
@@ -546,7 +550,7 @@ impl Series {
             }
         }
         if series.len == 0 {
-            series.newest = NOTHING;
+            series.newest = ZERO_SAMPLE;
         }
         Ok(series)
     }
@@ -577,15 +581,15 @@ fn value_of(rule: &Rule, series: &Series, from: u64, to: u64) -> Option<f64> {
 }
 
 impl Rule {
-    fn revise(&mut self, series: &Series, (from, to): (u64, u64), newest: u64) -> Revised {
-        let mut revised = Revised::default();
+    fn revise(&mut self, series: &Series, (from, to): (u64, u64), newest: u64) -> CompactionUpdate {
+        let mut revised = CompactionUpdate::default();
         let (current, current_end) = self.bucket_of(newest);
         let mut is_current_empty = false;
         if from >= current {
             (self.aggregation, is_current_empty) = self.aggregate(series, current, current_end);
         } else {
             let (first, first_end) = self.bucket_of(from);
-            let gone_from = match value_of(self, series, first, first_end) {
+            let removed_from = match value_of(self, series, first, first_end) {
                 None => first,
                 Some(value) => {
                     revised.changed.push(Sample { time: first, value });
@@ -594,7 +598,7 @@ impl Rule {
             };
             let (last, last_end) = self.bucket_of(to);
             let before_last = last.saturating_sub(self.duration);
-            let gone_to = if to >= current {
+            let removed_to = if to >= current {
                 (self.aggregation, is_current_empty) = self.aggregate(series, current, u64::MAX);
                 before_last
             } else if let Some(value) = value_of(self, series, last, last_end) {
@@ -603,7 +607,7 @@ impl Rule {
             } else {
                 last
             };
-            revised.removed = (gone_from <= gone_to).then_some((gone_from, gone_to));
+            revised.removed = (removed_from <= removed_to).then_some((removed_from, removed_to));
         }
         revised.refill_before = is_current_empty.then_some(newest);
         revised

@@ -24,7 +24,7 @@ fn all(series: &Series) -> Vec<(u64, f64)> {
 
 proptest! {
     #[test]
-    fn samples_are_those_of_a_plain_map(
+    fn samples_match_map_model(
         encoding in prop::sample::select(vec![Encoding::Plain, Encoding::Compressed]),
         steps in prop::collection::vec((0u64..400, 0u8..12, prop::num::f64::NORMAL | prop::num::f64::ZERO), 1..300),
         from in 0u64..400,
@@ -67,7 +67,7 @@ proptest! {
     }
 
     #[test]
-    fn any_time_and_value_read_back(
+    fn any_sample_round_trips(
         samples in prop::collection::btree_map(any::<u64>(), any::<f64>(), 1..200),
     ) {
         let samples: Vec<(u64, f64)> = samples.into_iter().collect();
@@ -77,7 +77,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_chunk_is_refused_or_sound(
+    fn corrupt_chunk_is_rejected_or_consistent(
         samples in prop::collection::btree_map(0u64..100_000, -1e3..1e3, 2..60),
         at in any::<prop::sample::Index>(),
         byte in any::<u8>(),
@@ -91,7 +91,7 @@ proptest! {
         };
         let index = at.index(stored.data.len());
         stored.data[index] = byte;
-        if let Ok(chunk) = Series::load_chunk(&lent(&StoredChunk::Gorilla(stored))) {
+        if let Ok(chunk) = Series::load_chunk(&borrowed(&StoredChunk::Gorilla(stored))) {
             let chunks = vec![chunk];
             let loaded = load(&series, chunks).unwrap();
             prop_assert!(all(&loaded).is_sorted_by(|a, b| a.0 < b.0));
@@ -99,7 +99,7 @@ proptest! {
     }
 }
 
-fn lent(stored: &StoredChunk<Vec<u8>>) -> StoredChunk<&[u8]> {
+fn borrowed(stored: &StoredChunk<Vec<u8>>) -> StoredChunk<&[u8]> {
     match stored {
         StoredChunk::Plain { first_time, count, size_bytes, data } => StoredChunk::Plain {
             first_time: *first_time,
@@ -135,7 +135,7 @@ fn load(series: &Series, chunks: Vec<Chunk>) -> Result<Series, InvalidSeries> {
 }
 
 fn reload(series: &Series) -> Result<Series, InvalidSeries> {
-    let chunks = series.chunks().map(|chunk| Series::load_chunk(&lent(&chunk.stored())));
+    let chunks = series.chunks().map(|chunk| Series::load_chunk(&borrowed(&chunk.stored())));
     load(series, chunks.collect::<Result<_, _>>()?)
 }
 
@@ -145,7 +145,7 @@ fn parse(text: &str) -> f64 {
 }
 
 #[test]
-fn buckets_are_those_of_redis() {
+fn buckets_match_redis() {
     let table = include_str!("buckets.txt");
     let pairs = |text: &str| -> Vec<(u64, f64)> {
         let pair = |pair: &str| pair.split_once(':').map(|(t, v)| (t.parse().unwrap(), parse(v)));

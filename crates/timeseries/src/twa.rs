@@ -2,11 +2,11 @@
 //! covered.
 
 use crate::Sample;
-use crate::aggregate::Part;
+use crate::aggregate::StateField;
 
 /// The area accumulated for a bucket. In reverse order, `begin` is the later edge.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) struct Weighted {
+pub(crate) struct TimeWeighted {
     area: f64,
     /// The last sample added, or the nearest one outside the bucket.
     previous: Sample,
@@ -20,13 +20,13 @@ pub(crate) struct Weighted {
     reverse: bool,
 }
 
-const NOTHING: Sample = Sample { time: 0, value: 0.0 };
+const ZERO_SAMPLE: Sample = Sample { time: 0, value: 0.0 };
 
-impl Weighted {
-    pub(crate) fn new(reverse: bool) -> Weighted {
-        Weighted {
+impl TimeWeighted {
+    pub(crate) fn new(reverse: bool) -> TimeWeighted {
+        TimeWeighted {
             area: 0.0,
-            previous: NOTHING,
+            previous: ZERO_SAMPLE,
             begin: 0,
             end: 0,
             covered: (0, 0),
@@ -102,8 +102,8 @@ impl Weighted {
         }
     }
 
-    pub(crate) fn parts(&self) -> [Part; 10] {
-        use Part::{Double, Number};
+    pub(crate) fn parts(&self) -> [StateField; 10] {
+        use StateField::{Double, Number};
         [
             Double(self.area),
             Number(self.previous.time),
@@ -118,8 +118,8 @@ impl Weighted {
         ]
     }
 
-    pub(crate) fn load(parts: &[Part]) -> Option<Weighted> {
-        use Part::{Double, Number};
+    pub(crate) fn load(parts: &[StateField]) -> Option<TimeWeighted> {
+        use StateField::{Double, Number};
         let [
             Double(area),
             Number(time),
@@ -135,7 +135,7 @@ impl Weighted {
         else {
             return None;
         };
-        Some(Weighted {
+        Some(TimeWeighted {
             area,
             previous: Sample { time, value },
             begin,

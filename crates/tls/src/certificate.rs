@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_certificate() {
+    fn malformed_certificates_are_rejected() {
         for bytes in [&[][..], &[0x30], &[0x30, 0x84, 1, 1, 1, 1], &[0x30, 2, 0x30, 9], &[0xff; 64]]
         {
             assert!(Certificate::parse(bytes).is_none());

@@ -31,7 +31,7 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 /// # Errors
 /// If there are none, or one is malformed.
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let text = plain_labels(&read(path)?);
+    let text = normalize_labels(&read(path)?);
     let sections = <(SectionKind, Vec<u8>)>::pem_slice_iter(&text);
     let mut found = Vec::new();
     for section in sections {
@@ -49,7 +49,7 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 }
 
 /// Replaces OpenSSL's alternative certificate labels with the standard one.
-fn plain_labels(text: &[u8]) -> Vec<u8> {
+fn normalize_labels(text: &[u8]) -> Vec<u8> {
     let plain = |line: &[u8]| match line {
         b"-----BEGIN TRUSTED CERTIFICATE-----" | b"-----BEGIN X509 CERTIFICATE-----" => {
             b"-----BEGIN CERTIFICATE-----".to_vec()

@@ -10,9 +10,9 @@ use tokio::time::Instant;
 /// period, so that stalled peers cannot block others.
 const COUNT_MAX: usize = 1024;
 /// Time within which a cooperative peer completes a handshake.
-const USUAL: Duration = Duration::from_secs(2);
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// Interval between checks for free capacity.
-const PAUSE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The handshakes in progress on one port.
 #[derive(Debug, Default)]
@@ -20,19 +20,19 @@ pub struct Handshakes(VecDeque<(Instant, AbortHandle)>);
 
 impl Handshakes {
     /// Waits until another handshake may start.
-    pub async fn make_way(&mut self) {
+    pub async fn wait_for_capacity(&mut self) {
         let pending = &mut self.0;
-        while pending.front().is_some_and(|(_, shaking)| shaking.is_finished()) {
+        while pending.front().is_some_and(|(_, task)| task.is_finished()) {
             pending.pop_front();
         }
         while pending.len() >= COUNT_MAX {
-            pending.retain(|(_, shaking)| !shaking.is_finished());
+            pending.retain(|(_, task)| !task.is_finished());
             match pending.front() {
-                Some((since, shaking)) if since.elapsed() > USUAL => {
-                    shaking.abort();
+                Some((since, task)) if since.elapsed() > GRACE_PERIOD => {
+                    task.abort();
                     pending.pop_front();
                 }
-                Some(_) if pending.len() >= COUNT_MAX => tokio::time::sleep(PAUSE).await,
+                Some(_) if pending.len() >= COUNT_MAX => tokio::time::sleep(POLL_INTERVAL).await,
                 _ => {}
             }
         }

@@ -26,22 +26,22 @@ pub(crate) fn read(text: &[u8], password: &[u8]) -> Result<PrivateKeyDer<'static
     let mut lines = text.split(|byte| *byte == b'\n');
     let label = format!("-----BEGIN {}-----", EncryptedPrivateKeyInfo::PEM_LABEL);
     if lines.clone().any(|line| line == label.as_bytes()) {
-        return of_pkcs8(text, password);
+        return decrypt_pkcs8(text, password);
     }
     if let Some(cipher) = lines.find_map(|line| line.strip_prefix(b"DEK-Info:")) {
-        return of_openssl(text, cipher, password);
+        return decrypt_legacy(text, cipher, password);
     }
-    PrivateKeyDer::from_pem_slice(text).map_err(cannot_be_read)
+    PrivateKeyDer::from_pem_slice(text).map_err(pem_error)
 }
 
-fn cannot_be_read(error: pem::Error) -> String {
+fn pem_error(error: pem::Error) -> String {
     match error {
         pem::Error::NoItemsFound => "no private key found".to_owned(),
         error => format!("the key cannot be read: {error}"),
     }
 }
 
-fn of_pkcs8(text: &[u8], password: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
+fn decrypt_pkcs8(text: &[u8], password: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
     if password.is_empty() {
         return Err(NO_PASSWORD.to_owned());
     }
@@ -59,13 +59,13 @@ fn of_pkcs8(text: &[u8], password: &[u8]) -> Result<PrivateKeyDer<'static>, Stri
             pkcs8::pkcs5::Error::NoPbes1CryptSupport
             | pkcs8::pkcs5::Error::UnsupportedAlgorithm { .. },
         )) => return Err(unknown()),
-        opened => opened.map_err(|_| WRONG_PASSWORD)?,
+        decrypted => decrypted.map_err(|_| WRONG_PASSWORD)?,
     };
     Ok(PrivatePkcs8KeyDer::from(key.as_bytes().to_vec()).into())
 }
 
 /// Decrypts a key in OpenSSL's legacy format. `cipher` holds the cipher name and the IV.
-fn of_openssl(
+fn decrypt_legacy(
     text: &[u8],
     cipher: &[u8],
     password: &[u8],
@@ -74,22 +74,22 @@ fn of_openssl(
         return Err(NO_PASSWORD.to_owned());
     }
     let cipher = String::from_utf8_lossy(cipher).trim().to_owned();
-    let (name, vector) = cipher.split_once(',').ok_or("malformed DEK-Info header")?;
-    let vector = bytes_of_hex(vector).ok_or("malformed DEK-Info header")?;
+    let (name, iv) = cipher.split_once(',').ok_or("malformed DEK-Info header")?;
+    let iv = bytes_of_hex(iv).ok_or("malformed DEK-Info header")?;
     let headers = [b"Proc-Type:".as_slice(), b"DEK-Info:"];
     let is_header = |line: &&[u8]| headers.iter().any(|header| line.starts_with(header));
     let body =
         text.split(|byte| *byte == b'\n').filter(|line| !is_header(line) && !line.is_empty());
     let body = body.collect::<Vec<_>>().join(&b'\n');
-    let (kind, closed) = <(SectionKind, Vec<u8>)>::pem_slice_iter(&body)
+    let (kind, ciphertext) = <(SectionKind, Vec<u8>)>::pem_slice_iter(&body)
         .find(|section| !matches!(section, Ok((SectionKind::Certificate, _))))
         .unwrap_or(Err(pem::Error::NoItemsFound))
-        .map_err(cannot_be_read)?;
-    let opened = match name {
-        "DES-EDE3-CBC" => open::<cbc::Decryptor<des::TdesEde3>>(&closed, &vector, password),
-        "AES-128-CBC" => open::<cbc::Decryptor<aes::Aes128>>(&closed, &vector, password),
-        "AES-192-CBC" => open::<cbc::Decryptor<aes::Aes192>>(&closed, &vector, password),
-        "AES-256-CBC" => open::<cbc::Decryptor<aes::Aes256>>(&closed, &vector, password),
+        .map_err(pem_error)?;
+    let decrypted = match name {
+        "DES-EDE3-CBC" => decrypt_cbc::<cbc::Decryptor<des::TdesEde3>>(&ciphertext, &iv, password),
+        "AES-128-CBC" => decrypt_cbc::<cbc::Decryptor<aes::Aes128>>(&ciphertext, &iv, password),
+        "AES-192-CBC" => decrypt_cbc::<cbc::Decryptor<aes::Aes192>>(&ciphertext, &iv, password),
+        "AES-256-CBC" => decrypt_cbc::<cbc::Decryptor<aes::Aes256>>(&ciphertext, &iv, password),
         _ => {
             return Err(format!(
                 "the cipher {name} of this key is not supported: {HOW_TO_CONVERT}"
@@ -97,25 +97,26 @@ fn of_openssl(
         }
     };
     // A wrong password may still yield valid padding.
-    let key = opened.filter(|key| first_element(key).is_some_and(|first| first.len() == key.len()));
+    let key =
+        decrypted.filter(|key| first_element(key).is_some_and(|first| first.len() == key.len()));
     PrivateKeyDer::from_pem(kind, key.ok_or(WRONG_PASSWORD)?)
         .ok_or_else(|| "no private key found".to_owned())
 }
 
-fn open<C: KeyIvInit + BlockDecryptMut>(
-    closed: &[u8],
-    vector: &[u8],
+fn decrypt_cbc<C: KeyIvInit + BlockDecryptMut>(
+    ciphertext: &[u8],
+    iv: &[u8],
     password: &[u8],
 ) -> Option<Vec<u8>> {
     // OpenSSL's `EVP_BytesToKey`: each digest also covers the previous one.
-    let salt = vector.get(..8)?;
+    let salt = iv.get(..8)?;
     let (mut key, mut digest) = (Vec::new(), Vec::new());
     while key.len() < C::key_size() {
         digest = Md5::digest([&digest[..], password, salt].concat()).to_vec();
         key.extend_from_slice(&digest);
     }
     key.truncate(C::key_size());
-    C::new_from_slices(&key, vector).ok()?.decrypt_padded_vec_mut::<Pkcs7>(closed).ok()
+    C::new_from_slices(&key, iv).ok()?.decrypt_padded_vec_mut::<Pkcs7>(ciphertext).ok()
 }
 
 fn bytes_of_hex(text: &str) -> Option<Vec<u8>> {

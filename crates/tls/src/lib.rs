@@ -8,13 +8,13 @@
 //! **Invariant:** a reload is atomic; an invalid file leaves the previous configuration in effect.
 
 mod certificate;
+mod config;
 mod files;
 mod handshakes;
 mod keys;
 mod p521;
 mod reload;
 mod resumption;
-mod rules;
 mod session;
 mod socket;
 mod suites;
@@ -22,11 +22,11 @@ mod tool;
 mod trust;
 mod wire;
 
+pub use config::{Tls, TlsConfigs, TlsError, is_tls_setting};
 pub use handshakes::Handshakes;
 pub use reload::Reloader;
-pub use rules::{Rules, Tls, TlsError, is_about_tls};
 pub use rustls::{ClientConfig, ServerConfig};
 pub use session::Session;
-pub use socket::Secured;
+pub use socket::TlsSocket;
 pub use tool::{Tool, ToolOptions};
 pub use wire::{Wire, accept, accept_member, connect};

@@ -78,21 +78,27 @@ impl sign::Signer for Key {
 
 /// Verifies signatures for one hash function.
 #[derive(Debug)]
-struct Judge {
+struct P521Verifier {
     signature: AlgorithmIdentifier,
     hash: fn(&[u8]) -> Vec<u8>,
 }
 
-static SHA256: Judge =
-    Judge { signature: alg_id::ECDSA_SHA256, hash: |message| Sha256::digest(message).to_vec() };
-static SHA384: Judge =
-    Judge { signature: alg_id::ECDSA_SHA384, hash: |message| Sha384::digest(message).to_vec() };
-static SHA512: Judge =
-    Judge { signature: alg_id::ECDSA_SHA512, hash: |message| Sha512::digest(message).to_vec() };
+static SHA256: P521Verifier = P521Verifier {
+    signature: alg_id::ECDSA_SHA256,
+    hash: |message| Sha256::digest(message).to_vec(),
+};
+static SHA384: P521Verifier = P521Verifier {
+    signature: alg_id::ECDSA_SHA384,
+    hash: |message| Sha384::digest(message).to_vec(),
+};
+static SHA512: P521Verifier = P521Verifier {
+    signature: alg_id::ECDSA_SHA512,
+    hash: |message| Sha512::digest(message).to_vec(),
+};
 
-static JUDGES: [&dyn SignatureVerificationAlgorithm; 3] = [&SHA512, &SHA384, &SHA256];
+static VERIFIERS: [&dyn SignatureVerificationAlgorithm; 3] = [&SHA512, &SHA384, &SHA256];
 
-impl SignatureVerificationAlgorithm for Judge {
+impl SignatureVerificationAlgorithm for P521Verifier {
     fn verify_signature(
         &self,
         public_key: &[u8],
@@ -122,7 +128,7 @@ pub(crate) fn with(ring: WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgorithms
     static BOTH: OnceLock<WebPkiSupportedAlgorithms> = OnceLock::new();
     // Leaked once, since rustls needs `'static` slices.
     *BOTH.get_or_init(|| WebPkiSupportedAlgorithms {
-        all: [ring.all, &JUDGES].concat().leak(),
-        mapping: [ring.mapping, &[(SCHEME, &JUDGES[..1])]].concat().leak(),
+        all: [ring.all, &VERIFIERS].concat().leak(),
+        mapping: [ring.mapping, &[(SCHEME, &VERIFIERS[..1])]].concat().leak(),
     })
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use slotward_config::Settings;
 
-use crate::rules::Tls;
+use crate::config::Tls;
 
 /// Inode and change time of each file. Copies and swapped links can keep the modification time.
 type Stamps = [Option<(u64, i64, i64)>; 6];
@@ -26,7 +26,7 @@ impl Reloader {
     /// Reloads them if `tls-auto-reload-interval` has passed and they have changed.
     pub fn tick(&mut self, tls: &Tls, settings: &Settings) {
         let interval = Duration::from_secs(settings.tls_auto_reload_interval);
-        if interval.is_zero() || self.checked_at.elapsed() < interval || tls.rules().is_none() {
+        if interval.is_zero() || self.checked_at.elapsed() < interval || tls.configs().is_none() {
             return;
         }
         let before = std::mem::replace(self, Reloader::new(settings));

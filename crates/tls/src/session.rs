@@ -60,16 +60,16 @@ pub struct Session {
     /// Unconsumed input: a partial record or handshake message. rustls has seen these bytes and
     /// tracks its position in them.
     held: Vec<u8>,
-    kept: Kept,
+    buffers: Buffers,
     /// Number of leading bytes of the next `write` that are already encrypted.
-    promised: usize,
+    already_encrypted: usize,
     /// Whether any bytes have been received.
-    heard: bool,
+    has_received: bool,
 }
 
 /// Data buffered between calls.
 #[derive(Debug, Default)]
-struct Kept {
+struct Buffers {
     /// Unread plaintext, starting at `plain_at`.
     plain: Vec<u8>,
     plain_at: usize,
@@ -77,7 +77,7 @@ struct Kept {
     outgoing: Vec<u8>,
     outgoing_at: usize,
     /// Whether the peer has closed its side.
-    ended: bool,
+    eof: bool,
     /// Set after a fatal error. rustls must not be called again.
     broken: bool,
 }
@@ -122,18 +122,18 @@ impl Machine for UnbufferedClientConnection {
 }
 
 /// Encrypts outgoing records.
-trait Outlet {
-    fn encrypt(&mut self, bytes: &[u8], room: &mut [u8]) -> Result<usize, EncryptError>;
-    fn close(&mut self, room: &mut [u8]) -> Result<usize, EncryptError>;
+trait RecordWriter {
+    fn encrypt(&mut self, bytes: &[u8], buf: &mut [u8]) -> Result<usize, EncryptError>;
+    fn close(&mut self, buf: &mut [u8]) -> Result<usize, EncryptError>;
 }
 
-impl<D> Outlet for WriteTraffic<'_, D> {
-    fn encrypt(&mut self, bytes: &[u8], room: &mut [u8]) -> Result<usize, EncryptError> {
-        WriteTraffic::encrypt(self, bytes, room)
+impl<D> RecordWriter for WriteTraffic<'_, D> {
+    fn encrypt(&mut self, bytes: &[u8], buf: &mut [u8]) -> Result<usize, EncryptError> {
+        WriteTraffic::encrypt(self, bytes, buf)
     }
 
-    fn close(&mut self, room: &mut [u8]) -> Result<usize, EncryptError> {
-        self.queue_close_notify(room)
+    fn close(&mut self, buf: &mut [u8]) -> Result<usize, EncryptError> {
+        self.queue_close_notify(buf)
     }
 }
 
@@ -170,7 +170,13 @@ impl Session {
     }
 
     fn new(side: Side) -> Session {
-        Session { side, held: Vec::new(), kept: Kept::default(), promised: 0, heard: false }
+        Session {
+            side,
+            held: Vec::new(),
+            buffers: Buffers::default(),
+            already_encrypted: 0,
+            has_received: false,
+        }
     }
 
     /// Whether the handshake is complete.
@@ -180,19 +186,19 @@ impl Session {
 
     /// Whether a read can complete without the socket.
     pub fn has_plain(&self) -> bool {
-        self.kept.plain_at < self.kept.plain.len() || self.kept.ended
+        self.buffers.plain_at < self.buffers.plain.len() || self.buffers.eof
     }
 
     /// Whether buffered ciphertext must be flushed before the next write.
     pub fn has_output(&self) -> bool {
-        self.kept.outgoing_at < self.kept.outgoing.len()
+        self.buffers.outgoing_at < self.buffers.outgoing.len()
     }
 
     /// The common name in the peer's certificate, if it presented one.
     pub fn peer_name(&self) -> Option<String> {
-        let shown: Option<&[CertificateDer<'_>]> =
+        let chain: Option<&[CertificateDer<'_>]> =
             machine!(&self.side, machine => machine.peer_certificates());
-        certificate::common_name(shown?.first()?)
+        certificate::common_name(chain?.first()?)
     }
 
     /// Reads as much plaintext as is available and fits. Reads nothing at EOF or during the
@@ -207,36 +213,38 @@ impl Session {
         mut send: impl Send,
     ) -> Poll<io::Result<()>> {
         if self.has_plain() {
-            self.kept.read(into);
+            self.buffers.read(into);
             return Poll::Ready(Ok(()));
         }
         let before = into.filled().len();
-        INCOMING.with_borrow_mut(|room| {
+        INCOMING.with_borrow_mut(|buf| {
             loop {
                 let held = self.held.len();
                 let wanted = held + into.remaining().clamp(RECORD_BYTES_MAX, READ_BYTES);
-                if room.len() < wanted {
-                    room.resize(wanted, 0);
+                if buf.len() < wanted {
+                    buf.resize(wanted, 0);
                 }
-                let received = std::task::ready!(receive(&mut room[held..wanted]))?;
+                let received = std::task::ready!(receive(&mut buf[held..wanted]))?;
                 if received == 0 {
                     // EOF without `close_notify`, as when a process dies.
-                    self.kept.ended = true;
+                    self.buffers.eof = true;
                     return Poll::Ready(Ok(()));
                 }
-                if !std::mem::replace(&mut self.heard, true) && !FIRST_BYTES.contains(&room[0]) {
+                if !std::mem::replace(&mut self.has_received, true)
+                    && !FIRST_BYTES.contains(&buf[0])
+                {
                     // A non-TLS peer would not understand an alert.
                     return Poll::Ready(Err(invalid("the peer does not speak TLS")));
                 }
-                room[..held].copy_from_slice(&self.held);
+                buf[..held].copy_from_slice(&self.held);
                 let all = held + received;
-                let used = self.process(&mut room[..all], into);
+                let used = self.process(&mut buf[..all], into);
                 if self.has_output() {
                     // A protocol reply or a fatal alert.
                     self.flush(&mut send)?;
                 }
                 let used = used.map_err(invalid)?;
-                self.hold(&room[used..all])?;
+                self.hold(&buf[used..all])?;
                 if into.filled().len() > before || self.has_plain() || !self.is_established() {
                     return Poll::Ready(Ok(()));
                 }
@@ -259,8 +267,9 @@ impl Session {
         incoming: &mut [u8],
         into: &mut ReadBuf<'_>,
     ) -> Result<usize, rustls::Error> {
-        let Session { side, kept, .. } = self;
-        machine!(side, machine => run(machine, incoming, into, kept, |_| ())).map(|(used, _)| used)
+        let Session { side, buffers, .. } = self;
+        machine!(side, machine => run(machine, incoming, into, buffers, |_| ()))
+            .map(|(used, _)| used)
     }
 
     /// Writes plaintext and returns the number of bytes accepted. After a short write, any further
@@ -273,20 +282,21 @@ impl Session {
         if self.has_output() {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let mut written = self.promised.min(bytes.len());
-        self.promised -= written;
-        OUTGOING.with_borrow_mut(|room| {
+        let mut written = self.already_encrypted.min(bytes.len());
+        self.already_encrypted -= written;
+        OUTGOING.with_borrow_mut(|buf| {
             while written < bytes.len() {
                 let part = &bytes[written..][..WRITE_BYTES.min(bytes.len() - written)];
-                let len = self.encrypt(part, room)?;
-                let sent = match send(&room[..len]) {
+                let len = self.encrypt(part, buf)?;
+                let sent = match send(&buf[..len]) {
                     Ok(sent) => sent,
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
                     Err(error) => return Err(error),
                 };
                 if sent < len {
-                    (self.kept.outgoing, self.kept.outgoing_at) = (room[sent..len].to_vec(), 0);
-                    self.promised = part.len();
+                    (self.buffers.outgoing, self.buffers.outgoing_at) =
+                        (buf[sent..len].to_vec(), 0);
+                    self.already_encrypted = part.len();
                     break;
                 }
                 written += part.len();
@@ -299,37 +309,37 @@ impl Session {
     }
 
     /// Encrypts into `buf` and returns the ciphertext length.
-    fn encrypt(&mut self, bytes: &[u8], room: &mut Vec<u8>) -> io::Result<usize> {
+    fn encrypt(&mut self, bytes: &[u8], buf: &mut Vec<u8>) -> io::Result<usize> {
         let wanted = bytes.len() + (bytes.len() / (16 << 10) + 2) * OVERHEAD_BYTES;
-        if room.len() < wanted {
-            room.resize(wanted, 0);
+        if buf.len() < wanted {
+            buf.resize(wanted, 0);
         }
-        let encrypted = self.when_open(|traffic| match traffic.encrypt(bytes, room) {
+        let encrypted = self.when_open(|traffic| match traffic.encrypt(bytes, buf) {
             Err(EncryptError::InsufficientSize(size)) => {
-                room.resize(size.required_size, 0);
-                traffic.encrypt(bytes, room)
+                buf.resize(size.required_size, 0);
+                traffic.encrypt(bytes, buf)
             }
             result => result,
         })?;
         let len = encrypted.map_err(io::Error::other)?;
-        let outgoing = &mut self.kept.outgoing;
+        let outgoing = &mut self.buffers.outgoing;
         if outgoing.is_empty() {
             return Ok(len);
         }
         // Pending protocol messages go first. This is rare, so copying is fine.
         let mut all = std::mem::take(outgoing);
-        all.extend_from_slice(&room[..len]);
-        *room = all;
-        Ok(room.len())
+        all.extend_from_slice(&buf[..len]);
+        *buf = all;
+        Ok(buf.len())
     }
 
     /// Runs an action that needs an established connection, open in both directions.
-    fn when_open<T>(&mut self, action: impl FnOnce(&mut dyn Outlet) -> T) -> io::Result<T> {
-        let Session { side, kept, held, .. } = self;
+    fn when_open<T>(&mut self, action: impl FnOnce(&mut dyn RecordWriter) -> T) -> io::Result<T> {
+        let Session { side, buffers, held, .. } = self;
         // Zero capacity, so any plaintext from `held` is buffered.
-        let mut nowhere = ReadBuf::new(&mut []);
+        let mut empty = ReadBuf::new(&mut []);
         let (used, done) =
-            machine!(side, machine => run(machine, held, &mut nowhere, kept, action))
+            machine!(side, machine => run(machine, held, &mut empty, buffers, action))
                 .map_err(invalid)?;
         held.drain(..used);
         done.ok_or_else(|| io::ErrorKind::BrokenPipe.into())
@@ -340,7 +350,7 @@ impl Session {
     /// # Errors
     /// When the socket fails.
     pub fn flush(&mut self, mut send: impl Send) -> io::Result<()> {
-        let Kept { outgoing, outgoing_at, .. } = &mut self.kept;
+        let Buffers { outgoing, outgoing_at, .. } = &mut self.buffers;
         while *outgoing_at < outgoing.len() {
             match send(&outgoing[*outgoing_at..]) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
@@ -354,20 +364,20 @@ impl Session {
     }
 
     /// Sends `close_notify`, if that is possible without blocking.
-    pub fn say_goodbye(&mut self, mut send: impl Send) {
+    pub fn send_close_notify(&mut self, mut send: impl Send) {
         if self.has_output() || !self.is_established() {
             return;
         }
-        let mut room = [0; 2 * OVERHEAD_BYTES];
-        let said = self.when_open(|traffic| traffic.close(&mut room));
-        if let Ok(Ok(len)) = said {
+        let mut buf = [0; 2 * OVERHEAD_BYTES];
+        let encoded = self.when_open(|traffic| traffic.close(&mut buf));
+        if let Ok(Ok(len)) = encoded {
             // Best effort: the connection closes either way.
-            let _gone = send(&room[..len]);
+            let _gone = send(&buf[..len]);
         }
     }
 }
 
-impl Kept {
+impl Buffers {
     fn read(&mut self, into: &mut ReadBuf<'_>) {
         let rest = &self.plain[self.plain_at..];
         let count = rest.len().min(into.remaining());
@@ -402,10 +412,10 @@ fn run<M: Machine, T>(
     machine: &mut M,
     incoming: &mut [u8],
     into: &mut ReadBuf<'_>,
-    kept: &mut Kept,
-    when_open: impl FnOnce(&mut dyn Outlet) -> T,
+    buffers: &mut Buffers,
+    when_open: impl FnOnce(&mut dyn RecordWriter) -> T,
 ) -> Result<(usize, Option<T>), rustls::Error> {
-    if kept.broken {
+    if buffers.broken {
         return Err(rustls::Error::General("the connection is broken".to_owned()));
     }
     let mut used = 0;
@@ -414,12 +424,12 @@ fn run<M: Machine, T>(
         let end = match state {
             Ok(ConnectionState::ReadTraffic(mut traffic)) => {
                 while let Some(record) = traffic.next_record() {
-                    kept.take(record?.payload, into);
+                    buffers.take(record?.payload, into);
                 }
                 None
             }
             Ok(ConnectionState::EncodeTlsData(mut message)) => {
-                kept.encode(|room| message.encode(room));
+                buffers.encode(|buf| message.encode(buf));
                 None
             }
             Ok(ConnectionState::TransmitTlsData(message)) => {
@@ -427,11 +437,11 @@ fn run<M: Machine, T>(
                 None
             }
             Ok(ConnectionState::PeerClosed) => {
-                kept.ended = true;
+                buffers.eof = true;
                 None
             }
             Ok(ConnectionState::Closed) => {
-                kept.ended = true;
+                buffers.eof = true;
                 Some(None)
             }
             Ok(ConnectionState::BlockedHandshake) => Some(None),
@@ -441,14 +451,14 @@ fn run<M: Machine, T>(
             // Early data is not enabled.
             Ok(_) => return Err(rustls::Error::General("unexpected connection state".to_owned())),
             Err(error) => {
-                kept.broken = true;
+                buffers.broken = true;
                 // Encode only the alert. Any further call would make rustls reprocess the bad
                 // bytes, which it treats as API misuse.
                 while machine.has_message()
                     && let Ok(ConnectionState::EncodeTlsData(mut message)) =
                         machine.step(&mut []).state
                 {
-                    kept.encode(|room| message.encode(room));
+                    buffers.encode(|buf| message.encode(buf));
                 }
                 return Err(error);
             }

@@ -12,15 +12,15 @@ use crate::session::Session;
 
 /// A single-threaded TLS connection.
 #[derive(Debug)]
-pub struct Secured {
+pub struct TlsSocket {
     socket: TcpStream,
     session: RefCell<Session>,
 }
 
-impl Secured {
+impl TlsSocket {
     /// Wraps a socket whose handshake is complete.
-    pub fn new(socket: TcpStream, session: Session) -> Secured {
-        Secured { socket, session: RefCell::new(session) }
+    pub fn new(socket: TcpStream, session: Session) -> TlsSocket {
+        TlsSocket { socket, session: RefCell::new(session) }
     }
 
     /// The underlying socket.
@@ -42,13 +42,13 @@ impl Secured {
         context: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Secured { socket, session } = self;
+        let TlsSocket { socket, session } = self;
         // Both closures borrow the socket, but never at the same time.
         let socket = RefCell::new(socket);
-        let receive = |room: &mut [u8]| {
-            let mut room = ReadBuf::new(room);
-            let read = Pin::new(&mut **socket.borrow_mut()).poll_read(context, &mut room);
-            read.map_ok(|()| room.filled().len())
+        let receive = |buf: &mut [u8]| {
+            let mut buf = ReadBuf::new(buf);
+            let read = Pin::new(&mut **socket.borrow_mut()).poll_read(context, &mut buf);
+            read.map_ok(|()| buf.filled().len())
         };
         session.get_mut().read(into, receive, |bytes| socket.borrow().try_write(bytes))
     }
@@ -61,7 +61,7 @@ impl Secured {
         let mut into = ReadBuf::new(buffer);
         let read = self.session.borrow_mut().read(
             &mut into,
-            |room| pending(self.socket.try_read(room)),
+            |buf| pending(self.socket.try_read(buf)),
             |bytes| self.socket.try_write(bytes),
         );
         match read {
@@ -90,10 +90,10 @@ impl Secured {
     }
 }
 
-impl Drop for Secured {
+impl Drop for TlsSocket {
     fn drop(&mut self) {
-        let Secured { socket, session } = self;
-        session.get_mut().say_goodbye(|bytes| socket.try_write(bytes));
+        let TlsSocket { socket, session } = self;
+        session.get_mut().send_close_notify(|bytes| socket.try_write(bytes));
     }
 }
 
@@ -109,7 +109,7 @@ impl Session {
     ///
     /// # Errors
     /// If the peer disconnects or violates the protocol.
-    pub async fn shake_hands(&mut self, socket: &TcpStream) -> io::Result<()> {
+    pub async fn handshake(&mut self, socket: &TcpStream) -> io::Result<()> {
         loop {
             while self.has_output() {
                 socket.writable().await?;
@@ -124,7 +124,7 @@ impl Session {
             socket.readable().await?;
             let read = self.read(
                 &mut ReadBuf::new(&mut []),
-                |room| pending(socket.try_read(room)),
+                |buf| pending(socket.try_read(buf)),
                 |bytes| socket.try_write(bytes),
             );
             if let Poll::Ready(result) = read {

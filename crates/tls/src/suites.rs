@@ -51,7 +51,7 @@ const ALL: &[&str] =
 
 impl Suite {
     /// Whether a cipher list item matches this suite. `+` combines conditions.
-    fn is_meant_by(&self, word: &str) -> bool {
+    fn matches(&self, word: &str) -> bool {
         word.split('+')
             .all(|part| self.name == part || ALL.contains(&part) || self.groups.contains(&part))
     }
@@ -66,23 +66,23 @@ fn tls12(list: &str) -> Vec<CipherSuite> {
             Some((sign @ ("!" | "-" | "+"), word)) => (sign, word),
             _ => ("", word),
         };
-        let meant = || TLS12.iter().filter(|suite| suite.is_meant_by(word));
+        let matching = || TLS12.iter().filter(|suite| suite.matches(word));
         let is = |suites: &[&Suite], one: &Suite| suites.iter().any(|suite| suite.id == one.id);
         match sign {
             "" => {
-                let new = meant().filter(|suite| !is(&chosen, suite) && !is(&killed, suite));
+                let new = matching().filter(|suite| !is(&chosen, suite) && !is(&killed, suite));
                 let new: Vec<_> = new.collect();
                 chosen.extend(new);
             }
             "+" => {
                 let (moved, stay): (Vec<_>, Vec<_>) =
-                    chosen.iter().partition(|suite| suite.is_meant_by(word));
+                    chosen.iter().partition(|suite| suite.matches(word));
                 chosen = [stay, moved].concat();
             }
             _ => {
-                chosen.retain(|suite| !suite.is_meant_by(word));
+                chosen.retain(|suite| !suite.matches(word));
                 if sign == "!" {
-                    killed.extend(meant());
+                    killed.extend(matching());
                 }
             }
         }
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_those_that_are_spoken() {
+    fn only_supported_versions_are_enabled() {
         let count = |list: &str| versions(list).map(|versions| versions.len()).ok();
         assert_eq!(count(""), Some(2));
         assert_eq!(count("TLSv1.2 tlsv1.3"), Some(2));

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use crate::certificate::Certificate;
-use crate::rules::{TlsError, anchors, client, identity};
+use crate::config::{TlsError, anchors, client, identity};
 use crate::session::server_name;
 use crate::suites;
-use crate::trust::Anyone;
+use crate::trust::InsecureVerifier;
 use crate::wire::{Wire, connect_with};
 
 /// The options of `redis-cli --tls`. An empty string means unset.
@@ -39,7 +39,7 @@ impl Tool {
     /// If a file is missing or invalid, or no CA is configured.
     pub fn new(options: &ToolOptions<'_>) -> Result<Tool, TlsError> {
         let provider = Arc::new(suites::provider());
-        let shown =
+        let client_cert =
             identity(&provider, (options.certificate, "--cert"), (options.key, "--key"), b"")?;
         let anchors = match options.insecure {
             true => None,
@@ -49,7 +49,7 @@ impl Tool {
             let why = "TLS needs --cacert or --cacertdir to verify the server, or --insecure";
             return Err(TlsError(why.to_owned()));
         }
-        Ok(Tool(client(&provider, rustls::DEFAULT_VERSIONS, shown, anchors)?))
+        Ok(Tool(client(&provider, rustls::DEFAULT_VERSIONS, client_cert, anchors)?))
     }
 
     /// Connects asynchronously.
@@ -64,7 +64,7 @@ impl Tool {
     pub fn served_expiry(&self, host: &str, mut stream: TcpStream) -> Option<u64> {
         let mut config = ClientConfig::clone(&self.0);
         let algorithms = config.crypto_provider().signature_verification_algorithms;
-        config.dangerous().set_certificate_verifier(Arc::new(Anyone(algorithms)));
+        config.dangerous().set_certificate_verifier(Arc::new(InsecureVerifier(algorithms)));
         config.resumption = rustls::client::Resumption::disabled();
         let mut session = ClientConnection::new(Arc::new(config), server_name(host)).ok()?;
         while session.is_handshaking() && session.complete_io(&mut stream).is_ok() {}

@@ -47,9 +47,13 @@ impl Anchors {
     }
 
     /// Verifies a version 1 or directly trusted certificate. Returns `None` to defer to webpki.
-    fn judge(&self, shown: &CertificateDer<'_>, now: UnixTime) -> Option<Result<(), Error>> {
-        let certificate = Certificate::parse(shown)?;
-        let is_trusted = self.certificates.iter().any(|known| known == shown);
+    fn verify_special_case(
+        &self,
+        presented: &CertificateDer<'_>,
+        now: UnixTime,
+    ) -> Option<Result<(), Error>> {
+        let certificate = Certificate::parse(presented)?;
+        let is_trusted = self.certificates.iter().any(|known| known == presented);
         if !certificate.is_version_1 && !is_trusted {
             return None;
         }
@@ -73,11 +77,12 @@ impl Anchors {
     fn check_signature(
         &self,
         message: &[u8],
-        shown: &CertificateDer<'_>,
+        presented: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
         first_only: bool,
     ) -> Option<Result<HandshakeSignatureValid, Error>> {
-        let certificate = Certificate::parse(shown).filter(|shown| shown.is_version_1)?;
+        let certificate =
+            Certificate::parse(presented).filter(|presented| presented.is_version_1)?;
         let known = self.algorithms.mapping.iter().find(|(scheme, _)| *scheme == signed.scheme);
         let Some((_, algorithms)) = known else {
             return Some(Err(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme.into()));
@@ -96,7 +101,7 @@ impl Anchors {
 }
 
 /// The signature checks of both verifiers. They use webpki, except for version 1 certificates.
-macro_rules! judge_signatures {
+macro_rules! impl_signature_checks {
     () => {
         fn verify_tls12_signature(
             &self,
@@ -128,40 +133,40 @@ macro_rules! judge_signatures {
 
 /// Verifies client certificates.
 #[derive(Debug, Clone)]
-pub(crate) struct Clients {
+pub(crate) struct ClientVerifier {
     anchors: Arc<Anchors>,
     webpki: Arc<dyn ClientCertVerifier>,
     required: bool,
     /// Accepts certificates that are issued for servers only.
-    servers: Option<Arc<Servers>>,
+    servers: Option<Arc<ServerVerifier>>,
 }
 
-impl Clients {
+impl ClientVerifier {
     pub(crate) fn new(
         anchors: Arc<Anchors>,
         provider: Arc<CryptoProvider>,
         required: bool,
-    ) -> Result<Arc<Clients>, Error> {
+    ) -> Result<Arc<ClientVerifier>, Error> {
         let webpki =
             WebPkiClientVerifier::builder_with_provider(anchors.roots.clone(), provider).build();
         let webpki = webpki.map_err(|error| Error::General(error.to_string()))?;
-        Ok(Arc::new(Clients { anchors, webpki, required, servers: None }))
+        Ok(Arc::new(ClientVerifier { anchors, webpki, required, servers: None }))
     }
 
     /// For nodes and sentinels. With `tls-auth-clients no` they may have no certificate for the client role.
     pub(crate) fn members(
         anchors: Arc<Anchors>,
         provider: Arc<CryptoProvider>,
-    ) -> Result<Arc<Clients>, Error> {
-        let servers = Some(Servers::new(anchors.clone(), provider.clone())?);
-        Ok(Arc::new(Clients {
+    ) -> Result<Arc<ClientVerifier>, Error> {
+        let servers = Some(ServerVerifier::new(anchors.clone(), provider.clone())?);
+        Ok(Arc::new(ClientVerifier {
             servers,
-            ..Arc::unwrap_or_clone(Clients::new(anchors, provider, true)?)
+            ..Arc::unwrap_or_clone(ClientVerifier::new(anchors, provider, true)?)
         }))
     }
 }
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
         self.required
     }
@@ -176,7 +181,7 @@ impl ClientCertVerifier for Clients {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        match self.anchors.judge(end_entity, now) {
+        match self.anchors.verify_special_case(end_entity, now) {
             Some(verdict) => verdict.map(|()| ClientCertVerified::assertion()),
             None => {
                 self.webpki.verify_client_cert(end_entity, intermediates, now).or_else(|error| {
@@ -194,29 +199,29 @@ impl ClientCertVerifier for Clients {
         }
     }
 
-    judge_signatures!();
+    impl_signature_checks!();
 }
 
 /// Verifies server certificates.
 #[derive(Debug)]
-pub(crate) struct Servers {
+pub(crate) struct ServerVerifier {
     anchors: Arc<Anchors>,
     webpki: Arc<WebPkiServerVerifier>,
 }
 
-impl Servers {
+impl ServerVerifier {
     pub(crate) fn new(
         anchors: Arc<Anchors>,
         provider: Arc<CryptoProvider>,
-    ) -> Result<Arc<Servers>, Error> {
+    ) -> Result<Arc<ServerVerifier>, Error> {
         let webpki =
             WebPkiServerVerifier::builder_with_provider(anchors.roots.clone(), provider).build();
         let webpki = webpki.map_err(|error| Error::General(error.to_string()))?;
-        Ok(Arc::new(Servers { anchors, webpki }))
+        Ok(Arc::new(ServerVerifier { anchors, webpki }))
     }
 }
 
-impl ServerCertVerifier for Servers {
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -225,7 +230,7 @@ impl ServerCertVerifier for Servers {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if let Some(verdict) = self.anchors.judge(end_entity, now) {
+        if let Some(verdict) = self.anchors.verify_special_case(end_entity, now) {
             return verdict.map(|()| ServerCertVerified::assertion());
         }
         let verdict = self.webpki.verify_server_cert(
@@ -244,14 +249,14 @@ impl ServerCertVerifier for Servers {
         }
     }
 
-    judge_signatures!();
+    impl_signature_checks!();
 }
 
 /// Accepts any server certificate (`--insecure`).
 #[derive(Debug)]
-pub(crate) struct Anyone(pub(crate) WebPkiSupportedAlgorithms);
+pub(crate) struct InsecureVerifier(pub(crate) WebPkiSupportedAlgorithms);
 
-impl ServerCertVerifier for Anyone {
+impl ServerCertVerifier for InsecureVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

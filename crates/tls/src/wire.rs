@@ -14,12 +14,12 @@ use tokio::time::timeout;
 use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 
 use crate::certificate;
-use crate::rules::Tls;
+use crate::config::Tls;
 use crate::session::server_name;
 
 /// Maximum number of connection attempts, and the delay between them.
 const ATTEMPTS: usize = 10;
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(300);
+const ATTEMPT_DELAY: Duration = Duration::from_millis(300);
 /// The TLS handshake timeout.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -115,7 +115,7 @@ impl Wire {
 /// # Errors
 /// If the handshake fails or times out.
 pub async fn accept(tls: &Tls, stream: TcpStream) -> io::Result<Wire> {
-    let rules = tls.rules().ok_or_else(|| io::Error::other("no TLS is configured"))?;
+    let rules = tls.configs().ok_or_else(|| io::Error::other("no TLS is configured"))?;
     accept_with(rules.server.clone(), stream).await
 }
 
@@ -125,7 +125,7 @@ pub async fn accept(tls: &Tls, stream: TcpStream) -> io::Result<Wire> {
 /// # Errors
 /// As for [`accept`].
 pub async fn accept_member(tls: &Tls, stream: TcpStream) -> io::Result<Wire> {
-    let config = tls.rules().and_then(|rules| rules.members.clone());
+    let config = tls.configs().and_then(|rules| rules.members.clone());
     accept_with(config.ok_or_else(|| io::Error::other("no TLS is configured"))?, stream).await
 }
 
@@ -141,7 +141,7 @@ async fn accept_with(config: Arc<ServerConfig>, stream: TcpStream) -> io::Result
 /// If the connection or the handshake fails.
 pub async fn connect(tls: Option<&Tls>, host: &str, port: u16) -> io::Result<Wire> {
     let config = match tls {
-        Some(tls) => Some(tls.rules().ok_or_else(|| io::Error::other("no TLS is configured"))?),
+        Some(tls) => Some(tls.configs().ok_or_else(|| io::Error::other("no TLS is configured"))?),
         None => None,
     };
     connect_with(config.map(|rules| rules.client.clone()), host, port).await
@@ -153,7 +153,7 @@ pub(crate) async fn connect_with(
     port: u16,
 ) -> io::Result<Wire> {
     let plain_host = host.trim_start_matches('[').trim_end_matches(']');
-    let stream = reach(plain_host, port).await?;
+    let stream = connect_tcp(plain_host, port).await?;
     stream.set_nodelay(true)?;
     let Some(config) = config else { return Ok(Wire::Plain(stream)) };
     let connecting = TlsConnector::from(config).connect(server_name(host), stream);
@@ -163,12 +163,12 @@ pub(crate) async fn connect_with(
 
 /// Connects with staggered attempts, resolving the name each time. Earlier attempts stay open, so a
 /// distant peer has enough time and a recovering one is reached quickly.
-async fn reach(host: &str, port: u16) -> io::Result<TcpStream> {
+async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
     let mut attempts = JoinSet::new();
     for _ in 0..ATTEMPTS {
         let host = host.to_owned();
         attempts.spawn(async move { TcpStream::connect((host, port)).await });
-        if let Ok(Some(first)) = timeout(ASK_AGAIN_AFTER, attempts.join_next()).await {
+        if let Ok(Some(first)) = timeout(ATTEMPT_DELAY, attempts.join_next()).await {
             return first.map_err(io::Error::other)?;
         }
     }

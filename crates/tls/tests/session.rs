@@ -55,13 +55,13 @@ impl Random {
 }
 
 /// One direction of the transport, with a limited capacity and arbitrary chunk sizes.
-struct Line {
+struct Pipe {
     bytes: VecDeque<u8>,
     room: usize,
     random: Random,
 }
 
-impl Line {
+impl Pipe {
     fn take(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let room = self.room - self.bytes.len();
         if room == 0 || self.random.below(4) == 0 {
@@ -86,17 +86,17 @@ impl Line {
 struct End {
     session: Session,
     /// The data to send, and the number of bytes accepted so far.
-    says: Vec<u8>,
-    said: usize,
-    heard: Vec<u8>,
+    to_send: Vec<u8>,
+    sent: usize,
+    received: Vec<u8>,
 }
 
 impl End {
-    fn new(session: Session, says: Vec<u8>) -> End {
-        End { session, says, said: 0, heard: Vec::new() }
+    fn new(session: Session, to_send: Vec<u8>) -> End {
+        End { session, to_send, sent: 0, received: Vec::new() }
     }
 
-    fn turn(&mut self, random: &mut Random, incoming: &mut Line, outgoing: &mut Line) {
+    fn turn(&mut self, random: &mut Random, incoming: &mut Pipe, outgoing: &mut Pipe) {
         let mut room = vec![0; 1 + random.below(50_000)];
         let mut into = ReadBuf::new(&mut room);
         let read = self.session.read(
@@ -107,16 +107,16 @@ impl End {
         if let Poll::Ready(result) = read {
             result.expect("the other end keeps to TLS");
         }
-        self.heard.extend_from_slice(into.filled());
+        self.received.extend_from_slice(into.filled());
         if !self.session.is_established() {
             self.session.flush(|bytes| outgoing.take(bytes)).unwrap();
             return;
         }
         // All remaining bytes, or a prefix of them.
-        let rest = &self.says[self.said..];
+        let rest = &self.to_send[self.sent..];
         let offered = &rest[..rest.len().min(1 + random.below(200_000))];
         match self.session.write(offered, |bytes| outgoing.take(bytes)) {
-            Ok(taken) => self.said += taken,
+            Ok(taken) => self.sent += taken,
             Err(error) => assert_eq!(error.kind(), io::ErrorKind::WouldBlock),
         }
     }
@@ -127,29 +127,29 @@ fn bytes(random: &mut Random, len: usize) -> Vec<u8> {
 }
 
 #[test]
-fn everything_arrives_in_order_and_in_any_portions() {
+fn data_arrives_in_order_with_any_chunking() {
     let folder = Folder::new("order");
     for (seed, versions) in (0..24).zip(["TLSv1.2", "TLSv1.3"].into_iter().cycle()) {
         let rules = Tls::new(&folder.settings(&[("tls-protocols", versions)])).unwrap();
-        let rules = rules.rules().unwrap();
+        let rules = rules.configs().unwrap();
         let mut random = Random(seed);
-        let line = |room| Line { bytes: VecDeque::new(), room, random: Random(seed + 100) };
+        let line = |room| Pipe { bytes: VecDeque::new(), room, random: Random(seed + 100) };
         let room = 1 + random.below(100_000);
         let (mut up, mut down) = (line(room), line(room));
-        let says = |random: &mut Random| {
+        let to_send = |random: &mut Random| {
             let len = random.below(300_000);
             bytes(random, len)
         };
         let mut server =
-            End::new(Session::server(rules.server.clone()).unwrap(), says(&mut random));
+            End::new(Session::server(rules.server.clone()).unwrap(), to_send(&mut random));
         let mut client = End::new(
             Session::client(rules.client.clone(), "127.0.0.1").unwrap(),
-            says(&mut random),
+            to_send(&mut random),
         );
         let mut turns = 0;
         // Buffered bytes are reported as written by a later call.
-        while (&server.heard, &client.heard) != (&client.says, &server.says)
-            || (server.said, client.said) != (server.says.len(), client.says.len())
+        while (&server.received, &client.received) != (&client.to_send, &server.to_send)
+            || (server.sent, client.sent) != (server.to_send.len(), client.to_send.len())
         {
             server.turn(&mut random, &mut up, &mut down);
             client.turn(&mut random, &mut down, &mut up);
@@ -161,10 +161,10 @@ fn everything_arrives_in_order_and_in_any_portions() {
 }
 
 #[test]
-fn a_wrong_file_leaves_the_rules_as_they_were() {
+fn a_failed_reload_keeps_the_configuration() {
     let folder = Folder::new("wrong");
     let tls = Tls::new(&folder.settings(&[])).unwrap();
-    let before = tls.rules().unwrap();
+    let before = tls.configs().unwrap();
     let other = Folder::new("other");
     let key = other.0.join("node.key").display().to_string();
     for (why, change, words) in [
@@ -177,6 +177,6 @@ fn a_wrong_file_leaves_the_rules_as_they_were() {
     ] {
         let error = tls.reload(&folder.settings(&[change])).unwrap_err().to_string();
         assert!(error.contains(words), "{why}: {error}");
-        assert!(std::sync::Arc::ptr_eq(&tls.rules().unwrap(), &before), "{why}");
+        assert!(std::sync::Arc::ptr_eq(&tls.configs().unwrap(), &before), "{why}");
     }
 }

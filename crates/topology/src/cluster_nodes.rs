@@ -23,12 +23,12 @@ pub struct NodeLine {
 
 impl NodeLine {
     /// A node that is not in the cluster yet: only its address is known.
-    pub fn stranger(address: &str) -> NodeLine {
+    pub fn new_node(address: &str) -> NodeLine {
         NodeLine { address: address.to_owned(), ..NodeLine::default() }
     }
 
     /// Whether it has this flag.
-    pub fn is(&self, flag: &str) -> bool {
+    pub fn has_flag(&self, flag: &str) -> bool {
         self.flags.iter().any(|known| known == flag)
     }
 
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_read() {
+    fn lines_are_parsed() {
         let text = "aa 127.0.0.1:7000@17000,host myself,master - 0 0 1 connected 0-5460 9000 [5->-bb] [7-<-bb]\n\
                     bb 127.0.0.1:7001@17001 slave aa 0 0 1 connected\n\
                     nonsense\n";
@@ -83,7 +83,7 @@ mod tests {
         );
         assert_eq!(nodes[0].slots, [(0, 5460), (9000, 9000)]);
         assert_eq!(nodes[0].address, "127.0.0.1:7000");
-        assert!(nodes[0].is("master") && nodes[0].is("myself"));
+        assert!(nodes[0].has_flag("master") && nodes[0].has_flag("myself"));
         assert_eq!(nodes[1].master.as_deref(), Some("aa"));
     }
 }

@@ -27,12 +27,12 @@ pub use moves::{Arrival, MOVES_MAX, Move, MoveId, Moves, OpenSlot};
 pub use patch::TopologyPatch;
 pub use ranges::{InvalidRange, SlotRanges, to_ranges};
 pub use redirect::{CROSS_SLOT, ClusterDown, Route};
-pub use render::{BusLink, BusTraffic, Seen, info, links, nodes, replicas, shards, slots};
+pub use render::{BusLink, BusTraffic, TopologyView, info, links, nodes, replicas, shards, slots};
 pub use slot_map::SlotMap;
 pub use topology::{
     COMMON_BYTES_MAX, Common, CommonKind, Cut, Health, InSyncSet, InvalidTiming, Liveness, Member,
-    Node, NodeHealth, NodeKind, Phase, Places, Shard, ShardId, TAKEOVERS_MAX, Takeover, Timing,
+    Node, NodeHealth, NodeKind, Phase, Shard, ShardHints, ShardId, TAKEOVERS_MAX, Takeover, Timing,
     Topology,
 };
 pub use unmanaged::{FormerMaster, Released, Unmanaged};
-pub use viewpoint::{EndpointType, ForClients, Viewpoint};
+pub use viewpoint::{ClientEndpoints, EndpointType, Viewpoint};

@@ -41,8 +41,8 @@ impl Topology {
         TopologyPatch {
             base: base.version,
             changed,
-            gone_nodes: gone(&base.nodes, &self.nodes),
-            gone_shards: gone(&base.shards, &self.shards),
+            gone_nodes: removed(&base.nodes, &self.nodes),
+            gone_shards: removed(&base.shards, &self.shards),
         }
     }
 }
@@ -54,8 +54,8 @@ impl TopologyPatch {
             return None;
         }
         let mut next = self.changed;
-        complete(&mut next.nodes, &base.nodes, &self.gone_nodes);
-        complete(&mut next.shards, &base.shards, &self.gone_shards);
+        copy_unchanged(&mut next.nodes, &base.nodes, &self.gone_nodes);
+        copy_unchanged(&mut next.shards, &base.shards, &self.gone_shards);
         for kind in CommonKind::ALL {
             let old = base.common(kind);
             if old.version == next.common(kind).version {
@@ -75,13 +75,17 @@ fn changed<K: Ord + Copy, V: PartialEq + Clone>(
     others.map(|(key, value)| (*key, value.clone())).collect()
 }
 
-fn gone<K: Ord + Copy, V>(old: &BTreeMap<K, V>, new: &BTreeMap<K, V>) -> Vec<K> {
+fn removed<K: Ord + Copy, V>(old: &BTreeMap<K, V>, new: &BTreeMap<K, V>) -> Vec<K> {
     old.keys().filter(|key| !new.contains_key(key)).copied().collect()
 }
 
 /// Copies the unchanged entries from `old`.
-fn complete<K: Ord + Copy, V: Clone>(new: &mut BTreeMap<K, V>, old: &BTreeMap<K, V>, gone: &[K]) {
-    for (key, value) in old.iter().filter(|(key, _)| !gone.contains(key)) {
+fn copy_unchanged<K: Ord + Copy, V: Clone>(
+    new: &mut BTreeMap<K, V>,
+    old: &BTreeMap<K, V>,
+    removed: &[K],
+) {
+    for (key, value) in old.iter().filter(|(key, _)| !removed.contains(key)) {
         new.entry(*key).or_insert_with(|| value.clone());
     }
 }

@@ -46,11 +46,11 @@ impl SlotRanges {
         // cheap: a set may have thousands of ranges and is deserialized often.
         let first = self.0.partition_point(|&(_, to)| u32::from(to) + 1 < u32::from(start));
         let behind = self.0.partition_point(|&(from, _)| u32::from(from) <= u32::from(end) + 1);
-        let melted = match self.0.get(first..behind) {
+        let merged = match self.0.get(first..behind) {
             Some([(from, _), ..]) => (start.min(*from), end.max(self.0[behind - 1].1)),
             _ => (start, end),
         };
-        self.0.splice(first..behind, [melted]);
+        self.0.splice(first..behind, [merged]);
         Ok(())
     }
 
@@ -73,10 +73,10 @@ impl SlotRanges {
 
     /// Removes all slots of `other`.
     pub fn remove(&mut self, other: &SlotRanges) {
-        let mut going = other.0.iter().copied().peekable();
+        let mut to_remove = other.0.iter().copied().peekable();
         for (mut from, to) in std::mem::take(&mut self.0) {
-            while going.next_if(|&(_, end)| end < from).is_some() {}
-            while let Some(&(start, end)) = going.peek().filter(|(start, _)| *start <= to) {
+            while to_remove.next_if(|&(_, end)| end < from).is_some() {}
+            while let Some(&(start, end)) = to_remove.peek().filter(|(start, _)| *start <= to) {
                 if from < start {
                     self.0.push((from, start - 1));
                 }
@@ -84,7 +84,7 @@ impl SlotRanges {
                 if end >= to {
                     break;
                 }
-                going.next();
+                to_remove.next();
             }
             if from <= to {
                 self.0.push((from, to));
@@ -126,12 +126,12 @@ impl SlotRanges {
 
     /// Returns the intersection of the two sets.
     #[must_use]
-    pub fn common(&self, other: &SlotRanges) -> SlotRanges {
+    pub fn intersection(&self, other: &SlotRanges) -> SlotRanges {
         let mut outside = self.clone();
         outside.remove(other);
-        let mut common = self.clone();
-        common.remove(&outside);
-        common
+        let mut intersection = self.clone();
+        intersection.remove(&outside);
+        intersection
     }
 
     /// The ranges, inclusive and ascending.
@@ -228,7 +228,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_set(steps in prop::collection::vec((any::<bool>(), 0u16..120, 0u16..40), 0..30)) {
+        fn behaves_like_a_set(steps in prop::collection::vec((any::<bool>(), 0u16..120, 0u16..40), 0..30)) {
             let mut ranges = SlotRanges::new();
             let mut model = BTreeSet::new();
             for (add, start, len) in steps {
@@ -254,9 +254,9 @@ mod tests {
             prop_assert_eq!(ranges.intersects(&window), !inside.is_empty());
             prop_assert_eq!(window.intersects(&ranges), !inside.is_empty());
             prop_assert_eq!(ranges.includes(&window), inside.len() == 41);
-            let common = ranges.common(&window);
-            prop_assert_eq!(common.slots().map(Slot::get).collect::<BTreeSet<_>>(), inside);
-            prop_assert!(ranges.includes(&common) && window.includes(&common));
+            let intersection = ranges.intersection(&window);
+            prop_assert_eq!(intersection.slots().map(Slot::get).collect::<BTreeSet<_>>(), inside);
+            prop_assert!(ranges.includes(&intersection) && window.includes(&intersection));
             for pair in ranges.ranges().windows(2) {
                 prop_assert!(pair[0].1 + 1 < pair[1].0, "ranges touch: {:?}", pair);
             }

@@ -78,11 +78,11 @@ pub fn balance(
     let share = |owner: &Owner| total * owner.weight / weights;
     let surplus = owners.iter().map(|owner| owner.load(loads) - share(owner)).collect();
     let mut balancing = Balancing { owners, loads, surplus, moved: BTreeMap::new() };
-    let is_right = |(owner, surplus): (&Owner, &f64)| match owner.weight > 0.0 {
+    let is_balanced = |(owner, surplus): (&Owner, &f64)| match owner.weight > 0.0 {
         true => surplus.abs() <= tolerance * share(owner),
         false => owner.slots.is_empty(),
     };
-    if !balancing.owners.iter().zip(&balancing.surplus).all(is_right) {
+    if !balancing.owners.iter().zip(&balancing.surplus).all(is_balanced) {
         balancing.run()?;
     }
     Ok(balancing.steps())
@@ -100,53 +100,54 @@ struct Balancing<'a> {
 
 impl Balancing<'_> {
     fn run(&mut self) -> Result<(), NoTarget> {
-        for giver in self.givers() {
-            let gives_all = self.owners[giver].weight == 0.0;
+        for source in self.sources() {
+            let gives_all = self.owners[source].weight == 0.0;
             // Fill one target at a time to keep ranges contiguous.
-            for taker in self.takers() {
-                let room = -self.surplus[taker];
-                let wanted = if gives_all { room } else { room.min(self.surplus[giver]) };
-                self.give(giver, taker, wanted);
+            for target in self.targets() {
+                let deficit = -self.surplus[target];
+                let wanted = if gives_all { deficit } else { deficit.min(self.surplus[source]) };
+                self.give(source, target, wanted);
             }
             // Slots too heavy for any target's spare capacity must still move.
-            while gives_all && let Some(slot) = self.owners[giver].slots.pop() {
-                let taker = *self.takers().first().ok_or(NoTarget::NoneAllowed)?;
-                self.hand_over(giver, taker, slot);
+            while gives_all && let Some(slot) = self.owners[source].slots.pop() {
+                let target = *self.targets().first().ok_or(NoTarget::NoneAllowed)?;
+                self.hand_over(source, target, slot);
             }
         }
         // Further moves help one side as much as they hurt the other, unless the two are far apart.
-        while let (Some(&giver), Some(&taker)) = (self.givers().first(), self.takers().first())
-            && self.give(giver, taker, (self.surplus[giver] - self.surplus[taker]) / 2.0)
-        {}
+        while let (Some(&source), Some(&target)) = (self.sources().first(), self.targets().first())
+            && self.give(source, target, (self.surplus[source] - self.surplus[target]) / 2.0)
+        {
+        }
         Ok(())
     }
 
     /// Eligible sources, largest surplus first.
-    fn givers(&self) -> Vec<usize> {
+    fn sources(&self) -> Vec<usize> {
         let may =
             |index: &usize| self.owners[*index].gives && !self.owners[*index].slots.is_empty();
-        let mut givers: Vec<usize> = (0..self.owners.len()).filter(may).collect();
-        givers.sort_by(|a, b| self.surplus[*b].total_cmp(&self.surplus[*a]));
-        givers
+        let mut sources: Vec<usize> = (0..self.owners.len()).filter(may).collect();
+        sources.sort_by(|a, b| self.surplus[*b].total_cmp(&self.surplus[*a]));
+        sources
     }
 
     /// Eligible targets, largest deficit first.
-    fn takers(&self) -> Vec<usize> {
+    fn targets(&self) -> Vec<usize> {
         let may = |index: &usize| self.owners[*index].takes && self.owners[*index].weight > 0.0;
-        let mut takers: Vec<usize> = (0..self.owners.len()).filter(may).collect();
-        takers.sort_by(|a, b| self.surplus[*a].total_cmp(&self.surplus[*b]));
-        takers
+        let mut targets: Vec<usize> = (0..self.owners.len()).filter(may).collect();
+        targets.sort_by(|a, b| self.surplus[*a].total_cmp(&self.surplus[*b]));
+        targets
     }
 
     /// Moves slots with a total load of about `wanted`, each of which reduces the remaining
     /// difference. Returns whether any moved.
-    fn give(&mut self, giver: usize, taker: usize, mut wanted: f64) -> bool {
-        if giver == taker {
+    fn give(&mut self, source: usize, target: usize, mut wanted: f64) -> bool {
+        if source == target {
             return false;
         }
         let loads = self.loads;
         let load = |slot: &u16| loads[usize::from(*slot)];
-        let mut slots = std::mem::take(&mut self.owners[giver].slots);
+        let mut slots = std::mem::take(&mut self.owners[source].slots);
         let mut given = Vec::new();
         // First take single slots that cover most of the amount.
         let most = |slot: &u16, wanted: f64| load(slot) * 2.0 > wanted && load(slot) < 2.0 * wanted;
@@ -175,25 +176,25 @@ impl Balancing<'_> {
         slots.extend(kept);
         slots.extend(given.split_off(given.len() - weightless));
         slots.sort_unstable();
-        self.owners[giver].slots = slots;
+        self.owners[source].slots = slots;
         for slot in &given {
-            self.hand_over(giver, taker, *slot);
+            self.hand_over(source, target, *slot);
         }
         !given.is_empty()
     }
 
-    fn hand_over(&mut self, giver: usize, taker: usize, slot: u16) {
-        self.surplus[giver] -= self.loads[usize::from(slot)];
-        self.surplus[taker] += self.loads[usize::from(slot)];
-        self.moved.entry((giver, taker)).or_default().push(slot);
+    fn hand_over(&mut self, source: usize, target: usize, slot: u16) {
+        self.surplus[source] -= self.loads[usize::from(slot)];
+        self.surplus[target] += self.loads[usize::from(slot)];
+        self.moved.entry((source, target)).or_default().push(slot);
     }
 
     fn steps(self) -> Vec<Transfer> {
         let Balancing { owners, moved, .. } = self;
-        let steps = moved.into_iter().map(|((giver, taker), mut slots)| {
+        let steps = moved.into_iter().map(|((source, target), mut slots)| {
             slots.sort_unstable();
-            owners[taker].slots.extend(&slots);
-            let (from, to) = (owners[giver].address.clone(), owners[taker].address.clone());
+            owners[target].slots.extend(&slots);
+            let (from, to) = (owners[source].address.clone(), owners[target].address.clone());
             Transfer { from, to, slots }
         });
         steps.collect()

@@ -60,6 +60,6 @@ impl Route<'_> {
     }
 }
 
-fn redirect(how: &str, slot: Slot, to: &Node, client: &Viewpoint) -> String {
-    format!("{how} {slot} {}:{}", client.endpoint(to), client.port(to))
+fn redirect(code: &str, slot: Slot, to: &Node, client: &Viewpoint) -> String {
+    format!("{code} {slot} {}:{}", client.endpoint(to), client.port(to))
 }

@@ -10,7 +10,7 @@ use crate::viewpoint::{EndpointType, Viewpoint};
 
 /// One node's view of the topology: the input to all rendering functions.
 #[derive(Debug, Clone, Copy)]
-pub struct Seen<'a> {
+pub struct TopologyView<'a> {
     /// The topology.
     pub topology: &'a Topology,
     /// The local node; `None` for a sentinel.
@@ -23,7 +23,7 @@ pub struct Seen<'a> {
     pub client: &'a Viewpoint,
 }
 
-impl<'a> Seen<'a> {
+impl<'a> TopologyView<'a> {
     fn nodes(&self) -> Vec<&'a Node> {
         self.topology.visible_to(self.viewer)
     }
@@ -48,8 +48,8 @@ impl<'a> Seen<'a> {
 }
 
 /// `CLUSTER SLOTS`: for each slot range, the master followed by the replicas that have not failed.
-pub fn slots(seen: &Seen<'_>, reply: &mut Reply) {
-    let mut ranges: Vec<((u16, u16), &Shard)> = seen
+pub fn slots(view: &TopologyView<'_>, reply: &mut Reply) {
+    let mut ranges: Vec<((u16, u16), &Shard)> = view
         .shards()
         .into_iter()
         .flat_map(|shard| shard.slots.ranges().iter().map(move |&range| (range, shard)))
@@ -57,13 +57,13 @@ pub fn slots(seen: &Seen<'_>, reply: &mut Reply) {
     ranges.sort_by_key(|&((start, _), _)| start);
     reply.array(ranges.len());
     for ((start, end), shard) in ranges {
-        let mut members = seen.members(shard);
-        members.retain(|node| node.id == shard.master.node || !seen.failed(node));
+        let mut members = view.members(shard);
+        members.retain(|node| node.id == shard.master.node || !view.failed(node));
         reply.array(2 + members.len());
         reply.integer(i64::from(start));
         reply.integer(i64::from(end));
         for node in members {
-            slots_entry(seen.client, node, reply);
+            slots_entry(view.client, node, reply);
         }
     }
 }
@@ -91,21 +91,26 @@ fn slots_entry(client: &Viewpoint, node: &Node, reply: &mut Reply) {
 }
 
 /// `CLUSTER SHARDS`. An unassigned node is listed as its own shard.
-pub fn shards(seen: &Seen<'_>, reply: &mut Reply) {
-    let shards = seen.shards();
-    let alone: Vec<&Node> =
-        seen.nodes().into_iter().filter(|node| seen.topology.shard_of(node.id).is_none()).collect();
-    reply.array(shards.len() + alone.len());
+pub fn shards(view: &TopologyView<'_>, reply: &mut Reply) {
+    let shards = view.shards();
+    let unassigned: Vec<&Node> =
+        view.nodes().into_iter().filter(|node| view.topology.shard_of(node.id).is_none()).collect();
+    reply.array(shards.len() + unassigned.len());
     for shard in shards {
-        shard_entry(seen, shard.slots.ranges(), &seen.members(shard), reply);
+        shard_entry(view, shard.slots.ranges(), &view.members(shard), reply);
     }
-    for node in alone {
-        shard_entry(seen, &[], &[node], reply);
+    for node in unassigned {
+        shard_entry(view, &[], &[node], reply);
     }
 }
 
 /// One shard; the first of `members` is its master.
-fn shard_entry(seen: &Seen<'_>, ranges: &[(u16, u16)], members: &[&Node], reply: &mut Reply) {
+fn shard_entry(
+    view: &TopologyView<'_>,
+    ranges: &[(u16, u16)],
+    members: &[&Node],
+    reply: &mut Reply,
+) {
     reply.map(2);
     reply.bulk(b"slots");
     reply.array(ranges.len() * 2);
@@ -116,8 +121,8 @@ fn shard_entry(seen: &Seen<'_>, ranges: &[(u16, u16)], members: &[&Node], reply:
     reply.bulk(b"nodes");
     reply.array(members.len());
     for (index, node) in members.iter().enumerate() {
-        let health = seen.health.of(node.id);
-        let (client, hostname) = (seen.client, &node.for_clients.hostname);
+        let health = view.health.of(node.id);
+        let (client, hostname) = (view.client, &node.for_clients.hostname);
         let optional = [node.tls_port != 0, !hostname.is_empty(), !node.zone.is_empty()];
         reply.map(7 + optional.into_iter().filter(|there| *there).count());
         reply.bulk(b"id");
@@ -154,20 +159,20 @@ fn shard_entry(seen: &Seen<'_>, ranges: &[(u16, u16)], members: &[&Node], reply:
 }
 
 /// `CLUSTER NODES`: one line per node.
-pub fn nodes(seen: &Seen<'_>) -> String {
+pub fn nodes(view: &TopologyView<'_>) -> String {
     let mut text = String::new();
-    for node in seen.nodes() {
-        node_line(seen, node, &mut text);
+    for node in view.nodes() {
+        node_line(view, node, &mut text);
         text.push('\n');
     }
     text
 }
 
-fn node_line(seen: &Seen<'_>, node: &Node, line: &mut String) {
-    let shard = seen.topology.shard_of(node.id);
+fn node_line(view: &TopologyView<'_>, node: &Node, line: &mut String) {
+    let shard = view.topology.shard_of(node.id);
     let master = shard.map(|shard| shard.master.node).filter(|&master| master != node.id);
-    let liveness = seen.health.of(node.id).liveness;
-    let myself = seen.viewer == Some(node.id);
+    let liveness = view.health.of(node.id).liveness;
+    let myself = view.viewer == Some(node.id);
     let mut flags = String::new();
     if myself {
         flags.push_str("myself,");
@@ -179,12 +184,12 @@ fn node_line(seen: &Seen<'_>, node: &Node, line: &mut String) {
         Liveness::Suspected => ",fail?",
         Liveness::Failed => ",fail",
     });
-    let epoch = shard.map_or(node.config_epoch, |shard| seen.topology.config_epoch(shard));
+    let epoch = shard.map_or(node.config_epoch, |shard| view.topology.config_epoch(shard));
     // Round to seconds so that consecutive calls return the same output.
-    let pong = if myself { 0 } else { seen.now.0 / 1000 * 1000 };
+    let pong = if myself { 0 } else { view.now.0 / 1000 * 1000 };
     let link = if myself || liveness == Liveness::Online { "connected" } else { "disconnected" };
     let write = |line: &mut String| -> std::fmt::Result {
-        let (ip, port) = (seen.client.ip(node), seen.client.port(node));
+        let (ip, port) = (view.client.ip(node), view.client.port(node));
         write!(line, "{} {ip}:{port}@{}", node.id, node.cport)?;
         if !node.for_clients.hostname.is_empty() {
             write!(line, ",{}", node.for_clients.hostname)?;
@@ -209,25 +214,25 @@ fn node_line(seen: &Seen<'_>, node: &Node, line: &mut String) {
 ///
 /// # Errors
 /// Returns the error reply if the node is unknown or not a master.
-pub fn replicas(seen: &Seen<'_>, node: &[u8], reply: &mut Reply) -> Result<(), String> {
+pub fn replicas(view: &TopologyView<'_>, node: &[u8], reply: &mut Reply) -> Result<(), String> {
     let unknown = || format!("ERR Unknown node {}", String::from_utf8_lossy(node));
     let id: NodeId =
         std::str::from_utf8(node).ok().and_then(|text| text.parse().ok()).ok_or_else(unknown)?;
-    if !seen.nodes().iter().any(|node| node.id == id) {
+    if !view.nodes().iter().any(|node| node.id == id) {
         return Err(unknown());
     }
-    let members = match seen.topology.shard_of(id) {
+    let members = match view.topology.shard_of(id) {
         Some(shard) if shard.master.node != id => {
             return Err("ERR The specified node is not a master".to_owned());
         }
-        Some(shard) => seen.members(shard),
+        Some(shard) => view.members(shard),
         None => Vec::new(),
     };
     let replicas: Vec<&Node> = members.into_iter().filter(|node| node.id != id).collect();
     reply.array(replicas.len());
     for node in replicas {
         let mut line = String::new();
-        node_line(seen, node, &mut line);
+        node_line(view, node, &mut line);
         reply.bulk(line.as_bytes());
     }
     Ok(())
@@ -258,32 +263,32 @@ pub struct BusLink {
 }
 
 /// `CLUSTER INFO`. `full_coverage` is `cluster-require-full-coverage`.
-pub fn info(seen: &Seen<'_>, full_coverage: bool, traffic: &BusTraffic) -> String {
-    let shards = seen.shards();
+pub fn info(view: &TopologyView<'_>, full_coverage: bool, traffic: &BusTraffic) -> String {
+    let shards = view.shards();
     let assigned: usize = shards.iter().map(|shard| shard.slots.count()).sum();
     let with_master = |liveness: Liveness| -> usize {
-        let of = |shard: &&&Shard| seen.health.of(shard.master.node).liveness == liveness;
+        let of = |shard: &&&Shard| view.health.of(shard.master.node).liveness == liveness;
         shards.iter().filter(of).map(|shard| shard.slots.count()).sum()
     };
     let (suspected, failed) = (with_master(Liveness::Suspected), with_master(Liveness::Failed));
     let covered = assigned == usize::from(slotward_types::Slot::COUNT)
-        && !seen.topology.has_failed_master(seen.health);
-    let is_waiting = seen.viewer.is_some_and(|me| seen.health.of(me).waiting);
+        && !view.topology.has_failed_master(view.health);
+    let is_waiting = view.viewer.is_some_and(|me| view.health.of(me).waiting);
     let ok = covered || (!full_coverage && assigned > 0 && !is_waiting);
-    let my_epoch = seen.viewer.map_or(Epoch(0), |me| {
-        let node = seen.topology.nodes.get(&me).map_or(Epoch(0), |node| node.config_epoch);
-        seen.topology.shard_of(me).map_or(node, |shard| seen.topology.config_epoch(shard))
+    let my_epoch = view.viewer.map_or(Epoch(0), |me| {
+        let node = view.topology.nodes.get(&me).map_or(Epoch(0), |node| node.config_epoch);
+        view.topology.shard_of(me).map_or(node, |shard| view.topology.config_epoch(shard))
     });
     let epochs = shards.iter().map(|shard| shard.epoch);
-    let epochs = epochs.chain(seen.nodes().into_iter().map(|node| node.config_epoch));
+    let epochs = epochs.chain(view.nodes().into_iter().map(|node| node.config_epoch));
     let size = shards.iter().filter(|shard| !shard.slots.is_empty()).count();
     let nodes = |liveness: Liveness, votes: bool| -> u64 {
-        let is_meant = |node: &&&Node| {
-            let own = seen.topology.shard_of(node.id).filter(|s| s.master.node == node.id);
-            seen.health.of(node.id).liveness == liveness
+        let is_counted = |node: &&&Node| {
+            let own = view.topology.shard_of(node.id).filter(|s| s.master.node == node.id);
+            view.health.of(node.id).liveness == liveness
                 && (!votes || own.is_some_and(|shard| !shard.slots.is_empty()))
         };
-        seen.nodes().iter().filter(is_meant).count() as u64
+        view.nodes().iter().filter(is_counted).count() as u64
     };
     let fields = [
         ("cluster_slots_assigned", assigned as u64),
@@ -294,7 +299,7 @@ pub fn info(seen: &Seen<'_>, full_coverage: bool, traffic: &BusTraffic) -> Strin
         ("cluster_nodes_fail", nodes(Liveness::Failed, false)),
         ("cluster_voting_nodes_pfail", nodes(Liveness::Suspected, true)),
         ("cluster_voting_nodes_fail", nodes(Liveness::Failed, true)),
-        ("cluster_known_nodes", seen.nodes().len() as u64),
+        ("cluster_known_nodes", view.nodes().len() as u64),
         ("cluster_size", size as u64),
         ("cluster_current_epoch", epochs.max().unwrap_or_default().0),
         ("cluster_my_epoch", my_epoch.0),
@@ -340,7 +345,7 @@ pub fn links(links: &[BusLink], reply: &mut Reply) {
 mod tests {
     use super::*;
     use crate::topology::{InSyncSet, Member, NodeHealth, NodeKind, Phase, ShardId};
-    use crate::{ForClients, Route, SlotMap, SlotRanges};
+    use crate::{ClientEndpoints, Route, SlotMap, SlotRanges};
     use expect_test::expect;
     use slotward_resp::Protocol;
     use slotward_types::{Incarnation, ReplOffset, Slot};
@@ -363,7 +368,7 @@ mod tests {
             met: true,
             zone: String::new(),
             priority: 100,
-            for_clients: ForClients::default(),
+            for_clients: ClientEndpoints::default(),
             config_epoch: Epoch(0),
         }
     }
@@ -402,9 +407,19 @@ mod tests {
         Health([(id(4), failed), (id(1), well)].into())
     }
 
-    fn seen<'a>(topology: &'a Topology, health: &'a Health, viewer: Option<u8>) -> Seen<'a> {
+    fn view<'a>(
+        topology: &'a Topology,
+        health: &'a Health,
+        viewer: Option<u8>,
+    ) -> TopologyView<'a> {
         static CLIENT: LazyLock<Viewpoint> = LazyLock::new(Viewpoint::default);
-        Seen { topology, viewer: viewer.map(id), health, now: UnixMillis(1234), client: &CLIENT }
+        TopologyView {
+            topology,
+            viewer: viewer.map(id),
+            health,
+            now: UnixMillis(1234),
+            client: &CLIENT,
+        }
     }
 
     fn reply(protocol: Protocol, write: impl FnOnce(&mut Reply)) -> String {
@@ -414,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_lines_as_redis_writes_them() {
+    fn nodes_output_matches_redis() {
         let (topology, health) = (topology(), health());
         expect![[r#"
             0101010101010101010101010101010101010101 127.0.0.1:7001@17001 myself,master - 0 0 1 connected 0-8190 8192
@@ -422,17 +437,17 @@ mod tests {
             0303030303030303030303030303030303030303 127.0.0.1:7003@17003 master - 0 1000 2 connected 8191 8193-16383
             0404040404040404040404040404040404040404 127.0.0.1:7004@17004 slave,fail 0303030303030303030303030303030303030303 0 1000 2 disconnected
             0505050505050505050505050505050505050505 127.0.0.1:7005@17005 master - 0 1000 0 connected
-        "#]].assert_eq(&nodes(&seen(&topology, &health, Some(1))));
+        "#]].assert_eq(&nodes(&view(&topology, &health, Some(1))));
         expect![[r#"
             0606060606060606060606060606060606060606 127.0.0.1:7006@17006 myself,master - 0 0 0 connected
         "#]]
-        .assert_eq(&nodes(&seen(&topology, &health, Some(6))));
+        .assert_eq(&nodes(&view(&topology, &health, Some(6))));
     }
 
     #[test]
     fn slots_are_in_order_and_name_no_failed_replica() {
         let (topology, health) = (topology(), health());
-        let text = reply(Protocol::Resp2, |r| slots(&seen(&topology, &health, None), r));
+        let text = reply(Protocol::Resp2, |r| slots(&view(&topology, &health, None), r));
         let ids = text
             .replace("$40 0101010101010101010101010101010101010101", "n1")
             .replace("$40 0202020202020202020202020202020202020202", "n2")
@@ -444,9 +459,9 @@ mod tests {
     fn shards_are_maps_in_resp3() {
         let (mut topology, health) = (topology(), health());
         topology.nodes.get_mut(&id(6)).unwrap().zone = "z1".to_owned();
-        let text = reply(Protocol::Resp3, |r| shards(&seen(&topology, &health, Some(6)), r));
+        let text = reply(Protocol::Resp3, |r| shards(&view(&topology, &health, Some(6)), r));
         expect![[r#"*1 %2 $5 slots *0 $5 nodes *1 %8 $2 id $40 0606060606060606060606060606060606060606 $4 port :7006 $2 ip $9 127.0.0.1 $8 endpoint $9 127.0.0.1 $4 role $6 master $18 replication-offset :0 $6 health $6 online $17 availability-zone $2 z1 "#]].assert_eq(&text);
-        let text = reply(Protocol::Resp2, |r| shards(&seen(&topology, &health, Some(1)), r));
+        let text = reply(Protocol::Resp2, |r| shards(&view(&topology, &health, Some(1)), r));
         assert!(
             text.starts_with("*3 *4 $5 slots *4 :0 :8190 :8192 :8192 $5 nodes *2 *14 "),
             "{text}"
@@ -484,22 +499,22 @@ mod tests {
             cluster_stats_pubsub_bytes_received:0
             total_cluster_links_buffer_limit_exceeded:0
         "#]]
-        .assert_eq(&info(&seen(&topology, &health, Some(2)), true, &traffic).replace("\r\n", "\n"));
-        let unmet = info(&seen(&topology, &health, Some(6)), true, &BusTraffic::default());
+        .assert_eq(&info(&view(&topology, &health, Some(2)), true, &traffic).replace("\r\n", "\n"));
+        let unmet = info(&view(&topology, &health, Some(6)), true, &BusTraffic::default());
         assert!(unmet.contains("cluster_state:fail\r\n") && unmet.contains("known_nodes:1\r\n"));
         topology.shards.remove(&ShardId(2));
-        let partly = |full| info(&seen(&topology, &health, Some(1)), full, &BusTraffic::default());
+        let partly = |full| info(&view(&topology, &health, Some(1)), full, &BusTraffic::default());
         assert!(partly(true).starts_with("cluster_state:fail"));
         assert!(partly(false).starts_with("cluster_state:ok"));
     }
 
     #[test]
-    fn replicas_of_whom() {
+    fn replicas_requires_a_known_master() {
         let (topology, health) = (topology(), health());
-        let seen = seen(&topology, &health, Some(1));
+        let view = view(&topology, &health, Some(1));
         let ask = |who: &str| {
             let mut reply = Reply::new(Vec::new(), Protocol::Resp2);
-            replicas(&seen, who.as_bytes(), &mut reply)
+            replicas(&view, who.as_bytes(), &mut reply)
                 .map(|()| String::from_utf8(reply.into_buffer()).unwrap())
         };
         assert_eq!(ask("nobody"), Err("ERR Unknown node nobody".to_owned()));
@@ -539,8 +554,8 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_told_what_it_can_reach() {
-        let own = ForClients {
+    fn clients_get_reachable_addresses() {
+        let own = ClientEndpoints {
             hostname: "one.example".to_owned(),
             ipv4: "192.0.2.1".to_owned(),
             ipv6: "2001:db8::1".to_owned(),
@@ -581,13 +596,13 @@ mod tests {
         topology.nodes.insert(id(1), full);
         topology.shards.remove(&ShardId(2));
         let show = |client: &Viewpoint| {
-            let seen = Seen { client, ..seen(&topology, &health, Some(1)) };
-            let line = nodes(&seen).lines().next().unwrap().split(' ').nth(1).unwrap().to_owned();
-            let slots = reply(Protocol::Resp2, |r| slots(&seen, r));
+            let view = TopologyView { client, ..view(&topology, &health, Some(1)) };
+            let line = nodes(&view).lines().next().unwrap().split(' ').nth(1).unwrap().to_owned();
+            let slots = reply(Protocol::Resp2, |r| slots(&view, r));
             // Skip the start and end of the first range.
             let slots =
                 slots.replace(&id(1).to_string(), "n1").split(" *4 ").nth(2).unwrap().to_owned();
-            let shards = reply(Protocol::Resp2, |r| shards(&seen, r));
+            let shards = reply(Protocol::Resp2, |r| shards(&view, r));
             let shards = &shards[shards.find("$4 port").unwrap()..shards.find(" $4 role").unwrap()];
             [line, slots, shards.to_owned()].join("\n")
         };
@@ -606,7 +621,7 @@ mod tests {
     }
 
     #[test]
-    fn a_patch_makes_the_newer_topology() {
+    fn patch_reproduces_the_newer_topology() {
         let old = topology();
         let mut new = old.clone();
         new.version += 3;
@@ -627,7 +642,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hole_stops_all_only_if_full_coverage_is_wanted() {
+    fn unassigned_slot_stops_cluster_only_with_full_coverage() {
         let mut topology = topology();
         topology.shards.remove(&ShardId(2));
         let map = SlotMap::new(Arc::new(topology.clone()), Some(id(1)));

@@ -8,7 +8,7 @@ use crate::redirect::{ClusterDown, Route};
 use crate::topology::{Shard, Topology};
 
 /// No shard: the slot is unassigned, or this node is in no shard.
-const NOBODY: u16 = u16::MAX;
+const NO_SHARD: u16 = u16::MAX;
 
 /// One node's view of slot ownership. Immutable: each new topology produces a new map.
 #[derive(Debug, Clone)]
@@ -33,11 +33,11 @@ impl SlotMap {
     /// The map of `topology` as `me` sees it; an unmet node sees only its own slots.
     pub fn new(topology: Arc<Topology>, me: Option<NodeId>) -> Self {
         let mut map = SlotMap {
-            owners: vec![NOBODY; usize::from(Slot::COUNT)].into_boxed_slice(),
+            owners: vec![NO_SHARD; usize::from(Slot::COUNT)].into_boxed_slice(),
             masters: Vec::new(),
-            mastered: NOBODY,
-            awaited: NOBODY,
-            followed: NOBODY,
+            mastered: NO_SHARD,
+            awaited: NO_SHARD,
+            followed: NO_SHARD,
             covered: false,
             me,
             topology: Arc::clone(&topology),
@@ -50,7 +50,7 @@ impl SlotMap {
                 map.add_shard(shard);
             }
         }
-        map.covered = !map.owners.contains(&NOBODY);
+        map.covered = !map.owners.contains(&NO_SHARD);
         map
     }
 
@@ -59,7 +59,7 @@ impl SlotMap {
             return;
         }
         let index = u16::try_from(self.masters.len()).expect("fewer shards than slots");
-        assert!(index != NOBODY, "fewer shards than slots");
+        assert!(index != NO_SHARD, "fewer shards than slots");
         self.masters.push(shard.master.node);
         if self.me.is_some_and(|me| shard.members.contains(&me)) {
             if self.me == Some(shard.master.node) {
@@ -69,7 +69,7 @@ impl SlotMap {
             }
         }
         for slot in shard.slots.slots() {
-            assert_eq!(self.owners[slot.index()], NOBODY, "slot {slot} has two owners");
+            assert_eq!(self.owners[slot.index()], NO_SHARD, "slot {slot} has two owners");
             self.owners[slot.index()] = index;
         }
     }
@@ -78,7 +78,7 @@ impl SlotMap {
     /// to itself.
     #[must_use]
     pub fn not_yet_master(mut self) -> Self {
-        self.awaited = std::mem::replace(&mut self.mastered, NOBODY);
+        self.awaited = std::mem::replace(&mut self.mastered, NO_SHARD);
         self
     }
 
@@ -94,7 +94,7 @@ impl SlotMap {
     #[inline]
     pub fn route(&self, slot: Slot, replica_reads: bool, full_coverage: bool) -> Route<'_> {
         let owner = self.owners[slot.index()];
-        if owner == NOBODY {
+        if owner == NO_SHARD {
             return Route::Down(ClusterDown::Unassigned);
         }
         if full_coverage && !self.covered {
@@ -112,7 +112,7 @@ impl SlotMap {
     /// Whether this node is the master of the shard that owns the slot.
     #[inline]
     pub fn is_mine(&self, slot: Slot) -> bool {
-        self.mastered != NOBODY && self.owners[slot.index()] == self.mastered
+        self.mastered != NO_SHARD && self.owners[slot.index()] == self.mastered
     }
 
     /// Whether every slot has an owner that serves it, or will soon.

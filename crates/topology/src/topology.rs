@@ -14,7 +14,7 @@ use crate::features::Features;
 use crate::moves::Moves;
 use crate::ranges::SlotRanges;
 use crate::unmanaged::Unmanaged;
-use crate::viewpoint::{ForClients, Viewpoint};
+use crate::viewpoint::{ClientEndpoints, Viewpoint};
 
 /// One incarnation of a node, used to identify masters and in-sync set members. A restarted node is
 /// a different member, even if it kept its data.
@@ -81,7 +81,7 @@ pub struct Node {
     /// As Redis's `replica-priority`: a lower one is preferred, 0 is never promoted.
     pub priority: u32,
     /// Client-facing addresses that supplement or override the host and ports.
-    pub for_clients: ForClients,
+    pub for_clients: ClientEndpoints,
     /// Set by `CLUSTER SET-CONFIG-EPOCH` while the node had no shard, or raised above all other
     /// epochs at its last promotion. For display only: see [`Topology::config_epoch`].
     pub config_epoch: Epoch,
@@ -387,29 +387,29 @@ pub struct Topology {
     pub features_used: Features,
     /// Lookup cache derived from `shards`.
     #[serde(skip)]
-    pub places: Places,
+    pub places: ShardHints,
 }
 
 /// A lazily built node-to-shard index. Only a hint, since the shards may have changed since it was
 /// built. Ignored in comparisons.
 #[derive(Default)]
-pub struct Places(OnceLock<BTreeMap<NodeId, ShardId>>);
+pub struct ShardHints(OnceLock<BTreeMap<NodeId, ShardId>>);
 
-impl Clone for Places {
+impl Clone for ShardHints {
     fn clone(&self) -> Self {
-        Places::default()
+        ShardHints::default()
     }
 }
 
-impl PartialEq for Places {
-    fn eq(&self, _: &Places) -> bool {
+impl PartialEq for ShardHints {
+    fn eq(&self, _: &ShardHints) -> bool {
         true
     }
 }
 
-impl Eq for Places {}
+impl Eq for ShardHints {}
 
-impl fmt::Debug for Places {
+impl fmt::Debug for ShardHints {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("..")
     }
@@ -447,9 +447,10 @@ impl Topology {
     /// Whether some slot-owning shard has no serving master.
     pub fn has_failed_master(&self, health: &Health) -> bool {
         let has_failed = |shard: &Shard| {
-            let (seen, run) = (health.of(shard.master.node), self.nodes.get(&shard.master.node));
-            seen.liveness == Liveness::Failed
-                || seen.waiting
+            let (node_health, run) =
+                (health.of(shard.master.node), self.nodes.get(&shard.master.node));
+            node_health.liveness == Liveness::Failed
+                || node_health.waiting
                 || run.is_some_and(|run| run.member() != shard.master)
         };
         self.shards.values().any(|shard| !shard.slots.is_empty() && has_failed(shard))
@@ -496,8 +497,9 @@ impl Topology {
     /// Returns the topology with the hosts and ports that this client should use.
     #[must_use]
     pub fn seen_from(self: &Arc<Self>, client: &Viewpoint) -> Arc<Topology> {
-        let is_told = |node: &Node| (client.ip(node), client.port(node)) == (&node.host, node.port);
-        if self.nodes.values().all(is_told) {
+        let is_unchanged =
+            |node: &Node| (client.ip(node), client.port(node)) == (&node.host, node.port);
+        if self.nodes.values().all(is_unchanged) {
             return Arc::clone(self);
         }
         let mut topology = Topology::clone(self);
@@ -506,8 +508,8 @@ impl Topology {
             if client.over_tls {
                 node.tls_port = node.port;
             }
-            let ForClients { hostname, hidden, .. } = std::mem::take(&mut node.for_clients);
-            node.for_clients = ForClients { hostname, hidden, ..ForClients::default() };
+            let ClientEndpoints { hostname, hidden, .. } = std::mem::take(&mut node.for_clients);
+            node.for_clients = ClientEndpoints { hostname, hidden, ..ClientEndpoints::default() };
         }
         Arc::new(topology)
     }
@@ -516,8 +518,9 @@ impl Topology {
     /// above all others, and tools wait for that increase. The epochs that the protocol uses are
     /// sequential per shard.
     pub fn config_epoch(&self, shard: &Shard) -> Epoch {
-        let told = self.nodes.get(&shard.master.node).map_or(Epoch(0), |node| node.config_epoch);
-        shard.epoch.max(told)
+        let node_epoch =
+            self.nodes.get(&shard.master.node).map_or(Epoch(0), |node| node.config_epoch);
+        shard.epoch.max(node_epoch)
     }
 
     /// The highest epoch in use (`cluster_current_epoch`).

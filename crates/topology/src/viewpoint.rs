@@ -9,7 +9,7 @@ use crate::topology::Node;
 /// Client-facing addresses that supplement or override a node's host and ports. Empty or 0 means
 /// unset.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-pub struct ForClients {
+pub struct ClientEndpoints {
     /// The hostname (`cluster-announce-hostname`).
     pub hostname: String,
     /// The address for IPv4 clients.

@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_pattern_ends() {
+    fn pathological_pattern_terminates() {
         let text = vec![b'a'; 1 << 12];
         let pattern = [b"*a".repeat(40), b"b".to_vec()].concat();
         assert!(!glob_match(&pattern, &text));
@@ -140,7 +140,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_end_without_panic(pattern: Vec<u8>, text: Vec<u8>) {
+        fn arbitrary_input_never_panics(pattern: Vec<u8>, text: Vec<u8>) {
             let _ = glob_match(&pattern, &text);
             let _ = glob_match_nocase(&pattern, &text);
         }

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_reads_back_what_it_prints() {
+    fn id_round_trips_through_display() {
         let id = NodeId::from_bytes(*b"0123456789abcdefghij");
         assert_eq!(id.to_string().parse(), Ok(id));
         assert_eq!("0123".parse::<NodeId>(), Err(InvalidHexId), "too short");

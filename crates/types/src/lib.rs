@@ -9,22 +9,22 @@ pub mod geo;
 mod glob;
 pub mod host_port;
 mod id;
-mod mistakes;
-mod parts;
+mod levenshtein;
+mod module_io;
 mod prefetch;
+mod simd;
 mod slot;
 mod time;
-mod wide;
 
 pub use glob::{glob_match, glob_match_nocase};
 pub use id::{Epoch, Incarnation, InvalidHexId, NodeId, ReplId, ReplOffset};
-pub use mistakes::Mistakes;
-pub use parts::{InvalidParts, ReadParts, WriteParts};
+pub use levenshtein::Levenshtein;
+pub use module_io::{InvalidParts, ReadParts, WriteParts};
 pub use prefetch::prefetch;
+#[cfg(target_arch = "x86_64")]
+pub use simd::has_simd_features;
 pub use slot::{InvalidSlot, Slot, hash_tag, slot_of};
 pub use time::{Millis, UnixMillis};
-#[cfg(target_arch = "x86_64")]
-pub use wide::has_wide_registers;
 
 /// The Redis version advertised to clients, which use it to choose commands and reply formats.
 pub const REDIS_VERSION: &str = "8.2.3";

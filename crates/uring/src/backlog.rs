@@ -10,9 +10,9 @@ use crate::buffers::{COUNT, Filled};
 use crate::queues::Index;
 
 /// Maximum time an unread socket may hold buffers during a shortage.
-const PATIENCE: Duration = Duration::from_secs(1);
+const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 
-struct Kept {
+struct HeldBuffer {
     socket: Index,
     buffer: Filled,
     since: Instant,
@@ -20,24 +20,24 @@ struct Kept {
 
 /// The buffers held by sockets, oldest first. At most [`COUNT`].
 #[derive(Default)]
-pub(crate) struct Backlog(VecDeque<Kept>);
+pub(crate) struct Backlog(VecDeque<HeldBuffer>);
 
 impl Backlog {
-    pub(crate) fn keep(&mut self, socket: Index, buffer: Filled) {
-        self.0.push_back(Kept { socket, buffer, since: Instant::now() });
+    pub(crate) fn push(&mut self, socket: Index, buffer: Filled) {
+        self.0.push_back(HeldBuffer { socket, buffer, since: Instant::now() });
     }
 
     /// The oldest buffer of a socket.
     #[inline]
     pub(crate) fn next_of(&mut self, socket: Index) -> Option<Filled> {
-        let at = self.0.iter().position(|kept| kept.socket == socket)?;
-        self.0.remove(at).map(|kept| kept.buffer)
+        let at = self.0.iter().position(|held| held.socket == socket)?;
+        self.0.remove(at).map(|held| held.buffer)
     }
 
     /// The oldest buffer of all, if it has been kept for too long.
     pub(crate) fn next_overdue(&mut self) -> Option<(Index, Filled)> {
-        let kept = self.0.pop_front_if(|kept| kept.since.elapsed() > PATIENCE)?;
-        Some((kept.socket, kept.buffer))
+        let held = self.0.pop_front_if(|held| held.since.elapsed() > HOLD_TIMEOUT)?;
+        Some((held.socket, held.buffer))
     }
 
     /// Whether the kernel has few buffers left.

@@ -147,7 +147,7 @@ impl Queues {
     }
 
     /// Starts a multishot receive, or a poll for readability.
-    pub(crate) fn await_bytes(&mut self, index: Index) {
+    pub(crate) fn arm_read(&mut self, index: Index) {
         // Without buffers a receive fails immediately, which would cause a busy loop.
         let lacks_buffers = self.lacks_buffers();
         let state = self.state(index);
@@ -163,7 +163,7 @@ impl Queues {
     }
 
     /// Starts a poll for writability.
-    pub(crate) fn await_room(&mut self, index: Index) {
+    pub(crate) fn arm_writable(&mut self, index: Index) {
         let state = self.state(index);
         state.writing = Writing::Polling;
         let poll = opcode::PollAdd::new(Fd(state.stream.as_raw_fd()), libc::POLLOUT as u32);
@@ -259,7 +259,7 @@ impl Queues {
             let buffer = unsafe { Filled::new(id, result.max(0) as usize) };
             match state.received.len() < BULK_BYTES {
                 true => self.buffers.take(buffer, &mut state.received),
-                false => self.backlog.keep(index, buffer),
+                false => self.backlog.push(index, buffer),
             }
         }
         match request {
@@ -309,9 +309,9 @@ impl Queues {
     /// Calls `io_uring_enter` once. The caller retries if needed.
     fn enter(&mut self, completions: usize) {
         if let Err(error) = self.ring.submit_and_wait(completions) {
-            let passing = [libc::EINTR, libc::EAGAIN, libc::EBUSY, libc::ENOMEM];
-            let is_passing = error.raw_os_error().is_some_and(|code| passing.contains(&code));
-            assert!(is_passing, "io_uring_enter failed: {error}");
+            let transient = [libc::EINTR, libc::EAGAIN, libc::EBUSY, libc::ENOMEM];
+            let is_transient = error.raw_os_error().is_some_and(|code| transient.contains(&code));
+            assert!(is_transient, "io_uring_enter failed: {error}");
         }
     }
 

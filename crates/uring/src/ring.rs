@@ -18,7 +18,7 @@ use crate::queues::Queues;
 use crate::socket::Socket;
 
 thread_local! {
-    static OF_THREAD: RefCell<Weak<RefCell<Queues>>> = const { RefCell::new(Weak::new()) };
+    static THREAD_RING: RefCell<Weak<RefCell<Queues>>> = const { RefCell::new(Weak::new()) };
 }
 
 /// The ring of a thread.
@@ -38,7 +38,7 @@ impl Ring {
         let descriptor =
             unsafe { AsyncFd::register_with_interest(queues.descriptor(), Interest::READABLE)? };
         let queues = Rc::new(RefCell::new(queues));
-        OF_THREAD.set(Rc::downgrade(&queues));
+        THREAD_RING.set(Rc::downgrade(&queues));
         tokio::task::spawn_local(Submitter { descriptor, queues: queues.clone() }.run());
         Ok(Ring(queues))
     }
@@ -54,7 +54,7 @@ impl Ring {
 /// Call when the runtime unparks. The kernel interrupts the sleep to receive, but `epoll` would
 /// report the completion only on its next call.
 pub fn reap() {
-    if let Ok(Some(queues)) = OF_THREAD.try_with(|queues| queues.borrow().upgrade()) {
+    if let Ok(Some(queues)) = THREAD_RING.try_with(|queues| queues.borrow().upgrade()) {
         queues.borrow_mut().reap();
     }
 }

@@ -33,8 +33,8 @@ impl Socket {
     }
 
     /// Borrows the underlying socket, for its addresses and options.
-    pub fn inspect<T>(&self, look: impl FnOnce(&TcpStream) -> T) -> T {
-        self.with(|queues, index| look(&queues.state(index).stream))
+    pub fn inspect<T>(&self, action: impl FnOnce(&TcpStream) -> T) -> T {
+        self.with(|queues, index| action(&queues.state(index).stream))
     }
 
     /// Polls for read readiness or EOF.
@@ -49,7 +49,7 @@ impl Socket {
             }
             state.waker.clone_from(context.waker());
             if state.reading == Reading::Drained {
-                queues.await_bytes(index);
+                queues.arm_read(index);
             }
             Poll::Pending
         })
@@ -138,7 +138,7 @@ impl Socket {
                 Writing::Ready => return Poll::Ready(()),
                 Writing::Full => match state.poll_half_closed(context) {
                     Some(poll) => return poll,
-                    None => queues.await_room(index),
+                    None => queues.arm_writable(index),
                 },
                 Writing::Polling => {}
             }
@@ -164,7 +164,7 @@ impl Socket {
 
 #[allow(unsafe_code)]
 fn read_directly(state: &mut State, buffer: &mut ReadBuf<'_>) -> io::Result<()> {
-    let room = buffer.remaining();
+    let capacity = buffer.remaining();
     // SAFETY: `recv` never de-initialises bytes.
     let read = SockRef::from(&state.stream).recv(unsafe { buffer.unfilled_mut() });
     match read {
@@ -173,7 +173,7 @@ fn read_directly(state: &mut State, buffer: &mut ReadBuf<'_>) -> io::Result<()> 
             unsafe { buffer.assume_init(len) };
             buffer.advance(len);
             state.note_read(len);
-            if 0 < len && len < room {
+            if 0 < len && len < capacity {
                 state.reading = Reading::Drained;
             }
             Ok(())

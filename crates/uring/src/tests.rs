@@ -37,16 +37,16 @@ fn pair(ring: &Ring) -> (Socket, TcpStream) {
     (ring.adopt(ours), client)
 }
 
-async fn read(socket: &Socket, room: usize) -> Vec<u8> {
-    let mut bytes = vec![0; room];
+async fn read(socket: &Socket, capacity: usize) -> Vec<u8> {
+    let mut bytes = vec![0; capacity];
     let mut buffer = ReadBuf::new(&mut bytes);
     poll_fn(|context| socket.poll_read(context, &mut buffer)).await.unwrap();
     buffer.filled().to_vec()
 }
 
-async fn echo(socket: Socket, room: usize) {
+async fn echo(socket: Socket, capacity: usize) {
     loop {
-        let bytes = read(&socket, room).await;
+        let bytes = read(&socket, capacity).await;
         if bytes.is_empty() {
             return;
         }
@@ -68,17 +68,17 @@ fn pattern(len: usize, seed: usize) -> Vec<u8> {
 }
 
 /// Runs a blocking client while driving the ring.
-async fn beside<T: Send + 'static>(client: impl FnOnce() -> T + Send + 'static) -> T {
+async fn run_client<T: Send + 'static>(client: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(client).await.unwrap()
 }
 
 #[test]
-fn bytes_come_back_in_order_while_small_and_large_messages_take_turns() {
+fn alternating_small_and_large_messages_stay_ordered() {
     with_ring(async |ring| {
-        for room in [7_000, 64 << 10] {
+        for capacity in [7_000, 64 << 10] {
             let (socket, mut client) = pair(&ring);
-            let served = spawn_local(echo(socket, room));
-            beside(move || {
+            let served = spawn_local(echo(socket, capacity));
+            run_client(move || {
                 let lens = [1, 4096, 4097, 100_000, 9, 9, 9, 9, 9, 9, 9, 9, 9, 9, 8192, 3];
                 for (seed, len) in lens.repeat(5).into_iter().enumerate() {
                     let (sent, mut back) = (pattern(len, seed), vec![0; len]);
@@ -94,7 +94,7 @@ fn bytes_come_back_in_order_while_small_and_large_messages_take_turns() {
 }
 
 #[test]
-fn more_sockets_than_buffers_and_places_in_the_queue_are_all_served() {
+fn serves_more_sockets_than_buffers_and_queue_entries() {
     with_ring(async |ring| {
         let (sockets, mut clients): (Vec<_>, Vec<_>) = (0..400).map(|_| pair(&ring)).unzip();
         let served: Vec<_> =
@@ -104,7 +104,7 @@ fn more_sockets_than_buffers_and_places_in_the_queue_are_all_served() {
             for (number, client) in clients.iter_mut().enumerate() {
                 client.write_all(&pattern(5000, round + number)).unwrap();
             }
-            clients = beside(move || {
+            clients = run_client(move || {
                 for (number, client) in clients.iter_mut().enumerate() {
                     let mut back = vec![0; 5000];
                     client.read_exact(&mut back).unwrap();
@@ -129,7 +129,8 @@ fn a_full_socket_is_waited_for() {
         while let Ok(count) = socket.write_in_round(&piece).await {
             written += count;
         }
-        let reader = spawn_local(beside(move || io::copy(&mut client, &mut io::sink()).unwrap()));
+        let reader =
+            spawn_local(run_client(move || io::copy(&mut client, &mut io::sink()).unwrap()));
         poll_fn(|context| socket.poll_writable(context)).await;
         written += socket.try_write(b"more").unwrap();
         drop(socket);
@@ -138,7 +139,7 @@ fn a_full_socket_is_waited_for() {
 }
 
 #[test]
-fn a_socket_that_is_not_read_stops_receiving_and_leaves_with_what_it_has() {
+fn unread_socket_stops_receiving_and_detaches_with_its_data() {
     with_ring(async |ring| {
         let (socket, mut client) = pair(&ring);
         client.write_all(b"first").unwrap();
@@ -190,7 +191,7 @@ fn a_burst_is_not_copied_before_it_is_read() {
 }
 
 #[test]
-fn sockets_that_nobody_reads_keep_no_other_from_being_served() {
+fn unread_sockets_do_not_starve_others() {
     with_ring(async |ring| {
         let mut stalled = Vec::new();
         for _ in 0..8 {
@@ -198,7 +199,7 @@ fn sockets_that_nobody_reads_keep_no_other_from_being_served() {
         }
         // The second time their buffers are overdue.
         for pause_ms in [0, 1100] {
-            beside(move || std::thread::sleep(Duration::from_millis(pause_ms))).await;
+            run_client(move || std::thread::sleep(Duration::from_millis(pause_ms))).await;
             let (socket, mut client) = pair(&ring);
             client.write_all(b"served").unwrap();
             assert_eq!(read(&socket, 100).await, b"served");
@@ -216,12 +217,12 @@ fn sockets_that_nobody_reads_keep_no_other_from_being_served() {
 }
 
 #[test]
-fn a_socket_that_is_dropped_is_closed_although_the_kernel_waited_for_it() {
+fn dropped_socket_closes_despite_pending_requests() {
     with_ring(async |ring| {
         let (socket, mut client) = pair(&ring);
         client.write_all(b"x").unwrap();
         assert_eq!(read(&socket, 100).await, b"x");
         drop(socket);
-        assert_eq!(beside(move || client.read(&mut [0]).unwrap()).await, 0);
+        assert_eq!(run_client(move || client.read(&mut [0]).unwrap()).await, 0);
     });
 }

@@ -1,6 +1,6 @@
 //! Enforces the crate dependency table in docs/internals/architecture.md.
 
-use crate::walk::Text;
+use crate::walk::SourceFile;
 
 /// A workspace crate.
 pub(crate) struct Crate {
@@ -131,7 +131,7 @@ pub(crate) const CRATES: &[Crate] = &[
 ];
 
 /// Returns the dependency violations in a crate's manifest.
-pub(crate) fn check_manifest(manifest: &Text) -> Vec<String> {
+pub(crate) fn check_manifest(manifest: &SourceFile) -> Vec<String> {
     let Some(name) = crate_of(&manifest.path) else { return Vec::new() };
     let Some(known) = CRATES.iter().find(|known| known.name == name) else {
         return vec![format!("{}: '{name}' is missing in the table of crates", manifest.path)];
@@ -164,8 +164,8 @@ fn ordinary_dependencies(manifest: &str) -> impl Iterator<Item = &str> {
 mod tests {
     use super::*;
 
-    fn manifest(text: &str) -> Text {
-        Text { path: "crates/resp/Cargo.toml".to_owned(), text: text.to_owned() }
+    fn manifest(text: &str) -> SourceFile {
+        SourceFile { path: "crates/resp/Cargo.toml".to_owned(), text: text.to_owned() }
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::walk::Text;
+use crate::walk::SourceFile;
 
 /// Functions of at least this many lines must be in the allowlist.
 const FUNCTION_LINES: usize = 70;
@@ -13,7 +13,7 @@ const FILE_LINES: usize = 1000;
 pub(crate) const LIST: &str = "crates/xtask/long.txt";
 
 /// Returns the line counts of overlong items, keyed by `path` or `path function`.
-pub(crate) fn long(files: &[Text]) -> BTreeMap<String, usize> {
+pub(crate) fn long(files: &[SourceFile]) -> BTreeMap<String, usize> {
     let mut found = BTreeMap::new();
     for file in files {
         let lines = file.text.lines().count();
@@ -68,41 +68,41 @@ fn function_name(line: &str) -> Option<&str> {
 }
 
 /// Reports overlong items that are unlisted, have grown, or are shorter than listed.
-pub(crate) fn check(files: &[Text], list: &str) -> Vec<String> {
+pub(crate) fn check(files: &[SourceFile], list: &str) -> Vec<String> {
     let now = long(files);
     let listed: BTreeMap<&str, usize> = list
         .lines()
         .filter_map(|line| line.rsplit_once(' '))
-        .filter_map(|(what, lines)| Some((what, lines.parse().ok()?)))
+        .filter_map(|(item, lines)| Some((item, lines.parse().ok()?)))
         .collect();
-    let mut complaints = Vec::new();
-    for (what, lines) in &now {
-        match listed.get(what.as_str()) {
+    let mut errors = Vec::new();
+    for (item, lines) in &now {
+        match listed.get(item.as_str()) {
             Some(allowed) if lines <= allowed => {}
             Some(allowed) => {
-                complaints.push(format!("{what}: grew from {allowed} to {lines} lines"));
+                errors.push(format!("{item}: grew from {allowed} to {lines} lines"));
             }
-            None => complaints.push(format!("{what}: {lines} lines; split it up")),
+            None => errors.push(format!("{item}: {lines} lines; split it up")),
         }
     }
-    for (what, allowed) in listed {
-        let lines = now.get(what).copied().unwrap_or(0);
+    for (item, allowed) in listed {
+        let lines = now.get(item).copied().unwrap_or(0);
         if lines < allowed {
-            complaints.push(format!("{what}: is shorter now; `cargo xtask fix` lowers its entry"));
+            errors.push(format!("{item}: is shorter now; `cargo xtask fix` lowers its entry"));
         }
     }
-    complaints
+    errors
 }
 
 /// Returns the updated allowlist. Entries are lowered or removed, never raised.
-pub(crate) fn lowered(files: &[Text], list: &str) -> String {
+pub(crate) fn lowered(files: &[SourceFile], list: &str) -> String {
     let now = long(files);
     let mut out = String::new();
     for line in list.lines() {
-        let Some((what, lines)) = line.rsplit_once(' ') else { continue };
+        let Some((item, lines)) = line.rsplit_once(' ') else { continue };
         let Ok(allowed) = lines.parse::<usize>() else { continue };
-        if let Some(lines) = now.get(what) {
-            out.push_str(&format!("{what} {}\n", lines.min(&allowed)));
+        if let Some(lines) = now.get(item) {
+            out.push_str(&format!("{item} {}\n", lines.min(&allowed)));
         }
     }
     out
@@ -112,12 +112,12 @@ pub(crate) fn lowered(files: &[Text], list: &str) -> String {
 mod tests {
     use super::*;
 
-    fn file(body_lines: usize) -> Vec<Text> {
+    fn file(body_lines: usize) -> Vec<SourceFile> {
         let body = "        x();\n".repeat(body_lines);
         let text = format!(
             "impl X {{\n    pub(crate) fn long(&self) {{\n{body}    }}\n\n    fn one() {{}}\n}}\n"
         );
-        vec![Text { path: "a.rs".to_owned(), text }]
+        vec![SourceFile { path: "a.rs".to_owned(), text }]
     }
 
     #[test]

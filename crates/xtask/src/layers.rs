@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::walk::Text;
+use crate::walk::SourceFile;
 
 /// The directory that contains the layers.
 const SOURCES: &str = "crates/server/src/";
@@ -29,38 +29,37 @@ const FOLDERS: &[&str] = &[
 pub(crate) const LIST: &str = "crates/xtask/upward.txt";
 
 /// Reports unlisted upward imports and unused allowlist entries.
-pub(crate) fn check(files: &[Text], list: &str) -> Vec<String> {
+pub(crate) fn check(files: &[SourceFile], list: &str) -> Vec<String> {
     let found = upward(files);
     let mut listed = BTreeMap::new();
-    let mut complaints = Vec::new();
+    let mut errors = Vec::new();
     for line in list.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         match line.split_once(": ") {
             Some((import, why)) if !why.trim().is_empty() => _ = listed.insert(import, why),
-            _ => complaints.push(format!("{LIST}: '{line}' gives no reason")),
+            _ => errors.push(format!("{LIST}: '{line}' gives no reason")),
         }
     }
     for import in &found {
         if !listed.contains_key(import.as_str()) {
-            complaints
-                .push(format!("{SOURCES}: {import} runs up: see docs/internals/architecture.md"));
+            errors.push(format!("{SOURCES}: {import} runs up: see docs/internals/architecture.md"));
         }
     }
     for import in listed.keys().filter(|import| !found.contains(**import)) {
-        complaints.push(format!("{LIST}: nothing needs '{import}' any more: remove the line"));
+        errors.push(format!("{LIST}: nothing needs '{import}' any more: remove the line"));
     }
-    complaints
+    errors
 }
 
 /// Returns the upward imports, as `module -> module`.
-fn upward(files: &[Text]) -> BTreeSet<String> {
+fn upward(files: &[SourceFile]) -> BTreeSet<String> {
     let modules: BTreeSet<&str> = files.iter().filter_map(|file| module_of(&file.path)).collect();
     let mut found = BTreeSet::new();
     for file in files {
-        let of_tests = file.path.ends_with("/tests.rs") || file.path.ends_with("/testing.rs");
-        let Some(module) = module_of(&file.path).filter(|_| !of_tests) else { continue };
-        let (place, name) = place_of_file(&file.path, module);
+        let is_test = file.path.ends_with("/tests.rs") || file.path.ends_with("/testing.rs");
+        let Some(module) = module_of(&file.path).filter(|_| !is_test) else { continue };
+        let (layer, name) = layer_of_file(&file.path, module);
         let used = imports(&file.text, &modules);
-        let above = used.iter().filter(|used| place_of(used) > place);
+        let above = used.iter().filter(|used| layer_of(used) > layer);
         found.extend(above.map(|used| format!("{name} -> {used}")));
     }
     found
@@ -78,20 +77,20 @@ fn module_of(path: &str) -> Option<&str> {
 }
 
 /// A module's layer index.
-fn place_of(module: &str) -> usize {
+fn layer_of(module: &str) -> usize {
     let folder = module.split('/').next().unwrap_or_default();
     FOLDERS.iter().position(|known| *known == folder).unwrap_or(FOLDERS.len())
 }
 
 /// A file's layer index and display name. The highest layer named in its path wins, so that
 /// `services/acl/commands.rs` can sit next to the service it exposes.
-fn place_of_file<'f>(path: &'f str, module: &'f str) -> (usize, &'f str) {
+fn layer_of_file<'f>(path: &'f str, module: &'f str) -> (usize, &'f str) {
     let path = path.trim_start_matches(SOURCES).trim_end_matches(".rs");
-    let named = path.split('/').filter(|part| FOLDERS.contains(part)).map(place_of);
-    let (place, of_module) = (named.max(), place_of(module));
-    match place {
-        Some(place) if place > of_module => (place, path),
-        _ => (of_module, module),
+    let named = path.split('/').filter(|part| FOLDERS.contains(part)).map(layer_of);
+    let (layer, module_layer) = (named.max(), layer_of(module));
+    match layer {
+        Some(layer) if layer > module_layer => (layer, path),
+        _ => (module_layer, module),
     }
 }
 
@@ -159,8 +158,8 @@ fn after_path(text: &str) -> &str {
 mod tests {
     use super::*;
 
-    fn sources(path: &str, code: &str) -> Vec<Text> {
-        let file = |path: &str, text: &str| Text {
+    fn sources(path: &str, code: &str) -> Vec<SourceFile> {
+        let file = |path: &str, text: &str| SourceFile {
             path: format!("{SOURCES}{path}"),
             text: text.to_owned(),
         };
@@ -179,9 +178,9 @@ mod tests {
     fn a_new_import_upwards_is_refused() {
         let planted = "//! A.\nuse crate::platform::clock;\nuse crate::node::Node;\n";
         let planted = sources("services/acl/draft.rs", planted);
-        let complaints = check(&planted, "");
-        assert_eq!(complaints.len(), 1, "{complaints:?}");
-        assert!(complaints[0].contains("services/acl -> node runs up"), "{complaints:?}");
+        let errors = check(&planted, "");
+        assert_eq!(errors.len(), 1, "{errors:?}");
+        assert!(errors[0].contains("services/acl -> node runs up"), "{errors:?}");
         assert_eq!(check(&planted, "services/acl -> node: so far\n"), [""; 0]);
     }
 

@@ -3,10 +3,10 @@
 use std::fs;
 use std::path::Path;
 
-use crate::walk::{Text, root};
+use crate::walk::{SourceFile, root};
 
 /// Returns one message per broken link.
-pub(crate) fn check(files: &[Text]) -> Vec<String> {
+pub(crate) fn check(files: &[SourceFile]) -> Vec<String> {
     let mut broken = Vec::new();
     for file in files {
         for target in targets(file).into_iter().filter(|target| !resolves(target)) {
@@ -17,7 +17,7 @@ pub(crate) fn check(files: &[Text]) -> Vec<String> {
 }
 
 /// The targets of a file's links, relative to the repository's root.
-fn targets(file: &Text) -> Vec<String> {
+fn targets(file: &SourceFile) -> Vec<String> {
     if !file.path.ends_with(".md") {
         let words = file.text.split(|c: char| !c.is_alphanumeric() && !"/.#-_".contains(c));
         let pages = words.filter(|word| word.starts_with("docs/") && word.contains(".md"));
@@ -60,7 +60,7 @@ mod tests {
             ("tests/README.md", "[a](../README.md#limits) [b](Cargo.toml)", 1),
             ("a.rs", concat!("// See docs/", "no.md."), 1),
         ] {
-            let file = Text { path: path.to_owned(), text: text.to_owned() };
+            let file = SourceFile { path: path.to_owned(), text: text.to_owned() };
             assert_eq!(check(&[file]).len(), broken, "{text}");
         }
         assert_eq!(anchor("### Add an `INFO` field…"), "add-an-info-field");

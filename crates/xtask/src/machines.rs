@@ -4,7 +4,7 @@
 
 use std::fmt::Write as _;
 
-use crate::walk::Text;
+use crate::walk::SourceFile;
 
 /// The generated documentation page.
 pub(crate) const PAGE: &str = "docs/internals/state-machines.md";
@@ -26,7 +26,7 @@ const HEAD: &str = "# Events and effects of the state machines\n\n\
     if one\nexists only in the simulator.\n";
 
 /// Returns the generated page, and an error for each variant that the product does not use.
-pub(crate) fn survey(sources: &[Text]) -> (String, Vec<String>) {
+pub(crate) fn survey(sources: &[SourceFile]) -> (String, Vec<String>) {
     let (mut page, mut missing) = (HEAD.to_owned(), Vec::new());
     for (name, defined_in, shell) in ENUMS {
         let is_event = name.ends_with("Event");
@@ -81,7 +81,8 @@ mod tests {
 
     #[test]
     fn an_event_that_the_product_only_matches_is_reported() {
-        let text = |path: &str, text: &str| Text { path: path.to_owned(), text: text.to_owned() };
+        let text =
+            |path: &str, text: &str| SourceFile { path: path.to_owned(), text: text.to_owned() };
         let (_, missing) = survey(&[
             text(
                 "crates/failover/src/moves/mod.rs",

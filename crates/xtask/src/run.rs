@@ -52,7 +52,7 @@ pub(crate) fn ci() -> Result<(), String> {
     check()?;
     step("simulator", || unit_tests(&["-p", "slotward-sim"]))?;
     step("rustdoc", rustdoc)?;
-    step("process tests", || finish(pytest(&["tests", "--strict-skips"])?))
+    step("process tests", || run_command(pytest(&["tests", "--strict-skips"])?))
 }
 
 fn rustdoc() -> Result<(), String> {
@@ -65,13 +65,13 @@ fn rustdoc() -> Result<(), String> {
 fn scripts() -> Result<(), String> {
     let mut ruff = Command::new(python()?);
     ruff.args(["-m", "ruff", "check", "--quiet"]);
-    finish(ruff)?;
+    run_command(ruff)?;
     python_types()?;
     let mut shellcheck = Command::new("shellcheck");
     for folder in ["scripts", "deploy"] {
         shellcheck.args(files(folder, &[".sh"])?.iter().map(|file| &file.path));
     }
-    finish(shellcheck)
+    run_command(shellcheck)
 }
 
 /// Type-checks the Python files outside `tests/` that are not on ruff's exception list.
@@ -82,24 +82,24 @@ fn python_types() -> Result<(), String> {
     let list = String::from_utf8_lossy(&list.stdout);
     let mut mypy = Command::new(python()?);
     mypy.args(["-m", "mypy"]).args(list.lines().filter(|path| path.ends_with(".py")));
-    finish(mypy)
+    run_command(mypy)
 }
 
 /// Checks the dependencies against `deny.toml`.
 fn dependencies() -> Result<(), String> {
     let mut deny = Command::new(root().join(".venv/deny/bin/cargo-deny"));
     deny.args(["--locked", "check", "licenses", "bans", "sources"]);
-    finish(deny)
+    run_command(deny)
 }
 
 /// Checks the console's frontend: types, lints, and that vendored libraries match upstream.
 fn page() -> Result<(), String> {
     let mut install = Command::new(root().join("scripts/install.sh"));
     install.arg("page");
-    finish(install)?;
+    run_command(install)?;
     let mut check = Command::new("npm");
     check.args(["run", "--silent", "--prefix", "crates/console", "check"]);
-    finish(check)
+    run_command(check)
 }
 
 /// Regenerates the docs by running their tests with `UPDATE=1`.
@@ -112,7 +112,7 @@ pub(crate) fn docs() -> Result<(), String> {
     build_binary()?;
     let mut command = pytest(&["tests/docs/test_docs.py"])?;
     command.env("UPDATE", "1");
-    finish(command)
+    run_command(command)
 }
 
 /// Applies automatic fixes for `ci` failures.
@@ -146,10 +146,10 @@ fn clippy_refuses() -> Result<(), String> {
     let mut command = Command::new("clippy-driver");
     command.args(["--crate-type", "lib", "--emit", "metadata", "poor.rs"]).current_dir(&folder);
     let output = command.envs(WITH_CLIPPY).output().map_err(|error| format!("clippy: {error}"))?;
-    let said = String::from_utf8_lossy(&output.stderr);
-    match !output.status.success() && said.contains("is_empty") {
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    match !output.status.success() && stderr.contains("is_empty") {
         true => Ok(()),
-        false => Err(format!("clippy accepted a file with a lint violation: {said}")),
+        false => Err(format!("clippy accepted a file with a lint violation: {stderr}")),
     }
 }
 
@@ -175,7 +175,7 @@ fn build_binary() -> Result<(), String> {
 /// Builds, then runs pytest with the remaining command-line arguments.
 pub(crate) fn process_tests() -> Result<(), String> {
     build_binary()?;
-    finish(pytest(&[])?)
+    run_command(pytest(&[])?)
 }
 
 /// Pytest on the dev binary, which has debug assertions.
@@ -201,10 +201,10 @@ fn python() -> Result<PathBuf, String> {
 fn cargo(arguments: &[&str], environment: &[(&str, &str)]) -> Result<(), String> {
     let mut command = Command::new(env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned()));
     command.args(arguments).envs(environment.iter().copied());
-    finish(command)
+    run_command(command)
 }
 
-fn finish(mut command: Command) -> Result<(), String> {
+fn run_command(mut command: Command) -> Result<(), String> {
     let shown = format!("{command:?}").replace('"', "");
     let status =
         command.current_dir(root()).status().map_err(|error| format!("{shown}: {error}"))?;

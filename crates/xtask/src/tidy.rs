@@ -4,7 +4,7 @@ use std::fs;
 
 use crate::edges::{CRATES, check_manifest, crate_of};
 use crate::functions;
-use crate::walk::{Text, files, root};
+use crate::walk::{SourceFile, files, root};
 use crate::{layers, links, machines};
 
 /// Identifiers forbidden in pure crates, with reasons.
@@ -31,86 +31,86 @@ const ALLOWED: &[(&str, &str)] = &[
 /// Runs all lints, and returns their messages as the error.
 pub(crate) fn tidy() -> Result<(), String> {
     let sources = files("crates", &[".rs"])?;
-    let mut complaints: Vec<String> = files("crates", &["Cargo.toml"])?
+    let mut errors: Vec<String> = files("crates", &["Cargo.toml"])?
         .iter()
         .flat_map(check_manifest)
         .chain(sources.iter().flat_map(header))
         .chain(sources.iter().flat_map(purity))
         .collect();
-    complaints.extend(unread_settings(&sources));
+    errors.extend(unread_settings(&sources));
     let (page, missing) = machines::survey(&sources);
-    complaints.extend(missing);
+    errors.extend(missing);
     if fs::read_to_string(root().join(machines::PAGE)).ok() != Some(page) {
-        complaints.push(format!("{} is out of date: run `cargo xtask docs`", machines::PAGE));
+        errors.push(format!("{} is out of date: run `cargo xtask docs`", machines::PAGE));
     }
     let rules = fs::read_to_string(root().join(RULES)).map_err(|e| format!("{RULES}: {e}"))?;
-    complaints.extend(lost_places(&rules, &sources));
+    errors.extend(missing_rule_functions(&rules, &sources));
     let list = fs::read_to_string(root().join(functions::LIST)).unwrap_or_default();
-    complaints.extend(functions::check(&sources, &list));
+    errors.extend(functions::check(&sources, &list));
     let list = fs::read_to_string(root().join(layers::LIST)).unwrap_or_default();
-    complaints.extend(layers::check(&sources, &list));
+    errors.extend(layers::check(&sources, &list));
     for folder in ["crates", "proto", "tests", "bench", "scripts", "docs"] {
         let texts = files(folder, &[".rs", ".py", ".js", ".sh", ".proto", ".toml", ".md"])?;
-        complaints.extend(texts.iter().flat_map(unfinished));
+        errors.extend(texts.iter().flat_map(unfinished));
     }
-    complaints.extend(links::check(&files(
+    errors.extend(links::check(&files(
         "",
         &[".md", ".rs", ".py", ".js", ".yml", ".yaml", ".toml", ".sh"],
     )?));
-    if complaints.is_empty() { Ok(()) } else { Err(complaints.join("\n")) }
+    if errors.is_empty() { Ok(()) } else { Err(errors.join("\n")) }
 }
 
 /// The page that lists where each failover rule is enforced.
 const RULES: &str = "docs/internals/failover.md";
 
 /// Reports functions that the rule table names but that do not exist.
-fn lost_places(page: &str, sources: &[Text]) -> Vec<String> {
+fn missing_rule_functions(page: &str, sources: &[SourceFile]) -> Vec<String> {
     let table = page.lines().take_while(|line| !line.starts_with("## "));
     let spans = table.filter(|line| line.starts_with("| ")).flat_map(|line| {
         line.split('`').skip(1).step_by(2).filter_map(|span| span.rsplit("::").next())
     });
     spans
         .filter(|name| {
-            let there = format!("fn {name}(");
-            !sources.iter().any(|file| file.text.contains(&there))
+            let signature = format!("fn {name}(");
+            !sources.iter().any(|file| file.text.contains(&signature))
         })
         .map(|name| format!("{RULES}: names {name}, which is not there"))
         .collect()
 }
 
 /// Requires a module-level doc comment.
-fn header(file: &Text) -> Option<String> {
+fn header(file: &SourceFile) -> Option<String> {
     let fine = file.text.starts_with("//! ");
     (!fine).then(|| format!("{}: does not begin with a `//!` header", file.path))
 }
 
-fn purity(file: &Text) -> Vec<String> {
+fn purity(file: &SourceFile) -> Vec<String> {
     let owner = crate_of(&file.path).and_then(|name| CRATES.iter().find(|c| c.name == name));
     let in_sources = file.path.split('/').nth(2) == Some("src");
-    let of_tests = file.path.ends_with("/tests.rs") || file.path.ends_with("/testing.rs");
-    if !in_sources || of_tests || !owner.is_some_and(|owner| owner.pure) {
+    let is_test = file.path.ends_with("/tests.rs") || file.path.ends_with("/testing.rs");
+    if !in_sources || is_test || !owner.is_some_and(|owner| owner.pure) {
         return Vec::new();
     }
     // Tests are exempt.
     let code = file.text.split("#[cfg(test)]").next().unwrap_or_default();
-    let mut complaints = Vec::new();
+    let mut errors = Vec::new();
     for (number, line) in code.lines().enumerate() {
         let line = line.split("//").next().unwrap_or_default();
         for (word, why) in IMPURE {
             let allowed = ALLOWED.contains(&(file.path.as_str(), *word));
             if line.contains(word) && !allowed {
-                complaints.push(format!("{}:{}: names {word}: {why}", file.path, number + 1));
+                errors.push(format!("{}:{}: names {word}: {why}", file.path, number + 1));
             }
         }
     }
-    complaints
+    errors
 }
 
 /// Reports settings that are declared active but never read.
-fn unread_settings(sources: &[Text]) -> Vec<String> {
+fn unread_settings(sources: &[SourceFile]) -> Vec<String> {
     const TABLE: &str = "crates/config/src/table.rs";
     let Some(table) = sources.iter().find(|file| file.path == TABLE) else { return Vec::new() };
-    let readers: Vec<&Text> =
+    let readers: Vec<&SourceFile> =
         sources.iter().filter(|file| crate_of(&file.path) != Some("config")).collect();
     active_settings(&table.text)
         .into_iter()
@@ -141,7 +141,7 @@ fn names_field(text: &str, field: &str) -> bool {
 }
 
 /// Reports unfinished-work markers. They are split here so that this file does not match itself.
-fn unfinished(file: &Text) -> Vec<String> {
+fn unfinished(file: &SourceFile) -> Vec<String> {
     let words = [concat!("FIX", "ME"), concat!("TO", "DO"), concat!("XX", "X")];
     let holds = |line: &str| {
         words
@@ -160,8 +160,8 @@ fn unfinished(file: &Text) -> Vec<String> {
 mod tests {
     use super::*;
 
-    fn text(path: &str, text: &str) -> Text {
-        Text { path: path.to_owned(), text: text.to_owned() }
+    fn text(path: &str, text: &str) -> SourceFile {
+        SourceFile { path: path.to_owned(), text: text.to_owned() }
     }
 
     #[test]
@@ -180,14 +180,14 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_without_a_place_is_found() {
+    fn missing_rule_function_is_reported() {
         let page = "| 1 | a rule | `A::kept`, `lost` | |\n## later\n| `other` |\n";
         let sources = [text("crates/x/src/a.rs", "fn kept(&self) {}")];
-        assert_eq!(lost_places(page, &sources).len(), 1);
+        assert_eq!(missing_rule_functions(page, &sources).len(), 1);
     }
 
     #[test]
-    fn complaints_find_their_cause() {
+    fn lints_detect_violations() {
         assert!(header(&text("crates/x/src/a.rs", "use x;\n")).is_some());
         assert!(header(&text("crates/x/src/a.rs", "//! A.\n")).is_none());
         let clock = "//! A.\nlet now = Instant::now();\n#[cfg(test)]\nuse std::fs;\n";

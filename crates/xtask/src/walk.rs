@@ -10,19 +10,19 @@ pub(crate) fn root() -> PathBuf {
 }
 
 /// A text file: its `/`-separated path relative to the root, and its contents.
-pub(crate) struct Text {
+pub(crate) struct SourceFile {
     pub(crate) path: String,
     pub(crate) text: String,
 }
 
 /// Directories without project sources.
-const FOREIGN: &[&str] = &["target", "node_modules", "__pycache__"];
+const IGNORED_DIRS: &[&str] = &["target", "node_modules", "__pycache__"];
 
 /// Returns all files under `folder` with one of these suffixes, sorted by path.
-pub(crate) fn files(folder: &str, endings: &[&str]) -> Result<Vec<Text>, String> {
+pub(crate) fn files(folder: &str, suffixes: &[&str]) -> Result<Vec<SourceFile>, String> {
     let root = root();
     let mut found = Vec::new();
-    collect(&root, &root.join(folder), endings, &mut found)?;
+    collect(&root, &root.join(folder), suffixes, &mut found)?;
     found.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(found)
 }
@@ -30,25 +30,25 @@ pub(crate) fn files(folder: &str, endings: &[&str]) -> Result<Vec<Text>, String>
 fn collect(
     root: &Path,
     folder: &Path,
-    endings: &[&str],
-    found: &mut Vec<Text>,
+    suffixes: &[&str],
+    found: &mut Vec<SourceFile>,
 ) -> Result<(), String> {
-    let say = |path: &Path, error: std::io::Error| format!("{}: {error}", path.display());
+    let format_error = |path: &Path, error: std::io::Error| format!("{}: {error}", path.display());
     let Ok(entries) = fs::read_dir(folder) else { return Ok(()) };
     for entry in entries {
-        let path = entry.map_err(|error| say(folder, error))?.path();
+        let path = entry.map_err(|error| format_error(folder, error))?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if path.is_dir() {
             if !name.starts_with('.')
                 && path != root.join("data")
-                && !FOREIGN.contains(&name.as_str())
+                && !IGNORED_DIRS.contains(&name.as_str())
             {
-                collect(root, &path, endings, found)?;
+                collect(root, &path, suffixes, found)?;
             }
-        } else if endings.iter().any(|ending| name.ends_with(ending)) {
-            let text = fs::read_to_string(&path).map_err(|error| say(&path, error))?;
+        } else if suffixes.iter().any(|suffix| name.ends_with(suffix)) {
+            let text = fs::read_to_string(&path).map_err(|error| format_error(&path, error))?;
             let relative = path.strip_prefix(root).unwrap_or(&path);
-            found.push(Text { path: relative.to_string_lossy().replace('\\', "/"), text });
+            found.push(SourceFile { path: relative.to_string_lossy().replace('\\', "/"), text });
         }
     }
     Ok(())

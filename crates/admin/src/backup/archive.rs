@@ -20,11 +20,11 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// backup's integrity.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(super) struct Damage(pub(super) String);
+pub(super) struct Corruption(pub(super) String);
 
 /// A manifest's record of one file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct FileSeal {
+pub(super) struct FileDigest {
     /// File name, relative to the backup directory.
     pub(super) name: String,
     /// File size.
@@ -75,7 +75,7 @@ impl Archive<'_> {
         file: &str,
         content: &[u8],
         is_private: bool,
-    ) -> anyhow::Result<FileSeal> {
+    ) -> anyhow::Result<FileDigest> {
         let mut writer = self.create_as(file, content.len() as u64, is_private)?;
         writer.write_all(content).with_context(|| format!("cannot write {file}"))?;
         writer.finish()
@@ -84,39 +84,43 @@ impl Archive<'_> {
     /// Passes a file's contents to `read`, then verifies the file.
     pub(super) fn read<T>(
         &self,
-        seal: &FileSeal,
+        expected: &FileDigest,
         read: impl FnOnce(&mut dyn Read) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        self.read_stored(seal, |stored| match seal.name.ends_with(SUFFIX) {
+        self.read_stored(expected, |stored| match expected.name.ends_with(SUFFIX) {
             true => read(&mut self.keys.decrypt(stored)?),
             false => read(stored),
         })
     }
 
     /// Verifies a file's length and checksum.
-    pub(super) fn verify(&self, seal: &FileSeal) -> anyhow::Result<()> {
-        self.read_stored(seal, |_| Ok(()))
+    pub(super) fn verify(&self, expected: &FileDigest) -> anyhow::Result<()> {
+        self.read_stored(expected, |_| Ok(()))
     }
 
     fn read_stored<T>(
         &self,
-        seal: &FileSeal,
+        expected: &FileDigest,
         read: impl FnOnce(&mut dyn Read) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        let path = self.path(&seal.name);
+        let path = self.path(&expected.name);
         let file =
-            self.store.open(&path, 0)?.ok_or_else(|| Damage(format!("{path} is missing")))?;
-        let mut file = BufReader::with_capacity(BUFFER_BYTES, Hashed::new(file, seal.name.clone()));
+            self.store.open(&path, 0)?.ok_or_else(|| Corruption(format!("{path} is missing")))?;
+        let mut file =
+            BufReader::with_capacity(BUFFER_BYTES, Hashed::new(file, expected.name.clone()));
         let outcome = read(&mut file).with_context(|| format!("cannot read {path}"));
         io::copy(&mut file, &mut io::sink()).with_context(|| format!("cannot read {path}"))?;
-        let FileSeal { bytes, sha256, .. } = file.get_ref().seal();
+        let FileDigest { bytes, sha256, .. } = file.get_ref().file_digest();
         ensure!(
-            bytes == seal.bytes,
-            Damage(format!("{path} is damaged: it has {bytes} bytes, not {}", seal.bytes))
+            bytes == expected.bytes,
+            Corruption(format!("{path} is damaged: it has {bytes} bytes, not {}", expected.bytes))
         );
         ensure!(
-            sha256 == seal.sha256,
-            Damage(format!("{path} is damaged: its checksum is {sha256}, not {}", seal.sha256))
+            sha256 == expected.sha256,
+            Corruption(format!(
+                "{path} is damaged: its checksum is {sha256}, not {}",
+                expected.sha256
+            ))
         );
         outcome
     }
@@ -140,10 +144,10 @@ impl Archive<'_> {
             .with_context(|| format!("cannot read {path}"))?;
         let parse = || {
             let value: serde_json::Value =
-                serde_json::from_slice(slotward_config::without_mark(&text)?)?;
+                serde_json::from_slice(slotward_config::strip_bom(&text)?)?;
             anyhow::Ok((T::deserialize(&value)?, checksum(&value)))
         };
-        Ok(Some(parse().map_err(|error| Damage(format!("{path} is damaged: {error}")))?))
+        Ok(Some(parse().map_err(|error| Corruption(format!("{path} is damaged: {error}")))?))
     }
 }
 
@@ -177,8 +181,8 @@ impl<T> Hashed<T> {
         bytes.len()
     }
 
-    fn seal(&self) -> FileSeal {
-        FileSeal {
+    fn file_digest(&self) -> FileDigest {
+        FileDigest {
             name: self.name.clone(),
             bytes: self.bytes,
             sha256: hex(&self.digest.clone().finalize()),
@@ -219,13 +223,13 @@ impl FileWriter {
         }
     }
 
-    pub(super) fn finish(self) -> anyhow::Result<FileSeal> {
+    pub(super) fn finish(self) -> anyhow::Result<FileDigest> {
         let file = match self {
             FileWriter::Plain(file) => *file,
             FileWriter::Encrypted(file) => file.finish()?,
         };
-        let seal = file.seal();
-        file.inner.finish().with_context(|| format!("cannot write {}", seal.name))?;
-        Ok(seal)
+        let digest = file.file_digest();
+        file.inner.finish().with_context(|| format!("cannot write {}", digest.name))?;
+        Ok(digest)
     }
 }

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use anyhow::Context;
 use jiff::Timestamp;
 
-use super::archive::{Archive, FileSeal};
+use super::archive::{Archive, FileDigest};
 use super::encryption::SUFFIX;
 use super::manifest::{HEAD, Increment, MANIFEST, Manifest, increment_name};
 use super::state::Kind;
-use super::store::{Kept, Store, UNFINISHED};
+use super::store::{Store, StoredObject, UNFINISHED};
 
 /// The files in a directory, keyed by relative name.
 #[derive(Debug, Default)]
-pub(super) struct Listing(pub(super) BTreeMap<String, Kept>);
+pub(super) struct Listing(pub(super) BTreeMap<String, StoredObject>);
 
 /// Lists a store's top-level directories, or only `name`.
 pub(super) fn list(
@@ -33,7 +33,7 @@ pub(super) fn list(
 }
 
 /// The number of the increment that a file belongs to.
-pub(super) fn number_of(file: &str) -> Option<u32> {
+pub(super) fn increment_number(file: &str) -> Option<u32> {
     let digits = file.split(['-', '.']).next()?;
     digits.parse().ok().filter(|number| format!("{number:06}") == digits)
 }
@@ -42,12 +42,12 @@ pub(super) fn number_of(file: &str) -> Option<u32> {
 pub(super) fn is_backup_file(file: &str) -> bool {
     let file = file.strip_suffix(UNFINISHED).unwrap_or(file);
     if [MANIFEST, HEAD].contains(&file)
-        || number_of(file).is_some_and(|number| file == increment_name(number))
+        || increment_number(file).is_some_and(|number| file == increment_name(number))
     {
         return true;
     }
     let mut file = file.strip_suffix(SUFFIX).unwrap_or(file);
-    if number_of(file).is_some() {
+    if increment_number(file).is_some() {
         file = file.trim_start_matches(|c: char| c.is_ascii_digit() || c == '-');
     }
     let shard = file.strip_prefix("shard-").and_then(|rest| rest.split_once('.'));
@@ -65,16 +65,15 @@ impl Listing {
     }
 
     /// Whether the file exists with the expected size.
-    pub(super) fn has_whole(&self, seal: &FileSeal) -> bool {
-        self.0.get(&seal.name).is_some_and(|file| file.bytes == seal.bytes)
+    pub(super) fn has_complete(&self, digest: &FileDigest) -> bool {
+        self.0.get(&digest.name).is_some_and(|file| file.bytes == digest.bytes)
     }
 
     /// The highest increment number, or 0 if there is none.
     pub(super) fn last_increment(&self) -> u32 {
-        let numbers = self
-            .0
-            .keys()
-            .filter_map(|file| number_of(file).filter(|number| *file == increment_name(*number)));
+        let numbers = self.0.keys().filter_map(|file| {
+            increment_number(file).filter(|number| *file == increment_name(*number))
+        });
         numbers.max().unwrap_or(0)
     }
 
@@ -86,7 +85,7 @@ impl Listing {
         }
         let has_data = self.0.keys().any(|file| file != MANIFEST && is_backup_file(file));
         match Manifest::read(archive) {
-            Err(error) if error.is::<super::archive::Damage>() && !has_data => Ok(None),
+            Err(error) if error.is::<super::archive::Corruption>() && !has_data => Ok(None),
             read => read?
                 .with_context(|| {
                     format!("{} is listed, but cannot be read", archive.path(MANIFEST))
@@ -96,7 +95,7 @@ impl Listing {
     }
 
     /// Returns the latest point in time that the backup covers.
-    pub(super) fn reach(
+    pub(super) fn latest_time(
         &self,
         archive: Archive<'_>,
         manifest: &Manifest,
@@ -106,7 +105,7 @@ impl Listing {
         {
             match archive.read_json::<Increment>(&increment_name(number)) {
                 // Reported when the chain is read.
-                Err(error) if error.is::<super::archive::Damage>() => {}
+                Err(error) if error.is::<super::archive::Corruption>() => {}
                 read => {
                     let (last, _) = read?.with_context(|| {
                         format!("an increment of {} is listed, but cannot be read", archive.name)
@@ -120,7 +119,7 @@ impl Listing {
 }
 
 /// Builds the "no backup" error, with a hint if the path is too shallow or too deep.
-pub(super) fn no_backup(store: &dyn Store, place: &str, name: Option<&str>) -> String {
+pub(super) fn no_backup_message(store: &dyn Store, location: &str, name: Option<&str>) -> String {
     let files = store.list("").unwrap_or_default();
     let nearby = files.iter().find_map(|file| file.name.strip_suffix(MANIFEST));
     let hint = match nearby.map(|folder| (folder, folder.trim_end_matches('/').rsplit_once('/'))) {
@@ -128,12 +127,12 @@ pub(super) fn no_backup(store: &dyn Store, place: &str, name: Option<&str>) -> S
             "; this is a single backup's directory: specify its parent and use --name".to_owned()
         }
         Some((_, Some((below, _)))) => {
-            format!("; did you mean {}/{below}?", place.trim_end_matches('/'))
+            format!("; did you mean {}/{below}?", location.trim_end_matches('/'))
         }
         _ => String::new(),
     };
     format!(
-        "there is no backup{} in {place}{hint}",
+        "there is no backup{} in {location}{hint}",
         name.map(|name| format!(" {name}")).unwrap_or_default()
     )
 }

@@ -5,20 +5,20 @@ use std::thread;
 
 use anyhow::{anyhow, ensure};
 
-use super::archive::{Archive, Damage};
+use super::archive::{Archive, Corruption};
 use super::catalog::Listing;
 use super::manifest::{HEAD, Head, Increment, Manifest, increment_name};
 use super::state::Kind;
 use crate::stop;
 
 /// Number of documents fetched concurrently. One day produces thousands.
-const PARALLEL: u32 = 16;
+const FETCH_CONCURRENCY: u32 = 16;
 
 #[derive(Default)]
 pub(super) struct Chain {
     pub(super) increments: Vec<Increment>,
     /// Why the chain ends before the backup does.
-    pub(super) gap: Option<Damage>,
+    pub(super) gap: Option<Corruption>,
 }
 
 impl Chain {
@@ -44,7 +44,7 @@ impl Chain {
         manifest: &Manifest,
         second: Option<i64>,
     ) -> anyhow::Result<()> {
-        let missing = |file: &str| Damage(format!("{} is missing", archive.path(file)));
+        let missing = |file: &str| Corruption(format!("{} is missing", archive.path(file)));
         let head = match manifest.is_followed {
             true => archive
                 .read_json::<Head>(HEAD)
@@ -55,14 +55,15 @@ impl Chain {
         let count = Listing::of(archive)?.last_increment().max(known.number);
         let mut previous = manifest.checksum.clone();
         let mut ends: Vec<u64> = manifest.shards.iter().map(|shard| shard.offset).collect();
-        let batches = (1..=count).step_by(PARALLEL as usize);
+        let batches = (1..=count).step_by(FETCH_CONCURRENCY as usize);
         let documents = batches.flat_map(|first| {
-            fetch(archive, first..=count.min(first.saturating_add(PARALLEL - 1)))
+            fetch(archive, first..=count.min(first.saturating_add(FETCH_CONCURRENCY - 1)))
         });
         for (number, document) in (1..).zip(documents) {
             stop::check()?;
             let file = increment_name(number);
-            let damaged = |why: &str| Damage(format!("{} is damaged: {why}", archive.path(&file)));
+            let damaged =
+                |why: &str| Corruption(format!("{} is damaged: {why}", archive.path(&file)));
             let (increment, checksum) = document?.ok_or_else(|| missing(&file))?;
             increment.check(&ends).map_err(|error| damaged(&error.to_string()))?;
             if manifest.format > 1 && increment.previous != previous {
@@ -85,7 +86,7 @@ impl Chain {
     }
 
     /// Truncates the chain before the first increment with a damaged file that the restore needs.
-    pub(super) fn end_at_damage(
+    pub(super) fn truncate_at_corruption(
         &mut self,
         archive: Archive<'_>,
         is_omitted: impl Fn(Kind) -> bool,

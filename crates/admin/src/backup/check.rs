@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use jiff::Timestamp;
 
-use super::archive::{Archive, Damage};
+use super::archive::{Archive, Corruption};
 use super::catalog::{self, Listing};
 use super::chain::Chain;
 use super::encryption::{IdentityOptions, Keys};
@@ -14,13 +14,13 @@ use super::manifest::{Increment, MANIFEST, Manifest};
 use super::removal::{Leftovers, MARKER};
 use super::restore::{Dataset, Definitions, Plan, Scratch};
 use super::state::Kind;
-use super::store::{self, Kept, StoreOptions};
+use super::store::{self, StoreOptions, StoredObject};
 use super::{losses, progress_bar};
-use crate::cluster::say;
+use crate::cluster::print_line;
 use crate::stop;
 
 /// Minimum age of leftovers: a directory with a newer file may belong to a running backup.
-const LEFT_OVER_AFTER: Duration = Duration::from_secs(24 * 3600);
+const LEFTOVER_AGE_MIN: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -53,17 +53,22 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
     let keys = &Keys::for_reading(&options.identity)?;
     let store = &*store::open(&options.store, &options.store_options)?;
     let only = options.name.as_deref().map(|name| name.trim_end_matches('/'));
-    let (mut is_well, mut has_backup) = (true, false);
+    let (mut is_healthy, mut has_backup) = (true, false);
     for (name, listing) in &catalog::list(store, only)? {
         let archive = Archive { store, name, keys };
         let manifest = listing.manifest(archive);
         has_backup |= !matches!(manifest, Ok(None));
-        is_well &= match manifest {
+        is_healthy &= match manifest {
             Ok(Some(manifest)) => check_backup(archive, manifest, listing, options)?,
             Ok(None) if listing.has(MARKER) => {
                 // List again: the earlier checks may have taken hours.
                 let listing = &Listing::of(archive)?;
-                tidy(archive, listing, &Leftovers::of_incomplete(archive, listing)?, options)?
+                clean_leftovers(
+                    archive,
+                    listing,
+                    &Leftovers::of_incomplete(archive, listing)?,
+                    options,
+                )?
             }
             Ok(None)
                 if listing
@@ -71,37 +76,40 @@ pub(crate) fn run(options: &Options) -> anyhow::Result<bool> {
                     .keys()
                     .any(|file| file.starts_with("shard-") && catalog::is_backup_file(file)) =>
             {
-                say(&format!("{name}: has no {MANIFEST} and cannot be restored; --fix leaves it"))?;
+                print_line(&format!(
+                    "{name}: has no {MANIFEST} and cannot be restored; --fix leaves it"
+                ))?;
                 false
             }
             Ok(None) => true,
-            Err(error) => {
-                say(&format!("{name}: {}. It cannot be restored.", error.downcast::<Damage>()?))
-                    .map(|()| false)?
-            }
+            Err(error) => print_line(&format!(
+                "{name}: {}. It cannot be restored.",
+                error.downcast::<Corruption>()?
+            ))
+            .map(|()| false)?,
         };
     }
     if !has_backup {
-        say("There is no backup.")?;
-        anyhow::bail!(catalog::no_backup(store, &options.store, only));
+        print_line("There is no backup.")?;
+        anyhow::bail!(catalog::no_backup_message(store, &options.store, only));
     }
-    Ok(is_well)
+    Ok(is_healthy)
 }
 
 /// Lists or removes leftovers. Returns `true` if no removable ones remain.
-fn tidy(
+fn clean_leftovers(
     archive: Archive<'_>,
     listing: &Listing,
     leftovers: &Leftovers,
     options: &Options,
 ) -> anyhow::Result<bool> {
-    let is_old = listing.0.values().all(|file| file.age >= Some(LEFT_OVER_AFTER));
+    let is_old = listing.0.values().all(|file| file.age >= Some(LEFTOVER_AGE_MIN));
     let removes = is_old && options.fix && !options.dry_run;
     if removes {
         leftovers.remove(archive)?;
     }
-    for Kept { name, bytes, .. } in leftovers.files() {
-        say(&match (is_old, removes) {
+    for StoredObject { name, bytes, .. } in leftovers.files() {
+        print_line(&match (is_old, removes) {
             (_, true) => format!("{name}: belonged to no backup, {bytes} bytes, removed"),
             (true, _) => format!("{name}: belongs to no backup, {bytes} bytes; --fix removes it"),
             _ => format!("{name}: belongs to no backup yet, {bytes} bytes"),
@@ -120,32 +128,32 @@ fn check_backup(
     let plan =
         Plan { archive, manifest, second: increments.last().map(|last| last.until), increments };
     if let Some(gap) = &gap {
-        say(&format!("{name}: its chain of increments ends early: {gap}"))?;
+        print_line(&format!("{name}: its chain of increments ends early: {gap}"))?;
     }
     let is_intact = verify_files(&plan)? && gap.is_none();
     let trial = if is_intact && !options.quick { try_restore(&plan, options) } else { Ok(()) };
     stop::check()?;
     for line in losses::list(&plan.increments) {
-        say(&format!("{name}: {line}"))?;
+        print_line(&format!("{name}: {line}"))?;
     }
-    let reach = match plan.second {
+    let coverage = match plan.second {
         Some(_) => format!(
             "any second from {} to {}",
             Timestamp::from_second(plan.manifest.first_second())?,
-            plan.moment()?
+            plan.restore_point()?
         ),
         None => format!("{:.3}", plan.manifest.at),
     };
     let verdict = match &trial {
-        Err(error) => say(&format!("{name}: {error:#}"))
+        Err(error) => print_line(&format!("{name}: {error:#}"))
             .map(|()| "checksums match, but a trial restore FAILED")?,
         Ok(()) if is_intact => "intact",
         Ok(()) => "NOT intact",
     };
-    say(&format!("{name}: {verdict}; {} shards, {reach}", plan.manifest.shards.len()))?;
+    print_line(&format!("{name}: {verdict}; {} shards, {coverage}", plan.manifest.shards.len()))?;
     Ok(is_intact
         && trial.is_ok()
-        && tidy(
+        && clean_leftovers(
             archive,
             listing,
             &Leftovers::after_chain(listing, plan.increments.len()),
@@ -163,8 +171,8 @@ fn verify_files(plan: &Plan<'_>) -> anyhow::Result<bool> {
     let mut is_intact = true;
     for file in files() {
         if let Err(error) = plan.archive.verify(file) {
-            let Damage(damage) = error.downcast()?;
-            bar.suspend(|| say(&damage))?;
+            let Corruption(damage) = error.downcast()?;
+            bar.suspend(|| print_line(&damage))?;
             is_intact = false;
         }
         bar.inc(file.bytes);

@@ -28,7 +28,7 @@ const MOVE_RETRIES: usize = 10;
 
 /// A shard's replication position at the cut.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Point {
+pub(super) struct CutPoint {
     /// The replication ID.
     pub(super) history: ReplId,
     /// The replication offset.
@@ -43,9 +43,9 @@ pub(super) struct Cut {
     /// Time of the cut by the local clock.
     pub(super) at: jiff::Timestamp,
     /// Duration of the write pause.
-    pub(super) held: Duration,
+    pub(super) paused: Duration,
     /// One position per shard, in the order of the masters.
-    pub(super) points: Vec<Point>,
+    pub(super) points: Vec<CutPoint>,
     /// Each shard's slots at the cut.
     pub(super) claims: Vec<Claim>,
 }
@@ -78,38 +78,42 @@ fn within_pause(clients: &mut [Client], is_cluster: bool) -> anyhow::Result<Cut>
 }
 
 /// Sends a command to all nodes, then reads all replies.
-fn ask_all(clients: &mut [Client], words: &[&str]) -> Result<Vec<Value>, ClientError> {
+fn broadcast(clients: &mut [Client], words: &[&str]) -> Result<Vec<Value>, ClientError> {
     let mut request = Vec::new();
     encode_command(&mut request, words.iter().map(|word| word.as_bytes()));
     clients.iter_mut().try_for_each(|client| client.send(&request))?;
     // Read every reply, even after an error, to keep requests and replies in step.
-    let answers: Vec<_> = clients.iter_mut().map(Client::receive).collect();
-    answers.into_iter().collect()
+    let replies: Vec<_> = clients.iter_mut().map(Client::receive).collect();
+    replies.into_iter().collect()
 }
 
 fn attempt(clients: &mut [Client], pause_ms: u64, is_cluster: bool) -> anyhow::Result<Option<Cut>> {
-    let begun = Instant::now();
-    let looked = look(clients, pause_ms, is_cluster);
-    let held = begun.elapsed();
+    let started = Instant::now();
+    let sample = pause_and_sample(clients, pause_ms, is_cluster);
+    let paused = started.elapsed();
     // If this fails, the pause expires by itself.
-    let _by_themselves = ask_all(clients, &["CLIENT", "UNPAUSE"]);
-    let (at, points, claims) = looked.context("cannot take a consistent cut across all shards")?;
+    let _ignored = broadcast(clients, &["CLIENT", "UNPAUSE"]);
+    let (at, points, claims) = sample.context("cannot take a consistent cut across all shards")?;
     // Each pause started after it was requested, so none can expire sooner than this.
-    let is_valid = held < Duration::from_millis(pause_ms);
-    Ok(is_valid.then_some(Cut { at, held, points, claims }))
+    let is_valid = paused < Duration::from_millis(pause_ms);
+    Ok(is_valid.then_some(Cut { at, paused, points, claims }))
 }
 
-type Looked = (jiff::Timestamp, Vec<Point>, Vec<Claim>);
+type CutSample = (jiff::Timestamp, Vec<CutPoint>, Vec<Claim>);
 
-fn look(clients: &mut [Client], pause_ms: u64, is_cluster: bool) -> anyhow::Result<Looked> {
-    ask_all(clients, &["CLIENT", "PAUSE", &pause_ms.to_string(), "WRITE"])?;
+fn pause_and_sample(
+    clients: &mut [Client],
+    pause_ms: u64,
+    is_cluster: bool,
+) -> anyhow::Result<CutSample> {
+    broadcast(clients, &["CLIENT", "PAUSE", &pause_ms.to_string(), "WRITE"])?;
     let at = jiff::Timestamp::now();
     // Pausing a stale master that does not yet know it was replaced has no effect. Data replies
     // require a lease, so a node that replies to this is its shard's only master after `at`.
-    ask_all(clients, &["DBSIZE"])?;
+    broadcast(clients, &["DBSIZE"])?;
     let before = claims(clients, is_cluster)?;
-    let infos = ask_all(clients, &["INFO", "replication"])?;
-    let times = ask_all(clients, &["TIME"])?;
+    let infos = broadcast(clients, &["INFO", "replication"])?;
+    let times = broadcast(clients, &["TIME"])?;
     let is_stable = claims(clients, is_cluster)? == before;
     let points = infos.iter().zip(&times).map(|(info, time)| point(info, time));
     let points =
@@ -121,16 +125,16 @@ fn claims(clients: &mut [Client], is_cluster: bool) -> anyhow::Result<Vec<Claim>
     if !is_cluster {
         return Ok(vec![Claim { owned: SlotRanges::full(), ..Claim::default() }]);
     }
-    let replies = ask_all(clients, &["CLUSTER", "NODES"])?;
+    let replies = broadcast(clients, &["CLUSTER", "NODES"])?;
     let claims = replies.iter().map(|reply| Claim::of_nodes(reply.as_str()?));
     claims.collect::<Option<_>>().context("a master does not report its slots")
 }
 
-fn point(info: &Value, time: &Value) -> Option<Point> {
+fn point(info: &Value, time: &Value) -> Option<CutPoint> {
     let info = info.as_str().filter(|info| field(info, "role") == Some("master"))?;
     let number = |value: &Value| value.as_str()?.parse::<i64>().ok();
     let [seconds, micros] = time.as_array()? else { return None };
-    Some(Point {
+    Some(CutPoint {
         history: field(info, "master_replid")?.parse().ok()?,
         offset: ReplOffset(field(info, "master_repl_offset")?.parse().ok()?),
         clock_ms: number(seconds)? * 1000 + number(micros)? / 1000,

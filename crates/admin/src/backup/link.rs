@@ -7,27 +7,28 @@ use std::time::{Duration, Instant};
 
 use slotward_config::bytes_of;
 use slotward_replication::{
-    Framing, Granted, Handshake, HandshakeError, Introduction, Payload, PayloadProgress, Resume,
+    Framing, Handshake, HandshakeError, HandshakeParams, Payload, PayloadProgress, Resume,
+    SyncGrant,
 };
 
 use crate::access::Access;
 use crate::client::{self, Stream};
 
 /// Timeout for establishing the connection.
-const CONNECTING: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Read timeout between cancellation checks.
-const MOMENT: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A live node sends data, at least a `PING`, more often than this.
-const SILENCE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const ACK_PERIOD: Duration = Duration::from_secs(1);
-const PIECE_BYTES: usize = 256 << 10;
+const READ_BUFFER_BYTES: usize = 256 << 10;
 
 /// The reason a link ended.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum LinkError {
     /// Cancelled locally.
     #[error("cancelled")]
-    GivenUp,
+    Cancelled,
     /// The connection broke.
     #[error("the link to a node broke: {0}")]
     Broken(#[from] io::Error),
@@ -36,7 +37,7 @@ pub(super) enum LinkError {
     Refused(#[from] HandshakeError),
     /// The idle timeout expired.
     #[error("the link to a node timed out")]
-    Silent,
+    TimedOut,
 }
 
 /// A replication link to a node.
@@ -44,10 +45,10 @@ pub(super) struct NodeStream {
     stream: Box<dyn Stream>,
     /// Bytes received but not yet consumed.
     received: Vec<u8>,
-    piece: Vec<u8>,
-    heard: Instant,
+    read_buffer: Vec<u8>,
+    last_received: Instant,
     acked: Instant,
-    given_up: Arc<AtomicBool>,
+    cancelled: Arc<AtomicBool>,
 }
 
 impl NodeStream {
@@ -56,26 +57,27 @@ impl NodeStream {
         access: &Access,
         address: &str,
         resume: Option<Resume>,
-        given_up: &Arc<AtomicBool>,
-    ) -> Result<(NodeStream, Granted), LinkError> {
-        let socket = client::reach(address, CONNECTING)?;
-        socket.set_read_timeout(Some(CONNECTING))?;
-        socket.set_write_timeout(Some(SILENCE))?;
-        let stream = client::secured(address, socket.try_clone()?)?;
-        socket.set_read_timeout(Some(MOMENT))?;
+        cancelled: &Arc<AtomicBool>,
+    ) -> Result<(NodeStream, SyncGrant), LinkError> {
+        let socket = client::connect_tcp(address, CONNECT_TIMEOUT)?;
+        socket.set_read_timeout(Some(CONNECT_TIMEOUT))?;
+        socket.set_write_timeout(Some(IDLE_TIMEOUT))?;
+        let stream = client::wrap_tls(address, socket.try_clone()?)?;
+        socket.set_read_timeout(Some(POLL_INTERVAL))?;
         let now = Instant::now();
-        let (received, piece) = (Vec::new(), vec![0; PIECE_BYTES]);
-        let given_up = given_up.clone();
-        let mut link = NodeStream { stream, received, piece, heard: now, acked: now, given_up };
+        let (received, read_buffer) = (Vec::new(), vec![0; READ_BUFFER_BYTES]);
+        let cancelled = cancelled.clone();
+        let mut link =
+            NodeStream { stream, received, read_buffer, last_received: now, acked: now, cancelled };
         let access = access.refreshed();
-        let (user, password) = access.identity();
+        let (user, password) = access.credentials();
         let mut out = Vec::new();
-        let introduction = Introduction {
+        let introduction = HandshakeParams {
             user: user.map(bytes_of),
             password: password.map(bytes_of),
             resume,
             is_copy: true,
-            ..Introduction::default()
+            ..HandshakeParams::default()
         };
         let mut handshake = Handshake::begin(introduction, &mut out);
         loop {
@@ -102,17 +104,19 @@ impl NodeStream {
 
     /// Waits up to one poll interval for more data.
     fn receive(&mut self) -> Result<(), LinkError> {
-        if self.given_up.load(Ordering::Relaxed) {
-            return Err(LinkError::GivenUp);
+        if self.cancelled.load(Ordering::Relaxed) {
+            return Err(LinkError::Cancelled);
         }
-        match self.stream.read(&mut self.piece) {
+        match self.stream.read(&mut self.read_buffer) {
             Ok(0) => return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
             Ok(read) => {
-                self.received.extend_from_slice(&self.piece[..read]);
-                self.heard = Instant::now();
+                self.received.extend_from_slice(&self.read_buffer[..read]);
+                self.last_received = Instant::now();
             }
             Err(error) if !is_timeout(&error) => return Err(error.into()),
-            Err(_) if self.heard.elapsed() > SILENCE => return Err(LinkError::Silent),
+            Err(_) if self.last_received.elapsed() > IDLE_TIMEOUT => {
+                return Err(LinkError::TimedOut);
+            }
             Err(_) => {}
         }
         Ok(())
@@ -144,8 +148,8 @@ impl NodeStream {
 
     /// Keeps the link alive for one poll interval without reading.
     pub(super) fn wait(&mut self) -> Result<(), LinkError> {
-        std::thread::sleep(MOMENT);
-        self.heard = Instant::now();
+        std::thread::sleep(POLL_INTERVAL);
+        self.last_received = Instant::now();
         if self.acked.elapsed() >= ACK_PERIOD { self.acknowledge() } else { Ok(()) }
     }
 

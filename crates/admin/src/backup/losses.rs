@@ -12,11 +12,11 @@ use super::manifest::Increment;
 const KEYS_MIN: u64 = 1000;
 /// Factor by which deletions must exceed the baseline: expiry and eviction delete keys all the
 /// time.
-const TIMES_USUAL: u64 = 8;
+const BASELINE_FACTOR: u64 = 8;
 /// Maximum number of entries per shard and increment.
 const LISTED_MAX: usize = 20;
 /// Commands that flush or swap databases.
-const WHOLE: &[&str] = &["flushall", "flushdb", "swapdb"];
+const DATABASE_COMMANDS: &[&str] = &["flushall", "flushdb", "swapdb"];
 
 /// A mass deletion.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,22 +31,22 @@ pub(super) struct Loss {
 
 /// Detects mass deletions in a shard's stream.
 #[derive(Debug)]
-pub(super) struct Lookout {
+pub(super) struct LossDetector {
     second: i64,
     /// Keys deleted individually in the current second. `baseline` is the moving average.
     removed: u64,
-    usual: u64,
+    baseline: u64,
     found: Vec<Loss>,
 }
 
-impl Lookout {
+impl LossDetector {
     /// Creates a detector for a stream that starts in `second`.
-    pub(super) fn new(second: i64) -> Lookout {
-        Lookout { second, removed: 0, usual: 0, found: Vec::new() }
+    pub(super) fn new(second: i64) -> LossDetector {
+        LossDetector { second, removed: 0, baseline: 0, found: Vec::new() }
     }
 
     /// Processes the next unit. A time mark precedes the first command of its second.
-    pub(super) fn see(&mut self, unit: &Unit<'_>) {
+    pub(super) fn observe(&mut self, unit: &Unit<'_>) {
         if let Some(second) = unit.second {
             self.end_second(second);
         }
@@ -55,26 +55,26 @@ impl Lookout {
             if name.eq_ignore_ascii_case(b"del") || name.eq_ignore_ascii_case(b"unlink") {
                 self.removed += args.len() as u64 - 1;
             } else if let Some(name) =
-                WHOLE.iter().find(|whole| name.eq_ignore_ascii_case(whole.as_bytes()))
+                DATABASE_COMMANDS.iter().find(|whole| name.eq_ignore_ascii_case(whole.as_bytes()))
             {
                 let database =
                     if *name == "flushdb" { format!(" in database {db}") } else { String::new() };
                 let command = format!("{}{database}", name.to_uppercase());
-                self.enter(Loss { second: self.second, command, keys: 0 });
+                self.record(Loss { second: self.second, command, keys: 0 });
             }
         }
     }
 
     fn end_second(&mut self, next: i64) {
         let removed = std::mem::take(&mut self.removed);
-        if removed >= KEYS_MIN && removed > TIMES_USUAL * self.usual {
-            self.enter(Loss { second: self.second, command: "DEL".to_owned(), keys: removed });
+        if removed >= KEYS_MIN && removed > BASELINE_FACTOR * self.baseline {
+            self.record(Loss { second: self.second, command: "DEL".to_owned(), keys: removed });
         }
-        self.usual = (self.usual * 7 + removed) / 8;
+        self.baseline = (self.baseline * 7 + removed) / 8;
         self.second = next;
     }
 
-    fn enter(&mut self, loss: Loss) {
+    fn record(&mut self, loss: Loss) {
         if self.found.len() < LISTED_MAX && !self.found.contains(&loss) {
             self.found.push(loss);
         }
@@ -89,8 +89,8 @@ impl Lookout {
 /// Formats the increments' mass deletions, one line per second and command, oldest first.
 pub(super) fn list(increments: &[Increment]) -> Vec<String> {
     let mut by_second: BTreeMap<(i64, &str), (usize, u64)> = BTreeMap::new();
-    let stretches = increments.iter().flat_map(|increment| &increment.shards);
-    for loss in stretches.flat_map(|stretch| &stretch.losses) {
+    let segments = increments.iter().flat_map(|increment| &increment.shards);
+    for loss in segments.flat_map(|segment| &segment.losses) {
         let (shards, keys) = by_second.entry((loss.second, &loss.command)).or_default();
         (*shards, *keys) = (*shards + 1, *keys + loss.keys);
     }
@@ -109,10 +109,10 @@ mod tests {
     use slotward_resp::encode_command;
     use slotward_types::ReplOffset;
 
-    use super::super::manifest::Stretch;
+    use super::super::manifest::LogSegment;
     use super::*;
 
-    fn seen(lines: &[&str]) -> Vec<Loss> {
+    fn detect(lines: &[&str]) -> Vec<Loss> {
         let limits =
             StreamLimits { unit_bytes_max: 1 << 20, databases: u16::MAX, annotated: false };
         let mut parser = StreamParser::new(ReplOffset(0), 0, limits);
@@ -122,9 +122,9 @@ mod tests {
             encode_command(&mut bytes, words);
         }
         parser.feed(&bytes);
-        let mut lookout = Lookout::new(1);
+        let mut lookout = LossDetector::new(1);
         while let Some(unit) = parser.next_unit().unwrap() {
-            lookout.see(&unit);
+            lookout.observe(&unit);
         }
         lookout.take()
     }
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn what_empties_databases_is_found_with_its_second() {
+    fn flushes_are_detected_with_their_second() {
         let lines = [
             "flushall",
             "PING 5",
@@ -145,21 +145,21 @@ mod tests {
             "EXEC",
             "PING 6",
         ];
-        assert_eq!(seen(&lines), [loss(1, "FLUSHALL", 0), loss(5, "FLUSHDB in database 3", 0)]);
+        assert_eq!(detect(&lines), [loss(1, "FLUSHALL", 0), loss(5, "FLUSHDB in database 3", 0)]);
     }
 
     #[test]
-    fn many_deletions_are_found_where_they_are_not_usual() {
+    fn deletions_above_baseline_are_detected() {
         let delete = |count: usize| format!("DEL{}", " k".repeat(count));
         let (many, few) = (delete(600), delete(400));
         let lines = ["PING 5", &many, &many, "PING 6", &few, &few, "PING 7"];
-        assert_eq!(seen(&lines), [loss(5, "DEL", 1200)]);
+        assert_eq!(detect(&lines), [loss(5, "DEL", 1200)]);
         // A cache whose keys expire constantly.
         let mut lines = Vec::new();
         let marks: Vec<String> = (0..60).map(|second| format!("PING {second}")).collect();
         marks.iter().for_each(|mark| lines.extend([mark.as_str(), &many, &many]));
         assert_eq!(
-            seen(&lines),
+            detect(&lines),
             [loss(0, "DEL", 1200)],
             "the first second has nothing to compare with"
         );
@@ -167,10 +167,10 @@ mod tests {
 
     #[test]
     fn a_list_has_each_second_once() {
-        let stretch = |losses| Stretch { losses, ..Stretch::default() };
+        let segment = |losses| LogSegment { losses, ..LogSegment::default() };
         let shards = vec![
-            stretch(vec![loss(7, "FLUSHALL", 0), loss(5, "DEL", 1000)]),
-            stretch(vec![loss(7, "FLUSHALL", 0)]),
+            segment(vec![loss(7, "FLUSHALL", 0), loss(5, "DEL", 1000)]),
+            segment(vec![loss(7, "FLUSHALL", 0)]),
         ];
         assert_eq!(
             list(&[Increment { shards, ..Increment::default() }]),

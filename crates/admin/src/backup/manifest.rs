@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use slotward_topology::SlotRanges;
 use slotward_types::Slot;
 
-use super::archive::{Archive, Damage, FileSeal};
+use super::archive::{Archive, Corruption, FileDigest};
 use super::losses::Loss;
 use super::ownership::Claim;
 use super::state::Kind;
@@ -36,10 +36,10 @@ pub(super) struct Manifest {
     pub(super) shards: Vec<ShardCopy>,
     /// The functions, in format 1.
     #[serde(default, skip_serializing)]
-    pub(super) functions: Option<FileSeal>,
+    pub(super) functions: Option<FileDigest>,
     /// The cluster's non-key state, as far as it could be read.
     #[serde(default)]
-    pub(super) state: BTreeMap<Kind, FileSeal>,
+    pub(super) state: BTreeMap<Kind, FileDigest>,
     /// Whether there is a [`Head`].
     #[serde(default)]
     pub(super) is_followed: bool,
@@ -62,13 +62,13 @@ pub(super) struct ShardCopy {
     /// The replication ID.
     pub(super) history: String,
     /// The base snapshot.
-    pub(super) base: FileSeal,
+    pub(super) base: FileDigest,
     /// The snapshot's replication offset.
     pub(super) base_offset: u64,
     /// The database selected at `base_offset`, unless the log selects one next.
     pub(super) database: Option<u16>,
     /// The log from the snapshot to the cut, if any.
-    pub(super) log: Option<FileSeal>,
+    pub(super) log: Option<FileDigest>,
     /// The replication offset at the cut.
     pub(super) offset: u64,
     /// The master's clock at the cut, in milliseconds.
@@ -82,10 +82,10 @@ pub(super) struct Increment {
     /// Unix time in seconds. In each shard, the increment ends where this second begins.
     pub(super) until: i64,
     /// The shards, in the order of the backup.
-    pub(super) shards: Vec<Stretch>,
+    pub(super) shards: Vec<LogSegment>,
     /// The functions at its end, if they have changed, in format 1.
     #[serde(default, skip_serializing)]
-    pub(super) functions: Option<FileSeal>,
+    pub(super) functions: Option<FileDigest>,
     /// Changes to non-key state, in order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) changes: Vec<Change>,
@@ -100,7 +100,7 @@ pub(super) struct Change {
     /// The second in which they were first seen.
     pub(super) second: i64,
     pub(super) kind: Kind,
-    pub(super) file: FileSeal,
+    pub(super) file: FileDigest,
 }
 
 /// Points to the last increment. Without it, a truncated chain would look complete.
@@ -114,13 +114,13 @@ pub(super) struct Head {
 
 /// A segment of a shard's replication log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Stretch {
+pub(super) struct LogSegment {
     /// Start offset.
     pub(super) from: u64,
     /// End offset.
     pub(super) to: u64,
     /// The log file, if any.
-    pub(super) log: Option<FileSeal>,
+    pub(super) log: Option<FileDigest>,
     /// The second in which it begins.
     #[serde(default)]
     pub(super) second: i64,
@@ -144,9 +144,9 @@ pub(super) fn shard_file(number: Option<u32>, index: usize, kind: &str) -> Strin
 }
 
 /// Rejects file names that could point outside the manifest's directory.
-fn check_file(seal: &FileSeal) -> anyhow::Result<()> {
-    let is_plain = !seal.name.contains(['/', '\\']) && !seal.name.starts_with('.');
-    ensure!(is_plain && !seal.name.is_empty(), "'{}' is not a valid file name", seal.name);
+fn check_file(digest: &FileDigest) -> anyhow::Result<()> {
+    let is_plain = !digest.name.contains(['/', '\\']) && !digest.name.starts_with('.');
+    ensure!(is_plain && !digest.name.is_empty(), "'{}' is not a valid file name", digest.name);
     Ok(())
 }
 
@@ -157,7 +157,7 @@ impl Manifest {
             return Ok(None);
         };
         manifest.check().map_err(|error| {
-            Damage(format!("{} cannot be used: {error}", archive.path(MANIFEST)))
+            Corruption(format!("{} cannot be used: {error}", archive.path(MANIFEST)))
         })?;
         Ok(Some(Manifest { checksum, ..manifest }))
     }
@@ -187,7 +187,7 @@ impl Manifest {
     }
 
     /// All referenced files.
-    pub(super) fn files(&self) -> impl Iterator<Item = &FileSeal> {
+    pub(super) fn files(&self) -> impl Iterator<Item = &FileDigest> {
         let shards = self.shards.iter();
         shards
             .flat_map(|shard| [Some(&shard.base), shard.log.as_ref()])
@@ -205,7 +205,7 @@ impl Manifest {
 
 impl Increment {
     /// All referenced files.
-    pub(super) fn files(&self) -> impl Iterator<Item = &FileSeal> {
+    pub(super) fn files(&self) -> impl Iterator<Item = &FileDigest> {
         self.shards
             .iter()
             .filter_map(|shard| shard.log.as_ref())
@@ -235,8 +235,8 @@ impl Increment {
 mod tests {
     use super::*;
 
-    fn seal(name: &str) -> FileSeal {
-        FileSeal { name: name.to_owned(), bytes: 1, sha256: String::new() }
+    fn digest(name: &str) -> FileDigest {
+        FileDigest { name: name.to_owned(), bytes: 1, sha256: String::new() }
     }
 
     fn manifest() -> Manifest {
@@ -246,7 +246,7 @@ mod tests {
             master: String::new(),
             source: String::new(),
             history: String::new(),
-            base: seal("shard.rdb"),
+            base: digest("shard.rdb"),
             base_offset: 5,
             database: None,
             log: None,
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_damage() {
+    fn invalid_manifests_are_rejected() {
         assert!(manifest().check().is_ok());
         assert_eq!(manifest().first_second(), 8);
         let bad: &[fn(&mut Manifest)] = &[
@@ -280,8 +280,8 @@ mod tests {
     }
 
     #[test]
-    fn increments_follow_each_other() {
-        let stretch = |from, to| Stretch { from, to, ..Stretch::default() };
+    fn increments_must_be_contiguous() {
+        let stretch = |from, to| LogSegment { from, to, ..LogSegment::default() };
         let next = |from| Increment {
             format: FORMAT,
             shards: vec![stretch(9, 20), stretch(from, 12)],

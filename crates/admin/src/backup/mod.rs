@@ -11,7 +11,6 @@ mod check;
 mod cut;
 mod encryption;
 mod follow;
-mod keep;
 mod link;
 mod losses;
 mod manifest;
@@ -19,6 +18,7 @@ mod ownership;
 mod pool;
 mod removal;
 mod restore;
+mod retention;
 mod shard;
 mod state;
 mod store;
@@ -61,9 +61,9 @@ pub(crate) fn newest(store: &str, options: &StoreOptions) -> anyhow::Result<Opti
         let archive = archive::Archive { store, name, keys };
         match listing.manifest(archive) {
             Ok(Some(manifest)) => {
-                newest = newest.max(Some(listing.reach(archive, &manifest)?.as_second()))
+                newest = newest.max(Some(listing.latest_time(archive, &manifest)?.as_second()))
             }
-            Err(error) if !error.is::<archive::Damage>() => return Err(error),
+            Err(error) if !error.is::<archive::Corruption>() => return Err(error),
             _ => {}
         }
     }
@@ -71,12 +71,12 @@ pub(crate) fn newest(store: &str, options: &StoreOptions) -> anyhow::Result<Opti
 }
 
 fn warn(text: &str) {
-    let _unheard = writeln!(std::io::stderr(), "Warning: {text}");
+    let _ignored = writeln!(std::io::stderr(), "Warning: {text}");
 }
 
 /// Prints progress. A closed stdout does not abort a backup.
 fn report(line: &str) {
-    let _unheard = crate::cluster::say(line);
+    let _ignored = crate::cluster::print_line(line);
 }
 
 fn progress_bar(label: String, bytes: u64) -> ProgressBar {
@@ -96,7 +96,7 @@ fn exit(outcome: anyhow::Result<()>) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             // There is nowhere to report a failure to write to stderr.
-            let _unheard = writeln!(std::io::stderr(), "Error: {error:#}");
+            let _ignored = writeln!(std::io::stderr(), "Error: {error:#}");
             ExitCode::FAILURE
         }
     }

@@ -34,7 +34,7 @@ impl Claim {
 
     /// Reads a node's own line of `CLUSTER NODES`.
     pub(super) fn of_nodes(text: &str) -> Option<Claim> {
-        let line = cluster_nodes::parse(text).into_iter().find(|line| line.is("myself"))?;
+        let line = cluster_nodes::parse(text).into_iter().find(|line| line.has_flag("myself"))?;
         let mut claim = Claim::default();
         for (first, last) in line.slots {
             claim.owned.insert_range(first, last).ok()?;
@@ -57,7 +57,7 @@ fn ranges(text: &str) -> Option<SlotRanges> {
 
 /// Slots that are restored from one shard at one offset.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Part {
+pub(super) struct SlotSource {
     pub(super) shard: usize,
     /// Where its log ends, if that is before the time of the restore.
     pub(super) end: Option<u64>,
@@ -67,14 +67,14 @@ pub(super) struct Part {
 }
 
 /// Assigns each slot to one source, given each shard's claims up to its cut.
-pub(super) fn parts(claims: &[Vec<Claim>]) -> Vec<Part> {
+pub(super) fn parts(claims: &[Vec<Claim>]) -> Vec<SlotSource> {
     let mut candidates = Vec::new();
     for (shard, claims) in claims.iter().enumerate() {
         for (at, claim) in claims.iter().enumerate() {
             let next = claims.get(at + 1);
             let importing =
                 if next.is_none() { claim.importing.clone() } else { SlotRanges::new() };
-            let part = Part {
+            let part = SlotSource {
                 shard,
                 end: next.map(|next| next.offset),
                 owned: claim.owned.clone(),

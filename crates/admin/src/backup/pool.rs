@@ -29,7 +29,7 @@ impl<'a> Pool<'a> {
         let mut client = self
             .clients
             .remove(address)
-            .map_or_else(|| self.access.connect_for(address, TIMEOUT), Ok)?;
+            .map_or_else(|| self.access.connect_with_timeout(address, TIMEOUT), Ok)?;
         let outcome = run(&mut client);
         if matches!(&outcome, Ok(_) | Err(ClientError::Refused(..))) {
             self.clients.insert(address.to_owned(), client);
@@ -59,9 +59,9 @@ impl<'a> Pool<'a> {
         let mut client = self
             .clients
             .remove(&address)
-            .map_or_else(|| self.access.connect_for(&address, TIMEOUT), Ok)?;
+            .map_or_else(|| self.access.connect_with_timeout(&address, TIMEOUT), Ok)?;
         let topology = self.access.topology_at(&mut client, address.clone())?;
-        topology.check_whole()?;
+        topology.check_full_coverage()?;
         let shards = topology.shards.iter().filter(|shard| !shard.slots.is_empty());
         let members =
             shards.flat_map(|shard| std::iter::once(&shard.master).chain(&shard.replicas));

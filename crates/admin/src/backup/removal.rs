@@ -9,10 +9,10 @@ use anyhow::ensure;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::archive::{Archive, Damage};
-use super::catalog::{Listing, is_backup_file, number_of};
+use super::archive::{Archive, Corruption};
+use super::catalog::{Listing, increment_number, is_backup_file};
 use super::manifest::{MANIFEST, Manifest};
-use super::store::Kept;
+use super::store::StoredObject;
 
 pub(super) const MARKER: &str = "incomplete.json";
 /// Time allowed for a concurrent run that chose the same name to write its marker.
@@ -37,8 +37,8 @@ fn mark(archive: Archive<'_>) -> anyhow::Result<Marker> {
 }
 
 /// Reserves an unused directory for a new backup.
-pub(super) fn reserve(archive: Archive<'_>, place: &str) -> anyhow::Result<()> {
-    let taken = format!("{} already exists in {place}", archive.name);
+pub(super) fn reserve(archive: Archive<'_>, location: &str) -> anyhow::Result<()> {
+    let taken = format!("{} already exists in {location}", archive.name);
     ensure!(Listing::of(archive)?.0.is_empty(), taken);
     let own = mark(archive)?;
     std::thread::sleep(RACE_WINDOW);
@@ -57,7 +57,7 @@ pub(super) fn unmark(archive: Archive<'_>) {
 
 /// Files proven to be leftovers.
 #[derive(Default)]
-pub(super) struct Leftovers(Vec<Kept>);
+pub(super) struct Leftovers(Vec<StoredObject>);
 
 impl Leftovers {
     /// The files of a backup that was interrupted while it was written or removed.
@@ -66,7 +66,7 @@ impl Leftovers {
         listing: &Listing,
     ) -> anyhow::Result<Leftovers> {
         let is_marked = || match archive.read_json::<Marker>(MARKER) {
-            Err(error) if error.is::<Damage>() => Ok(false),
+            Err(error) if error.is::<Corruption>() => Ok(false),
             read => read.map(|marker| marker.is_some()),
         };
         let is_incomplete = listing.has(MARKER)
@@ -79,7 +79,8 @@ impl Leftovers {
     /// The files of an unfinished increment, in a backup whose chain is verified and has this length.
     pub(super) fn after_chain(listing: &Listing, length: usize) -> Leftovers {
         let is_left = |file: &str| {
-            is_backup_file(file) && number_of(file).is_some_and(|number| number as usize > length)
+            is_backup_file(file)
+                && increment_number(file).is_some_and(|number| number as usize > length)
         };
         Leftovers(
             listing
@@ -97,7 +98,7 @@ impl Leftovers {
         Leftovers(files.chain(listing.0.get(MARKER)).cloned().collect())
     }
 
-    pub(super) fn files(&self) -> &[Kept] {
+    pub(super) fn files(&self) -> &[StoredObject] {
         &self.0
     }
 

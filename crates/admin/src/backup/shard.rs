@@ -8,37 +8,37 @@ use anyhow::{Context, bail, ensure};
 use indicatif::ProgressBar;
 use slotward_keyspace::EncodingLimits;
 use slotward_rdb::{Event, ReadLimits, Reader};
-use slotward_replication::{Framing, Granted};
+use slotward_replication::{Framing, SyncGrant};
 use slotward_resp::info::field;
 
-use super::archive::{Archive, FileSeal, FileWriter};
-use super::cut::Point;
+use super::archive::{Archive, FileDigest, FileWriter};
+use super::cut::CutPoint;
 use super::follow::{Follower, Queue};
 use super::link::{LinkError, NodeStream};
 use super::manifest::{ShardCopy, shard_file};
 use super::ownership::Claim;
-use super::trial::Trial;
+use super::trial::SnapshotValidator;
 use crate::access::{Access, Shard};
 
 /// Maximum number of log bytes buffered while waiting for the cut, which is taken soon after the
 /// last shard starts. Any excess waits on the node.
-const AHEAD_BYTES: usize = 64 << 20;
+const READ_AHEAD_BYTES_MAX: usize = 64 << 20;
 /// Size of the snapshot prefix that is searched for AUX fields.
 const HEAD_BYTES: usize = 4 << 10;
 
 /// Progress reports from a shard's thread until the backup is complete.
 pub(super) enum Report {
     /// The node has started sending a snapshot taken at some offset.
-    Begun,
+    Started,
     /// The shard is stored up to the cut.
     Copied(Box<ShardCopy>),
     Failed(anyhow::Error),
 }
 
 /// The cut, as sent to a shard's thread.
-pub(super) struct Order {
+pub(super) struct CutNotice {
     /// The shard's position at the cut.
-    pub(super) point: Point,
+    pub(super) point: CutPoint,
     pub(super) claim: Claim,
     /// Destination of the log after the cut, with `--follow`.
     pub(super) queue: Option<Arc<Queue>>,
@@ -51,8 +51,8 @@ pub(super) struct Copier<'c> {
     pub(super) index: usize,
     pub(super) shard: &'c Shard,
     pub(super) reports: Sender<(usize, Report)>,
-    pub(super) orders: Receiver<Order>,
-    pub(super) given_up: Arc<AtomicBool>,
+    pub(super) cut_notices: Receiver<CutNotice>,
+    pub(super) cancelled: Arc<AtomicBool>,
     pub(super) bar: ProgressBar,
 }
 
@@ -60,13 +60,13 @@ impl Copier<'_> {
     /// Runs to completion and reports any failure.
     pub(super) fn run(mut self) {
         if let Err(error) = self.copy() {
-            self.tell(Report::Failed(error));
+            self.send_report(Report::Failed(error));
         }
     }
 
-    fn tell(&self, report: Report) {
+    fn send_report(&self, report: Report) {
         // The receiver is gone if the backup was cancelled.
-        let _unheard = self.reports.send((self.index, report));
+        let _ignored = self.reports.send((self.index, report));
     }
 
     fn file(&self, kind: &str, bytes: u64) -> anyhow::Result<FileWriter> {
@@ -75,7 +75,7 @@ impl Copier<'_> {
 
     /// Estimates an upper bound of the snapshot's size, which rarely exceeds the node's memory
     /// usage.
-    fn expected(&self, source: &str, framing: &Framing) -> u64 {
+    fn estimate_size(&self, source: &str, framing: &Framing) -> u64 {
         if let Framing::Length(bytes) = framing {
             return *bytes;
         }
@@ -86,41 +86,41 @@ impl Copier<'_> {
 
     fn copy(&mut self) -> anyhow::Result<()> {
         let source = self.access.best_source(self.shard);
-        let (mut link, granted) = NodeStream::open(self.access, &source, None, &self.given_up)?;
-        let Granted::Full { id, offset, framing } = granted else {
+        let (mut link, granted) = NodeStream::open(self.access, &source, None, &self.cancelled)?;
+        let SyncGrant::Full { id, offset, framing } = granted else {
             bail!("{source} did not grant a full sync");
         };
-        self.tell(Report::Begun);
+        self.send_report(Report::Started);
         if let Framing::Length(bytes) = framing {
             self.bar.set_length(bytes);
         }
         // Slotward nodes cannot contain unsupported types.
         let info = self.access.connect(&source)?.text(&["INFO", "server"])?;
-        let is_ours = field(&info, "slotward_version").is_some();
-        let mut trial = if is_ours { None } else { Some(Trial::begin()?) };
-        let mut base = self.file("rdb", self.expected(&source, &framing))?;
+        let is_slotward = field(&info, "slotward_version").is_some();
+        let mut trial = if is_slotward { None } else { Some(SnapshotValidator::begin()?) };
+        let mut base = self.file("rdb", self.estimate_size(&source, &framing))?;
         let mut head = Vec::new();
         link.payload(framing, |bytes| {
             self.bar.inc(bytes.len() as u64);
-            let room = HEAD_BYTES.saturating_sub(head.len()).min(bytes.len());
-            head.extend_from_slice(&bytes[..room]);
+            let count = HEAD_BYTES.saturating_sub(head.len()).min(bytes.len());
+            head.extend_from_slice(&bytes[..count]);
             if let Some(trial) = &mut trial {
                 trial.feed(bytes);
             }
             base.write_all(bytes).context("cannot write the data set")
         })?;
-        trial.map_or(Ok(()), Trial::finish)?;
+        trial.map_or(Ok(()), SnapshotValidator::finish)?;
         let base = base.finish()?;
         let mut ahead = Vec::new();
-        let Order { point, claim, queue } = self.order(&mut link, &mut ahead)?;
+        let CutNotice { point, claim, queue } = self.wait_for_cut(&mut link, &mut ahead)?;
         ensure!(
             point.history == id && point.offset >= offset,
             LinkError::Broken(std::io::Error::other("the shard has changed its master"))
         );
         let bytes = usize::try_from(point.offset.0 - offset.0)?;
-        let log = self.up_to(bytes, &mut link, &mut ahead)?;
+        let log = self.store_log(bytes, &mut link, &mut ahead)?;
         let database = database_of(&head);
-        self.tell(Report::Copied(Box::new(ShardCopy {
+        self.send_report(Report::Copied(Box::new(ShardCopy {
             slots: claim.owned.into(),
             importing: claim.importing,
             master: self.shard.master.clone(),
@@ -140,12 +140,16 @@ impl Copier<'_> {
     }
 
     /// Waits for the cut while keeping the link alive.
-    fn order(&self, link: &mut NodeStream, ahead: &mut Vec<u8>) -> anyhow::Result<Order> {
+    fn wait_for_cut(
+        &self,
+        link: &mut NodeStream,
+        ahead: &mut Vec<u8>,
+    ) -> anyhow::Result<CutNotice> {
         loop {
-            match self.orders.try_recv() {
-                Ok(order) => return Ok(order),
-                Err(TryRecvError::Disconnected) => return Err(LinkError::GivenUp.into()),
-                Err(TryRecvError::Empty) if ahead.len() < AHEAD_BYTES => {
+            match self.cut_notices.try_recv() {
+                Ok(wait_for_cut) => return Ok(wait_for_cut),
+                Err(TryRecvError::Disconnected) => return Err(LinkError::Cancelled.into()),
+                Err(TryRecvError::Empty) if ahead.len() < READ_AHEAD_BYTES_MAX => {
                     ahead.extend(link.stream()?);
                 }
                 Err(TryRecvError::Empty) => link.wait()?,
@@ -154,12 +158,12 @@ impl Copier<'_> {
     }
 
     /// Stores the next `bytes` bytes of the stream. Any excess remains in `ahead`.
-    fn up_to(
+    fn store_log(
         &self,
         bytes: usize,
         link: &mut NodeStream,
         ahead: &mut Vec<u8>,
-    ) -> anyhow::Result<Option<FileSeal>> {
+    ) -> anyhow::Result<Option<FileDigest>> {
         if bytes == 0 {
             return Ok(None);
         }

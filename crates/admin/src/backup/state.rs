@@ -11,11 +11,11 @@ use slotward_resp::{Value, encode_command};
 use slotward_topology::CommonKind;
 use slotward_types::ReplOffset;
 
-use super::archive::{Archive, FileSeal};
+use super::archive::{Archive, FileDigest};
 use crate::client::{Client, ClientError};
 
 /// A command with its arguments.
-pub(super) type Words = Vec<Vec<u8>>;
+pub(super) type Argv = Vec<Vec<u8>>;
 /// The content of each kind's file: the reply of `FUNCTION DUMP`, or commands in RESP.
 pub(super) type State = BTreeMap<Kind, Vec<u8>>;
 
@@ -62,13 +62,13 @@ impl Kind {
         archive: Archive<'_>,
         prefix: &str,
         content: &[u8],
-    ) -> anyhow::Result<FileSeal> {
+    ) -> anyhow::Result<FileDigest> {
         archive.put(&format!("{prefix}{}", self.file()), content, self == Kind::Users)
     }
 
     /// Fetches this kind's file contents from a node.
     pub(super) fn fetch(self, client: &mut Client) -> Result<Vec<u8>, ClientError> {
-        let commands: Vec<Words> = match self {
+        let commands: Vec<Argv> = match self {
             Kind::Functions => {
                 return Ok(client
                     .call(&["FUNCTION", "DUMP"])?
@@ -93,7 +93,7 @@ impl Kind {
 
     /// Parses this kind's file. Only allowlisted commands are accepted, so a file cannot make a
     /// restore send arbitrary ones.
-    pub(super) fn commands(self, content: &[u8]) -> anyhow::Result<Vec<Words>> {
+    pub(super) fn commands(self, content: &[u8]) -> anyhow::Result<Vec<Argv>> {
         let mut parser = StreamParser::new(ReplOffset(0), 0, super::STREAM_LIMITS);
         parser.feed(content);
         let mut commands = Vec::new();
@@ -123,7 +123,7 @@ impl Kind {
 }
 
 /// The strings of an array reply.
-pub(super) fn strings(reply: &Value) -> Words {
+pub(super) fn strings(reply: &Value) -> Argv {
     reply
         .as_array()
         .unwrap_or_default()
@@ -134,7 +134,7 @@ pub(super) fn strings(reply: &Value) -> Words {
 }
 
 /// The command for a line of `ACL LIST`.
-fn set_user(line: &[u8]) -> Words {
+fn set_user(line: &[u8]) -> Argv {
     let mut words = line.split(|byte| *byte == b' ').skip(1);
     let head: [&[u8]; 4] = [b"ACL", b"SETUSER", words.next().unwrap_or_default(), b"reset"];
     head.into_iter().chain(words).map(<[u8]>::to_vec).collect()

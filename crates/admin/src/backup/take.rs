@@ -18,11 +18,11 @@ use super::archive::Archive;
 use super::cut::cut;
 use super::encryption::Keys;
 use super::follow::{Monitor, Queue, Uploader, request_marks};
-use super::keep::Keep;
 use super::link::LinkError;
 use super::manifest::{FORMAT, HEAD, Head, MANIFEST, Manifest};
 use super::pool::Pool;
-use super::shard::{Copier, Order, Report};
+use super::retention::Retention;
+use super::shard::{Copier, CutNotice, Report};
 use super::state::{self, State};
 use super::store::{self, StoreOptions};
 use super::{removal, report, warn};
@@ -54,7 +54,7 @@ pub(crate) struct Options {
     /// Remove older backups once this one is complete; keep a count (7) or a duration (36h, 14d,
     /// 8w)
     #[arg(long, value_name = "COUNT|TIME")]
-    keep: Option<Keep>,
+    keep: Option<Retention>,
     /// Only list the backups that --keep would remove; take none
     #[arg(long, requires = "keep")]
     dry_run: bool,
@@ -97,21 +97,21 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     loop {
         // With count-based retention, a crash-looping master would displace all good backups within
         // minutes.
-        let keep = options.keep.filter(|keep| !has_followed || matches!(keep, Keep::For(_)));
+        let keep = options.keep.filter(|keep| !has_followed || matches!(keep, Retention::For(_)));
         let archive = Archive { store, name: &name, keys };
-        let (mut attempt, begun) =
+        let (mut attempt, started) =
             (Attempt { access, options, archive, keep, phase: Phase::Preparing }, Instant::now());
         let Err(error) = attempt.take() else { return Ok(()) };
         attempts += 1;
         has_followed |= attempt.phase == Phase::Complete;
-        let may_pass =
+        let is_retryable =
             (error.is::<LinkError>() || error.is::<ClientError>()) && attempts < ATTEMPTS;
         let error = attempt.clean_up(error);
-        if stop::is_asked() || !(has_followed || may_pass) {
+        if stop::is_requested() || !(has_followed || is_retryable) {
             return Err(error);
         }
         warn(&format!("{error:#}; starting a new backup"));
-        if attempt.phase == Phase::Complete && begun.elapsed() > BACKOFF_MAX {
+        if attempt.phase == Phase::Complete && started.elapsed() > BACKOFF_MAX {
             backoff = Duration::ZERO;
         }
         stop::sleep(if has_followed { backoff } else { Duration::from_secs(1) });
@@ -127,7 +127,7 @@ struct Attempt<'a> {
     access: &'a Access,
     options: &'a Options,
     archive: Archive<'a>,
-    keep: Option<Keep>,
+    keep: Option<Retention>,
     phase: Phase,
 }
 
@@ -165,7 +165,7 @@ impl<'a> Attempt<'a> {
 
     fn take(&mut self) -> anyhow::Result<()> {
         let topology = self.topology(self.options.follow)?;
-        let server = self.server_of(&topology.shards[0].master)?;
+        let server = self.server_version(&topology.shards[0].master)?;
         ensure!(
             !self.options.follow || server.starts_with("slotward"),
             "--follow needs Slotward nodes, which write time marks to their logs. For a one-time \
@@ -175,30 +175,31 @@ impl<'a> Attempt<'a> {
         self.phase = Phase::Copying;
         thread::scope(|scope| {
             let ((sender, reports), bars) = (channel(), MultiProgress::new());
-            let mut copiers = Copiers { reports, orders: Vec::new(), given_up: Arc::default() };
+            let mut copiers =
+                Copiers { reports, cut_notices: Vec::new(), cancelled: Arc::default() };
             for (index, shard) in topology.shards.iter().enumerate() {
-                let (order, orders) = channel();
-                copiers.orders.push(order);
-                let (reports, given_up, bar) =
-                    (sender.clone(), Arc::clone(&copiers.given_up), bars.add(bar(index)));
+                let (cut_sender, cut_notices) = channel();
+                copiers.cut_notices.push(cut_sender);
+                let (reports, cancelled, bar) =
+                    (sender.clone(), Arc::clone(&copiers.cancelled), bars.add(bar(index)));
                 let copier = Copier {
                     access: self.access,
                     archive: self.archive,
                     index,
                     shard,
                     reports,
-                    orders,
-                    given_up,
+                    cut_notices,
+                    cancelled,
                     bar,
                 };
                 scope.spawn(move || copier.run());
             }
             drop(sender);
-            self.direct(scope, &topology, &copiers, server)
+            self.coordinate(scope, &topology, &copiers, server)
         })
     }
 
-    fn direct<'s>(
+    fn coordinate<'s>(
         &mut self,
         scope: &'s Scope<'s, '_>,
         topology: &Topology,
@@ -208,7 +209,7 @@ impl<'a> Attempt<'a> {
     where
         'a: 's,
     {
-        copiers.gather(|report| matches!(report, Report::Begun).then_some(()))?;
+        copiers.gather(|report| matches!(report, Report::Started).then_some(()))?;
         let masters: Vec<&str> =
             topology.shards.iter().map(|shard| shard.master.as_str()).collect();
         let mut pool = Pool::new(self.access);
@@ -232,22 +233,22 @@ impl<'a> Attempt<'a> {
         let queue =
             self.options.follow.then(|| Arc::new(Queue::new(&cut, topology, self.options.every)));
         if let Some(queue) = queue.clone() {
-            let (monitor, given_up) =
-                (Monitor::new(self.access, &cut, state.clone()), Arc::clone(&copiers.given_up));
-            scope.spawn(move || monitor.run(&queue, &given_up));
+            let (monitor, cancelled) =
+                (Monitor::new(self.access, &cut, state.clone()), Arc::clone(&copiers.cancelled));
+            scope.spawn(move || monitor.run(&queue, &cancelled));
         }
-        for (order, (point, claim)) in
-            copiers.orders.iter().zip(cut.points.into_iter().zip(cut.claims))
+        for (cut_sender, (point, claim)) in
+            copiers.cut_notices.iter().zip(cut.points.into_iter().zip(cut.claims))
         {
             // A thread that has exited reports its own error.
-            let _ended = order.send(Order { point, claim, queue: queue.clone() });
+            let _ended = cut_sender.send(CutNotice { point, claim, queue: queue.clone() });
         }
         let mut manifest = Manifest {
             format: FORMAT,
             slotward: env!("CARGO_PKG_VERSION").to_owned(),
             server,
             at: cut.at,
-            held_ms: u64::try_from(cut.held.as_millis())?,
+            held_ms: u64::try_from(cut.paused.as_millis())?,
             is_cluster: topology.is_cluster,
             shards: copiers.gather(|report| {
                 if let Report::Copied(copy) = report { Some(*copy) } else { None }
@@ -259,7 +260,7 @@ impl<'a> Attempt<'a> {
         if let Some(refusal) = pool.announce(topology, manifest.at.as_second()) {
             warn(&format!("the nodes do not record the time of this backup: {refusal}"));
         }
-        self.tell_result(&manifest);
+        self.print_summary(&manifest);
         if let (Some(keep), archive) = (self.keep, self.archive) {
             scope.spawn(move || keep.apply(archive));
         }
@@ -281,14 +282,14 @@ impl<'a> Attempt<'a> {
         Ok(())
     }
 
-    fn server_of(&self, master: &str) -> anyhow::Result<String> {
+    fn server_version(&self, master: &str) -> anyhow::Result<String> {
         let info = self.access.connect(master)?.text(&["INFO", "server"])?;
         let version = |name: &str| Some(format!("{name} {}", field(&info, name)?));
         let names = ["slotward_version", "valkey_version", "redis_version"];
         Ok(names.into_iter().filter_map(version).collect::<Vec<_>>().join(", "))
     }
 
-    fn tell_result(&self, manifest: &Manifest) {
+    fn print_summary(&self, manifest: &Manifest) {
         let bytes: u64 = manifest.files().map(|file| file.bytes).sum();
         let from_replicas = manifest.shards.iter().filter(|shard| shard.source != shard.master);
         report(&format!(
@@ -317,15 +318,15 @@ fn bar(index: usize) -> ProgressBar {
 /// The threads that copy the shards. Dropping this cancels them.
 struct Copiers {
     reports: Receiver<(usize, Report)>,
-    orders: Vec<Sender<Order>>,
-    given_up: Arc<AtomicBool>,
+    cut_notices: Vec<Sender<CutNotice>>,
+    cancelled: Arc<AtomicBool>,
 }
 
 impl Copiers {
     /// Waits for one report from each shard.
     fn gather<T>(&self, pick: impl Fn(Report) -> Option<T>) -> anyhow::Result<Vec<T>> {
         let mut found = BTreeMap::new();
-        while found.len() < self.orders.len() {
+        while found.len() < self.cut_notices.len() {
             stop::check()?;
             match self.reports.recv_timeout(Duration::from_millis(100)) {
                 Ok((_, Report::Failed(error))) => return Err(error),
@@ -342,6 +343,6 @@ impl Copiers {
 
 impl Drop for Copiers {
     fn drop(&mut self) {
-        self.given_up.store(true, Ordering::Relaxed);
+        self.cancelled.store(true, Ordering::Relaxed);
     }
 }

@@ -11,18 +11,18 @@ use slotward_keyspace::EncodingLimits;
 use slotward_rdb::{Event, ReadLimits, Reader};
 
 /// Parses a snapshot on a background thread.
-pub(super) struct Trial {
+pub(super) struct SnapshotValidator {
     /// Feeds the parser thread until it exits.
     pipe: Option<PipeWriter>,
     thread: JoinHandle<anyhow::Result<()>>,
 }
 
-impl Trial {
+impl SnapshotValidator {
     /// Starts the thread.
-    pub(super) fn begin() -> io::Result<Trial> {
+    pub(super) fn begin() -> io::Result<SnapshotValidator> {
         let (mut source, pipe) = io::pipe()?;
         let thread = thread::Builder::new().spawn(move || check_data_set(&mut source))?;
-        Ok(Trial { pipe: Some(pipe), thread })
+        Ok(SnapshotValidator { pipe: Some(pipe), thread })
     }
 
     /// Passes more bytes to the parser.
@@ -53,7 +53,7 @@ fn check_data_set(source: &mut impl Read) -> anyhow::Result<()> {
             Ok(_) => {}
             Err(error) => {
                 let to = reader.position();
-                if !error.is_damage() {
+                if !error.is_corruption() {
                     return Err(error).context("it cannot be restored");
                 }
                 return Err(error)
@@ -68,14 +68,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_cannot_be_restored_is_found_while_it_is_copied() {
+    fn unrestorable_data_is_detected_during_copy() {
         let key = |kind: &[u8]| [b"REDIS0010", kind, b"\x01k\x01v\xff\0\0\0\0\0\0\0\0"].concat();
         for (why, bytes, want) in [
             ("a string", key(b"\0"), true),
             ("a type that nobody knows", key(b"\x63"), false),
             ("a part", b"REDIS0010\0\x01k".to_vec(), false),
         ] {
-            let mut trial = Trial::begin().unwrap();
+            let mut trial = SnapshotValidator::begin().unwrap();
             bytes.chunks(5).for_each(|piece| trial.feed(piece));
             assert_eq!(trial.finish().is_ok(), want, "{why}");
         }

@@ -7,11 +7,11 @@ use anyhow::{Context, bail};
 use clap::Args;
 use slotward_config::{Config, Sources};
 use slotward_persistence::Disk;
-use slotward_persistence::aof::{Checked, Manifest, Verdict, check, cut};
+use slotward_persistence::aof::{AofCheckReport, Manifest, Verdict, check, truncate_with_backup};
 use slotward_system::Folder;
 
 /// The default AOF directory.
-const FOLDER: &str = "appendonlydir";
+const DEFAULT_AOF_DIR: &str = "appendonlydir";
 
 /// The default of the setting `databases`.
 const DATABASES: u64 = 16;
@@ -35,7 +35,7 @@ pub(crate) struct Options {
 }
 
 /// The files of an AOF, in order.
-struct Log {
+struct AofFiles {
     disk: Folder,
     folder: PathBuf,
     names: Vec<String>,
@@ -47,14 +47,14 @@ struct Log {
 pub(super) fn run(options: &Options) -> anyhow::Result<bool> {
     let log = find(&options.path)?;
     let mut out = io::stdout().lock();
-    let (mut whole, mut databases) = (true, DATABASES);
+    let (mut is_intact, mut databases) = (true, DATABASES);
     for (index, name) in log.names.iter().enumerate() {
         let checked = check(&log.disk, name, options.until)
             .with_context(|| format!("cannot read {}", log.folder.join(name).display()))?;
         writeln!(out, "{name}: {}", describe(&checked))?;
         databases = databases.max(checked.databases);
-        let Some(at) = checked.verdict.cut_at() else {
-            whole &= checked.verdict == Verdict::Intact;
+        let Some(at) = checked.verdict.truncate_at() else {
+            is_intact &= checked.verdict == Verdict::Intact;
             continue;
         };
         let is_last = log.names[index + 1..].iter().all(|name| is_empty(&log.disk, name));
@@ -66,21 +66,21 @@ pub(super) fn run(options: &Options) -> anyhow::Result<bool> {
             return Ok(false);
         }
         if options.fix {
-            let kept = cut(&log.disk, name, at)?;
+            let tail_file = truncate_with_backup(&log.disk, name, at)?;
             let bytes = checked.bytes - at;
             writeln!(
                 out,
-                "  It was truncated there. The {bytes} bytes that followed are in {kept}."
+                "  It was truncated there. The {bytes} bytes that followed are in {tail_file}."
             )?;
         } else {
             writeln!(out, "  --fix truncates the file there and saves the tail next to it.")?;
-            whole = false;
+            is_intact = false;
         }
     }
     if databases > DATABASES {
         writeln!(out, "A server needs `databases {databases}` or more to load it.")?;
     }
-    if whole
+    if is_intact
         && log.is_complete
         && !options.syntax_only
         && let Err(error) = replay(&log, options.databases.unwrap_or(databases))
@@ -88,12 +88,12 @@ pub(super) fn run(options: &Options) -> anyhow::Result<bool> {
         writeln!(out, "A server would not start from this log: {error:#}")?;
         return Ok(false);
     }
-    writeln!(out, "{}", if whole { "The AOF is intact." } else { "The AOF is not intact." })?;
-    Ok(whole)
+    writeln!(out, "{}", if is_intact { "The AOF is intact." } else { "The AOF is not intact." })?;
+    Ok(is_intact)
 }
 
 /// Replays the AOF with the server's own loader.
-fn replay(log: &Log, databases: u64) -> anyhow::Result<()> {
+fn replay(log: &AofFiles, databases: u64) -> anyhow::Result<()> {
     // With save points, a `FLUSHALL` in the AOF would empty the snapshot in the working directory.
     let directives = [
         vec!["databases".to_owned(), databases.to_string()],
@@ -117,8 +117,8 @@ fn is_empty(disk: &Folder, name: &str) -> bool {
     disk.open(name).and_then(|file| file.is_empty()).unwrap_or(false)
 }
 
-fn describe(checked: &Checked) -> String {
-    let Checked { bytes, keys, commands, verdict, .. } = checked;
+fn describe(checked: &AofCheckReport) -> String {
+    let AofCheckReport { bytes, keys, commands, verdict, .. } = checked;
     let content = match (keys, commands) {
         (0, commands) => format!("{bytes} bytes, {commands} commands"),
         (keys, 0) => format!("{bytes} bytes, {keys} keys"),
@@ -128,15 +128,15 @@ fn describe(checked: &Checked) -> String {
         Verdict::Intact => "intact".to_owned(),
         Verdict::Torn { at } => format!("the command at offset {at} is not complete"),
         Verdict::Damaged { at, why } => format!("damaged at offset {at}: {why}"),
-        Verdict::TooLate { at } => format!("the commands from offset {at} on happened later"),
-        Verdict::BadDataSet { why } => format!("the data set cannot be read: {why}"),
+        Verdict::PastTimestamp { at } => format!("the commands from offset {at} on happened later"),
+        Verdict::BadPreamble { why } => format!("the data set cannot be read: {why}"),
     };
     format!("{content}, {verdict}")
 }
 
-fn find(path: &Path) -> anyhow::Result<Log> {
+fn find(path: &Path) -> anyhow::Result<AofFiles> {
     if path.is_dir() {
-        let inner = path.join(FOLDER);
+        let inner = path.join(DEFAULT_AOF_DIR);
         let folder = if inner.is_dir() { inner } else { path.to_owned() };
         let names = Folder::new(&folder).names()?;
         let manifests: Vec<&String> =
@@ -157,7 +157,7 @@ fn find(path: &Path) -> anyhow::Result<Log> {
         return of_manifest(folder, name);
     }
     let names = vec![name.to_owned()];
-    Ok(Log {
+    Ok(AofFiles {
         disk: Folder::new(folder),
         folder: folder.to_owned(),
         names,
@@ -165,10 +165,10 @@ fn find(path: &Path) -> anyhow::Result<Log> {
     })
 }
 
-fn of_manifest(folder: &Path, name: &str) -> anyhow::Result<Log> {
+fn of_manifest(folder: &Path, name: &str) -> anyhow::Result<AofFiles> {
     let path = folder.join(name);
     let bytes = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
     let manifest = Manifest::parse(&bytes).with_context(|| path.display().to_string())?;
     let names = manifest.parts().map(|part| part.name.clone()).collect();
-    Ok(Log { disk: Folder::new(folder), folder: folder.to_owned(), names, is_complete: true })
+    Ok(AofFiles { disk: Folder::new(folder), folder: folder.to_owned(), names, is_complete: true })
 }

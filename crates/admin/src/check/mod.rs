@@ -16,7 +16,7 @@ use slotward_keyspace::EncodingLimits;
 use slotward_rdb::{Event, ReadLimits, Reader};
 
 use crate::backup;
-use crate::cluster::say;
+use crate::cluster::print_line;
 
 /// The subcommands of `check`.
 #[derive(Debug, Subcommand)]
@@ -52,17 +52,17 @@ pub(crate) fn run(command: &Command) -> ExitCode {
 
 /// Statistics of a snapshot's contents.
 #[derive(Default)]
-struct Found {
+struct RdbSummary {
     by_type: BTreeMap<&'static str, u64>,
     databases: BTreeMap<u64, u64>,
-    ending: u64,
+    with_ttl: u64,
     functions: u64,
     empty: u64,
     /// Keys whose values only modules can read, by type.
     modules: BTreeMap<String, u64>,
     /// Module types that have auxiliary data.
-    beside: BTreeSet<String>,
-    about: Vec<(String, String)>,
+    module_aux: BTreeSet<String>,
+    aux_fields: Vec<(String, String)>,
     last_key: Option<Vec<u8>>,
 }
 
@@ -77,27 +77,27 @@ fn rdb(path: &Path) -> anyhow::Result<bool> {
     bar.enable_steady_tick(Duration::from_millis(100));
     let limits = EncodingLimits::default();
     let read_limits = ReadLimits::NONE;
-    let mut reader = Reader::new(file, &limits, read_limits).passing_modules();
-    let (mut found, mut db) = (Found::default(), 0);
+    let mut reader = Reader::new(file, &limits, read_limits).skipping_modules();
+    let (mut found, mut db) = (RdbSummary::default(), 0);
     let outcome = loop {
         let at = reader.position();
         bar.set_position(at);
         match reader.next_event() {
             Ok(Event::End) => break Ok(()),
-            Ok(event) => found.on(event, &mut db),
+            Ok(event) => found.record(event, &mut db),
             Err(error) => break Err((at, reader.position(), error)),
         }
     };
     let version = reader.version().ok();
     bar.finish_and_clear();
-    say(&found.describe(version))?;
+    print_line(&found.describe(version))?;
     match outcome {
-        Ok(()) if found.modules.is_empty() && found.beside.is_empty() => {
-            say(&format!("{} is intact: {bytes} bytes.", path.display()))?;
+        Ok(()) if found.modules.is_empty() && found.module_aux.is_empty() => {
+            print_line(&format!("{} is intact: {bytes} bytes.", path.display()))?;
             Ok(true)
         }
         Ok(()) => {
-            say(&format!(
+            print_line(&format!(
                 "{} is intact: {bytes} bytes. A node does not load it, because it contains module data; with \
                  `module-data skip` it loads the rest.",
                 path.display()
@@ -108,12 +108,12 @@ fn rdb(path: &Path) -> anyhow::Result<bool> {
             let after = found.last_key.as_deref().map(String::from_utf8_lossy);
             let after =
                 after.map_or_else(|| "the beginning".to_owned(), |key| format!("the key {key:?}"));
-            let what = if error.is_damage() {
+            let what = if error.is_corruption() {
                 "is damaged"
             } else {
                 "cannot be loaded: it is not understood"
             };
-            say(&format!(
+            print_line(&format!(
                 "{} {what} between the bytes {from} and {to}, after {after} of database {db}: {error}",
                 path.display()
             ))?;
@@ -122,18 +122,18 @@ fn rdb(path: &Path) -> anyhow::Result<bool> {
     }
 }
 
-impl Found {
-    fn on(&mut self, event: Event, db: &mut u64) {
+impl RdbSummary {
+    fn record(&mut self, event: Event, db: &mut u64) {
         match event {
             Event::Select(number) => *db = number,
             Event::Aux { name, value } => {
                 let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-                self.about.push((text(&name), text(&value)));
+                self.aux_fields.push((text(&name), text(&value)));
             }
             Event::Entry(entry) => {
                 *self.by_type.entry(entry.value.as_ref().type_name()).or_default() += 1;
                 *self.databases.entry(*db).or_default() += 1;
-                self.ending += u64::from(entry.expires_at.is_some());
+                self.with_ttl += u64::from(entry.expires_at.is_some());
                 self.last_key = Some(entry.key);
             }
             Event::Skipped { key, module } => {
@@ -144,7 +144,7 @@ impl Found {
                 self.last_key = Some(key);
             }
             Event::Function(_) => self.functions += 1,
-            Event::PassedData(module) => _ = self.beside.insert(module),
+            Event::SkippedModuleData(module) => _ = self.module_aux.insert(module),
             Event::ModuleData(_) | Event::Resize { .. } | Event::End => {}
         }
     }
@@ -152,13 +152,13 @@ impl Found {
     fn describe(&self, version: Option<u32>) -> String {
         let mut lines = Vec::new();
         lines.extend(version.map(|version| format!("version       {version}")));
-        lines.extend(self.about.iter().map(|(name, value)| format!("{name:<13} {value}")));
+        lines.extend(self.aux_fields.iter().map(|(name, value)| format!("{name:<13} {value}")));
         for (db, keys) in &self.databases {
             lines.push(format!("database {db:<4} {keys} keys"));
         }
         lines.extend(self.by_type.iter().map(|(kind, keys)| format!("{kind:<13} {keys}")));
         for (what, count) in [
-            ("keys with TTL", self.ending),
+            ("keys with TTL", self.with_ttl),
             ("functions", self.functions),
             ("empty, skipped", self.empty),
         ] {
@@ -167,7 +167,9 @@ impl Found {
         for (module, keys) in &self.modules {
             lines.push(format!("{keys} values of the module type {module}"));
         }
-        lines.extend(self.beside.iter().map(|module| format!("data of the module type {module}")));
+        lines.extend(
+            self.module_aux.iter().map(|module| format!("data of the module type {module}")),
+        );
         lines.join("\n")
     }
 }

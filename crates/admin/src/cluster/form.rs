@@ -20,19 +20,19 @@ use slotward_types::host_port;
 use super::placement;
 use super::process::{Instance, wait_until};
 use super::progress::Progress;
-use super::recover::guard::LOST_FOLDER;
+use super::recover::guard::LOST_DIR_ADVICE;
 use super::status::Source;
 use crate::access::Access;
 use crate::client::{Client, ClientError};
 
 /// A node's address, as reachable by this tool and by the sentinels.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct NodeAddress {
     pub(crate) host: String,
     pub(crate) port: u16,
 }
 
-impl Place {
+impl NodeAddress {
     pub(crate) fn address(&self) -> String {
         match self.host.contains(':') {
             true => format!("[{}]:{}", self.host, self.port),
@@ -41,19 +41,19 @@ impl Place {
     }
 }
 
-impl From<&Instance> for Place {
-    fn from(instance: &Instance) -> Place {
-        Place { host: instance.host.clone(), port: instance.port }
+impl From<&Instance> for NodeAddress {
+    fn from(instance: &Instance) -> NodeAddress {
+        NodeAddress { host: instance.host.clone(), port: instance.port }
     }
 }
 
-impl FromStr for Place {
+impl FromStr for NodeAddress {
     type Err = String;
 
-    fn from_str(text: &str) -> Result<Place, String> {
+    fn from_str(text: &str) -> Result<NodeAddress, String> {
         let bad = || format!("'{text}' is not a node address (host:port)");
         match host_port::parse(text) {
-            Some((host, port @ 1..)) => Ok(Place { host: host.to_owned(), port }),
+            Some((host, port @ 1..)) => Ok(NodeAddress { host: host.to_owned(), port }),
             _ => Err(bad()),
         }
     }
@@ -62,7 +62,7 @@ impl FromStr for Place {
 /// The nodes to form into a cluster, masters first.
 pub(crate) struct Forming<'a> {
     pub(crate) access: &'a Access,
-    pub(crate) nodes: &'a [Place],
+    pub(crate) nodes: &'a [NodeAddress],
     /// The status source that reports when the cluster is ready.
     pub(crate) source: &'a Source,
     pub(crate) masters: usize,
@@ -74,7 +74,7 @@ type Ranges = Vec<(u16, u16)>;
 
 /// The remaining steps to form the cluster. Nodes are identified by address.
 #[derive(Debug, Serialize)]
-pub(crate) struct Missing {
+pub(crate) struct FormPlan {
     /// Assignments of unowned slots.
     slots: Vec<Assigned>,
     /// Nodes unknown to the first node.
@@ -95,7 +95,7 @@ struct Following {
     master: String,
 }
 
-impl fmt::Display for Missing {
+impl fmt::Display for FormPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let slots = self.slots.iter().map(|Assigned { node, ranges }| {
             let ranges = ranges.iter().map(|(first, last)| format!(" {first}-{last}"));
@@ -112,7 +112,7 @@ impl fmt::Display for Missing {
 }
 
 /// Delay before showing which nodes are being waited for.
-const SAY_AFTER: Duration = Duration::from_secs(3);
+const REPORT_DELAY: Duration = Duration::from_secs(3);
 
 /// Number of progress steps that [`Forming::run`] reports.
 pub(crate) const STEPS: usize = 4;
@@ -125,12 +125,12 @@ impl Forming<'_> {
     pub(crate) fn run(&self, progress: &Progress) -> anyhow::Result<()> {
         self.preflight(false)?;
         progress.waiting("assigning slots");
-        self.persist(Self::assign_slots)?;
+        self.retry_step(Self::assign_slots)?;
         progress.done("slots are assigned");
         self.refuse_lost_slots()?;
-        self.persist(Self::introduce)?;
+        self.retry_step(Self::meet_nodes)?;
         progress.done("the nodes know each other");
-        self.persist(Self::attach_replicas)?;
+        self.retry_step(Self::attach_replicas)?;
         progress.done("replicas have masters");
         progress.waiting("waiting for every node to agree");
         self.wait_for_agreement(progress)?;
@@ -150,7 +150,7 @@ impl Forming<'_> {
 
     /// Retries an idempotent step after a broken connection: a node may close connections when its
     /// role changes.
-    fn persist(&self, step: impl Fn(&Self) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    fn retry_step(&self, step: impl Fn(&Self) -> anyhow::Result<()>) -> anyhow::Result<()> {
         let mut outcome = Ok(());
         wait_until(self.deadline, || {
             outcome = step(self);
@@ -168,7 +168,7 @@ impl Forming<'_> {
     ///
     /// # Errors
     /// Fails if a node does not reply.
-    pub(crate) fn missing(&self) -> anyhow::Result<Missing> {
+    pub(crate) fn missing(&self) -> anyhow::Result<FormPlan> {
         self.check()?;
         let ids = self.ids()?;
         let mut lines = self.all_lines()?;
@@ -181,9 +181,9 @@ impl Forming<'_> {
         let following = self.masters_for(&ids, &lines)?.into_iter().map(|(index, master)| {
             Following { node: address(index), master: master.address.clone() }
         });
-        Ok(Missing {
+        Ok(FormPlan {
             following: following.collect(),
-            joining: self.strangers()?.into_iter().map(Place::address).collect(),
+            joining: self.new_nodes()?.into_iter().map(NodeAddress::address).collect(),
             slots: slots
                 .into_iter()
                 .map(|(index, ranges)| Assigned { node: address(index), ranges })
@@ -217,7 +217,7 @@ impl Forming<'_> {
             for (first, last) in ranges {
                 command.extend([first.to_string(), last.to_string()]);
             }
-            self.insist(&self.nodes[index], &command)?;
+            self.call_with_retry(&self.nodes[index], &command)?;
         }
         Ok(())
     }
@@ -227,7 +227,7 @@ impl Forming<'_> {
     fn refuse_lost_slots(&self) -> anyhow::Result<()> {
         match lost_master(&self.nodes_by_id()?, &self.all_lines()?) {
             Some(address) => bail!(
-                "{address} has lost its data directory, and no replica has the keys of its slots. {LOST_FOLDER}"
+                "{address} has lost its data directory, and no replica has the keys of its slots. {LOST_DIR_ADVICE}"
             ),
             None => Ok(()),
         }
@@ -252,17 +252,17 @@ impl Forming<'_> {
     }
 
     /// Nodes that the first one does not know.
-    fn strangers(&self) -> anyhow::Result<Vec<&Place>> {
+    fn new_nodes(&self) -> anyhow::Result<Vec<&NodeAddress>> {
         let known: BTreeSet<String> =
             self.view(&self.nodes[0])?.into_iter().map(|line| line.id).collect();
         let nodes = self.nodes.iter().zip(self.ids()?);
         Ok(nodes.filter(|(_, id)| !known.contains(id)).map(|(node, _)| node).collect())
     }
 
-    fn introduce(&self) -> anyhow::Result<()> {
-        for node in self.strangers()? {
+    fn meet_nodes(&self) -> anyhow::Result<()> {
+        for node in self.new_nodes()? {
             let command = ["CLUSTER", "MEET", &node.host, &node.port.to_string()];
-            self.insist(&self.nodes[0], &command.map(str::to_owned))?;
+            self.call_with_retry(&self.nodes[0], &command.map(str::to_owned))?;
         }
         self.wait("every node to know the others", || {
             self.nodes.iter().all(|node| self.view(node).is_ok_and(|v| v.len() >= self.nodes.len()))
@@ -274,7 +274,7 @@ impl Forming<'_> {
         let lines = self.view(&self.nodes[0])?;
         for (index, master) in self.masters_for(&self.ids()?, &lines)? {
             let command = ["CLUSTER", "REPLICATE", master.id.as_str()];
-            self.insist(&self.nodes[index], &command.map(str::to_owned))?;
+            self.call_with_retry(&self.nodes[index], &command.map(str::to_owned))?;
         }
         Ok(())
     }
@@ -292,7 +292,7 @@ impl Forming<'_> {
             };
             // A node that lost its data directory automatically replaces its former identity.
             let was_there = lines.iter().any(|old| old.id != *id && old.address == line.address);
-            let is_idle = line.is("master") && line.slots.is_empty();
+            let is_idle = line.has_flag("master") && line.slots.is_empty();
             if is_idle && !was_there && line.replicas(lines).next().is_none() {
                 indexes.push(index);
                 idle.push(line.clone());
@@ -313,15 +313,15 @@ impl Forming<'_> {
                 client.and_then(|mut client| serves(&mut client)).unwrap_or(false)
             })
         })?;
-        let (mut whom, begun) = (Vec::new(), Instant::now());
+        let (mut pending, started) = (Vec::new(), Instant::now());
         let settled = wait_until(self.deadline, || {
-            whom = self.source.unsettled();
-            if begun.elapsed() > SAY_AFTER {
-                progress.waiting(&format!("waiting for {}", whom.join(", ")));
+            pending = self.source.unsettled();
+            if started.elapsed() > REPORT_DELAY {
+                progress.waiting(&format!("waiting for {}", pending.join(", ")));
             }
-            whom.is_empty()
+            pending.is_empty()
         });
-        ensure!(settled, "gave up waiting for {}", whom.join(", "));
+        ensure!(settled, "gave up waiting for {}", pending.join(", "));
         let signatures: BTreeSet<String> =
             self.nodes.iter().map(|node| self.signature(node)).collect::<anyhow::Result<_>>()?;
         ensure!(signatures.len() == 1, "the nodes disagree about slots: try again");
@@ -330,33 +330,33 @@ impl Forming<'_> {
 
     /// Retries a command while the sentinels are not ready for it: they may still be electing a
     /// leader.
-    fn insist(&self, node: &Place, command: &[String]) -> anyhow::Result<()> {
+    fn call_with_retry(&self, node: &NodeAddress, command: &[String]) -> anyhow::Result<()> {
         let words: Vec<&str> = command.iter().map(String::as_str).collect();
-        let mut answer = Ok(());
+        let mut reply = Ok(());
         wait_until(self.deadline, || {
-            answer = self
+            reply = self
                 .access
                 .connect(&node.address())
                 .and_then(|mut client| client.call(&words))
                 .map(drop);
-            !matches!(&answer, Err(ClientError::Refused(_, text)) if is_temporary(text))
+            !matches!(&reply, Err(ClientError::Refused(_, text)) if is_temporary(text))
         });
-        answer.with_context(|| format!("{} on {}", words[..2].join(" "), node.address()))
+        reply.with_context(|| format!("{} on {}", words[..2].join(" "), node.address()))
     }
 
     /// The topology as this node shows it.
-    fn view(&self, node: &Place) -> anyhow::Result<Vec<NodeLine>> {
+    fn view(&self, node: &NodeAddress) -> anyhow::Result<Vec<NodeLine>> {
         let mut client = self.access.connect(&node.address())?;
         Ok(cluster_nodes::parse(&client.text(&["CLUSTER", "NODES"])?))
     }
 
-    fn id(&self, node: &Place) -> anyhow::Result<String> {
+    fn id(&self, node: &NodeAddress) -> anyhow::Result<String> {
         let mut client = self.access.connect(&node.address())?;
         Ok(client.text(&["CLUSTER", "MYID"])?)
     }
 
     /// A canonical form of slot ownership, equal on nodes that agree.
-    fn signature(&self, node: &Place) -> anyhow::Result<String> {
+    fn signature(&self, node: &NodeAddress) -> anyhow::Result<String> {
         let lines = self.view(node)?;
         let owning = lines.iter().filter(|line| !line.slots.is_empty());
         let mut owners: Vec<String> =
@@ -448,9 +448,10 @@ mod tests {
     }
 
     #[test]
-    fn places_are_read() {
-        let read =
-            |text: &str| text.parse().map(|place: Place| (place.host.clone(), place.address()));
+    fn addresses_are_parsed() {
+        let read = |text: &str| {
+            text.parse().map(|place: NodeAddress| (place.host.clone(), place.address()))
+        };
         assert_eq!(read("node1:7000"), Ok(("node1".to_owned(), "node1:7000".to_owned())));
         assert_eq!(read("[::1]:7000"), Ok(("::1".to_owned(), "[::1]:7000".to_owned())));
         for bad in ["", "node1", ":7000", "node1:0", "node1:x", "node1:65536"] {
@@ -459,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_sentinel_that_is_not_ready_is_asked_again() {
+    fn only_transient_errors_are_retried() {
         assert!(is_uncertain(
             "ERR the sentinels did not answer in time; the change may still come"
         ));

@@ -14,13 +14,13 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::status::{SentinelOptions, Source};
-use super::{PATIENCE, say};
+use super::{CALL_TIMEOUT, print_line};
 use crate::access::Access;
 
 /// Poll interval of `--follow`.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum gap between events that are shown as related.
-const STORY: Duration = Duration::from_secs(10);
+const INCIDENT_GAP: Duration = Duration::from_secs(10);
 
 /// The options of `history`.
 #[derive(Debug, Clone, Args)]
@@ -86,15 +86,15 @@ struct Event {
 
 /// Prints the history and, with `--follow`, new events.
 pub(crate) fn history(access: &Access, options: &History) -> anyhow::Result<()> {
-    let source = options.sentinels.source(access).newest_first(PATIENCE);
+    let source = options.sentinels.source(access).newest_first(CALL_TIMEOUT);
     let since = options.since.map_or(0, |Since(at)| at.as_millisecond().max(0));
-    let events = source.history(since.unsigned_abs(), options.count, PATIENCE)?;
+    let events = source.history(since.unsigned_abs(), options.count, CALL_TIMEOUT)?;
     if options.json && !options.follow {
-        return say(&Value::Array(events).to_string());
+        return print_line(&Value::Array(events).to_string());
     }
     let mut printer = Printer { json: options.json, ..Printer::default() };
     if events.is_empty() && !options.json && !options.follow {
-        return say("The sentinels have recorded no events.");
+        return print_line("The sentinels have recorded no events.");
     }
     // Uncommitted events have no ID yet. They are returned again once committed.
     let numbered = |event: &Value| !options.follow || event["id"] != 0;
@@ -102,17 +102,17 @@ pub(crate) fn history(access: &Access, options: &History) -> anyhow::Result<()> 
     if !options.follow {
         return Ok(());
     }
-    let mut is_told = false;
+    let mut is_reported = false;
     loop {
-        thread::sleep(LOOK);
-        match source.history(printer.last_ms.unsigned_abs(), u64::MAX, PATIENCE) {
+        thread::sleep(POLL_INTERVAL);
+        match source.history(printer.last_ms.unsigned_abs(), u64::MAX, CALL_TIMEOUT) {
             Ok(events) => {
-                is_told = false;
+                is_reported = false;
                 printer.print(events.into_iter().filter(numbered))?;
             }
-            Err(error) if !is_told => {
-                is_told = true;
-                let _unheard = writeln!(std::io::stderr(), "{error:#}");
+            Err(error) if !is_reported => {
+                is_reported = true;
+                let _ignored = writeln!(std::io::stderr(), "{error:#}");
             }
             Err(_) => {}
         }
@@ -121,14 +121,14 @@ pub(crate) fn history(access: &Access, options: &History) -> anyhow::Result<()> 
 
 impl Source {
     /// Fetches up to the last `count` events since `since_ms`.
-    fn history(&self, since_ms: u64, count: u64, patience: Duration) -> anyhow::Result<Vec<Value>> {
+    fn history(&self, since_ms: u64, count: u64, timeout: Duration) -> anyhow::Result<Vec<Value>> {
         let (since, count) = (since_ms.to_string(), count.to_string());
         let options = ["SINCE", since.as_str(), "COUNT", count.as_str()];
         let at_sentinel = [&["SENTINEL", "SLOTWARD-HISTORY"][..], &options].concat();
         let at_node = [&["SLOTWARD", "HISTORY"][..], &options].concat();
         let mut failures = Vec::new();
         for address in self.addresses() {
-            match self.text(address, patience, &at_sentinel, &at_node) {
+            match self.text(address, timeout, &at_sentinel, &at_node) {
                 Ok(text) => {
                     let events = serde_json::from_str(&text);
                     return events
@@ -175,7 +175,7 @@ impl Printer {
         if !shown.is_empty() {
             self.printed = shown;
         }
-        if text.is_empty() { Ok(()) } else { say(text.trim_end()) }
+        if text.is_empty() { Ok(()) } else { print_line(text.trim_end()) }
     }
 
     fn line(&mut self, event: &Event, text: &mut String) -> anyhow::Result<()> {
@@ -187,8 +187,8 @@ impl Printer {
             self.day = date;
         }
         let gap = event.at_ms - self.last_ms;
-        let is_same_story = (0..STORY.as_millis() as i64).contains(&gap);
-        let gap = if is_same_story { format!("+{gap} ms") } else { String::new() };
+        let is_same_incident = (0..INCIDENT_GAP.as_millis() as i64).contains(&gap);
+        let gap = if is_same_incident { format!("+{gap} ms") } else { String::new() };
         self.last_ms = event.at_ms;
         let shard = event.shard.as_deref().unwrap_or("");
         write!(text, "{time} {gap:>9}  {shard:10} {}", event.text)?;
@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_a_moment_or_an_age() {
+    fn since_is_a_timestamp_or_a_duration() {
         let at = "2026-12-24T18:00:00Z";
         assert_eq!(at.parse::<Since>().unwrap(), Since(at.parse().unwrap()));
         let since = "2h".parse::<Since>().unwrap().0;
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn each_event_is_told_once_whatever_the_clocks_say() {
+    fn each_event_is_printed_once_despite_clock_skew() {
         let event = |id, at_ms: i64| json!({"id": id, "atMs": at_ms, "kind": "x", "text": "t"});
         let mut printer = Printer::default();
         printer.print([event(1, 5000), event(2, 1000)].into_iter()).unwrap();
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_says_when_and_what() {
+    fn line_shows_time_and_text() {
         let (mut printer, mut text) = (Printer::default(), String::new());
         for (at_ms, text_of, by) in [
             (1_798_112_130_250, "a:1 is silent", None),

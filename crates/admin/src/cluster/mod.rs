@@ -26,7 +26,7 @@ use process::Instance;
 use crate::access::Access;
 
 /// Timeout for one call to a local node.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(5);
+pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The subcommands of `cluster`.
 #[derive(Debug, Subcommand)]
@@ -114,7 +114,7 @@ pub(crate) struct Up {
 pub(crate) struct Form {
     /// The nodes' announced addresses, masters first; defaults to --cluster
     #[arg(value_name = "HOST:PORT")]
-    nodes: Vec<form::Place>,
+    nodes: Vec<form::NodeAddress>,
     /// Number of masters; the remaining nodes become their replicas
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=1000))]
     masters: u16,
@@ -207,9 +207,9 @@ impl Layout {
     }
 
     /// Returns every instance that has a directory here, regardless of port, data nodes first.
-    fn found(&self) -> Vec<Instance> {
+    fn existing_instances(&self) -> Vec<Instance> {
         let entries = std::fs::read_dir(&self.dir).into_iter().flatten().flatten();
-        let mut found: Vec<Instance> = entries
+        let mut existing_instances: Vec<Instance> = entries
             .filter_map(|entry| {
                 let name = entry.file_name().into_string().ok()?;
                 let (role, port) = match name.split_once('-')? {
@@ -220,8 +220,8 @@ impl Layout {
                 Some(self.instance(role, port.parse().ok()?))
             })
             .collect();
-        found.sort_by_key(|instance| (instance.role == Role::Sentinel, instance.port));
-        found
+        existing_instances.sort_by_key(|instance| (instance.role == Role::Sentinel, instance.port));
+        existing_instances
     }
 
     /// The sentinels' addresses in configuration syntax.
@@ -234,20 +234,25 @@ impl Layout {
 
 fn form_cluster(access: &Access, options: &Form) -> anyhow::Result<()> {
     let deadline = Instant::now() + Duration::from_secs(options.timeout_s);
-    let named = access.named().iter().map(|name| name.parse().map_err(anyhow::Error::msg));
+    let named = access.seeds().iter().map(|name| name.parse().map_err(anyhow::Error::msg));
     let nodes = match &options.nodes[..] {
         [] => named.collect::<anyhow::Result<Vec<_>>>()?,
         nodes => nodes.to_vec(),
     };
     anyhow::ensure!(!nodes.is_empty(), "no nodes specified: list them as HOST:PORT, masters first");
-    let source =
-        &options.sentinels.source_or(access, nodes.iter().map(form::Place::address).collect());
+    let source = &options
+        .sentinels
+        .source_or(access, nodes.iter().map(form::NodeAddress::address).collect());
     let masters = usize::from(options.masters);
     let forming = form::Forming { access, nodes: &nodes, source, masters, deadline };
     if options.dry_run || options.json {
         forming.preflight(options.dry_run)?;
         let missing = forming.missing()?;
-        say(&if options.json { serde_json::to_string(&missing)? } else { missing.to_string() })?;
+        print_line(&if options.json {
+            serde_json::to_string(&missing)?
+        } else {
+            missing.to_string()
+        })?;
     }
     if options.dry_run {
         return Ok(());
@@ -255,15 +260,15 @@ fn form_cluster(access: &Access, options: &Form) -> anyhow::Result<()> {
     let progress = progress::Progress::new("Cluster", form::STEPS);
     forming.run(&progress)?;
     progress.finish("The cluster is formed.");
-    if options.json { Ok(()) } else { say(&status::table(source)?) }
+    if options.json { Ok(()) } else { print_line(&status::table(source)?) }
 }
 
 fn down(layout: &Layout) -> anyhow::Result<()> {
-    let instances = layout.found();
+    let instances = layout.existing_instances();
     let running: Vec<(&Instance, u32)> =
         instances.iter().filter_map(|instance| Some((instance, instance.pid()?))).collect();
     if running.is_empty() {
-        return say("Nothing of this cluster is running.");
+        return print_line("Nothing of this cluster is running.");
     }
     let progress = progress::Progress::new("Stopping", running.len());
     // Stop all nodes first and at once: in a full shutdown there is no replica to fail over to.
@@ -277,10 +282,10 @@ fn down(layout: &Layout) -> anyhow::Result<()> {
             let deadline = Instant::now() + Duration::from_secs(20);
             if !process::wait_until(deadline, || instance.pid() != Some(pid)) {
                 process::kill(pid);
-                process::wait_until(deadline + PATIENCE, || instance.pid() != Some(pid));
+                process::wait_until(deadline + CALL_TIMEOUT, || instance.pid() != Some(pid));
                 progress.note(&format!("{} did not stop in time and was killed", instance.name()));
             }
-            instance.forget();
+            instance.remove_pid_file();
             progress.done(&instance.name());
         }
     }
@@ -289,7 +294,7 @@ fn down(layout: &Layout) -> anyhow::Result<()> {
 }
 
 /// Prints a line.
-pub(crate) fn say(text: &str) -> anyhow::Result<()> {
+pub(crate) fn print_line(text: &str) -> anyhow::Result<()> {
     // A closed pipe (`| head`) is not an error.
     let _ = writeln!(std::io::stdout(), "{text}");
     Ok(())

@@ -22,17 +22,17 @@ use crate::client::{Client, ClientError, any_bytes};
 use crate::stop;
 
 /// Interval between checks that a node has the change.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval after which the command is sent to a node again.
-const TELL_AFTER: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const ENFORCEMENT_TIMEOUT: Duration = Duration::from_secs(10);
-const DEFAULT: &str = "default";
+const DEFAULT_USER: &str = "default";
 
 /// The options of `password`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Password {
     /// The user whose password to change
-    #[arg(value_name = "NAME", default_value = DEFAULT, value_parser = any_bytes())]
+    #[arg(value_name = "NAME", default_value = DEFAULT_USER, value_parser = any_bytes())]
     name: String,
     /// The new password; if omitted, it is prompted for or read from standard input
     #[arg(
@@ -58,13 +58,13 @@ pub(crate) fn password(access: &Access, options: &Password) -> anyhow::Result<()
     stop::listen()?;
     let new = match &options.new_pass {
         Some(new) => new.clone(),
-        None => ask()?,
+        None => prompt_password()?,
     };
     ensure!(!new.is_empty(), "the new password is empty");
-    let is_own = access.identity().0.unwrap_or(DEFAULT) == options.name;
+    let is_own = access.credentials().0.unwrap_or(DEFAULT_USER) == options.name;
     let access = &access.with_fallback(is_own.then_some(&new));
-    let nodes = access.seen_nodes()?;
-    let (mut first, _) = access.any()?;
+    let nodes = access.live_nodes()?;
+    let (mut first, _) = access.connect_any()?;
     let known = first.call(&["ACL", "GETUSER", &options.name])?;
     ensure!(
         known.as_array().is_some_and(|user| !user.is_empty()),
@@ -74,7 +74,7 @@ pub(crate) fn password(access: &Access, options: &Password) -> anyhow::Result<()
     let status = first.text(&["SLOTWARD", "STATUS"]).unwrap_or_default();
     let report: Report = serde_json::from_str(&status).unwrap_or_default();
     check_other_groups(access, &report, &nodes)?;
-    let change = Change {
+    let change = Rotation {
         access,
         name: &options.name,
         new: &new,
@@ -84,7 +84,7 @@ pub(crate) fn password(access: &Access, options: &Password) -> anyhow::Result<()
     if !options.end_old {
         if report.has_sentinels()
             && report.slots_assigned == 0
-            && options.sentinels.named().is_empty()
+            && options.sentinels.addresses().is_empty()
         {
             change.progress.note(
                 "If the sentinels log in as this user, update their auth-pass with --sentinels",
@@ -104,7 +104,7 @@ pub(crate) fn password(access: &Access, options: &Password) -> anyhow::Result<()
 /// Groups with common sentinels share their users from the first change on. That must not lock out a group's clients.
 fn check_other_groups(access: &Access, report: &Report, nodes: &[String]) -> anyhow::Result<()> {
     for shard in &report.shards {
-        let master = shard.members.first().map(|node| node.endpoint(access.speaks_tls()));
+        let master = shard.members.first().map(|node| node.endpoint(access.uses_tls()));
         let Some(master) = master.filter(|master| !nodes.contains(master)) else { continue };
         let reply = access.connect(&master).and_then(|mut client| client.call(&["ACL", "WHOAMI"]));
         ensure!(
@@ -118,7 +118,7 @@ fn check_other_groups(access: &Access, report: &Report, nodes: &[String]) -> any
 }
 
 /// Reads the new password from the terminal or a pipe.
-fn ask() -> anyhow::Result<String> {
+fn prompt_password() -> anyhow::Result<String> {
     let stdin = io::stdin();
     let echo = |how: &str| {
         // Without `stty` the password is echoed, which is better than failing.
@@ -144,7 +144,7 @@ fn ask() -> anyhow::Result<String> {
 }
 
 /// One user's change of password.
-struct Change<'c> {
+struct Rotation<'c> {
     access: &'c Access,
     name: &'c str,
     new: &'c str,
@@ -152,10 +152,10 @@ struct Change<'c> {
     progress: &'c Progress,
 }
 
-impl Change<'_> {
+impl Rotation<'_> {
     fn begin(&self, nodes: &[String], sentinels: &SentinelOptions) -> anyhow::Result<()> {
         // A user without a password accepts the new one already, and will accept nothing else.
-        let is_first = self.takes_any_password(&mut self.access.any()?.0)?;
+        let is_first = self.is_nopass(&mut self.access.connect_any()?.0)?;
         if is_first {
             self.update_logins(nodes, sentinels)?;
             self.add_password(nodes)?;
@@ -164,7 +164,7 @@ impl Change<'_> {
             self.update_logins(nodes, sentinels)?;
         }
         for node in nodes {
-            self.keep(node, &mut self.access.connect(node)?);
+            self.save_files(node, &mut self.access.connect(node)?);
         }
         self.wait_for_enforcement()?;
         self.progress.finish(&match is_first {
@@ -178,14 +178,14 @@ impl Change<'_> {
         Ok(())
     }
 
-    fn takes_any_password(&self, client: &mut Client) -> Result<bool, ClientError> {
+    fn is_nopass(&self, client: &mut Client) -> Result<bool, ClientError> {
         Ok(self.user_field(client, "flags")?.iter().any(|flag| flag == "nopass"))
     }
 
     fn add_password(&self, nodes: &[String]) -> anyhow::Result<()> {
         let more = format!(">{}", self.new);
         for node in nodes {
-            self.until(node, &["ACL", "SETUSER", self.name, &more], |client| {
+            self.apply_until(node, &["ACL", "SETUSER", self.name, &more], |client| {
                 Ok(self.passwords(client)?.contains(&self.digest()))
             })?;
             self.progress.done(&format!("{node} accepts the new password"));
@@ -203,33 +203,35 @@ impl Change<'_> {
                 let shared = ["SLOTWARD", "SETTINGS", "SET", "masterauth", self.new];
                 let own = ["CONFIG", "SET", "masterauth", self.new];
                 let command = if client.call(&shared).is_ok() { &shared[..] } else { &own };
-                self.until(node, command, |client| Ok(setting(client, "masterauth")? == self.new))?;
+                self.apply_until(node, command, |client| {
+                    Ok(setting(client, "masterauth")? == self.new)
+                })?;
                 self.progress.done(&format!("{node} logs in to others with the new password"));
             } else {
                 self.progress.done(&format!("{node} logs in to others as another user"));
             }
         }
         // Sentinels do not log in to the nodes of a cluster.
-        if self.access.nodes().is_ok() { Ok(()) } else { self.tell_sentinels(nodes, sentinels) }
+        if self.access.nodes().is_ok() { Ok(()) } else { self.update_sentinels(nodes, sentinels) }
     }
 
     /// Waits for the sentinels' gRPC ports to require authentication, which follows shortly after
     /// the first password.
     fn wait_for_enforcement(&self) -> anyhow::Result<()> {
-        let (mut client, begun) = (self.access.any()?.0, Instant::now());
-        while self.name == DEFAULT
+        let (mut client, started) = (self.access.connect_any()?.0, Instant::now());
+        while self.name == DEFAULT_USER
             && let Ok(status) = client.text(&["SLOTWARD", "STATUS"])
         {
             let report: Report = serde_json::from_str(&status).unwrap_or_default();
             if report.authentication.is_empty() || report.authentication == "enforced" {
                 break;
             }
-            if begun.elapsed() > ENFORCEMENT_TIMEOUT {
+            if started.elapsed() > ENFORCEMENT_TIMEOUT {
                 self.progress.note("Warning: the gRPC ports are still open. `slotward cluster doctor` says what to do");
                 break;
             }
             stop::check()?;
-            thread::sleep(LOOK_AGAIN);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -251,10 +253,10 @@ impl Change<'_> {
         }
         let only = format!(">{}", self.new);
         for node in nodes {
-            self.until(node, &["ACL", "SETUSER", self.name, "resetpass", &only], |client| {
+            self.apply_until(node, &["ACL", "SETUSER", self.name, "resetpass", &only], |client| {
                 Ok(self.passwords(client)? == [self.digest()])
             })?;
-            self.keep(node, &mut self.access.connect(node)?);
+            self.save_files(node, &mut self.access.connect(node)?);
             self.progress.done(&format!("{node} accepts no other password"));
         }
         self.progress.finish(&format!("'{}' has one password.", self.name));
@@ -263,29 +265,29 @@ impl Change<'_> {
 
     /// Sends `command` to a node, repeating it periodically, until `is_done` returns true. Sends
     /// nothing if the change has already propagated.
-    fn until(
+    fn apply_until(
         &self,
         node: &str,
         command: &[&str],
-        holds: impl Fn(&mut Client) -> Result<bool, ClientError>,
+        is_done: impl Fn(&mut Client) -> Result<bool, ClientError>,
     ) -> anyhow::Result<()> {
         let mut client = self.access.connect(node)?;
-        let mut asked: Option<Instant> = None;
+        let mut sent_at: Option<Instant> = None;
         loop {
             stop::check()?;
-            if holds(&mut client)? {
+            if is_done(&mut client)? {
                 return Ok(());
             }
-            if asked.is_none_or(|at| at.elapsed() > TELL_AFTER) {
+            if sent_at.is_none_or(|at| at.elapsed() > RETRY_INTERVAL) {
                 client.call(command)?;
-                asked = Some(Instant::now());
+                sent_at = Some(Instant::now());
             }
             ensure!(
                 Instant::now() < self.deadline,
                 "gave up waiting for {node} to apply the change (--timeout-s). `slotward cluster doctor` says what is \
                  wrong; then run this command again"
             );
-            thread::sleep(LOOK_AGAIN);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -310,7 +312,7 @@ impl Change<'_> {
 
     /// Saves a node's settings and users to its files, if it has any. Sentinels persist the shared
     /// ones.
-    fn keep(&self, node: &str, client: &mut Client) {
+    fn save_files(&self, node: &str, client: &mut Client) {
         let info = client.text(&["INFO", "server"]).unwrap_or_default();
         let has_file = field(&info, "config_file").is_some_and(|file| !file.is_empty());
         let has_users = setting(client, "aclfile").is_ok_and(|file| !file.is_empty());
@@ -326,8 +328,8 @@ impl Change<'_> {
     }
 
     /// Updates the credentials of sentinels that monitor these nodes in Redis Sentinel mode.
-    fn tell_sentinels(&self, nodes: &[String], options: &SentinelOptions) -> anyhow::Result<()> {
-        for sentinel in options.named() {
+    fn update_sentinels(&self, nodes: &[String], options: &SentinelOptions) -> anyhow::Result<()> {
+        for sentinel in options.addresses() {
             let mut client = options.connect(self.access, sentinel)?;
             let masters = client.call(&["SENTINEL", "MASTERS"])?;
             for master in masters.as_array().unwrap_or_default() {
@@ -362,7 +364,7 @@ impl Change<'_> {
 /// Returns the user as which a node authenticates to other nodes.
 fn logs_in_as(client: &mut Client) -> Result<String, ClientError> {
     let name = setting(client, "masteruser")?;
-    Ok(if name.is_empty() { DEFAULT.to_owned() } else { name })
+    Ok(if name.is_empty() { DEFAULT_USER.to_owned() } else { name })
 }
 
 fn setting(client: &mut Client, name: &str) -> Result<String, ClientError> {

@@ -23,37 +23,40 @@ pub(super) fn masters_for<'l>(
     zone: impl Fn(&NodeLine) -> String,
 ) -> anyhow::Result<Vec<&'l NodeLine>> {
     let may_have = |line: &&NodeLine| {
-        line.is("master") && !line.is("fail") && !line.slots.is_empty() && !newcomers.contains(line)
+        line.has_flag("master")
+            && !line.has_flag("fail")
+            && !line.slots.is_empty()
+            && !newcomers.contains(line)
     };
     let masters: Vec<&NodeLine> = lines.iter().filter(may_have).collect();
     ensure!(newcomers.is_empty() || !masters.is_empty(), "no master has slots");
-    let stand = |line: &NodeLine| {
+    let domain = |line: &NodeLine| {
         let host = host_port::host(&line.address);
         // Querying a failed node would block until the timeout.
-        let zone = if line.is("fail") { String::new() } else { zone(line) };
-        Stand { zone, host: host.to_owned() }
+        let zone = if line.has_flag("fail") { String::new() } else { zone(line) };
+        FailureDomain { zone, host: host.to_owned() }
     };
     let group = |master: &&NodeLine| {
         let replicas = master.replicas(lines).filter(|line| !newcomers.contains(line));
-        replicas.chain([*master]).map(stand).collect()
+        replicas.chain([*master]).map(domain).collect()
     };
     let groups = masters.iter().map(group).collect();
-    let chosen = place(newcomers.iter().map(stand).collect(), groups);
+    let chosen = place(newcomers.iter().map(domain).collect(), groups);
     Ok(chosen.into_iter().map(|group| masters[group]).collect())
 }
 
 /// A zone and host, whose failure may take down several nodes.
 #[derive(Debug, Clone, PartialEq)]
-struct Stand {
+struct FailureDomain {
     zone: String,
     host: String,
 }
 
-impl Stand {
+impl FailureDomain {
     /// The cost of sharing a shard with `others`. One shared zone outweighs any number of shared
     /// hosts.
-    fn nearness(&self, others: &[Stand]) -> usize {
-        let one = |other: &Stand| {
+    fn overlap(&self, others: &[FailureDomain]) -> usize {
+        let one = |other: &FailureDomain| {
             let zone = !self.zone.is_empty() && self.zone == other.zone;
             usize::from(zone) << 32 | usize::from(self.host == other.host)
         };
@@ -62,10 +65,10 @@ impl Stand {
 }
 
 /// The group that each of the newcomers joins.
-fn place(newcomers: Vec<Stand>, mut groups: Vec<Vec<Stand>>) -> Vec<usize> {
+fn place(newcomers: Vec<FailureDomain>, mut groups: Vec<Vec<FailureDomain>>) -> Vec<usize> {
     let mut chosen: Vec<usize> = Vec::new();
     for newcomer in &newcomers {
-        let cost = |group: &usize| (groups[*group].len(), newcomer.nearness(&groups[*group]));
+        let cost = |group: &usize| (groups[*group].len(), newcomer.overlap(&groups[*group]));
         let best = (0..groups.len()).min_by_key(cost).expect("there is a group");
         groups[best].push(newcomer.clone());
         chosen.push(best);
@@ -80,21 +83,21 @@ fn place(newcomers: Vec<Stand>, mut groups: Vec<Vec<Stand>>) -> Vec<usize> {
 
 /// Swaps the groups of two new nodes if that lowers the cost. Returns whether it did.
 fn exchange(
-    newcomers: &[Stand],
-    groups: &mut [Vec<Stand>],
+    newcomers: &[FailureDomain],
+    groups: &mut [Vec<FailureDomain>],
     chosen: &mut [usize],
     (one, other): (usize, usize),
 ) -> bool {
     let (a, b) = (&newcomers[one], &newcomers[other]);
     let (with_a, with_b) = (chosen[one], chosen[other]);
-    let near = |stand: &Stand, group: usize| stand.nearness(&groups[group]);
-    let own = |stand: &Stand| stand.nearness(std::slice::from_ref(stand));
+    let near = |domain: &FailureDomain, group: usize| domain.overlap(&groups[group]);
+    let own = |domain: &FailureDomain| domain.overlap(std::slice::from_ref(domain));
     // Each is in its group and counted there; after the exchange it would not be.
-    let now = near(a, with_a) + near(b, with_b) + 2 * a.nearness(std::slice::from_ref(b));
+    let now = near(a, with_a) + near(b, with_b) + 2 * a.overlap(std::slice::from_ref(b));
     let then = near(a, with_b) + near(b, with_a) + own(a) + own(b);
     let helps = with_a != with_b && then < now;
     if helps {
-        let at = |group: usize, stand| groups[group].iter().rposition(|other| other == stand);
+        let at = |group: usize, domain| groups[group].iter().rposition(|other| other == domain);
         let (at_a, at_b) = (at(with_a, a), at(with_b, b));
         groups[with_a][at_a.expect("it chose this group")] = b.clone();
         groups[with_b][at_b.expect("it chose this group")] = a.clone();
@@ -108,14 +111,16 @@ mod tests {
     use super::*;
 
     /// Parses words like `a1`: zone a, host 1.
-    fn stands(words: &str) -> Vec<Stand> {
-        let stand =
-            |word: &str| Stand { zone: word[..1].trim().to_owned(), host: word[1..].to_owned() };
-        words.split(',').filter(|word| !word.is_empty()).map(stand).collect()
+    fn domains(words: &str) -> Vec<FailureDomain> {
+        let domain = |word: &str| FailureDomain {
+            zone: word[..1].trim().to_owned(),
+            host: word[1..].to_owned(),
+        };
+        words.split(',').filter(|word| !word.is_empty()).map(domain).collect()
     }
 
     #[test]
-    fn replicas_stand_elsewhere() {
+    fn replicas_are_in_other_failure_domains() {
         for (why, newcomers, groups, want) in [
             ("one each, in order", " 1, 1, 1", &[" 1", " 1", " 1"][..], &[0, 1, 2][..]),
             ("the fewest", "a1,a1", &["b1,c1", "a1", "b1"], &[2, 1]),
@@ -126,25 +131,26 @@ mod tests {
             ("away from other replicas, too", "c1,b1", &["a1,b1", "a1,c1"], &[0, 1]),
             ("who has no zone", " 1, 2", &[" 1", " 2"], &[1, 0]),
         ] {
-            let groups = groups.iter().map(|group| stands(group)).collect();
-            assert_eq!(place(stands(newcomers), groups), want, "{why}");
+            let groups = groups.iter().map(|group| domains(group)).collect();
+            assert_eq!(place(domains(newcomers), groups), want, "{why}");
         }
     }
 
     #[test]
-    fn nobody_shares_a_zone_without_need() {
+    fn zones_are_shared_only_if_unavoidable() {
         // Masters first, then their replicas, over three zones in every rotation.
         for turn in 0..3 {
-            let zone = |index: usize| Stand { zone: (index % 3).to_string(), host: String::new() };
-            let masters: Vec<Stand> = (0..300).map(zone).collect();
-            let replicas: Vec<Stand> = (0..600).map(|index| zone(index + turn)).collect();
+            let zone =
+                |index: usize| FailureDomain { zone: (index % 3).to_string(), host: String::new() };
+            let masters: Vec<FailureDomain> = (0..300).map(zone).collect();
+            let replicas: Vec<FailureDomain> = (0..600).map(|index| zone(index + turn)).collect();
             let chosen =
                 place(replicas.clone(), masters.iter().map(|one| vec![one.clone()]).collect());
-            for (master, stand) in masters.iter().enumerate() {
+            for (master, domain) in masters.iter().enumerate() {
                 let its = (0..600).filter(|index| chosen[*index] == master);
-                let its: Vec<Stand> = its.map(|index| replicas[index].clone()).collect();
+                let its: Vec<FailureDomain> = its.map(|index| replicas[index].clone()).collect();
                 assert_eq!(
-                    (its.len(), stand.nearness(&its) >> 32, its[0].nearness(&its[1..]) >> 32),
+                    (its.len(), domain.overlap(&its) >> 32, its[0].overlap(&its[1..]) >> 32),
                     (2, 0, 0)
                 );
             }

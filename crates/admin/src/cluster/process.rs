@@ -15,7 +15,7 @@ use slotward_config::Role;
 use crate::client::{self, ClientError};
 
 /// Poll interval while waiting for a condition.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Offset of the metrics port from the client port.
 const HTTP_PORT_OFFSET: u16 = 2000;
@@ -73,8 +73,8 @@ impl Instance {
         let command = fs::read(format!("/proc/{}/cmdline", self.pid()?)).ok()?;
         let words: Vec<&[u8]> = command.split(|&byte| byte == 0).collect();
         // The last occurrence wins.
-        let told = words.windows(2).rev().find(|pair| pair[0] == b"--http-port")?;
-        std::str::from_utf8(told[1]).ok()?.parse().ok().filter(|port| *port != 0)
+        let option = words.windows(2).rev().find(|pair| pair[0] == b"--http-port")?;
+        std::str::from_utf8(option[1]).ok()?.parse().ok().filter(|port| *port != 0)
     }
 
     /// Returns a free metrics port, always the same one unless it is taken.
@@ -86,14 +86,14 @@ impl Instance {
 
     /// Whether any process accepts connections on its port.
     pub(crate) fn port_is_open(&self) -> bool {
-        client::reach(&self.address(), super::PATIENCE).is_ok()
+        client::connect_tcp(&self.address(), super::CALL_TIMEOUT).is_ok()
     }
 
     /// Whether it replies to commands, even if only with `NOAUTH`.
-    pub(crate) fn answers(&self) -> bool {
-        let answer = client::connect(&self.address(), super::PATIENCE)
+    pub(crate) fn responds(&self) -> bool {
+        let reply = client::connect(&self.address(), super::CALL_TIMEOUT)
             .and_then(|mut client| client.text(&["PING"]));
-        match answer {
+        match reply {
             Ok(text) => text == "PONG",
             Err(ClientError::Refused(_, text)) => text.starts_with("NOAUTH"),
             Err(_) => false,
@@ -129,13 +129,13 @@ impl Instance {
     }
 
     /// Removes the PID file of a process that has exited.
-    pub(crate) fn forget(&self) {
+    pub(crate) fn remove_pid_file(&self) {
         // Nothing depends on it: a stale file is recognised by the command line.
         let _ = fs::remove_file(self.pid_file());
     }
 
     /// The last lines of its log, for the error message after an exit.
-    pub(crate) fn last_words(&self) -> String {
+    pub(crate) fn log_tail(&self) -> String {
         let log = fs::read(self.log()).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         let lines: Vec<&str> = log.lines().collect();
@@ -161,14 +161,14 @@ fn signal(pid: u32, signal: Signal) {
 }
 
 /// Waits until the condition holds; false if the deadline came first.
-pub(crate) fn wait_until(deadline: Instant, mut holds: impl FnMut() -> bool) -> bool {
+pub(crate) fn wait_until(deadline: Instant, mut condition: impl FnMut() -> bool) -> bool {
     loop {
-        if holds() {
+        if condition() {
             return true;
         }
         if Instant::now() >= deadline {
             return false;
         }
-        thread::sleep(LOOK_AGAIN);
+        thread::sleep(POLL_INTERVAL);
     }
 }

@@ -12,7 +12,7 @@ pub(crate) struct Progress {
     bar: Option<ProgressBar>,
     title: String,
     /// The last line printed, to suppress repeats.
-    said: Mutex<String>,
+    last_line: Mutex<String>,
 }
 
 impl Progress {
@@ -27,14 +27,14 @@ impl Progress {
             bar.enable_steady_tick(Duration::from_millis(100));
             bar
         });
-        Progress { bar, title: title.to_owned(), said: Mutex::default() }
+        Progress { bar, title: title.to_owned(), last_line: Mutex::default() }
     }
 
     /// Shows what is being waited for.
     pub(crate) fn waiting(&self, what: &str) {
         match &self.bar {
             Some(bar) => bar.set_message(what.to_owned()),
-            None => self.once(what),
+            None => self.print_once(what),
         }
     }
 
@@ -45,15 +45,15 @@ impl Progress {
                 bar.set_message(what.to_owned());
                 bar.inc(1);
             }
-            None => self.once(what),
+            None => self.print_once(what),
         }
     }
 
-    fn once(&self, what: &str) {
-        let mut said = self.said.lock();
-        if *said != what {
+    fn print_once(&self, what: &str) {
+        let mut last_line = self.last_line.lock();
+        if *last_line != what {
             line(&format!("{}: {what}", self.title));
-            what.clone_into(&mut said);
+            what.clone_into(&mut last_line);
         }
     }
 
@@ -68,8 +68,8 @@ impl Progress {
     /// Prints part of the result to stdout.
     pub(crate) fn print(&self, text: &str) -> anyhow::Result<()> {
         match &self.bar {
-            Some(bar) => bar.suspend(|| super::say(text)),
-            None => super::say(text),
+            Some(bar) => bar.suspend(|| super::print_line(text)),
+            None => super::print_line(text),
         }
     }
 

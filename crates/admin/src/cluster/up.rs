@@ -8,26 +8,29 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use slotward_config::Role;
 
-use super::form::{self, Forming, Place};
+use super::form::{self, Forming, NodeAddress};
 use super::process::{Instance, wait_until};
 use super::progress::Progress;
 use super::status::{SentinelOptions, Source};
-use super::{Layout, Up, say, status};
+use super::{Layout, Up, print_line, status};
 use crate::access::Access;
 
 /// Brings the cluster up and returns when it serves.
 pub(crate) fn up(access: &Access, options: &Up) -> anyhow::Result<()> {
     let layout = &options.layout;
-    ensure!(!access.is_told(), "`up` starts a local cluster: use --host and --port, not --cluster");
     ensure!(
-        !access.speaks_tls(),
+        !access.has_seeds(),
+        "`up` starts a local cluster: use --host and --port, not --cluster"
+    );
+    ensure!(
+        !access.uses_tls(),
         "`up` starts nodes without TLS: it generates no certificates. To use your own, see docs/operate/tls.md"
     );
     layout.check()?;
     let deadline = Instant::now() + Duration::from_secs(options.timeout_s);
     fs::create_dir_all(&layout.dir)
         .with_context(|| format!("creating the directory {}", layout.dir.display()))?;
-    let _alone = lock(layout)?;
+    let _lock = lock(layout)?;
 
     let sentinels = layout.sentinel_instances();
     let nodes = layout.node_instances();
@@ -47,15 +50,15 @@ pub(crate) fn up(access: &Access, options: &Up) -> anyhow::Result<()> {
     }
     for instance in &all {
         progress.waiting(&format!("waiting for {}", instance.name()));
-        await_answer(instance, options_of(instance), &mut started, deadline)?;
+        wait_until_up(instance, options_of(instance), &mut started, deadline)?;
         progress.done(&format!("{} is up", instance.name()));
     }
     let count = started.len();
     let source = &SentinelOptions::default()
         .source_or(access, nodes.iter().map(Instance::address).collect());
     let masters = layout.masters.into();
-    let places: Vec<Place> = nodes.iter().map(Place::from).collect();
-    Forming { access, nodes: &places, source, masters, deadline }.run(&progress)?;
+    let addresses: Vec<NodeAddress> = nodes.iter().map(NodeAddress::from).collect();
+    Forming { access, nodes: &addresses, source, masters, deadline }.run(&progress)?;
     progress.finish(&match count {
         0 => "The cluster was already running.".to_owned(),
         count if count == all.len() => "The cluster is up.".to_owned(),
@@ -75,11 +78,11 @@ fn lock(layout: &Layout) -> anyhow::Result<fs::File> {
 }
 
 /// Maximum time that a killed process may still hold its port.
-const ENDING: Duration = Duration::from_secs(2);
+const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn refuse_taken_ports(instances: &[Instance]) -> anyhow::Result<()> {
     let mut taken = Vec::new();
-    let free = wait_until(Instant::now() + ENDING, || {
+    let free = wait_until(Instant::now() + PORT_RELEASE_TIMEOUT, || {
         taken = instances
             .iter()
             .filter(|instance| instance.pid().is_none() && instance.port_is_open())
@@ -140,27 +143,27 @@ fn start_if_missing(
 }
 
 /// Waits until the instance responds. If it exits, fails with the tail of its log.
-fn await_answer(
+fn wait_until_up(
     instance: &Instance,
     options: &[String],
     started: &mut Started,
     deadline: Instant,
 ) -> anyhow::Result<()> {
     let (mut ended, mut outcome) = (None, Ok(()));
-    let answered = wait_until(deadline, || {
+    let responded = wait_until(deadline, || {
         // A process that was running a moment ago may have exited since.
         outcome = start_if_missing(instance, options, started);
         let child = started.get_mut(&instance.port);
         ended = child.and_then(|child| child.try_wait().ok().flatten());
-        outcome.is_err() || ended.is_some() || instance.answers()
+        outcome.is_err() || ended.is_some() || instance.responds()
     });
     outcome?;
     let log = instance.log();
     match ended {
         Some(status) => {
-            bail!("{} exited at startup ({status}):\n{}", instance.name(), instance.last_words())
+            bail!("{} exited at startup ({status}):\n{}", instance.name(), instance.log_tail())
         }
-        None if answered => Ok(()),
+        None if responded => Ok(()),
         None => bail!("{} does not answer; its log is {}", instance.name(), log.display()),
     }
 }
@@ -173,7 +176,7 @@ fn metrics(instances: &[Instance]) -> String {
 }
 
 fn print_result(layout: &Layout, source: &Source) -> anyhow::Result<()> {
-    say(&status::table(source)?)?;
+    print_line(&status::table(source)?)?;
     let (of_nodes, of_sentinels) =
         (metrics(&layout.node_instances()), metrics(&layout.sentinel_instances()));
     let (host, port) = (&layout.host, layout.port);
@@ -182,7 +185,7 @@ fn print_result(layout: &Layout, source: &Source) -> anyhow::Result<()> {
         None => format!("slotward console --cluster {host}:{port}"),
     };
     let stop = if layout.dir.as_os_str() == "data" { "make down" } else { "slotward cluster down" };
-    say(&format!(
+    print_line(&format!(
         "Connect:  redis-cli -c -h {host} -p {port}\n\
          Check:    redis-cli --cluster check {host}:{port}\n\
          Watch:    slotward cluster status --watch\n\

@@ -28,7 +28,7 @@ pub(super) struct Read {
 }
 
 /// Counts reads that returned less than an earlier read.
-pub(super) fn gone_backwards(reads: &[Read]) -> u64 {
+pub(super) fn non_monotonic_reads(reads: &[Read]) -> u64 {
     let mut longest = 0;
     let shorter = reads.iter().filter(|read| {
         let before = longest;
@@ -63,7 +63,7 @@ pub(super) fn contradictions(list: &[Write], reads: &[Read]) -> u64 {
             || last_begin[read.length].is_some_and(|began| began > read.ended)
             || is_before(first_end[read.length], read.began)
     });
-    misplaced.count() as u64 + impossible.count() as u64 + gone_backwards(reads)
+    misplaced.count() as u64 + impossible.count() as u64 + non_monotonic_reads(reads)
 }
 
 #[cfg(test)]
@@ -72,7 +72,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn what_could_have_happened_and_what_not() {
+    fn linearizability_violations_are_counted() {
         let start = Instant::now();
         let at = |ms: u64| start + Duration::from_millis(ms);
         let write = |began, ended: Option<u64>| Write { began: at(began), ended: ended.map(at) };

@@ -14,21 +14,21 @@ use anyhow::{Context, bail, ensure};
 use parking_lot::Mutex;
 use slotward_resp::Value;
 
-use super::history::{Read, Write, contradictions, gone_backwards};
-use super::route::{Greeting, Route, Trouble};
+use super::history::{Read, Write, contradictions, non_monotonic_reads};
+use super::route::{CallError, ConnectionSetup, Route};
 
 /// Number of elements per `LRANGE` when reading a list back.
 const CHUNK: usize = 5_000;
 /// Reply timeout when reading lists back.
-const READ_BACK: Duration = Duration::from_secs(5);
+const READ_BACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval between a reader's requests.
 const READ_PAUSE: Duration = Duration::from_millis(5);
 /// Maximum number of error times recorded. Further errors are only counted.
-const NOTED_MAX: usize = 100_000;
+const ERROR_TIMES_MAX: usize = 100_000;
 
 /// One writer's observations.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Seen {
+pub(super) struct WriterLog {
     /// The send time of each number, starting at 1.
     pub(super) sent: Vec<Instant>,
     /// Each acknowledged number, when, and by which node (an index into `nodes`).
@@ -36,16 +36,16 @@ pub(super) struct Seen {
     /// The nodes that acknowledged.
     pub(super) nodes: Vec<String>,
     /// The times of errors.
-    pub(super) troubles: Vec<Instant>,
+    pub(super) error_times: Vec<Instant>,
     /// Error counts by kind.
-    pub(super) kinds: BTreeMap<String, u64>,
+    pub(super) error_counts: BTreeMap<String, u64>,
     /// Redirects followed.
     pub(super) redirects: u64,
 }
 
-impl Seen {
-    fn note(&mut self, number: u64, answered: Result<String, Trouble>) {
-        match answered {
+impl WriterLog {
+    fn record(&mut self, number: u64, result: Result<String, CallError>) {
+        match result {
             Ok(node) => {
                 let known = self.nodes.iter().position(|known| *known == node);
                 let index = known.unwrap_or_else(|| {
@@ -54,11 +54,11 @@ impl Seen {
                 });
                 self.acknowledged.push((number, Instant::now(), index));
             }
-            Err(trouble) => {
-                if self.troubles.len() < NOTED_MAX {
-                    self.troubles.push(Instant::now());
+            Err(error) => {
+                if self.error_times.len() < ERROR_TIMES_MAX {
+                    self.error_times.push(Instant::now());
                 }
-                *self.kinds.entry(trouble.word().to_owned()).or_default() += 1;
+                *self.error_counts.entry(error.label().to_owned()).or_default() += 1;
             }
         }
     }
@@ -82,7 +82,7 @@ impl Seen {
 
 /// A shard as a target of the workload.
 #[derive(Debug, Clone)]
-pub(super) struct Place {
+pub(super) struct ShardTarget {
     /// The shard's name.
     pub(super) shard: String,
     /// Its nodes, the master first.
@@ -95,30 +95,30 @@ pub(super) struct Place {
 
 /// Client settings.
 #[derive(Debug, Clone)]
-pub(super) struct Manner {
+pub(super) struct LoadConfig {
     /// Reply timeout.
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
     /// Interval between a writer's writes.
     pub(super) pause: Duration,
     /// Writers on each shard.
     pub(super) writers: usize,
     /// Setup for every new connection.
-    pub(super) greeting: Greeting,
+    pub(super) setup: ConnectionSetup,
 }
 
 /// A running writer.
 pub(super) struct Writer {
     /// The shard it writes to.
-    pub(super) place: Place,
+    pub(super) target: ShardTarget,
     key: String,
-    seen: Arc<Mutex<Seen>>,
+    log: Arc<Mutex<WriterLog>>,
     thread: JoinHandle<()>,
 }
 
 impl Writer {
     /// Calls `at` with the observations so far.
-    pub(super) fn look<T>(&self, at: impl FnOnce(&Seen) -> T) -> T {
-        at(&self.seen.lock())
+    pub(super) fn with_log<T>(&self, at: impl FnOnce(&WriterLog) -> T) -> T {
+        at(&self.log.lock())
     }
 }
 
@@ -129,20 +129,20 @@ pub(super) struct Load {
     /// One for the first writer of each shard.
     readers: Vec<JoinHandle<Vec<Read>>>,
     stop: Arc<AtomicBool>,
-    manner: Manner,
+    config: LoadConfig,
 }
 
 /// The outcome of one writer's writes.
 #[derive(Debug)]
-pub(super) struct Written {
+pub(super) struct WriterOutcome {
     /// The shard it wrote to.
     pub(super) shard: String,
     /// Its observations.
-    pub(super) seen: Seen,
+    pub(super) log: WriterLog,
     /// Acknowledged numbers that are not in the list.
     pub(super) lost: u64,
     /// Unacknowledged numbers that are in the list.
-    pub(super) unknown_kept: u64,
+    pub(super) unacked_applied: u64,
     /// Number of times a reader saw the list shrink.
     pub(super) backwards: u64,
     /// Number of linearizability violations.
@@ -151,98 +151,104 @@ pub(super) struct Written {
 
 impl Load {
     /// Starts the clients. `run` makes their keys differ from those of other rounds.
-    pub(super) fn start(places: &[Place], manner: &Manner, run: &str) -> Load {
+    pub(super) fn start(targets: &[ShardTarget], config: &LoadConfig, run: &str) -> Load {
         let stop = Arc::new(AtomicBool::new(false));
         let mut load = Load {
             writers: Vec::new(),
             readers: Vec::new(),
             stop: Arc::clone(&stop),
-            manner: manner.clone(),
+            config: config.clone(),
         };
-        for place in places {
-            for index in 0..manner.writers {
-                let key = format!("drill:{{{}}}:{run}:{index}", place.tag);
-                let seen = Arc::new(Mutex::new(Seen::default()));
-                let work = (load.route(place), key.clone(), Arc::clone(&seen), Arc::clone(&stop));
-                let pause = manner.pause;
+        for target in targets {
+            for index in 0..config.writers {
+                let key = format!("drill:{{{}}}:{run}:{index}", target.tag);
+                let log = Arc::new(Mutex::new(WriterLog::default()));
+                let work = (load.route(target), key.clone(), Arc::clone(&log), Arc::clone(&stop));
+                let pause = config.pause;
                 let thread = std::thread::spawn(move || {
-                    let (route, key, seen, stop) = work;
-                    write(route, &key, &seen, &stop, pause);
+                    let (route, key, log, stop) = work;
+                    write(route, &key, &log, &stop, pause);
                 });
-                load.writers.push(Writer { place: place.clone(), key, seen, thread });
+                load.writers.push(Writer { target: target.clone(), key, log, thread });
             }
-            let key = format!("drill:{{{}}}:{run}:0", place.tag);
-            let work = (load.route(place), Arc::clone(&stop));
-            let is_plain = place.is_plain;
+            let key = format!("drill:{{{}}}:{run}:0", target.tag);
+            let work = (load.route(target), Arc::clone(&stop));
+            let is_plain = target.is_plain;
             let reader = std::thread::spawn(move || read(work.0, &key, &work.1, is_plain));
             load.readers.push(reader);
         }
         load
     }
 
-    fn route(&self, place: &Place) -> Route {
-        Route::new(&place.nodes, &self.manner.greeting, self.manner.patience)
+    fn route(&self, target: &ShardTarget) -> Route {
+        Route::new(&target.nodes, &self.config.setup, self.config.timeout)
     }
 
     /// Stops the clients, then reads back and deletes their lists. Returns each writer's outcome.
     ///
     /// # Errors
     /// Fails if a shard does not reply in time.
-    pub(super) fn finish(self, deadline: Instant) -> anyhow::Result<Vec<Written>> {
+    pub(super) fn finish(self, deadline: Instant) -> anyhow::Result<Vec<WriterOutcome>> {
         self.stop.store(true, Ordering::Relaxed);
         let mut readers = self.readers.into_iter().peekable();
         let mut results = Vec::new();
-        for (index, Writer { place, key, seen, thread }) in self.writers.into_iter().enumerate() {
+        for (index, Writer { target, key, log, thread }) in self.writers.into_iter().enumerate() {
             thread.join().map_err(|_| anyhow::anyhow!("a writer panicked"))?;
-            let reader = readers.next_if(|_| index.is_multiple_of(self.manner.writers));
+            let reader = readers.next_if(|_| index.is_multiple_of(self.config.writers));
             let reads = reader.map_or_else(|| Ok(Vec::new()), JoinHandle::join);
             let reads = reads.map_err(|_| anyhow::anyhow!("a reader panicked"))?;
-            let patience = self.manner.patience.max(READ_BACK);
-            let mut route = Route::new(&place.nodes, &self.manner.greeting, patience);
-            let kept = read_back(&mut route, &key, deadline)
-                .with_context(|| format!("reading back what was written to {}", place.shard))?;
-            let seen = seen.lock().clone();
-            results.push(Written::of(place.shard, seen, &kept, &reads)?);
+            let timeout = self.config.timeout.max(READ_BACK_TIMEOUT);
+            let mut route = Route::new(&target.nodes, &self.config.setup, timeout);
+            let stored = read_back(&mut route, &key, deadline)
+                .with_context(|| format!("reading back what was written to {}", target.shard))?;
+            let log = log.lock().clone();
+            results.push(WriterOutcome::of(target.shard, log, &stored, &reads)?);
         }
         Ok(results)
     }
 }
 
-impl Written {
+impl WriterOutcome {
     /// Compares what the clients saw with what is in the list.
-    fn of(shard: String, seen: Seen, kept: &[u64], reads: &[Read]) -> anyhow::Result<Written> {
+    fn of(
+        shard: String,
+        log: WriterLog,
+        stored: &[u64],
+        reads: &[Read],
+    ) -> anyhow::Result<WriterOutcome> {
         let ends: HashMap<u64, Instant> =
-            seen.acknowledged.iter().map(|(number, at, _)| (*number, *at)).collect();
-        let there: HashSet<u64> = kept.iter().copied().collect();
-        ensure!(there.len() == kept.len(), "a write was executed twice");
+            log.acknowledged.iter().map(|(number, at, _)| (*number, *at)).collect();
+        let present: HashSet<u64> = stored.iter().copied().collect();
+        ensure!(present.len() == stored.len(), "a write was executed twice");
         let write = |number: &u64| {
-            let sent = number.checked_sub(1).and_then(|index| seen.sent.get(index as usize));
+            let sent = number.checked_sub(1).and_then(|index| log.sent.get(index as usize));
             let began = *sent.context("the list holds a number that was never sent")?;
             Ok(Write { began, ended: ends.get(number).copied() })
         };
-        let list = kept.iter().map(write).collect::<anyhow::Result<Vec<_>>>()?;
-        Ok(Written {
+        let list = stored.iter().map(write).collect::<anyhow::Result<Vec<_>>>()?;
+        Ok(WriterOutcome {
             shard,
-            lost: ends.keys().filter(|number| !there.contains(number)).count() as u64,
-            unknown_kept: there.iter().filter(|number| !ends.contains_key(number)).count() as u64,
-            backwards: gone_backwards(reads),
+            lost: ends.keys().filter(|number| !present.contains(number)).count() as u64,
+            unacked_applied: present.iter().filter(|number| !ends.contains_key(number)).count()
+                as u64,
+            backwards: non_monotonic_reads(reads),
             contradictions: contradictions(&list, reads),
-            seen,
+            log,
         })
     }
 }
 
-fn write(mut route: Route, key: &str, seen: &Mutex<Seen>, stop: &AtomicBool, pause: Duration) {
+fn write(mut route: Route, key: &str, log: &Mutex<WriterLog>, stop: &AtomicBool, pause: Duration) {
     for number in 1.. {
         if stop.load(Ordering::Relaxed) {
             return;
         }
-        seen.lock().sent.push(Instant::now());
-        let answer = route.call(&["RPUSH", key, &number.to_string()]);
-        let mut seen = seen.lock();
-        seen.redirects += answer.redirects;
-        seen.note(number, answer.outcome.map(|(_, node)| node));
-        drop(seen);
+        log.lock().sent.push(Instant::now());
+        let reply = route.call(&["RPUSH", key, &number.to_string()]);
+        let mut log = log.lock();
+        log.redirects += reply.redirects;
+        log.record(number, reply.outcome.map(|(_, node)| node));
+        drop(log);
         std::thread::sleep(pause);
     }
 }
@@ -262,9 +268,9 @@ fn read(mut route: Route, key: &str, stop: &AtomicBool, is_plain: bool) -> Vec<R
         // and after the read.
         if !is_plain || is_master(&mut route) {
             let began = Instant::now();
-            let answer = route.call(&["LLEN", key]).outcome;
+            let reply = route.call(&["LLEN", key]).outcome;
             let ended = Instant::now();
-            if let Ok((Value::Integer(length), _)) = answer
+            if let Ok((Value::Integer(length), _)) = reply
                 && (!is_plain || is_master(&mut route))
             {
                 reads.push(Read { began, ended, length: length as usize });
@@ -276,28 +282,28 @@ fn read(mut route: Route, key: &str, stop: &AtomicBool, is_plain: bool) -> Vec<R
 }
 
 fn read_back(route: &mut Route, key: &str, deadline: Instant) -> anyhow::Result<Vec<u64>> {
-    let mut kept = Vec::new();
+    let mut stored = Vec::new();
     for chunk in 0.. {
         let (first, last) = (chunk * CHUNK, (chunk + 1) * CHUNK - 1);
         route
-            .insist(&masters_only(key), deadline)
-            .map_err(|trouble| anyhow::anyhow!("no master: {}", trouble.word()))?;
+            .call_with_retry(&masters_only(key), deadline)
+            .map_err(|error| anyhow::anyhow!("no master: {}", error.label()))?;
         let words = ["LRANGE", key, &first.to_string(), &last.to_string()];
         let value = route
-            .insist(&words, deadline)
-            .map_err(|trouble| anyhow::anyhow!("no reply: {}", trouble.word()))?;
+            .call_with_retry(&words, deadline)
+            .map_err(|error| anyhow::anyhow!("no reply: {}", error.label()))?;
         let Value::Array(items) = value else { bail!("{key} is not a list") };
         for item in &items {
             let number = item.as_str().and_then(|text| text.parse().ok());
-            kept.push(number.context("the list holds something that no writer wrote")?);
+            stored.push(number.context("the list holds something that no writer wrote")?);
         }
         if items.len() < CHUNK {
             break;
         }
     }
     // A leftover key is harmless.
-    let _ = route.insist(&["UNLINK", key], deadline);
-    Ok(kept)
+    let _ = route.call_with_retry(&["UNLINK", key], deadline);
+    Ok(stored)
 }
 
 #[cfg(test)]
@@ -308,9 +314,9 @@ mod tests {
     fn the_longest_gap_is_between_acknowledgements() {
         let start = Instant::now();
         let at = |ms: u64| start + Duration::from_millis(ms);
-        let mut seen = Seen { nodes: vec!["a:1".into(), "b:1".into()], ..Seen::default() };
+        let mut log = WriterLog { nodes: vec!["a:1".into(), "b:1".into()], ..WriterLog::default() };
         for (number, ms, node) in [(1, 10, 0), (2, 20, 0), (4, 320, 1), (5, 330, 1)] {
-            seen.acknowledged.push((number, at(ms), node));
+            log.acknowledged.push((number, at(ms), node));
         }
         for (why, from, to, want) in [
             ("over the fault", 15, 340, 300),
@@ -319,7 +325,7 @@ mod tests {
             ("nothing came any more", 325, 900, 570),
             ("nothing at all", 400, 900, 570),
         ] {
-            let gap = seen.longest_gap(at(from), at(to)).as_millis();
+            let gap = log.longest_gap(at(from), at(to)).as_millis();
             assert_eq!(gap, want, "{why}");
         }
     }

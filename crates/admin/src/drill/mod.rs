@@ -26,13 +26,13 @@ use slotward_types::Slot;
 
 use crate::access::Access;
 use crate::client::any_bytes;
+use crate::cluster::print_line;
 use crate::cluster::progress::Progress;
-use crate::cluster::say;
 use crate::cluster::status::{Report, SentinelOptions, ShardReport};
-use load::{Manner, Place};
+use load::{LoadConfig, ShardTarget};
 use outcome::{RoundReport, Summary};
 use round::Drill;
-use route::Greeting;
+use route::ConnectionSetup;
 use undo::Undo;
 
 /// The fault to inject.
@@ -141,7 +141,7 @@ pub(crate) fn run(access: &Access, options: &Options) -> ExitCode {
 fn drill(access: &Access, options: &Options) -> anyhow::Result<bool> {
     let access = access.with_password(options.password.as_deref());
     let access =
-        options.seed.iter().fold(access, |access, seed| access.through(vec![seed.clone()]));
+        options.seed.iter().fold(access, |access, seed| access.with_seeds(vec![seed.clone()]));
     let source = options.sentinels.source(&access);
     let duration = Duration::try_from_secs_f64(options.duration).context("--duration")?;
     let give_up = Duration::from_secs(options.give_up);
@@ -149,23 +149,23 @@ fn drill(access: &Access, options: &Options) -> anyhow::Result<bool> {
     let sentinels: Vec<String> =
         first.sentinels.iter().map(|sentinel| sentinel.address.clone()).collect();
     ensure!(!sentinels.is_empty(), "these nodes have no sentinels: no failover is possible");
-    let places = places(&first)?;
+    let shard_targets = shard_targets(&first)?;
     let hook = options.exec.as_deref().map(slotward_config::split_words).transpose();
     let drill = Drill {
         source: source.at(&sentinels),
         sentinels,
-        places,
-        manner: Manner {
-            patience: Duration::from_millis(options.patience_ms.max(1)),
+        shard_targets,
+        load_config: LoadConfig {
+            timeout: Duration::from_millis(options.patience_ms.max(1)),
             pause: Duration::from_millis(options.pause_ms),
             writers: options.writers.into(),
-            greeting: Greeting { access, in_sync: options.insync },
+            setup: ConnectionSetup { access, in_sync: options.insync },
         },
         fault: options.fault,
         shard: options.shard.clone(),
         node: options.node.clone(),
         duration,
-        give_up,
+        round_timeout: give_up,
         hook: hook.context("in --exec")?,
         undo: Undo::default(),
     };
@@ -189,30 +189,30 @@ fn drill(access: &Access, options: &Options) -> anyhow::Result<bool> {
         }
     }
     let summary = Summary::of(options.fault, outcomes);
-    let well = summary.problems == 0;
+    let passed = summary.problems == 0;
     if options.json {
         progress.finish("");
-        say(&serde_json::to_string_pretty(&summary)?)?;
+        print_line(&serde_json::to_string_pretty(&summary)?)?;
     } else {
         progress.finish("");
-        say(&render::summary(&summary))?;
+        print_line(&render::summary(&summary))?;
     }
-    Ok(well)
+    Ok(passed)
 }
 
 /// Returns every shard with a hash tag that maps to it.
-fn places(report: &Report) -> anyhow::Result<Vec<Place>> {
+fn shard_targets(report: &Report) -> anyhow::Result<Vec<ShardTarget>> {
     let with_data = |shard: &&ShardReport| report.slots_assigned == 0 || !shard.slots.is_empty();
-    let places = report.shards.iter().filter(with_data).map(|shard| {
+    let shard_targets = report.shards.iter().filter(with_data).map(|shard| {
         let tag = tag_for(&shard.slots).with_context(|| format!("no key for {}", shard.name))?;
         let nodes: Vec<String> = shard.members.iter().map(|node| node.address.clone()).collect();
         ensure!(!nodes.is_empty(), "{} has no nodes", shard.name);
         let is_plain = shard.slots.is_empty();
-        Ok(Place { shard: shard.name.clone(), nodes, tag, is_plain })
+        Ok(ShardTarget { shard: shard.name.clone(), nodes, tag, is_plain })
     });
-    let places: Vec<Place> = places.collect::<anyhow::Result<_>>()?;
-    ensure!(!places.is_empty(), "the sentinels know no shard");
-    Ok(places)
+    let shard_targets: Vec<ShardTarget> = shard_targets.collect::<anyhow::Result<_>>()?;
+    ensure!(!shard_targets.is_empty(), "the sentinels know no shard");
+    Ok(shard_targets)
 }
 
 /// Returns a hash tag in one of these slots, or any tag if there are none (a plain group).
@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_slot_has_a_word() {
+    fn every_slot_has_a_hash_tag() {
         for slot in [0, 1, 8191, 16_383] {
             let tag = tag_for(&[(slot, slot)]).expect("some number hashes there");
             assert_eq!(slotward_types::slot_of(tag.as_bytes()).get(), slot);

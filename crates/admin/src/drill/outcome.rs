@@ -6,13 +6,13 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use super::Fault;
-use super::load::Written;
+use super::load::WriterOutcome;
 use crate::cluster::status::TakeoverReport;
 
 /// Cells in a row of a timeline.
 const CELLS_MAX: u128 = 100;
 /// Time shown in a timeline before the fault.
-const BEFORE: Duration = Duration::from_millis(500);
+const LEAD_IN: Duration = Duration::from_millis(500);
 
 /// One round.
 #[derive(Debug, Serialize)]
@@ -157,7 +157,7 @@ pub(super) struct Span {
 impl Span {
     /// From a moment before the fault to `end`, in cells of at least 50 ms.
     pub(super) fn new(fault: Instant, end: Instant) -> Span {
-        let whole = (end.saturating_duration_since(fault) + BEFORE).as_millis();
+        let whole = (end.saturating_duration_since(fault) + LEAD_IN).as_millis();
         let cells = [50, 100, 200, 500, 1000, 2000, 5000, 10_000];
         let fit = cells.into_iter().find(|cell| whole.div_ceil(*cell) <= CELLS_MAX);
         let cell = fit.unwrap_or_else(|| whole.div_ceil(CELLS_MAX));
@@ -166,23 +166,23 @@ impl Span {
 
     /// Start of the first cell, relative to the fault.
     pub(super) fn first_ms(&self) -> i64 {
-        -(BEFORE.as_millis() as i64)
+        -(LEAD_IN.as_millis() as i64)
     }
 
     fn index(&self, at: Instant) -> Option<usize> {
-        let since = (at + BEFORE).checked_duration_since(self.fault)?;
+        let since = (at + LEAD_IN).checked_duration_since(self.fault)?;
         let index = (since.as_millis() / self.cell.as_millis()) as usize;
         (at <= self.end).then_some(index)
     }
 
-    fn timeline(&self, written: &[&Written]) -> String {
+    fn timeline(&self, written: &[&WriterOutcome]) -> String {
         let count = self.index(self.end).map_or(0, |last| last + 1);
         let mut cells = vec![(false, false); count];
         let marked = |at: Instant| self.index(at).filter(|index| *index < count);
         for one in written {
-            let good = one.seen.acknowledged.iter().filter_map(|(_, at, _)| marked(*at));
+            let good = one.log.acknowledged.iter().filter_map(|(_, at, _)| marked(*at));
             good.for_each(|index| cells[index].0 = true);
-            let bad = one.seen.troubles.iter().filter_map(|at| marked(*at));
+            let bad = one.log.error_times.iter().filter_map(|at| marked(*at));
             bad.for_each(|index| cells[index].1 = true);
         }
         let letter = |cell: &(bool, bool)| match cell {
@@ -195,23 +195,23 @@ impl Span {
     }
 
     /// Aggregates the results of one shard's writers.
-    pub(super) fn shard(&self, name: &str, affected: bool, all: &[Written]) -> ShardOutcome {
-        let of_it: Vec<&Written> = all.iter().filter(|one| one.shard == name).collect();
+    pub(super) fn shard(&self, name: &str, affected: bool, all: &[WriterOutcome]) -> ShardOutcome {
+        let writers: Vec<&WriterOutcome> = all.iter().filter(|one| one.shard == name).collect();
         let mut errors = BTreeMap::new();
-        for (kind, count) in of_it.iter().flat_map(|one| &one.seen.kinds) {
+        for (kind, count) in writers.iter().flat_map(|one| &one.log.error_counts) {
             *errors.entry(kind.clone()).or_default() += count;
         }
-        let gap = |one: &&Written| one.seen.longest_gap(self.fault, self.end);
+        let gap = |one: &&WriterOutcome| one.log.longest_gap(self.fault, self.end);
         ShardOutcome {
             name: name.to_owned(),
             affected,
-            longest_gap_ms: millis(of_it.iter().map(gap).max().unwrap_or_default()),
-            acknowledged: of_it.iter().map(|one| one.seen.acknowledged.len() as u64).sum(),
-            lost_acknowledged: of_it.iter().map(|one| one.lost).sum(),
-            unanswered_kept: of_it.iter().map(|one| one.unknown_kept).sum(),
-            redirects: of_it.iter().map(|one| one.seen.redirects).sum(),
+            longest_gap_ms: millis(writers.iter().map(gap).max().unwrap_or_default()),
+            acknowledged: writers.iter().map(|one| one.log.acknowledged.len() as u64).sum(),
+            lost_acknowledged: writers.iter().map(|one| one.lost).sum(),
+            unanswered_kept: writers.iter().map(|one| one.unacked_applied).sum(),
+            redirects: writers.iter().map(|one| one.log.redirects).sum(),
             errors,
-            timeline: self.timeline(&of_it),
+            timeline: self.timeline(&writers),
         }
     }
 }
@@ -224,7 +224,7 @@ pub(super) fn millis(time: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::drill::load::Seen;
+    use crate::drill::load::WriterLog;
 
     #[test]
     fn a_timeline_shows_what_each_cell_saw() {
@@ -233,14 +233,14 @@ mod tests {
             let offset = Duration::from_millis(ms.unsigned_abs());
             if ms < 0 { fault - offset } else { fault + offset }
         };
-        let mut seen = Seen { nodes: vec!["a:1".into()], ..Seen::default() };
+        let mut seen = WriterLog { nodes: vec!["a:1".into()], ..WriterLog::default() };
         seen.acknowledged = [-499, -60, 210].map(|ms| (1, at(ms), 0)).into();
-        seen.troubles = vec![at(-60), at(10), at(120)];
-        let written = Written {
+        seen.error_times = vec![at(-60), at(10), at(120)];
+        let written = WriterOutcome {
             shard: "s".into(),
-            seen,
+            log: seen,
             lost: 2,
-            unknown_kept: 1,
+            unacked_applied: 1,
             backwards: 0,
             contradictions: 0,
         };

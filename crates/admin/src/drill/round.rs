@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use anyhow::{Context, ensure};
 
 use super::Fault;
-use super::load::{Load, Manner, Place, Written};
+use super::load::{Load, LoadConfig, ShardTarget, WriterOutcome};
 use super::outcome::{Event, Loss, RoundReport, Span, millis};
 use super::target::{Action, Target};
 use super::undo::Undo;
@@ -17,51 +17,51 @@ use crate::cluster::status::{Report, ShardReport, Source};
 /// Time for which clients write before the fault and after recovery.
 const WARM_UP: Duration = Duration::from_millis(700);
 /// Poll interval while waiting.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Timeout for one sentinel's status.
-const ASK: Duration = Duration::from_millis(300);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(300);
 /// Timeout for a deposed master to report its final offset.
-const REPORT_WAIT: Duration = Duration::from_secs(5);
+const LOSS_REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of writes sent to a frozen node.
-const GHOSTS: usize = 3;
+const FENCING_PROBES: usize = 3;
 
 /// The configuration shared by all rounds.
 pub(super) struct Drill {
     pub(super) sentinels: Vec<String>,
     /// The same sentinels as a status source.
     pub(super) source: Source,
-    pub(super) places: Vec<Place>,
-    pub(super) manner: Manner,
+    pub(super) shard_targets: Vec<ShardTarget>,
+    pub(super) load_config: LoadConfig,
     pub(super) fault: Fault,
     pub(super) shard: Option<String>,
     pub(super) node: Option<String>,
     pub(super) duration: Duration,
-    pub(super) give_up: Duration,
+    pub(super) round_timeout: Duration,
     pub(super) hook: Option<Vec<String>>,
     pub(super) undo: Undo,
 }
 
 /// The targets of a fault.
-struct Aim {
+struct FaultPlan {
     targets: Vec<Target>,
     /// The shard that loses its master, in its state before the fault, and that master's address.
     shard: Option<(ShardReport, String)>,
 }
 
-impl Aim {
+impl FaultPlan {
     fn shard_name(&self) -> Option<&str> {
         self.shard.as_ref().map(|(shard, _)| shard.name.as_str())
     }
 }
 
 /// A round's timed events and problems.
-struct Diary {
+struct EventLog {
     fault: Instant,
     events: Vec<Event>,
     problems: Vec<String>,
 }
 
-impl Diary {
+impl EventLog {
     fn note(&mut self, at: Instant, what: String) {
         let after = at.saturating_duration_since(self.fault).as_millis() as i64;
         let before = self.fault.saturating_duration_since(at).as_millis() as i64;
@@ -74,18 +74,18 @@ impl Diary {
 }
 
 /// A round's raw results.
-struct Seen {
-    written: Vec<Written>,
+struct Observations {
+    written: Vec<WriterOutcome>,
     executed: u64,
     losses: Vec<Loss>,
     back: Option<Duration>,
-    ended: Ended,
+    ended: StopOutcome,
     recovered: bool,
 }
 
 /// The result of a graceful stop.
 #[derive(Default)]
-struct Ended {
+struct StopOutcome {
     took: Option<Duration>,
     status: Option<i32>,
 }
@@ -95,67 +95,75 @@ impl Drill {
     /// be run.
     pub(super) fn round(&self, number: u32, progress: &Progress) -> anyhow::Result<RoundReport> {
         progress.waiting("waiting until every shard could lose its master");
-        let before = self.settled(Instant::now() + self.give_up)?;
-        let mut aim = self.aim(&before, number)?;
+        let before = self.settled(Instant::now() + self.round_timeout)?;
+        let mut fault_plan = self.fault_plan(&before, number)?;
         let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let run = format!("{}-{number}", clock.as_millis());
-        let load = Load::start(&self.placed(&before), &self.manner, &run);
+        let load = Load::start(&self.current_targets(&before), &self.load_config, &run);
         self.await_writes(&load)?;
         std::thread::sleep(WARM_UP);
 
-        let ghosts = Ghosts::prepare(self, &aim, &run)?;
-        let mut diary = Diary { fault: Instant::now(), events: Vec::new(), problems: Vec::new() };
+        let probes = FencingProbes::prepare(self, &fault_plan, &run)?;
+        let mut event_log =
+            EventLog { fault: Instant::now(), events: Vec::new(), problems: Vec::new() };
         progress.waiting(&format!("round {number}: {}", self.fault.name()));
-        let ended = self.strike(&mut aim, &mut diary);
-        let ghosts = ghosts.send();
-        let mut recovered = self.watch(&load, &aim, &mut diary, ended.is_ok());
+        let ended = self.inject(&mut fault_plan, &mut event_log);
+        let probes = probes.send();
+        let mut recovered = self.watch(&load, &fault_plan, &mut event_log, ended.is_ok());
         let ended = ended.unwrap_or_else(|error| {
-            diary.problems.push(format!("{error:#}"));
-            Ended::default()
+            event_log.problems.push(format!("{error:#}"));
+            StopOutcome::default()
         });
-        let mended = Instant::now();
-        self.mend(&mut aim, &mut diary)?;
+        let healed_at = Instant::now();
+        self.heal(&mut fault_plan, &mut event_log)?;
         progress.waiting("waiting for full recovery");
-        let after = self.settled(Instant::now() + self.give_up);
-        let back = after.is_ok().then(|| mended.elapsed());
+        let after = self.settled(Instant::now() + self.round_timeout);
+        let back = after.is_ok().then(|| healed_at.elapsed());
         match &after {
-            Ok(_) => diary.now("fully recovered".to_owned()),
+            Ok(_) => event_log.now("fully recovered".to_owned()),
             Err(error) => {
                 recovered = false;
-                diary.problems.push(format!("{error:#}"));
+                event_log.problems.push(format!("{error:#}"));
             }
         }
-        let executed = ghosts.executed(mended);
-        let losses = self.losses(&aim);
+        let executed = probes.executed(healed_at);
+        let losses = self.losses(&fault_plan);
         std::thread::sleep(WARM_UP);
-        let (fault, end) = (diary.fault, Instant::now());
-        let written = load.finish(Instant::now() + self.give_up)?;
+        let (fault, end) = (event_log.fault, Instant::now());
+        let written = load.finish(Instant::now() + self.round_timeout)?;
 
-        let seen = Seen { written, executed, losses, back, ended, recovered };
-        let mut outcome = self.outcome(number, &aim, diary, Span::new(fault, end), seen);
-        self.judge(&mut outcome, after.ok().as_ref(), &before);
+        let seen = Observations { written, executed, losses, back, ended, recovered };
+        let mut outcome = self.outcome(number, &fault_plan, event_log, Span::new(fault, end), seen);
+        self.check_guarantees(&mut outcome, after.ok().as_ref(), &before);
         Ok(outcome)
     }
 
-    fn outcome(&self, number: u32, aim: &Aim, diary: Diary, span: Span, seen: Seen) -> RoundReport {
-        let sum = |of: fn(&Written) -> u64| seen.written.iter().map(of).sum();
+    fn outcome(
+        &self,
+        number: u32,
+        fault_plan: &FaultPlan,
+        event_log: EventLog,
+        span: Span,
+        seen: Observations,
+    ) -> RoundReport {
+        let sum = |of: fn(&WriterOutcome) -> u64| seen.written.iter().map(of).sum();
         let (lost, backwards) = (sum(|one| one.lost), sum(|one| one.backwards));
         let contradictions = sum(|one| one.contradictions);
         let shards: Vec<_> = self
-            .places
+            .shard_targets
             .iter()
-            .map(|place| {
-                let affected = aim.shard_name() == Some(place.shard.as_str());
-                span.shard(&place.shard, affected, &seen.written)
+            .map(|shard_target| {
+                let affected = fault_plan.shard_name() == Some(shard_target.shard.as_str());
+                span.shard(&shard_target.shard, affected, &seen.written)
             })
             .collect();
-        let affected = shards.iter().filter(|s| s.affected || aim.shard.is_none());
+        let affected = shards.iter().filter(|s| s.affected || fault_plan.shard.is_none());
         RoundReport {
             round: number,
             fault: self.fault,
-            fault_at_ms: unix_ms(diary.fault),
-            victims: aim.targets.iter().map(|target| target.address.clone()).collect(),
-            shard: aim.shard_name().map(str::to_owned),
+            fault_at_ms: unix_ms(event_log.fault),
+            victims: fault_plan.targets.iter().map(|target| target.address.clone()).collect(),
+            shard: fault_plan.shard_name().map(str::to_owned),
             outage_ms: affected.map(|shard| shard.longest_gap_ms).max().unwrap_or(0),
             recovered: seen.recovered,
             back_after_ms: seen.back.map(millis),
@@ -165,55 +173,59 @@ impl Drill {
             lost_acknowledged: lost,
             reads_gone_backwards: backwards,
             contradictions,
-            writes_to_the_frozen: ghosts_sent(self.fault, aim),
+            writes_to_the_frozen: probes_sent(self.fault, fault_plan),
             executed_by_the_thawed: seen.executed,
             loss_reports: seen.losses,
-            events: diary.events,
+            events: event_log.events,
             cell_ms: millis(span.cell),
             first_cell_ms: span.first_ms(),
-            problems: diary.problems,
+            problems: event_log.problems,
         }
     }
 
     /// Returns the shard targets with the current masters first.
-    fn placed(&self, report: &Report) -> Vec<Place> {
-        let now = |place: &Place| {
-            let shard = report.shards.iter().find(|shard| shard.name == place.shard);
+    fn current_targets(&self, report: &Report) -> Vec<ShardTarget> {
+        let now = |shard_target: &ShardTarget| {
+            let shard = report.shards.iter().find(|shard| shard.name == shard_target.shard);
             let nodes = shard.map(|shard| {
                 shard.members.iter().map(|node| node.address.clone()).collect::<Vec<_>>()
             });
-            Place { nodes: nodes.unwrap_or_else(|| place.nodes.clone()), ..place.clone() }
+            ShardTarget {
+                nodes: nodes.unwrap_or_else(|| shard_target.nodes.clone()),
+                ..shard_target.clone()
+            }
         };
-        self.places.iter().map(now).collect()
+        self.shard_targets.iter().map(now).collect()
     }
 
     /// Waits until every shard serves and could survive a master failure, and all sentinels are up.
     fn settled(&self, deadline: Instant) -> anyhow::Result<Report> {
         let mut last = None;
         let reached = wait_until(deadline, || {
-            last = self.source.report(ASK).ok();
-            let there = |report: &Report| {
+            last = self.source.report(STATUS_TIMEOUT).ok();
+            let all_up = |report: &Report| {
                 report.leader.is_some() && !report.sentinels.iter().any(|sentinel| sentinel.down)
             };
-            last.as_ref().is_some_and(|report| report.is_settled() && there(report))
+            last.as_ref().is_some_and(|report| report.is_settled() && all_up(report))
                 && self.sentinels.iter().all(|sentinel| {
-                    let asked = self.source.at(std::slice::from_ref(sentinel)).report(ASK);
-                    asked.is_ok_and(|report| there(&report))
+                    let reply =
+                        self.source.at(std::slice::from_ref(sentinel)).report(STATUS_TIMEOUT);
+                    reply.is_ok_and(|report| all_up(&report))
                 })
         });
-        ensure!(reached, "the group does not settle within {} s", self.give_up.as_secs());
+        ensure!(reached, "the group does not settle within {} s", self.round_timeout.as_secs());
         last.context("the sentinels reported their status a moment ago")
     }
 
     fn await_writes(&self, load: &Load) -> anyhow::Result<()> {
-        let writing = wait_until(Instant::now() + self.give_up, || {
-            load.writers.iter().all(|writer| writer.look(|seen| seen.acknowledged.len() > 20))
+        let writing = wait_until(Instant::now() + self.round_timeout, || {
+            load.writers.iter().all(|writer| writer.with_log(|seen| seen.acknowledged.len() > 20))
         });
         ensure!(writing, "not every shard accepts writes");
         Ok(())
     }
 
-    fn aim(&self, report: &Report, number: u32) -> anyhow::Result<Aim> {
+    fn fault_plan(&self, report: &Report, number: u32) -> anyhow::Result<FaultPlan> {
         let master_of = |shard: &ShardReport| {
             let master = shard.members.iter().find(|node| node.role == "master");
             master.map(|node| node.address.clone()).context("a shard without a master")
@@ -234,8 +246,9 @@ impl Drill {
                     .with_context(|| format!("there is no shard {name}"))?,
             ),
             (None, None) => {
-                let place = &self.places[(number as usize - 1) % self.places.len()];
-                report.shards.iter().find(|shard| shard.name == place.shard)
+                let shard_target =
+                    &self.shard_targets[(number as usize - 1) % self.shard_targets.len()];
+                report.shards.iter().find(|shard| shard.name == shard_target.shard)
             }
         };
         let chosen = chosen.filter(|_| self.fault != Fault::Sentinels);
@@ -251,38 +264,42 @@ impl Drill {
             _ => victim.into_iter().collect(),
         };
         let find = |address: &String| {
-            Target::find(address, &self.manner.greeting.access, self.hook.as_deref())
+            Target::find(address, &self.load_config.setup.access, self.hook.as_deref())
         };
         let targets = addresses.iter().map(find).collect::<anyhow::Result<Vec<_>>>()?;
         ensure!(!targets.is_empty(), "there is nothing to break");
-        Ok(Aim { targets, shard })
+        Ok(FaultPlan { targets, shard })
     }
 
     /// Injects the fault.
-    fn strike(&self, aim: &mut Aim, diary: &mut Diary) -> anyhow::Result<Ended> {
+    fn inject(
+        &self,
+        fault_plan: &mut FaultPlan,
+        event_log: &mut EventLog,
+    ) -> anyhow::Result<StopOutcome> {
         let action = match self.fault {
             Fault::Stop => Action::Stop,
             Fault::Kill | Fault::LeaderAndMaster | Fault::Sentinels => Action::Kill,
             Fault::Freeze => Action::Freeze,
             Fault::Isolate => Action::Isolate,
         };
-        let mut ended = Ended::default();
-        diary.fault = Instant::now();
+        let mut ended = StopOutcome::default();
+        event_log.fault = Instant::now();
         // Act concurrently, so that no target notices another's failure first.
         let done: Vec<anyhow::Result<Option<i32>>> = std::thread::scope(|scope| {
             let act = |target| scope.spawn(move || Target::act(target, action, &self.undo));
-            let acting: Vec<_> = aim.targets.iter_mut().map(act).collect();
+            let acting: Vec<_> = fault_plan.targets.iter_mut().map(act).collect();
             let join = |thread: std::thread::ScopedJoinHandle<'_, _>| {
                 thread.join().unwrap_or_else(|_| Err(anyhow::anyhow!("a thread panicked")))
             };
             acting.into_iter().map(join).collect()
         });
-        for target in &aim.targets {
-            diary.note(diary.fault, format!("{} {}", action.word(), target.address));
+        for target in &fault_plan.targets {
+            event_log.note(event_log.fault, format!("{} {}", action.name(), target.address));
         }
         if action == Action::Stop {
-            ended.took = Some(diary.fault.elapsed());
-            diary.now("the process has ended".to_owned());
+            ended.took = Some(event_log.fault.elapsed());
+            event_log.now("the process has ended".to_owned());
         }
         for status in done {
             ended.status = status?.or(ended.status);
@@ -292,71 +309,77 @@ impl Drill {
 
     /// Waits until another node accepts the shard's writes and the fault's duration has elapsed.
     /// Returns `false` on timeout.
-    fn watch(&self, load: &Load, aim: &Aim, diary: &mut Diary, struck: bool) -> bool {
+    fn watch(
+        &self,
+        load: &Load,
+        fault_plan: &FaultPlan,
+        event_log: &mut EventLog,
+        injected: bool,
+    ) -> bool {
         let lasts = match self.fault {
             Fault::Freeze | Fault::Isolate | Fault::Sentinels => self.duration,
             Fault::Stop | Fault::Kill | Fault::LeaderAndMaster => Duration::ZERO,
         };
-        let Some((shard, master)) = aim.shard.as_ref().filter(|_| struck) else {
-            std::thread::sleep(lasts.saturating_sub(diary.fault.elapsed()));
+        let Some((shard, master)) = fault_plan.shard.as_ref().filter(|_| injected) else {
+            std::thread::sleep(lasts.saturating_sub(event_log.fault.elapsed()));
             return true;
         };
-        let deadline = diary.fault + self.give_up.max(lasts);
+        let deadline = event_log.fault + self.round_timeout.max(lasts);
         let mut named = false;
         let mut elsewhere = None;
         while Instant::now() < deadline {
             if !named {
-                named = self.note_successor(shard, diary);
+                named = self.note_successor(shard, event_log);
             }
             if elsewhere.is_none() {
-                elsewhere = served_elsewhere(load, shard, master, diary.fault);
+                elsewhere = served_elsewhere(load, shard, master, event_log.fault);
                 if let Some((at, node)) = &elsewhere {
-                    diary.note(*at, format!("{node} acknowledges the first write"));
+                    event_log.note(*at, format!("{node} acknowledges the first write"));
                 }
             }
-            if named && elsewhere.is_some() && diary.fault.elapsed() >= lasts {
-                diary.events.sort_by_key(|event| event.at_ms);
+            if named && elsewhere.is_some() && event_log.fault.elapsed() >= lasts {
+                event_log.events.sort_by_key(|event| event.at_ms);
                 return true;
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
-        let seconds = self.give_up.as_secs();
-        diary.problems.push(format!("no other node accepted writes within {seconds} s"));
+        let seconds = self.round_timeout.as_secs();
+        event_log.problems.push(format!("no other node accepted writes within {seconds} s"));
         false
     }
 
     /// Records the shard's new master if the sentinels report one. Returns whether they do.
-    fn note_successor(&self, shard: &ShardReport, diary: &mut Diary) -> bool {
-        let Ok(report) = self.source.report(ASK) else { return false };
+    fn note_successor(&self, shard: &ShardReport, event_log: &mut EventLog) -> bool {
+        let Ok(report) = self.source.report(STATUS_TIMEOUT) else { return false };
         let now = report.shards.iter().find(|known| known.name == shard.name);
         let Some(now) = now.filter(|now| now.epoch > shard.epoch) else { return false };
         let master = now.members.first().map_or("?", |node| node.address.as_str());
-        diary.now(format!("the sentinels name {master}, epoch {}", now.epoch));
+        event_log.now(format!("the sentinels name {master}, epoch {}", now.epoch));
         true
     }
 
     /// Heals the fault.
-    fn mend(&self, aim: &mut Aim, diary: &mut Diary) -> anyhow::Result<()> {
+    fn heal(&self, fault_plan: &mut FaultPlan, event_log: &mut EventLog) -> anyhow::Result<()> {
         let action = match self.fault {
             Fault::Stop | Fault::Kill | Fault::LeaderAndMaster | Fault::Sentinels => Action::Start,
             Fault::Freeze => Action::Thaw,
             Fault::Isolate => Action::Heal,
         };
-        for target in &mut aim.targets {
+        for target in &mut fault_plan.targets {
             target.act(action, &self.undo)?;
-            diary.now(format!("{} {}", action.word(), target.address));
+            event_log.now(format!("{} {}", action.name(), target.address));
         }
         Ok(())
     }
 
     /// Returns the sentinels' loss records, waiting for a surviving old master to report its final
     /// offset.
-    fn losses(&self, aim: &Aim) -> Vec<Loss> {
-        let Some((before, _)) = &aim.shard else { return Vec::new() };
+    fn losses(&self, fault_plan: &FaultPlan) -> Vec<Loss> {
+        let Some((before, _)) = &fault_plan.shard else { return Vec::new() };
         let lives = matches!(self.fault, Fault::Freeze | Fault::Isolate);
         let mut losses: Vec<Loss> = Vec::new();
-        wait_until(Instant::now() + REPORT_WAIT, || {
-            let Ok(report) = self.source.report(ASK) else { return false };
+        wait_until(Instant::now() + LOSS_REPORT_TIMEOUT, || {
+            let Ok(report) = self.source.report(STATUS_TIMEOUT) else { return false };
             let Some(now) = report.shards.iter().find(|shard| shard.name == before.name) else {
                 return true;
             };
@@ -368,7 +391,7 @@ impl Drill {
     }
 
     /// Adds any violated guarantees to the report.
-    fn judge(&self, outcome: &mut RoundReport, after: Option<&Report>, before: &Report) {
+    fn check_guarantees(&self, outcome: &mut RoundReport, after: Option<&Report>, before: &Report) {
         let lost = outcome.lost_acknowledged;
         let of_others: u64 = outcome
             .shards
@@ -383,7 +406,7 @@ impl Drill {
         if lost > 0 && self.fault == Fault::Stop {
             problems.push(format!("{lost} acknowledged writes are lost in a graceful stop"));
         }
-        if self.manner.greeting.in_sync {
+        if self.load_config.setup.in_sync {
             if lost > 0 {
                 problems.push(format!("{lost} writes are lost that all in-sync replicas had"));
             }
@@ -436,9 +459,9 @@ fn served_elsewhere(
     master: &str,
     fault: Instant,
 ) -> Option<(Instant, String)> {
-    let mut writers = load.writers.iter().filter(|writer| writer.place.shard == shard.name);
+    let mut writers = load.writers.iter().filter(|writer| writer.target.shard == shard.name);
     writers.find_map(|writer| {
-        writer.look(|seen| {
+        writer.with_log(|seen| {
             let acknowledged = seen.acknowledged.iter().rev();
             let later = acknowledged.take_while(|(_, at, _)| *at > fault);
             let other = later.filter(|(_, _, node)| seen.nodes[*node] != master).last();
@@ -449,52 +472,54 @@ fn served_elsewhere(
 
 /// Writes sent to a frozen master. It must not execute them when it resumes, since it has been
 /// replaced by then.
-struct Ghosts {
+struct FencingProbes {
     clients: Vec<crate::client::Client>,
     key: String,
 }
 
 /// Fencing probes in flight.
-struct SentGhosts(Vec<JoinHandle<Option<Instant>>>);
+struct SentProbes(Vec<JoinHandle<Option<Instant>>>);
 
-fn ghosts_sent(fault: Fault, aim: &Aim) -> u64 {
-    if fault == Fault::Freeze && aim.shard.is_some() { GHOSTS as u64 } else { 0 }
+fn probes_sent(fault: Fault, fault_plan: &FaultPlan) -> u64 {
+    if fault == Fault::Freeze && fault_plan.shard.is_some() { FENCING_PROBES as u64 } else { 0 }
 }
 
-impl Ghosts {
-    fn prepare(drill: &Drill, aim: &Aim, run: &str) -> anyhow::Result<Ghosts> {
-        let place =
-            drill.places.iter().find(|place| Some(place.shard.as_str()) == aim.shard_name());
-        let (Some(place), Fault::Freeze) = (place, drill.fault) else {
-            return Ok(Ghosts { clients: Vec::new(), key: String::new() });
+impl FencingProbes {
+    fn prepare(drill: &Drill, fault_plan: &FaultPlan, run: &str) -> anyhow::Result<FencingProbes> {
+        let shard_target = drill
+            .shard_targets
+            .iter()
+            .find(|shard_target| Some(shard_target.shard.as_str()) == fault_plan.shard_name());
+        let (Some(shard_target), Fault::Freeze) = (shard_target, drill.fault) else {
+            return Ok(FencingProbes { clients: Vec::new(), key: String::new() });
         };
-        let (_, master) = aim.shard.as_ref().context("a shard loses its master")?;
-        let patience = drill.duration + drill.give_up;
-        let access = &drill.manner.greeting.access;
-        let clients = (0..GHOSTS).map(|_| access.connect_for(master, patience));
-        Ok(Ghosts {
+        let (_, master) = fault_plan.shard.as_ref().context("a shard loses its master")?;
+        let timeout = drill.duration + drill.round_timeout;
+        let access = &drill.load_config.setup.access;
+        let clients = (0..FENCING_PROBES).map(|_| access.connect_with_timeout(master, timeout));
+        Ok(FencingProbes {
             clients: clients.collect::<Result<_, _>>()?,
-            key: format!("drill:{{{}}}:{run}:ghost", place.tag),
+            key: format!("drill:{{{}}}:{run}:ghost", shard_target.tag),
         })
     }
 
-    fn send(self) -> SentGhosts {
+    fn send(self) -> SentProbes {
         let send = |mut client: crate::client::Client| {
             let key = self.key.clone();
             std::thread::spawn(move || {
-                let answer = client.call(&["SET", &key, "executed", "EX", "60"]);
-                answer.is_ok().then(Instant::now)
+                let reply = client.call(&["SET", &key, "executed", "EX", "60"]);
+                reply.is_ok().then(Instant::now)
             })
         };
-        SentGhosts(self.clients.into_iter().map(send).collect())
+        SentProbes(self.clients.into_iter().map(send).collect())
     }
 }
 
-impl SentGhosts {
+impl SentProbes {
     /// Counts the writes acknowledged after the node resumed. An earlier reply means that the write
     /// arrived before all of its threads had stopped.
     fn executed(self, thawed: Instant) -> u64 {
-        let answered = self.0.into_iter().filter_map(|thread| thread.join().ok().flatten());
-        answered.filter(|at| *at >= thawed).count() as u64
+        let acknowledged = self.0.into_iter().filter_map(|thread| thread.join().ok().flatten());
+        acknowledged.filter(|at| *at >= thawed).count() as u64
     }
 }

@@ -10,20 +10,20 @@ use crate::access::Access;
 use crate::client::{Client, ClientError};
 
 /// Period after a node's failure during which redirects to it are ignored.
-const SUSPECT: Duration = Duration::from_millis(300);
+const SUSPECT_PERIOD: Duration = Duration::from_millis(300);
 /// Period after a node's failure during which it gets a short timeout: it may be frozen, and
 /// waiting for it would delay finding its successor.
-const DOUBTED: Duration = Duration::from_secs(5);
+const PROBATION_PERIOD: Duration = Duration::from_secs(5);
 /// The timeout during that period.
-const DOUBTED_PATIENCE: Duration = Duration::from_millis(30);
+const PROBATION_TIMEOUT: Duration = Duration::from_millis(30);
 /// Delay between attempts while no node serves.
-const PAUSE: Duration = Duration::from_millis(3);
+const RETRY_DELAY: Duration = Duration::from_millis(3);
 /// Maximum number of redirects per call.
 const HOPS_MAX: usize = 5;
 
 /// The reason a call failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Trouble {
+pub(super) enum CallError {
     /// The code of an error reply. The command was not executed.
     Refused(String),
     /// No connection: the command was not sent.
@@ -34,29 +34,29 @@ pub(super) enum Trouble {
     TimedOut,
 }
 
-impl Trouble {
+impl CallError {
     /// A one-word label for error counts.
-    pub(super) fn word(&self) -> &str {
+    pub(super) fn label(&self) -> &str {
         match self {
-            Trouble::Refused(word) => word,
-            Trouble::Unreachable => "unreachable",
-            Trouble::Lost => "lost",
-            Trouble::TimedOut => "timeout",
+            CallError::Refused(label) => label,
+            CallError::Unreachable => "unreachable",
+            CallError::Lost => "lost",
+            CallError::TimedOut => "timeout",
         }
     }
 }
 
 /// The result of a call.
-pub(super) struct Answer {
+pub(super) struct CallResult {
     /// The reply and the node that sent it.
-    pub(super) outcome: Result<(Value, String), Trouble>,
+    pub(super) outcome: Result<(Value, String), CallError>,
     /// The number of redirects followed.
     pub(super) redirects: u64,
 }
 
 /// Setup for every new connection.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Greeting {
+pub(super) struct ConnectionSetup {
     /// Connection options.
     pub(super) access: Access,
     /// Whether writes wait for the in-sync replicas.
@@ -66,8 +66,8 @@ pub(super) struct Greeting {
 /// A client of one shard.
 pub(super) struct Route {
     nodes: Vec<String>,
-    greeting: Greeting,
-    patience: Duration,
+    setup: ConnectionSetup,
+    timeout: Duration,
     target: String,
     client: Option<Client>,
     /// Nodes that failed, and when.
@@ -76,12 +76,12 @@ pub(super) struct Route {
 
 impl Route {
     /// A client that begins at the first of these nodes.
-    pub(super) fn new(nodes: &[String], greeting: &Greeting, patience: Duration) -> Route {
+    pub(super) fn new(nodes: &[String], setup: &ConnectionSetup, timeout: Duration) -> Route {
         Route {
             target: nodes[0].clone(),
             nodes: nodes.to_vec(),
-            greeting: greeting.clone(),
-            patience,
+            setup: setup.clone(),
+            timeout,
             client: None,
             suspects: Vec::new(),
         }
@@ -89,7 +89,7 @@ impl Route {
 
     /// Sends a command once to the presumed master. After an error, the next call tries another
     /// node.
-    pub(super) fn call(&mut self, words: &[&str]) -> Answer {
+    pub(super) fn call(&mut self, words: &[&str]) -> CallResult {
         let mut redirects = 0;
         loop {
             let outcome = match self.attempt(words) {
@@ -100,26 +100,32 @@ impl Route {
                         self.go_to(address);
                         continue;
                     }
-                    Some(_) => Err(Trouble::Refused("MOVED".to_owned())),
-                    None => Err(Trouble::Refused(first_word(&text))),
+                    Some(_) => Err(CallError::Refused("MOVED".to_owned())),
+                    None => Err(CallError::Refused(first_word(&text))),
                 },
-                Err(ClientError::Unreachable(..)) => Err(Trouble::Unreachable),
-                Err(ClientError::Broken(_, error)) if is_timeout(&error) => Err(Trouble::TimedOut),
-                Err(ClientError::Broken(..) | ClientError::NotRedis(_)) => Err(Trouble::Lost),
+                Err(ClientError::Unreachable(..)) => Err(CallError::Unreachable),
+                Err(ClientError::Broken(_, error)) if is_timeout(&error) => {
+                    Err(CallError::TimedOut)
+                }
+                Err(ClientError::Broken(..) | ClientError::NotRedis(_)) => Err(CallError::Lost),
             };
-            if let Err(trouble) = &outcome {
-                self.look_elsewhere(trouble);
+            if let Err(failure) = &outcome {
+                self.try_next_node(failure);
             }
-            return Answer { outcome, redirects };
+            return CallResult { outcome, redirects };
         }
     }
 
     /// Retries until the call succeeds. Returns the last error at the deadline.
-    pub(super) fn insist(&mut self, words: &[&str], deadline: Instant) -> Result<Value, Trouble> {
+    pub(super) fn call_with_retry(
+        &mut self,
+        words: &[&str],
+        deadline: Instant,
+    ) -> Result<Value, CallError> {
         loop {
             match self.call(words).outcome {
                 Ok((value, _)) => return Ok(value),
-                Err(trouble) if Instant::now() >= deadline => return Err(trouble),
+                Err(failure) if Instant::now() >= deadline => return Err(failure),
                 Err(_) => {}
             }
         }
@@ -127,13 +133,13 @@ impl Route {
 
     fn attempt(&mut self, words: &[&str]) -> Result<Value, ClientError> {
         if self.client.is_none() {
-            let patience = if self.failed_within(&self.target, DOUBTED) {
-                self.patience.min(DOUBTED_PATIENCE)
+            let timeout = if self.failed_within(&self.target, PROBATION_PERIOD) {
+                self.timeout.min(PROBATION_TIMEOUT)
             } else {
-                self.patience
+                self.timeout
             };
-            let mut client = self.greeting.access.connect_for(&self.target, patience)?;
-            if self.greeting.in_sync {
+            let mut client = self.setup.access.connect_with_timeout(&self.target, timeout)?;
+            if self.setup.in_sync {
                 client.call(&["CLIENT", "WRITE-ACKS", "INSYNC"])?;
             }
             self.client = Some(client);
@@ -142,7 +148,7 @@ impl Route {
         let outcome = client.call(words);
         if !matches!(outcome, Ok(_) | Err(ClientError::Refused(..))) {
             self.client = None;
-        } else if self.failed_within(&self.target, DOUBTED) {
+        } else if self.failed_within(&self.target, PROBATION_PERIOD) {
             // The node replied, so reconnect with the normal timeout.
             self.client = None;
             self.suspects.retain(|(known, _)| *known != self.target);
@@ -151,7 +157,7 @@ impl Route {
     }
 
     fn is_suspect(&self, address: &str) -> bool {
-        self.failed_within(address, SUSPECT)
+        self.failed_within(address, SUSPECT_PERIOD)
     }
 
     fn failed_within(&self, address: &str, time: Duration) -> bool {
@@ -166,10 +172,11 @@ impl Route {
     }
 
     /// Switches to the shard's next node, trying recently failed ones last.
-    fn look_elsewhere(&mut self, trouble: &Trouble) {
-        if *trouble != Trouble::Refused("MOVED".to_owned()) {
-            self.suspects.retain(|(known, at)| *known != self.target && at.elapsed() < DOUBTED);
-            if !matches!(trouble, Trouble::Refused(_)) {
+    fn try_next_node(&mut self, failure: &CallError) {
+        if *failure != CallError::Refused("MOVED".to_owned()) {
+            self.suspects
+                .retain(|(known, at)| *known != self.target && at.elapsed() < PROBATION_PERIOD);
+            if !matches!(failure, CallError::Refused(_)) {
                 self.suspects.push((self.target.clone(), Instant::now()));
             }
         }
@@ -178,7 +185,7 @@ impl Route {
         let next = others.clone().find(|node| !self.is_suspect(node)).or(others.clone().next());
         let next = next.expect("there is at least one node").clone();
         self.go_to(next);
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(RETRY_DELAY);
     }
 }
 
@@ -201,21 +208,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn redirects_are_read() {
+    fn redirects_are_parsed() {
         assert_eq!(moved_to("MOVED 12 h:7000").as_deref(), Some("h:7000"));
         assert_eq!(moved_to("MOVED"), None);
         assert_eq!(moved_to("ERR MOVED 12 h:7000"), None);
     }
 
     #[test]
-    fn who_failed_is_asked_last() {
+    fn failed_node_is_tried_last() {
         let nodes = ["a:1", "b:1", "c:1"].map(str::to_owned);
-        let mut route = Route::new(&nodes, &Greeting::default(), Duration::from_millis(1));
-        route.look_elsewhere(&Trouble::TimedOut);
+        let mut route = Route::new(&nodes, &ConnectionSetup::default(), Duration::from_millis(1));
+        route.try_next_node(&CallError::TimedOut);
         assert_eq!(route.target, "b:1");
         assert!(route.is_suspect("a:1"));
-        route.look_elsewhere(&Trouble::Refused("CLUSTERDOWN".to_owned()));
-        route.look_elsewhere(&Trouble::Unreachable);
+        route.try_next_node(&CallError::Refused("CLUSTERDOWN".to_owned()));
+        route.try_next_node(&CallError::Unreachable);
         assert_eq!(route.target, "b:1", "a and c have failed, b only had nothing to say");
     }
 }

@@ -17,7 +17,7 @@ use crate::access::Access;
 use crate::cluster::process::wait_until;
 
 /// Timeout for a process to exit, matching a container runtime's grace period.
-const END_WAIT: Duration = Duration::from_secs(10);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An action on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,7 +40,7 @@ pub(super) enum Action {
 
 impl Action {
     /// The action's name as passed to the hook.
-    pub(super) fn word(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Action::Stop => "stop",
             Action::Kill => "kill",
@@ -57,10 +57,10 @@ impl Action {
 pub(super) struct Target {
     /// Its client address.
     pub(super) address: String,
-    hands: Hands,
+    controller: Controller,
 }
 
-enum Hands {
+enum Controller {
     Local(Box<Local>),
     /// The hook's arguments, into which the action and the address are substituted.
     Hook(Vec<String>),
@@ -88,13 +88,15 @@ impl Target {
         access: &Access,
         hook: Option<&[String]>,
     ) -> anyhow::Result<Target> {
-        let hands = match hook {
-            Some(words) => Hands::Hook(words.to_vec()),
-            None => Hands::Local(Box::new(Local::find(address, access).with_context(|| {
-                format!("{address} is not a process of this machine; use --exec to control it")
-            })?)),
+        let controller = match hook {
+            Some(words) => Controller::Hook(words.to_vec()),
+            None => {
+                Controller::Local(Box::new(Local::find(address, access).with_context(|| {
+                    format!("{address} is not a process of this machine; use --exec to control it")
+                })?))
+            }
         };
-        Ok(Target { address: address.to_owned(), hands })
+        Ok(Target { address: address.to_owned(), controller })
     }
 
     /// Performs the action and waits for it to finish. Returns the exit status of a stopped child
@@ -103,29 +105,29 @@ impl Target {
     /// # Errors
     /// Fails if the action fails, or if a process does not exit in time.
     pub(super) fn act(&mut self, action: Action, undo: &Undo) -> anyhow::Result<Option<i32>> {
-        let mend = match action {
+        let inverse = match action {
             Action::Freeze => Some(Action::Thaw),
             Action::Isolate => Some(Action::Heal),
             _ => None,
         };
-        if let Some(mend) = mend {
-            let step: Step = match &self.hands {
-                Hands::Local(local) => {
+        if let Some(inverse) = inverse {
+            let step: Step = match &self.controller {
+                Controller::Local(local) => {
                     let pid = local.pid;
                     Box::new(move || signal(pid, Signal::CONT))
                 }
-                Hands::Hook(words) => {
+                Controller::Hook(words) => {
                     let (words, address) = (words.clone(), self.address.clone());
-                    Box::new(move || run_hook(&words, mend, &address).map(drop))
+                    Box::new(move || run_hook(&words, inverse, &address).map(drop))
                 }
             };
             undo.add(&self.address, step);
         }
-        let done = match &mut self.hands {
-            Hands::Local(local) => local.act(action),
-            Hands::Hook(words) => run_hook(words, action, &self.address),
+        let done = match &mut self.controller {
+            Controller::Local(local) => local.act(action),
+            Controller::Hook(words) => run_hook(words, action, &self.address),
         }
-        .with_context(|| format!("{} {}", action.word(), self.address))?;
+        .with_context(|| format!("{} {}", action.name(), self.address))?;
         if matches!(action, Action::Thaw | Action::Heal) {
             undo.done(&self.address);
         }
@@ -139,12 +141,12 @@ fn signal(pid: u32, signal: Signal) -> anyhow::Result<()> {
 }
 
 fn run_hook(words: &[String], action: Action, address: &str) -> anyhow::Result<Option<i32>> {
-    let with = |word: &String| word.replace("{action}", action.word()).replace("{node}", address);
+    let with = |word: &String| word.replace("{action}", action.name()).replace("{node}", address);
     // Without placeholders, the action and the address are appended.
     let appended = !words.iter().any(|word| word.contains("{action}") || word.contains("{node}"));
     let mut words: Vec<String> = words.iter().map(with).collect();
     if appended {
-        words.extend([action.word().to_owned(), address.to_owned()]);
+        words.extend([action.name().to_owned(), address.to_owned()]);
     }
     let [program, arguments @ ..] = words.as_slice() else { bail!("--exec is empty") };
     let status = Command::new(program)
@@ -174,7 +176,7 @@ fn has_port(pid: u32, port: u16) -> std::io::Result<bool> {
 
 impl Local {
     fn find(address: &str, access: &Access) -> anyhow::Result<Local> {
-        let mut client = access.connect_for(address, Duration::from_secs(2))?;
+        let mut client = access.connect_with_timeout(address, Duration::from_secs(2))?;
         let info = client.text(&["INFO", "server"])?;
         let field = |name| slotward_resp::info::field(&info, name);
         let pid: u32 = field("process_id").context("no process_id in INFO")?.parse()?;
@@ -205,11 +207,11 @@ impl Local {
         match action {
             Action::Stop => {
                 self.signal(Signal::TERM)?;
-                return self.await_end();
+                return self.wait_for_exit();
             }
             Action::Kill => {
                 self.signal(Signal::KILL)?;
-                self.await_end()?;
+                self.wait_for_exit()?;
             }
             Action::Start => self.start()?,
             Action::Freeze => self.signal(Signal::STOP)?,
@@ -225,9 +227,9 @@ impl Local {
         signal(self.pid, with)
     }
 
-    fn await_end(&mut self) -> anyhow::Result<Option<i32>> {
+    fn wait_for_exit(&mut self) -> anyhow::Result<Option<i32>> {
         let mut code = None;
-        let deadline = Instant::now() + END_WAIT;
+        let deadline = Instant::now() + EXIT_TIMEOUT;
         let ended = wait_until(deadline, || match &mut self.child {
             Some(child) => match child.try_wait() {
                 Ok(Some(status)) => {
@@ -238,13 +240,13 @@ impl Local {
             },
             None => !is_running(self.pid),
         });
-        ensure!(ended, "process {} did not exit within {} s", self.pid, END_WAIT.as_secs());
+        ensure!(ended, "process {} did not exit within {} s", self.pid, EXIT_TIMEOUT.as_secs());
         self.child = None;
         Ok(code)
     }
 
     fn start(&mut self) -> anyhow::Result<()> {
-        let mut command = Command::new(program_again(&self.program));
+        let mut command = Command::new(restart_path(&self.program));
         let [name, arguments @ ..] = self.arguments.as_slice() else { bail!("no command line") };
         command.arg0(name).args(arguments).env_clear().envs(self.environment.iter().cloned());
         command.current_dir(&self.folder).stdin(Stdio::null()).process_group(0);
@@ -261,12 +263,12 @@ impl Local {
             command.spawn().with_context(|| format!("starting {}", self.program.display()))?;
         let before = std::mem::replace(&mut self.pid, child.id());
         self.child = Some(child);
-        self.tell_pid_file(before);
+        self.update_pid_file(before);
         Ok(())
     }
 
     /// Updates the PID file through which `slotward cluster up` finds the process.
-    fn tell_pid_file(&self, before: u32) {
+    fn update_pid_file(&self, before: u32) {
         let dir = self.arguments.windows(2).find(|pair| pair[0] == "--dir");
         let Some(path) = dir.map(|pair| self.folder.join(&pair[1]).join("pid")) else { return };
         let old = fs::read_to_string(&path).unwrap_or_default();
@@ -279,7 +281,7 @@ impl Local {
 
 /// Strips the ` (deleted)` suffix of a binary that was replaced while running, to get the new
 /// binary's path.
-fn program_again(program: &Path) -> PathBuf {
+fn restart_path(program: &Path) -> PathBuf {
     let text = program.as_os_str().as_bytes();
     let name = text.strip_suffix(b" (deleted)").unwrap_or(text);
     PathBuf::from(OsString::from_vec(name.to_vec()))
@@ -317,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hook_is_told_the_action_and_the_node() {
+    fn hook_receives_action_and_node() {
         let hook = |words: &str| {
             let words: Vec<String> = words.split(' ').map(str::to_owned).collect();
             run_hook(&words, Action::Kill, "h:7000")
@@ -329,10 +331,10 @@ mod tests {
     }
 
     #[test]
-    fn a_process_that_ended_does_not_run() {
+    fn exited_process_is_not_running() {
         let mut child = Command::new("true").spawn().unwrap();
         let pid = child.id();
-        assert!(wait_until(Instant::now() + END_WAIT, || !is_running(pid)));
+        assert!(wait_until(Instant::now() + EXIT_TIMEOUT, || !is_running(pid)));
         child.wait().unwrap();
         assert!(is_running(std::process::id()));
     }

@@ -14,18 +14,18 @@ use super::sample::printable;
 use crate::access::Access;
 use crate::client::{Client, ClientError};
 
-const PATIENCE: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of keys whose size is measured.
 const MEASURED_MAX: usize = 5000;
-const AT_ONCE: &str = "200";
+const SCAN_COUNT: &str = "200";
 const SHOWN: usize = 10;
 /// Duration of hot key sampling.
-const LOOK_SECONDS: &str = "3";
+const SAMPLE_SECONDS: &str = "3";
 
 /// A node's most expensive keys.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Found {
+pub(super) struct CostlyKeys {
     /// Keys and their sizes in bytes, largest first.
     pub(super) largest: Vec<(String, u64)>,
     /// Number of keys measured.
@@ -37,11 +37,11 @@ pub(super) struct Found {
 }
 
 /// Finds a node's largest and hottest keys.
-pub(super) fn find(access: &Access, address: &str) -> Found {
-    let mut found = Found::default();
-    let mut node = match access.connect_for(address, PATIENCE) {
+pub(super) fn find(access: &Access, address: &str) -> CostlyKeys {
+    let mut found = CostlyKeys::default();
+    let mut node = match access.connect_with_timeout(address, REPLY_TIMEOUT) {
         Ok(node) => node,
-        Err(error) => return Found { missing: Some(error.to_string()), ..found },
+        Err(error) => return CostlyKeys { missing: Some(error.to_string()), ..found },
     };
     let hottest = hottest(&mut node);
     let largest = largest(&mut node, &mut found);
@@ -55,10 +55,10 @@ pub(super) fn find(access: &Access, address: &str) -> Found {
     found
 }
 
-fn largest(node: &mut Client, found: &mut Found) -> Result<(), ClientError> {
+fn largest(node: &mut Client, found: &mut CostlyKeys) -> Result<(), ClientError> {
     let mut cursor = "0".to_owned();
     loop {
-        let page = node.call(&["SCAN", &cursor, "COUNT", AT_ONCE])?;
+        let page = node.call(&["SCAN", &cursor, "COUNT", SCAN_COUNT])?;
         let Some([next, keys]) = page.as_array() else { return Ok(()) };
         let keys: Vec<&[u8]> =
             keys.as_array().unwrap_or_default().iter().filter_map(Value::as_bytes).collect();
@@ -84,10 +84,10 @@ fn largest(node: &mut Client, found: &mut Found) -> Result<(), ClientError> {
 }
 
 fn hottest(node: &mut Client) -> Result<Vec<(String, u64)>, ClientError> {
-    let options = ["METRICS", "1", "CPU", "COUNT", "10", "DURATION", LOOK_SECONDS];
+    let options = ["METRICS", "1", "CPU", "COUNT", "10", "DURATION", SAMPLE_SECONDS];
     match node.call(&[&["HOTKEYS", "START"][..], &options].concat()) {
         Ok(_) => {
-            thread::sleep(Duration::from_secs(LOOK_SECONDS.parse().expect("a number")));
+            thread::sleep(Duration::from_secs(SAMPLE_SECONDS.parse().expect("a number")));
             // It may have ended by itself.
             node.call(&["HOTKEYS", "STOP"])?;
         }
@@ -95,8 +95,8 @@ fn hottest(node: &mut Client) -> Result<Vec<(String, u64)>, ClientError> {
         Err(ClientError::Refused(_, text)) if text.contains("already in progress") => {}
         Err(error) => return Err(error),
     }
-    let told = node.call(&["HOTKEYS", "GET"])?;
-    let fields = told.as_array().and_then(|all| all.first()).and_then(Value::as_array);
+    let reply = node.call(&["HOTKEYS", "GET"])?;
+    let fields = reply.as_array().and_then(|all| all.first()).and_then(Value::as_array);
     let fields = fields.unwrap_or_default();
     let at = fields.iter().position(|field| field.as_str() == Some("by-cpu-time-us"));
     let keys = at.and_then(|at| fields.get(at + 1)).and_then(Value::as_array).unwrap_or_default();

@@ -23,21 +23,21 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::access::Access;
-use crate::cluster::say;
-use keys::Found;
+use crate::cluster::print_line;
+use keys::CostlyKeys;
 use page::COLUMNS;
 use sample::Row;
 use screen::Screen;
 use watch::{STATUS_TIMEOUT, Watch};
 
 /// Default seed: the first node that `slotward cluster up` starts.
-const DEFAULT: &str = "127.0.0.1:7000";
+const DEFAULT_SEED: &str = "127.0.0.1:7000";
 /// Redraw interval, so that the screen follows window resizes.
-const DRAW: Duration = Duration::from_millis(250);
+const REDRAW_INTERVAL: Duration = Duration::from_millis(250);
 /// Sampling period of `--once`.
-const ONCE: Duration = Duration::from_secs(1);
+const ONCE_PERIOD: Duration = Duration::from_secs(1);
 /// Lines above the first node: key help, a blank line and column titles.
-const HEAD: usize = 3;
+const HEADER_LINES: usize = 3;
 
 /// The options of `top`.
 #[derive(Debug, Clone, Args)]
@@ -68,8 +68,11 @@ pub(crate) fn run(access: &Access, options: &Options) -> ExitCode {
 }
 
 fn top(access: &Access, options: &Options) -> anyhow::Result<()> {
-    let access =
-        if access.is_told() { access.clone() } else { access.through(vec![DEFAULT.to_owned()]) };
+    let access = if access.has_seeds() {
+        access.clone()
+    } else {
+        access.with_seeds(vec![DEFAULT_SEED.to_owned()])
+    };
     if options.once || options.json {
         return once(&access, options);
     }
@@ -85,12 +88,12 @@ fn top(access: &Access, options: &Options) -> anyhow::Result<()> {
     let pressed = screen.keys()?;
     let mut view = TopView { access, ..TopView::default() };
     loop {
-        watch.look_for_nodes();
+        watch.discover_nodes();
         view.problems = watch.problems();
-        let (lines, marked) = view.draw(watch.rows(), screen.height());
-        screen.draw(&lines, marked)?;
-        match pressed.recv_timeout(DRAW) {
-            Ok(key) if screen::ends(&key) => return Ok(()),
+        let (lines, selected) = view.draw(watch.rows(), screen.height());
+        screen.draw(&lines, selected)?;
+        match pressed.recv_timeout(REDRAW_INTERVAL) {
+            Ok(key) if screen::is_quit(&key) => return Ok(()),
             Ok(key) => view.on_key(&key),
             Err(RecvTimeoutError::Timeout) => {}
             // The terminal is gone.
@@ -100,17 +103,17 @@ fn top(access: &Access, options: &Options) -> anyhow::Result<()> {
 }
 
 fn once(access: &Access, options: &Options) -> anyhow::Result<()> {
-    let watch = Watch::begin(access, ONCE)?;
+    let watch = Watch::begin(access, ONCE_PERIOD)?;
     watch.await_status(Instant::now() + STATUS_TIMEOUT);
-    watch.settle(Instant::now() + ONCE * 3);
+    watch.settle(Instant::now() + ONCE_PERIOD * 3);
     let (rows, problems) = (watch.rows(), watch.problems());
-    let found: Vec<Option<Found>> = if options.keys {
+    let found: Vec<Option<CostlyKeys>> = if options.keys {
         let find = |row: &Row| {
             let (access, node) = (access.clone(), row.node.clone());
             row.silent.is_none().then(|| thread::spawn(move || keys::find(&access, &node)))
         };
-        let looking: Vec<_> = rows.iter().map(find).collect();
-        looking.into_iter().map(|thread| thread?.join().ok()).collect()
+        let threads: Vec<_> = rows.iter().map(find).collect();
+        threads.into_iter().map(|thread| thread?.join().ok()).collect()
     } else {
         rows.iter().map(|_| None).collect()
     };
@@ -123,14 +126,14 @@ fn once(access: &Access, options: &Options) -> anyhow::Result<()> {
             }
             nodes.push(node);
         }
-        return say(&json!({ "nodes": nodes, "problems": problems }).to_string());
+        return print_line(&json!({ "nodes": nodes, "problems": problems }).to_string());
     }
-    problems.iter().try_for_each(|problem| say(&page::problem(problem)))?;
+    problems.iter().try_for_each(|problem| print_line(&page::problem(problem)))?;
     if !options.keys {
-        return say(&page::nodes(&rows).join("\n"));
+        return print_line(&page::nodes(&rows).join("\n"));
     }
     let pages = rows.iter().zip(&found).map(|(row, found)| page::node(row, found.as_ref(), false));
-    say(&pages.map(|lines| lines.join("\n")).collect::<Vec<_>>().join("\n\n"))
+    print_line(&pages.map(|lines| lines.join("\n")).collect::<Vec<_>>().join("\n\n"))
 }
 
 /// The state of the UI.
@@ -145,11 +148,11 @@ struct TopView {
     /// The nodes in the order in which they were last shown.
     order: Vec<String>,
     /// The selected node.
-    marked: Option<String>,
+    selected: Option<String>,
     /// Whether the selected node's detail view is open.
-    is_inside: bool,
+    shows_details: bool,
     /// Costly keys by node, once requested; `None` while the search is running.
-    keys: Arc<Mutex<BTreeMap<String, Option<Found>>>>,
+    keys: Arc<Mutex<BTreeMap<String, Option<CostlyKeys>>>>,
 }
 
 impl TopView {
@@ -157,10 +160,10 @@ impl TopView {
     fn draw(&mut self, mut rows: Vec<Row>, height: usize) -> (Vec<String>, Option<usize>) {
         page::sort(&mut rows, self.column, self.is_reversed);
         self.order = rows.iter().map(|row| row.node.clone()).collect();
-        let at = self.marked.as_ref().and_then(|name| self.order.iter().position(|n| n == name));
+        let at = self.selected.as_ref().and_then(|name| self.order.iter().position(|n| n == name));
         let at = at.unwrap_or(0);
-        self.marked = self.order.get(at).cloned();
-        if self.is_inside
+        self.selected = self.order.get(at).cloned();
+        if self.shows_details
             && let Some(row) = rows.get(at)
         {
             let mut lines = vec![" esc back   k keys   q quit".to_owned(), String::new()];
@@ -173,32 +176,32 @@ impl TopView {
         let help = format!(" ↑↓ enter: node details   {sorts}: sort   i: reverse   q: quit");
         let mut lines = vec![help];
         // At least half of the window is left to the nodes.
-        let problems = self.problems.iter().take(height.saturating_sub(HEAD) / 2);
-        let head = HEAD + problems.len();
+        let problems = self.problems.iter().take(height.saturating_sub(HEADER_LINES) / 2);
+        let head = HEADER_LINES + problems.len();
         lines.extend(problems.map(|problem| page::problem(problem)));
         lines.push(String::new());
         let mut table = page::nodes(&rows).into_iter();
         lines.extend(table.next());
         // Scroll to keep the selected node visible.
-        let room = height.saturating_sub(head).max(1);
-        let first = (at + 1).saturating_sub(room);
-        lines.extend(table.skip(first).take(room));
+        let visible_rows = height.saturating_sub(head).max(1);
+        let first = (at + 1).saturating_sub(visible_rows);
+        lines.extend(table.skip(first).take(visible_rows));
         (lines, Some(head + at - first))
     }
 
     fn on_key(&mut self, key: &Key) {
-        let at = self.marked.as_ref().and_then(|name| self.order.iter().position(|n| n == name));
+        let at = self.selected.as_ref().and_then(|name| self.order.iter().position(|n| n == name));
         let at = at.unwrap_or(0);
         match key {
-            Key::ArrowUp => self.marked = self.order.get(at.saturating_sub(1)).cloned(),
+            Key::ArrowUp => self.selected = self.order.get(at.saturating_sub(1)).cloned(),
             Key::ArrowDown if at + 1 < self.order.len() => {
-                self.marked = self.order.get(at + 1).cloned();
+                self.selected = self.order.get(at + 1).cloned();
             }
-            Key::Enter | Key::ArrowRight => self.is_inside = true,
-            Key::Escape | Key::ArrowLeft | Key::Backspace => self.is_inside = false,
-            Key::Char('k') if self.is_inside => self.look_for_keys(),
+            Key::Enter | Key::ArrowRight => self.shows_details = true,
+            Key::Escape | Key::ArrowLeft | Key::Backspace => self.shows_details = false,
+            Key::Char('k') if self.shows_details => self.start_key_search(),
             Key::Char('i') => self.is_reversed = !self.is_reversed,
-            Key::Char(letter) if !self.is_inside => {
+            Key::Char(letter) if !self.shows_details => {
                 if let Some(column) = COLUMNS.iter().position(|column| column.key == *letter) {
                     self.column = column;
                     self.is_reversed = false;
@@ -208,19 +211,19 @@ impl TopView {
         }
     }
 
-    fn look_for_keys(&self) {
-        let Some(node) = self.marked.clone() else { return };
+    fn start_key_search(&self) {
+        let Some(node) = self.selected.clone() else { return };
         if matches!(self.keys.lock().insert(node.clone(), None), Some(None)) {
             // A search is already running.
             return;
         }
         let (access, keys) = (self.access.clone(), Arc::clone(&self.keys));
-        let look = move || {
+        let search = move || {
             let found = keys::find(&access, &node);
             keys.lock().insert(node, Some(found));
         };
         // Without a thread the keys stay unknown.
-        let _ = thread::Builder::new().name("top-keys".to_owned()).spawn(look);
+        let _ = thread::Builder::new().name("top-keys".to_owned()).spawn(search);
     }
 }
 
@@ -229,7 +232,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_move_the_mark_sort_and_look_inside() {
+    fn keys_select_sort_and_open_details() {
         let rows = || -> Vec<Row> {
             let row = |(index, ops): (usize, f64)| Row {
                 node: format!("n{index}"),
@@ -240,8 +243,8 @@ mod tests {
         };
         let mut view = TopView::default();
         let shown = |view: &mut TopView, height| {
-            let (lines, marked) = view.draw(rows(), height);
-            lines[marked.expect("a mark")].split_whitespace().next().unwrap().to_owned()
+            let (lines, selected) = view.draw(rows(), height);
+            lines[selected.expect("a mark")].split_whitespace().next().unwrap().to_owned()
         };
         assert_eq!(shown(&mut view, 24), "n0");
         view.on_key(&Key::ArrowUp);
@@ -250,7 +253,11 @@ mod tests {
         view.on_key(&Key::Char('o'));
         assert_eq!(shown(&mut view, 24), "n1", "the mark stays with its node");
         assert_eq!(view.order, ["n2", "n3", "n0", "n1"]);
-        assert_eq!(shown(&mut view, HEAD + 1), "n1", "also in a window with one line for it");
+        assert_eq!(
+            shown(&mut view, HEADER_LINES + 1),
+            "n1",
+            "also in a window with one line for it"
+        );
         view.on_key(&Key::Enter);
         assert!(view.draw(rows(), 24).0.join("\n").contains("SLOWLOG"));
         view.on_key(&Key::Escape);

@@ -2,8 +2,8 @@
 
 use comfy_table::{CellAlignment, Table, presets};
 
-use super::keys::Found;
-use super::sample::{Row, Slow};
+use super::keys::CostlyKeys;
+use super::sample::{Row, SlowlogEntry};
 
 /// A column of the table of nodes.
 pub(super) struct Column {
@@ -13,68 +13,68 @@ pub(super) struct Column {
     pub(super) key: char,
     /// The sort key, largest first.
     rank: fn(&Row) -> f64,
-    shown: fn(&Row) -> String,
+    render: fn(&Row) -> String,
 }
 
 /// The columns. The first is sorted by name.
 pub(super) const COLUMNS: [Column; 13] = [
-    Column { title: "node", key: 'n', rank: |_| 0.0, shown: |row| row.node.clone() },
-    Column { title: "role", key: 'r', rank: is_master, shown: |row| text(row.role.as_deref()) },
+    Column { title: "node", key: 'n', rank: |_| 0.0, render: |row| row.node.clone() },
+    Column { title: "role", key: 'r', rank: is_master, render: |row| text(row.role.as_deref()) },
     Column {
         title: "ops/s",
         key: 'o',
         rank: |row| row.ops_per_second.unwrap_or(-1.0),
-        shown: |row| rate(row.ops_per_second),
+        render: |row| rate(row.ops_per_second),
     },
     Column {
         title: "p50",
         key: '5',
         rank: |row| whole(row.p50_usec),
-        shown: |row| micros(row.p50_usec),
+        render: |row| micros(row.p50_usec),
     },
     Column {
         title: "p99",
         key: '9',
         rank: |row| whole(row.p99_usec),
-        shown: |row| micros(row.p99_usec),
+        render: |row| micros(row.p99_usec),
     },
-    Column { title: "cpu", key: 'c', rank: |row| row.processors.unwrap_or(-1.0), shown: load },
+    Column { title: "cpu", key: 'c', rank: |row| row.processors.unwrap_or(-1.0), render: load },
     Column {
         title: "memory",
         key: 'm',
         rank: |row| whole(row.memory_bytes),
-        shown: |row| bytes(row.memory_bytes),
+        render: |row| bytes(row.memory_bytes),
     },
-    Column { title: "of limit", key: 'u', rank: used, shown: |row| share(used(row)) },
+    Column { title: "of limit", key: 'u', rank: used, render: |row| percent(used(row)) },
     Column {
         title: "keys",
         key: 'k',
         rank: |row| whole(row.keys),
-        shown: |row| rate(row.keys.map(|keys| keys as f64)),
+        render: |row| rate(row.keys.map(|keys| keys as f64)),
     },
     Column {
         title: "evicted/s",
         key: 'e',
         rank: |row| row.evicted_per_second.unwrap_or(-1.0),
-        shown: |row| rate(row.evicted_per_second),
+        render: |row| rate(row.evicted_per_second),
     },
     Column {
         title: "hits",
         key: 'h',
         rank: |row| row.hit_ratio.unwrap_or(-1.0),
-        shown: |row| share(row.hit_ratio.unwrap_or(-1.0)),
+        render: |row| percent(row.hit_ratio.unwrap_or(-1.0)),
     },
     Column {
         title: "lag",
         key: 'l',
         rank: |row| whole(row.lag_bytes),
-        shown: |row| bytes(row.lag_bytes),
+        render: |row| bytes(row.lag_bytes),
     },
     Column {
         title: "clients",
         key: 't',
         rank: |row| whole(row.clients),
-        shown: |row| rate(row.clients.map(|clients| clients as f64)),
+        render: |row| rate(row.clients.map(|clients| clients as f64)),
     },
 ];
 
@@ -108,7 +108,7 @@ pub(super) fn nodes(rows: &[Row]) -> Vec<String> {
     let titles = COLUMNS.iter().map(|column| column.title.to_owned()).collect();
     let cells = rows.iter().map(|row| match &row.silent {
         Some(why) => vec![row.node.clone(), format!("silent: {why}")],
-        None => COLUMNS.iter().map(|column| (column.shown)(row)).collect(),
+        None => COLUMNS.iter().map(|column| (column.render)(row)).collect(),
     });
     // A long reason would make its column wide.
     let (reasons, cells): (Vec<_>, Vec<_>) = cells.partition(|cells| cells.len() == 2);
@@ -131,7 +131,7 @@ pub(super) fn problem(what: &str) -> String {
 }
 
 /// Renders one node's commands, slow log and, if requested, costly keys.
-pub(super) fn node(row: &Row, keys: Option<&Found>, is_looking: bool) -> Vec<String> {
+pub(super) fn node(row: &Row, keys: Option<&CostlyKeys>, is_looking: bool) -> Vec<String> {
     let mut lines = nodes(std::slice::from_ref(row));
     let traffic = format!(
         " in {}/s, out {}/s, expired {}/s",
@@ -146,14 +146,14 @@ pub(super) fn node(row: &Row, keys: Option<&Found>, is_looking: bool) -> Vec<Str
             rate(Some(command.calls_per_second)),
             micros(Some(command.mean_usec as u64)),
             micros(command.p99_usec),
-            share(command.load),
+            percent(command.load),
         ]
     });
     let titles = ["command", "calls/s", "mean", "p99", "cpu"].map(str::to_owned).to_vec();
     lines.extend(columns(titles, commands.collect(), 1));
     lines.push(String::new());
     lines.push(" slowest of the last slow commands (SLOWLOG)".to_owned());
-    let mut slow: Vec<&Slow> = row.slow.iter().collect();
+    let mut slow: Vec<&SlowlogEntry> = row.slow.iter().collect();
     slow.sort_by_key(|slow| -slow.usec);
     for slow in slow.into_iter().take(6) {
         let micros = micros(u64::try_from(slow.usec).ok());
@@ -170,7 +170,7 @@ pub(super) fn node(row: &Row, keys: Option<&Found>, is_looking: bool) -> Vec<Str
     lines
 }
 
-fn of_keys(found: &Found) -> Vec<String> {
+fn of_keys(found: &CostlyKeys) -> Vec<String> {
     let mut lines = vec![format!(" largest of {} keys", found.measured)];
     let line = |(key, cost): (&String, String)| format!(" {cost:>9}  {key}");
     lines.extend(found.largest.iter().map(|(key, size)| line((key, bytes(Some(*size))))));
@@ -234,12 +234,12 @@ fn bytes(count: Option<u64>) -> String {
     }
 }
 
-fn share(part: f64) -> String {
+fn percent(part: f64) -> String {
     if part < 0.0 { "-".to_owned() } else { format!("{:.0} %", part * 100.0) }
 }
 
 fn load(row: &Row) -> String {
-    share(row.processors.unwrap_or(-1.0))
+    percent(row.processors.unwrap_or(-1.0))
 }
 
 #[cfg(test)]
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_sorted_and_the_silent_keep_their_place() {
+    fn sorting_keeps_unreachable_nodes_in_position() {
         let silent = Row { silent: Some("no answer".to_owned()), ..row("b:1", 50.0) };
         let mut rows = vec![row("a:1", 20.0), silent, row("c:1", 123_456.0)];
         let by = |key| COLUMNS.iter().position(|column| column.key == key).unwrap();

@@ -15,7 +15,7 @@ pub(super) struct Sample {
     info: String,
     commands: BTreeMap<String, Command>,
     /// The last slow commands, newest first.
-    slow: Vec<Slow>,
+    slow: Vec<SlowlogEntry>,
 }
 
 /// All executions of a command since the node started.
@@ -24,13 +24,13 @@ struct Command {
     calls: u64,
     usec: u64,
     /// Cumulative histogram: calls by upper latency bound in microseconds.
-    within: BTreeMap<u64, u64>,
+    histogram: BTreeMap<u64, u64>,
 }
 
 /// An entry of `SLOWLOG GET`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Slow {
+pub(super) struct SlowlogEntry {
     /// Unix time in seconds.
     pub(super) at: i64,
     pub(super) usec: i64,
@@ -75,13 +75,13 @@ pub(super) struct Row {
     pub(super) out_bytes_per_second: Option<f64>,
     /// Commands by CPU time, descending.
     pub(super) commands: Vec<CommandRate>,
-    pub(super) slow: Vec<Slow>,
+    pub(super) slow: Vec<SlowlogEntry>,
     /// The error, if the node could not be queried.
     pub(super) silent: Option<String>,
 }
 
 /// The commands of a sample, in the order in which [`Sample::read`] takes the replies.
-pub(super) const QUESTIONS: [&[&str]; 4] =
+pub(super) const SAMPLE_COMMANDS: [&[&str]; 4] =
     [&["INFO"], &["INFO", "commandstats"], &["LATENCY", "HISTOGRAM"], &["SLOWLOG", "GET", "20"]];
 
 impl Sample {
@@ -104,7 +104,7 @@ impl Sample {
             let command = commands.entry(name.to_owned()).or_default();
             let step =
                 |(micros, count): (&Value, &Value)| Some((unsigned(micros)?, unsigned(count)?));
-            command.within = pairs(steps).into_iter().filter_map(step).collect();
+            command.histogram = pairs(steps).into_iter().filter_map(step).collect();
         }
         let slow = slow.iter().flat_map(|value| value.as_array().unwrap_or_default());
         Some(Sample {
@@ -119,13 +119,13 @@ impl Sample {
         field(&self.info, name)?.parse().ok()
     }
 
-    fn whole(&self, name: &str) -> Option<u64> {
+    fn integer(&self, name: &str) -> Option<u64> {
         field(&self.info, name)?.parse().ok()
     }
 
     /// Each replica's lag by address, as reported by this master.
     pub(super) fn replicas(&self) -> BTreeMap<String, u64> {
-        let end = self.whole("master_repl_offset").unwrap_or(0);
+        let end = self.integer("master_repl_offset").unwrap_or(0);
         let lines = (0..).map_while(|index| field(&self.info, &format!("slave{index}")));
         let replica = |line: &str| {
             let value = |name| subfield(line, name);
@@ -143,10 +143,10 @@ impl Sample {
         };
         let before = before.filter(same_run);
         let seconds = before.map_or(0.0, |before| (self.at - before.at).as_secs_f64());
-        let grown = |name: &str| Some((self.number(name)? - before?.number(name)?).max(0.0));
-        let rate = |name: &str| Some(grown(name)? / seconds);
-        let (hits, misses) = (grown("keyspace_hits"), grown("keyspace_misses"));
-        let looked = hits.zip(misses).filter(|(hits, misses)| hits + misses > 0.0);
+        let delta = |name: &str| Some((self.number(name)? - before?.number(name)?).max(0.0));
+        let rate = |name: &str| Some(delta(name)? / seconds);
+        let (hits, misses) = (delta("keyspace_hits"), delta("keyspace_misses"));
+        let lookups = hits.zip(misses).filter(|(hits, misses)| hits + misses > 0.0);
         let busy = |name: &str| rate(name).unwrap_or(0.0);
         let keys = self.info.lines().filter_map(|line| {
             let (name, rest) = line.split_once(":keys=")?;
@@ -163,13 +163,13 @@ impl Sample {
             ops_per_second: rate("total_commands_processed"),
             p50_usec: quantile(&all, 0.5),
             p99_usec: quantile(&all, 0.99),
-            memory_bytes: self.whole("used_memory"),
-            memory_limit_bytes: self.whole("maxmemory"),
+            memory_bytes: self.integer("used_memory"),
+            memory_limit_bytes: self.integer("maxmemory"),
             keys: Some(keys.sum()),
-            clients: self.whole("connected_clients"),
+            clients: self.integer("connected_clients"),
             evicted_per_second: rate("evicted_keys"),
             expired_per_second: rate("expired_keys"),
-            hit_ratio: looked.map(|(hits, misses)| hits / (hits + misses)),
+            hit_ratio: lookups.map(|(hits, misses)| hits / (hits + misses)),
             lag_bytes: self.replicas().into_values().max(),
             processors: before.map(|_| busy("used_cpu_sys") + busy("used_cpu_user")),
             in_bytes_per_second: rate("total_net_input_bytes"),
@@ -195,7 +195,7 @@ impl Sample {
             if calls == 0 {
                 continue;
             }
-            let taken = now.taken_since(old);
+            let taken = now.histogram_since(old);
             taken.iter().for_each(|(micros, count)| *all.entry(*micros).or_default() += count);
             let usec = now.usec.saturating_sub(old.usec) as f64;
             rates.push(CommandRate {
@@ -213,10 +213,10 @@ impl Sample {
 
 impl Command {
     /// Returns the non-cumulative latency histogram since `old`.
-    fn taken_since(&self, old: &Command) -> BTreeMap<u64, u64> {
+    fn histogram_since(&self, old: &Command) -> BTreeMap<u64, u64> {
         let (mut taken, mut counted) = (BTreeMap::new(), 0);
-        for (&micros, &count) in &self.within {
-            let known = old.within.range(..=micros).next_back().map_or(0, |(_, count)| *count);
+        for (&micros, &count) in &self.histogram {
+            let known = old.histogram.range(..=micros).next_back().map_or(0, |(_, count)| *count);
             let new = count.saturating_sub(known);
             taken.insert(micros, new.saturating_sub(counted));
             counted = counted.max(new);
@@ -254,11 +254,11 @@ fn unsigned(value: &Value) -> Option<u64> {
     u64::try_from(value.as_integer()?).ok()
 }
 
-fn slow_entry(entry: &Value) -> Option<Slow> {
+fn slow_entry(entry: &Value) -> Option<SlowlogEntry> {
     let [_, at, usec, arguments, ..] = entry.as_array()? else { return None };
     let words = arguments.as_array()?.iter().filter_map(Value::as_bytes).map(printable);
     let command = words.collect::<Vec<_>>().join(" ");
-    Some(Slow { at: at.as_integer()?, usec: usec.as_integer()?, command })
+    Some(SlowlogEntry { at: at.as_integer()?, usec: usec.as_integer()?, command })
 }
 
 /// Escapes control characters, so that client data cannot control the operator's terminal.
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn two_samples_tell_what_happened_between_them() {
+    fn two_samples_yield_rates() {
         let start = Instant::now();
         let first = sample(start, "a", 1000, 1000);
         let second = sample(start + Duration::from_secs(2), "a", 3000, 1100);
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_is_no_step_back() {
+    fn restart_yields_no_negative_rates() {
         let start = Instant::now();
         let first = sample(start, "a", 1000, 0);
         let second = sample(start + Duration::from_secs(2), "b", 10, 0);

@@ -74,7 +74,7 @@ impl Screen {
         let term = self.term.clone();
         let read = move || {
             while let Ok(key) = term.read_key_raw() {
-                let is_last = ends(&key);
+                let is_last = is_quit(&key);
                 if pressed.send(key).is_err() || is_last {
                     return;
                 }
@@ -95,7 +95,7 @@ impl Drop for Screen {
 }
 
 /// Whether this key quits `top`.
-pub(super) fn ends(key: &Key) -> bool {
+pub(super) fn is_quit(key: &Key) -> bool {
     matches!(key, Key::Char('q' | 'Q') | Key::CtrlC)
 }
 

@@ -9,16 +9,16 @@ use anyhow::Context;
 use parking_lot::Mutex;
 use slotward_resp::{Value, encode_command};
 
-use super::sample::{QUESTIONS, Row, Sample};
+use super::sample::{Row, SAMPLE_COMMANDS, Sample};
 use crate::access::Access;
 use crate::client::{Client, ClientError};
 use crate::cluster::process::wait_until;
 use crate::cluster::status::SentinelOptions;
 
 /// Timeout for a node's reply.
-const PATIENCE: Duration = Duration::from_secs(1);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval of node discovery and cluster status checks.
-const LOOK_FOR_NODES: Duration = Duration::from_secs(5);
+const DISCOVERY_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for a node to relay its sentinels' status.
 pub(super) const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of nodes queried for the status.
@@ -28,13 +28,13 @@ const STACK_BYTES: usize = 256 << 10;
 
 /// A node's last two samples, or its error.
 #[derive(Debug, Default)]
-struct Seen {
+struct NodeSamples {
     before: Option<Sample>,
     now: Option<Sample>,
     silent: Option<String>,
 }
 
-type Nodes = Arc<Mutex<BTreeMap<String, Seen>>>;
+type Nodes = Arc<Mutex<BTreeMap<String, NodeSamples>>>;
 
 /// The nodes and their latest samples.
 #[derive(Clone)]
@@ -44,7 +44,7 @@ pub(super) struct Watch {
     nodes: Nodes,
     /// Cluster-wide problems; `None` before the first status.
     problems: Arc<Mutex<Option<Vec<String>>>>,
-    looked: Instant,
+    discovered_at: Instant,
 }
 
 impl Watch {
@@ -52,11 +52,16 @@ impl Watch {
     pub(super) fn begin(access: &Access, interval: Duration) -> anyhow::Result<Watch> {
         let access = access.clone();
         let found = all_nodes(&access)?;
-        let looked = Instant::now();
-        let mut watch =
-            Watch { access, interval, nodes: Nodes::default(), problems: Arc::default(), looked };
+        let discovered_at = Instant::now();
+        let mut watch = Watch {
+            access,
+            interval,
+            nodes: Nodes::default(),
+            problems: Arc::default(),
+            discovered_at,
+        };
         watch.add(found)?;
-        watch.in_background(Watch::ask_status);
+        watch.in_background(Watch::refresh_status);
         Ok(watch)
     }
 
@@ -65,27 +70,27 @@ impl Watch {
             if self.nodes.lock().contains_key(&address) {
                 continue;
             }
-            self.nodes.lock().insert(address.clone(), Seen::default());
+            self.nodes.lock().insert(address.clone(), NodeSamples::default());
             let (nodes, access, interval) =
                 (self.nodes.clone(), self.access.clone(), self.interval);
-            let ask = move || keep_asking(&nodes, &access, &address, interval);
+            let poll = move || poll_loop(&nodes, &access, &address, interval);
             let thread = thread::Builder::new().name("top".to_owned()).stack_size(STACK_BYTES);
-            thread.spawn(ask).context("cannot spawn a polling thread")?;
+            thread.spawn(poll).context("cannot spawn a polling thread")?;
         }
         Ok(())
     }
 
     /// Discovers new nodes if due. Runs in the background, because the queried node may hang.
-    pub(super) fn look_for_nodes(&mut self) {
-        if self.looked.elapsed() < LOOK_FOR_NODES {
+    pub(super) fn discover_nodes(&mut self) {
+        if self.discovered_at.elapsed() < DISCOVERY_INTERVAL {
             return;
         }
-        self.looked = Instant::now();
+        self.discovered_at = Instant::now();
         self.in_background(|watch| {
             if let Ok(found) = all_nodes(&watch.access) {
                 let _ = watch.add(found);
             }
-            watch.ask_status();
+            watch.refresh_status();
         });
     }
 
@@ -96,17 +101,17 @@ impl Watch {
     }
 
     /// Queries the sentinels through reachable nodes.
-    fn ask_status(&mut self) {
-        let mut relays = self.access.named().to_vec();
-        let answering = self.rows().into_iter().filter(|row| row.silent.is_none());
-        relays.extend(answering.map(|row| row.node).take(RELAYS));
+    fn refresh_status(&mut self) {
+        let mut relays = self.access.seeds().to_vec();
+        let reachable = self.rows().into_iter().filter(|row| row.silent.is_none());
+        relays.extend(reachable.map(|row| row.node).take(RELAYS));
         relays.sort();
         relays.dedup();
         let source = SentinelOptions::default().source_or(&self.access, relays);
         let problems = match source.newest_report(STATUS_TIMEOUT) {
             Ok(report) => {
                 // A master without slots does not list its dead replicas.
-                let tls = self.access.speaks_tls();
+                let tls = self.access.uses_tls();
                 let _ = self.add(report.dead_nodes().map(|node| node.endpoint(tls)).collect());
                 report.problems()
             }
@@ -130,8 +135,8 @@ impl Watch {
 
     /// Waits until every node has two samples or an error, or until the deadline.
     pub(super) fn settle(&self, deadline: Instant) {
-        let is_told = |seen: &Seen| seen.before.is_some() || seen.silent.is_some();
-        while Instant::now() < deadline && !self.nodes.lock().values().all(is_told) {
+        let is_ready = |state: &NodeSamples| state.before.is_some() || state.silent.is_some();
+        while Instant::now() < deadline && !self.nodes.lock().values().all(is_ready) {
             thread::sleep(Duration::from_millis(20));
         }
     }
@@ -139,15 +144,15 @@ impl Watch {
     /// The current row of every node.
     pub(super) fn rows(&self) -> Vec<Row> {
         let nodes = self.nodes.lock();
-        let samples = nodes.values().filter_map(|seen| seen.now.as_ref());
+        let samples = nodes.values().filter_map(|state| state.now.as_ref());
         let behind: BTreeMap<String, u64> = samples.flat_map(Sample::replicas).collect();
-        let row = |(address, seen): (&String, &Seen)| {
-            let mut row = match &seen.now {
-                Some(now) => now.row(address, seen.before.as_ref()),
+        let row = |(address, state): (&String, &NodeSamples)| {
+            let mut row = match &state.now {
+                Some(now) => now.row(address, state.before.as_ref()),
                 None => Row { node: address.clone(), ..Row::default() },
             };
             row.lag_bytes = behind.get(address).copied().or(row.lag_bytes);
-            row.silent.clone_from(&seen.silent);
+            row.silent.clone_from(&state.silent);
             row
         };
         nodes.iter().map(row).collect()
@@ -156,50 +161,56 @@ impl Watch {
 
 /// The addresses of all nodes, including nodes that are down or own no slots.
 fn all_nodes(access: &Access) -> anyhow::Result<Vec<String>> {
-    let topology = access.seen_topology()?;
+    let topology = access.partial_topology()?;
     if topology.is_cluster {
         return Ok(access.nodes()?.into_iter().map(|line| line.address).collect());
     }
     // A replica does not know its siblings. If its master is down, its view is all there is.
     let masters = topology.shards.iter().map(|shard| shard.master.clone()).collect();
-    let shards = access.through(masters).seen_topology().unwrap_or(topology).shards.into_iter();
+    let shards =
+        access.with_seeds(masters).partial_topology().unwrap_or(topology).shards.into_iter();
     Ok(shards.flat_map(|shard| [vec![shard.master], shard.replicas].concat()).collect())
 }
 
-fn keep_asking(nodes: &Nodes, access: &Access, address: &str, interval: Duration) {
+fn poll_loop(nodes: &Nodes, access: &Access, address: &str, interval: Duration) {
     let mut client = None;
     loop {
-        let begun = Instant::now();
-        let told = ask(access, address, &mut client);
-        if let Some(seen) = nodes.lock().get_mut(address) {
-            match told {
+        let started = Instant::now();
+        let result = poll(access, address, &mut client);
+        if let Some(state) = nodes.lock().get_mut(address) {
+            match result {
                 Ok(sample) => {
-                    seen.before = seen.now.replace(sample);
-                    seen.silent = None;
+                    state.before = state.now.replace(sample);
+                    state.silent = None;
                 }
                 Err(error) => {
                     client = None;
-                    *seen = Seen { silent: Some(error.to_string()), ..Seen::default() };
+                    *state =
+                        NodeSamples { silent: Some(error.to_string()), ..NodeSamples::default() };
                 }
             }
         }
-        thread::sleep(interval.saturating_sub(begun.elapsed()));
+        thread::sleep(interval.saturating_sub(started.elapsed()));
     }
 }
 
 /// Takes a sample with one pipeline on a persistent connection.
-fn ask(access: &Access, address: &str, client: &mut Option<Client>) -> Result<Sample, ClientError> {
+fn poll(
+    access: &Access,
+    address: &str,
+    client: &mut Option<Client>,
+) -> Result<Sample, ClientError> {
     let client = match client {
         Some(client) => client,
-        None => client.insert(access.connect_for(address, PATIENCE)?),
+        None => client.insert(access.connect_with_timeout(address, REPLY_TIMEOUT)?),
     };
     let mut request = Vec::new();
-    for question in QUESTIONS {
-        encode_command(&mut request, question.iter().map(|word| word.as_bytes()));
+    for command in SAMPLE_COMMANDS {
+        encode_command(&mut request, command.iter().map(|word| word.as_bytes()));
     }
     client.send(&request)?;
     let mut refusal = None;
-    let mut replies: [Option<Value>; QUESTIONS.len()] = Default::default();
+    let mut replies: [Option<Value>; SAMPLE_COMMANDS.len()] = Default::default();
     for reply in &mut replies {
         match client.receive() {
             Ok(value) => *reply = Some(value),

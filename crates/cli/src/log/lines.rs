@@ -18,12 +18,12 @@ use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
 /// Formats events in the currently configured format.
-pub(super) struct Lines {
+pub(super) struct LineFormatter {
     /// The human-readable format.
     pub(super) legacy: Format<Full>,
 }
 
-impl<S, N> FormatEvent<S, N> for Lines
+impl<S, N> FormatEvent<S, N> for LineFormatter
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -43,7 +43,7 @@ where
         let mut fields = Fields::default();
         event.record(&mut fields);
         let line = fields.line(now, &level, log_context());
-        writeln!(writer, "{}", shown(&line, format))
+        writeln!(writer, "{}", format_line(&line, format))
     }
 }
 
@@ -53,7 +53,7 @@ struct Fields(Vec<(String, Value)>);
 
 impl Fields {
     /// Returns all fields of the line. The event's own fields override the log context.
-    fn line(self, at_ms: i64, level: &str, who: LogContext) -> Vec<(String, Value)> {
+    fn line(self, at_ms: i64, level: &str, context: LogContext) -> Vec<(String, Value)> {
         let time = jiff::Timestamp::from_millisecond(at_ms).unwrap_or_default();
         let mut line = vec![
             ("time".to_owned(), format!("{time:.3}").into()),
@@ -62,14 +62,14 @@ impl Fields {
         let (message, others): (Vec<_>, Vec<_>) =
             self.0.into_iter().partition(|(name, _)| name == "message");
         line.extend(message);
-        let who = [
-            ("node", who.node.map(Value::from)),
-            ("shard", who.shard.map(Value::from)),
-            ("epoch", who.epoch.map(Value::from)),
+        let context = [
+            ("node", context.node.map(Value::from)),
+            ("shard", context.shard.map(Value::from)),
+            ("epoch", context.epoch.map(Value::from)),
         ];
-        let is_said = |name: &str| others.iter().any(|(said, _)| said == name);
-        for (name, value) in who {
-            line.extend(value.filter(|_| !is_said(name)).map(|value| (name.to_owned(), value)));
+        let has_field = |name: &str| others.iter().any(|(key, _)| key == name);
+        for (name, value) in context {
+            line.extend(value.filter(|_| !has_field(name)).map(|value| (name.to_owned(), value)));
         }
         line.extend(others);
         line
@@ -111,7 +111,7 @@ impl Visit for Fields {
     }
 }
 
-fn shown(line: &[(String, Value)], format: LogFormat) -> String {
+fn format_line(line: &[(String, Value)], format: LogFormat) -> String {
     let mut text = String::new();
     for (index, (name, value)) in line.iter().enumerate() {
         // Writing to a `String` cannot fail.
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_says_when_what_and_who() {
+    fn line_has_time_message_and_context() {
         let fields = || {
             let field = |name: &str, value: Value| (name.to_owned(), value);
             Fields(vec![
@@ -150,12 +150,13 @@ mod tests {
                 field("epoch", 9.into()),
             ])
         };
-        let who = || LogContext {
+        let context = || LogContext {
             node: Some("h:1".to_owned()),
             shard: Some("shard-1".to_owned()),
             epoch: Some(3),
         };
-        let line = |format| shown(&fields().line(1_798_112_130_050, "warn", who()), format);
+        let line =
+            |format| format_line(&fields().line(1_798_112_130_050, "warn", context()), format);
         let json = r#"{"time":"2026-12-24T11:35:30.050Z","level":"warn","message":"two \"words\"\nand a line","node":"h:1","shard":"shard-1","client":7,"epoch":9}"#;
         assert_eq!(line(LogFormat::Json), json);
         let logfmt = r#"time=2026-12-24T11:35:30.050Z level=warn message="two \"words\"\nand a line" node=h:1 shard=shard-1 client=7 epoch=9"#;

@@ -19,10 +19,10 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::reload;
 use tracing_subscriber::util::SubscriberInitExt;
 
-use lines::Lines;
+use lines::LineFormatter;
 
 /// Dependencies whose routine messages are of no use to operators.
-const TALKATIVE: &[&str] = &["openraft", "h2", "hyper", "hyper_util", "tonic", "tower"];
+const NOISY_TARGETS: &[&str] = &["openraft", "h2", "hyper", "hyper_util", "tonic", "tower"];
 
 /// Changes the filter of the log.
 static FILTER: OnceLock<Box<dyn Fn(Targets) + Send + Sync>> = OnceLock::new();
@@ -42,12 +42,12 @@ fn targets(level: &str) -> Targets {
         "nothing" => (LevelFilter::OFF, LevelFilter::OFF),
         _ => (LevelFilter::INFO, LevelFilter::ERROR),
     };
-    let talkative = TALKATIVE.iter().map(|target| (*target, others));
-    Targets::new().with_default(level).with_targets(talkative)
+    let noisy = NOISY_TARGETS.iter().map(|target| (*target, others));
+    Targets::new().with_default(level).with_targets(noisy)
 }
 
 /// Initialises logging from the settings.
-pub(crate) fn begin(settings: &Settings) -> anyhow::Result<()> {
+pub(crate) fn init(settings: &Settings) -> anyhow::Result<()> {
     let (filter, handle) = reload::Layer::new(targets(settings.loglevel));
     // Fails only if the subscriber is gone.
     let change = move |targets| drop(handle.reload(targets));
@@ -56,7 +56,7 @@ pub(crate) fn begin(settings: &Settings) -> anyhow::Result<()> {
     let context = LogContext { node: Some(own_address(settings)), ..LogContext::default() };
     slotward_system::set_log_context(context);
     let legacy = tracing_subscriber::fmt::format().with_target(false);
-    let lines = tracing_subscriber::fmt::layer().event_format(Lines { legacy });
+    let lines = tracing_subscriber::fmt::layer().event_format(LineFormatter { legacy });
     let lines = if settings.logfile.is_empty() {
         lines.with_ansi(io::stdout().is_terminal()).boxed()
     } else {
@@ -108,7 +108,7 @@ impl Write for LogFile {
 
 /// Handles SIGHUP, so that the process survives a closed terminal or a request to reopen the log
 /// file.
-pub(crate) fn outlive_hangups() -> anyhow::Result<()> {
+pub(crate) fn handle_sighup() -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let mut hangups = {
         let _inside = runtime.enter();
@@ -131,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_file_that_was_moved_is_begun_anew() {
+    fn moved_log_file_is_reopened() {
         let folder = std::env::temp_dir().join(format!("slotward-log-{}", std::process::id()));
         std::fs::create_dir_all(&folder).unwrap();
         let (path, moved) = (folder.join("log"), folder.join("log.1"));

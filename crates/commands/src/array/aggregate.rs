@@ -54,7 +54,7 @@ pub(super) fn arop(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let outcome = match call.db.array(&key)? {
         Some(array) => aggregate(array, from, to, operation),
-        None => nothing(operation),
+        None => empty_aggregate(operation),
     };
     match outcome {
         Aggregate::Count(count) => call.reply.unsigned(count),
@@ -65,7 +65,7 @@ pub(super) fn arop(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-fn nothing(operation: Operation<'_>) -> Aggregate {
+fn empty_aggregate(operation: Operation<'_>) -> Aggregate {
     match operation {
         Operation::Match(_) | Operation::Used => Aggregate::Count(0),
         Operation::And | Operation::Or | Operation::Xor => Aggregate::Bits(None),
@@ -74,16 +74,20 @@ fn nothing(operation: Operation<'_>) -> Aggregate {
 }
 
 fn aggregate(array: &Array, from: u64, to: u64, operation: Operation<'_>) -> Aggregate {
-    let mut outcome = nothing(operation);
+    let mut outcome = empty_aggregate(operation);
     // In ascending order whatever the order of the bounds: sums depend on it.
     let _ = array.visit(from.min(to), from.max(to), &mut |_, element| {
-        outcome = join(operation, outcome, element);
+        outcome = accumulate(operation, outcome, element);
         ControlFlow::Continue(())
     });
     outcome
 }
 
-fn join(operation: Operation<'_>, outcome: Aggregate, element: ArrayElement<'_>) -> Aggregate {
+fn accumulate(
+    operation: Operation<'_>,
+    outcome: Aggregate,
+    element: ArrayElement<'_>,
+) -> Aggregate {
     match outcome {
         Aggregate::Count(count) => {
             let counts = match operation {
@@ -126,12 +130,14 @@ fn double(element: ArrayElement<'_>) -> Option<f64> {
 fn integer(element: ArrayElement<'_>) -> Option<i64> {
     match element {
         ArrayElement::Int(number) => Some(number),
-        ArrayElement::Bytes(text) => parse_integer(text).or_else(|| whole(parse_double(text)?)),
-        ArrayElement::Decimal(decimal) => whole(decimal.to_f64()),
+        ArrayElement::Bytes(text) => {
+            parse_integer(text).or_else(|| truncate_to_i64(parse_double(text)?))
+        }
+        ArrayElement::Decimal(decimal) => truncate_to_i64(decimal.to_f64()),
     }
 }
 
-fn whole(number: f64) -> Option<i64> {
+fn truncate_to_i64(number: f64) -> Option<i64> {
     const END: f64 = (1u64 << 63) as f64;
     (-END..END).contains(&number).then_some(number as i64)
 }
@@ -189,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_no_64_bits_is_no_integer() {
+    fn values_outside_i64_are_not_integers() {
         for (text, want) in [
             (&b"7"[..], Some(7)),
             (b"-7.9", Some(-7)),

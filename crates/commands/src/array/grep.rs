@@ -22,9 +22,9 @@ const PROGRAM_BYTES_MAX: usize = 256 << 10;
 const PROGRAM_BYTES_MIN: usize = 16 << 10;
 
 /// A predicate before compilation.
-enum Asked<'a> {
+enum RawPredicate<'a> {
     Exact(&'a [u8]),
-    Part(&'a [u8]),
+    Substring(&'a [u8]),
     Glob(&'a [u8]),
     Expression(&'a [u8]),
 }
@@ -33,9 +33,9 @@ enum Asked<'a> {
 enum Predicate<'a> {
     Exact(&'a [u8]),
     ExactNoCase(&'a [u8]),
-    Part(Finder<'a>),
+    Substring(Finder<'a>),
     /// Searches for a lowercased needle.
-    PartNoCase(Finder<'static>),
+    SubstringNoCase(Finder<'static>),
     Glob(&'a [u8]),
     GlobNoCase(&'a [u8]),
     Expression(Regex),
@@ -43,12 +43,12 @@ enum Predicate<'a> {
 
 impl Predicate<'_> {
     /// Whether `text` matches. `lower` is a scratch buffer for lowercasing.
-    fn holds(&self, text: &[u8], lower: &mut Vec<u8>) -> bool {
+    fn is_match(&self, text: &[u8], lower: &mut Vec<u8>) -> bool {
         match self {
             Predicate::Exact(want) => text == *want,
             Predicate::ExactNoCase(want) => text.eq_ignore_ascii_case(want),
-            Predicate::Part(finder) => finder.find(text).is_some(),
-            Predicate::PartNoCase(finder) => {
+            Predicate::Substring(finder) => finder.find(text).is_some(),
+            Predicate::SubstringNoCase(finder) => {
                 lower.clear();
                 lower.extend(text.iter().map(u8::to_ascii_lowercase));
                 finder.find(lower).is_some()
@@ -62,7 +62,7 @@ impl Predicate<'_> {
 
 /// The predicates and options of `ARGREP`.
 struct Query<'a> {
-    predicates: Vec<Asked<'a>>,
+    predicates: Vec<RawPredicate<'a>>,
     all: bool,
     no_case: bool,
     with_values: bool,
@@ -83,13 +83,13 @@ impl<'a> Query<'a> {
             let value = || call.argv.get(at + 1).ok_or(CmdError::Syntax);
             let mut takes = 2;
             if call.is_word(at, "EXACT") {
-                query.predicates.push(Asked::Exact(value()?));
+                query.predicates.push(RawPredicate::Exact(value()?));
             } else if call.is_word(at, "MATCH") {
-                query.predicates.push(Asked::Part(value()?));
+                query.predicates.push(RawPredicate::Substring(value()?));
             } else if call.is_word(at, "GLOB") {
-                query.predicates.push(Asked::Glob(value()?));
+                query.predicates.push(RawPredicate::Glob(value()?));
             } else if call.is_word(at, "RE") {
-                query.predicates.push(Asked::Expression(value()?));
+                query.predicates.push(RawPredicate::Expression(value()?));
             } else if call.is_word(at, "LIMIT") {
                 value()?;
                 query.limit = call.limit(at + 1)?;
@@ -115,21 +115,22 @@ impl<'a> Query<'a> {
     }
 
     fn compile(&self) -> Result<Vec<Predicate<'a>>, CmdError> {
-        let expressions = self.predicates.iter().filter(|p| matches!(p, Asked::Expression(_)));
+        let expressions =
+            self.predicates.iter().filter(|p| matches!(p, RawPredicate::Expression(_)));
         let per_program = PROGRAMS_BYTES_MAX / expressions.count().max(1);
         let program_bytes = per_program.clamp(PROGRAM_BYTES_MIN, PROGRAM_BYTES_MAX);
-        let compiled = self.predicates.iter().map(|asked| {
-            Ok(match *asked {
-                Asked::Exact(text) if self.no_case => Predicate::ExactNoCase(text),
-                Asked::Exact(text) => Predicate::Exact(text),
-                Asked::Part(text) if self.no_case => {
+        let compiled = self.predicates.iter().map(|raw| {
+            Ok(match *raw {
+                RawPredicate::Exact(text) if self.no_case => Predicate::ExactNoCase(text),
+                RawPredicate::Exact(text) => Predicate::Exact(text),
+                RawPredicate::Substring(text) if self.no_case => {
                     let lower = text.to_ascii_lowercase();
-                    Predicate::PartNoCase(Finder::new(&lower).into_owned())
+                    Predicate::SubstringNoCase(Finder::new(&lower).into_owned())
                 }
-                Asked::Part(text) => Predicate::Part(Finder::new(text)),
-                Asked::Glob(pattern) if self.no_case => Predicate::GlobNoCase(pattern),
-                Asked::Glob(pattern) => Predicate::Glob(pattern),
-                Asked::Expression(text) => {
+                RawPredicate::Substring(text) => Predicate::Substring(Finder::new(text)),
+                RawPredicate::Glob(pattern) if self.no_case => Predicate::GlobNoCase(pattern),
+                RawPredicate::Glob(pattern) => Predicate::Glob(pattern),
+                RawPredicate::Expression(text) => {
                     Predicate::Expression(expression(text, self.no_case, program_bytes)?)
                 }
             })
@@ -155,7 +156,7 @@ fn expression(text: &[u8], no_case: bool, program_bytes: usize) -> Result<Regex,
         .dfa_size_limit(program_bytes)
         .nest_limit(100)
         .build()
-        .map_err(|error| refusal(&error))
+        .map_err(|error| regex_error(&error))
 }
 
 fn invalid(why: &str) -> CmdError {
@@ -163,7 +164,7 @@ fn invalid(why: &str) -> CmdError {
 }
 
 /// Converts a regex error to a single-line error reply.
-fn refusal(error: &regex::Error) -> CmdError {
+fn regex_error(error: &regex::Error) -> CmdError {
     let text = error.to_string();
     // Syntax errors span several lines; the last one has the reason.
     let why = text.lines().last().unwrap_or_default();
@@ -194,8 +195,12 @@ pub(super) fn argrep(call: &mut Call<'_>) -> Result<(), CmdError> {
     if let Some(array) = array {
         let _ = array.visit(from, to, &mut |index, element| {
             let matches = element.with_bytes(|text| {
-                let mut outcomes = predicates.iter().map(|p| p.holds(text, &mut lower));
-                if query.all { outcomes.all(|holds| holds) } else { outcomes.any(|holds| holds) }
+                let mut outcomes = predicates.iter().map(|p| p.is_match(text, &mut lower));
+                if query.all {
+                    outcomes.all(|is_match| is_match)
+                } else {
+                    outcomes.any(|is_match| is_match)
+                }
             });
             if !matches {
                 return ControlFlow::Continue(());
@@ -240,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_point_is_any_byte() {
+    fn dot_matches_any_byte() {
         let any = expression(b"^a.b$", false, PROGRAM_BYTES_MAX).unwrap();
         for byte in 0..=255u8 {
             assert!(any.is_match(&[b'a', byte, b'b']), "{byte}");

@@ -124,12 +124,12 @@ pub(super) fn arlastitems(call: &mut Call<'_>) -> Result<(), CmdError> {
     // Walk backwards from the newest element, wrapping around at index 0.
     let before = |at: &u64| Some(at.checked_sub(1).unwrap_or(array.len() - 1));
     let count = count.min(array.count()) as usize;
-    let mut places: Vec<u64> = std::iter::successors(Some(newest), before).take(count).collect();
+    let mut positions: Vec<u64> = std::iter::successors(Some(newest), before).take(count).collect();
     if !newest_first {
-        places.reverse();
+        positions.reverse();
     }
     call.reply.array(count);
-    places.into_iter().for_each(|index| reply_element_or_null(call.reply, array.get(index)));
+    positions.into_iter().for_each(|index| reply_element_or_null(call.reply, array.get(index)));
     Ok(())
 }
 

@@ -9,7 +9,7 @@ fn node() -> Node {
 }
 
 #[test]
-fn what_is_propagated() {
+fn writes_are_propagated() {
     for (why, commands, want) in [
         (
             "writes are themselves",
@@ -68,7 +68,7 @@ fn an_array_moves_as_other_values_do() {
 }
 
 #[test]
-fn dumps_read_back() {
+fn dumps_round_trip() {
     let mut node = node();
     for index in 0..300 {
         node.run(&format!("ARSET a {} {index}", index * 37));
@@ -96,7 +96,7 @@ fn large_numbers_have_a_form_of_their_own() {
 }
 
 #[test]
-fn info_tells_of_slices() {
+fn info_reports_slices() {
     let mut node = node();
     for index in (0..200).chain((0..20).map(|step| 100_000 + step * 100)) {
         node.run(&format!("ARSET a {index} x"));

@@ -26,7 +26,7 @@ fn last_of(first: u64, count: usize) -> Option<u64> {
 }
 
 /// Records `count` changes and emits the keyspace event.
-fn written(call: &mut Call<'_>, key: &Key<'_>, event: &'static str, count: usize) {
+fn record_writes(call: &mut Call<'_>, key: &Key<'_>, event: &'static str, count: usize) {
     call.effects.changed(count as u64);
     call.notify(EventClass::ARRAY, event, key.bytes);
 }
@@ -39,7 +39,7 @@ pub(super) fn arset(call: &mut Call<'_>) -> Result<(), CmdError> {
     let array = call.db.array_or_new(&key)?;
     let added =
         values.iter().zip(first..).filter(|(value, index)| array.set(*index, value)).count();
-    written(call, &key, "arset", values.len());
+    record_writes(call, &key, "arset", values.len());
     call.reply.integer(added as i64);
     Ok(())
 }
@@ -55,7 +55,7 @@ pub(super) fn armset(call: &mut Call<'_>) -> Result<(), CmdError> {
     let array = call.db.array_or_new(&key)?;
     let pairs = indexes.iter().zip(call.argv.from(3).iter().step_by(2));
     let added = pairs.filter(|(index, value)| array.set(**index, value)).count();
-    written(call, &key, "armset", indexes.len());
+    record_writes(call, &key, "armset", indexes.len());
     call.reply.integer(added as i64);
     Ok(())
 }
@@ -118,7 +118,7 @@ pub(super) fn arinsert(call: &mut Call<'_>) -> Result<(), CmdError> {
         array.set(index, value);
     }
     array.set_cursor(Some(last));
-    written(call, &key, "arinsert", values.len());
+    record_writes(call, &key, "arinsert", values.len());
     call.reply.unsigned(last);
     Ok(())
 }
@@ -139,7 +139,7 @@ pub(super) fn arring(call: &mut Call<'_>) -> Result<(), CmdError> {
         array.set(at, value);
         array.set_cursor(Some(at));
     }
-    written(call, &key, "arring", values.len());
+    record_writes(call, &key, "arring", values.len());
     call.reply.unsigned(at);
     Ok(())
 }
@@ -157,7 +157,7 @@ pub(super) fn arseek(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.db.unchanged();
     } else {
         array.set_cursor(cursor);
-        written(call, &key, "arseek", 1);
+        record_writes(call, &key, "arseek", 1);
     }
     call.reply.integer(1);
     Ok(())

@@ -27,12 +27,12 @@ impl Span {
 
     /// Returns which of the 2^steps intervals contains `value`. The upper bound maps past the last
     /// one, as in Redis.
-    fn part_of(self, value: f64, steps: u32) -> u64 {
-        let share = (value - self.min) / (self.max - self.min);
-        (share * (1u64 << steps) as f64) as u64 & 0xffff_ffff
+    fn interval_index(self, value: f64, steps: u32) -> u64 {
+        let fraction = (value - self.min) / (self.max - self.min);
+        (fraction * (1u64 << steps) as f64) as u64 & 0xffff_ffff
     }
 
-    fn part(self, index: u64, steps: u32) -> Span {
+    fn interval(self, index: u64, steps: u32) -> Span {
         let count = (1u64 << steps) as f64;
         let edge = |index: u64| self.min + index as f64 / count * (self.max - self.min);
         Span { min: edge(index), max: edge(index + 1) }
@@ -41,12 +41,12 @@ impl Span {
 
 /// Longitude and latitude in degrees.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) struct Place {
+pub(super) struct GeoPoint {
     pub(super) longitude: f64,
     pub(super) latitude: f64,
 }
 
-impl Place {
+impl GeoPoint {
     /// Whether the coordinates are in the supported range.
     pub(super) fn is_valid(self) -> bool {
         LONGITUDES.contains(self.longitude) && LATITUDES.contains(self.latitude)
@@ -58,10 +58,10 @@ impl Place {
     }
 
     /// Decodes a score to the center of its cell.
-    pub(super) fn of_score(score: f64) -> Place {
+    pub(super) fn of_score(score: f64) -> GeoPoint {
         let cell = Cell::of_bits(score as u64);
         let (longitudes, latitudes) = cell.spans();
-        Place {
+        GeoPoint {
             longitude: ((longitudes.min + longitudes.max) / 2.0)
                 .clamp(LONGITUDES.min, LONGITUDES.max),
             latitude: ((latitudes.min + latitudes.max) / 2.0).clamp(LATITUDES.min, LATITUDES.max),
@@ -72,8 +72,8 @@ impl Place {
     /// few bits for the last character, so it is always 0.
     pub(super) fn geohash(self) -> [u8; 11] {
         const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
-        let longitude = LONGITUDES.part_of(self.longitude, BITS);
-        let latitude = Span { min: -90.0, max: 90.0 }.part_of(self.latitude, BITS);
+        let longitude = LONGITUDES.interval_index(self.longitude, BITS);
+        let latitude = Span { min: -90.0, max: 90.0 }.interval_index(self.latitude, BITS);
         let bits = interleave(longitude, latitude);
         std::array::from_fn(|index| match index {
             10 => ALPHABET[0],
@@ -84,7 +84,7 @@ impl Place {
     /// Great-circle distance to `other`, in metres.
     ///
     /// Rounds in the same order as Redis, so it does not use [`slotward_types::geo::distance`].
-    pub(super) fn distance(self, other: Place) -> f64 {
+    pub(super) fn distance(self, other: GeoPoint) -> f64 {
         let half_longitude = ((radians(other.longitude) - radians(self.longitude)) / 2.0).sin();
         if half_longitude == 0.0 {
             return latitude_distance(self.latitude, other.latitude);
@@ -123,10 +123,10 @@ pub(super) struct Cell {
 }
 
 impl Cell {
-    fn of(place: Place, steps: u32) -> Cell {
+    fn of(point: GeoPoint, steps: u32) -> Cell {
         Cell {
-            longitude: LONGITUDES.part_of(place.longitude, steps),
-            latitude: LATITUDES.part_of(place.latitude, steps),
+            longitude: LONGITUDES.interval_index(point.longitude, steps),
+            latitude: LATITUDES.interval_index(point.latitude, steps),
             steps,
         }
     }
@@ -140,8 +140,8 @@ impl Cell {
     }
 
     fn spans(self) -> (Span, Span) {
-        let longitudes = LONGITUDES.part(self.longitude, self.steps);
-        (longitudes, LATITUDES.part(self.latitude, self.steps))
+        let longitudes = LONGITUDES.interval(self.longitude, self.steps);
+        (longitudes, LATITUDES.interval(self.latitude, self.steps))
     }
 
     /// Returns the cell offset by `east` and `north` cells, wrapping around the globe.
@@ -173,7 +173,7 @@ pub(super) enum Shape {
     /// A rectangle around the center.
     Rectangle { width: f64, height: f64 },
     /// A polygon with these vertices.
-    Polygon(Vec<Place>),
+    Polygon(Vec<GeoPoint>),
 }
 
 impl Shape {
@@ -193,7 +193,7 @@ impl Shape {
 /// A shape and its center.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Area {
-    pub(super) middle: Place,
+    pub(super) center: GeoPoint,
     pub(super) shape: Shape,
 }
 
@@ -206,44 +206,44 @@ struct Bounds {
 
 impl Area {
     /// Creates a polygon centered on the spherical centroid of its vertices.
-    pub(super) fn polygon(corners: Vec<Place>) -> Area {
+    pub(super) fn polygon(vertices: Vec<GeoPoint>) -> Area {
         let (mut x, mut y, mut z) = (0.0, 0.0, 0.0);
-        for corner in &corners {
-            let (east, north) = (radians(corner.longitude), radians(corner.latitude));
+        for vertex in &vertices {
+            let (east, north) = (radians(vertex.longitude), radians(vertex.latitude));
             x += north.cos() * east.cos();
             y += north.cos() * east.sin();
             z += north.sin();
         }
         // Avoid `hypot`, which would raise the minimum C library version.
-        let middle = Place {
+        let center = GeoPoint {
             longitude: degrees(y.atan2(x)),
             latitude: degrees(z.atan2((x * x + y * y).sqrt())).clamp(LATITUDES.min, LATITUDES.max),
         };
-        Area { middle, shape: Shape::Polygon(corners) }
+        Area { center, shape: Shape::Polygon(vertices) }
     }
 
     /// Returns the point's distance from the center in metres, if it is within the area.
-    pub(super) fn distance_within(&self, place: Place) -> Option<f64> {
+    pub(super) fn distance_within(&self, point: GeoPoint) -> Option<f64> {
         let is_within = match &self.shape {
             Shape::Circle { radius } => {
-                let distance = self.middle.distance(place);
+                let distance = self.center.distance(point);
                 return (distance <= *radius).then_some(distance);
             }
             Shape::Rectangle { width, height } => {
-                let beside = Place { latitude: place.latitude, ..self.middle };
-                latitude_distance(place.latitude, self.middle.latitude) <= height / 2.0
-                    && place.distance(beside) <= width / 2.0
+                let beside = GeoPoint { latitude: point.latitude, ..self.center };
+                latitude_distance(point.latitude, self.center.latitude) <= height / 2.0
+                    && point.distance(beside) <= width / 2.0
             }
-            Shape::Polygon(corners) => is_inside(corners, place),
+            Shape::Polygon(vertices) => is_inside(vertices, point),
         };
-        is_within.then(|| self.middle.distance(place))
+        is_within.then(|| self.center.distance(point))
     }
 
     /// Returns the distinct cells that cover the area, in Redis's order.
     pub(super) fn cells(&self) -> Vec<Cell> {
         let bounds = self.bounds();
-        let mut steps = steps_for(self.reach(), self.middle.latitude);
-        let mut cell = Cell::of(self.middle, steps);
+        let mut steps = steps_for(self.bounding_radius(), self.center.latitude);
+        let mut cell = Cell::of(self.center, steps);
         // One step is enough for circles and rectangles; polygons may reach further on one side.
         let retries = if self.shape.is_polygon() { BITS } else { 1 };
         for _ in 0..retries {
@@ -251,7 +251,7 @@ impl Area {
                 break;
             }
             steps -= 1;
-            cell = Cell::of(self.middle, steps);
+            cell = Cell::of(self.center, steps);
         }
         let mut cells: Vec<Cell> = Vec::with_capacity(9);
         for (east, north) in
@@ -267,12 +267,12 @@ impl Area {
     }
 
     /// Distance from the center to the farthest point, in metres.
-    fn reach(&self) -> f64 {
+    fn bounding_radius(&self) -> f64 {
         match &self.shape {
             Shape::Circle { radius } => *radius,
             Shape::Rectangle { width, height } => (width * width + height * height).sqrt() / 2.0,
-            Shape::Polygon(corners) => {
-                let far = corners.iter().map(|corner| self.middle.distance(*corner));
+            Shape::Polygon(vertices) => {
+                let far = vertices.iter().map(|vertex| self.center.distance(*vertex));
                 far.fold(0.0, f64::max)
             }
         }
@@ -282,10 +282,10 @@ impl Area {
         let (width, height) = match &self.shape {
             Shape::Circle { radius } => (*radius, *radius),
             Shape::Rectangle { width, height } => (width / 2.0, height / 2.0),
-            Shape::Polygon(corners) => {
-                let span = |of: fn(&Place) -> f64| Span {
-                    min: corners.iter().map(of).fold(f64::INFINITY, f64::min),
-                    max: corners.iter().map(of).fold(f64::NEG_INFINITY, f64::max),
+            Shape::Polygon(vertices) => {
+                let span = |of: fn(&GeoPoint) -> f64| Span {
+                    min: vertices.iter().map(of).fold(f64::INFINITY, f64::min),
+                    max: vertices.iter().map(of).fold(f64::NEG_INFINITY, f64::max),
                 };
                 return Bounds {
                     longitudes: span(|at| at.longitude),
@@ -293,7 +293,7 @@ impl Area {
                 };
             }
         };
-        let Place { longitude, latitude } = self.middle;
+        let GeoPoint { longitude, latitude } = self.center;
         let north = degrees(height / EARTH_RADIUS);
         // Meridians converge towards the poles, so use the edge nearer to a pole.
         let nearer = if latitude < 0.0 { latitude - north } else { latitude + north };
@@ -306,26 +306,26 @@ impl Area {
 }
 
 /// Point-in-polygon test by ray casting (even-odd rule).
-fn is_inside(corners: &[Place], place: Place) -> bool {
-    let previous = corners.iter().cycle().skip(corners.len().saturating_sub(1));
-    let crossed = previous.zip(corners).filter(|(a, b)| {
-        let between = (a.latitude > place.latitude) != (b.latitude > place.latitude);
+fn is_inside(vertices: &[GeoPoint], point: GeoPoint) -> bool {
+    let previous = vertices.iter().cycle().skip(vertices.len().saturating_sub(1));
+    let crossed = previous.zip(vertices).filter(|(a, b)| {
+        let between = (a.latitude > point.latitude) != (b.latitude > point.latitude);
         between && {
-            let share = (place.latitude - b.latitude) / (a.latitude - b.latitude);
-            place.longitude < (a.longitude - b.longitude) * share + b.longitude
+            let fraction = (point.latitude - b.latitude) / (a.latitude - b.latitude);
+            point.longitude < (a.longitude - b.longitude) * fraction + b.longitude
         }
     });
     crossed.count() % 2 == 1
 }
 
 /// Returns the finest precision at which a cell and its neighbours cover `radius` metres.
-fn steps_for(mut reach: f64, latitude: f64) -> u32 {
-    if reach == 0.0 {
+fn steps_for(mut radius: f64, latitude: f64) -> u32 {
+    if radius == 0.0 {
         return BITS;
     }
     let mut steps = 1;
-    while reach < MERCATOR_MAX {
-        reach *= 2.0;
+    while radius < MERCATOR_MAX {
+        radius *= 2.0;
         steps += 1;
     }
     // Some slack in general, more towards the poles.
@@ -362,75 +362,76 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    const PALERMO: Place = Place { longitude: 13.361389, latitude: 38.115556 };
+    const PALERMO: GeoPoint = GeoPoint { longitude: 13.361389, latitude: 38.115556 };
 
     #[test]
-    fn scores_are_those_of_redis() {
+    fn scores_match_redis() {
         assert_eq!(PALERMO.score(), 3_479_099_956_230_698);
-        assert_eq!(&Place::of_score(PALERMO.score() as f64).geohash(), b"sqc8b49rny0");
-        let catania = Place { longitude: 15.087269, latitude: 37.502669 };
-        let place = |of: Place| Place::of_score(of.score() as f64);
-        assert_eq!(format!("{:.4}", place(PALERMO).distance(place(catania))), "166274.1516");
+        assert_eq!(&GeoPoint::of_score(PALERMO.score() as f64).geohash(), b"sqc8b49rny0");
+        let catania = GeoPoint { longitude: 15.087269, latitude: 37.502669 };
+        let point = |of: GeoPoint| GeoPoint::of_score(of.score() as f64);
+        assert_eq!(format!("{:.4}", point(PALERMO).distance(point(catania))), "166274.1516");
     }
 
     #[test]
-    fn the_ends_of_the_world_have_scores() {
+    fn extreme_coordinates_have_scores() {
         for longitude in [-180.0, 180.0] {
             for latitude in [LATITUDES.min, LATITUDES.max] {
-                let place = Place { longitude, latitude };
-                assert!(place.is_valid());
-                assert!(Place::of_score(place.score() as f64).is_valid());
+                let point = GeoPoint { longitude, latitude };
+                assert!(point.is_valid());
+                assert!(GeoPoint::of_score(point.score() as f64).is_valid());
             }
         }
     }
 
     #[test]
-    fn a_polygon_has_an_inside() {
-        let at = |longitude, latitude| Place { longitude, latitude };
-        let corners =
+    fn polygon_contains_interior_points() {
+        let at = |longitude, latitude| GeoPoint { longitude, latitude };
+        let vertices =
             vec![at(0.0, 0.0), at(10.0, 0.0), at(10.0, 10.0), at(5.0, 2.0), at(0.0, 10.0)];
-        let area = Area::polygon(corners);
-        for (why, place, want) in [
+        let area = Area::polygon(vertices);
+        for (why, point, want) in [
             ("inside", at(1.0, 1.0), true),
             ("in the notch", at(5.0, 5.0), false),
             ("under the notch", at(5.0, 1.0), true),
             ("to the west", at(-1.0, 5.0), false),
             ("to the north", at(1.0, 11.0), false),
         ] {
-            assert_eq!(area.distance_within(place).is_some(), want, "{why}");
+            assert_eq!(area.distance_within(point).is_some(), want, "{why}");
         }
     }
 
-    fn place() -> impl Strategy<Value = Place> {
-        (-180.0..180.0, -80.0..80.0).prop_map(|(longitude, latitude)| Place { longitude, latitude })
+    fn point() -> impl Strategy<Value = GeoPoint> {
+        (-180.0..180.0, -80.0..80.0)
+            .prop_map(|(longitude, latitude)| GeoPoint { longitude, latitude })
     }
 
     proptest! {
         #[test]
-        fn a_score_is_near_its_place(place in place()) {
-            let kept = Place::of_score(place.score() as f64);
-            prop_assert!(place.distance(kept) < 1.0);
-            prop_assert_eq!(kept.score(), place.score());
+        fn score_decodes_near_its_point(point in point()) {
+            let kept = GeoPoint::of_score(point.score() as f64);
+            prop_assert!(point.distance(kept) < 1.0);
+            prop_assert_eq!(kept.score(), point.score());
         }
 
         #[test]
-        fn what_is_near_is_in_the_cells(
-            middle in place(),
+        fn cells_cover_the_search_area(
+            center in point(),
             radius in 1.0..500_000.0f64,
             (east, north) in (-1.0..1.0f64, -1.0..1.0f64),
         ) {
             // Searches do not cross the antimeridian, as in Redis.
-            prop_assume!(middle.longitude.abs() < 140.0 && middle.latitude.abs() < 70.0);
-            let other = Place {
-                longitude: middle.longitude + degrees(east * radius / EARTH_RADIUS),
-                latitude: middle.latitude + degrees(north * radius / EARTH_RADIUS),
+            prop_assume!(center.longitude.abs() < 140.0 && center.latitude.abs() < 70.0);
+            let other = GeoPoint {
+                longitude: center.longitude + degrees(east * radius / EARTH_RADIUS),
+                latitude: center.latitude + degrees(north * radius / EARTH_RADIUS),
             };
-            let other = Place::of_score(other.score() as f64);
+            let other = GeoPoint::of_score(other.score() as f64);
             for shape in [
                 Shape::Circle { radius },
                 Shape::Rectangle { width: radius * 1.5, height: radius },
             ] {
-                let area = Area { middle, shape };
+                let area = Area { center, shape };
                 if area.distance_within(other).is_some() {
                     let score = other.score() as f64;
                     let holds = |cell: &Cell| {

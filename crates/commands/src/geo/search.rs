@@ -3,44 +3,49 @@
 use slotward_keyspace::{Key, ScoreBound, SortedSet, Value};
 use slotward_resp::Args;
 
-use super::area::{Area, Place, Shape};
-use super::{length, place, reply_distance, reply_place, unit};
+use super::area::{Area, GeoPoint, Shape};
+use super::{length, point, reply_distance, reply_point, unit};
 use crate::call::Call;
 use crate::effects::EventClass;
 use crate::error::CmdError;
 
 /// The argument layout of a geo search command.
 #[derive(Debug, Clone, Copy)]
-struct Form {
+struct SearchSyntax {
     /// The command's name in its errors.
     name: &'static str,
     /// Index of the key that is searched.
     source: usize,
     /// Index of the first option.
     options: usize,
-    start: Start,
+    start: CenterSyntax,
     /// Whether `STORE` and `STOREDIST` are options.
     may_store: bool,
 }
 
 /// The syntax for the center and shape.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Start {
+enum CenterSyntax {
     /// As longitude, latitude, radius, unit.
-    Place,
+    Point,
     /// As member, radius, unit.
     Member,
     /// Among the options; the result may be stored at the first key.
     Options { store: bool },
 }
 
-const RADIUS: Form =
-    Form { name: "GEORADIUS", source: 1, options: 6, start: Start::Place, may_store: true };
-const BY_MEMBER: Form = Form {
+const RADIUS: SearchSyntax = SearchSyntax {
+    name: "GEORADIUS",
+    source: 1,
+    options: 6,
+    start: CenterSyntax::Point,
+    may_store: true,
+};
+const BY_MEMBER: SearchSyntax = SearchSyntax {
     name: "GEORADIUSBYMEMBER",
     source: 1,
     options: 5,
-    start: Start::Member,
+    start: CenterSyntax::Member,
     may_store: true,
 };
 
@@ -49,7 +54,7 @@ pub(super) fn georadius(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 pub(super) fn georadius_ro(call: &mut Call<'_>) -> Result<(), CmdError> {
-    search(call, Form { may_store: false, ..RADIUS })
+    search(call, SearchSyntax { may_store: false, ..RADIUS })
 }
 
 pub(super) fn georadiusbymember(call: &mut Call<'_>) -> Result<(), CmdError> {
@@ -57,17 +62,20 @@ pub(super) fn georadiusbymember(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 pub(super) fn georadiusbymember_ro(call: &mut Call<'_>) -> Result<(), CmdError> {
-    search(call, Form { may_store: false, ..BY_MEMBER })
+    search(call, SearchSyntax { may_store: false, ..BY_MEMBER })
 }
 
 pub(super) fn geosearch(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let start = Start::Options { store: false };
-    search(call, Form { name: "GEOSEARCH", source: 1, options: 2, start, may_store: false })
+    let start = CenterSyntax::Options { store: false };
+    search(call, SearchSyntax { name: "GEOSEARCH", source: 1, options: 2, start, may_store: false })
 }
 
 pub(super) fn geosearchstore(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let start = Start::Options { store: true };
-    search(call, Form { name: "GEOSEARCHSTORE", source: 2, options: 3, start, may_store: false })
+    let start = CenterSyntax::Options { store: true };
+    search(
+        call,
+        SearchSyntax { name: "GEOSEARCHSTORE", source: 2, options: 3, start, may_store: false },
+    )
 }
 
 /// Finds the key that `GEORADIUS` stores to.
@@ -101,7 +109,7 @@ fn store_key(argv: Args<'_>, options: usize, found: &mut dyn FnMut(usize)) -> bo
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum From {
     Member,
-    Place,
+    Point,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,16 +121,16 @@ enum Order {
 /// A parsed search request.
 #[derive(Debug)]
 struct Search {
-    form: Form,
+    syntax: SearchSyntax,
     /// `None` if the center is a member and the source key does not exist.
-    middle: Option<Place>,
+    center: Option<GeoPoint>,
     from: Option<From>,
     shape: Option<Shape>,
     /// Metres per unit of the reply.
     metres: f64,
     with_distance: bool,
     with_hash: bool,
-    with_place: bool,
+    with_coordinates: bool,
     order: Option<Order>,
     count: Option<usize>,
     any: bool,
@@ -132,50 +140,54 @@ struct Search {
 }
 
 /// A matching member.
-struct Found {
+struct GeoMatch {
     member: Vec<u8>,
     /// Distance from the center in metres.
     distance: f64,
     score: f64,
-    place: Place,
+    point: GeoPoint,
 }
 
 impl Search {
-    fn new(form: Form) -> Search {
+    fn new(syntax: SearchSyntax) -> Search {
         Search {
-            form,
-            middle: None,
+            syntax,
+            center: None,
             from: None,
             shape: None,
             metres: 1.0,
             with_distance: false,
             with_hash: false,
-            with_place: false,
+            with_coordinates: false,
             order: None,
             count: None,
             any: false,
-            store: (form.start == Start::Options { store: true }).then_some(1),
+            store: (syntax.start == CenterSyntax::Options { store: true }).then_some(1),
             store_distances: false,
         }
     }
 
-    fn parse(call: &mut Call<'_>, form: Form, source: &Key<'_>) -> Result<Search, CmdError> {
+    fn parse(
+        call: &mut Call<'_>,
+        syntax: SearchSyntax,
+        source: &Key<'_>,
+    ) -> Result<Search, CmdError> {
         let exists = call.db.zset(source)?.is_some();
-        let mut search = Search::new(form);
-        match form.start {
-            Start::Place => {
-                search.middle = Some(place(call, 2)?);
+        let mut search = Search::new(syntax);
+        match syntax.start {
+            CenterSyntax::Point => {
+                search.center = Some(point(call, 2)?);
                 search.set_circle(call, 4)?;
             }
             // If the source key is missing, only the options are parsed.
-            Start::Member if !exists => {}
-            Start::Member => {
-                search.middle = Some(place_of_member(call, source, 2)?);
+            CenterSyntax::Member if !exists => {}
+            CenterSyntax::Member => {
+                search.center = Some(member_point(call, source, 2)?);
                 search.set_circle(call, 3)?;
             }
-            Start::Options { .. } => {}
+            CenterSyntax::Options { .. } => {}
         }
-        let mut index = form.options;
+        let mut index = syntax.options;
         while index < call.argv.len() {
             index += 1 + search.option(call, index, source, exists)?;
         }
@@ -192,11 +204,11 @@ impl Search {
         exists: bool,
     ) -> Result<usize, CmdError> {
         let left = call.argv.len() - index - 1;
-        let is_search = matches!(self.form.start, Start::Options { .. });
+        let is_search = matches!(self.syntax.start, CenterSyntax::Options { .. });
         match call.arg(index).to_ascii_uppercase().as_slice() {
             b"WITHDIST" => self.with_distance = true,
             b"WITHHASH" => self.with_hash = true,
-            b"WITHCOORD" => self.with_place = true,
+            b"WITHCOORD" => self.with_coordinates = true,
             b"ANY" => self.any = true,
             b"ASC" => self.order = Some(Order::Ascending),
             b"DESC" => self.order = Some(Order::Descending),
@@ -206,31 +218,35 @@ impl Search {
                 self.count = Some(count.ok_or(CmdError::text("ERR COUNT must be > 0"))?);
                 return Ok(1);
             }
-            b"STORE" | b"STOREDIST" if self.form.may_store && left >= 1 => {
+            b"STORE" | b"STOREDIST" if self.syntax.may_store && left >= 1 => {
                 self.store = Some(index + 1);
                 self.store_distances = call.is_word(index, "STOREDIST");
                 return Ok(1);
             }
-            b"STOREDIST" if self.form.start == (Start::Options { store: true }) => {
+            b"STOREDIST" if self.syntax.start == (CenterSyntax::Options { store: true }) => {
                 self.store_distances = true;
             }
-            b"FROMMEMBER" if is_search && left >= 1 && self.may_be_from(From::Member) => {
+            b"FROMMEMBER" if is_search && left >= 1 && self.accepts_center(From::Member) => {
                 self.from = Some(From::Member);
                 if exists {
-                    self.middle = Some(place_of_member(call, source, index + 1)?);
+                    self.center = Some(member_point(call, source, index + 1)?);
                 }
                 return Ok(1);
             }
-            b"FROMLONLAT" if is_search && left >= 2 && self.may_be_from(From::Place) => {
-                self.from = Some(From::Place);
-                self.middle = Some(place(call, index + 1)?);
+            b"FROMLONLAT" if is_search && left >= 2 && self.accepts_center(From::Point) => {
+                self.from = Some(From::Point);
+                self.center = Some(point(call, index + 1)?);
                 return Ok(2);
             }
-            b"BYRADIUS" if is_search && left >= 2 && self.may_be(|shape| shape.is_circle()) => {
+            b"BYRADIUS"
+                if is_search && left >= 2 && self.accepts_shape(|shape| shape.is_circle()) =>
+            {
                 self.set_circle(call, index + 1)?;
                 return Ok(2);
             }
-            b"BYBOX" if is_search && left >= 3 && self.may_be(|shape| shape.is_rectangle()) => {
+            b"BYBOX"
+                if is_search && left >= 3 && self.accepts_shape(|shape| shape.is_rectangle()) =>
+            {
                 self.set_rectangle(call, index + 1)?;
                 return Ok(3);
             }
@@ -238,7 +254,7 @@ impl Search {
                 if is_search
                     && left >= 1
                     && self.from.is_none()
-                    && self.may_be(|shape| shape.is_polygon()) =>
+                    && self.accepts_shape(|shape| shape.is_polygon()) =>
             {
                 return self.set_polygon(call, index + 1);
             }
@@ -249,12 +265,12 @@ impl Search {
 
     /// Whether this center option is allowed. It may be repeated, but not combined with the other
     /// one or with a polygon, which has its own center.
-    fn may_be_from(&self, from: From) -> bool {
-        self.from.is_none_or(|old| old == from) && self.may_be(|shape| !shape.is_polygon())
+    fn accepts_center(&self, from: From) -> bool {
+        self.from.is_none_or(|old| old == from) && self.accepts_shape(|shape| !shape.is_polygon())
     }
 
     /// Whether the shape is unset or satisfies `like`.
-    fn may_be(&self, like: impl Fn(&Shape) -> bool) -> bool {
+    fn accepts_shape(&self, like: impl Fn(&Shape) -> bool) -> bool {
         self.shape.as_ref().is_none_or(like)
     }
 
@@ -287,16 +303,16 @@ impl Search {
         let count = usize::try_from(count).ok().filter(|count| (3..=left / 2).contains(count));
         let count =
             count.ok_or(CmdError::text("ERR GEOSEARCH BYPOLYGON must have at least 3 vertices"))?;
-        let corners = (0..count).map(|corner| place(call, index + 1 + corner * 2));
-        self.shape = Some(Shape::Polygon(corners.collect::<Result<_, _>>()?));
+        let vertices = (0..count).map(|vertex| point(call, index + 1 + vertex * 2));
+        self.shape = Some(Shape::Polygon(vertices.collect::<Result<_, _>>()?));
         Ok(1 + count * 2)
     }
 
     /// Rejects incompatible options.
     fn check(&self) -> Result<(), CmdError> {
-        let name = self.form.name;
-        let with = self.with_distance || self.with_hash || self.with_place;
-        let is_search = matches!(self.form.start, Start::Options { .. });
+        let name = self.syntax.name;
+        let with = self.with_distance || self.with_hash || self.with_coordinates;
+        let is_search = matches!(self.syntax.start, CenterSyntax::Options { .. });
         let is_polygon = self.shape.as_ref().is_some_and(Shape::is_polygon);
         let text = if self.store.is_some() && with {
             let what = if is_search { name } else { "STORE option in GEORADIUS" };
@@ -314,7 +330,7 @@ impl Search {
     }
 
     /// The members of the set that are in the area.
-    fn run(&self, set: &SortedSet, area: &Area) -> Vec<Found> {
+    fn run(&self, set: &SortedSet, area: &Area) -> Vec<GeoMatch> {
         let limit = if self.any { self.count } else { None };
         let mut found = Vec::new();
         for cell in area.cells() {
@@ -324,9 +340,9 @@ impl Search {
                 ScoreBound { value: end, exclusive: true },
             );
             for (item, score) in set.iter_from(ranks.start).take(ranks.len()) {
-                let place = Place::of_score(score);
-                if let Some(distance) = area.distance_within(place) {
-                    found.push(Found { member: item.to_vec(), distance, score, place });
+                let point = GeoPoint::of_score(score);
+                if let Some(distance) = area.distance_within(point) {
+                    found.push(GeoMatch { member: item.to_vec(), distance, score, point });
                     if Some(found.len()) == limit {
                         return self.sorted(found);
                     }
@@ -337,7 +353,7 @@ impl Search {
     }
 
     /// Sorts and truncates the matches. `COUNT` without `ANY` defaults to nearest first.
-    fn sorted(&self, mut found: Vec<Found>) -> Vec<Found> {
+    fn sorted(&self, mut found: Vec<GeoMatch>) -> Vec<GeoMatch> {
         let nearest = self.count.filter(|_| !self.any).map(|_| Order::Ascending);
         match self.order.or(nearest) {
             Some(Order::Ascending) => found.sort_by(|a, b| a.distance.total_cmp(&b.distance)),
@@ -348,9 +364,9 @@ impl Search {
         found
     }
 
-    fn reply(&self, call: &mut Call<'_>, found: &[Found]) {
+    fn reply(&self, call: &mut Call<'_>, found: &[GeoMatch]) {
         let reply = &mut *call.reply;
-        let more = [self.with_distance, self.with_hash, self.with_place];
+        let more = [self.with_distance, self.with_hash, self.with_coordinates];
         let more = more.into_iter().filter(|with| *with).count();
         reply.array(found.len());
         for found in found {
@@ -364,13 +380,13 @@ impl Search {
             if self.with_hash {
                 reply.integer(found.score as i64);
             }
-            if self.with_place {
-                reply_place(reply, found.place);
+            if self.with_coordinates {
+                reply_point(reply, found.point);
             }
         }
     }
 
-    fn store(&self, call: &mut Call<'_>, index: usize, found: &[Found]) {
+    fn store(&self, call: &mut Call<'_>, index: usize, found: &[GeoMatch]) {
         let target = call.key(index);
         let mut set = SortedSet::new();
         for found in found {
@@ -386,7 +402,7 @@ impl Search {
         } else {
             call.db.insert(&target, Value::ZSet(set), None);
             call.effects.changed(found.len() as u64);
-            let is_search = matches!(self.form.start, Start::Options { .. });
+            let is_search = matches!(self.syntax.start, CenterSyntax::Options { .. });
             let event = if is_search { "geosearchstore" } else { "georadiusstore" };
             call.notify(EventClass::ZSET, event, target.bytes);
         }
@@ -394,18 +410,20 @@ impl Search {
     }
 }
 
-fn place_of_member(call: &mut Call<'_>, source: &Key<'_>, index: usize) -> Result<Place, CmdError> {
+fn member_point(call: &mut Call<'_>, source: &Key<'_>, index: usize) -> Result<GeoPoint, CmdError> {
     let member = call.arg(index);
     let score = call.db.zset(source)?.and_then(|set| set.score(member));
-    score.map(Place::of_score).ok_or(CmdError::text("ERR could not decode requested zset member"))
+    score
+        .map(GeoPoint::of_score)
+        .ok_or(CmdError::text("ERR could not decode requested zset member"))
 }
 
-fn search(call: &mut Call<'_>, form: Form) -> Result<(), CmdError> {
-    let source = call.key(form.source);
-    let search = Search::parse(call, form, &source)?;
-    let area = match (&search.shape, search.middle) {
-        (Some(Shape::Polygon(corners)), _) => Some(Area::polygon(corners.clone())),
-        (Some(shape), Some(middle)) => Some(Area { middle, shape: shape.clone() }),
+fn search(call: &mut Call<'_>, syntax: SearchSyntax) -> Result<(), CmdError> {
+    let source = call.key(syntax.source);
+    let search = Search::parse(call, syntax, &source)?;
+    let area = match (&search.shape, search.center) {
+        (Some(Shape::Polygon(vertices)), _) => Some(Area::polygon(vertices.clone())),
+        (Some(shape), Some(center)) => Some(Area { center, shape: shape.clone() }),
         _ => None,
     };
     let found = match (area, call.db.zset(&source)?) {

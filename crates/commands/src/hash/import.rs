@@ -162,7 +162,7 @@ fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let pairs: Vec<(&[u8], &[u8])> =
         fields.iter().map(|field| &**field).zip(values.iter()).collect();
-    make(&mut call.db, call.settings, call.effects, &key, &pairs)?;
+    replace_hash(&mut call.db, call.settings, call.effects, &key, &pairs)?;
     call.notify(EventClass::HASH, "hset", key.bytes);
     call.reply.ok();
     Ok(())
@@ -175,14 +175,14 @@ fn hsetc(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let (key, fields, values) = (call.key(1), call.argv.from(2), call.argv.from(2 + count));
     let pairs: Vec<(&[u8], &[u8])> = fields.iter().take(count).zip(values.iter()).collect();
-    make(&mut call.db, call.settings, call.effects, &key, &pairs)?;
+    replace_hash(&mut call.db, call.settings, call.effects, &key, &pairs)?;
     call.notify(EventClass::HASH, "hset", key.bytes);
     call.reply.ok();
     Ok(())
 }
 
 /// Creates or replaces the hash at `key`. Fails if the key has another type.
-fn make(
+fn replace_hash(
     db: &mut Db<'_>,
     settings: &DataSettings,
     effects: &mut Effects,
@@ -223,7 +223,7 @@ mod tests {
     use crate::testing::{Node, check_stream};
 
     #[test]
-    fn a_hash_is_made_anew() {
+    fn import_replaces_the_hash() {
         let mut node = Node::new(1, 1_700_000_000_000);
         let wrong = "(error) WRONGTYPE Operation against a key holding the wrong kind of value";
         for (why, command, want) in [
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_tells_its_replicas_makes_the_hash_anew() {
+    fn hsetc_replaces_the_hash() {
         let mut node = Node::new(1, 1_700_000_000_000);
         for (command, want) in [
             ("HSET h old x", "1"),
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn fieldsets_have_room_for_so_much() {
+    fn fieldset_memory_is_limited() {
         let mut fieldsets = Fieldsets::default();
         let fields = || -> Fields { [vec![b'f'; BYTES_MAX / 4].into_boxed_slice()].into() };
         assert!((0..3).all(|name: u8| fieldsets.insert(&[name], fields())));

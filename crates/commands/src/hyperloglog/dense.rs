@@ -13,7 +13,7 @@ const GROUP_BYTES: usize = GROUP * 6 / 8;
 /// Merges a dense sketch into `all`, keeping each register's maximum.
 pub(super) fn raise_all(all: &mut Registers, dense: &[u8; BYTES]) {
     #[cfg(target_arch = "x86_64")]
-    if slotward_types::has_wide_registers() {
+    if slotward_types::has_simd_features() {
         // SAFETY: the CPU features were detected above.
         return unsafe { wide::raise_all(all, dense) };
     }
@@ -99,7 +99,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn wide_and_narrow_registers_agree_with_one_by_one(seed: Vec<u8>, start in 0u8..64) {
+        fn simd_and_scalar_match_a_naive_model(seed: Vec<u8>, start in 0u8..64) {
             let dense: [u8; BYTES] =
                 std::array::from_fn(|at| seed.get(at % (seed.len() + 1)).copied().unwrap_or(at as u8));
             let (mut wide, mut plain) = ([start; REGISTERS], [start; REGISTERS]);

@@ -67,8 +67,8 @@ pub(super) fn is_dense(bytes: &[u8]) -> bool {
 
 /// Returns the cached estimate unless it is stale.
 pub(super) fn cached_estimate(bytes: &[u8]) -> Option<u64> {
-    let kept: [u8; 8] = bytes[8..HEADER].try_into().expect("eight bytes");
-    (kept[7] & STALE == 0).then_some(u64::from_le_bytes(kept))
+    let cached: [u8; 8] = bytes[8..HEADER].try_into().expect("eight bytes");
+    (cached[7] & STALE == 0).then_some(u64::from_le_bytes(cached))
 }
 
 /// Caches an estimate.
@@ -77,12 +77,12 @@ pub(super) fn cache_estimate(bytes: &mut [u8], estimate: u64) {
 }
 
 /// Marks the cached estimate as stale.
-pub(super) fn forget_estimate(bytes: &mut [u8]) {
+pub(super) fn invalidate_estimate(bytes: &mut [u8]) {
     bytes[HEADER - 1] |= STALE;
 }
 
 /// Hashes an element to its register index and value.
-pub(super) fn place_of(element: &[u8]) -> (usize, u8) {
+pub(super) fn register_for(element: &[u8]) -> (usize, u8) {
     let hash = murmur64(element, 0xadc8_3b19);
     let index = hash as usize % REGISTERS;
     let rest = hash >> REGISTERS.trailing_zeros() | 1 << HASH_BITS;
@@ -387,19 +387,19 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn hashes_are_those_of_redis() {
+    fn hashes_match_redis() {
         // Expected values come from PFADD on an empty key in Redis 7.0.
         for (why, element, want) in [
             ("a letter", &b"a"[..], (12_711, 2)),
             ("nothing", b"", (5938, 2)),
             ("more than eight bytes", b"hello world", (9399, 4)),
         ] {
-            assert_eq!(place_of(element), want, "{why}");
+            assert_eq!(register_for(element), want, "{why}");
         }
     }
 
     #[test]
-    fn damage_is_found() {
+    fn corruption_is_detected() {
         let mut whole = empty();
         raise(&mut whole, 7, 3, 3000).unwrap();
         for (why, bytes) in [
@@ -418,7 +418,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn both_forms_are_the_same_registers(
+        fn sparse_and_dense_agree(
             raises in prop::collection::vec((0usize..200, 1u8..=33), 0..200),
             limit in 16usize..400,
         ) {
@@ -444,7 +444,7 @@ mod tests {
         }
 
         #[test]
-        fn noise_is_judged_without_a_panic(
+        fn random_bytes_do_not_panic(
             noise in prop::collection::vec(any::<u8>(), 0..60),
             index in 0..REGISTERS,
             value in 1u8..=51,

@@ -5,10 +5,10 @@ use std::ops::Range;
 use slotward_json::{Format, Path, ValueRef, write};
 use slotward_resp::{Protocol, Reply};
 
-use super::read::{Form, NO_FORMS, reply_value};
+use super::read::{FORMAT_NEEDS_RESP3, ReplyFormat, reply_value};
 use super::{
-    CHANGE_KEY, KEY, NO_INTEGER, PATH, Target, VALUE, WRITE, apply, fits, json_command, no_path,
-    value,
+    CHANGE_KEY, INVALID_INTEGER, KEY, PATH, Target, VALUE, WRITE, apply, check_reply_size,
+    json_command, no_path, value,
 };
 use crate::arg::Arg;
 use crate::call::Call;
@@ -62,7 +62,7 @@ fn no_array(path: &Path<'_>) -> CmdError {
 }
 
 fn integer(call: &Call<'_>, index: usize) -> Result<i64, CmdError> {
-    parse_integer(call.arg(index)).ok_or(NO_INTEGER)
+    parse_integer(call.arg(index)).ok_or(INVALID_INTEGER)
 }
 
 /// The packed values of all arguments from an index on.
@@ -73,10 +73,10 @@ fn values(call: &Call<'_>, index: usize) -> Result<Vec<Vec<u8>>, CmdError> {
 fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
     let values = values(call, 3)?;
     let target = Target::at(call, 2)?;
-    let (lengths, changes) = target.each(call, |document, place, value, changes| {
+    let (lengths, changes) = target.each(call, |document, location, value, changes| {
         let ValueRef::Array(elements) = value.get() else { return Ok(None) };
         let len = elements.len();
-        changes.insert(document, place, len, &values);
+        changes.insert(document, location, len, &values);
         Ok(Some(len + values.len()))
     })?;
     apply(call, &target.key, changes, "json.arrappend")?;
@@ -89,12 +89,12 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
     let index = integer(call, 3)?;
     let values = values(call, 4)?;
     let target = Target::at(call, 2)?;
-    let (lengths, changes) = target.each(call, |document, place, value, changes| {
+    let (lengths, changes) = target.each(call, |document, location, value, changes| {
         let ValueRef::Array(elements) = value.get() else { return Ok(None) };
         let len = elements.len();
         let index = if index < 0 { len as i64 + index } else { index };
         let index = usize::try_from(index).ok().filter(|index| *index <= len);
-        changes.insert(document, place, index.ok_or(OUT_OF_BOUNDS)?, &values);
+        changes.insert(document, location, index.ok_or(OUT_OF_BOUNDS)?, &values);
         Ok(Some(len + values.len()))
     })?;
     apply(call, &target.key, changes, "json.arrinsert")?;
@@ -108,35 +108,35 @@ fn from_end(position: i64, len: usize) -> usize {
 }
 
 /// Returns the reply format and the path's argument index. A lone `FORMAT` is a path.
-fn popped_form(call: &Call<'_>) -> Result<(Form, usize), CmdError> {
+fn parse_pop_format(call: &Call<'_>) -> Result<(ReplyFormat, usize), CmdError> {
     if call.argv.len() < 4 || !call.arg(2).eq_ignore_ascii_case(b"FORMAT") {
-        return Ok((Form::Text, 2));
+        return Ok((ReplyFormat::Text, 2));
     }
-    let form = Form::parse(call.arg(3), b"STRINGS")?;
+    let form = ReplyFormat::parse(call.arg(3), b"STRINGS")?;
     if call.reply.protocol() == Protocol::Resp2 {
-        return Err(NO_FORMS);
+        return Err(FORMAT_NEEDS_RESP3);
     }
     Ok((form, 4))
 }
 
 fn pop(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (form, first) = popped_form(call)?;
+    let (form, first) = parse_pop_format(call)?;
     // Redis treats a non-numeric index as the last element.
     let index = call.argv.get(first + 1).and_then(parse_integer).unwrap_or(-1);
     let target = Target::at(call, first)?;
-    if target.path.is_legacy() && form != Form::Text {
+    if target.path.is_legacy() && form != ReplyFormat::Text {
         return Err(CmdError::text("Legacy paths are supported only with FORMAT STRINGS"));
     }
     let protocol = call.reply.protocol();
     let (settings, mut bytes) = (call.settings, 0);
-    let (popped, changes) = target.each(call, |document, place, value, changes| {
+    let (popped, changes) = target.each(call, |document, location, value, changes| {
         let ValueRef::Array(mut elements) = value.get() else { return Ok(None) };
         let Some(last) = elements.len().checked_sub(1) else { return Ok(Some(None)) };
         let index = from_end(index, last + 1).min(last);
         let element = elements.nth(index).expect("it is within the array");
         // Serialize the element before removing it.
         let mut reply = Reply::new(Vec::new(), protocol);
-        if form == Form::Text {
+        if form == ReplyFormat::Text {
             let mut text = Vec::new();
             write(element.value, &Format::default(), 0, &mut text);
             bytes += text.len();
@@ -145,8 +145,8 @@ fn pop(call: &mut Call<'_>) -> Result<(), CmdError> {
             reply_value(&mut reply, element.value, form);
             bytes += reply.len();
         }
-        fits(bytes, settings)?;
-        changes.remove_element(document, place, index);
+        check_reply_size(bytes, settings)?;
+        changes.remove_element(document, location, index);
         Ok(Some(Some(reply.into_buffer())))
     })?;
     apply(call, &target.key, changes, "json.arrpop")?;
@@ -164,18 +164,18 @@ fn pop(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn trim(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (start, stop) = (integer(call, 3)?, integer(call, 4)?);
     let target = Target::at(call, 2)?;
-    let (lengths, changes) = target.each(call, |document, place, value, changes| {
+    let (lengths, changes) = target.each(call, |document, location, value, changes| {
         let ValueRef::Array(elements) = value.get() else { return Ok(None) };
-        let kept = kept(elements.len(), start, stop);
-        changes.keep(document, place, kept.clone());
-        Ok(Some(kept.len()))
+        let retained_range = retained_range(elements.len(), start, stop);
+        changes.keep(document, location, retained_range.clone());
+        Ok(Some(retained_range.len()))
     })?;
     apply(call, &target.key, changes, "json.arrtrim")?;
     target.reply(call, lengths, no_array, |call, len| call.reply.integer(len as i64))
 }
 
 /// Returns the range that `JSON.ARRTRIM` keeps of `len` elements: `start` to `stop`, inclusive.
-fn kept(len: usize, start: i64, stop: i64) -> Range<usize> {
+fn retained_range(len: usize, start: i64, stop: i64) -> Range<usize> {
     let (start, stop) = (from_end(start, len), from_end(stop, len));
     if start >= len || start > stop { 0..0 } else { start..stop.min(len - 1) + 1 }
 }

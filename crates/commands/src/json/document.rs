@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use slotward_json::{
-    Changes, Document, FloatKind, Missing, Number, Path, Place, ValueRef, merge_at, parse,
+    Changes, Document, FloatKind, Location, Missing, Number, Path, ValueRef, merge_at, parse,
     with_floats,
 };
 use slotward_keyspace::{Key, Value};
 
 use super::{
     CHANGE_KEY, KEY, KEY_AND_PATH, NO_KEY, PATH, Target, VALUE, WRITE, apply, change, find,
-    json_command, path_text, told, utf_8, value,
+    json_command, path_text, record_change, utf_8, value,
 };
 use crate::arg::Arg;
 use crate::call::Call;
@@ -147,44 +147,44 @@ impl Options {
 }
 
 /// The action needed to set a value at a path.
-enum Plan<'p> {
+enum SetPlan<'p> {
     /// Replace the whole document.
     Replace,
     /// Replace the values at these locations.
-    ReplaceAt(Vec<Place>),
+    ReplaceAt(Vec<Location>),
     /// Add a member to this object.
-    Add(Place, &'p str),
+    Add(Location, &'p str),
     /// The parent does not exist.
     Nothing,
 }
 
-fn plan<'p>(document: &Document, path: &'p Path<'_>) -> Result<Plan<'p>, CmdError> {
+fn plan<'p>(document: &Document, path: &'p Path<'_>) -> Result<SetPlan<'p>, CmdError> {
     if path.is_root() {
-        return Ok(Plan::Replace);
+        return Ok(SetPlan::Replace);
     }
-    let places = path.find(document)?;
-    if !places.is_empty() {
-        return Ok(Plan::ReplaceAt(places));
+    let locations = path.find(document)?;
+    if !locations.is_empty() {
+        return Ok(SetPlan::ReplaceAt(locations));
     }
     match path.missing(document)? {
-        Missing::Member(object, name) => Ok(Plan::Add(object, name)),
-        Missing::Nowhere => Ok(Plan::Nothing),
+        Missing::Member(object, name) => Ok(SetPlan::Add(object, name)),
+        Missing::NoParent => Ok(SetPlan::Nothing),
         Missing::Element => Err(CmdError::text("ERR array index out of range")),
         Missing::Ambiguous => Err(AMBIGUOUS),
     }
 }
 
-impl Plan<'_> {
+impl SetPlan<'_> {
     /// Computes the changes to the document.
     fn changes(&self, document: &Document, packed: &[u8], settings: &DataSettings) -> Changes {
         let mut changes = Changes::within(settings.string_bytes_max);
         match self {
-            Plan::Replace => changes.replace(document, Place::ROOT, packed),
-            Plan::ReplaceAt(places) => {
-                places.iter().for_each(|place| changes.replace(document, *place, packed));
+            SetPlan::Replace => changes.replace(document, Location::ROOT, packed),
+            SetPlan::ReplaceAt(locations) => {
+                locations.iter().for_each(|location| changes.replace(document, *location, packed));
             }
-            Plan::Add(object, name) => changes.add_member(document, *object, name, packed),
-            Plan::Nothing => {}
+            SetPlan::Add(object, name) => changes.add_member(document, *object, name, packed),
+            SetPlan::Nothing => {}
         }
         changes
     }
@@ -199,7 +199,7 @@ fn create(
 ) -> Result<(), CmdError> {
     let document = Document::from_packed(packed).within(call.settings.string_bytes_max)?;
     call.db.insert(key, Value::Json(document), None);
-    told(call, key, event);
+    record_change(call, key, event);
     call.reply.ok();
     Ok(())
 }
@@ -239,11 +239,11 @@ fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Ok(());
     }
     match plan(document, &path)? {
-        Plan::Nothing => {
+        SetPlan::Nothing => {
             call.reply.null();
             return Ok(());
         }
-        Plan::Replace => {
+        SetPlan::Replace => {
             let new = Document::from_packed(packed).within(call.settings.string_bytes_max)?;
             change(call, &key, "json.set", |document| {
                 *document = new;
@@ -273,18 +273,18 @@ fn json_merge(call: &mut Call<'_>) -> Result<(), CmdError> {
     let path = Path::parse(text)?;
     let text_bytes_max = call.settings.string_bytes_max;
     match plan(document, &path)? {
-        Plan::Nothing => {
+        SetPlan::Nothing => {
             call.reply.null();
             return Ok(());
         }
-        Plan::Replace => change(call, &key, "json.merge", |document| {
-            merge_at(document, vec![Place::ROOT], patch.root(), text_bytes_max)
+        SetPlan::Replace => change(call, &key, "json.merge", |document| {
+            merge_at(document, vec![Location::ROOT], patch.root(), text_bytes_max)
         })?,
-        Plan::ReplaceAt(places) => change(call, &key, "json.merge", |document| {
-            merge_at(document, places, patch.root(), text_bytes_max)
+        SetPlan::ReplaceAt(locations) => change(call, &key, "json.merge", |document| {
+            merge_at(document, locations, patch.root(), text_bytes_max)
         })?,
         // A new member is inserted verbatim, including its null members.
-        plan @ Plan::Add(..) => {
+        plan @ SetPlan::Add(..) => {
             let changes = plan.changes(document, patch.root().packed(), call.settings);
             apply(call, &key, changes, "json.merge")?;
         }
@@ -320,7 +320,9 @@ fn mset(call: &mut Call<'_>) -> Result<(), CmdError> {
         let plan = match plan(copy, &path) {
             Ok(plan) => plan,
             // An earlier change in this command removed the target.
-            Err(_) if existing.is_some_and(|before| plan(before, &path).is_ok()) => Plan::Nothing,
+            Err(_) if existing.is_some_and(|before| plan(before, &path).is_ok()) => {
+                SetPlan::Nothing
+            }
             Err(error) => return Err(error),
         };
         let changes = plan.changes(copy, &value(json)?, call.settings);
@@ -338,7 +340,7 @@ fn mset(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     for index in changed {
         let key = call.key(index);
-        told(call, &key, "json.mset");
+        record_change(call, &key, "json.mset");
     }
     call.reply.ok();
     Ok(())
@@ -352,19 +354,19 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Ok(());
     };
     let path = Path::parse(text)?;
-    let mut places = document.outermost(path.find(document)?);
+    let mut locations = document.outermost(path.find(document)?);
     if path.is_root() {
         call.db.remove(&key);
-        told(call, &key, "json.del");
+        record_change(call, &key, "json.del");
     } else {
         // A filter may match the root, which is not deleted.
-        places.retain(|place| !place.is_root());
+        locations.retain(|location| !location.is_root());
         // Deletion cannot grow the document, so no size limit is needed.
         let mut changes = Changes::default();
-        places.iter().for_each(|place| changes.remove(document, *place));
+        locations.iter().for_each(|location| changes.remove(document, *location));
         apply(call, &key, changes, "json.del")?;
     }
-    call.reply.integer(places.len() as i64);
+    call.reply.integer(locations.len() as i64);
     Ok(())
 }
 
@@ -373,16 +375,16 @@ fn clear(call: &mut Call<'_>) -> Result<(), CmdError> {
     let document = find(&mut call.db, &target.key)?.ok_or(NO_KEY)?;
     let mut changes = Changes::default();
     let mut cleared = 0;
-    for place in document.outermost(target.places) {
-        match document.at(place).get() {
+    for location in document.outermost(target.locations) {
+        match document.at(location).get() {
             ValueRef::Array(members) if members.len() > 0 => {
-                changes.replace(document, place, &parse("[]")?);
+                changes.replace(document, location, &parse("[]")?);
             }
             ValueRef::Object(members) if members.len() > 0 => {
-                changes.replace(document, place, &parse("{}")?);
+                changes.replace(document, location, &parse("{}")?);
             }
             ValueRef::Number(number) if number.as_f64() != 0.0 => {
-                changes.replace_number(document, place, Number::Int(0));
+                changes.replace_number(document, location, Number::Int(0));
             }
             _ => continue,
         }

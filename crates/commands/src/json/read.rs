@@ -2,11 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use slotward_json::{Document, Format, Number, Path, Place, Value, ValueRef, write, write_quoted};
+use slotward_json::{
+    Document, Format, Location, Number, Path, Value, ValueRef, write, write_quoted,
+};
 use slotward_resp::{Protocol, Reply};
 
 use super::{
-    KEY, KEY_AND_PATH, PATH, READ, READ_KEY, find, fits, json_command, no_path, path_text, utf_8,
+    KEY, KEY_AND_PATH, PATH, READ, READ_KEY, check_reply_size, find, json_command, no_path,
+    path_text, utf_8,
 };
 use crate::arg::Arg;
 use crate::call::Call;
@@ -55,7 +58,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// The reply format.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
+pub(super) enum ReplyFormat {
     /// A single JSON text.
     Text,
     /// Numbers, booleans and null as RESP3 types; other values as JSON text.
@@ -64,97 +67,97 @@ pub(super) enum Form {
     Values,
 }
 
-pub(super) const NO_FORMS: CmdError =
+pub(super) const FORMAT_NEEDS_RESP3: CmdError =
     CmdError::text("ERR FORMAT argument is not supported on RESP2");
 
-impl Form {
+impl ReplyFormat {
     /// Parses the argument of `FORMAT`. `texts` is this command's keyword for JSON text.
-    pub(super) fn parse(word: &[u8], texts: &[u8]) -> Result<Form, CmdError> {
+    pub(super) fn parse(word: &[u8], texts: &[u8]) -> Result<ReplyFormat, CmdError> {
         match word {
-            _ if word == texts => Ok(Form::Text),
-            b"EXPAND1" => Ok(Form::Scalars),
-            b"EXPAND" => Ok(Form::Values),
+            _ if word == texts => Ok(ReplyFormat::Text),
+            b"EXPAND1" => Ok(ReplyFormat::Scalars),
+            b"EXPAND" => Ok(ReplyFormat::Values),
             _ => Err(CmdError::text("ERR wrong reply format")),
         }
     }
 }
 
 /// The parsed arguments of `JSON.GET`.
-struct Wanted<'a> {
+struct GetRequest<'a> {
     format: Format<'a>,
-    form: Form,
+    form: ReplyFormat,
     paths: Vec<&'a str>,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> GetRequest<'a> {
     /// Options may appear between paths. An option name is never a path; write `$.space` instead.
-    fn parse(call: &Call<'a>) -> Result<Wanted<'a>, CmdError> {
-        let (format, form, paths) = (Format::default(), Form::Text, Vec::new());
-        let mut wanted = Wanted { format, form, paths };
+    fn parse(call: &Call<'a>) -> Result<GetRequest<'a>, CmdError> {
+        let (format, form, paths) = (Format::default(), ReplyFormat::Text, Vec::new());
+        let mut request = GetRequest { format, form, paths };
         let mut words = call.argv.from(2).iter();
         while let Some(word) = words.next() {
             let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
             let mut next = || words.next().ok_or(CmdError::WrongArgCount("json.get"));
             if is("INDENT") {
-                wanted.format.indent = utf_8(next()?)?.as_bytes();
+                request.format.indent = utf_8(next()?)?.as_bytes();
             } else if is("NEWLINE") {
-                wanted.format.newline = utf_8(next()?)?.as_bytes();
+                request.format.newline = utf_8(next()?)?.as_bytes();
             } else if is("SPACE") {
-                wanted.format.space = utf_8(next()?)?.as_bytes();
+                request.format.space = utf_8(next()?)?.as_bytes();
             } else if is("FORMAT") {
                 // In RESP2, `FORMAT` after a path is ignored.
-                let has_forms = call.reply.protocol() != Protocol::Resp2;
-                if !has_forms && wanted.paths.is_empty() {
-                    return Err(NO_FORMS);
+                let is_resp3 = call.reply.protocol() != Protocol::Resp2;
+                if !is_resp3 && request.paths.is_empty() {
+                    return Err(FORMAT_NEEDS_RESP3);
                 }
-                let form = Form::parse(next()?, b"STRING")?;
-                if has_forms {
-                    wanted.form = form;
+                let form = ReplyFormat::parse(next()?, b"STRING")?;
+                if is_resp3 {
+                    request.form = form;
                 }
             } else if !is("NOESCAPE") {
-                wanted.paths.push(utf_8(word)?);
+                request.paths.push(utf_8(word)?);
             }
         }
-        if wanted.paths.is_empty() {
-            wanted.paths.push(".");
+        if request.paths.is_empty() {
+            request.paths.push(".");
         }
-        Ok(wanted)
+        Ok(request)
     }
 }
 
 fn get(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let Wanted { format, form, mut paths } = Wanted::parse(call)?;
+    let GetRequest { format, form, mut paths } = GetRequest::parse(call)?;
     let key = call.key(1);
     let Some(document) = find(&mut call.db, &key)? else {
         call.reply.null();
         return Ok(());
     };
-    if let (Form::Text, [path]) = (form, &paths[..]) {
+    if let (ReplyFormat::Text, [path]) = (form, &paths[..]) {
         let path = Path::parse(path)?;
         let found = path.find(document)?;
         let text = one_text(document, &path, &found, &format, call.settings)?;
         call.reply.bulk(&text.ok_or_else(|| no_path(&path.full_text(), ""))?);
         return Ok(());
     }
-    if form == Form::Text {
+    if form == ReplyFormat::Text {
         // Each path is a member of the reply.
         let mut seen = BTreeSet::new();
         paths.retain(|path| seen.insert(*path));
     }
     let paths = paths.into_iter().map(Path::parse).collect::<Result<Vec<_>, _>>()?;
     let found = Path::find_all(&paths, document)?;
-    if form == Form::Text {
+    if form == ReplyFormat::Text {
         let text = text_by_path(document, &paths, &found, &format, call.settings)?;
         call.reply.bulk(&text);
         return Ok(());
     }
     let start = call.reply.len();
     call.reply.array(found.len());
-    for places in found {
-        call.reply.array(places.len());
-        for place in places {
-            reply_value(call.reply, document.at(place), form);
-            fits(call.reply.len() - start, call.settings)?;
+    for locations in found {
+        call.reply.array(locations.len());
+        for location in locations {
+            reply_value(call.reply, document.at(location), form);
+            check_reply_size(call.reply.len() - start, call.settings)?;
         }
     }
     Ok(())
@@ -165,13 +168,13 @@ fn get(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn text_by_path(
     document: &Document,
     paths: &[Path<'_>],
-    found: &[Vec<Place>],
+    found: &[Vec<Location>],
     format: &Format<'_>,
     settings: &DataSettings,
 ) -> Result<Vec<u8>, CmdError> {
     let are_arrays = paths.iter().any(|path| !path.is_legacy());
     let mut out = vec![b'{'];
-    for (path, places) in paths.iter().zip(found) {
+    for (path, locations) in paths.iter().zip(found) {
         if out.len() > 1 {
             out.push(b',');
         }
@@ -180,12 +183,12 @@ fn text_by_path(
         out.push(b':');
         out.extend_from_slice(format.space);
         if are_arrays {
-            write_all(document, places, format, 1, &mut out, settings)?;
+            write_all(document, locations, format, 1, &mut out, settings)?;
         } else {
-            let place = places.first().ok_or_else(|| no_path(path.text(), ""))?;
-            write(document.at(*place), format, 1, &mut out);
+            let location = locations.first().ok_or_else(|| no_path(path.text(), ""))?;
+            write(document.at(*location), format, 1, &mut out);
         }
-        fits(out.len(), settings)?;
+        check_reply_size(out.len(), settings)?;
     }
     format.break_line(&mut out, 0);
     out.push(b'}');
@@ -196,15 +199,15 @@ fn text_by_path(
 fn one_text(
     document: &Document,
     path: &Path<'_>,
-    places: &[Place],
+    locations: &[Location],
     format: &Format<'_>,
     settings: &DataSettings,
 ) -> Result<Option<Vec<u8>>, CmdError> {
     let mut out = Vec::new();
     if !path.is_legacy() {
-        write_all(document, places, format, 0, &mut out, settings)?;
-    } else if let Some(place) = places.first() {
-        write(document.at(*place), format, 0, &mut out);
+        write_all(document, locations, format, 0, &mut out, settings)?;
+    } else if let Some(location) = locations.first() {
+        write(document.at(*location), format, 0, &mut out);
     } else {
         return Ok(None);
     }
@@ -214,22 +217,22 @@ fn one_text(
 /// Writes the values at these locations as an array.
 fn write_all(
     document: &Document,
-    places: &[Place],
+    locations: &[Location],
     format: &Format<'_>,
     level: usize,
     out: &mut Vec<u8>,
     settings: &DataSettings,
 ) -> Result<(), CmdError> {
     out.push(b'[');
-    for (index, place) in places.iter().enumerate() {
+    for (index, location) in locations.iter().enumerate() {
         if index > 0 {
             out.push(b',');
         }
         format.break_line(out, level + 1);
-        write(document.at(*place), format, level + 1, out);
-        fits(out.len(), settings)?;
+        write(document.at(*location), format, level + 1, out);
+        check_reply_size(out.len(), settings)?;
     }
-    if !places.is_empty() {
+    if !locations.is_empty() {
         format.break_line(out, level);
     }
     out.push(b']');
@@ -262,17 +265,17 @@ fn resp(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Ok(());
     };
     let path = Path::parse(text)?;
-    let places = path.find(document)?;
+    let locations = path.find(document)?;
     if path.is_legacy() {
-        let place = places.first().ok_or_else(|| no_path(&path.full_text(), ""))?;
-        reply_marked(call.reply, document.at(*place));
+        let location = locations.first().ok_or_else(|| no_path(&path.full_text(), ""))?;
+        reply_marked(call.reply, document.at(*location));
         return Ok(());
     }
     let start = call.reply.len();
-    call.reply.array(places.len());
-    for place in places {
-        reply_marked(call.reply, document.at(place));
-        fits(call.reply.len() - start, call.settings)?;
+    call.reply.array(locations.len());
+    for location in locations {
+        reply_marked(call.reply, document.at(location));
+        check_reply_size(call.reply.len() - start, call.settings)?;
     }
     Ok(())
 }
@@ -310,16 +313,16 @@ fn reply_marked(reply: &mut Reply, value: Value<'_>) {
 
 /// Writes a JSON value recursively as RESP3 types.
 pub fn reply_json(reply: &mut Reply, value: Value<'_>) {
-    reply_value(reply, value, Form::Values);
+    reply_value(reply, value, ReplyFormat::Values);
 }
 
 /// Writes a value as RESP3 types.
-pub(super) fn reply_value(reply: &mut Reply, value: Value<'_>, form: Form) {
+pub(super) fn reply_value(reply: &mut Reply, value: Value<'_>, form: ReplyFormat) {
     match value.get() {
         ValueRef::Null => reply.null(),
         ValueRef::Bool(value) => reply.boolean(value),
         ValueRef::Number(number) => reply_number(reply, number),
-        _ if form == Form::Scalars => {
+        _ if form == ReplyFormat::Scalars => {
             let mut text = Vec::new();
             write(value, &Format::default(), 0, &mut text);
             reply.bulk(&text);

@@ -1,11 +1,11 @@
 //! Commands that modify JSON numbers, strings and booleans.
 
-use slotward_json::{Document, Number, Operation, Path, Place, ValueRef};
+use slotward_json::{Document, Location, Number, Operation, Path, ValueRef};
 use slotward_resp::Protocol;
 
 use super::{
     KEY, PATH, READ_UPDATE_KEY, Target, VALUE, WRITE, apply, find, json_command, no_path,
-    path_text, unexpected, utf_8, value_or_err,
+    path_text, utf_8, value_or_err, wrong_path_type,
 };
 use crate::arg::Arg;
 use crate::call::Call;
@@ -90,15 +90,15 @@ fn calculate(
     let by = call.arg(3);
     let target = Target::at(call, 2)?;
     // Redis parses the operand only once a number matches.
-    let mut known = None;
-    let (results, changes) = target.each(call, |document, place, value, changes| {
+    let mut parsed = None;
+    let (results, changes) = target.each(call, |document, location, value, changes| {
         let ValueRef::Number(old) = value.get() else { return Ok(None) };
-        let by = match known {
+        let by = match parsed {
             Some(by) => by,
-            None => *known.insert(number(by)?),
+            None => *parsed.insert(number(by)?),
         };
         let new = old.apply(operation, by)?;
-        changes.replace_number(document, place, new);
+        changes.replace_number(document, location, new);
         Ok(Some(new))
     })?;
     let is_changed = !changes.is_empty();
@@ -145,7 +145,7 @@ fn propagate_result(
         return Ok(());
     }
     let document = find(&mut call.db, &target.key)?.expect("it was changed just now");
-    let text = if call.effects.is_heard() { document.to_text() } else { Vec::new() };
+    let text = if call.effects.is_propagating() { document.to_text() } else { Vec::new() };
     call.effects.propagate([&b"JSON.SET"[..], key, b"$", &text]);
     Ok(())
 }
@@ -155,21 +155,22 @@ fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
     let text = utf_8(call.arg(if has_path { 3 } else { 2 }))?;
     let path = if has_path { path_text(call.argv, 2)? } else { "." };
     let target = Target::find(call, path)?;
-    let mut known: Option<Document> = None;
-    let (lengths, changes) = target.each(call, |document, place: Place, value, changes| {
-        let ValueRef::String(old) = value.get() else { return Ok(None) };
-        let more = match &known {
-            Some(more) => more,
-            None => known.insert(Document::from_packed(value_or_err(text.as_bytes())?)),
-        };
-        let ValueRef::String(more) = more.root().get() else {
-            return Err(unexpected("string", text));
-        };
-        let new = [old, more].concat();
-        let new = std::str::from_utf8(&new).expect("strings in documents are UTF-8");
-        changes.replace_string(document, place, new);
-        Ok(Some(new.len()))
-    })?;
+    let mut parsed: Option<Document> = None;
+    let (lengths, changes) =
+        target.each(call, |document, location: Location, value, changes| {
+            let ValueRef::String(old) = value.get() else { return Ok(None) };
+            let more = match &parsed {
+                Some(more) => more,
+                None => parsed.insert(Document::from_packed(value_or_err(text.as_bytes())?)),
+            };
+            let ValueRef::String(more) = more.root().get() else {
+                return Err(wrong_path_type("string", text));
+            };
+            let new = [old, more].concat();
+            let new = std::str::from_utf8(&new).expect("strings in documents are UTF-8");
+            changes.replace_string(document, location, new);
+            Ok(Some(new.len()))
+        })?;
     apply(call, &target.key, changes, "json.strappend")?;
     let missing = |path: &Path<'_>| no_path(&path.full_text(), " or not a string");
     target.reply(call, lengths, missing, |call, len| call.reply.integer(len as i64))
@@ -177,9 +178,9 @@ fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn toggle(call: &mut Call<'_>) -> Result<(), CmdError> {
     let target = Target::at(call, 2)?;
-    let (results, changes) = target.each(call, |document, place, value, changes| {
+    let (results, changes) = target.each(call, |document, location, value, changes| {
         let ValueRef::Bool(old) = value.get() else { return Ok(None) };
-        changes.replace_bool(document, place, !old);
+        changes.replace_bool(document, location, !old);
         Ok(Some(!old))
     })?;
     apply(call, &target.key, changes, "json.toggle")?;

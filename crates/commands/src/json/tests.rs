@@ -15,14 +15,14 @@ fn node(protocol: Protocol) -> Node {
 }
 
 /// Returns the reply with quotes unescaped.
-fn ask(node: &mut Node, command: &str) -> String {
+fn reply_to(node: &mut Node, command: &str) -> String {
     node.run(command).replace("\\\"", "\"")
 }
 
 fn check(protocol: Protocol, table: &[(&str, &str)]) {
     for (command, want) in table {
         // Use a fresh node so that cases are independent.
-        assert_eq!(ask(&mut node(protocol), command), *want, "{command}");
+        assert_eq!(reply_to(&mut node(protocol), command), *want, "{command}");
     }
 }
 
@@ -30,7 +30,7 @@ const NO_KEY: &str = "(error) ERR could not perform this operation on a key that
 const WRONG_TYPE: &str = "(error) Existing key has wrong Redis type";
 
 #[test]
-fn a_key_that_is_absent_or_no_document() {
+fn missing_or_wrong_type_key() {
     check(
         Protocol::Resp2,
         &[
@@ -64,20 +64,20 @@ fn a_key_that_is_absent_or_no_document() {
 }
 
 #[test]
-fn a_format_is_for_resp_3_and_counts_for_what_is_popped_too() {
-    const NOT_HERE: &str = "(error) ERR FORMAT argument is not supported on RESP2";
+fn format_requires_resp3_and_applies_to_arrpop() {
+    const NEEDS_RESP3: &str = "(error) ERR FORMAT argument is not supported on RESP2";
     const UNKNOWN: &str = "(error) ERR wrong reply format";
     check(
         Protocol::Resp2,
         &[
-            ("JSON.GET d FORMAT EXPAND $.a", NOT_HERE),
+            ("JSON.GET d FORMAT EXPAND $.a", NEEDS_RESP3),
             ("JSON.GET d $.a FORMAT EXPAND", "[1]"),
             (
                 "JSON.GET d $.a FORMAT",
                 "(error) ERR wrong number of arguments for 'json.get' command",
             ),
             ("JSON.GET d $.a FORMAT X", UNKNOWN),
-            ("JSON.ARRPOP d FORMAT STRINGS $.b", NOT_HERE),
+            ("JSON.ARRPOP d FORMAT STRINGS $.b", NEEDS_RESP3),
             ("JSON.ARRPOP d FORMAT $.b", UNKNOWN),
             ("JSON.ARRPOP d FORMAT", "(error) ERR Path '$.FORMAT' does not exist or not an array"),
         ],
@@ -102,7 +102,7 @@ fn a_format_is_for_resp_3_and_counts_for_what_is_popped_too() {
 }
 
 #[test]
-fn mistakes_are_told_in_the_modules_words() {
+fn errors_match_redisjson() {
     let path = "(error) Error occurred on position 4, \"$.a[ <<<<----\", expected one of the following: \
                 '<string>[,<string>,...]', '<number>', ['start:end:steps'], '*'.";
     check(
@@ -142,7 +142,7 @@ fn mistakes_are_told_in_the_modules_words() {
 }
 
 #[test]
-fn an_older_path_is_one_value_though_all_change() {
+fn legacy_path_updates_all_matches_but_returns_one() {
     let mut node = node(Protocol::Resp2);
     for (command, want) in [
         ("JSON.GET d ..a", "1"),
@@ -154,7 +154,7 @@ fn an_older_path_is_one_value_though_all_change() {
         ("JSON.SET d ..a 5", "OK"),
         ("JSON.GET d $..a", "[5,5,5,5]"),
     ] {
-        assert_eq!(ask(&mut node, command), want, "{command}");
+        assert_eq!(reply_to(&mut node, command), want, "{command}");
     }
 }
 
@@ -178,7 +178,7 @@ fn resp3_has_numbers_maps_and_more_arrays() {
 }
 
 #[test]
-fn values_are_written_between_what_is_asked_for() {
+fn get_honors_formatting_options() {
     check(
         Protocol::Resp2,
         &[
@@ -206,7 +206,7 @@ fn a_command_changes_all_or_nothing() {
     ] {
         let mut node = node(Protocol::Resp2);
         assert!(node.run(command).starts_with("(error)"), "{why}");
-        assert_eq!(ask(&mut node, "JSON.GET d"), DOCUMENT, "{why}");
+        assert_eq!(reply_to(&mut node, "JSON.GET d"), DOCUMENT, "{why}");
     }
 }
 
@@ -219,26 +219,26 @@ fn merging_as_redis_does_it() {
         ("JSON.MERGE n $.b null", r#"{"a":null,"b":null,"new":{"a":null}}"#),
         ("JSON.MERGE n $ '{\"b\":null}'", r#"{"a":null,"new":{"a":null}}"#),
     ] {
-        assert_eq!(ask(&mut node, command), "OK");
-        assert_eq!(ask(&mut node, "JSON.GET n"), want, "{command}");
+        assert_eq!(reply_to(&mut node, command), "OK");
+        assert_eq!(reply_to(&mut node, "JSON.GET n"), want, "{command}");
     }
 }
 
 #[test]
-fn a_document_keeps_its_end_and_goes_with_its_root() {
+fn updates_keep_the_ttl_and_deleting_the_root_deletes_the_key() {
     let mut node = node(Protocol::Resp2);
     node.run("PEXPIRE d 5000");
     for command in ["JSON.SET d $ 5", "JSON.MERGE d $ 6", "JSON.MSET d $ 7"] {
-        assert_eq!(ask(&mut node, command), "OK");
-        assert_eq!(ask(&mut node, "PTTL d"), "5000", "{command}");
+        assert_eq!(reply_to(&mut node, command), "OK");
+        assert_eq!(reply_to(&mut node, "PTTL d"), "5000", "{command}");
     }
-    assert_eq!(ask(&mut node, "JSON.DEL d $[?(@==7)]"), "0", "a filter finds members only");
-    assert_eq!(ask(&mut node, "JSON.DEL d ."), "1");
-    assert_eq!(ask(&mut node, "EXISTS d"), "0");
+    assert_eq!(reply_to(&mut node, "JSON.DEL d $[?(@==7)]"), "0", "a filter finds members only");
+    assert_eq!(reply_to(&mut node, "JSON.DEL d ."), "1");
+    assert_eq!(reply_to(&mut node, "EXISTS d"), "0");
 }
 
 #[test]
-fn subscribers_hear_of_changes_only() {
+fn only_changes_emit_events() {
     let mut node = node(Protocol::Resp2);
     node.events.clear();
     for command in [
@@ -269,14 +269,14 @@ fn replicas_get_powers_as_results() {
 }
 
 #[test]
-fn texts_have_a_longest_length() {
+fn text_size_is_limited() {
     let mut node = node(Protocol::Resp2);
     node.run("JSON.SET d $ '{\"a\":[false,false,false]}'");
     node.settings.string_bytes_max = 30;
     let too_long = "(error) ERR the text of the document would be longer than 30 bytes";
-    assert_eq!(ask(&mut node, "JSON.ARRAPPEND d $.a false"), too_long);
-    assert_eq!(ask(&mut node, "JSON.SET e $ [1e9,1e9,1e9]"), too_long);
+    assert_eq!(reply_to(&mut node, "JSON.ARRAPPEND d $.a false"), too_long);
+    assert_eq!(reply_to(&mut node, "JSON.SET e $ [1e9,1e9,1e9]"), too_long);
     let reply = "(error) ERR reply exceeds maximum allowed size (proto-max-bulk-len)";
-    assert_eq!(ask(&mut node, "JSON.GET d '$[\"a\",\"a\"]'"), reply);
-    assert_eq!(ask(&mut node, "JSON.GET d"), "{\"a\":[false,false,false]}");
+    assert_eq!(reply_to(&mut node, "JSON.GET d '$[\"a\",\"a\"]'"), reply);
+    assert_eq!(reply_to(&mut node, "JSON.GET d"), "{\"a\":[false,false,false]}");
 }

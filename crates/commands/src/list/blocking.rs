@@ -11,7 +11,7 @@ use crate::keys::{Access, Keys};
 
 const BLOCKING: Flags = Flags::WRITE.and(Flags::BLOCKING);
 const KEYS_TIMEOUT: &[Arg] = &[Arg::key("key").multiple(), Arg::double("timeout")];
-const FRACTIONS: &[(&str, &str)] = &[("6.0.0", "Fractional timeouts.")];
+const TIMEOUT_HISTORY: &[(&str, &str)] = &[("6.0.0", "Fractional timeouts.")];
 
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -21,7 +21,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.0.0",
         summary: "Pops the head of the first non-empty list, blocking while all are empty.",
         complexity: "O(N) with the number of keys.",
-        history: FRACTIONS,
+        history: TIMEOUT_HISTORY,
         run: Run::Data(blpop),
         script: "> RPUSH {l}2 a b\n2\n> BLPOP {l}1 {l}2 0\n1) {l}2\n2) a\n> BLPOP {l}1 0.1\n(nil)\n\
             > BLPOP {l}1 -1\n(error) ERR timeout is negative\n> BLPOP {l}1 x\n\
@@ -35,7 +35,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.0.0",
         summary: "Pops the tail of the first non-empty list, blocking while all are empty.",
         complexity: "O(N) with the number of keys.",
-        history: FRACTIONS,
+        history: TIMEOUT_HISTORY,
         run: Run::Data(brpop),
         script: "> RPUSH l a b\n2\n> BRPOP l 0\n1) l\n2) b\n> SET s x\nOK\n> BRPOP s 0\n\
             (error) WRONGTYPE Operation against a key holding the wrong kind of value\n",
@@ -67,7 +67,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             since: "6.2.0",
             replaced_by: "`BLMOVE` with `RIGHT` and `LEFT`",
         }),
-        history: FRACTIONS,
+        history: TIMEOUT_HISTORY,
         run: Run::Data(brpoplpush),
         script: "> RPUSH l a b c\n3\n> BRPOPLPUSH l l 0\nc\n> LRANGE l 0 -1\n1) c\n2) a\n3) b\n",
         ..list_command("brpoplpush", Arity::Exactly(4), WRITE_OOM.and(Flags::BLOCKING))

@@ -1,6 +1,6 @@
 //! `TS.READ`: an optionally blocking read starting at a timestamp.
 
-use slotward_keyspace::Wanted;
+use slotward_keyspace::WakeMask;
 use slotward_types::UnixMillis;
 
 use super::{KEY, READ_KEY, WRONG_TYPE, reply, series_command};
@@ -40,21 +40,21 @@ struct Options {
 impl Options {
     fn parse(call: &Call<'_>) -> Result<Options, CmdError> {
         const TIME: &str = "ERR TSDB: BLOCK milliseconds must be a non-negative integer";
-        let positive = |at: usize, wrong: &'static str| {
+        let positive = |at: usize, message: &'static str| {
             let count = parse_integer(call.arg(at)).and_then(|count| usize::try_from(count).ok());
-            count.filter(|count| *count > 0).ok_or(CmdError::text(wrong))
+            count.filter(|count| *count > 0).ok_or(CmdError::text(message))
         };
         let (mut block, mut count_max, mut at) = (None, None, 3);
         while at < call.argv.len() {
             let left = call.argv.len() - at;
             if left >= 3 && block.is_none() && call.is_word(at, "BLOCK") {
                 let until = call.timeout_millis(at + 1).map_err(|_| CmdError::text(TIME))?;
-                let wrong = "ERR TSDB: BLOCK min_count must be a positive integer";
-                block = Some((until, positive(at + 2, wrong)?));
+                let message = "ERR TSDB: BLOCK min_count must be a positive integer";
+                block = Some((until, positive(at + 2, message)?));
                 at += 3;
             } else if left >= 2 && count_max.is_none() && call.is_word(at, "MAX_COUNT") {
-                let wrong = "ERR TSDB: MAX_COUNT must be a positive integer";
-                count_max = Some(positive(at + 1, wrong)?);
+                let message = "ERR TSDB: MAX_COUNT must be a positive integer";
+                count_max = Some(positive(at + 1, message)?);
                 at += 2;
             } else {
                 return Err(CmdError::WrongArgCount("ts.read"));
@@ -88,8 +88,14 @@ fn read(call: &mut Call<'_>) -> Result<(), CmdError> {
         let mut digits = itoa::Buffer::new();
         let from = digits.format(from.min(i64::MAX as u64)).as_bytes();
         let again = argv.iter().enumerate().map(|(at, arg)| if at == 2 { from } else { arg });
-        let (wanted, again) = (Wanted::ANYTHING, Some(again.collect()));
-        call.effects.wait_for(WaitFor { keys: 1..2, wanted, until, again, takes_less: true });
+        let (wanted, again) = (WakeMask::ANY, Some(again.collect()));
+        call.effects.wait_for(WaitFor {
+            keys: 1..2,
+            wanted,
+            until,
+            retry_args: again,
+            accepts_partial: true,
+        });
     }
     Ok(())
 }

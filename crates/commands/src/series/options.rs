@@ -68,7 +68,7 @@ impl Options {
     }
 
     /// Returns `settings` overridden by these options.
-    pub(super) fn over(&self, settings: &Settings) -> Settings {
+    pub(super) fn applied_to(&self, settings: &Settings) -> Settings {
         Settings {
             retention: self.retention.unwrap_or(settings.retention),
             chunk_bytes: self.chunk_bytes.unwrap_or(settings.chunk_bytes),
@@ -80,7 +80,7 @@ impl Options {
 
     /// Creates a series, using `defaults` for unset options.
     pub(super) fn into_series(self, defaults: &Settings) -> Series {
-        Series::new(self.over(defaults), self.labels.unwrap_or_default())
+        Series::new(self.applied_to(defaults), self.labels.unwrap_or_default())
     }
 }
 

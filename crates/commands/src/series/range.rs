@@ -62,9 +62,9 @@ pub(super) struct Range {
     pub(super) latest: bool,
 }
 
-fn time(text: &[u8], wrong: &'static str) -> Result<u64, CmdError> {
+fn time(text: &[u8], message: &'static str) -> Result<u64, CmdError> {
     let time = parse_integer(text).and_then(|time| u64::try_from(time).ok());
-    time.ok_or(CmdError::text(wrong))
+    time.ok_or(CmdError::text(message))
 }
 
 /// Parses the start timestamp; `-` is the minimum.
@@ -114,11 +114,13 @@ fn count(argv: Args<'_>, from: usize) -> Result<usize, CmdError> {
 
 /// Parses a non-empty, comma-separated list of aggregators.
 pub(super) fn aggregators(list: &[u8]) -> Result<Vec<Aggregator>, CmdError> {
-    const MOST: usize = 16;
+    const AGGREGATORS_MAX: usize = 16;
     let mut aggregators = Vec::new();
     for name in list.split(|byte| *byte == b',') {
-        let wrong = match Aggregator::from_name(name) {
-            Some(_) if aggregators.len() == MOST => "ERR TSDB: Too many aggregation types",
+        let message = match Aggregator::from_name(name) {
+            Some(_) if aggregators.len() == AGGREGATORS_MAX => {
+                "ERR TSDB: Too many aggregation types"
+            }
             Some(aggregator) => {
                 aggregators.push(aggregator);
                 continue;
@@ -128,7 +130,7 @@ pub(super) fn aggregators(list: &[u8]) -> Result<Vec<Aggregator>, CmdError> {
             }
             None => "ERR TSDB: Unknown aggregation type",
         };
-        return Err(CmdError::text(wrong));
+        return Err(CmdError::text(message));
     }
     Ok(aggregators)
 }
@@ -184,7 +186,7 @@ fn align(
     query: &mut Query,
     name: &'static str,
 ) -> Result<(), CmdError> {
-    const ALONE: CmdError =
+    const NO_AGGREGATION: CmdError =
         CmdError::text("ERR TSDB: ALIGN parameter can only be used with AGGREGATION");
     const NO_START: CmdError =
         CmdError::text("ERR TSDB: start alignment can only be used with explicit start timestamp");
@@ -203,7 +205,7 @@ fn align(
             time.ok_or(UNKNOWN)?
         }
     };
-    query.buckets.as_mut().ok_or(ALONE)?.align = align;
+    query.buckets.as_mut().ok_or(NO_AGGREGATION)?.align = align;
     Ok(())
 }
 

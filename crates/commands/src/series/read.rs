@@ -5,7 +5,7 @@ use slotward_resp::{Protocol, Reply};
 use slotward_timeseries::{ChunkInfo, Encoding, Policy, Rows, Sample, Series};
 
 use super::range::{AGGREGATION, COUNT, FILTER_BY_TS, FILTER_BY_VALUE, FROM, LATEST, Range, TO};
-use super::ties::{self, NeedsSlots, Ties};
+use super::rule_links::{self, NeedsSlots, RuleLinks};
 use super::{ABSENT, KEY, PEEK_KEY, READ, READ_KEY, WRONG_TYPE, reply, series_command};
 use crate::arg::Arg;
 use crate::call::Call;
@@ -64,8 +64,8 @@ pub(crate) const COMMANDS: &[Command] = &[
 pub(super) fn latest(call: &mut Call<'_>, key: &Key<'_>) -> Result<Option<Sample>, NeedsSlots> {
     let source = call.db.peek_series(key).and_then(Series::source).map(Box::<[u8]>::from);
     let Some(source) = source else { return Ok(None) };
-    ties::reach(call, [&*source])?;
-    Ok(ties::look_at(call, &source, |series| series.latest_for(key.bytes)).flatten())
+    rule_links::require_slots(call, [&*source])?;
+    Ok(rule_links::with_series(call, &source, |series| series.latest_for(key.bytes)).flatten())
 }
 
 fn get(call: &mut Call<'_>) -> Result<(), CmdError> {
@@ -119,10 +119,10 @@ fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
     let with_chunks = call.argv.len() == 3 && call.is_word(2, "DEBUG");
     let key = call.key(1);
     call.db.series(&key).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
-    let Ok(ties) = ties::ties(call, &key) else { return Ok(()) };
+    let Ok(links) = rule_links::valid_links(call, &key) else { return Ok(()) };
     let series = call.db.peek_series(&key).expect("the series exists");
     call.reply.map(if with_chunks { 16 } else { 14 });
-    facts(call.reply, series, &ties);
+    reply_info(call.reply, series, &links);
     if with_chunks {
         call.reply.simple("keySelfName");
         call.reply.bulk(key.bytes);
@@ -133,7 +133,7 @@ fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-fn facts(reply: &mut Reply, series: &Series, ties: &Ties) {
+fn reply_info(reply: &mut Reply, series: &Series, links: &RuleLinks) {
     let settings = series.settings();
     let number = |reply: &mut Reply, name: &str, number: u64| {
         reply.simple(name);
@@ -157,22 +157,22 @@ fn facts(reply: &mut Reply, series: &Series, ties: &Ties) {
     reply.simple("labels");
     reply::labels(reply, series.labels().iter().map(reply::pair));
     reply.simple("sourceKey");
-    reply.bulk_or_null(ties.source.as_deref());
+    reply.bulk_or_null(links.source.as_deref());
     reply.simple("rules");
-    rules(reply, series, ties);
+    rules(reply, series, links);
     number(reply, "ignoreMaxTimeDiff", settings.ignore.time);
     reply.simple("ignoreMaxValDiff");
     reply.double(settings.ignore.value);
 }
 
-fn rules(reply: &mut Reply, series: &Series, ties: &Ties) {
+fn rules(reply: &mut Reply, series: &Series, links: &RuleLinks) {
     let is_map = reply.protocol() == Protocol::Resp3;
     if is_map {
-        reply.map(ties.dests.len());
+        reply.map(links.dests.len());
     } else {
-        reply.array(ties.dests.len());
+        reply.array(links.dests.len());
     }
-    for rule in series.rules().iter().filter(|rule| ties.dests.contains(&rule.dest)) {
+    for rule in series.rules().iter().filter(|rule| links.dests.contains(&rule.dest)) {
         if !is_map {
             reply.array(4);
         }

@@ -157,7 +157,7 @@ pub(super) fn value(reply: &mut Reply, value: f64) {
     } else if value.abs() < 1.0 && value != 0.0 {
         small(reply, value);
     } else {
-        reply.simple(&odd(value));
+        reply.simple(&format_special(value));
     }
 }
 
@@ -182,7 +182,7 @@ fn small(reply: &mut Reply, value: f64) {
 }
 
 /// Formats a very large value, -0 or NaN.
-fn odd(value: f64) -> String {
+fn format_special(value: f64) -> String {
     if !value.is_finite() {
         let text = if value.is_nan() { "NaN" } else { "Infinity" };
         return if value == f64::NEG_INFINITY { format!("-{text}") } else { text.to_owned() };
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn short_values_are_written_as_all_others() {
+    fn fast_path_matches_general_formatting() {
         let mut checked = 0;
         for (step, protocol) in
             (0..200_000u64).zip([Protocol::Resp2, Protocol::Resp3].iter().cycle())

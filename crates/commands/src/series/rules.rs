@@ -3,7 +3,7 @@
 use slotward_timeseries::Rule;
 
 use super::range::{AGGREGATOR, aggregation};
-use super::ties;
+use super::rule_links;
 use super::{ABSENT, WRITE, WRONG_TYPE, series_command};
 use crate::arg::Arg;
 use crate::call::{Call, Indirect};
@@ -75,34 +75,28 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     call.db.series(&source).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
     call.check_access(Indirect::Read(source.bytes))?;
-    let Ok(ties_of_source) = ties::ties(call, &source) else { return Ok(()) };
+    let Ok(source_links) = rule_links::valid_links(call, &source) else { return Ok(()) };
     // Rules cannot be chained, and a series has only one source.
-    refuse_if(
-        ties_of_source.source.is_some(),
-        "ERR TSDB: the source key already has a source rule",
-    )?;
+    refuse_if(source_links.source.is_some(), "ERR TSDB: the source key already has a source rule")?;
     call.db.series(&dest).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
     // A script can pass keys from different slots.
     if call.settings.cluster_enabled && source.slot != dest.slot {
         return Err(CmdError::text("CROSSSLOT Keys in request don't hash to the same slot"));
     }
-    let Ok(ties_of_dest) = ties::ties(call, &dest) else { return Ok(()) };
+    let Ok(dest_links) = rule_links::valid_links(call, &dest) else { return Ok(()) };
+    refuse_if(dest_links.source.is_some(), "ERR TSDB: the destination key already has a src rule")?;
     refuse_if(
-        ties_of_dest.source.is_some(),
-        "ERR TSDB: the destination key already has a src rule",
-    )?;
-    refuse_if(
-        !ties_of_dest.dests.is_empty(),
+        !dest_links.dests.is_empty(),
         "ERR TSDB: the destination key already has a dst rule",
     )?;
-    let filled = call.db.series_mut(&dest)?.expect("the series exists");
-    ties_of_dest.settle(filled);
-    filled.set_source(Some(source.bytes));
+    let dest_series = call.db.series_mut(&dest)?.expect("the series exists");
+    dest_links.prune(dest_series);
+    dest_series.set_source(Some(source.bytes));
     let series = call.db.series_mut(&source)?.expect("the series exists");
-    ties_of_source.settle(series);
+    source_links.prune(series);
     series.rules_mut().push(Rule::new(dest.bytes, aggregator, duration, align));
     if source.slot != dest.slot {
-        call.db.note_far_rule();
+        call.db.mark_cross_slot_rule();
     }
     call.notify(EventClass::MODULE, "ts.createrule:src", source.bytes);
     call.notify(EventClass::MODULE, "ts.createrule:dest", dest.bytes);
@@ -119,7 +113,7 @@ fn delete(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (source, dest) = (call.key(1), call.key(2));
     let series = call.db.series(&source).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
     let has_rule = series.rules().iter().any(|rule| *rule.dest == *dest.bytes);
-    if !has_rule || !ties::is_filled_by(call, dest.bytes, source.bytes) {
+    if !has_rule || !rule_links::has_source(call, dest.bytes, source.bytes) {
         return Err(CmdError::text("ERR TSDB: compaction rule does not exist"));
     }
     let series = call.db.series_mut(&source)?.expect("the series exists");

@@ -16,7 +16,7 @@ use crate::arg::Arg;
 use crate::error::CmdError;
 
 const FILTER: Arg = Arg::string("filter").multiple();
-const SHOWN: Arg = Arg::one_of(
+const LABEL_SELECTION: Arg = Arg::one_of(
     "labels",
     &[
         Arg::word("withlabels", "WITHLABELS"),
@@ -29,12 +29,12 @@ const SHOWN: Arg = Arg::one_of(
 #[derive(Debug)]
 pub struct SeriesSearch {
     matchers: Vec<Matcher>,
-    what: What,
+    projection: Projection,
 }
 
 /// The kind of a multi-series query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum SeriesForm {
+pub enum SeriesQueryKind {
     /// The keys of the matching series.
     Keys,
     /// Label names, or the values of one label.
@@ -47,44 +47,44 @@ pub enum SeriesForm {
     SamplesNewestFirst,
 }
 
-impl SeriesForm {
-    const ALL: [SeriesForm; 5] = [
-        SeriesForm::Keys,
-        SeriesForm::Labels,
-        SeriesForm::Newest,
-        SeriesForm::Samples,
-        SeriesForm::SamplesNewestFirst,
+impl SeriesQueryKind {
+    const ALL: [SeriesQueryKind; 5] = [
+        SeriesQueryKind::Keys,
+        SeriesQueryKind::Labels,
+        SeriesQueryKind::Newest,
+        SeriesQueryKind::Samples,
+        SeriesQueryKind::SamplesNewestFirst,
     ];
 
     /// The name that precedes the query's arguments.
     pub const fn name(self) -> &'static str {
         match self {
-            SeriesForm::Keys => "keys",
-            SeriesForm::Labels => "labels",
-            SeriesForm::Newest => "newest",
-            SeriesForm::Samples => "samples",
-            SeriesForm::SamplesNewestFirst => "samples-newest-first",
+            SeriesQueryKind::Keys => "keys",
+            SeriesQueryKind::Labels => "labels",
+            SeriesQueryKind::Newest => "newest",
+            SeriesQueryKind::Samples => "samples",
+            SeriesQueryKind::SamplesNewestFirst => "samples-newest-first",
         }
     }
 
-    fn from_name(name: &[u8]) -> Option<SeriesForm> {
-        SeriesForm::ALL.into_iter().find(|form| form.name().as_bytes() == name)
+    fn from_name(name: &[u8]) -> Option<SeriesQueryKind> {
+        SeriesQueryKind::ALL.into_iter().find(|form| form.name().as_bytes() == name)
     }
 }
 
 #[derive(Debug)]
-enum What {
+enum Projection {
     Keys,
     /// The values of the label with this name, or the names of all.
     Labels(Option<Box<[u8]>>),
     Newest {
-        shown: Shown,
+        selection: LabelSelection,
         latest: bool,
     },
     Samples {
-        shown: Shown,
+        selection: LabelSelection,
         range: Range,
-        group: Option<Group>,
+        group: Option<GroupBy>,
         reverse: bool,
         with_empty: bool,
     },
@@ -92,22 +92,22 @@ enum What {
 
 /// The labels to include in the reply.
 #[derive(Debug)]
-enum Shown {
+enum LabelSelection {
     Nothing,
     All,
-    These(Vec<Box<[u8]>>),
+    Selected(Vec<Box<[u8]>>),
 }
 
 /// `GROUPBY`: merges series that share a label value.
 #[derive(Debug)]
-struct Group {
+struct GroupBy {
     label: Box<[u8]>,
     reducer: Aggregator,
 }
 
 /// The query result for one series.
 #[derive(Debug, Clone, PartialEq)]
-pub struct FoundSeries {
+pub struct SeriesMatch {
     key: Box<[u8]>,
     labels: Vec<Label>,
     /// With several aggregators, each timestamp appears once per aggregator.
@@ -145,7 +145,7 @@ impl SeriesSearch {
         FILTER.token("FILTER").optional(),
     ];
     /// Arguments of `TS.MGET`.
-    pub const NEWEST_ARGS: &[Arg] = &[LATEST, SHOWN, FILTER.token("FILTER")];
+    pub const NEWEST_ARGS: &[Arg] = &[LATEST, LABEL_SELECTION, FILTER.token("FILTER")];
     /// Arguments of `TS.MRANGE` and `TS.MREVRANGE`.
     pub const SAMPLES_ARGS: &[Arg] = &[
         FROM,
@@ -153,7 +153,7 @@ impl SeriesSearch {
         LATEST,
         FILTER_BY_TS,
         FILTER_BY_VALUE,
-        SHOWN,
+        LABEL_SELECTION,
         COUNT,
         AGGREGATION,
         Arg::word("excludeempty", "EXCLUDEEMPTY").optional(),
@@ -168,18 +168,18 @@ impl SeriesSearch {
     /// # Errors
     /// If the arguments are invalid.
     pub fn parse(words: Args<'_>) -> Result<SeriesSearch, CmdError> {
-        let form = words.get(0).and_then(SeriesForm::from_name).ok_or(CmdError::Syntax)?;
+        let form = words.get(0).and_then(SeriesQueryKind::from_name).ok_or(CmdError::Syntax)?;
         match form {
-            SeriesForm::Keys => SeriesSearch::keys(words),
-            SeriesForm::Labels => SeriesSearch::labels(words),
-            SeriesForm::Newest => SeriesSearch::newest(words),
-            SeriesForm::Samples => SeriesSearch::samples(words, false),
-            SeriesForm::SamplesNewestFirst => SeriesSearch::samples(words, true),
+            SeriesQueryKind::Keys => SeriesSearch::keys(words),
+            SeriesQueryKind::Labels => SeriesSearch::labels(words),
+            SeriesQueryKind::Newest => SeriesSearch::newest(words),
+            SeriesQueryKind::Samples => SeriesSearch::samples(words, false),
+            SeriesQueryKind::SamplesNewestFirst => SeriesSearch::samples(words, true),
         }
     }
 
     fn keys(argv: Args<'_>) -> Result<SeriesSearch, CmdError> {
-        Ok(SeriesSearch { matchers: matchers(argv.from(1))?, what: What::Keys })
+        Ok(SeriesSearch { matchers: matchers(argv.from(1))?, projection: Projection::Keys })
     }
 
     fn labels(argv: Args<'_>) -> Result<SeriesSearch, CmdError> {
@@ -199,16 +199,16 @@ impl SeriesSearch {
             1 => return Err(CmdError::text("ERR TSDB: missing labels for filter argument")),
             _ => matchers(argv.from(at + 1))?,
         };
-        Ok(SeriesSearch { matchers, what: What::Labels(name) })
+        Ok(SeriesSearch { matchers, projection: Projection::Labels(name) })
     }
 
     fn newest(argv: Args<'_>) -> Result<SeriesSearch, CmdError> {
         let filter = position(argv, 1, "FILTER").ok_or(CmdError::WrongArgCount("ts.mget"))?;
         let options = argv.to(filter + 1);
-        let shown = Shown::parse(options, 1)?;
+        let selection = LabelSelection::parse(options, 1)?;
         let latest = position(options, 1, "LATEST").is_some();
         let matchers = matchers(argv.from(filter + 1))?;
-        Ok(SeriesSearch { matchers, what: What::Newest { shown, latest } })
+        Ok(SeriesSearch { matchers, projection: Projection::Newest { selection, latest } })
     }
 
     fn samples(argv: Args<'_>, reverse: bool) -> Result<SeriesSearch, CmdError> {
@@ -219,7 +219,7 @@ impl SeriesSearch {
         let filter = position(argv, 3, "FILTER");
         let options = argv.to(filter.map_or(argv.len(), |at| at + 1));
         let mut range = Range::parse(options, 1, reverse, name)?;
-        let shown = Shown::parse(options, 3)?;
+        let selection = LabelSelection::parse(options, 3)?;
         let group_at = position(argv, 3, "GROUPBY");
         let filter = filter.ok_or(CmdError::text("ERR TSDB: missing FILTER argument"))?;
         if group_at.is_some_and(|at| at < filter) {
@@ -239,11 +239,17 @@ impl SeriesSearch {
             return Err(CmdError::text("ERR TSDB: missing labels for filter argument"));
         }
         let matchers = matchers(argv.to(end).from(filter + 1))?;
-        let group = group_at.map(|at| Group::parse(argv, at, name)).transpose()?;
+        let group = group_at.map(|at| GroupBy::parse(argv, at, name)).transpose()?;
         // Grouped series are merged in ascending time order.
         range.query.reverse &= group.is_none();
-        let what = What::Samples { shown, range, group, reverse, with_empty: exclude_at.is_none() };
-        Ok(SeriesSearch { matchers, what })
+        let projection = Projection::Samples {
+            selection,
+            range,
+            group,
+            reverse,
+            with_empty: exclude_at.is_none(),
+        };
+        Ok(SeriesSearch { matchers, projection })
     }
 
     /// The label filter.
@@ -252,39 +258,39 @@ impl SeriesSearch {
     }
 
     /// Whether series that the client may not read are skipped instead of failing the query.
-    pub fn passes_over_forbidden(&self) -> bool {
-        matches!(self.what, What::Labels(_))
+    pub fn skips_denied_series(&self) -> bool {
+        matches!(self.projection, Projection::Labels(_))
     }
 
     /// Whether [`SeriesSearch::evaluate`] needs the open compaction bucket from the series' source.
     pub fn wants_latest(&self) -> bool {
-        match &self.what {
-            What::Keys | What::Labels(_) => false,
-            What::Newest { latest, .. } => *latest,
-            What::Samples { range, .. } => range.latest,
+        match &self.projection {
+            Projection::Keys | Projection::Labels(_) => false,
+            Projection::Newest { latest, .. } => *latest,
+            Projection::Samples { range, .. } => range.latest,
         }
     }
 
     /// Evaluates the query on one series, if its labels still match. A result larger than
     /// `bytes_max` may be truncated.
-    pub fn look_at(
+    pub fn evaluate(
         &self,
         key: &[u8],
         series: &Series,
         latest: Option<Sample>,
         bytes_max: usize,
-    ) -> Option<FoundSeries> {
-        if !self.matchers.iter().all(|matcher| matcher.admits(series.labels())) {
+    ) -> Option<SeriesMatch> {
+        if !self.matchers.iter().all(|matcher| matcher.matches(series.labels())) {
             return None;
         }
-        let (labels, samples) = match &self.what {
-            What::Keys => (false, Vec::new()),
-            What::Labels(_) => (true, Vec::new()),
-            What::Newest { shown, .. } => {
+        let (labels, samples) = match &self.projection {
+            Projection::Keys => (false, Vec::new()),
+            Projection::Labels(_) => (true, Vec::new()),
+            Projection::Newest { selection, .. } => {
                 let newest = (!series.is_empty()).then(|| series.newest());
-                (shown.wants_any(), latest.or(newest).into_iter().collect())
+                (selection.wants_any(), latest.or(newest).into_iter().collect())
             }
-            What::Samples { shown, range, group, with_empty, .. } => {
+            Projection::Samples { selection, range, group, with_empty, .. } => {
                 let count = if group.is_some() { usize::MAX } else { range.count };
                 // Bound the result, since a client can request arbitrarily many empty buckets.
                 let row_bytes = size_of::<Sample>() * range.aggregators.len().max(1);
@@ -293,22 +299,22 @@ impl SeriesSearch {
                 if samples.is_empty() && !with_empty {
                     return None;
                 }
-                (shown.wants_any() || group.is_some(), samples)
+                (selection.wants_any() || group.is_some(), samples)
             }
         };
         let labels = if labels { series.labels().to_vec() } else { Vec::new() };
-        Some(FoundSeries { key: key.into(), labels, samples })
+        Some(SeriesMatch { key: key.into(), labels, samples })
     }
 
     /// Writes the reply. `found` must hold each series once, in any order.
-    pub fn reply(&self, mut found: Vec<FoundSeries>, reply: &mut Reply) {
+    pub fn reply(&self, mut found: Vec<SeriesMatch>, reply: &mut Reply) {
         found.sort_unstable_by(|a, b| a.key.cmp(&b.key));
-        match &self.what {
-            What::Keys => {
+        match &self.projection {
+            Projection::Keys => {
                 reply.set(found.len());
                 found.iter().for_each(|series| reply.bulk(&series.key));
             }
-            What::Labels(name) => {
+            Projection::Labels(name) => {
                 let labels = found.iter().flat_map(|series| &series.labels);
                 let words: BTreeSet<&[u8]> = match name {
                     None => labels.map(|label| &*label.name).collect(),
@@ -320,32 +326,32 @@ impl SeriesSearch {
                 reply.set(words.len());
                 words.into_iter().for_each(|word| reply.bulk(word));
             }
-            What::Newest { shown, .. } => {
+            Projection::Newest { selection, .. } => {
                 begin(reply, found.len());
                 for series in &found {
                     begin_series(reply, &series.key, 2);
-                    shown.reply(reply, &series.labels);
+                    selection.reply(reply, &series.labels);
                     match series.samples.first() {
                         Some(sample) => reply::sample(reply, *sample),
                         None => reply.array(0),
                     }
                 }
             }
-            What::Samples { shown, range, group: None, .. } => {
-                let is_long = reply.protocol() == Protocol::Resp3;
+            Projection::Samples { selection, range, group: None, .. } => {
+                let is_resp3 = reply.protocol() == Protocol::Resp3;
                 begin(reply, found.len());
                 for series in &found {
-                    begin_series(reply, &series.key, if is_long { 3 } else { 2 });
-                    shown.reply(reply, &series.labels);
-                    if is_long {
+                    begin_series(reply, &series.key, if is_resp3 { 3 } else { 2 });
+                    selection.reply(reply, &series.labels);
+                    if is_resp3 {
                         let each = range.aggregators.iter().map(|one| one.name().as_bytes());
                         names(reply, "aggregators", each);
                     }
                     rows(reply, &series.samples, range.aggregators.len());
                 }
             }
-            What::Samples { shown, range, group: Some(group), reverse, .. } => {
-                group.reply(found, shown, (range.count, *reverse), reply);
+            Projection::Samples { selection, range, group: Some(group), reverse, .. } => {
+                group.reply(found, selection, (range.count, *reverse), reply);
             }
         }
     }
@@ -418,15 +424,15 @@ fn names<'a>(reply: &mut Reply, what: &str, names: impl ExactSizeIterator<Item =
     names.for_each(|name| reply.bulk(name));
 }
 
-impl Shown {
-    fn parse(argv: Args<'_>, from: usize) -> Result<Shown, CmdError> {
+impl LabelSelection {
+    fn parse(argv: Args<'_>, from: usize) -> Result<LabelSelection, CmdError> {
         const BOTH: CmdError =
             CmdError::text("ERR TSDB: cannot accept WITHLABELS and SELECT_LABELS together");
         const NONE: CmdError =
             CmdError::text("ERR TSDB: SELECT_LABELS should have at least 1 parameter");
         let all = position(argv, from, "WITHLABELS").is_some();
         let Some(at) = position(argv, from, "SELECTED_LABELS") else {
-            return Ok(if all { Shown::All } else { Shown::Nothing });
+            return Ok(if all { LabelSelection::All } else { LabelSelection::Nothing });
         };
         if all {
             return Err(BOTH);
@@ -435,18 +441,18 @@ impl Shown {
             |word: &&[u8]| OPTIONS.iter().any(|known| word.eq_ignore_ascii_case(known.as_bytes()));
         let names = argv.from(at + 1).iter().take_while(|word| !is_option(word));
         let names: Vec<Box<[u8]>> = names.map(Box::from).collect();
-        if names.is_empty() { Err(NONE) } else { Ok(Shown::These(names)) }
+        if names.is_empty() { Err(NONE) } else { Ok(LabelSelection::Selected(names)) }
     }
 
     fn wants_any(&self) -> bool {
-        !matches!(self, Shown::Nothing)
+        !matches!(self, LabelSelection::Nothing)
     }
 
     fn reply(&self, reply: &mut Reply, labels: &[Label]) {
         match self {
-            Shown::Nothing => reply::labels(reply, std::iter::empty()),
-            Shown::All => reply::labels(reply, labels.iter().map(reply::pair)),
-            Shown::These(names) => {
+            LabelSelection::Nothing => reply::labels(reply, std::iter::empty()),
+            LabelSelection::All => reply::labels(reply, labels.iter().map(reply::pair)),
+            LabelSelection::Selected(names) => {
                 let value = |name: &[u8]| {
                     labels.iter().find(|label| *label.name == *name).map(|label| &*label.value)
                 };
@@ -456,9 +462,9 @@ impl Shown {
     }
 }
 
-impl Group {
+impl GroupBy {
     /// Parses the trailing `GROUPBY label REDUCE reducer`.
-    fn parse(argv: Args<'_>, at: usize, name: &'static str) -> Result<Group, CmdError> {
+    fn parse(argv: Args<'_>, at: usize, name: &'static str) -> Result<GroupBy, CmdError> {
         let words: Vec<&[u8]> = argv.from(at + 1).iter().collect();
         let [label, reduce, reducer] = words[..] else { return Err(CmdError::WrongArgCount(name)) };
         if !reduce.eq_ignore_ascii_case(b"REDUCE") {
@@ -466,38 +472,38 @@ impl Group {
         }
         let reducer = Aggregator::from_name(reducer).filter(|reducer| reducer.reduces());
         let reducer = reducer.ok_or(CmdError::text("ERR TSDB: Invalid reducer type"))?;
-        Ok(Group { label: label.into(), reducer })
+        Ok(GroupBy { label: label.into(), reducer })
     }
 
     fn reply(
         &self,
-        found: Vec<FoundSeries>,
-        shown: &Shown,
+        found: Vec<SeriesMatch>,
+        selection: &LabelSelection,
         (count, reverse): (usize, bool),
         reply: &mut Reply,
     ) {
-        let mut groups: BTreeMap<Box<[u8]>, Vec<FoundSeries>> = BTreeMap::new();
+        let mut groups: BTreeMap<Box<[u8]>, Vec<SeriesMatch>> = BTreeMap::new();
         for series in found {
             let value = series.labels.iter().find(|label| label.name == self.label);
             if let Some(value) = value.map(|label| label.value.clone()) {
                 groups.entry(value).or_default().push(series);
             }
         }
-        let is_long = reply.protocol() == Protocol::Resp3;
+        let is_resp3 = reply.protocol() == Protocol::Resp3;
         begin(reply, groups.len());
         for (value, members) in groups {
             let keys: Vec<&[u8]> = members.iter().map(|series| &*series.key).collect();
             let mut labels = vec![Label { name: self.label.clone(), value: value.clone() }];
-            if !is_long {
+            if !is_resp3 {
                 let label =
                     |name: &[u8], value: &[u8]| Label { name: name.into(), value: value.into() };
                 labels.push(label(b"__reducer__", self.reducer.name().as_bytes()));
                 labels.push(label(b"__source__", &keys.join(&b","[..])));
             }
             let name = [&*self.label, b"=", &*value].concat();
-            begin_series(reply, &name, if is_long { 4 } else { 2 });
-            shown.reply(reply, &labels);
-            if is_long {
+            begin_series(reply, &name, if is_resp3 { 4 } else { 2 });
+            selection.reply(reply, &labels);
+            if is_resp3 {
                 names(reply, "reducers", [self.reducer.name().as_bytes()].into_iter());
                 names(reply, "sources", keys.iter().copied());
             }
@@ -517,9 +523,9 @@ impl Group {
 /// ```text
 /// {key, labels {name, value}, samples {time, value}}
 /// ```
-impl FoundSeries {
+impl SeriesMatch {
     /// Serializes results for [`SeriesMatch::decode`].
-    pub fn encode(found: &[FoundSeries]) -> Vec<u8> {
+    pub fn encode(found: &[SeriesMatch]) -> Vec<u8> {
         let mut out = Vec::new();
         let len = |out: &mut Vec<u8>, len: usize| {
             let len = u32::try_from(len).expect("a reply is shorter than 4 GB");
@@ -546,7 +552,7 @@ impl FoundSeries {
     }
 
     /// Parses the output of [`SeriesMatch::encode`]. Returns `None` if it is malformed.
-    pub fn decode(mut bytes: &[u8]) -> Option<Vec<FoundSeries>> {
+    pub fn decode(mut bytes: &[u8]) -> Option<Vec<SeriesMatch>> {
         let mut found = Vec::new();
         while !bytes.is_empty() {
             let key = text(&mut bytes)?;
@@ -560,7 +566,7 @@ impl FoundSeries {
                 let value = f64::from_le_bytes(array(&mut bytes)?);
                 samples.push(Sample { time, value });
             }
-            found.push(FoundSeries { key, labels, samples });
+            found.push(SeriesMatch { key, labels, samples });
         }
         Some(found)
     }
@@ -572,7 +578,7 @@ impl FoundSeries {
 
     /// Approximate size in bytes.
     pub fn size(&self) -> usize {
-        size_of::<FoundSeries>() + self.key.len() + self.samples.len() * size_of::<Sample>()
+        size_of::<SeriesMatch>() + self.key.len() + self.samples.len() * size_of::<Sample>()
     }
 }
 

@@ -5,7 +5,7 @@ use slotward_timeseries::{Encoding, Ignore, Policy, Sample, Series, Settings};
 
 use super::*;
 use crate::testing::{Node, check_stream};
-use crate::{FoundSeries, SeriesSearch};
+use crate::{SeriesMatch, SeriesSearch};
 
 fn node(lines: &[&str]) -> Node {
     let mut node = Node::new(1, 1_700_000_000_000);
@@ -84,7 +84,7 @@ fn a_rule_fills_a_series_in_another_slot() {
 }
 
 #[test]
-fn values_that_are_no_numbers_count_only_where_they_are_asked_for() {
+fn nan_counts_only_in_aggregators_that_include_it() {
     let mut node = node(&[
         "TS.CREATE t",
         "TS.CREATE sums",
@@ -112,7 +112,7 @@ fn values_that_are_no_numbers_count_only_where_they_are_asked_for() {
 }
 
 #[test]
-fn ties_follow_names_and_end_with_keys() {
+fn rule_links_follow_renames_and_break_on_deletion() {
     let rule = ["TS.CREATE a", "TS.CREATE b", "TS.CREATERULE a b AGGREGATION sum 10"];
     let mut renamed = node(&rule);
     renamed.run("RENAME a c");
@@ -136,18 +136,18 @@ fn ties_follow_names_and_end_with_keys() {
 }
 
 /// Queries these series as the server would.
-fn ask(series: &[(&str, Series)], protocol: Protocol, words: &str) -> String {
+fn run_query(series: &[(&str, Series)], protocol: Protocol, words: &str) -> String {
     let words: OwnedArgs = words.split(' ').map(str::as_bytes).collect();
     let mut reply = Reply::new(Vec::new(), protocol);
     match SeriesSearch::parse(words.as_args()) {
         Ok(search) => {
             let found = series
                 .iter()
-                .filter_map(|(key, series)| search.look_at(key.as_bytes(), series, None, 1 << 20));
-            let bytes = FoundSeries::encode(&found.collect::<Vec<_>>());
-            let found = FoundSeries::decode(&bytes).expect("it was encoded just now");
+                .filter_map(|(key, series)| search.evaluate(key.as_bytes(), series, None, 1 << 20));
+            let bytes = SeriesMatch::encode(&found.collect::<Vec<_>>());
+            let found = SeriesMatch::decode(&bytes).expect("it was encoded just now");
             let cut = &bytes[..bytes.len().saturating_sub(1)];
-            assert!(bytes.is_empty() || FoundSeries::decode(cut).is_none(), "a byte is missing");
+            assert!(bytes.is_empty() || SeriesMatch::decode(cut).is_none(), "a byte is missing");
             search.reply(found, &mut reply);
         }
         Err(error) => reply.error(&error.to_string()),
@@ -156,7 +156,7 @@ fn ask(series: &[(&str, Series)], protocol: Protocol, words: &str) -> String {
 }
 
 #[test]
-fn what_a_command_does_not_say_the_settings_say_and_replicas_hear_of_it() {
+fn configured_defaults_apply_and_are_propagated() {
     let mut node = Node::new(1, 1_700_000_000_000);
     node.settings.series = Settings {
         retention: 500,
@@ -199,7 +199,7 @@ fn series(labels: &[(&str, &str)], samples: &[(u64, f64)]) -> Series {
 }
 
 #[test]
-fn many_series_answer_as_in_redis() {
+fn multi_series_queries_match_redis() {
     use Protocol::{Resp2, Resp3};
     let of = [
         ("b", series(&[("n", "b"), ("t", "x"), ("z", "q")], &[(2, 0.5), (5, 1.0)])),
@@ -231,6 +231,6 @@ fn many_series_answer_as_in_redis() {
         (Resp2, "samples - + FILTER t=x GROUPBY t REDUCE last", "-ERR TSDB: Invalid reducer type "),
         (Resp2, "samples - + COUNT 1", "-ERR TSDB: missing FILTER argument "),
     ] {
-        assert_eq!(ask(&of, protocol, words), want, "{words}");
+        assert_eq!(run_query(&of, protocol, words), want, "{words}");
     }
 }

@@ -7,7 +7,7 @@ use super::options::{
     CHUNK_SIZE, DUPLICATE_POLICY, ENCODING, IGNORE, LABELS, ON_DUPLICATE, Options, RETENTION,
     policy,
 };
-use super::ties::{self, NeedsSlots};
+use super::rule_links::{self, NeedsSlots};
 use super::{
     ABSENT, ADD_KEY, CHANGE_KEY, KEY, WRITE, WRONG_TYPE, position, range, sample_time,
     sample_value, series_command,
@@ -122,7 +122,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 const NOT_SERIES: CmdError = CmdError::text("ERR TSDB: the key is not a TSDB key");
 
 /// The error for a sample that the duplicate policy rejects.
-fn blocked(policy: Policy) -> CmdError {
+fn duplicate_error(policy: Policy) -> CmdError {
     CmdError::text(if policy == Policy::Block {
         "ERR TSDB: Error at upsert, update is not supported when DUPLICATE_POLICY is set to BLOCK mode"
     } else {
@@ -149,34 +149,35 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
 /// explicitly.
 fn insert(call: &mut Call<'_>, key: &Key<'_>, options: Options) -> bool {
     // Replicated commands must not depend on this node's configured defaults.
-    let is_applied = call.db.policy() == ExpiryPolicy::Ignore;
-    let defaults = if is_applied { Settings::default() } else { call.settings.series };
+    let is_replayed = call.db.policy() == ExpiryPolicy::Ignore;
+    let defaults = if is_replayed { Settings::default() } else { call.settings.series };
     let series = options.into_series(&defaults);
-    let is_told = defaults != Settings::default();
-    if is_told {
-        call.effects.propagate(creation(key.bytes, &series).iter().map(Vec::as_slice));
+    let create_propagated = defaults != Settings::default();
+    if create_propagated {
+        call.effects.propagate(create_command(key.bytes, &series).iter().map(Vec::as_slice));
     }
     call.db.insert(key, Value::Series(Box::new(series)), None);
-    is_told
+    create_propagated
 }
 
 /// Builds the `TS.CREATE` command for this series.
-fn creation(key: &[u8], series: &Series) -> Vec<Vec<u8>> {
+fn create_command(key: &[u8], series: &Series) -> Vec<Vec<u8>> {
     let settings = series.settings();
     let encoding = match settings.encoding {
         Encoding::Compressed => "COMPRESSED",
         Encoding::Plain => "UNCOMPRESSED",
     };
     let mut words = vec![b"TS.CREATE".to_vec(), key.to_vec()];
-    let mut say = |text: &str| words.extend(text.split(' ').map(|word| word.as_bytes().to_vec()));
-    say(&format!("RETENTION {} CHUNK_SIZE {}", settings.retention, settings.chunk_bytes));
-    say(&format!("ENCODING {encoding}"));
-    say(&format!("IGNORE {} {}", settings.ignore.time, settings.ignore.value));
+    let mut push_args =
+        |text: &str| words.extend(text.split(' ').map(|word| word.as_bytes().to_vec()));
+    push_args(&format!("RETENTION {} CHUNK_SIZE {}", settings.retention, settings.chunk_bytes));
+    push_args(&format!("ENCODING {encoding}"));
+    push_args(&format!("IGNORE {} {}", settings.ignore.time, settings.ignore.value));
     if let Some(policy) = settings.policy {
-        say(&format!("DUPLICATE_POLICY {}", policy.name()));
+        push_args(&format!("DUPLICATE_POLICY {}", policy.name()));
     }
     if !series.labels().is_empty() {
-        say("LABELS");
+        push_args("LABELS");
         words.extend(
             series.labels().iter().flat_map(|label| [label.name.to_vec(), label.value.to_vec()]),
         );
@@ -188,7 +189,7 @@ fn alter(call: &mut Call<'_>) -> Result<(), CmdError> {
     let mut options = Options::parse(call.argv, 2, "ts.alter")?;
     let key = call.key(1);
     let series = call.db.series_mut(&key).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
-    series.set_settings(options.over(series.settings()));
+    series.set_settings(options.applied_to(series.settings()));
     if let Some(labels) = options.labels.take() {
         call.db.set_series_labels(&key, labels).expect("the key holds a series");
     }
@@ -199,7 +200,7 @@ fn alter(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 /// Why a sample was not added.
-enum NotAdded {
+enum AddError {
     /// There is no such key.
     Absent,
     /// More slots have been requested.
@@ -214,29 +215,30 @@ fn add_sample(
     call: &mut Call<'_>,
     key: &Key<'_>,
     sample: Sample,
-    over: Option<Policy>,
-) -> Result<u64, NotAdded> {
-    let found = call.db.series_mut(key).map_err(|_| NotAdded::Error(NOT_SERIES))?;
-    let mut series = found.ok_or(NotAdded::Absent)?;
+    on_duplicate: Option<Policy>,
+) -> Result<u64, AddError> {
+    let found = call.db.series_mut(key).map_err(|_| AddError::Error(NOT_SERIES))?;
+    let mut series = found.ok_or(AddError::Absent)?;
     // Each sample counts towards the open bucket of every rule.
     let is_denied = |dest: &[u8]| call.allows.is_some_and(|allows| !allows(Indirect::Write(dest)));
     if series.rules().iter().any(|rule| is_denied(&rule.dest)) {
         let dests: Vec<_> = series.rules().iter().map(|rule| rule.dest.clone()).collect();
         call.db.unchanged();
-        ties::reach(call, dests.iter().map(|dest| &**dest)).map_err(NotAdded::Needs)?;
+        rule_links::require_slots(call, dests.iter().map(|dest| &**dest))
+            .map_err(AddError::Needs)?;
         for dest in &dests {
-            if ties::is_filled_by(call, dest, key.bytes) {
-                call.check_access(Indirect::Write(dest)).map_err(NotAdded::Error)?;
+            if rule_links::has_source(call, dest, key.bytes) {
+                call.check_access(Indirect::Write(dest)).map_err(AddError::Error)?;
             }
         }
-        series = call.db.series_mut(key).ok().flatten().ok_or(NotAdded::Absent)?;
+        series = call.db.series_mut(key).ok().flatten().ok_or(AddError::Absent)?;
     }
     if sample.time < series.oldest_valid() {
         call.db.unchanged();
         let old = "ERR TSDB: Timestamp is older than retention";
-        return Err(NotAdded::Error(CmdError::text(old)));
+        return Err(AddError::Error(CmdError::text(old)));
     }
-    let policy = over.or(series.settings().policy).unwrap_or(Policy::Block);
+    let policy = on_duplicate.or(series.settings().policy).unwrap_or(Policy::Block);
     if series.ignores(sample, policy) {
         let newest = series.newest().time;
         call.db.unchanged();
@@ -250,41 +252,41 @@ fn add_sample(
         let added = series.add(sample, policy);
         if added.is_err() {
             call.db.unchanged();
-            return Err(NotAdded::Error(blocked(policy)));
+            return Err(AddError::Error(duplicate_error(policy)));
         }
         call.effects.changed(1);
         return Ok(sample.time);
     }
     call.db.unchanged();
-    add_and_hand_on(call, key, sample, policy, &dests)?;
+    add_and_compact(call, key, sample, policy, &dests)?;
     Ok(sample.time)
 }
 
-fn add_and_hand_on(
+fn add_and_compact(
     call: &mut Call<'_>,
     key: &Key<'_>,
     sample: Sample,
     policy: Policy,
     dests: &[Box<[u8]>],
-) -> Result<(), NotAdded> {
-    ties::reach(call, dests.iter().map(|dest| &**dest)).map_err(NotAdded::Needs)?;
-    let gone: Vec<&[u8]> = dests
+) -> Result<(), AddError> {
+    rule_links::require_slots(call, dests.iter().map(|dest| &**dest)).map_err(AddError::Needs)?;
+    let stale: Vec<&[u8]> = dests
         .iter()
         .map(|dest| &**dest)
-        .filter(|dest| !ties::is_filled_by(call, dest, key.bytes))
+        .filter(|dest| !rule_links::has_source(call, dest, key.bytes))
         .collect();
     let series = call.db.series_mut(key).ok().flatten().expect("the series exists");
-    let Ok(handed) = series.add(sample, policy) else {
+    let Ok(compacted) = series.add(sample, policy) else {
         call.db.unchanged();
-        return Err(NotAdded::Error(blocked(policy)));
+        return Err(AddError::Error(duplicate_error(policy)));
     };
-    series.rules_mut().retain(|rule| !gone.contains(&&*rule.dest));
+    series.rules_mut().retain(|rule| !stale.contains(&&*rule.dest));
     call.effects.changed(1);
-    for handed in handed.into_iter().filter(|handed| !gone.contains(&&*handed.dest)) {
-        let dest = call.db.key(&handed.dest);
+    for compacted in compacted.into_iter().filter(|compacted| !stale.contains(&&*compacted.dest)) {
+        let dest = call.db.key(&compacted.dest);
         let series = call.db.series_mut(&dest).ok().flatten().expect("the destination exists");
-        series.receive(handed.sample, handed.is_late);
-        if !handed.is_late {
+        series.receive(compacted.sample, compacted.is_late);
+        if !compacted.is_late {
             call.notify(EventClass::MODULE, "ts.add:dest", dest.bytes);
         }
     }
@@ -295,40 +297,40 @@ fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
     let value = sample_value(call.arg(3)).ok_or(CmdError::text("ERR TSDB: invalid value"))?;
     let time = sample_time(call.arg(2), call.now())?;
     let (key, sample) = (call.key(1), Sample { time, value });
-    let (mut over, mut is_told) = (None, false);
+    let (mut on_duplicate, mut create_propagated) = (None, false);
     if call.argv.len() > 4 {
         match call.db.kind(&key) {
             // The other options are for a new series.
-            Some(Kind::Series) => over = policy(call.argv, 4, "ON_DUPLICATE")?,
+            Some(Kind::Series) => on_duplicate = policy(call.argv, 4, "ON_DUPLICATE")?,
             Some(_) => return Err(NOT_SERIES),
             None => {
                 let options = Options::parse(call.argv, 4, "ts.add")?;
                 policy(call.argv, 4, "ON_DUPLICATE")?;
-                is_told = insert(call, &key, options);
+                create_propagated = insert(call, &key, options);
             }
         }
     }
-    let mut added = add_sample(call, &key, sample, over);
-    if let Err(NotAdded::Absent) = added {
-        is_told = insert(call, &key, Options::default());
-        added = add_sample(call, &key, sample, over);
+    let mut added = add_sample(call, &key, sample, on_duplicate);
+    if let Err(AddError::Absent) = added {
+        create_propagated = insert(call, &key, Options::default());
+        added = add_sample(call, &key, sample, on_duplicate);
     }
-    let Some(told) = time_told(added)? else { return Ok(()) };
-    if (call.arg(2) == b"*" || is_told) && call.effects.changes() > 0 {
+    let Some(timestamp) = reply_timestamp(added)? else { return Ok(()) };
+    if (call.arg(2) == b"*" || create_propagated) && call.effects.changes() > 0 {
         propagate_at(call, 2, time);
     }
     call.notify(EventClass::MODULE, "ts.add", key.bytes);
-    call.reply.integer(told as i64);
+    call.reply.integer(timestamp as i64);
     Ok(())
 }
 
 /// Returns the timestamp to reply with, or `None` if the call must be retried with more slots.
-fn time_told(added: Result<u64, NotAdded>) -> Result<Option<u64>, CmdError> {
+fn reply_timestamp(added: Result<u64, AddError>) -> Result<Option<u64>, CmdError> {
     match added {
         Ok(time) => Ok(Some(time)),
-        Err(NotAdded::Needs(NeedsSlots)) => Ok(None),
-        Err(NotAdded::Absent) => Err(NOT_SERIES),
-        Err(NotAdded::Error(error)) => Err(error),
+        Err(AddError::Needs(NeedsSlots)) => Ok(None),
+        Err(AddError::Absent) => Err(NOT_SERIES),
+        Err(AddError::Error(error)) => Err(error),
     }
 }
 
@@ -352,7 +354,7 @@ fn add_many(call: &mut Call<'_>) -> Result<(), CmdError> {
         let rules = call.db.peek_series(&key).map(|series| series.rules()).unwrap_or_default();
         dests.extend(rules.iter().map(|rule| rule.dest.clone()));
     }
-    if ties::reach(call, dests.iter().map(|dest| &**dest)).is_err() {
+    if rule_links::require_slots(call, dests.iter().map(|dest| &**dest)).is_err() {
         return Ok(());
     }
     let now = call.now();
@@ -365,16 +367,16 @@ fn add_many(call: &mut Call<'_>) -> Result<(), CmdError> {
             .and_then(|value| Ok(Sample { time: sample_time(&argv[at + 1], now)?, value }));
         let outcome = match sample {
             Ok(sample) => add_sample(call, &key, sample, None),
-            Err(error) => Err(NotAdded::Error(error)),
+            Err(error) => Err(AddError::Error(error)),
         };
         match outcome {
             Ok(time) => {
                 call.reply.integer(time as i64);
                 added.push(key.bytes);
             }
-            Err(NotAdded::Absent) => call.reply.error(&NOT_SERIES.to_string()),
-            Err(NotAdded::Error(error)) => call.reply.error(&error.to_string()),
-            Err(NotAdded::Needs(NeedsSlots)) => unreachable!("all slots are already locked"),
+            Err(AddError::Absent) => call.reply.error(&NOT_SERIES.to_string()),
+            Err(AddError::Error(error)) => call.reply.error(&error.to_string()),
+            Err(AddError::Needs(NeedsSlots)) => unreachable!("all slots are already locked"),
         }
     }
     let is_clock = |at: usize| at % 3 == 2 && &argv[at] == b"*";
@@ -414,11 +416,11 @@ fn step(call: &mut Call<'_>, sign: f64) -> Result<(), CmdError> {
     if newest.value.is_nan() {
         return Err(CmdError::text("ERR TSDB: cannot increment/decrement NaN value"));
     }
-    let is_told = options.is_some_and(|options| insert(call, &key, options));
+    let create_propagated = options.is_some_and(|options| insert(call, &key, options));
     let sample = Sample { time, value: newest.value + sign * by };
     let added = add_sample(call, &key, sample, Some(Policy::Last));
-    let Some(told) = time_told(added)? else { return Ok(()) };
-    if (text == b"*" || is_told) && call.effects.changes() > 0 {
+    let Some(timestamp) = reply_timestamp(added)? else { return Ok(()) };
+    if (text == b"*" || create_propagated) && call.effects.changes() > 0 {
         match at {
             Some(at) => propagate_at(call, at, time),
             None => {
@@ -431,7 +433,7 @@ fn step(call: &mut Call<'_>, sign: f64) -> Result<(), CmdError> {
         }
     }
     call.notify(EventClass::MODULE, name, key.bytes);
-    call.reply.integer(told as i64);
+    call.reply.integer(timestamp as i64);
     Ok(())
 }
 
@@ -446,18 +448,18 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
              the series retention period is not possible",
         ));
     }
-    let Ok(ties) = ties::ties(call, &key) else { return Ok(()) };
-    ties.dests.iter().try_for_each(|dest| call.check_access(Indirect::Write(dest)))?;
+    let Ok(links) = rule_links::valid_links(call, &key) else { return Ok(()) };
+    links.dests.iter().try_for_each(|dest| call.check_access(Indirect::Write(dest)))?;
     let series = call.db.series_mut(&key).ok().flatten().expect("the series exists");
     let removed = series.remove(from, to);
-    if removed == 0 && !series.is_tied() {
+    if removed == 0 && !series.has_rule_links() {
         call.db.unchanged();
     } else {
-        ties.settle(series);
+        links.prune(series);
         // Even if nothing was removed, samples written directly into these destination buckets are
         // deleted, as in Redis.
-        for rule in 0..ties.dests.len() {
-            revise(call, &key, rule, (from, to), newest);
+        for rule in 0..links.dests.len() {
+            recompact(call, &key, rule, (from, to), newest);
         }
         call.effects.changed(removed.max(1));
     }
@@ -467,19 +469,19 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 /// Updates a rule's destination after source samples were deleted.
-fn revise(call: &mut Call<'_>, key: &Key<'_>, rule: usize, times: (u64, u64), newest: u64) {
-    const THERE: &str = "the rule's source and destination exist";
-    let series = call.db.series_mut(key).ok().flatten().expect(THERE);
+fn recompact(call: &mut Call<'_>, key: &Key<'_>, rule: usize, times: (u64, u64), newest: u64) {
+    const BOTH_EXIST: &str = "the rule's source and destination exist";
+    let series = call.db.series_mut(key).ok().flatten().expect(BOTH_EXIST);
     let revised = series.revise(rule, times, newest);
     let dest = series.rules()[rule].dest.clone();
     let dest = call.db.key(&dest);
-    let filled = call.db.series_mut(&dest).ok().flatten().expect(THERE);
-    revised.changed.into_iter().for_each(|sample| filled.receive(sample, true));
+    let dest_series = call.db.series_mut(&dest).ok().flatten().expect(BOTH_EXIST);
+    revised.changed.into_iter().for_each(|sample| dest_series.receive(sample, true));
     if let Some((from, to)) = revised.removed {
-        filled.remove(from, to);
+        dest_series.remove(from, to);
     }
     if let Some(time) = revised.refill_before {
-        let time = filled.remove_before(time);
-        call.db.series_mut(key).ok().flatten().expect(THERE).refill(rule, time);
+        let time = dest_series.remove_before(time);
+        call.db.series_mut(key).ok().flatten().expect(BOTH_EXIST).refill(rule, time);
     }
 }

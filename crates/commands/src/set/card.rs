@@ -2,7 +2,7 @@
 
 use slotward_keyspace::{Key, Set};
 
-use super::{ALL_SETS, Combine, READ, combine, set_command, sets_of};
+use super::{ALL_SETS, READ, SetOp, combine, set_command, sets_of};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Run};
@@ -57,15 +57,15 @@ pub(crate) const COMMANDS: &[Command] = &[
 ];
 
 /// Parsed `numkeys key… [LIMIT limit] [APPROX]`.
-struct Asked<'a> {
+struct CardRequest<'a> {
     keys: Vec<Key<'a>>,
     /// Counting may stop at this value.
     limit: usize,
     approximate: bool,
 }
 
-impl<'a> Asked<'a> {
-    fn parse(call: &Call<'a>, may_approximate: bool) -> Result<Asked<'a>, CmdError> {
+impl<'a> CardRequest<'a> {
+    fn parse(call: &Call<'a>, may_approximate: bool) -> Result<CardRequest<'a>, CmdError> {
         let count = call.int(1).ok().filter(|count| *count > 0);
         let count = count.ok_or(CmdError::NumkeysNotPositive)? as u64;
         if count > call.argv.len() as u64 - 2 {
@@ -89,53 +89,53 @@ impl<'a> Asked<'a> {
         }
         let limit = if limit == 0 { usize::MAX } else { limit as usize };
         let keys = (2..after).map(|index| call.key(index)).collect();
-        Ok(Asked { keys, limit, approximate })
+        Ok(CardRequest { keys, limit, approximate })
     }
 }
 
 /// Counts the result of an operation that yields no duplicates.
-fn count(call: &mut Call<'_>, how: Combine) -> Result<(), CmdError> {
-    let asked = Asked::parse(call, false)?;
-    let values = call.db.values(&asked.keys);
+fn count(call: &mut Call<'_>, op: SetOp) -> Result<(), CmdError> {
+    let request = CardRequest::parse(call, false)?;
+    let values = call.db.values(&request.keys);
     let sets = sets_of(&values)?;
     let mut found = 0;
-    combine(&sets, how, &mut |_| {
+    combine(&sets, op, &mut |_| {
         found += 1;
-        found != asked.limit
+        found != request.limit
     });
     call.reply.integer(found as i64);
     Ok(())
 }
 
 fn sintercard(call: &mut Call<'_>) -> Result<(), CmdError> {
-    count(call, Combine::Inter)
+    count(call, SetOp::Inter)
 }
 
 fn sdiffcard(call: &mut Call<'_>) -> Result<(), CmdError> {
-    count(call, Combine::Diff)
+    count(call, SetOp::Diff)
 }
 
 fn sunioncard(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let asked = Asked::parse(call, true)?;
+    let request = CardRequest::parse(call, true)?;
     let limits = &call.settings.limits;
-    let values = call.db.values(&asked.keys);
+    let values = call.db.values(&request.keys);
     let sets = sets_of(&values)?;
-    let counted = if asked.approximate {
+    let counted = if request.approximate {
         let mut estimate = Estimate::default();
-        combine(&sets, Combine::Union, &mut |member| {
+        combine(&sets, SetOp::Union, &mut |member| {
             member.with_bytes(|bytes| estimate.add(bytes));
             true
         });
         estimate.count() as usize
     } else {
         let mut distinct = Set::new();
-        combine(&sets, Combine::Union, &mut |member| {
+        combine(&sets, SetOp::Union, &mut |member| {
             member.with_bytes(|bytes| distinct.insert(bytes, limits));
-            distinct.len() < asked.limit
+            distinct.len() < request.limit
         });
         distinct.len()
     };
-    call.reply.integer(counted.min(asked.limit) as i64);
+    call.reply.integer(counted.min(request.limit) as i64);
     Ok(())
 }
 
@@ -144,7 +144,7 @@ mod tests {
     use crate::testing::Node;
 
     #[test]
-    fn estimates_are_near() {
+    fn estimates_are_within_tolerance() {
         let mut node = Node::new(1, 1_700_000_000_000);
         for (key, range) in [("a", 0..6000), ("b", 3000..9000)] {
             for number in range {
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_of_another_type_is_an_error_wherever_it_stands() {
+    fn wrong_type_fails_in_any_position() {
         let mut node = Node::new(1, 1_700_000_000_000);
         node.run("SET s x");
         node.run("SADD a 1");

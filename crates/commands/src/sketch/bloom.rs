@@ -6,7 +6,7 @@ use slotward_sketch::{BadBloomChunk, Bloom, BloomFull};
 
 use super::{
     ADD_KEY, CHANGE_KEY, CHUNK_BYTES, EXISTS, ITEM, KEY, NOT_FOUND, PEEK_KEY, READ, READ_KEY,
-    WRITE, after_word, has_item, has_items, sketch_command,
+    WRITE, has_item, has_items, option_value, sketch_command,
 };
 use crate::arg::Arg;
 use crate::call::Call;
@@ -157,17 +157,17 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// Parameters of a new filter.
 #[derive(Clone, Copy)]
-struct Shape {
+struct BloomParams {
     error: f64,
     capacity: u64,
     /// Expansion factor; 0 for non-scaling.
     growth: u32,
 }
 
-impl Shape {
-    fn by_settings(call: &Call<'_>) -> Shape {
+impl BloomParams {
+    fn from_settings(call: &Call<'_>) -> BloomParams {
         let defaults = call.settings.sketches;
-        Shape {
+        BloomParams {
             error: defaults.bloom_error,
             capacity: defaults.bloom_capacity,
             growth: defaults.bloom_growth,
@@ -181,7 +181,7 @@ impl Shape {
     }
 
     /// Returns the equivalent `BF.INSERT` options.
-    fn to_words(self) -> Vec<String> {
+    fn to_args(self) -> Vec<String> {
         let mut words = ["CAPACITY", &self.capacity.to_string(), "ERROR", &self.error.to_string()]
             .map(str::to_owned)
             .to_vec();
@@ -197,18 +197,18 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
     if call.argv.len() > 7 {
         return Err(CmdError::WrongArgCount("bf.reserve"));
     }
-    let mut shape = Shape::by_settings(call);
-    shape.error = parse_double(call.arg(2)).ok_or(CmdError::text("ERR bad error rate"))?;
-    if shape.error <= 0.0 || shape.error >= 1.0 {
+    let mut params = BloomParams::from_settings(call);
+    params.error = parse_double(call.arg(2)).ok_or(CmdError::text("ERR bad error rate"))?;
+    if params.error <= 0.0 || params.error >= 1.0 {
         return Err(CmdError::text("ERR (0 < error rate range < 1) "));
     }
     let capacity = parse_integer(call.arg(3)).ok_or(CmdError::text("ERR bad capacity"))?;
-    shape.capacity = u64::try_from(capacity)
+    params.capacity = u64::try_from(capacity)
         .ok()
         .filter(|capacity| *capacity > 0)
         .ok_or(CmdError::text("ERR (capacity should be larger than 0)"))?;
-    let is_fixed = after_word(call.argv, 4, "NONSCALING").is_some();
-    if let Some(growth) = after_word(call.argv, 4, "EXPANSION") {
+    let is_fixed = option_value(call.argv, 4, "NONSCALING").is_some();
+    if let Some(growth) = option_value(call.argv, 4, "EXPANSION") {
         let growth = growth.ok_or(CmdError::text("ERR no expansion"))?;
         if is_fixed {
             return Err(CmdError::text("Nonscaling filters cannot expand"));
@@ -216,21 +216,21 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
         let growth = parse_integer(growth).ok_or(CmdError::text("ERR bad expansion"))?;
         let growth = u32::try_from(growth).ok().filter(|growth| *growth > 0);
         let error = "ERR expansion should be greater or equal to 1";
-        shape.growth = growth.ok_or(CmdError::text(error))?;
+        params.growth = growth.ok_or(CmdError::text(error))?;
     }
     if is_fixed {
-        shape.growth = 0;
+        params.growth = 0;
     }
     let key = call.key(1);
     if call.db.sketch::<Bloom>(&key)?.is_some() {
         return Err(EXISTS);
     }
-    let filter = shape.create()?;
+    let filter = params.create()?;
     call.db.insert(&key, Value::Sketch(Box::new(filter.into())), None);
     call.effects.changed(1);
-    let growth = shape.growth.to_string();
+    let growth = params.growth.to_string();
     let head = [b"BF.RESERVE".as_slice(), key.bytes, call.arg(2), call.arg(3)];
-    let rest: &[&[u8]] = match shape.growth {
+    let rest: &[&[u8]] = match params.growth {
         0 => &[b"NONSCALING"],
         _ => &[b"EXPANSION", growth.as_bytes()],
     };
@@ -240,15 +240,15 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 /// The result of adding an item: whether it is new, or the error.
-type Added = Result<bool, BloomFull>;
+type AddResult = Result<bool, BloomFull>;
 
 /// Adds the items from argument `first` on, creating the filter from `new` if needed. Stops when a
 /// non-scaling filter is full.
 fn add_items(
     call: &mut Call<'_>,
     first: usize,
-    new: Option<Shape>,
-) -> Result<Vec<Added>, CmdError> {
+    new: Option<BloomParams>,
+) -> Result<Vec<AddResult>, CmdError> {
     let key = call.key(1);
     let items = call.argv.from(first);
     let mut created = None;
@@ -265,12 +265,12 @@ fn add_items(
     }
     let added = outcomes.iter().filter(|outcome| **outcome == Ok(true)).count();
     match (created, new) {
-        (Some(filter), Some(shape)) => {
+        (Some(filter), Some(params)) => {
             call.db.insert(&key, Value::Sketch(Box::new(filter.into())), None);
-            let shape = shape.to_words();
-            let shape = shape.iter().map(String::as_bytes).chain([b"ITEMS".as_slice()]);
+            let params = params.to_args();
+            let params = params.iter().map(String::as_bytes).chain([b"ITEMS".as_slice()]);
             let head = [b"BF.INSERT".as_slice(), key.bytes];
-            call.effects.propagate(head.into_iter().chain(shape).chain(items.iter()));
+            call.effects.propagate(head.into_iter().chain(params).chain(items.iter()));
         }
         _ if added == 0 => call.db.unchanged(),
         _ => {}
@@ -286,7 +286,7 @@ const fn full(error: BloomFull) -> &'static str {
     }
 }
 
-fn reply_outcomes(call: &mut Call<'_>, outcomes: &[Added]) {
+fn reply_outcomes(call: &mut Call<'_>, outcomes: &[AddResult]) {
     call.reply.array(outcomes.len());
     for outcome in outcomes {
         match outcome {
@@ -297,7 +297,7 @@ fn reply_outcomes(call: &mut Call<'_>, outcomes: &[Added]) {
 }
 
 fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let new = Shape::by_settings(call);
+    let new = BloomParams::from_settings(call);
     let outcomes = add_items(call, 2, Some(new))?;
     let is_new = outcomes[0].map_err(|error| CmdError::text(full(error)))?;
     call.reply.boolean(is_new);
@@ -305,7 +305,7 @@ fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn add_several(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let new = Shape::by_settings(call);
+    let new = BloomParams::from_settings(call);
     let outcomes = add_items(call, 2, Some(new))?;
     reply_outcomes(call, &outcomes);
     Ok(())
@@ -313,7 +313,7 @@ fn add_several(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
     const ARITY: CmdError = CmdError::WrongArgCount("bf.insert");
-    let defaults = Shape::by_settings(call);
+    let defaults = BloomParams::from_settings(call);
     let (mut error, mut creates, mut is_fixed) = (defaults.error, true, false);
     let mut has_growth = defaults.growth > 0;
     let (mut capacity, mut growth) = (defaults.capacity as i64, i64::from(defaults.growth.max(1)));
@@ -351,8 +351,9 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
     else {
         return Err(CmdError::text("Bad argument received"));
     };
-    let shape = Shape { error, capacity, growth: if is_fixed || !has_growth { 0 } else { growth } };
-    let outcomes = add_items(call, first, creates.then_some(shape))?;
+    let params =
+        BloomParams { error, capacity, growth: if is_fixed || !has_growth { 0 } else { growth } };
+    let outcomes = add_items(call, first, creates.then_some(params))?;
     reply_outcomes(call, &outcomes);
     Ok(())
 }
@@ -370,9 +371,9 @@ fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let (key, wanted) = (call.key(1), call.argv.get(2));
     let filter = call.db.sketch::<Bloom>(&key)?.ok_or(NOT_FOUND)?;
-    let facts = [
+    let fields = [
         ("CAPACITY", "Capacity", Some(filter.capacity())),
-        ("SIZE", "Size", Some(filter.told_bytes() as u64)),
+        ("SIZE", "Size", Some(filter.reported_bytes() as u64)),
         ("FILTERS", "Number of filters", Some(filter.layers() as u64)),
         ("ITEMS", "Number of items inserted", Some(filter.items())),
         ("EXPANSION", "Expansion rate", filter.growth().map(u64::from)),
@@ -380,18 +381,19 @@ fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
     let reply = &mut *call.reply;
     let chosen = match wanted {
         None => {
-            reply.map(facts.len());
-            &facts[..]
+            reply.map(fields.len());
+            &fields[..]
         }
         Some(wanted) => {
-            let is_it = |(word, ..): &(&str, &str, _)| wanted.eq_ignore_ascii_case(word.as_bytes());
-            let at = facts.iter().position(is_it);
+            let is_match =
+                |(word, ..): &(&str, &str, _)| wanted.eq_ignore_ascii_case(word.as_bytes());
+            let at = fields.iter().position(is_match);
             let at = at.ok_or(CmdError::text("Invalid information value"))?;
             match reply.protocol() {
                 Protocol::Resp2 => reply.array(1),
                 Protocol::Resp3 => reply.map(1),
             }
-            &facts[at..=at]
+            &fields[at..=at]
         }
     };
     for (_, name, value) in chosen {
@@ -437,7 +439,7 @@ fn load_chunk(call: &mut Call<'_>) -> Result<(), CmdError> {
                 call.db.unchanged();
                 return Err(match error {
                     BadBloomChunk::Invalid => BAD_DATA,
-                    BadBloomChunk::NoSuchPlace => {
+                    BadBloomChunk::OutOfBounds => {
                         CmdError::text("ERR invalid offset - no link found")
                     }
                     BadBloomChunk::TooLong => {
@@ -525,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_carry_a_filter_over() {
+    fn scandump_and_loadchunk_round_trip() {
         let mut node = Node::new(1, 0);
         node.run("BF.MADD f a b c");
         let mut read = |iterator: &str| {

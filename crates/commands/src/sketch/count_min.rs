@@ -3,7 +3,7 @@
 use slotward_keyspace::{Key, Value, ValueRef, WrongType};
 use slotward_sketch::{CountMin, SketchType};
 
-use super::{CHANGE_KEY, ITEM, KEY, PEEK_KEY, READ_KEY, WRITE, reply_facts, sketch_command};
+use super::{CHANGE_KEY, ITEM, KEY, PEEK_KEY, READ_KEY, WRITE, reply_info_fields, sketch_command};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group};
@@ -117,12 +117,13 @@ fn init_by_size(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn init_by_errors(call: &mut Call<'_>) -> Result<(), CmdError> {
     refuse_existing(call)?;
-    let share = |at: usize, error: &'static str| {
-        let share = parse_double(call.arg(at)).filter(|share| *share > 0.0 && *share < 1.0);
-        share.ok_or(CmdError::text(error))
+    let fraction = |at: usize, error: &'static str| {
+        let fraction =
+            parse_double(call.arg(at)).filter(|fraction| *fraction > 0.0 && *fraction < 1.0);
+        fraction.ok_or(CmdError::text(error))
     };
-    let error = share(2, "CMS: invalid overestimation value")?;
-    let failure = share(3, "CMS: invalid prob value")?;
+    let error = fraction(2, "CMS: invalid overestimation value")?;
+    let failure = fraction(3, "CMS: invalid prob value")?;
     let (width, depth) = CountMin::size_for(error, failure);
     create(call, width, depth)
 }
@@ -207,11 +208,11 @@ fn merge(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     let sketch = call.db.sketch::<CountMin>(&key)?.ok_or(ABSENT)?;
-    let facts = [
+    let fields = [
         ("width", sketch.width() as i64),
         ("depth", sketch.depth() as i64),
         ("count", sketch.total() as i64),
     ];
-    reply_facts(call.reply, &facts);
+    reply_info_fields(call.reply, &fields);
     Ok(())
 }

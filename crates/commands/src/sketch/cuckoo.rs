@@ -1,11 +1,11 @@
 //! `CF.…`: cuckoo filters.
 
 use slotward_keyspace::{ExpiryPolicy, Value};
-use slotward_sketch::{Cuckoo, CuckooFull, CuckooShape};
+use slotward_sketch::{Cuckoo, CuckooFull, CuckooParams};
 
 use super::{
     ADD_KEY, CHANGE_KEY, CHUNK_BYTES, EXISTS, ITEM, KEY, NOT_FOUND, PEEK_KEY, READ, READ_KEY,
-    WRITE, after_word, has_item, has_items, reply_facts, sketch_command,
+    WRITE, has_item, has_items, option_value, reply_info_fields, sketch_command,
 };
 use crate::arg::Arg;
 use crate::call::Call;
@@ -161,18 +161,18 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-fn shape_by_settings(call: &Call<'_>) -> CuckooShape {
+fn default_shape(call: &Call<'_>) -> CuckooParams {
     call.settings.sketches.cuckoo
 }
 
 /// A replayed command was accepted under the settings of its master.
-fn capacity_min(call: &Call<'_>, shape: CuckooShape) -> u64 {
+fn capacity_min(call: &Call<'_>, shape: CuckooParams) -> u64 {
     if call.db.policy() == ExpiryPolicy::Ignore { 0 } else { 2 * u64::from(shape.bucket_size) }
 }
 
 /// Stores a new filter. All parameters are propagated, since replicas may be configured
 /// differently.
-fn create(call: &mut Call<'_>, filter: Cuckoo, shape: CuckooShape) {
+fn create(call: &mut Call<'_>, filter: Cuckoo, shape: CuckooParams) {
     let key = call.key(1);
     call.db.insert(&key, Value::Sketch(Box::new(filter.into())), None);
     call.effects.changed(1);
@@ -197,17 +197,14 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Err(CmdError::WrongArgCount("cf.reserve"));
     }
     let argv = call.argv;
-    let number = |word: &str,
-                  unreadable: &'static str,
-                  most: i64,
-                  least: i64,
-                  range: &'static str| {
-        let Some(value) = after_word(argv, 3, word) else { return Ok(None) };
-        let value = value.and_then(parse_integer).ok_or(CmdError::text(unreadable))?;
-        if (least..=most).contains(&value) { Ok(Some(value)) } else { Err(CmdError::text(range)) }
-    };
+    let number =
+        |word: &str, parse_error: &'static str, max: i64, min: i64, range: &'static str| {
+            let Some(value) = option_value(argv, 3, word) else { return Ok(None) };
+            let value = value.and_then(parse_integer).ok_or(CmdError::text(parse_error))?;
+            if (min..=max).contains(&value) { Ok(Some(value)) } else { Err(CmdError::text(range)) }
+        };
     let capacity = parse_integer(call.arg(2)).ok_or(CmdError::text("Bad capacity"))?;
-    let mut shape = shape_by_settings(call);
+    let mut shape = default_shape(call);
     if let Some(moves) = number(
         "MAXITERATIONS",
         "Couldn't parse MAXITERATIONS",
@@ -250,19 +247,20 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 /// Whether an item was added, or the error.
-type Added = Result<bool, CuckooFull>;
+type AddResult = Result<bool, CuckooFull>;
 
 /// Adds the items from `first` on to the filter, or to a new one of this shape.
 fn add_items(
     call: &mut Call<'_>,
     first: usize,
     only_new: bool,
-    shape: Option<CuckooShape>,
-) -> Result<Vec<Added>, CmdError> {
+    shape: Option<CuckooParams>,
+) -> Result<Vec<AddResult>, CmdError> {
     let key = call.key(1);
     // Local limits do not apply to writes that the master has accepted.
-    let is_applied = call.db.policy() == ExpiryPolicy::Ignore;
-    let layers_max = if is_applied { usize::MAX } else { call.settings.sketches.cuckoo_layers_max };
+    let is_replayed = call.db.policy() == ExpiryPolicy::Ignore;
+    let layers_max =
+        if is_replayed { usize::MAX } else { call.settings.sketches.cuckoo_layers_max };
     let items = call.argv.from(first);
     let mut created = None;
     let filter = match call.db.sketch_mut::<Cuckoo>(&key)? {
@@ -277,10 +275,10 @@ fn add_items(
         return Err(CmdError::text("Maximum expansions reached"));
     }
     let mut add = |item| {
-        let is_there = only_new && filter.contains(item);
-        if is_there { Ok(false) } else { filter.add(item).map(|()| true) }
+        let exists = only_new && filter.contains(item);
+        if exists { Ok(false) } else { filter.add(item).map(|()| true) }
     };
-    let outcomes: Vec<Added> = items.iter().map(&mut add).collect();
+    let outcomes: Vec<AddResult> = items.iter().map(&mut add).collect();
     let added = outcomes.iter().filter(|outcome| **outcome == Ok(true)).count();
     if let (Some(filter), Some(shape)) = (created, shape) {
         create(call, filter, shape);
@@ -293,7 +291,7 @@ fn add_items(
 }
 
 fn add_one(call: &mut Call<'_>, only_new: bool) -> Result<(), CmdError> {
-    let shape = shape_by_settings(call);
+    let shape = default_shape(call);
     let outcomes = add_items(call, 2, only_new, Some(shape))?;
     let is_added = outcomes[0].map_err(|CuckooFull| CmdError::text("Filter is full"))?;
     call.reply.boolean(is_added);
@@ -337,9 +335,9 @@ fn insert_items(
     call: &mut Call<'_>,
     name: &'static str,
     only_new: bool,
-) -> Result<Vec<Added>, CmdError> {
+) -> Result<Vec<AddResult>, CmdError> {
     let arity = || CmdError::WrongArgCount(name);
-    let (mut shape, mut creates) = (shape_by_settings(call), true);
+    let (mut shape, mut creates) = (default_shape(call), true);
     let mut index = 2;
     let first = loop {
         // Redis matches options only by their first letter.
@@ -350,8 +348,8 @@ fn insert_items(
             Some(b'c') => {
                 let capacity = call.argv.get(index).ok_or_else(arity)?;
                 let capacity = parse_integer(capacity).ok_or(CmdError::text("Bad capacity"))?;
-                let least = capacity_min(call, shape);
-                let capacity = u64::try_from(capacity).ok().filter(|capacity| *capacity >= least);
+                let min = capacity_min(call, shape);
+                let capacity = u64::try_from(capacity).ok().filter(|capacity| *capacity >= min);
                 let too_small = CmdError::text("Capacity must be at least (BucketSize * 2)");
                 shape.capacity = capacity.ok_or(too_small)?;
                 index += 1;
@@ -397,8 +395,8 @@ fn compact(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     let filter = call.db.sketch::<Cuckoo>(&key)?.ok_or(NOT_FOUND)?;
-    let facts = [
-        ("Size", filter.told_bytes() as i64),
+    let fields = [
+        ("Size", filter.reported_bytes() as i64),
         ("Number of buckets", filter.buckets() as i64),
         ("Number of filters", filter.layers() as i64),
         ("Number of items inserted", filter.items() as i64),
@@ -407,7 +405,7 @@ fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
         ("Expansion rate", filter.growth().into()),
         ("Max iterations", filter.moves_max().into()),
     ];
-    reply_facts(call.reply, &facts);
+    reply_info_fields(call.reply, &fields);
     Ok(())
 }
 
@@ -432,9 +430,9 @@ fn load_chunk(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, chunk) = (call.key(1), call.arg(3));
     let end = parse_integer(call.arg(2)).filter(|end| *end != 0);
     let end = end.ok_or(CmdError::text("Invalid position"))?;
-    let is_there = call.db.sketch::<Cuckoo>(&key)?.is_some();
+    let exists = call.db.sketch::<Cuckoo>(&key)?.is_some();
     if end == 1 {
-        if is_there {
+        if exists {
             return Err(EXISTS);
         }
         if chunk.len() != Cuckoo::HEADER_BYTES {

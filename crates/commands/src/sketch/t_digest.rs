@@ -3,7 +3,9 @@
 use slotward_keyspace::{Key, Value, ValueRef, WrongType};
 use slotward_sketch::{SketchType, Summary, TDigest};
 
-use super::{CHANGE_KEY, KEY, PEEK_KEY, READ_KEY, WRITE, after_word, reply_facts, sketch_command};
+use super::{
+    CHANGE_KEY, KEY, PEEK_KEY, READ_KEY, WRITE, option_value, reply_info_fields, sketch_command,
+};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Group};
@@ -209,12 +211,12 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn numbers<T: Copy>(
     call: &Call<'_>,
     parse: impl Fn(&[u8]) -> Option<T>,
-    unreadable: &'static str,
-    refusal: impl Fn(T) -> Option<&'static str>,
+    parse_error: &'static str,
+    validate: impl Fn(T) -> Option<&'static str>,
 ) -> Result<Vec<T>, CmdError> {
     let one = |text: &[u8]| {
-        let number = parse(text).ok_or(CmdError::text(unreadable))?;
-        refusal(number).map_or(Ok(number), |error| Err(CmdError::text(error)))
+        let number = parse(text).ok_or(CmdError::text(parse_error))?;
+        validate(number).map_or(Ok(number), |error| Err(CmdError::text(error)))
     };
     call.argv.from(2).iter().map(one).collect()
 }
@@ -268,10 +270,10 @@ fn merge(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let target = call.key(1);
     call.db.sketch::<TDigest>(&target)?;
-    let asked = after_word(call.argv, options, "COMPRESSION");
-    let asked = asked.map(|text| compression(text.ok_or(ARITY)?)).transpose()?;
-    let replaces = after_word(call.argv, options, "OVERRIDE").is_some();
-    if options < call.argv.len() && asked.is_none() && !replaces {
+    let requested = option_value(call.argv, options, "COMPRESSION");
+    let requested = requested.map(|text| compression(text.ok_or(ARITY)?)).transpose()?;
+    let replaces = option_value(call.argv, options, "OVERRIDE").is_some();
+    if options < call.argv.len() && requested.is_none() && !replaces {
         return Err(WRONG_KEYWORD);
     }
     let keys: Vec<Key<'_>> =
@@ -279,13 +281,13 @@ fn merge(call: &mut Call<'_>) -> Result<(), CmdError> {
     let values = call.db.values(&keys);
     let sources = values[1..].iter().map(|value| digest_in(*value));
     let sources: Vec<&TDigest> = sources.collect::<Result<_, CmdError>>()?;
-    let kept = digest_in(values[0]).ok().filter(|_| !replaces);
+    let existing = digest_in(values[0]).ok().filter(|_| !replaces);
     let highest = sources.iter().map(|source| source.compression()).max();
-    let compression = asked.or(kept.map(TDigest::compression)).or(highest);
+    let compression = requested.or(existing.map(TDigest::compression)).or(highest);
     let merged = TDigest::new(compression.expect("there is a source"));
     let mut merged =
         merged.ok_or(CmdError::text("ERR T-Digest: allocation of destination digest failed"))?;
-    for part in kept.into_iter().chain(sources) {
+    for part in existing.into_iter().chain(sources) {
         merged.add_all(part).map_err(|_| CmdError::text("ERR T-Digest: overflow detected"))?;
     }
     match call.db.sketch_mut::<TDigest>(&keys[0])? {
@@ -318,12 +320,13 @@ fn summary(call: &mut Call<'_>) -> Result<Summary, CmdError> {
 
 fn quantile(call: &mut Call<'_>) -> Result<(), CmdError> {
     let summary = summary(call)?;
-    let shares = numbers(call, parse_double, "ERR T-Digest: error parsing quantile", |share| {
-        let is_share = (0.0..=1.0).contains(&share);
-        (!is_share).then_some("ERR T-Digest: quantile should be in [0,1]")
-    })?;
-    call.reply.array(shares.len());
-    shares.into_iter().for_each(|share| call.reply.double(summary.quantile(share)));
+    let fractions =
+        numbers(call, parse_double, "ERR T-Digest: error parsing quantile", |fraction| {
+            let in_range = (0.0..=1.0).contains(&fraction);
+            (!in_range).then_some("ERR T-Digest: quantile should be in [0,1]")
+        })?;
+    call.reply.array(fractions.len());
+    fractions.into_iter().for_each(|fraction| call.reply.double(summary.quantile(fraction)));
     Ok(())
 }
 
@@ -331,7 +334,7 @@ fn cdf(call: &mut Call<'_>) -> Result<(), CmdError> {
     let summary = summary(call)?;
     let values = numbers(call, parse_double, "ERR T-Digest: error parsing cdf", |_| None)?;
     call.reply.array(values.len());
-    values.into_iter().for_each(|value| call.reply.double(summary.share_below(value)));
+    values.into_iter().for_each(|value| call.reply.double(summary.cdf(value)));
     Ok(())
 }
 
@@ -363,7 +366,7 @@ fn reply_ranks(
                     count
                 }
             }
-            Some(_) => within(summary.share_below(value) * count, count),
+            Some(_) => within(summary.cdf(value) * count, count),
         };
         call.reply.integer(rank as i64);
     }
@@ -445,7 +448,7 @@ fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (merged, unmerged) = digest.centroid_counts();
     let (merged_weight, unmerged_weight) = digest.weights();
     let capacity = digest.capacity() as i64;
-    let facts = [
+    let fields = [
         ("Compression", digest.compression() as i64),
         ("Capacity", capacity),
         ("Merged nodes", merged as i64),
@@ -457,6 +460,6 @@ fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
         // Report Redis's memory usage; it preallocates the full capacity.
         ("Memory usage", 8 + capacity * 16),
     ];
-    reply_facts(call.reply, &facts);
+    reply_info_fields(call.reply, &fields);
     Ok(())
 }

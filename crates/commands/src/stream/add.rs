@@ -2,7 +2,7 @@
 
 use slotward_keyspace::{ExpiryPolicy, References, StreamId, Trim, TrimTo};
 
-use super::idempotent::Named;
+use super::idempotent::IdmpOption;
 use super::ids::{self, NewId};
 use super::range::{id_text, reply_id};
 use crate::call::Call;
@@ -15,9 +15,9 @@ const LIMIT_MAX: u64 = 1_000_000;
 /// Default `LIMIT` in entries if blocks have no entry limit.
 const LIMIT_UNBOUNDED: u64 = 10_000;
 
-const NAMED_ID: CmdError =
+const IDMP_NEEDS_AUTO_ID: CmdError =
     CmdError::text("ERR IDMP and IDMPAUTO can be used only with an ID that is generated (*)");
-const BOTH_WAYS: CmdError = CmdError::text(
+const CONFLICTING_TRIM: CmdError = CmdError::text(
     "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
 );
 
@@ -29,13 +29,13 @@ struct Options<'a> {
     strategy_index: usize,
     threshold_index: usize,
     references: Option<References>,
-    no_make: bool,
+    no_mkstream: bool,
     /// Index of the first non-option argument.
     end: usize,
     /// The ID at `end`. It is parsed before the options are validated.
     id: Option<NewId>,
     /// The `IDMP` or `IDMPAUTO` option.
-    named: Option<Named<'a>>,
+    idmp: Option<IdmpOption<'a>>,
 }
 
 impl<'a> Options<'a> {
@@ -45,7 +45,7 @@ impl<'a> Options<'a> {
         while index < argc {
             let has_more = index + 1 < argc;
             if adds && call.arg(index) == b"*" {
-                options.id = Some(NewId::Clock);
+                options.id = Some(NewId::Auto);
                 break;
             } else if has_more && (call.is_word(index, "MAXLEN") || call.is_word(index, "MINID")) {
                 index = options.parse_trim(call, index)?;
@@ -56,15 +56,15 @@ impl<'a> Options<'a> {
                 limit = Some(given);
                 index += 1;
             } else if adds && call.is_word(index, "NOMKSTREAM") {
-                options.no_make = true;
+                options.no_mkstream = true;
             } else if let (None, Some(references)) = (options.references, references(call, index)) {
                 options.references = Some(references);
             } else if adds
-                && options.named.is_none()
-                && let Some(named) = Named::parse(call, index)?
+                && options.idmp.is_none()
+                && let Some(idmp) = IdmpOption::parse(call, index)?
             {
-                index = named.place.end - 1;
-                options.named = Some(named);
+                index = idmp.arg_range.end - 1;
+                options.idmp = Some(idmp);
             } else if adds {
                 options.id = Some(ids::parse_new(call.arg(index), 0)?);
                 break;
@@ -81,7 +81,7 @@ impl<'a> Options<'a> {
     /// `MAXLEN|MINID [=|~] threshold` at `index`: the index of the threshold.
     fn parse_trim(&mut self, call: &Call<'_>, index: usize) -> Result<usize, CmdError> {
         if self.trim.is_some() {
-            return Err(BOTH_WAYS);
+            return Err(CONFLICTING_TRIM);
         }
         let mut at = index + 1;
         let approximate = call.arg(at) == b"~";
@@ -149,7 +149,7 @@ impl<'a> Options<'a> {
             }
             (references, _) => {
                 let removed = stream.trim(trim, references);
-                (removed, trim.approximate.then(|| left_after(trim, stream.log())))
+                (removed, trim.approximate.then(|| equivalent_exact_trim(trim, stream.log())))
             }
         }
     }
@@ -159,7 +159,7 @@ impl<'a> Options<'a> {
         if id.is_none() && exact.is_none() {
             return;
         }
-        if !call.effects.is_heard() {
+        if !call.effects.is_propagating() {
             return call.effects.propagate_nothing();
         }
         let id = id.map(id_text);
@@ -168,8 +168,8 @@ impl<'a> Options<'a> {
             TrimTo::Id(id) => ("MINID", id_text(id)),
         });
         let argv = call.argv;
-        let is_name = |index| self.named.as_ref().is_some_and(|named| named.is_part(index));
-        let args = argv.iter().enumerate().filter(|(index, _)| !is_name(*index));
+        let is_idmp_arg = |index| self.idmp.as_ref().is_some_and(|idmp| idmp.contains_arg(index));
+        let args = argv.iter().enumerate().filter(|(index, _)| !is_idmp_arg(*index));
         let args = args.map(|(index, arg)| match (&id, &exact) {
             (Some(id), _) if index == self.end => id.as_bytes(),
             (_, Some((strategy, _))) if index == self.strategy_index => strategy.as_bytes(),
@@ -196,21 +196,21 @@ pub(super) fn xadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     if fields.is_empty() || !fields.len().is_multiple_of(2) {
         return Err(CmdError::WrongArgCount("xadd"));
     }
-    if new == NewId::Given(StreamId::MIN) {
+    if new == NewId::Explicit(StreamId::MIN) {
         return Err(CmdError::text("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    let name = options.named.as_ref().map(|named| (named, named.name(&fields)));
-    if let Some((named, name)) = &name {
-        if new != NewId::Clock {
-            return Err(NAMED_ID);
+    let name = options.idmp.as_ref().map(|idmp| (idmp, idmp.name(&fields)));
+    if let Some((idmp, name)) = &name {
+        if new != NewId::Auto {
+            return Err(IDMP_NEEDS_AUTO_ID);
         }
-        if named.reply_known(call, name)? {
+        if idmp.reply_if_duplicate(call, name)? {
             return Ok(());
         }
     }
     let (key, now_ms) = (call.key(1), call.now().0.max(0) as u64);
     let last_id = match call.db.stream(&key)? {
-        None if options.no_make => {
+        None if options.no_mkstream => {
             call.reply.null();
             return Ok(());
         }
@@ -235,10 +235,10 @@ pub(super) fn xadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     if trimmed > 0 {
         call.notify(EventClass::STREAM, "xtrim", key.bytes);
     }
-    let is_given = matches!(new, NewId::Given(_));
+    let is_given = matches!(new, NewId::Explicit(_));
     options.propagate(call, (!is_given).then_some(id), left);
     match &name {
-        Some((named, name)) => named.record(call, name, id),
+        Some((idmp, name)) => idmp.record(call, name, id),
         None => Ok(()),
     }
 }
@@ -252,17 +252,17 @@ fn next_id(new: NewId, last: StreamId, now_ms: u64) -> Result<StreamId, CmdError
     );
     let after = last.next().ok_or(exhausted)?;
     let id = match new {
-        NewId::Clock if now_ms > last.ms => StreamId::new(now_ms, 0),
-        NewId::Clock => after,
-        NewId::Within(ms) if ms == last.ms && after.ms == ms => after,
-        NewId::Within(ms) => StreamId::new(ms, 0),
-        NewId::Given(id) => id,
+        NewId::Auto if now_ms > last.ms => StreamId::new(now_ms, 0),
+        NewId::Auto => after,
+        NewId::AutoSeq(ms) if ms == last.ms && after.ms == ms => after,
+        NewId::AutoSeq(ms) => StreamId::new(ms, 0),
+        NewId::Explicit(id) => id,
     };
     if id > last { Ok(id) } else { Err(NOT_ABOVE) }
 }
 
 /// Returns the exact trim that yields the log's current contents.
-fn left_after(trim: &Trim, log: &slotward_keyspace::StreamLog) -> TrimTo {
+fn equivalent_exact_trim(trim: &Trim, log: &slotward_keyspace::StreamLog) -> TrimTo {
     match trim.to {
         TrimTo::Id(_) if log.is_empty() => TrimTo::Id(StreamId::MAX),
         TrimTo::Id(_) => TrimTo::Id(log.first_id()),

@@ -97,7 +97,7 @@ impl<'a> Deliveries<'a> {
 }
 
 /// Updates the consumer's seen time, creating it if needed. Returns whether it was created.
-pub(super) fn consumer_asks(group: &mut StreamGroup, name: &[u8], now: UnixMillis) -> bool {
+pub(super) fn touch_consumer(group: &mut StreamGroup, name: &[u8], now: UnixMillis) -> bool {
     let is_new = group.add_consumer(name, now);
     if let Some(consumer) = group.consumer_mut(name) {
         consumer.seen_at = now;
@@ -239,7 +239,7 @@ pub(super) fn xclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
         if moves {
             group.last_id = claim.last_id;
         }
-        let is_new = consumer_asks(group, consumer, now);
+        let is_new = touch_consumer(group, consumer, now);
         if is_new {
             claimer.deliveries.created(consumer);
         }
@@ -336,7 +336,7 @@ pub(super) fn xautoclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
         deliveries: &mut deliveries,
     };
     let outcome = stream.with_group(name, |log, group| {
-        let is_new = consumer_asks(group, consumer, now);
+        let is_new = touch_consumer(group, consumer, now);
         if is_new {
             claimer.deliveries.created(consumer);
         }
@@ -355,10 +355,10 @@ pub(super) fn xautoclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 /// Inserts an ID into the reply at byte offset `at`.
 fn insert_id(reply: &mut Reply, at: usize, id: StreamId) {
-    let behind = reply.as_bytes()[at..].to_vec();
+    let tail = reply.as_bytes()[at..].to_vec();
     reply.truncate(at);
     reply_id(reply, id);
-    reply.raw(&behind);
+    reply.raw(&tail);
 }
 
 /// Claims idle entries starting at `start`. Returns the next cursor and the IDs of deleted entries.

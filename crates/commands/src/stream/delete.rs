@@ -11,7 +11,7 @@ use crate::error::CmdError;
 
 /// Per-ID result codes of `XDELEX` and `XACKDEL`.
 const ABSENT: i64 = -1;
-const GONE: i64 = 1;
+const DELETED: i64 = 1;
 const REFERENCED: i64 = 2;
 
 pub(super) fn xdel(call: &mut Call<'_>) -> Result<(), CmdError> {
@@ -75,7 +75,7 @@ fn remove(stream: &mut Stream, id: StreamId, references: References) -> i64 {
     if references == References::Respect && stream.is_referenced(id) {
         REFERENCED
     } else if stream.remove(id, references) {
-        GONE
+        DELETED
     } else {
         ABSENT
     }
@@ -106,11 +106,11 @@ pub(super) fn xdelex(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (before, pending) = (stream.log().len(), pending_count(stream));
     let outcomes: Vec<i64> = ids.iter().map(|id| remove(stream, *id, references)).collect();
     let removed = before - stream.log().len();
-    let forgotten = pending - pending_count(stream);
-    if removed == 0 && forgotten == 0 {
+    let pending_removed = pending - pending_count(stream);
+    if removed == 0 && pending_removed == 0 {
         call.db.unchanged();
     }
-    call.effects.changed(removed.max(u64::from(forgotten > 0)));
+    call.effects.changed(removed.max(u64::from(pending_removed > 0)));
     if removed > 0 {
         call.notify(EventClass::STREAM, "xdel", key.bytes);
     }
@@ -141,7 +141,7 @@ pub(super) fn xackdel(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         acknowledged += 1;
         // An acknowledged entry counts as deleted even if it was deleted earlier.
-        outcomes.push(remove(stream, id, references).max(GONE));
+        outcomes.push(remove(stream, id, references).max(DELETED));
     }
     let removed = before - stream.log().len();
     if removed == 0 {

@@ -15,10 +15,10 @@ const NO_KEY: CmdError = CmdError::text(
 
 /// The options of `CREATE` and `SETID` from the fifth argument on: `MKSTREAM`, `ENTRIESREAD`.
 fn parse_options(call: &Call<'_>, creates: bool) -> Result<(bool, Option<u64>), CmdError> {
-    let (mut makes, mut entries_read, mut index) = (false, None, 5);
+    let (mut mkstream, mut entries_read, mut index) = (false, None, 5);
     while index < call.argv.len() {
         if creates && call.is_word(index, "MKSTREAM") {
-            makes = true;
+            mkstream = true;
             index += 1;
         } else if call.is_word(index, "ENTRIESREAD") && index + 1 < call.argv.len() {
             entries_read = match call.int(index + 1)? {
@@ -36,7 +36,7 @@ fn parse_options(call: &Call<'_>, creates: bool) -> Result<(bool, Option<u64>), 
             return Err(CmdError::Other(text.into()));
         }
     }
-    Ok((makes, entries_read))
+    Ok((mkstream, entries_read))
 }
 
 /// Returns the stream at `key`. If `needs_group`, the group must exist.
@@ -54,10 +54,10 @@ fn stream<'c>(
 }
 
 pub(super) fn xgroup_create(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (makes, entries_read) = parse_options(call, true)?;
+    let (mkstream, entries_read) = parse_options(call, true)?;
     let (key, name, id) = (call.key(2), call.arg(3), call.arg(4));
     let stream = call.db.stream(&key)?;
-    if stream.is_none() && !makes {
+    if stream.is_none() && !mkstream {
         return Err(NO_KEY);
     }
     let last_id = match id {
@@ -67,29 +67,33 @@ pub(super) fn xgroup_create(call: &mut Call<'_>) -> Result<(), CmdError> {
     if stream.is_some_and(|stream| stream.group(name).is_some()) {
         return Err(CmdError::text("BUSYGROUP Consumer Group name already exists"));
     }
-    let is_told = call.db.policy() == ExpiryPolicy::Ignore;
+    let is_replayed = call.db.policy() == ExpiryPolicy::Ignore;
     let stream = call.db.stream_or_new(&key)?;
-    let within = within(entries_read, stream, is_told);
-    stream.add_group(name, StreamGroup::new(last_id, within));
-    done(call, "xgroup-create", &key);
-    tell(call, entries_read, within);
+    let clamped_entries_read = clamped_entries_read(entries_read, stream, is_replayed);
+    stream.add_group(name, StreamGroup::new(last_id, clamped_entries_read));
+    record_change(call, "xgroup-create", &key);
+    propagate_entries_read(call, entries_read, clamped_entries_read);
     call.reply.ok();
     Ok(())
 }
 
 /// Clamps a client's `ENTRIESREAD` to the number of entries added. Replicated values may be larger,
 /// because reads increment the counter from wherever it was set.
-fn within(entries_read: Option<u64>, stream: &Stream, is_told: bool) -> Option<u64> {
-    let most = if is_told { u64::MAX } else { stream.log().entries_added() };
-    entries_read.map(|read| read.min(most))
+fn clamped_entries_read(
+    entries_read: Option<u64>,
+    stream: &Stream,
+    is_replayed: bool,
+) -> Option<u64> {
+    let max = if is_replayed { u64::MAX } else { stream.log().entries_added() };
+    entries_read.map(|read| read.min(max))
 }
 
 /// Propagates the effective `ENTRIESREAD` if it differs from the given one.
-fn tell(call: &mut Call<'_>, given: Option<u64>, holds: Option<u64>) {
-    if given == holds {
+fn propagate_entries_read(call: &mut Call<'_>, given: Option<u64>, effective: Option<u64>) {
+    if given == effective {
         return;
     }
-    let number = holds.expect("only an explicit value can be clamped").to_string();
+    let number = effective.expect("only an explicit value can be clamped").to_string();
     let argv = call.argv;
     // `XGROUP CREATE key group id`, then options.
     let is_number = |at: usize| at > 5 && argv[at - 1].eq_ignore_ascii_case(b"ENTRIESREAD");
@@ -98,7 +102,7 @@ fn tell(call: &mut Call<'_>, given: Option<u64>, holds: Option<u64>) {
     call.effects.propagate(args);
 }
 
-fn done(call: &mut Call<'_>, event: &'static str, key: &Key<'_>) {
+fn record_change(call: &mut Call<'_>, event: &'static str, key: &Key<'_>) {
     call.effects.changed(1);
     call.notify(EventClass::STREAM, event, key.bytes);
 }
@@ -106,24 +110,24 @@ fn done(call: &mut Call<'_>, event: &'static str, key: &Key<'_>) {
 pub(super) fn xgroup_setid(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (_, entries_read) = parse_options(call, false)?;
     let (key, name, text) = (call.key(2), call.arg(3), call.arg(4));
-    let is_told = call.db.policy() == ExpiryPolicy::Ignore;
+    let is_replayed = call.db.policy() == ExpiryPolicy::Ignore;
     let stream = stream(call, &key, true)?;
     let last_id = match text {
         b"$" => Ok(stream.log().last_id()),
         text => parse_open(text, 0),
     };
-    let within = within(entries_read, stream, is_told);
+    let clamped_entries_read = clamped_entries_read(entries_read, stream, is_replayed);
     let changed = last_id.map(|last_id| {
         stream.with_group(name, |_, group| {
-            (group.last_id, group.entries_read) = (last_id, within);
+            (group.last_id, group.entries_read) = (last_id, clamped_entries_read);
         });
     });
     if changed.is_err() {
         call.db.unchanged();
     }
     changed?;
-    done(call, "xgroup-setid", &key);
-    tell(call, entries_read, within);
+    record_change(call, "xgroup-setid", &key);
+    propagate_entries_read(call, entries_read, clamped_entries_read);
     call.reply.ok();
     Ok(())
 }
@@ -132,7 +136,7 @@ pub(super) fn xgroup_destroy(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, name) = (call.key(2), call.arg(3));
     let removed = stream(call, &key, false)?.remove_group(name);
     if removed {
-        done(call, "xgroup-destroy", &key);
+        record_change(call, "xgroup-destroy", &key);
     } else {
         call.db.unchanged();
     }
@@ -146,7 +150,7 @@ pub(super) fn xgroup_createconsumer(call: &mut Call<'_>) -> Result<(), CmdError>
     let created = stream.with_group(name, |_, group| group.add_consumer(consumer, now));
     let created = created == Some(true);
     if created {
-        done(call, "xgroup-createconsumer", &key);
+        record_change(call, "xgroup-createconsumer", &key);
     } else {
         call.db.unchanged();
     }
@@ -159,7 +163,7 @@ pub(super) fn xgroup_delconsumer(call: &mut Call<'_>) -> Result<(), CmdError> {
     let stream = stream(call, &key, true)?;
     let pending = stream.with_group(name, |_, group| group.remove_consumer(consumer)).flatten();
     if pending.is_some() {
-        done(call, "xgroup-delconsumer", &key);
+        record_change(call, "xgroup-delconsumer", &key);
     } else {
         call.db.unchanged();
     }

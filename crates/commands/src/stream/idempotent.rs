@@ -17,34 +17,34 @@ use crate::error::CmdError;
 
 /// `IDMPAUTO producer` or `IDMP producer name` of an `XADD`.
 #[derive(Debug, Clone)]
-pub(super) struct Named<'a> {
+pub(super) struct IdmpOption<'a> {
     producer: &'a [u8],
     /// The explicit idempotent ID; `None` derives it from the fields.
     name: Option<&'a [u8]>,
     /// The option's argument indexes.
-    pub(super) place: Range<usize>,
+    pub(super) arg_range: Range<usize>,
 }
 
 const EMPTY: CmdError = CmdError::text("ERR producer ID and idempotent ID must not be empty");
 
-impl<'a> Named<'a> {
+impl<'a> IdmpOption<'a> {
     /// Parses the option at `index`, if present.
     ///
     /// # Errors
     /// If the producer ID or idempotent ID is empty.
-    pub(super) fn parse(call: &Call<'a>, index: usize) -> Result<Option<Named<'a>>, CmdError> {
+    pub(super) fn parse(call: &Call<'a>, index: usize) -> Result<Option<IdmpOption<'a>>, CmdError> {
         let (producer, given) = (call.argv.get(index + 1), call.argv.get(index + 2));
-        let named = match (producer, given) {
+        let option = match (producer, given) {
             (Some(producer), _) if call.is_word(index, "IDMPAUTO") => {
-                Named { producer, name: None, place: index..index + 2 }
+                IdmpOption { producer, name: None, arg_range: index..index + 2 }
             }
             (Some(producer), Some(name)) if call.is_word(index, "IDMP") => {
-                Named { producer, name: Some(name), place: index..index + 3 }
+                IdmpOption { producer, name: Some(name), arg_range: index..index + 3 }
             }
             _ => return Ok(None),
         };
-        let is_empty = named.producer.is_empty() || named.name.is_some_and(<[u8]>::is_empty);
-        if is_empty { Err(EMPTY) } else { Ok(Some(named)) }
+        let is_empty = option.producer.is_empty() || option.name.is_some_and(<[u8]>::is_empty);
+        if is_empty { Err(EMPTY) } else { Ok(Some(option)) }
     }
 
     /// Returns the idempotent ID of an entry with these fields.
@@ -62,7 +62,11 @@ impl<'a> Named<'a> {
     }
 
     /// If this idempotent ID is known, replies with the original entry's ID and returns true.
-    pub(super) fn reply_known(&self, call: &mut Call<'_>, name: &[u8]) -> Result<bool, CmdError> {
+    pub(super) fn reply_if_duplicate(
+        &self,
+        call: &mut Call<'_>,
+        name: &[u8],
+    ) -> Result<bool, CmdError> {
         let (key, now) = (call.key(1), call.now());
         let known = |stream: &Stream| stream.idempotency()?.find(self.producer, name, now);
         let Some(id) = call.db.stream(&key)?.and_then(known) else { return Ok(false) };
@@ -93,13 +97,13 @@ impl<'a> Named<'a> {
     }
 
     /// Whether the argument at `index` belongs to this option.
-    pub(super) fn is_part(&self, index: usize) -> bool {
-        self.place.contains(&index)
+    pub(super) fn contains_arg(&self, index: usize) -> bool {
+        self.arg_range.contains(&index)
     }
 }
 
 /// Parses an integer in `1..=max`.
-fn within(
+fn parse_bounded(
     call: &Call<'_>,
     index: usize,
     max: usize,
@@ -118,10 +122,10 @@ pub(super) fn xcfgset(call: &mut Call<'_>) -> Result<(), CmdError> {
         let has_more = index + 1 < argv.len();
         if has_more && duration_s.is_none() && call.is_word(index, "IDMP-DURATION") {
             let max = Idempotency::DURATION_S_MAX as usize;
-            duration_s = Some(within(call, index + 1, max, "ERR invalid duration")? as u32);
+            duration_s = Some(parse_bounded(call, index + 1, max, "ERR invalid duration")? as u32);
         } else if has_more && names_max.is_none() && call.is_word(index, "IDMP-MAXSIZE") {
             names_max =
-                Some(within(call, index + 1, Idempotency::NAMES_MAX, "ERR invalid maxsize")?);
+                Some(parse_bounded(call, index + 1, Idempotency::IIDS_MAX, "ERR invalid maxsize")?);
         } else {
             return Err(CmdError::Syntax);
         }
@@ -151,10 +155,10 @@ pub(super) fn xidmprecord(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let known = stream.idempotency().and_then(|known| known.find(producer, name, now));
     // The master may have expired the ID by its own clock, so replicated records always win.
-    let is_told = call.db.policy() == ExpiryPolicy::Ignore;
+    let is_replayed = call.db.policy() == ExpiryPolicy::Ignore;
     match known {
         Some(other) if other == id => {}
-        Some(_) if !is_told => {
+        Some(_) if !is_replayed => {
             return Err(CmdError::text("ERR The idempotent ID is that of another entry"));
         }
         _ => {

@@ -34,17 +34,17 @@ fn parse_number(text: &[u8]) -> Option<u64> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NewId {
     /// `*`
-    Clock,
+    Auto,
     /// `ms-*`
-    Within(u64),
+    AutoSeq(u64),
     /// `ms-seq`, or `ms` alone, which is `ms-0`.
-    Given(StreamId),
+    Explicit(StreamId),
 }
 
 /// An id, `ms` or `ms-seq`; `missing_seq` completes the former.
 pub(super) fn parse(text: &[u8], missing_seq: u64) -> Result<StreamId, CmdError> {
     match parse_new(text, missing_seq)? {
-        NewId::Given(id) => Ok(id),
+        NewId::Explicit(id) => Ok(id),
         _ => Err(INVALID),
     }
 }
@@ -62,9 +62,9 @@ pub(super) fn parse_new(text: &[u8], missing_seq: u64) -> Result<NewId, CmdError
     };
     let ms = parse_number(ms).ok_or(INVALID)?;
     Ok(match seq {
-        None => NewId::Given(StreamId::new(ms, missing_seq)),
-        Some(b"*") => NewId::Within(ms),
-        Some(seq) => NewId::Given(StreamId::new(ms, parse_number(seq).ok_or(INVALID)?)),
+        None => NewId::Explicit(StreamId::new(ms, missing_seq)),
+        Some(b"*") => NewId::AutoSeq(ms),
+        Some(seq) => NewId::Explicit(StreamId::new(ms, parse_number(seq).ok_or(INVALID)?)),
     })
 }
 
@@ -133,11 +133,11 @@ mod tests {
 
     #[test]
     fn ids_are_read_as_redis_reads_them() {
-        let id = |ms, seq| Some(NewId::Given(StreamId::new(ms, seq)));
+        let id = |ms, seq| Some(NewId::Explicit(StreamId::new(ms, seq)));
         for (why, text, want) in [
             ("both parts", "5-7", id(5, 7)),
             ("one part", "5", id(5, 9)),
-            ("a part left open", "5-*", Some(NewId::Within(5))),
+            ("a part left open", "5-*", Some(NewId::AutoSeq(5))),
             ("the largest", "18446744073709551615-1", id(u64::MAX, 1)),
             ("one more", "18446744073709551616-1", None),
             ("leading zeros", "007-01", id(7, 1)),

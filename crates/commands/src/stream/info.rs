@@ -77,7 +77,7 @@ fn id(reply: &mut Reply, name: &str, id: StreamId) {
 
 fn reply_counters(reply: &mut Reply, stream: &Stream) {
     let log = stream.log();
-    number(reply, "length", log.told_len() as i64);
+    number(reply, "length", log.reported_len() as i64);
     // Blocks correspond to Redis's nodes. The index above them differs, so its size is approximate.
     number(reply, "radix-tree-keys", log.block_count() as i64);
     number(reply, "radix-tree-nodes", log.block_count() as i64 + 1);
@@ -87,9 +87,9 @@ fn reply_counters(reply: &mut Reply, stream: &Stream) {
     id(reply, "recorded-first-entry-id", log.first_id());
     if let Some(names) = stream.idempotency() {
         number(reply, "idmp-duration", names.duration_s().into());
-        number(reply, "idmp-maxsize", names.names_max() as i64);
+        number(reply, "idmp-maxsize", names.iids_max() as i64);
         number(reply, "pids-tracked", names.producers() as i64);
-        number(reply, "iids-tracked", names.names() as i64);
+        number(reply, "iids-tracked", names.iids() as i64);
         number(reply, "iids-added", names.added() as i64);
         number(reply, "iids-duplicates", names.duplicates() as i64);
     }

@@ -11,7 +11,7 @@ use crate::call::Call;
 use crate::error::CmdError;
 
 /// The filter of the extended `XPENDING` form.
-struct Wanted<'a> {
+struct PendingFilter<'a> {
     start: StreamId,
     end: StreamId,
     count: usize,
@@ -19,9 +19,9 @@ struct Wanted<'a> {
     consumer: Option<&'a [u8]>,
 }
 
-impl<'a> Wanted<'a> {
+impl<'a> PendingFilter<'a> {
     /// Parses `[IDLE ms] start end count [consumer]`. Returns `None` for the summary form.
-    fn parse(call: &Call<'a>) -> Result<Option<Wanted<'a>>, CmdError> {
+    fn parse(call: &Call<'a>) -> Result<Option<PendingFilter<'a>>, CmdError> {
         let argc = call.argv.len();
         match argc {
             3 => return Ok(None),
@@ -38,19 +38,19 @@ impl<'a> Wanted<'a> {
         }
         let count = call.int(at + 2)?.max(0) as usize;
         let (start, end) = (parse_start(call.arg(at))?, parse_end(call.arg(at + 1))?);
-        Ok(Some(Wanted { start, end, count, idle_ms_min, consumer: call.argv.get(at + 3) }))
+        Ok(Some(PendingFilter { start, end, count, idle_ms_min, consumer: call.argv.get(at + 3) }))
     }
 }
 
 pub(super) fn xpending(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let wanted = Wanted::parse(call)?;
+    let filter = PendingFilter::parse(call)?;
     let (key, name, now) = (call.key(1), call.arg(2), call.now());
     let stream = call.db.stream(&key)?;
     let group = stream.and_then(|stream| stream.group(name));
     let group = group.ok_or_else(|| no_such_group(key.bytes, name, ""))?;
-    match wanted {
+    match filter {
         None => reply_summary(call.reply, group),
-        Some(wanted) => reply_details(call.reply, group, &wanted, now),
+        Some(filter) => reply_details(call.reply, group, &filter, now),
     }
     Ok(())
 }
@@ -78,17 +78,22 @@ fn reply_summary(reply: &mut Reply, group: &StreamGroup) {
     reply.set_len(head, count);
 }
 
-fn reply_details(reply: &mut Reply, group: &StreamGroup, wanted: &Wanted<'_>, now: UnixMillis) {
+fn reply_details(
+    reply: &mut Reply,
+    group: &StreamGroup,
+    filter: &PendingFilter<'_>,
+    now: UnixMillis,
+) {
     let (head, mut count) = (reply.deferred_array(), 0);
     // Writes one entry and returns whether to continue.
     let mut visit = |id: StreamId| {
-        if id > wanted.end || count == wanted.count {
+        if id > filter.end || count == filter.count {
             return false;
         }
         let pending = group.pending(id).expect("a consumer's pending entry is the group's");
         let owner = group.owner(pending);
         let idle_ms = now.0.saturating_sub(pending.delivered_at.0);
-        if wanted.idle_ms_min == 0 || idle_ms >= wanted.idle_ms_min {
+        if filter.idle_ms_min == 0 || idle_ms >= filter.idle_ms_min {
             reply.array(4);
             reply_id(reply, id);
             reply.bulk(owner.map_or(b"", |consumer| consumer.name()));
@@ -99,15 +104,15 @@ fn reply_details(reply: &mut Reply, group: &StreamGroup, wanted: &Wanted<'_>, no
         }
         true
     };
-    match wanted.consumer {
+    match filter.consumer {
         None => {
-            let mut ids = group.pending_from(wanted.start).map(|(id, _)| id);
+            let mut ids = group.pending_from(filter.start).map(|(id, _)| id);
             while ids.next().is_some_and(&mut visit) {}
         }
         Some(name) => {
             let consumer = group.consumer(name);
             let mut ids =
-                consumer.into_iter().flat_map(|consumer| consumer.pending_from(wanted.start));
+                consumer.into_iter().flat_map(|consumer| consumer.pending_from(filter.start));
             while ids.next().is_some_and(&mut visit) {}
         }
     }

@@ -50,7 +50,7 @@ pub(super) fn reply_entries<'a>(
 
 pub(super) fn xlen(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
-    let len = call.db.stream(&key)?.map_or(0, |stream| stream.log().told_len());
+    let len = call.db.stream(&key)?.map_or(0, |stream| stream.log().reported_len());
     call.reply.integer(len as i64);
     Ok(())
 }

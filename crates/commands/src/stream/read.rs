@@ -1,10 +1,10 @@
 //! `XREAD`, `XREADGROUP`.
 
-use slotward_keyspace::{Key, Kind, Stream, StreamGroup, StreamId, StreamLog, Wanted};
+use slotward_keyspace::{Key, Kind, Stream, StreamGroup, StreamId, StreamLog, WakeMask};
 use slotward_resp::{Deferred, Protocol, Reply};
 use slotward_types::UnixMillis;
 
-use super::claim::{Deliveries, consumer_asks};
+use super::claim::{Deliveries, touch_consumer};
 use super::no_such_group;
 use super::range::{id_text, reply_entry, reply_fields, reply_id};
 use crate::blocking::WaitFor;
@@ -67,10 +67,10 @@ impl<'a> Options<'a> {
                 options.count = call.int(index + 1)?.max(0) as usize;
                 index += 1;
             } else if more > 0 && call.is_word(index, "MAXCOUNT") {
-                options.count_max = above_zero(call, index + 1, COUNT_MAX)?;
+                options.count_max = parse_positive(call, index + 1, COUNT_MAX)?;
                 index += 1;
             } else if more > 0 && call.is_word(index, "MAXSIZE") {
-                options.bytes_max = above_zero(call, index + 1, BYTES_MAX)?;
+                options.bytes_max = parse_positive(call, index + 1, BYTES_MAX)?;
                 index += 1;
             } else if grouped && more > 0 && call.is_word(index, "CLAIM") {
                 options.claim_idle_ms = Some(claim_idle(call, index + 1)?);
@@ -114,7 +114,7 @@ impl<'a> Options<'a> {
 const COUNT_MAX: &str = "ERR MAXCOUNT must be a positive integer";
 const BYTES_MAX: &str = "ERR MAXSIZE must be a positive integer";
 
-fn above_zero(call: &Call<'_>, index: usize, text: &'static str) -> Result<usize, CmdError> {
+fn parse_positive(call: &Call<'_>, index: usize, text: &'static str) -> Result<usize, CmdError> {
     let number = call.int(index).ok().and_then(|number| usize::try_from(number).ok());
     number.filter(|number| *number > 0).ok_or(CmdError::text(text))
 }
@@ -276,30 +276,41 @@ pub(super) fn xread(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     end_streams(call.reply, head, served);
     if served == 0 {
-        wait(call, &options, Wanted::of(Kind::Stream), &after);
+        wait(call, &options, WakeMask::of(Kind::Stream), &after);
     }
     Ok(())
 }
 
 /// Blocks the client if `BLOCK` was given.
-fn wait(call: &mut Call<'_>, options: &Options<'_>, wanted: Wanted, after: &[(Key<'_>, StreamId)]) {
+fn wait(
+    call: &mut Call<'_>,
+    options: &Options<'_>,
+    wanted: WakeMask,
+    after: &[(Key<'_>, StreamId)],
+) {
     let Some(until) = options.block else { return };
     let keys = options.keys_at..options.keys_at + options.keys;
     // Resolve `$` now, so that a retry does not skip entries added in the meantime.
     let ids_at = keys.end;
-    let is_moment = |index: usize| index >= ids_at && matches!(call.arg(index), b"$" | b"+");
-    let again = (ids_at..call.argv.len()).any(is_moment).then(|| {
+    let is_relative_id = |index: usize| index >= ids_at && matches!(call.arg(index), b"$" | b"+");
+    let again = (ids_at..call.argv.len()).any(is_relative_id).then(|| {
         let texts: Vec<_> = after.iter().map(|(_, id)| id_text(*id)).collect();
         let argv = call.argv.iter().enumerate();
         let resolved = argv.map(|(index, arg)| match index.checked_sub(ids_at) {
-            Some(number) if is_moment(index) && texts.len() == options.keys => {
+            Some(number) if is_relative_id(index) && texts.len() == options.keys => {
                 texts[number].as_bytes()
             }
             _ => arg,
         });
         resolved.collect()
     });
-    call.effects.wait_for(WaitFor { keys, wanted, until, again, takes_less: false });
+    call.effects.wait_for(WaitFor {
+        keys,
+        wanted,
+        until,
+        retry_args: again,
+        accepts_partial: false,
+    });
 }
 
 fn begin_stream(reply: &mut Reply, key: &[u8]) {
@@ -333,7 +344,7 @@ pub(super) fn xreadgroup(call: &mut Call<'_>) -> Result<(), CmdError> {
     end_streams(call.reply, head, served);
     if served == 0 {
         // Also wake up if the group or its key is deleted.
-        wait(call, &options, Wanted::ANYTHING, &after);
+        wait(call, &options, WakeMask::ANY, &after);
     }
     Ok(())
 }
@@ -359,7 +370,7 @@ fn read_one(
     let stream: &mut Stream = call.db.stream_mut(key)?.ok_or(CmdError::NoSuchKey)?;
     let reply = &mut *call.reply;
     let outcome = stream.with_group(reader.group, |log, group| {
-        let is_new = consumer_asks(group, reader.consumer, now);
+        let is_new = touch_consumer(group, reader.consumer, now);
         if is_new {
             delivery.sent.created(reader.consumer);
         }
@@ -370,7 +381,7 @@ fn read_one(
             delivery.claim(reply, log, group, count);
             delivery.deliver_new(reply, log, group, count);
         } else {
-            delivery.deliver_again(reply, log, group, after, count);
+            delivery.redeliver(reply, log, group, after, count);
         }
         // A history read reports an empty list; a stream without new entries is omitted.
         let has_some = after != NEW || *count > 0;
@@ -413,14 +424,14 @@ impl Delivery<'_, '_> {
         count: &mut usize,
     ) {
         let Some(idle_ms) = self.claim_idle_ms else { return };
-        let (mut due, mut gone) = (Vec::new(), Vec::new());
-        for id in group.due(UnixMillis(self.now.0.saturating_sub(idle_ms))) {
+        let (mut due, mut deleted) = (Vec::new(), Vec::new());
+        for id in group.claimable(UnixMillis(self.now.0.saturating_sub(idle_ms))) {
             if due.len() == self.max.min(self.budget.count) {
                 break;
             }
-            if log.contains(id) { due.push(id) } else { gone.push(id) }
+            if log.contains(id) { due.push(id) } else { deleted.push(id) }
         }
-        for id in gone {
+        for id in deleted {
             assert!(group.acknowledge(id), "claimable entries are pending");
             self.sent.acknowledged(id);
         }
@@ -495,7 +506,7 @@ impl Delivery<'_, '_> {
     }
 
     /// Redelivers the consumer's pending entries. Deleted entries have null fields.
-    fn deliver_again(
+    fn redeliver(
         &mut self,
         reply: &mut Reply,
         log: &StreamLog,

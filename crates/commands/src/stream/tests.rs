@@ -7,7 +7,7 @@ use crate::testing::{Node, check_stream};
 const NOW: &str = "1700000000000";
 
 #[test]
-fn what_is_propagated_is_what_came_of_it() {
+fn commands_propagate_their_outcome() {
     let added = format!("XADD s {NOW}-0 f a");
     for (why, commands, want) in [
         ("an id that was given", &["XADD s 5 f a"][..], vec!["XADD s 5 f a".to_owned()]),
@@ -63,7 +63,7 @@ fn what_is_propagated_is_what_came_of_it() {
 }
 
 #[test]
-fn events_are_redis_s() {
+fn events_match_redis() {
     for (why, commands, want) in [
         ("an entry", &["XADD s 5 f a"][..], &["xadd"][..]),
         ("with a trim", &["XADD s MAXLEN 0 5 f a"], &["xadd", "xtrim"]),
@@ -101,7 +101,7 @@ fn events_are_redis_s() {
 }
 
 #[test]
-fn errors_come_in_redis_s_order() {
+fn error_precedence_matches_redis() {
     let mut node = Node::new(3, 1_700_000_000_000);
     node.run("SET str x");
     node.run("XADD s 5 f a");
@@ -164,7 +164,7 @@ fn reads_are_maps_in_resp3() {
 }
 
 #[test]
-fn history_shows_what_is_gone_and_counts_deliveries() {
+fn history_shows_deleted_entries_and_counts_deliveries() {
     let mut node = Node::new(3, 1_700_000_000_000);
     node.run("XADD s 5 f a");
     node.run("XADD s 6 f b");
@@ -254,7 +254,7 @@ fn claims_come_first_and_in_their_order() {
 }
 
 #[test]
-fn claims_tell_how_often_and_how_long_ago() {
+fn claims_report_delivery_count_and_idle_time() {
     let mut node = Node::new(1, 1_700_000_000_000);
     node.run("XADD s 1 f v");
     node.run("XADD s 2 f v");
@@ -274,7 +274,7 @@ fn claims_tell_how_often_and_how_long_ago() {
 }
 
 #[test]
-fn what_is_given_back_counts_as_its_mode_says() {
+fn xnack_mode_sets_the_delivery_count() {
     let mut node = Node::new(1, 1_700_000_000_000);
     for id in 1..=4 {
         node.run(&format!("XADD s {id} f v"));
@@ -356,7 +356,7 @@ fn replies_have_limits_over_all_streams() {
 }
 
 #[test]
-fn what_was_said_before_is_not_added_again() {
+fn idempotent_xadd_ignores_duplicates() {
     let mut node = Node::new(1, 1_700_000_000_000);
     let first = "1700000000000-0";
     for (why, command, want) in [
@@ -395,7 +395,7 @@ fn what_was_said_before_is_not_added_again() {
 }
 
 #[test]
-fn names_are_propagated_behind_their_entries() {
+fn idempotent_ids_propagate_after_their_entries() {
     check_stream(
         "and not, if the entry is gone",
         &["XADD s IDMP ann a * f 1", "XADD s IDMP ann a * f 1", "XADD s IDMP ann b MAXLEN 0 * f 1"],

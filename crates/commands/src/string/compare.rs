@@ -73,22 +73,22 @@ fn digest_text(value: Str<'_>) -> String {
 /// A condition on the current value or its digest.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Compare<'a> {
-    with: &'a [u8],
+    operand: &'a [u8],
     by_digest: bool,
-    shall_equal: bool,
+    expect_equal: bool,
 }
 
 impl<'a> Compare<'a> {
     /// Parses a condition keyword and its operand.
-    pub(super) fn parse(name: &[u8], with: &'a [u8]) -> Option<Compare<'a>> {
-        let (by_digest, shall_equal) = match name.to_ascii_uppercase().as_slice() {
+    pub(super) fn parse(name: &[u8], operand: &'a [u8]) -> Option<Compare<'a>> {
+        let (by_digest, expect_equal) = match name.to_ascii_uppercase().as_slice() {
             b"IFEQ" => (false, true),
             b"IFNE" => (false, false),
             b"IFDEQ" => (true, true),
             b"IFDNE" => (true, false),
             _ => return None,
         };
-        Some(Compare { with, by_digest, shall_equal })
+        Some(Compare { operand, by_digest, expect_equal })
     }
 
     /// Whether it holds for a value.
@@ -98,20 +98,20 @@ impl<'a> Compare<'a> {
     pub(super) fn holds(self, value: Str<'_>) -> Result<bool, CmdError> {
         let equal = if self.by_digest {
             let is_digest =
-                self.with.len() == DIGEST_LEN && self.with.iter().all(u8::is_ascii_hexdigit);
+                self.operand.len() == DIGEST_LEN && self.operand.iter().all(u8::is_ascii_hexdigit);
             if !is_digest {
                 return Err(CmdError::text("ERR must be exactly 16 hexadecimal characters"));
             }
-            digest_text(value).as_bytes().eq_ignore_ascii_case(self.with)
+            digest_text(value).as_bytes().eq_ignore_ascii_case(self.operand)
         } else {
-            value.with_bytes(|value| value == self.with)
+            value.with_bytes(|value| value == self.operand)
         };
-        Ok(equal == self.shall_equal)
+        Ok(equal == self.expect_equal)
     }
 
     /// Whether the condition holds for a missing key, which equals no value.
-    pub(super) fn holds_for_nothing(self) -> bool {
-        !self.shall_equal
+    pub(super) fn holds_for_missing_key(self) -> bool {
+        !self.expect_equal
     }
 }
 
@@ -135,11 +135,11 @@ fn delex(call: &mut Call<'_>) -> Result<(), CmdError> {
     let removes = match call.argv.len() {
         2 => true,
         4 => {
-            let (name, with) = (call.arg(2), call.arg(3));
+            let (name, operand) = (call.arg(2), call.arg(3));
             let value = call.db.string(&key).map_err(|_| {
                 CmdError::text("ERR Key should be of string type if conditions are specified")
             })?;
-            let compare = Compare::parse(name, with)
+            let compare = Compare::parse(name, operand)
                 .ok_or(CmdError::text("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE"))?;
             value.map_or(Ok(false), |value| compare.holds(value))?
         }
@@ -231,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn digests_have_all_their_zeros() {
+    fn digests_keep_leading_zeros() {
         // The value is from a report of a digest that begins with zeros.
         let mut node = Node::new(1, 1_700_000_000_000);
         node.run(
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_compared_is_propagated_plainly() {
+    fn conditional_writes_propagate_unconditionally() {
         check_stream(
             "conditions hold only here",
             &[

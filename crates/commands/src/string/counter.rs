@@ -53,7 +53,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command {
 
 /// The unparsed increment.
 #[derive(Debug, Clone, Copy)]
-enum By<'a> {
+enum Increment<'a> {
     Int(&'a [u8]),
     Float(&'a [u8]),
 }
@@ -61,7 +61,7 @@ enum By<'a> {
 /// The options, with numeric operands still unparsed.
 #[derive(Debug, Default, Clone, Copy)]
 struct Options<'a> {
-    by: Option<By<'a>>,
+    by: Option<Increment<'a>>,
     lower: Option<&'a [u8]>,
     upper: Option<&'a [u8]>,
     saturate: bool,
@@ -99,10 +99,10 @@ impl<'a> Options<'a> {
                 options.upper = operand;
                 2
             } else if is("BYINT") && options.by.is_none() && operand.is_some() {
-                options.by = operand.map(By::Int);
+                options.by = operand.map(Increment::Int);
                 2
             } else if is("BYFLOAT") && options.by.is_none() && operand.is_some() {
-                options.by = operand.map(By::Float);
+                options.by = operand.map(Increment::Float);
                 2
             } else {
                 return Err(CmdError::Syntax);
@@ -120,7 +120,7 @@ impl<'a> Options<'a> {
 }
 
 /// The new value and the applied delta.
-struct Counted {
+struct IncrOutcome {
     value: Number,
     delta: Number,
     /// The increment would have crossed a bound and was not applied.
@@ -156,16 +156,16 @@ fn increx(call: &mut Call<'_>) -> Result<(), CmdError> {
     let options = Options::parse(call)?;
     let key = call.key(1);
     let change = match options.by {
-        Some(By::Float(increment)) => Change::float(&options, increment)?,
-        Some(By::Int(increment)) => Change::int(
+        Some(Increment::Float(increment)) => BoundedIncrement::float(&options, increment)?,
+        Some(Increment::Int(increment)) => BoundedIncrement::int(
             &options,
             parse_integer(increment)
                 .ok_or(CmdError::text("ERR Increment is not an integer or out of range"))?,
         )?,
-        None => Change::int(&options, 1)?,
+        None => BoundedIncrement::int(&options, 1)?,
     };
     let expires_at = match options.expiry {
-        Some(expiry) => Some(expiry.moment(call.now(), "increx")?),
+        Some(expiry) => Some(expiry.resolve(call.now(), "increx")?),
         None => None,
     };
     let outcome = change.apply(call, &key, options.saturate)?;
@@ -179,15 +179,15 @@ fn increx(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 /// An increment and its bounds.
-enum Change {
+enum BoundedIncrement {
     Int { increment: i64, lower: i64, upper: i64 },
     Float { increment: Decimal, lower: Decimal, upper: Decimal },
 }
 
 const BOUNDS_CROSSED: CmdError = CmdError::text("ERR LBOUND can't be greater than UBOUND");
 
-impl Change {
-    fn int(options: &Options<'_>, increment: i64) -> Result<Change, CmdError> {
+impl BoundedIncrement {
+    fn int(options: &Options<'_>, increment: i64) -> Result<BoundedIncrement, CmdError> {
         let bound = |text: Option<&[u8]>, limit, error| match text {
             Some(text) => parse_integer(text).ok_or(CmdError::text(error)),
             None => Ok(limit),
@@ -197,10 +197,10 @@ impl Change {
         if lower > upper {
             return Err(BOUNDS_CROSSED);
         }
-        Ok(Change::Int { increment, lower, upper })
+        Ok(BoundedIncrement::Int { increment, lower, upper })
     }
 
-    fn float(options: &Options<'_>, increment: &[u8]) -> Result<Change, CmdError> {
+    fn float(options: &Options<'_>, increment: &[u8]) -> Result<BoundedIncrement, CmdError> {
         let increment = Decimal::parse(increment)
             .ok_or(CmdError::text("ERR Increment is not a valid float"))?;
         if !increment.is_finite() {
@@ -214,10 +214,10 @@ impl Change {
         };
         let lower = bound(options.lower, f64::MIN, "ERR LBOUND is not a valid float")?;
         let upper = bound(options.upper, f64::MAX, "ERR UBOUND is not a valid float")?;
-        if lower.is_more_than(upper) {
+        if lower.is_greater_than(upper) {
             return Err(BOUNDS_CROSSED);
         }
-        Ok(Change::Float { increment, lower, upper })
+        Ok(BoundedIncrement::Float { increment, lower, upper })
     }
 
     /// Computes the new value. A missing key counts as 0.
@@ -226,25 +226,25 @@ impl Change {
         call: &mut Call<'_>,
         key: &Key<'_>,
         saturate: bool,
-    ) -> Result<Counted, CmdError> {
+    ) -> Result<IncrOutcome, CmdError> {
         let value = call.db.string(key)?;
         match self {
-            Change::Int { increment, lower, upper } => {
+            BoundedIncrement::Int { increment, lower, upper } => {
                 let old =
                     value.map_or(Some(0), |value| value.as_int()).ok_or(CmdError::NotAnInteger)?;
                 // The sum cannot overflow an `i128`.
                 let sum = i128::from(old) + i128::from(increment);
                 let within = sum.clamp(lower.into(), upper.into());
                 if within != sum && !saturate {
-                    return Ok(Counted::refused(Number::Int(old), Number::Int(0)));
+                    return Ok(IncrOutcome::refused(Number::Int(old), Number::Int(0)));
                 }
                 let delta = i64::try_from(within - i128::from(old))
                     .map_err(|_| CmdError::text("ERR applied increment would overflow"))?;
                 // Clamped to `i64` bounds, so the cast is lossless.
                 let value = Number::Int(within as i64);
-                Ok(Counted { value, delta: Number::Int(delta), refused: false })
+                Ok(IncrOutcome { value, delta: Number::Int(delta), refused: false })
             }
-            Change::Float { increment, lower, upper } => {
+            BoundedIncrement::Float { increment, lower, upper } => {
                 let old = value
                     .map_or(Some(Decimal::Exact(0)), |value| value.with_bytes(Decimal::parse))
                     .ok_or(CmdError::NotAFloat)?;
@@ -255,13 +255,13 @@ impl Change {
                 // `None` means overflow in the direction of the increment.
                 let sum = old.checked_add(increment);
                 let too_much =
-                    sum.map_or(increment.is_more_than(zero), |sum| sum.is_more_than(upper));
+                    sum.map_or(increment.is_greater_than(zero), |sum| sum.is_greater_than(upper));
                 let too_little =
-                    sum.map_or(zero.is_more_than(increment), |sum| lower.is_more_than(sum));
+                    sum.map_or(zero.is_greater_than(increment), |sum| lower.is_greater_than(sum));
                 let (value, delta) = match sum {
                     Some(sum) if !too_much && !too_little => (sum, increment),
                     _ if !saturate => {
-                        return Ok(Counted::refused(Number::Float(old), Number::Float(zero)));
+                        return Ok(IncrOutcome::refused(Number::Float(old), Number::Float(zero)));
                     }
                     _ => {
                         let bound = if too_much { upper } else { lower };
@@ -271,7 +271,7 @@ impl Change {
                         (bound, delta)
                     }
                 };
-                Ok(Counted {
+                Ok(IncrOutcome {
                     value: Number::Float(value),
                     delta: Number::Float(delta),
                     refused: false,
@@ -281,9 +281,9 @@ impl Change {
     }
 }
 
-impl Counted {
-    fn refused(value: Number, delta: Number) -> Counted {
-        Counted { value, delta, refused: true }
+impl IncrOutcome {
+    fn refused(value: Number, delta: Number) -> IncrOutcome {
+        IncrOutcome { value, delta, refused: true }
     }
 }
 
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes() {
+    fn invalid_arguments_are_rejected() {
         let mut node = Node::new(1, 1_700_000_000_000);
         let syntax = "(error) ERR syntax error";
         for (why, command, want) in [

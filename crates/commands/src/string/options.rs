@@ -6,7 +6,7 @@ use slotward_types::UnixMillis;
 use super::compare::Compare;
 use crate::call::Call;
 use crate::error::CmdError;
-use crate::expire::{Unit, expiry_moment};
+use crate::expire::{Unit, parse_expiry_time};
 
 /// The command being parsed. Each accepts a subset of the options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -42,13 +42,13 @@ pub(super) struct Expiry<'a> {
     number: &'a [u8],
     unit: Unit,
     /// Whether this is a Unix time rather than a TTL.
-    pub(super) is_moment: bool,
+    pub(super) is_absolute: bool,
 }
 
 impl<'a> Expiry<'a> {
     /// Parses the expiry option at `index`.
     pub(super) fn parse(call: &Call<'a>, index: usize) -> Option<Expiry<'a>> {
-        let (_, unit, is_moment) = [
+        let (_, unit, is_absolute) = [
             ("EX", Unit::Seconds, false),
             ("PX", Unit::Millis, false),
             ("EXAT", Unit::Seconds, true),
@@ -56,25 +56,25 @@ impl<'a> Expiry<'a> {
         ]
         .into_iter()
         .find(|(word, ..)| call.is_word(index, word))?;
-        Some(Expiry { number: call.argv.get(index + 1)?, unit, is_moment })
+        Some(Expiry { number: call.argv.get(index + 1)?, unit, is_absolute })
     }
 
     /// Whether this is `PXAT`, which can be propagated verbatim.
     pub(super) fn is_exact(self) -> bool {
-        self.is_moment && matches!(self.unit, Unit::Millis)
+        self.is_absolute && matches!(self.unit, Unit::Millis)
     }
 
     /// Returns the absolute expiry time. `command` is used in errors.
     ///
     /// # Errors
     /// If the number is invalid, not positive, or too large.
-    pub(super) fn moment(
+    pub(super) fn resolve(
         self,
         now: UnixMillis,
         command: &'static str,
     ) -> Result<UnixMillis, CmdError> {
-        let base = if self.is_moment { 0 } else { now.0 };
-        expiry_moment(self.number, self.unit, base, true, command)
+        let base = if self.is_absolute { 0 } else { now.0 };
+        parse_expiry_time(self.number, self.unit, base, true, command)
     }
 }
 
@@ -131,7 +131,8 @@ impl<'a> Options<'a> {
 
     /// An expiry may be repeated only with the same keyword, as in Redis.
     fn allows_expiry(&self, expiry: Expiry<'_>) -> bool {
-        let same = |old: Expiry<'_>| (old.unit, old.is_moment) == (expiry.unit, expiry.is_moment);
+        let same =
+            |old: Expiry<'_>| (old.unit, old.is_absolute) == (expiry.unit, expiry.is_absolute);
         !self.keep_ttl && !self.persist && self.expiry.is_none_or(same)
     }
 
@@ -144,7 +145,7 @@ impl<'a> Options<'a> {
         now: UnixMillis,
         command: &'static str,
     ) -> Result<Option<UnixMillis>, CmdError> {
-        self.expiry.map(|expiry| expiry.moment(now, command)).transpose()
+        self.expiry.map(|expiry| expiry.resolve(now, command)).transpose()
     }
 
     /// Returns whether to set, keep or clear the key's TTL.

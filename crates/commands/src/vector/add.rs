@@ -5,26 +5,26 @@ use slotward_keyspace::{
 };
 use slotward_resp::Args;
 
-use super::{EFFORT_MAX, INVALID_VECTOR, at_least, dimension_mismatch, is_word, parse_vector};
+use super::{EF_MAX, INVALID_VECTOR, at_least, dimension_mismatch, is_word, parse_vector};
 use crate::call::Call;
 use crate::error::CmdError;
 
 /// Default `EF`: the number of neighbour candidates considered.
-const EFFORT_DEFAULT: u64 = 200;
+const EF_DEFAULT: u64 = 200;
 
-struct Add<'a> {
+struct AddRequest<'a> {
     /// Target dimension of `REDUCE`.
     reduce: Option<usize>,
     vector: Vec<f32>,
     element: &'a [u8],
     quantization: Quantization,
-    effort: usize,
+    ef: usize,
     links_max: Option<usize>,
     attributes: Option<&'a [u8]>,
 }
 
-impl<'a> Add<'a> {
-    fn parse(argv: Args<'a>) -> Result<Add<'a>, CmdError> {
+impl<'a> AddRequest<'a> {
+    fn parse(argv: Args<'a>) -> Result<AddRequest<'a>, CmdError> {
         let argc = argv.len();
         let (reduce, begin) = if is_word(argv, 2, "REDUCE") {
             let reduce = at_least(argv, 3, 1).and_then(|reduce| usize::try_from(reduce).ok());
@@ -34,12 +34,12 @@ impl<'a> Add<'a> {
         };
         let (vector, at) = parse_vector(argv, begin)?;
         let element = argv.get(at).ok_or(INVALID_VECTOR)?;
-        let mut add = Add {
+        let mut add = AddRequest {
             reduce,
             vector,
             element,
             quantization: Quantization::Int8,
-            effort: EFFORT_DEFAULT as usize,
+            ef: EF_DEFAULT as usize,
             links_max: None,
             attributes: None,
         };
@@ -57,8 +57,8 @@ impl<'a> Add<'a> {
                 add.quantization = Quantization::Binary;
             } else if word("EF") && more {
                 index += 1;
-                let effort = at_least(argv, index, 1).filter(|effort| *effort <= EFFORT_MAX);
-                add.effort = effort.ok_or(CmdError::text("ERR invalid EF"))? as usize;
+                let ef = at_least(argv, index, 1).filter(|ef| *ef <= EF_MAX);
+                add.ef = ef.ok_or(CmdError::text("ERR invalid EF"))? as usize;
             } else if word("M") && more {
                 index += 1;
                 let links = at_least(argv, index, LINKS_MIN as u64).map(|links| links as usize);
@@ -90,9 +90,9 @@ impl<'a> Add<'a> {
             ));
         }
         // A set with a projection requires `REDUCE`.
-        let kept = self.reduce.unwrap_or(given);
+        let stored_dim = self.reduce.unwrap_or(given);
         let is_projected = set.projection().is_some() == self.reduce.is_some();
-        if !is_projected || kept != shape.dim || given != set.input_dim() {
+        if !is_projected || stored_dim != shape.dim || given != set.input_dim() {
             return Err(dimension_mismatch(given, shape.dim));
         }
         Ok(())
@@ -113,7 +113,7 @@ impl<'a> Add<'a> {
 }
 
 pub(super) fn vadd(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let add = Add::parse(call.argv)?;
+    let add = AddRequest::parse(call.argv)?;
     let key = call.key(1);
     match call.db.vector_set(&key)? {
         Some(set) => add.check(set)?,
@@ -123,7 +123,7 @@ pub(super) fn vadd(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
     }
     let set = call.db.vector_set_mut(&key)?.expect("the set exists");
-    let is_new = set.insert(add.element, &add.vector, add.effort);
+    let is_new = set.insert(add.element, &add.vector, add.ef);
     if let Some(attributes) = add.attributes {
         let element = set.find(add.element).expect("the element was added");
         set.set_attributes(element, Some(attributes).filter(|text| !text.is_empty()));

@@ -5,14 +5,14 @@ use crate::error::CmdError;
 
 pub(super) fn vrem(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, element) = (call.key(1), call.arg(2));
-    let is_there = call.db.vector_set(&key)?.is_some_and(|set| set.find(element).is_some());
-    if is_there {
+    let exists = call.db.vector_set(&key)?.is_some_and(|set| set.find(element).is_some());
+    if exists {
         let set = call.db.vector_set_mut(&key)?.expect("the set exists");
         set.remove(element);
         call.db.remove_if_empty(&key);
         call.effects.changed(1);
     }
-    call.reply.boolean(is_there);
+    call.reply.boolean(exists);
     Ok(())
 }
 

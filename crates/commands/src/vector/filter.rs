@@ -19,7 +19,7 @@ pub(super) enum Value<'t> {
     Null,
     List(Vec<Value<'t>>),
     /// A list borrowed from the expression.
-    Lent(&'t [Value<'t>]),
+    BorrowedList(&'t [Value<'t>]),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,7 +62,7 @@ const OPERATORS: &[(&str, Op, u8)] = &[
     ("/", Op::Divide, 4),
     ("%", Op::Remainder, 4),
 ];
-const NOT_BINDS: u8 = 6;
+const NOT_PRECEDENCE: u8 = 6;
 
 #[derive(Debug, Clone)]
 enum Step {
@@ -98,7 +98,7 @@ impl Filter {
         let mut stack: Vec<Value<'_>> = Vec::new();
         for step in &self.steps {
             let value = match step {
-                Step::Value(value) => value.lent(),
+                Step::Value(value) => value.borrowed(),
                 Step::Field(name) => match json::field(attributes, name) {
                     Some(value) => value,
                     None => return false,
@@ -146,13 +146,13 @@ fn apply(op: Op, left: &Value<'_>, right: &Value<'_>) -> Value<'static> {
 }
 
 impl Value<'_> {
-    fn lent(&self) -> Value<'_> {
+    fn borrowed(&self) -> Value<'_> {
         match self {
             Value::Number(number) => Value::Number(*number),
             Value::Text(text) => Value::Text(Cow::Borrowed(text)),
             Value::Null => Value::Null,
-            Value::List(items) => Value::Lent(items),
-            Value::Lent(items) => Value::Lent(items),
+            Value::List(items) => Value::BorrowedList(items),
+            Value::BorrowedList(items) => Value::BorrowedList(items),
         }
     }
 
@@ -161,7 +161,7 @@ impl Value<'_> {
             Value::Number(number) => *number != 0.0,
             Value::Text(text) => !text.is_empty(),
             Value::Null => false,
-            Value::List(_) | Value::Lent(_) => true,
+            Value::List(_) | Value::BorrowedList(_) => true,
         }
     }
 
@@ -173,7 +173,7 @@ impl Value<'_> {
                 let text = std::str::from_utf8(text).unwrap_or_default();
                 text.trim_start().parse().unwrap_or(0.0)
             }
-            Value::Null | Value::List(_) | Value::Lent(_) => 0.0,
+            Value::Null | Value::List(_) | Value::BorrowedList(_) => 0.0,
         }
     }
 
@@ -181,7 +181,7 @@ impl Value<'_> {
     fn items(&self) -> Option<&[Value<'_>]> {
         match self {
             Value::List(items) => Some(items),
-            Value::Lent(items) => Some(items),
+            Value::BorrowedList(items) => Some(items),
             _ => None,
         }
     }
@@ -227,7 +227,7 @@ impl<'t> Parser<'t> {
         let whole = SyntaxError { near: self.text };
         loop {
             self.operand()?;
-            while self.takes(b")") {
+            while self.consume(b")") {
                 if !self.close() {
                     return Err(whole);
                 }
@@ -258,7 +258,7 @@ impl<'t> Parser<'t> {
         Err(SyntaxError { near: if rest.is_empty() { self.text } else { rest } })
     }
 
-    fn takes(&mut self, word: &[u8]) -> bool {
+    fn consume(&mut self, word: &[u8]) -> bool {
         let rest = self.rest();
         if !rest.starts_with(word) {
             return false;
@@ -275,10 +275,11 @@ impl<'t> Parser<'t> {
     /// Parses an operand, including leading parentheses and negations.
     fn operand(&mut self) -> Result<(), SyntaxError<'t>> {
         loop {
-            if self.takes(b"(") {
+            if self.consume(b"(") {
                 self.pending.push(Pending::Parenthesis);
-            } else if self.takes(b"not") || !self.rest().starts_with(b"!=") && self.takes(b"!") {
-                self.pending.push(Pending::Op(Op::Not, NOT_BINDS));
+            } else if self.consume(b"not") || !self.rest().starts_with(b"!=") && self.consume(b"!")
+            {
+                self.pending.push(Pending::Op(Op::Not, NOT_PRECEDENCE));
             } else {
                 break;
             }
@@ -305,7 +306,7 @@ impl<'t> Parser<'t> {
     fn literal(&mut self) -> Result<Value<'static>, SyntaxError<'t>> {
         for (word, value) in [("null", Value::Null), ("true", truth(true)), ("false", truth(false))]
         {
-            if self.takes(word.as_bytes()) {
+            if self.consume(word.as_bytes()) {
                 return Ok(value);
             }
         }
@@ -359,9 +360,9 @@ impl<'t> Parser<'t> {
     fn list(&mut self) -> Result<Value<'static>, SyntaxError<'t>> {
         self.at += 1;
         let mut items = Vec::new();
-        while !self.takes(b"]") {
+        while !self.consume(b"]") {
             items.push(self.literal()?);
-            if !self.takes(b",") && !self.rest().starts_with(b"]") {
+            if !self.consume(b",") && !self.rest().starts_with(b"]") {
                 return self.error();
             }
         }
@@ -369,17 +370,17 @@ impl<'t> Parser<'t> {
     }
 
     fn operator(&mut self) -> Result<(), SyntaxError<'t>> {
-        let found = OPERATORS.iter().find(|(word, _, _)| self.takes(word.as_bytes()));
-        let Some((_, op, binds)) = found else { return self.error() };
-        while let Some(Pending::Op(before, tighter)) = self.pending.last() {
+        let found = OPERATORS.iter().find(|(word, _, _)| self.consume(word.as_bytes()));
+        let Some((_, op, precedence)) = found else { return self.error() };
+        while let Some(Pending::Op(before, top_precedence)) = self.pending.last() {
             // Exponentiation is right-associative: `2 ** 3 ** 2` is 512.
-            if tighter < binds || tighter == binds && *op == Op::Power {
+            if top_precedence < precedence || top_precedence == precedence && *op == Op::Power {
                 break;
             }
             self.steps.push(Step::Op(*before));
             self.pending.pop();
         }
-        self.pending.push(Pending::Op(*op, *binds));
+        self.pending.push(Pending::Op(*op, *precedence));
         Ok(())
     }
 
@@ -411,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_true() {
+    fn true_expressions_match() {
         check(
             r#"
             .year == 1980
@@ -481,7 +482,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_false() {
+    fn false_expressions_do_not_match() {
         check(
             r#"
             .s != "abc"
@@ -516,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_expression() {
+    fn invalid_expressions_are_rejected() {
         for (expression, near) in [
             ("", ""),
             (" ", " "),
@@ -559,7 +560,7 @@ mod tests {
     }
 
     #[test]
-    fn depth_costs_nothing() {
+    fn deep_nesting_does_not_overflow_the_stack() {
         let deep = format!("{}1{}", "(".repeat(30_000), ")".repeat(30_000));
         assert!(Filter::parse(deep.as_bytes()).unwrap().accepts(b""));
         let negated = "!".repeat(60_000) + "1";
@@ -568,7 +569,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn noise_never_panics(
+        fn random_input_never_panics(
             parts in prop::collection::vec(
                 prop::sample::select(vec![
                     "(", ")", "[", "]", ",", ".a", ".", "1", "-1", "\"x\"", "'", "\"", "not", "!", "and",

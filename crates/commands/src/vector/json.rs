@@ -234,14 +234,14 @@ mod tests {
     }
 
     #[test]
-    fn depth_costs_nothing() {
+    fn deep_nesting_does_not_overflow_the_stack() {
         let deep = format!("{{\"b\":{}1{},\"a\":5}}", "[".repeat(100_000), "]".repeat(100_000));
         assert_eq!(field(deep.as_bytes(), b"a"), Some(Value::Number(5.0)));
     }
 
     proptest! {
         #[test]
-        fn noise_never_panics(noise in r#"[{}\[\]",:\\u0-9a-f \-.tn]{0,40}"#) {
+        fn random_input_never_panics(noise in r#"[{}\[\]",:\\u0-9a-f \-.tn]{0,40}"#) {
             let _ = field(noise.as_bytes(), b"a");
             let _ = field(format!("{{\"a\":{noise}").as_bytes(), b"a");
         }

@@ -10,34 +10,31 @@ use crate::error::CmdError;
 use crate::number::parse_double;
 
 const COUNT_DEFAULT: u64 = 10;
-const EFFORT_DEFAULT: u64 = 100;
+const EF_DEFAULT: u64 = 100;
 /// Default number of candidates visited per requested result when filtering.
-const FILTERED_FOR_EACH: usize = 100;
+const FILTER_CANDIDATES_PER_RESULT: usize = 100;
 /// Maximum bytes of an invalid expression quoted in an error.
-const SHOWN_MAX: usize = 128;
+const ERROR_CONTEXT_BYTES_MAX: usize = 128;
 
 #[derive(Default)]
 struct Options {
     scores: bool,
     attributes: bool,
     count: usize,
-    effort: usize,
+    ef: usize,
     filter: Option<Filter>,
-    filter_effort: Option<usize>,
+    filter_ef: Option<usize>,
     /// Results need a similarity of at least `1 - epsilon`.
     epsilon: Option<f64>,
-    all: bool,
+    exhaustive: bool,
 }
 
 impl Options {
     fn parse(argv: Args<'_>, mut index: usize) -> Result<Options, CmdError> {
         let argc = argv.len();
         let size = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);
-        let mut options = Options {
-            count: size(COUNT_DEFAULT),
-            effort: size(EFFORT_DEFAULT),
-            ..Options::default()
-        };
+        let mut options =
+            Options { count: size(COUNT_DEFAULT), ef: size(EF_DEFAULT), ..Options::default() };
         while index < argc {
             let more = index + 1 < argc;
             let word = |word| is_word(argv, index, word);
@@ -46,7 +43,7 @@ impl Options {
             } else if word("WITHATTRIBS") {
                 options.attributes = true;
             } else if word("TRUTH") {
-                options.all = true;
+                options.exhaustive = true;
             } else if word("NOTHREAD") {
                 // Accepted and ignored: searches never use another thread.
             } else if word("COUNT") && more {
@@ -55,8 +52,8 @@ impl Options {
                 options.count = size(count);
             } else if word("EF") && more {
                 index += 1;
-                let effort = at_least(argv, index, 1).ok_or(CmdError::text("ERR invalid EF"))?;
-                options.effort = size(effort);
+                let ef = at_least(argv, index, 1).ok_or(CmdError::text("ERR invalid EF"))?;
+                options.ef = size(ef);
             } else if word("EPSILON") && more {
                 index += 1;
                 let epsilon = parse_double(&argv[index]).filter(|epsilon| *epsilon > 0.0);
@@ -66,9 +63,9 @@ impl Options {
                 options.filter = Some(Filter::parse(&argv[index]).map_err(syntax_error)?);
             } else if word("FILTER-EF") && more {
                 index += 1;
-                let effort = at_least(argv, index, 0);
-                let effort = effort.ok_or(CmdError::text("ERR invalid FILTER-EF"))?;
-                options.filter_effort = Some(if effort == 0 { usize::MAX } else { size(effort) });
+                let ef = at_least(argv, index, 0);
+                let ef = ef.ok_or(CmdError::text("ERR invalid FILTER-EF"))?;
+                options.filter_ef = Some(if ef == 0 { usize::MAX } else { size(ef) });
             } else {
                 return Err(CmdError::text("ERR syntax error in VSIM command"));
             }
@@ -81,13 +78,13 @@ impl Options {
         let candidates = match &self.filter {
             None => usize::MAX,
             Some(_) => {
-                let usual = self.count.saturating_mul(FILTERED_FOR_EACH);
-                self.filter_effort.unwrap_or(usual)
+                let usual = self.count.saturating_mul(FILTER_CANDIDATES_PER_RESULT);
+                self.filter_ef.unwrap_or(usual)
             }
         };
-        let search = match self.all {
+        let search = match self.exhaustive {
             true => VectorSearch::All,
-            false => VectorSearch::Graph { effort: self.effort, candidates },
+            false => VectorSearch::Graph { effort: self.ef, candidates },
         };
         let found = set.search(query, self.count, search, |element| match &self.filter {
             None => true,
@@ -101,7 +98,7 @@ impl Options {
 }
 
 fn syntax_error(error: SyntaxError<'_>) -> CmdError {
-    let near = &error.near[..error.near.len().min(SHOWN_MAX)];
+    let near = &error.near[..error.near.len().min(ERROR_CONTEXT_BYTES_MAX)];
     let near = String::from_utf8_lossy(near);
     CmdError::Other(format!("ERR syntax error in FILTER expression near: {near}").into())
 }
@@ -114,12 +111,12 @@ fn query(argv: Args<'_>, set: &VectorSet) -> Result<(VectorQuery, usize), CmdErr
         return Ok((set.query_of(element), 4));
     }
     let (vector, end) = parse_vector(argv, 2)?;
-    let (got, kept, input) = (vector.len(), set.shape().dim, set.input_dim());
-    if got == kept || got == input {
+    let (got, stored_dim, input) = (vector.len(), set.shape().dim, set.input_dim());
+    if got == stored_dim || got == input {
         return Ok((set.query(&vector), end));
     }
     if set.projection().is_none() {
-        return Err(dimension_mismatch(got, kept));
+        return Err(dimension_mismatch(got, stored_dim));
     }
     let text = format!(
         "ERR Input dimension mismatch for projection - got {got} but projection expects {input}"

@@ -14,7 +14,7 @@ fn node(commands: &[&str]) -> Node {
 }
 
 #[test]
-fn what_is_refused() {
+fn invalid_arguments_are_rejected() {
     let mut node =
         node(&["VADD v VALUES 3 1 2 3 a", "VADD r REDUCE 2 VALUES 3 1 2 3 a", "SET s 1"]);
     let vector = "invalid vector specification";
@@ -85,7 +85,7 @@ fn a_query_of_a_reduced_set_may_be_reduced_already() {
 }
 
 #[test]
-fn maps_and_truth_values_in_resp3() {
+fn maps_and_booleans_in_resp3() {
     let mut node =
         node(&["VADD v VALUES 2 1 0 a NOQUANT SETATTR x", "VADD v VALUES 2 0 1 b NOQUANT"]);
     node.protocol = Protocol::Resp3;
@@ -117,7 +117,7 @@ fn attributes_stay_with_their_element() {
 }
 
 #[test]
-fn commands_propagate_as_they_are() {
+fn commands_propagate_verbatim() {
     check_stream(
         "what changes nothing is not propagated",
         &["VADD v VALUES 2 1 0 a CAS", "VREM v x", "VSETATTR v x y", "VSIM v ELE a", "VREM v a"],

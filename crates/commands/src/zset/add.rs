@@ -4,7 +4,7 @@ use crate::call::Call;
 use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::number::parse_double;
-use crate::zset::bounds::drop_if;
+use crate::zset::bounds::delete_if_emptied;
 
 /// The options of `ZADD`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -66,7 +66,7 @@ impl Options {
     }
 
     /// Returns the member's new score, or `None` if the options prevent the update.
-    fn decide(&self, old: Option<f64>, given: f64) -> Result<Option<f64>, CmdError> {
+    fn new_score(&self, old: Option<f64>, given: f64) -> Result<Option<f64>, CmdError> {
         let Some(old) = old else { return Ok((!self.xx).then_some(given)) };
         if self.nx {
             return Ok(None);
@@ -94,7 +94,7 @@ pub(super) fn zincrby(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 /// The outcome of a `ZADD`.
 #[derive(Default)]
-struct Added {
+struct AddOutcome {
     added: u64,
     updated: u64,
     /// The last member's score, unless its update was skipped.
@@ -111,10 +111,10 @@ fn add(call: &mut Call<'_>, options: Options) -> Result<(), CmdError> {
     let key = call.key(1);
     let found = if options.xx { call.db.zset_mut(&key)? } else { Some(call.db.zset_or_new(&key)?) };
     let Some(set) = found else {
-        reply(call, options, &Added::default());
+        reply(call, options, &AddOutcome::default());
         return Ok(());
     };
-    let mut outcome = Added::default();
+    let mut outcome = AddOutcome::default();
     let mut failed = None;
     for index in (options.first..argv.len()).step_by(2) {
         let given = if index == options.first {
@@ -123,7 +123,7 @@ fn add(call: &mut Call<'_>, options: Options) -> Result<(), CmdError> {
             parse_double(&argv[index]).unwrap_or(first_score)
         };
         set.update(&argv[index + 1], limits, |old| {
-            let new = options.decide(old, given).unwrap_or_else(|error| {
+            let new = options.new_score(old, given).unwrap_or_else(|error| {
                 failed = Some(error);
                 None
             });
@@ -152,7 +152,7 @@ fn add(call: &mut Call<'_>, options: Options) -> Result<(), CmdError> {
     Ok(())
 }
 
-fn reply(call: &mut Call<'_>, options: Options, outcome: &Added) {
+fn reply(call: &mut Call<'_>, options: Options, outcome: &AddOutcome) {
     if options.incr {
         match outcome.score {
             Some(score) => call.reply.double(score),
@@ -175,7 +175,7 @@ pub(super) fn zrem(call: &mut Call<'_>) -> Result<(), CmdError> {
     if removed > 0 {
         call.effects.changed(removed as u64);
         call.notify(EventClass::ZSET, "zrem", key.bytes);
-        drop_if(call, &key, emptied);
+        delete_if_emptied(call, &key, emptied);
     } else {
         call.db.unchanged();
     }

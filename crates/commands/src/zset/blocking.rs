@@ -12,7 +12,7 @@ use crate::keys::{Access, Keys};
 
 const BLOCKING: Flags = Flags::WRITE.and(Flags::BLOCKING);
 const KEYS_TIMEOUT: &[Arg] = &[Arg::key("key").multiple(), Arg::double("timeout")];
-const FRACTIONS: &[(&str, &str)] = &[("6.0.0", "Fractional timeouts.")];
+const TIMEOUT_HISTORY: &[(&str, &str)] = &[("6.0.0", "Fractional timeouts.")];
 
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -22,7 +22,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "5.0.0",
         summary: "Pops the lowest-scoring member of the first non-empty sorted set, blocking while all are empty.",
         complexity: "O(log(N)) with the number of members.",
-        history: FRACTIONS,
+        history: TIMEOUT_HISTORY,
         run: Run::Data(bzpopmin),
         script: "> ZADD {z}2 1.5 a 2 b\n2\n> BZPOPMIN {z}1 {z}2 0\n1) {z}2\n2) a\n3) 1.5\n\
             > BZPOPMIN {z}1 0.1\n(nil)\n> BZPOPMIN {z}1 -1\n(error) ERR timeout is negative\n\
@@ -35,7 +35,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "5.0.0",
         summary: "Pops the highest-scoring member of the first non-empty sorted set, blocking while all are empty.",
         complexity: "O(log(N)) with the number of members.",
-        history: FRACTIONS,
+        history: TIMEOUT_HISTORY,
         run: Run::Data(bzpopmax),
         script: "> ZADD z 1 a 2 b\n2\n> BZPOPMAX z 0\n1) z\n2) b\n3) 2\n> SET s x\nOK\n> BZPOPMAX s 0\n\
             (error) WRONGTYPE Operation against a key holding the wrong kind of value\n",

@@ -49,7 +49,7 @@ pub(super) fn member(reply: &mut Reply, item: Item<'_>, score: f64, with_scores:
 }
 
 /// Removes a key whose sorted set has become empty.
-pub(super) fn drop_if(call: &mut Call<'_>, key: &Key<'_>, emptied: bool) {
+pub(super) fn delete_if_emptied(call: &mut Call<'_>, key: &Key<'_>, emptied: bool) {
     if emptied {
         call.db.remove_if_empty(key);
         call.notify(EventClass::GENERIC, "del", key.bytes);
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bounds_of_scores() {
+    fn score_bounds_parse() {
         let bound = |value, exclusive| Ok(ScoreBound { value, exclusive });
         for (why, text, want) in [
             ("a number", "1.5", bound(1.5, false)),
@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_of_texts() {
+    fn lex_bounds_parse() {
         for (why, text, want) in [
             ("first", "-", Ok(LexBound::Min)),
             ("last", "+", Ok(LexBound::Max)),

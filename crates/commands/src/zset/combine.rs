@@ -13,7 +13,7 @@ use crate::zset::bounds::{member, members_header};
 use crate::zset::range::store;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum How {
+enum SetOp {
     Union,
     Inter,
     Diff,
@@ -51,7 +51,7 @@ fn zero_if_nan(score: f64) -> f64 {
 
 /// The destination of the result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Use {
+enum OutputMode {
     Reply,
     Count,
     Store,
@@ -71,8 +71,8 @@ impl Options {
         call: &Call<'_>,
         mut index: usize,
         inputs: usize,
-        how: How,
-        for_what: Use,
+        op: SetOp,
+        output: OutputMode,
     ) -> Result<Options, CmdError> {
         let mut options = Options {
             weights: vec![1.0; inputs],
@@ -80,7 +80,7 @@ impl Options {
             with_scores: false,
             limit: 0,
         };
-        let scores = how != How::Diff && for_what != Use::Count;
+        let scores = op != SetOp::Diff && output != OutputMode::Count;
         while index < call.argv.len() {
             let left = call.argv.len() - index - 1;
             if scores && left >= inputs && call.is_word(index, "WEIGHTS") {
@@ -98,9 +98,9 @@ impl Options {
                     _ => return Err(CmdError::Syntax),
                 };
                 index += 1;
-            } else if for_what == Use::Reply && call.is_word(index, "WITHSCORES") {
+            } else if output == OutputMode::Reply && call.is_word(index, "WITHSCORES") {
                 options.with_scores = true;
-            } else if for_what == Use::Count && left >= 1 && call.is_word(index, "LIMIT") {
+            } else if output == OutputMode::Count && left >= 1 && call.is_word(index, "LIMIT") {
                 let limit = parse_integer(call.arg(index + 1)).filter(|limit| *limit >= 0);
                 options.limit =
                     limit.ok_or(CmdError::text("ERR LIMIT can't be negative"))? as usize;
@@ -174,22 +174,27 @@ fn inputs_end(call: &Call<'_>, numkeys: usize, name: &str) -> Result<usize, CmdE
     end.filter(|end| *end <= call.argv.len()).ok_or(CmdError::Syntax)
 }
 
-fn run(call: &mut Call<'_>, how: How, for_what: Use, name: &'static str) -> Result<(), CmdError> {
-    let numkeys = if for_what == Use::Store { 2 } else { 1 };
+fn run(
+    call: &mut Call<'_>,
+    op: SetOp,
+    output: OutputMode,
+    name: &'static str,
+) -> Result<(), CmdError> {
+    let numkeys = if output == OutputMode::Store { 2 } else { 1 };
     let end = inputs_end(call, numkeys, name)?;
     let keys: Vec<Key<'_>> = (numkeys + 1..end).map(|index| call.key(index)).collect();
     let (limits, seed) = (&call.settings.limits, call.random.next_u64());
-    let parsed = Options::parse(call, end, keys.len(), how, for_what);
+    let parsed = Options::parse(call, end, keys.len(), op, output);
     let values = call.db.values(&keys);
     // Type errors take precedence over option errors, as in Redis.
     let inputs = values.iter().map(|value| Input::of(*value)).collect::<Result<Vec<_>, _>>()?;
     let options = parsed?;
-    if for_what == Use::Count {
-        call.reply.integer(count_shared(inputs, options.limit) as i64);
+    if output == OutputMode::Count {
+        call.reply.integer(intersection_len(inputs, options.limit) as i64);
         return Ok(());
     }
-    let result = combine(inputs, how, &options, limits, seed);
-    if for_what == Use::Store {
+    let result = combine(inputs, op, &options, limits, seed);
+    if output == OutputMode::Store {
         let target = call.key(1);
         store(call, &target, result, name);
         return Ok(());
@@ -203,7 +208,7 @@ fn run(call: &mut Call<'_>, how: How, for_what: Use, name: &'static str) -> Resu
 
 fn combine(
     inputs: Vec<Input<'_>>,
-    how: How,
+    op: SetOp,
     options: &Options,
     limits: &EncodingLimits,
     seed: u64,
@@ -211,16 +216,16 @@ fn combine(
     let mut result = SortedSet::new();
     let mut weighted: Vec<(Input<'_>, f64)> =
         inputs.into_iter().zip(options.weights.iter().copied()).collect();
-    if how != How::Diff {
+    if op != SetOp::Diff {
         weighted.sort_by_key(|(input, _)| input.len());
     }
-    match how {
-        How::Union => {
-            for (score, member) in unite(&weighted, options.aggregate, seed) {
+    match op {
+        SetOp::Union => {
+            for (score, member) in sorted_union(&weighted, options.aggregate, seed) {
                 result.insert(&member, score, limits);
             }
         }
-        How::Inter => {
+        SetOp::Inter => {
             let Some(((smallest, weight), rest)) = weighted.split_first() else { return result };
             smallest.visit(&mut |item, score| {
                 item.with_bytes(|text| {
@@ -236,7 +241,7 @@ fn combine(
                 true
             });
         }
-        How::Diff => {
+        SetOp::Diff => {
             let Some(((first, _), rest)) = weighted.split_first() else { return result };
             first.visit(&mut |item, score| {
                 item.with_bytes(|text| {
@@ -253,7 +258,11 @@ fn combine(
 
 /// Returns the union in score order. Scores accumulate in a hash map, since a sorted set would
 /// reposition a member on every update.
-fn unite(weighted: &[(Input<'_>, f64)], aggregate: Aggregate, seed: u64) -> Vec<(f64, Box<[u8]>)> {
+fn sorted_union(
+    weighted: &[(Input<'_>, f64)],
+    aggregate: Aggregate,
+    seed: u64,
+) -> Vec<(f64, Box<[u8]>)> {
     let mut scores: HashMap<Box<[u8]>, f64, FixedState> =
         HashMap::with_hasher(FixedState::with_seed(seed));
     for (input, weight) in weighted {
@@ -273,7 +282,7 @@ fn unite(weighted: &[(Input<'_>, f64)], aggregate: Aggregate, seed: u64) -> Vec<
     members
 }
 
-fn count_shared(mut inputs: Vec<Input<'_>>, limit: usize) -> usize {
+fn intersection_len(mut inputs: Vec<Input<'_>>, limit: usize) -> usize {
     inputs.sort_by_key(Input::len);
     let Some((smallest, rest)) = inputs.split_first() else { return 0 };
     let mut count = 0;
@@ -286,29 +295,29 @@ fn count_shared(mut inputs: Vec<Input<'_>>, limit: usize) -> usize {
 }
 
 pub(super) fn zunion(call: &mut Call<'_>) -> Result<(), CmdError> {
-    run(call, How::Union, Use::Reply, "zunion")
+    run(call, SetOp::Union, OutputMode::Reply, "zunion")
 }
 
 pub(super) fn zinter(call: &mut Call<'_>) -> Result<(), CmdError> {
-    run(call, How::Inter, Use::Reply, "zinter")
+    run(call, SetOp::Inter, OutputMode::Reply, "zinter")
 }
 
 pub(super) fn zintercard(call: &mut Call<'_>) -> Result<(), CmdError> {
-    run(call, How::Inter, Use::Count, "zintercard")
+    run(call, SetOp::Inter, OutputMode::Count, "zintercard")
 }
 
 pub(super) fn zdiff(call: &mut Call<'_>) -> Result<(), CmdError> {
-    run(call, How::Diff, Use::Reply, "zdiff")
+    run(call, SetOp::Diff, OutputMode::Reply, "zdiff")
 }
 
 pub(super) fn zunionstore(call: &mut Call<'_>) -> Result<(), CmdError> {
-    run(call, How::Union, Use::Store, "zunionstore")
+    run(call, SetOp::Union, OutputMode::Store, "zunionstore")
 }
 
 pub(super) fn zinterstore(call: &mut Call<'_>) -> Result<(), CmdError> {
-    run(call, How::Inter, Use::Store, "zinterstore")
+    run(call, SetOp::Inter, OutputMode::Store, "zinterstore")
 }
 
 pub(super) fn zdiffstore(call: &mut Call<'_>) -> Result<(), CmdError> {
-    run(call, How::Diff, Use::Store, "zdiffstore")
+    run(call, SetOp::Diff, OutputMode::Store, "zdiffstore")
 }

@@ -10,7 +10,7 @@ use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::list::{after_keys, reply_item};
 use crate::number::parse_integer;
-use crate::zset::bounds::drop_if;
+use crate::zset::bounds::delete_if_emptied;
 
 pub(super) fn zpopmin(call: &mut Call<'_>) -> Result<(), CmdError> {
     pop(call, End::Front)
@@ -63,7 +63,7 @@ pub(super) fn take(
     call.effects.changed(count as u64);
     let event = if end == End::Front { "zpopmin" } else { "zpopmax" };
     call.notify(EventClass::ZSET, event, key.bytes);
-    drop_if(call, key, emptied);
+    delete_if_emptied(call, key, emptied);
     Ok(())
 }
 

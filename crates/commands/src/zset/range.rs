@@ -8,11 +8,11 @@ use crate::call::Call;
 use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::list::range_of;
-use crate::zset::bounds::{drop_if, lex_bound, member, members_header, score_bound};
+use crate::zset::bounds::{delete_if_emptied, lex_bound, member, members_header, score_bound};
 
 /// The kind of range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum By {
+enum RangeKind {
     Rank,
     Score,
     Lex,
@@ -20,23 +20,23 @@ enum By {
 
 /// Options implied by the command name.
 #[derive(Clone, Copy)]
-struct Form {
-    by: Option<By>,
+struct ImpliedOptions {
+    by: Option<RangeKind>,
     reverse: Option<bool>,
     stores: bool,
 }
 
 /// The bounds of a range.
 #[derive(Clone, Copy)]
-enum Ends<'a> {
+enum Endpoints<'a> {
     Ranks(i64, i64),
     Scores(ScoreBound, ScoreBound),
-    Texts(LexBound<'a>, LexBound<'a>),
+    Lex(LexBound<'a>, LexBound<'a>),
 }
 
 /// A parsed range query.
 struct Query<'a> {
-    ends: Ends<'a>,
+    endpoints: Endpoints<'a>,
     reverse: bool,
     offset: i64,
     limit: i64,
@@ -45,13 +45,17 @@ struct Query<'a> {
 
 impl<'a> Query<'a> {
     /// Parses `start stop [options]` from the argument at `first` on.
-    fn parse(call: &Call<'a>, first: usize, form: Form) -> Result<Query<'a>, CmdError> {
-        let (mut by, mut reverse) = (form.by, form.reverse);
+    fn parse(
+        call: &Call<'a>,
+        first: usize,
+        implied: ImpliedOptions,
+    ) -> Result<Query<'a>, CmdError> {
+        let (mut by, mut reverse) = (implied.by, implied.reverse);
         let (mut offset, mut limit, mut with_scores) = (0, -1, false);
         let mut index = first + 2;
         while index < call.argv.len() {
             let left = call.argv.len() - index - 1;
-            if !form.stores && call.is_word(index, "WITHSCORES") {
+            if !implied.stores && call.is_word(index, "WITHSCORES") {
                 with_scores = true;
             } else if left >= 2 && call.is_word(index, "LIMIT") {
                 (offset, limit) = (call.int(index + 1)?, call.int(index + 2)?);
@@ -59,42 +63,42 @@ impl<'a> Query<'a> {
             } else if reverse.is_none() && call.is_word(index, "REV") {
                 reverse = Some(true);
             } else if by.is_none() && call.is_word(index, "BYLEX") {
-                by = Some(By::Lex);
+                by = Some(RangeKind::Lex);
             } else if by.is_none() && call.is_word(index, "BYSCORE") {
-                by = Some(By::Score);
+                by = Some(RangeKind::Score);
             } else {
                 return Err(CmdError::Syntax);
             }
             index += 1;
         }
-        let (by, reverse) = (by.unwrap_or(By::Rank), reverse.unwrap_or(false));
-        if limit != -1 && by == By::Rank {
+        let (by, reverse) = (by.unwrap_or(RangeKind::Rank), reverse.unwrap_or(false));
+        if limit != -1 && by == RangeKind::Rank {
             return Err(CmdError::text(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or \
                  BYLEX",
             ));
         }
-        if with_scores && by == By::Lex {
+        if with_scores && by == RangeKind::Lex {
             return Err(CmdError::text(
                 "ERR syntax error, WITHSCORES not supported in combination with BYLEX",
             ));
         }
         // In reverse order, the upper bound comes first.
-        let swapped = reverse && by != By::Rank;
+        let swapped = reverse && by != RangeKind::Rank;
         let (low, high) = if swapped { (first + 1, first) } else { (first, first + 1) };
-        let ends = Ends::parse(call, by, low, high)?;
-        Ok(Query { ends, reverse, offset, limit, with_scores })
+        let endpoints = Endpoints::parse(call, by, low, high)?;
+        Ok(Query { endpoints, reverse, offset, limit, with_scores })
     }
 
     /// The ranks of the range within `set`, the limit taken into account.
     fn ranks(&self, set: &SortedSet) -> Range<usize> {
-        let ranks = match self.ends {
+        let ranks = match self.endpoints {
             // Rank ranges have no `LIMIT`. A count of -1 is accepted, and its offset is ignored.
-            Ends::Ranks(start, stop) => {
+            Endpoints::Ranks(start, stop) => {
                 let (first, end) = range_of(start, stop, set.len());
                 return if self.reverse { set.len() - end..set.len() - first } else { first..end };
             }
-            ends => ends.ranks(set),
+            endpoints => endpoints.ranks(set),
         };
         // A negative offset gives an empty result; a negative limit means no limit.
         let Ok(offset) = usize::try_from(self.offset) else { return 0..0 };
@@ -109,30 +113,39 @@ impl<'a> Query<'a> {
     }
 }
 
-impl<'a> Ends<'a> {
-    fn parse(call: &Call<'a>, by: By, low: usize, high: usize) -> Result<Ends<'a>, CmdError> {
+impl<'a> Endpoints<'a> {
+    fn parse(
+        call: &Call<'a>,
+        by: RangeKind,
+        low: usize,
+        high: usize,
+    ) -> Result<Endpoints<'a>, CmdError> {
         let (low_text, high_text) = (call.arg(low), call.arg(high));
         Ok(match by {
-            By::Rank => Ends::Ranks(call.int(low)?, call.int(high)?),
-            By::Score => Ends::Scores(score_bound(low_text)?, score_bound(high_text)?),
-            By::Lex => Ends::Texts(lex_bound(low_text)?, lex_bound(high_text)?),
+            RangeKind::Rank => Endpoints::Ranks(call.int(low)?, call.int(high)?),
+            RangeKind::Score => Endpoints::Scores(score_bound(low_text)?, score_bound(high_text)?),
+            RangeKind::Lex => Endpoints::Lex(lex_bound(low_text)?, lex_bound(high_text)?),
         })
     }
 
     fn ranks(self, set: &SortedSet) -> Range<usize> {
         match self {
-            Ends::Ranks(start, stop) => {
+            Endpoints::Ranks(start, stop) => {
                 let (first, end) = range_of(start, stop, set.len());
                 first..end
             }
-            Ends::Scores(min, max) => set.ranks_by_score(min, max),
-            Ends::Texts(min, max) => set.ranks_by_lex(min, max),
+            Endpoints::Scores(min, max) => set.ranks_by_score(min, max),
+            Endpoints::Lex(min, max) => set.ranks_by_lex(min, max),
         }
     }
 }
 
-fn reply_range(call: &mut Call<'_>, by: Option<By>, reverse: Option<bool>) -> Result<(), CmdError> {
-    let query = Query::parse(call, 2, Form { by, reverse, stores: false })?;
+fn reply_range(
+    call: &mut Call<'_>,
+    by: Option<RangeKind>,
+    reverse: Option<bool>,
+) -> Result<(), CmdError> {
+    let query = Query::parse(call, 2, ImpliedOptions { by, reverse, stores: false })?;
     let key = call.key(1);
     let Some(set) = call.db.zset(&key)? else {
         call.reply.array(0);
@@ -157,27 +170,27 @@ pub(super) fn zrange(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 pub(super) fn zrevrange(call: &mut Call<'_>) -> Result<(), CmdError> {
-    reply_range(call, Some(By::Rank), Some(true))
+    reply_range(call, Some(RangeKind::Rank), Some(true))
 }
 
 pub(super) fn zrangebyscore(call: &mut Call<'_>) -> Result<(), CmdError> {
-    reply_range(call, Some(By::Score), Some(false))
+    reply_range(call, Some(RangeKind::Score), Some(false))
 }
 
 pub(super) fn zrevrangebyscore(call: &mut Call<'_>) -> Result<(), CmdError> {
-    reply_range(call, Some(By::Score), Some(true))
+    reply_range(call, Some(RangeKind::Score), Some(true))
 }
 
 pub(super) fn zrangebylex(call: &mut Call<'_>) -> Result<(), CmdError> {
-    reply_range(call, Some(By::Lex), Some(false))
+    reply_range(call, Some(RangeKind::Lex), Some(false))
 }
 
 pub(super) fn zrevrangebylex(call: &mut Call<'_>) -> Result<(), CmdError> {
-    reply_range(call, Some(By::Lex), Some(true))
+    reply_range(call, Some(RangeKind::Lex), Some(true))
 }
 
 pub(super) fn zrangestore(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let query = Query::parse(call, 3, Form { by: None, reverse: None, stores: true })?;
+    let query = Query::parse(call, 3, ImpliedOptions { by: None, reverse: None, stores: true })?;
     let (target, source) = (call.key(1), call.key(2));
     let limits = &call.settings.limits;
     let mut stored = SortedSet::new();
@@ -186,7 +199,7 @@ pub(super) fn zrangestore(call: &mut Call<'_>) -> Result<(), CmdError> {
         for (item, score) in set.iter_from(ranks.start).take(ranks.len()) {
             item.with_bytes(|text| stored.insert(text, score, limits));
         }
-        if let Some([first, last]) = ranks_to_log(query.ends, set, &ranks) {
+        if let Some([first, last]) = ranks_to_log(query.endpoints, set, &ranks) {
             call.effects.propagate([
                 &b"ZRANGESTORE"[..],
                 target.bytes,
@@ -201,9 +214,13 @@ pub(super) fn zrangestore(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 /// A lexical range over different scores depends on the encoding, which may differ on a replica. It is logged by rank.
-fn ranks_to_log(ends: Ends<'_>, set: &SortedSet, ranks: &Range<usize>) -> Option<[Vec<u8>; 2]> {
+fn ranks_to_log(
+    endpoints: Endpoints<'_>,
+    set: &SortedSet,
+    ranks: &Range<usize>,
+) -> Option<[Vec<u8>; 2]> {
     let score = |rank| set.iter_from(rank).next().map(|(_, score)| score);
-    if !matches!(ends, Ends::Texts(..)) || score(0) == score(set.len() - 1) {
+    if !matches!(endpoints, Endpoints::Lex(..)) || score(0) == score(set.len() - 1) {
         return None;
     }
     let bounds = if ranks.is_empty() { [1, 0] } else { [ranks.start, ranks.end - 1] };
@@ -230,51 +247,51 @@ pub(super) fn store(
     call.reply.integer(len as i64);
 }
 
-fn count(call: &mut Call<'_>, by: By) -> Result<(), CmdError> {
-    let ends = Ends::parse(call, by, 2, 3)?;
+fn count(call: &mut Call<'_>, by: RangeKind) -> Result<(), CmdError> {
+    let endpoints = Endpoints::parse(call, by, 2, 3)?;
     let key = call.key(1);
-    let count = call.db.zset(&key)?.map_or(0, |set| ends.ranks(set).len());
+    let count = call.db.zset(&key)?.map_or(0, |set| endpoints.ranks(set).len());
     call.reply.integer(count as i64);
     Ok(())
 }
 
 pub(super) fn zcount(call: &mut Call<'_>) -> Result<(), CmdError> {
-    count(call, By::Score)
+    count(call, RangeKind::Score)
 }
 
 pub(super) fn zlexcount(call: &mut Call<'_>) -> Result<(), CmdError> {
-    count(call, By::Lex)
+    count(call, RangeKind::Lex)
 }
 
-fn remove(call: &mut Call<'_>, by: By, event: &'static str) -> Result<(), CmdError> {
-    let ends = Ends::parse(call, by, 2, 3)?;
+fn remove(call: &mut Call<'_>, by: RangeKind, event: &'static str) -> Result<(), CmdError> {
+    let endpoints = Endpoints::parse(call, by, 2, 3)?;
     let key = call.key(1);
-    let ranks = call.db.zset(&key)?.map_or(0..0, |set| ends.ranks(set));
+    let ranks = call.db.zset(&key)?.map_or(0..0, |set| endpoints.ranks(set));
     let count = ranks.len();
     if count > 0
         && let Some(set) = call.db.zset_mut(&key)?
     {
-        if let Some([first, last]) = ranks_to_log(ends, set, &ranks) {
+        if let Some([first, last]) = ranks_to_log(endpoints, set, &ranks) {
             call.effects.propagate([&b"ZREMRANGEBYRANK"[..], key.bytes, &first, &last]);
         }
         set.remove_ranks(ranks);
         let emptied = set.is_empty();
         call.effects.changed(count as u64);
         call.notify(EventClass::ZSET, event, key.bytes);
-        drop_if(call, &key, emptied);
+        delete_if_emptied(call, &key, emptied);
     }
     call.reply.integer(count as i64);
     Ok(())
 }
 
 pub(super) fn zremrangebyrank(call: &mut Call<'_>) -> Result<(), CmdError> {
-    remove(call, By::Rank, "zremrangebyrank")
+    remove(call, RangeKind::Rank, "zremrangebyrank")
 }
 
 pub(super) fn zremrangebyscore(call: &mut Call<'_>) -> Result<(), CmdError> {
-    remove(call, By::Score, "zremrangebyscore")
+    remove(call, RangeKind::Score, "zremrangebyscore")
 }
 
 pub(super) fn zremrangebylex(call: &mut Call<'_>) -> Result<(), CmdError> {
-    remove(call, By::Lex, "zremrangebylex")
+    remove(call, RangeKind::Lex, "zremrangebylex")
 }

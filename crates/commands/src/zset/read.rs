@@ -7,7 +7,7 @@ use crate::call::Call;
 use crate::error::CmdError;
 use crate::list::reply_item;
 use crate::sample::{Sample, distinct};
-use crate::scan::{ScanOf, ScanOptions, cursor, reply_found, reply_nothing};
+use crate::scan::{ScanKind, ScanOptions, cursor, reply_empty_scan, reply_scan_page};
 use crate::zset::bounds::{member, members_header};
 
 pub(super) fn zcard(call: &mut Call<'_>) -> Result<(), CmdError> {
@@ -124,15 +124,15 @@ pub(super) fn zscan(call: &mut Call<'_>) -> Result<(), CmdError> {
     let mut at = cursor(call)?;
     let key = call.key(1);
     if call.db.zset(&key)?.is_none() {
-        reply_nothing(call);
+        reply_empty_scan(call);
         return Ok(());
     }
-    let options = ScanOptions::parse(call, ScanOf::Others)?;
+    let options = ScanOptions::parse(call, ScanKind::Others)?;
     let (mut found, mut seen) = (Vec::new(), 0);
     if let Some(set) = call.db.zset(&key)? {
         let mut visit = |item: Item<'_>, score: f64| {
             seen += 1;
-            if item.with_bytes(|name| options.wants(name)) {
+            if item.with_bytes(|name| options.matches(name)) {
                 found.extend([item.to_vec(), format_double(score).into_bytes()]);
             }
             seen
@@ -145,6 +145,6 @@ pub(super) fn zscan(call: &mut Call<'_>) -> Result<(), CmdError> {
             }
         }
     }
-    reply_found(call, at, &found);
+    reply_scan_page(call, at, &found);
     Ok(())
 }

@@ -5,7 +5,7 @@ use slotward_resp::Protocol;
 use crate::testing::{Node, check_stream};
 
 #[test]
-fn replicas_get_what_happened() {
+fn commands_propagate_their_outcome() {
     for (why, commands, want) in [
         ("ZADD is itself", &["ZADD z NX 1 a"][..], &["ZADD z NX 1 a"][..]),
         ("a refused one is nothing", &["ZADD z 1 a", "ZADD z GT 0 a"], &["ZADD z 1 a"]),
@@ -28,7 +28,7 @@ fn replicas_get_what_happened() {
 }
 
 #[test]
-fn scores_stand_beside_their_members_in_resp3() {
+fn resp3_pairs_members_with_scores() {
     let mut node = Node::new(1, 0);
     node.protocol = Protocol::Resp3;
     node.run("ZADD z 1 a 2 b");
@@ -44,7 +44,7 @@ fn scores_stand_beside_their_members_in_resp3() {
 }
 
 #[test]
-fn a_large_one_gives_the_same_replies() {
+fn large_encoding_gives_the_same_replies() {
     let commands = [
         "ZADD z 3 c 1 a 2 b 2 bb 5 e",
         "ZADD z XX CH 4 a 2 b",
@@ -69,7 +69,7 @@ fn a_large_one_gives_the_same_replies() {
 }
 
 #[test]
-fn events_are_told() {
+fn events_are_emitted() {
     let mut node = Node::new(1, 0);
     for line in ["ZADD z 1 a 2 b", "ZINCRBY z 1 a", "ZADD z 2 a", "ZPOPMIN z", "ZREM z b"] {
         node.run(line);

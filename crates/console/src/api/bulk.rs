@@ -6,16 +6,16 @@ use std::time::{Duration, Instant};
 use serde_json::{Value as Json, json};
 use slotward_http::{Events, Response};
 
-use super::Asked;
-use super::keys::{Cursor, STEP, Step, Wanted};
-use crate::fault::{Fault, answer};
+use super::RequestContext;
+use super::keys::{Cursor, KeyFilter, SCAN_COUNT, ScanBatch};
+use crate::fault::{ApiError, json_response};
 use crate::json::bytes;
-use crate::visitor::Visitor;
+use crate::user_client::UserClient;
 
 /// Interval between progress events.
-const TELL_EVERY: Duration = Duration::from_millis(200);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 /// Time budget per request. The page then gets partial results and requests more.
-const MEMORY_TIME: Duration = Duration::from_secs(1);
+const MEMORY_TIME_BUDGET: Duration = Duration::from_secs(1);
 /// Maximum number of groups per response, largest first.
 const GROUPS_MAX: usize = 500;
 /// The first keys of each group are all measured; after that, one in `MEASURED_EVERY`.
@@ -23,86 +23,87 @@ const MEASURED_FIRST: u64 = 10;
 const MEASURED_EVERY: u64 = 20;
 
 /// Deletes or counts the keys that match a pattern. Stops when the browser disconnects.
-pub(super) async fn delete(asked: &Asked<'_>) -> Result<Response, Fault> {
-    let wanted = Wanted::read(&asked.body)?;
-    if asked.body["pattern"].is_null() {
-        return Err(Fault::Bad("'pattern' is required: * for all".to_owned()));
+pub(super) async fn delete(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let filter = KeyFilter::read(&ctx.body)?;
+    if ctx.body["pattern"].is_null() {
+        return Err(ApiError::BadRequest("'pattern' is required: * for all".to_owned()));
     }
     // Default to a dry run.
-    let only_counts = asked.body["dryRun"] != false;
-    if !only_counts && asked.visitor.session.is_read_only() {
-        return Err(Fault::ReadOnly("this session is read-only".to_owned()));
+    let is_dry_run = ctx.body["dryRun"] != false;
+    if !is_dry_run && ctx.client.session.is_read_only() {
+        return Err(ApiError::ReadOnly("this session is read-only".to_owned()));
     }
-    let visitor = asked.visitor.clone();
-    let total = super::command::whole_size(&visitor).await?;
+    let client = ctx.client.clone();
+    let total = super::command::total_keys(&client).await?;
     let (events, response) =
-        visitor.console.streams.open().map_err(|told| Fault::Http(Box::new(told)))?;
+        client.console.streams.open().map_err(|rejection| ApiError::Http(Box::new(rejection)))?;
     tokio::spawn(async move {
-        let walk = Walk { visitor, wanted, only_counts, total, found: 0, deleted: 0, scanned: 0 };
+        let walk =
+            DeleteScan { client, filter, is_dry_run, total, found: 0, deleted: 0, scanned: 0 };
         let (event, text) = match walk.run(&events).await {
             Ok(last) => ("end", last),
             Err(fault) => ("problem", json!({"error": fault.text()})),
         };
-        events.send_as(event, &text.to_string()).await;
+        events.send_named(event, &text.to_string()).await;
     });
     Ok(response)
 }
 
-struct Walk {
-    visitor: Visitor,
-    wanted: Wanted,
-    only_counts: bool,
+struct DeleteScan {
+    client: UserClient,
+    filter: KeyFilter,
+    is_dry_run: bool,
     total: u64,
     found: u64,
     deleted: u64,
     scanned: u64,
 }
 
-impl Walk {
-    async fn run(mut self, events: &Events) -> Result<Json, Fault> {
-        let (mut cursor, mut told_at) = (Some(Cursor::start()), Instant::now());
+impl DeleteScan {
+    async fn run(mut self, events: &Events) -> Result<Json, ApiError> {
+        let (mut cursor, mut reported_at) = (Some(Cursor::start()), Instant::now());
         while let Some(at) = cursor.take() {
             // Abort if a master is unreachable, or the deletion would appear complete.
-            let step = self.wanted.step(&self.visitor, &at, STEP).await.map_err(|it| it.0)?;
+            let step = self.filter.step(&self.client, &at, SCAN_COUNT).await.map_err(|it| it.0)?;
             let Some(step) = step else { break };
-            self.scanned = (self.scanned + STEP).min(self.total);
+            self.scanned = (self.scanned + SCAN_COUNT).min(self.total);
             self.found += step.keys.len() as u64;
-            if !self.only_counts {
+            if !self.is_dry_run {
                 self.remove(&step).await?;
             }
             cursor = step.next;
-            if told_at.elapsed() >= TELL_EVERY {
-                told_at = Instant::now();
-                if !events.send(&self.told(false).to_string()).await {
+            if reported_at.elapsed() >= PROGRESS_INTERVAL {
+                reported_at = Instant::now();
+                if !events.send(&self.progress(false).to_string()).await {
                     return Ok(Json::Null);
                 }
             }
         }
         self.scanned = self.total;
-        let last = self.told(true);
+        let last = self.progress(true);
         events.send(&last.to_string()).await;
         Ok(last)
     }
 
-    async fn remove(&mut self, step: &Step) -> Result<(), Fault> {
+    async fn remove(&mut self, step: &ScanBatch) -> Result<(), ApiError> {
         if step.keys.is_empty() {
             return Ok(());
         }
         let commands: Vec<Vec<&[u8]>> =
             step.keys.iter().map(|key| vec![&b"UNLINK"[..], key]).collect();
-        let replies = self.visitor.pipeline(&step.node.address, &commands).await?;
+        let replies = self.client.pipeline(&step.node.address, &commands).await?;
         for reply in replies {
             match reply {
                 slotward_resp::Value::Integer(count) => self.deleted += count.unsigned_abs(),
-                slotward_resp::Value::Error(text) => return Err(Fault::of_reply(text)),
+                slotward_resp::Value::Error(text) => return Err(ApiError::of_reply(text)),
                 _ => {}
             }
         }
         Ok(())
     }
 
-    fn told(&self, done: bool) -> Json {
-        let Walk { found, deleted, scanned, total, .. } = self;
+    fn progress(&self, done: bool) -> Json {
+        let DeleteScan { found, deleted, scanned, total, .. } = self;
         json!({"found": found, "deleted": deleted, "scanned": scanned, "total": total, "done": done})
     }
 }
@@ -119,44 +120,44 @@ struct Group {
 
 impl Group {
     /// The group's total size, extrapolated from the measured keys.
-    fn whole(&self) -> u64 {
+    fn estimated_bytes(&self) -> u64 {
         (u128::from(self.bytes) * u128::from(self.keys) / u128::from(self.measured.max(1))) as u64
     }
 }
 
 /// Returns memory usage by key prefix for part of the keyspace, with a cursor to continue from.
-pub(super) async fn memory(asked: &Asked<'_>) -> Result<Response, Fault> {
-    let (visitor, request) = (&asked.visitor, asked.request);
-    let prefix = request.asked("prefix").unwrap_or_default().as_bytes();
-    let separator = request.asked("separator").filter(|it| !it.is_empty()).unwrap_or(":");
-    let wanted = Wanted::beginning(prefix);
-    let mut cursor = match request.asked("cursor").filter(|text| !text.is_empty()) {
+pub(super) async fn memory(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let (client, request) = (&ctx.client, ctx.request);
+    let prefix = request.query_param("prefix").unwrap_or_default().as_bytes();
+    let separator = request.query_param("separator").filter(|it| !it.is_empty()).unwrap_or(":");
+    let filter = KeyFilter::with_prefix(prefix);
+    let mut cursor = match request.query_param("cursor").filter(|text| !text.is_empty()) {
         None => Some(Cursor::start()),
         Some(text) => Some(Cursor::read(text).ok_or_else(|| {
-            Fault::Bad("'cursor' must come from the previous response".to_owned())
+            ApiError::BadRequest("'cursor' must come from the previous response".to_owned())
         })?),
     };
-    let (begun, mut scanned) = (Instant::now(), 0);
+    let (started, mut scanned) = (Instant::now(), 0);
     let mut groups: BTreeMap<Vec<u8>, Group> = BTreeMap::new();
     while let Some(at) = cursor.take() {
-        let step = wanted.step(visitor, &at, STEP).await.map_err(|it| it.0)?;
+        let step = filter.step(client, &at, SCAN_COUNT).await.map_err(|it| it.0)?;
         let Some(step) = step else { break };
-        scanned += STEP.max(step.keys.len() as u64);
-        measure(visitor, &step, &mut groups, |key| group_of(key, prefix.len(), separator)).await?;
+        scanned += SCAN_COUNT.max(step.keys.len() as u64);
+        measure(client, &step, &mut groups, |key| group_of(key, prefix.len(), separator)).await?;
         cursor = step.next;
-        if begun.elapsed() >= MEMORY_TIME {
+        if started.elapsed() >= MEMORY_TIME_BUDGET {
             break;
         }
     }
     let mut groups: Vec<(Vec<u8>, Group)> = groups.into_iter().collect();
-    groups.sort_by_key(|(_, group)| std::cmp::Reverse(group.whole()));
+    groups.sort_by_key(|(_, group)| std::cmp::Reverse(group.estimated_bytes()));
     let left_out = groups.len().saturating_sub(GROUPS_MAX);
     groups.truncate(GROUPS_MAX);
     let shown = groups.iter().map(|(prefix, group)| {
-        json!({"prefix": bytes(prefix), "keys": group.keys, "bytes": group.whole(), "sampled": group.measured})
+        json!({"prefix": bytes(prefix), "keys": group.keys, "bytes": group.estimated_bytes(), "sampled": group.measured})
     });
-    let total = super::command::whole_size(visitor).await?;
-    Ok(answer(&super::known(json!({
+    let total = super::command::total_keys(client).await?;
+    Ok(json_response(&super::without_nulls(json!({
         "groups": shown.collect::<Vec<_>>(),
         "leftOut": left_out,
         "scanned": scanned.min(total),
@@ -176,11 +177,11 @@ fn group_of(key: &[u8], skipped: usize, separator: &str) -> Vec<u8> {
 
 /// Adds keys to their groups, and measures some.
 async fn measure(
-    visitor: &Visitor,
-    step: &Step,
+    client: &UserClient,
+    step: &ScanBatch,
     groups: &mut BTreeMap<Vec<u8>, Group>,
     group_of: impl Fn(&[u8]) -> Vec<u8>,
-) -> Result<(), Fault> {
+) -> Result<(), ApiError> {
     let mut measured = Vec::new();
     for key in &step.keys {
         let name = group_of(key);
@@ -196,7 +197,7 @@ async fn measure(
     // Without `READONLY`, a cluster replica redirects to its master.
     let mut commands: Vec<Vec<&[u8]>> = vec![vec![b"READONLY"]];
     commands.extend(measured.iter().map(|(key, _)| vec![&b"MEMORY"[..], b"USAGE", key]));
-    let replies = visitor.pipeline(&step.node.address, &commands).await?;
+    let replies = client.pipeline(&step.node.address, &commands).await?;
     for ((_, name), reply) in measured.iter().zip(replies.into_iter().skip(1)) {
         if let (Some(group), Some(bytes)) = (groups.get_mut(name), reply.as_integer()) {
             group.measured += 1;
@@ -225,8 +226,8 @@ mod tests {
     }
 
     #[test]
-    fn a_group_takes_what_its_measured_keys_say() {
-        assert_eq!(Group { keys: 100, measured: 10, bytes: 500 }.whole(), 5000);
-        assert_eq!(Group { keys: 5, measured: 0, bytes: 0 }.whole(), 0);
+    fn group_size_is_extrapolated() {
+        assert_eq!(Group { keys: 100, measured: 10, bytes: 500 }.estimated_bytes(), 5000);
+        assert_eq!(Group { keys: 5, measured: 0, bytes: 0 }.estimated_bytes(), 0);
     }
 }

@@ -4,40 +4,46 @@ use serde_json::{Value as Json, json};
 use slotward_http::Response;
 use slotward_resp::Value;
 
-use super::{Asked, known};
+use super::{RequestContext, without_nulls};
 use crate::cluster::{Cluster, Mode, Node};
-use crate::fault::{Fault, answer};
+use crate::fault::{ApiError, json_response};
 use crate::info::Info;
 use crate::live::pairs;
-use crate::visitor::{Answers, Visitor};
+use crate::user_client::{NodeResults, UserClient};
 
 /// Returns the overview.
-pub(super) async fn show(asked: &Asked<'_>) -> Result<Response, Fault> {
-    let cluster = asked.visitor.cluster().await?;
-    let told = asked.visitor.of_each(cluster.nodes.clone(), ask).await;
-    let moves: Vec<Value> =
-        told.iter().filter_map(|(_, told)| told.as_ref().ok()).map(|it| it.1.clone()).collect();
-    let infos = told.into_iter().map(|(node, told)| (node, told.map(|(info, _)| info))).collect();
-    Ok(answer(&document(&cluster, &infos, &moves)))
+pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let cluster = ctx.client.cluster().await?;
+    let reported = ctx.client.fan_out(cluster.nodes.clone(), query_node).await;
+    let moves: Vec<Value> = reported
+        .iter()
+        .filter_map(|(_, reported)| reported.as_ref().ok())
+        .map(|it| it.1.clone())
+        .collect();
+    let infos = reported
+        .into_iter()
+        .map(|(node, reported)| (node, reported.map(|(info, _)| info)))
+        .collect();
+    Ok(json_response(&document(&cluster, &infos, &moves)))
 }
 
 /// Fetches a node's `INFO` and, from a master, its slot moves.
-async fn ask(visitor: Visitor, node: Node) -> Result<(Info, Value), Fault> {
+async fn query_node(client: UserClient, node: Node) -> Result<(Info, Value), ApiError> {
     let commands: [Vec<&[u8]>; 2] = [vec![b"INFO"], vec![b"CLUSTER", b"GETSLOTMIGRATIONS"]];
     let count = if node.is_master { 2 } else { 1 };
-    let mut told = visitor.pipeline(&node.address, &commands[..count]).await?.into_iter();
-    match told.next() {
-        Some(Value::Error(text)) => Err(Fault::of_reply(text)),
+    let mut reported = client.pipeline(&node.address, &commands[..count]).await?.into_iter();
+    match reported.next() {
+        Some(Value::Error(text)) => Err(ApiError::of_reply(text)),
         info => {
             let info = info.as_ref().and_then(Value::as_str).unwrap_or_default().to_owned();
             // Servers without slot moves return an error, which counts as no moves.
-            Ok((Info(info), told.next().unwrap_or(Value::Null)))
+            Ok((Info(info), reported.next().unwrap_or(Value::Null)))
         }
     }
 }
 
 /// Parses a master's running outgoing moves from `CLUSTER GETSLOTMIGRATIONS`.
-fn moves(cluster: &Cluster, told: &Value) -> Vec<Json> {
+fn moves(cluster: &Cluster, reported: &Value) -> Vec<Json> {
     let of_one = |entry: &Value| {
         let fields = pairs(entry);
         let field = |wanted: &str| {
@@ -54,7 +60,7 @@ fn moves(cluster: &Cluster, told: &Value) -> Vec<Json> {
         (text("operation")? == "EXPORT" && !has_ended).then_some(())?;
         // Valkey does not count them.
         let keys = |name| field(name).and_then(Value::as_integer);
-        Some(known(json!({
+        Some(without_nulls(json!({
             "id": text("name")?,
             "from": shard("source_node"),
             "to": shard("target_node"),
@@ -65,22 +71,23 @@ fn moves(cluster: &Cluster, told: &Value) -> Vec<Json> {
             "keysTotal": keys("keys_total"),
         })))
     };
-    told.as_array().unwrap_or_default().iter().filter_map(of_one).collect()
+    reported.as_array().unwrap_or_default().iter().filter_map(of_one).collect()
 }
 
-fn document(cluster: &Cluster, told: &Answers<Info>, moving: &[Value]) -> Json {
+fn document(cluster: &Cluster, reported: &NodeResults<Info>, moving: &[Value]) -> Json {
     let mode = match cluster.mode {
         Mode::Cluster => "cluster",
         Mode::Group => "group",
         Mode::Single => "single",
     };
     let shards = cluster.shards.iter().map(|shard| {
-        known(json!({
+        without_nulls(json!({
             "id": shard.id, "epoch": shard.epoch, "master": shard.master, "slots": shard.slots,
             "serving": shard.serving, "takeovers": shard.takeovers,
         }))
     });
-    let mut moving: Vec<Json> = moving.iter().flat_map(|told| moves(cluster, told)).collect();
+    let mut moving: Vec<Json> =
+        moving.iter().flat_map(|reported| moves(cluster, reported)).collect();
     if moving.is_empty() {
         // Sentinels know of them as soon as they are decided.
         let decided = cluster.moves.iter().enumerate().map(|(index, one)| {
@@ -89,19 +96,19 @@ fn document(cluster: &Cluster, told: &Answers<Info>, moving: &[Value]) -> Json {
         moving.extend(decided);
     }
     let name = cluster.shards.first().filter(|_| cluster.mode != Mode::Cluster);
-    known(json!({
+    without_nulls(json!({
         "mode": mode,
         "name": name.map(|shard| &shard.id),
         "state": cluster.state(),
         "version": cluster.version,
-        "nodes": told.iter().map(|(one, info)| node(one, info, told)).collect::<Vec<_>>(),
+        "nodes": reported.iter().map(|(one, info)| node(one, info, reported)).collect::<Vec<_>>(),
         "shards": shards.collect::<Vec<_>>(),
         "sentinels": cluster.sentinels,
         "moves": moving,
     }))
 }
 
-fn node(node: &Node, info: &Result<Info, Fault>, all: &Answers<Info>) -> Json {
+fn node(node: &Node, info: &Result<Info, ApiError>, all: &NodeResults<Info>) -> Json {
     let mut document = json!({
         "id": node.id,
         "address": node.address.to_string(),
@@ -117,11 +124,11 @@ fn node(node: &Node, info: &Result<Info, Fault>, all: &Answers<Info>) -> Json {
         Ok(info) => info,
         Err(fault) => {
             document["error"] = fault.text().into();
-            return known(document);
+            return without_nulls(document);
         }
     };
     let (_, version) = super::session::product(info);
-    let told = [
+    let reported = [
         ("loading", info.get("loading").map(|word| (word == "1").into())),
         ("memory", info.number("used_memory").map(Json::from)),
         ("maxmemory", info.number("maxmemory").map(Json::from)),
@@ -131,18 +138,18 @@ fn node(node: &Node, info: &Result<Info, Fault>, all: &Answers<Info>) -> Json {
         ("version", version.map(Json::from)),
         ("uptimeS", info.number("uptime_in_seconds").map(Json::from)),
     ];
-    for (name, value) in told {
+    for (name, value) in reported {
         document[name] = value.into();
     }
     if !node.is_master && node.link.is_none() {
         document["link"] = info.get("master_link_status").into();
         document["lagBytes"] = lag(node, info, all).into();
     }
-    known(document)
+    without_nulls(document)
 }
 
 /// Computes a replica's lag if no sentinel reports it.
-fn lag(node: &Node, info: &Info, all: &Answers<Info>) -> Option<u64> {
+fn lag(node: &Node, info: &Info, all: &NodeResults<Info>) -> Option<u64> {
     let master = all.iter().find(|(one, _)| one.is_master && one.shard == node.shard)?;
     let end = master.1.as_ref().ok()?.number("master_repl_offset")?;
     Some(end.saturating_sub(info.number("slave_repl_offset")?))
@@ -154,12 +161,12 @@ mod tests {
     use crate::link::Address;
 
     #[test]
-    fn slots_on_their_way_are_told_by_those_who_give_them() {
+    fn moves_are_reported_by_their_source() {
         let lines =
             "aa h:1@1 master - 0 0 1 connected 0-99\nbb h:2@2 master - 0 0 1 connected 100-16383\n";
         let cluster = Cluster::of_nodes(lines, &Address { host: "h".to_owned(), port: 1 });
         let text = |text: &str| Value::Bulk(text.as_bytes().to_vec());
-        let told = |operation: &str, state: &str| {
+        let reported = |operation: &str, state: &str| {
             let fields = [
                 ("name", "m1"),
                 ("operation", operation),
@@ -173,9 +180,9 @@ mod tests {
             Value::Map(fields)
         };
         let reply = Value::Array(vec![
-            told("EXPORT", "migrating"),
-            told("EXPORT", "success"),
-            told("IMPORT", "migrating"),
+            reported("EXPORT", "migrating"),
+            reported("EXPORT", "success"),
+            reported("IMPORT", "migrating"),
         ]);
         let want = json!({
             "id": "m1", "from": "aa", "to": "bb", "slots": [[0, 9], [12, 12]], "state": "migrating",
@@ -186,21 +193,21 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_silent_is_named() {
+    fn unreachable_node_is_listed() {
         let master = "role:master\r\nslave0:ip=h,port=2,state=online\r\nmaster_repl_offset:100\r\n";
         let address = Address { host: "h".to_owned(), port: 1 };
         let cluster = Cluster::of_master(&Info(master.to_owned()), &address);
         let replica = "master_link_status:up\r\nslave_repl_offset:90\r\nused_memory:7\r\n";
         let infos = [Ok(Info(master.to_owned())), Ok(Info(replica.to_owned()))];
-        let told: Answers<Info> = cluster.nodes.iter().cloned().zip(infos).collect();
-        let all = document(&cluster, &told, &[]);
+        let reported: NodeResults<Info> = cluster.nodes.iter().cloned().zip(infos).collect();
+        let all = document(&cluster, &reported, &[]);
         assert_eq!((&all["mode"], &all["state"]), (&json!("group"), &json!("ok")));
         assert_eq!(all["nodes"][1]["lagBytes"], 10);
         assert_eq!(all["nodes"][1]["memory"], 7);
         assert!(all["nodes"][0].get("memory").is_none(), "what nobody tells is absent");
-        let infos = [Ok(Info(master.to_owned())), Err(Fault::Node("gone".to_owned()))];
-        let told: Answers<Info> = cluster.nodes.iter().cloned().zip(infos).collect();
-        let silent = &document(&cluster, &told, &[])["nodes"][1];
+        let infos = [Ok(Info(master.to_owned())), Err(ApiError::Node("gone".to_owned()))];
+        let reported: NodeResults<Info> = cluster.nodes.iter().cloned().zip(infos).collect();
+        let silent = &document(&cluster, &reported, &[])["nodes"][1];
         assert_eq!((&silent["reachable"], &silent["error"]), (&json!(false), &json!("gone")));
     }
 }

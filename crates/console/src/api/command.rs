@@ -7,13 +7,13 @@ use slotward_http::Response;
 use slotward_resp::Value;
 use slotward_types::slot_of;
 
-use super::Asked;
+use super::RequestContext;
 use crate::cluster::{Cluster, Mode, Node};
-use crate::commands::{Verdict, refusal};
-use crate::fault::{Fault, answer};
+use crate::commands::{Classification, refusal};
+use crate::fault::{ApiError, json_response};
 use crate::json::{bytes, reply, to_bytes};
 use crate::link::Address;
-use crate::visitor::Visitor;
+use crate::user_client::UserClient;
 
 /// Maximum number of redirects per command.
 const REDIRECTIONS_MAX: usize = 5;
@@ -24,33 +24,35 @@ const SIZE_AGE_MAX: Duration = Duration::from_secs(2);
 /// A command and its classification.
 struct Command {
     arguments: Vec<Vec<u8>>,
-    verdict: Verdict,
+    verdict: Classification,
 }
 
 impl Command {
-    async fn read(asked: &Asked<'_>) -> Result<Command, Fault> {
-        let words = asked.body["arguments"].as_array().into_iter().flatten();
+    async fn read(ctx: &RequestContext<'_>) -> Result<Command, ApiError> {
+        let words = ctx.body["arguments"].as_array().into_iter().flatten();
         let arguments: Option<Vec<Vec<u8>>> = words.map(to_bytes).collect();
         let arguments = arguments.filter(|arguments| !arguments.is_empty()).ok_or_else(|| {
-            Fault::Bad("'arguments' has to be a list of strings, or bytes as base64".to_owned())
+            ApiError::BadRequest(
+                "'arguments' has to be a list of strings, or bytes as base64".to_owned(),
+            )
         })?;
-        let verdict = asked.visitor.commands().await?.judge(&arguments);
+        let verdict = ctx.client.commands().await?.classify(&arguments);
         if let Some(why) = refusal(&verdict.name) {
             let name = verdict.name.to_uppercase().replace('|', " ");
-            return Err(Fault::Bad(format!("the console does not send {name}: {why}")));
+            return Err(ApiError::BadRequest(format!("the console does not send {name}: {why}")));
         }
         Ok(Command { arguments, verdict })
     }
 
     /// Returns its keys, using `COMMAND GETKEYS` if necessary.
-    async fn keys(&self, visitor: &Visitor) -> Result<Vec<Vec<u8>>, Fault> {
+    async fn keys(&self, client: &UserClient) -> Result<Vec<Vec<u8>>, ApiError> {
         if !self.verdict.row.has_movable_keys {
             return Ok(self.verdict.row.keys(&self.arguments).into_iter().cloned().collect());
         }
         let words = [&b"COMMAND"[..], b"GETKEYS"];
         let words = words.into_iter().chain(self.arguments.iter().map(Vec::as_slice));
-        let address = visitor.greet().await?;
-        let reply = visitor.reply(&address, &words.collect::<Vec<_>>()).await?;
+        let address = client.connect_any().await?;
+        let reply = client.reply(&address, &words.collect::<Vec<_>>()).await?;
         // An error means no keys or an invalid command, which running it reports again.
         let keys = reply.as_array().unwrap_or_default();
         Ok(keys.iter().filter_map(Value::as_bytes).map(<[u8]>::to_vec).collect())
@@ -58,78 +60,78 @@ impl Command {
 }
 
 /// Runs a command and returns its reply.
-pub(super) async fn run(asked: &Asked<'_>) -> Result<Response, Fault> {
-    let (visitor, command) = (&asked.visitor, Command::read(asked).await?);
-    if command.verdict.changes && visitor.session.is_read_only() {
+pub(super) async fn run(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let (client, command) = (&ctx.client, Command::read(ctx).await?);
+    if command.verdict.changes && client.session.is_read_only() {
         let name = command.verdict.name.to_uppercase().replace('|', " ");
         let why = format!("{name} may modify state, and this session is read-only");
-        return Err(Fault::ReadOnly(why));
+        return Err(ApiError::ReadOnly(why));
     }
     let is_dangerous = command.verdict.changes && command.verdict.row.is_dangerous;
-    if is_dangerous && asked.body["confirm"] != true {
-        return Err(Fault::Unconfirmed(sentence(visitor, &command).await?.1));
+    if is_dangerous && ctx.body["confirm"] != true {
+        return Err(ApiError::Unconfirmed(describe_effect(client, &command).await?.1));
     }
-    let cluster = visitor.cluster().await?;
-    let named = asked.body["node"].as_str();
+    let cluster = client.cluster().await?;
+    let named = ctx.body["node"].as_str();
     let node = match named {
         Some(id) => {
-            cluster.node(id).ok_or_else(|| Fault::Absent(format!("there is no node {id}")))?
+            cluster.node(id).ok_or_else(|| ApiError::NotFound(format!("there is no node {id}")))?
         }
-        None => somewhere(&cluster, command.keys(visitor).await?.first())?,
+        None => route(&cluster, command.keys(client).await?.first())?,
     };
-    let begun = Instant::now();
-    let (node, told) = send(visitor, &command, node.clone(), named.is_some()).await?;
-    let ms = (begun.elapsed().as_secs_f64() * 1e5).round() / 100.0;
-    Ok(answer(&json!({"reply": reply(&told), "node": node.id, "ms": ms})))
+    let started = Instant::now();
+    let (node, result) = send(client, &command, node.clone(), named.is_some()).await?;
+    let ms = (started.elapsed().as_secs_f64() * 1e5).round() / 100.0;
+    Ok(json_response(&json!({"reply": reply(&result), "node": node.id, "ms": ms})))
 }
 
 /// Returns the key's owner or, without a key, any online node, preferring masters.
-fn somewhere<'c>(cluster: &'c Cluster, key: Option<&Vec<u8>>) -> Result<&'c Node, Fault> {
+fn route<'c>(cluster: &'c Cluster, key: Option<&Vec<u8>>) -> Result<&'c Node, ApiError> {
     if let Some(key) = key {
         return cluster.owner(key);
     }
     let mut nodes = cluster.masters().chain(&cluster.nodes);
     let node = nodes.find(|node| node.is_online);
-    node.ok_or_else(|| Fault::Node("no node is online".to_owned()))
+    node.ok_or_else(|| ApiError::Node("no node is online".to_owned()))
 }
 
 /// Sends the command, following redirects unless the node was chosen explicitly.
 async fn send(
-    visitor: &Visitor,
+    client: &UserClient,
     command: &Command,
     mut node: Node,
-    is_meant: bool,
-) -> Result<(Node, Value), Fault> {
+    is_pinned: bool,
+) -> Result<(Node, Value), ApiError> {
     let mut asking = false;
     for _ in 0..REDIRECTIONS_MAX {
-        let silent =
-            |error| Fault::Node(format!("{}: {}", node.address, Fault::from(error).text()));
-        let mut link = visitor.link(&node.address).await?;
+        let node_error =
+            |error| ApiError::Node(format!("{}: {}", node.address, ApiError::from(error).text()));
+        let mut link = client.link(&node.address).await?;
         if asking {
-            link.ask(&["ASKING"]).await.map_err(silent)?;
-        } else if is_meant && !node.is_master {
+            link.request(&["ASKING"]).await.map_err(node_error)?;
+        } else if is_pinned && !node.is_master {
             // Otherwise a cluster replica redirects reads to its master.
-            link.ask(&["READONLY"]).await.map_err(silent)?;
+            link.request(&["READONLY"]).await.map_err(node_error)?;
         }
-        let told = link.ask(&command.arguments).await.map_err(silent)?;
-        if command.verdict.leaves_no_trace {
-            visitor.session.keep_link(&node.address, link);
+        let result = link.request(&command.arguments).await.map_err(node_error)?;
+        if command.verdict.keeps_connection_clean {
+            client.session.keep_link(&node.address, link);
         }
-        let Some((word, address)) = redirection(&told).filter(|_| !is_meant) else {
-            return Ok((node, told));
+        let Some((word, address)) = redirection(&result).filter(|_| !is_pinned) else {
+            return Ok((node, result));
         };
         asking = word == "ASK";
         if !asking {
             // The cached topology is stale.
-            visitor.cluster_now().await?;
+            client.refresh_cluster().await?;
         } else {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        let cluster = visitor.cluster().await?;
-        let Some(next) = cluster.node_at(&address) else { return Ok((node, told)) };
+        let cluster = client.cluster().await?;
+        let Some(next) = cluster.node_at(&address) else { return Ok((node, result)) };
         node = next.clone();
     }
-    Err(Fault::Node("the key's slot is being moved: try again".to_owned()))
+    Err(ApiError::Node("the key's slot is being moved: try again".to_owned()))
 }
 
 /// Parses `MOVED 5 HOST:PORT` or `ASK 5 HOST:PORT`.
@@ -141,17 +143,17 @@ fn redirection(reply: &Value) -> Option<(&str, Address)> {
 }
 
 /// Describes what a command would do, without running it.
-pub(super) async fn explain(asked: &Asked<'_>) -> Result<Response, Fault> {
-    let command = Command::read(asked).await?;
+pub(super) async fn explain(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let command = Command::read(ctx).await?;
     if !command.verdict.is_known {
         let name = command.verdict.name.to_uppercase().replace('|', " ");
-        return Err(Fault::Bad(format!("the servers know no command {name}")));
+        return Err(ApiError::BadRequest(format!("the servers know no command {name}")));
     }
-    Ok(answer(&explanation(&asked.visitor, &command).await?))
+    Ok(json_response(&explanation(&ctx.client, &command).await?))
 }
 
-async fn explanation(visitor: &Visitor, command: &Command) -> Result<Json, Fault> {
-    let (keys, what) = sentence(visitor, command).await?;
+async fn explanation(client: &UserClient, command: &Command) -> Result<Json, ApiError> {
+    let (keys, what) = describe_effect(client, command).await?;
     Ok(json!({
         "writes": command.verdict.changes,
         "dangerous": command.verdict.row.is_dangerous,
@@ -161,20 +163,23 @@ async fn explanation(visitor: &Visitor, command: &Command) -> Result<Json, Fault
 }
 
 /// Returns a command's keys and a description of its effect.
-async fn sentence(visitor: &Visitor, command: &Command) -> Result<(Vec<Vec<u8>>, String), Fault> {
-    let (keys, verdict) = (command.keys(visitor).await?, &command.verdict);
+async fn describe_effect(
+    client: &UserClient,
+    command: &Command,
+) -> Result<(Vec<Vec<u8>>, String), ApiError> {
+    let (keys, verdict) = (command.keys(client).await?, &command.verdict);
     let name = verdict.name.to_uppercase().replace('|', " ");
-    let is_cluster = visitor.cluster().await?.mode == Mode::Cluster;
+    let is_cluster = client.cluster().await?.mode == Mode::Cluster;
     if is_cluster && keys.iter().any(|key| slot_of(key) != slot_of(&keys[0])) {
         return Ok((keys, format!("{name} names keys of several slots: a cluster refuses that.")));
     }
-    let existing = existing(visitor, &keys).await?;
+    let existing = existing(client, &keys).await?;
     let what = match (verdict.changes, keys.len()) {
         (false, 0) => format!("{name} only reads."),
         (false, 1) => format!("{name} only reads, one key."),
         (false, count) => format!("{name} only reads, {count} keys."),
         (true, 0) if ["flushall", "flushdb"].contains(&verdict.name.as_str()) => {
-            let count = whole_size(visitor).await?;
+            let count = total_keys(client).await?;
             format!(
                 "{name} removes all keys of the node that it is sent to; all masters have {count}."
             )
@@ -188,28 +193,28 @@ async fn sentence(visitor: &Visitor, command: &Command) -> Result<(Vec<Vec<u8>>,
 }
 
 /// Counts the keys that exist.
-async fn existing(visitor: &Visitor, keys: &[Vec<u8>]) -> Result<u64, Fault> {
+async fn existing(client: &UserClient, keys: &[Vec<u8>]) -> Result<u64, ApiError> {
     let mut count = 0;
     // They are in one slot, or the command fails.
     if let Some(first) = keys.first() {
-        let asked = keys.iter().map(|key| vec![&b"EXISTS"[..], key]).collect::<Vec<_>>();
-        let replies = visitor.pipeline_at(first, &asked).await?;
+        let commands = keys.iter().map(|key| vec![&b"EXISTS"[..], key]).collect::<Vec<_>>();
+        let replies = client.pipeline_at(first, &commands).await?;
         count = replies.iter().filter(|reply| reply.as_integer() == Some(1)).count() as u64;
     }
     Ok(count)
 }
 
 /// Returns the total key count of all reachable masters, briefly cached.
-pub(super) async fn whole_size(visitor: &Visitor) -> Result<u64, Fault> {
-    let mut known = visitor.session.size.lock().await;
+pub(super) async fn total_keys(client: &UserClient) -> Result<u64, ApiError> {
+    let mut known = client.session.size.lock().await;
     if let Some((_, size)) = known.filter(|(at, _)| at.elapsed() < SIZE_AGE_MAX) {
         return Ok(size);
     }
-    let masters = visitor.cluster().await?.masters().cloned().collect();
-    let told = visitor
-        .of_each(masters, |visitor, node| async move { visitor.ask(&node, &["DBSIZE"]).await })
+    let masters = client.cluster().await?.masters().cloned().collect();
+    let result = client
+        .fan_out(masters, |client, node| async move { client.query(&node, &["DBSIZE"]).await })
         .await;
-    let sizes = told.iter().filter_map(|(_, size)| size.as_ref().ok()?.as_integer());
+    let sizes = result.iter().filter_map(|(_, size)| size.as_ref().ok()?.as_integer());
     let size = sizes.sum::<i64>().unsigned_abs();
     *known = Some((Instant::now(), size));
     Ok(size)
@@ -221,12 +226,12 @@ mod tests {
 
     #[test]
     fn redirections_are_read() {
-        let told = |text: &str| Value::Error(text.to_owned());
+        let result = |text: &str| Value::Error(text.to_owned());
         let address = Address::parse("h:7").expect("an address");
-        assert_eq!(redirection(&told("MOVED 5 h:7")), Some(("MOVED", address.clone())));
-        assert_eq!(redirection(&told("ASK 5 h:7")), Some(("ASK", address)));
+        assert_eq!(redirection(&result("MOVED 5 h:7")), Some(("MOVED", address.clone())));
+        assert_eq!(redirection(&result("ASK 5 h:7")), Some(("ASK", address)));
         for other in
-            [told("ERR MOVED 5 h:7"), told("MOVED"), Value::Simple("MOVED 5 h:7".to_owned())]
+            [result("ERR MOVED 5 h:7"), result("MOVED"), Value::Simple("MOVED 5 h:7".to_owned())]
         {
             assert_eq!(redirection(&other), None);
         }

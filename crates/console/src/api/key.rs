@@ -5,10 +5,10 @@ use serde_json::{Value as Json, json};
 use slotward_http::Response;
 use slotward_resp::Value;
 
-use super::{Asked, known};
-use crate::fault::{Fault, answer};
+use super::{RequestContext, without_nulls};
+use crate::fault::{ApiError, json_response};
 use crate::json::{bytes, reply};
-use crate::visitor::Visitor;
+use crate::user_client::UserClient;
 
 const COUNT_DEFAULT: u64 = 100;
 const COUNT_MAX: u64 = 1000;
@@ -59,161 +59,162 @@ const KINDS: &[Kind] = &[
 ];
 
 /// A page of a value and the cursor of the next.
-struct Shown {
+struct ValuePage {
     value: Json,
     next: Option<String>,
 }
 
 /// Returns a key's metadata and a page of its value.
-pub(super) async fn show(asked: &Asked<'_>) -> Result<Response, Fault> {
-    let (visitor, key) = (&asked.visitor, asked.bytes("key")?);
-    let about: [Vec<&[u8]>; 4] = [
+pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let (client, key) = (&ctx.client, ctx.bytes("key")?);
+    let commands: [Vec<&[u8]>; 4] = [
         vec![b"TYPE", &key],
         vec![b"OBJECT", b"ENCODING", &key],
         vec![b"PTTL", &key],
         vec![b"MEMORY", b"USAGE", &key],
     ];
-    let told = visitor.pipeline_at(&key, &about).await?;
-    if let Value::Error(text) = &told[0] {
-        return Err(Fault::of_reply(text.clone()));
+    let result = client.pipeline_at(&key, &commands).await?;
+    if let Value::Error(text) = &result[0] {
+        return Err(ApiError::of_reply(text.clone()));
     }
-    let name = told[0].as_str().unwrap_or_default();
+    let name = result[0].as_str().unwrap_or_default();
     if name == "none" {
-        return Err(Fault::Absent("there is no such key (any more)".to_owned()));
+        return Err(ApiError::NotFound("there is no such key (any more)".to_owned()));
     }
     let mut document = json!({
         "type": name,
-        "encoding": told[1].as_str(),
-        "ttlMs": told[2].as_integer().filter(|ms| *ms >= 0),
-        "bytes": told[3].as_integer(),
+        "encoding": result[1].as_str(),
+        "ttlMs": result[2].as_integer().filter(|ms| *ms >= 0),
+        "bytes": result[3].as_integer(),
     });
-    let at = asked.body["cursor"].as_str().unwrap_or_default();
+    let at = ctx.body["cursor"].as_str().unwrap_or_default();
     let Some(kind) = KINDS.iter().find(|kind| kind.name == name) else {
         document["value"] = Json::Null;
-        return Ok(answer(&document));
+        return Ok(json_response(&document));
     };
-    let reader =
-        Reader { visitor, key: &key, count: asked.count("count", COUNT_DEFAULT, COUNT_MAX) };
+    let reader = Reader { client, key: &key, count: ctx.count("count", COUNT_DEFAULT, COUNT_MAX) };
     if !matches!(kind.page, Page::Json | Page::Summary) {
-        document["length"] = reply(&reader.ask(&[kind.length.as_bytes(), &key]).await?);
+        document["length"] = reply(&reader.query(&[kind.length.as_bytes(), &key]).await?);
     }
     let shown = reader.page(kind, at).await?;
     document["value"] = shown.value;
     document["cursor"] = shown.next.into();
     if let Page::Stream = kind.page {
-        document["groups"] = reply(&reader.ask(&[b"XINFO", b"GROUPS", &key]).await?);
+        document["groups"] = reply(&reader.query(&[b"XINFO", b"GROUPS", &key]).await?);
     }
-    let mut document = known(document);
+    let mut document = without_nulls(document);
     for name in ["ttlMs", "cursor"] {
         if document.get(name).is_none() {
             document[name] = Json::Null;
         }
     }
-    Ok(answer(&document))
+    Ok(json_response(&document))
 }
 
 struct Reader<'v> {
-    visitor: &'v Visitor,
+    client: &'v UserClient,
     key: &'v [u8],
     count: usize,
 }
 
 impl Reader<'_> {
-    async fn ask(&self, words: &[&[u8]]) -> Result<Value, Fault> {
-        let mut replies = self.visitor.pipeline_at(self.key, &[words.to_vec()]).await?;
+    async fn query(&self, words: &[&[u8]]) -> Result<Value, ApiError> {
+        let mut replies = self.client.pipeline_at(self.key, &[words.to_vec()]).await?;
         match replies.pop() {
-            Some(Value::Error(text)) => Err(Fault::of_reply(text)),
+            Some(Value::Error(text)) => Err(ApiError::of_reply(text)),
             reply => Ok(reply.unwrap_or(Value::Null)),
         }
     }
 
-    async fn page(&self, kind: &Kind, at: &str) -> Result<Shown, Fault> {
+    async fn page(&self, kind: &Kind, at: &str) -> Result<ValuePage, ApiError> {
         let (key, count) = (self.key, self.count.to_string());
         let start: usize = at.parse().unwrap_or(0);
         let last = |length: usize| start.saturating_add(length - 1).to_string();
         let begin = start.to_string();
-        let whole = |value| Ok(Shown { value, next: None });
+        let whole = |value| Ok(ValuePage { value, next: None });
         match kind.page {
             Page::String => {
                 let last = last(STRING_BYTES);
-                let told = self.ask(&[b"GETRANGE", key, begin.as_bytes(), last.as_bytes()]).await?;
-                let text = told.as_bytes().unwrap_or_default();
+                let result =
+                    self.query(&[b"GETRANGE", key, begin.as_bytes(), last.as_bytes()]).await?;
+                let text = result.as_bytes().unwrap_or_default();
                 let next = (text.len() == STRING_BYTES).then(|| (start + text.len()).to_string());
-                Ok(Shown { value: bytes(text), next })
+                Ok(ValuePage { value: bytes(text), next })
             }
             Page::List => {
                 let last = last(self.count);
-                let told = self.ask(&[b"LRANGE", key, begin.as_bytes(), last.as_bytes()]).await?;
-                Ok(self.by_index(start, told.as_array().unwrap_or_default().iter().map(reply)))
+                let result =
+                    self.query(&[b"LRANGE", key, begin.as_bytes(), last.as_bytes()]).await?;
+                Ok(self.by_index(start, result.as_array().unwrap_or_default().iter().map(reply)))
             }
             Page::Sorted => {
                 let last = last(self.count);
                 let words: [&[u8]; 5] =
                     [b"ZRANGE", key, begin.as_bytes(), last.as_bytes(), b"WITHSCORES"];
-                let told = self.ask(&words).await?;
-                Ok(self.by_index(start, pairs(&told).into_iter()))
+                let result = self.query(&words).await?;
+                Ok(self.by_index(start, pairs(&result).into_iter()))
             }
             Page::Set | Page::Hash => {
                 let is_hash = matches!(kind.page, Page::Hash);
                 let cursor = if at.is_empty() { "0" } else { at };
                 let scan = if is_hash { &b"HSCAN"[..] } else { b"SSCAN" };
                 let words = [scan, key, cursor.as_bytes(), b"COUNT", count.as_bytes()];
-                let told = self.ask(&words).await?;
-                let Some([next, items]) = told.as_array() else {
-                    return Err(Fault::Node("unexpected reply".to_owned()));
+                let result = self.query(&words).await?;
+                let Some([next, items]) = result.as_array() else {
+                    return Err(ApiError::Node("unexpected reply".to_owned()));
                 };
                 let value = match is_hash {
                     true => self.fields(items).await?,
                     false => reply(items),
                 };
                 let next = next.as_str().filter(|next| *next != "0").map(str::to_owned);
-                Ok(Shown { value, next })
+                Ok(ValuePage { value, next })
             }
             Page::Stream => {
                 let from = if at.is_empty() { "-".to_owned() } else { format!("({at}") };
                 let words: [&[u8]; 6] =
                     [b"XRANGE", key, from.as_bytes(), b"+", b"COUNT", count.as_bytes()];
-                let told = self.ask(&words).await?;
-                let entries = told.as_array().unwrap_or_default();
+                let result = self.query(&words).await?;
+                let entries = result.as_array().unwrap_or_default();
                 let last = entries.last().filter(|_| entries.len() == self.count);
                 let next = last.and_then(|entry| entry.as_array()?.first()?.as_str());
                 let next = next.map(str::to_owned);
-                Ok(Shown { value: entries.iter().map(entry).collect(), next })
+                Ok(ValuePage { value: entries.iter().map(entry).collect(), next })
             }
-            Page::Json => whole(reply(&self.ask(&[b"JSON.GET", key]).await?)),
-            Page::Summary => whole(reply(&self.ask(&[kind.length.as_bytes(), key]).await?)),
+            Page::Json => whole(reply(&self.query(&[b"JSON.GET", key]).await?)),
+            Page::Summary => whole(reply(&self.query(&[kind.length.as_bytes(), key]).await?)),
         }
     }
 
     /// Builds a page of indexed elements. A full page may be followed by more.
-    fn by_index(&self, start: usize, items: impl Iterator<Item = Json>) -> Shown {
+    fn by_index(&self, start: usize, items: impl Iterator<Item = Json>) -> ValuePage {
         let items: Vec<Json> = items.collect();
         let next = (items.len() == self.count).then(|| (start + items.len()).to_string());
-        Shown { value: items.into(), next }
+        ValuePage { value: items.into(), next }
     }
 
     /// Returns hash fields with their values and TTLs.
-    async fn fields(&self, items: &Value) -> Result<Json, Fault> {
+    async fn fields(&self, items: &Value) -> Result<Json, ApiError> {
         let pairs = items.as_array().unwrap_or_default().chunks_exact(2);
         let names: Vec<&[u8]> = pairs.clone().filter_map(|pair| pair[0].as_bytes()).collect();
         let number = names.len().to_string();
         let mut words = vec![&b"HPTTL"[..], self.key, b"FIELDS", number.as_bytes()];
         words.extend(names);
         // Older servers have no field TTLs.
-        let ends = match words.len() {
+        let ttls = match words.len() {
             4 => Value::Null,
-            _ => self.ask(&words).await.unwrap_or(Value::Null),
+            _ => self.query(&words).await.unwrap_or(Value::Null),
         };
-        let end = |at: usize| ends.as_array()?.get(at)?.as_integer().filter(|ms| *ms >= 0);
+        let ttl = |at: usize| ttls.as_array()?.get(at)?.as_integer().filter(|ms| *ms >= 0);
         let fields =
-            pairs.enumerate().map(|(at, pair)| json!([reply(&pair[0]), reply(&pair[1]), end(at)]));
+            pairs.enumerate().map(|(at, pair)| json!([reply(&pair[0]), reply(&pair[1]), ttl(at)]));
         Ok(fields.collect())
     }
 }
 
 /// Members with their scores: nested pairs in RESP3, a flat array in RESP2.
-fn pairs(told: &Value) -> Vec<Json> {
-    let items = told.as_array().unwrap_or_default();
+fn pairs(result: &Value) -> Vec<Json> {
+    let items = result.as_array().unwrap_or_default();
     if items.first().is_some_and(|item| item.as_array().is_some()) {
         return items.iter().map(reply).collect();
     }
@@ -221,8 +222,8 @@ fn pairs(told: &Value) -> Vec<Json> {
 }
 
 /// An entry of a stream: its id, and pairs of fields and values.
-fn entry(told: &Value) -> Json {
-    let Some([id, fields]) = told.as_array() else { return Json::Null };
+fn entry(result: &Value) -> Json {
+    let Some([id, fields]) = result.as_array() else { return Json::Null };
     json!([reply(id), pairs(fields)])
 }
 
@@ -231,13 +232,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_protocols_tell_pairs() {
+    fn pairs_are_parsed_in_both_protocols() {
         let text = |text: &str| Value::Bulk(text.as_bytes().to_vec());
         let flat = Value::Array(vec![text("a"), text("1")]);
         let nested = Value::Array(vec![Value::Array(vec![text("a"), Value::Double(1.0)])]);
         assert_eq!(pairs(&flat), [json!(["a", "1"])]);
         assert_eq!(pairs(&nested), [json!(["a", 1.0])]);
-        let told = Value::Array(vec![text("1-1"), flat]);
-        assert_eq!(entry(&told), json!(["1-1", [["a", "1"]]]));
+        let result = Value::Array(vec![text("1-1"), flat]);
+        assert_eq!(entry(&result), json!(["1-1", [["a", "1"]]]));
     }
 }

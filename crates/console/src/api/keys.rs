@@ -9,18 +9,18 @@ use slotward_http::Response;
 use slotward_resp::Value;
 use slotward_types::slot_of;
 
-use super::{Asked, known};
+use super::{RequestContext, without_nulls};
 use crate::cluster::{Cluster, Mode, Node};
-use crate::fault::{Fault, answer};
+use crate::fault::{ApiError, json_response};
 use crate::json::{bytes, to_bytes};
-use crate::visitor::Visitor;
+use crate::user_client::UserClient;
 
 const COUNT_DEFAULT: u64 = 100;
 const COUNT_MAX: u64 = 1000;
 /// Time budget per page, even if few keys match. The next page continues from there.
-const PAGE_TIME: Duration = Duration::from_millis(200);
+const PAGE_TIME_BUDGET: Duration = Duration::from_millis(200);
 /// `COUNT` of one `SCAN` call.
-pub(super) const STEP: u64 = 1000;
+pub(super) const SCAN_COUNT: u64 = 1000;
 
 /// The position of a scan across all masters.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -35,7 +35,7 @@ pub(super) struct Cursor {
 
 /// The keys to scan for.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Wanted {
+pub(super) struct KeyFilter {
     pub(super) pattern: Option<Vec<u8>>,
     pub(super) kind: Option<String>,
     /// Whether to scan replicas where available, to spare the masters.
@@ -43,7 +43,7 @@ pub(super) struct Wanted {
 }
 
 /// The result of one `SCAN` call.
-pub(super) struct Step {
+pub(super) struct ScanBatch {
     pub(super) node: Node,
     pub(super) keys: Vec<Vec<u8>>,
     /// None at the end.
@@ -68,7 +68,11 @@ impl Cursor {
     }
 
     /// Returns the node to continue on, its shard's first slot and the `SCAN` cursor.
-    fn place<'c>(&self, cluster: &'c Cluster, on_replicas: bool) -> Option<(&'c Node, u16, &str)> {
+    fn position<'c>(
+        &self,
+        cluster: &'c Cluster,
+        on_replicas: bool,
+    ) -> Option<(&'c Node, u16, &str)> {
         let first = |slots: &[(u16, u16)]| slots.first().map(|(first, _)| *first);
         let mut shards = cluster.shards.iter();
         let shard = shards.find(|it| first(&it.slots).is_some_and(|first| first >= self.from))?;
@@ -82,25 +86,25 @@ impl Cursor {
     /// The beginning of the shard after this slot.
     fn after(cluster: &Cluster, from: u16) -> Option<Cursor> {
         let next = Cursor { from: from + 1, ..Cursor::start() };
-        next.place(cluster, false).is_some().then_some(next)
+        next.position(cluster, false).is_some().then_some(next)
     }
 }
 
-impl Wanted {
-    pub(super) fn read(body: &Json) -> Result<Wanted, Fault> {
+impl KeyFilter {
+    pub(super) fn read(body: &Json) -> Result<KeyFilter, ApiError> {
         let pattern = match &body["pattern"] {
             Json::Null => None,
-            told => Some(to_bytes(told).ok_or_else(|| {
-                Fault::Bad("'pattern' has to be a string, or bytes as base64".to_owned())
+            value => Some(to_bytes(value).ok_or_else(|| {
+                ApiError::BadRequest("'pattern' has to be a string, or bytes as base64".to_owned())
             })?),
         };
         let pattern = pattern.filter(|pattern| !pattern.is_empty() && pattern != b"*");
         let kind = body["type"].as_str().filter(|kind| !kind.is_empty()).map(str::to_owned);
-        Ok(Wanted { pattern, kind, on_replicas: false })
+        Ok(KeyFilter { pattern, kind, on_replicas: false })
     }
 
     /// Matches keys with this prefix, scanning replicas.
-    pub(super) fn beginning(prefix: &[u8]) -> Wanted {
+    pub(super) fn with_prefix(prefix: &[u8]) -> KeyFilter {
         let mut pattern = Vec::new();
         for byte in prefix {
             if b"*?[]\\".contains(byte) {
@@ -109,18 +113,18 @@ impl Wanted {
             pattern.push(*byte);
         }
         let pattern = (!prefix.is_empty()).then(|| [&pattern[..], b"*"].concat());
-        Wanted { pattern, kind: None, on_replicas: true }
+        KeyFilter { pattern, kind: None, on_replicas: true }
     }
 
     /// Scans about `count` keys. Returns `None` if no shard owns the remaining slots.
     pub(super) async fn step(
         &self,
-        visitor: &Visitor,
+        client: &UserClient,
         cursor: &Cursor,
         count: u64,
-    ) -> Result<Option<Step>, (Fault, Option<Cursor>)> {
-        let cluster = visitor.cluster().await.map_err(|fault| (fault, None))?;
-        let Some((node, from, scan)) = cursor.place(&cluster, self.on_replicas) else {
+    ) -> Result<Option<ScanBatch>, (ApiError, Option<Cursor>)> {
+        let cluster = client.cluster().await.map_err(|fault| (fault, None))?;
+        let Some((node, from, scan)) = cursor.position(&cluster, self.on_replicas) else {
             return Ok(None);
         };
         let count = count.to_string();
@@ -132,9 +136,9 @@ impl Wanted {
             words.extend([b"TYPE", kind.as_bytes()]);
         }
         let after = || Cursor::after(&cluster, from);
-        let reply = visitor.ask(node, &words).await.map_err(|fault| (fault, after()))?;
+        let reply = client.query(node, &words).await.map_err(|fault| (fault, after()))?;
         let Some([next, keys]) = reply.as_array() else {
-            return Err((Fault::Node("unexpected reply to SCAN".to_owned()), after()));
+            return Err((ApiError::Node("unexpected reply to SCAN".to_owned()), after()));
         };
         let keys = keys.as_array().unwrap_or_default().iter();
         let next = match next.as_str() {
@@ -142,63 +146,66 @@ impl Wanted {
             Some(scan) => Some(Cursor { from, scan: scan.to_owned(), master: node.id.clone() }),
         };
         let keys = keys.filter_map(Value::as_bytes).map(<[u8]>::to_vec).collect();
-        Ok(Some(Step { node: node.clone(), keys, next }))
+        Ok(Some(ScanBatch { node: node.clone(), keys, next }))
     }
 }
 
 /// Returns the next page of keys.
-pub(super) async fn page(asked: &Asked<'_>) -> Result<Response, Fault> {
-    let (visitor, body) = (&asked.visitor, &asked.body);
-    let (wanted, count) = (Wanted::read(body)?, asked.count("count", COUNT_DEFAULT, COUNT_MAX));
-    let mut cursor =
-        match &body["cursor"] {
-            Json::Null => Some(Cursor::start()),
-            told => Some(told.as_str().and_then(Cursor::read).ok_or_else(|| {
-                Fault::Bad("'cursor' must come from the previous page".to_owned())
-            })?),
-        };
+pub(super) async fn page(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let (client, body) = (&ctx.client, &ctx.body);
+    let (key_filter, count) =
+        (KeyFilter::read(body)?, ctx.count("count", COUNT_DEFAULT, COUNT_MAX));
+    let mut cursor = match &body["cursor"] {
+        Json::Null => Some(Cursor::start()),
+        value => Some(value.as_str().and_then(Cursor::read).ok_or_else(|| {
+            ApiError::BadRequest("'cursor' must come from the previous page".to_owned())
+        })?),
+    };
     let with_sizes = body["sizes"] == true;
-    let (begun, mut keys, mut missing) = (Instant::now(), Vec::new(), Vec::new());
+    let (started, mut keys, mut missing) = (Instant::now(), Vec::new(), Vec::new());
     let mut scanned = 0;
     while let Some(at) = cursor.take() {
         // Without a filter, every scanned key is returned.
-        let is_all = wanted.pattern.is_none() && wanted.kind.is_none();
-        let looked_at = if is_all { (count - keys.len()) as u64 } else { STEP };
-        match wanted.step(visitor, &at, looked_at).await {
+        let is_all = key_filter.pattern.is_none() && key_filter.kind.is_none();
+        let scan_count = if is_all { (count - keys.len()) as u64 } else { SCAN_COUNT };
+        match key_filter.step(client, &at, scan_count).await {
             Ok(None) => break,
             Ok(Some(step)) => {
-                scanned += looked_at.max(step.keys.len() as u64);
+                scanned += scan_count.max(step.keys.len() as u64);
                 match with_sizes {
-                    true => keys.extend(describe(visitor, &step.node, &step.keys, true).await?),
+                    true => keys.extend(describe(client, &step.node, &step.keys, true).await?),
                     false => keys.extend(step.keys.iter().map(|key| json!({"name": bytes(key)}))),
                 }
                 cursor = step.next;
             }
-            Err((fault @ (Fault::LogIn(_) | Fault::Forbidden(_)), _)) => return Err(fault),
+            Err((fault @ (ApiError::Unauthorized(_) | ApiError::Forbidden(_)), _)) => {
+                return Err(fault);
+            }
             Err((fault, next)) => {
                 missing.push(fault.text());
                 cursor = next;
             }
         }
-        if keys.len() >= count || begun.elapsed() >= PAGE_TIME {
+        if keys.len() >= count || started.elapsed() >= PAGE_TIME_BUDGET {
             break;
         }
     }
-    let total = super::command::whole_size(visitor).await?;
+    let total = super::command::total_keys(client).await?;
     let mut document = json!({"keys": keys, "scanned": scanned, "total": total});
     document["cursor"] = cursor.map(|cursor| cursor.write()).into();
     if !missing.is_empty() {
         document["missing"] = missing.into();
     }
-    Ok(answer(&document))
+    Ok(json_response(&document))
 }
 
 /// Returns the metadata of the visible keys, omitting keys that no longer exist.
-pub(super) async fn facts(asked: &Asked<'_>) -> Result<Response, Fault> {
-    let names = asked.body["names"].as_array().filter(|names| names.len() <= COUNT_MAX as usize);
+pub(super) async fn facts(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let names = ctx.body["names"].as_array().filter(|names| names.len() <= COUNT_MAX as usize);
     let names: Option<Vec<_>> = names.and_then(|names| names.iter().map(to_bytes).collect());
-    let wrong = || Fault::Bad(format!("'names' has to be a list of at most {COUNT_MAX} keys"));
-    let (names, cluster) = (names.ok_or_else(wrong)?, asked.visitor.cluster().await?);
+    let wrong =
+        || ApiError::BadRequest(format!("'names' has to be a list of at most {COUNT_MAX} keys"));
+    let (names, cluster) = (names.ok_or_else(wrong)?, ctx.client.cluster().await?);
     let mut of_node: BTreeMap<&str, (&Node, Vec<Vec<u8>>)> = BTreeMap::new();
     for name in names {
         let Ok(owner) = cluster.owner(&name) else { continue };
@@ -207,18 +214,18 @@ pub(super) async fn facts(asked: &Asked<'_>) -> Result<Response, Fault> {
     let mut keys = Vec::new();
     for (node, names) in of_node.values() {
         // An unreachable node does not affect the other nodes' keys.
-        keys.extend(describe(&asked.visitor, node, names, false).await.unwrap_or_default());
+        keys.extend(describe(&ctx.client, node, names, false).await.unwrap_or_default());
     }
-    Ok(answer(&json!({"keys": keys})))
+    Ok(json_response(&json!({"keys": keys})))
 }
 
 /// Returns each key's type, TTL and optionally size.
 async fn describe(
-    visitor: &Visitor,
+    client: &UserClient,
     node: &Node,
     keys: &[Vec<u8>],
     sizes: bool,
-) -> Result<Vec<Json>, Fault> {
+) -> Result<Vec<Json>, ApiError> {
     let each = if sizes { 3 } else { 2 };
     let commands = keys.iter().flat_map(|key| {
         let all: [Vec<&[u8]>; 3] =
@@ -228,18 +235,18 @@ async fn describe(
     if keys.is_empty() {
         return Ok(Vec::new());
     }
-    let replies = visitor.pipeline(&node.address, &commands.collect::<Vec<_>>()).await?;
-    let cluster = visitor.cluster().await?;
-    let told = keys.iter().zip(replies.chunks(each)).filter_map(|(key, replies)| {
+    let replies = client.pipeline(&node.address, &commands.collect::<Vec<_>>()).await?;
+    let cluster = client.cluster().await?;
+    let value = keys.iter().zip(replies.chunks(each)).filter_map(|(key, replies)| {
         let kind = replies[0].as_str().filter(|kind| *kind != "none")?;
         let slot = (cluster.mode == Mode::Cluster).then(|| slot_of(key).get());
         let bytes_used = replies.get(2).and_then(Value::as_integer);
-        let mut told = known(json!({"type": kind, "slot": slot, "bytes": bytes_used}));
-        told["name"] = bytes(key);
-        told["ttlMs"] = replies[1].as_integer().filter(|ms| *ms >= 0).into();
-        Some(told)
+        let mut value = without_nulls(json!({"type": kind, "slot": slot, "bytes": bytes_used}));
+        value["name"] = bytes(key);
+        value["ttlMs"] = replies[1].as_integer().filter(|ms| *ms >= 0).into();
+        Some(value)
     });
-    Ok(told.collect())
+    Ok(value.collect())
 }
 
 #[cfg(test)]
@@ -248,22 +255,22 @@ mod tests {
     use crate::link::Address;
 
     #[test]
-    fn a_walk_goes_over_all_masters_and_begins_anew_with_another_one() {
+    fn scan_covers_all_masters_and_restarts_after_failover() {
         let lines =
             "aa h:1@1 master - 0 0 1 connected 0-99\nbb h:2@2 master - 0 0 1 connected 100-16383\n";
         let cluster = Cluster::of_nodes(lines, &Address { host: "h".to_owned(), port: 1 });
-        let place = |cursor: &Cursor| {
+        let position = |cursor: &Cursor| {
             cursor
-                .place(&cluster, false)
+                .position(&cluster, false)
                 .map(|(node, from, scan)| (node.id.clone(), from, scan.to_owned()))
         };
         let at = |id: &str, from, scan: &str| Some((id.to_owned(), from, scan.to_owned()));
-        assert_eq!(place(&Cursor::start()), at("aa", 0, "0"));
+        assert_eq!(position(&Cursor::start()), at("aa", 0, "0"));
         let on_the_way = Cursor::read("0 77 aa").expect("a cursor");
-        assert_eq!(place(&on_the_way), at("aa", 0, "77"));
-        assert_eq!(place(&Cursor { master: "cc".to_owned(), ..on_the_way }), at("aa", 0, "0"));
+        assert_eq!(position(&on_the_way), at("aa", 0, "77"));
+        assert_eq!(position(&Cursor { master: "cc".to_owned(), ..on_the_way }), at("aa", 0, "0"));
         let second = Cursor::after(&cluster, 0).expect("another shard");
-        assert_eq!(place(&second), at("bb", 100, "0"));
+        assert_eq!(position(&second), at("bb", 100, "0"));
         assert_eq!(Cursor::after(&cluster, 100), None);
         assert_eq!(Cursor::read(&second.write()), Some(second));
         for wrong in ["", "1", "1 2", "1 x aa", "70000 1 aa", "1  aa"] {

@@ -7,9 +7,9 @@ use serde_json::{Value as Json, json};
 use slotward_http::Response;
 use slotward_resp::Value;
 
-use super::{Asked, known};
+use super::{RequestContext, without_nulls};
 use crate::commands::Commands;
-use crate::fault::Fault;
+use crate::fault::ApiError;
 use crate::live::pairs;
 
 /// Maximum nesting depth of displayed arguments.
@@ -17,27 +17,27 @@ const DEPTH_MAX: usize = 8;
 
 /// Returns the documentation of all commands. It is the same for all sessions, so it is fetched
 /// once.
-pub(super) async fn show(asked: &Asked<'_>) -> Result<Response, Fault> {
-    let table = asked.visitor.commands().await?;
-    let mut known = asked.visitor.console.manual.lock().await;
+pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let table = ctx.client.commands().await?;
+    let mut known = ctx.client.console.manual.lock().await;
     if known.is_none() {
-        let address = asked.visitor.greet().await?;
-        match asked.visitor.reply(&address, &["COMMAND", "DOCS"]).await? {
+        let address = ctx.client.connect_any().await?;
+        match ctx.client.reply(&address, &["COMMAND", "DOCS"]).await? {
             // `COMMAND DOCS` needs Redis 7. Older servers get no help texts.
             Value::Error(text) if !text.starts_with("NOPERM") => {
-                return Ok(crate::fault::answer(&json!({})));
+                return Ok(crate::fault::json_response(&json!({})));
             }
-            Value::Error(text) => return Err(Fault::of_reply(text)),
-            told => *known = Some(manual(&told, &table).to_string().into()),
+            Value::Error(text) => return Err(ApiError::of_reply(text)),
+            docs => *known = Some(manual(&docs, &table).to_string().into()),
         }
     }
     let text = known.as_ref().map(Arc::clone).unwrap_or_default();
     Ok(Response::ok("application/json", text.as_bytes().to_vec()))
 }
 
-fn manual(told: &Value, table: &Commands) -> Json {
+fn manual(docs: &Value, table: &Commands) -> Json {
     let mut all = BTreeMap::new();
-    for (name, fields) in pairs(told) {
+    for (name, fields) in pairs(docs) {
         add(name, fields, table, &mut all);
     }
     json!(all)
@@ -56,11 +56,11 @@ fn add(name: &Value, fields: &Value, table: &Commands, all: &mut BTreeMap<String
     }
     let words: Vec<&str> = name.split(' ').collect();
     let syntax = field("arguments").map(|arguments| syntax(arguments, " ", 0)).unwrap_or_default();
-    let entry = known(json!({
+    let entry = without_nulls(json!({
         "summary": field("summary").and_then(Value::as_str),
         "group": field("group").and_then(Value::as_str),
         "syntax": format!("{name} {syntax}").trim_end(),
-        "writes": table.judge(&words).changes,
+        "writes": table.classify(&words).changes,
     }));
     all.insert(name, entry);
 }
@@ -71,8 +71,8 @@ fn syntax(arguments: &Value, between: &str, depth: usize) -> String {
     arguments.iter().map(|one| argument(one, depth)).collect::<Vec<_>>().join(between)
 }
 
-fn argument(told: &Value, depth: usize) -> String {
-    let fields = pairs(told);
+fn argument(docs: &Value, depth: usize) -> String {
+    let fields = pairs(docs);
     let field = |wanted: &str| {
         fields.iter().find(|(name, _)| name.as_str() == Some(wanted)).map(|(_, value)| *value)
     };
@@ -133,8 +133,8 @@ mod tests {
             ("summary", text("Does it.")),
             ("arguments", list(&[plain("key"), choice, many])),
         ]);
-        let told = Value::Map(vec![(text("do"), fields)]);
-        let all = manual(&told, &Commands::default());
+        let docs = Value::Map(vec![(text("do"), fields)]);
+        let all = manual(&docs, &Commands::default());
         let want = json!({"DO": {
             "summary": "Does it.", "writes": true,
             "syntax": "DO key [EX seconds | PX ms] member [member ...]",

@@ -20,72 +20,78 @@ use slotward_http::{Method, Request, Response};
 
 use crate::cluster::Node;
 use crate::console::Shared;
-use crate::fault::Fault;
+use crate::fault::ApiError;
 use crate::guard;
-use crate::visitor::Visitor;
+use crate::user_client::UserClient;
 
 /// Maximum request body size. Bodies carry the values to write.
 const BODY_BYTES_MAX: usize = 4 << 20;
 
 /// A request and its user's client.
-struct Asked<'r> {
-    visitor: Visitor,
+struct RequestContext<'r> {
+    client: UserClient,
     request: &'r Request,
     /// The JSON body, or null if there is none.
     body: Json,
 }
 
-type CallFuture<'a> = Pin<Box<dyn Future<Output = Result<Response, Fault>> + Send + 'a>>;
+type HandlerFuture<'a> = Pin<Box<dyn Future<Output = Result<Response, ApiError>> + Send + 'a>>;
 
 /// An API endpoint.
-struct Call {
+struct Endpoint {
     /// The path after `api/`.
     name: &'static str,
     method: Method,
-    answer: for<'a> fn(&'a Asked<'a>) -> CallFuture<'a>,
+    handle: for<'a> fn(&'a RequestContext<'a>) -> HandlerFuture<'a>,
 }
 
-const fn get(name: &'static str, answer: for<'a> fn(&'a Asked<'a>) -> CallFuture<'a>) -> Call {
-    Call { name, method: Method::GET, answer }
+const fn get(
+    name: &'static str,
+    handle: for<'a> fn(&'a RequestContext<'a>) -> HandlerFuture<'a>,
+) -> Endpoint {
+    Endpoint { name, method: Method::GET, handle }
 }
 
-const fn post(name: &'static str, answer: for<'a> fn(&'a Asked<'a>) -> CallFuture<'a>) -> Call {
-    Call { name, method: Method::POST, answer }
+const fn post(
+    name: &'static str,
+    handle: for<'a> fn(&'a RequestContext<'a>) -> HandlerFuture<'a>,
+) -> Endpoint {
+    Endpoint { name, method: Method::POST, handle }
 }
 
 /// All endpoints except those for login.
-const CALLS: &[Call] = &[
-    get("session", |asked| Box::pin(session::show(asked))),
-    post("session", |asked| Box::pin(session::change(asked))),
-    post("logout", |asked| Box::pin(session::log_out(asked))),
-    get("cluster", |asked| Box::pin(cluster::show(asked))),
-    post("command", |asked| Box::pin(command::run(asked))),
-    post("explain", |asked| Box::pin(command::explain(asked))),
-    post("keys", |asked| Box::pin(keys::page(asked))),
-    post("key-facts", |asked| Box::pin(keys::facts(asked))),
-    post("key", |asked| Box::pin(key::show(asked))),
-    post("delete-by-pattern", |asked| Box::pin(bulk::delete(asked))),
-    get("memory", |asked| Box::pin(bulk::memory(asked))),
-    get("commands", |asked| Box::pin(manual::show(asked))),
-    post("move", |asked| Box::pin(moves::begin(asked))),
-    get("slots", |asked| Box::pin(slots::show(asked))),
-    get("history", |asked| Box::pin(nodes::history(asked))),
-    get("slowlog", |asked| Box::pin(nodes::slow_log(asked))),
-    get("hot-keys", |asked| Box::pin(nodes::hot_keys(asked))),
-    get("clients", |asked| Box::pin(nodes::clients(asked))),
-    get("settings", |asked| Box::pin(nodes::settings(asked))),
-    get("users", |asked| Box::pin(nodes::users(asked))),
-    get("live", |asked| Box::pin(streams::live(asked))),
-    get("monitor", |asked| Box::pin(streams::monitor(asked))),
-    get("subscribe", |asked| Box::pin(streams::subscribe(asked))),
+const ENDPOINTS: &[Endpoint] = &[
+    get("session", |ctx| Box::pin(session::show(ctx))),
+    post("session", |ctx| Box::pin(session::change(ctx))),
+    post("logout", |ctx| Box::pin(session::log_out(ctx))),
+    get("cluster", |ctx| Box::pin(cluster::show(ctx))),
+    post("command", |ctx| Box::pin(command::run(ctx))),
+    post("explain", |ctx| Box::pin(command::explain(ctx))),
+    post("keys", |ctx| Box::pin(keys::page(ctx))),
+    post("key-facts", |ctx| Box::pin(keys::facts(ctx))),
+    post("key", |ctx| Box::pin(key::show(ctx))),
+    post("delete-by-pattern", |ctx| Box::pin(bulk::delete(ctx))),
+    get("memory", |ctx| Box::pin(bulk::memory(ctx))),
+    get("commands", |ctx| Box::pin(manual::show(ctx))),
+    post("move", |ctx| Box::pin(moves::begin(ctx))),
+    get("slots", |ctx| Box::pin(slots::show(ctx))),
+    get("history", |ctx| Box::pin(nodes::history(ctx))),
+    get("slowlog", |ctx| Box::pin(nodes::slow_log(ctx))),
+    get("hot-keys", |ctx| Box::pin(nodes::hot_keys(ctx))),
+    get("clients", |ctx| Box::pin(nodes::clients(ctx))),
+    get("settings", |ctx| Box::pin(nodes::settings(ctx))),
+    get("users", |ctx| Box::pin(nodes::users(ctx))),
+    get("live", |ctx| Box::pin(streams::live(ctx))),
+    get("monitor", |ctx| Box::pin(streams::monitor(ctx))),
+    get("subscribe", |ctx| Box::pin(streams::subscribe(ctx))),
 ];
 
 /// Handles a request for `api/NAME`.
-pub(crate) async fn answer(
+pub(crate) async fn handle(
     console: &Arc<Shared>,
     request: &Request,
     name: &str,
-) -> Result<Response, Fault> {
+) -> Result<Response, ApiError> {
     guard::check(request)?;
     if (name, &request.method) == ("login", &Method::POST) {
         return session::log_in(console, request).await;
@@ -94,64 +100,68 @@ pub(crate) async fn answer(
         return session::enter(console, request).await;
     }
     let method = if request.method == Method::HEAD { &Method::GET } else { &request.method };
-    let call = CALLS.iter().find(|call| call.name == name && call.method == *method);
-    let call = call.ok_or_else(|| Fault::Absent(format!("there is no {method} api/{name}")))?;
+    let call = ENDPOINTS.iter().find(|call| call.name == name && call.method == *method);
+    let call =
+        call.ok_or_else(|| ApiError::NotFound(format!("there is no {method} api/{name}")))?;
     // Authenticate before reading the body, so that nothing is buffered for unauthenticated
     // clients.
     let Some(session) = console.session(request) else {
         if (name, method) == ("session", &Method::GET) {
-            return Ok(crate::fault::answer(&session::nobody()));
+            return Ok(crate::fault::json_response(&session::logged_out()));
         }
         let why = "log in first: without a password only this machine is served";
-        return Err(Fault::LogIn(why.to_owned()));
+        return Err(ApiError::Unauthorized(why.to_owned()));
     };
-    let visitor = Visitor { console: Arc::clone(console), session };
-    if console.is_anonymous(&visitor.session)
+    let client = UserClient { console: Arc::clone(console), session };
+    if console.is_anonymous(&client.session)
         && (name, method) != ("session", &Method::GET)
-        && let Err(fault @ Fault::LogIn(_)) = visitor.greet().await
+        && let Err(fault @ ApiError::Unauthorized(_)) = client.connect_any().await
     {
         return Err(fault);
     }
     let body = read(request, BODY_BYTES_MAX).await?;
-    let asked = Asked { visitor, request, body };
-    (call.answer)(&asked).await
+    let ctx = RequestContext { client, request, body };
+    (call.handle)(&ctx).await
 }
 
 /// The body as JSON.
-async fn read(request: &Request, bytes_max: usize) -> Result<Json, Fault> {
-    let body = request.body(bytes_max).await.map_err(|told| Fault::Http(Box::new(told)))?;
+async fn read(request: &Request, bytes_max: usize) -> Result<Json, ApiError> {
+    let body =
+        request.body(bytes_max).await.map_err(|rejection| ApiError::Http(Box::new(rejection)))?;
     if body.is_empty() {
         return Ok(Json::Null);
     }
     serde_json::from_slice(&body)
-        .map_err(|error| Fault::Bad(format!("the body is not valid JSON: {error}")))
+        .map_err(|error| ApiError::BadRequest(format!("the body is not valid JSON: {error}")))
 }
 
-impl Asked<'_> {
+impl RequestContext<'_> {
     /// A numeric body field, clamped to `1..=max`.
     fn count(&self, name: &str, default: u64, max: u64) -> usize {
         self.body[name].as_u64().unwrap_or(default).clamp(1, max) as usize
     }
 
     /// The node given in the query, or else any online master.
-    async fn node(&self) -> Result<Node, Fault> {
-        let cluster = self.visitor.cluster().await?;
-        let node = match self.request.asked("node").filter(|id| !id.is_empty()) {
+    async fn node(&self) -> Result<Node, ApiError> {
+        let cluster = self.client.cluster().await?;
+        let node = match self.request.query_param("node").filter(|id| !id.is_empty()) {
             Some(id) => cluster.node(id),
             None => cluster.masters().find(|node| node.is_online),
         };
-        node.cloned().ok_or_else(|| Fault::Absent("there is no such node".to_owned()))
+        node.cloned().ok_or_else(|| ApiError::NotFound("there is no such node".to_owned()))
     }
 
     /// A binary body field.
-    fn bytes(&self, name: &str) -> Result<Vec<u8>, Fault> {
+    fn bytes(&self, name: &str) -> Result<Vec<u8>, ApiError> {
         let bytes = crate::json::to_bytes(&self.body[name]);
-        bytes.ok_or_else(|| Fault::Bad(format!("'{name}' has to be a string, or bytes as base64")))
+        bytes.ok_or_else(|| {
+            ApiError::BadRequest(format!("'{name}' has to be a string, or bytes as base64"))
+        })
     }
 }
 
 /// Removes a document's null fields.
-pub(crate) fn known(mut document: Json) -> Json {
+pub(crate) fn without_nulls(mut document: Json) -> Json {
     if let Json::Object(fields) = &mut document {
         fields.retain(|_, value| !value.is_null());
     }

@@ -7,30 +7,30 @@ use slotward_topology::rebalance::{self, Owner, Transfer};
 use slotward_topology::to_ranges;
 use slotward_types::Slot;
 
-use super::Asked;
+use super::RequestContext;
 use crate::cluster::{Cluster, Mode, Shard};
-use crate::fault::{Fault, answer};
-use crate::visitor::Visitor;
+use crate::fault::{ApiError, json_response};
+use crate::user_client::UserClient;
 
 /// Starts a change, or describes it if it is not confirmed.
-pub(super) async fn begin(asked: &Asked<'_>) -> Result<Response, Fault> {
-    let (visitor, body) = (&asked.visitor, &asked.body);
+pub(super) async fn begin(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let (client, body) = (&ctx.client, &ctx.body);
     let is_confirmed = body["confirm"] == true;
-    if is_confirmed && visitor.session.is_read_only() {
-        return Err(Fault::ReadOnly("this session is read-only".to_owned()));
+    if is_confirmed && client.session.is_read_only() {
+        return Err(ApiError::ReadOnly("this session is read-only".to_owned()));
     }
-    let cluster = visitor.cluster_now().await?;
+    let cluster = client.refresh_cluster().await?;
     if let Some(id) = body["failover"].as_str() {
-        return take_over(visitor, &cluster, id, (is_confirmed, body["force"] == true)).await;
+        return take_over(client, &cluster, id, (is_confirmed, body["force"] == true)).await;
     }
     if cluster.mode != Mode::Cluster {
-        return Err(Fault::Bad("only the nodes of a cluster share slots".to_owned()));
+        return Err(ApiError::BadRequest("only the nodes of a cluster share slots".to_owned()));
     }
     let steps = match (&body["rebalance"], body["to"].as_str()) {
         (Json::Bool(true), _) => balance(&cluster.shards),
         (_, Some(to)) => gather(&cluster.shards, &slots(&body["slots"])?, to)?,
         _ => {
-            return Err(Fault::Bad(
+            return Err(ApiError::BadRequest(
                 "specify 'slots' and 'to', or 'rebalance', or 'failover'".to_owned(),
             ));
         }
@@ -48,13 +48,13 @@ pub(super) async fn begin(asked: &Asked<'_>) -> Result<Response, Fault> {
             }
         };
         let steps: Vec<String> = steps.iter().map(describe).collect();
-        return Ok(answer(&json!({"what": what, "steps": steps})));
+        return Ok(json_response(&json!({"what": what, "steps": steps})));
     }
     for step in &steps {
-        carry_out(visitor, &cluster, step).await?;
+        start_move(client, &cluster, step).await?;
     }
     let reply = if steps.is_empty() { "Nothing to do." } else { "The slots are being moved." };
-    Ok(answer(&json!({"reply": reply})))
+    Ok(json_response(&json!({"reply": reply})))
 }
 
 fn describe(step: &Transfer) -> String {
@@ -65,14 +65,17 @@ fn describe(step: &Transfer) -> String {
 
 /// Fails over to a replica.
 async fn take_over(
-    visitor: &Visitor,
+    client: &UserClient,
     cluster: &Cluster,
     id: &str,
     (is_confirmed, is_forced): (bool, bool),
-) -> Result<Response, Fault> {
-    let node = cluster.node(id).ok_or_else(|| Fault::Absent(format!("there is no node {id}")))?;
+) -> Result<Response, ApiError> {
+    let node =
+        cluster.node(id).ok_or_else(|| ApiError::NotFound(format!("there is no node {id}")))?;
     if node.is_master {
-        return Err(Fault::Bad("it is a master already: choose one of its replicas".to_owned()));
+        return Err(ApiError::BadRequest(
+            "it is a master already: choose one of its replicas".to_owned(),
+        ));
     }
     if !is_confirmed {
         let how = match is_forced {
@@ -80,29 +83,33 @@ async fn take_over(
             true => "Its master is not consulted: unreplicated writes may be lost.",
         };
         let what = format!("{} takes over from its master. {how}", node.address);
-        return Ok(answer(&json!({"what": what})));
+        return Ok(json_response(&json!({"what": what})));
     }
     if cluster.mode == Mode::Cluster {
         let words = ["CLUSTER", "FAILOVER", "FORCE"];
-        visitor.ask(node, &words[..if is_forced { 3 } else { 2 }]).await?;
+        client.query(node, &words[..if is_forced { 3 } else { 2 }]).await?;
     } else {
         // In a group, the master coordinates the failover. Only the sentinels can fail over without
         // it.
         let master = cluster.masters().next().filter(|_| !is_forced);
         let why =
             "only the sentinels of a group can fail over without its master: SENTINEL FAILOVER";
-        let master = master.ok_or_else(|| Fault::Bad(why.to_owned()))?;
+        let master = master.ok_or_else(|| ApiError::BadRequest(why.to_owned()))?;
         let (host, port) = (&node.address.host, node.address.port.to_string());
-        visitor.ask(master, &["FAILOVER", "TO", host, &port]).await?;
+        client.query(master, &["FAILOVER", "TO", host, &port]).await?;
     }
-    Ok(answer(&json!({"reply": format!("{} is taking over.", node.address)})))
+    Ok(json_response(&json!({"reply": format!("{} is taking over.", node.address)})))
 }
 
-async fn carry_out(visitor: &Visitor, cluster: &Cluster, step: &Transfer) -> Result<(), Fault> {
+async fn start_move(
+    client: &UserClient,
+    cluster: &Cluster,
+    step: &Transfer,
+) -> Result<(), ApiError> {
     let master = |id: &str| {
         let shard = cluster.shards.iter().find(|shard| shard.id == id);
         let node = shard.and_then(|shard| cluster.node(&shard.master));
-        node.ok_or_else(|| Fault::Absent(format!("shard {id} has no master")))
+        node.ok_or_else(|| ApiError::NotFound(format!("shard {id} has no master")))
     };
     let (from, to) = (master(&step.from)?, master(&step.to)?);
     let ranges = to_ranges(step.slots.iter().copied());
@@ -111,27 +118,28 @@ async fn carry_out(visitor: &Visitor, cluster: &Cluster, step: &Transfer) -> Res
     let numbers = || numbers.iter().map(String::as_str);
     let words = ["CLUSTER", "MIGRATESLOTS", "SLOTSRANGE"].into_iter().chain(numbers());
     let words: Vec<&str> = words.chain(["NODE", &to.id]).collect();
-    let told = visitor.reply(&from.address, &words).await?;
-    let Value::Error(text) = told else { return Ok(()) };
+    let value = client.reply(&from.address, &words).await?;
+    let Value::Error(text) = value else { return Ok(()) };
     if !text.to_lowercase().contains("unknown subcommand") {
-        return Err(Fault::of_reply(text));
+        return Err(ApiError::of_reply(text));
     }
     // Redis 8.4 and later use a different command.
     let words: Vec<&str> =
         ["CLUSTER", "MIGRATION", "IMPORT"].into_iter().chain(numbers()).collect();
-    visitor.ask(to, &words).await.map(drop)
+    client.query(to, &words).await.map(drop)
 }
 
 /// Parses `0-99,200`.
-fn slots(told: &Json) -> Result<Vec<u16>, Fault> {
+fn slots(value: &Json) -> Result<Vec<u16>, ApiError> {
     let range = |text: &str| {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
         let (first, last) = (first.trim().parse().ok()?, last.trim().parse().ok()?);
         (first <= last && last < Slot::COUNT).then_some(first..=last)
     };
-    let text = told.as_str().unwrap_or_default();
+    let text = value.as_str().unwrap_or_default();
     let ranges: Option<Vec<_>> = text.split(',').map(range).collect();
-    let wrong = || Fault::Bad("'slots' has to be like 0-99,200, and below 16384".to_owned());
+    let wrong =
+        || ApiError::BadRequest("'slots' has to be like 0-99,200, and below 16384".to_owned());
     let mut slots: Vec<u16> = ranges.ok_or_else(wrong)?.into_iter().flatten().collect();
     slots.sort_unstable();
     slots.dedup();
@@ -143,12 +151,12 @@ fn numbers(shard: &Shard) -> impl DoubleEndedIterator<Item = u16> {
 }
 
 /// Plans moving these slots to one shard from their current owners.
-fn gather(shards: &[Shard], slots: &[u16], to: &str) -> Result<Vec<Transfer>, Fault> {
+fn gather(shards: &[Shard], slots: &[u16], to: &str) -> Result<Vec<Transfer>, ApiError> {
     if !shards.iter().any(|shard| shard.id == to) {
-        return Err(Fault::Absent(format!("there is no shard {to}")));
+        return Err(ApiError::NotFound(format!("there is no shard {to}")));
     }
-    let givers = shards.iter().filter(|shard| shard.id != to);
-    let steps = givers.map(|shard| Transfer {
+    let sources = shards.iter().filter(|shard| shard.id != to);
+    let steps = sources.map(|shard| Transfer {
         from: shard.id.clone(),
         to: to.to_owned(),
         slots: numbers(shard).filter(|slot| slots.binary_search(slot).is_ok()).collect(),
@@ -216,12 +224,12 @@ mod tests {
     }
 
     #[test]
-    fn named_slots_come_from_whoever_has_them() {
+    fn given_slots_move_from_their_owners() {
         let shards = shards(&[(0, 9), (10, 19), (20, 29)]);
         let wanted = slots(&json!("8-11, 25,9")).expect("slots");
         let steps = gather(&shards, &wanted, "s1").expect("steps");
-        let told: Vec<String> = steps.iter().map(describe).collect();
-        assert_eq!(told, ["s0 gives 2 slots to s1", "s2 gives 1 slot to s1"]);
+        let value: Vec<String> = steps.iter().map(describe).collect();
+        assert_eq!(value, ["s0 gives 2 slots to s1", "s2 gives 1 slot to s1"]);
         assert_eq!(to_ranges(wanted.iter().copied()), [(8, 11), (25, 25)]);
         assert!(gather(&shards, &wanted, "s9").is_err());
         for wrong in [json!("5-4"), json!("16384"), json!(""), json!(null), json!("a")] {

@@ -6,42 +6,42 @@ use serde_json::{Map, Value as Json, json};
 use slotward_http::Response;
 use slotward_resp::Value;
 
-use super::{Asked, known};
+use super::{RequestContext, without_nulls};
 use crate::cluster::Node;
-use crate::fault::{Fault, answer};
+use crate::fault::{ApiError, json_response};
 use crate::json::{bytes, reply};
 use crate::live::pairs;
-use crate::visitor::{Answers, Visitor};
+use crate::user_client::{NodeResults, UserClient};
 
 /// Maximum numbers of slow log entries and clients returned.
 const SLOW_MAX: usize = 500;
 const CLIENTS_MAX: usize = 1000;
 
 /// The slow commands of all nodes, the newest first.
-pub(super) async fn slow_log(asked: &Asked<'_>) -> Result<Response, Fault> {
-    let nodes = asked.visitor.cluster().await?.nodes.clone();
+pub(super) async fn slow_log(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let nodes = ctx.client.cluster().await?.nodes.clone();
     // Fetch fewer entries per node in large clusters: arguments may be long.
     let each = (4 * SLOW_MAX / nodes.len().max(1)).clamp(20, SLOW_MAX).to_string();
-    let ask = |visitor: Visitor, node: Node| {
+    let query = |user_client: UserClient, node: Node| {
         let each = each.clone();
-        async move { visitor.ask(&node, &["SLOWLOG", "GET", &each]).await }
+        async move { user_client.query(&node, &["SLOWLOG", "GET", &each]).await }
     };
-    let told = asked.visitor.of_each(nodes, ask).await;
+    let result = ctx.client.fan_out(nodes, query).await;
     let mut entries: Vec<Json> = Vec::new();
-    for (node, log) in &told {
+    for (node, log) in &result {
         let log = log.as_ref().ok().and_then(Value::as_array).unwrap_or_default();
         entries.extend(log.iter().filter_map(|entry| slow(node, entry)));
     }
     entries.sort_by_key(|entry| std::cmp::Reverse(entry["atMs"].as_i64()));
     entries.truncate(SLOW_MAX);
-    Ok(answer(&known(json!({"entries": entries, "missing": missing(&told)}))))
+    Ok(json_response(&without_nulls(json!({"entries": entries, "missing": missing(&result)}))))
 }
 
 fn slow(node: &Node, entry: &Value) -> Option<Json> {
     let [_, at, usec, arguments, rest @ ..] = entry.as_array()? else { return None };
     let text = |at: usize| rest.get(at).and_then(Value::as_str).filter(|text| !text.is_empty());
     let arguments = arguments.as_array()?.iter().filter_map(Value::as_bytes).map(bytes);
-    Some(known(json!({
+    Some(without_nulls(json!({
         "atMs": at.as_integer()? * 1000,
         "usec": usec.as_integer()?,
         "node": node.id,
@@ -52,26 +52,27 @@ fn slow(node: &Node, entry: &Value) -> Option<Json> {
 }
 
 /// The nodes that failed to reply, with their errors; null if all replied.
-pub(super) fn missing<T>(told: &Answers<T>) -> Json {
-    let silent = told.iter().filter_map(|(node, told)| Some((node, told.as_ref().err()?)));
-    let silent = silent.map(|(node, fault)| json!({"node": node.id, "error": fault.text()}));
-    let silent: Vec<Json> = silent.collect();
-    if silent.is_empty() { Json::Null } else { silent.into() }
+pub(super) fn missing<T>(result: &NodeResults<T>) -> Json {
+    let failed = result.iter().filter_map(|(node, result)| Some((node, result.as_ref().err()?)));
+    let failed = failed.map(|(node, fault)| json!({"node": node.id, "error": fault.text()}));
+    let failed: Vec<Json> = failed.collect();
+    if failed.is_empty() { Json::Null } else { failed.into() }
 }
 
 /// Returns the hot keys of the masters that track them (`HOTKEYS START`).
-pub(super) async fn hot_keys(asked: &Asked<'_>) -> Result<Response, Fault> {
-    let masters = asked.visitor.cluster().await?.masters().cloned().collect();
-    let ask =
-        |visitor: Visitor, node: Node| async move { visitor.ask(&node, &["HOTKEYS", "GET"]).await };
-    let told = asked.visitor.of_each(masters, ask).await;
+pub(super) async fn hot_keys(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let masters = ctx.client.cluster().await?.masters().cloned().collect();
+    let query = |user_client: UserClient, node: Node| async move {
+        user_client.query(&node, &["HOTKEYS", "GET"]).await
+    };
+    let result = ctx.client.fan_out(masters, query).await;
     let (mut keys, mut is_tracking) = (Vec::new(), false);
-    for (node, told) in &told {
-        let Ok(told) = told else { continue };
+    for (node, result) in &result {
+        let Ok(result) = result else { continue };
         // Some servers return a list with one map per node.
-        let fields = match told.as_array() {
+        let fields = match result.as_array() {
             Some([inner @ (Value::Map(_) | Value::Array(_))]) => pairs(inner),
-            _ => pairs(told),
+            _ => pairs(result),
         };
         for (name, value) in fields {
             let unit = match name.as_str() {
@@ -89,16 +90,16 @@ pub(super) async fn hot_keys(asked: &Asked<'_>) -> Result<Response, Fault> {
         }
     }
     keys.sort_by_key(|key| std::cmp::Reverse(key["value"].as_u64()));
-    let document = json!({"keys": keys, "tracking": is_tracking, "missing": missing(&told)});
-    Ok(answer(&known(document)))
+    let document = json!({"keys": keys, "tracking": is_tracking, "missing": missing(&result)});
+    Ok(json_response(&without_nulls(document)))
 }
 
 /// Returns a node's clients.
-pub(super) async fn clients(asked: &Asked<'_>) -> Result<Response, Fault> {
-    let told = asked.visitor.ask(&asked.node().await?, &["CLIENT", "LIST"]).await?;
-    let text = String::from_utf8_lossy(told.as_bytes().unwrap_or_default()).into_owned();
+pub(super) async fn clients(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let result = ctx.client.query(&ctx.node().await?, &["CLIENT", "LIST"]).await?;
+    let text = String::from_utf8_lossy(result.as_bytes().unwrap_or_default()).into_owned();
     let entries: Vec<Json> = text.lines().take(CLIENTS_MAX).map(client).collect();
-    Ok(answer(&json!({"entries": entries, "total": text.lines().count()})))
+    Ok(json_response(&json!({"entries": entries, "total": text.lines().count()})))
 }
 
 /// A line of `CLIENT LIST`.
@@ -109,22 +110,22 @@ fn client(line: &str) -> Json {
 }
 
 /// Returns a node's settings, with secrets redacted.
-pub(super) async fn settings(asked: &Asked<'_>) -> Result<Response, Fault> {
-    let told = asked.visitor.ask(&asked.node().await?, &["CONFIG", "GET", "*"]).await?;
-    let entries = pairs(&told).into_iter().map(|(name, value)| {
+pub(super) async fn settings(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let result = ctx.client.query(&ctx.node().await?, &["CONFIG", "GET", "*"]).await?;
+    let entries = pairs(&result).into_iter().map(|(name, value)| {
         let hidden = name.as_str().is_some_and(slotward_config::is_secret)
             && value.as_bytes().is_some_and(|value| !value.is_empty());
         json!({"name": reply(name), "value": if hidden { "••••".into() } else { reply(value) }})
     });
-    Ok(answer(&json!({"entries": entries.collect::<Vec<_>>()})))
+    Ok(json_response(&json!({"entries": entries.collect::<Vec<_>>()})))
 }
 
 /// Returns a node's users and their rules, with password digests redacted.
-pub(super) async fn users(asked: &Asked<'_>) -> Result<Response, Fault> {
-    let told = asked.visitor.ask(&asked.node().await?, &["ACL", "LIST"]).await?;
-    let lines = told.as_array().unwrap_or_default().iter().filter_map(Value::as_str);
+pub(super) async fn users(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let result = ctx.client.query(&ctx.node().await?, &["ACL", "LIST"]).await?;
+    let lines = result.as_array().unwrap_or_default().iter().filter_map(Value::as_str);
     let entries: Vec<String> = lines.map(without_digests).collect();
-    Ok(answer(&json!({"entries": entries})))
+    Ok(json_response(&json!({"entries": entries})))
 }
 
 fn without_digests(rules: &str) -> String {
@@ -133,17 +134,17 @@ fn without_digests(rules: &str) -> String {
 }
 
 /// Returns the cluster history, if the nodes or sentinels keep one.
-pub(super) async fn history(asked: &Asked<'_>) -> Result<Response, Fault> {
-    let since = asked.request.asked("since").filter(|text| text.parse::<u64>().is_ok());
+pub(super) async fn history(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let since = ctx.request.query_param("since").filter(|text| text.parse::<u64>().is_ok());
     let words = ["SLOTWARD", "HISTORY", "SINCE", since.unwrap_or("0"), "COUNT", "1000"];
-    let address = asked.visitor.greet().await?;
-    let events = match asked.visitor.reply(&address, &words).await? {
-        Value::Error(text) if text.starts_with("NOPERM") => return Err(Fault::Forbidden(text)),
-        told => told.as_bytes().and_then(|text| serde_json::from_slice::<Json>(text).ok()),
+    let address = ctx.client.connect_any().await?;
+    let events = match ctx.client.reply(&address, &words).await? {
+        Value::Error(text) if text.starts_with("NOPERM") => return Err(ApiError::Forbidden(text)),
+        result => result.as_bytes().and_then(|text| serde_json::from_slice::<Json>(text).ok()),
     };
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let events = events.filter(Json::is_array).unwrap_or_else(|| json!([]));
-    Ok(answer(&json!({"events": events, "atMs": now.as_millis() as u64})))
+    Ok(json_response(&json!({"events": events, "atMs": now.as_millis() as u64})))
 }
 
 #[cfg(test)]
@@ -152,9 +153,9 @@ mod tests {
 
     #[test]
     fn lines_become_fields() {
-        let told = client("id=3 addr=127.0.0.1:5 name= cmd=client|list user=default");
+        let result = client("id=3 addr=127.0.0.1:5 name= cmd=client|list user=default");
         let want = json!({"id": 3, "addr": "127.0.0.1:5", "name": "", "cmd": "client|list", "user": "default"});
-        assert_eq!(told, want);
+        assert_eq!(result, want);
         assert_eq!(without_digests("user a on #0123 ~* +@all"), "user a on #… ~* +@all");
     }
 
@@ -165,9 +166,9 @@ mod tests {
         let node = &crate::cluster::Cluster::of_master(&info, &address).nodes[0];
         let arguments = Value::Array(vec![Value::Bulk(b"get".to_vec()), Value::Bulk(vec![0xff])]);
         let [id, at, usec] = [1, 7, 9].map(Value::Integer);
-        let told = slow(node, &Value::Array(vec![id, at, usec, arguments]));
+        let result = slow(node, &Value::Array(vec![id, at, usec, arguments]));
         let want = json!({"atMs": 7000, "usec": 9, "node": "h:1", "arguments": ["get", {"base64": "/w=="}]});
-        assert_eq!(told, Some(want));
+        assert_eq!(result, Some(want));
         assert_eq!(slow(node, &Value::Null), None);
     }
 }

@@ -6,64 +6,67 @@ use std::time::Instant;
 use serde_json::{Value as Json, json};
 use slotward_http::{Request, Response};
 
-use super::{Asked, read};
+use super::{RequestContext, read};
 use crate::console::{Shared, credentials};
-use crate::fault::{Fault, answer};
+use crate::fault::{ApiError, json_response};
 use crate::guard;
 use crate::info::Info;
 use crate::json::{bytes, to_bytes};
 use crate::session::Session;
-use crate::visitor::Visitor;
+use crate::user_client::UserClient;
 
 /// Maximum size of a login body.
 const BODY_BYTES_MAX: usize = 16 << 10;
 
 /// Starts a session if the password is valid. A node verifies it, and records failures in its
 /// `ACL LOG`.
-pub(super) async fn log_in(console: &Arc<Shared>, request: &Request) -> Result<Response, Fault> {
+pub(super) async fn log_in(console: &Arc<Shared>, request: &Request) -> Result<Response, ApiError> {
     let body = read(request, BODY_BYTES_MAX).await?;
     let word = |name: &str| match &body[name] {
         Json::Null => Ok(Vec::new()),
-        told => to_bytes(told).ok_or_else(|| Fault::Bad(format!("'{name}' is not a string"))),
+        value => {
+            to_bytes(value).ok_or_else(|| ApiError::BadRequest(format!("'{name}' is not a string")))
+        }
     };
     let login = credentials(word("user")?, word("password")?);
-    let guesses = || console.guesses.lock().expect("no holder of this lock panics");
-    let early = guesses().attempt(request.peer, Instant::now());
-    early.map_err(|wait| Fault::Wait(wait.as_secs().max(1)))?;
-    if !console.is_near(request) {
+    let throttle = || console.login_throttle.lock().expect("no holder of this lock panics");
+    let early = throttle().attempt(request.peer, Instant::now());
+    early.map_err(|wait| ApiError::RateLimited(wait.as_secs().max(1)))?;
+    if !console.allows_anonymous(request) {
         // A cluster without a password accepts any password.
-        let anybody = Visitor { console: Arc::clone(console), session: console.anonymous() };
-        if anybody.greet().await.is_ok() {
+        let anonymous = UserClient { console: Arc::clone(console), session: console.anonymous() };
+        if anonymous.connect_any().await.is_ok() {
             let why = "the cluster has no password: only this machine is served";
-            return Err(Fault::Forbidden(why.to_owned()));
+            return Err(ApiError::Forbidden(why.to_owned()));
         }
     }
     let session = Arc::new(Session::new(Some(login)));
-    let visitor = Visitor { console: Arc::clone(console), session: Arc::clone(&session) };
-    if let Err(fault) = visitor.greet().await {
-        if let Fault::LogIn(why) = &fault {
+    let client = UserClient { console: Arc::clone(console), session: Arc::clone(&session) };
+    if let Err(fault) = client.connect_any().await {
+        if let ApiError::Unauthorized(why) = &fault {
             let user = String::from_utf8_lossy(session.user()).into_owned();
             tracing::warn!(from = %request.peer, ?user, "a log-in at the console failed: {why}");
         }
         return Err(fault);
     }
-    guesses().right(request.peer);
-    begin(&visitor, request).await
+    throttle().reset(request.peer);
+    begin(&client, request).await
 }
 
 /// Starts a session from the login link that the console printed at startup.
-pub(super) async fn enter(console: &Arc<Shared>, request: &Request) -> Result<Response, Fault> {
-    let login = console.enter(request.asked("token").unwrap_or_default());
-    let login = login.ok_or_else(|| Fault::LogIn("this link is no longer valid".to_owned()))?;
+pub(super) async fn enter(console: &Arc<Shared>, request: &Request) -> Result<Response, ApiError> {
+    let login = console.redeem_token(request.query_param("token").unwrap_or_default());
+    let login =
+        login.ok_or_else(|| ApiError::Unauthorized("this link is no longer valid".to_owned()))?;
     let session = Arc::new(Session::new(Some(login)));
     let token = console.sessions.begin(session)?;
-    Ok(Response::redirect("../").with("set-cookie", &cookie(request, &token)))
+    Ok(Response::redirect("../").with_header("set-cookie", &cookie(request, &token)))
 }
 
 /// Responds with the cookie of a new session.
-async fn begin(visitor: &Visitor, request: &Request) -> Result<Response, Fault> {
-    let token = visitor.console.sessions.begin(Arc::clone(&visitor.session))?;
-    Ok(answer(&describe(visitor).await?).with("set-cookie", &cookie(request, &token)))
+async fn begin(client: &UserClient, request: &Request) -> Result<Response, ApiError> {
+    let token = client.console.sessions.begin(Arc::clone(&client.session))?;
+    Ok(json_response(&describe(client).await?).with_header("set-cookie", &cookie(request, &token)))
 }
 
 /// Builds the cookie. Without a `Path`, the browser scopes it to `…/console/api`, even behind a
@@ -74,24 +77,24 @@ fn cookie(request: &Request, value: &str) -> String {
 }
 
 /// Returns the session's user and the server's product and version.
-pub(super) async fn show(asked: &Asked<'_>) -> Result<Response, Fault> {
-    Ok(answer(&describe(&asked.visitor).await?))
+pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    Ok(json_response(&describe(&ctx.client).await?))
 }
 
 /// The session document before login.
-pub(super) fn nobody() -> Json {
+pub(super) fn logged_out() -> Json {
     json!({"user": null, "readOnly": true, "loginNeeded": true})
 }
 
-async fn describe(visitor: &Visitor) -> Result<Json, Fault> {
-    let session = &visitor.session;
-    let address = match visitor.greet().await {
+async fn describe(client: &UserClient) -> Result<Json, ApiError> {
+    let session = &client.session;
+    let address = match client.connect_any().await {
         Ok(address) => address,
-        Err(Fault::LogIn(_)) => return Ok(nobody()),
+        Err(ApiError::Unauthorized(_)) => return Ok(logged_out()),
         Err(fault) => return Err(fault),
     };
     // `INFO` is optional: the user may lack permission.
-    let info = visitor.info_at(&address, "server").await.unwrap_or_default();
+    let info = client.info_at(&address, "server").await.unwrap_or_default();
     let (product, version) = product(&info);
     Ok(json!({
         "user": bytes(session.user()),
@@ -113,27 +116,27 @@ pub(super) fn product(info: &Info) -> (&'static str, Option<&str>) {
 }
 
 /// Switches this session's read-only mode.
-pub(super) async fn change(asked: &Asked<'_>) -> Result<Response, Fault> {
-    let Some(read_only) = asked.body["readOnly"].as_bool() else {
-        return Err(Fault::Bad("'readOnly' has to be true or false".to_owned()));
+pub(super) async fn change(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let Some(read_only) = ctx.body["readOnly"].as_bool() else {
+        return Err(ApiError::BadRequest("'readOnly' has to be true or false".to_owned()));
     };
-    let Visitor { console, session } = &asked.visitor;
+    let UserClient { console, session } = &ctx.client;
     if !console.is_anonymous(session) {
         session.set_read_only(read_only);
-        return show(asked).await;
+        return show(ctx).await;
     }
     // Start a separate session, so that the shared anonymous one stays read-only.
-    asked.visitor.greet().await?;
+    ctx.client.connect_any().await?;
     let session = Arc::new(Session::new(None));
     session.set_read_only(read_only);
-    begin(&Visitor { console: Arc::clone(console), session }, asked.request).await
+    begin(&UserClient { console: Arc::clone(console), session }, ctx.request).await
 }
 
 /// Ends the session.
-pub(super) async fn log_out(asked: &Asked<'_>) -> Result<Response, Fault> {
-    if let Some(token) = guard::cookie(asked.request, &guard::cookie_name(asked.request)) {
-        asked.visitor.console.sessions.end(token);
+pub(super) async fn log_out(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    if let Some(token) = guard::cookie(ctx.request, &guard::cookie_name(ctx.request)) {
+        ctx.client.console.sessions.end(token);
     }
-    let gone = format!("{}; Max-Age=0", cookie(asked.request, ""));
-    Ok(answer(&json!({})).with("set-cookie", &gone))
+    let gone = format!("{}; Max-Age=0", cookie(ctx.request, ""));
+    Ok(json_response(&json!({})).with_header("set-cookie", &gone))
 }

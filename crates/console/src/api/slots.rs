@@ -5,31 +5,33 @@ use slotward_http::Response;
 use slotward_resp::Value;
 use slotward_types::Slot;
 
-use super::{Asked, known};
+use super::{RequestContext, without_nulls};
 use crate::cluster::{Cluster, Node};
-use crate::fault::{Fault, answer};
+use crate::fault::{ApiError, json_response};
 use crate::live::pairs;
-use crate::visitor::{Answers, Visitor};
+use crate::user_client::{NodeResults, UserClient};
 
 const COUNT: usize = Slot::COUNT as usize;
 
 /// Returns one value per slot.
-pub(super) async fn show(asked: &Asked<'_>) -> Result<Response, Fault> {
-    let cluster = asked.visitor.cluster().await?;
-    let by = asked.request.asked("by").unwrap_or("shard");
+pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let cluster = ctx.client.cluster().await?;
+    let by = ctx.request.query_param("by").unwrap_or("shard");
     let metric = match by {
         "shard" => None,
         "keys" => Some("key-count"),
         "memory" => Some("memory-bytes"),
         "load" => Some("cpu-usec"),
-        _ => return Err(Fault::Bad("'by' must be shard, keys, memory or load".to_owned())),
+        _ => {
+            return Err(ApiError::BadRequest("'by' must be shard, keys, memory or load".to_owned()));
+        }
     };
     let (slots, missing) = match metric {
         None => (owners(&cluster), Json::Null),
-        Some(metric) => amounts(&asked.visitor, &cluster, metric).await?,
+        Some(metric) => amounts(&ctx.client, &cluster, metric).await?,
     };
     let shards: Vec<&str> = cluster.shards.iter().map(|shard| shard.id.as_str()).collect();
-    Ok(answer(&known(json!({"slots": slots, "shards": shards, "missing": missing}))))
+    Ok(json_response(&without_nulls(json!({"slots": slots, "shards": shards, "missing": missing}))))
 }
 
 fn owners(cluster: &Cluster) -> Vec<i64> {
@@ -43,55 +45,55 @@ fn owners(cluster: &Cluster) -> Vec<i64> {
 }
 
 async fn amounts(
-    visitor: &Visitor,
+    client: &UserClient,
     cluster: &Cluster,
     metric: &'static str,
-) -> Result<(Vec<i64>, Json), Fault> {
-    let ask = move |visitor: Visitor, node: Node| async move {
+) -> Result<(Vec<i64>, Json), ApiError> {
+    let query = move |client: UserClient, node: Node| async move {
         let words = ["CLUSTER", "SLOT-STATS", "SLOTSRANGE", "0", "16383"];
-        match visitor.reply(&node.address, &words).await? {
-            Value::Error(_) if metric == "key-count" => counted(&visitor, &node).await,
-            Value::Error(text) => Err(Fault::of_reply(text)),
-            told => Ok(stats(&told, metric)),
+        match client.reply(&node.address, &words).await? {
+            Value::Error(_) if metric == "key-count" => count_keys(&client, &node).await,
+            Value::Error(text) => Err(ApiError::of_reply(text)),
+            result => Ok(stats(&result, metric)),
         }
     };
-    let told: Answers<Vec<(usize, i64)>> =
-        visitor.of_each(cluster.masters().cloned().collect(), ask).await;
+    let result: NodeResults<Vec<(usize, i64)>> =
+        client.fan_out(cluster.masters().cloned().collect(), query).await;
     if let (Some(Err(fault)), true) =
-        (told.first().map(|(_, told)| told), told.iter().all(|(_, told)| told.is_err()))
+        (result.first().map(|(_, result)| result), result.iter().all(|(_, result)| result.is_err()))
     {
-        return Err(Fault::Node(format!("no master reports slot statistics: {}", fault.text())));
+        return Err(ApiError::Node(format!("no master reports slot statistics: {}", fault.text())));
     }
     let mut slots = vec![0; COUNT];
-    for (slot, amount) in told.iter().filter_map(|(_, told)| told.as_ref().ok()).flatten() {
+    for (slot, amount) in result.iter().filter_map(|(_, result)| result.as_ref().ok()).flatten() {
         if let Some(known) = slots.get_mut(*slot) {
             *known = *amount;
         }
     }
-    Ok((slots, super::nodes::missing(&told)))
+    Ok((slots, super::nodes::missing(&result)))
 }
 
 /// Parses one metric per slot from a `CLUSTER SLOT-STATS` reply.
-fn stats(told: &Value, metric: &str) -> Vec<(usize, i64)> {
+fn stats(result: &Value, metric: &str) -> Vec<(usize, i64)> {
     let of_slot = |entry: &Value| {
-        let [slot, figures] = entry.as_array()? else { return None };
-        let figures = pairs(figures);
-        let (_, amount) = figures.iter().find(|(name, _)| name.as_str() == Some(metric))?;
+        let [slot, metrics] = entry.as_array()? else { return None };
+        let metrics = pairs(metrics);
+        let (_, amount) = metrics.iter().find(|(name, _)| name.as_str() == Some(metric))?;
         Some((usize::try_from(slot.as_integer()?).ok()?, amount.as_integer()?))
     };
-    told.as_array().unwrap_or_default().iter().filter_map(of_slot).collect()
+    result.as_array().unwrap_or_default().iter().filter_map(of_slot).collect()
 }
 
 /// Counts keys slot by slot, for masters without `CLUSTER SLOT-STATS`.
-async fn counted(visitor: &Visitor, node: &Node) -> Result<Vec<(usize, i64)>, Fault> {
+async fn count_keys(client: &UserClient, node: &Node) -> Result<Vec<(usize, i64)>, ApiError> {
     let numbers: Vec<String> = (0..COUNT).map(|slot| slot.to_string()).collect();
     let commands: Vec<Vec<&[u8]>> = numbers
         .iter()
         .map(|slot| vec![&b"CLUSTER"[..], b"COUNTKEYSINSLOT", slot.as_bytes()])
         .collect();
-    let replies = visitor.pipeline(&node.address, &commands).await?;
+    let replies = client.pipeline(&node.address, &commands).await?;
     if let Some(Value::Error(text)) = replies.first() {
-        return Err(Fault::of_reply(text.clone()));
+        return Err(ApiError::of_reply(text.clone()));
     }
     let counts = replies.iter().enumerate();
     let counts = counts.filter_map(|(slot, count)| Some((slot, count.as_integer()?)));
@@ -104,21 +106,21 @@ mod tests {
     use crate::link::Address;
 
     #[test]
-    fn slots_are_told_by_their_owners() {
+    fn slots_map_to_their_owners() {
         let lines = "aa h:1@1 master - 0 0 1 connected 0-1\nbb h:2@2 master - 0 0 1 connected 3\n";
         let address = Address { host: "h".to_owned(), port: 1 };
         assert_eq!(owners(&Cluster::of_nodes(lines, &address))[..5], [0, 0, -1, 1, -1]);
     }
 
     #[test]
-    fn figures_of_slots_are_read() {
+    fn slot_stats_are_parsed() {
         let text = |text: &str| Value::Bulk(text.as_bytes().to_vec());
-        let figures = Value::Map(vec![
+        let metrics = Value::Map(vec![
             (text("key-count"), Value::Integer(2)),
             (text("cpu-usec"), Value::Integer(9)),
         ]);
-        let told = Value::Array(vec![Value::Array(vec![Value::Integer(7), figures])]);
-        assert_eq!(stats(&told, "cpu-usec"), [(7, 9)]);
-        assert_eq!(stats(&told, "memory-bytes"), []);
+        let result = Value::Array(vec![Value::Array(vec![Value::Integer(7), metrics])]);
+        assert_eq!(stats(&result, "cpu-usec"), [(7, 9)]);
+        assert_eq!(stats(&result, "memory-bytes"), []);
     }
 }

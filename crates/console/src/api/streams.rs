@@ -7,8 +7,8 @@ use slotward_http::{Events, Response};
 use slotward_resp::Value;
 use tokio::time::timeout;
 
-use super::{Asked, known};
-use crate::fault::Fault;
+use super::{RequestContext, without_nulls};
+use crate::fault::ApiError;
 use crate::json::bytes;
 use crate::link::NodeClient;
 
@@ -16,21 +16,21 @@ use crate::link::NodeClient;
 const MONITOR_SECONDS_DEFAULT: u64 = 10;
 const MONITOR_SECONDS_MAX: u64 = 60;
 /// Maximum number of commands forwarded per second. The rest are only counted.
-const SHOWN_A_SECOND: u32 = 500;
+const EVENTS_PER_SECOND_MAX: u32 = 500;
 /// Duration of a subscription, after which the browser reconnects.
-const SUBSCRIPTION: Duration = Duration::from_secs(600);
+const SUBSCRIPTION_DURATION: Duration = Duration::from_secs(600);
 const CHANNELS_MAX: usize = 100;
 
-fn open(asked: &Asked<'_>) -> Result<(Events, Response), Fault> {
-    asked.visitor.console.streams.open().map_err(|told| Fault::Http(Box::new(told)))
+fn open(ctx: &RequestContext<'_>) -> Result<(Events, Response), ApiError> {
+    ctx.client.console.streams.open().map_err(|reply| ApiError::Http(Box::new(reply)))
 }
 
 /// Streams the metrics of all nodes every second.
-pub(super) async fn live(asked: &Asked<'_>) -> Result<Response, Fault> {
+pub(super) async fn live(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     // The sampler is shared, so check each subscriber's permission first.
-    asked.visitor.info(&asked.node().await?, "stats").await?;
-    let (events, response) = open(asked)?;
-    let mut samples = asked.visitor.console.live.watch(&asked.visitor);
+    ctx.client.info(&ctx.node().await?, "stats").await?;
+    let (events, response) = open(ctx)?;
+    let mut samples = ctx.client.console.live.watch(&ctx.client);
     tokio::spawn(async move {
         loop {
             tokio::select! {
@@ -39,7 +39,7 @@ pub(super) async fn live(asked: &Asked<'_>) -> Result<Response, Fault> {
             }
             let sample = samples.borrow_and_update().clone();
             if sample.is_empty() {
-                events.send_as("end", "{}").await;
+                events.send_named("end", "{}").await;
                 return;
             }
             if !events.send(&sample).await {
@@ -52,31 +52,32 @@ pub(super) async fn live(asked: &Asked<'_>) -> Result<Response, Fault> {
 
 /// Streams a node's commands that contain the filter text. Time-limited, because `MONITOR` is
 /// expensive.
-pub(super) async fn monitor(asked: &Asked<'_>) -> Result<Response, Fault> {
-    let node = asked.node().await?;
-    let seconds = asked
+pub(super) async fn monitor(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+    let node = ctx.node().await?;
+    let seconds = ctx
         .request
-        .asked("seconds")
+        .query_param("seconds")
         .map_or(Some(MONITOR_SECONDS_DEFAULT), |text| text.parse().ok());
-    let seconds = seconds.ok_or_else(|| Fault::Bad("'seconds' has to be a number".to_owned()))?;
-    let filter = asked.request.asked("filter").unwrap_or_default().to_lowercase();
-    let mut link = asked.visitor.link(&node.address).await?;
-    if let Value::Error(text) = link.ask(&["MONITOR"]).await? {
-        return Err(Fault::of_reply(text));
+    let seconds =
+        seconds.ok_or_else(|| ApiError::BadRequest("'seconds' has to be a number".to_owned()))?;
+    let filter = ctx.request.query_param("filter").unwrap_or_default().to_lowercase();
+    let mut link = ctx.client.link(&node.address).await?;
+    if let Value::Error(text) = link.request(&["MONITOR"]).await? {
+        return Err(ApiError::of_reply(text));
     }
-    let (events, response) = open(asked)?;
-    let patience = Duration::from_secs(seconds.clamp(1, MONITOR_SECONDS_MAX));
+    let (events, response) = open(ctx)?;
+    let duration = Duration::from_secs(seconds.clamp(1, MONITOR_SECONDS_MAX));
     tokio::spawn(async move {
-        let watching = timeout(patience, watch(&mut link, &events, &filter));
+        let watching = timeout(duration, watch(&mut link, &events, &filter));
         let broken = tokio::select! {
             watched = watching => watched.is_ok(),
             () = events.closed() => return,
         };
         if broken {
             let text = json!({"error": "the node has closed the connection"});
-            events.send_as("problem", &text.to_string()).await;
+            events.send_named("problem", &text.to_string()).await;
         }
-        events.send_as("end", "{}").await;
+        events.send_named("end", "{}").await;
     });
     Ok(response)
 }
@@ -84,27 +85,27 @@ pub(super) async fn monitor(asked: &Asked<'_>) -> Result<Response, Fault> {
 /// Keeps reading even if the browser is slow, since unread output would pile up on the node.
 async fn watch(link: &mut NodeClient, events: &Events, filter: &str) {
     let (mut since, mut shown, mut skipped) = (Instant::now(), 0, 0_u64);
-    while let Ok(told) = link.read().await {
-        let Some(line) = told.as_str() else { continue };
+    while let Ok(reply) = link.read().await {
+        let Some(line) = reply.as_str() else { continue };
         if !filter.is_empty() && !line.to_lowercase().contains(filter) {
             continue;
         }
         if since.elapsed() >= Duration::from_secs(1) {
             if skipped > 0 {
-                events.offer(&json!({"skipped": skipped}).to_string());
+                events.try_send(&json!({"skipped": skipped}).to_string());
             }
             (since, shown, skipped) = (Instant::now(), 0, 0);
         }
-        let event = (shown < SHOWN_A_SECOND).then(|| executed(line)).flatten();
+        let event = (shown < EVENTS_PER_SECOND_MAX).then(|| parse_monitor_line(line)).flatten();
         match event {
-            Some(event) if events.offer(&event.to_string()) => shown += 1,
+            Some(event) if events.try_send(&event.to_string()) => shown += 1,
             _ => skipped += 1,
         }
     }
 }
 
 /// Parses `1339518083.107412 [0 127.0.0.1:60866] "keys" "*"`.
-fn executed(line: &str) -> Option<Json> {
+fn parse_monitor_line(line: &str) -> Option<Json> {
     let (at, rest) = line.split_once(" [")?;
     let (from, words) = rest.split_once("] ")?;
     let (db, client) = from.split_once(' ')?;
@@ -144,9 +145,9 @@ fn arguments(text: &str) -> Vec<Vec<u8>> {
 }
 
 /// Streams the messages of channels and patterns.
-pub(super) async fn subscribe(asked: &Asked<'_>) -> Result<Response, Fault> {
+pub(super) async fn subscribe(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     let named = |wanted: &str| -> Vec<&str> {
-        let pairs = asked.request.query.iter().filter(|(name, _)| name == wanted);
+        let pairs = ctx.request.query.iter().filter(|(name, _)| name == wanted);
         pairs.map(|(_, value)| value.as_str()).filter(|value| !value.is_empty()).collect()
     };
     let subscriptions = [("SUBSCRIBE", named("channel")), ("PSUBSCRIBE", named("pattern"))];
@@ -154,43 +155,43 @@ pub(super) async fn subscribe(asked: &Asked<'_>) -> Result<Response, Fault> {
     if !(1..=CHANNELS_MAX).contains(&count) {
         let why =
             format!("specify 1 to {CHANNELS_MAX} channels (channel=) and patterns (pattern=)");
-        return Err(Fault::Bad(why));
+        return Err(ApiError::BadRequest(why));
     }
-    let mut link = asked.visitor.link(&asked.node().await?.address).await?;
+    let mut link = ctx.client.link(&ctx.node().await?.address).await?;
     for (command, names) in subscriptions.iter().filter(|(_, names)| !names.is_empty()) {
         let words: Vec<&str> = [*command].into_iter().chain(names.iter().copied()).collect();
         // The first confirmation, or a refusal.
-        if let Value::Error(text) = link.ask(&words).await? {
-            return Err(Fault::of_reply(text));
+        if let Value::Error(text) = link.request(&words).await? {
+            return Err(ApiError::of_reply(text));
         }
     }
-    let (events, response) = open(asked)?;
+    let (events, response) = open(ctx)?;
     tokio::spawn(async move {
-        let hearing = async {
-            while let Ok(told) = link.read().await {
-                if let Some(message) = message(&told) {
-                    events.offer(&message.to_string());
+        let forwarding = async {
+            while let Ok(reply) = link.read().await {
+                if let Some(message) = message(&reply) {
+                    events.try_send(&message.to_string());
                 }
             }
         };
         tokio::select! {
-            _ = timeout(SUBSCRIPTION, hearing) => {}
+            _ = timeout(SUBSCRIPTION_DURATION, forwarding) => {}
             () = events.closed() => return,
         }
-        events.send_as("end", "{}").await;
+        events.send_named("end", "{}").await;
     });
     Ok(response)
 }
 
-fn message(told: &Value) -> Option<Json> {
-    let words: Vec<&[u8]> = told.as_array()?.iter().filter_map(Value::as_bytes).collect();
+fn message(reply: &Value) -> Option<Json> {
+    let words: Vec<&[u8]> = reply.as_array()?.iter().filter_map(Value::as_bytes).collect();
     let (pattern, channel, text) = match words[..] {
         [b"message", channel, text] => (None, channel, text),
         [b"pmessage", pattern, channel, text] => (Some(bytes(pattern)), channel, text),
         _ => return None,
     };
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Some(known(json!({
+    Some(without_nulls(json!({
         "atMs": now.as_millis() as u64, "channel": bytes(channel), "pattern": pattern, "message": bytes(text),
     })))
 }
@@ -206,22 +207,22 @@ mod tests {
             "atMs": 1_339_518_083_107_u64, "db": 3, "client": "[::1]:60866",
             "arguments": ["set", "a\"b", {"base64": "/wpc"}, ""],
         });
-        assert_eq!(executed(line), Some(want));
-        let script = executed(r#"1.5 [0 lua] "get" "a""#).expect("what a script does");
+        assert_eq!(parse_monitor_line(line), Some(want));
+        let script = parse_monitor_line(r#"1.5 [0 lua] "get" "a""#).expect("what a script does");
         assert_eq!(script["client"], "lua");
         for wrong in ["OK", "", "x [0 a] \"b\"", "1 [0] "] {
-            assert_eq!(executed(wrong), None, "{wrong}");
+            assert_eq!(parse_monitor_line(wrong), None, "{wrong}");
         }
         assert_eq!(arguments(r#""a\"#), [b"a"], "cut short");
     }
 
     #[test]
-    fn messages_are_told_from_confirmations() {
+    fn messages_are_distinguished_from_confirmations() {
         let push = |words: &[&str]| {
             Value::Push(words.iter().map(|word| Value::Bulk(word.as_bytes().to_vec())).collect())
         };
-        let told = message(&push(&["pmessage", "n*", "news", "hi"])).expect("a message");
-        assert_eq!((&told["pattern"], &told["message"]), (&json!("n*"), &json!("hi")));
+        let reply = message(&push(&["pmessage", "n*", "news", "hi"])).expect("a message");
+        assert_eq!((&reply["pattern"], &reply["message"]), (&json!("n*"), &json!("hi")));
         assert!(message(&push(&["message", "news", "hi"])).expect("it").get("pattern").is_none());
         assert_eq!(message(&push(&["subscribe", "news"])), None);
     }

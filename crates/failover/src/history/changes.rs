@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use slotward_topology::{CommonKind, Shard, SlotRanges, Topology};
 use slotward_types::NodeId;
 
-use super::{ClusterEvent, EventKind, Moved, address, address_of};
+use super::{ClusterEvent, EventKind, SlotTransfer, address, address_of};
 
 /// Maximum number of names listed in an event. The rest are only counted.
 const NAMES_MAX: usize = 8;
@@ -18,22 +18,22 @@ pub(crate) fn changes(
     is_down: impl Fn(NodeId) -> bool,
 ) -> Vec<ClusterEvent> {
     let mut events = Vec::new();
-    of_nodes(before, after, &mut events);
+    diff_nodes(before, after, &mut events);
     for shard in after.shards.values() {
         match before.shards.get(&shard.id) {
             Some(old) if old == shard => {}
-            Some(old) => of_shard((before, old), (after, shard), &is_down, &mut events),
+            Some(old) => diff_shard((before, old), (after, shard), &is_down, &mut events),
             None => {
                 let master = address_of(after, shard.master.node);
                 let text = format!("{master} is the master of the new shard {}", shard.name);
-                let event = ClusterEvent::new(EventKind::Placed, text).at(master);
-                events.push(event.within(shard));
+                let event = ClusterEvent::new(EventKind::Placed, text).with_address(master);
+                events.push(event.with_shard(shard));
             }
         }
     }
-    of_slots(before, after, &mut events);
-    of_moves(before, after, &mut events);
-    events.extend(CommonKind::ALL.into_iter().filter_map(|kind| of_common(before, after, kind)));
+    diff_slots(before, after, &mut events);
+    diff_moves(before, after, &mut events);
+    events.extend(CommonKind::ALL.into_iter().filter_map(|kind| diff_common(before, after, kind)));
     if before.timing != after.timing {
         let text = "the failover timing has changed";
         events.push(ClusterEvent::new(EventKind::Settings, text));
@@ -42,30 +42,30 @@ pub(crate) fn changes(
     events
 }
 
-fn of_nodes(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent>) {
+fn diff_nodes(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent>) {
     for node in after.nodes.values() {
         let name = address(node);
         let Some(old) = before.nodes.get(&node.id) else {
             let text = format!("{name} registered");
-            events.push(ClusterEvent::new(EventKind::Joined, text).at(name));
+            events.push(ClusterEvent::new(EventKind::Joined, text).with_address(name));
             continue;
         };
         if address(old) != name {
             let text = format!("{} changed its address to {name}", address(old));
-            events.push(ClusterEvent::new(EventKind::Readdressed, text).at(name.clone()));
+            events.push(ClusterEvent::new(EventKind::Readdressed, text).with_address(name.clone()));
         }
         if old.incarnation != node.incarnation {
             let text = format!("{name} restarted");
-            events.push(ClusterEvent::new(EventKind::Restarted, text).at(name));
+            events.push(ClusterEvent::new(EventKind::Restarted, text).with_address(name));
         }
     }
     for node in before.nodes.values().filter(|node| !after.nodes.contains_key(&node.id)) {
         let text = format!("{} was removed from the cluster", address(node));
-        events.push(ClusterEvent::new(EventKind::Forgotten, text).of(node));
+        events.push(ClusterEvent::new(EventKind::Forgotten, text).with_node(node));
     }
 }
 
-fn of_shard(
+fn diff_shard(
     (before, old): (&Topology, &Shard),
     (after, shard): (&Topology, &Shard),
     is_down: &impl Fn(NodeId) -> bool,
@@ -73,8 +73,8 @@ fn of_shard(
 ) {
     let master = address_of(after, shard.master.node);
     let mut note = |kind, node: NodeId, text: String| {
-        let event = ClusterEvent::new(kind, text).at(address_of(after, node));
-        events.push(event.within(shard));
+        let event = ClusterEvent::new(kind, text).with_address(address_of(after, node));
+        events.push(event.with_shard(shard));
     };
     if old.epoch != shard.epoch && old.master.node == shard.master.node {
         let text = format!("{master} remains master in epoch {}", shard.epoch);
@@ -91,12 +91,12 @@ fn of_shard(
     let ready = |shard: &Shard| -> BTreeSet<NodeId> {
         shard.in_sync.members.iter().map(|member| member.node).collect()
     };
-    let (were, are) = (ready(old), ready(shard));
-    for &node in are.difference(&were).filter(|node| **node != shard.master.node) {
+    let (previous, current) = (ready(old), ready(shard));
+    for &node in current.difference(&previous).filter(|node| **node != shard.master.node) {
         let text = format!("{} is in sync and promotable", address_of(after, node));
         note(EventKind::Promotable, node, text);
     }
-    for &node in were.difference(&are).filter(|node| shard.members.contains(node)) {
+    for &node in previous.difference(&current).filter(|node| shard.members.contains(node)) {
         let text = format!("{} is no longer promotable", address_of(after, node));
         note(EventKind::NotPromotable, node, text);
     }
@@ -115,9 +115,9 @@ fn of_shard(
                 format!("the failover from {from} lost {lost} bytes of unreplicated writes")
             }
         };
-        let event = ClusterEvent::new(EventKind::Lost, text).at(from);
+        let event = ClusterEvent::new(EventKind::Lost, text).with_address(from);
         let epoch = Some(takeover.epoch.0);
-        events.push(ClusterEvent { lost_bytes: Some(lost), epoch, ..event.within(shard) });
+        events.push(ClusterEvent { lost_bytes: Some(lost), epoch, ..event.with_shard(shard) });
     }
 }
 
@@ -145,17 +145,17 @@ fn promoted(
         Some((bytes, false)) => format!("; at least {bytes} bytes of its writes were lost"),
     };
     let text = format!("{to} replaced master {from}, {why}{lost}");
-    let event = ClusterEvent::new(EventKind::Promoted, text).at(to).within(shard);
+    let event = ClusterEvent::new(EventKind::Promoted, text).with_address(to).with_shard(shard);
     ClusterEvent { lost_bytes: cut.map(|cut| cut.lost_bytes()), ..event }
 }
 
 /// Adds events for slot ownership changes.
-fn of_slots(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent>) {
+fn diff_slots(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent>) {
     let name = |shard: &Shard| Some(shard.name.clone());
     let changed =
         |shard: &&Shard| before.shards.get(&shard.id).is_none_or(|old| old.slots != shard.slots);
-    let mut note = |moved: Moved, shard: &Shard| {
-        events.push(ClusterEvent::slots_moved(moved).within(shard));
+    let mut note = |moved: SlotTransfer, shard: &Shard| {
+        events.push(ClusterEvent::slots_moved(moved).with_shard(shard));
     };
     for shard in after.shards.values().filter(changed) {
         let mut gained = shard.slots.clone();
@@ -163,14 +163,14 @@ fn of_slots(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent>)
             gained.remove(&old.slots);
         }
         for old in before.shards.values() {
-            let slots = old.slots.common(&gained);
+            let slots = old.slots.intersection(&gained);
             if !slots.is_empty() {
                 gained.remove(&slots);
-                note(Moved { slots, from: name(old), to: name(shard) }, shard);
+                note(SlotTransfer { slots, from: name(old), to: name(shard) }, shard);
             }
         }
         if !gained.is_empty() {
-            note(Moved { slots: gained, from: None, to: name(shard) }, shard);
+            note(SlotTransfer { slots: gained, from: None, to: name(shard) }, shard);
         }
     }
     for old in before.shards.values() {
@@ -183,43 +183,44 @@ fn of_slots(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent>)
             gone.remove(&shard.slots);
         }
         if !gone.is_empty() {
-            note(Moved { slots: gone, from: name(old), to: None }, old);
+            note(SlotTransfer { slots: gone, from: name(old), to: None }, old);
         }
     }
 }
 
-fn of_moves(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent>) {
-    let (were, are) = (&before.moves.running, &after.moves.running);
+fn diff_moves(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent>) {
+    let (previous, current) = (&before.moves.running, &after.moves.running);
     let name = |topology: &Topology, id| {
         topology.shards.get(&id).map_or_else(|| "?".to_owned(), |shard| shard.name.clone())
     };
     let mut note = |kind, shard: Option<&Shard>, text: String| {
         let event = ClusterEvent::new(kind, text);
         events.push(match shard {
-            Some(shard) => event.within(shard),
+            Some(shard) => event.with_shard(shard),
             None => event,
         });
     };
-    for (id, one) in are.iter().filter(|(id, _)| !were.contains_key(id)) {
-        let (from, to) = (name(after, one.source), name(after, one.target));
-        let text = format!("slots {} started moving from {from} to {to} (move {id})", one.slots);
-        note(EventKind::SlotsMoving, after.shards.get(&one.target), text);
+    for (id, slot_move) in current.iter().filter(|(id, _)| !previous.contains_key(id)) {
+        let (from, to) = (name(after, slot_move.source), name(after, slot_move.target));
+        let text =
+            format!("slots {} started moving from {from} to {to} (move {id})", slot_move.slots);
+        note(EventKind::SlotsMoving, after.shards.get(&slot_move.target), text);
     }
     let has_arrived = |slots: &SlotRanges, shard| {
         after.shards.get(&shard).is_some_and(|shard: &Shard| shard.slots.includes(slots))
     };
-    for (id, one) in were.iter().filter(|(id, _)| !are.contains_key(id)) {
-        if !has_arrived(&one.slots, one.target) {
-            let from = name(before, one.source);
-            let text = format!("slots {} stay with {from} (move {id} cancelled)", one.slots);
-            note(EventKind::SlotsStayed, after.shards.get(&one.source), text);
+    for (id, slot_move) in previous.iter().filter(|(id, _)| !current.contains_key(id)) {
+        if !has_arrived(&slot_move.slots, slot_move.target) {
+            let from = name(before, slot_move.source);
+            let text = format!("slots {} stay with {from} (move {id} cancelled)", slot_move.slots);
+            note(EventKind::SlotsStayed, after.shards.get(&slot_move.source), text);
         }
     }
 }
 
 /// Returns the event for a change to cluster-wide state. Lists only names, because values may be
 /// secret.
-fn of_common(before: &Topology, after: &Topology, kind: CommonKind) -> Option<ClusterEvent> {
+fn diff_common(before: &Topology, after: &Topology, kind: CommonKind) -> Option<ClusterEvent> {
     let (old, new) = (before.common(kind), after.common(kind));
     if old.version == new.version {
         return None;
@@ -242,12 +243,13 @@ fn of_common(before: &Topology, after: &Topology, kind: CommonKind) -> Option<Cl
         CommonKind::Settings => (EventKind::Settings, 0),
     };
     let lines = |payload| -> BTreeSet<&[u8]> { <[u8]>::split(payload, |b| *b == b'\n').collect() };
-    let (were, are) = (lines(&old.payload), lines(&new.payload));
+    let (previous, current) = (lines(&old.payload), lines(&new.payload));
     let word = |line: &&[u8]| {
         let word = line.split(|byte| *byte == b' ').nth(column)?;
         (!word.is_empty()).then(|| String::from_utf8_lossy(word).into_owned())
     };
-    let names: BTreeSet<String> = were.symmetric_difference(&are).filter_map(word).collect();
+    let names: BTreeSet<String> =
+        previous.symmetric_difference(&current).filter_map(word).collect();
     let more = names.len().saturating_sub(NAMES_MAX);
     let mut shown = names.into_iter().take(NAMES_MAX).collect::<Vec<_>>().join(", ");
     if more > 0 {
@@ -263,7 +265,7 @@ fn of_common(before: &Topology, after: &Topology, kind: CommonKind) -> Option<Cl
 
 #[cfg(test)]
 mod tests {
-    use slotward_topology::{Cut, ForClients, Member, NodeKind};
+    use slotward_topology::{ClientEndpoints, Cut, Member, NodeKind};
     use slotward_types::{Epoch, Incarnation, ReplOffset};
 
     use super::*;
@@ -284,7 +286,7 @@ mod tests {
             kind: NodeKind::Cluster,
             zone: String::new(),
             priority: 100,
-            for_clients: ForClients::default(),
+            for_clients: ClientEndpoints::default(),
         })
     }
 
@@ -294,7 +296,7 @@ mod tests {
 
     /// Checks the events of each entry, formatted as `kind: text`.
     #[test]
-    fn each_entry_says_what_it_changed() {
+    fn each_entry_produces_its_events() {
         let mut topology = Topology::default();
         let meet = |port| Entry::Meet { by: member(1).node, host: "h".to_owned(), port };
         let add = |number, slots| Entry::AddSlots { node: member(number), slots };
@@ -367,25 +369,25 @@ mod tests {
             let before = topology.clone();
             apply(&mut topology, index, &entry).unwrap_or_else(|why| panic!("{entry:?}: {why}"));
             let events = changes(&before, &topology, |node| node == member(1).node);
-            let told: Vec<String> =
+            let actual: Vec<String> =
                 events.iter().map(|event| format!("{:?}: {}", event.kind, event.text)).collect();
-            assert_eq!(told, want, "{entry:?}");
+            assert_eq!(actual, want, "{entry:?}");
             assert!(events.iter().all(|event| event.version == index));
         }
     }
 
     #[test]
-    fn slots_that_go_one_by_one_are_one_event() {
+    fn consecutive_slot_transfers_merge_into_one_event() {
         let moved = |slot, from: &str| {
-            ClusterEvent::slots_moved(Moved {
+            ClusterEvent::slots_moved(SlotTransfer {
                 slots: slots(slot, slot),
                 from: Some(from.to_owned()),
                 to: Some("b".to_owned()),
             })
         };
         let mut event = moved(1, "a");
-        assert!(event.absorbs(&moved(2, "a")) && event.absorbs(&moved(4, "a")));
-        assert!(!event.absorbs(&moved(5, "c")), "of another shard");
+        assert!(event.try_merge(&moved(2, "a")) && event.try_merge(&moved(4, "a")));
+        assert!(!event.try_merge(&moved(5, "c")), "of another shard");
         assert_eq!(event.text, "slots 1-2 4 moved from a to b");
     }
 }

@@ -113,12 +113,12 @@ pub struct ClusterEvent {
     pub version: u64,
     /// The slots that changed owner, with their old and new owners.
     #[serde(skip)]
-    pub moved: Option<Moved>,
+    pub moved: Option<SlotTransfer>,
 }
 
 /// A change of slot ownership.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Moved {
+pub struct SlotTransfer {
     slots: SlotRanges,
     from: Option<String>,
     to: Option<String>,
@@ -153,44 +153,44 @@ impl ClusterEvent {
 
     /// Sets the address of the node or sentinel concerned.
     #[must_use]
-    pub fn at(self, address: impl Into<String>) -> ClusterEvent {
+    pub fn with_address(self, address: impl Into<String>) -> ClusterEvent {
         ClusterEvent { node: Some(address.into()), ..self }
     }
 
     /// Sets the node concerned.
     #[must_use]
-    pub(crate) fn of(self, node: &Node) -> ClusterEvent {
-        self.at(address(node))
+    pub(crate) fn with_node(self, node: &Node) -> ClusterEvent {
+        self.with_address(address(node))
     }
 
     /// Sets the shard and its epoch.
     #[must_use]
-    pub(crate) fn within(self, shard: &Shard) -> ClusterEvent {
+    pub(crate) fn with_shard(self, shard: &Shard) -> ClusterEvent {
         let Epoch(epoch) = shard.epoch;
         ClusterEvent { shard: Some(shard.name.clone()), epoch: Some(epoch), ..self }
     }
 
     /// Sets the time the condition had already lasted.
     #[must_use]
-    pub(crate) fn lasting(self, Millis(time): Millis) -> ClusterEvent {
+    pub(crate) fn with_duration(self, Millis(time): Millis) -> ClusterEvent {
         ClusterEvent { for_ms: Some(time), ..self }
     }
 
     /// Whether two sentinels' reports describe the same event. Timestamps may differ.
     pub fn is_same(&self, other: &ClusterEvent) -> bool {
-        let who = |event: &ClusterEvent| (event.shard.clone(), event.node.clone(), event.epoch);
+        let subject = |event: &ClusterEvent| (event.shard.clone(), event.node.clone(), event.epoch);
         // These occur once per epoch, so the text is irrelevant.
         let is_unique =
             matches!(self.kind, EventKind::Promoted | EventKind::Confirmed | EventKind::Lost);
         let is_decision = (self.version > 0 || other.version > 0) && !is_unique;
         self.kind == other.kind
-            && who(self) == who(other)
+            && subject(self) == subject(other)
             && (!is_decision || self.text == other.text)
     }
 
     /// Merges `next` into this event if it continues the same transfer: tools reassign slots one at
     /// a time.
-    pub fn absorbs(&mut self, next: &ClusterEvent) -> bool {
+    pub fn try_merge(&mut self, next: &ClusterEvent) -> bool {
         let (Some(mine), Some(more)) = (&mut self.moved, &next.moved) else { return false };
         if (&mine.from, &mine.to) != (&more.from, &more.to) || self.by != next.by {
             return false;
@@ -202,8 +202,8 @@ impl ClusterEvent {
         true
     }
 
-    fn slots_moved(moved: Moved) -> ClusterEvent {
-        let Moved { slots, from, to } = &moved;
+    fn slots_moved(moved: SlotTransfer) -> ClusterEvent {
+        let SlotTransfer { slots, from, to } = &moved;
         let text = match (from, to) {
             (Some(from), Some(to)) => format!("slots {slots} moved from {from} to {to}"),
             (None, Some(to)) => format!("{to} was assigned slots {slots}"),

@@ -45,7 +45,7 @@ use target::Target;
 
 /// Grace period for keys left in a reassigned slot, so that `redis-cli --cluster fix` can still
 /// migrate them.
-const GIVEN_AWAY_GRACE: Millis = Millis(5000);
+const REASSIGNED_GRACE: Millis = Millis(5000);
 
 /// A node's slot move configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -68,7 +68,7 @@ pub struct MoveConfig {
 
 /// Offsets in the node's own replication log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct MoveData {
+pub struct MoveOffsets {
     /// The end of the log.
     pub end: ReplOffset,
     /// On a master: the offset replicated to all promotable replicas.
@@ -107,7 +107,7 @@ pub enum MoveEvent {
         attempt: u32,
     },
     /// Source: part of the copy was sent, or is being throttled.
-    CopyGoesOn {
+    CopyProgress {
         /// The move.
         id: MoveId,
         /// The connection attempt.
@@ -203,7 +203,7 @@ pub enum MoveEffect {
     Flush {
         /// The move.
         id: MoveId,
-        /// Whether the move waits for [`MoveData::saved`] rather than only [`MoveData::synced`].
+        /// Whether the move waits for [`MoveOffsets::saved`] rather than only [`MoveOffsets::synced`].
         whole: bool,
     },
     /// Refuse or close this incoming connection.
@@ -214,7 +214,7 @@ pub enum MoveEffect {
         attempt: u32,
     },
     /// Report the copy's progress to the source.
-    TellStaged {
+    ReportStaged {
         /// The move.
         id: MoveId,
         /// The connection attempt.
@@ -257,7 +257,7 @@ pub struct MoveMachine {
     /// also exist on another shard.
     moved: SlotRanges,
     /// Slots reassigned without a move, and when this master learned of it.
-    given_away: VecDeque<(Millis, SlotRanges)>,
+    reassigned: VecDeque<(Millis, SlotRanges)>,
 }
 
 /// Applies a record to the stages and appends it to the log.
@@ -277,7 +277,7 @@ impl MoveMachine {
             sources: BTreeMap::new(),
             targets: BTreeMap::new(),
             moved: SlotRanges::new(),
-            given_away: VecDeque::new(),
+            reassigned: VecDeque::new(),
         }
     }
 
@@ -285,13 +285,13 @@ impl MoveMachine {
     pub fn step(
         &mut self,
         now: Millis,
-        data: MoveData,
+        data: MoveOffsets,
         event: MoveEvent,
         effects: &mut Vec<MoveEffect>,
     ) {
-        self.targets.values_mut().for_each(|target| target.fix(data));
+        self.targets.values_mut().for_each(|target| target.resolve_offset(data));
         self.on_event(now, data, event, effects);
-        self.discard_given_away(now, effects);
+        self.discard_reassigned(now, effects);
         let me = self.config.me;
         for source in self.sources.values_mut() {
             source.tick(now, &self.config, effects);
@@ -299,7 +299,7 @@ impl MoveMachine {
         for target in self.targets.values_mut() {
             target.settle(now, me, data, &self.config, &self.stages, effects);
         }
-        self.check();
+        self.check_invariants();
     }
 
     /// Whether this node has no move-related work in progress.
@@ -307,7 +307,7 @@ impl MoveMachine {
         self.sources.is_empty()
             && self.targets.is_empty()
             && self.stages.is_empty()
-            && self.given_away.is_empty()
+            && self.reassigned.is_empty()
     }
 
     /// The copies staged on this node.
@@ -348,7 +348,7 @@ impl MoveMachine {
     fn on_event(
         &mut self,
         now: Millis,
-        data: MoveData,
+        data: MoveOffsets,
         event: MoveEvent,
         effects: &mut Vec<MoveEffect>,
     ) {
@@ -376,7 +376,7 @@ impl MoveMachine {
                     source.on_down(now, config, attempt, effects);
                 }
             }
-            MoveEvent::CopyGoesOn { id, attempt } => {
+            MoveEvent::CopyProgress { id, attempt } => {
                 if let Some(source) = self.sources.get_mut(&id) {
                     source.on_copying(now, attempt);
                 }
@@ -406,7 +406,7 @@ impl MoveMachine {
 
     /// Rule 11: a piece is accepted only if its move, source epoch and connection attempt all match
     /// the staged copy.
-    fn copied_by(&self, key: StageKey, attempt: u32) -> Option<MoveId> {
+    fn matching_move(&self, key: StageKey, attempt: u32) -> Option<MoveId> {
         if planted(Plant::MoveStreamUnchecked) {
             return self.targets.keys().next().copied();
         }
@@ -420,7 +420,7 @@ impl MoveMachine {
         (piece, empty): (Piece, bool),
         effects: &mut Vec<MoveEffect>,
     ) {
-        let target = self.copied_by(key, attempt).and_then(|id| self.targets.get_mut(&id));
+        let target = self.matching_move(key, attempt).and_then(|id| self.targets.get_mut(&id));
         if !target.is_some_and(|target| target.on_piece(piece, empty, &mut self.stages, effects)) {
             effects.push(MoveEffect::RefuseStream { id: key.id, attempt });
         }
@@ -433,36 +433,36 @@ impl MoveMachine {
             return;
         }
         // The previous master may have failed before dropping the data of slots that moved away.
-        let mut foreign = self.foreign();
-        let left = foreign.common(&self.moved);
-        foreign.remove(&left);
+        let mut foreign_slots = self.foreign_slots();
+        let left = foreign_slots.intersection(&self.moved);
+        foreign_slots.remove(&left);
         if !left.is_empty() {
             record(&mut self.stages, effects, MoveRecord::Leave { slots: left });
         }
-        if !foreign.is_empty() {
-            record(&mut self.stages, effects, MoveRecord::Discard { slots: foreign });
+        if !foreign_slots.is_empty() {
+            record(&mut self.stages, effects, MoveRecord::Discard { slots: foreign_slots });
         }
         self.follow_log(now, effects);
     }
 
     /// The slots of other shards that this one does not import.
-    fn foreign(&self) -> SlotRanges {
-        let mut foreign = SlotRanges::new();
-        let Some(shard) = self.topology.shard_of(self.config.me.node) else { return foreign };
+    fn foreign_slots(&self) -> SlotRanges {
+        let mut foreign_slots = SlotRanges::new();
+        let Some(shard) = self.topology.shard_of(self.config.me.node) else { return foreign_slots };
         let others = self.topology.shards.values().filter(|other| other.id != shard.id);
-        others.for_each(|other| foreign.extend(&other.slots));
+        others.for_each(|other| foreign_slots.extend(&other.slots));
         let open = self.topology.moves.open_at(shard.id);
         let imported = open.filter(|(_, open)| matches!(open, OpenSlot::Importing(_)));
-        foreign.remove(&imported.map(|(slot, _)| slot).collect());
-        foreign
+        foreign_slots.remove(&imported.map(|(slot, _)| slot).collect());
+        foreign_slots
     }
 
     /// Discards the keys left in reassigned slots. They would reappear if the slot came back.
-    fn discard_given_away(&mut self, now: Millis, effects: &mut Vec<MoveEffect>) {
+    fn discard_reassigned(&mut self, now: Millis, effects: &mut Vec<MoveEffect>) {
         while let Some((_, slots)) =
-            self.given_away.pop_front_if(|(at, _)| now.since(*at) >= GIVEN_AWAY_GRACE)
+            self.reassigned.pop_front_if(|(at, _)| now.since(*at) >= REASSIGNED_GRACE)
         {
-            let mut slots = slots.common(&self.foreign());
+            let mut slots = slots.intersection(&self.foreign_slots());
             slots.remove(&self.moved);
             if !slots.is_empty() {
                 record(&mut self.stages, effects, MoveRecord::Discard { slots });
@@ -478,7 +478,7 @@ impl MoveMachine {
         }
         self.sources.clear();
         self.targets.clear();
-        self.given_away.clear();
+        self.reassigned.clear();
         if !planted(Plant::MoveStagesOutliveEpoch) {
             self.stages = Stages::default();
         }
@@ -497,11 +497,11 @@ impl MoveMachine {
             }
         }
         self.topology = topology;
-        self.note_moved();
+        self.track_moved_slots();
         gone.remove(&self.moved);
         self.mastered().into_iter().for_each(|(shard, _)| gone.remove(&shard.slots));
         if !gone.is_empty() {
-            self.given_away.push_back((now, gone));
+            self.reassigned.push_back((now, gone));
         }
         // If deposed, neither resume nor finish any move: `admit` refuses the slots, and the order
         // to step down follows.
@@ -512,9 +512,9 @@ impl MoveMachine {
         }
     }
 
-    fn note_moved(&mut self) {
+    fn track_moved_slots(&mut self) {
         let Some(shard) = self.topology.shard_of(self.config.me.node) else { return };
-        self.moved.remove(&self.moved.common(&shard.slots));
+        self.moved.remove(&self.moved.intersection(&shard.slots));
         let running = self.topology.moves.running.values();
         for begun in running.filter(|begun| [begun.source, begun.target].contains(&shard.id)) {
             self.moved.extend(&begun.slots);
@@ -585,7 +585,7 @@ impl MoveMachine {
     }
 
     /// Asserts the invariants that hold after every event.
-    fn check(&self) {
+    fn check_invariants(&self) {
         if self.mastered().is_none() {
             assert!(
                 self.sources.is_empty() && self.targets.is_empty(),

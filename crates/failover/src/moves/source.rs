@@ -4,7 +4,7 @@ use slotward_topology::{Member, Move, MoveId};
 use slotward_types::{Millis, ReplOffset};
 
 use super::stages::StageKey;
-use super::{MoveConfig, MoveData, MoveEffect};
+use super::{MoveConfig, MoveEffect, MoveOffsets};
 use crate::entry::Entry;
 use crate::plant::{Plant, planted};
 
@@ -31,16 +31,25 @@ pub(super) struct Source {
     pub(super) phase: Phase,
     attempt: u32,
     /// When the target last showed progress.
-    heard: Millis,
+    last_progress: Millis,
     staged: Option<ReplOffset>,
     /// When a cancel was last proposed.
-    gave_up: Option<Millis>,
+    cancel_proposed_at: Option<Millis>,
 }
 
 impl Source {
     pub(super) fn new(now: Millis, id: MoveId, begun: Move, to: Member) -> Self {
         let phase = Phase::Waiting { from: now };
-        Source { id, begun, to, phase, attempt: 0, heard: now, staged: None, gave_up: None }
+        Source {
+            id,
+            begun,
+            to,
+            phase,
+            attempt: 0,
+            last_progress: now,
+            staged: None,
+            cancel_proposed_at: None,
+        }
     }
 
     /// Whether no command may touch the slots.
@@ -56,10 +65,10 @@ impl Source {
         match self.phase {
             Phase::Waiting { from } if now >= from => {
                 if self.attempt == config.attempts_max {
-                    return self.give_up(now, config, effects);
+                    return self.propose_cancel(now, config, effects);
                 }
                 self.attempt += 1;
-                self.heard = now;
+                self.last_progress = now;
                 self.staged = None;
                 self.phase = Phase::Streaming;
                 let (key, attempt) = (self.key(), self.attempt);
@@ -67,13 +76,13 @@ impl Source {
                 effects.push(MoveEffect::OpenStream { key, attempt, to: self.to, slots });
             }
             Phase::Waiting { .. } => {}
-            Phase::Streaming if now.since(self.heard) >= config.stall_max => {
+            Phase::Streaming if now.since(self.last_progress) >= config.stall_max => {
                 self.on_down(now, config, self.attempt, effects);
             }
             Phase::Streaming => {}
             Phase::Pausing { since } | Phase::Paused { since, .. } => {
                 if now.since(since) >= config.pause_max {
-                    self.give_up(now, config, effects);
+                    self.propose_cancel(now, config, effects);
                 }
             }
         }
@@ -81,9 +90,9 @@ impl Source {
 
     /// Proposes a cancel. Regardless of the reply, only the outcome in the log ends the pause: a
     /// commit may be in flight (rule 11).
-    fn give_up(&mut self, now: Millis, config: &MoveConfig, effects: &mut Vec<MoveEffect>) {
-        if self.gave_up.is_none_or(|last| now.since(last) >= config.retry) {
-            self.gave_up = Some(now);
+    fn propose_cancel(&mut self, now: Millis, config: &MoveConfig, effects: &mut Vec<MoveEffect>) {
+        if self.cancel_proposed_at.is_none_or(|last| now.since(last) >= config.retry) {
+            self.cancel_proposed_at = Some(now);
             effects.push(MoveEffect::Propose(Entry::CancelMove { id: self.id }));
         }
         self.plant_resumption(effects);
@@ -115,7 +124,9 @@ impl Source {
                 effects.push(MoveEffect::CloseStream { id: self.id });
                 self.phase = Phase::Waiting { from: now + config.retry };
             }
-            Phase::Pausing { .. } | Phase::Paused { .. } => self.give_up(now, config, effects),
+            Phase::Pausing { .. } | Phase::Paused { .. } => {
+                self.propose_cancel(now, config, effects)
+            }
         }
     }
 
@@ -123,7 +134,7 @@ impl Source {
     /// however long that takes.
     pub(super) fn on_copying(&mut self, now: Millis, attempt: u32) {
         if attempt == self.attempt {
-            self.heard = now;
+            self.last_progress = now;
         }
     }
 
@@ -133,7 +144,7 @@ impl Source {
         &mut self,
         now: Millis,
         config: &MoveConfig,
-        data: MoveData,
+        data: MoveOffsets,
         (attempt, upto, held): (u32, ReplOffset, bool),
         effects: &mut Vec<MoveEffect>,
     ) {
@@ -144,7 +155,7 @@ impl Source {
         // A target that has caught up and is waiting for its replicas is not stalled.
         if close || self.staged.is_none_or(|before| before < upto) {
             self.staged = Some(upto);
-            self.heard = now;
+            self.last_progress = now;
         }
         if held && close {
             self.phase = Phase::Pausing { since: now };

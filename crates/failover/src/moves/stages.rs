@@ -92,7 +92,7 @@ pub struct Stage {
 
 /// A piece's position relative to the data received so far.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Fit {
+pub(super) enum PieceOrder {
     Next,
     /// A duplicate.
     Repeated,
@@ -103,22 +103,24 @@ pub(super) enum Fit {
 impl Stage {
     /// Classifies `piece`. `upto` is the last offset received from the source, which is ahead of
     /// the stage's after empty ranges.
-    pub(super) fn fit(&self, upto: Option<ReplOffset>, piece: Piece) -> Fit {
+    pub(super) fn classify(&self, upto: Option<ReplOffset>, piece: Piece) -> PieceOrder {
         let reached = |offset: ReplOffset| match upto {
-            None => Fit::Gap,
-            Some(upto) if offset == upto => Fit::Next,
-            Some(upto) if offset < upto => Fit::Repeated,
-            Some(_) => Fit::Gap,
+            None => PieceOrder::Gap,
+            Some(upto) if offset == upto => PieceOrder::Next,
+            Some(upto) if offset < upto => PieceOrder::Repeated,
+            Some(_) => PieceOrder::Gap,
         };
         match piece {
-            Piece::Part(number, _) if number < self.next_part => Fit::Repeated,
-            Piece::Part(number, _) if number == self.next_part && upto.is_none() => Fit::Next,
-            Piece::Part(..) => Fit::Gap,
+            Piece::Part(number, _) if number < self.next_part => PieceOrder::Repeated,
+            Piece::Part(number, _) if number == self.next_part && upto.is_none() => {
+                PieceOrder::Next
+            }
+            Piece::Part(..) => PieceOrder::Gap,
             Piece::Entries(from, to) if to > from => reached(from),
-            Piece::Entries(..) => Fit::Repeated,
-            Piece::Final(_) if self.sealed => Fit::Repeated,
+            Piece::Entries(..) => PieceOrder::Repeated,
+            Piece::Final(_) if self.sealed => PieceOrder::Repeated,
             // The source sends its final offset only after all preceding data.
-            Piece::Final(end) if upto.is_some_and(|upto| upto > end) => Fit::Gap,
+            Piece::Final(end) if upto.is_some_and(|upto| upto > end) => PieceOrder::Gap,
             Piece::Final(end) => reached(end),
         }
     }
@@ -132,7 +134,7 @@ impl Stage {
         }
     }
 
-    fn take(&mut self, piece: Piece) {
+    fn advance(&mut self, piece: Piece) {
         match piece {
             Piece::Part(number, at) => {
                 self.next_part = number + 1;
@@ -163,7 +165,7 @@ impl Stages {
             MoveRecord::Piece { key, piece } => {
                 let stage = self.0.get_mut(key).expect("a piece belongs to a copy that has begun");
                 assert!(stage.continues_with(*piece), "{piece:?} does not continue {stage:?}");
-                stage.take(*piece);
+                stage.advance(*piece);
             }
             MoveRecord::Install { key, .. } | MoveRecord::Drop { key } => {
                 self.0.remove(key);
@@ -198,29 +200,39 @@ mod tests {
             sealed,
         };
         for (why, stage, piece, want) in [
-            ("the first part", stage(0, None, false), Piece::Part(0, None), Fit::Next),
-            ("a part is missing", stage(1, None, false), Piece::Part(2, None), Fit::Gap),
-            ("a part again", stage(2, None, false), Piece::Part(1, None), Fit::Repeated),
+            ("the first part", stage(0, None, false), Piece::Part(0, None), PieceOrder::Next),
+            ("a part is missing", stage(1, None, false), Piece::Part(2, None), PieceOrder::Gap),
+            ("a part again", stage(2, None, false), Piece::Part(1, None), PieceOrder::Repeated),
             (
                 "entries before the snapshot",
                 stage(1, None, false),
                 Piece::Entries(at(5), at(6)),
-                Fit::Gap,
+                PieceOrder::Gap,
             ),
-            ("entries", stage(1, Some(5), false), Piece::Entries(at(5), at(6)), Fit::Next),
+            ("entries", stage(1, Some(5), false), Piece::Entries(at(5), at(6)), PieceOrder::Next),
             (
                 "entries again",
                 stage(1, Some(6), false),
                 Piece::Entries(at(5), at(6)),
-                Fit::Repeated,
+                PieceOrder::Repeated,
             ),
-            ("entries missing", stage(1, Some(5), false), Piece::Entries(at(6), at(7)), Fit::Gap),
-            ("the end, too early", stage(1, Some(5), false), Piece::Final(at(6)), Fit::Gap),
-            ("an end that has passed", stage(1, Some(6), false), Piece::Final(at(5)), Fit::Gap),
-            ("the end", stage(1, Some(6), false), Piece::Final(at(6)), Fit::Next),
-            ("the end again", stage(1, Some(6), true), Piece::Final(at(6)), Fit::Repeated),
+            (
+                "entries missing",
+                stage(1, Some(5), false),
+                Piece::Entries(at(6), at(7)),
+                PieceOrder::Gap,
+            ),
+            ("the end, too early", stage(1, Some(5), false), Piece::Final(at(6)), PieceOrder::Gap),
+            (
+                "an end that has passed",
+                stage(1, Some(6), false),
+                Piece::Final(at(5)),
+                PieceOrder::Gap,
+            ),
+            ("the end", stage(1, Some(6), false), Piece::Final(at(6)), PieceOrder::Next),
+            ("the end again", stage(1, Some(6), true), Piece::Final(at(6)), PieceOrder::Repeated),
         ] {
-            assert_eq!(stage.fit(stage.upto, piece), want, "{why}");
+            assert_eq!(stage.classify(stage.upto, piece), want, "{why}");
         }
     }
 }

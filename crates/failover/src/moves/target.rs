@@ -4,8 +4,8 @@
 use slotward_topology::{Member, Move, MoveId};
 use slotward_types::{Millis, ReplOffset};
 
-use super::stages::{Fit, MoveRecord, Piece, StageKey, Stages};
-use super::{MoveConfig, MoveData, MoveEffect, record};
+use super::stages::{MoveRecord, Piece, PieceOrder, StageKey, Stages};
+use super::{MoveConfig, MoveEffect, MoveOffsets, record};
 use crate::entry::Entry;
 use crate::plant::{Plant, planted};
 
@@ -21,7 +21,7 @@ enum Mark {
 }
 
 impl Mark {
-    fn fix(&mut self, data: MoveData) {
+    fn resolve_offset(&mut self, data: MoveOffsets) {
         if *self == Mark::Appended {
             *self = Mark::At(data.end);
         }
@@ -49,7 +49,7 @@ pub(super) struct Target {
     snapshot: Mark,
     sealed: Mark,
     /// The last progress report sent to the source.
-    told: Option<(ReplOffset, bool, Millis)>,
+    last_report: Option<(ReplOffset, bool, Millis)>,
     proposed: Option<Millis>,
 }
 
@@ -63,7 +63,7 @@ impl Target {
             upto: None,
             snapshot: Mark::Absent,
             sealed: Mark::Absent,
-            told: None,
+            last_report: None,
             proposed: None,
         }
     }
@@ -91,7 +91,7 @@ impl Target {
         self.attempt = attempt;
         self.upto = None;
         self.snapshot = Mark::Absent;
-        self.told = None;
+        self.last_report = None;
         let slots = self.begun.slots.clone();
         record(stages, effects, MoveRecord::Begin { key, slots, attempt });
         true
@@ -108,10 +108,10 @@ impl Target {
     ) -> bool {
         let key = self.key();
         let Some(stage) = stages.get(key) else { return false };
-        match stage.fit(self.upto, piece) {
-            Fit::Repeated => return true,
-            Fit::Gap => return false,
-            Fit::Next => {}
+        match stage.classify(self.upto, piece) {
+            PieceOrder::Repeated => return true,
+            PieceOrder::Gap => return false,
+            PieceOrder::Next => {}
         }
         let staged = match piece {
             Piece::Part(_, at) => {
@@ -142,9 +142,9 @@ impl Target {
     }
 
     /// Resolves the offsets of records appended in the previous step. Called before every event.
-    pub(super) fn fix(&mut self, data: MoveData) {
-        self.snapshot.fix(data);
-        self.sealed.fix(data);
+    pub(super) fn resolve_offset(&mut self, data: MoveOffsets) {
+        self.snapshot.resolve_offset(data);
+        self.sealed.resolve_offset(data);
     }
 
     /// Reports progress to the source, and proposes the commit when ready. Called after every
@@ -153,7 +153,7 @@ impl Target {
         &mut self,
         now: Millis,
         me: Member,
-        data: MoveData,
+        data: MoveOffsets,
         config: &MoveConfig,
         stages: &Stages,
         effects: &mut Vec<MoveEffect>,
@@ -161,17 +161,17 @@ impl Target {
         let upto = self.upto;
         // The source removes the keys after the commit, and its next snapshot lacks them.
         let held = self.snapshot.is_before(data.held) && self.snapshot.is_on_disk(data.saved);
-        let told = |upto| {
-            self.told.is_some_and(|(before, was_held, at)| {
+        let is_reported = |upto| {
+            self.last_report.is_some_and(|(before, was_held, at)| {
                 (before, was_held) == (upto, held) && now.since(at) < config.retry
             })
         };
         if let Some(upto) = upto
-            && !told(upto)
+            && !is_reported(upto)
         {
-            self.told = Some((upto, held, now));
+            self.last_report = Some((upto, held, now));
             let (id, attempt, to) = (self.id, self.attempt, self.from);
-            effects.push(MoveEffect::TellStaged { id, attempt, to, upto, held });
+            effects.push(MoveEffect::ReportStaged { id, attempt, to, upto, held });
         }
         if !self.may_commit(data, config) {
             return;
@@ -194,7 +194,7 @@ impl Target {
 
     /// Rule 11: in in-sync mode, every promotable replica must hold the whole copy. Otherwise the
     /// snapshot suffices, and later writes can be lost like any other unreplicated tail.
-    fn may_commit(&self, data: MoveData, config: &MoveConfig) -> bool {
+    fn may_commit(&self, data: MoveOffsets, config: &MoveConfig) -> bool {
         match self.sealed {
             Mark::Absent => false,
             _ if planted(Plant::MoveSetNotAwaited) => true,

@@ -17,7 +17,7 @@ use crate::plant::{Plant, planted};
 pub struct HighWater {
     epoch: Epoch,
     awaited: Vec<Member>,
-    held: BTreeMap<Member, ReplOffset>,
+    acked: BTreeMap<Member, ReplOffset>,
 }
 
 impl HighWater {
@@ -26,7 +26,7 @@ impl HighWater {
     pub fn set_awaited(&mut self, epoch: Epoch, members: Vec<Member>) {
         if epoch != self.epoch {
             self.epoch = epoch;
-            self.held.clear();
+            self.acked.clear();
         }
         self.awaited = members;
     }
@@ -34,8 +34,8 @@ impl HighWater {
     /// Records an acknowledgement received on a link of this epoch. It counts only for its sender.
     pub fn on_ack(&mut self, epoch: Epoch, from: Member, offset: ReplOffset) {
         if epoch == self.epoch {
-            let held = self.held.entry(from).or_default();
-            *held = offset.max(*held);
+            let acked = self.acked.entry(from).or_default();
+            *acked = offset.max(*acked);
         }
     }
 
@@ -47,13 +47,13 @@ impl HighWater {
     /// The lowest offset acknowledged by the required replicas; `u64::MAX` if there are none.
     /// Decreases when a lagging replica starts to join.
     pub fn mark(&self) -> ReplOffset {
-        let held = |member| self.held.get(member).copied().unwrap_or(unheard());
-        self.awaited.iter().map(held).min().unwrap_or(ReplOffset(u64::MAX))
+        let acked = |member| self.acked.get(member).copied().unwrap_or(unacked_offset());
+        self.awaited.iter().map(acked).min().unwrap_or(ReplOffset(u64::MAX))
     }
 }
 
 /// The offset assumed for a replica that has not acknowledged in this epoch.
-fn unheard() -> ReplOffset {
+fn unacked_offset() -> ReplOffset {
     if planted(Plant::InheritedHighWater) { ReplOffset(u64::MAX) } else { ReplOffset(0) }
 }
 
@@ -63,7 +63,7 @@ mod tests {
     use slotward_types::{Incarnation, NodeId};
 
     #[test]
-    fn the_mark_is_what_all_hold_in_this_epoch() {
+    fn mark_is_the_lowest_ack_of_this_epoch() {
         let member =
             |id| Member { node: NodeId::from_bytes([id; 20]), incarnation: Incarnation(1) };
         let (a, b) = (member(1), member(2));

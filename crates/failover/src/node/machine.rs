@@ -16,7 +16,7 @@ use slotward_topology::{
 };
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
-use super::master::{FOR_EVER, Mastership};
+use super::master::{FOREVER, Mastership};
 use super::{
     DataPlane, HaltId, NodeConfig, NodeEffect, NodeEvent, NodeState, Outcome, PersistId, ProposalId,
 };
@@ -38,7 +38,7 @@ const FIRST_WRITE_WAIT: Millis = Millis(10_000);
 
 /// The node's current role and its state.
 #[derive(Debug)]
-enum Acting {
+enum RoleState {
     /// Not in a shard.
     Unassigned,
     /// Neither serving nor replicating, until the log decides the next epoch.
@@ -53,7 +53,7 @@ enum Acting {
 
 /// The role that the topology and the node's promises allow.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum DesiredRole {
     Unassigned,
     Wait,
     Replica { epoch: Epoch, master: Member, host: String, port: u16 },
@@ -63,7 +63,7 @@ enum Verdict {
 
 /// A replication link that the master closed.
 #[derive(Debug)]
-struct Loss {
+struct LostLink {
     epoch: Epoch,
     host: String,
     port: u16,
@@ -94,7 +94,7 @@ pub struct NodeMachine {
     durable: NodeState,
     wanted: NodeState,
     persisting: Option<(PersistId, NodeState)>,
-    acting: Acting,
+    acting: RoleState,
     /// The lease announced to the data plane; `None` while writes are refused.
     announced: Option<(Epoch, Millis)>,
     /// The required replicas last announced to the data plane.
@@ -103,10 +103,10 @@ pub struct NodeMachine {
     history_epoch: Epoch,
     /// For each epoch, the expiry time of our promise to its master (rule 6).
     promises: BTreeMap<Epoch, Millis>,
-    loss: Option<Loss>,
+    lost_link: Option<LostLink>,
     /// Sentinels waiting for a reply to the current prepare.
-    asked: BTreeSet<SentinelId>,
-    answered_gone: bool,
+    pending_prepares: BTreeSet<SentinelId>,
+    reported_gone: bool,
     /// A promise deferred until this node has caught up.
     catching_up: Option<(SentinelId, Prepare, ReplOffset)>,
     seq: u64,
@@ -117,7 +117,7 @@ pub struct NodeMachine {
     /// history.
     first_write: Option<FirstWrite>,
     /// Re-evaluate the in-sync set without waiting for the next heartbeat.
-    keep_now: bool,
+    update_in_sync_now: bool,
     register_at: Millis,
     registering: Option<ProposalId>,
     /// Whether the topology matches this node's registration.
@@ -125,7 +125,7 @@ pub struct NodeMachine {
     stopping: Option<Stopping>,
     stopped: bool,
     /// Our final offset as a deposed master, kept until the log has recorded it.
-    ended: Option<Ended>,
+    ended: Option<FinalOffset>,
     ids: u64,
 }
 
@@ -140,7 +140,7 @@ struct FirstWrite {
 
 /// This node's final offset as a master.
 #[derive(Debug)]
-struct Ended {
+struct FinalOffset {
     shard: ShardId,
     /// The epoch it was master in.
     epoch: Epoch,
@@ -164,21 +164,21 @@ impl NodeMachine {
             durable: config.state,
             wanted: config.state,
             persisting: None,
-            acting: Acting::Halted { halting: None },
+            acting: RoleState::Halted { halting: None },
             announced: None,
             awaited: None,
             history_epoch: config.history_epoch,
             promises: BTreeMap::new(),
-            loss: None,
-            asked: BTreeSet::new(),
-            answered_gone: false,
+            lost_link: None,
+            pending_prepares: BTreeSet::new(),
+            reported_gone: false,
             catching_up: None,
             seq: 0,
             sent: VecDeque::new(),
             beat_at: now,
             beat_now: true,
             first_write: None,
-            keep_now: false,
+            update_in_sync_now: false,
             register_at: now,
             registering: None,
             is_registered: false,
@@ -198,16 +198,16 @@ impl NodeMachine {
         event: NodeEvent,
         effects: &mut Vec<NodeEffect>,
     ) {
-        if matches!(self.acting, Acting::Released) {
+        if matches!(self.acting, RoleState::Released) {
             return;
         }
         let before = self.wanted;
         self.on_event(now, data, event, effects);
         self.on_caught_up(data, effects);
         self.settle(now, effects);
-        self.answer_prepare(data, effects);
-        self.watch_loss(now, effects);
-        self.keep_set(now, data, effects);
+        self.reply_to_prepare(data, effects);
+        self.probe_lost_link(now, effects);
+        self.maintain_in_sync_set(now, data, effects);
         self.announce_lease(now, data, effects);
         // Must follow `announce_lease`, so that another term's in-sync set cannot release replies
         // to writes made under an expired lease.
@@ -215,32 +215,32 @@ impl NodeMachine {
         self.register(now, effects);
         self.report_end(now, effects);
         self.stop(now, effects);
-        self.notice_first_write(now, data);
-        self.beat(now, data, effects);
-        self.check(before);
+        self.detect_first_write(now, data);
+        self.send_heartbeat(now, data, effects);
+        self.check_invariants(before);
     }
 
     /// The time until which no [`NodeEvent::Tick`] is needed.
     pub fn idle_until(&self) -> Millis {
         let acts = match &self.acting {
-            Acting::Unassigned | Acting::Released => true,
-            Acting::Halted { .. } => false,
-            Acting::Replica { link, .. } => *link == LinkState::Up,
-            Acting::Master(_) => self.announced.is_some(),
+            RoleState::Unassigned | RoleState::Released => true,
+            RoleState::Halted { .. } => false,
+            RoleState::Replica { link, .. } => *link == LinkState::Up,
+            RoleState::Master(_) => self.announced.is_some(),
         };
-        let is_calm = acts
+        let is_idle = acts
             && self.is_registered
             && !self.beat_now
             && self.first_write.is_none()
-            && !self.keep_now
+            && !self.update_in_sync_now
             && self.persisting.is_none()
-            && self.loss.is_none()
-            && self.asked.is_empty()
+            && self.lost_link.is_none()
+            && self.pending_prepares.is_empty()
             && self.catching_up.is_none()
             && self.stopping.is_none()
             && self.ended.is_none();
         match self.announced {
-            _ if !is_calm => Millis(0),
+            _ if !is_idle => Millis(0),
             Some((_, until)) => self.beat_at.min(until),
             None => self.beat_at,
         }
@@ -255,19 +255,19 @@ impl NodeMachine {
     /// The current role.
     pub fn role(&self) -> NodeRole {
         match &self.acting {
-            Acting::Unassigned | Acting::Released => NodeRole::Unassigned,
-            Acting::Halted { .. } => NodeRole::Halted,
-            Acting::Replica { .. } => NodeRole::Replica,
-            Acting::Master(_) => NodeRole::Master,
+            RoleState::Unassigned | RoleState::Released => NodeRole::Unassigned,
+            RoleState::Halted { .. } => NodeRole::Halted,
+            RoleState::Replica { .. } => NodeRole::Replica,
+            RoleState::Master(_) => NodeRole::Master,
         }
     }
 
     /// The epoch in which the node acts as master or replica; otherwise 0.
     pub fn epoch(&self) -> Epoch {
         match &self.acting {
-            Acting::Replica { epoch, .. } => *epoch,
-            Acting::Master(master) => master.epoch,
-            Acting::Unassigned | Acting::Halted { .. } | Acting::Released => Epoch(0),
+            RoleState::Replica { epoch, .. } => *epoch,
+            RoleState::Master(master) => master.epoch,
+            RoleState::Unassigned | RoleState::Halted { .. } | RoleState::Released => Epoch(0),
         }
     }
 
@@ -312,13 +312,13 @@ impl NodeMachine {
     }
 
     /// Asserts the invariants that hold after every step.
-    fn check(&self, before: NodeState) {
+    fn check_invariants(&self, before: NodeState) {
         assert!(
             self.wanted.shard != before.shard || self.wanted.epoch >= before.epoch,
             "the epoch went back from {before:?} to {:?}",
             self.wanted
         );
-        if let Acting::Master(Mastership { epoch, .. }) | Acting::Replica { epoch, .. } =
+        if let RoleState::Master(Mastership { epoch, .. }) | RoleState::Replica { epoch, .. } =
             &self.acting
         {
             assert!(
@@ -328,7 +328,7 @@ impl NodeMachine {
             );
         }
         if let Some((epoch, _)) = self.announced {
-            let Acting::Master(master) = &self.acting else {
+            let RoleState::Master(master) = &self.acting else {
                 panic!("accepting writes of epoch {epoch} without being master");
             };
             assert_eq!(master.epoch, epoch, "accepting writes in another epoch than the master's");
@@ -359,7 +359,7 @@ impl NodeMachine {
                 self.sentinels.remove(&id);
                 // The sentinel may conclude that this process has exited, so its acknowledgements
                 // no longer count.
-                if let Acting::Master(master) = &mut self.acting {
+                if let RoleState::Master(master) = &mut self.acting {
                     master.on_sentinel_down(id);
                 }
             }
@@ -369,7 +369,7 @@ impl NodeMachine {
             NodeEvent::Persisted(id) => self.on_persisted(id),
             NodeEvent::Proposed(id, outcome) => self.on_proposed(id, &outcome),
             NodeEvent::Halted(id) => {
-                if let Acting::Halted { halting } = &mut self.acting
+                if let RoleState::Halted { halting } = &mut self.acting
                     && *halting == Some(id)
                 {
                     *halting = None;
@@ -378,33 +378,36 @@ impl NodeMachine {
             }
             NodeEvent::HistoryEnded { epoch, end } => {
                 let shard = self.shard().map(|shard| shard.id);
-                self.ended = shard.map(|shard| Ended { shard, epoch, end, proposed: None });
+                self.ended = shard.map(|shard| FinalOffset { shard, epoch, end, proposed: None });
             }
             NodeEvent::LinkUp { epoch } => self.on_link(epoch, LinkState::Up),
             NodeEvent::LinkSyncing { epoch } => self.on_link(epoch, LinkState::Syncing),
             NodeEvent::LinkDown { closed } => self.on_link_down(now, closed, effects),
             NodeEvent::MasterProbed { epoch, reached } => {
-                if let Some(loss) = self.loss.as_mut().filter(|loss| loss.epoch == epoch) {
-                    loss.reached = reached;
+                if let Some(lost_link) =
+                    self.lost_link.as_mut().filter(|lost_link| lost_link.epoch == epoch)
+                {
+                    lost_link.reached = reached;
                 }
             }
             NodeEvent::LeasePing(ping) => self.on_lease_ping(now, data, ping, effects),
             NodeEvent::LeaseAck(ack) => {
-                if let Acting::Master(master) = &mut self.acting {
+                if let RoleState::Master(master) = &mut self.acting {
                     master.on_replica_ack(now, data.offset, ack);
                     // Do not wait for the next heartbeat: until the replica is in the set, a
                     // failover may have no candidate.
-                    self.keep_now |= !topology_has(self.topology.as_deref(), ack.from);
+                    self.update_in_sync_now |=
+                        !is_in_sync_member(self.topology.as_deref(), ack.from);
                 }
             }
             NodeEvent::ReplicaGone { member, epoch } => {
-                if let Acting::Master(master) = &mut self.acting {
+                if let RoleState::Master(master) = &mut self.acting {
                     master.on_replica_gone(member, epoch);
                 }
             }
-            NodeEvent::FailoverWished(mode) => self.on_failover_wished(mode, effects),
-            NodeEvent::StopWished => {
-                self.stopping.get_or_insert(Stopping { began: now, asked: None });
+            NodeEvent::FailoverRequested(mode) => self.on_failover_requested(mode, effects),
+            NodeEvent::StopRequested => {
+                self.stopping.get_or_insert(Stopping { began: now, last_request: None });
             }
             NodeEvent::StopCancelled => self.stopping = self.stopping.filter(|_| self.stopped),
         }
@@ -443,7 +446,7 @@ impl NodeMachine {
             self.features = ack.features;
         }
 
-        let Acting::Master(master) = &mut self.acting else { return };
+        let RoleState::Master(master) = &mut self.acting else { return };
         // Rule 8: count only heartbeats that this incarnation sent, and that were acknowledged, in
         // this epoch.
         let sent =
@@ -478,7 +481,7 @@ impl NodeMachine {
         self.timing = topology.timing.clone();
         let listed = self.shard().map(|shard| shard.in_sync.members.clone()).unwrap_or_default();
         self.topology = Some(Arc::clone(&topology));
-        if let (Acting::Master(master), Some(shard)) =
+        if let (RoleState::Master(master), Some(shard)) =
             (&mut self.acting, topology.shard_of(self.config.registration.member.node))
         {
             master.on_topology(&listed, shard);
@@ -499,18 +502,18 @@ impl NodeMachine {
         if self.registering == Some(id) {
             self.registering = None;
         }
-        if let Acting::Master(master) = &mut self.acting {
+        if let RoleState::Master(master) = &mut self.acting {
             master.on_proposed(id, outcome);
         }
     }
 
     fn on_link(&mut self, at: Epoch, state: LinkState) {
-        let Acting::Replica { epoch, link, .. } = &mut self.acting else { return };
+        let RoleState::Replica { epoch, link, .. } = &mut self.acting else { return };
         if at != *epoch {
             return;
         }
         *link = state;
-        self.loss = None;
+        self.lost_link = None;
         if state == LinkState::Up {
             self.history_epoch = at;
             self.beat_now = true;
@@ -518,34 +521,43 @@ impl NodeMachine {
     }
 
     fn on_link_down(&mut self, now: Millis, closed: bool, effects: &mut Vec<NodeEffect>) {
-        let Acting::Replica { epoch, link, host, port, .. } = &mut self.acting else { return };
+        let RoleState::Replica { epoch, link, host, port, .. } = &mut self.acting else { return };
         let was_up = *link == LinkState::Up;
         *link = LinkState::Down;
         if closed && was_up {
             let (epoch, host, port) = (*epoch, host.clone(), *port);
             effects.push(NodeEffect::ProbeMaster { epoch, host: host.clone(), port });
-            let loss =
-                Loss { epoch, host, port, closed: now, probed: now, reached: false, gone: false };
-            self.loss = Some(loss);
+            let lost_link = LostLink {
+                epoch,
+                host,
+                port,
+                closed: now,
+                probed: now,
+                reached: false,
+                gone: false,
+            };
+            self.lost_link = Some(lost_link);
         }
     }
 
     /// Fast path: if the master closed the link and accepts no connection for `reconnect_wait`, its
     /// process has exited.
-    fn watch_loss(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
+    fn probe_lost_link(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
         let wait = self.timing.reconnect_wait;
-        let Some(loss) = self.loss.as_mut().filter(|loss| !loss.gone) else { return };
-        if loss.reached && now.since(loss.probed) >= Millis(wait.0 / 2) {
-            loss.probed = now;
-            let (epoch, host, port) = (loss.epoch, loss.host.clone(), loss.port);
+        let Some(lost_link) = self.lost_link.as_mut().filter(|lost_link| !lost_link.gone) else {
+            return;
+        };
+        if lost_link.reached && now.since(lost_link.probed) >= Millis(wait.0 / 2) {
+            lost_link.probed = now;
+            let (epoch, host, port) = (lost_link.epoch, lost_link.host.clone(), lost_link.port);
             effects.push(NodeEffect::ProbeMaster { epoch, host, port });
-        } else if !loss.reached
-            && now.since(loss.closed) >= wait
-            && now.since(loss.probed) >= Millis(wait.0 / 2)
+        } else if !lost_link.reached
+            && now.since(lost_link.closed) >= wait
+            && now.since(lost_link.probed) >= Millis(wait.0 / 2)
         {
-            loss.gone = true;
-            if let Acting::Replica { epoch, link, .. } = &mut self.acting
-                && *epoch == loss.epoch
+            lost_link.gone = true;
+            if let RoleState::Replica { epoch, link, .. } = &mut self.acting
+                && *epoch == lost_link.epoch
             {
                 *link = LinkState::Gone;
             }
@@ -562,7 +574,7 @@ impl NodeMachine {
         ping: LeasePing,
         effects: &mut Vec<NodeEffect>,
     ) {
-        let Acting::Replica { epoch, master, .. } = &self.acting else { return };
+        let RoleState::Replica { epoch, master, .. } = &self.acting else { return };
         // Rule 1: once a newer epoch is promised, nothing older is acknowledged.
         if ping.epoch != *epoch || ping.from != *master || self.wanted.epoch > ping.epoch {
             return;
@@ -580,7 +592,7 @@ impl NodeMachine {
             sent: ping.sent,
             offset: data.offset,
         };
-        effects.push(NodeEffect::AnswerMaster(ack));
+        effects.push(NodeEffect::ReplyToMaster(ack));
         self.plant_acks_of_others(ack, effects);
     }
 
@@ -599,9 +611,9 @@ impl NodeMachine {
             return;
         }
         if stale {
-            return self.answer_older_prepare(data, from, prepare, effects);
+            return self.reply_to_older_prepare(data, from, prepare, effects);
         }
-        if let (Some(offset), Acting::Replica { epoch, link: LinkState::Up, .. }) =
+        if let (Some(offset), RoleState::Replica { epoch, link: LinkState::Up, .. }) =
             (prepare.catch_up, &self.acting)
             && epoch.next() == prepare.epoch
             && data.offset < offset
@@ -615,14 +627,14 @@ impl NodeMachine {
     /// Replies to a prepare that a later promise already covers. The log is this far behind only
     /// after a restore or rebuild, and without a reply it would never elect a master. Once it has
     /// one, confirmations raise the epoch to the promised one (rule 7).
-    fn answer_older_prepare(
+    fn reply_to_older_prepare(
         &self,
         data: DataPlane,
         from: SentinelId,
         prepare: Prepare,
         effects: &mut Vec<NodeEffect>,
     ) {
-        if matches!(self.acting, Acting::Halted { halting: None }) && self.is_kept() {
+        if matches!(self.acting, RoleState::Halted { halting: None }) && self.is_durable() {
             let history = History { epoch: self.history_epoch, offset: data.offset };
             let Prepare { shard, epoch, .. } = prepare;
             let prepared = Prepared {
@@ -651,10 +663,10 @@ impl NodeMachine {
         let promised = NodeState { shard: Some(prepare.shard), epoch: prepare.epoch };
         if self.wanted != promised {
             self.raise(promised);
-            self.asked.clear();
-            self.answered_gone = false;
+            self.pending_prepares.clear();
+            self.reported_gone = false;
         }
-        self.asked.insert(from);
+        self.pending_prepares.insert(from);
         self.halt(effects);
     }
 
@@ -668,19 +680,19 @@ impl NodeMachine {
         if state.shard != self.wanted.shard {
             // Epochs of different shards are not comparable.
             self.history_epoch = Epoch(0);
-            self.loss = None;
+            self.lost_link = None;
         }
         self.wanted = state;
     }
 
     fn halt(&mut self, effects: &mut Vec<NodeEffect>) {
-        if matches!(self.acting, Acting::Halted { .. }) {
+        if matches!(self.acting, RoleState::Halted { .. }) {
             return;
         }
         // The halt gives up the lease after replying to the commands executed under it.
         self.announced = None;
         let id = HaltId(self.next_id());
-        self.acting = Acting::Halted { halting: Some(id) };
+        self.acting = RoleState::Halted { halting: Some(id) };
         self.beat_now = true;
         effects.push(NodeEffect::Halt(id));
     }
@@ -692,61 +704,64 @@ impl NodeMachine {
     }
 
     /// Returns the role that the topology and the node's promises currently allow.
-    fn verdict(&self) -> Verdict {
-        let Some(topology) = &self.topology else { return Verdict::Wait };
+    fn desired_role(&self) -> DesiredRole {
+        let Some(topology) = &self.topology else { return DesiredRole::Wait };
         if self.released().is_some() {
-            return Verdict::Released;
+            return DesiredRole::Released;
         }
         let member = self.member();
         match topology.nodes.get(&member.node) {
             Some(node) if node.incarnation == member.incarnation => {}
             // This incarnation is not registered yet.
-            Some(_) => return Verdict::Wait,
+            Some(_) => return DesiredRole::Wait,
             // A plain node joins a shard as soon as it registers, and keeps its replication
             // position until then. A forgotten cluster node is in no shard.
-            None if self.config.registration.kind != NodeKind::Cluster => return Verdict::Wait,
-            None => return Verdict::Unassigned,
+            None if self.config.registration.kind != NodeKind::Cluster => return DesiredRole::Wait,
+            None => return DesiredRole::Unassigned,
         }
-        let Some(shard) = topology.shard_of(member.node) else { return Verdict::Unassigned };
+        let Some(shard) = topology.shard_of(member.node) else { return DesiredRole::Unassigned };
         if self.awaits_newer(shard) {
-            return Verdict::Wait;
+            return DesiredRole::Wait;
         }
         let epoch = shard.epoch;
         if self.is_master_of(shard) {
-            return Verdict::Master { epoch };
+            return DesiredRole::Master { epoch };
         }
         match topology.nodes.get(&shard.master.node) {
-            Some(master) if shard.master.node != member.node => Verdict::Replica {
+            Some(master) if shard.master.node != member.node => DesiredRole::Replica {
                 epoch,
                 master: shard.master,
                 host: master.host.clone(),
                 port: master.port,
             },
-            _ => Verdict::Wait,
+            _ => DesiredRole::Wait,
         }
     }
 
     /// Transitions to the desired role: persists the epoch first, then acts.
     fn settle(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
-        let verdict = self.verdict();
-        let still_master =
-            matches!((&self.acting, &verdict), (Acting::Master(_), Verdict::Master { .. }));
+        let desired_role = self.desired_role();
+        let still_master = matches!(
+            (&self.acting, &desired_role),
+            (RoleState::Master(_), DesiredRole::Master { .. })
+        );
         // A master whose group is released keeps serving: see `release`.
-        if !still_master && verdict != Verdict::Released {
+        if !still_master && desired_role != DesiredRole::Released {
             self.refuse(effects);
         }
-        if let Verdict::Replica { epoch, .. } | Verdict::Master { epoch } = verdict {
+        if let DesiredRole::Replica { epoch, .. } | DesiredRole::Master { epoch } = desired_role {
             let state = NodeState { shard: self.shard().map(|shard| shard.id), epoch };
-            if self.has_to_keep(state) {
+            if self.must_persist(state) {
                 self.raise(state);
-                self.asked.clear();
+                self.pending_prepares.clear();
                 self.catching_up = None;
             }
         }
         self.persist(effects);
-        let has_epoch = matches!(verdict, Verdict::Replica { .. } | Verdict::Master { .. });
-        if self.is_kept() || !has_epoch {
-            self.act(now, verdict, effects);
+        let has_epoch =
+            matches!(desired_role, DesiredRole::Replica { .. } | DesiredRole::Master { .. });
+        if self.is_durable() || !has_epoch {
+            self.act(now, desired_role, effects);
         }
     }
 
@@ -759,21 +774,21 @@ impl NodeMachine {
         }
     }
 
-    fn act(&mut self, now: Millis, verdict: Verdict, effects: &mut Vec<NodeEffect>) {
-        match verdict {
-            Verdict::Wait => self.halt(effects),
-            Verdict::Released => self.leave(now, effects),
-            Verdict::Unassigned => {
-                if !matches!(self.acting, Acting::Unassigned) {
-                    self.acting = Acting::Unassigned;
+    fn act(&mut self, now: Millis, desired_role: DesiredRole, effects: &mut Vec<NodeEffect>) {
+        match desired_role {
+            DesiredRole::Wait => self.halt(effects),
+            DesiredRole::Released => self.leave(now, effects),
+            DesiredRole::Unassigned => {
+                if !matches!(self.acting, RoleState::Unassigned) {
+                    self.acting = RoleState::Unassigned;
                     self.beat_now = true;
                     effects.push(NodeEffect::Detach);
                 }
             }
-            Verdict::Replica { epoch, master, host, port } => {
+            DesiredRole::Replica { epoch, master, host, port } => {
                 self.follow(epoch, master, host, port, effects);
             }
-            Verdict::Master { epoch } => self.become_master(now, epoch, effects),
+            DesiredRole::Master { epoch } => self.become_master(now, epoch, effects),
         }
     }
 
@@ -785,44 +800,46 @@ impl NodeMachine {
         port: u16,
         effects: &mut Vec<NodeEffect>,
     ) {
-        if let Acting::Replica { epoch: e, master: m, host: h, port: p, .. } = &self.acting
+        if let RoleState::Replica { epoch: e, master: m, host: h, port: p, .. } = &self.acting
             && (*e, *m, h, *p) == (epoch, master, &host, port)
         {
             return;
         }
-        self.loss = None;
+        self.lost_link = None;
         let link = LinkState::Down;
-        self.acting = Acting::Replica { epoch, master, host: host.clone(), port, link };
+        self.acting = RoleState::Replica { epoch, master, host: host.clone(), port, link };
         self.beat_now = true;
         effects.push(NodeEffect::Follow { epoch, master, host, port });
     }
 
     fn become_master(&mut self, now: Millis, epoch: Epoch, effects: &mut Vec<NodeEffect>) {
-        if matches!(&self.acting, Acting::Master(master) if master.epoch == epoch) {
+        if matches!(&self.acting, RoleState::Master(master) if master.epoch == epoch) {
             return;
         }
         self.refuse(effects);
         let serve_from = self.promises_end(epoch);
-        self.loss = None;
+        self.lost_link = None;
         self.history_epoch = epoch;
-        self.acting = Acting::Master(Mastership::new(now, epoch, self.member(), serve_from));
+        self.acting = RoleState::Master(Mastership::new(now, epoch, self.member(), serve_from));
         self.beat_now = true;
         effects.push(NodeEffect::BecomeMaster { epoch });
     }
 
     /// Replies to pending prepares, once the promise is durable and the data plane has halted.
-    fn answer_prepare(&mut self, data: DataPlane, effects: &mut Vec<NodeEffect>) {
-        if self.asked.is_empty() && (self.answered_gone || self.loss.is_none()) {
+    fn reply_to_prepare(&mut self, data: DataPlane, effects: &mut Vec<NodeEffect>) {
+        if self.pending_prepares.is_empty() && (self.reported_gone || self.lost_link.is_none()) {
             return;
         }
-        let Acting::Halted { halting: None } = self.acting else { return };
-        let (Some(shard), true) = (self.wanted.shard, self.is_kept()) else { return };
+        let RoleState::Halted { halting: None } = self.acting else { return };
+        let (Some(shard), true) = (self.wanted.shard, self.is_durable()) else { return };
         let epoch = self.wanted.epoch;
         if self.shard().is_none_or(|known| known.id != shard || known.epoch >= epoch) {
             return;
         }
-        let master_gone =
-            self.loss.as_ref().is_some_and(|loss| loss.gone && loss.epoch.next() == epoch);
+        let master_gone = self
+            .lost_link
+            .as_ref()
+            .is_some_and(|lost_link| lost_link.gone && lost_link.epoch.next() == epoch);
         let prepared = Prepared {
             from: self.member(),
             shard,
@@ -831,32 +848,38 @@ impl NodeMachine {
             master_gone,
             was_master: self.shard().is_some_and(|known| known.master == self.member()),
         };
-        if master_gone && !self.answered_gone {
+        if master_gone && !self.reported_gone {
             // Also update the sentinels that already received a reply.
-            self.answered_gone = true;
-            self.asked.clear();
+            self.reported_gone = true;
+            self.pending_prepares.clear();
             effects.push(NodeEffect::Broadcast(ToSentinel::Prepared(prepared)));
             return;
         }
-        for sentinel in std::mem::take(&mut self.asked) {
+        for sentinel in std::mem::take(&mut self.pending_prepares) {
             effects.push(NodeEffect::Send(sentinel, ToSentinel::Prepared(prepared)));
         }
     }
 
     /// On a master, once per heartbeat: proposes that a new shard start serving, and maintains the
     /// in-sync set.
-    fn keep_set(&mut self, now: Millis, data: DataPlane, effects: &mut Vec<NodeEffect>) {
-        let due = now >= self.beat_at || self.beat_now || std::mem::take(&mut self.keep_now);
+    fn maintain_in_sync_set(
+        &mut self,
+        now: Millis,
+        data: DataPlane,
+        effects: &mut Vec<NodeEffect>,
+    ) {
+        let due =
+            now >= self.beat_at || self.beat_now || std::mem::take(&mut self.update_in_sync_now);
         let Some(topology) = self.topology.clone().filter(|_| due) else { return };
         let Some(shard) = topology.shard_of(self.me()) else { return };
         let id = ProposalId(self.next_id());
         let lag_bytes_max = self.config.lag_bytes_max;
         let by = self.member();
-        let Acting::Master(master) = &mut self.acting else { return };
+        let RoleState::Master(master) = &mut self.acting else { return };
         if shard.epoch != master.epoch || (self.stopping.is_some() && shard.phase == Phase::New) {
             return;
         }
-        if shard.phase == Phase::New && !master.awaits(now, shard, self.config.followers) {
+        if shard.phase == Phase::New && !master.awaits_replicas(now, shard, self.config.followers) {
             let waiting =
                 |(_, at): (ProposalId, Millis)| now.since(at) < topology.timing.down_after;
             if !master.first_serve.is_some_and(waiting) {
@@ -867,7 +890,7 @@ impl NodeMachine {
             return;
         }
         let entry = master.propose_set(now, &topology, shard, data, lag_bytes_max, id);
-        self.keep_now |= master.has_called();
+        self.update_in_sync_now |= master.has_new_joiner();
         effects.extend(entry.map(|entry| NodeEffect::Propose(id, entry)));
     }
 
@@ -875,7 +898,7 @@ impl NodeMachine {
     /// serve, its own promises have expired and its lease is valid (rules 2, 3, 6).
     fn announce_lease(&mut self, now: Millis, data: DataPlane, effects: &mut Vec<NodeEffect>) {
         let until = match (&self.acting, self.shard()) {
-            (Acting::Master(master), Some(shard)) if self.may_serve(now, master, shard) => {
+            (RoleState::Master(master), Some(shard)) if self.may_serve(now, master, shard) => {
                 let until =
                     master.lease_until(shard, &self.timing, self.majority(), data.stale_failover);
                 Some((master.epoch, until))
@@ -886,7 +909,7 @@ impl NodeMachine {
             let longest = now + self.timing.lease;
             enforced!(
                 2,
-                until <= longest || until == FOR_EVER,
+                until <= longest || until == FOREVER,
                 "lease exceeds the configured duration"
             );
             enforced!(6, now >= self.promises_end(epoch), "lease held before own promises expired");
@@ -896,8 +919,9 @@ impl NodeMachine {
             (Some((epoch, until)), None) => {
                 self.announced = Some((epoch, until));
                 self.beat_now = true;
-                let until_told = now + FIRST_WRITE_WAIT;
-                self.first_write = Some(FirstWrite { written: data.written, until: until_told });
+                let report_deadline = now + FIRST_WRITE_WAIT;
+                self.first_write =
+                    Some(FirstWrite { written: data.written, until: report_deadline });
                 effects.push(NodeEffect::AcceptWrites { epoch, until });
             }
             (Some((epoch, until)), Some(before)) if before != (epoch, until) => {
@@ -909,11 +933,12 @@ impl NodeMachine {
     }
 
     fn announce_awaited(&mut self, effects: &mut Vec<NodeEffect>) {
-        let (Acting::Master(master), Some(shard)) = (&self.acting, self.shard()) else { return };
+        let (RoleState::Master(master), Some(shard)) = (&self.acting, self.shard()) else { return };
         if shard.epoch != master.epoch {
             return;
         }
-        let (epoch, mut members) = (master.epoch, master.needed(shard).collect::<Vec<_>>());
+        let (epoch, mut members) =
+            (master.epoch, master.required_replicas(shard).collect::<Vec<_>>());
         members.sort_unstable();
         members.dedup();
         let awaited = Some((epoch, members.clone()));
@@ -942,7 +967,7 @@ impl NodeMachine {
         let registered = known.is_some_and(|known| *known == wanted.to_node(Some(known)));
         self.is_registered = registered;
         let reachable = !self.sentinels.is_empty() || self.config.sentinels == 0;
-        let reachable = reachable && self.released().is_none() && !self.comes_back_too_early();
+        let reachable = reachable && self.released().is_none() && !self.must_defer_registration();
         if registered || !reachable || now < self.register_at || self.registering.is_some() {
             return;
         }
@@ -954,7 +979,7 @@ impl NodeMachine {
 
     /// On a deposed master, proposes its final offset until the log has recorded it.
     fn report_end(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
-        let (me, patience) = (self.member(), self.timing.down_after);
+        let (me, retry_interval) = (self.member(), self.timing.down_after);
         let Some(ended) = &self.ended else { return };
         let shard = self.shard().filter(|shard| shard.id == ended.shard);
         let takeover = shard.and_then(|shard| {
@@ -965,24 +990,24 @@ impl NodeMachine {
             self.ended = None;
             return;
         };
-        let waiting = ended.proposed.is_some_and(|at| now.since(at) < patience);
+        let waiting = ended.proposed.is_some_and(|at| now.since(at) < retry_interval);
         if waiting || self.sentinels.is_empty() {
             return;
         }
         let (shard, end) = (ended.shard, ended.end);
-        self.ended = Some(Ended { proposed: Some(now), shard, epoch: ended.epoch, end });
+        self.ended = Some(FinalOffset { proposed: Some(now), shard, epoch: ended.epoch, end });
         let id = ProposalId(self.next_id());
         effects.push(NodeEffect::Propose(id, Entry::ReportEnd { shard, epoch, by: me, end }));
     }
 
-    fn on_failover_wished(&mut self, mode: FailoverMode, effects: &mut Vec<NodeEffect>) {
-        let may_ask = match self.role() {
+    fn on_failover_requested(&mut self, mode: FailoverMode, effects: &mut Vec<NodeEffect>) {
+        let may_request = match self.role() {
             NodeRole::Replica => true,
             // The node promised in a failover that found no successor, or is a restarted master.
             NodeRole::Halted => mode == FailoverMode::Takeover,
             NodeRole::Master | NodeRole::Unassigned => false,
         };
-        let Some(shard) = self.shard().filter(|_| may_ask) else { return };
+        let Some(shard) = self.shard().filter(|_| may_request) else { return };
         let request =
             FailoverRequest { shard: shard.id, epoch: shard.epoch, to: Some(self.me()), mode };
         effects.push(NodeEffect::Broadcast(ToSentinel::Failover(request)));
@@ -990,11 +1015,11 @@ impl NodeMachine {
 }
 
 /// Whether the member is already in its shard's in-sync set.
-fn topology_has(topology: Option<&Topology>, member: Member) -> bool {
+fn is_in_sync_member(topology: Option<&Topology>, member: Member) -> bool {
     topology
         .and_then(|topology| topology.shard_of(member.node))
         .is_some_and(|shard| shard.in_sync.members.contains(&member))
 }
 
 // Adding to an infinite lease would overflow.
-const _: () = assert!(FOR_EVER.0 == u64::MAX);
+const _: () = assert!(FOREVER.0 == u64::MAX);

@@ -14,35 +14,35 @@ use crate::plant::{Plant, enforced, planted};
 /// meanwhile.
 const FOLLOWERS_WAIT: Millis = Millis(800);
 /// A lease that never expires.
-pub(super) const FOR_EVER: Millis = Millis(u64::MAX);
+pub(super) const FOREVER: Millis = Millis(u64::MAX);
 
 /// A replica's last acknowledgement.
 #[derive(Debug, Clone, Copy)]
-struct Held {
+struct ReplicaProgress {
     /// The time the ping was sent, on the master's clock.
     sent: Millis,
     /// The time the acknowledgement arrived, on the master's clock.
-    came: Millis,
+    received: Millis,
     offset: ReplOffset,
     /// The replica's lag when the acknowledgement arrived.
     lag_bytes: u64,
     /// The end of the log when the acknowledgement arrived.
     log_end: ReplOffset,
     /// The last time the replica is known to have been caught up.
-    kept_up: Millis,
+    caught_up_at: Millis,
 }
 
-impl Held {
+impl ReplicaProgress {
     /// The last time the replica was healthy: responsive and, in in-sync mode, caught up.
-    fn seen(&self, in_sync: bool) -> Millis {
-        if in_sync { self.kept_up } else { self.came }
+    fn last_healthy(&self, in_sync: bool) -> Millis {
+        if in_sync { self.caught_up_at } else { self.received }
     }
 }
 
 /// Rule 2: a lease starts when the request is sent. Starting at the reply would let it outlive the
 /// peer's promise.
-fn lease_begins(sent: Millis, came: Millis) -> Millis {
-    if planted(Plant::LeaseFromReceipt) { came } else { sent }
+fn lease_begins(sent: Millis, received: Millis) -> Millis {
+    if planted(Plant::LeaseFromReceipt) { received } else { sent }
 }
 
 /// Rule 10: whether a master discards a stream's acknowledgements when the stream closes.
@@ -58,20 +58,20 @@ fn is_needed_when_proposed() -> bool {
 /// Rule 3: the time until which all replicas have promised not to serve.
 fn common_lease(mut leases: impl Iterator<Item = Millis>) -> Millis {
     if planted(Plant::AnyReplica) {
-        return leases.max().unwrap_or(FOR_EVER);
+        return leases.max().unwrap_or(FOREVER);
     }
     let least = |least: Millis, lease| (lease > Millis(0)).then(|| least.min(lease));
-    leases.try_fold(FOR_EVER, least).unwrap_or(Millis(0))
+    leases.try_fold(FOREVER, least).unwrap_or(Millis(0))
 }
 
 /// The time within which a healthy replica is expected to acknowledge.
-fn soon(topology: &Topology) -> Millis {
+fn ack_timeout(topology: &Topology) -> Millis {
     Millis(topology.timing.heartbeat.0 * 3)
 }
 
 /// Proposed in-sync set changes whose outcome is not known yet.
 #[derive(Debug)]
-struct Pending {
+struct PendingSetChange {
     /// The version they would change. Only one proposal per version can be applied.
     version: u64,
     /// The union of all proposed members (rule 3: required as soon as they are proposed).
@@ -93,11 +93,11 @@ pub(super) struct Mastership {
     pub(super) serve_from: Millis,
     /// Per sentinel, when the newest acknowledged heartbeat was sent.
     sentinels: BTreeMap<SentinelId, Millis>,
-    replicas: BTreeMap<Member, Held>,
+    replicas: BTreeMap<Member, ReplicaProgress>,
     /// Replicas about to be proposed, each with the offset that it must reach first: the end of the
     /// log when its acknowledgements became required. The offset is unknown until the next step.
     joining: BTreeMap<Member, Option<ReplOffset>>,
-    pending: Option<Pending>,
+    pending: Option<PendingSetChange>,
     /// The proposal to begin to serve a new shard.
     pub(super) first_serve: Option<(ProposalId, Millis)>,
 }
@@ -149,22 +149,32 @@ impl Mastership {
         }
         let lag_bytes = own.0.saturating_sub(ack.offset.0);
         let (sent, offset) = (ack.sent, ack.offset);
-        let new = Held { sent, came: now, offset, lag_bytes, log_end: own, kept_up: now };
-        let held = self.replicas.entry(ack.from).or_insert(new);
-        if offset >= held.log_end {
-            held.kept_up = held.came;
+        let new = ReplicaProgress {
+            sent,
+            received: now,
+            offset,
+            lag_bytes,
+            log_end: own,
+            caught_up_at: now,
+        };
+        let progress = self.replicas.entry(ack.from).or_insert(new);
+        if offset >= progress.log_end {
+            progress.caught_up_at = progress.received;
         }
-        held.sent = held.sent.max(sent);
-        held.offset = held.offset.max(offset);
-        held.came = now;
-        held.lag_bytes = lag_bytes;
-        held.log_end = own;
+        progress.sent = progress.sent.max(sent);
+        progress.offset = progress.offset.max(offset);
+        progress.received = now;
+        progress.lag_bytes = lag_bytes;
+        progress.log_end = own;
     }
 
     /// The replicas whose promises and acknowledgements are required (rule 3): the last known
     /// committed set, including members whose removal has not been seen yet, plus all proposed and
     /// joining members.
-    pub(super) fn needed<'a>(&'a self, shard: &'a Shard) -> impl Iterator<Item = Member> + 'a {
+    pub(super) fn required_replicas<'a>(
+        &'a self,
+        shard: &'a Shard,
+    ) -> impl Iterator<Item = Member> + 'a {
         let pending = self.pending.iter().flat_map(|pending| pending.members.iter());
         let joining = pending.chain(self.joining.keys()).filter(|_| is_needed_when_proposed());
         let all = shard.in_sync.members.iter().chain(joining);
@@ -202,10 +212,10 @@ impl Mastership {
     /// expires if the master has no possible successor.
     fn replica_lease(&self, shard: &Shard, timing: &Timing) -> Millis {
         let lease_of = |member: Member| match self.replicas.get(&member) {
-            Some(held) => held.sent + timing.lease,
+            Some(progress) => progress.sent + timing.lease,
             None => Millis(0),
         };
-        common_lease(self.needed(shard).map(lease_of))
+        common_lease(self.required_replicas(shard).map(lease_of))
     }
 
     /// Whether a live replica is promotable, or will be once added to the in-sync set, so that a
@@ -214,7 +224,7 @@ impl Mastership {
         let recent = |member: &Member| {
             self.replicas
                 .get(member)
-                .is_some_and(|held| now.since(held.came) < topology.timing.lease)
+                .is_some_and(|progress| now.since(progress.received) < topology.timing.lease)
         };
         let nodes = shard.replicas().filter_map(|id| topology.nodes.get(&id));
         nodes.filter(|node| node.priority > 0).any(|node| recent(&node.member()))
@@ -251,7 +261,7 @@ impl Mastership {
 
     /// Whether a new shard's master is still waiting for its previous replicas. Any member can
     /// replace it before it has served, but only in-sync members afterwards.
-    pub(super) fn awaits(&self, now: Millis, shard: &Shard, followers: usize) -> bool {
+    pub(super) fn awaits_replicas(&self, now: Millis, shard: &Shard, followers: usize) -> bool {
         shard.in_sync.members.len() <= followers && now.since(self.began) < FOLLOWERS_WAIT
     }
 
@@ -273,7 +283,7 @@ impl Mastership {
             from.get_or_insert(data.offset);
         }
         self.choose_joining(now, topology, shard, data.in_sync, lag_bytes_max);
-        let wanted = self.wanted_set(now, topology, shard, data.in_sync);
+        let wanted = self.desired_set(now, topology, shard, data.in_sync);
         if wanted == shard.in_sync.members {
             return None;
         }
@@ -281,7 +291,8 @@ impl Mastership {
         let unknown = self.pending.is_some();
         let mut members = self.pending.take().map_or_else(BTreeSet::new, |before| before.members);
         members.extend(wanted.iter().copied());
-        self.pending = Some(Pending { version, members, last: id, proposed: now, unknown });
+        self.pending =
+            Some(PendingSetChange { version, members, last: id, proposed: now, unknown });
         Some(Entry::SetInSync {
             shard: shard.id,
             epoch: self.epoch,
@@ -292,7 +303,7 @@ impl Mastership {
     }
 
     /// Whether a joining replica has no target offset yet.
-    pub(super) fn has_called(&self) -> bool {
+    pub(super) fn has_new_joiner(&self) -> bool {
         self.joining.values().any(Option::is_none)
     }
 
@@ -306,10 +317,11 @@ impl Mastership {
         in_sync: bool,
         lag_bytes_max: u64,
     ) {
-        let recent = soon(topology);
-        let fit = |member: &Member, replicas: &BTreeMap<Member, Held>| {
-            replicas.get(member).is_some_and(|held| {
-                now.since(held.seen(in_sync)) <= recent && held.lag_bytes <= lag_bytes_max
+        let recent = ack_timeout(topology);
+        let fit = |member: &Member, replicas: &BTreeMap<Member, ReplicaProgress>| {
+            replicas.get(member).is_some_and(|progress| {
+                now.since(progress.last_healthy(in_sync)) <= recent
+                    && progress.lag_bytes <= lag_bytes_max
             })
         };
         let replicas = &self.replicas;
@@ -329,7 +341,7 @@ impl Mastership {
     /// The desired in-sync set. Adds caught-up joiners, and removes old incarnations, departed
     /// members and those silent for `down_after`. In in-sync mode, also removes members that lag
     /// for that long, and a failed predecessor.
-    fn wanted_set(
+    fn desired_set(
         &self,
         now: Millis,
         topology: &Topology,
@@ -339,24 +351,25 @@ impl Mastership {
         // A predecessor with an exact cut handed over and will reconnect shortly. Any other has
         // failed.
         let deposed = shard.last_takeover().filter(|last| in_sync && last.epoch == self.epoch);
-        let grace =
-            |takeover: &Takeover| if takeover.cut.exact { soon(topology) } else { Millis(0) };
+        let grace = |takeover: &Takeover| {
+            if takeover.cut.exact { ack_timeout(topology) } else { Millis(0) }
+        };
         let stays = |member: &Member| {
             let runs = topology.nodes.get(&member.node).is_some_and(|n| n.member() == *member);
-            let (last, patience) = match self.replicas.get(member) {
-                Some(held) => (held.seen(in_sync), topology.timing.down_after),
+            let (last, timeout) = match self.replicas.get(member) {
+                Some(progress) => (progress.last_healthy(in_sync), topology.timing.down_after),
                 None => {
                     let deposed = deposed.filter(|takeover| takeover.from == *member);
                     (self.began, deposed.map_or(topology.timing.down_after, grace))
                 }
             };
-            *member == self.me || (runs && now.since(last) < patience)
+            *member == self.me || (runs && now.since(last) < timeout)
         };
         let mut set: BTreeSet<Member> =
             shard.in_sync.members.iter().filter(|member| stays(member)).copied().collect();
         let joined = self.joining.iter().filter(|(member, from)| {
-            let held = self.replicas.get(member).map(|held| held.offset);
-            from.is_some_and(|from| held >= Some(from))
+            let progress = self.replicas.get(member).map(|progress| progress.offset);
+            from.is_some_and(|from| progress >= Some(from))
         });
         set.extend(joined.map(|(member, _)| *member));
         set

@@ -134,9 +134,9 @@ pub enum NodeEvent {
     /// The node's announced registration changed within the same incarnation.
     Announced(Box<Registration>),
     /// This replica received `CLUSTER FAILOVER`.
-    FailoverWished(FailoverMode),
+    FailoverRequested(FailoverMode),
     /// Shutdown was requested (`SIGTERM`).
-    StopWished,
+    StopRequested,
     /// Shutdown was aborted. A handover in progress continues.
     StopCancelled,
 }
@@ -209,7 +209,7 @@ pub enum NodeEffect {
     /// Send to every replica on the replication stream.
     PingReplicas(LeasePing),
     /// Reply to the master on the replication link.
-    AnswerMaster(LeaseAck),
+    ReplyToMaster(LeaseAck),
     /// Try to connect to the master's address, then report [`NodeEvent::MasterProbed`].
     ProbeMaster {
         /// The epoch it is master of.

@@ -31,17 +31,17 @@ pub(super) fn publish_master(
     channel: &'static str,
     topology: &Topology,
     shard: &Shard,
-    more: &str,
+    suffix: &str,
 ) {
     if let Some(master) = topology.nodes.get(&shard.master.node) {
         let text = instance(topology, shard, master);
-        publish(effects, channel, format!("{text}{more}"));
+        publish(effects, channel, format!("{text}{suffix}"));
     }
 }
 
 /// Announces a new epoch. If the master changed, also publishes `+switch-master`, and `+slave` for
 /// each replica.
-pub(super) fn epoch_began(
+pub(super) fn publish_new_epoch(
     effects: &mut Vec<SentinelEffect>,
     before: (&Topology, &Shard),
     after: (&Topology, &Shard),
@@ -65,7 +65,7 @@ pub(super) fn epoch_began(
 
 /// Publishes the data lost in a takeover: an estimate at promotion, and the exact amount once the
 /// old master has reported its final offset.
-pub(super) fn left_behind(
+pub(super) fn publish_data_loss(
     effects: &mut Vec<SentinelEffect>,
     old: &Shard,
     (topology, shard): (&Topology, &Shard),

@@ -9,8 +9,8 @@ use slotward_topology::{Cut, Features, Member, Phase, Shard, ShardId, Topology};
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
 use super::announce::{instance, publish, publish_master};
-use super::watch::Watched;
-use super::{Reached, SentinelEffect};
+use super::watch::WatchedNode;
+use super::{MasterOffsets, SentinelEffect};
 use crate::entry::{Basis, Entry};
 use crate::message::{
     FailoverMode, FailoverRequest, History, LinkState, PeerMessage, Prepare, Prepared, SentinelId,
@@ -20,42 +20,42 @@ use crate::node::{Outcome, ProposalId};
 use crate::plant::{Plant, planted};
 
 /// Time to wait for replies from other reachable members once there is a candidate.
-const ANSWERS_WAIT: Millis = Millis(500);
+const REPLIES_TIMEOUT: Millis = Millis(500);
 /// Timeout of a manual failover, after which the old master is confirmed.
-const HAND_OVER_WAIT: Millis = Millis(5_000);
+const HANDOVER_TIMEOUT: Millis = Millis(5_000);
 /// Timeout of a forced failover.
-const FORCE_WAIT: Millis = Millis(10_000);
+const FORCE_TIMEOUT: Millis = Millis(10_000);
 /// Timeout for a proposal's outcome.
-const OUTCOME_WAIT: Millis = Millis(2_000);
+const PROPOSAL_TIMEOUT: Millis = Millis(2_000);
 /// Maximum time that a shard may lack a master before its slot moves are cancelled.
-const MOVE_WAIT: Millis = Millis(5_000);
+const STUCK_MOVE_TIMEOUT: Millis = Millis(5_000);
 /// Maximum number of queued failover requests.
 const REQUESTS_MAX: usize = 64;
 
 /// The inputs to the leader's decisions.
-pub(super) struct Picture<'a> {
+pub(super) struct LeaderView<'a> {
     pub(super) me: SentinelId,
     pub(super) topology: &'a Topology,
-    pub(super) nodes: &'a BTreeMap<NodeId, Watched>,
+    pub(super) nodes: &'a BTreeMap<NodeId, WatchedNode>,
     pub(super) votes: &'a BTreeMap<ShardId, BTreeMap<SentinelId, Vote>>,
     pub(super) voters: &'a BTreeSet<SentinelId>,
     /// The last reported epoch and offset of each shard's master.
-    pub(super) reached: &'a Reached,
+    pub(super) reached: &'a MasterOffsets,
     /// The features supported by all sentinels.
     pub(super) features: Features,
 }
 
-impl Picture<'_> {
+impl LeaderView<'_> {
     fn majority(&self) -> usize {
         self.voters.len() / 2 + 1
     }
 
     /// Counts the votes that revoke the shard's epoch and match `predicate`.
-    fn count(&self, shard: &Shard, says: impl Fn(&Vote) -> bool) -> usize {
+    fn count(&self, shard: &Shard, predicate: impl Fn(&Vote) -> bool) -> usize {
         let votes = self.votes.get(&shard.id).into_iter().flatten();
         votes
             .filter(|(from, vote)| {
-                self.voters.contains(from) && vote.epoch == shard.epoch && says(vote)
+                self.voters.contains(from) && vote.epoch == shard.epoch && predicate(vote)
             })
             .count()
     }
@@ -66,13 +66,15 @@ impl Picture<'_> {
     }
 
     /// Whether this incarnation of the node is reachable from this sentinel.
-    fn hears(&self, now: Millis, member: Member) -> bool {
+    fn is_reachable(&self, now: Millis, member: Member) -> bool {
         let timing = &self.topology.timing;
-        self.nodes.get(&member.node).is_some_and(|node| node.hears_member(now, member, timing))
+        self.nodes
+            .get(&member.node)
+            .is_some_and(|node| node.is_member_reachable(now, member, timing))
     }
 
     /// The node's registered incarnation.
-    fn run_of(&self, node: NodeId) -> Option<Member> {
+    fn member_of(&self, node: NodeId) -> Option<Member> {
         self.topology.nodes.get(&node).map(|node| node.member())
     }
 
@@ -84,10 +86,10 @@ impl Picture<'_> {
             let beat = self.nodes.get(id).and_then(|watched| watched.heartbeat.as_ref());
             beat.is_some_and(|beat| beat.history.epoch == Epoch(0))
         };
-        !self.hears(now, old.member())
+        !self.is_reachable(now, old.member())
             && self.topology.nodes.values().any(|new| {
                 (&new.host, new.port) == (&old.host, old.port)
-                    && self.hears(now, new.member())
+                    && self.is_reachable(now, new.member())
                     && is_empty(&new.id)
             })
     }
@@ -98,7 +100,7 @@ impl Picture<'_> {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Why {
+enum Reason {
     /// The master is objectively down.
     Down,
     /// A manual failover with the master's consent.
@@ -113,7 +115,7 @@ enum Why {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    Asking { not_before: Millis },
+    Preparing { not_before: Millis },
     Proposed { id: ProposalId, at: Millis },
 }
 
@@ -121,31 +123,31 @@ enum Stage {
 struct Failover {
     /// The outgoing epoch.
     epoch: Epoch,
-    why: Why,
+    reason: Reason,
     began: Millis,
     stage: Stage,
-    asked: Option<Millis>,
-    answers: BTreeMap<NodeId, Prepared>,
+    prepare_sent_at: Option<Millis>,
+    replies: BTreeMap<NodeId, Prepared>,
     /// The time a candidate first became available.
     candidate_since: Option<Millis>,
 }
 
-impl Why {
+impl Reason {
     /// Whether the sentinels must revoke the epoch even if the master is reachable.
     fn is_forced(self) -> bool {
-        matches!(self, Why::Forced { .. } | Why::Takeover { .. })
+        matches!(self, Reason::Forced { .. } | Reason::Takeover { .. })
     }
 }
 
 impl Failover {
-    fn new(now: Millis, epoch: Epoch, why: Why) -> Self {
+    fn new(now: Millis, epoch: Epoch, reason: Reason) -> Self {
         Failover {
             epoch,
-            why,
+            reason,
             began: now,
-            stage: Stage::Asking { not_before: now },
-            asked: None,
-            answers: BTreeMap::new(),
+            stage: Stage::Preparing { not_before: now },
+            prepare_sent_at: None,
+            replies: BTreeMap::new(),
             candidate_since: None,
         }
     }
@@ -153,7 +155,7 @@ impl Failover {
 
 /// State kept only by the leader.
 #[derive(Debug)]
-pub(super) struct Leading {
+pub(super) struct LeaderState {
     failovers: BTreeMap<ShardId, Failover>,
     requests: Vec<FailoverRequest>,
     /// The last request for each shard. It arrives once through every sentinel.
@@ -169,9 +171,9 @@ enum Decision {
     GiveUp,
 }
 
-impl Leading {
+impl LeaderState {
     pub(super) fn new() -> Self {
-        Leading {
+        LeaderState {
             failovers: BTreeMap::new(),
             requests: Vec::new(),
             last_requests: BTreeMap::new(),
@@ -185,7 +187,7 @@ impl Leading {
     }
 
     /// Whether any failover is in progress or queued.
-    pub(super) fn is_at_work(&self) -> bool {
+    pub(super) fn has_work(&self) -> bool {
         !self.failovers.is_empty() || !self.requests.is_empty()
     }
 
@@ -202,7 +204,7 @@ impl Leading {
         if let Some(failover) = self.failovers.get_mut(&prepared.shard)
             && prepared.epoch == failover.epoch.next()
         {
-            failover.answers.insert(prepared.from.node, prepared);
+            failover.replies.insert(prepared.from.node, prepared);
         }
     }
 
@@ -214,12 +216,12 @@ impl Leading {
         match outcome {
             // The topology with the new epoch ends the failover.
             Outcome::Applied => {}
-            Outcome::Rejected(_) | Outcome::Unknown if failover.why == Why::Confirm => {
+            Outcome::Rejected(_) | Outcome::Unknown if failover.reason == Reason::Confirm => {
                 self.failovers.remove(&shard);
             }
             // Entries are conditional, so retrying is safe.
             Outcome::Rejected(_) | Outcome::Unknown => {
-                failover.stage = Stage::Asking { not_before: now + Millis(50) };
+                failover.stage = Stage::Preparing { not_before: now + Millis(50) };
             }
         }
     }
@@ -228,33 +230,33 @@ impl Leading {
     pub(super) fn step(
         &mut self,
         now: Millis,
-        picture: &Picture<'_>,
+        view: &LeaderView<'_>,
         ids: &mut u64,
         effects: &mut Vec<SentinelEffect>,
     ) -> Vec<(ShardId, Epoch)> {
-        let shards = &picture.topology.shards;
+        let shards = &view.topology.shards;
         self.failovers
             .retain(|id, failover| shards.get(id).is_some_and(|s| s.epoch == failover.epoch));
         for request in std::mem::take(&mut self.requests) {
-            self.begin_requested(now, picture, request, effects);
+            self.begin_requested(now, view, request, effects);
         }
         self.last_requests.retain(|id, _| shards.contains_key(id));
-        self.cancel_stuck_moves(now, picture, ids, effects);
+        self.cancel_stuck_moves(now, view, ids, effects);
         let mut revoke = Vec::new();
         for shard in shards.values() {
-            self.begin_needed(now, picture, shard, effects);
+            self.begin_needed(now, view, shard, effects);
             let Some(failover) = self.failovers.get_mut(&shard.id) else { continue };
-            if failover.why.is_forced() {
+            if failover.reason.is_forced() {
                 revoke.push((shard.id, shard.epoch));
             }
-            match failover.advance(now, picture, shard, effects) {
+            match failover.advance(now, view, shard, effects) {
                 Decision::Wait => {}
                 Decision::GiveUp => {
                     self.failovers.remove(&shard.id);
                 }
                 Decision::Commit(to, basis) => {
                     *ids += 1;
-                    failover.commit(now, ProposalId(*ids), picture, shard, (to, basis), effects);
+                    failover.commit(now, ProposalId(*ids), view, shard, (to, basis), effects);
                 }
             }
         }
@@ -266,19 +268,19 @@ impl Leading {
     fn cancel_stuck_moves(
         &mut self,
         now: Millis,
-        picture: &Picture<'_>,
+        view: &LeaderView<'_>,
         ids: &mut u64,
         effects: &mut Vec<SentinelEffect>,
     ) {
-        if now.since(self.cancelled_at) < OUTCOME_WAIT {
+        if now.since(self.cancelled_at) < PROPOSAL_TIMEOUT {
             return;
         }
         let is_stuck = |shard| {
             self.failovers
                 .get(shard)
-                .is_some_and(|failover: &Failover| now.since(failover.began) > MOVE_WAIT)
+                .is_some_and(|failover: &Failover| now.since(failover.began) > STUCK_MOVE_TIMEOUT)
         };
-        for (&id, begun) in &picture.topology.moves.running {
+        for (&id, begun) in &view.topology.moves.running {
             if is_stuck(&begun.source) || is_stuck(&begun.target) {
                 *ids += 1;
                 effects.push(SentinelEffect::Propose(ProposalId(*ids), Entry::CancelMove { id }));
@@ -292,106 +294,107 @@ impl Leading {
     fn begin_needed(
         &mut self,
         now: Millis,
-        picture: &Picture<'_>,
+        view: &LeaderView<'_>,
         shard: &Shard,
         effects: &mut Vec<SentinelEffect>,
     ) {
         if self.failovers.contains_key(&shard.id) {
             return;
         }
-        if picture.is_down(shard) {
-            publish_master(effects, "+try-failover", picture.topology, shard, "");
-            self.failovers.insert(shard.id, Failover::new(now, shard.epoch, Why::Down));
-        } else if epoch_is_over(now, picture, shard) && picture.hears(now, shard.master) {
-            self.failovers.insert(shard.id, Failover::new(now, shard.epoch, Why::Confirm));
+        if view.is_down(shard) {
+            publish_master(effects, "+try-failover", view.topology, shard, "");
+            self.failovers.insert(shard.id, Failover::new(now, shard.epoch, Reason::Down));
+        } else if epoch_is_over(now, view, shard) && view.is_reachable(now, shard.master) {
+            self.failovers.insert(shard.id, Failover::new(now, shard.epoch, Reason::Confirm));
         }
     }
 
     fn begin_requested(
         &mut self,
         now: Millis,
-        picture: &Picture<'_>,
+        view: &LeaderView<'_>,
         request: FailoverRequest,
         effects: &mut Vec<SentinelEffect>,
     ) {
-        let Some(shard) = picture.topology.shards.get(&request.shard) else { return };
+        let Some(shard) = view.topology.shards.get(&request.shard) else { return };
         if shard.epoch != request.epoch {
             return;
         }
-        let running = self.failovers.get(&shard.id).map(|failover| failover.why);
-        if let Some(to) = outside_the_set(picture, shard, request) {
+        let running = self.failovers.get(&shard.id).map(|failover| failover.reason);
+        if let Some(to) = outside_the_set(view, shard, request) {
             // A takeover replaces a failover that finds no successor.
-            if running.is_none_or(|why| why == Why::Down) {
-                publish_master(effects, "+try-failover", picture.topology, shard, "");
+            if running.is_none_or(|reason| reason == Reason::Down) {
+                publish_master(effects, "+try-failover", view.topology, shard, "");
                 self.failovers
-                    .insert(shard.id, Failover::new(now, shard.epoch, Why::Takeover { to }));
+                    .insert(shard.id, Failover::new(now, shard.epoch, Reason::Takeover { to }));
             }
             return;
         }
         if running.is_some() {
             return;
         }
-        let to = request.to.or_else(|| best_follower(now, picture, shard));
+        let to = request.to.or_else(|| best_follower(now, view, shard));
         let fit = to
-            .and_then(|to| picture.run_of(to))
+            .and_then(|to| view.member_of(to))
             .filter(|run| run.node != shard.master.node && shard.in_sync.members.contains(run));
         let Some(run) = fit else {
             let channel = "-failover-abort-no-good-slave";
-            publish_master(effects, channel, picture.topology, shard, "");
+            publish_master(effects, channel, view.topology, shard, "");
             return;
         };
-        let consent = request.mode == FailoverMode::HandOver && picture.hears(now, shard.master);
-        let why = if consent {
-            Why::HandOver { to: run.node }
+        let consent =
+            request.mode == FailoverMode::HandOver && view.is_reachable(now, shard.master);
+        let reason = if consent {
+            Reason::HandOver { to: run.node }
         } else {
-            Why::Forced { to: request.to.map(|_| run.node) }
+            Reason::Forced { to: request.to.map(|_| run.node) }
         };
-        publish_master(effects, "+try-failover", picture.topology, shard, "");
-        self.failovers.insert(shard.id, Failover::new(now, shard.epoch, why));
+        publish_master(effects, "+try-failover", view.topology, shard, "");
+        self.failovers.insert(shard.id, Failover::new(now, shard.epoch, reason));
     }
 }
 
 /// The member that a takeover names, if only a forced promotion can make it master.
 fn outside_the_set(
-    picture: &Picture<'_>,
+    view: &LeaderView<'_>,
     shard: &Shard,
     request: FailoverRequest,
 ) -> Option<NodeId> {
-    let run = picture.run_of(request.to?)?;
-    let is_eligible = shard.in_sync.members.contains(&run) && picture.priority(run.node) > 0;
+    let run = view.member_of(request.to?)?;
+    let is_eligible = shard.in_sync.members.contains(&run) && view.priority(run.node) > 0;
     let is_outside = !is_eligible && run != shard.master && shard.members.contains(&run.node);
-    let is_possible = picture.features.includes(Features::FORCED_PROMOTION);
+    let is_possible = view.features.includes(Features::FORCED_PROMOTION);
     (request.mode == FailoverMode::Takeover && is_outside && is_possible).then_some(run.node)
 }
 
 /// Whether the epoch must end even if its master is alive: a sentinel that can reach the master has
 /// revoked it, or a reachable member has promised a newer one.
-fn epoch_is_over(now: Millis, picture: &Picture<'_>, shard: &Shard) -> bool {
+fn epoch_is_over(now: Millis, view: &LeaderView<'_>, shard: &Shard) -> bool {
     if planted(Plant::PreparedForEver) {
         return false;
     }
     let promised = |node: &NodeId| {
-        let Some(run) = picture.run_of(*node).filter(|run| picture.hears(now, *run)) else {
+        let Some(run) = view.member_of(*node).filter(|run| view.is_reachable(now, *run)) else {
             return false;
         };
-        let beat = picture.nodes.get(&run.node).and_then(|watched| watched.heartbeat.as_ref());
+        let beat = view.nodes.get(&run.node).and_then(|watched| watched.heartbeat.as_ref());
         beat.is_some_and(|beat| beat.shard == Some(shard.id) && beat.promised > shard.epoch)
     };
-    picture.count(shard, |vote| vote.hears) > 0 || shard.members.iter().any(promised)
+    view.count(shard, |vote| vote.hears) > 0 || shard.members.iter().any(promised)
 }
 
 /// The best reachable in-sync replica, by its last heartbeat. While the master is alive, only
 /// replicas whose link is up qualify.
-fn best_follower(now: Millis, picture: &Picture<'_>, shard: &Shard) -> Option<NodeId> {
-    let master_heard = picture.hears(now, shard.master);
+fn best_follower(now: Millis, view: &LeaderView<'_>, shard: &Shard) -> Option<NodeId> {
+    let master_reachable = view.is_reachable(now, shard.master);
     let history = |run: &&Member| {
-        let beat = picture.nodes.get(&run.node).and_then(|watched| watched.heartbeat.as_ref());
-        beat.filter(|beat| beat.link == LinkState::Up || !master_heard).map(|beat| beat.history)
+        let beat = view.nodes.get(&run.node).and_then(|watched| watched.heartbeat.as_ref());
+        beat.filter(|beat| beat.link == LinkState::Up || !master_reachable).map(|beat| beat.history)
     };
     let fit = |run: &&Member| {
         run.node != shard.master.node
-            && picture.hears(now, **run)
-            && picture.priority(run.node) > 0
+            && view.is_reachable(now, **run)
+            && view.priority(run.node) > 0
             && history(run).is_some()
     };
     shard
@@ -399,7 +402,7 @@ fn best_follower(now: Millis, picture: &Picture<'_>, shard: &Shard) -> Option<No
         .members
         .iter()
         .filter(fit)
-        .max_by_key(|run| (history(run), std::cmp::Reverse(picture.priority(run.node))))
+        .max_by_key(|run| (history(run), std::cmp::Reverse(view.priority(run.node))))
         .map(|run| run.node)
 }
 
@@ -407,74 +410,84 @@ impl Failover {
     fn advance(
         &mut self,
         now: Millis,
-        picture: &Picture<'_>,
+        view: &LeaderView<'_>,
         shard: &Shard,
         effects: &mut Vec<SentinelEffect>,
     ) -> Decision {
         let not_before = match self.stage {
-            Stage::Proposed { at, .. } if now.since(at) < OUTCOME_WAIT => return Decision::Wait,
+            Stage::Proposed { at, .. } if now.since(at) < PROPOSAL_TIMEOUT => {
+                return Decision::Wait;
+            }
             Stage::Proposed { .. } => now,
-            Stage::Asking { not_before } => not_before,
+            Stage::Preparing { not_before } => not_before,
         };
-        self.stage = Stage::Asking { not_before };
+        self.stage = Stage::Preparing { not_before };
         if now < not_before {
             return Decision::Wait;
         }
-        let down = picture.is_down(shard);
-        let master_heard = picture.hears(now, shard.master);
+        let down = view.is_down(shard);
+        let master_reachable = view.is_reachable(now, shard.master);
         let confirmed = Decision::Commit(shard.master, Basis::Confirmed);
-        match self.why {
-            Why::Confirm if master_heard && !down => return confirmed,
-            Why::Confirm => return Decision::GiveUp,
+        match self.reason {
+            Reason::Confirm if master_reachable && !down => return confirmed,
+            Reason::Confirm => return Decision::GiveUp,
             // The master recovered before a promotion.
-            Why::Down if !down && master_heard => return confirmed,
-            Why::Down => {}
-            Why::HandOver { .. } if down => self.why = Why::Down,
-            Why::HandOver { to } => {
-                return self.hand_over(now, picture, shard, to, effects);
+            Reason::Down if !down && master_reachable => return confirmed,
+            Reason::Down => {}
+            Reason::HandOver { .. } if down => self.reason = Reason::Down,
+            Reason::HandOver { to } => {
+                return self.hand_over(now, view, shard, to, effects);
             }
-            Why::Forced { .. } | Why::Takeover { .. } if now.since(self.began) > FORCE_WAIT => {
+            Reason::Forced { .. } | Reason::Takeover { .. }
+                if now.since(self.began) > FORCE_TIMEOUT =>
+            {
                 return Decision::GiveUp;
             }
-            Why::Forced { .. } | Why::Takeover { .. } => {}
+            Reason::Forced { .. } | Reason::Takeover { .. } => {}
         }
-        self.ask_all(now, picture, shard, effects);
-        self.choose(now, picture, shard)
+        self.prepare_all(now, view, shard, effects);
+        self.choose(now, view, shard)
     }
 
     /// Whether it is time to resend the prepare to members that have not replied.
-    fn ask_due(&mut self, now: Millis, picture: &Picture<'_>) -> bool {
-        let due = self.asked.is_none_or(|at| now.since(at) >= picture.topology.timing.heartbeat);
+    fn prepare_due(&mut self, now: Millis, view: &LeaderView<'_>) -> bool {
+        let due =
+            self.prepare_sent_at.is_none_or(|at| now.since(at) >= view.topology.timing.heartbeat);
         if due {
-            self.asked = Some(now);
+            self.prepare_sent_at = Some(now);
         }
         due
     }
 
-    fn ask(&self, node: NodeId, catch_up: Option<ReplOffset>, shard: &Shard) -> SentinelEffect {
+    fn prepare_effect(
+        &self,
+        node: NodeId,
+        catch_up: Option<ReplOffset>,
+        shard: &Shard,
+    ) -> SentinelEffect {
         let prepare = Prepare { shard: shard.id, epoch: self.epoch.next(), catch_up };
         SentinelEffect::ToNode(node, ToNode::Prepare(prepare))
     }
 
-    fn ask_all(
+    fn prepare_all(
         &mut self,
         now: Millis,
-        picture: &Picture<'_>,
+        view: &LeaderView<'_>,
         shard: &Shard,
         effects: &mut Vec<SentinelEffect>,
     ) {
-        if !self.ask_due(now, picture) {
+        if !self.prepare_due(now, view) {
             return;
         }
-        if self.why.is_forced() {
+        if self.reason.is_forced() {
             let revoke = PeerMessage::Revoke { shard: shard.id, epoch: shard.epoch };
-            let others = picture.voters.iter().filter(|&&peer| peer != picture.me);
+            let others = view.voters.iter().filter(|&&peer| peer != view.me);
             effects.extend(others.map(|&peer| SentinelEffect::ToPeer(peer, revoke.clone())));
         }
         for &node in &shard.members {
-            let answer = self.answers.get(&node).map(|answer| answer.from);
-            if answer.is_none() || answer != picture.run_of(node) {
-                effects.push(self.ask(node, None, shard));
+            let reply = self.replies.get(&node).map(|reply| reply.from);
+            if reply.is_none() || reply != view.member_of(node) {
+                effects.push(self.prepare_effect(node, None, shard));
             }
         }
     }
@@ -485,14 +498,14 @@ impl Failover {
     fn hand_over(
         &mut self,
         now: Millis,
-        picture: &Picture<'_>,
+        view: &LeaderView<'_>,
         shard: &Shard,
         to: NodeId,
         effects: &mut Vec<SentinelEffect>,
     ) -> Decision {
         let consent =
-            self.answers.get(&shard.master.node).filter(|p| p.from == shard.master).copied();
-        let ready = self.answers.get(&to).copied().filter(|p| picture.run_of(to) == Some(p.from));
+            self.replies.get(&shard.master.node).filter(|p| p.from == shard.master).copied();
+        let ready = self.replies.get(&to).copied().filter(|p| view.member_of(to) == Some(p.from));
         if let (Some(consent), Some(ready)) = (consent, ready) {
             let caught_up = ready.history >= consent.history;
             let member = shard.in_sync.members.contains(&ready.from);
@@ -502,65 +515,65 @@ impl Failover {
                 Decision::Commit(shard.master, Basis::Confirmed)
             };
         }
-        if now.since(self.began) > HAND_OVER_WAIT {
-            if !picture.hears(now, shard.master) {
+        if now.since(self.began) > HANDOVER_TIMEOUT {
+            if !view.is_reachable(now, shard.master) {
                 return Decision::Wait;
             }
             let channel = "-failover-abort-slave-timeout";
-            publish_master(effects, channel, picture.topology, shard, "");
+            publish_master(effects, channel, view.topology, shard, "");
             return Decision::Commit(shard.master, Basis::Confirmed);
         }
-        let first = self.asked.is_none();
+        let first = self.prepare_sent_at.is_none();
         if consent.is_some() && self.candidate_since.is_none() {
             // Send the successor's prepare immediately after the consent.
             self.candidate_since = Some(now);
-            self.asked = None;
+            self.prepare_sent_at = None;
         }
-        if self.ask_due(now, picture) {
+        if self.prepare_due(now, view) {
             effects.push(match consent {
-                None => self.ask(shard.master.node, None, shard),
-                Some(consent) => self.ask(to, Some(consent.history.offset), shard),
+                None => self.prepare_effect(shard.master.node, None, shard),
+                Some(consent) => self.prepare_effect(to, Some(consent.history.offset), shard),
             });
-            if let Some(node) = picture.topology.nodes.get(&to).filter(|_| first) {
-                publish(effects, "+selected-slave", instance(picture.topology, shard, node));
+            if let Some(node) = view.topology.nodes.get(&to).filter(|_| first) {
+                publish(effects, "+selected-slave", instance(view.topology, shard, node));
             }
         }
         Decision::Wait
     }
 
     /// The replies from the registered incarnations of the shard's members.
-    fn answered<'a>(
+    fn valid_replies<'a>(
         &'a self,
-        picture: &'a Picture<'_>,
+        view: &'a LeaderView<'_>,
         shard: &'a Shard,
     ) -> impl Iterator<Item = &'a Prepared> + 'a {
-        self.answers.values().filter(move |answer| {
-            shard.members.contains(&answer.from.node)
-                && picture.run_of(answer.from.node) == Some(answer.from)
+        self.replies.values().filter(move |reply| {
+            shard.members.contains(&reply.from.node)
+                && view.member_of(reply.from.node) == Some(reply.from)
         })
     }
 
     /// Selects the new master and the basis for its promotion, or waits until that is safe.
-    fn choose(&mut self, now: Millis, picture: &Picture<'_>, shard: &Shard) -> Decision {
-        let ran_out = has_run_out(picture, shard);
-        let (candidates, restarted) = self.candidates(picture, shard);
-        if candidates.is_empty() || matches!(self.why, Why::Takeover { .. }) {
-            return self.choose_forced(now, picture, shard);
+    fn choose(&mut self, now: Millis, view: &LeaderView<'_>, shard: &Shard) -> Decision {
+        let ran_out = acks_expired(view, shard);
+        let (candidates, restarted) = self.candidates(view, shard);
+        if candidates.is_empty() || matches!(self.reason, Reason::Takeover { .. }) {
+            return self.choose_forced(now, view, shard);
         }
         let since = *self.candidate_since.get_or_insert(now);
-        if !self.all_answered(now, picture, shard) && now.since(since) < ANSWERS_WAIT {
+        if !self.all_replied(now, view, shard) && now.since(since) < REPLIES_TIMEOUT {
             return Decision::Wait;
         }
-        let best = self.best(picture, shard, &candidates);
-        if best.from == shard.master || goes_on(picture, shard, &best) {
+        let best = self.best(view, shard, &candidates);
+        if best.from == shard.master || plant_confirms_by_offset(view, shard, &best) {
             return Decision::Commit(best.from, Basis::Confirmed);
         }
         if shard.phase == Phase::New {
             return Decision::Commit(best.from, Basis::NeverServed);
         }
-        let gone = picture.count(shard, |vote| vote.gone) >= picture.majority()
-            && !picture.topology.timing.fencing_strict
-            && saw_the_end(picture, &best, self.epoch);
+        let gone = view.count(shard, |vote| vote.gone) >= view.majority()
+            && !view.topology.timing.fencing_strict
+            && saw_master_exit(view, &best, self.epoch);
         match (restarted, gone, ran_out) {
             (true, _, true) => Decision::Commit(best.from, Basis::AllRestarted),
             (false, true, _) => Decision::Commit(best.from, Basis::Gone),
@@ -572,36 +585,33 @@ impl Failover {
     /// Selects a member outside the in-sync set: the one named by an operator or, after a delay,
     /// one with the best copy or `stale-replica-failover`. It has made no promise, so the master's
     /// lease from other replicas must expire first.
-    fn choose_forced(&self, now: Millis, picture: &Picture<'_>, shard: &Shard) -> Decision {
-        let timing = &picture.topology.timing;
-        let is_willing = |answer: &Prepared| {
-            let node = answer.from.node;
-            let beat = picture.nodes.get(&node).and_then(|watched| watched.heartbeat.as_ref());
+    fn choose_forced(&self, now: Millis, view: &LeaderView<'_>, shard: &Shard) -> Decision {
+        let timing = &view.topology.timing;
+        let is_willing = |reply: &Prepared| {
+            let node = reply.from.node;
+            let beat = view.nodes.get(&node).and_then(|watched| watched.heartbeat.as_ref());
             let accepts_loss = beat.is_some_and(|beat| beat.stale_failover);
-            picture.priority(node) > 0
-                && (accepts_loss || self.has_best_copy(now, picture, shard, answer))
+            view.priority(node) > 0 && (accepts_loss || self.has_best_copy(now, view, shard, reply))
         };
-        let (wait, named) = match self.why {
-            Why::Takeover { to } => (timing.promise(), Some(to)),
-            Why::Down => (timing.down_after + timing.down_after, None),
+        let (wait, named) = match self.reason {
+            Reason::Takeover { to } => (timing.promise(), Some(to)),
+            Reason::Down => (timing.down_after + timing.down_after, None),
             _ => return Decision::Wait,
         };
-        let is_meant = |answer: &&Prepared| {
-            named.map_or_else(|| is_willing(answer), |to| answer.from.node == to)
-        };
+        let is_eligible =
+            |reply: &&Prepared| named.map_or_else(|| is_willing(reply), |to| reply.from.node == to);
         let candidates: Vec<Prepared> =
-            self.answered(picture, shard).filter(is_meant).copied().collect();
+            self.valid_replies(view, shard).filter(is_eligible).copied().collect();
         let has_halted =
-            self.answers.get(&shard.master.node).is_some_and(|old| old.from == shard.master);
-        let is_fenced =
-            (has_halted || now.since(self.began) >= wait) && has_run_out(picture, shard);
+            self.replies.get(&shard.master.node).is_some_and(|old| old.from == shard.master);
+        let is_fenced = (has_halted || now.since(self.began) >= wait) && acks_expired(view, shard);
         if candidates.is_empty()
             || !is_fenced
-            || !picture.features.includes(Features::FORCED_PROMOTION)
+            || !view.features.includes(Features::FORCED_PROMOTION)
         {
             return Decision::Wait;
         }
-        Decision::Commit(self.best(picture, shard, &candidates).from, Basis::Forced)
+        Decision::Commit(self.best(view, shard, &candidates).from, Basis::Forced)
     }
 
     /// Whether a restarted in-sync member has all of the set's surviving data: every other member
@@ -609,106 +619,112 @@ impl Failover {
     fn has_best_copy(
         &self,
         now: Millis,
-        picture: &Picture<'_>,
+        view: &LeaderView<'_>,
         shard: &Shard,
         own: &Prepared,
     ) -> bool {
-        let (set, answers) = (&shard.in_sync.members, || self.answered(picture, shard));
+        let (set, replies) = (&shard.in_sync.members, || self.valid_replies(view, shard));
         let is_accounted_for = |run: &Member| {
-            answers().any(|answer| answer.from.node == run.node)
-                || picture.is_replaced(now, run.node)
+            replies().any(|reply| reply.from.node == run.node) || view.is_replaced(now, run.node)
         };
         // The AOF omits the pings at the end of the stream.
-        let last_write = |answer: &Prepared| {
+        let last_write = |reply: &Prepared| {
             let beat =
-                picture.nodes.get(&answer.from.node).and_then(|watched| watched.heartbeat.as_ref());
+                view.nodes.get(&reply.from.node).and_then(|watched| watched.heartbeat.as_ref());
             let beat =
-                beat.filter(|beat| set.contains(&beat.from) && beat.history == answer.history);
-            beat.map_or(answer.history, |beat| History { offset: beat.written, ..beat.history })
+                beat.filter(|beat| set.contains(&beat.from) && beat.history == reply.history);
+            beat.map_or(reply.history, |beat| History { offset: beat.written, ..beat.history })
         };
         set.iter().any(|run| run.node == own.from.node)
             && own.history.offset > ReplOffset(0)
             && set.iter().all(is_accounted_for)
-            && answers().all(|answer| last_write(answer) <= own.history)
+            && replies().all(|reply| last_write(reply) <= own.history)
     }
 
     /// Whether every reachable member has replied. An objectively down master is not waited for.
-    fn all_answered(&self, now: Millis, picture: &Picture<'_>, shard: &Shard) -> bool {
-        let down = picture.is_down(shard).then_some(shard.master);
+    fn all_replied(&self, now: Millis, view: &LeaderView<'_>, shard: &Shard) -> bool {
+        let down = view.is_down(shard).then_some(shard.master);
         shard.members.iter().all(|&node| {
-            if down.is_some_and(|master| picture.run_of(node) == Some(master)) {
+            if down.is_some_and(|master| view.member_of(node) == Some(master)) {
                 return true;
             }
-            let Some(run) = picture.run_of(node) else { return true };
-            !picture.hears(now, run)
-                || self.answers.get(&node).is_some_and(|answer| answer.from == run)
+            let Some(run) = view.member_of(node) else { return true };
+            !view.is_reachable(now, run)
+                || self.replies.get(&node).is_some_and(|reply| reply.from == run)
         })
     }
 
     /// Returns the in-sync members that have not restarted (rule 4). If all have restarted and
     /// replied, returns every node that replied: a replica that had not yet joined the set may have
     /// more data than they recovered from disk.
-    fn candidates(&self, picture: &Picture<'_>, shard: &Shard) -> (Vec<Prepared>, bool) {
-        let willing = |answer: &&Prepared| {
-            picture.priority(answer.from.node) > 0 || answer.from == shard.master
-        };
+    fn candidates(&self, view: &LeaderView<'_>, shard: &Shard) -> (Vec<Prepared>, bool) {
+        let willing =
+            |reply: &&Prepared| view.priority(reply.from.node) > 0 || reply.from == shard.master;
         if shard.phase == Phase::New {
-            return (self.answered(picture, shard).filter(willing).copied().collect(), false);
+            return (self.valid_replies(view, shard).filter(willing).copied().collect(), false);
         }
         let set = &shard.in_sync.members;
         let mut unrestarted: Vec<Prepared> = self
-            .answered(picture, shard)
-            .filter(|answer| is_candidate(set, answer.from) || goes_on(picture, shard, answer))
+            .valid_replies(view, shard)
+            .filter(|reply| {
+                is_candidate(set, reply.from) || plant_confirms_by_offset(view, shard, reply)
+            })
             .filter(willing)
             .copied()
             .collect();
         // A master that a majority of sentinels cannot reach would soon be voted down again.
-        if picture.is_down(shard) && unrestarted.iter().any(|answer| answer.from != shard.master) {
-            unrestarted.retain(|answer| answer.from != shard.master);
+        if view.is_down(shard) && unrestarted.iter().any(|reply| reply.from != shard.master) {
+            unrestarted.retain(|reply| reply.from != shard.master);
         }
         if !unrestarted.is_empty() {
             return (unrestarted, false);
         }
-        let answers: Vec<Prepared> = self
-            .answered(picture, shard)
-            .filter(|answer| willing(answer) || set.iter().any(|run| run.node == answer.from.node))
+        let replies: Vec<Prepared> = self
+            .valid_replies(view, shard)
+            .filter(|reply| willing(reply) || set.iter().any(|run| run.node == reply.from.node))
             .copied()
             .collect();
         let all = set.iter().all(|run| {
-            answers.iter().any(|a| a.from.node == run.node && a.from.incarnation > run.incarnation)
+            replies.iter().any(|a| a.from.node == run.node && a.from.incarnation > run.incarnation)
         });
         if !all {
             return (Vec::new(), false);
         }
         // An AOF written by version 0.2 has no offset after a crash. Such an in-sync member has
         // more data than a replica outside the set.
-        let is_member = |answer: &Prepared| set.iter().any(|run| run.node == answer.from.node);
-        let unknown = answers
+        let is_member = |reply: &Prepared| set.iter().any(|run| run.node == reply.from.node);
+        let unknown = replies
             .iter()
-            .filter(|answer| is_member(answer) && answer.history.offset == ReplOffset(0));
+            .filter(|reply| is_member(reply) && reply.history.offset == ReplOffset(0));
         let newest =
-            unknown.map(|answer| answer.history.epoch).max().filter(|epoch| *epoch > Epoch(0));
-        let may_win = |answer: &Prepared| {
-            is_member(answer) || newest.is_none_or(|epoch| answer.history.epoch > epoch)
+            unknown.map(|reply| reply.history.epoch).max().filter(|epoch| *epoch > Epoch(0));
+        let may_win = |reply: &Prepared| {
+            is_member(reply) || newest.is_none_or(|epoch| reply.history.epoch > epoch)
         };
-        (answers.into_iter().filter(may_win).collect(), true)
+        (replies.into_iter().filter(may_win).collect(), true)
     }
 
     /// Ranks candidates by last epoch and offset (rule 5). Ties go to the old master, then by
     /// priority, then to the old master's zone.
-    fn best(&self, picture: &Picture<'_>, shard: &Shard, candidates: &[Prepared]) -> Prepared {
-        if let Why::Forced { to: Some(to) } = self.why
-            && let Some(wanted) = candidates.iter().find(|answer| answer.from.node == to)
+    fn best(&self, view: &LeaderView<'_>, shard: &Shard, candidates: &[Prepared]) -> Prepared {
+        if let Reason::Forced { to: Some(to) } = self.reason
+            && let Some(wanted) = candidates.iter().find(|reply| reply.from.node == to)
         {
             return *wanted;
         }
-        let zone = |node: NodeId| picture.topology.nodes.get(&node).map(|node| node.zone.as_str());
-        let rank = |answer: &&Prepared| {
-            let node = answer.from.node;
-            let priority = std::cmp::Reverse(picture.priority(node));
+        let zone = |node: NodeId| view.topology.nodes.get(&node).map(|node| node.zone.as_str());
+        let rank = |reply: &&Prepared| {
+            let node = reply.from.node;
+            let priority = std::cmp::Reverse(view.priority(node));
             let old_master = node == shard.master.node;
             let same_zone = zone(node) == zone(shard.master.node);
-            (as_compared(answer.history), old_master, priority, same_zone, std::cmp::Reverse(node))
+            (
+                comparison_key(reply.history),
+                old_master,
+                priority,
+                same_zone,
+                std::cmp::Reverse(node),
+            )
         };
         *candidates.iter().max_by_key(rank).expect("there is a candidate")
     }
@@ -717,16 +733,16 @@ impl Failover {
         &mut self,
         now: Millis,
         id: ProposalId,
-        picture: &Picture<'_>,
+        view: &LeaderView<'_>,
         shard: &Shard,
         (to, basis): (Member, Basis),
         effects: &mut Vec<SentinelEffect>,
     ) {
         self.stage = Stage::Proposed { id, at: now };
-        if let Some(node) = picture.topology.nodes.get(&to.node).filter(|_| to != shard.master) {
-            publish(effects, "+promoted-slave", instance(picture.topology, shard, node));
+        if let Some(node) = view.topology.nodes.get(&to.node).filter(|_| to != shard.master) {
+            publish(effects, "+promoted-slave", instance(view.topology, shard, node));
         }
-        let cut = self.cut(picture, shard, to, basis);
+        let cut = self.cut(view, shard, to, basis);
         let entry = Entry::Promote { shard: shard.id, epoch: self.epoch, to, basis, cut };
         effects.push(SentinelEffect::Propose(id, entry));
     }
@@ -734,13 +750,13 @@ impl Failover {
     /// The part of the old master's history that the new one lacks. Exact if the old master has
     /// replied that it halted; otherwise a lower bound from its last heartbeat and the other
     /// replicas' offsets.
-    fn cut(&self, picture: &Picture<'_>, shard: &Shard, to: Member, basis: Basis) -> Option<Cut> {
+    fn cut(&self, view: &LeaderView<'_>, shard: &Shard, to: Member, basis: Basis) -> Option<Cut> {
         if to == shard.master || basis == Basis::NeverServed {
             return None;
         }
-        let new = self.answers.get(&to.node).filter(|answer| answer.from == to)?;
+        let new = self.replies.get(&to.node).filter(|reply| reply.from == to)?;
         let taken = shard.shared_with(new.history.epoch, new.history.offset);
-        let old = self.answers.get(&shard.master.node).filter(|old| old.from == shard.master);
+        let old = self.replies.get(&shard.master.node).filter(|old| old.from == shard.master);
         if let Some(old) = old.filter(|old| old.was_master) {
             return Some(Cut { taken, end: old.history.offset.max(taken), exact: true });
         }
@@ -748,10 +764,10 @@ impl Failover {
         if new.history.epoch > Epoch(0) && new.history.offset == ReplOffset(0) {
             return Some(Cut { taken, end: taken, exact: false });
         }
-        let reached = picture.reached.get(&shard.id).filter(|(epoch, _)| *epoch == shard.epoch);
-        let held = self.answers.values().filter(|answer| answer.history.epoch == shard.epoch);
+        let reached = view.reached.get(&shard.id).filter(|(epoch, _)| *epoch == shard.epoch);
+        let held = self.replies.values().filter(|reply| reply.history.epoch == shard.epoch);
         let end = held
-            .map(|answer| answer.history.offset)
+            .map(|reply| reply.history.offset)
             .chain(reached.map(|(_, offset)| *offset))
             .fold(taken, ReplOffset::max);
         Some(Cut { taken, end, exact: false })
@@ -759,39 +775,39 @@ impl Failover {
 }
 
 /// Rule 2: whether a majority's acknowledgements to the master have expired.
-fn has_run_out(picture: &Picture<'_>, shard: &Shard) -> bool {
-    picture.count(shard, |vote| vote.ack_left == Millis(0)) >= picture.majority()
+fn acks_expired(view: &LeaderView<'_>, shard: &Shard) -> bool {
+    view.count(shard, |vote| vote.ack_left == Millis(0)) >= view.majority()
         || planted(Plant::NoLeaseWait)
 }
 
 /// Rule 5: the epoch of the last entry takes precedence over the offset.
-fn as_compared(history: History) -> History {
+fn comparison_key(history: History) -> History {
     if planted(Plant::LongestWins) { History { epoch: Epoch(0), ..history } } else { history }
 }
 
 /// Rule 4: membership is per incarnation.
-fn is_candidate(set: &BTreeSet<Member>, who: Member) -> bool {
-    set.contains(&who)
+fn is_candidate(set: &BTreeSet<Member>, candidate: Member) -> bool {
+    set.contains(&candidate)
         || planted(Plant::SetEnlargedByLeader)
-        || (planted(Plant::MemberByName) && set.iter().any(|member| member.node == who.node))
+        || (planted(Plant::MemberByName) && set.iter().any(|member| member.node == candidate.node))
 }
 
 /// Planted bug: confirms a restarted master if it has the highest offset last reported by any other
 /// member.
-fn goes_on(picture: &Picture<'_>, shard: &Shard, answer: &Prepared) -> bool {
-    let heard = |node: &NodeId| {
-        let watched = picture.nodes.get(node).filter(|_| *node != answer.from.node);
+fn plant_confirms_by_offset(view: &LeaderView<'_>, shard: &Shard, reply: &Prepared) -> bool {
+    let last_offset = |node: &NodeId| {
+        let watched = view.nodes.get(node).filter(|_| *node != reply.from.node);
         watched.and_then(|watched| watched.heartbeat.as_ref()).map(|beat| beat.history.offset)
     };
     planted(Plant::ConfirmedByOffset)
-        && answer.from.node == shard.master.node
-        && answer.from != shard.master
-        && Some(answer.history.offset) >= shard.members.iter().filter_map(heard).max()
+        && reply.from.node == shard.master.node
+        && reply.from != shard.master
+        && Some(reply.history.offset) >= shard.members.iter().filter_map(last_offset).max()
 }
 
 /// Whether the candidate also saw the master's process exit.
-fn saw_the_end(picture: &Picture<'_>, best: &Prepared, epoch: Epoch) -> bool {
-    let beat = picture.nodes.get(&best.from.node).and_then(|watched| watched.heartbeat.as_ref());
+fn saw_master_exit(view: &LeaderView<'_>, best: &Prepared, epoch: Epoch) -> bool {
+    let beat = view.nodes.get(&best.from.node).and_then(|watched| watched.heartbeat.as_ref());
     best.master_gone
         || beat.is_some_and(|beat| {
             beat.from == best.from && beat.link == LinkState::Gone && beat.promised == epoch.next()

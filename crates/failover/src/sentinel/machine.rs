@@ -8,11 +8,11 @@ use slotward_topology::{
 };
 use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 
-use super::announce::{epoch_began, instance, left_behind, publish, publish_master};
-use super::leader::{Leading, Picture};
-use super::watch::Watched;
+use super::announce::{instance, publish, publish_data_loss, publish_master, publish_new_epoch};
+use super::leader::{LeaderState, LeaderView};
+use super::watch::WatchedNode;
 use super::{
-    NodeStatus, Reached, Revocations, SentinelConfig, SentinelEffect, SentinelEvent, StreamId,
+    MasterOffsets, NodeStatus, Revocations, SentinelConfig, SentinelEffect, SentinelEvent, StreamId,
 };
 use crate::history::{ClusterEvent, EventKind, address, changes};
 use crate::message::{
@@ -24,17 +24,17 @@ use crate::plant::{Plant, enforced, planted};
 use crate::promise_for;
 
 /// The interval between health broadcasts.
-const HEALTH_EVERY: Millis = Millis(1000);
+const HEALTH_INTERVAL: Millis = Millis(1000);
 /// The interval grows by `HEALTH_INTERVAL` per this many nodes, because the traffic is quadratic.
 /// Important changes are sent immediately.
 const HEALTH_NODES: u64 = 100;
 /// Above this many nodes, messages within the same millisecond are evaluated as one batch, even
 /// during failovers.
-const CROWD: usize = 200;
+const LARGE_CLUSTER_NODES: usize = 200;
 /// The interval at which the masters' offsets are saved.
-const REMEMBER_EVERY: Millis = Millis(1000);
+const SAVE_OFFSETS_INTERVAL: Millis = Millis(1000);
 /// Minimum interval between scans of all nodes that are triggered only by heartbeats.
-const HEARTBEATS_TOGETHER: Millis = Millis(5);
+const HEARTBEAT_BATCH_WINDOW: Millis = Millis(5);
 
 /// The sentinel's state machine.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ pub struct SentinelMachine {
     /// The time this sentinel started, or last resumed from a stall.
     listening: Millis,
     last_step: Millis,
-    nodes: BTreeMap<NodeId, Watched>,
+    nodes: BTreeMap<NodeId, WatchedNode>,
     streams: BTreeMap<StreamId, NodeId>,
     /// The highest revoked epoch per shard. `durable` is the copy on disk (rule 1).
     revoked: Revocations,
@@ -59,7 +59,7 @@ pub struct SentinelMachine {
     acknowledged: BTreeMap<ShardId, Millis>,
     started: Millis,
     /// When the group's voters last changed; zero if they never have.
-    regrouped: Millis,
+    voters_changed_at: Millis,
     /// Votes of all sentinels, in their shard's present epoch.
     votes: BTreeMap<ShardId, BTreeMap<SentinelId, Vote>>,
     /// Shards for which `+odown` has been published.
@@ -71,18 +71,18 @@ pub struct SentinelMachine {
     unwritten: BTreeMap<ShardId, (Epoch, ReplOffset)>,
     /// The last log index at startup. Replaying up to it produces no history events.
     log_end: u64,
-    leading: Option<Leading>,
+    leading: Option<LeaderState>,
     /// The last reported epoch and offset of each shard's master: a lower bound on its history if
     /// it never reports again.
-    reached: Reached,
+    reached: MasterOffsets,
     /// The last saved copy of `reached`.
-    remembered: Reached,
-    remember_at: Millis,
+    saved_offsets: MasterOffsets,
+    save_offsets_at: Millis,
     vote_at: Millis,
     vote_now: bool,
     health_at: Millis,
     /// The time of the last scan of all nodes.
-    judged_at: Millis,
+    scanned_at: Millis,
     ids: u64,
 }
 
@@ -105,52 +105,52 @@ impl SentinelMachine {
             persisting: None,
             acknowledged: BTreeMap::new(),
             started: now,
-            regrouped: Millis(0),
+            voters_changed_at: Millis(0),
             votes: BTreeMap::new(),
             odown: BTreeSet::new(),
             awaited: BTreeMap::new(),
             unwritten: BTreeMap::new(),
             log_end: config.log_end,
             leading: None,
-            remembered: config.reached.clone(),
+            saved_offsets: config.reached.clone(),
             reached: config.reached,
-            remember_at: now,
+            save_offsets_at: now,
             vote_at: now,
             vote_now: false,
             health_at: now,
-            judged_at: Millis(0),
+            scanned_at: Millis(0),
             ids: 0,
         }
     }
 
     /// Processes one event.
     pub fn step(&mut self, now: Millis, event: SentinelEvent, effects: &mut Vec<SentinelEffect>) {
-        let together = self.together(&event);
-        self.notice_freeze(now);
+        let batch_window = self.batch_window(&event);
+        self.detect_stall(now);
         self.on_event(now, event, effects);
-        if now.since(self.judged_at) < together {
+        if now.since(self.scanned_at) < batch_window {
             return;
         }
-        self.judged_at = now;
-        self.judge(now, effects);
+        self.scanned_at = now;
+        self.detect_failures(now, effects);
         self.persist(effects);
         self.vote(now, effects);
         self.lead(now, effects);
         self.probe(now, effects);
-        self.tell_health(now, effects);
-        self.remember(now, effects);
+        self.broadcast_health(now, effects);
+        self.save_offsets(now, effects);
     }
 
     /// The time after a scan of all nodes during which this event does not trigger another. With a
     /// thousand nodes, messages arrive constantly and a scan is expensive.
-    fn together(&self, event: &SentinelEvent) -> Millis {
-        let is_at_work = self.leading.as_ref().is_some_and(Leading::is_at_work);
+    fn batch_window(&self, event: &SentinelEvent) -> Millis {
+        let has_work = self.leading.as_ref().is_some_and(LeaderState::has_work);
         match event {
-            SentinelEvent::FromNode(_, ToSentinel::Heartbeat(_)) if !is_at_work => {
-                HEARTBEATS_TOGETHER
+            SentinelEvent::FromNode(_, ToSentinel::Heartbeat(_)) if !has_work => {
+                HEARTBEAT_BATCH_WINDOW
             }
             SentinelEvent::FromNode(..) | SentinelEvent::FromPeer(..)
-                if self.topology.nodes.len() > CROWD =>
+                if self.topology.nodes.len() > LARGE_CLUSTER_NODES =>
             {
                 Millis(1)
             }
@@ -169,7 +169,7 @@ impl SentinelMachine {
         let shard = self.topology.shard_of(node);
         let master_of = shard.filter(|shard| shard.master.node == node).map(|shard| shard.id);
         let watched = self.nodes.get(&node);
-        let heard = watched.map_or(self.listening, |watched| watched.heard);
+        let heard = watched.map_or(self.listening, |watched| watched.last_seen);
         Some(NodeStatus {
             heartbeat: watched.and_then(|watched| watched.heartbeat.clone()),
             silence: now.since(heard),
@@ -211,10 +211,10 @@ impl SentinelMachine {
     /// Whether another incarnation of this node is connected and sending heartbeats. If so,
     /// `member` was started from a copy of its directory, or the other incarnation has only just
     /// exited.
-    pub fn hears_other_run(&self, now: Millis, member: Member) -> bool {
+    pub fn has_other_live_incarnation(&self, now: Millis, member: Member) -> bool {
         self.nodes.get(&member.node).is_some_and(|watched| {
             watched.incarnation != member.incarnation
-                && watched.hears(now, watched.incarnation, &self.topology.timing)
+                && watched.is_reachable(now, watched.incarnation, &self.topology.timing)
         })
     }
 
@@ -230,7 +230,7 @@ impl SentinelMachine {
 
     /// Detects a stall of this sentinel, so that the heartbeats it missed do not count against the
     /// nodes.
-    fn notice_freeze(&mut self, now: Millis) {
+    fn detect_stall(&mut self, now: Millis) {
         let longest = Millis(self.topology.timing.down_after.0 / 2);
         if now.since(self.last_step) > longest {
             self.listening = now;
@@ -274,7 +274,7 @@ impl SentinelMachine {
                     self.vote_now = true;
                 }
             }
-            SentinelEvent::FailoverWished(request) => self.on_request(request, effects),
+            SentinelEvent::FailoverRequested(request) => self.on_request(request, effects),
         }
     }
 
@@ -291,8 +291,10 @@ impl SentinelMachine {
         member: Member,
         effects: &mut Vec<SentinelEffect>,
     ) {
-        let watched =
-            self.nodes.entry(member.node).or_insert_with(|| Watched::new(now, member.incarnation));
+        let watched = self
+            .nodes
+            .entry(member.node)
+            .or_insert_with(|| WatchedNode::new(now, member.incarnation));
         let restarted = watched.incarnation < member.incarnation;
         if !watched.on_opened(now, stream, member.incarnation) {
             return;
@@ -363,9 +365,9 @@ impl SentinelMachine {
             let topology = ToNode::Topology(Arc::clone(&self.topology));
             effects.push(SentinelEffect::ToNode(node, topology));
         }
-        self.notice_failover_end(&beat, effects);
-        self.notice_first_write(&beat, effects);
-        self.notice_reached(&beat);
+        self.detect_failover_end(&beat, effects);
+        self.detect_first_write(&beat, effects);
+        self.track_master_offset(&beat);
         let delay = self.health_delay();
         if let Some(watched) = self.nodes.get_mut(&node) {
             let served = |beat: &Heartbeat| beat.serving.then_some(beat.epoch);
@@ -402,7 +404,7 @@ impl SentinelMachine {
         Some(beat.epoch)
     }
 
-    fn notice_reached(&mut self, beat: &Heartbeat) {
+    fn track_master_offset(&mut self, beat: &Heartbeat) {
         let Some(shard) = beat.shard.and_then(|id| self.topology.shards.get(&id)) else { return };
         if shard.master == beat.from
             && beat.role == NodeRole::Master
@@ -413,15 +415,15 @@ impl SentinelMachine {
         }
     }
 
-    fn remember(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
-        if now >= self.remember_at && self.reached != self.remembered {
-            self.remember_at = now + REMEMBER_EVERY;
-            self.remembered = self.reached.clone();
-            effects.push(SentinelEffect::Remember(self.reached.clone()));
+    fn save_offsets(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
+        if now >= self.save_offsets_at && self.reached != self.saved_offsets {
+            self.save_offsets_at = now + SAVE_OFFSETS_INTERVAL;
+            self.saved_offsets = self.reached.clone();
+            effects.push(SentinelEffect::SaveOffsets(self.reached.clone()));
         }
     }
 
-    fn notice_failover_end(&mut self, beat: &Heartbeat, effects: &mut Vec<SentinelEffect>) {
+    fn detect_failover_end(&mut self, beat: &Heartbeat, effects: &mut Vec<SentinelEffect>) {
         let Some(id) = beat.shard.filter(|_| beat.serving) else { return };
         let Some(shard) = self.topology.shards.get(&id) else { return };
         if shard.master == beat.from && self.awaited.get(&id) == Some(&beat.epoch) {
@@ -431,13 +433,14 @@ impl SentinelMachine {
                 && let Some(node) = self.topology.nodes.get(&beat.from.node)
             {
                 let text = format!("{} accepts writes", address(node));
-                let event = ClusterEvent::new(EventKind::Serving, text).of(node).within(shard);
-                effects.push(SentinelEffect::Note(event));
+                let event =
+                    ClusterEvent::new(EventKind::Serving, text).with_node(node).with_shard(shard);
+                effects.push(SentinelEffect::RecordEvent(event));
             }
         }
     }
 
-    fn notice_first_write(&mut self, beat: &Heartbeat, effects: &mut Vec<SentinelEffect>) {
+    fn detect_first_write(&mut self, beat: &Heartbeat, effects: &mut Vec<SentinelEffect>) {
         let Some(shard) = beat.shard.and_then(|id| self.topology.shards.get(&id)) else { return };
         let Some(&(epoch, before)) = self.unwritten.get(&shard.id) else { return };
         let is_new = (shard.master, shard.epoch) == (beat.from, beat.epoch);
@@ -447,8 +450,9 @@ impl SentinelMachine {
         self.unwritten.remove(&shard.id);
         if let Some(node) = self.topology.nodes.get(&beat.from.node) {
             let text = format!("{} has executed its first write as master", address(node));
-            let event = ClusterEvent::new(EventKind::FirstWrite, text).of(node).within(shard);
-            effects.push(SentinelEffect::Note(event));
+            let event =
+                ClusterEvent::new(EventKind::FirstWrite, text).with_node(node).with_shard(shard);
+            effects.push(SentinelEffect::RecordEvent(event));
         }
     }
 
@@ -481,8 +485,8 @@ impl SentinelMachine {
                 {
                     let to = node.map_or_else(|| "another node".to_owned(), address);
                     let text = format!("manual failover to {to} requested");
-                    let event = ClusterEvent::new(EventKind::Requested, text).within(shard);
-                    effects.push(SentinelEffect::Note(event));
+                    let event = ClusterEvent::new(EventKind::Requested, text).with_shard(shard);
+                    effects.push(SentinelEffect::RecordEvent(event));
                 }
             }
             (None, Some(leader)) if leader != self.id => {
@@ -496,14 +500,14 @@ impl SentinelMachine {
     /// membership change every voter acts as if it had acknowledged at that time (rule 2).
     fn on_leader(&mut self, now: Millis, leader: Option<SentinelId>, voters: BTreeSet<SentinelId>) {
         if !self.voters.is_empty() && self.voters != voters {
-            self.regrouped = now;
+            self.voters_changed_at = now;
         }
         self.voters = voters;
         self.leader = leader;
         if leader != Some(self.id) {
             self.leading = None;
         } else if self.leading.is_none() {
-            self.leading = Some(Leading::new());
+            self.leading = Some(LeaderState::new());
         }
         self.vote_now = true;
     }
@@ -522,21 +526,22 @@ impl SentinelMachine {
         for shard in topology.shards.values() {
             let Some(old) = before.shards.get(&shard.id) else { continue };
             if old.epoch < shard.epoch {
-                epoch_began(effects, (&before, old), (&topology, shard));
+                publish_new_epoch(effects, (&before, old), (&topology, shard));
                 self.awaited.insert(shard.id, shard.epoch);
                 self.health_at = self.health_at.min(now + self.health_delay());
                 // A new epoch resets the down state.
                 self.odown.remove(&shard.id);
             }
-            left_behind(effects, old, (&topology, shard));
+            publish_data_loss(effects, old, (&topology, shard));
         }
         if before.generation() < topology.generation() {
             if topology.version > self.log_end {
                 let text = "the sentinel group was rebuilt from the topology of the nodes";
-                effects.push(SentinelEffect::Note(ClusterEvent::new(EventKind::Rebuilt, text)));
+                effects
+                    .push(SentinelEffect::RecordEvent(ClusterEvent::new(EventKind::Rebuilt, text)));
             }
         } else if topology.version > self.log_end {
-            self.note_changes(&before, effects);
+            self.record_changes(&before, effects);
         }
         self.votes.retain(|id, votes| {
             let epoch = topology.shards.get(id).map(|shard| shard.epoch);
@@ -550,7 +555,7 @@ impl SentinelMachine {
             |id: &ShardId| before.shards.contains_key(id) && !topology.shards.contains_key(id);
         self.reached.retain(|id, _| !is_gone(id));
         for node in topology.nodes.values() {
-            self.nodes.entry(node.id).or_insert_with(|| Watched::new(now, node.incarnation));
+            self.nodes.entry(node.id).or_insert_with(|| WatchedNode::new(now, node.incarnation));
         }
         self.nodes.retain(|id, node| topology.nodes.contains_key(id) || node.stream.is_some());
         // The leader pushes every topology; nodes that miss it get it with their next heartbeat.
@@ -567,10 +572,10 @@ impl SentinelMachine {
     }
 
     /// Records the last log entry's changes in the cluster history.
-    fn note_changes(&mut self, before: &Topology, effects: &mut Vec<SentinelEffect>) {
+    fn record_changes(&mut self, before: &Topology, effects: &mut Vec<SentinelEffect>) {
         let is_down = |id| self.nodes.get(&id).is_some_and(|node| node.sdown);
         let events = changes(before, &self.topology, is_down);
-        effects.extend(events.into_iter().map(SentinelEffect::Note));
+        effects.extend(events.into_iter().map(SentinelEffect::RecordEvent));
         for shard in self.topology.shards.values() {
             let takeover = shard.last_takeover().filter(|takeover| takeover.epoch == shard.epoch);
             let old = before.shards.get(&shard.id);
@@ -583,18 +588,20 @@ impl SentinelMachine {
     }
 
     /// Marks nodes subjectively down, and revokes the epochs of down masters.
-    fn judge(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
+    fn detect_failures(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
         let topology = Arc::clone(&self.topology);
         for node in topology.nodes.values() {
             let listening = self.listening;
-            let watched =
-                self.nodes.entry(node.id).or_insert_with(|| Watched::new(now, node.incarnation));
+            let watched = self
+                .nodes
+                .entry(node.id)
+                .or_insert_with(|| WatchedNode::new(now, node.incarnation));
             let down = watched.is_silent(now, listening, &topology.timing)
                 || watched.is_gone(now, &topology.timing);
             if down != watched.sdown {
                 watched.sdown = down;
                 self.health_at = now;
-                effects.push(SentinelEffect::Note(presence(
+                effects.push(SentinelEffect::RecordEvent(reachability_event(
                     node,
                     topology.shard_of(node.id),
                     down.then(|| watched.absence(now, listening)),
@@ -619,7 +626,7 @@ impl SentinelMachine {
         let Some(watched) = self.nodes.get(&shard.master.node) else { return false };
         let has_restarted =
             watched.incarnation > run || registered.is_some_and(|node| node.incarnation > run);
-        watched.sdown || (has_restarted && ends_with_run())
+        watched.sdown || (has_restarted && restart_ends_term())
     }
 
     /// Stops acknowledging this and all older epochs of the shard.
@@ -634,7 +641,7 @@ impl SentinelMachine {
             for (id, epoch) in &self.revoked {
                 let shard = self.topology.shards.get(id).filter(|shard| shard.epoch == *epoch);
                 if let Some(shard) = shard.filter(|_| underway.get(id) < Some(epoch)) {
-                    effects.push(SentinelEffect::Note(revoked(&self.topology, shard)));
+                    effects.push(SentinelEffect::RecordEvent(revoked(&self.topology, shard)));
                 }
             }
             self.ids += 1;
@@ -658,11 +665,11 @@ impl SentinelMachine {
                 let vote = self.my_vote(now, shard);
                 let known = self.votes.get(&shard.id).and_then(|votes| votes.get(&self.id));
                 // Send changes that matter to the leader immediately.
-                let news = known.is_none_or(|known| {
+                let has_changed = known.is_none_or(|known| {
                     (known.epoch, known.gone, known.hears, known.ack_left == Millis(0))
                         != (vote.epoch, vote.gone, vote.hears, vote.ack_left == Millis(0))
                 });
-                if due || news {
+                if due || has_changed {
                     mine.push(vote);
                 }
             }
@@ -672,8 +679,8 @@ impl SentinelMachine {
             self.vote_at = now + topology.timing.heartbeat;
         }
         for vote in mine {
-            let kept = self.durable.get(&vote.shard).copied().unwrap_or_default();
-            enforced!(1, kept >= vote.epoch, "voting before the revocation is on disk");
+            let durable = self.durable.get(&vote.shard).copied().unwrap_or_default();
+            enforced!(1, durable >= vote.epoch, "voting before the revocation is on disk");
             for &peer in self.voters.iter().filter(|&&peer| peer != self.id) {
                 effects.push(SentinelEffect::ToPeer(peer, PeerMessage::Vote(vote)));
             }
@@ -698,12 +705,12 @@ impl SentinelMachine {
     /// and those of other sentinels from before a membership change.
     fn unknown_promises_end(&self) -> Millis {
         let promise = self.topology.timing.promise();
-        let of_before =
+        let since_start =
             if planted(Plant::SentinelStartsFree) { Millis(0) } else { self.started + promise };
-        if self.regrouped == Millis(0) || planted(Plant::VotersChangeAtOnce) {
-            return of_before;
+        if self.voters_changed_at == Millis(0) || planted(Plant::VotersChangeAtOnce) {
+            return since_start;
         }
-        of_before.max(self.regrouped + promise)
+        since_start.max(self.voters_changed_at + promise)
     }
 
     fn my_vote(&self, now: Millis, shard: &Shard) -> Vote {
@@ -712,13 +719,14 @@ impl SentinelMachine {
         let until = known.max(self.unknown_promises_end());
         let watched = self.nodes.get(&shard.master.node);
         let run = shard.master.incarnation;
-        let ended = |watched: &Watched| watched.incarnation > run || watched.is_gone(now, timing);
+        let ended =
+            |watched: &WatchedNode| watched.incarnation > run || watched.is_gone(now, timing);
         Vote {
             shard: shard.id,
             epoch: shard.epoch,
             ack_left: until.since(now),
             gone: watched.is_some_and(ended),
-            hears: watched.is_some_and(|watched| watched.hears(now, run, timing)),
+            hears: watched.is_some_and(|watched| watched.is_reachable(now, run, timing)),
         }
     }
 
@@ -729,8 +737,8 @@ impl SentinelMachine {
         }
         let votes = self.votes.entry(vote.shard).or_default();
         votes.insert(from, vote);
-        let deaf = |vote: &&Vote| vote.epoch == shard.epoch && !vote.hears;
-        let down = votes.values().filter(deaf).count();
+        let is_down_vote = |vote: &&Vote| vote.epoch == shard.epoch && !vote.hears;
+        let down = votes.values().filter(is_down_vote).count();
         let quorum = self.voters.len() / 2 + 1;
         if down >= quorum && self.odown.insert(shard.id) {
             self.health_at = Millis(0);
@@ -739,8 +747,9 @@ impl SentinelMachine {
             if let Some(node) = self.topology.nodes.get(&shard.master.node) {
                 let (name, of) = (address(node), self.voters.len());
                 let text = format!("{name} is down: {down} of {of} sentinels cannot reach it");
-                let event = ClusterEvent::new(EventKind::Down, text).of(node).within(shard);
-                effects.push(SentinelEffect::Note(event));
+                let event =
+                    ClusterEvent::new(EventKind::Down, text).with_node(node).with_shard(shard);
+                effects.push(SentinelEffect::RecordEvent(event));
             }
         } else if down < quorum && self.odown.remove(&shard.id) {
             publish_master(effects, "-odown", &self.topology, shard, "");
@@ -749,7 +758,7 @@ impl SentinelMachine {
 
     fn lead(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
         let Some(leading) = &mut self.leading else { return };
-        let picture = Picture {
+        let view = LeaderView {
             me: self.id,
             topology: &self.topology,
             nodes: &self.nodes,
@@ -758,7 +767,7 @@ impl SentinelMachine {
             reached: &self.reached,
             features: self.features,
         };
-        for (shard, epoch) in leading.step(now, &picture, &mut self.ids, effects) {
+        for (shard, epoch) in leading.step(now, &view, &mut self.ids, effects) {
             self.revoke(shard, epoch);
         }
         self.persist(effects);
@@ -778,15 +787,15 @@ impl SentinelMachine {
     /// The delay for batching changes in masters' serving state, since each broadcast sends all
     /// nodes' health to all nodes.
     fn health_delay(&self) -> Millis {
-        Millis(self.topology.nodes.len() as u64 / HEALTH_NODES * HEALTH_EVERY.0)
+        Millis(self.topology.nodes.len() as u64 / HEALTH_NODES * HEALTH_INTERVAL.0)
     }
 
-    fn tell_health(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
+    fn broadcast_health(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
         if now < self.health_at {
             return;
         }
         let hundreds = (self.topology.nodes.len() as u64).div_ceil(HEALTH_NODES).max(1);
-        self.health_at = now + Millis(HEALTH_EVERY.0 * hundreds);
+        self.health_at = now + Millis(HEALTH_INTERVAL.0 * hundreds);
         let health = Arc::new(self.health());
         for &node in self.streams.values() {
             effects.push(SentinelEffect::ToNode(node, ToNode::Health(Arc::clone(&health))));
@@ -796,7 +805,11 @@ impl SentinelMachine {
 
 /// Builds the event for a reachability change. `absence` is the time unreachable and whether the
 /// connection was closed; `None` means reachable again.
-fn presence(node: &Node, shard: Option<&Shard>, absence: Option<(Millis, bool)>) -> ClusterEvent {
+fn reachability_event(
+    node: &Node,
+    shard: Option<&Shard>,
+    absence: Option<(Millis, bool)>,
+) -> ClusterEvent {
     let name = address(node);
     let event = match absence {
         None => ClusterEvent::new(EventKind::Heard, format!("{name} is reachable again")),
@@ -806,18 +819,18 @@ fn presence(node: &Node, shard: Option<&Shard>, absence: Option<(Millis, bool)>)
             } else {
                 format!("{name} has sent no heartbeat for {} ms", time.0)
             };
-            ClusterEvent::new(EventKind::Silent, text).lasting(time)
+            ClusterEvent::new(EventKind::Silent, text).with_duration(time)
         }
     };
-    let event = event.at(name);
-    if let Some(shard) = shard { event.within(shard) } else { event }
+    let event = event.with_address(name);
+    if let Some(shard) = shard { event.with_shard(shard) } else { event }
 }
 
 fn revoked(topology: &Topology, shard: &Shard) -> ClusterEvent {
     let master = topology.nodes.get(&shard.master.node);
     let name = master.map_or_else(|| shard.master.node.to_string(), address);
     let text = format!("the lease of {name} was revoked in epoch {}", shard.epoch);
-    ClusterEvent::new(EventKind::Revoked, text).at(name).within(shard)
+    ClusterEvent::new(EventKind::Revoked, text).with_address(name).with_shard(shard)
 }
 
 /// Whether this heartbeat shows the shard's master serving in the shard's epoch, or in one that is not known here yet.
@@ -839,6 +852,6 @@ fn is_named(shard: &Shard, beat: &Heartbeat) -> bool {
 }
 
 /// Rule 4: whether a restart ends a master's term.
-fn ends_with_run() -> bool {
+fn restart_ends_term() -> bool {
     !planted(Plant::RestartedMasterGoesOn)
 }

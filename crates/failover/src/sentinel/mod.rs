@@ -29,7 +29,7 @@ pub type Revocations = BTreeMap<ShardId, Epoch>;
 
 /// The last reported epoch and offset of each shard's master. Used only to report data loss, even
 /// after a full cluster restart.
-pub type Reached = BTreeMap<ShardId, (Epoch, ReplOffset)>;
+pub type MasterOffsets = BTreeMap<ShardId, (Epoch, ReplOffset)>;
 
 /// An input to the sentinel's state machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,7 +65,7 @@ pub enum SentinelEvent {
     /// The revocations are now durable.
     Persisted(PersistId),
     /// This sentinel received `SENTINEL FAILOVER`.
-    FailoverWished(FailoverRequest),
+    FailoverRequested(FailoverRequest),
 }
 
 /// An output of the sentinel's state machine. Effects may be executed immediately: the machine
@@ -75,7 +75,7 @@ pub enum SentinelEffect {
     /// Write and fsync, then report [`SentinelEvent::Persisted`].
     Persist(PersistId, Revocations),
     /// Save the masters' offsets in the background.
-    Remember(Reached),
+    SaveOffsets(MasterOffsets),
     /// Send to this node, if it has a stream.
     ToNode(NodeId, ToNode),
     /// Send to this sentinel.
@@ -100,7 +100,7 @@ pub enum SentinelEffect {
         message: String,
     },
     /// Record an event in the cluster history.
-    Note(ClusterEvent),
+    RecordEvent(ClusterEvent),
 }
 
 /// A sentinel's view of a node, for `SENTINEL MASTERS` and similar commands.
@@ -128,7 +128,7 @@ pub struct SentinelConfig {
     /// The revocations loaded from disk.
     pub revoked: Revocations,
     /// The masters' saved offsets, if any.
-    pub reached: Reached,
+    pub reached: MasterOffsets,
     /// The topology that its log holds so far.
     pub topology: Arc<Topology>,
     /// The last log index at startup. Entries up to it are replays.

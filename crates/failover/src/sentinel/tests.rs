@@ -1,6 +1,6 @@
 //! Tests of a single sentinel. The simulator (`crates/sim`) covers groups.
 
-use slotward_topology::{ForClients, Member, NodeKind, SlotRanges, Topology};
+use slotward_topology::{ClientEndpoints, Member, NodeKind, SlotRanges, Topology};
 use slotward_types::{Incarnation, Millis, NodeId};
 
 use super::*;
@@ -19,7 +19,7 @@ fn topology() -> Topology {
         kind: NodeKind::Cluster,
         zone: String::new(),
         priority: 100,
-        for_clients: ForClients::default(),
+        for_clients: ClientEndpoints::default(),
     };
     let mut topology = Topology::default();
     let entries = [
@@ -38,7 +38,7 @@ fn votes(id: u64) -> usize {
         id: SentinelId(id),
         topology: Arc::new(topology()),
         revoked: Revocations::new(),
-        reached: Reached::new(),
+        reached: MasterOffsets::new(),
         log_end: 0,
     };
     let mut machine = SentinelMachine::new(Millis(1), config);
@@ -63,7 +63,7 @@ fn votes(id: u64) -> usize {
 }
 
 #[test]
-fn who_has_no_vote_says_nothing() {
+fn non_voter_sends_no_votes() {
     assert!(votes(2) > 100, "twice a heartbeat or so");
     assert_eq!(votes(9), 0);
 }

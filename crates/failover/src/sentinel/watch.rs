@@ -8,11 +8,11 @@ use crate::message::Heartbeat;
 
 /// One node, as this sentinel sees it.
 #[derive(Debug)]
-pub(super) struct Watched {
+pub(super) struct WatchedNode {
     /// The newest known incarnation.
     pub(super) incarnation: Incarnation,
     /// The time of its last heartbeat, or the start of monitoring.
-    pub(super) heard: Millis,
+    pub(super) last_seen: Millis,
     pub(super) heartbeat: Option<Heartbeat>,
     pub(super) stream: Option<StreamId>,
     closed: Option<Closed>,
@@ -30,12 +30,12 @@ struct Closed {
     reached: bool,
 }
 
-impl Watched {
+impl WatchedNode {
     /// Starts monitoring a node.
     pub(super) fn new(now: Millis, incarnation: Incarnation) -> Self {
-        Watched {
+        WatchedNode {
             incarnation,
-            heard: now,
+            last_seen: now,
             heartbeat: None,
             stream: None,
             closed: None,
@@ -45,13 +45,18 @@ impl Watched {
     }
 
     /// Registers a new stream. Returns false for streams of older incarnations, which are ignored.
-    pub(super) fn on_opened(&mut self, now: Millis, stream: StreamId, run: Incarnation) -> bool {
-        if run < self.incarnation {
+    pub(super) fn on_opened(
+        &mut self,
+        now: Millis,
+        stream: StreamId,
+        incarnation: Incarnation,
+    ) -> bool {
+        if incarnation < self.incarnation {
             return false;
         }
-        if run > self.incarnation {
-            let Watched { sdown, round_trip, .. } = *self;
-            *self = Watched { sdown, round_trip, ..Watched::new(now, run) };
+        if incarnation > self.incarnation {
+            let WatchedNode { sdown, round_trip, .. } = *self;
+            *self = WatchedNode { sdown, round_trip, ..WatchedNode::new(now, incarnation) };
         }
         self.stream = Some(stream);
         self.closed = None;
@@ -69,7 +74,7 @@ impl Watched {
     }
 
     pub(super) fn on_heartbeat(&mut self, now: Millis, heartbeat: Heartbeat) {
-        self.heard = now;
+        self.last_seen = now;
         self.heartbeat = Some(heartbeat);
     }
 
@@ -113,26 +118,31 @@ impl Watched {
     pub(super) fn absence(&self, now: Millis, listening: Millis) -> (Millis, bool) {
         match &self.closed {
             Some(closed) => (now.since(closed.at), true),
-            None => (now.since(self.heard.max(listening)), false),
+            None => (now.since(self.last_seen.max(listening)), false),
         }
     }
 
     /// Whether heartbeats have timed out. `listening` is the time this sentinel started or last
     /// resumed from a stall.
     pub(super) fn is_silent(&self, now: Millis, listening: Millis, timing: &Timing) -> bool {
-        now.since(self.heard.max(listening)) >= timing.down_after
+        now.since(self.last_seen.max(listening)) >= timing.down_after
     }
 
     /// Whether this incarnation is connected and has sent a recent heartbeat.
-    pub(super) fn hears(&self, now: Millis, run: Incarnation, timing: &Timing) -> bool {
-        self.incarnation == run
+    pub(super) fn is_reachable(
+        &self,
+        now: Millis,
+        incarnation: Incarnation,
+        timing: &Timing,
+    ) -> bool {
+        self.incarnation == incarnation
             && self.stream.is_some()
             && self.heartbeat.is_some()
-            && now.since(self.heard) <= Millis(timing.heartbeat.0 * 3)
+            && now.since(self.last_seen) <= Millis(timing.heartbeat.0 * 3)
     }
 
     /// Like `is_reachable`, for a member.
-    pub(super) fn hears_member(&self, now: Millis, member: Member, timing: &Timing) -> bool {
-        self.hears(now, member.incarnation, timing)
+    pub(super) fn is_member_reachable(&self, now: Millis, member: Member, timing: &Timing) -> bool {
+        self.is_reachable(now, member.incarnation, timing)
     }
 }

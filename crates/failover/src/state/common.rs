@@ -49,7 +49,7 @@ mod tests {
     use crate::{Entry, apply};
 
     #[test]
-    fn of_two_who_change_the_same_one_has_to_look_again() {
+    fn second_concurrent_update_is_rejected() {
         for kind in CommonKind::ALL {
             let mut topology = Topology::default();
             let mut change = |index, version, payload: &[u8]| {

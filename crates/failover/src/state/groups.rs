@@ -31,7 +31,7 @@ pub(super) fn register(topology: &mut Topology, new: &Registration) -> Applied {
     if group.as_ref().is_some_and(|group| topology.unmanaged.released.contains_key(group)) {
         return refused("the sentinels have released this group: its nodes are plain servers");
     }
-    let mut changes = forget_squatter(topology, new);
+    let mut changes = forget_stale_node(topology, new);
     let known = topology.nodes.get(&new.member.node);
     let node = new.to_node(known);
     if known != Some(&node) {
@@ -66,13 +66,13 @@ fn check_kind(topology: &Topology, new: &Registration) -> Result<(), Rejected> {
 
 /// Removes a stale node registered at the same address, if it is in no shard and was never met.
 /// This happens when a node restarts with an empty directory.
-fn forget_squatter(topology: &mut Topology, new: &Registration) -> Vec<Change> {
-    let squatter = topology
+fn forget_stale_node(topology: &mut Topology, new: &Registration) -> Vec<Change> {
+    let stale = topology
         .node_at(&new.host, new.port)
         .filter(|node| node.id != new.member.node && !node.met)
         .map(|node| node.id)
         .filter(|&node| topology.shard_of(node).is_none());
-    squatter.map_or_else(Vec::new, |node| {
+    stale.map_or_else(Vec::new, |node| {
         topology.nodes.remove(&node);
         vec![Change::NodeForgotten(node)]
     })
@@ -145,7 +145,7 @@ pub(super) fn release(topology: &mut Topology, group: &str, epoch: Epoch) -> App
 }
 
 /// Asserts the invariants that hold after every entry.
-pub(super) fn check(topology: &Topology) {
+pub(super) fn check_invariants(topology: &Topology) {
     let unmanaged = &topology.unmanaged;
     for group in unmanaged.claimed.iter().chain(unmanaged.released.keys()) {
         assert!(topology.plain_group(group).is_none(), "{group} is both managed and unmanaged");
@@ -158,7 +158,7 @@ pub(super) fn check(topology: &Topology) {
 mod tests {
     use std::collections::BTreeSet;
 
-    use slotward_topology::{ForClients, ShardId, Unmanaged};
+    use slotward_topology::{ClientEndpoints, ShardId, Unmanaged};
     use slotward_types::Incarnation;
 
     use super::super::apply;
@@ -180,7 +180,7 @@ mod tests {
             kind: NodeKind::Plain { group: "mymaster".to_owned() },
             zone: String::new(),
             priority: 100,
-            for_clients: ForClients::default(),
+            for_clients: ClientEndpoints::default(),
         })
     }
 

@@ -3,7 +3,7 @@
 use slotward_topology::{Arrival, MOVES_MAX, Member, Move, MoveId, Phase, SlotRanges, Topology};
 use slotward_types::Epoch;
 
-use super::{Applied, current, refused, shard_in, shard_mut};
+use super::{Applied, refused, registered_node, shard_in, shard_mut};
 use crate::entry::{Change, Rejected};
 use crate::plant::{Plant, planted};
 
@@ -29,7 +29,7 @@ pub(super) fn begin(
     if !topology.nodes[&to].is_cluster() {
         return refused("a plain group owns no slots");
     }
-    none_moves(topology, slots)?;
+    ensure_not_moving(topology, slots)?;
     let open = |shard| topology.moves.open_at(shard).find(|(slot, _)| slots.contains(*slot));
     if let Some((slot, _)) = open(source).or_else(|| open(target)) {
         return refused(&format!(
@@ -47,7 +47,7 @@ pub(super) fn begin(
 }
 
 /// Fails if any of the slots is being moved.
-pub(super) fn none_moves(topology: &Topology, slots: &SlotRanges) -> Result<(), Rejected> {
+pub(super) fn ensure_not_moving(topology: &Topology, slots: &SlotRanges) -> Result<(), Rejected> {
     let moving = topology.moves.running.values().find_map(|begun| begun.slots.first_common(slots));
     moving.map_or(Ok(()), |slot| Err(Rejected::SlotMoving(slot.get())))
 }
@@ -60,8 +60,8 @@ pub(super) fn commit(
     target_epoch: Epoch,
     by: Member,
 ) -> Applied {
-    current(topology, by)?;
-    let id = named(topology, id, by);
+    registered_node(topology, by)?;
+    let id = move_to_commit(topology, id, by);
     let begun = topology.moves.running.get(&id).ok_or(Rejected::UnknownMove(id))?.clone();
     check_epochs(topology, &begun, (source_epoch, target_epoch))?;
     let target = shard_mut(topology, begun.target);
@@ -104,7 +104,7 @@ fn check_epochs(
 }
 
 /// Returns the move to commit: always `id`, unless a bug is planted.
-fn named(topology: &Topology, id: MoveId, by: Member) -> MoveId {
+fn move_to_commit(topology: &Topology, id: MoveId, by: Member) -> MoveId {
     if planted(Plant::MoveCommitWithoutId) {
         let mine = |target| topology.shards.get(target).is_some_and(|shard| shard.master == by);
         let mut running = topology.moves.running.iter();
@@ -126,19 +126,19 @@ pub(super) fn settle(topology: &mut Topology) -> Vec<Change> {
         let shards = &topology.shards;
         let in_epoch = |(id, epoch)| shards.get(&id).is_some_and(|shard| shard.epoch == epoch);
         topology.moves.running.retain(|&id, begun| {
-            let goes_on = in_epoch((begun.source, begun.source_epoch))
+            let is_current = in_epoch((begun.source, begun.source_epoch))
                 && in_epoch((begun.target, begun.target_epoch));
-            if !goes_on {
+            if !is_current {
                 cancelled.push(Change::MoveCancelled(id));
             }
-            goes_on
+            is_current
         });
     }
     let shards = &topology.shards;
     topology.moves.arrived.retain(|_, arrival| match shards.get(&arrival.shard) {
         Some(shard) if shard.slots.includes(&arrival.slots) => true,
         Some(shard) => {
-            arrival.slots = arrival.slots.common(&shard.slots);
+            arrival.slots = arrival.slots.intersection(&shard.slots);
             !arrival.slots.is_empty()
         }
         None => false,
@@ -147,7 +147,7 @@ pub(super) fn settle(topology: &mut Topology) -> Vec<Change> {
 }
 
 /// Asserts the invariants that hold after every entry.
-pub(super) fn check(topology: &Topology) {
+pub(super) fn check_invariants(topology: &Topology) {
     let moves = &topology.moves;
     assert!(moves.running.len() <= MOVES_MAX, "too many running moves");
     let mut moving = SlotRanges::new();

@@ -3,7 +3,7 @@
 use slotward_topology::{Member, OpenSlot, Phase, SlotRanges, Topology};
 use slotward_types::{NodeId, Slot};
 
-use super::{Applied, current, mastered_by, moves, refused, shard_for, shard_mut};
+use super::{Applied, mastered_by, moves, refused, registered_node, shard_for, shard_mut};
 use crate::entry::{Change, Rejected};
 
 /// Marks a slot as migrating or importing in the shard of `by`, or as stable.
@@ -22,7 +22,7 @@ pub(super) fn set_open(
         topology.moves.open.remove(&(id, slot));
         return Ok(vec![Change::Slots(id)]);
     };
-    moves::none_moves(topology, &SlotRanges::from_iter([number]))?;
+    moves::ensure_not_moving(topology, &SlotRanges::from_iter([number]))?;
     match (open, topology.shards[&id].slots.contains(number)) {
         (OpenSlot::Migrating(_), false) => {
             return refused(&format!("I'm not the owner of hash slot {slot}"));
@@ -56,7 +56,7 @@ pub(super) fn close_settled(topology: &mut Topology) {
 
 /// Gives slots to a node, from any previous owner.
 pub(super) fn give(topology: &mut Topology, by: Member, slots: &SlotRanges, to: NodeId) -> Applied {
-    current(topology, by)?;
+    registered_node(topology, by)?;
     let node = topology.nodes.get(&to).ok_or(Rejected::UnknownNode(to))?;
     if !node.is_cluster() {
         return refused("This instance has cluster support disabled");
@@ -65,12 +65,12 @@ pub(super) fn give(topology: &mut Topology, by: Member, slots: &SlotRanges, to: 
     let Ok(mastered) = mastered_by(topology, to) else {
         return refused("Target node is not a master");
     };
-    moves::none_moves(topology, slots)?;
+    moves::ensure_not_moving(topology, slots)?;
     let mut changes = Vec::new();
     let id = mastered.unwrap_or_else(|| shard_for(topology, to, &mut changes));
     for shard in topology.shards.values_mut().filter(|shard| shard.id != id) {
         if shard.slots.intersects(slots) {
-            shard.slots.remove(&shard.slots.common(slots));
+            shard.slots.remove(&shard.slots.intersection(slots));
             changes.push(Change::Slots(shard.id));
         }
     }

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::entry::Registration;
-use slotward_topology::{ForClients, NodeKind};
+use slotward_topology::{ClientEndpoints, NodeKind};
 use slotward_types::Incarnation;
 
 fn id(number: u8) -> NodeId {
@@ -23,7 +23,7 @@ fn registration(number: u8, incarnation: u64, kind: NodeKind) -> Entry {
         kind,
         zone: String::new(),
         priority: 100,
-        for_clients: ForClients::default(),
+        for_clients: ClientEndpoints::default(),
     })
 }
 
@@ -120,7 +120,7 @@ fn a_plain_group_forms_by_registering() {
 }
 
 #[test]
-fn what_clients_are_refused() {
+fn invalid_client_requests_are_rejected() {
     let (mut log, _) = Log::shard_of_three();
     let one = || ranges(0, 0);
     let table = [
@@ -167,7 +167,7 @@ fn what_clients_are_refused() {
 }
 
 #[test]
-fn a_promotion_names_what_it_was_decided_on() {
+fn stale_promotions_are_rejected() {
     let promote = |shard, epoch, to, basis| {
         let cut = None;
         Entry::Promote { shard, epoch, to, basis, cut }
@@ -231,7 +231,7 @@ fn a_replica_that_stops_steps_back() {
 }
 
 #[test]
-fn a_change_of_master_records_what_it_left_behind() {
+fn takeover_records_data_loss() {
     let (mut log, shard) = Log::shard_of_three();
     let (m, r) = (run(1, 1), run(2, 1));
     let report =
@@ -304,7 +304,7 @@ fn when_all_have_restarted_the_set_starts_over() {
 }
 
 #[test]
-fn only_the_master_changes_the_set_and_only_the_one_it_knows() {
+fn in_sync_change_requires_master_and_current_version() {
     let (mut log, shard) = Log::shard_of_three();
     let set = |epoch, version, by, members: &[Member]| Entry::SetInSync {
         shard,
@@ -330,7 +330,7 @@ fn only_the_master_changes_the_set_and_only_the_one_it_knows() {
 }
 
 #[test]
-fn a_node_started_anew_at_an_address_replaces_the_one_nobody_met() {
+fn new_node_replaces_unmet_node_at_same_address() {
     let mut log = Log::new(1);
     let Entry::Register(mut anew) = registration(9, 1, NodeKind::Cluster) else { panic!() };
     anew.port = 7001;

@@ -1,6 +1,6 @@
 //! Path evaluation.
 
-use super::filter::{Comparison, Condition, Operand, Operated, Pattern, compile};
+use super::filter::{Comparison, Condition, Operand, OperandValue, Pattern, compile};
 use super::{Path, Select, Step};
 use crate::Document;
 use crate::value::{Member, Members, Value, ValueRef};
@@ -12,7 +12,7 @@ pub struct TooCostly;
 
 /// The location of a value in a document. Valid until the document changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct Location {
     /// Start offset, including the member name if any.
     pub(crate) begin: u32,
     pub(crate) at: u32,
@@ -20,12 +20,12 @@ pub struct Place {
     pub(crate) parent: u32,
 }
 
-impl Place {
+impl Location {
     /// The document root.
-    pub const ROOT: Place = Place { begin: 0, at: 0, parent: 0 };
+    pub const ROOT: Location = Location { begin: 0, at: 0, parent: 0 };
 
-    pub(crate) fn of(member: &Member<'_>, parent: u32) -> Place {
-        Place { begin: member.begin as u32, at: member.value.at as u32, parent }
+    pub(crate) fn of(member: &Member<'_>, parent: u32) -> Location {
+        Location { begin: member.begin as u32, at: member.value.at as u32, parent }
     }
 
     /// Whether this is the document root.
@@ -34,9 +34,9 @@ impl Place {
     }
 
     /// This location relative to the subdocument at `outer`.
-    pub(crate) fn within(self, outer: Place) -> Place {
+    pub(crate) fn within(self, outer: Location) -> Location {
         let [begin, at, parent] = [self.begin, self.at, self.parent].map(|at| at - outer.at);
-        Place { begin, at, parent }
+        Location { begin, at, parent }
     }
 }
 
@@ -44,33 +44,40 @@ impl Place {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Missing<'a> {
     /// A member with this name could be added to this object.
-    Member(Place, &'a str),
+    Member(Location, &'a str),
     /// The path refers to an array element.
     Element,
     /// There is no parent object.
-    Nowhere,
+    NoParent,
     /// The path could match several locations.
     Ambiguous,
 }
 
 impl Path<'_> {
     /// Returns all matching locations in order, possibly with duplicates.
-    pub fn find(&self, document: &Document) -> Result<Vec<Place>, TooCostly> {
+    pub fn find(&self, document: &Document) -> Result<Vec<Location>, TooCostly> {
         self.find_from(document, &self.steps)
     }
 
-    fn find_from(&self, document: &Document, steps: &[Step<'_>]) -> Result<Vec<Place>, TooCostly> {
+    fn find_from(
+        &self,
+        document: &Document,
+        steps: &[Step<'_>],
+    ) -> Result<Vec<Location>, TooCostly> {
         let mut walk = Walk::new(document);
-        walk.follow(Place::ROOT, steps)?;
+        walk.follow(Location::ROOT, steps)?;
         Ok(walk.found)
     }
 
     /// Evaluates several paths, which share eight times the budget of a single path.
-    pub fn find_all(paths: &[Path<'_>], document: &Document) -> Result<Vec<Vec<Place>>, TooCostly> {
+    pub fn find_all(
+        paths: &[Path<'_>],
+        document: &Document,
+    ) -> Result<Vec<Vec<Location>>, TooCostly> {
         let mut walk = Walk::new(document);
         walk.budget *= 8;
         let found = |path: &Path<'_>| {
-            walk.follow(Place::ROOT, &path.steps)?;
+            walk.follow(Location::ROOT, &path.steps)?;
             Ok(std::mem::take(&mut walk.found))
         };
         paths.iter().map(found).collect()
@@ -84,11 +91,11 @@ impl Path<'_> {
         if !self.steps.iter().all(is_single) {
             return Ok(Missing::Ambiguous);
         }
-        let Some((last, steps)) = self.steps.split_last() else { return Ok(Missing::Nowhere) };
+        let Some((last, steps)) = self.steps.split_last() else { return Ok(Missing::NoParent) };
         let Select::Name(name) = &last.select else { return Ok(Missing::Element) };
         let found = self.find_from(document, steps)?;
         let object = found.first().filter(|place| document.at(**place).is_object());
-        Ok(object.map_or(Missing::Nowhere, |object| Missing::Member(*object, name)))
+        Ok(object.map_or(Missing::NoParent, |object| Missing::Member(*object, name)))
     }
 }
 
@@ -96,7 +103,7 @@ struct Walk<'d> {
     bytes: &'d [u8],
     /// Remaining cost budget. One unit is a visited member or a few bytes.
     budget: usize,
-    found: Vec<Place>,
+    found: Vec<Location>,
 }
 
 impl<'d> Walk<'d> {
@@ -111,12 +118,12 @@ impl<'d> Walk<'d> {
         Ok(())
     }
 
-    fn value(&self, place: Place) -> Value<'d> {
+    fn value(&self, place: Location) -> Value<'d> {
         Value { bytes: self.bytes, at: place.at as usize }
     }
 
     /// Collects the matches of `steps`. Recurses only downwards in the document.
-    fn follow(&mut self, mut place: Place, mut steps: &[Step<'_>]) -> Result<(), TooCostly> {
+    fn follow(&mut self, mut place: Location, mut steps: &[Step<'_>]) -> Result<(), TooCostly> {
         while let Some((step, rest)) = steps.split_first() {
             let value = self.value(place);
             let next = match (&step.select, value.members()) {
@@ -138,7 +145,7 @@ impl<'d> Walk<'d> {
     /// Recursive descent: applies the step here, then to every descendant.
     fn descend(
         &mut self,
-        place: Place,
+        place: Location,
         step: &Step<'_>,
         rest: &[Step<'_>],
     ) -> Result<(), TooCostly> {
@@ -154,29 +161,29 @@ impl<'d> Walk<'d> {
         self.select(place, members, step, rest)?;
         for member in members {
             self.spend(0)?;
-            self.descend(Place::of(&member, place.at), step, rest)?;
+            self.descend(Location::of(&member, place.at), step, rest)?;
         }
         Ok(())
     }
 
     fn name(
         &mut self,
-        place: Place,
+        place: Location,
         members: Members<'d>,
         name: &str,
-    ) -> Result<Option<Place>, TooCostly> {
+    ) -> Result<Option<Location>, TooCostly> {
         let found = members.by_name(name.as_bytes());
         let end = found.map_or(members.end(), |member| member.begin);
         self.spend((end - members.position()) / 16)?;
-        Ok(found.map(|member| Place::of(&member, place.at)))
+        Ok(found.map(|member| Location::of(&member, place.at)))
     }
 
     fn index(
         &mut self,
-        place: Place,
+        place: Location,
         mut members: Members<'d>,
         index: i64,
-    ) -> Result<Option<Place>, TooCostly> {
+    ) -> Result<Option<Location>, TooCostly> {
         if self.value(place).is_object() {
             return Ok(None);
         }
@@ -184,12 +191,12 @@ impl<'d> Walk<'d> {
         let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
         // As in Redis, an out-of-range negative index selects the first element.
         let index = if index < 0 { members.len().saturating_sub(distance) } else { distance };
-        Ok(members.nth(index).map(|member| Place::of(&member, place.at)))
+        Ok(members.nth(index).map(|member| Location::of(&member, place.at)))
     }
 
     fn select(
         &mut self,
-        place: Place,
+        place: Location,
         members: Members<'d>,
         step: &Step<'_>,
         rest: &[Step<'_>],
@@ -199,14 +206,14 @@ impl<'d> Walk<'d> {
             Select::All => {
                 for member in members {
                     self.spend(0)?;
-                    self.follow(Place::of(&member, parent), rest)?;
+                    self.follow(Location::of(&member, parent), rest)?;
                 }
             }
             Select::Filter(condition) => {
                 for member in members {
                     self.spend(0)?;
                     if self.holds(condition, member.value)? {
-                        self.follow(Place::of(&member, parent), rest)?;
+                        self.follow(Location::of(&member, parent), rest)?;
                     }
                 }
             }
@@ -241,7 +248,7 @@ impl<'d> Walk<'d> {
                 self.spend((members.end() - members.position()) / 16)?;
                 for member in members.take(to).skip(from).step_by(*step) {
                     self.spend(0)?;
-                    self.follow(Place::of(&member, parent), rest)?;
+                    self.follow(Location::of(&member, parent), rest)?;
                 }
             }
             Select::Slice { .. } => {}
@@ -268,11 +275,11 @@ impl<'d> Walk<'d> {
                 Ok(true)
             }
             Condition::Exists(operand) => {
-                Ok(!matches!(self.operand(operand, value)?, Operated::Missing))
+                Ok(!matches!(self.operand(operand, value)?, OperandValue::Missing))
             }
             Condition::Compare(left, comparison, right) => {
                 let (left, right) = (self.operand(left, value)?, self.operand(right, value)?);
-                if let (Operated::Container(left), Comparison::Equal | Comparison::NotEqual) =
+                if let (OperandValue::Container(left), Comparison::Equal | Comparison::NotEqual) =
                     (left, comparison)
                 {
                     self.spend(left.size() / 8)?;
@@ -289,16 +296,17 @@ impl<'d> Walk<'d> {
         pattern: &Pattern<'_>,
         value: Value<'d>,
     ) -> Result<bool, TooCostly> {
-        let Operated::Scalar(ValueRef::String(text)) = self.operand(text, value)? else {
+        let OperandValue::Scalar(ValueRef::String(text)) = self.operand(text, value)? else {
             return Ok(false);
         };
         self.spend(text.len() / 8)?;
         match pattern {
-            Pattern::Known(pattern) => {
+            Pattern::Compiled(pattern) => {
                 Ok(pattern.as_ref().is_some_and(|pattern| pattern.is_match(text)))
             }
-            Pattern::Found(operand) => {
-                let Operated::Scalar(ValueRef::String(pattern)) = self.operand(operand, value)?
+            Pattern::Dynamic(operand) => {
+                let OperandValue::Scalar(ValueRef::String(pattern)) =
+                    self.operand(operand, value)?
                 else {
                     return Ok(false);
                 };
@@ -313,7 +321,7 @@ impl<'d> Walk<'d> {
         &mut self,
         operand: &'o Operand<'_>,
         value: Value<'d>,
-    ) -> Result<Operated<'o>, TooCostly>
+    ) -> Result<OperandValue<'o>, TooCostly>
     where
         'd: 'o,
     {
@@ -324,10 +332,10 @@ impl<'d> Walk<'d> {
         let at = if is_absolute { 0 } else { value.at as u32 };
         // The operand's matches are stacked on top of the outer path's matches.
         let before = self.found.len();
-        self.follow(Place { at, ..Place::ROOT }, steps)?;
+        self.follow(Location { at, ..Location::ROOT }, steps)?;
         let found = match self.found[before..] {
             [place] => self.value(place).into(),
-            _ => Operated::Missing,
+            _ => OperandValue::Missing,
         };
         self.found.truncate(before);
         Ok(found)

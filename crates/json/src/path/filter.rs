@@ -61,17 +61,17 @@ pub(super) enum Comparison {
 #[derive(Debug)]
 pub(super) enum Pattern<'a> {
     /// Compiled at parse time. `None` if invalid, in which case nothing matches.
-    Known(Option<Regex>),
+    Compiled(Option<Regex>),
     /// Read from the document during evaluation.
-    Found(Operand<'a>),
+    Dynamic(Operand<'a>),
 }
 
 impl<'a> Pattern<'a> {
     pub(super) fn of(operand: Operand<'a>) -> Pattern<'a> {
         match operand {
-            Operand::Literal(Literal::String(text)) => Pattern::Known(compile(text.as_bytes())),
-            Operand::Literal(_) => Pattern::Known(None),
-            path @ Operand::Path { .. } => Pattern::Found(path),
+            Operand::Literal(Literal::String(text)) => Pattern::Compiled(compile(text.as_bytes())),
+            Operand::Literal(_) => Pattern::Compiled(None),
+            path @ Operand::Path { .. } => Pattern::Dynamic(path),
         }
     }
 }
@@ -83,24 +83,24 @@ pub(super) fn compile(text: &[u8]) -> Option<Regex> {
 
 /// The value of an operand.
 #[derive(Clone, Copy)]
-pub(super) enum Operated<'a> {
+pub(super) enum OperandValue<'a> {
     Missing,
     Scalar(ValueRef<'a>),
     Container(Value<'a>),
 }
 
-impl<'a> From<Value<'a>> for Operated<'a> {
+impl<'a> From<Value<'a>> for OperandValue<'a> {
     fn from(value: Value<'a>) -> Self {
         match value.get() {
-            ValueRef::Array(_) | ValueRef::Object(_) => Operated::Container(value),
-            scalar => Operated::Scalar(scalar),
+            ValueRef::Array(_) | ValueRef::Object(_) => OperandValue::Container(value),
+            scalar => OperandValue::Scalar(scalar),
         }
     }
 }
 
-impl<'a> From<&'a Literal<'_>> for Operated<'a> {
+impl<'a> From<&'a Literal<'_>> for OperandValue<'a> {
     fn from(literal: &'a Literal<'_>) -> Self {
-        Operated::Scalar(match literal {
+        OperandValue::Scalar(match literal {
             Literal::Null => ValueRef::Null,
             Literal::Bool(value) => ValueRef::Bool(*value),
             Literal::Number(number) => ValueRef::Number(*number),
@@ -111,10 +111,10 @@ impl<'a> From<&'a Literal<'_>> for Operated<'a> {
 
 impl Comparison {
     /// Values of different types are unequal and unordered.
-    pub(super) fn holds(self, left: Operated<'_>, right: Operated<'_>) -> bool {
+    pub(super) fn holds(self, left: OperandValue<'_>, right: OperandValue<'_>) -> bool {
         let order = match (left, right) {
-            (Operated::Scalar(left), Operated::Scalar(right)) => order(left, right),
-            (Operated::Container(left), Operated::Container(right)) => {
+            (OperandValue::Scalar(left), OperandValue::Scalar(right)) => order(left, right),
+            (OperandValue::Container(left), OperandValue::Container(right)) => {
                 let is_equal = matches!(self, Comparison::Equal | Comparison::NotEqual);
                 (is_equal && left == right).then_some(Ordering::Equal)
             }

@@ -14,7 +14,7 @@ use std::borrow::Cow;
 
 use filter::Condition;
 
-pub use evaluate::{Missing, Place, TooCostly};
+pub use evaluate::{Location, Missing, TooCostly};
 
 /// A parsed path. Borrows its member names from the source text.
 #[derive(Debug)]

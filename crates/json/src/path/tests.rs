@@ -19,7 +19,7 @@ fn find(path: &str) -> String {
 }
 
 #[test]
-fn what_paths_find() {
+fn paths_match_as_in_redis() {
     let (one, two, three) = (
         r#"{"p":1,"q":"abc","r":true,"t":[1,2]}"#,
         r#"{"p":2,"q":"abd","r":false}"#,
@@ -73,7 +73,7 @@ fn what_paths_find() {
 }
 
 #[test]
-fn errors_name_what_could_follow() {
+fn errors_list_expected_tokens() {
     for (path, want) in [
         ("$.", r#"2, "$. <<<<----", expected one of the following: <string>, '*'."#),
         ("", r#"2, "$. <<<<----", expected one of the following: <string>, '*'."#),
@@ -99,7 +99,7 @@ fn errors_name_what_could_follow() {
 }
 
 #[test]
-fn what_a_path_could_add() {
+fn unmatched_paths_report_insertion_target() {
     let document = Document::parse(DOCUMENT).unwrap();
     for (path, want) in [
         ("$.new", Some("new")),
@@ -110,7 +110,7 @@ fn what_a_path_could_add() {
         let path = Path::parse(path).unwrap();
         let name = match path.missing(&document).unwrap() {
             Missing::Member(_, name) => Some(name),
-            Missing::Nowhere => None,
+            Missing::NoParent => None,
             other => panic!("{other:?}"),
         };
         assert_eq!(name, want);
@@ -121,7 +121,7 @@ fn what_a_path_could_add() {
 }
 
 #[test]
-fn a_path_costs_no_more_than_is_reasonable() {
+fn path_cost_is_bounded() {
     let text = format!("[{}]", vec!["[[[[[[1]]]]]]"; 10_000].join(","));
     let document = Document::parse(&text).unwrap();
     for path in ["$..*..*..*..*..*..*..*", "$..[?($..[?(@==2)])]", "$..[?(@..*==$..*)]"] {

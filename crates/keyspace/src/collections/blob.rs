@@ -19,12 +19,12 @@ use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
 
 use super::intset::IntSet;
-use super::one_of::{MARKS, Part};
+use super::one_of::{TAG_ALIGN, Taggable};
 use super::pack::Pack;
 use crate::entry::round_up;
 
 const HEADER: usize = 4;
-const ALIGN: usize = MARKS;
+const ALIGN: usize = TAG_ALIGN;
 /// Maximum length in bytes.
 const BYTES_MAX: usize = u32::MAX as usize - 4096;
 
@@ -65,14 +65,14 @@ impl Blob {
 
     /// Allocation size in bytes.
     pub(crate) fn allocated(&self) -> usize {
-        class_of(self.len())
+        size_class(self.len())
     }
 
     /// Resizes to `len` bytes, zero-filling new bytes and releasing excess memory.
     pub(crate) fn resize(&mut self, len: usize) {
         assert!(len <= BYTES_MAX, "packed collection too large: {len} bytes");
         let old = self.len();
-        let (from, to) = (class_of(old), class_of(len));
+        let (from, to) = (size_class(old), size_class(len));
         if from != to {
             self.reallocate(from, to);
         }
@@ -88,14 +88,14 @@ impl Blob {
     }
 
     #[inline]
-    fn mark(&self) -> usize {
-        self.word.addr().get() % MARKS
+    fn tag(&self) -> usize {
+        self.word.addr().get() % TAG_ALIGN
     }
 
     /// The untagged pointer to the allocation.
     #[inline]
     fn address(&self) -> *mut u8 {
-        self.word.as_ptr().map_addr(|address| address & !(MARKS - 1))
+        self.word.as_ptr().map_addr(|address| address & !(TAG_ALIGN - 1))
     }
 
     #[inline]
@@ -106,7 +106,7 @@ impl Blob {
 
     /// Reallocates from one size class to another; 0 means no allocation.
     fn reallocate(&mut self, from: usize, to: usize) {
-        let mark = self.mark();
+        let tag = self.tag();
         if to == 0 {
             // SAFETY: the pointer was allocated with this size class.
             unsafe { dealloc(self.address(), layout(from)) };
@@ -120,13 +120,13 @@ impl Blob {
             let Some(at) = NonNull::new(moved) else { handle_alloc_error(new) };
             self.word = at;
         }
-        self.word = self.word.map_addr(|address| address | mark);
+        self.word = self.word.map_addr(|address| address | tag);
     }
 }
 
 /// Size class for a blob of `len` bytes, including the header.
 #[inline]
-const fn class_of(len: usize) -> usize {
+const fn size_class(len: usize) -> usize {
     if len == 0 { 0 } else { round_up(HEADER + len) }
 }
 
@@ -141,7 +141,7 @@ macro_rules! parts {
 
         // SAFETY: the type is just a blob pointer, aligned to `TAG_ALIGN`, and a blob ignores the
         // tag bits.
-        unsafe impl Part for $name {
+        unsafe impl Taggable for $name {
             type Ref<'a> = &'a $name;
             type Mut<'a> = &'a mut $name;
 
@@ -201,7 +201,7 @@ impl DerefMut for Blob {
 impl Drop for Blob {
     fn drop(&mut self) {
         // Only the owner may drop a tagged blob, and it clears the tag first.
-        assert_eq!(self.mark(), 0, "a blob with an owner was replaced");
+        assert_eq!(self.tag(), 0, "a blob with an owner was replaced");
         let class = self.allocated();
         if class > 0 {
             // SAFETY: allocated with this layout.
@@ -229,7 +229,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_vector(lengths in prop::collection::vec(0usize..3000, 1..30)) {
+        fn behaves_like_a_vec(lengths in prop::collection::vec(0usize..3000, 1..30)) {
             let (mut blob, mut model) = (Blob::copy_of(b"begin"), b"begin".to_vec());
             for (round, len) in lengths.into_iter().enumerate() {
                 blob.resize(len);
@@ -248,14 +248,14 @@ mod tests {
 
     #[test]
     #[should_panic(expected = "a blob with an owner was replaced")]
-    fn a_marked_blob_is_not_replaced() {
+    fn replacing_a_tagged_blob_panics() {
         let mut word = Blob::copy_of(b"bytes").into_word().map_addr(|address| address | 1);
         // SAFETY: the word came from a blob and is tagged.
         *unsafe { Blob::lend_mut(&mut word) } = Blob::new();
     }
 
     #[test]
-    fn memory_is_given_back() {
+    fn memory_is_released() {
         let mut blob = Blob::copy_of(&[7; 10_000]);
         blob.resize(10);
         assert!(blob.allocated() <= 16, "{}", blob.allocated());

@@ -11,7 +11,7 @@ use super::pack::{self, InvalidPack, Pack};
 use crate::entry::round_up;
 
 /// Listpack overhead in bytes: header and terminator.
-pub(crate) const FRAME: usize = 7;
+pub(crate) const LISTPACK_OVERHEAD: usize = 7;
 
 /// Size limits of a chunk.
 #[derive(Debug, Clone, Copy)]
@@ -24,7 +24,7 @@ pub(crate) struct ChunkLimit {
 
 impl ChunkLimit {
     /// Returns the limit for a `list-max-listpack-size` value.
-    pub(crate) fn of_setting(setting: i64) -> ChunkLimit {
+    pub(crate) fn from_setting(setting: i64) -> ChunkLimit {
         match setting {
             1.. => ChunkLimit { bytes: 8192, count: setting as usize },
             0 => ChunkLimit { bytes: 8192, count: 1 },
@@ -55,7 +55,7 @@ pub(crate) struct Chunk {
 
 impl Chunk {
     /// Builds a chunk from a pack's elements.
-    pub(crate) fn of_pack(pack: &Pack) -> Chunk {
+    pub(crate) fn from_pack(pack: &Pack) -> Chunk {
         let mut chunk = Chunk::default();
         pack.iter().for_each(|item| chunk.push_back(item));
         chunk
@@ -63,14 +63,14 @@ impl Chunk {
 
     /// Validates a listpack and converts it to a chunk.
     pub(crate) fn from_untrusted(listpack: &[u8]) -> Result<Chunk, InvalidPack> {
-        let (elements, told) = pack::open_listpack(listpack)?;
-        let (count, width) = match short_texts(elements) {
+        let (elements, declared_count) = pack::open_listpack(listpack)?;
+        let (count, width) = match uniform_short_strings(elements) {
             Some(found) => found,
-            None => survey(elements)?,
+            None => count_and_width(elements)?,
         };
-        pack::check_count(told, count)?;
+        pack::check_count(declared_count, count)?;
         let len = if width == 0 { elements.len() } else { count * width };
-        let mut buffer = room(len);
+        let mut buffer = alloc_buffer(len);
         if width == 0 {
             buffer[..len].copy_from_slice(elements);
         } else {
@@ -132,51 +132,51 @@ impl Chunk {
 
     /// Iterates over the elements starting at `index`.
     pub(crate) fn iter_from(&self, index: usize) -> ChunkIter<'_> {
-        self.iter_between(self.place(index), self.end as usize)
+        self.iter_between(self.offset_of(index), self.end as usize)
     }
 
     /// The elements up to and including `index`, for reverse iteration.
     pub(crate) fn iter_through(&self, index: usize) -> ChunkIter<'_> {
-        self.iter_between(self.start as usize, self.place(index + 1))
+        self.iter_between(self.start as usize, self.offset_of(index + 1))
     }
 
     /// Whether the chunk is fixed-width and `item` is a string of that width.
     #[inline]
-    fn is_like_others(&self, item: Item<'_>) -> bool {
+    fn matches_width(&self, item: Item<'_>) -> bool {
         self.width != 0 && matches!(item, Item::Bytes(text) if text.len() == self.width as usize)
     }
 
     /// Whether `item` can be added within `limit`.
     #[inline]
     pub(crate) fn fits(&self, item: Item<'_>, limit: ChunkLimit) -> bool {
-        let bytes = if self.is_like_others(item) {
+        let bytes = if self.matches_width(item) {
             self.used() + self.width as usize
         } else {
-            self.packed_len() + codec::encoded_len(item) + FRAME
+            self.packed_len() + codec::encoded_len(item) + LISTPACK_OVERHEAD
         };
         bytes <= limit.bytes && self.count() < limit.count
     }
 
     /// Whether the chunk is within `limit`.
     pub(crate) fn within(&self, limit: ChunkLimit) -> bool {
-        self.packed_len() + FRAME <= limit.bytes && self.count() <= limit.count
+        self.packed_len() + LISTPACK_OVERHEAD <= limit.bytes && self.count() <= limit.count
     }
 
     /// Switches to an encoding that can hold `item` and returns the item's encoded size.
     #[inline]
-    fn need_for(&mut self, item: Item<'_>) -> usize {
+    fn prepare_for(&mut self, item: Item<'_>) -> usize {
         if self.count > 0 {
             if self.width == 0 {
                 return codec::encoded_len(item);
             }
-            if self.is_like_others(item) {
+            if self.matches_width(item) {
                 return self.width as usize;
             }
         }
-        self.change_form_for(item)
+        self.reencode_for(item)
     }
 
-    fn change_form_for(&mut self, item: Item<'_>) -> usize {
+    fn reencode_for(&mut self, item: Item<'_>) -> usize {
         if self.count == 0 {
             self.width = if let Item::Bytes(text) = item { narrow(text.len()) } else { 0 };
         } else if self.width != 0 {
@@ -192,7 +192,7 @@ impl Chunk {
     #[cold]
     fn make_packed(&mut self, more: usize) {
         let len = self.packed_len();
-        let mut buffer = room(len + more);
+        let mut buffer = alloc_buffer(len + more);
         pack_into(self.iter(), &mut buffer);
         *self = Chunk { buffer, start: 0, end: narrow(len), count: self.count, width: 0 };
     }
@@ -218,9 +218,9 @@ impl Chunk {
 
     #[inline]
     pub(crate) fn push_back(&mut self, item: Item<'_>) {
-        let need = self.need_for(item);
+        let need = self.prepare_for(item);
         if self.buffer.len() - (self.end as usize) < need {
-            self.make_room(need, false);
+            self.reserve(need, false);
         }
         self.put(self.end as usize, need, item);
         self.end += narrow(need);
@@ -229,9 +229,9 @@ impl Chunk {
 
     #[inline]
     pub(crate) fn push_front(&mut self, item: Item<'_>) {
-        let need = self.need_for(item);
+        let need = self.prepare_for(item);
         if (self.start as usize) < need {
-            self.make_room(need, true);
+            self.reserve(need, true);
         }
         self.start -= narrow(need);
         self.put(self.start as usize, need, item);
@@ -241,16 +241,16 @@ impl Chunk {
     /// Reserves `need` bytes at one end. Slides the elements to the other end if the buffer is
     /// large enough; otherwise reallocates, putting all spare capacity at the requested end.
     #[cold]
-    fn make_room(&mut self, need: usize, at_front: bool) {
-        let (used, wanted) = (self.used(), self.used() + need);
+    fn reserve(&mut self, need: usize, at_front: bool) {
+        let (used, required) = (self.used(), self.used() + need);
         let (start, end) = (self.start as usize, self.end as usize);
-        if wanted <= self.buffer.len() {
+        if required <= self.buffer.len() {
             let to = if at_front { self.buffer.len() - used } else { 0 };
             self.buffer.copy_within(start..end, to);
             self.start = narrow(to);
             self.end = narrow(to + used);
         } else {
-            self.move_to(room(wanted), at_front);
+            self.move_to(alloc_buffer(required), at_front);
         }
     }
 
@@ -263,19 +263,19 @@ impl Chunk {
     }
 
     /// Shrinks the buffer if that saves at least an eighth of it.
-    pub(crate) fn give_back(&mut self) {
+    pub(crate) fn shrink_excess(&mut self) {
         if round_up(self.used()) <= self.buffer.len() / 8 * 7 {
-            self.move_to(room(self.used()), false);
+            self.move_to(alloc_buffer(self.used()), false);
         }
     }
 
     /// Creates an empty chunk for `item`. Preallocates up to the limit if similar elements are
     /// expected to fill it.
-    pub(crate) fn expecting_more(item: Item<'_>, limit: ChunkLimit, at_front: bool) -> Chunk {
+    pub(crate) fn preallocated(item: Item<'_>, limit: ChunkLimit, at_front: bool) -> Chunk {
         let fills = limit.count == usize::MAX && codec::encoded_len(item) <= limit.bytes / 4;
-        let room = if fills { limit.bytes } else { 0 };
-        let start = if at_front { narrow(room) } else { 0 };
-        Chunk { buffer: vec![0; room].into(), start, end: start, count: 0, width: 0 }
+        let capacity = if fills { limit.bytes } else { 0 };
+        let start = if at_front { narrow(capacity) } else { 0 };
+        Chunk { buffer: vec![0; capacity].into(), start, end: start, count: 0, width: 0 }
     }
 
     #[inline]
@@ -290,23 +290,23 @@ impl Chunk {
     #[inline]
     pub(crate) fn pop_with<R>(&mut self, end: End, visit: impl FnOnce(Item<'_>) -> R) -> Option<R> {
         let item = if end == End::Front { self.iter().next() } else { self.iter().next_back() };
-        let seen = visit(item?);
+        let result = visit(item?);
         self.drop_at(end, 1);
-        Some(seen)
+        Some(result)
     }
 
     /// Removes `count` elements at one end. `count` must not exceed the element count.
     pub(crate) fn drop_at(&mut self, end: End, count: usize) {
         match end {
-            End::Front => self.start = narrow(self.place(count)),
-            End::Back => self.end = narrow(self.place(self.count() - count)),
+            End::Front => self.start = narrow(self.offset_of(count)),
+            End::Back => self.end = narrow(self.offset_of(self.count() - count)),
         }
         self.count -= narrow(count);
     }
 
     /// Byte offset of the element at `index`, or the end offset for one past the last.
     /// Variable-width chunks are walked from the nearer end.
-    pub(crate) fn place(&self, index: usize) -> usize {
+    pub(crate) fn offset_of(&self, index: usize) -> usize {
         if self.width != 0 {
             return self.start as usize + index * self.width as usize;
         }
@@ -319,28 +319,28 @@ impl Chunk {
     }
 
     pub(crate) fn get(&self, index: usize) -> Item<'_> {
-        self.element(self.place(index)).0
+        self.element(self.offset_of(index)).0
     }
 
     /// Inserts before the element with this index.
     pub(crate) fn insert(&mut self, index: usize, item: Item<'_>) {
-        let new = self.need_for(item);
-        let at = self.splice(self.place(index), 0, new);
+        let new = self.prepare_for(item);
+        let at = self.splice(self.offset_of(index), 0, new);
         self.put(at, new, item);
         self.count += 1;
     }
 
     /// Replaces the element at `index`.
     pub(crate) fn replace(&mut self, index: usize, item: Item<'_>) {
-        let new = self.need_for(item);
-        let at = self.place(index);
+        let new = self.prepare_for(item);
+        let at = self.offset_of(index);
         let at = self.splice(at, self.element(at).1 - at, new);
         self.put(at, new, item);
     }
 
     /// Removes the element with this index.
     pub(crate) fn remove(&mut self, index: usize) {
-        let at = self.place(index);
+        let at = self.offset_of(index);
         self.splice(at, self.element(at).1 - at, 0);
         self.count -= 1;
     }
@@ -349,7 +349,7 @@ impl Chunk {
     fn splice(&mut self, at: usize, old: usize, new: usize) -> usize {
         let offset = at - self.start as usize;
         if self.end as usize + new > self.buffer.len() + old {
-            self.make_room(new - old, false);
+            self.reserve(new - old, false);
         }
         let (at, end) = (self.start as usize + offset, self.end as usize);
         self.buffer.copy_within(at + old..end, at + new);
@@ -359,7 +359,7 @@ impl Chunk {
 
     /// Splits off the elements starting at `index` into a new chunk.
     pub(crate) fn split_off(&mut self, index: usize) -> Chunk {
-        let at = self.place(index);
+        let at = self.offset_of(index);
         let mut rest = Chunk {
             buffer: Box::default(),
             start: 0,
@@ -368,7 +368,7 @@ impl Chunk {
             width: self.width,
         };
         let moved = &self.buffer[at..self.end as usize];
-        rest.buffer = room(moved.len());
+        rest.buffer = alloc_buffer(moved.len());
         rest.buffer[..moved.len()].copy_from_slice(moved);
         rest.end = narrow(moved.len());
         self.end = narrow(at);
@@ -386,21 +386,21 @@ impl Chunk {
     pub(crate) fn remove_matches(
         &mut self,
         needle: Needle<'_>,
-        spared: &mut usize,
+        skip: &mut usize,
         budget: &mut usize,
     ) -> usize {
         let (mut from, mut to, end) = (self.start as usize, self.start as usize, self.end as usize);
         let mut removed = 0;
         while from < end && *budget > 0 {
             let (item, next) = self.element(from);
-            if needle.is(item) {
-                if *spared == 0 {
+            if needle.matches(item) {
+                if *skip == 0 {
                     *budget -= 1;
                     removed += 1;
                     from = next;
                     continue;
                 }
-                *spared -= 1;
+                *skip -= 1;
             }
             if from != to {
                 self.buffer.copy_within(from..next, to);
@@ -416,20 +416,20 @@ impl Chunk {
 }
 
 /// Returns the element count and width if all elements are short strings of equal length.
-fn short_texts(elements: &[u8]) -> Option<(usize, usize)> {
+fn uniform_short_strings(elements: &[u8]) -> Option<(usize, usize)> {
     let code = *elements.first()?;
     let width = codec::short_text_len(code).filter(|width| *width > 0)?;
     let back = narrow(width + 1) as u8;
     let all = elements.chunks_exact(width + 2);
     let count = all.len();
-    let are_alike = all.remainder().is_empty()
+    let is_uniform = all.remainder().is_empty()
         && all.into_iter().all(|element| element[0] == code && element[width + 1] == back);
-    are_alike.then_some((count, width))
+    is_uniform.then_some((count, width))
 }
 
 /// Validates the elements and returns their count and width. The width is 0 unless all are strings
 /// of equal length.
-fn survey(elements: &[u8]) -> Result<(usize, usize), InvalidPack> {
+fn count_and_width(elements: &[u8]) -> Result<(usize, usize), InvalidPack> {
     let (mut at, mut count, mut width) = (0, 0, None);
     while at < elements.len() {
         let end = codec::checked_end(elements, at).ok_or(InvalidPack)?;
@@ -462,7 +462,7 @@ fn copy(out: &mut [u8], to: usize, source: &[u8], from: usize, len: usize) {
 
 /// Allocates a buffer rounded up to the allocator's size class. Classes are spaced widely enough
 /// that repeated pushes are not quadratic.
-fn room(bytes: usize) -> Box<[u8]> {
+fn alloc_buffer(bytes: usize) -> Box<[u8]> {
     vec![0; round_up(bytes)].into()
 }
 
@@ -491,7 +491,7 @@ pub(crate) struct ChunkIter<'a> {
 impl<'a> ChunkIter<'a> {
     /// Iterates over a pack's elements at `front..back`. Each backward step is O(n).
     pub(crate) fn over_pack(pack: &'a Pack, front: usize, back: usize) -> Self {
-        ChunkIter { bytes: pack.stored(), front, back, width: BARE }
+        ChunkIter { bytes: pack.raw_bytes(), front, back, width: BARE }
     }
 
     #[cold]

@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_those_of_redis() {
+    fn encoding_matches_redis() {
         for (item, want) in [
             (Item::Int(5), &[5, 1][..]),
             (Item::Int(127), &[0x7f, 1]),
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn every_length_of_string_reads_back() {
+    fn strings_of_every_length_round_trip() {
         for len in [
             0, 1, 63, 64, 125, 126, 127, 128, 4095, 4096, 16_377, 16_378, 16_379, 2_097_145,
             2_097_146, 2_097_147,
@@ -336,7 +336,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_number_reads_back(number: i64, shift in 0u32..64) {
+        fn every_integer_round_trips(number: i64, shift in 0u32..64) {
             let number = number >> shift;
             let bytes = encoded(Item::Int(number));
             prop_assert_eq!(read(&bytes, 0), (Item::Int(number), bytes.len()));
@@ -345,7 +345,7 @@ mod tests {
         }
 
         #[test]
-        fn hostile_bytes_are_judged_without_a_panic(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
+        fn validating_arbitrary_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..40)) {
             if let Some(end) = checked_end(&bytes, 0) {
                 let (_, next) = read(&bytes, 0);
                 prop_assert_eq!(next, end);

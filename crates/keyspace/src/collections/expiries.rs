@@ -8,9 +8,9 @@ use slotward_types::UnixMillis;
 #[derive(Debug, Clone)]
 pub(crate) enum Expiries {
     /// Packed entries of expiry time, name length and name, earliest first.
-    Few(Vec<u8>),
+    Packed(Vec<u8>),
     /// The indexed encoding, for many fields or long names.
-    Many(Box<Maps>),
+    Indexed(Box<Maps>),
 }
 
 /// Expiry times indexed by field and by time.
@@ -23,37 +23,37 @@ pub(crate) struct Maps {
 }
 
 /// Maximum size of the packed encoding, which is searched linearly.
-const FEW_BYTES_MAX: usize = 1024;
+const PACKED_BYTES_MAX: usize = 1024;
 /// Approximate overhead per field across both maps: two fat pointers, two timestamps and unused
 /// node capacity.
 const ENTRY_BYTES: usize = 2 * (size_of::<(i64, Box<[u8]>)>() * 3 / 2);
 
 /// An expiry time and its field name.
-type End<'a> = (i64, &'a [u8]);
+type ExpiryEntry<'a> = (i64, &'a [u8]);
 
 /// Splits the first entry off the packed encoding.
-fn split(few: &[u8]) -> Option<(End<'_>, &[u8])> {
-    let (at, rest) = few.split_first_chunk()?;
+fn split(packed: &[u8]) -> Option<(ExpiryEntry<'_>, &[u8])> {
+    let (at, rest) = packed.split_first_chunk()?;
     let (len, rest) = rest.split_first()?;
     let (field, rest) = rest.split_at(usize::from(*len));
     Some(((i64::from_le_bytes(*at), field), rest))
 }
 
-fn each(mut few: &[u8]) -> impl Iterator<Item = End<'_>> {
+fn packed_entries(mut packed: &[u8]) -> impl Iterator<Item = ExpiryEntry<'_>> {
     std::iter::from_fn(move || {
-        let (first, rest) = split(few)?;
-        few = rest;
+        let (first, rest) = split(packed)?;
+        packed = rest;
         Some(first)
     })
 }
 
-fn bytes_of(field: &[u8]) -> usize {
+fn entry_size(field: &[u8]) -> usize {
     size_of::<i64>() + 1 + field.len()
 }
 
 impl Default for Expiries {
     fn default() -> Self {
-        Expiries::Few(Vec::new())
+        Expiries::Packed(Vec::new())
     }
 }
 
@@ -77,15 +77,15 @@ impl Maps {
 impl Expiries {
     pub(crate) fn len(&self) -> usize {
         match self {
-            Expiries::Few(few) => each(few).count(),
-            Expiries::Many(maps) => maps.by_field.len(),
+            Expiries::Packed(packed) => packed_entries(packed).count(),
+            Expiries::Indexed(maps) => maps.by_field.len(),
         }
     }
 
     pub(crate) fn heap_bytes(&self) -> usize {
         match self {
-            Expiries::Few(few) => few.capacity(),
-            Expiries::Many(maps) => {
+            Expiries::Packed(packed) => packed.capacity(),
+            Expiries::Indexed(maps) => {
                 size_of::<Maps>() + maps.name_bytes + maps.by_field.len() * ENTRY_BYTES
             }
         }
@@ -93,8 +93,10 @@ impl Expiries {
 
     pub(crate) fn get(&self, field: &[u8]) -> Option<UnixMillis> {
         let at = match self {
-            Expiries::Few(few) => each(few).find(|(_, other)| *other == field)?.0,
-            Expiries::Many(maps) => *maps.by_field.get(field)?,
+            Expiries::Packed(packed) => {
+                packed_entries(packed).find(|(_, other)| *other == field)?.0
+            }
+            Expiries::Indexed(maps) => *maps.by_field.get(field)?,
         };
         Some(UnixMillis(at))
     }
@@ -102,16 +104,18 @@ impl Expiries {
     /// Returns a copy keyed by field.
     pub(crate) fn by_field(&self) -> BTreeMap<Box<[u8]>, i64> {
         match self {
-            Expiries::Few(few) => each(few).map(|(at, field)| (field.into(), at)).collect(),
-            Expiries::Many(maps) => maps.by_field.clone(),
+            Expiries::Packed(packed) => {
+                packed_entries(packed).map(|(at, field)| (field.into(), at)).collect()
+            }
+            Expiries::Indexed(maps) => maps.by_field.clone(),
         }
     }
 
     /// The earliest expiry time.
     pub(crate) fn first(&self) -> Option<UnixMillis> {
         let first = match self {
-            Expiries::Few(few) => split(few).map(|((at, _), _)| at),
-            Expiries::Many(maps) => maps.by_time.first().map(|(at, _)| *at),
+            Expiries::Packed(packed) => split(packed).map(|((at, _), _)| at),
+            Expiries::Indexed(maps) => maps.by_time.first().map(|(at, _)| *at),
         };
         first.map(UnixMillis)
     }
@@ -119,87 +123,94 @@ impl Expiries {
     /// The latest expiry time.
     pub(crate) fn last(&self) -> Option<UnixMillis> {
         let last = match self {
-            Expiries::Few(few) => each(few).last().map(|(at, _)| at),
-            Expiries::Many(maps) => maps.by_time.last().map(|(at, _)| *at),
+            Expiries::Packed(packed) => packed_entries(packed).last().map(|(at, _)| at),
+            Expiries::Indexed(maps) => maps.by_time.last().map(|(at, _)| *at),
         };
         last.map(UnixMillis)
     }
 
     pub(crate) fn set(&mut self, field: &[u8], at: UnixMillis) {
         self.remove(field);
-        let Expiries::Few(few) = self else {
+        let Expiries::Packed(packed) = self else {
             return self.maps().set(field, at.0);
         };
-        let Some(len) =
-            u8::try_from(field.len()).ok().filter(|_| few.len() + bytes_of(field) <= FEW_BYTES_MAX)
+        let Some(len) = u8::try_from(field.len())
+            .ok()
+            .filter(|_| packed.len() + entry_size(field) <= PACKED_BYTES_MAX)
         else {
             return self.maps().set(field, at.0);
         };
-        let before = each(few).take_while(|other| *other < (at.0, field));
-        let start: usize = before.map(|(_, other)| bytes_of(other)).sum();
+        let before = packed_entries(packed).take_while(|other| *other < (at.0, field));
+        let start: usize = before.map(|(_, other)| entry_size(other)).sum();
         // Most hashes never gain more TTLs, so do not over-allocate.
-        few.reserve_exact(bytes_of(field));
+        packed.reserve_exact(entry_size(field));
         let entry = at.0.to_le_bytes().into_iter().chain([len]).chain(field.iter().copied());
-        few.splice(start..start, entry);
+        packed.splice(start..start, entry);
     }
 
     /// Converts to the indexed encoding if necessary and returns the maps.
     fn maps(&mut self) -> &mut Maps {
-        if let Expiries::Few(few) = self {
+        if let Expiries::Packed(packed) = self {
             let mut maps = Box::<Maps>::default();
-            each(few).for_each(|(at, field)| maps.set(field, at));
-            *self = Expiries::Many(maps);
+            packed_entries(packed).for_each(|(at, field)| maps.set(field, at));
+            *self = Expiries::Indexed(maps);
         }
         match self {
-            Expiries::Many(maps) => maps,
-            Expiries::Few(_) => unreachable!("converted above"),
+            Expiries::Indexed(maps) => maps,
+            Expiries::Packed(_) => unreachable!("converted above"),
         }
     }
 
     pub(crate) fn remove(&mut self, field: &[u8]) {
         match self {
-            Expiries::Few(few) => {
-                let before: usize = each(few)
+            Expiries::Packed(packed) => {
+                let before: usize = packed_entries(packed)
                     .take_while(|(_, other)| *other != field)
-                    .map(|(_, f)| bytes_of(f))
+                    .map(|(_, f)| entry_size(f))
                     .sum();
-                if before < few.len() {
-                    few.drain(before..before + bytes_of(field));
+                if before < packed.len() {
+                    packed.drain(before..before + entry_size(field));
                 }
             }
-            Expiries::Many(maps) => maps.remove(field),
+            Expiries::Indexed(maps) => maps.remove(field),
         }
     }
 
     /// Returns up to `max` fields that expired before `now`, earliest first.
-    pub(crate) fn due(&self, now: UnixMillis, max: usize) -> Vec<Box<[u8]>> {
-        let is_due = |at: i64| now.0 > at;
+    pub(crate) fn expired(&self, now: UnixMillis, max: usize) -> Vec<Box<[u8]>> {
+        let is_expired = |at: i64| now.0 > at;
         match self {
-            Expiries::Few(few) => {
-                let due = each(few).take_while(|(at, _)| is_due(*at));
-                due.take(max).map(|(_, field)| field.into()).collect()
+            Expiries::Packed(packed) => {
+                let expired = packed_entries(packed).take_while(|(at, _)| is_expired(*at));
+                expired.take(max).map(|(_, field)| field.into()).collect()
             }
-            Expiries::Many(maps) => {
-                let due = maps.by_time.iter().take_while(|(at, _)| is_due(*at));
-                due.take(max).map(|(_, field)| field.clone()).collect()
+            Expiries::Indexed(maps) => {
+                let expired = maps.by_time.iter().take_while(|(at, _)| is_expired(*at));
+                expired.take(max).map(|(_, field)| field.clone()).collect()
             }
         }
     }
 
     /// Number of fields that expired before `now`.
-    pub(crate) fn due_len(&self, now: UnixMillis) -> usize {
-        let is_due = |at: i64| now.0 > at;
+    pub(crate) fn expired_len(&self, now: UnixMillis) -> usize {
+        let is_expired = |at: i64| now.0 > at;
         match self {
-            Expiries::Few(few) => each(few).take_while(|(at, _)| is_due(*at)).count(),
-            Expiries::Many(maps) => maps.by_time.iter().take_while(|(at, _)| is_due(*at)).count(),
+            Expiries::Packed(packed) => {
+                packed_entries(packed).take_while(|(at, _)| is_expired(*at)).count()
+            }
+            Expiries::Indexed(maps) => {
+                maps.by_time.iter().take_while(|(at, _)| is_expired(*at)).count()
+            }
         }
     }
 
     /// Iterates over fields and their expiry times, sorted by name.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&[u8], UnixMillis)> {
         let mut all: Vec<(&[u8], UnixMillis)> = match self {
-            Expiries::Few(few) => each(few).map(|(at, field)| (field, UnixMillis(at))).collect(),
-            Expiries::Many(maps) => {
+            Expiries::Packed(packed) => {
+                packed_entries(packed).map(|(at, field)| (field, UnixMillis(at))).collect()
+            }
+            Expiries::Indexed(maps) => {
                 maps.by_field.iter().map(|(field, at)| (&**field, UnixMillis(*at))).collect()
             }
         };
@@ -214,34 +225,34 @@ mod tests {
 
     /// Both encodings give the same results after any sequence of updates.
     #[test]
-    fn few_are_like_many() {
-        let (mut few, mut many) = (Expiries::default(), Expiries::default());
+    fn packed_and_indexed_encodings_agree() {
+        let (mut packed, mut many) = (Expiries::default(), Expiries::default());
         many.maps();
         let mut seed = 1u64;
         for round in 0..3000 {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             let field = format!("field {}", (seed >> 33) % 20);
             let at = UnixMillis((seed >> 40) as i64 % 50 - 10);
-            for expiries in [&mut few, &mut many] {
+            for expiries in [&mut packed, &mut many] {
                 match round % 3 {
                     0 => expiries.remove(field.as_bytes()),
                     _ => expiries.set(field.as_bytes(), at),
                 }
             }
-            assert!(matches!(few, Expiries::Few(_)));
-            assert!(few.iter().eq(many.iter()));
-            assert_eq!(few.by_field(), many.by_field());
+            assert!(matches!(packed, Expiries::Packed(_)));
+            assert!(packed.iter().eq(many.iter()));
+            assert_eq!(packed.by_field(), many.by_field());
             for max in [2, usize::MAX] {
-                assert_eq!(few.due(at, max), many.due(at, max));
+                assert_eq!(packed.expired(at, max), many.expired(at, max));
             }
-            assert_eq!(few.get(field.as_bytes()), many.get(field.as_bytes()));
+            assert_eq!(packed.get(field.as_bytes()), many.get(field.as_bytes()));
             assert_eq!(
-                (few.len(), few.first(), few.last()),
+                (packed.len(), packed.first(), packed.last()),
                 (many.len(), many.first(), many.last())
             );
         }
-        few.set(&[b'x'; 300], UnixMillis(1));
+        packed.set(&[b'x'; 300], UnixMillis(1));
         many.set(&[b'x'; 300], UnixMillis(1));
-        assert!(matches!(few, Expiries::Many(_)) && few.iter().eq(many.iter()));
+        assert!(matches!(packed, Expiries::Indexed(_)) && packed.iter().eq(many.iter()));
     }
 }

@@ -40,7 +40,7 @@ pub struct FrozenSet(pub(super) Records<MemberRecord>);
 #[derive(Debug)]
 pub struct FrozenHash {
     pub(super) fields: Records<FieldRecord>,
-    pub(super) ends: BTreeMap<Box<[u8]>, i64>,
+    pub(super) expiry_times: BTreeMap<Box<[u8]>, i64>,
 }
 
 /// A frozen sorted set: members and scores, unordered.
@@ -99,14 +99,14 @@ impl FrozenHash {
 
     /// The earliest field expiry time, if any.
     pub fn next_expiry(&self) -> Option<UnixMillis> {
-        self.ends.values().min().copied().map(UnixMillis)
+        self.expiry_times.values().min().copied().map(UnixMillis)
     }
 
     /// Iterates over fields, values and expiry times.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &[u8], Option<UnixMillis>)> {
         self.fields.iter().map(|found| {
-            let end = self.ends.get(found.field).copied().map(UnixMillis);
-            (found.field, found.value, end)
+            let expires_at = self.expiry_times.get(found.field).copied().map(UnixMillis);
+            (found.field, found.value, expires_at)
         })
     }
 }
@@ -125,25 +125,25 @@ impl FrozenZSet {
 }
 
 /// Records removed from their collection but still referenced by readers.
-pub(crate) struct Grave<R: Record> {
+pub(crate) struct RetiredRecords<R: Record> {
     records: Mutex<Vec<R>>,
     tables: Mutex<Vec<Table<R>>>,
 }
 
-impl<R: Record> Default for Grave<R> {
+impl<R: Record> Default for RetiredRecords<R> {
     fn default() -> Self {
-        Grave { records: Mutex::default(), tables: Mutex::default() }
+        RetiredRecords { records: Mutex::default(), tables: Mutex::default() }
     }
 }
 
-impl<R: Record> Grave<R> {
+impl<R: Record> RetiredRecords<R> {
     /// Keeps a removed record alive for its readers.
-    pub(crate) fn take(&self, record: R) {
+    pub(crate) fn retire(&self, record: R) {
         self.records.lock().push(record);
     }
 
     /// Keeps all records of a dropped collection alive.
-    pub(crate) fn take_all(&self, table: Table<R>) {
+    pub(crate) fn retire_all(&self, table: Table<R>) {
         self.tables.lock().push(table);
     }
 }
@@ -152,7 +152,7 @@ impl<R: Record> Grave<R> {
 pub(crate) struct Records<R: Record> {
     groups: Groups,
     /// Kept alive by the readers; the collection holds a weak reference.
-    _grave: Arc<Grave<R>>,
+    _retired: Arc<RetiredRecords<R>>,
 }
 
 impl<R: Record> std::fmt::Debug for Records<R> {
@@ -166,8 +166,8 @@ impl<R: Record> Records<R> {
     /// `groups` must point to the live records of a collection. From now on, that collection must
     /// move each record to `retired`, unmodified, instead of changing or dropping it.
     #[allow(unsafe_code)]
-    pub(crate) unsafe fn new(groups: Groups, grave: Arc<Grave<R>>) -> Records<R> {
-        Records { groups, _grave: grave }
+    pub(crate) unsafe fn new(groups: Groups, retired: Arc<RetiredRecords<R>>) -> Records<R> {
+        Records { groups, _retired: retired }
     }
 
     #[allow(unsafe_code)]

@@ -10,12 +10,12 @@ use slotward_types::UnixMillis;
 
 use super::expiries::Expiries;
 use super::frozen::FrozenHash;
+use super::has_duplicates;
 use super::index::Index;
 use super::item::Item;
 use super::one_of::{Form, OneOf};
 use super::pack::{InvalidPack, PACK_BYTES_MAX, Pack, PackIter};
 use super::record::{FieldRecord, FieldView};
-use super::repeats;
 use crate::value::{Encoding, EncodingLimits};
 
 /// A map from fields to values.
@@ -74,7 +74,7 @@ impl Hash {
     /// # Errors
     /// If a value is missing or a field is duplicated.
     pub fn from_pack(pack: Pack, limits: &EncodingLimits) -> Result<Hash, InvalidPack> {
-        if !pack.len().is_multiple_of(2) || repeats(pack.iter().step_by(2)) {
+        if !pack.len().is_multiple_of(2) || has_duplicates(pack.iter().step_by(2)) {
             return Err(InvalidPack);
         }
         let too_long = |item: Item<'_>| item.len() > limits.hash_max_listpack_value;
@@ -106,11 +106,11 @@ impl Hash {
         match self.body.get() {
             Form::Packed(_) => None,
             Form::Large(table) => {
-                Some(FrozenHash { fields: table.freeze(), ends: BTreeMap::new() })
+                Some(FrozenHash { fields: table.freeze(), expiry_times: BTreeMap::new() })
             }
             Form::Special(expiring) => {
-                let ends = expiring.expiries.by_field();
-                expiring.plain.freeze().map(|frozen| FrozenHash { ends, ..frozen })
+                let expiry_times = expiring.expiries.by_field();
+                expiring.plain.freeze().map(|frozen| FrozenHash { expiry_times, ..frozen })
             }
         }
     }
@@ -294,39 +294,40 @@ impl Hash {
 
     /// Whether any field has expired. As in Redis, its expiry time must be strictly before `now`.
     #[inline]
-    pub fn has_due(&self, now: UnixMillis) -> bool {
+    pub fn has_expired_fields(&self, now: UnixMillis) -> bool {
         self.next_expiry().is_some_and(|at| now > at)
     }
 
     /// Whether all fields have expired, leaving the hash logically empty.
-    pub fn is_all_due(&self, now: UnixMillis) -> bool {
+    pub fn is_fully_expired(&self, now: UnixMillis) -> bool {
         self.expiries().is_some_and(|expiries| {
             expiries.len() == self.len() && expiries.last().is_some_and(|at| now > at)
         })
     }
 
     /// The expired fields, earliest first.
-    pub(crate) fn due(&self, now: UnixMillis) -> Vec<Box<[u8]>> {
-        self.expiries().map(|expiries| expiries.due(now, usize::MAX)).unwrap_or_default()
+    pub(crate) fn expired(&self, now: UnixMillis) -> Vec<Box<[u8]>> {
+        self.expiries().map(|expiries| expiries.expired(now, usize::MAX)).unwrap_or_default()
     }
 
     /// Number of expired fields.
-    pub(crate) fn due_len(&self, now: UnixMillis) -> usize {
-        self.expiries().map_or(0, |expiries| expiries.due_len(now))
+    pub(crate) fn expired_len(&self, now: UnixMillis) -> usize {
+        self.expiries().map_or(0, |expiries| expiries.expired_len(now))
     }
 
     /// Removes and returns the expired fields, earliest first.
-    pub fn take_due(&mut self, now: UnixMillis) -> Vec<Box<[u8]>> {
-        self.take_some_due(now, usize::MAX)
+    pub fn take_expired(&mut self, now: UnixMillis) -> Vec<Box<[u8]>> {
+        self.take_expired_up_to(now, usize::MAX)
     }
 
     /// Removes and returns up to `max` expired fields, earliest first.
-    pub fn take_some_due(&mut self, now: UnixMillis, max: usize) -> Vec<Box<[u8]>> {
-        let due = self.expiries().map(|expiries| expiries.due(now, max)).unwrap_or_default();
-        for field in &due {
+    pub fn take_expired_up_to(&mut self, now: UnixMillis, max: usize) -> Vec<Box<[u8]>> {
+        let expired =
+            self.expiries().map(|expiries| expiries.expired(now, max)).unwrap_or_default();
+        for field in &expired {
             self.remove(field);
         }
-        due
+        expired
     }
 
     /// All fields with their values.
@@ -388,13 +389,13 @@ impl Hash {
 
 fn set_in_table(table: &mut Index<FieldRecord>, field: &[u8], value: &[u8]) -> bool {
     let hash = table.hash(field);
-    let known = table.update(hash, field, |mut record| {
+    let existed = table.update(hash, field, |mut record| {
         if record.overwrite(value) { record } else { FieldRecord::new(field, value) }
     });
-    if !known {
+    if !existed {
         table.insert(hash, FieldRecord::new(field, value));
     }
-    !known
+    !existed
 }
 
 fn items_of(found: FieldView<'_>) -> (Item<'_>, Item<'_>) {
@@ -428,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn packs_from_outside_are_checked() {
+    fn untrusted_packs_are_validated() {
         let limits = EncodingLimits::default();
         assert!(Hash::from_pack(pack_of(&["a", "1", "b", "a"]), &limits).is_ok());
         for (why, texts) in [
@@ -444,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn it_becomes_a_table_as_in_redis() {
+    fn converts_to_a_table_as_in_redis() {
         let limits = EncodingLimits { hash_max_listpack_entries: 3, ..EncodingLimits::default() };
         let mut hash = Hash::new();
         for field in ["a", "b", "c"] {
@@ -458,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_end() {
+    fn fields_expire() {
         let limits = EncodingLimits { hash_max_listpack_entries: 3, ..EncodingLimits::default() };
         let mut hash = Hash::new();
         for field in ["a", "b", "c"] {
@@ -479,18 +480,21 @@ mod tests {
         assert_eq!(hash.encoding(), Encoding::HashTable);
         hash.set_field_expiry(b"d", Some(UnixMillis(50)));
         assert_eq!(hash.clone().field_expiries().count(), 2);
-        assert!(!hash.has_due(UnixMillis(50)), "in its last millisecond a field is there");
-        assert!(hash.has_due(UnixMillis(51)) && !hash.is_all_due(UnixMillis(51)));
-        assert_eq!(hash.take_due(UnixMillis(51)), [Box::from(&b"a"[..]), Box::from(&b"d"[..])]);
+        assert!(
+            !hash.has_expired_fields(UnixMillis(50)),
+            "in its last millisecond a field is there"
+        );
+        assert!(hash.has_expired_fields(UnixMillis(51)) && !hash.is_fully_expired(UnixMillis(51)));
+        assert_eq!(hash.take_expired(UnixMillis(51)), [Box::from(&b"a"[..]), Box::from(&b"d"[..])]);
         assert_eq!((hash.len(), hash.next_expiry()), (2, None));
         hash.set_field_expiry(b"b", Some(UnixMillis(60)));
         hash.set_field_expiry(b"c", Some(UnixMillis(70)));
-        assert!(!hash.is_all_due(UnixMillis(70)) && hash.is_all_due(UnixMillis(71)));
+        assert!(!hash.is_fully_expired(UnixMillis(70)) && hash.is_fully_expired(UnixMillis(71)));
     }
 
     proptest! {
         #[test]
-        fn it_is_a_map(entries in 0usize..20, edits in prop::collection::vec(
+        fn behaves_like_a_map(entries in 0usize..20, edits in prop::collection::vec(
             (0u8..4, "[ab]{0,3}|[0-9]{1,2}", prop_oneof!["[0-9]{1,4}", "[a-z]{0,70}"]), 0..120))
         {
             let limits =

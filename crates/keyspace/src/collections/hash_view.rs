@@ -20,17 +20,17 @@ pub struct HashView<'a> {
 impl<'a> HashView<'a> {
     /// Creates a view that hides fields that expired before `hidden_before`, if given.
     pub(crate) fn new(hash: &'a Hash, hidden_before: Option<UnixMillis>) -> HashView<'a> {
-        HashView { hash, hidden_before: hidden_before.filter(|now| hash.has_due(*now)) }
+        HashView { hash, hidden_before: hidden_before.filter(|now| hash.has_expired_fields(*now)) }
     }
 
     fn hides(self, field: &[u8]) -> bool {
-        let is_over = |now| self.hash.field_expiry(field).is_some_and(|at| now > at);
-        self.hidden_before.is_some_and(is_over)
+        let is_expired = |now| self.hash.field_expiry(field).is_some_and(|at| now > at);
+        self.hidden_before.is_some_and(is_expired)
     }
 
     /// Number of visible fields.
     pub fn len(self) -> usize {
-        self.hash.len() - self.hidden_before.map_or(0, |now| self.hash.due_len(now))
+        self.hash.len() - self.hidden_before.map_or(0, |now| self.hash.expired_len(now))
     }
 
     /// Whether no field is visible.
@@ -57,7 +57,7 @@ impl<'a> HashView<'a> {
     /// All fields with their values.
     pub fn iter(self) -> impl Iterator<Item = (Item<'a>, Item<'a>)> {
         // Collecting the expired fields once is faster than an expiry lookup per field.
-        let due = self.hidden_before.map(|now| self.hash.due(now)).unwrap_or_default();
+        let due = self.hidden_before.map(|now| self.hash.expired(now)).unwrap_or_default();
         let hidden: BTreeSet<Box<[u8]>> = due.into_iter().collect();
         self.hash.iter().filter(move |(field, _)| {
             hidden.is_empty() || !field.with_bytes(|field| hidden.contains(field))
@@ -76,11 +76,12 @@ impl<'a> HashView<'a> {
     /// Returns a field and its value, selected by `random`.
     pub fn random(self, random: u64) -> Option<(Item<'a>, Item<'a>)> {
         /// Random samples to try before a full scan, which only a mostly expired hash needs.
-        const DRAWS: u64 = 32;
+        const SAMPLES_MAX: u64 = 32;
         if self.hidden_before.is_none() {
             return self.hash.random(random);
         }
-        let mut drawn = (0..DRAWS).filter_map(|draw| self.hash.random(mix(random ^ mix(draw))));
+        let mut drawn =
+            (0..SAMPLES_MAX).filter_map(|draw| self.hash.random(mix(random ^ mix(draw))));
         let shown = drawn.find(|(field, _)| !field.with_bytes(|field| self.hides(field)));
         shown.or_else(|| {
             let index = random.checked_rem(self.len() as u64)?;
@@ -97,12 +98,12 @@ mod tests {
     use crate::EncodingLimits;
 
     /// Builds a hash whose first `expiring` fields expire one millisecond apart.
-    fn hash(fields: u32, ending: u32) -> Hash {
+    fn hash(fields: u32, expiring: u32) -> Hash {
         let (mut hash, limits) = (Hash::new(), EncodingLimits::default());
         for field in 0..fields {
             hash.insert(format!("f{field}").as_bytes(), b"v", &limits);
         }
-        for field in 0..ending {
+        for field in 0..expiring {
             let at = UnixMillis(field.into());
             hash.set_field_expiry(format!("f{field}").as_bytes(), Some(at));
         }
@@ -110,12 +111,12 @@ mod tests {
     }
 
     #[test]
-    fn it_shows_what_is_left_when_the_due_fields_are_taken_out() {
-        for (fields, ending) in [(5, 2), (5, 5), (1000, 3), (1000, 900)] {
-            let hash = hash(fields, ending);
+    fn view_matches_hash_with_expired_fields_removed() {
+        for (fields, expiring) in [(5, 2), (5, 5), (1000, 3), (1000, 900)] {
+            let hash = hash(fields, expiring);
             for now in [0, 1, 2, 700, 1000].map(UnixMillis) {
                 let (view, mut left) = (HashView::new(&hash, Some(now)), hash.clone());
-                left.take_due(now);
+                left.take_expired(now);
                 let all = |pairs: &mut dyn Iterator<Item = (Item<'_>, Item<'_>)>| {
                     pairs.map(|(field, value)| (field.to_vec(), value.to_vec())).collect()
                 };
@@ -147,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_moment_all_is_shown() {
+    fn nothing_is_hidden_without_a_cutoff() {
         let hash = hash(10, 10);
         assert_eq!(HashView::new(&hash, None).iter().count(), 10);
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use super::frozen::{Grave, Records};
+use super::frozen::{Records, RetiredRecords};
 use super::record::Record;
 use crate::hash::collection_seed;
 use crate::table::{Iter, Table};
@@ -16,45 +16,45 @@ pub(crate) struct Index<R: Record> {
     /// Total allocation size of the records.
     record_bytes: usize,
     /// Alive while a frozen view exists: see [`Index::freeze`].
-    grave: Mutex<Weak<Grave<R>>>,
+    retired: Mutex<Weak<RetiredRecords<R>>>,
 }
 
 impl<R: Record> Index<R> {
     pub(crate) fn new() -> Self {
-        let grave = Mutex::new(Weak::new());
-        Index { table: Table::new(collection_seed()), record_bytes: 0, grave }
+        let retired = Mutex::new(Weak::new());
+        Index { table: Table::new(collection_seed()), record_bytes: 0, retired }
     }
 
     /// Returns a point-in-time view of the records that can be read later, on any thread.
     #[allow(unsafe_code)]
     pub(crate) fn freeze(&self) -> Records<R> {
-        let mut known = self.grave.lock();
-        let grave = known.upgrade().unwrap_or_else(|| {
-            let grave = Arc::default();
-            *known = Arc::downgrade(&grave);
-            grave
+        let mut weak = self.retired.lock();
+        let retired = weak.upgrade().unwrap_or_else(|| {
+            let retired = Arc::default();
+            *weak = Arc::downgrade(&retired);
+            retired
         });
         // SAFETY: every mutation, and `drop`, checks `readers` first and retires shared records
         // instead of changing or freeing them.
-        unsafe { Records::new(self.table.copy_groups(), grave) }
+        unsafe { Records::new(self.table.copy_groups(), retired) }
     }
 
     /// Returns the list of retired records if a frozen view exists.
     #[inline]
-    pub(crate) fn readers(&mut self) -> Option<Arc<Grave<R>>> {
+    pub(crate) fn readers(&mut self) -> Option<Arc<RetiredRecords<R>>> {
         // Fast path: there are almost never readers, so the weak pointer is unset.
-        if self.grave.get_mut().ptr_eq(&Weak::new()) { None } else { self.living_readers() }
+        if self.retired.get_mut().ptr_eq(&Weak::new()) { None } else { self.upgrade_readers() }
     }
 
     #[cold]
-    fn living_readers(&mut self) -> Option<Arc<Grave<R>>> {
-        let grave = self.grave.get_mut().upgrade();
-        if grave.is_none() {
+    fn upgrade_readers(&mut self) -> Option<Arc<RetiredRecords<R>>> {
+        let retired = self.retired.get_mut().upgrade();
+        if retired.is_none() {
             // The readers' accesses must happen before the mutation that follows.
             fence(Ordering::Acquire);
-            *self.grave.get_mut() = Weak::new();
+            *self.retired.get_mut() = Weak::new();
         }
-        grave
+        retired
     }
 
     #[inline]
@@ -79,9 +79,9 @@ impl<R: Record> Index<R> {
     /// Prefetches the records for `keys`. All home groups are prefetched first, so that the first
     /// is cached by the time its record pointer is needed.
     pub(crate) fn prefetch(&self, keys: &[&[u8]]) {
-        const TOGETHER: usize = 16;
-        for keys in keys.chunks(TOGETHER) {
-            let mut hashes = [0; TOGETHER];
+        const BATCH_SIZE: usize = 16;
+        for keys in keys.chunks(BATCH_SIZE) {
+            let mut hashes = [0; BATCH_SIZE];
             for (hash, key) in hashes.iter_mut().zip(keys) {
                 *hash = self.hash(key);
                 self.table.prefetch_home(*hash);
@@ -95,15 +95,15 @@ impl<R: Record> Index<R> {
     #[inline]
     pub(crate) fn update(&mut self, hash: u64, key: &[u8], change: impl FnOnce(R) -> R) -> bool {
         let readers = self.readers();
-        let Some(mut place) = self.table.place(hash, key) else { return false };
+        let Some(mut occupied) = self.table.find_mut(hash, key) else { return false };
         let bytes = &mut self.record_bytes;
-        place.update(|record| {
+        occupied.update(|record| {
             *bytes -= record.size();
             let record = change(match &readers {
                 None => record,
-                Some(grave) => {
+                Some(retired) => {
                     let copy = record.duplicate();
-                    grave.take(record);
+                    retired.retire(record);
                     copy
                 }
             });
@@ -123,9 +123,9 @@ impl<R: Record> Index<R> {
     pub(crate) fn remove(&mut self, hash: u64, key: &[u8]) -> Option<R> {
         let record = self.table.remove(hash, key)?;
         self.record_bytes -= record.size();
-        let Some(grave) = self.readers() else { return Some(record) };
+        let Some(retired) = self.readers() else { return Some(record) };
         let copy = record.duplicate();
-        grave.take(record);
+        retired.retire(record);
         Some(copy)
     }
 
@@ -144,8 +144,8 @@ impl<R: Record> Index<R> {
 
 impl<R: Record> Drop for Index<R> {
     fn drop(&mut self) {
-        if let Some(grave) = self.readers() {
-            grave.take_all(std::mem::replace(&mut self.table, Table::new(0)));
+        if let Some(retired) = self.readers() {
+            retired.retire_all(std::mem::replace(&mut self.table, Table::new(0)));
         }
     }
 }
@@ -156,7 +156,7 @@ mod tests {
     use crate::collections::record::MemberRecord;
 
     #[test]
-    fn what_is_read_stays_as_it_was() {
+    fn frozen_records_are_unaffected_by_writes() {
         let mut index = Index::new();
         let names: Vec<String> = (0..500).map(|number| format!("member {number}")).collect();
         for name in &names {

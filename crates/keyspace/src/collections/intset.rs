@@ -15,7 +15,7 @@ use super::pack::InvalidPack;
 
 const HEADER: usize = 1;
 /// Header size in the RDB format.
-const OUTER_HEADER: usize = 8;
+const RDB_HEADER: usize = 8;
 
 /// A sorted set of integers, all stored at the width of the widest.
 #[derive(Debug, Clone)]
@@ -49,21 +49,21 @@ impl IntSet {
     /// # Errors
     /// When the width or the length is wrong, or the numbers do not strictly ascend.
     pub fn from_untrusted(bytes: &[u8]) -> Result<IntSet, InvalidPack> {
-        if bytes.len() < OUTER_HEADER {
+        if bytes.len() < RDB_HEADER {
             return Err(InvalidPack);
         }
         let width = u32::from_le_bytes(bytes[..4].try_into().expect("four bytes")) as usize;
         let count = u32::from_le_bytes(bytes[4..8].try_into().expect("four bytes")) as usize;
-        let numbers = &bytes[OUTER_HEADER..];
+        let numbers = &bytes[RDB_HEADER..];
         if !matches!(width, 2 | 4 | 8) || numbers.len() as u64 != width as u64 * count as u64 {
             return Err(InvalidPack);
         }
-        let set = IntSet::of_numbers(width, numbers);
+        let set = IntSet::from_numbers(width, numbers);
         let ascends = (1..count).all(|index| set.at(index - 1) < set.at(index));
         if ascends { Ok(set) } else { Err(InvalidPack) }
     }
 
-    fn of_numbers(width: usize, numbers: &[u8]) -> IntSet {
+    fn from_numbers(width: usize, numbers: &[u8]) -> IntSet {
         let mut bytes = Blob::new();
         bytes.resize(HEADER + numbers.len());
         bytes[0] = width as u8;
@@ -78,7 +78,7 @@ impl IntSet {
     /// Appends the set to `out` in RDB format.
     pub fn write_intset(&self, out: &mut Vec<u8>) {
         let count = u32::try_from(self.len()).expect("an intset is below 4 GiB");
-        out.reserve(OUTER_HEADER + self.numbers().len());
+        out.reserve(RDB_HEADER + self.numbers().len());
         out.extend_from_slice(&(self.width() as u32).to_le_bytes());
         out.extend_from_slice(&count.to_le_bytes());
         out.extend_from_slice(self.numbers());
@@ -172,8 +172,8 @@ impl IntSet {
         let numbers: Vec<i64> = self.iter().collect();
         self.bytes.resize(HEADER + numbers.len() * width);
         self.bytes[0] = width as u8;
-        for (place, number) in self.bytes[HEADER..].chunks_exact_mut(width).zip(numbers) {
-            place.copy_from_slice(&number.to_le_bytes()[..width]);
+        for (dest, number) in self.bytes[HEADER..].chunks_exact_mut(width).zip(numbers) {
+            dest.copy_from_slice(&number.to_le_bytes()[..width]);
         }
     }
 }
@@ -194,24 +194,24 @@ mod tests {
     use proptest::prelude::*;
     use std::collections::BTreeSet;
 
-    fn outer(set: &IntSet) -> Vec<u8> {
+    fn rdb_bytes(set: &IntSet) -> Vec<u8> {
         let mut bytes = Vec::new();
         set.write_intset(&mut bytes);
         bytes
     }
 
     #[test]
-    fn bytes_are_those_of_redis() {
+    fn encoding_matches_redis() {
         let mut set = IntSet::new();
         assert!(set.insert(3));
         assert!(set.insert(-1));
-        assert_eq!(outer(&set), [2, 0, 0, 0, 2, 0, 0, 0, 0xff, 0xff, 3, 0]);
+        assert_eq!(rdb_bytes(&set), [2, 0, 0, 0, 2, 0, 0, 0, 0xff, 0xff, 3, 0]);
         assert!(set.insert(70_000), "widens to 32 bits");
-        assert_eq!(outer(&set)[..8], [4, 0, 0, 0, 3, 0, 0, 0]);
+        assert_eq!(rdb_bytes(&set)[..8], [4, 0, 0, 0, 3, 0, 0, 0]);
     }
 
     #[test]
-    fn bytes_from_outside_are_refused_when_they_lie() {
+    fn malformed_input_is_rejected() {
         for (why, bytes) in [
             ("too short", &[2, 0, 0, 0][..]),
             ("an unknown width", &[3, 0, 0, 0, 1, 0, 0, 0, 1, 0, 0]),
@@ -224,7 +224,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_sorted_set(edits in prop::collection::vec((any::<bool>(), any::<i64>(), 0u32..64), 0..80)) {
+        fn behaves_like_a_sorted_set(edits in prop::collection::vec((any::<bool>(), any::<i64>(), 0u32..64), 0..80)) {
             let (mut set, mut model) = (IntSet::new(), BTreeSet::new());
             for (add, number, shift) in edits {
                 // Bias towards small numbers so that removals often hit.
@@ -237,7 +237,7 @@ mod tests {
                 prop_assert_eq!(set.contains(number), model.contains(&number));
             }
             prop_assert!(set.iter().eq(model.iter().copied()));
-            prop_assert_eq!(IntSet::from_untrusted(&outer(&set)), Ok(set.clone()));
+            prop_assert_eq!(IntSet::from_untrusted(&rdb_bytes(&set)), Ok(set.clone()));
         }
     }
 }

@@ -69,7 +69,7 @@ impl<'a> Needle<'a> {
     }
 
     #[inline]
-    pub(crate) fn is(&self, item: Item<'_>) -> bool {
+    pub(crate) fn matches(&self, item: Item<'_>) -> bool {
         match item {
             Item::Bytes(bytes) => bytes == self.text,
             Item::Int(number) => self.number == Some(number),
@@ -89,11 +89,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn an_item_has_the_text_it_was_made_of(text in "-?[0-9]{0,20}|[a-z]{0,8}") {
+        fn item_round_trips_its_text(text in "-?[0-9]{0,20}|[a-z]{0,8}") {
             let item = Item::of(text.as_bytes());
             prop_assert_eq!(item.to_vec(), text.as_bytes());
             prop_assert_eq!(item.len(), text.len());
-            prop_assert!(Needle::new(text.as_bytes()).is(item));
+            prop_assert!(Needle::new(text.as_bytes()).matches(item));
         }
     }
 }

@@ -7,7 +7,7 @@
 
 use std::collections::VecDeque;
 
-use super::chunk::{Chunk, ChunkIter, ChunkLimit, FRAME};
+use super::chunk::{Chunk, ChunkIter, ChunkLimit, LISTPACK_OVERHEAD};
 use super::codec;
 use super::item::{Item, Needle};
 use super::one_of::{Form, OneOf};
@@ -20,14 +20,14 @@ pub struct List {
 }
 
 /// `Special` is the single-chunk encoding.
-type Body = OneOf<Pack, Box<Pieces>, Box<Chunk>>;
+type Body = OneOf<Pack, Box<QuickList>, Box<Chunk>>;
 
 /// Maximum size of a list stored as a pack, small enough that a linear scan is cheap.
 const SMALL_BYTES: usize = 256;
 
 /// The large list encoding.
 #[derive(Clone, Default)]
-struct Pieces {
+struct QuickList {
     len: usize,
     /// Total capacity of all chunk buffers.
     reserved: usize,
@@ -49,7 +49,7 @@ impl Clone for List {
         let body = match self.body.get() {
             Form::Packed(pack) => Body::packed(pack.clone()),
             Form::Special(chunk) => Body::special(Box::new(chunk.clone())),
-            Form::Large(pieces) => Body::large(Box::new(pieces.clone())),
+            Form::Large(quicklist) => Body::large(Box::new(quicklist.clone())),
         };
         List { body }
     }
@@ -79,7 +79,7 @@ impl List {
         match self.body.get() {
             Form::Packed(pack) => pack.len(),
             Form::Special(chunk) => chunk.count(),
-            Form::Large(pieces) => pieces.len,
+            Form::Large(quicklist) => quicklist.len,
         }
     }
 
@@ -101,10 +101,10 @@ impl List {
         match self.body.get() {
             Form::Packed(pack) => pack.allocated(),
             Form::Special(chunk) => size_of::<Chunk>() + chunk.capacity(),
-            Form::Large(pieces) => {
-                size_of::<Pieces>()
-                    + pieces.reserved
-                    + pieces.chunks.capacity() * size_of::<Chunk>()
+            Form::Large(quicklist) => {
+                size_of::<QuickList>()
+                    + quicklist.reserved
+                    + quicklist.chunks.capacity() * size_of::<Chunk>()
             }
         }
     }
@@ -112,14 +112,14 @@ impl List {
     /// Prepares for pushing `count` elements totalling `bytes`. Like Redis, converts the encoding
     /// up front if they would exceed its limit.
     pub fn prepare(&mut self, count: usize, bytes: usize, limits: &EncodingLimits) {
-        let limit = ChunkLimit::of_setting(limits.list_max_listpack_size);
+        let limit = ChunkLimit::from_setting(limits.list_max_listpack_size);
         if let Form::Packed(pack) = self.body.get()
             && (pack.used() + bytes > SMALL_BYTES || pack.len().saturating_add(count) > limit.count)
         {
             self.make_chunk();
         }
         if let Form::Special(chunk) = self.body.get()
-            && (chunk.packed_len() + FRAME + bytes > limit.bytes
+            && (chunk.packed_len() + LISTPACK_OVERHEAD + bytes > limit.bytes
                 || chunk.count().saturating_add(count) > limit.count)
         {
             self.make_large();
@@ -129,11 +129,11 @@ impl List {
     /// Adds an element at one end.
     #[inline]
     pub fn push(&mut self, end: End, text: &[u8], limits: &EncodingLimits) {
-        let limit = ChunkLimit::of_setting(limits.list_max_listpack_size);
+        let limit = ChunkLimit::from_setting(limits.list_max_listpack_size);
         let item = Item::of(text);
         match self.body.get_mut() {
-            Form::Large(pieces) => return pieces.push(end, item, limit),
-            Form::Packed(pack) if has_room(pack, item) && pack.len() < limit.count => {
+            Form::Large(quicklist) => return quicklist.push(end, item, limit),
+            Form::Packed(pack) if fits_in_pack(pack, item) && pack.len() < limit.count => {
                 let at = if end == End::Front { pack.start() } else { pack.end() };
                 return pack.insert(at, &[item]);
             }
@@ -142,7 +142,7 @@ impl List {
         }
         match self.body.get_mut() {
             Form::Special(chunk)
-                if chunk.packed_len() + FRAME + text.len() <= limit.bytes
+                if chunk.packed_len() + LISTPACK_OVERHEAD + text.len() <= limit.bytes
                     && chunk.count() < limit.count =>
             {
                 chunk.push(end, item);
@@ -171,12 +171,12 @@ impl List {
                 let last = pack.len().checked_sub(1)?;
                 let index = if end == End::Front { 0 } else { last };
                 let at = pack.seek(index).expect("the list is not empty");
-                let seen = visit(pack.read(at).0);
+                let result = visit(pack.read(at).0);
                 pack.remove(at, 1);
-                Some(seen)
+                Some(result)
             }
             Form::Special(chunk) => chunk.pop_with(end, visit),
-            Form::Large(pieces) => pieces.pop_with(end, visit),
+            Form::Large(quicklist) => quicklist.pop_with(end, visit),
         }
     }
 
@@ -195,9 +195,9 @@ impl List {
         match self.body.get() {
             Form::Packed(pack) => pack.get(index),
             Form::Special(chunk) => (index < chunk.count()).then(|| chunk.get(index)),
-            Form::Large(pieces) => {
-                let (at, inner) = pieces.locate(index)?;
-                Some(pieces.chunks[at].get(inner))
+            Form::Large(quicklist) => {
+                let (at, inner) = quicklist.locate(index)?;
+                Some(quicklist.chunks[at].get(inner))
             }
         }
     }
@@ -208,9 +208,9 @@ impl List {
             return false;
         }
         self.prepare(1, text.len(), limits);
-        let limit = ChunkLimit::of_setting(limits.list_max_listpack_size);
+        let limit = ChunkLimit::from_setting(limits.list_max_listpack_size);
         let item = Item::of(text);
-        self.make_room_for(item);
+        self.convert_if_full(item);
         let (at, inner) = self.locate(index).expect("the index was checked");
         match self.body.get_mut() {
             Form::Packed(pack) => {
@@ -218,15 +218,15 @@ impl List {
                 pack.replace(at, item);
             }
             Form::Special(chunk) => chunk.replace(index, item),
-            Form::Large(pieces) => {
-                let chunk = &pieces.chunks[at];
-                let len = chunk.packed_len() + codec::encoded_len(item) + FRAME;
+            Form::Large(quicklist) => {
+                let chunk = &quicklist.chunks[at];
+                let len = chunk.packed_len() + codec::encoded_len(item) + LISTPACK_OVERHEAD;
                 if chunk.count() > 1 && len > limit.bytes {
-                    pieces.on_chunk(at, |chunk| chunk.remove(inner));
-                    pieces.len -= 1;
+                    quicklist.update_chunk(at, |chunk| chunk.remove(inner));
+                    quicklist.len -= 1;
                     self.insert(index, text, limits);
                 } else {
-                    pieces.on_chunk(at, |chunk| chunk.replace(inner, item));
+                    quicklist.update_chunk(at, |chunk| chunk.replace(inner, item));
                 }
             }
         }
@@ -242,9 +242,9 @@ impl List {
             return self.push(end, text, limits);
         }
         self.prepare(1, text.len(), limits);
-        let limit = ChunkLimit::of_setting(limits.list_max_listpack_size);
+        let limit = ChunkLimit::from_setting(limits.list_max_listpack_size);
         let item = Item::of(text);
-        self.make_room_for(item);
+        self.convert_if_full(item);
         let (at, inner) = self.locate(index).expect("the index was checked");
         match self.body.get_mut() {
             Form::Packed(pack) => {
@@ -252,14 +252,14 @@ impl List {
                 pack.insert(at, &[item]);
             }
             Form::Special(chunk) => chunk.insert(index, item),
-            Form::Large(pieces) => pieces.insert(at, inner, item, limit),
+            Form::Large(quicklist) => quicklist.insert(at, inner, item, limit),
         }
     }
 
     /// Converts a pack to a chunk if `item` does not fit in it.
-    fn make_room_for(&mut self, item: Item<'_>) {
+    fn convert_if_full(&mut self, item: Item<'_>) {
         if let Form::Packed(pack) = self.body.get()
-            && !has_room(pack, item)
+            && !fits_in_pack(pack, item)
         {
             self.make_chunk();
         }
@@ -273,25 +273,25 @@ impl List {
             0 => usize::MAX,
             _ => usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX),
         };
-        let mut spared = if count < 0 {
-            self.iter().filter(|item| needle.is(*item)).count().saturating_sub(budget)
+        let mut skip = if count < 0 {
+            self.iter().filter(|item| needle.matches(*item)).count().saturating_sub(budget)
         } else {
             0
         };
         match self.body.get_mut() {
-            Form::Packed(pack) => remove_from_pack(pack, needle, spared, budget),
-            Form::Special(chunk) => chunk.remove_matches(needle, &mut spared, &mut budget),
-            Form::Large(pieces) => {
+            Form::Packed(pack) => remove_from_pack(pack, needle, skip, budget),
+            Form::Special(chunk) => chunk.remove_matches(needle, &mut skip, &mut budget),
+            Form::Large(quicklist) => {
                 let mut removed = 0;
-                for chunk in &mut pieces.chunks {
+                for chunk in &mut quicklist.chunks {
                     if budget == 0 {
                         break;
                     }
-                    removed += chunk.remove_matches(needle, &mut spared, &mut budget);
+                    removed += chunk.remove_matches(needle, &mut skip, &mut budget);
                 }
-                pieces.len -= removed;
+                quicklist.len -= removed;
                 if removed > 0 {
-                    pieces.compact(ChunkLimit::of_setting(limits.list_max_listpack_size));
+                    quicklist.compact(ChunkLimit::from_setting(limits.list_max_listpack_size));
                 }
                 removed
             }
@@ -317,7 +317,7 @@ impl List {
                 ChunkIter::over_pack(pack, pack.seek(inner).unwrap_or(pack.end()), pack.end())
             }
             Form::Special(chunk) => chunk.iter_from(inner),
-            Form::Large(pieces) => pieces.chunks[at].iter_from(inner),
+            Form::Large(quicklist) => quicklist.chunks[at].iter_from(inner),
         };
         ListIter { list: self, at, current }
     }
@@ -333,7 +333,7 @@ impl List {
                 ChunkIter::over_pack(pack, pack.start(), end)
             }
             Form::Special(chunk) => chunk.iter_through(inner),
-            Form::Large(pieces) => pieces.chunks[at].iter_through(inner),
+            Form::Large(quicklist) => quicklist.chunks[at].iter_through(inner),
         };
         ListIterBack { list: self, at, current }
     }
@@ -349,7 +349,7 @@ impl List {
             ListNode(match self.body.get() {
                 Form::Packed(pack) => Node::Pack(pack),
                 Form::Special(chunk) => Node::Chunk(chunk),
-                Form::Large(pieces) => Node::Chunk(&pieces.chunks[at]),
+                Form::Large(quicklist) => Node::Chunk(&quicklist.chunks[at]),
             })
         })
     }
@@ -363,9 +363,9 @@ impl List {
         listpack: &[u8],
         limits: &EncodingLimits,
     ) -> Result<(), InvalidPack> {
-        let limit = ChunkLimit::of_setting(limits.list_max_listpack_size);
+        let limit = ChunkLimit::from_setting(limits.list_max_listpack_size);
         // Dropping the back length at most halves an element's size.
-        if self.is_empty() && listpack.len() <= 2 * SMALL_BYTES + FRAME {
+        if self.is_empty() && listpack.len() <= 2 * SMALL_BYTES + LISTPACK_OVERHEAD {
             let pack = Pack::from_untrusted(listpack)?;
             if pack.used() <= SMALL_BYTES && pack.len() <= limit.count {
                 self.body = Body::packed(pack);
@@ -380,22 +380,22 @@ impl List {
             self.body = Body::special(Box::new(chunk));
             return Ok(());
         }
-        let pieces = self.make_large();
-        pieces.len += chunk.count();
-        pieces.reserved += chunk.capacity();
-        pieces.chunks.push_back(chunk);
+        let quicklist = self.make_large();
+        quicklist.len += chunk.count();
+        quicklist.reserved += chunk.capacity();
+        quicklist.chunks.push_back(chunk);
         Ok(())
     }
 
     /// Converts back to a smaller encoding if removals have made that possible.
     pub fn shrink(&mut self, limits: &EncodingLimits) {
-        let limit = ChunkLimit::of_setting(limits.list_max_listpack_size).half();
-        if let Form::Large(Pieces { chunks, .. }) = self.body.get_mut()
+        let limit = ChunkLimit::from_setting(limits.list_max_listpack_size).half();
+        if let Form::Large(QuickList { chunks, .. }) = self.body.get_mut()
             && chunks.len() <= 1
             && chunks.front().is_none_or(|chunk| chunk.within(limit))
         {
             let mut chunk = chunks.pop_front().unwrap_or_default();
-            chunk.give_back();
+            chunk.shrink_excess();
             self.body = Body::special(Box::new(chunk));
         }
         if let Form::Special(chunk) = self.body.get_mut() {
@@ -406,7 +406,7 @@ impl List {
                 pack.append(chunk.iter());
                 self.body = Body::packed(pack);
             } else if chunk.used() < chunk.capacity() / 4 {
-                chunk.give_back();
+                chunk.shrink_excess();
             }
         }
     }
@@ -414,24 +414,24 @@ impl List {
     /// Converts a pack to a single chunk.
     fn make_chunk(&mut self) {
         if let Form::Packed(pack) = self.body.get() {
-            self.body = Body::special(Box::new(Chunk::of_pack(pack)));
+            self.body = Body::special(Box::new(Chunk::from_pack(pack)));
         }
     }
 
     /// Converts to the large encoding if necessary and returns it.
-    fn make_large(&mut self) -> &mut Pieces {
+    fn make_large(&mut self) -> &mut QuickList {
         self.make_chunk();
         if let Form::Special(chunk) = self.body.get_mut() {
-            let mut pieces = Box::new(Pieces::default());
+            let mut quicklist = Box::new(QuickList::default());
             if chunk.count() > 0 {
-                pieces.len = chunk.count();
-                pieces.reserved = chunk.capacity();
-                pieces.chunks.push_back(std::mem::take(chunk));
+                quicklist.len = chunk.count();
+                quicklist.reserved = chunk.capacity();
+                quicklist.chunks.push_back(std::mem::take(chunk));
             }
-            self.body = Body::large(pieces);
+            self.body = Body::large(quicklist);
         }
         match self.body.get_mut() {
-            Form::Large(pieces) => pieces,
+            Form::Large(quicklist) => quicklist,
             _ => unreachable!("converted above"),
         }
     }
@@ -440,15 +440,15 @@ impl List {
     pub(crate) fn chunk_count(&self) -> usize {
         match self.body.get() {
             Form::Packed(_) | Form::Special(_) => 1,
-            Form::Large(pieces) => pieces.chunks.len(),
+            Form::Large(quicklist) => quicklist.chunks.len(),
         }
     }
 
     /// Returns chunk `at` of a large list.
-    fn another_chunk(&self, at: usize) -> Option<&Chunk> {
+    fn quicklist_chunk(&self, at: usize) -> Option<&Chunk> {
         match self.body.get() {
             Form::Packed(_) | Form::Special(_) => None,
-            Form::Large(pieces) => pieces.chunks.get(at),
+            Form::Large(quicklist) => quicklist.chunks.get(at),
         }
     }
 
@@ -460,7 +460,7 @@ impl List {
                 pack.remove(at, count);
             }
             Form::Special(chunk) => chunk.drop_at(end, count),
-            Form::Large(pieces) => pieces.drop_many(end, count),
+            Form::Large(quicklist) => quicklist.drop_many(end, count),
         }
     }
 
@@ -468,24 +468,24 @@ impl List {
     fn locate(&self, index: usize) -> Option<(usize, usize)> {
         match self.body.get() {
             Form::Packed(_) | Form::Special(_) => (index < self.len()).then_some((0, index)),
-            Form::Large(pieces) => pieces.locate(index),
+            Form::Large(quicklist) => quicklist.locate(index),
         }
     }
 }
 
 /// Whether the pack stays within `SMALL_BYTES` after adding `item`.
-fn has_room(pack: &Pack, item: Item<'_>) -> bool {
+fn fits_in_pack(pack: &Pack, item: Item<'_>) -> bool {
     pack.used() + codec::body_len(item) <= SMALL_BYTES
 }
 
 /// Removes up to `budget` elements matching `needle`, after skipping the first `skip` matches.
-fn remove_from_pack(pack: &mut Pack, needle: Needle<'_>, spared: usize, budget: usize) -> usize {
+fn remove_from_pack(pack: &mut Pack, needle: Needle<'_>, skip: usize, budget: usize) -> usize {
     let (mut at, mut seen, mut removed) = (pack.start(), 0, 0);
     while at < pack.end() && removed < budget {
         let (item, next) = pack.read(at);
-        let is_it = needle.is(item);
-        seen += usize::from(is_it);
-        if is_it && seen > spared {
+        let is_match = needle.matches(item);
+        seen += usize::from(is_match);
+        if is_match && seen > skip {
             pack.remove(at, 1);
             removed += 1;
         } else {
@@ -495,7 +495,7 @@ fn remove_from_pack(pack: &mut Pack, needle: Needle<'_>, spared: usize, budget: 
     removed
 }
 
-impl Pieces {
+impl QuickList {
     #[inline]
     fn pop_with<R>(&mut self, end: End, visit: impl FnOnce(Item<'_>) -> R) -> Option<R> {
         if self.len == 0 {
@@ -503,11 +503,11 @@ impl Pieces {
         }
         self.len -= 1;
         let chunk = self.edge_mut(end);
-        let seen = chunk.pop_with(end, visit);
+        let result = chunk.pop_with(end, visit);
         if chunk.count() == 0 {
             self.drop_edge(end);
         }
-        seen
+        result
     }
 
     #[inline]
@@ -517,10 +517,10 @@ impl Pieces {
         if !edge.as_ref().is_some_and(|chunk| chunk.fits(item, limit)) {
             if let Some(full) = edge {
                 let before = full.capacity();
-                full.give_back();
+                full.shrink_excess();
                 self.reserved = self.reserved + full.capacity() - before;
             }
-            let chunk = Chunk::expecting_more(item, limit, end == End::Front);
+            let chunk = Chunk::preallocated(item, limit, end == End::Front);
             self.reserved += chunk.capacity();
             if end == End::Front { chunks.push_front(chunk) } else { chunks.push_back(chunk) }
         }
@@ -543,9 +543,9 @@ impl Pieces {
     fn insert(&mut self, at: usize, inner: usize, item: Item<'_>, limit: ChunkLimit) {
         self.len += 1;
         if self.chunks[at].fits(item, limit) {
-            self.on_chunk(at, |chunk| chunk.insert(inner, item));
+            self.update_chunk(at, |chunk| chunk.insert(inner, item));
         } else if inner == 0 && at > 0 && self.chunks[at - 1].fits(item, limit) {
-            self.on_chunk(at - 1, |chunk| chunk.push_back(item));
+            self.update_chunk(at - 1, |chunk| chunk.push_back(item));
         } else {
             self.split_and_insert(at, inner, item, limit);
         }
@@ -553,25 +553,25 @@ impl Pieces {
 
     /// Splits the full chunk `at` before element `inner` and inserts there.
     fn split_and_insert(&mut self, at: usize, inner: usize, item: Item<'_>, limit: ChunkLimit) {
-        let mut place = at;
+        let mut target = at;
         if inner > 0 {
             let rest = self.chunks[at].split_off(inner);
             self.reserved += rest.capacity();
             self.chunks.insert(at + 1, rest);
-            place = at + 1;
+            target = at + 1;
         }
         if inner > 0 && self.chunks[at].fits(item, limit) {
-            self.on_chunk(at, |chunk| chunk.push_back(item));
-        } else if inner > 0 && self.chunks[place].fits(item, limit) {
-            self.on_chunk(place, |chunk| chunk.push_front(item));
+            self.update_chunk(at, |chunk| chunk.push_back(item));
+        } else if inner > 0 && self.chunks[target].fits(item, limit) {
+            self.update_chunk(target, |chunk| chunk.push_front(item));
         } else {
-            self.chunks.insert(place, Chunk::default());
-            self.on_chunk(place, |chunk| chunk.push_back(item));
+            self.chunks.insert(target, Chunk::default());
+            self.update_chunk(target, |chunk| chunk.push_back(item));
         }
     }
 
     /// Modifies a chunk and updates the memory accounting.
-    fn on_chunk(&mut self, at: usize, change: impl FnOnce(&mut Chunk)) {
+    fn update_chunk(&mut self, at: usize, change: impl FnOnce(&mut Chunk)) {
         let chunk = &mut self.chunks[at];
         let before = chunk.capacity();
         change(chunk);
@@ -604,7 +604,8 @@ impl Pieces {
         for chunk in self.chunks.drain(..).filter(|chunk| chunk.count() > 0) {
             match joined.back_mut() {
                 Some(last)
-                    if last.packed_len() + chunk.packed_len() + FRAME <= limit.bytes / 2
+                    if last.packed_len() + chunk.packed_len() + LISTPACK_OVERHEAD
+                        <= limit.bytes / 2
                         && last.count() + chunk.count() <= limit.count =>
                 {
                     last.append(&chunk);
@@ -665,7 +666,7 @@ impl ListNode<'_> {
     pub fn listpack_len(&self) -> usize {
         match self.0 {
             Node::Pack(pack) => pack.listpack_len(),
-            Node::Chunk(chunk) => chunk.packed_len() + FRAME,
+            Node::Chunk(chunk) => chunk.packed_len() + LISTPACK_OVERHEAD,
         }
     }
 
@@ -702,7 +703,7 @@ impl<'a> Iterator for ListIter<'a> {
             if let Some(item) = self.current.next() {
                 return Some(item);
             }
-            self.current = self.list.another_chunk(self.at + 1)?.iter();
+            self.current = self.list.quicklist_chunk(self.at + 1)?.iter();
             self.at += 1;
         }
     }
@@ -729,7 +730,7 @@ impl<'a> Iterator for ListIterBack<'a> {
                 return None;
             }
             self.at -= 1;
-            self.current = self.list.another_chunk(self.at)?.iter();
+            self.current = self.list.quicklist_chunk(self.at)?.iter();
         }
     }
 }
@@ -748,7 +749,7 @@ mod tests {
     }
 
     #[test]
-    fn it_becomes_a_quicklist_and_a_listpack_again() {
+    fn converts_to_quicklist_and_back() {
         let limits = limits(-2);
         let mut list = List::new();
         let mut pushed = 0;
@@ -766,7 +767,7 @@ mod tests {
     }
 
     #[test]
-    fn elements_cost_their_bytes_and_two_more_where_lengths_differ() {
+    fn only_variable_width_elements_have_two_bytes_overhead() {
         let limits = limits(-2);
         let each = |width: fn(usize) -> usize| {
             let mut list = List::new();
@@ -786,7 +787,7 @@ mod tests {
     }
 
     #[test]
-    fn one_element_of_another_length_is_one_among_others() {
+    fn fixed_width_chunk_accepts_a_different_length() {
         // Every operation that adds a different-length element to a fixed-width chunk.
         type Change = fn(&mut List, &[u8], &EncodingLimits);
         let changes: [Change; 4] = [
@@ -814,7 +815,7 @@ mod tests {
     }
 
     #[test]
-    fn a_piece_of_texts_of_one_length_reads_back_and_a_damaged_one_is_refused() {
+    fn fixed_width_chunk_round_trips_and_rejects_corruption() {
         let limits = limits(-2);
         for width in [1, 7, 8, 15, 16, 17, 63, 64, 200, 4096] {
             for count in [1, 2, 40] {
@@ -842,7 +843,7 @@ mod tests {
     }
 
     #[test]
-    fn an_element_larger_than_a_piece_has_its_own() {
+    fn oversized_element_gets_its_own_chunk() {
         let (limits, mut list) = (limits(-1), List::new());
         let large = vec![b'x'; 100_000];
         for text in [&b"a"[..], &large, b"b", b"c"] {
@@ -939,7 +940,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_vector(size in prop_oneof![Just(-2i64), Just(3), Just(-1), Just(1), Just(50)],
+        fn behaves_like_a_vec(size in prop_oneof![Just(-2i64), Just(3), Just(-1), Just(1), Just(50)],
                           edits in prop::collection::vec(edit(), 0..250)) {
             let limits = limits(size);
             let (mut list, mut model) = (List::new(), Vec::new());
@@ -948,9 +949,9 @@ mod tests {
                 prop_assert_eq!(list.len(), model.len());
             }
             prop_assert_eq!(&texts(&list), &model);
-            if let Form::Large(pieces) = list.body.get() {
-                let reserved: usize = pieces.chunks.iter().map(Chunk::capacity).sum();
-                prop_assert_eq!(pieces.reserved, reserved);
+            if let Form::Large(quicklist) = list.body.get() {
+                let reserved: usize = quicklist.chunks.iter().map(Chunk::capacity).sum();
+                prop_assert_eq!(quicklist.reserved, reserved);
             }
             for at in 0..model.len() {
                 prop_assert_eq!(list.get(at).map(Item::to_vec), Some(model[at].clone()));

@@ -48,7 +48,7 @@ pub use vector::{
 pub use zset::{LexBound, ScoreBound, SortedIter, SortedIterBack, SortedSet};
 
 /// Whether the items contain a duplicate.
-fn repeats<'a>(items: impl Iterator<Item = Item<'a>>) -> bool {
+fn has_duplicates<'a>(items: impl Iterator<Item = Item<'a>>) -> bool {
     let mut texts: Vec<Vec<u8>> = items.map(Item::to_vec).collect();
     texts.sort_unstable();
     texts.windows(2).any(|pair| pair[0] == pair[1])

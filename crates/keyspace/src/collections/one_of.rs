@@ -10,7 +10,7 @@ use std::marker::PhantomData;
 use std::ptr::NonNull;
 
 /// Required pointer alignment, and therefore the number of available tags.
-pub(crate) const MARKS: usize = 8;
+pub(crate) const TAG_ALIGN: usize = 8;
 
 const PACKED: usize = 0;
 const LARGE: usize = 1;
@@ -31,7 +31,7 @@ pub(crate) enum Form<P, L, S> {
 /// # Safety
 /// `into_word` must return a pointer aligned to [`TAG_ALIGN`]. The other functions must accept that
 /// pointer. `lend` and `lend_mut` must accept it with a tag and preserve the tag.
-pub(crate) unsafe trait Part: Sized {
+pub(crate) unsafe trait Taggable: Sized {
     /// The shared borrow type.
     type Ref<'a>
     where
@@ -58,14 +58,14 @@ pub(crate) unsafe trait Part: Sized {
 }
 
 #[inline]
-fn unmarked(word: NonNull<u8>) -> NonNull<u8> {
-    let at = word.as_ptr().map_addr(|address| address & !(MARKS - 1));
+fn untagged(word: NonNull<u8>) -> NonNull<u8> {
+    let at = word.as_ptr().map_addr(|address| address & !(TAG_ALIGN - 1));
     // SAFETY: the address is at least `TAG_ALIGN`, so it is non-null without the tag.
     unsafe { NonNull::new_unchecked(at) }
 }
 
 // SAFETY: a box has the alignment of `T`, which is asserted. Tags are cleared before dereferencing.
-unsafe impl<T> Part for Box<T> {
+unsafe impl<T> Taggable for Box<T> {
     type Ref<'a>
         = &'a T
     where
@@ -76,7 +76,7 @@ unsafe impl<T> Part for Box<T> {
         T: 'a;
 
     fn into_word(self) -> NonNull<u8> {
-        const { assert!(align_of::<T>() >= MARKS && size_of::<T>() > 0) };
+        const { assert!(align_of::<T>() >= TAG_ALIGN && size_of::<T>() > 0) };
         NonNull::from(Box::leak(self)).cast()
     }
 
@@ -88,13 +88,13 @@ unsafe impl<T> Part for Box<T> {
     #[inline]
     unsafe fn lend(word: &NonNull<u8>) -> &T {
         // SAFETY: the word is a box that lives as long as the reference to it.
-        unsafe { unmarked(*word).cast().as_ref() }
+        unsafe { untagged(*word).cast().as_ref() }
     }
 
     #[inline]
     unsafe fn lend_mut(word: &mut NonNull<u8>) -> &mut T {
         // SAFETY: as above; the mutable reference guarantees exclusive access.
-        unsafe { unmarked(*word).cast().as_mut() }
+        unsafe { untagged(*word).cast().as_mut() }
     }
 }
 
@@ -102,7 +102,7 @@ unsafe impl<T> Part for Box<T> {
 pub(crate) enum Never {}
 
 // SAFETY: the type is uninhabited.
-unsafe impl Part for Never {
+unsafe impl Taggable for Never {
     type Ref<'a> = Never;
     type Mut<'a> = Never;
 
@@ -125,52 +125,52 @@ unsafe impl Part for Never {
 
 /// A tagged pointer that owns a `P`, an `L` or an `S`.
 #[repr(transparent)]
-pub(crate) struct OneOf<P: Part, L: Part, S: Part> {
+pub(crate) struct OneOf<P: Taggable, L: Taggable, S: Taggable> {
     word: NonNull<u8>,
     owns: PhantomData<(P, L, S)>,
 }
 
 // SAFETY: it owns one of the three and nothing else.
-unsafe impl<P: Part + Send, L: Part + Send, S: Part + Send> Send for OneOf<P, L, S> {}
+unsafe impl<P: Taggable + Send, L: Taggable + Send, S: Taggable + Send> Send for OneOf<P, L, S> {}
 // SAFETY: a shared reference only gives shared access to one of the three.
-unsafe impl<P: Part + Sync, L: Part + Sync, S: Part + Sync> Sync for OneOf<P, L, S> {}
+unsafe impl<P: Taggable + Sync, L: Taggable + Sync, S: Taggable + Sync> Sync for OneOf<P, L, S> {}
 
 /// A shared borrow of the active variant.
-pub(crate) type Lent<'a, P, L, S> =
-    Form<<P as Part>::Ref<'a>, <L as Part>::Ref<'a>, <S as Part>::Ref<'a>>;
+pub(crate) type FormRef<'a, P, L, S> =
+    Form<<P as Taggable>::Ref<'a>, <L as Taggable>::Ref<'a>, <S as Taggable>::Ref<'a>>;
 /// A mutable borrow of the active variant.
-pub(crate) type LentMut<'a, P, L, S> =
-    Form<<P as Part>::Mut<'a>, <L as Part>::Mut<'a>, <S as Part>::Mut<'a>>;
+pub(crate) type FormMut<'a, P, L, S> =
+    Form<<P as Taggable>::Mut<'a>, <L as Taggable>::Mut<'a>, <S as Taggable>::Mut<'a>>;
 
-impl<P: Part, L: Part, S: Part> OneOf<P, L, S> {
+impl<P: Taggable, L: Taggable, S: Taggable> OneOf<P, L, S> {
     pub(crate) fn packed(packed: P) -> Self {
-        Self::marked(packed.into_word(), PACKED)
+        Self::tagged(packed.into_word(), PACKED)
     }
 
     pub(crate) fn large(large: L) -> Self {
-        Self::marked(large.into_word(), LARGE)
+        Self::tagged(large.into_word(), LARGE)
     }
 
     pub(crate) fn special(special: S) -> Self {
-        Self::marked(special.into_word(), SPECIAL)
+        Self::tagged(special.into_word(), SPECIAL)
     }
 
-    fn marked(word: NonNull<u8>, mark: usize) -> Self {
-        assert!(word.addr().get().is_multiple_of(MARKS), "pointer must have clear tag bits");
-        OneOf { word: word.map_addr(|address| address | mark), owns: PhantomData }
+    fn tagged(word: NonNull<u8>, tag: usize) -> Self {
+        assert!(word.addr().get().is_multiple_of(TAG_ALIGN), "pointer must have clear tag bits");
+        OneOf { word: word.map_addr(|address| address | tag), owns: PhantomData }
     }
 
     #[inline]
-    fn mark(&self) -> usize {
-        self.word.addr().get() % MARKS
+    fn tag(&self) -> usize {
+        self.word.addr().get() % TAG_ALIGN
     }
 
     /// Borrows the active variant.
     #[inline]
-    pub(crate) fn get(&self) -> Lent<'_, P, L, S> {
+    pub(crate) fn get(&self) -> FormRef<'_, P, L, S> {
         // SAFETY: the tag identifies the word's type.
         unsafe {
-            match self.mark() {
+            match self.tag() {
                 PACKED => Form::Packed(P::lend(&self.word)),
                 LARGE => Form::Large(L::lend(&self.word)),
                 _ => Form::Special(S::lend(&self.word)),
@@ -180,10 +180,10 @@ impl<P: Part, L: Part, S: Part> OneOf<P, L, S> {
 
     /// Mutably borrows the active variant.
     #[inline]
-    pub(crate) fn get_mut(&mut self) -> LentMut<'_, P, L, S> {
+    pub(crate) fn get_mut(&mut self) -> FormMut<'_, P, L, S> {
         // SAFETY: the tag identifies the word's type.
         unsafe {
-            match self.mark() {
+            match self.tag() {
                 PACKED => Form::Packed(P::lend_mut(&mut self.word)),
                 LARGE => Form::Large(L::lend_mut(&mut self.word)),
                 _ => Form::Special(S::lend_mut(&mut self.word)),
@@ -192,13 +192,13 @@ impl<P: Part, L: Part, S: Part> OneOf<P, L, S> {
     }
 }
 
-impl<P: Part, L: Part, S: Part> Drop for OneOf<P, L, S> {
+impl<P: Taggable, L: Taggable, S: Taggable> Drop for OneOf<P, L, S> {
     #[inline]
     fn drop(&mut self) {
-        let word = unmarked(self.word);
+        let word = untagged(self.word);
         // SAFETY: the tag identifies the word's type, and the word is not used again.
         unsafe {
-            match self.mark() {
+            match self.tag() {
                 PACKED => drop(P::from_word(word)),
                 LARGE => drop(L::from_word(word)),
                 _ => drop(S::from_word(word)),
@@ -215,7 +215,7 @@ mod tests {
     type Words = OneOf<Blob, Box<String2>, Box<Vec<u64>>>;
     type String2 = (String, u64);
 
-    fn shown(words: &Words) -> String {
+    fn describe(words: &Words) -> String {
         match words.get() {
             Form::Packed(blob) => String::from_utf8(blob.to_vec()).unwrap(),
             Form::Large(text) => text.0.clone(),
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn one_word_is_any_of_three() {
+    fn holds_each_variant_in_one_word() {
         assert_eq!(size_of::<Words>(), 8);
         let mut all = [
             Words::packed(Blob::new()),
@@ -232,7 +232,7 @@ mod tests {
             Words::large(Box::new(("large".into(), 1))),
             Words::special(Box::new(vec![1, 2])),
         ];
-        assert_eq!(all.each_ref().map(shown), ["", "packed", "large", "[1, 2]"]);
+        assert_eq!(all.each_ref().map(describe), ["", "packed", "large", "[1, 2]"]);
         for words in &mut all {
             match words.get_mut() {
                 Form::Packed(blob) => {
@@ -244,11 +244,11 @@ mod tests {
                 Form::Special(numbers) => numbers.push(3),
             }
         }
-        assert_eq!(all.each_ref().map(shown), ["xx", "xx", "large!", "[1, 2, 3]"]);
+        assert_eq!(all.each_ref().map(describe), ["xx", "xx", "large!", "[1, 2, 3]"]);
     }
 
     #[test]
-    fn a_blob_keeps_the_mark_of_its_owner() {
+    fn blob_preserves_the_tag() {
         type Marked = OneOf<Never, Blob, Blob>;
         let mut words = [Marked::large(Blob::new()), Marked::special(Blob::copy_of(b"ab"))];
         for words in &mut words {

@@ -45,9 +45,9 @@ pub(crate) fn open_listpack(listpack: &[u8]) -> Result<(&[u8], u16), InvalidPack
 }
 
 /// Checks a listpack's declared count against the actual count.
-pub(crate) fn check_count(told: u16, count: usize) -> Result<(), InvalidPack> {
-    let is_right = told == COUNT_UNKNOWN || usize::from(told) == count;
-    if is_right { Ok(()) } else { Err(InvalidPack) }
+pub(crate) fn check_count(declared_count: u16, count: usize) -> Result<(), InvalidPack> {
+    let is_valid = declared_count == COUNT_UNKNOWN || usize::from(declared_count) == count;
+    if is_valid { Ok(()) } else { Err(InvalidPack) }
 }
 
 /// A packed sequence of elements. Positions are byte offsets, valid until the next modification.
@@ -90,14 +90,14 @@ impl Pack {
     /// # Errors
     /// When the bytes are not exactly one well-formed listpack; every element is checked.
     pub fn from_untrusted(listpack: &[u8]) -> Result<Pack, InvalidPack> {
-        let (elements, told) = open_listpack(listpack)?;
+        let (elements, declared_count) = open_listpack(listpack)?;
         let (mut at, mut count, mut bare) = (0, 0usize, HEADER);
         while at < elements.len() {
             let end = codec::checked_end(elements, at).ok_or(InvalidPack)?;
             bare += codec::skip_bare(elements, at) - at;
             (at, count) = (end, count + 1);
         }
-        check_count(told, count)?;
+        check_count(declared_count, count)?;
         let mut bytes = Blob::new();
         bytes.resize(bare);
         bytes[..HEADER]
@@ -146,7 +146,7 @@ impl Pack {
     }
 
     /// The raw bytes that offsets refer to.
-    pub(crate) fn stored(&self) -> &[u8] {
+    pub(crate) fn raw_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
@@ -207,7 +207,7 @@ impl Pack {
 
     /// Offset of the element at `index`.
     pub(crate) fn seek(&self, index: usize) -> Option<usize> {
-        let bytes = self.stored();
+        let bytes = self.raw_bytes();
         let seek = || (0..index).fold(HEADER, |at, _| codec::skip_bare(bytes, at));
         (index < self.len()).then(seek)
     }
@@ -221,11 +221,11 @@ impl Pack {
     /// first.
     #[inline]
     pub(crate) fn find(&self, text: &[u8], stride: usize) -> Option<usize> {
-        let (needle, bytes) = (Needle::new(text), self.stored());
+        let (needle, bytes) = (Needle::new(text), self.raw_bytes());
         let mut at = HEADER;
         while at < bytes.len() {
             let (item, mut next) = codec::read_bare(bytes, at);
-            if needle.is(item) {
+            if needle.matches(item) {
                 return Some(at);
             }
             for _ in 1..stride {
@@ -246,29 +246,29 @@ impl Pack {
         /// Small batches are encoded into a scratch buffer of this size, to avoid a second pass.
         const SCRATCH: usize = 128;
         let mut scratch = [0; SCRATCH];
-        let (mut added, mut count, mut listed) = (0, 0, 0);
+        let (mut added, mut count, mut listpack_bytes) = (0, 0, 0);
         for item in items.clone() {
             let body = codec::body_len(item);
             if added + body <= SCRATCH {
                 codec::write_body(&mut scratch[added..], item);
             }
             added += body;
-            listed += body + codec::back_len(body);
+            listpack_bytes += body + codec::back_len(body);
             count += 1;
         }
         let (end, header) = (self.end(), self.header_count());
         self.bytes.resize(end + added);
-        let place = &mut self.bytes[end..];
+        let dest = &mut self.bytes[end..];
         if added <= SCRATCH {
-            place.copy_from_slice(&scratch[..added]);
+            dest.copy_from_slice(&scratch[..added]);
         } else {
             let mut to = 0;
             for item in items {
-                to += codec::write_body(&mut place[to..], item);
+                to += codec::write_body(&mut dest[to..], item);
             }
         }
         self.set_count(header, 0, count);
-        listed
+        listpack_bytes
     }
 
     /// Inserts elements at offset `at`.
@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_from_outside_are_refused_when_they_lie() {
+    fn malformed_input_is_rejected() {
         let good = listpack(&pack_of(&["hello", "12", "world"]));
         assert!(Pack::from_untrusted(&good).is_ok());
         let mut unknown = good.clone();
@@ -399,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn the_count_survives_its_field() {
+    fn count_can_exceed_the_header_field() {
         let mut pack = Pack::new();
         for number in 0..65_540 {
             pack.push_back(Item::Int(number));
@@ -430,7 +430,7 @@ mod tests {
         }
 
         #[test]
-        fn edits_are_those_of_a_vector(
+        fn behaves_like_a_vec(
             edits in prop::collection::vec((0u8..4, any::<prop::sample::Index>(), "-?[0-9]{1,12}|[a-z]{0,90}"), 0..60)
         ) {
             let (mut pack, mut model) = (Pack::new(), Vec::<String>::new());

@@ -363,7 +363,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_holds_what_it_was_made_of() {
+    fn records_round_trip() {
         for len in [0, 1, 16, 253, 254, 70_000] {
             let (long, short) = (vec![b'a'; len], b"xyz");
             let member = MemberRecord::new(&long);
@@ -387,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn records_are_as_small_as_they_can_be() {
+    fn record_sizes_are_minimal() {
         assert_eq!(MemberRecord::new(&[0; 16]).size(), 17);
         assert_eq!(FieldRecord::new(&[0; 10], &[0; 12]).size(), 24);
         assert_eq!(ScoreRecord::new(&[0; 15], 0.0).size(), 24);

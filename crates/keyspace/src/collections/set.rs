@@ -4,13 +4,13 @@
 //! hash table.
 
 use super::frozen::FrozenSet;
+use super::has_duplicates;
 use super::index::Index;
 use super::intset::IntSet;
 use super::item::Item;
 use super::one_of::{Form, OneOf};
 use super::pack::{InvalidPack, PACK_BYTES_MAX, Pack};
 use super::record::MemberRecord;
-use super::repeats;
 use crate::value::{Encoding, EncodingLimits, parse_int};
 
 /// An unordered set of strings.
@@ -74,7 +74,7 @@ impl Set {
     /// # Errors
     /// If a member is duplicated.
     pub fn from_pack(pack: Pack, limits: &EncodingLimits) -> Result<Set, InvalidPack> {
-        if repeats(pack.iter()) {
+        if has_duplicates(pack.iter()) {
             return Err(InvalidPack);
         }
         let large = pack.len() > limits.set_max_listpack_entries
@@ -166,15 +166,15 @@ impl Set {
         members: impl Iterator<Item = &'m [u8]>,
         limits: &EncodingLimits,
     ) -> usize {
-        const TOGETHER: usize = 16;
+        const BATCH_SIZE: usize = 16;
         let mut members = members.peekable();
         let mut added = members.next().map_or(0, |first| usize::from(self.insert(first, limits)));
         while members.peek().is_some() {
-            let mut some = [&[][..]; TOGETHER];
+            let mut batch = [&[][..]; BATCH_SIZE];
             let count =
-                some.iter_mut().zip(&mut members).map(|(place, member)| *place = member).count();
-            self.prefetch(&some[..count]);
-            added += some[..count].iter().filter(|member| self.insert(member, limits)).count();
+                batch.iter_mut().zip(&mut members).map(|(dest, member)| *dest = member).count();
+            self.prefetch(&batch[..count]);
+            added += batch[..count].iter().filter(|member| self.insert(member, limits)).count();
         }
         added
     }
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn its_encoding_changes_as_in_redis() {
+    fn encoding_changes_as_in_redis() {
         let limits = EncodingLimits {
             set_max_intset_entries: 3,
             set_max_listpack_entries: 4,
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn packs_from_outside_are_checked() {
+    fn untrusted_packs_are_validated() {
         let limits = EncodingLimits::default();
         let mut pack = Pack::new();
         pack.push_back(Item::Bytes(b"a"));
@@ -365,7 +365,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_a_set(
+        fn behaves_like_a_set(
             intset in 0usize..12, listpack in 0usize..12,
             edits in prop::collection::vec((0u8..5, prop_oneof!["[0-9]{1,2}", "[0-9]{5}", "[ab]{0,3}", "a{60,70}"]), 0..120)
         ) {

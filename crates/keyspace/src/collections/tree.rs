@@ -82,7 +82,7 @@ impl<P: MemberPtr> Tree<P> {
             Removal::Absent => false,
             Removal::Rescored => unreachable!("no other score was given"),
             Removal::Removed(_) => {
-                self.note_removed();
+                self.finish_removal();
                 true
             }
         }
@@ -94,7 +94,7 @@ impl<P: MemberPtr> Tree<P> {
             Removal::Absent => false,
             Removal::Rescored => true,
             Removal::Removed(slot) => {
-                self.note_removed();
+                self.finish_removal();
                 self.insert(Ranked { score: new, ptr: slot.ptr });
                 true
             }
@@ -108,11 +108,11 @@ impl<P: MemberPtr> Tree<P> {
     pub(crate) fn remove_at(&mut self, rank: usize) -> Ranked<P> {
         assert!(rank < self.len, "rank {rank} in a tree of {}", self.len);
         let removed = self.root.remove_at(rank);
-        self.note_removed();
+        self.finish_removal();
         removed
     }
 
-    fn note_removed(&mut self) {
+    fn finish_removal(&mut self) {
         self.len -= 1;
         while let Node::Inner(children) = &mut self.root {
             match children.len() {
@@ -256,7 +256,7 @@ impl<P: MemberPtr> Node<P> {
                     if rest == 0 {
                         child.first = child.node.first();
                     }
-                    join_if_small(children, at);
+                    merge_if_underfull(children, at);
                 }
                 removed
             }
@@ -281,7 +281,7 @@ impl<P: MemberPtr> Node<P> {
                         if child.first.order(removed.score, member).is_eq() {
                             child.first = child.node.first();
                         }
-                        join_if_small(children, at);
+                        merge_if_underfull(children, at);
                     }
                 }
                 removal
@@ -359,7 +359,7 @@ fn insert_in_leaf<P: MemberPtr>(
 }
 
 /// Merges an underfull child with a sibling if the result has capacity to spare.
-fn join_if_small<P: MemberPtr>(children: &mut Vec<Child<P>>, at: usize) {
+fn merge_if_underfull<P: MemberPtr>(children: &mut Vec<Child<P>>, at: usize) {
     let len = children[at].node.len();
     if len >= LEAF_MAX / 4 {
         return;
@@ -488,7 +488,7 @@ mod tests {
     }
 
     #[test]
-    fn members_in_order_leave_full_leaves() {
+    fn ascending_inserts_leave_full_leaves() {
         let mut tree = Tree::new();
         for number in 0..4096 {
             tree.insert(ranked(i32::from(number), number));
@@ -498,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn four_thousand_in_any_order_and_out_again() {
+    fn inserts_and_removes_in_shuffled_order() {
         let (mut tree, mut model) = (Tree::new(), Vec::new());
         for step in 0..4096u32 {
             let number = (step * 2741 % 4096) as u16;
@@ -522,7 +522,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(48))]
         #[test]
-        fn it_is_a_sorted_vector(
+        fn behaves_like_a_sorted_vec(
             edits in prop::collection::vec((0u8..10, 0u16..900, -3i32..4), 0..1500)
         ) {
             let (mut tree, mut model) = (Tree::new(), Vec::<(i32, u16)>::new());

@@ -11,6 +11,7 @@ use std::ops::Range;
 
 use super::codec;
 use super::frozen::FrozenZSet;
+use super::has_duplicates;
 use super::hash::Pairs;
 use super::index::Index;
 use super::item::Item;
@@ -18,7 +19,6 @@ use super::list::End;
 use super::one_of::{Form, Never, OneOf};
 use super::pack::{InvalidPack, PACK_BYTES_MAX, Pack, PackIter};
 use super::record::{ScorePtr, ScoreRecord, ScoreView};
-use super::repeats;
 use super::tree::{MemberPtr, Ranked, Tree, TreeIter, TreeIterBack};
 use crate::value::{Encoding, EncodingLimits};
 
@@ -121,7 +121,7 @@ impl SortedSet {
     /// # Errors
     /// If a score is missing or not a number, a member is duplicated, or the order is wrong.
     pub fn from_pack(pack: Pack, limits: &EncodingLimits) -> Result<SortedSet, InvalidPack> {
-        if !pack.len().is_multiple_of(2) || repeats(pack.iter().step_by(2)) {
+        if !pack.len().is_multiple_of(2) || has_duplicates(pack.iter().step_by(2)) {
             return Err(InvalidPack);
         }
         let mut last: Option<(Item<'_>, f64)> = None;
@@ -235,7 +235,7 @@ impl SortedSet {
             Form::Packed(pack) => {
                 let at = pack.find(member, 2);
                 let old = at.map(|at| score_of(pack.read(pack.skip(at)).0));
-                let Some(score) = decide(old).map(proper) else { return };
+                let Some(score) = decide(old).map(normalize_score) else { return };
                 match at {
                     Some(_) if old == Some(score) => return,
                     Some(at) => pack.remove(at, 2),
@@ -373,9 +373,9 @@ impl SortedSet {
             Form::Packed(pack) => {
                 let at = pack.seek(rank * 2).expect("the set is not empty");
                 let (member, next) = pack.read(at);
-                let seen = visit(member, score_of(pack.read(next).0));
+                let result = visit(member, score_of(pack.read(next).0));
                 pack.remove(at, 2);
-                Some(seen)
+                Some(result)
             }
             Form::Large(large) => {
                 Some(large.remove_at(rank, |member, score| visit(Item::Bytes(member), score)))
@@ -425,7 +425,7 @@ impl Large {
     fn update(&mut self, member: &[u8], decide: impl FnOnce(Option<f64>) -> Option<f64>) {
         let hash = self.index.hash(member);
         let old = self.index.get(hash, member).map(|found| found.score);
-        let Some(score) = decide(old).map(proper) else { return };
+        let Some(score) = decide(old).map(normalize_score) else { return };
         match old {
             None => self.add(hash, member, score),
             Some(old) if old == score => {}
@@ -463,7 +463,7 @@ impl Large {
 }
 
 /// Asserts that the score is not NaN and maps -0 to +0, as Redis's listpack encoding does.
-fn proper(score: f64) -> f64 {
+fn normalize_score(score: f64) -> f64 {
     assert!(!score.is_nan(), "score must not be NaN");
     score + 0.0
 }
@@ -516,7 +516,7 @@ fn checked_score(item: Item<'_>) -> Option<f64> {
         Item::Int(number) => Some(number as f64),
         Item::Bytes(text) => {
             let score: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
-            (!score.is_nan()).then(|| proper(score))
+            (!score.is_nan()).then(|| normalize_score(score))
         }
     }
 }
@@ -557,20 +557,20 @@ impl<'a> Iterator for SortedIter<'a> {
 /// collected first.
 struct PackIterBack<'a> {
     pack: &'a Pack,
-    places: Vec<u32>,
+    offsets: Vec<u32>,
 }
 
 impl<'a> PackIterBack<'a> {
     /// The members with ranks below `end`.
     fn new(pack: &'a Pack, end: usize) -> Self {
-        let (bytes, mut at) = (pack.stored(), pack.start());
+        let (bytes, mut at) = (pack.raw_bytes(), pack.start());
         let count = end.min(pack.len() / 2);
-        let mut places = Vec::with_capacity(count);
+        let mut offsets = Vec::with_capacity(count);
         for _ in 0..count {
-            places.push(at as u32);
+            offsets.push(at as u32);
             at = codec::skip_bare(bytes, codec::skip_bare(bytes, at));
         }
-        PackIterBack { pack, places }
+        PackIterBack { pack, offsets }
     }
 }
 
@@ -578,7 +578,7 @@ impl<'a> Iterator for PackIterBack<'a> {
     type Item = (Item<'a>, f64);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (member, score_at) = self.pack.read(self.places.pop()? as usize);
+        let (member, score_at) = self.pack.read(self.offsets.pop()? as usize);
         Some((member, score_of(self.pack.read(score_at).0)))
     }
 }
@@ -603,7 +603,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_reads_it_as_it_was_is_not_disturbed() {
+    fn frozen_view_is_unaffected_by_writes() {
         let limits = EncodingLimits::default();
         let mut set = SortedSet::new();
         let names: Vec<String> = (0..1000).map(|number| format!("m{number}")).collect();
@@ -647,7 +647,7 @@ mod tests {
     }
 
     #[test]
-    fn it_becomes_large_as_in_redis() {
+    fn encoding_changes_as_in_redis() {
         let limits = limits(2);
         let long = "x".repeat(65);
         for (why, members, want) in [
@@ -664,7 +664,7 @@ mod tests {
     }
 
     #[test]
-    fn packs_from_outside_are_checked() {
+    fn untrusted_packs_are_validated() {
         let limits = EncodingLimits::default();
         for (why, texts, good) in [
             ("in order", &["a", "1", "b", "1.5", "c", "inf"][..], true),
@@ -764,7 +764,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig::with_cases(64))]
         #[test]
-        fn it_is_a_sorted_vector(limit in 0usize..20, edits in prop::collection::vec(
+        fn behaves_like_a_sorted_vec(limit in 0usize..20, edits in prop::collection::vec(
             (0u8..12, "[ab]{1,4}|[0-9]{1,2}", -4i32..5), 0..300))
         {
             let (mut set, mut model) = (SortedSet::new(), Model::new());
@@ -798,7 +798,7 @@ mod tests {
         }
 
         #[test]
-        fn members_of_one_score_have_their_ranges(
+        fn lex_ranges_match_the_model(
             limit in prop_oneof![Just(0usize), Just(200)],
             members in prop::collection::btree_set("[a-d]{0,3}", 0..60), low in "[a-d]{0,2}", high in "[a-d]{0,2}"
         ) {

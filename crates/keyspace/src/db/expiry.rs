@@ -4,61 +4,61 @@ use slotward_types::{Slot, UnixMillis};
 
 use super::{Db, ExpiredFields, ExpiryPolicy};
 use crate::collections::Hash;
-use crate::counters::Counted;
+use crate::counters::DbCounter;
 use crate::entry::{Entry, EntryView, VOLATILE};
-use crate::expiry::{End, ExpiryIndex};
+use crate::expiry::{ExpiryIndex, KeyDeadline};
 use crate::hash::Key;
 use crate::keyspace::DbIndex;
 use crate::table::{Thin, home_of};
 
 /// Maximum number of fields that active expiry removes from one hash per call.
-const FIELDS_AT_ONCE: usize = 256;
+const FIELD_EXPIRY_BATCH: usize = 256;
 
 /// Number of expired keys prefetched per batch.
-const FETCHED_TOGETHER: usize = 16;
+const PREFETCH_BATCH: usize = 16;
 
 impl<'a> Db<'a> {
     /// The slot's expiry index in this database, if any key has a TTL.
     #[inline]
-    fn ends(&mut self, db: DbIndex, slot: Slot) -> Option<&'a mut ExpiryIndex> {
+    fn expiry_index(&mut self, db: DbIndex, slot: Slot) -> Option<&'a mut ExpiryIndex> {
         self.assert_held(slot);
-        let ends = self.keyspace.slots.ends(db, slot)?;
+        let expiry_index = self.keyspace.slots.expiry_index(db, slot)?;
         // SAFETY: the slot is held for 'a, and no method keeps the reference while another obtains
         // one.
-        unsafe { (*ends).as_deref_mut() }
+        unsafe { (*expiry_index).as_deref_mut() }
     }
 
     /// Records a change of a key's expiry time. `None` means no TTL or no key.
-    pub(super) fn expiry_moved(
+    pub(super) fn expiry_changed(
         &self,
         db: DbIndex,
         key: &Key<'_>,
-        was: Option<UnixMillis>,
-        is: Option<UnixMillis>,
+        old: Option<UnixMillis>,
+        new: Option<UnixMillis>,
     ) {
-        if was == is {
+        if old == new {
             return;
         }
         self.assert_held(key.slot);
         let slots = &self.keyspace.slots;
         // SAFETY: the slot is held, and the reference ends with this function.
-        let place = unsafe { &mut *slots.ends_or_new(db, key.slot) };
-        let ends = place.get_or_insert_default();
-        let had_keys = ends.has_keys();
-        ends.moved(key.hash, was, is, self.now);
-        let has_keys = ends.has_keys();
+        let cell = unsafe { &mut *slots.expiry_index_or_new(db, key.slot) };
+        let expiry_index = cell.get_or_insert_default();
+        let had_keys = expiry_index.has_keys();
+        expiry_index.update(key.hash, old, new, self.now);
+        let has_keys = expiry_index.has_keys();
         if !has_keys {
             // Free the empty index: in a small data set it would outweigh the slot's few keys.
-            *place = None;
+            *cell = None;
         }
         if had_keys != has_keys {
             slots.set_volatile(db, key.slot, has_keys);
         }
-        if let Some(at) = is {
-            slots.note_expiry(key.slot, at.0);
+        if let Some(at) = new {
+            slots.lower_expiry_hint(key.slot, at.0);
         }
-        let delta = i64::from(is.is_some()) - i64::from(was.is_some());
-        self.keyspace.counters.add(db, Counted::Volatile, delta);
+        let delta = i64::from(new.is_some()) - i64::from(old.is_some());
+        self.keyspace.counters.add(db, DbCounter::Volatile, delta);
     }
 
     /// Active expiry: removes the slot's expired keys and hash fields in all databases, examining
@@ -68,7 +68,7 @@ impl<'a> Db<'a> {
     /// Call it repeatedly while [`crate::Keyspace::is_due`] is true to remove everything that has
     /// expired.
     pub fn expire_due(&mut self, slot: Slot, budget: usize) -> usize {
-        self.settle();
+        self.end_borrow();
         self.assert_held(slot);
         if self.policy != ExpiryPolicy::Delete {
             return 0;
@@ -76,14 +76,15 @@ impl<'a> Db<'a> {
         let mut removed = 0;
         // A hash that still has fields with a TTL is re-indexed by `expire_fields`.
         for (db, key) in self.keyspace.field_expiry.take_due(slot, self.now, budget.max(1)) {
-            removed += self.expire_fields(db, &self.keyspace.key(&key), FIELDS_AT_ONCE);
+            removed += self.expire_fields(db, &self.keyspace.key(&key), FIELD_EXPIRY_BATCH);
         }
         let mut next = self.keyspace.field_expiry.first(slot);
-        for db in self.keyspace.slots.databases_with_ends() {
-            if self.ends(db, slot).is_some() {
+        for db in self.keyspace.slots.volatile_databases() {
+            if self.expiry_index(db, slot).is_some() {
                 removed += self.expire_indexed(db, slot, budget.max(1));
-                removed += self.expire_passing(db, slot, budget.max(1));
-                let first = self.ends(db, slot).and_then(|ends| ends.next());
+                removed += self.expire_by_sweep(db, slot, budget.max(1));
+                let first =
+                    self.expiry_index(db, slot).and_then(|expiry_index| expiry_index.next());
                 next = next.into_iter().chain(first).min();
             }
         }
@@ -95,16 +96,21 @@ impl<'a> Db<'a> {
     fn expire_indexed(&mut self, db: DbIndex, slot: Slot, budget: usize) -> usize {
         for removed in 0..budget {
             // The first key was prefetched in a batch across slots, and is often the only one.
-            if removed % FETCHED_TOGETHER == 1 {
+            if removed % PREFETCH_BATCH == 1 {
                 self.prefetch_due(db, slot);
             }
-            let due = self.ends(db, slot).and_then(|ends| ends.first_due(self.now));
-            let Some(end) = due else { return removed };
-            let found = self.take_ended(db, slot, end);
+            let due = self
+                .expiry_index(db, slot)
+                .and_then(|expiry_index| expiry_index.first_due(self.now));
+            let Some(deadline) = due else { return removed };
+            let found = self.take_by_deadline(db, slot, deadline);
             debug_assert!(found.is_some(), "stale entry in the expiry index of slot {slot}");
             match found {
-                Some(entry) => self.note_expired(db, entry),
-                None => self.ends(db, slot).into_iter().for_each(|ends| ends.forget(end)),
+                Some(entry) => self.record_expired(db, entry),
+                None => self
+                    .expiry_index(db, slot)
+                    .into_iter()
+                    .for_each(|expiry_index| expiry_index.remove_stale(deadline)),
             }
         }
         budget
@@ -112,48 +118,59 @@ impl<'a> Db<'a> {
 
     /// Prefetches the next expired keys.
     fn prefetch_due(&mut self, db: DbIndex, slot: Slot) {
-        let (Some(ends), Some(table)) = (self.ends(db, slot), self.table_at(db, slot)) else {
+        let (Some(expiry_index), Some(table)) =
+            (self.expiry_index(db, slot), self.table_at(db, slot))
+        else {
             return;
         };
-        let hashes = || ends.due(self.now).take(FETCHED_TOGETHER).map(End::hash);
+        let hashes = || expiry_index.due(self.now).take(PREFETCH_BATCH).map(KeyDeadline::hash);
         hashes().for_each(|hash| table.prefetch_home(hash));
         hashes().for_each(|hash| table.prefetch_entry(hash));
     }
 
     /// Removes and returns the entry that an indexed deadline refers to.
-    fn take_ended(&mut self, db: DbIndex, slot: Slot, end: End) -> Option<Entry> {
-        let is_meant = |raw: u64| {
+    fn take_by_deadline(
+        &mut self,
+        db: DbIndex,
+        slot: Slot,
+        deadline: KeyDeadline,
+    ) -> Option<Entry> {
+        let has_deadline = |raw: u64| {
             // SAFETY: the entry is in a table whose slot is held.
             let entry: EntryView<'_> = unsafe { <Entry as Thin>::view(raw) };
-            entry.expires_at().map(End::time) == Some(end.at())
+            entry.expires_at().map(KeyDeadline::clamp_time) == Some(deadline.at())
         };
         // The index stores enough hash bits to determine the home and the tag.
-        let hash = end.hash();
-        self.by_time(|db_view| {
+        let hash = deadline.hash();
+        self.without_actor(|db_view| {
             db_view.take_found(db, slot, hash, |table| {
-                table.place_where(hash, |raw| raw & VOLATILE != 0 && is_meant(raw))
+                table.find_mut_by(hash, |raw| raw & VOLATILE != 0 && has_deadline(raw))
             })
         })
     }
 
     /// Advances the table sweep, if one is due, over about `budget` keys with a TTL. Returns the
     /// number removed.
-    fn expire_passing(&mut self, db: DbIndex, slot: Slot, budget: usize) -> usize {
+    fn expire_by_sweep(&mut self, db: DbIndex, slot: Slot, budget: usize) -> usize {
         let (mut removed, mut left) = (0, budget);
         while left > 0 {
             let Some(table) = self.table_at(db, slot).filter(|table| table.homes() > 0) else {
                 break;
             };
             let (len, homes) = (table.len(), table.homes());
-            let cursor = self.ends(db, slot).and_then(|ends| ends.pass_cursor(self.now, len));
+            let cursor = self
+                .expiry_index(db, slot)
+                .and_then(|expiry_index| expiry_index.sweep_cursor(self.now, len));
             let Some(cursor) = cursor else { break };
             let home = home_of(homes, u64::from(cursor));
-            let (seen, due) = self.pass_home(db, slot, home);
+            let (seen, due) = self.sweep_home(db, slot, home);
             // Advance the cursor before removing keys: removals merge homes, and the step depends
             // on their count.
             let next =
                 self.table_at(db, slot).map_or(0, |table| table.scan_next(u64::from(cursor)));
-            self.ends(db, slot).into_iter().for_each(|ends| ends.passed(next as u32));
+            self.expiry_index(db, slot)
+                .into_iter()
+                .for_each(|expiry_index| expiry_index.advance_sweep(next as u32));
             left = left.saturating_sub(seen + 1);
             removed += due.len();
             due.iter().for_each(|key| self.expire(db, &self.keyspace.key(key)));
@@ -163,10 +180,10 @@ impl<'a> Db<'a> {
 
     /// Indexes the expiry times in one home. Returns the number of keys with a TTL, and the expired
     /// keys.
-    fn pass_home(&mut self, db: DbIndex, slot: Slot, home: u32) -> (usize, Vec<Box<[u8]>>) {
+    fn sweep_home(&mut self, db: DbIndex, slot: Slot, home: u32) -> (usize, Vec<Box<[u8]>>) {
         let (mut seen, mut due) = (0, Vec::new());
         let now = self.now;
-        let Some(ends) = self.ends(db, slot) else { return (0, due) };
+        let Some(expiry_index) = self.expiry_index(db, slot) else { return (0, due) };
         let Some(table) = self.table_at(db, slot) else { return (0, due) };
         table.prefetch_entries(home);
         // The pointer tag avoids dereferencing entries without a TTL.
@@ -177,8 +194,8 @@ impl<'a> Db<'a> {
             let Some(at) = entry.expires_at() else { continue };
             if now > at {
                 due.push(entry.key().into());
-            } else if !ends.passes_by(at, now) {
-                ends.met(table.hash(entry.key()), at, now);
+            } else if !expiry_index.skip_if_far(at, now) {
+                expiry_index.add_swept(table.hash(entry.key()), at, now);
             }
         }
         (seen, due)
@@ -186,23 +203,23 @@ impl<'a> Db<'a> {
 
     /// Removes an expired key and records it for propagation.
     pub(super) fn expire(&mut self, db: DbIndex, key: &Key<'_>) {
-        if let Some(entry) = self.by_time(|view| view.take_entry(db, key)) {
-            self.note_expired(db, entry);
+        if let Some(entry) = self.without_actor(|view| view.take_entry(db, key)) {
+            self.record_expired(db, entry);
         }
     }
 
     /// Runs `act` with no actor, so that an expiry is not attributed to the client that triggered
     /// it.
-    fn by_time<R>(&mut self, act: impl FnOnce(&mut Self) -> R) -> R {
+    fn without_actor<R>(&mut self, act: impl FnOnce(&mut Self) -> R) -> R {
         let actor = std::mem::take(&mut self.actor);
         let result = act(self);
         self.actor = actor;
         result
     }
 
-    fn note_expired(&mut self, db: DbIndex, entry: Entry) {
-        if self.are_expired_noted {
-            self.rare().expired.push((db, entry.view().key().into()));
+    fn record_expired(&mut self, db: DbIndex, entry: Entry) {
+        if self.records_expired {
+            self.cold().expired.push((db, entry.view().key().into()));
         }
         self.discard(entry);
     }
@@ -210,17 +227,17 @@ impl<'a> Db<'a> {
     /// Removes and records up to `max` expired fields of a hash, earliest first, and returns their
     /// count. Does nothing if the key is not a hash.
     pub(super) fn expire_fields(&mut self, db: DbIndex, key: &Key<'_>, max: usize) -> usize {
-        self.settle();
+        self.end_borrow();
         let selected = std::mem::replace(&mut self.index, db);
         let actor = std::mem::take(&mut self.actor);
         let (now, mut removed) = (self.now, 0);
-        let raw = self.table_mut(db, key.slot).place(key.hash, key.bytes).map(|place| place.raw());
-        if let Some(Ok(hash)) = raw.map(|raw| self.lend_raw::<Hash>(key, raw)) {
-            let (fields, emptied) = (hash.take_some_due(now, max), hash.is_empty());
+        let raw = self.table_mut(db, key.slot).find_mut(key.hash, key.bytes).map(|cell| cell.raw());
+        if let Some(Ok(hash)) = raw.map(|raw| self.collection_mut_raw::<Hash>(key, raw)) {
+            let (fields, emptied) = (hash.take_expired_up_to(now, max), hash.is_empty());
             if fields.is_empty() {
                 self.unchanged();
             }
-            self.settle();
+            self.end_borrow();
             if emptied {
                 drop(self.take_entry(db, key));
             }
@@ -228,11 +245,11 @@ impl<'a> Db<'a> {
             if !emptied {
                 // The caller may have taken the hash out of the index, and its earliest expiry time
                 // may be unchanged, so re-index it explicitly.
-                self.note_fields(db, key);
+                self.index_field_expiry(db, key);
             }
             if !fields.is_empty() {
                 let key = key.bytes.into();
-                self.rare().expired_fields.push(ExpiredFields { db, key, fields, emptied });
+                self.cold().expired_fields.push(ExpiredFields { db, key, fields, emptied });
             }
         }
         self.index = selected;
@@ -241,29 +258,29 @@ impl<'a> Db<'a> {
     }
 
     /// Indexes a hash's earliest field expiry time. Idempotent.
-    fn note_fields(&self, db: DbIndex, key: &Key<'_>) {
+    fn index_field_expiry(&self, db: DbIndex, key: &Key<'_>) {
         let table = self.table_at(db, key.slot);
         let entry = table.and_then(|table| table.find(key.hash, key.bytes));
         let next = entry.and_then(EntryView::field_expiry);
-        self.field_expiry_moved(key.slot, db, key.bytes, None, next);
+        self.field_expiry_changed(key.slot, db, key.bytes, None, next);
     }
 
     /// Updates the index if a hash's earliest field expiry time has changed.
     #[inline]
-    pub(super) fn field_expiry_moved(
+    pub(super) fn field_expiry_changed(
         &self,
         slot: Slot,
         db: DbIndex,
         key: &[u8],
-        was: Option<UnixMillis>,
-        is: Option<UnixMillis>,
+        old: Option<UnixMillis>,
+        new: Option<UnixMillis>,
     ) {
-        if was == is {
+        if old == new {
             return;
         }
-        self.keyspace.field_expiry.moved(slot, db, key, was, is);
-        if let Some(at) = is {
-            self.keyspace.slots.note_expiry(slot, at.0);
+        self.keyspace.field_expiry.update(slot, db, key, old, new);
+        if let Some(at) = new {
+            self.keyspace.slots.lower_expiry_hint(slot, at.0);
         }
     }
 }

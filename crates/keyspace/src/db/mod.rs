@@ -10,7 +10,7 @@ mod sample;
 mod slot;
 mod write;
 
-pub use sample::Sampled;
+pub use sample::SampledKey;
 
 use slotward_types::{Slot, UnixMillis};
 
@@ -19,7 +19,7 @@ use crate::collections::Hash;
 use crate::entry::{Entry, EntryView};
 use crate::hash::Key;
 use crate::keyspace::{DbIndex, Keyspace};
-use crate::listen::{Noted, Notes};
+use crate::listen::{DbEvent, DbEvents};
 use crate::lock::Locked;
 use crate::table::{Table, Thin};
 use crate::value::EncodingLimits;
@@ -61,7 +61,7 @@ pub struct ExpiredFields {
 
 /// An outstanding mutable borrow of a collection, with the state needed for bookkeeping when it
 /// ends.
-struct Lent {
+struct MutBorrow {
     slot: Slot,
     db: DbIndex,
     /// The entry, which does not move until `end_borrow`.
@@ -75,11 +75,11 @@ struct Lent {
 
 /// State that most operations never need.
 #[derive(Default)]
-struct Rare {
+struct ColdState {
     expired: Vec<(DbIndex, Box<[u8]>)>,
     expired_fields: Vec<ExpiredFields>,
     /// On a replica, a temporary copy of a hash without its expired fields.
-    shown: Option<Box<Hash>>,
+    filtered_hash: Option<Box<Hash>>,
 }
 
 /// An operation's view of one database. Every access asserts that the key's slot is held.
@@ -92,17 +92,17 @@ pub struct Db<'a> {
     /// Computes the LRU/LFU bits of accessed entries.
     clock: AccessClock,
     limits: &'a EncodingLimits,
-    lent: Option<Lent>,
+    borrowed: Option<MutBorrow>,
     /// Boxed together, so that most operations only check for `None`.
-    rare: Option<Box<Rare>>,
+    cold: Option<Box<ColdState>>,
     hits: u32,
     misses: u32,
     /// Whether expired keys are collected for [`Db::take_expired`].
-    are_expired_noted: bool,
+    records_expired: bool,
     /// The client that changes are attributed to; 0 for none.
     actor: u64,
     /// Recorded key events, if enabled.
-    notes: Option<Box<Notes>>,
+    events: Option<Box<DbEvents>>,
 }
 
 impl<'a> Db<'a> {
@@ -120,7 +120,7 @@ impl<'a> Db<'a> {
         policy: ExpiryPolicy,
         limits: &'a EncodingLimits,
     ) -> Db<'a> {
-        assert!(locked.is_of(keyspace), "slots of another keyspace");
+        assert!(locked.belongs_to(keyspace), "slots of another keyspace");
         assert!(index.0 < keyspace.databases(), "no such database: {index:?}");
         Db {
             keyspace,
@@ -130,13 +130,13 @@ impl<'a> Db<'a> {
             now,
             clock: AccessClock::new(keyspace.access_rule.get(), now),
             limits,
-            lent: None,
-            rare: None,
+            borrowed: None,
+            cold: None,
             hits: 0,
             misses: 0,
-            are_expired_noted: true,
+            records_expired: true,
             actor: 0,
-            notes: None,
+            events: None,
         }
     }
 
@@ -147,8 +147,8 @@ impl<'a> Db<'a> {
     }
 
     /// Sets whether accesses update the keys' LRU/LFU metadata.
-    pub fn note_uses(&mut self, are_noted: bool) {
-        self.clock.silence(!are_noted);
+    pub fn set_access_tracking(&mut self, enabled: bool) {
+        self.clock.set_no_touch(!enabled);
     }
 
     /// Switches to another database.
@@ -167,19 +167,19 @@ impl<'a> Db<'a> {
     }
 
     /// Starts recording each [`DbEvent`] for [`Db::take_events`].
-    pub fn note(&mut self) {
-        self.notes.get_or_insert_default();
+    pub fn enable_events(&mut self) {
+        self.events.get_or_insert_default();
     }
 
     /// Takes the events recorded since the last call.
-    pub fn take_notes(&mut self) -> Notes {
-        self.notes.as_deref_mut().map(std::mem::take).unwrap_or_default()
+    pub fn take_events(&mut self) -> DbEvents {
+        self.events.as_deref_mut().map(std::mem::take).unwrap_or_default()
     }
 
     #[inline]
-    fn noted(&mut self, noted: Noted, key: &Key<'_>) {
-        if let Some(notes) = &mut self.notes {
-            notes.push((noted, self.index, key.bytes.into()));
+    fn record_event(&mut self, event: DbEvent, key: &Key<'_>) {
+        if let Some(events) = &mut self.events {
+            events.push((event, self.index, key.bytes.into()));
         }
     }
 
@@ -214,33 +214,34 @@ impl<'a> Db<'a> {
 
     /// Stops collecting expired keys for [`Db::take_expired`], for callers that do not need their
     /// names.
-    pub fn forget_expired(&mut self) {
-        self.are_expired_noted = false;
+    pub fn stop_recording_expired(&mut self) {
+        self.records_expired = false;
     }
 
     /// Whether [`Db::take_expired`] or [`Db::take_expired_fields`] would return anything.
     #[inline]
-    pub fn has_removed(&self) -> bool {
-        let has_any = |rare: &Rare| !(rare.expired.is_empty() && rare.expired_fields.is_empty());
-        self.rare.as_deref().is_some_and(has_any)
+    pub fn has_expired(&self) -> bool {
+        let has_any =
+            |cold: &ColdState| !(cold.expired.is_empty() && cold.expired_fields.is_empty());
+        self.cold.as_deref().is_some_and(has_any)
     }
 
     #[cold]
-    fn rare(&mut self) -> &mut Rare {
-        self.rare.get_or_insert_default()
+    fn cold(&mut self) -> &mut ColdState {
+        self.cold.get_or_insert_default()
     }
 
     /// Takes the keys removed by expiry since the last call, in order. They must be propagated
     /// before the operation's own effects.
     #[inline]
     pub fn take_expired(&mut self) -> Vec<(DbIndex, Box<[u8]>)> {
-        self.rare.as_mut().map(|rare| std::mem::take(&mut rare.expired)).unwrap_or_default()
+        self.cold.as_mut().map(|cold| std::mem::take(&mut cold.expired)).unwrap_or_default()
     }
 
     /// Like [`Db::take_expired`], for hash fields.
     #[inline]
     pub fn take_expired_fields(&mut self) -> Vec<ExpiredFields> {
-        self.rare.as_mut().map(|rare| std::mem::take(&mut rare.expired_fields)).unwrap_or_default()
+        self.cold.as_mut().map(|cold| std::mem::take(&mut cold.expired_fields)).unwrap_or_default()
     }
 
     /// Keyspace hits and misses of the read accessors.
@@ -252,8 +253,8 @@ impl<'a> Db<'a> {
     /// Declares that the collection from the last `…_mut` or `…_or_new` call was not modified, so
     /// watchers are not notified.
     pub fn unchanged(&mut self) {
-        if let Some(lent) = &mut self.lent {
-            lent.unchanged = true;
+        if let Some(borrowed) = &mut self.borrowed {
+            borrowed.unchanged = true;
         }
     }
 
@@ -281,21 +282,27 @@ impl<'a> Db<'a> {
 
     /// Ends the outstanding mutable borrow, if any, and updates counters and watches.
     #[inline]
-    fn settle(&mut self) {
-        if let Some(lent) = self.lent.take() {
-            self.settle_loan(&lent);
+    fn end_borrow(&mut self) {
+        if let Some(borrowed) = self.borrowed.take() {
+            self.account_borrow(&borrowed);
         }
     }
 
-    fn settle_loan(&self, lent: &Lent) {
+    fn account_borrow(&self, borrowed: &MutBorrow) {
         // SAFETY: every method that moves or drops an entry calls `end_borrow` first, and the slot
         // is held for this view's lifetime.
-        let view: EntryView<'_> = unsafe { <Entry as Thin>::view(lent.raw) };
-        self.count_bytes(lent.db, lent.memory_before, view.memory());
+        let view: EntryView<'_> = unsafe { <Entry as Thin>::view(borrowed.raw) };
+        self.count_bytes(borrowed.db, borrowed.memory_before, view.memory());
         let expiry = view.field_expiry();
-        self.field_expiry_moved(lent.slot, lent.db, view.key(), lent.expiry_before, expiry);
-        if !lent.unchanged {
-            self.keyspace.watches.changed(lent.slot, lent.db, view.key(), self.actor);
+        self.field_expiry_changed(
+            borrowed.slot,
+            borrowed.db,
+            view.key(),
+            borrowed.expiry_before,
+            expiry,
+        );
+        if !borrowed.unchanged {
+            self.keyspace.watches.changed(borrowed.slot, borrowed.db, view.key(), self.actor);
         }
     }
 }
@@ -303,7 +310,7 @@ impl<'a> Db<'a> {
 impl Drop for Db<'_> {
     #[inline]
     fn drop(&mut self) {
-        self.settle();
+        self.end_borrow();
     }
 }
 

@@ -8,9 +8,9 @@ use slotward_types::UnixMillis;
 
 use super::{Db, ExpiryPolicy};
 use crate::collections::{Array, Hash, HashView, List, Set, SortedSet, Stream, VectorSet};
-use crate::entry::{Collection, Entry, EntryView, Own, collection_at};
+use crate::entry::{Collection, Entry, EntryView, Foreign, collection_at};
 use crate::hash::Key;
-use crate::listen::Noted;
+use crate::listen::DbEvent;
 use crate::table::Thin;
 use crate::value::{Kind, ObjectInfo, Str, ValueRef, WrongType};
 
@@ -24,15 +24,15 @@ impl Db<'_> {
     /// Returns the key's raw entry pointer, after applying the expiry policy.
     #[inline]
     pub(super) fn live(&mut self, key: &Key<'_>) -> Option<u64> {
-        self.settle();
-        let place = self.table_mut(self.index, key.slot).place(key.hash, key.bytes)?;
-        let view = place.view();
-        if view.is_due(self.now) && !self.meet_expired(key) {
+        self.end_borrow();
+        let occupied = self.table_mut(self.index, key.slot).find_mut(key.hash, key.bytes)?;
+        let view = occupied.view();
+        if view.is_expired(self.now) && !self.handle_expired(key) {
             return None;
         }
-        let raw = place.raw();
+        let raw = occupied.raw();
         match view.hash() {
-            Some(hash) if hash.has_due(self.now) => self.meet_due_fields(key, raw),
+            Some(hash) if hash.has_expired_fields(self.now) => self.handle_expired_fields(key, raw),
             _ => Some(raw),
         }
     }
@@ -40,17 +40,17 @@ impl Db<'_> {
     /// Applies the expiry policy to a hash with expired fields. Returns its entry if any field
     /// remains visible.
     #[cold]
-    fn meet_due_fields(&mut self, key: &Key<'_>, raw: u64) -> Option<u64> {
+    fn handle_expired_fields(&mut self, key: &Key<'_>, raw: u64) -> Option<u64> {
         match self.policy {
             ExpiryPolicy::Delete => {
                 self.expire_fields(self.index, key, usize::MAX);
-                self.table_mut(self.index, key.slot).place(key.hash, key.bytes).map(|p| p.raw())
+                self.table_mut(self.index, key.slot).find_mut(key.hash, key.bytes).map(|p| p.raw())
             }
             ExpiryPolicy::Hide => {
                 // SAFETY: the entry is live; the view is not kept.
                 let hash = unsafe { <Entry as Thin>::view(raw) }.hash();
-                let is_over = hash.is_some_and(|hash| hash.is_all_due(self.now));
-                (!is_over).then_some(raw)
+                let is_expired = hash.is_some_and(|hash| hash.is_fully_expired(self.now));
+                (!is_expired).then_some(raw)
             }
             ExpiryPolicy::Ignore => Some(raw),
         }
@@ -58,32 +58,32 @@ impl Db<'_> {
 
     /// Under `Hide`, prepares a copy of the key's hash without its expired fields. Returns `true`
     /// if the caller must use that copy.
-    fn hides_fields(&mut self, key: &Key<'_>) -> bool {
+    fn prepare_filtered_hash(&mut self, key: &Key<'_>) -> bool {
         if self.policy != ExpiryPolicy::Hide || self.live(key).is_none() {
             return false;
         }
         let hash = self.stored(key).and_then(EntryView::hash);
-        let due = hash.filter(|hash| hash.has_due(self.now));
-        let shown = due.map(|hash| {
-            let mut shown = hash.clone();
-            shown.take_due(self.now);
-            Box::new(shown)
+        let due = hash.filter(|hash| hash.has_expired_fields(self.now));
+        let filtered_hash = due.map(|hash| {
+            let mut filtered_hash = hash.clone();
+            filtered_hash.take_expired(self.now);
+            Box::new(filtered_hash)
         });
-        let hides = shown.is_some();
-        if hides || self.rare.is_some() {
-            self.rare().shown = shown;
+        let hides = filtered_hash.is_some();
+        if hides || self.cold.is_some() {
+            self.cold().filtered_hash = filtered_hash;
         }
         hides
     }
 
     /// The copy made by [`Db::prepare_filtered_hash`].
-    fn shown(&self) -> Option<&Hash> {
-        self.rare.as_ref()?.shown.as_deref()
+    fn filtered_hash(&self) -> Option<&Hash> {
+        self.cold.as_ref()?.filtered_hash.as_deref()
     }
 
     /// Applies the expiry policy to an expired key. Returns `true` if it counts as present.
     #[cold]
-    fn meet_expired(&mut self, key: &Key<'_>) -> bool {
+    fn handle_expired(&mut self, key: &Key<'_>) -> bool {
         match self.policy {
             ExpiryPolicy::Delete => {
                 self.expire(self.index, key);
@@ -96,21 +96,21 @@ impl Db<'_> {
 
     /// Like `live`, but counts a hit or a miss.
     #[inline]
-    pub(super) fn looked_up(&mut self, key: &Key<'_>) -> Option<u64> {
+    pub(super) fn lookup(&mut self, key: &Key<'_>) -> Option<u64> {
         let found = self.live(key);
         if found.is_some() {
             self.hits += 1;
         } else {
             self.misses += 1;
-            self.noted(Noted::Missed, key);
+            self.record_event(DbEvent::Missed, key);
         }
         found
     }
 
     /// Looks up the live entry and records the access.
     #[inline]
-    fn used(&mut self, key: &Key<'_>) -> Option<EntryView<'_>> {
-        let raw = self.looked_up(key)?;
+    fn lookup_and_touch(&mut self, key: &Key<'_>) -> Option<EntryView<'_>> {
+        let raw = self.lookup(key)?;
         // SAFETY: the entry is live, and the borrow does not outlive `&mut self`.
         let view = unsafe { <Entry as Thin>::view(raw) };
         Entry::touch(view, self.clock.read(view.access()));
@@ -119,12 +119,12 @@ impl Db<'_> {
 
     /// Whether the key exists. Updates its LRU/LFU metadata.
     pub fn touch(&mut self, key: &Key<'_>) -> bool {
-        self.used(key).is_some()
+        self.lookup_and_touch(key).is_some()
     }
 
     /// Whether the key exists. Does not touch it.
     pub fn exists(&mut self, key: &Key<'_>) -> bool {
-        self.looked_up(key).is_some()
+        self.lookup(key).is_some()
     }
 
     /// The key's type, if it exists. Does not touch it or count a hit or miss.
@@ -135,19 +135,19 @@ impl Db<'_> {
 
     /// The value of the key, whatever its type.
     pub fn value(&mut self, key: &Key<'_>) -> Option<ValueRef<'_>> {
-        if self.hides_fields(key) {
-            self.used(key)?;
-            return self.shown().map(ValueRef::Hash);
+        if self.prepare_filtered_hash(key) {
+            self.lookup_and_touch(key)?;
+            return self.filtered_hash().map(ValueRef::Hash);
         }
-        self.used(key).map(EntryView::value)
+        self.lookup_and_touch(key).map(EntryView::value)
     }
 
     /// The key's value, of any type. Does not touch the key.
     pub fn peek(&mut self, key: &Key<'_>) -> Option<ValueRef<'_>> {
-        let hides_fields = self.hides_fields(key);
-        self.looked_up(key)?;
-        if hides_fields {
-            return self.shown().map(ValueRef::Hash);
+        let is_filtered = self.prepare_filtered_hash(key);
+        self.lookup(key)?;
+        if is_filtered {
+            return self.filtered_hash().map(ValueRef::Hash);
         }
         self.stored(key).map(EntryView::value)
     }
@@ -155,9 +155,10 @@ impl Db<'_> {
     /// The values of several keys at once, which may repeat.
     pub fn values(&mut self, keys: &[Key<'_>]) -> Vec<Option<ValueRef<'_>>> {
         // Remove expired keys first: nothing may change while values are borrowed.
-        let live: Vec<bool> = keys.iter().map(|key| self.used(key).is_some()).collect();
-        let lent = keys.iter().zip(live);
-        lent.map(|(key, live)| if live { self.stored(key).map(EntryView::value) } else { None })
+        let live: Vec<bool> = keys.iter().map(|key| self.lookup_and_touch(key).is_some()).collect();
+        let pairs = keys.iter().zip(live);
+        pairs
+            .map(|(key, live)| if live { self.stored(key).map(EntryView::value) } else { None })
             .collect()
     }
 
@@ -167,7 +168,7 @@ impl Db<'_> {
     /// When the key holds another type.
     #[inline]
     pub fn string(&mut self, key: &Key<'_>) -> Result<Option<Str<'_>>, WrongType> {
-        match self.used(key).map(EntryView::value) {
+        match self.lookup_and_touch(key).map(EntryView::value) {
             None => Ok(None),
             Some(ValueRef::String(string)) => Ok(Some(string)),
             Some(_) => Err(WrongType),
@@ -175,7 +176,7 @@ impl Db<'_> {
     }
 
     fn collection<C: Collection>(&mut self, key: &Key<'_>) -> Result<Option<&C>, WrongType> {
-        let Some(raw) = self.looked_up(key) else { return Ok(None) };
+        let Some(raw) = self.lookup(key) else { return Ok(None) };
         // SAFETY: the entry is live, and the borrow does not outlive `&mut self`.
         unsafe {
             let view = <Entry as Thin>::view(raw);
@@ -255,7 +256,7 @@ impl Db<'_> {
     /// # Errors
     /// When the key holds another type.
     pub fn json(&mut self, key: &Key<'_>) -> Result<Option<&Document>, WrongType> {
-        Ok(self.collection::<Own<Document>>(key)?.map(|own| &own.0))
+        Ok(self.collection::<Foreign<Document>>(key)?.map(|own| &own.0))
     }
 
     /// The suggestions at the key.
@@ -263,7 +264,7 @@ impl Db<'_> {
     /// # Errors
     /// When the key holds another type.
     pub fn suggestions(&mut self, key: &Key<'_>) -> Result<Option<&Suggestions>, WrongType> {
-        Ok(self.collection::<Own<Suggestions>>(key)?.map(|own| &own.0))
+        Ok(self.collection::<Foreign<Suggestions>>(key)?.map(|own| &own.0))
     }
 
     /// The time series at the key, if any. Does not touch the key or count a hit or miss.
@@ -283,12 +284,12 @@ impl Db<'_> {
     /// # Errors
     /// When the key holds another type.
     pub fn series(&mut self, key: &Key<'_>) -> Result<Option<&Series>, WrongType> {
-        Ok(self.collection::<Own<Series>>(key)?.map(|own| &own.0))
+        Ok(self.collection::<Foreign<Series>>(key)?.map(|own| &own.0))
     }
 
     /// The key's expiry time: `None` if the key does not exist, `Some(None)` if it has no TTL.
     pub fn expires_at(&mut self, key: &Key<'_>) -> Option<Option<UnixMillis>> {
-        self.looked_up(key)?;
+        self.lookup(key)?;
         self.stored(key).map(EntryView::expires_at)
     }
 

@@ -11,7 +11,7 @@ const HOMES_MAX: usize = 128;
 
 /// A sampled key.
 #[derive(Debug, Clone, Copy)]
-pub struct Sampled<'a> {
+pub struct SampledKey<'a> {
     /// The key.
     pub key: &'a [u8],
     /// Seconds since the last access or modification, depending on the access rule.
@@ -29,17 +29,17 @@ impl Db<'_> {
         &mut self,
         slot: Slot,
         random: u64,
-        wanted: usize,
+        limit: usize,
         volatile: bool,
-        visit: &mut dyn FnMut(Sampled<'_>),
+        visit: &mut dyn FnMut(SampledKey<'_>),
     ) -> usize {
-        self.settle();
+        self.end_borrow();
         let Some(table) = self.table_at(self.index, slot).filter(|table| table.homes() > 0) else {
             return 0;
         };
         let homes = table.homes();
         let first = home_of(homes, random);
-        let mut shown = 0;
+        let mut visited = 0;
         for step in 0..homes.min(HOMES_MAX as u32) {
             let home = (first + step) % homes;
             let eligible = |raw: &u64| !volatile || raw & VOLATILE != 0;
@@ -49,18 +49,18 @@ impl Db<'_> {
             for raw in table.raws(home).filter(eligible).skip(skipped) {
                 // SAFETY: the entry is in a table whose slot is held.
                 let entry: EntryView<'_> = unsafe { <Entry as Thin>::view(raw) };
-                visit(Sampled {
+                visit(SampledKey {
                     key: entry.key(),
                     idle_seconds: self.clock.idle_seconds(entry.access()),
                     count: self.clock.count(entry.access()),
                     expires_at: entry.expires_at(),
                 });
-                shown += 1;
-                if shown == wanted {
-                    return shown;
+                visited += 1;
+                if visited == limit {
+                    return visited;
                 }
             }
         }
-        shown
+        visited
     }
 }

@@ -19,10 +19,10 @@ impl Db<'_> {
         self.table_at(self.index, slot).map_or(0, |table| table.heap_bytes())
     }
 
-    fn shows(&self, entry: EntryView<'_>) -> bool {
-        let is_over = |hash: &Hash| hash.is_all_due(self.now);
+    fn is_visible(&self, entry: EntryView<'_>) -> bool {
+        let is_expired = |hash: &Hash| hash.is_fully_expired(self.now);
         self.policy == ExpiryPolicy::Ignore
-            || !entry.is_due(self.now) && !entry.hash().is_some_and(is_over)
+            || !entry.is_expired(self.now) && !entry.hash().is_some_and(is_expired)
     }
 
     /// Visits the home group at `cursor` (0 to start) and returns the next cursor, or 0 when done.
@@ -34,10 +34,10 @@ impl Db<'_> {
         cursor: u64,
         visit: &mut dyn FnMut(EntryRef<'_>),
     ) -> u64 {
-        self.settle();
+        self.end_borrow();
         let Some(table) = self.table_at(self.index, slot) else { return 0 };
         table.scan(cursor, |entry| {
-            if self.shows(entry) {
+            if self.is_visible(entry) {
                 visit(entry.entry_ref());
             }
         })
@@ -46,7 +46,7 @@ impl Db<'_> {
     /// Sums the memory of about `budget` entries from `cursor` (0 to start). Returns the bytes and
     /// the next cursor, which is 0 when done.
     pub fn measure_slot(&mut self, slot: Slot, mut cursor: u64, budget: usize) -> (usize, u64) {
-        self.settle();
+        self.end_borrow();
         let Some(table) = self.table_at(self.index, slot) else { return (0, 0) };
         let (mut bytes, mut seen) = (if cursor == 0 { table.heap_bytes() } else { 0 }, 0);
         loop {
@@ -67,17 +67,17 @@ impl Db<'_> {
         slot: Slot,
         mut cursor: u64,
         budget: usize,
-        mut least: usize,
+        mut threshold: usize,
     ) -> (Option<(Vec<u8>, usize)>, u64) {
-        self.settle();
+        self.end_borrow();
         let Some(table) = self.table_at(self.index, slot) else { return (None, 0) };
         let (mut largest, mut seen) = (None, 0);
         loop {
             cursor = table.scan(cursor, |entry| {
                 seen += 1;
-                if entry.memory() > least {
-                    least = entry.memory();
-                    largest = Some((entry.key().to_vec(), least));
+                if entry.memory() > threshold {
+                    threshold = entry.memory();
+                    largest = Some((entry.key().to_vec(), threshold));
                 }
             });
             if cursor == 0 || seen >= budget {
@@ -89,10 +89,10 @@ impl Db<'_> {
     /// Returns an entry selected by `random`, or `None` if the slot has no visible keys.
     pub fn random_in_slot(&mut self, slot: Slot, random: u64) -> Option<EntryRef<'_>> {
         /// Random samples to try before a linear scan, which only a mostly expired slot needs.
-        const DRAWS: u64 = 32;
-        self.settle();
+        const SAMPLES_MAX: u64 = 32;
+        self.end_borrow();
         let table = self.table_at(self.index, slot)?;
-        let drawn = (0..DRAWS).filter_map(|draw| table.random(mix(random ^ mix(draw))));
-        drawn.chain(table.iter()).find(|entry| self.shows(*entry)).map(EntryView::entry_ref)
+        let drawn = (0..SAMPLES_MAX).filter_map(|draw| table.random(mix(random ^ mix(draw))));
+        drawn.chain(table.iter()).find(|entry| self.is_visible(*entry)).map(EntryView::entry_ref)
     }
 }

@@ -120,7 +120,7 @@ fn edits_work_in_place_whatever_the_length() {
 }
 
 #[test]
-fn a_set_decides_over_the_expiry() {
+fn set_clears_keeps_or_replaces_the_ttl() {
     let world = World::new();
     for (why, first, second, want) in [
         ("cleared", at(2_000_000), SetExpiry::Clear, None),
@@ -167,7 +167,7 @@ fn an_expired_key_is_treated_by_policy() {
 }
 
 #[test]
-fn writing_over_an_expired_key_begins_anew() {
+fn writing_an_expired_key_recreates_it() {
     for policy in [ExpiryPolicy::Delete, ExpiryPolicy::Hide] {
         let mut world = World::new();
         world.policy = policy;
@@ -191,7 +191,7 @@ fn writing_over_an_expired_key_begins_anew() {
 }
 
 #[test]
-fn types_are_told_apart() {
+fn wrong_type_is_rejected() {
     let world = World::new();
     world.set("s", "v", SetExpiry::Clear);
     world.with("s", |db, key| {
@@ -216,7 +216,7 @@ fn types_are_told_apart() {
 }
 
 #[test]
-fn kinds_of_sketches_are_types_of_their_own() {
+fn sketch_kinds_are_distinct_types() {
     let world = World::new();
     world.with("s", |db, key| {
         let filter = Bloom::new(1_000_000, 0.01, Some(2)).unwrap();
@@ -249,7 +249,7 @@ fn labels(value: &str) -> Vec<Label> {
 }
 
 #[test]
-fn series_are_found_by_their_labels_for_as_long_as_they_are_there() {
+fn label_index_tracks_live_series() {
     let world = World::new();
     let found = |value: &str| {
         let matcher = Matcher::parse(format!("l={value}").as_bytes()).unwrap();
@@ -314,7 +314,7 @@ fn memory_follows_collections_as_they_are_changed() {
 }
 
 #[test]
-fn a_slot_is_measured_in_pieces() {
+fn slot_is_measured_incrementally() {
     let world = World::new();
     for number in 0..100 {
         world.with(&format!("{{a}}{number}"), |db, key| {
@@ -355,7 +355,7 @@ fn values_are_taken_and_put_back() {
 }
 
 #[test]
-fn databases_are_apart_and_swap() {
+fn databases_are_isolated_and_swappable() {
     let world = World::new();
     let (zero, two) = (DbIndex(0), DbIndex(2));
     world.set("a", "in zero", SetExpiry::Clear);
@@ -382,11 +382,11 @@ fn databases_are_apart_and_swap() {
 }
 
 #[test]
-fn a_loaded_keyspace_takes_the_place() {
+fn loaded_keyspace_replaces_the_data() {
     let world = World::new();
     world.set("old", "1", SetExpiry::Clear);
     world.set("both", "1", SetExpiry::Clear);
-    let loaded = World { keyspace: world.keyspace.new_alike(), ..World::new() };
+    let loaded = World { keyspace: world.keyspace.new_staging(), ..World::new() };
     loaded.set("both", "2", at(900_000));
     loaded.with_in(DbIndex(2), "new", |db, key| db.set_string(key, b"2", SetExpiry::Clear));
     let memory = loaded.memory();
@@ -581,11 +581,11 @@ proptest! {
     }
 }
 
-fn with_fields(world: &World, key: &str, ends: &[(&str, Option<i64>)]) {
+fn with_fields(world: &World, key: &str, expiry_times: &[(&str, Option<i64>)]) {
     world.with(key, |db, key| {
         let limits = db.limits();
         let hash = db.hash_or_new(key).unwrap();
-        for (field, at) in ends {
+        for (field, at) in expiry_times {
             hash.insert(field.as_bytes(), b"v", limits);
             hash.set_field_expiry(field.as_bytes(), at.map(UnixMillis));
         }
@@ -597,7 +597,7 @@ fn fields(world: &World, key: &str) -> Option<usize> {
 }
 
 #[test]
-fn fields_whose_time_came_are_never_seen() {
+fn expired_fields_are_never_visible() {
     let mut world = World::new();
     let now = world.now.0;
     with_fields(&world, "h", &[("a", Some(now)), ("b", Some(now + 10)), ("c", None)]);
@@ -617,7 +617,7 @@ fn fields_whose_time_came_are_never_seen() {
 }
 
 #[test]
-fn a_hash_of_which_all_fields_ended_is_gone() {
+fn fully_expired_hash_is_deleted() {
     let mut world = World::new();
     let now = world.now.0;
     with_fields(&world, "h", &[("a", Some(now)), ("b", Some(now + 1))]);
@@ -634,7 +634,7 @@ fn a_hash_of_which_all_fields_ended_is_gone() {
 }
 
 #[test]
-fn ended_fields_are_looked_for() {
+fn fields_are_actively_expired() {
     let mut world = World::new();
     let now = world.now.0;
     with_fields(&world, "{t}1", &[("a", Some(now + 5)), ("b", Some(now + 500)), ("c", None)]);
@@ -671,7 +671,7 @@ fn watches_of_k(world: &World) -> [Watch; 2] {
 }
 
 #[test]
-fn a_swap_changes_what_is_not_over_on_both_sides() {
+fn swap_dirties_watches_unless_expired_on_both_sides() {
     let over = SetExpiry::At(UnixMillis(1_000_000));
     let rows = [
         ("nothing and nothing", [None, None], [false, false]),
@@ -696,7 +696,7 @@ fn a_swap_changes_what_is_not_over_on_both_sides() {
 }
 
 #[test]
-fn the_end_of_what_came_by_a_swap_when_it_was_over_is_no_change() {
+fn removing_a_swapped_in_expired_key_does_not_dirty_watches() {
     let mut world = World::new();
     let set = |db: &mut Db<'_>, key: &Key<'_>| db.set_string(key, b"v", at(1_000_000));
     world.with_in(DbIndex(1), "k", set);

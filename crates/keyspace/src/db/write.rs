@@ -10,14 +10,14 @@ use slotward_suggest::Suggestions;
 use slotward_timeseries::{Label, Series};
 use slotward_types::{Slot, UnixMillis};
 
-use super::{Db, ExpiryPolicy, Lent, SetExpiry};
+use super::{Db, ExpiryPolicy, MutBorrow, SetExpiry};
 use crate::collections::{Array, Hash, List, Set, SortedSet, Stream, VectorSet};
-use crate::counters::Counted;
-use crate::entry::{Collection, Entry, EntryView, Own, Payload, collection_at};
+use crate::counters::DbCounter;
+use crate::entry::{Collection, Entry, EntryView, Foreign, Payload, collection_at};
 use crate::hash::Key;
 use crate::keyspace::DbIndex;
-use crate::listen::Noted;
-use crate::table::{Home, Place, Table, Thin};
+use crate::listen::DbEvent;
+use crate::table::{Home, OccupiedEntry, Table, Thin};
 use crate::value::{Str, Value, ValueRef, WrongType, parse_int};
 
 /// Values with at least this many elements are freed lazily, via [`crate::Keyspace::take_to_free`].
@@ -53,18 +53,18 @@ impl<'a> Db<'a> {
 
     /// Whether the string's reported encoding was overridden by [`Db::set_raw_string`],
     /// [`Db::set_text`] or an edit. The flag is lost when the value is taken or copied.
-    pub fn has_odd_form(&mut self, key: &Key<'_>) -> bool {
+    pub fn has_encoding_override(&mut self, key: &Key<'_>) -> bool {
         self.live(key).is_some_and(|raw| {
             // SAFETY: the entry is live; the view is not kept.
-            unsafe { <Entry as Thin>::view(raw) }.is_odd()
+            unsafe { <Entry as Thin>::view(raw) }.has_encoding_override()
         })
     }
 
     /// Restores the encoding override on a string that was just stored at the key.
-    pub fn set_odd_form(&mut self, key: &Key<'_>) {
+    pub fn set_encoding_override(&mut self, key: &Key<'_>) {
         if let Some(raw) = self.live(key) {
             // SAFETY: the entry is live; the view is not kept.
-            Entry::mark_odd(unsafe { <Entry as Thin>::view(raw) });
+            Entry::set_encoding_override(unsafe { <Entry as Thin>::view(raw) });
         }
     }
 
@@ -79,7 +79,7 @@ impl<'a> Db<'a> {
         key: &Key<'_>,
         change: impl FnOnce(Str<'_>) -> Result<i64, E>,
     ) -> Result<i64, E> {
-        let Some(raw) = self.looked_up(key) else {
+        let Some(raw) = self.lookup(key) else {
             let new = change(Str::Int(0))?;
             self.set_integer(key, new, SetExpiry::Keep);
             return Ok(new);
@@ -94,7 +94,7 @@ impl<'a> Db<'a> {
         }
         self.capture_key(key);
         Entry::set_integer(view, new);
-        self.note_written(key, view);
+        self.record_write(key, view);
         Ok(new)
     }
 
@@ -119,19 +119,19 @@ impl<'a> Db<'a> {
         let ValueRef::String(old) = unsafe { <Entry as Thin>::view(raw) }.value() else {
             return Err(WrongType);
         };
-        let place = self.place_to_change(key).expect("the key is live");
-        let before = place.view().memory();
+        let occupied = self.entry_for_write(key).expect("the key is live");
+        let before = occupied.view().memory();
         // SAFETY: the entry is live and exclusively borrowed; it is not dropped here.
-        let mut entry = ManuallyDrop::new(unsafe { Entry::from_raw(place.raw()) });
+        let mut entry = ManuallyDrop::new(unsafe { Entry::from_raw(occupied.raw()) });
         let Some(buffer) = entry.buffer_mut() else {
             let mut bytes = old.to_vec();
             let result = edit(&mut bytes);
-            self.overwrite(key, place, Payload::Edited(bytes), SetExpiry::Keep);
+            self.overwrite(key, occupied, Payload::Edited(bytes), SetExpiry::Keep);
             return Ok(result);
         };
         let result = edit(buffer);
-        Entry::touch(place.view(), self.clock.written(place.view().access()));
-        self.changed(key, before, place.view());
+        Entry::touch(occupied.view(), self.clock.written(occupied.view().access()));
+        self.changed(key, before, occupied.view());
         Ok(result)
     }
 
@@ -173,11 +173,11 @@ impl<'a> Db<'a> {
         if self.live(key).is_none() {
             return false;
         }
-        let mut place = self.place_to_change(key).expect("the key is live");
-        let (before, was) = (place.view().memory(), place.view().expires_at());
-        place.update(|entry| entry.with_expiry(at));
-        self.expiry_moved(self.index, key, was, at);
-        self.changed(key, before, place.view());
+        let mut occupied = self.entry_for_write(key).expect("the key is live");
+        let (before, old_expiry) = (occupied.view().memory(), occupied.view().expires_at());
+        occupied.update(|entry| entry.with_expiry(at));
+        self.expiry_changed(self.index, key, old_expiry, at);
+        self.changed(key, before, occupied.view());
         true
     }
 
@@ -188,7 +188,7 @@ impl<'a> Db<'a> {
     /// # Errors
     /// When the key holds another type.
     pub fn list_mut(&mut self, key: &Key<'_>) -> Result<Option<&mut List>, WrongType> {
-        self.lend(key)
+        self.collection_mut(key)
     }
 
     /// Mutably borrows the key's hash. Call [`Db::unchanged`] if it is not modified.
@@ -196,7 +196,7 @@ impl<'a> Db<'a> {
     /// # Errors
     /// When the key holds another type.
     pub fn hash_mut(&mut self, key: &Key<'_>) -> Result<Option<&mut Hash>, WrongType> {
-        self.lend(key)
+        self.collection_mut(key)
     }
 
     /// Mutably borrows the key's set. Call [`Db::unchanged`] if it is not modified.
@@ -204,7 +204,7 @@ impl<'a> Db<'a> {
     /// # Errors
     /// When the key holds another type.
     pub fn set_mut(&mut self, key: &Key<'_>) -> Result<Option<&mut Set>, WrongType> {
-        self.lend(key)
+        self.collection_mut(key)
     }
 
     /// Mutably borrows the key's sorted set. Call [`Db::unchanged`] if it is not modified.
@@ -212,7 +212,7 @@ impl<'a> Db<'a> {
     /// # Errors
     /// When the key holds another type.
     pub fn zset_mut(&mut self, key: &Key<'_>) -> Result<Option<&mut SortedSet>, WrongType> {
-        self.lend(key)
+        self.collection_mut(key)
     }
 
     /// Mutably borrows the key's stream. Call [`Db::unchanged`] if it is not modified.
@@ -220,7 +220,7 @@ impl<'a> Db<'a> {
     /// # Errors
     /// When the key holds another type.
     pub fn stream_mut(&mut self, key: &Key<'_>) -> Result<Option<&mut Stream>, WrongType> {
-        self.lend(key)
+        self.collection_mut(key)
     }
 
     /// Mutably borrows the key's vector set. Call [`Db::unchanged`] if it is not modified.
@@ -228,7 +228,7 @@ impl<'a> Db<'a> {
     /// # Errors
     /// When the key holds another type.
     pub fn vector_set_mut(&mut self, key: &Key<'_>) -> Result<Option<&mut VectorSet>, WrongType> {
-        self.lend(key)
+        self.collection_mut(key)
     }
 
     /// Mutably borrows the key's sketch. Call [`Db::unchanged`] if it is not modified.
@@ -239,7 +239,7 @@ impl<'a> Db<'a> {
         &mut self,
         key: &Key<'_>,
     ) -> Result<Option<&mut S>, WrongType> {
-        self.lend(key)
+        self.collection_mut(key)
     }
 
     /// Mutably borrows the key's JSON document. Call [`Db::unchanged`] if it is not modified.
@@ -247,7 +247,7 @@ impl<'a> Db<'a> {
     /// # Errors
     /// When the key holds another type.
     pub fn json_mut(&mut self, key: &Key<'_>) -> Result<Option<&mut Document>, WrongType> {
-        Ok(self.lend::<Own<Document>>(key)?.map(|own| &mut own.0))
+        Ok(self.collection_mut::<Foreign<Document>>(key)?.map(|own| &mut own.0))
     }
 
     /// Mutably borrows the key's suggestions. Call [`Db::unchanged`] if they are not modified.
@@ -258,7 +258,7 @@ impl<'a> Db<'a> {
         &mut self,
         key: &Key<'_>,
     ) -> Result<Option<&mut Suggestions>, WrongType> {
-        Ok(self.lend::<Own<Suggestions>>(key)?.map(|own| &mut own.0))
+        Ok(self.collection_mut::<Foreign<Suggestions>>(key)?.map(|own| &mut own.0))
     }
 
     /// Mutably borrows the key's time series, whose labels must not be changed. Call
@@ -267,13 +267,13 @@ impl<'a> Db<'a> {
     /// # Errors
     /// When the key holds another type.
     pub fn series_mut(&mut self, key: &Key<'_>) -> Result<Option<&mut Series>, WrongType> {
-        Ok(self.lend::<Own<Series>>(key)?.map(|own| &mut own.0))
+        Ok(self.collection_mut::<Foreign<Series>>(key)?.map(|own| &mut own.0))
     }
 
     /// Records that a compaction rule crosses from a held slot to another: see
     /// [`crate::Keyspace::has_cross_slot_rules`].
-    pub fn note_far_rule(&mut self) {
-        self.keyspace.series.note_far_rule();
+    pub fn mark_cross_slot_rule(&mut self) {
+        self.keyspace.series.mark_cross_slot_rule();
     }
 
     /// Replaces the labels of the key's time series. Returns `false` if the key does not exist.
@@ -298,7 +298,7 @@ impl<'a> Db<'a> {
     /// # Errors
     /// When the key holds another type.
     pub fn stream_or_new(&mut self, key: &Key<'_>) -> Result<&mut Stream, WrongType> {
-        self.lend_or_new(key)
+        self.collection_or_new(key)
     }
 
     /// Mutably borrows the key's array. Call [`Db::unchanged`] if it is not modified.
@@ -306,7 +306,7 @@ impl<'a> Db<'a> {
     /// # Errors
     /// When the key holds another type.
     pub fn array_mut(&mut self, key: &Key<'_>) -> Result<Option<&mut Array>, WrongType> {
-        self.lend(key)
+        self.collection_mut(key)
     }
 
     /// The array at the key, created if missing.
@@ -314,7 +314,7 @@ impl<'a> Db<'a> {
     /// # Errors
     /// When the key holds another type.
     pub fn array_or_new(&mut self, key: &Key<'_>) -> Result<&mut Array, WrongType> {
-        self.lend_or_new(key)
+        self.collection_or_new(key)
     }
 
     /// The list at the key, created if missing.
@@ -322,7 +322,7 @@ impl<'a> Db<'a> {
     /// # Errors
     /// When the key holds another type.
     pub fn list_or_new(&mut self, key: &Key<'_>) -> Result<&mut List, WrongType> {
-        self.lend_or_new(key)
+        self.collection_or_new(key)
     }
 
     /// The hash at the key, created if missing.
@@ -330,7 +330,7 @@ impl<'a> Db<'a> {
     /// # Errors
     /// When the key holds another type.
     pub fn hash_or_new(&mut self, key: &Key<'_>) -> Result<&mut Hash, WrongType> {
-        self.lend_or_new(key)
+        self.collection_or_new(key)
     }
 
     /// The set at the key, created if missing.
@@ -338,7 +338,7 @@ impl<'a> Db<'a> {
     /// # Errors
     /// When the key holds another type.
     pub fn set_or_new(&mut self, key: &Key<'_>) -> Result<&mut Set, WrongType> {
-        self.lend_or_new(key)
+        self.collection_or_new(key)
     }
 
     /// The sorted set at the key, created if missing.
@@ -346,16 +346,17 @@ impl<'a> Db<'a> {
     /// # Errors
     /// When the key holds another type.
     pub fn zset_or_new(&mut self, key: &Key<'_>) -> Result<&mut SortedSet, WrongType> {
-        self.lend_or_new(key)
+        self.collection_or_new(key)
     }
 
     /// Removes the key if it holds an empty collection. True if it did.
     pub fn remove_if_empty(&mut self, key: &Key<'_>) -> bool {
-        self.settle();
-        let Some(place) = self.table_mut(self.index, key.slot).place(key.hash, key.bytes) else {
+        self.end_borrow();
+        let Some(occupied) = self.table_mut(self.index, key.slot).find_mut(key.hash, key.bytes)
+        else {
             return false;
         };
-        let empty = match place.view().value() {
+        let empty = match occupied.view().value() {
             ValueRef::String(_) => false,
             ValueRef::List(list) => list.is_empty(),
             ValueRef::Hash(hash) => hash.is_empty(),
@@ -380,13 +381,16 @@ impl<'a> Db<'a> {
     }
 
     /// Mutably borrows the key's collection.
-    fn lend<C: Collection>(&mut self, key: &Key<'_>) -> Result<Option<&mut C>, WrongType> {
+    fn collection_mut<C: Collection>(
+        &mut self,
+        key: &Key<'_>,
+    ) -> Result<Option<&mut C>, WrongType> {
         let Some(raw) = self.live(key) else { return Ok(None) };
-        self.lend_raw(key, raw).map(Some)
+        self.collection_mut_raw(key, raw).map(Some)
     }
 
     /// Like `collection_mut`, for an entry that was already looked up.
-    pub(super) fn lend_raw<C: Collection>(
+    pub(super) fn collection_mut_raw<C: Collection>(
         &mut self,
         key: &Key<'_>,
         raw: u64,
@@ -398,7 +402,7 @@ impl<'a> Db<'a> {
         // SAFETY: the entry is live; the view is not kept.
         let view: EntryView<'_> = unsafe { <Entry as Thin>::view(raw) };
         Entry::touch(view, self.clock.written(view.access()));
-        self.lent = Some(Lent {
+        self.borrowed = Some(MutBorrow {
             slot: key.slot,
             db: self.index,
             raw,
@@ -410,7 +414,7 @@ impl<'a> Db<'a> {
         Ok(unsafe { collection.as_mut() })
     }
 
-    fn lend_or_new<C: Collection>(&mut self, key: &Key<'_>) -> Result<&mut C, WrongType> {
+    fn collection_or_new<C: Collection>(&mut self, key: &Key<'_>) -> Result<&mut C, WrongType> {
         let raw = match self.live(key) {
             Some(raw) => raw,
             None => {
@@ -419,16 +423,16 @@ impl<'a> Db<'a> {
                 self.live(key).expect("the key was added just now")
             }
         };
-        self.lend_raw(key, raw)
+        self.collection_mut_raw(key, raw)
     }
 
     // --- write primitives
 
     /// Captures the key's home for running snapshots, then looks up its entry.
     #[inline]
-    fn place_to_change(&mut self, key: &Key<'_>) -> Option<Place<'a, Entry>> {
+    fn entry_for_write(&mut self, key: &Key<'_>) -> Option<OccupiedEntry<'a, Entry>> {
         self.capture_key(key);
-        self.table_mut(self.index, key.slot).place(key.hash, key.bytes)
+        self.table_mut(self.index, key.slot).find_mut(key.hash, key.bytes)
     }
 
     /// Captures the key's home for running snapshots, if there are any.
@@ -456,34 +460,36 @@ impl<'a> Db<'a> {
     /// Sets the key to a payload, replacing any value.
     #[inline]
     fn put(&mut self, key: &Key<'_>, payload: Payload<'_>, expiry: SetExpiry) {
-        self.settle();
-        match self.place_to_change(key) {
-            Some(place) if place.view().is_due(self.now) && self.policy == ExpiryPolicy::Delete => {
+        self.end_borrow();
+        match self.entry_for_write(key) {
+            Some(occupied)
+                if occupied.view().is_expired(self.now) && self.policy == ExpiryPolicy::Delete =>
+            {
                 self.expire(self.index, key);
-                self.add(key, payload, after_absence(expiry));
+                self.add(key, payload, initial_expiry(expiry));
             }
-            Some(place) if self.notes.is_some() => {
-                self.note_overwritten(key, place, payload, expiry);
+            Some(occupied) if self.events.is_some() => {
+                self.overwrite_with_events(key, occupied, payload, expiry);
             }
-            Some(place) => {
+            Some(occupied) => {
                 let expiry_stays = match expiry {
-                    SetExpiry::Clear => place.view().expires_at().is_none(),
+                    SetExpiry::Clear => occupied.view().expires_at().is_none(),
                     SetExpiry::Keep => true,
                     SetExpiry::At(_) => false,
                 };
-                if expiry_stays && Entry::overwrite(place.view(), &payload) {
-                    self.note_written(key, place.view());
+                if expiry_stays && Entry::overwrite(occupied.view(), &payload) {
+                    self.record_write(key, occupied.view());
                 } else {
-                    self.overwrite(key, place, payload, expiry);
+                    self.overwrite(key, occupied, payload, expiry);
                 }
             }
-            None => self.add(key, payload, after_absence(expiry)),
+            None => self.add(key, payload, initial_expiry(expiry)),
         }
     }
 
     /// Records an in-place write that changed neither the memory usage nor the TTL.
     #[inline]
-    fn note_written(&self, key: &Key<'_>, view: EntryView<'_>) {
+    fn record_write(&self, key: &Key<'_>, view: EntryView<'_>) {
         Entry::touch(view, self.clock.written(view.access()));
         self.keyspace.watches.changed(key.slot, self.index, key.bytes, self.actor);
     }
@@ -493,15 +499,16 @@ impl<'a> Db<'a> {
     fn overwrite(
         &mut self,
         key: &Key<'_>,
-        mut place: Place<'a, Entry>,
+        mut occupied: OccupiedEntry<'a, Entry>,
         payload: Payload<'_>,
         expiry: SetExpiry,
     ) {
-        let old = place.view();
-        let (before, was, fields_were) = (old.memory(), old.expires_at(), old.field_expiry());
+        let old = occupied.view();
+        let (before, old_expiry, old_field_expiry) =
+            (old.memory(), old.expires_at(), old.field_expiry());
         let at = match expiry {
             SetExpiry::Clear => None,
-            SetExpiry::Keep => was,
+            SetExpiry::Keep => old_expiry,
             SetExpiry::At(at) => Some(at),
         };
         let access = self.clock.written(old.access());
@@ -509,35 +516,41 @@ impl<'a> Db<'a> {
             self.keyspace.series.removed(self.index, key.bytes, series.labels());
         }
         if old.is_string() {
-            place.update(|entry| entry.with_payload(payload, at, access));
+            occupied.update(|entry| entry.with_payload(payload, at, access));
         } else {
-            let old = place.replace(Entry::new(key.bytes, payload, at, access));
+            let old = occupied.replace(Entry::new(key.bytes, payload, at, access));
             self.discard(old);
         }
-        if was.is_some() || at.is_some() {
-            self.expiry_moved(self.index, key, was, at);
+        if old_expiry.is_some() || at.is_some() {
+            self.expiry_changed(self.index, key, old_expiry, at);
         }
-        if let Some(series) = place.view().series() {
+        if let Some(series) = occupied.view().series() {
             self.keyspace.series.added(self.index, key.bytes, series);
         }
-        let fields_are = place.view().field_expiry();
-        self.field_expiry_moved(key.slot, self.index, key.bytes, fields_were, fields_are);
-        self.changed(key, before, place.view());
+        let new_field_expiry = occupied.view().field_expiry();
+        self.field_expiry_changed(
+            key.slot,
+            self.index,
+            key.bytes,
+            old_field_expiry,
+            new_field_expiry,
+        );
+        self.changed(key, before, occupied.view());
     }
 
     #[cold]
-    fn note_overwritten(
+    fn overwrite_with_events(
         &mut self,
         key: &Key<'_>,
-        place: Place<'a, Entry>,
+        occupied: OccupiedEntry<'a, Entry>,
         payload: Payload<'_>,
         expiry: SetExpiry,
     ) {
-        let kind_was = place.view().value().kind();
-        self.overwrite(key, place, payload, expiry);
-        self.noted(Noted::Overwritten, key);
-        if self.kind(key) != Some(kind_was) {
-            self.noted(Noted::Retyped, key);
+        let old_kind = occupied.view().value().kind();
+        self.overwrite(key, occupied, payload, expiry);
+        self.record_event(DbEvent::Overwritten, key);
+        if self.kind(key) != Some(old_kind) {
+            self.record_event(DbEvent::Retyped, key);
         }
     }
 
@@ -557,32 +570,32 @@ impl<'a> Db<'a> {
             Some(home) => self.capture(index, table, home),
             None => self.keyspace.slots.set_used(index, key.slot, true),
         }
-        let newborn = table.homes() == 0;
+        let is_new_table = table.homes() == 0;
         let entry = Entry::new(key.bytes, payload, at, self.clock.fresh());
         let (bytes, field_expiry) = (entry.view().memory(), entry.view().field_expiry());
         if let Some(series) = entry.view().series() {
             self.keyspace.series.added(index, key.bytes, series);
         }
         table.insert_unbalanced(key.hash, entry);
-        if newborn {
+        if is_new_table {
             table.set_stamp(0, self.keyspace.snapshots.newest());
         }
         table.grow_if_full();
-        self.keyspace.slots.reshaped(index, key.slot, table);
-        self.keyspace.counters.add(index, Counted::Keys, 1);
+        self.keyspace.slots.update_prefetch_hint(index, key.slot, table);
+        self.keyspace.counters.add(index, DbCounter::Keys, 1);
         self.count_bytes(index, groups_before, table.heap_bytes() + bytes);
         if at.is_some() {
-            self.expiry_moved(index, key, None, at);
+            self.expiry_changed(index, key, None, at);
         }
-        self.field_expiry_moved(key.slot, index, key.bytes, None, field_expiry);
+        self.field_expiry_changed(key.slot, index, key.bytes, None, field_expiry);
         self.keyspace.watches.changed(key.slot, index, key.bytes, self.actor);
-        self.noted(Noted::Added, key);
+        self.record_event(DbEvent::Added, key);
     }
 
     /// Removes and returns a key's entry, even if expired.
     pub(super) fn take_entry(&mut self, db: DbIndex, key: &Key<'_>) -> Option<Entry> {
-        self.settle();
-        self.take_found(db, key.slot, key.hash, |table| table.place(key.hash, key.bytes))
+        self.end_borrow();
+        self.take_found(db, key.slot, key.hash, |table| table.find_mut(key.hash, key.bytes))
     }
 
     /// Removes and returns the entry that `find` locates in the home of `hash`.
@@ -591,7 +604,7 @@ impl<'a> Db<'a> {
         db: DbIndex,
         slot: Slot,
         hash: u64,
-        find: impl FnOnce(&mut Table<Entry>) -> Option<Place<'_, Entry>>,
+        find: impl FnOnce(&mut Table<Entry>) -> Option<OccupiedEntry<'_, Entry>>,
     ) -> Option<Entry> {
         let table = self.table_mut(db, slot);
         let home = table.home(hash)?;
@@ -599,12 +612,12 @@ impl<'a> Db<'a> {
         let groups_before = table.heap_bytes();
         let entry = find(table)?.remove();
         self.shrink(db, slot, table);
-        self.keyspace.counters.add(db, Counted::Keys, -1);
+        self.keyspace.counters.add(db, DbCounter::Keys, -1);
         let key = Key { bytes: entry.view().key(), slot, hash };
-        if let was @ Some(_) = entry.view().expires_at() {
-            self.expiry_moved(db, &key, was, None);
+        if let old_expiry @ Some(_) = entry.view().expires_at() {
+            self.expiry_changed(db, &key, old_expiry, None);
         }
-        self.field_expiry_moved(slot, db, key.bytes, entry.view().field_expiry(), None);
+        self.field_expiry_changed(slot, db, key.bytes, entry.view().field_expiry(), None);
         if let Some(series) = entry.view().series() {
             self.keyspace.series.removed(db, key.bytes, series.labels());
         }
@@ -629,7 +642,7 @@ impl<'a> Db<'a> {
         if table.is_empty() {
             self.keyspace.slots.set_used(db, slot, false);
         }
-        self.keyspace.slots.reshaped(db, slot, table);
+        self.keyspace.slots.update_prefetch_hint(db, slot, table);
     }
 
     /// Drops an entry, or queues it for lazy freeing if that would be slow.
@@ -644,7 +657,7 @@ impl<'a> Db<'a> {
             ValueRef::ZSet(zset) => zset.len(),
             ValueRef::Array(array) => usize::try_from(array.count()).unwrap_or(usize::MAX),
             // Each is an allocation of its own, unlike most elements of the others.
-            ValueRef::Stream(stream) => stream.parts() * 8,
+            ValueRef::Stream(stream) => stream.allocation_count() * 8,
             ValueRef::VectorSet(set) => set.len() * 4,
             // Few allocations, but with many pages.
             ValueRef::Sketch(sketch) => sketch.heap_bytes() >> 10,
@@ -665,12 +678,12 @@ impl<'a> Db<'a> {
 
     #[inline]
     pub(super) fn count_bytes(&self, db: DbIndex, before: usize, after: usize) {
-        self.keyspace.counters.add(db, Counted::Bytes, after as i64 - before as i64);
+        self.keyspace.counters.add(db, DbCounter::Bytes, after as i64 - before as i64);
     }
 }
 
 /// The expiry time of a newly created key.
-fn after_absence(expiry: SetExpiry) -> Option<UnixMillis> {
+fn initial_expiry(expiry: SetExpiry) -> Option<UnixMillis> {
     match expiry {
         SetExpiry::Clear | SetExpiry::Keep => None,
         SetExpiry::At(at) => Some(at),

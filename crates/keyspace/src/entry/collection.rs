@@ -96,9 +96,9 @@ impl Collection for VectorSet {
 /// Newtype for types from other crates. Coherence rules would otherwise reject their impls as
 /// overlapping with the blanket impl for sketches.
 #[repr(transparent)]
-pub(crate) struct Own<T>(pub(crate) T);
+pub(crate) struct Foreign<T>(pub(crate) T);
 
-impl Collection for Own<Document> {
+impl Collection for Foreign<Document> {
     const CODE: u8 = JSON;
 
     fn payload(self) -> Payload<'static> {
@@ -114,7 +114,7 @@ impl Collection for Own<Document> {
     }
 }
 
-impl Collection for Own<Series> {
+impl Collection for Foreign<Series> {
     const CODE: u8 = SERIES;
 
     fn payload(self) -> Payload<'static> {
@@ -132,7 +132,7 @@ impl Collection for Own<Series> {
     }
 }
 
-impl Collection for Own<Suggestions> {
+impl Collection for Foreign<Suggestions> {
     const CODE: u8 = SUGGESTIONS;
 
     fn payload(self) -> Payload<'static> {
@@ -146,7 +146,7 @@ impl Collection for Own<Suggestions> {
     }
 
     fn empty() -> Self {
-        Own(Suggestions::default())
+        Foreign(Suggestions::default())
     }
 }
 

@@ -12,7 +12,7 @@ pub(super) const SHAPE_EXPIRY: u8 = 0b1_0000;
 pub(super) const SHAPE_LONG_KEY: u8 = 0b10_0000;
 /// As in Redis, `OBJECT ENCODING` depends on how a string was written. With this flag, inline bytes
 /// report `raw` (they were edited) and an integer reports `embstr` (it was computed as text).
-pub(super) const SHAPE_ODD: u8 = 0b100_0000;
+pub(super) const SHAPE_ENCODING_OVERRIDE: u8 = 0b100_0000;
 pub(super) const SHAPE_COMPACT: u8 = 0b1000_0000;
 
 pub(super) const HEADER: usize = 8;

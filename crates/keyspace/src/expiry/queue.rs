@@ -11,18 +11,18 @@ use slotward_types::UnixMillis;
 ///
 /// Stored as three `u32`s, most significant first, so that it takes 12 bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct End([u32; 3]);
+pub(crate) struct KeyDeadline([u32; 3]);
 
-impl Ord for End {
+impl Ord for KeyDeadline {
     #[inline]
-    fn cmp(&self, other: &End) -> Ordering {
+    fn cmp(&self, other: &KeyDeadline) -> Ordering {
         self.bits().cmp(&other.bits())
     }
 }
 
-impl PartialOrd for End {
+impl PartialOrd for KeyDeadline {
     #[inline]
-    fn partial_cmp(&self, other: &End) -> Option<Ordering> {
+    fn partial_cmp(&self, other: &KeyDeadline) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
@@ -32,17 +32,17 @@ const TIME_MAX: i64 = (1 << TIME_BITS) - 1;
 const TAG_BITS: u32 = 8;
 const LOW_BITS: u32 = 96 - TIME_BITS - TAG_BITS;
 
-impl End {
+impl KeyDeadline {
     /// Clamps a time to the representable range, 1970 to 2527.
-    pub(crate) fn time(at: UnixMillis) -> UnixMillis {
+    pub(crate) fn clamp_time(at: UnixMillis) -> UnixMillis {
         UnixMillis(at.0.clamp(0, TIME_MAX))
     }
 
-    pub(crate) fn new(at: UnixMillis, hash: u64) -> End {
-        let time = End::time(at).0 as u128;
+    pub(crate) fn new(at: UnixMillis, hash: u64) -> KeyDeadline {
+        let clamp_time = KeyDeadline::clamp_time(at).0 as u128;
         let (tag, low) = (u128::from(hash >> (64 - TAG_BITS)), u128::from(hash) % (1 << LOW_BITS));
-        let bits = (time << TAG_BITS | tag) << LOW_BITS | low;
-        End([(bits >> 64) as u32, (bits >> 32) as u32, bits as u32])
+        let bits = (clamp_time << TAG_BITS | tag) << LOW_BITS | low;
+        KeyDeadline([(bits >> 64) as u32, (bits >> 32) as u32, bits as u32])
     }
 
     #[inline]
@@ -64,92 +64,94 @@ impl End {
 }
 
 /// Above this length, the deque is converted to a tree.
-const FEW_MAX: usize = 128;
+const DEQUE_MAX: usize = 128;
 /// At or below this length, the tree is converted back.
-const FEW_AGAIN: usize = 32;
+const TREE_MIN: usize = 32;
 
 /// An ordered set of deadlines.
 #[derive(Debug)]
 pub(crate) enum Queue {
-    Few(VecDeque<End>),
-    Many(BTreeSet<End>),
+    Deque(VecDeque<KeyDeadline>),
+    Tree(BTreeSet<KeyDeadline>),
 }
 
 impl Queue {
-    pub(crate) const EMPTY: Queue = Queue::Few(VecDeque::new());
+    pub(crate) const EMPTY: Queue = Queue::Deque(VecDeque::new());
 
     pub(crate) fn len(&self) -> usize {
         match self {
-            Queue::Few(few) => few.len(),
-            Queue::Many(many) => many.len(),
+            Queue::Deque(deque) => deque.len(),
+            Queue::Tree(tree) => tree.len(),
         }
     }
 
     #[inline]
-    pub(crate) fn first(&self) -> Option<End> {
+    pub(crate) fn first(&self) -> Option<KeyDeadline> {
         match self {
-            Queue::Few(few) => few.front().copied(),
-            Queue::Many(many) => many.first().copied(),
+            Queue::Deque(deque) => deque.front().copied(),
+            Queue::Tree(tree) => tree.first().copied(),
         }
     }
 
     /// Iterates in ascending order.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = End> {
-        let (few, many) = match self {
-            Queue::Few(few) => (Some(few), None),
-            Queue::Many(many) => (None, Some(many)),
+    pub(crate) fn iter(&self) -> impl Iterator<Item = KeyDeadline> {
+        let (deque, tree) = match self {
+            Queue::Deque(deque) => (Some(deque), None),
+            Queue::Tree(tree) => (None, Some(tree)),
         };
-        few.into_iter().flatten().chain(many.into_iter().flatten()).copied()
+        deque.into_iter().flatten().chain(tree.into_iter().flatten()).copied()
     }
 
-    pub(crate) fn last(&self) -> Option<End> {
+    pub(crate) fn last(&self) -> Option<KeyDeadline> {
         match self {
-            Queue::Few(few) => few.back().copied(),
-            Queue::Many(many) => many.last().copied(),
+            Queue::Deque(deque) => deque.back().copied(),
+            Queue::Tree(tree) => tree.last().copied(),
         }
     }
 
     #[inline]
-    pub(crate) fn insert(&mut self, end: End) {
+    pub(crate) fn insert(&mut self, deadline: KeyDeadline) {
         match self {
-            Queue::Many(many) => _ = many.insert(end),
+            Queue::Tree(tree) => _ = tree.insert(deadline),
             // Fast path: deadlines mostly arrive in order.
-            Queue::Few(few) if few.back().is_none_or(|last| *last < end) => few.push_back(end),
-            Queue::Few(few) => {
-                if let Err(at) = few.binary_search(&end) {
-                    few.insert(at, end);
+            Queue::Deque(deque) if deque.back().is_none_or(|last| *last < deadline) => {
+                deque.push_back(deadline)
+            }
+            Queue::Deque(deque) => {
+                if let Err(at) = deque.binary_search(&deadline) {
+                    deque.insert(at, deadline);
                 }
             }
         }
-        if let Queue::Few(few) = self
-            && few.len() > FEW_MAX
+        if let Queue::Deque(deque) = self
+            && deque.len() > DEQUE_MAX
         {
-            *self = Queue::Many(few.iter().copied().collect());
+            *self = Queue::Tree(deque.iter().copied().collect());
         }
     }
 
-    pub(crate) fn remove(&mut self, end: End) {
+    pub(crate) fn remove(&mut self, deadline: KeyDeadline) {
         match self {
             // Fast path: most removals are expirations at the front.
-            Queue::Few(few) if few.front() == Some(&end) => _ = few.pop_front(),
-            Queue::Few(few) => {
-                if let Ok(at) = few.binary_search(&end) {
-                    few.remove(at);
+            Queue::Deque(deque) if deque.front() == Some(&deadline) => _ = deque.pop_front(),
+            Queue::Deque(deque) => {
+                if let Ok(at) = deque.binary_search(&deadline) {
+                    deque.remove(at);
                 }
             }
-            Queue::Many(many) => _ = many.remove(&end),
+            Queue::Tree(tree) => _ = tree.remove(&deadline),
         }
-        self.give_back();
+        self.shrink_excess();
     }
 
     /// Releases excess memory.
-    fn give_back(&mut self) {
+    fn shrink_excess(&mut self) {
         match self {
-            Queue::Few(few) if few.capacity() > 16 && few.len() < few.capacity() / 4 => {
-                few.shrink_to(few.len() * 2);
+            Queue::Deque(deque) if deque.capacity() > 16 && deque.len() < deque.capacity() / 4 => {
+                deque.shrink_to(deque.len() * 2);
             }
-            Queue::Many(many) if many.len() <= FEW_AGAIN => {
-                *self = Queue::Few(many.iter().copied().collect());
+            Queue::Tree(tree) if tree.len() <= TREE_MIN => {
+                *self = Queue::Deque(tree.iter().copied().collect());
             }
             _ => {}
         }
@@ -161,38 +163,41 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_end_keeps_time_tag_and_home() {
+    fn deadline_preserves_time_tag_and_home() {
         for at in [0, 1, 1_800_000_000_000, TIME_MAX] {
             for hash in [0, u64::MAX, 0xab12_3456_789a_bcde] {
-                let end = End::new(UnixMillis(at), hash);
-                assert_eq!(end.at(), UnixMillis(at));
-                assert_eq!((end.hash() >> 56, end.hash() as u32), (hash >> 56, hash as u32));
+                let deadline = KeyDeadline::new(UnixMillis(at), hash);
+                assert_eq!(deadline.at(), UnixMillis(at));
+                assert_eq!(
+                    (deadline.hash() >> 56, deadline.hash() as u32),
+                    (hash >> 56, hash as u32)
+                );
             }
         }
-        assert_eq!(End::new(UnixMillis(-5), 1).at(), UnixMillis(0));
-        assert_eq!(End::new(UnixMillis(i64::MAX), 1).at(), UnixMillis(TIME_MAX));
-        assert!(End::new(UnixMillis(1), u64::MAX) < End::new(UnixMillis(2), 0));
-        assert_eq!(size_of::<End>(), 12);
+        assert_eq!(KeyDeadline::new(UnixMillis(-5), 1).at(), UnixMillis(0));
+        assert_eq!(KeyDeadline::new(UnixMillis(i64::MAX), 1).at(), UnixMillis(TIME_MAX));
+        assert!(KeyDeadline::new(UnixMillis(1), u64::MAX) < KeyDeadline::new(UnixMillis(2), 0));
+        assert_eq!(size_of::<KeyDeadline>(), 12);
     }
 
     #[test]
-    fn few_and_many_answer_alike() {
+    fn deque_and_tree_agree() {
         let (mut queue, mut model) = (Queue::EMPTY, BTreeSet::new());
         let mut seed = 1u64;
         let mut forms = [0; 2];
         for round in 0..20_000 {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            let end = End::new(UnixMillis((seed >> 33) as i64 % 500), seed >> 50 & 1);
+            let deadline = KeyDeadline::new(UnixMillis((seed >> 33) as i64 % 500), seed >> 50 & 1);
             // It grows for a while, then shrinks.
             if round / 500 % 2 == 0 {
-                queue.insert(end);
-                model.insert(end);
+                queue.insert(deadline);
+                model.insert(deadline);
             } else {
-                let end = model.range(end..).next().copied().unwrap_or(end);
-                queue.remove(end);
-                model.remove(&end);
+                let deadline = model.range(deadline..).next().copied().unwrap_or(deadline);
+                queue.remove(deadline);
+                model.remove(&deadline);
             }
-            forms[usize::from(matches!(queue, Queue::Many(_)))] += 1;
+            forms[usize::from(matches!(queue, Queue::Tree(_)))] += 1;
             assert_eq!(queue.len(), model.len());
             assert!(queue.iter().take(3).eq(model.iter().copied().take(3)));
             assert_eq!(

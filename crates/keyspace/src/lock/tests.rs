@@ -37,18 +37,18 @@ fn trying_a_taken_lock_leaves_it_taken() {
 }
 
 #[test]
-fn a_slot_that_was_found_taken_is_crowded_for_a_while() {
+fn failed_try_lock_marks_the_slot_contended() {
     let keyspace = Keyspace::new(1, 1);
     let guard = keyspace.try_lock(Slot::ZERO).expect("nobody holds it");
-    assert!(!keyspace.is_crowded(Slot::ZERO));
+    assert!(!keyspace.is_contended(Slot::ZERO));
     assert!(keyspace.try_lock(Slot::ZERO).is_none());
-    let answers = (0..100).filter(|_| keyspace.is_crowded(Slot::ZERO)).count();
+    let answers = (0..100).filter(|_| keyspace.is_contended(Slot::ZERO)).count();
     assert_eq!(answers, 64);
     drop(guard);
 }
 
 #[test]
-fn a_slot_goes_to_those_who_wait_in_order() {
+fn waiters_are_served_in_fifo_order() {
     let keyspace = Keyspace::new(1, 0);
     let woken: Vec<Arc<Count>> = (0..3).map(|_| Arc::default()).collect();
     let held = keyspace.try_lock(slot(5)).unwrap();
@@ -70,7 +70,7 @@ fn a_slot_goes_to_those_who_wait_in_order() {
 }
 
 #[test]
-fn who_gives_up_waiting_passes_it_on() {
+fn cancelled_waiter_passes_on_its_grant() {
     let keyspace = Keyspace::new(1, 0);
     let count = Arc::new(Count::default());
     let held = keyspace.try_lock(slot(5)).unwrap();
@@ -134,7 +134,7 @@ fn several_slots_are_found_again() {
 }
 
 #[test]
-fn threads_exclude_each_other_whatever_way_they_wait() {
+fn all_lock_methods_are_mutually_exclusive() {
     let rounds = if cfg!(miri) { 20 } else { 2000 };
     let keyspace = Keyspace::new(1, 0);
     let inside = AtomicUsize::new(0);

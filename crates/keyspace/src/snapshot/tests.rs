@@ -18,9 +18,9 @@ const NOW: UnixMillis = UnixMillis(1000);
 type Contents = BTreeMap<(DbIndex, Vec<u8>), (u64, Option<UnixMillis>)>;
 
 #[derive(Default)]
-struct Collected(Mutex<Contents>);
+struct CollectingSink(Mutex<Contents>);
 
-impl SnapshotSink for Collected {
+impl SnapshotSink for CollectingSink {
     fn group(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
         for entry in entries {
             let number = match entry.value {
@@ -34,10 +34,10 @@ impl SnapshotSink for Collected {
     }
 }
 
-struct Walked {
+struct RunningWalk {
     id: SnapshotId,
     cursor: WalkCursor,
-    sink: Arc<Collected>,
+    sink: Arc<CollectingSink>,
     want: Contents,
 }
 
@@ -45,7 +45,7 @@ struct World {
     keyspace: Keyspace,
     limits: EncodingLimits,
     model: Contents,
-    running: Vec<Walked>,
+    running: Vec<RunningWalk>,
     detached: Vec<Detached>,
 }
 
@@ -144,16 +144,16 @@ impl World {
     }
 
     fn begin(&mut self) {
-        let sink = Arc::new(Collected::default());
+        let sink = Arc::new(CollectingSink::default());
         let id = self.keyspace.begin_snapshot(sink.clone());
         let want = self.model.clone();
-        self.running.push(Walked { id, cursor: WalkCursor::default(), sink, want });
+        self.running.push(RunningWalk { id, cursor: WalkCursor::default(), sink, want });
     }
 
     fn walk(&mut self, which: usize, budget: usize) {
         let Some(index) = which.checked_rem(self.running.len()) else { return };
         let walked = &mut self.running[index];
-        if self.keyspace.walk_snapshot(walked.id, &mut walked.cursor, budget) == WalkStep::All {
+        if self.keyspace.walk_snapshot(walked.id, &mut walked.cursor, budget) == WalkStep::Done {
             let done = self.running.swap_remove(index);
             self.keyspace.end_snapshot(done.id);
             assert_eq!(*done.sink.0.lock(), done.want);
@@ -213,7 +213,7 @@ impl World {
             self.walk(0, 7);
         }
         let state = self.keyspace.snapshots.state.read();
-        assert!(state.handed.is_empty(), "nobody needs what was flushed any more");
+        assert!(state.flushed.is_empty(), "nobody needs what was flushed any more");
         drop(state);
         let total: u64 = (0..DATABASES).map(|db| self.keyspace.dbsize(DbIndex(db))).sum();
         assert_eq!(total, self.model.len() as u64);
@@ -282,18 +282,18 @@ fn an_ended_snapshot_gets_nothing_more() {
     let mut ended = world.running.pop().unwrap();
     world.keyspace.end_snapshot(ended.id);
     world.put(DbIndex(0), 1, 2);
-    assert_eq!(world.keyspace.walk_snapshot(ended.id, &mut ended.cursor, 100), WalkStep::All);
+    assert_eq!(world.keyspace.walk_snapshot(ended.id, &mut ended.cursor, 100), WalkStep::Done);
     assert!(ended.sink.0.lock().is_empty());
 }
 
 /// The walk and the writers run concurrently on the same slots.
 #[test]
-fn walks_beside_writers_see_one_state() {
+fn walk_is_consistent_under_concurrent_writes() {
     let mut world = World::new();
     (0..400).for_each(|key| world.put(DbIndex(0), key, 6));
     for _ in 0..if cfg!(miri) { 1 } else { 20 } {
         world.begin();
-        let Walked { id, mut cursor, sink, want } = world.running.pop().unwrap();
+        let RunningWalk { id, mut cursor, sink, want } = world.running.pop().unwrap();
         let (keyspace, limits) = (&world.keyspace, &world.limits);
         std::thread::scope(|scope| {
             for writer in 0..3u16 {
@@ -312,7 +312,7 @@ fn walks_beside_writers_see_one_state() {
                     }
                 });
             }
-            while keyspace.walk_snapshot(id, &mut cursor, 5) != WalkStep::All {}
+            while keyspace.walk_snapshot(id, &mut cursor, 5) != WalkStep::Done {}
         });
         world.keyspace.end_snapshot(id);
         assert_eq!(*sink.0.lock(), want);
@@ -324,7 +324,7 @@ fn walks_beside_writers_see_one_state() {
 }
 
 #[test]
-fn a_walk_may_keep_to_some_slots() {
+fn walk_can_be_restricted_to_slots() {
     let mut world = World::new();
     (0..40).for_each(|key| world.put(DbIndex(0), key, 6));
     (0..40).for_each(|key| world.put(DbIndex(2), key, 6));
@@ -338,36 +338,36 @@ fn a_walk_may_keep_to_some_slots() {
         .map(|(name, value)| (name.clone(), *value))
         .collect();
     assert!(want.len() > 50 && want.len() < world.model.len());
-    let sink = Arc::new(Collected::default());
+    let sink = Arc::new(CollectingSink::default());
     let id = world.keyspace.begin_snapshot(sink.clone());
     let mut cursor = WalkCursor::within(wanted.into());
-    while world.keyspace.walk_snapshot(id, &mut cursor, 7) != WalkStep::All {}
+    while world.keyspace.walk_snapshot(id, &mut cursor, 7) != WalkStep::Done {}
     world.keyspace.end_snapshot(id);
     assert_eq!(*sink.0.lock(), want);
 }
 
 /// A sink that contends for the slot whenever a home is delivered.
-struct Wanted {
+struct ContendingSink {
     keyspace: Weak<Keyspace>,
     homes: AtomicUsize,
     entries: AtomicUsize,
 }
 
-impl SnapshotSink for Wanted {
+impl SnapshotSink for ContendingSink {
     fn group(&self, _db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
         self.homes.fetch_add(1, Ordering::Relaxed);
         self.entries.fetch_add(entries.count(), Ordering::Relaxed);
         let keyspace = self.keyspace.upgrade().unwrap();
-        keyspace.snapshots.hurry(keyspace.key(b"{tag}").slot);
+        keyspace.snapshots.request_yield(keyspace.key(b"{tag}").slot);
     }
 }
 
 #[test]
-fn a_walk_gives_up_a_slot_that_somebody_wants() {
+fn walk_yields_a_contended_slot() {
     let mut world = World::new();
     (0..200).filter(|number| number % 8 != 0).for_each(|number| world.put(DbIndex(0), number, 1));
     let keyspace = Arc::new(world.keyspace);
-    let sink = Arc::new(Wanted {
+    let sink = Arc::new(ContendingSink {
         keyspace: Arc::downgrade(&keyspace),
         homes: AtomicUsize::new(0),
         entries: AtomicUsize::new(0),
@@ -378,13 +378,13 @@ fn a_walk_gives_up_a_slot_that_somebody_wants() {
     let delivered = || sink.homes.swap(0, Ordering::Relaxed);
     {
         let _held = keyspace.try_lock(keyspace.key(b"{tag}").slot);
-        assert_eq!((step(), delivered()), (WalkStep::UntilWanted, 0), "it does not wait");
+        assert_eq!((step(), delivered()), (WalkStep::Contended, 0), "it does not wait");
     }
-    for turn in 1..TURNS_LEFT_MAX {
-        assert_eq!((step(), delivered()), (WalkStep::UntilWanted, 1), "turn {turn}");
+    for turn in 1..YIELDS_MAX {
+        assert_eq!((step(), delivered()), (WalkStep::Contended, 1), "turn {turn}");
     }
-    let insisting = (WalkStep::UntilWanted, HOMES_AT_ONCE + 1);
+    let insisting = (WalkStep::Contended, HOMES_PER_LOCK + 1);
     assert_eq!((step(), delivered()), insisting, "what it insists on, and one more");
-    while keyspace.walk_snapshot(id, &mut cursor, 1000) != WalkStep::All {}
+    while keyspace.walk_snapshot(id, &mut cursor, 1000) != WalkStep::Done {}
     assert_eq!(sink.entries.load(Ordering::Relaxed), 175);
 }

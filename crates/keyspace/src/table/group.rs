@@ -131,16 +131,16 @@ impl Group {
 
     /// Position and reference of the first entry that has this tag and satisfies `is_match`.
     #[inline]
-    pub(super) fn find(&self, tag: u8, is_meant: impl Fn(u64) -> bool) -> Option<(usize, u64)> {
+    pub(super) fn find(&self, tag: u8, is_match: impl Fn(u64) -> bool) -> Option<(usize, u64)> {
         for position in self.candidates(tag) {
             // A position next to a real match may be a false positive, even if it is empty.
-            if self.tags[position] == tag && is_meant(self.line_raw(position)) {
+            if self.tags[position] == tag && is_match(self.line_raw(position)) {
                 return Some((position, self.line_raw(position)));
             }
         }
         (WIDTH..)
             .zip(Entries { position: WIDTH, ..self.entries() })
-            .find(|(_, entry)| entry.tag() == tag && is_meant(entry.raw()))
+            .find(|(_, entry)| entry.tag() == tag && is_match(entry.raw()))
             .map(|(position, entry)| (position, entry.raw()))
     }
 
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_is_a_list_in_its_line_and_beyond() {
+    fn group_behaves_like_a_vec_across_overflow() {
         for len in 1..=20 {
             for removed in 0..len {
                 let (mut group, mut want) = (Group::EMPTY, Vec::new());

@@ -89,7 +89,7 @@ pub(crate) struct Table<E: Thin> {
     entries: PhantomData<E>,
 }
 
-const _: () = assert!(size_of::<Table<Nothing>>() == 32);
+const _: () = assert!(size_of::<Table<DummyEntry>>() == 32);
 
 // SAFETY: a table owns its groups and entries, so it is `Send` if the entries are.
 unsafe impl<E: Thin + Send> Send for Table<E> {}
@@ -130,29 +130,29 @@ impl<E: Thin> Table<E> {
     pub(crate) fn find(&self, hash: u64, key: &[u8]) -> Option<E::View<'_>> {
         // SAFETY: entries in the table are live; the view borrows the table.
         unsafe {
-            let is_meant = |raw| is_same(E::key(raw), key);
-            let (_, raw) = self.group(self.home(hash)?).find(tag_of(hash), is_meant)?;
+            let is_match = |raw| keys_equal(E::key(raw), key);
+            let (_, raw) = self.group(self.home(hash)?).find(tag_of(hash), is_match)?;
             Some(E::view(raw))
         }
     }
 
     /// Returns a handle for changing or removing the entry with this key.
     #[inline]
-    pub(crate) fn place(&mut self, hash: u64, key: &[u8]) -> Option<Place<'_, E>> {
+    pub(crate) fn find_mut(&mut self, hash: u64, key: &[u8]) -> Option<OccupiedEntry<'_, E>> {
         // SAFETY: entries in the table are live.
-        self.place_where(hash, |raw| is_same(unsafe { E::key(raw) }, key))
+        self.find_mut_by(hash, |raw| keys_equal(unsafe { E::key(raw) }, key))
     }
 
     /// Returns a handle to the entry in the hash's home that has its tag and satisfies `is_match`.
     #[inline]
-    pub(crate) fn place_where(
+    pub(crate) fn find_mut_by(
         &mut self,
         hash: u64,
-        is_meant: impl Fn(u64) -> bool,
-    ) -> Option<Place<'_, E>> {
+        is_match: impl Fn(u64) -> bool,
+    ) -> Option<OccupiedEntry<'_, E>> {
         let (home, tag) = (self.home(hash)?, tag_of(hash));
-        let (position, raw) = self.group(home).find(tag, is_meant)?;
-        Some(Place { table: self, home, position, tag, raw })
+        let (position, raw) = self.group(home).find(tag, is_match)?;
+        Some(OccupiedEntry { table: self, home, position, tag, raw })
     }
 
     /// Inserts an entry. Its key must not be present.
@@ -164,7 +164,7 @@ impl<E: Thin> Table<E> {
 
     /// Removes the entry with this key.
     pub(crate) fn remove(&mut self, hash: u64, key: &[u8]) -> Option<E> {
-        let removed = self.place(hash, key)?.remove();
+        let removed = self.find_mut(hash, key)?.remove();
         self.shrink();
         Some(removed)
     }
@@ -246,11 +246,11 @@ impl<E: Thin> Table<E> {
     /// Copies all groups, as a cheap snapshot of the entry pointers.
     pub(crate) fn copy_groups(&self) -> Groups {
         /// Prefetch distance for overflows, in homes.
-        const AHEAD: u32 = 16;
+        const PREFETCH_DISTANCE: u32 = 16;
         let mut lines = Vec::with_capacity(self.homes as usize);
         let mut overflows = Vec::with_capacity(self.overflows as usize);
         for home in 0..self.homes {
-            prefetch(self.group((home + AHEAD).min(self.homes - 1)).overflow().cast());
+            prefetch(self.group((home + PREFETCH_DISTANCE).min(self.homes - 1)).overflow().cast());
             lines.push(self.group(home).copy_line());
             overflows.extend(self.group(home).overflow_raws());
         }
@@ -397,18 +397,18 @@ impl<E: Thin> Table<E> {
 
     /// Splits the next home in linear hashing order.
     fn split(&mut self) {
-        let born = self.homes;
-        let bit = 1u64 << born.ilog2();
-        let home = born - bit as u32;
+        let new_home = self.homes;
+        let bit = 1u64 << new_home.ilog2();
+        let home = new_home - bit as u32;
         // SAFETY: `homes` is counted exactly.
         unsafe { self.root.push(self.homes) };
         self.homes += 1;
-        self.set_stamp(born, self.stamp(home));
+        self.set_stamp(new_home, self.stamp(home));
         self.raws(home).for_each(|raw| prefetch(E::address(raw)));
         for entry in self.drain(home) {
             // SAFETY: entries in the table are live.
             let hash = self.hash(unsafe { E::key(entry.raw()) });
-            self.push(if hash & bit == 0 { home } else { born }, entry);
+            self.push(if hash & bit == 0 { home } else { new_home }, entry);
         }
     }
 }
@@ -437,7 +437,7 @@ impl<E: Thin> std::fmt::Debug for Table<E> {
 /// Compares two keys. They are usually short, so comparing eight bytes at a time beats calling
 /// `memcmp`.
 #[inline]
-fn is_same(a: &[u8], b: &[u8]) -> bool {
+fn keys_equal(a: &[u8], b: &[u8]) -> bool {
     if a.len() != b.len() {
         return false;
     }
@@ -480,7 +480,7 @@ impl Groups {
 }
 
 /// An exclusive handle to an entry in a table.
-pub(crate) struct Place<'t, E: Thin> {
+pub(crate) struct OccupiedEntry<'t, E: Thin> {
     table: &'t mut Table<E>,
     home: Home,
     position: usize,
@@ -488,7 +488,7 @@ pub(crate) struct Place<'t, E: Thin> {
     raw: u64,
 }
 
-impl<'t, E: Thin> Place<'t, E> {
+impl<'t, E: Thin> OccupiedEntry<'t, E> {
     /// The raw entry pointer.
     #[inline]
     pub(crate) fn raw(&self) -> u64 {
@@ -527,8 +527,8 @@ impl<'t, E: Thin> Place<'t, E> {
 
     /// Removes the entry. The caller is responsible for shrinking ([`Table::merge_due`]).
     pub(crate) fn remove(self) -> E {
-        let was_beyond = self.table.group_mut(self.home).swap_remove(self.position);
-        self.table.overflows -= u32::from(was_beyond);
+        let overflow_shrank = self.table.group_mut(self.home).swap_remove(self.position);
+        self.table.overflows -= u32::from(overflow_shrank);
         self.table.len -= 1;
         // SAFETY: the pointer has been removed from the table.
         unsafe { E::from_raw(self.raw) }
@@ -567,10 +567,10 @@ impl<'a, E: Thin> Iterator for Iter<'a, E> {
 }
 
 /// Placeholder entry type for the table size assertion.
-struct Nothing;
+struct DummyEntry;
 
 // SAFETY: never constructed.
-unsafe impl Thin for Nothing {
+unsafe impl Thin for DummyEntry {
     type View<'a> = ();
 
     fn into_raw(self) -> u64 {
@@ -578,7 +578,7 @@ unsafe impl Thin for Nothing {
     }
 
     unsafe fn from_raw(_raw: u64) -> Self {
-        Nothing
+        DummyEntry
     }
 
     unsafe fn key<'a>(_raw: u64) -> &'a [u8] {

@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn homes_stay_where_they_are_while_others_come_and_go() {
+    fn homes_keep_their_contents_across_resizes() {
         let mut root = Root::NONE;
         let top = 5 * SEGMENT + 3;
         let check = |root: &Root, homes: u32| {

@@ -84,7 +84,7 @@ struct World {
 impl World {
     fn put(&mut self, table: &mut Table<Pair>, key: u16, value: u64) {
         let hash = table.hash(&name(key));
-        match table.place(hash, &name(key)) {
+        match table.find_mut(hash, &name(key)) {
             Some(mut place) => drop(place.replace(pair(key, value))),
             None => table.insert(hash, pair(key, value)),
         }
@@ -153,12 +153,12 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(if cfg!(miri) { 4 } else { 128 }))]
 
     #[test]
-    fn it_is_a_map_and_scans_miss_nothing(steps in steps(40)) {
+    fn behaves_like_a_map_and_scans_miss_nothing(steps in steps(40)) {
         run(&steps, 40);
     }
 
     #[test]
-    fn also_with_many_entries(steps in steps(if cfg!(miri) { 100 } else { 3000 })) {
+    fn behaves_like_a_map_with_many_entries(steps in steps(if cfg!(miri) { 100 } else { 3000 })) {
         run(&steps, if cfg!(miri) { 100 } else { 3000 });
     }
 }

@@ -5,7 +5,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use slotward_keyspace::EncodingLimits;
 use slotward_rdb::{Event, ReadLimits, Reader};
 
-use crate::aof::content::{CommandFile, begins_as_rdb};
+use crate::aof::content::{CommandFile, has_rdb_magic};
 use crate::disk::{Disk, FileSource};
 
 /// Accept any database index.
@@ -13,7 +13,7 @@ const DATABASES: u16 = u16::MAX;
 
 /// The result of checking one file.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Checked {
+pub struct AofCheckReport {
     /// The file size.
     pub bytes: u64,
     /// Number of keys in the RDB preamble.
@@ -44,12 +44,12 @@ pub enum Verdict {
         why: String,
     },
     /// The rest of the file is newer than the requested timestamp.
-    TooLate {
+    PastTimestamp {
         /// Offset of the first newer annotation.
         at: u64,
     },
     /// The RDB preamble is unreadable. Truncation cannot repair this.
-    BadDataSet {
+    BadPreamble {
         /// The RDB error.
         why: String,
     },
@@ -57,10 +57,10 @@ pub enum Verdict {
 
 impl Verdict {
     /// The offset at which to truncate the file to make it valid.
-    pub fn cut_at(&self) -> Option<u64> {
+    pub fn truncate_at(&self) -> Option<u64> {
         match self {
-            Verdict::Intact | Verdict::BadDataSet { .. } => None,
-            Verdict::Torn { at } | Verdict::Damaged { at, .. } | Verdict::TooLate { at } => {
+            Verdict::Intact | Verdict::BadPreamble { .. } => None,
+            Verdict::Torn { at } | Verdict::Damaged { at, .. } | Verdict::PastTimestamp { at } => {
                 Some(*at)
             }
         }
@@ -71,29 +71,29 @@ impl Verdict {
 ///
 /// # Errors
 /// If the file cannot be read.
-pub fn check(disk: &dyn Disk, name: &str, until: Option<i64>) -> io::Result<Checked> {
+pub fn check(disk: &dyn Disk, name: &str, until: Option<i64>) -> io::Result<AofCheckReport> {
     let mut source = disk.open(name)?;
     let bytes = source.len()?;
     let mut checked =
-        Checked { bytes, keys: 0, commands: 0, databases: 1, verdict: Verdict::Intact };
+        AofCheckReport { bytes, keys: 0, commands: 0, databases: 1, verdict: Verdict::Intact };
     let mut from = 0;
-    if begins_as_rdb(&mut *source)? {
+    if has_rdb_magic(&mut *source)? {
         match count_keys(source, &mut checked) {
             Ok((file, end)) => (source, from) = (file, end),
             Err(why) => {
-                checked.verdict = Verdict::BadDataSet { why };
+                checked.verdict = Verdict::BadPreamble { why };
                 return Ok(checked);
             }
         }
     }
     let mut file = CommandFile::new(source, from, DATABASES)?;
-    while file.read_on()? {
+    while file.read_chunk()? {
         loop {
             let at = file.parser().offset().0;
             match file.parser().next_unit() {
                 Ok(None) => break,
                 Ok(Some(unit)) if until.is_some_and(|until| is_after(unit.bytes(), until)) => {
-                    checked.verdict = Verdict::TooLate { at };
+                    checked.verdict = Verdict::PastTimestamp { at };
                     return Ok(checked);
                 }
                 Ok(Some(unit)) => {
@@ -124,7 +124,7 @@ fn is_after(unit: &[u8], until: i64) -> bool {
 /// Counts the keys in the RDB preamble. Returns the offset of its end.
 fn count_keys(
     source: Box<dyn FileSource>,
-    checked: &mut Checked,
+    checked: &mut AofCheckReport,
 ) -> Result<(Box<dyn FileSource>, u64), String> {
     let limits = EncodingLimits::default();
     let mut reader = Reader::new(source, &limits, ReadLimits::NONE);
@@ -148,24 +148,24 @@ fn count_keys(
 ///
 /// # Errors
 /// On an I/O error. The file is truncated only after the tail has been saved.
-pub fn cut(disk: &dyn Disk, name: &str, at: u64) -> io::Result<String> {
-    let kept_as = format!("{name}.from-{at}");
+pub fn truncate_with_backup(disk: &dyn Disk, name: &str, at: u64) -> io::Result<String> {
+    let backup_name = format!("{name}.from-{at}");
     let mut source = disk.open(name)?;
     source.seek(SeekFrom::Start(at))?;
-    let mut kept = disk.create(&kept_as)?;
-    let mut piece = vec![0; 1 << 20];
+    let mut backup = disk.create(&backup_name)?;
+    let mut chunk = vec![0; 1 << 20];
     loop {
-        match source.read(&mut piece)? {
+        match source.read(&mut chunk)? {
             0 => break,
-            read => kept.write_all(&piece[..read])?,
+            read => backup.write_all(&chunk[..read])?,
         }
     }
-    kept.sync()?;
-    disk.sync_names()?;
+    backup.sync()?;
+    disk.sync_dir()?;
     let mut file = disk.append(name)?;
-    file.cut(at)?;
+    file.truncate(at)?;
     file.sync()?;
-    Ok(kept_as)
+    Ok(backup_name)
 }
 
 #[cfg(test)]
@@ -176,7 +176,7 @@ mod tests {
     const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1\r\n1\r\n";
 
     #[test]
-    fn what_is_wrong_is_found_and_cut_and_kept() {
+    fn invalid_tail_is_detected_truncated_and_backed_up() {
         let len = SET.len() as u64;
         for (why, tail, until, want) in [
             ("nothing", &b""[..], None, Verdict::Intact),
@@ -185,7 +185,7 @@ mod tests {
                 "something later",
                 b"#TS:7\r\n*1\r\n$4\r\nPING\r\n",
                 Some(6),
-                Verdict::TooLate { at: len },
+                Verdict::PastTimestamp { at: len },
             ),
             ("nothing later", b"#TS:7\r\n", Some(7), Verdict::Intact),
         ] {
@@ -193,8 +193,8 @@ mod tests {
             disk.put("log", &[SET, tail].concat());
             let checked = check(&disk, "log", until).unwrap();
             assert_eq!((checked.commands, &checked.verdict), (1, &want), "{why}");
-            if let Some(at) = want.cut_at() {
-                let kept = cut(&disk, "log", at).unwrap();
+            if let Some(at) = want.truncate_at() {
+                let kept = truncate_with_backup(&disk, "log", at).unwrap();
                 assert_eq!(disk.get("log").unwrap(), SET, "{why}");
                 assert_eq!(disk.get(&kept).unwrap(), tail, "{why}");
             }

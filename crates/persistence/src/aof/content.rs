@@ -8,7 +8,7 @@ use slotward_types::ReplOffset;
 use crate::disk::FileSource;
 
 /// Read buffer size.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 /// Maximum size of one command or transaction. Larger than a server accepts.
 const UNIT_BYTES_MAX: usize = 1 << 30;
 /// Magic prefixes of RDB files. The last marks whole-file compression, which the RDB reader
@@ -19,7 +19,7 @@ const RDB_MAGICS: [&[u8]; 3] = [b"REDIS", b"VALKE", b"VCS"];
 ///
 /// # Errors
 /// When it cannot be read.
-pub fn begins_as_rdb(source: &mut dyn FileSource) -> io::Result<bool> {
+pub fn has_rdb_magic(source: &mut dyn FileSource) -> io::Result<bool> {
     let mut magic = [0; 5];
     source.seek(SeekFrom::Start(0))?;
     let mut read = 0;
@@ -37,7 +37,7 @@ pub fn begins_as_rdb(source: &mut dyn FileSource) -> io::Result<bool> {
 pub struct CommandFile {
     source: Box<dyn FileSource>,
     parser: StreamParser,
-    piece: Vec<u8>,
+    chunk: Vec<u8>,
     /// The current read offset.
     at: u64,
     /// Start of the trailing zeros that a crash may leave.
@@ -60,7 +60,7 @@ impl CommandFile {
         source.seek(SeekFrom::Start(from))?;
         let limits = StreamLimits { unit_bytes_max: UNIT_BYTES_MAX, databases, annotated: true };
         let parser = StreamParser::new(ReplOffset(from), 0, limits);
-        Ok(CommandFile { source, parser, piece: vec![0; PIECE_BYTES], at: from, end, len })
+        Ok(CommandFile { source, parser, chunk: vec![0; CHUNK_BYTES], at: from, end, len })
     }
 
     /// Feeds the next chunk to the parser. Returns `false` at EOF. Consume the parsed units before
@@ -68,10 +68,10 @@ impl CommandFile {
     ///
     /// # Errors
     /// When the file cannot be read.
-    pub fn read_on(&mut self) -> io::Result<bool> {
-        let room = (self.end - self.at).min(PIECE_BYTES as u64) as usize;
-        let read = self.source.read(&mut self.piece[..room])?;
-        self.parser.feed(&self.piece[..read]);
+    pub fn read_chunk(&mut self) -> io::Result<bool> {
+        let read_len = (self.end - self.at).min(CHUNK_BYTES as u64) as usize;
+        let read = self.source.read(&mut self.chunk[..read_len])?;
+        self.parser.feed(&self.chunk[..read]);
         self.at += read as u64;
         Ok(read > 0)
     }
@@ -92,13 +92,13 @@ impl CommandFile {
 /// not data: a crash persisted the file length but not the contents.
 fn end_of_text(source: &mut dyn FileSource, from: u64, len: u64) -> io::Result<u64> {
     let mut end = len;
-    let mut piece = vec![0; 64 << 10];
+    let mut chunk = vec![0; 64 << 10];
     while end > from {
-        let start = end.saturating_sub(piece.len() as u64).max(from);
-        let piece = &mut piece[..(end - start) as usize];
+        let start = end.saturating_sub(chunk.len() as u64).max(from);
+        let chunk = &mut chunk[..(end - start) as usize];
         source.seek(SeekFrom::Start(start))?;
-        source.read_exact(piece)?;
-        if let Some(last) = piece.iter().rposition(|byte| *byte != 0) {
+        source.read_exact(chunk)?;
+        if let Some(last) = chunk.iter().rposition(|byte| *byte != 0) {
             return Ok(start + last as u64 + 1);
         }
         end = start;
@@ -128,7 +128,7 @@ mod tests {
         disk.put("log", bytes);
         let mut file = CommandFile::new(disk.open("log").unwrap(), 0, 16).unwrap();
         let mut count = 0;
-        while file.read_on().unwrap() {
+        while file.read_chunk().unwrap() {
             while let Some(unit) = file.parser().next_unit().unwrap() {
                 count += unit.len();
             }
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_may_be_torn_in_every_way() {
+    fn every_kind_of_torn_tail_is_detected() {
         let whole = commands(&["SELECT 0", "SET a 1"]);
         let at = whole.len() as u64;
         let with = |tail: &[u8]| [&whole, tail].concat();
@@ -157,13 +157,13 @@ mod tests {
     }
 
     #[test]
-    fn an_rdb_file_is_told_from_commands() {
+    fn rdb_is_distinguished_from_commands() {
         let disk = MemoryDisk::new();
         for (bytes, want) in
             [(&b"REDIS0011"[..], true), (b"VALKEY080", true), (b"*1\r\n", false), (b"", false)]
         {
             disk.put("file", bytes);
-            assert_eq!(begins_as_rdb(&mut *disk.open("file").unwrap()).unwrap(), want, "{bytes:?}");
+            assert_eq!(has_rdb_magic(&mut *disk.open("file").unwrap()).unwrap(), want, "{bytes:?}");
         }
     }
 }

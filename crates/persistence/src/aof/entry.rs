@@ -9,7 +9,7 @@ const ELEMENTS_MAX: usize = 64;
 
 /// Appends commands that recreate the key. Types that commands cannot fully recreate use `RESTORE`.
 pub fn write_entry(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Option<UnixMillis>) {
-    let mut elements = Elements { out, key, words: Vec::new(), name: b"", width: 1 };
+    let mut elements = ElementBatcher { out, key, words: Vec::new(), name: b"", width: 1 };
     match value {
         Value::String(text) => {
             text.as_str().with_bytes(|text| encode_command(elements.out, [&b"SET"[..], key, text]));
@@ -33,7 +33,7 @@ pub fn write_entry(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Opt
             for (field, value) in hash.iter() {
                 field.with_bytes(|field| value.with_bytes(|value| elements.push(&[field, value])));
             }
-            elements.end();
+            elements.flush();
             for (field, at) in hash.field_expiries() {
                 let at = at.0.to_string();
                 let words = [b"HPEXPIREAT", key, at.as_bytes(), b"FIELDS", b"1", field];
@@ -53,7 +53,7 @@ pub fn write_entry(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Opt
             encode_command(elements.out, [&b"RESTORE"[..], key, b"0", &payload]);
         }
     }
-    elements.end();
+    elements.flush();
     if let Some(at) = expires_at {
         encode_command(out, [&b"PEXPIREAT"[..], key, at.0.to_string().as_bytes()]);
     }
@@ -66,7 +66,7 @@ fn number(value: f64) -> String {
 }
 
 /// Batches a collection's elements into commands.
-struct Elements<'o> {
+struct ElementBatcher<'o> {
     out: &'o mut Vec<u8>,
     key: &'o [u8],
     name: &'static [u8],
@@ -75,7 +75,7 @@ struct Elements<'o> {
     words: Vec<Vec<u8>>,
 }
 
-impl Elements<'_> {
+impl ElementBatcher<'_> {
     fn begin(&mut self, name: &'static [u8], width: usize) {
         self.name = name;
         self.width = width;
@@ -84,11 +84,11 @@ impl Elements<'_> {
     fn push(&mut self, words: &[&[u8]]) {
         self.words.extend(words.iter().map(|word| word.to_vec()));
         if self.words.len() == ELEMENTS_MAX * self.width {
-            self.end();
+            self.flush();
         }
     }
 
-    fn end(&mut self) {
+    fn flush(&mut self) {
         if !self.words.is_empty() {
             let mut words: Vec<&[u8]> = vec![self.name, self.key];
             words.extend(self.words.iter().map(Vec::as_slice));
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn every_type_is_made_by_its_commands() {
+    fn every_type_is_rewritten_as_commands() {
         let limits = EncodingLimits::default();
         let mut list = List::new();
         (0..65).for_each(|_| list.push_back(b"e", &limits));

@@ -8,7 +8,7 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use crate::aof::manifest::{BaseFormat, FileNames, Manifest, ManifestError, Part};
+use crate::aof::manifest::{AofPart, BaseFormat, FileNames, Manifest, ManifestError};
 use crate::disk::{Disk, FileSink};
 use crate::replace::Replacement;
 
@@ -29,7 +29,7 @@ pub struct Journal {
     /// The current contents of the manifest file.
     manifest: Manifest,
     /// Whether this manifest is known to survive a crash.
-    is_certain: bool,
+    is_manifest_durable: bool,
     open: Option<Increment>,
 }
 
@@ -58,7 +58,7 @@ impl Journal {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Manifest::default(),
             Err(error) => return Err(error.into()),
         };
-        Ok(Journal { disk, names, manifest, is_certain: true, open: None })
+        Ok(Journal { disk, names, manifest, is_manifest_durable: true, open: None })
     }
 
     /// The current manifest.
@@ -71,8 +71,8 @@ impl Journal {
     ///
     /// # Errors
     /// When the disk fails.
-    pub fn take_over(&mut self) -> io::Result<()> {
-        self.write_manifest(Manifest::of_old_style(&self.names))
+    pub fn adopt_legacy_file(&mut self) -> io::Result<()> {
+        self.write_manifest(Manifest::for_legacy_file(&self.names))
     }
 
     /// Reopens the last increment, or starts the first one after a base.
@@ -124,7 +124,7 @@ impl Journal {
             return Err(broken());
         }
         if let Err(error) = open.sink.write_all(bytes) {
-            open.broken = open.sink.cut(open.bytes).is_err();
+            open.broken = open.sink.truncate(open.bytes).is_err();
             return Err(error);
         }
         open.bytes += bytes.len() as u64;
@@ -154,11 +154,11 @@ impl Journal {
         // Fsync first, so that a crash leaves no gap between increments.
         self.sync()?;
         let part = self.manifest.next_increment(&self.names);
-        self.make_way(&part.name)?;
+        self.remove_leftover(&part.name)?;
         let mut sink = self.disk.create(&part.name)?;
         sink.write_all(head)?;
         sink.sync()?;
-        self.disk.sync_names()?;
+        self.disk.sync_dir()?;
         let mut manifest = self.manifest.clone();
         manifest.increments.push(part.clone());
         // If the last step fails, a crash may leave either manifest. The current increment stays in
@@ -173,10 +173,10 @@ impl Journal {
     ///
     /// # Errors
     /// On an I/O error. No increment is open afterwards.
-    pub fn begin_anew(&mut self, head: &[u8]) -> io::Result<()> {
+    pub fn begin_provisional(&mut self, head: &[u8]) -> io::Result<()> {
         self.close();
         let name = self.names.increment_temporary();
-        self.make_way(&name)?;
+        self.remove_leftover(&name)?;
         let mut sink = self.disk.create(&name)?;
         sink.write_all(head)?;
         self.open =
@@ -199,7 +199,7 @@ impl Journal {
 
     /// The name of the next base. The file must be complete and durable under this name before it
     /// is installed.
-    pub fn next_base(&self, format: BaseFormat) -> Part {
+    pub fn next_base(&self, format: BaseFormat) -> AofPart {
         self.manifest.next_base(&self.names, format)
     }
 
@@ -213,7 +213,7 @@ impl Journal {
     ///
     /// # Errors
     /// On an I/O error. The previous files remain valid; a provisional increment is marked broken.
-    pub fn install_base(&mut self, base: Part, from: Option<u64>) -> io::Result<()> {
+    pub fn install_base(&mut self, base: AofPart, from: Option<u64>) -> io::Result<()> {
         let mut manifest = self.manifest.clone();
         if !self.is_provisional() {
             manifest.replace_base(base, from.unwrap_or(u64::MAX));
@@ -226,11 +226,11 @@ impl Journal {
         installed
     }
 
-    fn install_provisional(&mut self, mut manifest: Manifest, base: Part) -> io::Result<()> {
+    fn install_provisional(&mut self, mut manifest: Manifest, base: AofPart) -> io::Result<()> {
         self.sync()?;
         let part = manifest.next_increment(&self.names);
         self.disk.rename(&self.names.increment_temporary(), &part.name)?;
-        self.disk.sync_names()?;
+        self.disk.sync_dir()?;
         manifest.replace_base(base, u64::MAX);
         manifest.increments.push(part.clone());
         self.write_manifest(manifest)?;
@@ -240,15 +240,15 @@ impl Journal {
     }
 
     /// Obsolete files that are safe to remove even if a crash follows.
-    pub fn removable(&self) -> &[Part] {
-        if self.is_certain { &self.manifest.history } else { &[] }
+    pub fn removable(&self) -> &[AofPart] {
+        if self.is_manifest_durable { &self.manifest.history } else { &[] }
     }
 
     /// Drops removed files from the manifest's history.
     ///
     /// # Errors
     /// When the disk fails.
-    pub fn forget(&mut self, removed: &[Part]) -> io::Result<()> {
+    pub fn forget(&mut self, removed: &[AofPart]) -> io::Result<()> {
         let mut manifest = self.manifest.clone();
         manifest.history.retain(|part| !removed.contains(part));
         self.write_manifest(manifest)
@@ -256,7 +256,7 @@ impl Journal {
 
     /// Removes a file left by a failed attempt. After a failed fsync, a truncated file is not as
     /// trustworthy as a new one.
-    fn make_way(&self, name: &str) -> io::Result<()> {
+    fn remove_leftover(&self, name: &str) -> io::Result<()> {
         match self.disk.remove(name) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
@@ -267,17 +267,17 @@ impl Journal {
         let name = self.names.manifest();
         let temporary = self.names.manifest_temporary();
         let written = self
-            .make_way(&temporary)
+            .remove_leftover(&temporary)
             .and_then(|()| Replacement::begin(self.disk.clone(), &temporary))
             .and_then(|mut file| {
                 file.write_all(next.render().as_bytes())?;
                 file.commit(&name)
             });
-        let is_there = written.is_ok()
+        let is_visible = written.is_ok()
             || read(&*self.disk, &name).is_ok_and(|bytes| bytes == next.render().as_bytes());
-        if is_there {
+        if is_visible {
             self.manifest = next;
-            self.is_certain = written.is_ok();
+            self.is_manifest_durable = written.is_ok();
         }
         written
     }

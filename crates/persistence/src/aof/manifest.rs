@@ -35,7 +35,7 @@ impl FileNames {
     }
 
     /// The single file of Redis before version 7.
-    pub fn old_style(&self) -> &str {
+    pub fn legacy_file(&self) -> &str {
         &self.stem
     }
 
@@ -76,7 +76,7 @@ impl FileNames {
 
 /// One file of an AOF.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Part {
+pub struct AofPart {
     /// The file name, without a directory.
     pub name: String,
     /// The sequence number among files of its type.
@@ -87,11 +87,11 @@ pub struct Part {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Manifest {
     /// The base file, loaded first.
-    pub base: Option<Part>,
+    pub base: Option<AofPart>,
     /// Obsolete files awaiting removal.
-    pub history: Vec<Part>,
+    pub history: Vec<AofPart>,
     /// The incremental files, in load order.
-    pub increments: Vec<Part>,
+    pub increments: Vec<AofPart>,
 }
 
 /// A manifest parse error. The messages match Redis's.
@@ -151,7 +151,7 @@ impl Manifest {
             return Err("File can't be a path, just a filename");
         }
         let sequence = value("seq").and_then(|seq| seq.parse().ok()).filter(|seq| *seq > 0);
-        let part = Part { name, sequence: sequence.ok_or(INVALID)? };
+        let part = AofPart { name, sequence: sequence.ok_or(INVALID)? };
         match value("type").and_then(|kind| kind.bytes().next()).ok_or(INVALID)? {
             b'b' if self.base.is_some() => return Err("Found duplicate base file information"),
             b'b' => self.base = Some(part),
@@ -171,7 +171,7 @@ impl Manifest {
         let history = self.history.iter().map(|part| (part, 'h'));
         let increments = self.increments.iter().map(|part| (part, 'i'));
         let mut text = String::new();
-        for (Part { name, sequence }, kind) in base.chain(history).chain(increments) {
+        for (AofPart { name, sequence }, kind) in base.chain(history).chain(increments) {
             let _infallible =
                 writeln!(text, "file {} seq {sequence} type {kind}", quote_word(name));
         }
@@ -184,28 +184,28 @@ impl Manifest {
     }
 
     /// The files that hold the data set, in the order in which they are loaded.
-    pub fn parts(&self) -> impl Iterator<Item = &Part> {
+    pub fn parts(&self) -> impl Iterator<Item = &AofPart> {
         self.base.iter().chain(&self.increments)
     }
 
     /// The base with the next sequence number.
-    pub fn next_base(&self, names: &FileNames, format: BaseFormat) -> Part {
+    pub fn next_base(&self, names: &FileNames, format: BaseFormat) -> AofPart {
         let sequence = self.base.as_ref().map_or(0, |base| base.sequence) + 1;
-        Part { name: names.base(sequence, format), sequence }
+        AofPart { name: names.base(sequence, format), sequence }
     }
 
     /// The increment with the next sequence number.
-    pub fn next_increment(&self, names: &FileNames) -> Part {
+    pub fn next_increment(&self, names: &FileNames) -> AofPart {
         let sequence = self.increments.last().map_or(0, |last| last.sequence) + 1;
-        Part { name: names.increment(sequence), sequence }
+        AofPart { name: names.increment(sequence), sequence }
     }
 
     /// Replaces the old base, and the increments before sequence `from`, with a new base.
-    pub fn replace_base(&mut self, base: Part, from: u64) {
+    pub fn replace_base(&mut self, base: AofPart, from: u64) {
         let index = self.increments.partition_point(|part| part.sequence < from);
         let covered = self.increments.drain(..index).chain(self.base.replace(base));
         // Redis puts the newest first: the increments, then the base that they followed.
-        let mut history: Vec<Part> = covered.collect();
+        let mut history: Vec<AofPart> = covered.collect();
         let base_at = history.len().saturating_sub(1);
         history[..base_at].reverse();
         history.append(&mut self.history);
@@ -214,16 +214,21 @@ impl Manifest {
 
     /// Whether to adopt a pre-7 Redis single-file AOF: it exists, and the manifest is empty or an
     /// earlier upgrade was interrupted.
-    pub fn takes_over(&self, names: &FileNames, old_is_there: bool, moved_is_there: bool) -> bool {
+    pub fn should_adopt_legacy_file(
+        &self,
+        names: &FileNames,
+        legacy_exists: bool,
+        moved_exists: bool,
+    ) -> bool {
         let began = self.increments.is_empty()
-            && self.base.as_ref().is_some_and(|base| base.name == names.old_style())
-            && !moved_is_there;
-        old_is_there && (self.is_empty() || began)
+            && self.base.as_ref().is_some_and(|base| base.name == names.legacy_file())
+            && !moved_exists;
+        legacy_exists && (self.is_empty() || began)
     }
 
     /// A manifest whose base is a pre-7 Redis single-file AOF.
-    pub fn of_old_style(names: &FileNames) -> Manifest {
-        let base = Part { name: names.old_style().to_owned(), sequence: 1 };
+    pub fn for_legacy_file(names: &FileNames) -> Manifest {
+        let base = AofPart { name: names.legacy_file().to_owned(), sequence: 1 };
         Manifest { base: Some(base), ..Manifest::default() }
     }
 }
@@ -237,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_refuses_is_refused_in_its_words() {
+    fn invalid_manifests_fail_with_redis_messages() {
         let long = format!("file a seq 1 type b {}\n", "x y ".repeat(300));
         for (text, why) in [
             ("", "Found an empty AOF manifest"),
@@ -260,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn what_redis_takes_is_taken() {
+    fn accepts_manifests_that_redis_accepts() {
         let text = "# a comment\nfile a.1.base.rdb seq 1 type b newkey newvalue\n\
                     file a.1.incr.aof seq 1 type i\nfile a.3.incr.aof seq 3 type i\n";
         let manifest = Manifest::parse(text.as_bytes()).unwrap();
@@ -269,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn strange_names_survive() {
+    fn unusual_names_round_trip() {
         let names = FileNames::new(" file seq \n\n.aof ");
         let mut manifest = Manifest::default();
         manifest.replace_base(manifest.next_base(&names, BaseFormat::Rdb), 1);
@@ -278,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn rewrites_leave_what_redis_leaves() {
+    fn manifest_after_rewrite_matches_redis() {
         let mut manifest = Manifest::default();
         for round in 1..=3 {
             manifest.increments.push(manifest.next_increment(&names()));
@@ -296,9 +301,9 @@ mod tests {
     }
 
     #[test]
-    fn the_old_single_file_is_taken_over_once() {
+    fn legacy_file_is_adopted_once() {
         let names = names();
-        let begun = Manifest::of_old_style(&names);
+        let begun = Manifest::for_legacy_file(&names);
         let mut done = begun.clone();
         done.increments.push(done.next_increment(&names));
         for (why, manifest, old, moved, want) in [
@@ -308,7 +313,7 @@ mod tests {
             ("moved, and another one of that name beside", begun, true, true, false),
             ("long done", done, true, false, false),
         ] {
-            assert_eq!(manifest.takes_over(&names, old, moved), want, "{why}");
+            assert_eq!(manifest.should_adopt_legacy_file(&names, old, moved), want, "{why}");
         }
     }
 }

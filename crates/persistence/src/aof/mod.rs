@@ -9,9 +9,9 @@ mod schedule;
 #[cfg(test)]
 mod tests;
 
-pub use check::{Checked, Verdict, check, cut};
-pub use content::{CommandFile, begins_as_rdb};
+pub use check::{AofCheckReport, Verdict, check, truncate_with_backup};
+pub use content::{CommandFile, has_rdb_magic};
 pub use entry::write_entry;
 pub use journal::{Journal, OpenError};
-pub use manifest::{BaseFormat, FileNames, Manifest, ManifestError, Part};
-pub use schedule::{GrowthLimits, Retries, Retry, SyncPolicy};
+pub use manifest::{AofPart, BaseFormat, FileNames, Manifest, ManifestError};
+pub use schedule::{GrowthLimits, Retry, RewriteBackoff, SyncPolicy};

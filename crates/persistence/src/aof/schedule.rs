@@ -3,7 +3,7 @@
 use slotward_types::Millis;
 
 /// Consecutive failures after which automatic rewrites back off.
-const FAILURES_FREE: u32 = 3;
+const FAILURES_BEFORE_BACKOFF: u32 = 3;
 const MINUTE_MS: u64 = 60_000;
 
 /// The fsync policy (`appendfsync`).
@@ -19,7 +19,7 @@ pub enum SyncPolicy {
 
 impl SyncPolicy {
     /// Parses the setting's value.
-    pub fn from_word(word: &str) -> SyncPolicy {
+    pub fn from_setting(word: &str) -> SyncPolicy {
         match word {
             "always" => SyncPolicy::Always,
             "no" => SyncPolicy::Never,
@@ -50,7 +50,7 @@ impl GrowthLimits {
 
 /// Exponential backoff for automatic rewrites, since each failure leaves another increment behind.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Retries {
+pub struct RewriteBackoff {
     failures: u32,
     next_at: Option<Millis>,
     delay_minutes: u64,
@@ -70,11 +70,11 @@ pub enum Retry {
     },
 }
 
-impl Retries {
+impl RewriteBackoff {
     /// Records the outcome of a rewrite.
     pub fn on_end(&mut self, succeeded: bool) {
         if succeeded {
-            *self = Retries::default();
+            *self = RewriteBackoff::default();
         } else {
             self.failures += 1;
         }
@@ -86,8 +86,8 @@ impl Retries {
     }
 
     /// Checks whether a due rewrite may start.
-    pub fn ask(&mut self, now: Millis) -> Retry {
-        if self.failures < FAILURES_FREE {
+    pub fn check(&mut self, now: Millis) -> Retry {
+        if self.failures < FAILURES_BEFORE_BACKOFF {
             return Retry::Allowed;
         }
         match self.next_at {
@@ -125,22 +125,22 @@ mod tests {
     }
 
     #[test]
-    fn after_three_failures_rewrites_wait_longer_and_longer() {
-        let mut retries = Retries::default();
+    fn rewrites_back_off_after_three_failures() {
+        let mut retries = RewriteBackoff::default();
         for _ in 0..2 {
             retries.on_end(false);
-            assert_eq!(retries.ask(Millis(0)), Retry::Allowed);
+            assert_eq!(retries.check(Millis(0)), Retry::Allowed);
         }
         retries.on_end(false);
         let mut now = 0;
         for minutes in [1, 2, 4, 8, 16, 32, 60, 60] {
-            assert_eq!(retries.ask(Millis(now)), Retry::Delayed { minutes });
-            assert_eq!(retries.ask(Millis(now + 1)), Retry::TooEarly);
+            assert_eq!(retries.check(Millis(now)), Retry::Delayed { minutes });
+            assert_eq!(retries.check(Millis(now + 1)), Retry::TooEarly);
             now += minutes * MINUTE_MS;
-            assert_eq!(retries.ask(Millis(now)), Retry::Allowed);
+            assert_eq!(retries.check(Millis(now)), Retry::Allowed);
             retries.on_end(false);
         }
         retries.on_end(true);
-        assert_eq!(retries.ask(Millis(now)), Retry::Allowed);
+        assert_eq!(retries.check(Millis(now)), Retry::Allowed);
     }
 }

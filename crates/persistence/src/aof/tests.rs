@@ -53,7 +53,7 @@ impl Server {
         self.written += count;
         if !self.journal.is_open() || self.journal.is_broken() {
             // After a failure, pending writes stay unacknowledged.
-            let _later = self.begin_anew();
+            let _later = self.restart_aof();
             return;
         }
         if self.journal.append(&bytes(self.appended..self.written)).is_ok() {
@@ -69,7 +69,7 @@ impl Server {
         }
     }
 
-    fn base(&self, content: usize) -> io::Result<crate::aof::Part> {
+    fn base(&self, content: usize) -> io::Result<crate::aof::AofPart> {
         let base = self.journal.next_base(BaseFormat::Rdb);
         let mut file = Replacement::begin(Arc::new(self.disk.clone()), "temp-base")?;
         file.write_all(&bytes(0..content))?;
@@ -77,8 +77,8 @@ impl Server {
         Ok(base)
     }
 
-    fn begin_anew(&mut self) -> io::Result<()> {
-        self.journal.begin_anew(&[])?;
+    fn restart_aof(&mut self) -> io::Result<()> {
+        self.journal.begin_provisional(&[])?;
         self.appended = self.written;
         let base = self.base(self.written);
         self.written += 1;
@@ -127,7 +127,7 @@ fn load(disk: &MemoryDisk, journal: &Journal) -> Vec<u8> {
         let whole = before + (text.max(before) - before) / WRITE_BYTES * WRITE_BYTES;
         if whole < all.len() {
             all.truncate(whole);
-            disk.append(&part.name).unwrap().cut((whole - before) as u64).unwrap();
+            disk.append(&part.name).unwrap().truncate((whole - before) as u64).unwrap();
         }
     }
     all
@@ -161,7 +161,7 @@ fn crash_and_start(server: Server, seed: u64) -> Server {
 }
 
 #[test]
-fn whatever_call_fails_no_acknowledged_write_is_lost() {
+fn acknowledged_writes_survive_any_failed_call() {
     use Step::{Rewrite, Write};
     let steps = [Write(3), Write(1), Rewrite, Write(2), Rewrite, Write(1)];
     let disk = MemoryDisk::new();

@@ -4,13 +4,13 @@ mod world;
 
 use slotward_types::Millis;
 
-use crate::{Address, Event, FailoverRefused, GroupMemory, Monitor};
+use crate::{Address, Event, FailoverRefused, Monitor, PersistedGroup};
 use world::World;
 
 const GROUP: &str = "mymaster";
 
-fn said(world: &World, channel: &str) -> usize {
-    world.said.iter().filter(|(_, said, _)| *said == channel).count()
+fn event_count(world: &World, channel: &str) -> usize {
+    world.emitted.iter().filter(|(_, event_count, _)| *event_count == channel).count()
 }
 
 #[test]
@@ -24,11 +24,14 @@ fn a_dead_master_is_succeeded_by_the_replica_with_the_most_data() {
     let died = world.now;
     while world.agreed_master() != Some(1) {
         world.run(Millis(10));
-        assert!(world.now.since(died) < Millis(2000), "{:?}", world.said);
+        assert!(world.now.since(died) < Millis(2000), "{:?}", world.emitted);
     }
     // Down after a second; the rest is a matter of milliseconds.
     assert!(world.now.since(died) < Millis(1500), "{:?}", world.now.since(died));
-    assert_eq!((said(&world, "+elected-leader"), said(&world, "+promoted-slave")), (1, 1));
+    assert_eq!(
+        (event_count(&world, "+elected-leader"), event_count(&world, "+promoted-slave")),
+        (1, 1)
+    );
     world.start_server(0);
     world.run(Millis(10_000));
     assert!(world.is_settled(), "the old master follows the new one");
@@ -40,24 +43,24 @@ fn a_reset_in_the_middle_of_a_failover_keeps_the_new_master() {
     world.run(Millis(5000));
     let now = world.now;
     assert_eq!(world.with(0, |monitor| monitor.fail_over(now, GROUP)), Ok(()));
-    while said(&world, "+promoted-slave") == 0 {
+    while event_count(&world, "+promoted-slave") == 0 {
         world.run(Millis(1));
     }
-    assert_eq!(said(&world, "+failover-end"), 0, "the replicas have not been turned yet");
+    assert_eq!(event_count(&world, "+failover-end"), 0, "the replicas have not been turned yet");
     let now = world.now;
     world.with(0, |monitor| monitor.reset(now, GROUP.as_bytes()));
     world.kill_server(0);
     world.run(Millis(10_000));
-    assert!(world.agreed_master().is_some_and(|master| master != 0), "{:?}", world.said);
+    assert!(world.agreed_master().is_some_and(|master| master != 0), "{:?}", world.emitted);
 }
 
 #[test]
-fn a_reset_keeps_the_replicas_that_have_not_turned_to_the_new_master() {
+fn a_reset_keeps_replicas_not_yet_reconfigured() {
     let mut world = World::new(8, 3, 5);
     world.run(Millis(5000));
     let now = world.now;
     assert_eq!(world.with(0, |monitor| monitor.fail_over(now, GROUP)), Ok(()));
-    while said(&world, "+promoted-slave") == 0 {
+    while event_count(&world, "+promoted-slave") == 0 {
         world.run(Millis(1));
     }
     let now = world.now;
@@ -65,17 +68,17 @@ fn a_reset_keeps_the_replicas_that_have_not_turned_to_the_new_master() {
         world.with(sentinel, |monitor| monitor.reset(now, GROUP.as_bytes()));
     }
     world.run(Millis(20_000));
-    assert!(world.is_settled(), "{:?}", world.said);
+    assert!(world.is_settled(), "{:?}", world.emitted);
 }
 
 #[test]
-fn a_time_without_groups_is_no_standstill() {
+fn time_without_groups_does_not_trigger_tilt() {
     let mut world = World::new(5, 3, 3);
     world.run(Millis(1000));
     let later = Millis(world.now.0 + 60_000);
     let monitor = world.sentinels[0].monitor();
     assert!(monitor.remove(GROUP));
-    let known = GroupMemory::of(Address::new("s0", 1));
+    let known = PersistedGroup::of(Address::new("s0", 1));
     monitor.watch(later, GROUP, world::settings(), known);
     monitor.step(Millis(later.0 + 100), Event::Tick);
     assert_eq!(monitor.tilted(later), None);
@@ -92,21 +95,21 @@ fn nothing_happens_without_a_quorum_or_a_majority() {
     }
     world.kill_server(0);
     world.run(Millis(30_000));
-    assert_eq!((said(&world, "+odown"), said(&world, "+try-failover")), (0, 0));
+    assert_eq!((event_count(&world, "+odown"), event_count(&world, "+try-failover")), (0, 0));
     for sentinel in &mut world.sentinels {
         sentinel.monitor().set(GROUP, world::Settings { quorum: 1, ..world::settings() });
     }
     world.kill_sentinel(1);
     world.kill_sentinel(2);
     world.run(Millis(30_000));
-    assert!(said(&world, "+try-failover") > 0);
-    assert_eq!(said(&world, "+elected-leader"), 0);
+    assert!(event_count(&world, "+try-failover") > 0);
+    assert_eq!(event_count(&world, "+elected-leader"), 0);
     let quorum = world.sentinels[0].monitor().quorum(GROUP).unwrap();
     assert_eq!((quorum.usable, quorum.can_agree, quorum.can_elect), (1, true, false));
 }
 
 #[test]
-fn by_hand_the_old_master_follows_at_once() {
+fn manual_failover_demotes_the_old_master_immediately() {
     let mut world = World::new(3, 3, 3);
     world.run(Millis(5000));
     let now = world.now;
@@ -114,7 +117,7 @@ fn by_hand_the_old_master_follows_at_once() {
     assert_eq!(world.with(0, fail_over), Ok(()));
     assert_eq!(world.with(0, fail_over), Err(FailoverRefused::InProgress));
     world.run(Millis(1000));
-    assert!(world.is_settled(), "{:?}", world.said);
+    assert!(world.is_settled(), "{:?}", world.emitted);
     assert_ne!(world.agreed_master(), Some(0));
     // It was the only replica that may be promoted.
     let mut world = World::new(4, 3, 2);
@@ -132,7 +135,7 @@ fn a_sentinel_votes_once_per_epoch_restarts_included() {
     let (master, now) = (Address::new("s0", 1), world.now);
     let [first, second] = [world.sentinels[1].id(), world.sentinels[2].id()];
     let ask = |world: &mut World, epoch, who| {
-        world.with(0, |monitor| monitor.verdict(now, &master, epoch, Some(who))).vote
+        world.with(0, |monitor| monitor.is_master_down_by_addr(now, &master, epoch, Some(who))).vote
     };
     assert_eq!(ask(&mut world, 7, first), Some((first, 7)));
     assert_eq!(ask(&mut world, 7, second), Some((first, 7)));
@@ -150,16 +153,25 @@ fn a_group_that_is_watched_again_gets_no_second_vote() {
     let (master, now) = (Address::new("s0", 1), world.now);
     let [first, second] = [world.sentinels[1].id(), world.sentinels[2].id()];
     world.with(0, |monitor| {
-        assert_eq!(monitor.verdict(now, &master, 7, Some(first)).vote, Some((first, 7)));
+        assert_eq!(
+            monitor.is_master_down_by_addr(now, &master, 7, Some(first)).vote,
+            Some((first, 7))
+        );
         assert!(monitor.remove(GROUP));
-        monitor.watch(now, GROUP, world::settings(), GroupMemory::of(master.clone()));
-        assert_ne!(monitor.verdict(now, &master, 7, Some(second)).vote, Some((second, 7)));
-        assert_eq!(monitor.verdict(now, &master, 8, Some(second)).vote, Some((second, 8)));
+        monitor.watch(now, GROUP, world::settings(), PersistedGroup::of(master.clone()));
+        assert_ne!(
+            monitor.is_master_down_by_addr(now, &master, 7, Some(second)).vote,
+            Some((second, 7))
+        );
+        assert_eq!(
+            monitor.is_master_down_by_addr(now, &master, 8, Some(second)).vote,
+            Some((second, 8))
+        );
     });
 }
 
 #[test]
-fn a_group_that_others_take_over_is_left_alone_and_taken_up_again() {
+fn a_held_group_fails_over_only_after_release() {
     let mut world = World::new(11, 3, 3);
     world.run(Millis(5000));
     let hold = |world: &mut World, held| {
@@ -169,7 +181,7 @@ fn a_group_that_others_take_over_is_left_alone_and_taken_up_again() {
         }
     };
     let now = world.now;
-    assert!(world.with(0, |monitor| monitor.survey(now, GROUP)).unwrap().is_calm);
+    assert!(world.with(0, |monitor| monitor.survey(now, GROUP)).unwrap().is_stable);
     hold(&mut world, true);
     assert_eq!(
         world.with(1, |monitor| monitor.fail_over(now, GROUP)),
@@ -177,14 +189,17 @@ fn a_group_that_others_take_over_is_left_alone_and_taken_up_again() {
     );
     world.kill_server(0);
     world.run(Millis(20_000));
-    assert_eq!((said(&world, "+odown") > 0, said(&world, "+promoted-slave")), (true, 0));
+    assert_eq!(
+        (event_count(&world, "+odown") > 0, event_count(&world, "+promoted-slave")),
+        (true, 0)
+    );
     hold(&mut world, false);
     world.run(Millis(3000));
-    assert_eq!(said(&world, "+promoted-slave"), 1, "nobody has taken it over after all");
+    assert_eq!(event_count(&world, "+promoted-slave"), 1, "nobody has taken it over after all");
 }
 
 #[test]
-fn a_reset_forgets_and_finds_again() {
+fn a_reset_rediscovers_instances() {
     let mut world = World::new(6, 3, 3);
     world.run(Millis(5000));
     let now = world.now;
@@ -201,19 +216,22 @@ fn a_reset_forgets_and_finds_again() {
 }
 
 #[test]
-fn servers_that_went_astray_are_set_right() {
+fn misconfigured_servers_are_fixed() {
     let mut world = World::new(7, 3, 4);
     world.run(Millis(5000));
     world.servers[1].follows = None;
     world.servers[2].follows = Some(Address::new("elsewhere", 1));
     world.run(Millis(20_000));
     assert!(world.is_settled());
-    assert!(said(&world, "+convert-to-slave") > 0 && said(&world, "+fix-slave-config") > 0);
+    assert!(
+        event_count(&world, "+convert-to-slave") > 0
+            && event_count(&world, "+fix-slave-config") > 0
+    );
     assert_eq!(world.agreed_master(), Some(0));
 }
 
 /// Runs with random crashes, restarts, partitions and manual failovers.
-fn troubled(seed: u64, votes_for_all: bool) -> World {
+fn run_with_faults(seed: u64, votes_for_all: bool) -> World {
     let mut world = World::new(seed, 3 + 2 * (seed as usize % 2), 4);
     world.latency_max = 1 + 20 * (seed % 4);
     world.sentinels.iter_mut().for_each(|sentinel| sentinel.votes_for_all = votes_for_all);
@@ -230,7 +248,7 @@ fn troubled(seed: u64, votes_for_all: bool) -> World {
 fn under_random_faults_one_master_per_epoch_and_one_in_the_end() {
     let (mut promotions, mut elections) = (0, 0);
     for seed in 0..100 {
-        let mut world = troubled(seed, false);
+        let mut world = run_with_faults(seed, false);
         world.heal();
         let healed = world.now;
         while !world.is_settled() {
@@ -238,8 +256,8 @@ fn under_random_faults_one_master_per_epoch_and_one_in_the_end() {
             let waited = world.now.since(healed);
             assert!(waited < Millis(120_000), "seed {seed}: {:#?}", world.tail());
         }
-        promotions += said(&world, "+promoted-slave");
-        elections += said(&world, "+elected-leader");
+        promotions += event_count(&world, "+promoted-slave");
+        elections += event_count(&world, "+elected-leader");
     }
     assert!(promotions > 200 && elections >= promotions, "{promotions} {elections}");
 }
@@ -247,6 +265,6 @@ fn under_random_faults_one_master_per_epoch_and_one_in_the_end() {
 /// The simulation detects a violation of one vote per epoch.
 #[test]
 fn two_votes_in_one_epoch_are_noticed() {
-    let broken = |seed| std::panic::catch_unwind(|| troubled(seed, true)).is_err();
+    let broken = |seed| std::panic::catch_unwind(|| run_with_faults(seed, true)).is_err();
     assert!((0..300).any(broken));
 }

@@ -7,7 +7,8 @@ use slotward_types::{Millis, NodeId};
 
 pub(super) use crate::Settings;
 use crate::{
-    Address, Effect, Ends, Event, GroupMemory, LinkId, Memory, Monitor, Myself, Question, To,
+    Address, Destination, Effect, Event, LinkAddresses, LinkId, Monitor, Myself, PersistedGroup,
+    PersistentState, RequestKind,
 };
 
 use super::GROUP;
@@ -38,7 +39,7 @@ pub(super) struct Server {
 pub(super) struct Sentinel {
     id: NodeId,
     monitor: Option<Monitor>,
-    disk: Memory,
+    disk: PersistentState,
     /// Planted bug: votes for every candidate.
     pub(super) votes_for_all: bool,
 }
@@ -55,16 +56,16 @@ impl Sentinel {
 
 /// A network endpoint: a server or sentinel, by index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Place {
+enum Endpoint {
     Server(usize),
     Sentinel(usize),
 }
 
 #[derive(Debug)]
 enum Delivery {
-    Connect(LinkId, To),
-    Request(LinkId, Question, Vec<String>),
-    Reply(LinkId, Question, Value),
+    Connect(LinkId, Destination),
+    Request(LinkId, RequestKind, Vec<String>),
+    Reply(LinkId, RequestKind, Value),
     Message(LinkId, String),
     Closed(LinkId),
 }
@@ -77,14 +78,14 @@ pub(super) struct World {
     queue: BTreeMap<(Millis, u64), (usize, Delivery)>,
     queued: u64,
     /// The sentinels' connections: destination, and whether subscribed.
-    links: BTreeMap<(usize, LinkId), (Place, bool)>,
+    links: BTreeMap<(usize, LinkId), (Endpoint, bool)>,
     /// Maximum message latency. It is constant for each pair of endpoints.
     pub(super) latency_max: u64,
     /// Partitioned pairs.
-    cuts: BTreeSet<(Place, Place)>,
+    cuts: BTreeSet<(Endpoint, Endpoint)>,
     random: u64,
     /// Emitted events: sentinel, channel, message.
-    pub(super) said: Vec<(usize, &'static str, String)>,
+    pub(super) emitted: Vec<(usize, &'static str, String)>,
     /// Promotions and their epochs.
     promoted: BTreeMap<u64, Address>,
 }
@@ -103,7 +104,7 @@ impl World {
         let sentinel = |index: usize| Sentinel {
             id: NodeId::from_bytes([index as u8 + 1; 20]),
             monitor: None,
-            disk: Memory::default(),
+            disk: PersistentState::default(),
             votes_for_all: false,
         };
         let mut world = World {
@@ -116,7 +117,7 @@ impl World {
             latency_max: 1,
             cuts: BTreeSet::new(),
             random: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1,
-            said: Vec::new(),
+            emitted: Vec::new(),
             promoted: BTreeMap::new(),
         };
         (0..sentinels).for_each(|index| world.start_sentinel(index));
@@ -136,7 +137,7 @@ impl World {
         let me = Myself { id: sentinel.id, host: None, port: 1, announces_hostnames: true };
         let mut monitor = Monitor::new(now, me, sentinel.disk.epoch, seed);
         let known = sentinel.disk.groups.get(GROUP).cloned();
-        let known = known.unwrap_or_else(|| GroupMemory::of(Address::new("s0", 1)));
+        let known = known.unwrap_or_else(|| PersistedGroup::of(Address::new("s0", 1)));
         monitor.watch(now, GROUP, settings(), known);
         sentinel.monitor = Some(monitor);
         self.with(index, |_| ());
@@ -146,12 +147,12 @@ impl World {
         self.sentinels[index].monitor = None;
         self.links.retain(|(owner, _), _| *owner != index);
         self.queue.retain(|_, (owner, _)| *owner != index);
-        self.break_links(Place::Sentinel(index));
+        self.break_links(Endpoint::Sentinel(index));
     }
 
     pub(super) fn kill_server(&mut self, index: usize) {
         self.servers[index].up = false;
-        self.break_links(Place::Server(index));
+        self.break_links(Endpoint::Server(index));
     }
 
     pub(super) fn start_server(&mut self, index: usize) {
@@ -159,16 +160,16 @@ impl World {
         (server.up, server.run) = (true, server.run + 1);
     }
 
-    fn break_links(&mut self, at: Place) {
+    fn break_links(&mut self, at: Endpoint) {
         let gone = self.links.iter().filter(|(_, (to, _))| *to == at).map(|(link, _)| *link);
         for (owner, link) in gone.collect::<Vec<_>>() {
-            if !self.is_cut(Place::Sentinel(owner), at) {
+            if !self.is_cut(Endpoint::Sentinel(owner), at) {
                 self.send(owner, Delivery::Closed(link));
             }
         }
     }
 
-    fn is_cut(&self, a: Place, b: Place) -> bool {
+    fn is_cut(&self, a: Endpoint, b: Endpoint) -> bool {
         self.cuts.contains(&(a, b)) || self.cuts.contains(&(b, a))
     }
 
@@ -184,16 +185,18 @@ impl World {
 
     fn perform(&mut self, index: usize, effect: Effect) {
         match effect {
-            Effect::Remember => {
+            Effect::Persist => {
                 let sentinel = &mut self.sentinels[index];
-                sentinel.disk = sentinel.monitor().memory();
+                sentinel.disk = sentinel.monitor().persistent_state();
             }
             Effect::Connect(link, to) => self.send(index, Delivery::Connect(link, to)),
             Effect::Disconnect(link) => drop(self.links.remove(&(index, link))),
-            Effect::Ask { link, question, words } => {
+            Effect::Request { link, request: question, words } => {
                 self.send(index, Delivery::Request(link, question, words));
             }
-            Effect::Say { channel, message, .. } => self.said.push((index, channel, message)),
+            Effect::Publish { channel, message, .. } => {
+                self.emitted.push((index, channel, message))
+            }
             Effect::MasterChanged { leads: true, to, .. } => {
                 let epoch = self.sentinels[index].disk.groups[GROUP].config_epoch;
                 let first = self.promoted.entry(epoch).or_insert_with(|| to.clone()).clone();
@@ -250,7 +253,8 @@ impl World {
         for index in 0..self.servers.len() {
             let master = self.server_at(self.servers[index].follows.as_ref());
             let reached = master.is_none_or(|master| {
-                self.servers[master].up && !self.is_cut(Place::Server(master), Place::Server(index))
+                self.servers[master].up
+                    && !self.is_cut(Endpoint::Server(master), Endpoint::Server(index))
             });
             let source = master.map(|master| self.servers[master].offset);
             let server = &mut self.servers[index];
@@ -273,27 +277,29 @@ impl World {
         if self.sentinels[index].monitor.is_none() {
             return;
         }
-        let here = Place::Sentinel(index);
+        let here = Endpoint::Sentinel(index);
         let event = match delivery {
             Delivery::Connect(link, to) => {
                 let (address, listens) = match &to {
-                    To::Server { address, listens, .. } => (address, *listens),
-                    To::Sentinel(address) => (address, false),
+                    Destination::Server { address, subscribes: listens, .. } => (address, *listens),
+                    Destination::Sentinel(address) => (address, false),
                 };
                 let (kind, number) = address.host.split_at(1);
                 let number: usize = number.parse().unwrap_or(usize::MAX);
                 let (place, up) = match kind {
-                    "s" => (Place::Server(number), self.servers.get(number).is_some_and(|s| s.up)),
+                    "s" => {
+                        (Endpoint::Server(number), self.servers.get(number).is_some_and(|s| s.up))
+                    }
                     _ => {
                         let sentinel = self.sentinels.get(number);
-                        (Place::Sentinel(number), sentinel.is_some_and(|s| s.monitor.is_some()))
+                        (Endpoint::Sentinel(number), sentinel.is_some_and(|s| s.monitor.is_some()))
                     }
                 };
                 if up && !self.is_cut(here, place) {
                     self.links.insert((index, link), (place, listens));
                     Event::Opened(
                         link,
-                        Ends { here: format!("w{index}"), there: address.host.clone() },
+                        LinkAddresses { local: format!("w{index}"), remote: address.host.clone() },
                     )
                 } else {
                     Event::Closed(link)
@@ -305,8 +311,8 @@ impl World {
                     return;
                 }
                 let reply = match place {
-                    Place::Server(number) => self.serve(number, &words),
-                    Place::Sentinel(number) => self.answer(number, &words),
+                    Endpoint::Server(number) => self.serve(number, &words),
+                    Endpoint::Sentinel(number) => self.sentinel_reply(number, &words),
                 };
                 if let Some(reply) = reply {
                     self.send(index, Delivery::Reply(link, question, reply));
@@ -314,7 +320,7 @@ impl World {
                 return;
             }
             Delivery::Reply(link, question, reply) => Event::Replied(link, question, reply),
-            Delivery::Message(link, text) => Event::Heard(link, text),
+            Delivery::Message(link, text) => Event::HelloReceived(link, text),
             Delivery::Closed(link) => {
                 self.links.remove(&(index, link));
                 Event::Closed(link)
@@ -338,10 +344,10 @@ impl World {
                 self.servers[number].follows = Some(Address::new(host, port.parse().unwrap()));
             }
             ["PUBLISH", _, text] => {
-                let place = Place::Server(number);
+                let place = Endpoint::Server(number);
                 let ears = self.links.iter().filter(|(_, to)| **to == (place, true));
                 for (owner, link) in ears.map(|(link, _)| *link).collect::<Vec<_>>() {
-                    if !self.is_cut(Place::Sentinel(owner), place) {
+                    if !self.is_cut(Endpoint::Sentinel(owner), place) {
                         self.send(owner, Delivery::Message(link, text.to_owned()));
                     }
                 }
@@ -375,15 +381,16 @@ impl World {
     }
 
     /// A sentinel's reply to a request.
-    fn answer(&mut self, number: usize, words: &[String]) -> Option<Value> {
+    fn sentinel_reply(&mut self, number: usize, words: &[String]) -> Option<Value> {
         self.sentinels[number].monitor.as_ref()?;
         let (now, words) = (self.now, words.iter().map(String::as_str).collect::<Vec<_>>());
         match words[..] {
             ["SENTINEL", _, host, port, epoch, candidate] => {
                 let master = Address::new(host, port.parse().unwrap());
                 let (epoch, candidate) = (epoch.parse().unwrap(), candidate.parse().ok());
-                let mut verdict =
-                    self.with(number, |monitor| monitor.verdict(now, &master, epoch, candidate));
+                let mut verdict = self.with(number, |monitor| {
+                    monitor.is_master_down_by_addr(now, &master, epoch, candidate)
+                });
                 if self.sentinels[number].votes_for_all {
                     verdict.vote = candidate.map(|candidate| (candidate, epoch));
                 }
@@ -414,10 +421,10 @@ impl World {
             0 | 1 => self.start_server(server),
             2 if self.sentinels[sentinel].monitor.is_some() => self.kill_sentinel(sentinel),
             2 => self.start_sentinel(sentinel),
-            3 => drop(self.cuts.insert((Place::Sentinel(sentinel), Place::Server(server)))),
+            3 => drop(self.cuts.insert((Endpoint::Sentinel(sentinel), Endpoint::Server(server)))),
             4 => {
                 let other = (sentinel + 1) % self.sentinels.len();
-                self.cuts.insert((Place::Sentinel(sentinel), Place::Sentinel(other)));
+                self.cuts.insert((Endpoint::Sentinel(sentinel), Endpoint::Sentinel(other)));
             }
             5 => self.cuts.clear(),
             6 if self.sentinels[sentinel].monitor.is_some() => {
@@ -464,6 +471,6 @@ impl World {
 
     /// The most recent events.
     pub(super) fn tail(&self) -> &[(usize, &'static str, String)] {
-        &self.said[self.said.len().saturating_sub(80)..]
+        &self.emitted[self.emitted.len().saturating_sub(80)..]
     }
 }

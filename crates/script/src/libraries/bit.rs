@@ -5,8 +5,8 @@ use std::ffi::c_int;
 use super::stack::{Entry, Kind, Stack, function};
 
 pub(super) const FUNCTIONS: &[Entry] = &[
-    (c"tobit", function(|stack| returns(stack, bits(stack, 1)))),
-    (c"bnot", function(|stack| returns(stack, !bits(stack, 1)))),
+    (c"tobit", function(|stack| push_result(stack, bits(stack, 1)))),
+    (c"bnot", function(|stack| push_result(stack, !bits(stack, 1)))),
     (c"band", function(|stack| fold(stack, |all, next| all & next))),
     (c"bor", function(|stack| fold(stack, |all, next| all | next))),
     (c"bxor", function(|stack| fold(stack, |all, next| all ^ next))),
@@ -18,7 +18,7 @@ pub(super) const FUNCTIONS: &[Entry] = &[
     ),
     (c"rol", function(|stack| shift(stack, u32::rotate_left))),
     (c"ror", function(|stack| shift(stack, u32::rotate_right))),
-    (c"bswap", function(|stack| returns(stack, bits(stack, 1).swap_bytes()))),
+    (c"bswap", function(|stack| push_result(stack, bits(stack, 1).swap_bytes()))),
     (c"tohex", function(tohex)),
 ];
 
@@ -33,7 +33,7 @@ fn bits(stack: Stack<'_>, argument: c_int) -> u32 {
     bits
 }
 
-fn returns(stack: Stack<'_>, bits: u32) -> c_int {
+fn push_result(stack: Stack<'_>, bits: u32) -> c_int {
     stack.push_number(bits.cast_signed().into());
     1
 }
@@ -42,12 +42,12 @@ fn fold(stack: Stack<'_>, operation: fn(u32, u32) -> u32) -> c_int {
     let first = bits(stack, 1);
     // Iterate in reverse like Redis: the order determines which bad argument is reported.
     let all = (2..=stack.top()).rev().fold(first, |all, next| operation(all, bits(stack, next)));
-    returns(stack, all)
+    push_result(stack, all)
 }
 
 fn shift(stack: Stack<'_>, operation: fn(u32, u32) -> u32) -> c_int {
     let (value, by) = (bits(stack, 1), bits(stack, 2) & 31);
-    returns(stack, operation(value, by))
+    push_result(stack, operation(value, by))
 }
 
 fn tohex(stack: Stack<'_>) -> c_int {
@@ -57,8 +57,8 @@ fn tohex(stack: Stack<'_>) -> c_int {
     // `i32::MIN` cannot be negated (CVE-2024-31449).
     let count = count.unsigned_abs().min(8) as usize;
     let mut text = [0; 8];
-    for place in text[..count].iter_mut().rev() {
-        *place = digits[(value & 15) as usize];
+    for digit in text[..count].iter_mut().rev() {
+        *digit = digits[(value & 15) as usize];
         value >>= 4;
     }
     stack.push_bytes(&text[..count]);

@@ -2,7 +2,7 @@
 
 use std::ffi::c_int;
 
-use super::stack::{Buffer, Entry, Kind, Room, Stack, Turns, function};
+use super::stack::{Buffer, Entry, InlineStorage, Kind, Stack, YieldBudget, function};
 
 pub(super) const FUNCTIONS: &[Entry] = &[
     (c"pack", function(pack)),
@@ -19,12 +19,12 @@ fn pack(stack: Stack<'_>) -> c_int {
     if count == 0 {
         stack.raise_argument(0, format_args!("MessagePack pack needs input."));
     }
-    if !stack.has_room(count) {
+    if !stack.try_reserve(count) {
         stack.raise_argument(0, format_args!("Too many arguments for MessagePack pack."));
     }
-    let mut room = Room::<u8, 512>::new();
-    let bytes = Buffer::new(stack, &mut room);
-    let mut writer = Writer { stack, bytes, turns: Turns::default() };
+    let mut storage = InlineStorage::<u8, 512>::new();
+    let bytes = Buffer::new(stack, &mut storage);
+    let mut writer = Writer { stack, bytes, budget: YieldBudget::default() };
     for argument in 1..=count {
         stack.push_copy(argument);
         writer.value(0);
@@ -36,17 +36,17 @@ fn pack(stack: Stack<'_>) -> c_int {
 struct Writer<'a> {
     stack: Stack<'a>,
     bytes: Buffer<'a, u8>,
-    turns: Turns,
+    budget: YieldBudget,
 }
 
 impl Writer<'_> {
     /// Packs and pops the top value.
     fn value(&mut self, depth: u32) {
         let stack = self.stack;
-        self.turns.spend(stack, 1);
+        self.budget.spend(stack, 1);
         match stack.kind(-1) {
             Kind::String => self.string(stack.bytes(-1)),
-            Kind::Boolean => self.bytes.push(if stack.truth(-1) { 0xc3 } else { 0xc2 }),
+            Kind::Boolean => self.bytes.push(if stack.is_truthy(-1) { 0xc3 } else { 0xc2 }),
             Kind::Number => self.number(stack.number(-1)),
             Kind::Table if depth < DEPTH_MAX => self.table(depth),
             _ => self.bytes.push(0xc0),
@@ -110,7 +110,7 @@ impl Writer<'_> {
 
     fn table(&mut self, depth: u32) {
         let stack = self.stack;
-        if !stack.has_room(4) {
+        if !stack.try_reserve(4) {
             stack.raise(format_args!("stack overflow (in function mp_encode_lua_table)"));
         }
         if let Some(len) = list_len(stack) {
@@ -194,9 +194,13 @@ fn unpack(stack: Stack<'_>, limit: i64, offset: i64) -> c_int {
         let offset = offset as c_int;
         stack.raise(format_args!("Start offset {offset} greater than input length {len}."));
     };
-    let mut room = Room::<Level, 32>::new();
-    let mut reader =
-        Reader { stack, rest, levels: Buffer::new(stack, &mut room), turns: Turns::default() };
+    let mut storage = InlineStorage::<Level, 32>::new();
+    let mut reader = Reader {
+        stack,
+        rest,
+        levels: Buffer::new(stack, &mut storage),
+        budget: YieldBudget::default(),
+    };
     let mut count = 0;
     while !reader.rest.is_empty() && (all || count < limit) {
         reader.value();
@@ -206,7 +210,7 @@ fn unpack(stack: Stack<'_>, limit: i64, offset: i64) -> c_int {
         return count as c_int;
     }
     let next = if reader.rest.is_empty() { -1 } else { (data.len() - reader.rest.len()) as i64 };
-    if !stack.has_room(1) {
+    if !stack.try_reserve(1) {
         stack.raise(format_args!("stack overflow (in function mp_unpack_full)"));
     }
     stack.push_number(next as f64);
@@ -218,7 +222,7 @@ fn unpack(stack: Stack<'_>, limit: i64, offset: i64) -> c_int {
 #[derive(Clone, Copy)]
 struct Level {
     /// Number of items left to read; in a map, both keys and values count.
-    missing: u64,
+    remaining: u64,
     /// The next array index.
     index: Option<c_int>,
 }
@@ -228,16 +232,16 @@ struct Reader<'a> {
     rest: &'a [u8],
     /// The open tables. An explicit stack avoids recursion to an input-controlled depth.
     levels: Buffer<'a, Level>,
-    turns: Turns,
+    budget: YieldBudget,
 }
 
 impl<'a> Reader<'a> {
     /// Pushes the next value, including nested values.
     fn value(&mut self) {
         loop {
-            self.turns.spend(self.stack, 1);
+            self.budget.spend(self.stack, 1);
             match self.item() {
-                Some(level) if level.missing > 0 => self.levels.push(level),
+                Some(level) if level.remaining > 0 => self.levels.push(level),
                 _ if self.complete() => return,
                 _ => {}
             }
@@ -247,14 +251,14 @@ impl<'a> Reader<'a> {
     /// Stores the top value in its parent. Returns true once the top-level value is complete.
     fn complete(&mut self) -> bool {
         while let Some(level) = self.levels.last_mut() {
-            level.missing -= 1;
+            level.remaining -= 1;
             if let Some(index) = &mut level.index {
                 self.stack.set_index(-2, *index);
                 *index += 1;
-            } else if level.missing % 2 == 0 {
+            } else if level.remaining % 2 == 0 {
                 self.stack.set(-3);
             }
-            if level.missing > 0 {
+            if level.remaining > 0 {
                 return false;
             }
             self.levels.pop();
@@ -265,7 +269,7 @@ impl<'a> Reader<'a> {
     /// Pushes one item. A table is pushed empty; its contents follow.
     fn item(&mut self) -> Option<Level> {
         let stack = self.stack;
-        if !stack.has_room(2) {
+        if !stack.try_reserve(2) {
             stack.raise(format_args!(
                 "stack overflow (too many return values at once; \
                  use unpack_one or unpack_limit instead.)"
@@ -319,7 +323,9 @@ impl<'a> Reader<'a> {
     }
 
     fn string(&mut self, len: u32) {
-        let Some((bytes, rest)) = self.rest.split_at_checked(len as usize) else { self.missing() };
+        let Some((bytes, rest)) = self.rest.split_at_checked(len as usize) else {
+            self.raise_truncated()
+        };
         self.stack.push_bytes(bytes);
         self.rest = rest;
     }
@@ -327,21 +333,21 @@ impl<'a> Reader<'a> {
     // Tables are not preallocated: the length is untrusted input.
     fn list(&mut self, len: u32) -> Level {
         self.stack.push_table();
-        Level { missing: len.into(), index: Some(1) }
+        Level { remaining: len.into(), index: Some(1) }
     }
 
     fn map(&mut self, len: u32) -> Level {
         self.stack.push_table();
-        Level { missing: u64::from(len) * 2, index: None }
+        Level { remaining: u64::from(len) * 2, index: None }
     }
 
     fn take<const SIZE: usize>(&mut self) -> [u8; SIZE] {
-        let Some((bytes, rest)) = self.rest.split_first_chunk() else { self.missing() };
+        let Some((bytes, rest)) = self.rest.split_first_chunk() else { self.raise_truncated() };
         self.rest = rest;
         *bytes
     }
 
-    fn missing(&self) -> ! {
+    fn raise_truncated(&self) -> ! {
         self.stack.raise(format_args!("Missing bytes in input."))
     }
 }

@@ -11,7 +11,7 @@
 
 use std::ffi::c_int;
 
-use super::stack::{Buffer, Entry, Room, Stack, function};
+use super::stack::{Buffer, Entry, InlineStorage, Stack, function};
 
 pub(super) const FUNCTIONS: &[Entry] =
     &[(c"pack", function(pack)), (c"unpack", function(unpack)), (c"size", function(size))];
@@ -118,8 +118,8 @@ impl<'a> Format<'a> {
 fn pack(stack: Stack<'_>) -> c_int {
     let mut format = Format::new(stack);
     let mut argument = 2;
-    let mut room = Room::<u8, 512>::new();
-    let mut packed = Buffer::new(stack, &mut room);
+    let mut storage = InlineStorage::<u8, 512>::new();
+    let mut packed = Buffer::new(stack, &mut storage);
     while let Some(item) = format.next() {
         for _ in 0..format.padding(item, packed.len()) {
             packed.push(0);
@@ -181,7 +181,7 @@ fn unpack(stack: Stack<'_>) -> c_int {
         let Some(rest) = data.get(position..).filter(|rest| item.size <= rest.len()) else {
             too_short(stack);
         };
-        if !stack.has_room(2) {
+        if !stack.try_reserve(2) {
             stack.raise(format_args!("stack overflow (too many results)"));
         }
         let bytes = &rest[..item.size];

@@ -5,15 +5,17 @@
 
 use std::ffi::c_int;
 
-use super::stack::{Buffer, Entry, Kind, Room, Stack, Turns, function, kept_by_function};
+use super::stack::{
+    Buffer, Entry, InlineStorage, Kind, Stack, YieldBudget, function, upvalue_index,
+};
 
 /// Replacements for functions in the `string` table.
 pub(super) const FUNCTIONS: &[Entry] = &[
     (c"find", function(|stack| find(stack, true))),
     (c"match", function(|stack| find(stack, false))),
-    (c"gmatch", function(each)),
-    (c"gfind", function(each)),
-    (c"gsub", function(replace)),
+    (c"gmatch", function(gmatch)),
+    (c"gfind", function(gmatch)),
+    (c"gsub", function(gsub)),
 ];
 
 const CAPTURES_MAX: usize = 32;
@@ -33,14 +35,14 @@ enum Length {
     /// Not closed yet.
     Open,
     /// A position capture, `()`.
-    Place,
+    Position,
     Bytes(usize),
 }
 
 /// The value of a capture.
-enum Piece<'a> {
+enum CaptureValue<'a> {
     Bytes(&'a [u8]),
-    Place(usize),
+    Position(usize),
 }
 
 struct Matcher<'a> {
@@ -53,14 +55,14 @@ struct Matcher<'a> {
     captures: [Capture; CAPTURES_MAX],
     count: usize,
     depth: u32,
-    turns: Turns,
+    budget: YieldBudget,
 }
 
 impl<'a> Matcher<'a> {
     fn new(stack: Stack<'a>, text: &'a [u8], pattern: &'a [u8]) -> Self {
         let captures = [Capture { start: 0, len: Length::Open }; CAPTURES_MAX];
-        let turns = Turns::default();
-        Self { stack, text, pattern, is_anchored: false, captures, count: 0, depth: 0, turns }
+        let budget = YieldBudget::default();
+        Self { stack, text, pattern, is_anchored: false, captures, count: 0, depth: 0, budget }
     }
 
     /// Treats a leading `^` as an anchor. Not used for `gmatch`.
@@ -103,7 +105,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Whether an item with this [`literal`](Self::literal) can match at `at`.
-    fn may_go_on(&self, at: usize, literal: Option<u8>) -> bool {
+    fn may_match(&self, at: usize, literal: Option<u8>) -> bool {
         literal.is_none() || self.text.get(at) == literal.as_ref()
     }
 
@@ -125,10 +127,10 @@ impl<'a> Matcher<'a> {
 
     fn items(&mut self, mut at: usize, mut item: usize) -> Option<usize> {
         loop {
-            self.turns.spend(self.stack, 1);
+            self.budget.spend(self.stack, 1);
             match (self.byte(item), self.byte(item + 1)) {
                 (0, _) => return Some(at),
-                (b'(', b')') => return self.open(at, item + 2, Length::Place),
+                (b'(', b')') => return self.open(at, item + 2, Length::Position),
                 (b'(', _) => return self.open(at, item + 1, Length::Open),
                 (b')', _) => return self.close(at, item + 1),
                 (b'$', 0) => return (at == self.text.len()).then_some(at),
@@ -142,48 +144,48 @@ impl<'a> Matcher<'a> {
                     continue;
                 }
                 (b'%', digit @ b'0'..=b'9') => {
-                    at = self.again(at, digit)?;
+                    at = self.backreference(at, digit)?;
                     item += 2;
                     continue;
                 }
                 _ => {}
             }
             let end = self.item_end(item);
-            let fits = self.fits(at, item, end);
+            let is_match = self.is_match(at, item, end);
             match self.byte(end) {
                 b'?' => {
-                    if fits && let Some(found) = self.rest(at + 1, end + 1) {
+                    if is_match && let Some(found) = self.rest(at + 1, end + 1) {
                         return Some(found);
                     }
                     item = end + 1;
                 }
-                b'*' => return self.longest(at, item, end),
-                b'+' => return if fits { self.longest(at + 1, item, end) } else { None },
-                b'-' => return self.shortest(at, item, end),
-                _ if fits => (at, item) = (at + 1, end),
+                b'*' => return self.match_greedy(at, item, end),
+                b'+' => return if is_match { self.match_greedy(at + 1, item, end) } else { None },
+                b'-' => return self.match_lazy(at, item, end),
+                _ if is_match => (at, item) = (at + 1, end),
                 _ => return None,
             }
         }
     }
 
-    fn longest(&mut self, at: usize, item: usize, end: usize) -> Option<usize> {
+    fn match_greedy(&mut self, at: usize, item: usize, end: usize) -> Option<usize> {
         let mut last = at;
-        while self.fits(last, item, end) {
+        while self.is_match(last, item, end) {
             last += 1;
         }
-        self.turns.spend(self.stack, last - at);
+        self.budget.spend(self.stack, last - at);
         let then = self.literal(end + 1);
         (at..=last)
             .rev()
-            .find_map(|next| self.may_go_on(next, then).then(|| self.rest(next, end + 1))?)
+            .find_map(|next| self.may_match(next, then).then(|| self.rest(next, end + 1))?)
     }
 
-    fn shortest(&mut self, mut at: usize, item: usize, end: usize) -> Option<usize> {
+    fn match_lazy(&mut self, mut at: usize, item: usize, end: usize) -> Option<usize> {
         loop {
             if let Some(found) = self.rest(at, end + 1) {
                 return Some(found);
             }
-            if !self.fits(at, item, end) {
+            if !self.is_match(at, item, end) {
                 return None;
             }
             at += 1;
@@ -208,7 +210,7 @@ impl<'a> Matcher<'a> {
         let Some(index) = self.captures[..self.count].iter().rposition(is_open) else {
             self.stack.raise(format_args!("invalid pattern capture"));
         };
-        if !self.may_go_on(at, self.literal(item)) {
+        if !self.may_match(at, self.literal(item)) {
             return None;
         }
         self.captures[index].len = Length::Bytes(at - self.captures[index].start);
@@ -235,7 +237,7 @@ impl<'a> Matcher<'a> {
             }
             depth == 0
         });
-        self.turns.spend(self.stack, end.unwrap_or(rest.len()));
+        self.budget.spend(self.stack, end.unwrap_or(rest.len()));
         Some(at + end? + 2)
     }
 
@@ -251,7 +253,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// `%1`: matches a backreference.
-    fn again(&self, at: usize, digit: u8) -> Option<usize> {
+    fn backreference(&self, at: usize, digit: u8) -> Option<usize> {
         let index = usize::from(digit).wrapping_sub(usize::from(b'1'));
         let capture = self.captures[..self.count].get(index);
         let Some((capture, false)) = capture.map(|capture| (capture, capture.is_open())) else {
@@ -293,7 +295,7 @@ impl<'a> Matcher<'a> {
     }
 
     /// Whether the item `item..end` matches the byte at `at`.
-    fn fits(&self, at: usize, item: usize, end: usize) -> bool {
+    fn is_match(&self, at: usize, item: usize, end: usize) -> bool {
         let Some(byte) = self.text.get(at) else { return false };
         match self.byte(item) {
             b'.' => true,
@@ -308,7 +310,7 @@ impl<'a> Matcher<'a> {
         let is_wanted = self.byte(item + 1) != b'^';
         item += if is_wanted { 1 } else { 2 };
         while item < end {
-            let fits = match self.byte(item) {
+            let is_match = match self.byte(item) {
                 b'%' => {
                     item += 1;
                     in_class(byte, self.byte(item))
@@ -319,7 +321,7 @@ impl<'a> Matcher<'a> {
                 }
                 literal => literal == byte,
             };
-            if fits {
+            if is_match {
                 return is_wanted;
             }
             item += 1;
@@ -328,33 +330,33 @@ impl<'a> Matcher<'a> {
     }
 
     /// Returns a capture of the match `start..end`. Without captures, index 0 is the whole match.
-    fn piece(&self, index: usize, start: usize, end: usize) -> Piece<'a> {
+    fn capture_value(&self, index: usize, start: usize, end: usize) -> CaptureValue<'a> {
         match self.captures[..self.count].get(index) {
-            None if index == 0 => Piece::Bytes(&self.text[start..end]),
+            None if index == 0 => CaptureValue::Bytes(&self.text[start..end]),
             None => self.stack.raise(format_args!("invalid capture index")),
             Some(Capture { len: Length::Open, .. }) => {
                 self.stack.raise(format_args!("unfinished capture"))
             }
-            Some(Capture { start, len: Length::Place }) => Piece::Place(start + 1),
+            Some(Capture { start, len: Length::Position }) => CaptureValue::Position(start + 1),
             Some(Capture { start, len: Length::Bytes(len) }) => {
-                Piece::Bytes(&self.text[*start..][..*len])
+                CaptureValue::Bytes(&self.text[*start..][..*len])
             }
         }
     }
 
-    fn push_piece(&self, index: usize, start: usize, end: usize) {
-        match self.piece(index, start, end) {
-            Piece::Bytes(bytes) => self.stack.push_bytes(bytes),
-            Piece::Place(place) => self.stack.push_number(place as f64),
+    fn push_capture(&self, index: usize, start: usize, end: usize) {
+        match self.capture_value(index, start, end) {
+            CaptureValue::Bytes(bytes) => self.stack.push_bytes(bytes),
+            CaptureValue::Position(position) => self.stack.push_number(position as f64),
         }
     }
 
     /// Pushes `count` captures.
-    fn push_pieces(&self, count: usize, start: usize, end: usize) -> c_int {
-        if !self.stack.has_room(count as c_int) {
+    fn push_captures(&self, count: usize, start: usize, end: usize) -> c_int {
+        if !self.stack.try_reserve(count as c_int) {
             self.stack.raise(format_args!("stack overflow (too many captures)"));
         }
-        (0..count).for_each(|index| self.push_piece(index, start, end));
+        (0..count).for_each(|index| self.push_capture(index, start, end));
         count as c_int
     }
 }
@@ -367,7 +369,7 @@ impl Capture {
 
 /// Whether a byte is in a character class. An uppercase class is the complement.
 fn in_class(byte: u8, class: u8) -> bool {
-    let fits = match class.to_ascii_lowercase() {
+    let is_match = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),
         b'c' => byte.is_ascii_control(),
         b'd' => byte.is_ascii_digit(),
@@ -380,10 +382,10 @@ fn in_class(byte: u8, class: u8) -> bool {
         b'z' => byte == 0,
         _ => return class == byte,
     };
-    fits == class.is_ascii_lowercase()
+    is_match == class.is_ascii_lowercase()
 }
 
-fn find(stack: Stack<'_>, tells_place: bool) -> c_int {
+fn find(stack: Stack<'_>, returns_position: bool) -> c_int {
     let (text, whole) = (stack.check_bytes(1), stack.check_bytes(2));
     let start = match stack.optional_integer(3, 1) {
         start @ ..0 => start.saturating_add(text.len() as i64),
@@ -392,7 +394,7 @@ fn find(stack: Stack<'_>, tells_place: bool) -> c_int {
     let start = (start.max(0) as usize).min(text.len());
     let pattern = stack.check_text(2);
     let is_plain = |byte: &u8| !b"^$*+?.([%-".contains(byte);
-    if tells_place && (stack.truth(4) || pattern.iter().all(is_plain)) {
+    if returns_position && (stack.is_truthy(4) || pattern.iter().all(is_plain)) {
         let Some(found) = memchr::memmem::find(&text[start..], whole) else {
             stack.push_nil();
             return 1;
@@ -406,16 +408,16 @@ fn find(stack: Stack<'_>, tells_place: bool) -> c_int {
         stack.push_nil();
         return 1;
     };
-    if !tells_place {
-        return matcher.push_pieces(matcher.count.max(1), start, end);
+    if !returns_position {
+        return matcher.push_captures(matcher.count.max(1), start, end);
     }
     stack.push_number((start + 1) as f64);
     stack.push_number(end as f64);
-    matcher.push_pieces(matcher.count, start, end) + 2
+    matcher.push_captures(matcher.count, start, end) + 2
 }
 
 /// `gmatch`: returns an iterator over the matches.
-fn each(stack: Stack<'_>) -> c_int {
+fn gmatch(stack: Stack<'_>) -> c_int {
     stack.check_bytes(1);
     stack.check_bytes(2);
     stack.set_top(2);
@@ -425,29 +427,29 @@ fn each(stack: Stack<'_>) -> c_int {
 }
 
 fn next(stack: Stack<'_>) -> c_int {
-    const PLACE: c_int = kept_by_function(3);
-    let text = stack.bytes(kept_by_function(1));
-    let pattern = stack.bytes(kept_by_function(2));
+    const POSITION: c_int = upvalue_index(3);
+    let text = stack.bytes(upvalue_index(1));
+    let pattern = stack.bytes(upvalue_index(2));
     let pattern = pattern.split(|byte| *byte == 0).next().unwrap_or(pattern);
     let mut matcher = Matcher::new(stack, text, pattern);
-    let Some((start, end)) = matcher.search(stack.number(PLACE) as usize) else { return 0 };
+    let Some((start, end)) = matcher.search(stack.number(POSITION) as usize) else { return 0 };
     stack.push_number(end.max(start + 1) as f64);
-    stack.replace(PLACE);
-    matcher.push_pieces(matcher.count.max(1), start, end)
+    stack.replace(POSITION);
+    matcher.push_captures(matcher.count.max(1), start, end)
 }
 
 /// `gsub`: returns the substituted string and the number of matches.
-fn replace(stack: Stack<'_>) -> c_int {
+fn gsub(stack: Stack<'_>) -> c_int {
     let (text, pattern) = (stack.check_bytes(1), stack.check_text(2));
-    let most = stack.optional_integer(4, text.len() as i64 + 1) as c_int;
+    let count_max = stack.optional_integer(4, text.len() as i64 + 1) as c_int;
     if !matches!(stack.kind(3), Kind::Number | Kind::String | Kind::Table | Kind::Function) {
         stack.raise_argument(3, format_args!("string/function/table expected"));
     }
     let mut matcher = Matcher::new(stack, text, pattern).anchored();
-    let mut room = Room::<u8, 512>::new();
-    let mut result = Buffer::new(stack, &mut room);
+    let mut storage = InlineStorage::<u8, 512>::new();
+    let mut result = Buffer::new(stack, &mut storage);
     let (mut start, mut count) = (0, 0);
-    while count < most {
+    while count < count_max {
         let Some((first, end)) = matcher.search(start) else { break };
         result.extend(&text[start..first]);
         add_replacement(&matcher, &mut result, first, end);
@@ -474,17 +476,17 @@ fn add_replacement(matcher: &Matcher<'_>, result: &mut Buffer<'_, u8>, start: us
     let stack = matcher.stack;
     match stack.kind(3) {
         Kind::Table => {
-            matcher.push_piece(0, start, end);
+            matcher.push_capture(0, start, end);
             stack.get_with_metatable(3);
         }
         Kind::Function => {
             stack.push_copy(3);
-            let count = matcher.push_pieces(matcher.count.max(1), start, end);
+            let count = matcher.push_captures(matcher.count.max(1), start, end);
             stack.call(count, 1);
         }
         _ => return add_template(matcher, result, start, end),
     }
-    if !stack.truth(-1) {
+    if !stack.is_truthy(-1) {
         result.extend(&matcher.text[start..end]);
     } else if matches!(stack.kind(-1), Kind::String | Kind::Number) {
         result.extend(stack.bytes(-1));
@@ -503,10 +505,10 @@ fn add_template(matcher: &Matcher<'_>, result: &mut Buffer<'_, u8>, start: usize
         // After a trailing `%`, C copies the terminating NUL.
         match rest.get(at + 1).copied().unwrap_or(0) {
             b'0' => result.extend(&matcher.text[start..end]),
-            digit @ b'1'..=b'9' => match matcher.piece((digit - b'1').into(), start, end) {
-                Piece::Bytes(bytes) => result.extend(bytes),
-                Piece::Place(place) => {
-                    result.extend(itoa::Buffer::new().format(place).as_bytes());
+            digit @ b'1'..=b'9' => match matcher.capture_value((digit - b'1').into(), start, end) {
+                CaptureValue::Bytes(bytes) => result.extend(bytes),
+                CaptureValue::Position(position) => {
+                    result.extend(itoa::Buffer::new().format(position).as_bytes());
                 }
             },
             letter => result.push(letter),

@@ -28,7 +28,7 @@ pub(super) const REGISTRY: c_int = ffi::LUA_REGISTRYINDEX;
 pub(super) const GLOBALS: c_int = ffi::LUA_GLOBALSINDEX;
 
 /// Returns the pseudo-index of the running function's `count`th upvalue.
-pub(super) const fn kept_by_function(count: c_int) -> c_int {
+pub(super) const fn upvalue_index(count: c_int) -> c_int {
     ffi::lua_upvalueindex(count)
 }
 
@@ -117,7 +117,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Reserves `count` more stack slots. Returns false if that exceeds Lua's limit.
-    pub(super) fn has_room(self, count: c_int) -> bool {
+    pub(super) fn try_reserve(self, count: c_int) -> bool {
         // SAFETY: the state is live.
         unsafe { ffi::lua_checkstack(self.raw(), count) != 0 }
     }
@@ -144,11 +144,11 @@ impl<'a> Stack<'a> {
     /// Calls the script's hook, as Lua does between instructions. The script may be suspended or
     /// killed here.
     #[cold]
-    fn give_turn(self) {
+    fn call_hook(self) {
         // SAFETY: a hook needs `LUA_MINSTACK` free slots, and reads only the event kind.
         unsafe {
             let Some(hook) = ffi::lua_gethook(self.raw()) else { return };
-            if !self.has_room(ffi::LUA_MINSTACK) {
+            if !self.try_reserve(ffi::LUA_MINSTACK) {
                 self.raise(format_args!("stack overflow"));
             }
             let mut event = MaybeUninit::<ffi::lua_Debug>::zeroed().assume_init();
@@ -195,7 +195,7 @@ impl<'a> Stack<'a> {
     }
 
     /// Whether the value is neither nil nor false.
-    pub(super) fn truth(self, index: c_int) -> bool {
+    pub(super) fn is_truthy(self, index: c_int) -> bool {
         // SAFETY: the state is live, and the caller passes valid stack indexes.
         unsafe { ffi::lua_toboolean(self.raw(), index) != 0 }
     }
@@ -324,27 +324,27 @@ impl<'a> Stack<'a> {
     }
 
     /// Pushes a Rust value as opaque userdata.
-    pub(super) fn push_kept<T: Copy>(self, value: T) {
+    pub(super) fn push_userdata<T: Copy>(self, value: T) {
         const { assert!(align_of::<T>() <= 8, "Lua aligns to 8 bytes") };
         // SAFETY: the allocation fits a `T`, and a `Copy` type needs no drop.
         unsafe { ffi::lua_newuserdata(self.raw(), size_of::<T>()).cast::<T>().write(value) }
     }
 
     /// Pushes the `count`th upvalue of the function at `index`.
-    pub(super) fn push_kept_by(self, index: c_int, count: c_int) {
+    pub(super) fn push_upvalue(self, index: c_int, count: c_int) {
         // SAFETY: the state is live; the caller passes valid stack indexes and has reserved a slot.
         unsafe { ffi::lua_getupvalue(self.raw(), index, count) };
     }
 
     /// Reads the value at `index`, pushed by [`push_userdata`](Self::push_userdata) with the same
     /// type.
-    pub(super) fn kept<T: Copy>(self, index: c_int) -> T {
+    pub(super) fn userdata<T: Copy>(self, index: c_int) -> T {
         // SAFETY: scripts cannot reach the slots that hold such userdata, so it is a `T`.
         unsafe { ffi::lua_touserdata(self.raw(), index).cast::<T>().read() }
     }
 
     /// Overwrites the value at `index`, pushed by [`push_userdata`](Self::push_userdata).
-    pub(super) fn set_kept<T: Copy>(self, index: c_int, value: T) {
+    pub(super) fn set_userdata<T: Copy>(self, index: c_int, value: T) {
         // SAFETY: as for `userdata`.
         unsafe { ffi::lua_touserdata(self.raw(), index).cast::<T>().write(value) }
     }
@@ -386,7 +386,7 @@ impl<'a> Stack<'a> {
 
     /// Raises an error prefixed with the script's source location.
     pub(super) fn raise(self, message: fmt::Arguments<'_>) -> ! {
-        let mut text = Text::new();
+        let mut text = ErrorMessage::new();
         text.write(message);
         // The other values are no longer needed, and may have filled the stack.
         self.set_top(0);
@@ -401,7 +401,7 @@ impl<'a> Stack<'a> {
 
     /// Raises Lua's "bad argument" error.
     pub(super) fn raise_argument(self, argument: c_int, message: fmt::Arguments<'_>) -> ! {
-        let mut text = Text::new();
+        let mut text = ErrorMessage::new();
         text.write(message);
         // SAFETY: the text is nul-terminated, and the jump skips no destructor (see the invariant).
         unsafe { ffi::luaL_argerror(self.raw(), argument, text.c_str()) };
@@ -420,20 +420,20 @@ impl<'a> Stack<'a> {
     }
 
     /// Raises Lua's error about an argument of the wrong type.
-    pub(super) fn raise_type(self, argument: c_int, wanted: &CStr) -> ! {
+    pub(super) fn raise_type(self, argument: c_int, expected: &CStr) -> ! {
         // SAFETY: the text is nul-terminated, and the jump skips no destructor (see the invariant).
-        unsafe { ffi::luaL_typerror(self.raw(), argument, wanted.as_ptr()) };
+        unsafe { ffi::luaL_typerror(self.raw(), argument, expected.as_ptr()) };
         unreachable!("luaL_typerror does not return");
     }
 }
 
 /// Counts the work done by a long-running function, and yields periodically.
 #[derive(Default)]
-pub(super) struct Turns {
+pub(super) struct YieldBudget {
     spent: usize,
 }
 
-impl Turns {
+impl YieldBudget {
     /// Steps between hook calls: a few hundred microseconds.
     const STEPS: usize = 1 << 15;
 
@@ -442,45 +442,45 @@ impl Turns {
         self.spent += steps;
         if self.spent >= Self::STEPS {
             self.spent = 0;
-            stack.give_turn();
+            stack.call_hook();
         }
     }
 }
 
 /// A handle to a value pushed by [`Stack::push_userdata`], for use outside library functions.
-pub(super) struct Kept<T> {
-    place: NonNull<T>,
+pub(super) struct UserdataHandle<T> {
+    pointer: NonNull<T>,
     /// Keeps the pointer valid.
     _lua: mlua::Lua,
 }
 
-impl<T: Copy> Kept<T> {
+impl<T: Copy> UserdataHandle<T> {
     /// Returns a handle to the userdata that `push` pushes, which must never be collected.
     pub(super) fn find(lua: &mlua::Lua, push: impl FnOnce(Stack<'_>)) -> mlua::Result<Self> {
-        let mut place = None;
+        let mut pointer = None;
         run::<()>(lua, |stack| {
             push(stack);
             // SAFETY: the value on top was pushed just now.
-            place = NonNull::new(unsafe { ffi::lua_touserdata(stack.raw(), -1) }.cast());
+            pointer = NonNull::new(unsafe { ffi::lua_touserdata(stack.raw(), -1) }.cast());
             stack.pop(1);
         })?;
-        Ok(Self { place: place.expect("the value is userdata"), _lua: lua.clone() })
+        Ok(Self { pointer: pointer.expect("the value is userdata"), _lua: lua.clone() })
     }
 
     pub(super) fn set(&self, value: T) {
         // SAFETY: Lua is alive and does not move userdata. Library functions copy the value, so
         // none holds a reference to it.
-        unsafe { self.place.write(value) }
+        unsafe { self.pointer.write(value) }
     }
 }
 
 /// A short, stack-allocated error message. Excess text is truncated.
-struct Text {
+struct ErrorMessage {
     bytes: [u8; 256],
     len: usize,
 }
 
-impl Text {
+impl ErrorMessage {
     fn new() -> Self {
         Self { bytes: [0; 256], len: 0 }
     }
@@ -500,13 +500,13 @@ impl Text {
     }
 }
 
-impl fmt::Write for Text {
+impl fmt::Write for ErrorMessage {
     fn write_str(&mut self, part: &str) -> fmt::Result {
-        let room = self.bytes.len() - 1 - self.len;
-        let part = &part.as_bytes()[..part.len().min(room)];
+        let spare = self.bytes.len() - 1 - self.len;
+        let part = &part.as_bytes()[..part.len().min(spare)];
         self.bytes[self.len..][..part.len()].copy_from_slice(part);
         self.len += part.len();
-        if part.len() == room { Err(fmt::Error) } else { Ok(()) }
+        if part.len() == spare { Err(fmt::Error) } else { Ok(()) }
     }
 }
 
@@ -521,9 +521,9 @@ pub(super) struct Buffer<'a, T> {
 }
 
 /// Inline storage for the first elements of a [`Buffer`], in the caller's frame.
-pub(super) struct Room<T, const COUNT: usize>([MaybeUninit<T>; COUNT]);
+pub(super) struct InlineStorage<T, const COUNT: usize>([MaybeUninit<T>; COUNT]);
 
-impl<T: Copy, const COUNT: usize> Room<T, COUNT> {
+impl<T: Copy, const COUNT: usize> InlineStorage<T, COUNT> {
     pub(super) fn new() -> Self {
         Self([const { MaybeUninit::uninit() }; COUNT])
     }
@@ -531,10 +531,13 @@ impl<T: Copy, const COUNT: usize> Room<T, COUNT> {
 
 impl<'a, T: Copy> Buffer<'a, T> {
     /// Creates an empty buffer. Occupies one Lua stack slot, which must remain until the last use.
-    pub(super) fn new<const COUNT: usize>(stack: Stack<'a>, room: &'a mut Room<T, COUNT>) -> Self {
+    pub(super) fn new<const COUNT: usize>(
+        stack: Stack<'a>,
+        storage: &'a mut InlineStorage<T, COUNT>,
+    ) -> Self {
         const { assert!(align_of::<T>() <= 8, "Lua aligns to 8 bytes") };
         stack.push_nil();
-        let start = NonNull::from(&mut room.0).cast();
+        let start = NonNull::from(&mut storage.0).cast();
         Self { stack, anchor: stack.top(), start, len: 0, capacity: COUNT }
     }
 
@@ -587,14 +590,14 @@ impl<'a, T: Copy> Buffer<'a, T> {
 
     #[cold]
     fn grow(&mut self, additional: usize) {
-        let wanted = self.len.saturating_add(additional);
-        let bytes = wanted.saturating_mul(size_of::<T>());
+        let required = self.len.saturating_add(additional);
+        let bytes = required.saturating_mul(size_of::<T>());
         if bytes > BUFFER_BYTES_MAX {
             // Same message as Lua's own out-of-memory error.
             self.stack.raise(format_args!("not enough memory"));
         }
-        let capacity = wanted.max(self.capacity * 2);
-        if !self.stack.has_room(1) {
+        let capacity = required.max(self.capacity * 2);
+        if !self.stack.try_reserve(1) {
             self.stack.raise(format_args!("stack overflow"));
         }
         // SAFETY: the new allocation fits the copied elements, and the anchor keeps it alive until
@@ -621,8 +624,8 @@ pub(super) fn format_number(
 ) -> usize {
     // SAFETY: writes at most the length given, the zero byte included.
     let len = unsafe {
-        let (start, room) = (text.as_mut_ptr().cast::<c_char>(), text.len());
-        libc::snprintf(start, room, c"%.*g".as_ptr(), precision, number)
+        let (start, capacity) = (text.as_mut_ptr().cast::<c_char>(), text.len());
+        libc::snprintf(start, capacity, c"%.*g".as_ptr(), precision, number)
     };
     usize::try_from(len).unwrap_or(0).min(NUMBER_BYTES_MAX - 1)
 }

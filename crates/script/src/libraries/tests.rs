@@ -138,7 +138,7 @@ fn json_has_settings() {
 }
 
 #[test]
-fn lists_remember_what_they_are_if_asked() {
+fn decoded_arrays_are_marked_if_enabled() {
     check(&[
         ("cjson.encode(cjson.decode('{\"a\":[]}'))", r#"{"a":{}}"#),
         ("cjson.decode_array_with_array_mt(true)", "true"),
@@ -154,10 +154,10 @@ fn lists_remember_what_they_are_if_asked() {
 }
 
 #[test]
-fn settings_of_a_script_are_forgotten() {
+fn settings_are_reset_between_scripts() {
     let lua = lua();
     assert_eq!(result(&lua, "cjson.encode_max_depth(5)"), "5");
-    super::SharedSettings::of(&lua).expect("there is memory").forget();
+    super::SharedSettings::of(&lua).expect("there is memory").reset();
     assert_eq!(result(&lua, "cjson.encode_max_depth()"), "1000");
 }
 
@@ -190,7 +190,7 @@ fn messages_are_packed_and_unpacked() {
 }
 
 #[test]
-fn values_are_laid_out() {
+fn structs_are_packed_and_unpacked() {
     check(&[
         ("struct.pack('>I2>I4i', 1, 2, -1)", r"\x00\x01\x00\x00\x00\x02\xff\xff\xff\xff"),
         ("struct.pack('!4bi', 1, 2)", r"\x01\x00\x00\x00\x02\x00\x00\x00"),
@@ -206,7 +206,7 @@ fn values_are_laid_out() {
 }
 
 #[test]
-fn bits_are_operated_on() {
+fn bit_operations_match_redis() {
     check(&[
         ("bit.tohex(255, 4), bit.tohex(255, -4), bit.tohex(255)", "00ff 00FF 000000ff"),
         ("bit.band(7, 5, 12), bit.bor(1, 2, 4), bit.bxor(7, 5), bit.bnot(0)", "4 7 2 -1"),
@@ -240,7 +240,7 @@ fn patterns_match_as_in_lua() {
 
 /// In C, this search would run for a minute and could not be interrupted.
 #[test]
-fn long_searches_can_be_ended() {
+fn long_searches_can_be_interrupted() {
     let lua = lua();
     let often = mlua::HookTriggers::new().every_nth_instruction(1_000_000);
     lua.set_hook(often, |_, _| Err(mlua::Error::runtime("it is over"))).expect("it is set");
@@ -250,7 +250,7 @@ fn long_searches_can_be_ended() {
 
 /// Inputs that once crashed or compromised Redis give an ordinary error or result.
 #[test]
-fn old_holes_are_closed() {
+fn known_redis_cves_do_not_apply() {
     check(&[
         // CVE-2018-11218: messages that would overflow the C stack.
         (
@@ -291,7 +291,7 @@ fn old_holes_are_closed() {
 
 /// Tables with shared subtables can expand to output of any size.
 #[test]
-fn results_without_end_are_refused() {
+fn unbounded_results_are_rejected() {
     let lua = lua();
     let code = "(function() local t = {} for _ = 1, 60 do t = {t, t} end return %(t) end)()";
     let result = result(&lua, &code.replace('%', "cjson.encode"));

@@ -26,7 +26,7 @@ pub(crate) enum Operator {
     Or,
     And,
     Equal,
-    Unequal,
+    NotEqual,
     Less,
     LessOrEqual,
     Greater,
@@ -47,7 +47,7 @@ impl Expression {
     pub(crate) fn evaluate(&self, row: &[Value]) -> Result<Value, SearchError> {
         Ok(match self {
             Expression::Constant(value) => value.clone(),
-            Expression::Property(place, name) => match &row[*place] {
+            Expression::Property(column, name) => match &row[*column] {
                 Value::Null => {
                     return Err(SearchError::new(format!(
                         "{}: has no value, consider using EXISTS if applicable",
@@ -70,7 +70,7 @@ impl Expression {
             Expression::Call(Function::Exists, arguments) => {
                 // Not evaluated as usual, since that fails for a missing value.
                 let exists = |argument: &Expression| match argument {
-                    Expression::Property(place, _) => !row[*place].is_null(),
+                    Expression::Property(column, _) => !row[*column].is_null(),
                     _ => true,
                 };
                 arguments.iter().all(exists).into()
@@ -79,12 +79,12 @@ impl Expression {
             Expression::Call(Function::Case, arguments) => {
                 arguments[if arguments[0].accepts(row)? { 1 } else { 2 }].evaluate(row)?
             }
-            Expression::Terms(place, most) => {
-                let Value::List(terms) = &row[*place] else { return Ok(Value::Null) };
-                let most = most.as_ref().map(|most| most.evaluate(row)).transpose()?;
-                let most = most.and_then(|most| most.number()).filter(|most| *most >= 1.0);
-                let most = most.map_or(TERMS_MAX, |most| TERMS_MAX.min(most as usize));
-                Value::List(terms[..terms.len().min(most)].into())
+            Expression::Terms(column, limit) => {
+                let Value::List(terms) = &row[*column] else { return Ok(Value::Null) };
+                let limit = limit.as_ref().map(|limit| limit.evaluate(row)).transpose()?;
+                let limit = limit.and_then(|limit| limit.number()).filter(|limit| *limit >= 1.0);
+                let limit = limit.map_or(TERMS_MAX, |limit| TERMS_MAX.min(limit as usize));
+                Value::List(terms[..terms.len().min(limit)].into())
             }
             Expression::Call(function, arguments) => {
                 let values =
@@ -106,7 +106,7 @@ impl Operator {
         ("||", Operator::Or, 1),
         ("&&", Operator::And, 2),
         ("==", Operator::Equal, 3),
-        ("!=", Operator::Unequal, 3),
+        ("!=", Operator::NotEqual, 3),
         ("<=", Operator::LessOrEqual, 3),
         (">=", Operator::GreaterOrEqual, 3),
         ("<", Operator::Less, 3),
@@ -120,8 +120,8 @@ impl Operator {
     ];
 
     fn apply(self, left: &Value, right: &Value) -> Result<Value, SearchError> {
-        if let Some(answer) = self.compare(left, right)? {
-            return Ok(answer.into());
+        if let Some(result) = self.compare(left, right)? {
+            return Ok(result.into());
         }
         let (Some(left), Some(right)) = (left.number(), right.number()) else {
             return Err(SearchError::new("Could not convert value to a number"));
@@ -144,7 +144,7 @@ impl Operator {
     /// numerically.
     fn compare(self, left: &Value, right: &Value) -> Result<Option<bool>, SearchError> {
         let wants_order = match self {
-            Operator::Equal | Operator::Unequal => false,
+            Operator::Equal | Operator::NotEqual => false,
             Operator::Less
             | Operator::LessOrEqual
             | Operator::Greater
@@ -169,7 +169,7 @@ impl Operator {
         };
         Ok(Some(match self {
             Operator::Equal => order.is_some_and(|order| order.is_eq()),
-            Operator::Unequal => order.is_none_or(|order| order.is_ne()),
+            Operator::NotEqual => order.is_none_or(|order| order.is_ne()),
             Operator::Less => order.is_some_and(|order| order.is_lt()),
             Operator::LessOrEqual => order.is_some_and(|order| order.is_le()),
             Operator::Greater => order.is_some_and(|order| order.is_gt()),

@@ -76,7 +76,7 @@ impl Function {
         Function::ALL.iter().find(|row| row.1 == self).expect("every function has a row")
     }
 
-    pub(super) fn takes(self, arguments: usize) -> bool {
+    pub(super) fn accepts_arity(self, arguments: usize) -> bool {
         let (.., least, most) = *self.row();
         (least..=most).contains(&arguments)
     }
@@ -87,8 +87,8 @@ impl Function {
         let number = |of: fn(f64) -> f64| Value::Number(first.number().map_or(f64::NAN, of));
         let time = |of: fn(i64) -> Option<i64>| {
             let seconds = first.number().filter(|seconds| (0.0..4e11).contains(seconds));
-            let answer = seconds.and_then(|seconds| of(seconds as i64));
-            answer.map_or(Value::Null, |answer| Value::Number(answer as f64))
+            let result = seconds.and_then(|seconds| of(seconds as i64));
+            result.map_or(Value::Null, |result| Value::Number(result as f64))
         };
         Ok(match self {
             Function::Log => number(f64::ln),

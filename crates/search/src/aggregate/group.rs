@@ -11,10 +11,10 @@ use crate::error::SearchError;
 use crate::value::Value;
 
 /// Maximum number of groups that a row with list values may belong to.
-const GROUPS_OF_ROW_MAX: usize = 10_000;
+const GROUPS_PER_ROW_MAX: usize = 10_000;
 
 /// Number of entries in the group cache.
-const RECENT: usize = 1024;
+const CACHE_ENTRIES: usize = 1024;
 
 /// Hash aggregation: groups of rows with equal keys, and their reducer states.
 #[derive(Debug)]
@@ -26,10 +26,10 @@ pub(super) struct Grouping {
     hasher: FixedState,
     numbers: HashTable<u32>,
     /// Direct-mapped cache from a key string's address to its group index.
-    recent: Box<[u32; RECENT]>,
+    recent: Box<[u32; CACHE_ENTRIES]>,
     pub(super) groups: Vec<Group>,
     /// Number of groups already emitted.
-    pub(super) given: usize,
+    pub(super) emitted: usize,
     pub(super) bytes: usize,
 }
 
@@ -50,9 +50,9 @@ impl Grouping {
             width: 0,
             hasher: FixedState::with_seed(seed),
             numbers: HashTable::new(),
-            recent: Box::new([0; RECENT]),
+            recent: Box::new([0; CACHE_ENTRIES]),
             groups: Vec::new(),
-            given: 0,
+            emitted: 0,
             bytes: 0,
             keys,
             reducers,
@@ -66,7 +66,7 @@ impl Grouping {
     /// Adds a row to its group. A list-valued key adds it to one group per element.
     #[inline]
     pub(super) fn add(&mut self, row: &[Value]) -> Result<(), SearchError> {
-        let is_list = |place: &usize| matches!(row[*place], Value::List(_));
+        let is_list = |index: &usize| matches!(row[*index], Value::List(_));
         if self.keys.iter().any(is_list) {
             return self.add_to_several(row);
         }
@@ -76,15 +76,15 @@ impl Grouping {
 
     fn add_to_several(&mut self, row: &[Value]) -> Result<(), SearchError> {
         let mut groups: Vec<Vec<Value>> = vec![Vec::new()];
-        for place in &self.keys {
-            let value = &row[*place];
+        for index in &self.keys {
+            let value = &row[*index];
             let values = match value {
                 // An empty list is grouped as null, so the row is not dropped.
                 Value::List(values) if values.is_empty() => &[Value::Null],
                 Value::List(values) => &values[..],
                 _ => std::slice::from_ref(value),
             };
-            if groups.len() * values.len() > GROUPS_OF_ROW_MAX {
+            if groups.len() * values.len() > GROUPS_PER_ROW_MAX {
                 return Err(SearchError::new("GROUPBY: a row's lists have too many values"));
             }
             let with = |group: &Vec<Value>, value: &Value| {
@@ -104,11 +104,11 @@ impl Grouping {
     fn add_to(&mut self, keys: Option<&[Value]>, row: &[Value]) {
         let number = match (keys, &self.keys[..]) {
             (Some(keys), _) => self.group_of(keys.len(), |number| &keys[number]),
-            (None, &[place]) => self.group_of_one(&row[place]),
+            (None, &[index]) => self.group_of_one(&row[index]),
             (None, _) => {
-                let places = std::mem::take(&mut self.keys);
-                let number = self.group_of(places.len(), |number| &row[places[number]]);
-                self.keys = places;
+                let columns = std::mem::take(&mut self.keys);
+                let number = self.group_of(columns.len(), |number| &row[columns[number]]);
+                self.keys = columns;
                 number
             }
         };
@@ -123,14 +123,14 @@ impl Grouping {
     fn group_of_one(&mut self, key: &Value) -> usize {
         let Value::Text(text) = key else { return self.group_of(1, |_| key) };
         let mixed = (text.as_ptr().addr() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        let place = (mixed >> (u64::BITS - RECENT.ilog2())) as usize;
-        let recent = self.recent[place] as usize;
+        let index = (mixed >> (u64::BITS - CACHE_ENTRIES.ilog2())) as usize;
+        let recent = self.recent[index] as usize;
         let known = self.groups.get(recent).and_then(|group| group.keys.first());
         if matches!(known, Some(Value::Text(known)) if Arc::ptr_eq(known, text)) {
             return recent;
         }
         let number = self.group_of(1, |_| key);
-        self.recent[place] = number as u32;
+        self.recent[index] = number as u32;
         number
     }
 
@@ -161,8 +161,8 @@ impl Grouping {
 
     /// Emits the next group after all rows have been added: its keys, then the reducer results.
     pub(super) fn next(&mut self) -> Option<Row> {
-        let group = std::mem::take(self.groups.get_mut(self.given)?);
-        self.given += 1;
+        let group = std::mem::take(self.groups.get_mut(self.emitted)?);
+        self.emitted += 1;
         let mut values = Vec::with_capacity(self.width);
         values.extend(group.keys);
         values.extend(self.reducers.iter().zip(group.states).map(|(one, state)| one.finish(state)));

@@ -17,20 +17,20 @@ use crate::value::Value;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
     /// Runs the whole pipeline.
-    Alone,
+    Standalone,
     /// Computes a partial result from local documents.
-    Part,
+    Shard,
     /// Merges the shards' rows, starting at this step.
-    Whole(usize),
+    Coordinator(usize),
 }
 
 impl Aggregation {
     /// Keeps only the shard-side steps. The output rows are input for
     /// [`merge`](Aggregation::merge).
     #[must_use]
-    pub fn into_part(mut self) -> Aggregation {
-        self.role = Role::Part;
-        let end = self.first_keeper();
+    pub fn into_shard(mut self) -> Aggregation {
+        self.role = Role::Shard;
+        let end = self.first_stateful_step();
         self.steps.truncate(if self.nearest.is_some() { 0 } else { end + 1 });
         if let Some(Step::Limit { skip, left }) = self.steps.last_mut() {
             // The offset can only be applied after merging.
@@ -41,19 +41,19 @@ impl Aggregation {
 
     /// Keeps only the coordinator-side steps.
     #[must_use]
-    pub fn into_whole(mut self) -> Aggregation {
+    pub fn into_coordinator(mut self) -> Aggregation {
         // Each shard returns its own k nearest; select the global k.
         self = self.nearest_first();
-        self.role = Role::Whole(self.first_keeper());
+        self.role = Role::Coordinator(self.first_stateful_step());
         self
     }
 
     /// Prepends a sort by distance for a `KNN` query.
     #[must_use]
     pub fn nearest_first(mut self) -> Aggregation {
-        if let Some((place, count)) = self.nearest {
-            let keys = vec![SortKey::Value(place, false)];
-            let order = Order { keys, null_is_least: false, last_first: false };
+        if let Some((column, count)) = self.nearest {
+            let keys = vec![SortKey::Value(column, false)];
+            let order = Order { keys, null_is_least: false, reverse_ties: false };
             self.steps.insert(0, Step::Sort(Sorter::new(order, count)));
         }
         self
@@ -67,7 +67,9 @@ impl Aggregation {
     /// # Panics
     /// If this is not the [coordinator](Aggregation::into_coordinator).
     pub fn merge(&mut self, rows: impl IntoIterator<Item = Row>) -> Result<(), SearchError> {
-        let Role::Whole(from) = self.role else { panic!("only the coordinator merges shard rows") };
+        let Role::Coordinator(from) = self.role else {
+            panic!("only the coordinator merges shard rows")
+        };
         for mut row in rows {
             if let Some(Step::Group(grouping)) = self.steps.get_mut(from) {
                 grouping.merge(row)?;
@@ -75,7 +77,7 @@ impl Aggregation {
                 continue;
             }
             if row.values.len() != self.width {
-                return Err(damaged());
+                return Err(malformed_rows());
             }
             self.pass(from, &mut row)?;
         }
@@ -83,7 +85,7 @@ impl Aggregation {
     }
 
     /// Index of the first step that needs the rows of all shards.
-    fn first_keeper(&self) -> usize {
+    fn first_stateful_step(&self) -> usize {
         let keeps =
             |step: &Step| matches!(step, Step::Group(_) | Step::Sort(_) | Step::Limit { .. });
         self.steps.iter().position(keeps).unwrap_or(self.steps.len())
@@ -94,29 +96,29 @@ impl Grouping {
     /// Merges a shard's group: its keys, followed by each reducer's state.
     fn merge(&mut self, mut row: Row) -> Result<(), SearchError> {
         if row.values.len() != self.keys.len() + self.reducers.len() {
-            return Err(damaged());
+            return Err(malformed_rows());
         }
         let states = row.values.split_off(self.keys.len());
         let group = self.group_of(self.keys.len(), |number| &row.values[number]);
         for ((reducer, state), other) in
             self.reducers.iter().zip(&mut self.groups[group].states).zip(states)
         {
-            self.bytes += reducer.merge(state, other).ok_or_else(damaged)?;
+            self.bytes += reducer.merge(state, other).ok_or_else(malformed_rows)?;
         }
         Ok(())
     }
 
     /// The next group, for [`merge`](Grouping::merge).
-    pub(super) fn next_part(&mut self) -> Option<Row> {
-        let group = std::mem::take(self.groups.get_mut(self.given)?);
-        self.given += 1;
+    pub(super) fn next_partial(&mut self) -> Option<Row> {
+        let group = std::mem::take(self.groups.get_mut(self.emitted)?);
+        self.emitted += 1;
         let mut values = Vec::from(group.keys);
         values.extend(group.states.into_iter().map(State::into_value));
         Some(Row { locator: None, score: 0.0, values })
     }
 }
 
-fn damaged() -> SearchError {
+fn malformed_rows() -> SearchError {
     SearchError::new("Another node returned rows that do not belong to this query")
 }
 
@@ -129,7 +131,7 @@ impl State {
             State::Count(count) => Value::Number(count as f64),
             State::Total { sum, count } => numbers(&[sum, count as f64]),
             State::Extreme(extreme) => extreme.map_or(Value::Null, Value::Number),
-            State::Spread { count, mean, squares } => numbers(&[count as f64, mean, squares]),
+            State::Variance { count, mean, squares } => numbers(&[count as f64, mean, squares]),
             State::Numbers(all) => numbers(&all),
             State::Distinct(distinct) => list(distinct.into_values()),
             State::First(first) => {
@@ -160,14 +162,14 @@ impl Reducer {
             }
             State::Extreme(_) if other.is_null() => {}
             State::Extreme(_) => return Some(self.add_number(state, number(Some(&other))?)),
-            State::Spread { count, mean, squares } => {
+            State::Variance { count, mean, squares } => {
                 let [other_count, other_mean, other_squares] =
                     [number(values.first())?, number(values.get(1))?, number(values.get(2))?];
                 let (own, all) = (*count as f64, *count as f64 + other_count);
                 if other_count > 0.0 {
-                    let apart = other_mean - *mean;
-                    *mean += apart * other_count / all;
-                    *squares += other_squares + apart * apart * own * other_count / all;
+                    let delta = other_mean - *mean;
+                    *mean += delta * other_count / all;
+                    *squares += other_squares + delta * delta * own * other_count / all;
                     *count += other_count as u64;
                 }
             }

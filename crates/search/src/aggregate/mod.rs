@@ -51,7 +51,7 @@ pub struct Aggregation {
     loads_all: bool,
     bytes_max: usize,
     /// Index of the step being drained after the input has ended.
-    emptied: usize,
+    drain_step: usize,
     out: VecDeque<Row>,
     /// Reusable row buffer.
     row: Row,
@@ -115,9 +115,9 @@ impl Aggregation {
         match rest.next() {
             None => Ok(steps.finish()),
             Some(word) => {
-                let place = arguments.len() - rest.len();
+                let position = arguments.len() - rest.len();
                 let text =
-                    format!("Unknown argument `{}` at position {place} for <main>", text(word));
+                    format!("Unknown argument `{}` at position {position} for <main>", text(word));
                 Err(SearchError::new(text))
             }
         }
@@ -138,7 +138,7 @@ impl Aggregation {
         let mut presences = vec![Presence::Always; self.names.len()];
         if !self.is_grouped() {
             for source in &self.sources {
-                presences[source.place] =
+                presences[source.column] =
                     if *source.name == *TERMS { Presence::Never } else { Presence::IfAny };
             }
         }
@@ -152,8 +152,8 @@ impl Aggregation {
             _ => None,
         });
         grouping.is_none_or(|grouping| {
-            let mut reducers = grouping.reducers.iter().filter(|one| one.place == source.place);
-            grouping.keys.contains(&source.place)
+            let mut reducers = grouping.reducers.iter().filter(|one| one.column == source.column);
+            grouping.keys.contains(&source.column)
                 || reducers
                     .any(|one| matches!(one.kind, ReducerKind::First(_) | ReducerKind::Sample(_)))
         })
@@ -163,14 +163,14 @@ impl Aggregation {
     ///
     /// # Errors
     /// If a `LIMIT` exceeds the maximum.
-    pub(crate) fn limit_rows(&mut self, most: Option<usize>) -> Result<(), SearchError> {
-        let Some(most) = most else { return Ok(()) };
+    pub(crate) fn limit_rows(&mut self, max_rows: Option<usize>) -> Result<(), SearchError> {
+        let Some(max_rows) = max_rows else { return Ok(()) };
         if self.steps.iter().any(
-            |step| matches!(step, Step::Limit { left, .. } if *left > most.max(steps::SORTED_ROWS)),
+            |step| matches!(step, Step::Limit { left, .. } if *left > max_rows.max(steps::DEFAULT_SORT_LIMIT)),
         ) {
-            return Err(SearchError::new(format!("LIMIT exceeds maximum of {most}")));
+            return Err(SearchError::new(format!("LIMIT exceeds maximum of {max_rows}")));
         }
-        self.steps.push(Step::Limit { skip: 0, left: most });
+        self.steps.push(Step::Limit { skip: 0, left: max_rows });
         Ok(())
     }
 
@@ -178,7 +178,7 @@ impl Aggregation {
     pub fn sorted_by(&self) -> Option<usize> {
         let mut steps = self.steps.iter().rev().take_while(|step| !matches!(step, Step::Group(_)));
         steps.find_map(
-            |step| if let Step::Sort(sorter) = step { sorter.first_place() } else { None },
+            |step| if let Step::Sort(sorter) = step { sorter.first_column() } else { None },
         )
     }
 
@@ -203,7 +203,7 @@ impl Aggregation {
     /// If an expression fails or the memory limit is exceeded.
     pub fn add(&mut self, batch: &mut Batch) -> Result<(), SearchError> {
         if let Some(Step::Group(grouping)) = self.steps.first_mut()
-            && self.sources.iter().map(|source| source.place).eq(0..self.width)
+            && self.sources.iter().map(|source| source.column).eq(0..self.width)
         {
             // Fast path: the batch already has the layout that grouping needs.
             let width = self.width;
@@ -223,7 +223,7 @@ impl Aggregation {
             row.values.clear();
             row.values.resize(self.width, Value::Null);
             for (source, value) in self.sources.iter().zip(values.by_ref()) {
-                row.values[source.place] = value;
+                row.values[source.column] = value;
             }
             (row.locator, row.score) = (Some(locator), score);
             let result = self.pass(0, &mut row);
@@ -236,12 +236,12 @@ impl Aggregation {
     /// The row count before `LIMIT`, which clients use for pagination. `None` if there is no limit
     /// or no step saw all rows. Call once output has started.
     pub fn total(&self) -> Option<u64> {
-        let mut is_cut = false;
+        let mut is_limited = false;
         for step in self.steps.iter().rev() {
             match step {
-                Step::Limit { .. } => is_cut = true,
+                Step::Limit { .. } => is_limited = true,
                 Step::Sort(sorter) => return Some(sorter.added()),
-                Step::Group(grouping) => return is_cut.then_some(grouping.groups.len() as u64),
+                Step::Group(grouping) => return is_limited.then_some(grouping.groups.len() as u64),
                 Step::Filter(_) | Step::Apply(..) => {}
             }
         }
@@ -281,16 +281,16 @@ impl Aggregation {
                 rows.push(row);
                 continue;
             }
-            let next = match self.steps.get_mut(self.emptied) {
+            let next = match self.steps.get_mut(self.drain_step) {
                 None => return Ok(false),
-                Some(Step::Group(grouping)) if self.role == Role::Part => grouping.next_part(),
+                Some(Step::Group(grouping)) if self.role == Role::Shard => grouping.next_partial(),
                 Some(Step::Group(grouping)) => grouping.next(),
                 Some(Step::Sort(sorter)) => sorter.next(),
                 Some(_) => None,
             };
             match next {
-                Some(mut row) => self.pass(self.emptied + 1, &mut row)?,
-                None => self.emptied += 1,
+                Some(mut row) => self.pass(self.drain_step + 1, &mut row)?,
+                None => self.drain_step += 1,
             }
         }
         Ok(true)
@@ -305,8 +305,8 @@ impl Aggregation {
                         return Ok(());
                     }
                 }
-                Step::Apply(expression, place) => {
-                    row.values[*place] = expression.evaluate(&row.values)?;
+                Step::Apply(expression, position) => {
+                    row.values[*position] = expression.evaluate(&row.values)?;
                 }
                 Step::Limit { skip, left } => {
                     if *skip > 0 {

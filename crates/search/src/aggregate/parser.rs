@@ -47,12 +47,13 @@ impl Expression {
 
 impl<'e> Parser<'e, '_> {
     /// Precedence climbing: parses operators with a precedence above `min_precedence`.
-    fn binary(&mut self, least: u8) -> Result<Expression, SearchError> {
+    fn binary(&mut self, min_precedence: u8) -> Result<Expression, SearchError> {
         let mut left = self.operand()?;
-        while let Some((sign, operator, strength)) = self.operator().filter(|found| found.2 > least)
+        while let Some((sign, operator, precedence)) =
+            self.operator().filter(|found| found.2 > min_precedence)
         {
             self.at += sign.len();
-            let right = self.binary(strength)?;
+            let right = self.binary(precedence)?;
             left = Expression::Binary(operator, Box::new([left, right]));
         }
         Ok(left)
@@ -169,7 +170,7 @@ impl<'e> Parser<'e, '_> {
             }
             self.expect(b')')?;
         }
-        if !function.takes(arguments.len()) {
+        if !function.accepts_arity(arguments.len()) {
             let name = text(name);
             return Err(SearchError::new(format!("Invalid arguments for function '{name}'")));
         }

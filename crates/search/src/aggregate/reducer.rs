@@ -15,7 +15,7 @@ pub(super) const SAMPLE_MAX: usize = 1000;
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Reducer {
     pub(super) kind: ReducerKind,
-    pub(super) place: usize,
+    pub(super) column: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -45,7 +45,7 @@ pub(super) enum State {
     },
     Extreme(Option<f64>),
     /// Running mean and sum of squared deviations (Welford's algorithm).
-    Spread {
+    Variance {
         count: u64,
         mean: f64,
         squares: f64,
@@ -71,7 +71,7 @@ impl Reducer {
             }),
             ReducerKind::Sum | ReducerKind::Average => State::Total { sum: 0.0, count: 0 },
             ReducerKind::Min | ReducerKind::Max => State::Extreme(None),
-            ReducerKind::Deviation => State::Spread { count: 0, mean: 0.0, squares: 0.0 },
+            ReducerKind::Deviation => State::Variance { count: 0, mean: 0.0, squares: 0.0 },
             ReducerKind::Quantile(_) => State::Numbers(Vec::new()),
             ReducerKind::First(_) => State::First(None),
             ReducerKind::Sample(_) => {
@@ -83,7 +83,7 @@ impl Reducer {
     /// Accumulates a row. Returns the state's growth in bytes.
     #[inline]
     pub(super) fn add(&self, state: &mut State, row: &[Value]) -> usize {
-        let value = row.get(self.place).unwrap_or(&Value::Null);
+        let value = row.get(self.column).unwrap_or(&Value::Null);
         match state {
             State::Count(count) => {
                 *count += 1;
@@ -112,7 +112,7 @@ impl Reducer {
                     *best = number;
                 }
             }
-            State::Spread { count, mean, squares } => {
+            State::Variance { count, mean, squares } => {
                 *count += 1;
                 let before = number - *mean;
                 *mean += before / *count as f64;
@@ -129,7 +129,7 @@ impl Reducer {
 
     fn add_first(&self, first: &mut Option<(Value, Value)>, value: &Value, row: &[Value]) -> usize {
         let ReducerKind::First(by) = self.kind else { return 0 };
-        let rank = by.map_or(&Value::Null, |(place, _)| &row[place]);
+        let rank = by.map_or(&Value::Null, |(column, _)| &row[column]);
         self.take_first(first, value, rank);
         0
     }
@@ -145,10 +145,10 @@ impl Reducer {
         let is_better = match (&first, by) {
             (None, _) => true,
             (Some(_), None) => false,
-            (Some((_, best)), Some((_, highest_first))) => match (best.is_null(), rank.is_null()) {
+            (Some((_, best)), Some((_, descending))) => match (best.is_null(), rank.is_null()) {
                 (_, true) => false,
                 (true, false) => true,
-                (false, false) if highest_first => rank.order(best).is_gt(),
+                (false, false) if descending => rank.order(best).is_gt(),
                 (false, false) => rank.order(best).is_lt(),
             },
         };
@@ -177,8 +177,8 @@ impl Reducer {
         *random ^= *random << 13;
         *random ^= *random >> 7;
         *random ^= *random << 17;
-        let place = (*random % *seen) as usize;
-        if let Some(old) = values.get_mut(place) {
+        let index = (*random % *seen) as usize;
+        if let Some(old) = values.get_mut(index) {
             *old = value.clone();
         }
         0
@@ -193,10 +193,10 @@ impl Reducer {
             }
             State::Total { sum, .. } => sum,
             State::Extreme(extreme) => extreme.unwrap_or(0.0),
-            State::Spread { count, squares, .. } if count > 1 => {
+            State::Variance { count, squares, .. } if count > 1 => {
                 (squares / (count - 1) as f64).sqrt()
             }
-            State::Spread { .. } => 0.0,
+            State::Variance { .. } => 0.0,
             State::Numbers(numbers) => self.quantile(numbers),
             State::Distinct(distinct) if self.kind == ReducerKind::CountDistinct => {
                 distinct.values.len() as f64
@@ -214,8 +214,8 @@ impl Reducer {
         if numbers.is_empty() {
             return 0.0;
         }
-        let place = ((part * numbers.len() as f64).ceil() as usize).clamp(1, numbers.len()) - 1;
-        *numbers.select_nth_unstable_by(place, f64::total_cmp).1
+        let index = ((part * numbers.len() as f64).ceil() as usize).clamp(1, numbers.len()) - 1;
+        *numbers.select_nth_unstable_by(index, f64::total_cmp).1
     }
 }
 

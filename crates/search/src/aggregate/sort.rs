@@ -15,7 +15,7 @@ pub(crate) struct Order {
     /// sort last.
     pub(crate) null_is_least: bool,
     /// Whether ties are in reverse insertion order.
-    pub(crate) last_first: bool,
+    pub(crate) reverse_ties: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,13 +30,13 @@ impl Order {
     fn compare(&self, a: &Row, b: &Row) -> Ordering {
         let by = |key: &SortKey| match *key {
             SortKey::Score => b.score.total_cmp(&a.score),
-            SortKey::Value(place, highest_first) => {
-                let (a, b) = (&a.values[place], &b.values[place]);
+            SortKey::Value(column, descending) => {
+                let (a, b) = (&a.values[column], &b.values[column]);
                 match (a.is_null(), b.is_null()) {
-                    _ if self.null_is_least && highest_first => b.order(a),
+                    _ if self.null_is_least && descending => b.order(a),
                     _ if self.null_is_least => a.order(b),
                     // Nulls sort last in both directions.
-                    (false, false) if highest_first => b.order(a),
+                    (false, false) if descending => b.order(a),
                     (false, false) => a.order(b),
                     (a, b) => a.cmp(&b),
                 }
@@ -57,7 +57,7 @@ struct Ranked {
 impl Ord for Ranked {
     fn cmp(&self, other: &Ranked) -> Ordering {
         let found = self.number.cmp(&other.number);
-        let found = if self.order.last_first { found.reverse() } else { found };
+        let found = if self.order.reverse_ties { found.reverse() } else { found };
         self.order.compare(&self.row, &other.row).then(found)
     }
 }
@@ -91,9 +91,9 @@ pub(crate) struct Sorter {
 
 impl Sorter {
     /// Column index of the primary sort key.
-    pub(super) fn first_place(&self) -> Option<usize> {
-        let SortKey::Value(place, _) = self.order.keys.first()? else { return None };
-        Some(*place)
+    pub(super) fn first_column(&self) -> Option<usize> {
+        let SortKey::Value(column, _) = self.order.keys.first()? else { return None };
+        Some(*column)
     }
 
     pub(crate) fn new(order: Order, limit: usize) -> Sorter {
@@ -118,7 +118,7 @@ impl Sorter {
         if self.kept.len() >= self.limit {
             let Some(last) = self.kept.peek() else { return };
             let order = self.order.compare(row, &last.row);
-            if order.is_gt() || (order.is_eq() && !self.order.last_first) {
+            if order.is_gt() || (order.is_eq() && !self.order.reverse_ties) {
                 return;
             }
             let last = self.kept.pop().expect("the heap is not empty");
@@ -167,10 +167,10 @@ mod tests {
     use super::*;
     use crate::value::Value;
 
-    fn sorted(highest_first: bool, limit: usize) -> Vec<Option<f64>> {
-        let keys = vec![SortKey::Value(0, highest_first)];
+    fn sorted(descending: bool, limit: usize) -> Vec<Option<f64>> {
+        let keys = vec![SortKey::Value(0, descending)];
         let mut sorter =
-            Sorter::new(Order { keys, null_is_least: false, last_first: highest_first }, limit);
+            Sorter::new(Order { keys, null_is_least: false, reverse_ties: descending }, limit);
         for (number, value) in [3.0, 1.0, f64::NAN, 2.0, 1.0].into_iter().enumerate() {
             let value = if value.is_nan() { Value::Null } else { Value::Number(value) };
             let score = number as f64;

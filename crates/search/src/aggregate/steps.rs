@@ -18,7 +18,7 @@ const STEPS_MAX: usize = 1000;
 const NAMES_MAX: usize = 1000;
 
 /// Default row limit of `SORTBY`.
-pub(super) const SORTED_ROWS: usize = 10;
+pub(super) const DEFAULT_SORT_LIMIT: usize = 10;
 
 /// An input column, loaded from the index or the document.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,7 +30,7 @@ pub struct Source {
     /// Whether `LOAD` requested it.
     pub(crate) is_loaded: bool,
     /// Column index in the row.
-    pub(crate) place: usize,
+    pub(crate) column: usize,
 }
 
 /// Pipeline builder.
@@ -55,7 +55,7 @@ pub(crate) struct Steps<'d> {
 /// them. The later one takes effect at the position of the earlier one.
 #[derive(Debug, Clone, Copy)]
 struct Arrangement {
-    place: usize,
+    step_index: usize,
     is_sorted: bool,
 }
 
@@ -77,7 +77,7 @@ impl<'d> Steps<'d> {
             steps.add_source(&name, &name);
         }
         if let Some((name, count)) = query.nearest() {
-            steps.nearest = steps.known(name).map(|place| (place, count));
+            steps.nearest = steps.known(name).map(|column| (column, count));
         }
         steps
     }
@@ -117,10 +117,10 @@ impl<'d> Steps<'d> {
             names: self.names,
             loads_all: self.loads_all,
             bytes_max: BYTES_MAX,
-            emptied: 0,
+            drain_step: 0,
             out: std::collections::VecDeque::new(),
             row: Row::default(),
-            role: Role::Alone,
+            role: Role::Standalone,
             nearest: self.nearest,
         }
     }
@@ -146,8 +146,8 @@ impl<'d> Steps<'d> {
 
     /// Resolves a property to its column, adding an input column if no step produces it.
     fn find(&mut self, name: &[u8]) -> Option<usize> {
-        if let Some(place) = self.known(name) {
-            return Some(place);
+        if let Some(column) = self.known(name) {
+            return Some(column);
         }
         let is_given = self.loads_all
             || self.definition.field(name).is_some()
@@ -156,17 +156,17 @@ impl<'d> Steps<'d> {
     }
 
     pub(super) fn add_source(&mut self, name: &[u8], field: &[u8]) -> usize {
-        if let Some(place) = self.known(name) {
-            return place;
+        if let Some(column) = self.known(name) {
+            return column;
         }
-        let place = self.add_name(name);
+        let column = self.add_name(name);
         self.sources.push(Source {
             name: name.into(),
             field: field.into(),
             is_loaded: false,
-            place,
+            column,
         });
-        place
+        column
     }
 
     fn add_name(&mut self, name: &[u8]) -> usize {
@@ -196,8 +196,8 @@ impl<'d> Steps<'d> {
         while let Some(field) = fields.next() {
             let field = field.strip_prefix(b"@").unwrap_or(field);
             let name = if fields.has("AS") { fields.value("LOAD")? } else { field };
-            let place = self.add_source(name, field);
-            let source = self.sources.iter_mut().filter(|source| source.place == place);
+            let column = self.add_source(name, field);
+            let source = self.sources.iter_mut().filter(|source| source.column == column);
             source.for_each(|source| source.is_loaded = true);
         }
         Ok(())
@@ -208,11 +208,11 @@ impl<'d> Steps<'d> {
         let written = arguments.value("APPLY/FILTER")?;
         let expression = self.expression(written)?;
         let name = if arguments.has("AS") { arguments.value("AS")? } else { written };
-        let place = match self.known(name) {
-            Some(place) => place,
+        let column = match self.known(name) {
+            Some(column) => column,
             None => self.add_name(name),
         };
-        self.steps.push(Step::Apply(expression, place));
+        self.steps.push(Step::Apply(expression, column));
         Ok(())
     }
 
@@ -228,14 +228,14 @@ impl<'d> Steps<'d> {
             };
             let missing = || format!("Property `{}` not loaded nor in schema", text(name));
             let place = self.find(name).ok_or_else(|| SearchError::new(missing()))?;
-            let highest_first = !list.has("ASC") && list.has("DESC");
-            keys.push(SortKey::Value(place, highest_first));
+            let descending = !list.has("ASC") && list.has("DESC");
+            keys.push(SortKey::Value(place, descending));
         }
         let max = arguments.has("MAX").then(|| arguments.number("MAX")).transpose()?;
-        let max = max.map(|max| if max == 0 { SORTED_ROWS } else { max });
+        let max = max.map(|max| if max == 0 { DEFAULT_SORT_LIMIT } else { max });
         let last_first = matches!(keys.last(), Some(SortKey::Value(_, true)));
         let null_is_least = self.width.is_some();
-        let order = Order { keys, null_is_least, last_first };
+        let order = Order { keys, null_is_least, reverse_ties: last_first };
         let sorter = Sorter::new(order, usize::MAX);
         match self.arrangement {
             Some(Arrangement { is_sorted: true, .. }) => {
@@ -243,19 +243,20 @@ impl<'d> Steps<'d> {
                     "Multiple SORTBY steps are not allowed. Sort multiple fields in a single step";
                 return Err(SearchError::new(text));
             }
-            Some(Arrangement { place, is_sorted: false }) => {
+            Some(Arrangement { step_index: place, is_sorted: false }) => {
                 self.steps.insert(place, Step::Sort(sorter));
-                self.arrangement = Some(Arrangement { place, is_sorted: true });
+                self.arrangement = Some(Arrangement { step_index: place, is_sorted: true });
                 if let Step::Limit { skip, left } = self.steps[place + 1] {
                     // The later of the two sets the count, unless the limit is 0.
                     self.limit(skip, max.filter(|_| left > 0).unwrap_or(left));
                 }
             }
             None => {
-                self.arrangement = Some(Arrangement { place: self.steps.len(), is_sorted: true });
+                self.arrangement =
+                    Some(Arrangement { step_index: self.steps.len(), is_sorted: true });
                 self.steps.push(Step::Sort(sorter));
                 self.steps.push(Step::Limit { skip: 0, left: 0 });
-                self.limit(0, max.unwrap_or(SORTED_ROWS));
+                self.limit(0, max.unwrap_or(DEFAULT_SORT_LIMIT));
             }
         }
         Ok(())
@@ -266,15 +267,15 @@ impl<'d> Steps<'d> {
         let limit = Step::Limit { skip, left };
         match self.arrangement {
             None => {
-                let place = self.steps.len();
-                self.arrangement = Some(Arrangement { place, is_sorted: false });
+                let step_index = self.steps.len();
+                self.arrangement = Some(Arrangement { step_index, is_sorted: false });
                 self.steps.push(limit);
             }
-            Some(Arrangement { place, is_sorted }) => {
-                if let Step::Sort(sorter) = &mut self.steps[place] {
+            Some(Arrangement { step_index, is_sorted }) => {
+                if let Step::Sort(sorter) = &mut self.steps[step_index] {
                     sorter.set_limit(skip.saturating_add(left));
                 }
-                self.steps[place + usize::from(is_sorted)] = limit;
+                self.steps[step_index + usize::from(is_sorted)] = limit;
             }
         }
     }
@@ -289,11 +290,11 @@ impl<'d> Steps<'d> {
                 return Err(SearchError::arguments("GROUPBY", &why));
             };
             let missing = || SearchError::new(format!("No such property `{}`", text(name)));
-            let place = self.find(name).ok_or_else(missing)?;
-            if keys.contains(&place) {
-                return Err(twice(name));
+            let column = self.find(name).ok_or_else(missing)?;
+            if keys.contains(&column) {
+                return Err(duplicate_property(name));
             }
-            keys.push(place);
+            keys.push(column);
             names.push(name.into());
         }
         let mut reducers = Vec::new();
@@ -310,7 +311,7 @@ impl<'d> Steps<'d> {
                 default_name(name, list).into()
             };
             if names.contains(&name) {
-                return Err(twice(&name));
+                return Err(duplicate_property(&name));
             }
             names.push(name);
         }
@@ -329,7 +330,7 @@ impl<'d> Steps<'d> {
         let shown = text(name).to_uppercase();
         let kind = match shown.as_str() {
             "COUNT" if arguments.is_empty() => {
-                return Ok(Reducer { kind: ReducerKind::Count, place: 0 });
+                return Ok(Reducer { kind: ReducerKind::Count, column: 0 });
             }
             "COUNT" => return Err(SearchError::new("Count accepts 0 values only")),
             // Exact, and not slower.
@@ -347,7 +348,7 @@ impl<'d> Steps<'d> {
         };
         let missing = || SearchError::new(format!("Missing arguments for {shown}"));
         let property = arguments.next().ok_or_else(missing)?;
-        let place = self.reduced(property)?;
+        let column = self.reduced(property)?;
         let kind = match kind {
             ReducerKind::Quantile(_) => {
                 let part: f64 = arguments.number("QUANTILE")?;
@@ -370,7 +371,7 @@ impl<'d> Steps<'d> {
             }
             kind => kind,
         };
-        Ok(Reducer { kind, place })
+        Ok(Reducer { kind, column })
     }
 
     fn reduced(&mut self, name: &[u8]) -> Result<usize, SearchError> {
@@ -448,7 +449,7 @@ pub(crate) fn limit(arguments: &mut Arguments<'_>) -> Result<(usize, usize), Sea
     }
 }
 
-fn twice(name: &[u8]) -> SearchError {
+fn duplicate_property(name: &[u8]) -> SearchError {
     SearchError::new(format!("Property `{}` specified more than once", text(name)))
 }
 

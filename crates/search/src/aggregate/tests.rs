@@ -33,7 +33,7 @@ fn show(value: &Value) -> String {
 }
 
 #[test]
-fn expressions_have_the_values_of_redis() {
+fn expressions_match_redis() {
     let mut lines = include_str!("expressions.txt").lines().skip(1);
     let mut wrong = Vec::new();
     while let (Some(expression), Some(want)) = (lines.next(), lines.next()) {
@@ -50,7 +50,7 @@ fn expressions_have_the_values_of_redis() {
 
 /// Redis rejects these because it lexes a sign before a digit as part of the number.
 #[test]
-fn minus_stands_between_numbers_too() {
+fn binary_minus_needs_no_spaces() {
     for (expression, want) in
         [("1-2-3", -4.0), ("@n-3", 2.0), ("-(5)", -5.0), ("-@n", -5.0), (".5", 0.5)]
     {
@@ -59,7 +59,7 @@ fn minus_stands_between_numbers_too() {
 }
 
 #[test]
-fn mistakes_name_their_place() {
+fn errors_report_position() {
     for (expression, want) in [
         ("@n+", "Syntax error at offset 3 near ''"),
         ("1 2", "Syntax error at offset 2 near '2'"),
@@ -79,7 +79,7 @@ fn all(definition: &Definition) -> Query {
 }
 
 #[test]
-fn no_expression_takes_stack_or_memory_without_end() {
+fn expression_stack_and_memory_are_bounded() {
     for (expression, want) in [
         ("(".repeat(100_000), "Expression is nested too deeply"),
         ("!".repeat(100_000), "Expression is nested too deeply"),

@@ -57,8 +57,8 @@ fn read_values(input: &mut &[u8], depth: usize) -> Option<Vec<Value>> {
     // The count is untrusted, so do not preallocate.
     let mut values = Vec::new();
     for _ in 0..count {
-        let [mark] = take(input)?;
-        values.push(match mark {
+        let [tag] = take(input)?;
+        values.push(match tag {
             NULL => Value::Null,
             NUMBER => Value::Number(f64::from_le_bytes(take(input)?)),
             TEXT => {
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_arrive_as_they_were() {
+    fn rows_round_trip() {
         let list = Value::List(vec![Value::Null, Value::text("x")].into());
         let matches = Value::Matches(Matches { first: 1.0.into(), json: b"[1]"[..].into() }.into());
         let values = vec![Value::Number(1.5), Value::text(""), list, matches, Value::Null];

@@ -109,7 +109,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_first_letter_that_is_said_to_stay_does(word in "[a-z0-9'é]{1,3}(|s|es|ies|ed|ied|eed|ing|ying|ly|ation)") {
+        fn keeps_first_letter_agrees_with_stemmer(word in "[a-z0-9'é]{1,3}(|s|es|ies|ed|ied|eed|ing|ying|ly|ation)") {
             let language = Language::English;
             prop_assert!(!language.keeps_first_letter(&word) || language.stem(&word).starts_with(&word[..1]));
         }

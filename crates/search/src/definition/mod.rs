@@ -122,7 +122,7 @@ impl Definition {
 
     /// The language, score and payload sources. They are metadata, which replies omit from a
     /// document's fields.
-    pub fn own_sources(&self) -> impl Iterator<Item = &[u8]> {
+    pub fn metadata_sources(&self) -> impl Iterator<Item = &[u8]> {
         [self.language_source(), self.score_source(), self.payload_source()].into_iter().flatten()
     }
 

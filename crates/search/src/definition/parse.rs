@@ -4,7 +4,7 @@ use super::{
     Definition, FIELDS_MAX, Field, FieldKind, KeyType, Language, TEXT_FIELDS_MAX, TagOptions,
     TextOptions, VectorOptions,
 };
-use crate::arguments::{Arguments, OUTSIDE};
+use crate::arguments::{Arguments, OUT_OF_BOUNDS};
 use crate::error::{SearchError, text};
 use crate::index::Filter;
 use crate::shape::Surface;
@@ -131,7 +131,7 @@ impl Definition {
             let name = text(name);
             return Err(SearchError::new(format!("Field `{name}` does not have a type")));
         };
-        let mut options = Common::default();
+        let mut options = CommonOptions::default();
         let kind = match kind.to_ascii_uppercase().as_slice() {
             b"TEXT" => FieldKind::Text(self.read_text(arguments, &mut options)?),
             b"TAG" => FieldKind::Tag(self.read_tag(arguments, &mut options)?),
@@ -190,7 +190,7 @@ impl Definition {
     fn read_text(
         &self,
         arguments: &mut Arguments<'_>,
-        common: &mut Common,
+        common: &mut CommonOptions,
     ) -> Result<TextOptions, SearchError> {
         let texts = self.fields.iter().filter(|field| matches!(field.kind, FieldKind::Text(_)));
         let bit = u8::try_from(texts.count()).expect("there are at most 128 text fields");
@@ -204,7 +204,7 @@ impl Definition {
             if arguments.has("WEIGHT") {
                 options.weight = arguments.number("weight")?;
                 if !options.weight.is_finite() {
-                    return Err(SearchError::arguments("weight", OUTSIDE));
+                    return Err(SearchError::arguments("weight", OUT_OF_BOUNDS));
                 }
             } else if arguments.has("NOSTEM") {
                 options.no_stem = true;
@@ -223,7 +223,7 @@ impl Definition {
     fn read_tag(
         &self,
         arguments: &mut Arguments<'_>,
-        common: &mut Common,
+        common: &mut CommonOptions,
     ) -> Result<TagOptions, SearchError> {
         let separator = if self.key_type == KeyType::Json { None } else { Some(b',') };
         let mut options = TagOptions { separator, case_sensitive: false, suffixes: false };
@@ -251,12 +251,12 @@ impl Definition {
 
 /// Options shared by several field types, interleaved with the type-specific ones.
 #[derive(Default)]
-struct Common {
+struct CommonOptions {
     missing: bool,
     empty: bool,
 }
 
-impl Common {
+impl CommonOptions {
     fn read(&mut self, arguments: &mut Arguments<'_>) -> bool {
         let found = arguments.has("INDEXMISSING");
         self.missing |= found;

@@ -13,7 +13,7 @@ const GROUP_WORDS_MAX: usize = 1000;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Synonyms {
     groups: BTreeMap<Box<[u8]>, Arc<BTreeSet<Box<str>>>>,
-    of_words: BTreeMap<Box<str>, BTreeSet<Box<[u8]>>>,
+    groups_by_word: BTreeMap<Box<str>, BTreeSet<Box<[u8]>>>,
 }
 
 /// A synonym group.
@@ -42,7 +42,7 @@ impl Synonyms {
         }
         let new: Vec<Box<str>> = all.difference(&known).cloned().collect();
         for word in &new {
-            self.of_words.entry(word.clone()).or_default().insert(group.into());
+            self.groups_by_word.entry(word.clone()).or_default().insert(group.into());
         }
         self.groups.insert(group.into(), all.into());
         Ok(new)
@@ -50,17 +50,19 @@ impl Synonyms {
 
     /// Whether there are no synonyms.
     pub fn is_empty(&self) -> bool {
-        self.of_words.is_empty()
+        self.groups_by_word.is_empty()
     }
 
     /// Each word with its groups, as `FT.SYNDUMP` shows them.
     pub fn words(&self) -> impl Iterator<Item = (&str, impl Iterator<Item = &[u8]>)> {
-        self.of_words.iter().map(|(word, groups)| (&**word, groups.iter().map(|name| &**name)))
+        self.groups_by_word
+            .iter()
+            .map(|(word, groups)| (&**word, groups.iter().map(|name| &**name)))
     }
 
     /// The groups that contain a lowercase word.
     pub(crate) fn groups(&self, word: &str) -> Vec<Group> {
-        let names = self.of_words.get(word).into_iter().flatten();
+        let names = self.groups_by_word.get(word).into_iter().flatten();
         names.map(|name| Group { name: name.clone(), words: self.groups[name].clone() }).collect()
     }
 }

@@ -10,7 +10,7 @@ fn parse(words: &str) -> Result<Definition, String> {
 
 /// The expected errors are Redis Stack's, verbatim.
 #[test]
-fn mistakes_are_told_as_in_redis() {
+fn errors_match_redis() {
     for (words, want) in [
         ("FOO SCHEMA t TEXT", "Unknown argument `FOO`"),
         ("ON FOO SCHEMA t TEXT", "Invalid rule type: FOO"),
@@ -84,7 +84,7 @@ fn mistakes_are_told_as_in_redis() {
 }
 
 #[test]
-fn a_definition_has_what_was_asked_for() {
+fn options_are_parsed() {
     let definition = parse(
         "ON JSON PREFIX 2 a: b: LANGUAGE German SCORE 0.5 NOFREQS STOPWORDS 1 foo SCHEMA $.t AS t TEXT \
          NOSTEM WEIGHT 3 INDEXMISSING SORTABLE g TAG SEPARATOR ; CASESENSITIVE NOINDEX weight NUMERIC \
@@ -107,7 +107,7 @@ fn a_definition_has_what_was_asked_for() {
 }
 
 #[test]
-fn a_wrong_alteration_changes_nothing() {
+fn failed_alter_changes_nothing() {
     let mut definition = parse("SCHEMA t TEXT").unwrap();
     let before = definition.clone();
     let words: [&[u8]; 4] = [b"n", b"NUMERIC", b"t", b"TAG"];

@@ -1,6 +1,6 @@
 //! Options of `VECTOR` fields.
 
-use crate::arguments::{Arguments, OUTSIDE};
+use crate::arguments::{Arguments, OUT_OF_BOUNDS};
 use crate::error::{SearchError, text};
 
 /// Maximum number of dimensions, as in Redis.
@@ -234,7 +234,7 @@ impl Parameters {
                 let of = of("epsilon");
                 graph.epsilon = arguments.number(&of)?;
                 if !(graph.epsilon > 0.0 && graph.epsilon.is_finite()) {
-                    return Err(SearchError::arguments(&of, OUTSIDE));
+                    return Err(SearchError::arguments(&of, OUT_OF_BOUNDS));
                 }
             }
             _ => {
@@ -249,7 +249,11 @@ impl Parameters {
 /// A number from 1 to `max`.
 fn bounded(arguments: &mut Arguments<'_>, of: &str, max: usize) -> Result<usize, SearchError> {
     let value: usize = arguments.number(of)?;
-    if (1..=max).contains(&value) { Ok(value) } else { Err(SearchError::arguments(of, OUTSIDE)) }
+    if (1..=max).contains(&value) {
+        Ok(value)
+    } else {
+        Err(SearchError::arguments(of, OUT_OF_BOUNDS))
+    }
 }
 
 fn unknown(what: &str) -> SearchError {

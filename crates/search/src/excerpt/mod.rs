@@ -1,10 +1,10 @@
 //! `HIGHLIGHT` and `SUMMARIZE`: text fragments around the matched terms.
 
-mod marker;
+mod fragments;
+mod highlighter;
 mod options;
-mod parts;
 #[cfg(test)]
 mod tests;
 
-pub use marker::Marker;
+pub use highlighter::Highlighter;
 pub use options::{Excerpt, Excerpts, Summary, Tags};

@@ -10,7 +10,7 @@ use crate::error::{SearchError, text};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Excerpts {
     /// Defaults for options that are not set per field.
-    general: Excerpt,
+    defaults: Excerpt,
     /// Fields listed in these options or in `RETURN`. If there are any, other fields are left
     /// unchanged.
     fields: BTreeMap<Box<[u8]>, Excerpt>,
@@ -44,7 +44,7 @@ impl Default for Tags {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Summary {
     /// `FRAGS`: maximum number of fragments.
-    pub parts_max: usize,
+    pub fragments_max: usize,
     /// `LEN`: words per fragment.
     pub words: usize,
     /// `SEPARATOR`: appended to each fragment.
@@ -53,7 +53,7 @@ pub struct Summary {
 
 impl Default for Summary {
     fn default() -> Summary {
-        Summary { parts_max: 3, words: 20, separator: b"... "[..].into() }
+        Summary { fragments_max: 3, words: 20, separator: b"... "[..].into() }
     }
 }
 
@@ -66,8 +66,8 @@ impl Excerpts {
         }
         let own = own.cloned().unwrap_or_default();
         let shown = Excerpt {
-            tags: own.tags.or_else(|| self.general.tags.clone()),
-            summary: own.summary.or_else(|| self.general.summary.clone()),
+            tags: own.tags.or_else(|| self.defaults.tags.clone()),
+            summary: own.summary.or_else(|| self.defaults.summary.clone()),
         };
         (shown != Excerpt::default()).then_some(shown)
     }
@@ -75,7 +75,7 @@ impl Excerpts {
     /// Whether all fields are returned unchanged.
     pub fn is_empty(&self) -> bool {
         let nothing = Excerpt::default();
-        self.general == nothing && self.fields.values().all(|own| *own == nothing)
+        self.defaults == nothing && self.fields.values().all(|own| *own == nothing)
     }
 
     /// Registers a field listed in `RETURN`.
@@ -94,16 +94,16 @@ impl Excerpts {
         definition: &Definition,
     ) -> Result<bool, SearchError> {
         let (fields, read) = if arguments.has("SUMMARIZE") {
-            let unfit = |_| SearchError::new("Bad arguments for SUMMARIZE");
-            let fields = fields(arguments, "SUMMARIZE").map_err(unfit)?;
-            let summary = Some(summary(arguments).map_err(unfit)?);
+            let invalid = |_| SearchError::new("Bad arguments for SUMMARIZE");
+            let fields = fields(arguments, "SUMMARIZE").map_err(invalid)?;
+            let summary = Some(summary(arguments).map_err(invalid)?);
             (fields, Excerpt { tags: None, summary })
         } else if arguments.has("HIGHLIGHT") {
-            let unfit = |_| SearchError::new("Bad arguments for HIGHLIGHT");
-            let fields = fields(arguments, "HIGHLIGHT").map_err(unfit)?;
+            let invalid = |_| SearchError::new("Bad arguments for HIGHLIGHT");
+            let fields = fields(arguments, "HIGHLIGHT").map_err(invalid)?;
             let mut tags = Tags::default();
             if arguments.has("TAGS") {
-                let [open, close] = arguments.take("HIGHLIGHT").map_err(unfit)?;
+                let [open, close] = arguments.take("HIGHLIGHT").map_err(invalid)?;
                 tags = Tags { open: open.into(), close: close.into() };
             }
             (fields, Excerpt { tags: Some(tags), summary: None })
@@ -114,7 +114,7 @@ impl Excerpts {
             return Err(SearchError::new(format!("No such property `{}`", text(unknown))));
         }
         if fields.is_empty() {
-            self.general.take(read);
+            self.defaults.take(read);
         } else {
             fields.iter().for_each(|name| self.field(name).take(read.clone()));
         }
@@ -139,7 +139,7 @@ fn summary(arguments: &mut Arguments<'_>) -> Result<Summary, SearchError> {
     let mut summary = Summary::default();
     loop {
         if arguments.has("FRAGS") {
-            summary.parts_max = arguments.number("FRAGS")?;
+            summary.fragments_max = arguments.number("FRAGS")?;
         } else if arguments.has("LEN") {
             summary.words = arguments.number("LEN")?;
         } else if arguments.has("SEPARATOR") {

@@ -9,12 +9,12 @@ fn shown(text: &str, arguments: &str) -> String {
     bench.set("d", &format!("t={text}")).unwrap();
     let definition = bench.index.definition();
     let request = SearchRequest::parse(&words(arguments), definition, &Settings::default());
-    let marker = request.unwrap().marker(&bench.index).unwrap().unwrap();
+    let marker = request.unwrap().highlighter(&bench.index).unwrap().unwrap();
     String::from_utf8(marker.show(b"t", text.as_bytes()).into()).unwrap()
 }
 
 #[test]
-fn words_of_the_query_are_marked() {
+fn query_terms_are_highlighted() {
     let text = "The quick fox ran. Running foxes run quickly; a FOX's tail.";
     for (query, want) in [
         ("fox", "The quick <fox> ran. Running <foxes> run quickly; a <FOX>'s tail."),
@@ -34,7 +34,7 @@ fn words_of_the_query_are_marked() {
 
 /// Matches Redis Stack, except that Redis drops the text's first word.
 #[test]
-fn parts_have_as_many_words_as_are_wanted() {
+fn fragments_have_requested_length() {
     let text = format!("{}foo xx bar{}.", "xxx ".repeat(60), " xxx".repeat(60));
     let around = |before: usize, after: usize| {
         format!("{}foo xx bar{}... ", "xxx ".repeat(before), " xxx".repeat(after))
@@ -55,7 +55,7 @@ fn parts_have_as_many_words_as_are_wanted() {
 }
 
 #[test]
-fn the_best_parts_come_in_the_order_of_the_text() {
+fn best_fragments_are_in_text_order() {
     let gap = " z z z z z z z z z z ";
     let text = ["foo", "foo foo", "foo bar", "foo foo bar"].join(gap);
     for (parts, want) in
@@ -67,7 +67,7 @@ fn the_best_parts_come_in_the_order_of_the_text() {
 }
 
 #[test]
-fn a_text_without_the_words_begins_where_it_begins() {
+fn summary_without_matches_is_a_prefix() {
     let text = "x ".repeat(800);
     for (len, parts, bytes) in [(1, 1, 11), (1, 3, 23), (3, 3, 59), (20, 3, 365)] {
         let options = format!("* SUMMARIZE LEN {len} FRAGS {parts}");

@@ -1,25 +1,25 @@
 //! Fuzzy matching.
 
-use slotward_types::Mistakes;
+use slotward_types::Levenshtein;
 
-use super::pattern::Verdict;
+use super::pattern::MatchResult;
 
 /// Checks whether the Levenshtein distance between `text` and `word` is at most `distance`.
 ///
 /// Once a prefix exceeds the distance, no term with that prefix can match.
-pub(super) fn judge(word: &str, distance: u8, text: &[u8]) -> Verdict {
-    let Ok(text) = std::str::from_utf8(text) else { return Verdict::No };
+pub(super) fn check_match(word: &str, distance: u8, text: &[u8]) -> MatchResult {
+    let Ok(text) = std::str::from_utf8(text) else { return MatchResult::NoMatch };
     let distance = usize::from(distance);
-    let mut mistakes = Mistakes::new(word);
+    let mut edits = Levenshtein::new(word);
     for (at, letter) in text.char_indices() {
         // Custom dictionaries preserve case.
-        letter.to_lowercase().for_each(|letter| mistakes.add(letter));
-        if mistakes.least() > distance {
+        letter.to_lowercase().for_each(|letter| edits.push(letter));
+        if edits.lower_bound() > distance {
             let bytes = at + letter.len_utf8() - 1;
-            return Verdict::NoneBefore { bytes, then: next_byte(word, text.as_bytes()[bytes]) };
+            return MatchResult::SkipTo { bytes, then: next_byte(word, text.as_bytes()[bytes]) };
         }
     }
-    if mistakes.now() <= distance { Verdict::Fits } else { Verdict::No }
+    if edits.distance() <= distance { MatchResult::Match } else { MatchResult::NoMatch }
 }
 
 /// The next byte that could match, given the last byte of the character that exceeded the distance.
@@ -45,16 +45,16 @@ mod tests {
             ("tooni", 1, "Toonif", true),
             ("hello", 1, "world", false),
         ] {
-            let verdict = judge(word, distance, text.as_bytes());
-            assert_eq!(verdict == Verdict::Fits, fits, "{word} {text}");
+            let verdict = check_match(word, distance, text.as_bytes());
+            assert_eq!(verdict == MatchResult::Match, fits, "{word} {text}");
         }
         // After "w", only a letter of the word avoids a second edit.
         for (text, bytes, then) in
             [("wall", 1, b'e'), ("wAll", 1, b'E'), ("world", 1, 0x80), ("wäre", 2, 0xa5)]
         {
             assert_eq!(
-                judge("hello", 1, text.as_bytes()),
-                Verdict::NoneBefore { bytes, then },
+                check_match("hello", 1, text.as_bytes()),
+                MatchResult::SkipTo { bytes, then },
                 "{text}"
             );
         }

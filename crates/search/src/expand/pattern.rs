@@ -20,13 +20,13 @@ pub(crate) enum Pattern {
 
 /// The result of matching a term during a sorted dictionary scan.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum MatchResult {
     /// The term matches.
-    Fits,
+    Match,
     /// No match; continue with the next term.
-    No,
+    NoMatch,
     /// No match; skip to the term's first `bytes` bytes followed by `then`.
-    NoneBefore { bytes: usize, then: u8 },
+    SkipTo { bytes: usize, then: u8 },
 }
 
 impl Pattern {
@@ -76,30 +76,30 @@ impl Pattern {
     }
 
     /// Whether `word` matches.
-    pub(crate) fn fits(&self, word: &[u8]) -> bool {
-        self.judge(word) == Verdict::Fits
+    pub(crate) fn is_match(&self, word: &[u8]) -> bool {
+        self.check_match(word) == MatchResult::Match
     }
 
-    pub(super) fn judge(&self, text: &[u8]) -> Verdict {
-        let fits = match self {
+    pub(super) fn check_match(&self, text: &[u8]) -> MatchResult {
+        let is_match = match self {
             Pattern::Prefix(part) => text.starts_with(part),
             Pattern::Suffix(part) => text.ends_with(part),
             Pattern::Infix(part) => contains(text, part),
-            Pattern::Wildcard(pattern) => fits_wildcard(pattern, text),
-            Pattern::Fuzzy(word, distance) => return fuzzy::judge(word, *distance, text),
+            Pattern::Wildcard(pattern) => matches_wildcard(pattern, text),
+            Pattern::Fuzzy(word, distance) => return fuzzy::check_match(word, *distance, text),
         };
-        if fits { Verdict::Fits } else { Verdict::No }
+        if is_match { MatchResult::Match } else { MatchResult::NoMatch }
     }
 }
 
 /// Glob matching: `?` matches one character, `*` matches any number, and `\` escapes either.
 ///
 /// Backtracks only to the last `*`, so the time is bounded by the product of the two lengths.
-fn fits_wildcard(pattern: &[u8], text: &[u8]) -> bool {
+fn matches_wildcard(pattern: &[u8], text: &[u8]) -> bool {
     let (mut p, mut t) = (0, 0);
     let mut star = None;
     loop {
-        let fits = match (pattern.get(p), text.get(t)) {
+        let is_match = match (pattern.get(p), text.get(t)) {
             (None, None) => return true,
             (Some(b'*'), _) => {
                 star = Some((p + 1, t));
@@ -122,7 +122,7 @@ fn fits_wildcard(pattern: &[u8], text: &[u8]) -> bool {
             }
             _ => false,
         };
-        if !fits {
+        if !is_match {
             match star {
                 Some((after, at)) if at < text.len() => {
                     star = Some((after, at + 1));
@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wildcards_fit_as_in_redis() {
+    fn wildcards_match_as_in_redis() {
         for (pattern, text, want) in [
             ("he?l*", "hello", true),
             ("he?l*", "heel", true),
@@ -155,7 +155,7 @@ mod tests {
             ("?", "", false),
         ] {
             assert_eq!(
-                fits_wildcard(pattern.as_bytes(), text.as_bytes()),
+                matches_wildcard(pattern.as_bytes(), text.as_bytes()),
                 want,
                 "{pattern} {text}"
             );
@@ -165,6 +165,6 @@ mod tests {
     #[test]
     fn many_stars_cost_little() {
         let pattern = b"*a".repeat(60);
-        assert!(!fits_wildcard(&[&pattern[..], b"b"].concat(), &b"a".repeat(100_000)));
+        assert!(!matches_wildcard(&[&pattern[..], b"b"].concat(), &b"a".repeat(100_000)));
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::pattern::{Pattern, Verdict};
+use super::pattern::{MatchResult, Pattern};
 use super::trigrams::Trigrams;
 use crate::store::Dictionary;
 
@@ -13,12 +13,12 @@ pub(crate) struct Scan {
     /// Maximum number of matches.
     limit: usize,
     found: Vec<Arc<[u8]>>,
-    next: Next,
+    next: ResumeAt,
 }
 
 /// The resume position.
 #[derive(Debug, Clone)]
-enum Next {
+enum ResumeAt {
     Text(Box<[u8]>),
     /// A term ID among the trigram candidates.
     Number(u32),
@@ -27,7 +27,7 @@ enum Next {
 
 impl Scan {
     pub(crate) fn new(pattern: Pattern, limit: usize) -> Scan {
-        let next = Next::Text(pattern.prefix().into());
+        let next = ResumeAt::Text(pattern.prefix().into());
         Scan { pattern, limit, found: Vec::new(), next }
     }
 
@@ -40,23 +40,23 @@ impl Scan {
         budget: &mut u32,
     ) -> bool {
         // With a prefix, a range scan of the sorted terms beats trigrams.
-        if let (Next::Text(_), [], Some(_)) = (&self.next, self.pattern.prefix(), trigrams)
+        if let (ResumeAt::Text(_), [], Some(_)) = (&self.next, self.pattern.prefix(), trigrams)
             && self.found.is_empty()
             && Trigrams::can_find(self.pattern.part())
         {
-            self.next = Next::Number(0);
+            self.next = ResumeAt::Number(0);
         }
         while *budget > 0 {
-            match std::mem::replace(&mut self.next, Next::End) {
-                Next::Text(text) => self.read(dictionary, &text, &is_wanted, budget),
-                Next::Number(number) => {
+            match std::mem::replace(&mut self.next, ResumeAt::End) {
+                ResumeAt::Text(text) => self.read(dictionary, &text, &is_wanted, budget),
+                ResumeAt::Number(number) => {
                     let trigrams = trigrams.expect("the trigram index outlives the query");
                     self.read_candidates(dictionary, trigrams, number, budget);
                 }
-                Next::End => return true,
+                ResumeAt::End => return true,
             }
         }
-        matches!(self.next, Next::End)
+        matches!(self.next, ResumeAt::End)
     }
 
     /// Takes the matches, sorted.
@@ -81,17 +81,17 @@ impl Scan {
                 return;
             }
             if *budget == 0 {
-                self.next = Next::Text(text.into());
+                self.next = ResumeAt::Text(text.into());
                 return;
             }
             *budget = budget.saturating_sub(self.pattern.cost(text));
-            match self.pattern.judge(text) {
-                Verdict::Fits if is_wanted(number) => {
+            match self.pattern.check_match(text) {
+                MatchResult::Match if is_wanted(number) => {
                     self.found.push(dictionary.shared(number).clone());
                 }
-                Verdict::Fits => {}
-                Verdict::No => {}
-                Verdict::NoneBefore { bytes, then } => {
+                MatchResult::Match => {}
+                MatchResult::NoMatch => {}
+                MatchResult::SkipTo { bytes, then } => {
                     next.clear();
                     next.extend(text[..bytes].iter().chain([&then]));
                     texts.skip_to(&next);
@@ -113,12 +113,12 @@ impl Scan {
                 return;
             }
             if *budget == 0 {
-                self.next = Next::Number(number);
+                self.next = ResumeAt::Number(number);
                 return;
             }
             let text = dictionary.shared(number);
             *budget = budget.saturating_sub(self.pattern.cost(text));
-            if self.pattern.judge(text) == Verdict::Fits {
+            if self.pattern.check_match(text) == MatchResult::Match {
                 self.found.push(text.clone());
             }
         }
@@ -139,15 +139,17 @@ mod tests {
         (dictionary, trigrams)
     }
 
-    fn find(pattern: &Pattern, trigrams: bool, stretch: u32, limit: usize) -> Vec<Arc<[u8]>> {
+    fn find(pattern: &Pattern, trigrams: bool, slice_budget: u32, limit: usize) -> Vec<Arc<[u8]>> {
         let (dictionary, all) = dictionary();
         let mut scan = Scan::new(pattern.clone(), limit);
-        while !scan.run(&dictionary, trigrams.then_some(&all), |_| true, &mut stretch.clone()) {}
+        while !scan.run(&dictionary, trigrams.then_some(&all), |_| true, &mut slice_budget.clone())
+        {
+        }
         scan.take_found()
     }
 
     #[test]
-    fn all_ways_find_the_same() {
+    fn all_scan_strategies_agree() {
         for pattern in [
             Pattern::Prefix(b"word1"[..].into()),
             Pattern::Suffix(b"rd777"[..].into()),
@@ -159,8 +161,9 @@ mod tests {
         ] {
             let found = find(&pattern, false, u32::MAX, usize::MAX);
             let (dictionary, _) = dictionary();
-            let plain =
-                dictionary.from(b"").filter(|(text, _)| pattern.judge(text) == Verdict::Fits);
+            let plain = dictionary
+                .from(b"")
+                .filter(|(text, _)| pattern.check_match(text) == MatchResult::Match);
             assert!(
                 plain.map(|(text, _)| text.to_vec()).eq(found.iter().map(|text| text.to_vec()))
             );

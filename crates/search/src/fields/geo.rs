@@ -78,20 +78,20 @@ pub(crate) struct GeoField {
 
 impl GeoField {
     /// Replaces a document's points, given as (longitude, latitude).
-    pub(crate) fn set(&mut self, doc: u32, places: &[(f64, f64)]) {
-        let cells: Vec<f64> = places.iter().map(|&place| cell_of(place) as f64).collect();
+    pub(crate) fn set(&mut self, doc: u32, points: &[(f64, f64)]) {
+        let cells: Vec<f64> = points.iter().map(|&point| cell_of(point) as f64).collect();
         self.cells.set(doc, &cells);
     }
 
     /// Whether the document has a point in the circle.
-    pub(crate) fn fits(&self, doc: u32, area: &Area) -> bool {
+    pub(crate) fn matches(&self, doc: u32, area: &Area) -> bool {
         let Area { circle, cover } = area;
         let radius = circle.radius * circle.unit.metres();
         let centre = (circle.longitude, circle.latitude);
         self.cells.all(doc).any(|cell| {
             // Check the cover first: most points are far away, and distances are expensive.
             cover.iter().any(|range| range.contains(cell))
-                && distance(centre, place_of(cell as u64)) <= radius
+                && distance(centre, cell_centre(cell as u64)) <= radius
         })
     }
 
@@ -117,7 +117,7 @@ impl GeoField {
 }
 
 /// Whether the coordinates are in the indexable range.
-pub(crate) fn is_place((longitude, latitude): (f64, f64)) -> bool {
+pub(crate) fn is_valid_point((longitude, latitude): (f64, f64)) -> bool {
     (-180.0..=180.0).contains(&longitude) && (-LATITUDE_MAX..=LATITUDE_MAX).contains(&latitude)
 }
 
@@ -206,7 +206,7 @@ fn cell_of((longitude, latitude): (f64, f64)) -> u64 {
 }
 
 /// The centre of a cell.
-pub(crate) fn place_of(cell: u64) -> (f64, f64) {
+pub(crate) fn cell_centre(cell: u64) -> (f64, f64) {
     let [(west, east), (south, north)] = Square { first: cell, depth: BITS }.bounds();
     ((west + east) / 2.0, (south + north) / 2.0)
 }
@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn distances_are_redis_s() {
+    fn distances_match_redis() {
         // GEODIST of Palermo and Catania.
         let found = distance((13.361389, 38.115556), (15.087269, 37.502669));
         assert!((found - 166_274.151_6).abs() < 0.2, "{found}");
@@ -233,37 +233,37 @@ mod tests {
             let circle = Circle { longitude, latitude, radius: 1200.0, unit: GeoUnit::Kilometres };
             let area = circle.into();
             assert!(field.docs_near(&area).any(|found| found == doc));
-            assert!(field.fits(doc, &area));
+            assert!(field.matches(doc, &area));
         }
     }
 
     proptest! {
         #[test]
-        fn a_place_keeps_its_cell(longitude in -180.0..180.0, latitude in -85.0..85.0) {
-            let place = place_of(cell_of((longitude, latitude)));
-            prop_assert!(distance(place, (longitude, latitude)) < 0.5);
+        fn cell_round_trips(longitude in -180.0..180.0, latitude in -85.0..85.0) {
+            let point = cell_centre(cell_of((longitude, latitude)));
+            prop_assert!(distance(point, (longitude, latitude)) < 0.5);
         }
 
         #[test]
-        fn the_cover_has_every_place_of_the_circle(
-            places in prop::collection::vec((-180.0..180.0, -85.0..85.0), 1..60),
+        fn cover_contains_whole_circle(
+            points in prop::collection::vec((-180.0..180.0, -85.0..85.0), 1..60),
             (longitude, latitude) in (-180.0..180.0, -85.0..85.0),
             radius in 0.1f64..8.0,
         ) {
             let mut field = GeoField::default();
-            places.iter().enumerate().for_each(|(doc, place)| field.set(doc as u32, &[*place]));
+            points.iter().enumerate().for_each(|(doc, point)| field.set(doc as u32, &[*point]));
             let radius = 10f64.powf(radius);
             let circle = Circle { longitude, latitude, radius, unit: GeoUnit::Metres };
             let area = circle.into();
             let near: Vec<u32> = field.docs_near(&area).collect();
             prop_assert_eq!(field.count(&area), near.len());
-            for (doc, place) in places.iter().enumerate() {
-                let apart = distance((longitude, latitude), *place);
+            for (doc, point) in points.iter().enumerate() {
+                let apart = distance((longitude, latitude), *point);
                 // Points are quantized to the cell centre.
                 if (apart - radius).abs() > 1.0 {
-                    prop_assert_eq!(field.fits(doc as u32, &area), apart < radius);
+                    prop_assert_eq!(field.matches(doc as u32, &area), apart < radius);
                 }
-                prop_assert!(!field.fits(doc as u32, &area) || near.contains(&(doc as u32)));
+                prop_assert!(!field.matches(doc as u32, &area) || near.contains(&(doc as u32)));
             }
         }
     }

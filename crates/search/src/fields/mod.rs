@@ -6,7 +6,7 @@ mod strings;
 mod tag;
 
 pub use geo::GeoUnit;
-pub(crate) use geo::{Area, Circle, GeoField, is_place};
+pub(crate) use geo::{Area, Circle, GeoField, is_valid_point};
 pub(crate) use numeric::{NumericField, Range};
 pub(crate) use strings::StringColumn;
 pub(crate) use tag::{TAG_BYTES_MAX, TagField, values_of};

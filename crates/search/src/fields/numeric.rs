@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::store::{Pieces, Sorted};
+use crate::store::{ChunkedVec, Sorted};
 
 /// A numeric range.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -10,27 +10,27 @@ pub(crate) struct Range {
     pub(crate) min: f64,
     pub(crate) max: f64,
     /// Whether `min` is inclusive.
-    pub(crate) with_min: bool,
+    pub(crate) min_inclusive: bool,
     /// Whether `max` is inclusive.
-    pub(crate) with_max: bool,
+    pub(crate) max_inclusive: bool,
 }
 
 impl Range {
     /// An inclusive range.
     pub(crate) fn closed(min: f64, max: f64) -> Range {
-        Range { min, max, with_min: true, with_max: true }
+        Range { min, max, min_inclusive: true, max_inclusive: true }
     }
 
-    fn is_before(&self, value: f64) -> bool {
-        if self.with_min { value >= self.min } else { value > self.min }
+    fn satisfies_min(&self, value: f64) -> bool {
+        if self.min_inclusive { value >= self.min } else { value > self.min }
     }
 
-    fn is_behind(&self, value: f64) -> bool {
-        if self.with_max { value <= self.max } else { value < self.max }
+    fn satisfies_max(&self, value: f64) -> bool {
+        if self.max_inclusive { value <= self.max } else { value < self.max }
     }
 
     pub(crate) fn contains(&self, value: f64) -> bool {
-        self.is_before(value) && self.is_behind(value)
+        self.satisfies_min(value) && self.satisfies_max(value)
     }
 }
 
@@ -38,7 +38,7 @@ impl Range {
 #[derive(Debug, Default)]
 pub(crate) struct NumericField {
     /// Indexed by document. NaN means no value.
-    column: Pieces<f64>,
+    column: ChunkedVec<f64>,
     /// All values of multi-value documents. The column holds the first.
     lists: BTreeMap<u32, Box<[f64]>>,
     points: Sorted<Point>,
@@ -74,7 +74,7 @@ impl NumericField {
     }
 
     /// Whether the document has a value in the range.
-    pub(crate) fn fits(&self, doc: u32, range: &Range) -> bool {
+    pub(crate) fn matches(&self, doc: u32, range: &Range) -> bool {
         match self.column.get(doc) {
             Some(&value) if range.contains(value) => true,
             _ => !self.lists.is_empty() && self.all(doc).any(|value| range.contains(value)),
@@ -83,8 +83,8 @@ impl NumericField {
 
     /// Sets a bit for each document with a value in the range. Bit 0 is `base`, a multiple of 64.
     pub(crate) fn mark(&self, range: &Range, base: u32, marks: &mut [u64]) {
-        let min = if range.with_min { range.min } else { range.min.next_up() };
-        let max = if range.with_max { range.max } else { range.max.next_down() };
+        let min = if range.min_inclusive { range.min } else { range.min.next_up() };
+        let max = if range.max_inclusive { range.max } else { range.max.next_down() };
         // The range is empty, for example because it starts after infinity.
         if !range.contains(min) || !range.contains(max) {
             return;
@@ -94,8 +94,8 @@ impl NumericField {
         }
         let end = base.saturating_add(marks.len() as u32 * 64);
         for (doc, values) in self.lists.range(base..end) {
-            let fits = values.iter().any(|value| range.contains(*value));
-            marks[(doc - base) as usize / 64] |= u64::from(fits) << (doc % 64);
+            let matches = values.iter().any(|value| range.contains(*value));
+            marks[(doc - base) as usize / 64] |= u64::from(matches) << (doc % 64);
         }
     }
 
@@ -106,15 +106,15 @@ impl NumericField {
         }
         let old: Vec<f64> = self.all(doc).collect();
         for value in old {
-            let place = self.points.find(|point| is_before(*point, value, doc));
-            self.points.remove(place);
+            let position = self.points.find(|point| is_before(*point, value, doc));
+            self.points.remove(position);
         }
         self.lists.remove(&doc);
         *self.column.entry(doc, || f64::NAN) = values.first().copied().unwrap_or(f64::NAN);
         for &value in values {
             assert!(!value.is_nan(), "cannot index NaN");
-            let place = self.points.find(|point| is_before(*point, value, doc));
-            self.points.insert(place, Point { value, doc });
+            let position = self.points.find(|point| is_before(*point, value, doc));
+            self.points.insert(position, Point { value, doc });
         }
         if values.len() > 1 {
             self.lists.insert(doc, values.into());
@@ -123,15 +123,16 @@ impl NumericField {
 
     /// Number of values in the range.
     pub(crate) fn count(&self, range: &Range) -> usize {
-        let end = self.points.find(|point| range.is_behind(point.value));
-        let start = self.points.find(|point| !range.is_before(point.value));
+        let end = self.points.find(|point| range.satisfies_max(point.value));
+        let start = self.points.find(|point| !range.satisfies_min(point.value));
         self.points.rank(end).saturating_sub(self.points.rank(start))
     }
 
     /// The documents with a value in the range, ordered by value.
     pub(crate) fn docs(&self, range: Range) -> impl Iterator<Item = u32> + '_ {
-        let start = self.points.find(|point| !range.is_before(point.value));
-        let inside = self.points.from(start).take_while(move |point| range.is_behind(point.value));
+        let start = self.points.find(|point| !range.satisfies_min(point.value));
+        let inside =
+            self.points.from(start).take_while(move |point| range.satisfies_max(point.value));
         inside.map(|point| point.doc)
     }
 
@@ -165,8 +166,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ends_of_a_range_belong_to_it_or_not() {
-        let range = Range { min: 1.0, max: 2.0, with_min: false, with_max: true };
+    fn bounds_are_inclusive_or_exclusive() {
+        let range = Range { min: 1.0, max: 2.0, min_inclusive: false, max_inclusive: true };
         assert_eq!(
             [1.0, 1.5, 2.0, 2.1].map(|value| range.contains(value)),
             [false, true, true, false]
@@ -179,8 +180,8 @@ mod tests {
         fn ranges_are_counted_exactly(
             changes in prop::collection::vec((0u32..300, prop::collection::vec(-5i8..5, 0..3)), 0..600),
             (min, max) in (-6i8..6, -6i8..6),
-            with_min in any::<bool>(),
-            with_max in any::<bool>(),
+            min_inclusive in any::<bool>(),
+            max_inclusive in any::<bool>(),
         ) {
             let (mut field, mut model) = (NumericField::default(), BTreeMap::new());
             for (doc, values) in changes {
@@ -188,13 +189,13 @@ mod tests {
                 field.set(doc, &values);
                 model.insert(doc, values);
             }
-            let range = Range { min: min.into(), max: max.into(), with_min, with_max };
+            let range = Range { min: min.into(), max: max.into(), min_inclusive, max_inclusive };
             let inside = model.values().flatten().filter(|&&value| range.contains(value)).count();
             prop_assert_eq!(field.count(&range), inside);
             prop_assert_eq!(field.docs(range).count(), inside);
             for (doc, values) in model {
                 prop_assert_eq!(field.get(doc), values.first().copied());
-                prop_assert_eq!(field.fits(doc, &range), values.iter().any(|&one| range.contains(one)));
+                prop_assert_eq!(field.matches(doc, &range), values.iter().any(|&one| range.contains(one)));
             }
         }
     }

@@ -2,24 +2,24 @@
 
 use std::sync::Arc;
 
-use crate::store::{Interner, Pieces};
+use crate::store::{ChunkedVec, Interner};
 
 /// A field's string value for each document.
 #[derive(Debug)]
 pub(crate) struct StringColumn {
     values: Interner,
     /// Reference count of each value.
-    counts: Pieces<u32>,
+    counts: ChunkedVec<u32>,
     /// Per document: the value's ID plus one, or 0 for none.
-    by_doc: Pieces<u32>,
+    by_doc: ChunkedVec<u32>,
 }
 
 impl StringColumn {
     pub(crate) fn new(seed: u64) -> StringColumn {
         StringColumn {
             values: Interner::new(seed),
-            counts: Pieces::default(),
-            by_doc: Pieces::default(),
+            counts: ChunkedVec::default(),
+            by_doc: ChunkedVec::default(),
         }
     }
 
@@ -34,7 +34,7 @@ impl StringColumn {
     }
 
     pub(crate) fn set(&mut self, doc: u32, value: Option<&[u8]>) {
-        let new = value.map_or(0, |value| 1 + self.share(value));
+        let new = value.map_or(0, |value| 1 + self.intern(value));
         if new == 0 && self.number(doc).is_none() {
             return;
         }
@@ -48,7 +48,7 @@ impl StringColumn {
     }
 
     /// Interns a value, increments its reference count and returns its ID.
-    fn share(&mut self, value: &[u8]) -> u32 {
+    fn intern(&mut self, value: &[u8]) -> u32 {
         let number = self.values.find(value).unwrap_or_else(|| self.values.add(value.into()));
         *self.counts.entry(number, || 0) += 1;
         number

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use crate::definition::TagOptions;
 use crate::expand::Trigrams;
-use crate::store::{Dictionary, DocSet, Pieces};
+use crate::store::{ChunkedVec, Dictionary, DocSet};
 
 /// Separates JSON array elements in the column. This byte never occurs in UTF-8.
 const LIST_SEPARATOR: u8 = 0xff;
@@ -18,21 +18,21 @@ pub(crate) const TAG_BYTES_MAX: usize = 4096;
 /// A field value is usually a single lowercase tag, so tags and raw values share one dictionary.
 #[derive(Debug)]
 pub(crate) struct TagField {
-    cutter: Cutter,
+    splitter: TagSplitter,
     texts: Dictionary,
     /// Per dictionary entry: the documents with that tag.
-    tagged: Pieces<DocSet>,
+    tagged: ChunkedVec<DocSet>,
     /// Per dictionary entry: the number of documents with that raw value.
-    values: Pieces<u32>,
+    values: ChunkedVec<u32>,
     /// Per document: the raw value's ID plus one, or 0 for none.
-    by_doc: Pieces<u32>,
+    by_doc: ChunkedVec<u32>,
     doc_sets_bytes: usize,
     trigrams: Option<Trigrams>,
 }
 
 /// Splits field values into normalized tags.
 #[derive(Debug, Clone, Copy)]
-struct Cutter {
+struct TagSplitter {
     separator: Option<u8>,
     case_sensitive: bool,
     /// `INDEXEMPTY`
@@ -45,11 +45,11 @@ impl TagField {
     pub(crate) fn new(seed: u64, options: &TagOptions, with_empty: bool, lists: bool) -> TagField {
         let TagOptions { separator, case_sensitive, suffixes } = *options;
         TagField {
-            cutter: Cutter { separator, case_sensitive, with_empty, lists },
+            splitter: TagSplitter { separator, case_sensitive, with_empty, lists },
             texts: Dictionary::new(seed),
-            tagged: Pieces::default(),
-            values: Pieces::default(),
-            by_doc: Pieces::default(),
+            tagged: ChunkedVec::default(),
+            values: ChunkedVec::default(),
+            by_doc: ChunkedVec::default(),
             doc_sets_bytes: 0,
             trigrams: suffixes.then(Trigrams::default),
         }
@@ -75,9 +75,9 @@ impl TagField {
         if old.as_deref() == value {
             return;
         }
-        let cutter = self.cutter;
+        let splitter = self.splitter;
         let new = value.map_or(0, |value| {
-            cutter.each_tag(value, |tag| self.insert(tag, doc));
+            splitter.each_tag(value, |tag| self.insert(tag, doc));
             let number = self.find_or_add(value);
             self.values[number] += 1;
             number + 1
@@ -86,14 +86,14 @@ impl TagField {
         let Some(old) = old else { return };
         let mut kept = Vec::new();
         if let Some(value) = value {
-            cutter.each_tag(value, |tag| kept.push(tag.to_vec()));
+            splitter.each_tag(value, |tag| kept.push(tag.to_vec()));
         }
         kept.sort_unstable();
-        cutter.each_tag(&old, |tag| {
+        splitter.each_tag(&old, |tag| {
             if kept.binary_search_by(|other| (**other).cmp(tag)).is_err()
                 && let Some(number) = self.texts.find(tag)
             {
-                self.take_tag(number, doc);
+                self.remove_tag(number, doc);
             }
         });
         self.values[old_number - 1] -= 1;
@@ -118,7 +118,7 @@ impl TagField {
 
     /// Normalizes a tag for comparison.
     pub(crate) fn normalize<'t>(&self, tag: &'t [u8]) -> Cow<'t, [u8]> {
-        self.cutter.normalize(tag)
+        self.splitter.normalize(tag)
     }
 
     fn find_or_add(&mut self, text: &[u8]) -> u32 {
@@ -138,7 +138,7 @@ impl TagField {
         self.change(number, |docs| docs.insert(doc));
     }
 
-    fn take_tag(&mut self, number: u32, doc: u32) {
+    fn remove_tag(&mut self, number: u32, doc: u32) {
         self.change(number, |docs| docs.remove(doc));
         if let Some(trigrams) = &mut self.trigrams
             && self.tagged[number].is_empty()
@@ -175,7 +175,7 @@ pub(crate) fn values_of(column: &[u8]) -> impl Iterator<Item = &[u8]> {
     column.split(|&byte| byte == LIST_SEPARATOR)
 }
 
-impl Cutter {
+impl TagSplitter {
     /// Calls `each` for every tag in a stored value.
     fn each_tag(&self, column: &[u8], mut each: impl FnMut(&[u8])) {
         let is_end =
@@ -223,7 +223,7 @@ mod tests {
 
     /// Expected values are from Redis Stack's `FT.TAGVALS`.
     #[test]
-    fn values_are_cut_as_in_redis() {
+    fn values_are_split_as_in_redis() {
         let mut hash = field(Some(b','), false);
         for (doc, value) in ["Foo, bar baz , Foo", "foo", "foo,,bar,", r"foo\,x"].iter().enumerate()
         {

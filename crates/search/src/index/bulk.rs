@@ -37,9 +37,10 @@ impl Index {
         let shares = read.chunks_mut(each).zip(raws.chunks(each).zip(documents.chunks(each)));
         let jobs = shares.map(|(read, (raws, documents))| {
             Box::new(move || {
-                for (place, (raw, (_, document))) in read.iter_mut().zip(raws.iter().zip(documents))
+                for (output, (raw, (_, document))) in
+                    read.iter_mut().zip(raws.iter().zip(documents))
                 {
-                    *place = index.check(raw, *document).ok().map(|checked| {
+                    *output = index.check(raw, *document).ok().map(|checked| {
                         let analysis = index.analyse(&checked);
                         (checked, analysis)
                     });

@@ -7,7 +7,7 @@ use crate::arguments::parse;
 use crate::definition::{Field, FieldKind, VectorOptions};
 use crate::document::{Content as Raw, Item};
 use crate::error::{SearchError, text as show};
-use crate::fields::is_place;
+use crate::fields::is_valid_point;
 use crate::shape::{Shape, Surface};
 
 /// A field value, parsed for indexing.
@@ -17,7 +17,7 @@ pub(super) enum Content<'d> {
     Texts(Vec<Cow<'d, [u8]>>),
     Numbers(Vec<f64>),
     /// Longitudes and latitudes.
-    Places(Vec<(f64, f64)>),
+    GeoPoints(Vec<(f64, f64)>),
     Shape(Arc<Shape>),
     Vector(Cow<'d, [u8]>),
 }
@@ -28,7 +28,7 @@ impl Content<'_> {
             Content::Missing => true,
             Content::Texts(texts) => texts.is_empty(),
             Content::Numbers(numbers) => numbers.is_empty(),
-            Content::Places(places) => places.is_empty(),
+            Content::GeoPoints(points) => points.is_empty(),
             Content::Shape(_) | Content::Vector(_) => false,
         }
     }
@@ -46,7 +46,9 @@ pub(super) fn read<'d>(field: &Field, raw: &'d Raw<'_>) -> Result<Content<'d>, S
         FieldKind::Numeric => {
             Content::Numbers(items.iter().map(numeric).collect::<Result<_, _>>()?)
         }
-        FieldKind::Geo => Content::Places(items.iter().map(place).collect::<Result<_, _>>()?),
+        FieldKind::Geo => {
+            Content::GeoPoints(items.iter().map(geo_point).collect::<Result<_, _>>()?)
+        }
         FieldKind::Shape(surface) => Content::Shape(shape(*surface, raw)?.into()),
         FieldKind::Vector(options) => vector(options, raw)?,
     })
@@ -68,7 +70,7 @@ pub(super) fn number(item: &Item<'_>) -> Option<f64> {
 }
 
 fn string<'i>(item: &'i Item<'_>) -> Result<Cow<'i, [u8]>, SearchError> {
-    text(item).map(Cow::Borrowed).ok_or_else(|| unfit(item))
+    text(item).map(Cow::Borrowed).ok_or_else(|| type_mismatch(item))
 }
 
 fn tag<'i>(item: &'i Item<'_>) -> Result<Cow<'i, [u8]>, SearchError> {
@@ -84,12 +86,12 @@ fn numeric(item: &Item<'_>) -> Result<f64, SearchError> {
         Item::Number(number) => Ok(*number),
         Item::Text(text) => number(item)
             .ok_or_else(|| SearchError::new(format!("Invalid numeric value: '{}'", show(text)))),
-        _ => Err(unfit(item)),
+        _ => Err(type_mismatch(item)),
     }
 }
 
-fn place(item: &Item<'_>) -> Result<(f64, f64), SearchError> {
-    let text = text(item).ok_or_else(|| unfit(item))?;
+fn geo_point(item: &Item<'_>) -> Result<(f64, f64), SearchError> {
+    let text = text(item).ok_or_else(|| type_mismatch(item))?;
     let gap = |byte: &u8| matches!(byte, b',' | b' ');
     let mut numbers = text.split(gap).filter(|part| !part.is_empty()).map(parse::<f64>);
     let (Some(Some(longitude)), Some(Some(latitude)), None) =
@@ -97,7 +99,7 @@ fn place(item: &Item<'_>) -> Result<(f64, f64), SearchError> {
     else {
         return Err(SearchError::new("Invalid geo string"));
     };
-    if !is_place((longitude, latitude)) {
+    if !is_valid_point((longitude, latitude)) {
         return Err(SearchError::new(format!(
             "Invalid geo coordinates: {longitude:.6}, {latitude:.6}"
         )));
@@ -109,7 +111,7 @@ fn shape(surface: Surface, raw: &Raw<'_>) -> Result<Shape, SearchError> {
     let Raw::One(item) = raw else {
         return Err(SearchError::new("Invalid JSON type: A GEOSHAPE field takes one shape"));
     };
-    Shape::parse(text(item).ok_or_else(|| unfit(item))?, surface)
+    Shape::parse(text(item).ok_or_else(|| type_mismatch(item))?, surface)
         .map_err(|why| SearchError::new(format!("Error indexing geoshape: {why}")))
 }
 
@@ -152,7 +154,7 @@ fn wrong_length(options: &VectorOptions, len: usize) -> SearchError {
 }
 
 /// The error for a value of the wrong type.
-fn unfit(item: &Item<'_>) -> SearchError {
+fn type_mismatch(item: &Item<'_>) -> SearchError {
     SearchError::new(match item {
         Item::Text(_) => {
             "Invalid JSON type: String type can represent only TEXT, TAG, GEO or GEOSHAPE field"

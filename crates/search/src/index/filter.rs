@@ -35,11 +35,15 @@ impl Filter {
         Filter::read(text, definition, false)
     }
 
-    fn read(text: &[u8], definition: &Definition, takes_all: bool) -> Result<Filter, SearchError> {
+    fn read(
+        text: &[u8],
+        definition: &Definition,
+        allow_any_field: bool,
+    ) -> Result<Filter, SearchError> {
         let mut sources: Vec<Box<[u8]>> = Vec::new();
         let mut resolve = |name: &[u8]| {
             let field = definition.field(name).map(|number| &definition.fields[number]);
-            if field.is_none() && !takes_all && name != TERMS {
+            if field.is_none() && !allow_any_field && name != TERMS {
                 let text = format!("Property `{}` not loaded nor in pipeline", show(name));
                 return Err(SearchError::new(text));
             }
@@ -111,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_are_chosen() {
+    fn filter_selects_documents() {
         let words: Vec<&[u8]> = vec![b"SCHEMA", b"cost", b"AS", b"price", b"NUMERIC"];
         let definition = Definition::parse(&words).unwrap();
         let book = Book(&[("cost", "12"), ("shelf", "history")]);

@@ -1,7 +1,7 @@
 //! Parallel HNSW insertion: threads search for neighbours under shared access to the index.
 
 use super::{Columns, Index};
-use crate::vector::Placed;
+use crate::vector::PendingLink;
 
 /// A vector not yet linked into its graph.
 #[derive(Debug, Clone, Copy)]
@@ -12,16 +12,16 @@ pub struct NewVector {
 
 /// The neighbours selected for a new vector.
 #[derive(Debug)]
-pub struct VectorPlace {
+pub struct VectorPlacement {
     field: usize,
-    placed: Placed,
+    placed: PendingLink,
 }
 
 impl Index {
     /// The unlinked vectors. [`Index::work`] would link them sequentially.
     pub fn new_vectors(&self) -> impl Iterator<Item = NewVector> {
-        self.fields.iter().enumerate().flat_map(|(field, kept)| {
-            let rows = match &kept.columns {
+        self.fields.iter().enumerate().flat_map(|(field, field_index)| {
+            let rows = match &field_index.columns {
                 Columns::Vector(vectors) => Some(vectors.unlinked_rows()),
                 _ => None,
             };
@@ -30,16 +30,16 @@ impl Index {
     }
 
     /// Selects a vector's neighbours if it is still unlinked. This is the expensive part.
-    pub fn place_vector(&self, NewVector { field, row }: NewVector) -> Option<VectorPlace> {
+    pub fn place_vector(&self, NewVector { field, row }: NewVector) -> Option<VectorPlacement> {
         let Columns::Vector(vectors) = &self.fields.get(field)?.columns else { return None };
-        Some(VectorPlace { field, placed: vectors.place(row)? })
+        Some(VectorPlacement { field, placed: vectors.place(row)? })
     }
 
     /// Links a vector using a placement computed by this index. If the placement is stale, the
     /// vector stays unlinked.
-    pub fn link_vector(&mut self, place: &VectorPlace) {
-        if let Columns::Vector(vectors) = &mut self.fields[place.field].columns {
-            vectors.link_at(&place.placed);
+    pub fn link_vector(&mut self, placement: &VectorPlacement) {
+        if let Columns::Vector(vectors) = &mut self.fields[placement.field].columns {
+            vectors.link_at(&placement.placed);
         }
     }
 }

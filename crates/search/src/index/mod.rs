@@ -18,17 +18,17 @@ use crate::documents::{Documents, Weights};
 use crate::error::SearchError;
 use crate::fields::{GeoField, NumericField, StringColumn, TagField};
 use crate::shape::ShapeField;
-use crate::text::{Analysis, SweepPlace, TextIndex};
+use crate::text::{Analysis, SweepCursor, TextIndex};
 use crate::vector::VectorField;
 pub use bulk::{Job, Threads};
 use content::{Content, read};
 pub(crate) use filter::Filter;
-pub use linking::{NewVector, VectorPlace};
+pub use linking::{NewVector, VectorPlacement};
 pub use sizes::Sizes;
 pub(crate) use synonyms::LateSynonyms;
 
 /// A sweep starts when the tombstones reach this count plus an eighth of the live documents.
-const GONE_MIN: u64 = 1024;
+const SWEEP_TOMBSTONES_MIN: u64 = 1024;
 
 /// An index over documents.
 ///
@@ -47,7 +47,7 @@ pub struct Index {
     filter: Option<Filter>,
     seed: u64,
     failures: Failures,
-    sweep: Option<(RoaringBitmap, SweepPlace)>,
+    sweep: Option<(RoaringBitmap, SweepCursor)>,
 }
 
 /// The index data of one field.
@@ -92,7 +92,7 @@ pub struct Failures {
 }
 
 impl Failures {
-    fn note(&mut self, key: &[u8], error: &SearchError) {
+    fn record(&mut self, key: &[u8], error: &SearchError) {
         self.count += 1;
         self.last = Some((key.into(), error.clone()));
     }
@@ -137,7 +137,7 @@ impl Index {
     }
 
     /// Whether the document passes the index's `FILTER`.
-    pub fn wants(&self, document: &impl Document) -> bool {
+    pub fn passes_filter(&self, document: &impl Document) -> bool {
         self.filter.as_ref().is_none_or(|filter| filter.accepts(document))
     }
 
@@ -198,8 +198,8 @@ impl Index {
     ) -> Result<DocNumber, SearchError> {
         let raw = self.raw(document);
         let checked = self.check(&raw, document).map_err(|(field, error)| {
-            self.failures.note(document.key(), &error);
-            self.fields[field].failures.note(document.key(), &error);
+            self.failures.record(document.key(), &error);
+            self.fields[field].failures.record(document.key(), &error);
             known.into_iter().for_each(|known| self.remove(known));
             error
         })?;
@@ -207,7 +207,7 @@ impl Index {
         {
             Some(DocNumber(doc)) => {
                 self.documents.update(doc, locator, checked.score);
-                self.late_synonyms.note(doc);
+                self.late_synonyms.record_write(doc);
                 doc
             }
             None => {
@@ -222,8 +222,9 @@ impl Index {
             }
         };
         self.set_payload(doc, document);
-        for ((kept, content), raw) in self.fields.iter_mut().zip(&checked.contents).zip(&raw) {
-            kept.set(doc, content, raw);
+        for ((field_index, content), raw) in self.fields.iter_mut().zip(&checked.contents).zip(&raw)
+        {
+            field_index.set(doc, content, raw);
         }
         Ok(DocNumber(doc))
     }
@@ -259,7 +260,7 @@ impl Index {
         let frequency_max = analysis.frequency_max(self.definition.options);
         let weights = Weights { score: checked.score, length: analysis.length, frequency_max };
         let doc = self.documents.add(locator, weights, checked.fingerprint);
-        self.late_synonyms.note(doc);
+        self.late_synonyms.record_write(doc);
         doc
     }
 
@@ -317,9 +318,9 @@ impl Index {
 
     fn clear_fields(&mut self, doc: u32) {
         self.payloads.iter_mut().for_each(|payloads| payloads.set(doc, None));
-        for kept in &mut self.fields {
-            kept.columns.set(doc, &Content::Missing);
-            if let Some(missing) = &mut kept.missing {
+        for field_index in &mut self.fields {
+            field_index.columns.set(doc, &Content::Missing);
+            if let Some(missing) = &mut field_index.missing {
                 missing.remove(doc);
             }
         }
@@ -332,14 +333,14 @@ impl Index {
     /// time.
     pub fn work(&mut self, budget: u32) -> bool {
         const VECTOR_STEPS: u32 = 10_000;
-        const RELEASED_TOGETHER: u32 = 16;
+        const RELEASE_BATCH: u32 = 16;
         let mut budget = budget.max(1);
-        while let Some(released) = self.documents.release(RELEASED_TOGETHER) {
+        while let Some(released) = self.documents.release(RELEASE_BATCH) {
             for doc in released {
                 self.clear_fields(doc);
-                self.documents.bury(doc);
+                self.documents.add_tombstone(doc);
             }
-            budget = budget.saturating_sub(RELEASED_TOGETHER * self.fields.len().max(1) as u32);
+            budget = budget.saturating_sub(RELEASE_BATCH * self.fields.len().max(1) as u32);
             if budget == 0 {
                 return true;
             }
@@ -353,17 +354,19 @@ impl Index {
                 return true;
             }
         }
-        if self.sweep.is_none() && self.documents.gone() >= GONE_MIN + self.len() as u64 / 8 {
-            self.sweep = Some((self.documents.take_gone(), SweepPlace::default()));
+        if self.sweep.is_none()
+            && self.documents.tombstones() >= SWEEP_TOMBSTONES_MIN + self.len() as u64 / 8
+        {
+            self.sweep = Some((self.documents.take_tombstones(), SweepCursor::default()));
         }
-        let Some((gone, place)) = self.sweep.take() else { return false };
-        match self.text.sweep(&gone, place, &mut budget) {
+        let Some((tombstones, position)) = self.sweep.take() else { return false };
+        match self.text.sweep(&tombstones, position, &mut budget) {
             Some(next) => {
-                self.sweep = Some((gone, next));
+                self.sweep = Some((tombstones, next));
                 true
             }
             None => {
-                self.documents.free(&gone);
+                self.documents.free(&tombstones);
                 false
             }
         }
@@ -448,8 +451,8 @@ impl Columns {
             (Columns::Tag(tags), _) => tags.set(doc, &[]),
             (Columns::Numeric(numbers), Content::Numbers(values)) => numbers.set(doc, values),
             (Columns::Numeric(numbers), _) => numbers.set(doc, &[]),
-            (Columns::Geo(places), Content::Places(values)) => places.set(doc, values),
-            (Columns::Geo(places), _) => places.set(doc, &[]),
+            (Columns::Geo(points), Content::GeoPoints(values)) => points.set(doc, values),
+            (Columns::Geo(points), _) => points.set(doc, &[]),
             (Columns::Shape(shapes), Content::Shape(shape)) => shapes.set(doc, Some(shape)),
             (Columns::Shape(shapes), _) => shapes.set(doc, None),
             (Columns::Vector(vectors), Content::Vector(vector)) => vectors.set(doc, Some(vector)),

@@ -20,7 +20,7 @@ pub struct Sizes {
     /// `NUMERIC` fields.
     pub numbers: usize,
     /// `GEO` fields.
-    pub places: usize,
+    pub geo: usize,
     /// `GEOSHAPE` fields.
     pub shapes: usize,
     /// `VECTOR` fields.
@@ -30,9 +30,8 @@ pub struct Sizes {
 impl Sizes {
     /// The sum of all components.
     pub fn total(&self) -> usize {
-        let Sizes { documents, terms, postings, texts, tags, numbers, places, shapes, vectors } =
-            self;
-        documents + terms + postings + texts + tags + numbers + places + shapes + vectors
+        let Sizes { documents, terms, postings, texts, tags, numbers, geo, shapes, vectors } = self;
+        documents + terms + postings + texts + tags + numbers + geo + shapes + vectors
     }
 }
 
@@ -57,7 +56,7 @@ impl Index {
                 }
                 Columns::Tag(tags) => sizes.tags += tags.heap_bytes(),
                 Columns::Numeric(numbers) => sizes.numbers += numbers.heap_bytes(),
-                Columns::Geo(places) => sizes.places += places.heap_bytes(),
+                Columns::Geo(geo) => sizes.geo += geo.heap_bytes(),
                 Columns::Shape(shapes) => sizes.shapes += shapes.heap_bytes(),
                 Columns::Vector(vectors) => sizes.vectors += vectors.heap_bytes(),
             }

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::Index;
 use crate::error::SearchError;
-use crate::store::Pieces;
+use crate::store::ChunkedVec;
 
 /// Tracks which documents predate which synonyms. Uses no memory without such updates.
 #[derive(Debug, Default)]
@@ -16,12 +16,12 @@ pub(crate) struct LateSynonyms {
     last: u32,
     /// By group and word.
     updates: BTreeMap<Box<[u8]>, BTreeMap<Box<str>, u32>>,
-    documents: Pieces<u32>,
+    documents: ChunkedVec<u32>,
 }
 
 impl LateSynonyms {
     /// Records a write to the document.
-    pub(super) fn note(&mut self, doc: u32) {
+    pub(super) fn record_write(&mut self, doc: u32) {
         self.documents.set_sparse(doc, self.last, 0);
     }
 

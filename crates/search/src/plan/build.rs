@@ -4,7 +4,7 @@ use std::slice::Iter;
 
 use super::cursor::{Cursor, Kind as CursorKind, Source};
 use super::prepare::Prepared;
-use super::score::Rarity;
+use super::score::Idf;
 use crate::definition::Group;
 use crate::fields::TagField;
 use crate::index::{Columns, Index};
@@ -86,7 +86,7 @@ impl<'i> Builder<'i> {
         let mut cursors = vec![self.term(TermKind::Word, word.as_bytes(), fields).weigh(weight)];
         cursors.extend(groups.iter().map(|group| self.group(group, fields)));
         if let Some(sound) = sound {
-            cursors.push(self.term(TermKind::Sound, sound.as_bytes(), fields));
+            cursors.push(self.term(TermKind::Phonetic, sound.as_bytes(), fields));
         }
         cursors.push(self.term(TermKind::Stem, stem.as_bytes(), fields));
         if stem != word {
@@ -100,11 +100,11 @@ impl<'i> Builder<'i> {
         let postings = |word: &str| self.index.text.postings(TermKind::Word, word.as_bytes());
         let found: Vec<_> =
             group.words.iter().filter_map(|word| Some((word, postings(word)?))).collect();
-        let with_one = found.iter().map(|(_, postings)| u64::from(postings.len())).sum();
-        let rarity = Rarity::new(self.index.len(), with_one);
+        let doc_frequency = found.iter().map(|(_, postings)| u64::from(postings.len())).sum();
+        let idf = Idf::new(self.index.len(), doc_frequency);
         let late = &self.index.late_synonyms;
         let cursors = found.into_iter().map(|(word, postings)| {
-            let cursor = term_cursor(postings, fields, rarity);
+            let cursor = term_cursor(postings, fields, idf);
             let Some(update) = late.update_of(&group.name, word) else { return cursor };
             // Only probed for documents that contain the word.
             let older =
@@ -117,7 +117,7 @@ impl<'i> Builder<'i> {
 
     fn term(&self, kind: TermKind, term: &'i [u8], fields: u128) -> Cursor<'i> {
         let Some(postings) = self.index.text.postings(kind, term) else { return Cursor::nothing() };
-        term_cursor(postings, fields, Rarity::new(self.index.len(), postings.len().into()))
+        term_cursor(postings, fields, Idf::new(self.index.len(), postings.len().into()))
             .named(kind, term)
     }
 
@@ -157,8 +157,8 @@ impl<'i> Builder<'i> {
             TagValue::Tag(tag) => Some(tag),
             TagValue::Pattern(_) => None,
         });
-        let together = tags.clone().count() > super::prepare::TAGS_APART_MAX;
-        let docs = if together { self.docs() } else { None };
+        let is_merged = tags.clone().count() > super::prepare::TAG_CURSORS_MAX;
+        let docs = if is_merged { self.docs() } else { None };
         let patterns = values.len() - tags.clone().count();
         let found: Vec<_> = (0..patterns).map(|_| self.terms()).collect();
         let Some(Columns::Tag(field)) = self.columns(name) else { return Cursor::nothing() };
@@ -175,11 +175,11 @@ impl<'i> Builder<'i> {
 
     fn tag(&self, field: &'i TagField, tag: &[u8]) -> Cursor<'i> {
         let docs = field.docs(tag);
-        let rarity = Rarity::new(self.index.len(), docs.len());
+        let idf = Idf::new(self.index.len(), docs.len());
         let kind = match docs {
             DocSet::Empty => return Cursor::nothing(),
-            DocSet::One(doc) => CursorKind::OneTag(*doc, rarity),
-            DocSet::Many(docs) => CursorKind::Tag(docs.iter(), rarity),
+            DocSet::One(doc) => CursorKind::OneTag(*doc, idf),
+            DocSet::Many(docs) => CursorKind::Tag(docs.iter(), idf),
         };
         Cursor::new(kind, docs.len())
     }
@@ -207,7 +207,7 @@ impl<'i> Builder<'i> {
     }
 }
 
-fn term_cursor(postings: &Postings, fields: u128, rarity: Rarity) -> Cursor<'_> {
-    let kind = CursorKind::Term(postings.reader(), fields, rarity);
+fn term_cursor(postings: &Postings, fields: u128, idf: Idf) -> Cursor<'_> {
+    let kind = CursorKind::Term(postings.reader(), fields, idf);
     Cursor::new(kind, postings.len().into())
 }

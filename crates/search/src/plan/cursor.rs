@@ -4,7 +4,7 @@ use roaring::RoaringBitmap;
 use roaring::bitmap::Iter;
 
 use super::positions::{Positions, are_near};
-use super::score::Rarity;
+use super::score::Idf;
 use crate::fields::{Area, GeoField, NumericField, Range};
 use crate::index::LateSynonyms;
 use crate::text::{Reader, TermKind};
@@ -18,7 +18,7 @@ pub(crate) enum Step {
     /// No more matches.
     End,
     /// The budget is exhausted. There is no match before this ID, which is past the seek target.
-    Rest(u32),
+    Yield(u32),
 }
 
 /// A cursor over matching documents.
@@ -39,9 +39,9 @@ pub(super) enum Kind<'i> {
     /// All IDs. The caller filters out unused ones.
     All,
     /// A term in text fields.
-    Term(Reader<'i>, u128, Rarity),
-    Tag(Iter<'i>, Rarity),
-    OneTag(u32, Rarity),
+    Term(Reader<'i>, u128, Idf),
+    Tag(Iter<'i>, Idf),
+    OneTag(u32, Idf),
     Docs(Iter<'i>),
     /// Documents with distances.
     Near(&'i [(u32, f64)]),
@@ -49,15 +49,15 @@ pub(super) enum Kind<'i> {
     Column(Source<'i>, Option<&'i RoaringBitmap>),
     /// Intersection, with an optional slop and in-order flag.
     And(Vec<Cursor<'i>>, Option<(u32, bool)>),
-    Or(Vec<Cursor<'i>>, Places),
+    Or(Vec<Cursor<'i>>, ChildHeads),
     /// A pattern's expansions. As in Redis, only the first one that a document contains is scored.
-    First(Vec<Cursor<'i>>, Places),
+    First(Vec<Cursor<'i>>, ChildHeads),
     Not(Box<Cursor<'i>>),
     Optional(Box<Cursor<'i>>),
 }
 
 /// Cached position of each child cursor. Scanning these is faster than calling every child.
-type Places = Vec<u32>;
+type ChildHeads = Vec<u32>;
 
 pub(super) enum Source<'i> {
     Numeric(&'i NumericField, Range),
@@ -67,10 +67,10 @@ pub(super) enum Source<'i> {
 }
 
 impl Source<'_> {
-    pub(super) fn fits(&self, doc: u32) -> bool {
+    pub(super) fn matches(&self, doc: u32) -> bool {
         match self {
-            Source::Numeric(field, range) => field.fits(doc, range),
-            Source::Geo(field, area) => field.fits(doc, area),
+            Source::Numeric(field, range) => field.matches(doc, range),
+            Source::Geo(field, area) => field.matches(doc, area),
             Source::Before(synonyms, update) => synonyms.is_before(doc, *update),
         }
     }
@@ -87,7 +87,7 @@ impl Source<'_> {
 
 impl<'i> Cursor<'i> {
     pub(super) fn new(kind: Kind<'i>, estimate: u64) -> Cursor<'i> {
-        Cursor { kind, weight: 1.0, estimate, term: None, at: Step::Rest(0) }
+        Cursor { kind, weight: 1.0, estimate, term: None, at: Step::Yield(0) }
     }
 
     pub(super) fn nothing() -> Cursor<'i> {
@@ -109,15 +109,15 @@ impl<'i> Cursor<'i> {
             return cursors.pop().unwrap_or_else(Cursor::nothing);
         }
         let estimate = cursors.iter().map(|cursor| cursor.estimate).sum();
-        let places = vec![0; cursors.len()];
-        Cursor { weight, ..Cursor::new(Kind::Or(cursors, places), estimate) }
+        let heads = vec![0; cursors.len()];
+        Cursor { weight, ..Cursor::new(Kind::Or(cursors, heads), estimate) }
     }
 
     /// A union in which only the first matching child is scored.
     pub(super) fn first(cursors: Vec<Cursor<'i>>, weight: f64) -> Cursor<'i> {
         let any = Cursor::any(cursors, weight);
         match any.kind {
-            Kind::Or(cursors, places) => Cursor { kind: Kind::First(cursors, places), ..any },
+            Kind::Or(cursors, heads) => Cursor { kind: Kind::First(cursors, heads), ..any },
             _ => any,
         }
     }
@@ -167,8 +167,8 @@ impl<'i> Cursor<'i> {
             }
             Kind::Column(source, docs) => seek_column(source, *docs, target, budget),
             Kind::And(cursors, slop) => seek_all(cursors, *slop, target, end, budget),
-            Kind::Or(cursors, places) | Kind::First(cursors, places) => {
-                seek_any(cursors, places, target, end, budget)
+            Kind::Or(cursors, heads) | Kind::First(cursors, heads) => {
+                seek_any(cursors, heads, target, end, budget)
             }
             Kind::Not(cursor) => seek_not(cursor, target, end, budget),
             Kind::Optional(cursor) => {
@@ -181,25 +181,25 @@ impl<'i> Cursor<'i> {
     }
 
     /// Tests whether `doc` matches. Call in ascending ID order.
-    fn has(&mut self, doc: u32, end: u32, budget: &mut u32) -> Has {
+    fn probe(&mut self, doc: u32, end: u32, budget: &mut u32) -> Probe {
         let fits = match &mut self.kind {
             Kind::All => true,
-            Kind::Column(source, _) => source.fits(doc),
-            Kind::Not(cursor) => matches!(cursor.has(doc, end, budget), Has::No(_)),
+            Kind::Column(source, _) => source.matches(doc),
+            Kind::Not(cursor) => matches!(cursor.probe(doc, end, budget), Probe::No(_)),
             _ => {
                 return match self.seek(doc, end, budget) {
-                    Step::At(at) if at == doc => Has::Yes,
-                    Step::At(next) | Step::Rest(next) => Has::No(next),
-                    Step::End => Has::No(u32::MAX),
+                    Step::At(at) if at == doc => Probe::Yes,
+                    Step::At(next) | Step::Yield(next) => Probe::No(next),
+                    Step::End => Probe::No(u32::MAX),
                 };
             }
         };
         *budget = budget.saturating_sub(1);
         if fits {
             self.at = Step::At(doc);
-            return Has::Yes;
+            return Probe::Yes;
         }
-        Has::No(doc + 1)
+        Probe::No(doc + 1)
     }
 
     /// Appends the term positions in the current document. Returns whether the cursor matched terms
@@ -217,11 +217,11 @@ impl<'i> Cursor<'i> {
             Kind::And(cursors, _) => {
                 cursors.iter().fold(false, |any, one| any | one.positions(doc, out))
             }
-            Kind::Or(cursors, places) => {
-                all_at(cursors, places, doc).fold(false, |any, one| any | one.positions(doc, out))
+            Kind::Or(cursors, heads) => {
+                all_at(cursors, heads, doc).fold(false, |any, one| any | one.positions(doc, out))
             }
-            Kind::First(cursors, places) => {
-                let first = first_at(cursors, places, doc);
+            Kind::First(cursors, heads) => {
+                let first = first_at(cursors, heads, doc);
                 first.is_some_and(|cursor| cursor.positions(doc, out))
             }
             Kind::Optional(cursor) => cursor.positions(doc, out),
@@ -238,7 +238,7 @@ impl<'i> Cursor<'i> {
             (_, Some((kind, term))) => out.push(Value::text(match kind {
                 TermKind::Word => term.to_vec(),
                 TermKind::Stem => [b"+", term].concat(),
-                TermKind::Sound => [b"<", term].concat(),
+                TermKind::Phonetic => [b"<", term].concat(),
             })),
             (Kind::And(cursors, _) | Kind::Or(cursors, _), _) => {
                 // Omit the stem if the word itself matched.
@@ -249,8 +249,8 @@ impl<'i> Cursor<'i> {
                 let shown = found.filter(|cursor| !(skips_stems && is_stem(cursor)));
                 shown.for_each(|cursor| cursor.terms(doc, out));
             }
-            (Kind::First(cursors, places), _) => {
-                first_at(cursors, places, doc).iter().for_each(|cursor| cursor.terms(doc, out));
+            (Kind::First(cursors, heads), _) => {
+                first_at(cursors, heads, doc).iter().for_each(|cursor| cursor.terms(doc, out));
             }
             (Kind::Optional(cursor), _) => cursor.terms(doc, out),
             _ => {}
@@ -279,24 +279,24 @@ impl<'i> Cursor<'i> {
 #[inline]
 pub(super) fn all_at<'c, 'i>(
     cursors: &'c [Cursor<'i>],
-    places: &'c [u32],
+    heads: &'c [u32],
     doc: u32,
 ) -> impl Iterator<Item = &'c Cursor<'i>> + Clone {
-    let at = places.iter().zip(cursors).filter(move |(place, _)| **place == doc);
+    let at = heads.iter().zip(cursors).filter(move |(head, _)| **head == doc);
     at.map(|(_, cursor)| cursor).filter(move |cursor| cursor.is_at(doc))
 }
 
 /// The first child of a union that is positioned at `doc`.
 pub(super) fn first_at<'c, 'i>(
     cursors: &'c [Cursor<'i>],
-    places: &'c [u32],
+    heads: &'c [u32],
     doc: u32,
 ) -> Option<&'c Cursor<'i>> {
-    all_at(cursors, places, doc).next()
+    all_at(cursors, heads, doc).next()
 }
 
 /// The result of probing a cursor for a document.
-enum Has {
+enum Probe {
     Yes,
     /// No match, and none before this ID.
     No(u32),
@@ -310,7 +310,7 @@ fn seek_term(reader: &mut Reader<'_>, fields: u128, target: u32, budget: &mut u3
         }
         target = doc + 1;
         if *budget == 0 {
-            return Step::Rest(target);
+            return Step::Yield(target);
         }
         *budget -= 1;
     }
@@ -325,22 +325,22 @@ fn seek_column(
 ) -> Step {
     if let Some(docs) = docs {
         for doc in docs.range(target..) {
-            if source.fits(doc) {
+            if source.matches(doc) {
                 return Step::At(doc);
             }
             if *budget == 0 {
-                return Step::Rest(doc + 1);
+                return Step::Yield(doc + 1);
             }
             *budget -= 1;
         }
         return Step::End;
     }
     for doc in target..source.end() {
-        if source.fits(doc) {
+        if source.matches(doc) {
             return Step::At(doc);
         }
         if *budget == 0 {
-            return Step::Rest(doc + 1);
+            return Step::Yield(doc + 1);
         }
         // Column reads are cheap.
         *budget -= u32::from(doc % 8 == 0);
@@ -366,11 +366,11 @@ fn seek_all(
             if index == rarest {
                 continue;
             }
-            match cursor.has(doc, end, budget) {
-                Has::Yes => {}
-                Has::No(u32::MAX) => return Step::End,
-                Has::No(next) if *budget == 0 => return Step::Rest(next),
-                Has::No(next) => {
+            match cursor.probe(doc, end, budget) {
+                Probe::Yes => {}
+                Probe::No(u32::MAX) => return Step::End,
+                Probe::No(next) if *budget == 0 => return Step::Yield(next),
+                Probe::No(next) => {
                     target = next;
                     continue 'next;
                 }
@@ -381,7 +381,7 @@ fn seek_all(
             return Step::At(doc);
         }
         if *budget == 0 {
-            return Step::Rest(doc + 1);
+            return Step::Yield(doc + 1);
         }
         target = doc + 1;
     }
@@ -389,31 +389,31 @@ fn seek_all(
 
 fn seek_any(
     cursors: &mut [Cursor<'_>],
-    places: &mut [u32],
+    heads: &mut [u32],
     target: u32,
     end: u32,
     budget: &mut u32,
 ) -> Step {
-    let (mut first, mut rest) = (u32::MAX, u32::MAX);
-    for (cursor, place) in cursors.iter_mut().zip(places) {
+    let (mut first, mut resume_at) = (u32::MAX, u32::MAX);
+    for (cursor, head) in cursors.iter_mut().zip(heads) {
         // 0 marks a child that needs another seek; `u32::MAX` marks an exhausted one.
-        if *place < target || *place == 0 {
-            *place = match cursor.seek(target, end, budget) {
+        if *head < target || *head == 0 {
+            *head = match cursor.seek(target, end, budget) {
                 Step::At(doc) => doc,
                 Step::End => u32::MAX,
-                Step::Rest(doc) => {
-                    rest = rest.min(doc);
+                Step::Yield(doc) => {
+                    resume_at = resume_at.min(doc);
                     0
                 }
             };
         }
-        if *place != 0 || cursor.is_at(0) {
-            first = first.min(*place);
+        if *head != 0 || cursor.is_at(0) {
+            first = first.min(*head);
         }
     }
     // A child that yielded may also match at another child's position.
-    if rest <= first && rest != u32::MAX {
-        Step::Rest(rest)
+    if resume_at <= first && resume_at != u32::MAX {
+        Step::Yield(resume_at)
     } else if first == u32::MAX {
         Step::End
     } else {
@@ -427,7 +427,7 @@ fn seek_not(cursor: &mut Cursor<'_>, target: u32, end: u32, budget: &mut u32) ->
             return Step::At(doc);
         }
         if *budget == 0 {
-            return Step::Rest(doc + 1);
+            return Step::Yield(doc + 1);
         }
     }
     Step::End

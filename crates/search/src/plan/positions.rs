@@ -66,9 +66,10 @@ fn are_together(positions: &[Positions], slop: u32) -> bool {
         return false;
     }
     loop {
-        let places = || positions.iter().zip(&next).map(|(positions, next)| positions[*next]);
-        let (lowest, low) = places().enumerate().min_by_key(|(_, place)| *place).unwrap_or((0, 0));
-        let high = places().max().unwrap_or(low);
+        let heads = || positions.iter().zip(&next).map(|(positions, next)| positions[*next]);
+        let (lowest, low) =
+            heads().enumerate().min_by_key(|(_, position)| *position).unwrap_or((0, 0));
+        let high = heads().max().unwrap_or(low);
         if high - low < (positions.len() as u32).saturating_add(slop)
             && (positions.len() == 1 || high > low)
         {
@@ -91,13 +92,13 @@ pub(super) fn distance<'c>(cursors: impl Iterator<Item = &'c Cursor<'c>> + Clone
     }
     let positions = all_positions(cursors, doc);
     let squares = positions.windows(2).map(|pair| {
-        let apart = match (&pair[0][..], &pair[1][..]) {
+        let min_gap = match (&pair[0][..], &pair[1][..]) {
             ([], []) => 0,
             // Redis treats a child without positions as preceding the first word.
             ([], [first, ..]) | ([first, ..], []) => first + 1,
-            (a, b) => apart(a, b),
+            (a, b) => min_gap(a, b),
         };
-        u64::from(apart) * u64::from(apart)
+        u64::from(min_gap) * u64::from(min_gap)
     });
     match squares.sum::<u64>() {
         0 => (parts - 1) as f64,
@@ -106,7 +107,7 @@ pub(super) fn distance<'c>(cursors: impl Iterator<Item = &'c Cursor<'c>> + Clone
 }
 
 /// The minimum distance between elements of two sorted lists.
-fn apart(a: &[u32], b: &[u32]) -> u32 {
+fn min_gap(a: &[u32], b: &[u32]) -> u32 {
     let (mut a, mut b) = (a.iter().peekable(), b.iter().peekable());
     let mut least = u32::MAX;
     while let (Some(&&x), Some(&&y)) = (a.peek(), b.peek()) {

@@ -10,13 +10,13 @@ use crate::fields::{Circle, NumericField, Range};
 use crate::index::{Columns, Index};
 use crate::query::{Kind, Node, PatternLimits, TagValue, Within};
 use crate::shape::ShapeSearch;
-use crate::vector::{Accepted, VectorField, VectorSearch, Wanted};
+use crate::vector::{DocFilter, SearchGoal, VectorField, VectorSearch};
 
 /// Maximum number of documents to materialize for a range. Larger ranges use a column scan.
 const COLLECTED_MAX: usize = 50_000;
 
 /// Maximum number of tags with their own cursors. More are merged into one bitmap first.
-pub(super) const TAGS_APART_MAX: usize = 32;
+pub(super) const TAG_CURSORS_MAX: usize = 32;
 
 /// The precomputed result for a query node.
 #[derive(Debug, Clone)]
@@ -74,8 +74,8 @@ impl Preparation {
             Kind::Within(Within { field, radius, vector, epsilon, distance_as, .. }) => {
                 let named = distance_as.iter().map(|name| (name.clone(), self.tasks.len()));
                 self.distances.extend(named);
-                let wanted = Wanted::Within { radius: *radius, epsilon: *epsilon };
-                let search = VectorSearch::new(vector, wanted, Accepted::All);
+                let goal = SearchGoal::Within { radius: *radius, epsilon: *epsilon };
+                let search = VectorSearch::new(vector, goal, DocFilter::All);
                 self.tasks.push_back(Task::Within(field.clone(), search));
             }
             Kind::Tag(name, values) => {
@@ -86,7 +86,7 @@ impl Preparation {
                         TagValue::Pattern(pattern) => patterns.push(pattern),
                     }
                 }
-                if tags.len() > TAGS_APART_MAX {
+                if tags.len() > TAG_CURSORS_MAX {
                     self.tasks.push_back(Task::AllTags(name.clone(), tags));
                 }
                 for pattern in patterns {
@@ -175,7 +175,7 @@ impl Task {
                 let Some(Columns::Vector(field)) = index.columns(name) else {
                     return Some(Prepared::Near(Vec::new()));
                 };
-                search.run(field, budget).then(|| Prepared::Near(by_number(search, field)))
+                search.run(field, budget).then(|| Prepared::Near(sorted_by_doc(search, field)))
             }
             Task::Numeric(name, range) => {
                 let Some(Columns::Numeric(field)) = index.columns(name) else {
@@ -222,7 +222,7 @@ fn collect<I: Iterator<Item = u32>>(
 }
 
 /// A vector search's results, sorted by document ID.
-pub(crate) fn by_number(search: &VectorSearch, field: &VectorField) -> Vec<(u32, f64)> {
+pub(crate) fn sorted_by_doc(search: &VectorSearch, field: &VectorField) -> Vec<(u32, f64)> {
     let mut found = search.found(field);
     found.sort_unstable_by_key(|(doc, _)| *doc);
     found.dedup_by_key(|(doc, _)| *doc);

@@ -5,13 +5,13 @@ use super::positions::distance;
 use crate::documents::{Documents, Weights};
 
 /// `BM25STD`: term frequency saturation.
-const SATURATION: f64 = 1.2;
+const BM25_K1: f64 = 1.2;
 
 /// `BM25STD`: strength of length normalization.
-const LENGTH_WEIGHT: f64 = 0.75;
+const BM25_B: f64 = 0.75;
 
 /// `BM25STD.TANH`: divisor applied before `tanh`, as in Redis 8.
-const BEND: f64 = 4.0;
+const TANH_FACTOR: f64 = 4.0;
 
 /// A scoring function.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -58,32 +58,32 @@ impl Scorer {
 
 /// A term's inverse document frequency.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Rarity {
+pub(super) struct Idf {
     /// For `TFIDF`: rounded down to an integer.
     steps: f64,
     /// For `BM25STD`.
     smooth: f64,
 }
 
-impl Rarity {
-    pub(super) fn new(documents: usize, with_term: u64) -> Rarity {
-        let (all, with_term) = (documents as f64, with_term.max(1) as f64);
-        let smooth = (1.0 + (all - with_term + 0.5).max(0.0) / (with_term + 0.5)).ln();
+impl Idf {
+    pub(super) fn new(documents: usize, doc_frequency: u64) -> Idf {
+        let (all, doc_frequency) = (documents as f64, doc_frequency.max(1) as f64);
+        let smooth = (1.0 + (all - doc_frequency + 0.5).max(0.0) / (doc_frequency + 0.5)).ln();
         // Redis counts one document more here.
-        Rarity { steps: (1.0 + (all + 1.0) / with_term).log2().floor(), smooth }
+        Idf { steps: (1.0 + (all + 1.0) / doc_frequency).log2().floor(), smooth }
     }
 }
 
 /// Inverse document frequency, as used by `TFIDF`.
-pub(crate) fn rarity(documents: usize, with_term: u64) -> f64 {
-    Rarity::new(documents, with_term).steps
+pub(crate) fn idf(documents: usize, doc_frequency: u64) -> f64 {
+    Idf::new(documents, doc_frequency).steps
 }
 
 /// The distance between the query terms in a document.
 fn slop(cursor: &Cursor<'_>, doc: u32) -> f64 {
     match &cursor.kind {
         Kind::And(cursors, _) => distance(cursors.iter(), doc),
-        Kind::Or(cursors, places) => distance(all_at(cursors, places, doc), doc),
+        Kind::Or(cursors, heads) => distance(all_at(cursors, heads, doc), doc),
         _ => 1.0,
     }
 }
@@ -93,23 +93,23 @@ fn slop(cursor: &Cursor<'_>, doc: u32) -> f64 {
 pub(crate) struct Scoring {
     scorer: Scorer,
     /// Whether `tanh` is applied to scores.
-    is_bent: bool,
+    applies_tanh: bool,
     length_average: f64,
     /// `BM25STD`: the length penalty per document term.
-    by_length: f64,
+    length_penalty: f64,
 }
 
 impl Scoring {
     pub(crate) fn new(scorer: Scorer, documents: &Documents) -> Scoring {
         let length_average = documents.length_average().max(1.0);
-        let by_length = SATURATION * LENGTH_WEIGHT / length_average;
-        let is_bent = scorer == Scorer::Bm25StdTanh;
+        let length_penalty = BM25_K1 * BM25_B / length_average;
+        let applies_tanh = scorer == Scorer::Bm25StdTanh;
         let scorer = match scorer {
             // Normalized later, once the highest score is known.
             Scorer::Bm25StdTanh | Scorer::Bm25StdNorm => Scorer::Bm25Std,
             scorer => scorer,
         };
-        Scoring { scorer, is_bent, length_average, by_length }
+        Scoring { scorer, applies_tanh, length_average, length_penalty }
     }
 
     /// Scores the cursor's current document.
@@ -133,7 +133,7 @@ impl Scoring {
 
     /// Whether scores derive from [a sum](Scoring::of_sum) over the query nodes, independent of
     /// term positions.
-    pub(super) fn is_a_sum(&self) -> bool {
+    pub(super) fn is_additive(&self) -> bool {
         self.scorer == Scorer::Bm25Std
     }
 
@@ -141,19 +141,13 @@ impl Scoring {
     #[inline]
     pub(super) fn of_sum(&self, sum: f64, weights: &Weights) -> f64 {
         let score = sum * f64::from(weights.score);
-        if self.is_bent { (score / BEND).tanh() } else { score }
+        if self.applies_tanh { (score / TANH_FACTOR).tanh() } else { score }
     }
 
     /// `BM25STD`: a term's contribution to the score.
     #[inline]
-    pub(super) fn of_term(
-        &self,
-        frequency: f64,
-        rarity: Rarity,
-        weight: f64,
-        own: &Weights,
-    ) -> f64 {
-        weight * rarity.smooth * self.saturated(frequency, own)
+    pub(super) fn of_term(&self, frequency: f64, idf: Idf, weight: f64, own: &Weights) -> f64 {
+        weight * idf.smooth * self.saturated(frequency, own)
     }
 
     /// `BM25STD`: the contribution of `*` to the score.
@@ -176,7 +170,7 @@ impl Scoring {
                 Some(format!(" / norm {} / slop {slop}", weights.length.max(1)))
             }
             Scorer::Bm25 => Some(format!(" / slop {slop}")),
-            _ if self.is_bent => Some(format!(" / {BEND}, then tanh")),
+            _ if self.applies_tanh => Some(format!(" / {TANH_FACTOR}, then tanh")),
             _ => Some(String::new()),
         };
         let (name, words) = (self.family(), self.words(cursor, doc, weights));
@@ -204,8 +198,8 @@ impl Scoring {
     ) {
         let (name, weight, value) =
             (self.family(), cursor.weight, self.words(cursor, doc, weights));
-        let term = |frequency: u32, rarity: &Rarity| {
-            let (Rarity { steps, smooth }, average) = (rarity, self.length_average);
+        let term = |frequency: u32, idf: &Idf| {
+            let (Idf { steps, smooth }, average) = (idf, self.length_average);
             match self.scorer {
                 Scorer::Tfidf | Scorer::TfidfDocNorm => {
                     format!(
@@ -233,14 +227,14 @@ impl Scoring {
             Kind::And(parts, _) | Kind::Or(parts, _) => {
                 parts.iter().filter(|part| part.is_at(doc)).collect()
             }
-            Kind::First(parts, places) => Vec::from_iter(first_at(parts, places, doc)),
+            Kind::First(parts, heads) => Vec::from_iter(first_at(parts, heads, doc)),
             _ => Vec::new(),
         };
         let line = match &cursor.kind {
-            Kind::Term(reader, _, rarity) => {
-                term(reader.current().map_or(0, |entry| entry.posting.frequency), rarity)
+            Kind::Term(reader, _, idf) => {
+                term(reader.current().map_or(0, |entry| entry.posting.frequency), idf)
             }
-            Kind::Tag(_, rarity) | Kind::OneTag(_, rarity) => term(1, rarity),
+            Kind::Tag(_, idf) | Kind::OneTag(_, idf) => term(1, idf),
             Kind::All if name == "TFIDF" => {
                 format!("(TFIDF {value:.2} = Weight {weight:.2} * Frequency 1)")
             }
@@ -272,16 +266,14 @@ impl Scoring {
         let weight = cursor.weight;
         let words = |part: &Cursor<'_>| self.words(part, doc, weights);
         match &cursor.kind {
-            Kind::Term(reader, _, rarity) => {
+            Kind::Term(reader, _, idf) => {
                 let frequency = reader.current().map_or(0, |entry| entry.posting.frequency);
-                self.term(frequency.into(), *rarity, weight, weights)
+                self.term(frequency.into(), *idf, weight, weights)
             }
-            Kind::Tag(_, rarity) | Kind::OneTag(_, rarity) => {
-                self.term(1.0, *rarity, weight, weights)
-            }
+            Kind::Tag(_, idf) | Kind::OneTag(_, idf) => self.term(1.0, *idf, weight, weights),
             Kind::And(cursors, _) => weight * cursors.iter().map(words).sum::<f64>(),
-            Kind::Or(cursors, places) => {
-                let each = all_at(cursors, places, doc).map(words);
+            Kind::Or(cursors, heads) => {
+                let each = all_at(cursors, heads, doc).map(words);
                 weight
                     * if self.scorer == Scorer::DisMax {
                         each.fold(0.0, f64::max)
@@ -289,8 +281,8 @@ impl Scoring {
                         each.sum()
                     }
             }
-            Kind::First(cursors, places) => {
-                let first = first_at(cursors, places, doc);
+            Kind::First(cursors, heads) => {
+                let first = first_at(cursors, heads, doc);
                 weight * first.map_or(0.0, |cursor| self.words(cursor, doc, weights))
             }
             Kind::Optional(cursor) => self.words(cursor, doc, weights),
@@ -299,22 +291,22 @@ impl Scoring {
             // Numeric, geo and similar filters have no term frequency.
             _ if self.scorer == Scorer::Bm25Std => 0.0,
             _ if self.scorer == Scorer::Bm25 => {
-                self.term(1.0, Rarity { steps: 1.0, smooth: 1.0 }, weight, weights)
+                self.term(1.0, Idf { steps: 1.0, smooth: 1.0 }, weight, weights)
             }
             _ => 1.0,
         }
     }
 
-    fn term(&self, frequency: f64, rarity: Rarity, weight: f64, weights: &Weights) -> f64 {
+    fn term(&self, frequency: f64, idf: Idf, weight: f64, weights: &Weights) -> f64 {
         match self.scorer {
-            Scorer::Tfidf | Scorer::TfidfDocNorm => weight * frequency * rarity.steps,
+            Scorer::Tfidf | Scorer::TfidfDocNorm => weight * frequency * idf.steps,
             Scorer::Bm25 => {
                 // Redis uses single precision for k1, and clients compare scores exactly.
-                let held_back = f64::from(SATURATION as f32) * (0.5 + 0.5 * self.length_average);
-                rarity.steps * frequency / (frequency + held_back)
+                let length_norm = f64::from(BM25_K1 as f32) * (0.5 + 0.5 * self.length_average);
+                idf.steps * frequency / (frequency + length_norm)
             }
             Scorer::Bm25Std | Scorer::Bm25StdTanh | Scorer::Bm25StdNorm => {
-                self.of_term(frequency, rarity, weight, weights)
+                self.of_term(frequency, idf, weight, weights)
             }
             Scorer::DisMax => weight * frequency,
             Scorer::DocScore | Scorer::Hamming => 0.0,
@@ -323,8 +315,8 @@ impl Scoring {
 
     #[inline]
     fn saturated(&self, frequency: f64, weights: &Weights) -> f64 {
-        let held_back =
-            SATURATION * (1.0 - LENGTH_WEIGHT) + self.by_length * f64::from(weights.length);
-        frequency * (SATURATION + 1.0) / (frequency + held_back)
+        let length_norm =
+            BM25_K1 * (1.0 - BM25_B) + self.length_penalty * f64::from(weights.length);
+        frequency * (BM25_K1 + 1.0) / (frequency + length_norm)
     }
 }

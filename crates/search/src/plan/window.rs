@@ -8,8 +8,8 @@
 use std::ops::Range;
 
 use super::cursor::{Cursor, Kind, Source};
-use super::score::{Rarity, Scoring};
-use crate::documents::{Documents, PLAIN, Weights};
+use super::score::{Idf, Scoring};
+use crate::documents::{DEFAULT_WEIGHTS, Documents, Weights};
 use crate::text::Reader;
 
 /// Documents per window. Windows are aligned to this size.
@@ -49,11 +49,11 @@ pub(crate) struct Window<'w> {
 impl Cursor<'_> {
     /// Whether windowed evaluation is possible and worthwhile. `end` is the exclusive upper bound
     /// on IDs.
-    pub(crate) fn suits_windows(&self, scoring: Option<&Scoring>, end: u32) -> bool {
-        let fits_one_of = |count: u64| self.estimate.saturating_mul(count) >= end.into();
-        let parts_max = if fits_one_of(DENSE) { DENSE_PARTS_MAX } else { PARTS_MAX };
-        scoring.is_none_or(Scoring::is_a_sum)
-            && fits_one_of(SPARSE)
+    pub(crate) fn supports_windows(&self, scoring: Option<&Scoring>, end: u32) -> bool {
+        let matches_one_in = |count: u64| self.estimate.saturating_mul(count) >= end.into();
+        let parts_max = if matches_one_in(DENSE) { DENSE_PARTS_MAX } else { PARTS_MAX };
+        scoring.is_none_or(Scoring::is_additive)
+            && matches_one_in(SPARSE)
             && self.parts().is_some_and(|parts| parts <= parts_max)
     }
 
@@ -97,8 +97,8 @@ impl<'w> Window<'w> {
     /// The score of a matching document.
     #[inline]
     pub(crate) fn score(&self, doc: u32) -> f64 {
-        match (self.scoring, self.sums.get(place(doc))) {
-            (Some(scoring), Some(sum)) => scoring.of_sum(*sum, of(self.weights, doc)),
+        match (self.scoring, self.sums.get(window_offset(doc))) {
+            (Some(scoring), Some(sum)) => scoring.of_sum(*sum, weights_of(self.weights, doc)),
             _ => 0.0,
         }
     }
@@ -132,23 +132,23 @@ impl<'w> Window<'w> {
                 marks = self.all();
                 docs.for_each(|doc| self.add(doc, |scoring, own| scoring.of_any(own)));
             }
-            Kind::Term(reader, fields, rarity) => {
-                marks = self.read_term(reader, *fields, *rarity, weight)
+            Kind::Term(reader, fields, idf) => {
+                marks = self.read_term(reader, *fields, *idf, weight)
             }
-            Kind::Tag(tagged, rarity) => within(tagged, docs).for_each(|doc| {
+            Kind::Tag(tagged, idf) => within(tagged, docs).for_each(|doc| {
                 self.steps += 1;
                 mark(&mut marks, doc);
-                self.add(doc, |scoring, own| scoring.of_term(1.0, *rarity, weight, own));
+                self.add(doc, |scoring, own| scoring.of_term(1.0, *idf, weight, own));
             }),
-            Kind::OneTag(doc, rarity) if docs.contains(doc) => {
+            Kind::OneTag(doc, idf) if docs.contains(doc) => {
                 mark(&mut marks, *doc);
-                self.add(*doc, |scoring, own| scoring.of_term(1.0, *rarity, weight, own));
+                self.add(*doc, |scoring, own| scoring.of_term(1.0, *idf, weight, own));
             }
             Kind::OneTag(..) => {}
             Kind::Docs(found) => within(found, docs).for_each(|doc| mark(&mut marks, doc)),
             Kind::Column(source, Some(among)) => {
-                let fitting = among.range(docs).filter(|doc| source.fits(*doc));
-                fitting.for_each(|doc| mark(&mut marks, doc));
+                let matching = among.range(docs).filter(|doc| source.matches(*doc));
+                matching.for_each(|doc| mark(&mut marks, doc));
             }
             Kind::Column(Source::Numeric(field, range), None) => {
                 field.mark(range, self.base(), &mut marks);
@@ -172,20 +172,14 @@ impl<'w> Window<'w> {
     /// Decodes all postings first and scores them afterwards, so that the CPU can overlap
     /// iterations.
     #[inline(never)]
-    fn read_term(
-        &mut self,
-        reader: &mut Reader<'_>,
-        fields: u128,
-        rarity: Rarity,
-        weight: f64,
-    ) -> Marks {
+    fn read_term(&mut self, reader: &mut Reader<'_>, fields: u128, idf: Idf, weight: f64) -> Marks {
         if reader.seek(self.docs.start).is_none_or(|doc| doc >= self.docs.end) {
             return [0; WORDS];
         }
         let (mut found, mut count, mut steps) = ([(0, 0); WINDOW as usize], 0, 0);
         reader.each(self.docs.clone(), fields, |brief| {
             found[count % WINDOW as usize] = (brief.doc, brief.frequency);
-            count += usize::from(brief.is_wanted);
+            count += usize::from(brief.matches_fields);
             steps += 1;
         });
         self.steps += steps;
@@ -198,7 +192,8 @@ impl<'w> Window<'w> {
         let (sums, weights) = (&mut self.sums[..WINDOW as usize], self.weights);
         for &(doc, frequency) in found {
             mark(&mut marks, doc);
-            sums[place(doc)] += scoring.of_term(frequency.into(), rarity, weight, of(weights, doc));
+            sums[window_offset(doc)] +=
+                scoring.of_term(frequency.into(), idf, weight, weights_of(weights, doc));
         }
         marks
     }
@@ -234,7 +229,7 @@ impl<'w> Window<'w> {
         if self.sums.is_empty() {
             self.sums = vec![0.0; WINDOW as usize];
         }
-        self.sums[place(doc)] += part(scoring, of(self.weights, doc));
+        self.sums[window_offset(doc)] += part(scoring, weights_of(self.weights, doc));
     }
 
     /// A bitset of all documents in the range.
@@ -249,19 +244,19 @@ impl<'w> Window<'w> {
 }
 
 #[inline]
-fn place(doc: u32) -> usize {
+fn window_offset(doc: u32) -> usize {
     (doc % WINDOW) as usize
 }
 
 /// Looks up a document in its window's weights.
 #[inline]
-fn of(weights: &[Weights], doc: u32) -> &Weights {
-    weights.get(place(doc)).unwrap_or(&PLAIN)
+fn weights_of(weights: &[Weights], doc: u32) -> &Weights {
+    weights.get(window_offset(doc)).unwrap_or(&DEFAULT_WEIGHTS)
 }
 
 #[inline]
 fn mark(marks: &mut Marks, doc: u32) {
-    marks[place(doc) / 64] |= 1 << (doc % 64);
+    marks[window_offset(doc) / 64] |= 1 << (doc % 64);
 }
 
 fn both(one: Marks, other: Marks) -> Marks {

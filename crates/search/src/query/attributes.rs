@@ -77,7 +77,7 @@ impl<'q> Parser<'q> {
             return Err(self.error_at(self.lexer.at - 1));
         };
         if !knn.eq_ignore_ascii_case(b"KNN") {
-            self.note(*at, knn);
+            self.set_error_context(*at, knn);
             return Err(self.error_at(*at));
         }
         let value = self.item_value(count.0)?;
@@ -85,11 +85,11 @@ impl<'q> Parser<'q> {
             if let Some(name) = count.0.strip_prefix(b"$") {
                 return Err(not_a_number(value, name));
             }
-            self.note(count.1, count.0);
+            self.set_error_context(count.1, count.0);
             return Err(self.error_at(count.1));
         };
         let Some(field) = field.strip_prefix(b"@").map(unescape) else {
-            self.note(*field_at, field);
+            self.set_error_context(*field_at, field);
             return Err(self.error_at(*field_at));
         };
         let (param, vector) = self.vector(&field, *vector)?;
@@ -102,7 +102,7 @@ impl<'q> Parser<'q> {
             field: field.into(),
         };
         let options = self.vector_options(&nearest.field);
-        let mut given = Given { is_filtered, ..Given::default() };
+        let mut given = KnnOptions { is_filtered, ..KnnOptions::default() };
         for pair in rest.chunks(2) {
             let [(name, _), (value, _)] = pair else {
                 return Err(self.error_at(self.lexer.at - 1));
@@ -144,7 +144,7 @@ impl<'q> Parser<'q> {
                 (Some(colon), Some(name)) => pairs.push((name, pair[colon + 1..].trim_ascii())),
                 (None, None) if name.is_empty() => {}
                 _ => {
-                    self.note(at, name);
+                    self.set_error_context(at, name);
                     return Err(self.error_at(at));
                 }
             }
@@ -156,7 +156,7 @@ impl<'q> Parser<'q> {
 
 /// The `KNN` options seen so far.
 #[derive(Default)]
-struct Given {
+struct KnnOptions {
     /// Whether the query has a pre-filter.
     is_filtered: bool,
     /// Whether `HYBRID_POLICY` selects brute force (`ADHOC_BF`).
@@ -166,7 +166,7 @@ struct Given {
     distance_as: Option<Box<[u8]>>,
 }
 
-impl Given {
+impl KnnOptions {
     /// The filter strategy is chosen from the match count, so these options have no effect.
     /// Conflicts are still errors.
     fn check(&self) -> Result<(), SearchError> {
@@ -189,13 +189,14 @@ impl Nearest {
     /// Sets an option. Returns whether the name is known.
     fn set(
         &mut self,
-        given: &mut Given,
+        given: &mut KnnOptions,
         name: &[u8],
         value: &[u8],
         options: Option<&VectorOptions>,
     ) -> Result<bool, SearchError> {
-        let positive = || parse::<usize>(value).filter(|value| *value > 0).ok_or_else(unfit);
-        let twice = match name.to_ascii_lowercase().as_slice() {
+        let positive =
+            || parse::<usize>(value).filter(|value| *value > 0).ok_or_else(invalid_option_value);
+        let is_duplicate = match name.to_ascii_lowercase().as_slice() {
             b"as" | b"yield_distance_as" => {
                 if let Some(first) = given.distance_as.replace(value.into()) {
                     return Err(SearchError::new(format!(
@@ -235,7 +236,7 @@ impl Nearest {
             }
             _ => return Ok(false),
         };
-        if twice { Err(said_twice()) } else { Ok(true) }
+        if is_duplicate { Err(duplicate_option()) } else { Ok(true) }
     }
 }
 
@@ -250,8 +251,8 @@ impl Within {
             self.distance_as = Some(value.into());
         } else if name.eq_ignore_ascii_case(b"epsilon") && !is_flat(options) {
             let epsilon = parse(value).filter(|epsilon: &f64| *epsilon > 0.0);
-            if self.epsilon.replace(epsilon.ok_or_else(unfit)?).is_some() {
-                return Err(said_twice());
+            if self.epsilon.replace(epsilon.ok_or_else(invalid_option_value)?).is_some() {
+                return Err(duplicate_option());
             }
         } else {
             return Err(option_error("Invalid option"));
@@ -265,11 +266,11 @@ fn is_flat(options: Option<&VectorOptions>) -> bool {
     options.is_some_and(|options| options.algorithm == VectorAlgorithm::Flat)
 }
 
-fn said_twice() -> SearchError {
+fn duplicate_option() -> SearchError {
     option_error("Parameter was specified twice")
 }
 
-fn unfit() -> SearchError {
+fn invalid_option_value() -> SearchError {
     option_error("Invalid value was given")
 }
 

@@ -3,7 +3,7 @@
 use super::{Kind, Node};
 use crate::definition::{Definition, FieldKind, Group, Language};
 use crate::error::SearchError;
-use crate::text::sound;
+use crate::text::phonetic_code;
 
 /// A word and its expansions.
 #[derive(Debug, Clone, PartialEq)]
@@ -36,26 +36,30 @@ impl<'d> Expander<'d> {
     /// Expands all words under a node, except in phrases and under `-` or `~`.
     ///
     /// `use_phonetic` is the inherited `$phonetic` attribute.
-    pub(super) fn expand(&self, node: &mut Node, sounds: Option<bool>) -> Result<(), SearchError> {
-        let sounds = node.attributes.phonetic.or(sounds);
+    pub(super) fn expand(
+        &self,
+        node: &mut Node,
+        use_phonetic: Option<bool>,
+    ) -> Result<(), SearchError> {
+        let use_phonetic = node.attributes.phonetic.or(use_phonetic);
         let phonetic = self.phonetic & node.fields.unwrap_or(u128::MAX) != 0;
         match &mut node.kind {
             Kind::Word(word) => {
-                if sounds == Some(true) && !phonetic {
+                if use_phonetic == Some(true) && !phonetic {
                     return Err(SearchError::new("field does not support phonetics"));
                 }
                 let word = std::mem::take(word);
-                let wants_sound = phonetic && sounds != Some(false);
+                let wants_sound = phonetic && use_phonetic != Some(false);
                 node.kind = Kind::Expanded(Box::new(Expansion {
                     stem: self.language.stem(&word).into(),
                     groups: self.definition.synonyms.groups(&word),
-                    sound: wants_sound.then(|| sound(&word)).flatten(),
+                    sound: wants_sound.then(|| phonetic_code(&word)).flatten(),
                     word,
                 }));
             }
             Kind::And(nodes) | Kind::Or(nodes) => {
                 for node in nodes {
-                    self.expand(node, sounds)?;
+                    self.expand(node, use_phonetic)?;
                 }
             }
             _ => {}

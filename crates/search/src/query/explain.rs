@@ -93,9 +93,9 @@ impl Writer<'_> {
                 self.line(&format!(
                     "NUMERIC {{{} {} @{} {} {}}}{attributes}",
                     number(range.min),
-                    less(range.with_min),
+                    less(range.min_inclusive),
                     text(name),
-                    less(range.with_max),
+                    less(range.max_inclusive),
                     number(range.max)
                 ));
             }

@@ -31,7 +31,7 @@ pub(super) enum Token<'q> {
     /// `@name`
     Field(&'q [u8]),
     /// Punctuation, such as `|()-~:*[{`.
-    Sign(u8),
+    Punct(u8),
     /// `=>`
     Arrow,
     /// `==`, `!=`, `<`, `<=`, `>`, `>=`
@@ -48,7 +48,7 @@ pub(super) struct Lexer<'q> {
     /// Dialect 1 has no parameters, comparisons or wildcards.
     pub(super) is_first_dialect: bool,
     /// Comparison operators are recognized only after a field. Elsewhere they are word separators.
-    pub(super) is_behind_field: bool,
+    pub(super) is_after_field: bool,
 }
 
 impl<'q> Lexer<'q> {
@@ -58,7 +58,7 @@ impl<'q> Lexer<'q> {
 
     /// Returns the next token and its offset.
     pub(super) fn next(&mut self) -> (Token<'q>, usize) {
-        let mut compares = std::mem::take(&mut self.is_behind_field) && !self.is_first_dialect;
+        let mut compares = std::mem::take(&mut self.is_after_field) && !self.is_first_dialect;
         loop {
             let start = self.at;
             let Some(byte) = self.peek_byte(0) else { return (Token::End, start) };
@@ -80,7 +80,7 @@ impl<'q> Lexer<'q> {
                     self.with_star(name, false)
                 }
                 b'$' if self.peek_byte(0).is_some_and(|next| !is_separator(next)) => {
-                    Token::Sign(byte)
+                    Token::Punct(byte)
                 }
                 b'\'' if !self.is_first_dialect && self.peek_byte(0) == Some(byte) => {
                     self.at += 1;
@@ -88,15 +88,15 @@ impl<'q> Lexer<'q> {
                 }
                 b'*' => match self.text() {
                     Some(text) => self.with_star(text, true),
-                    None => Token::Sign(b'*'),
+                    None => Token::Punct(b'*'),
                 },
                 b'%' => self.fuzzy(),
                 b'"' => match self.quoted(b'"') {
                     Some(text) => Token::Quoted(text),
-                    None => Token::Sign(b'"'),
+                    None => Token::Punct(b'"'),
                 },
                 b'@' if self.peek_byte(0).is_some_and(|next| !is_separator(next)) => {
-                    self.is_behind_field = true;
+                    self.is_after_field = true;
                     Token::Field(self.word())
                 }
                 b'=' if self.peek_byte(0) == Some(b'>') && self.opens(1) => {
@@ -110,7 +110,7 @@ impl<'q> Lexer<'q> {
                     Token::Compare(&self.query[start..self.at])
                 }
                 b'|' | b'(' | b')' | b'-' | b'~' | b':' | b';' | b'[' | b']' | b'{' | b'}' => {
-                    Token::Sign(byte)
+                    Token::Punct(byte)
                 }
                 // Whitespace and insignificant punctuation.
                 _ => {
@@ -188,10 +188,10 @@ impl<'q> Lexer<'q> {
     }
 
     fn with_star(&mut self, text: Text<'q>, star_before: bool) -> Token<'q> {
-        let star_behind = self.peek_byte(0) == Some(b'*');
-        self.at += usize::from(star_behind);
-        if star_before || star_behind {
-            Token::Starred(text, star_before, star_behind)
+        let star_after = self.peek_byte(0) == Some(b'*');
+        self.at += usize::from(star_after);
+        if star_before || star_after {
+            Token::Starred(text, star_before, star_after)
         } else {
             Token::Word(text)
         }
@@ -240,6 +240,6 @@ impl<'q> Lexer<'q> {
             return Token::Fuzzy(text, signs as u8);
         }
         self.at = before;
-        Token::Sign(b'%')
+        Token::Punct(b'%')
     }
 }

@@ -13,7 +13,7 @@ mod values;
 use std::sync::Arc;
 
 pub(crate) use expansion::Expansion;
-pub use outline::Part;
+pub use outline::Subquery;
 
 use crate::definition::Language;
 use crate::error::{SearchError, text};
@@ -149,8 +149,8 @@ impl Query {
     }
 
     /// Makes tags filter without contributing to scores.
-    pub(crate) fn mute_tags(&mut self) {
-        self.root.iter_mut().for_each(Node::mute_tags);
+    pub(crate) fn zero_tag_weights(&mut self) {
+        self.root.iter_mut().for_each(Node::zero_tag_weights);
     }
 
     /// Intersects the query with a filter. A query of only stop words still matches nothing.
@@ -316,23 +316,23 @@ impl Node {
         }
     }
 
-    fn mute_tags(&mut self) {
+    fn zero_tag_weights(&mut self) {
         match &mut self.kind {
             Kind::Tag(..) => self.attributes.weight = Some(0.0),
-            Kind::And(nodes) | Kind::Or(nodes) => nodes.iter_mut().for_each(Node::mute_tags),
-            Kind::Optional(node) => node.mute_tags(),
+            Kind::And(nodes) | Kind::Or(nodes) => nodes.iter_mut().for_each(Node::zero_tag_weights),
+            Kind::Optional(node) => node.zero_tag_weights(),
             _ => {}
         }
     }
 
     /// Restricts the subtree to these fields, intersecting with existing restrictions.
-    fn limit(&mut self, fields: u128) {
+    fn restrict_to_fields(&mut self, fields: u128) {
         self.fields = Some(self.fields.unwrap_or(u128::MAX) & fields);
         match &mut self.kind {
             Kind::Phrase(nodes) | Kind::And(nodes) | Kind::Or(nodes) => {
-                nodes.iter_mut().for_each(|node| node.limit(fields));
+                nodes.iter_mut().for_each(|node| node.restrict_to_fields(fields));
             }
-            Kind::Not(node) | Kind::Optional(node) => node.limit(fields),
+            Kind::Not(node) | Kind::Optional(node) => node.restrict_to_fields(fields),
             _ => {}
         }
     }

@@ -14,7 +14,7 @@ const TAGS_MAX: usize = 8;
 
 /// A subtree of a query.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Part<'q> {
+pub struct Subquery<'q> {
     /// Nesting depth.
     pub depth: usize,
     /// The iterator type, as Redis names it.
@@ -26,7 +26,7 @@ pub struct Part<'q> {
     node: Option<&'q Node>,
 }
 
-impl Part<'_> {
+impl Subquery<'_> {
     /// A standalone query for this subtree.
     pub fn query(&self) -> Arc<Query> {
         let Some(node) = self.node else { return self.whole.clone().into() };
@@ -36,20 +36,20 @@ impl Part<'_> {
 
 impl Query {
     /// The subqueries in pre-order, starting with the whole query.
-    pub fn parts(&self) -> Vec<Part<'_>> {
+    pub fn parts(&self) -> Vec<Subquery<'_>> {
         let mut parts = Vec::new();
         if self.nearest.is_some() || self.root.is_none() {
             let kind = if self.nearest.is_some() { "VECTOR" } else { "EMPTY" };
-            parts.push(Part { depth: 0, kind, term: None, whole: self, node: None });
+            parts.push(Subquery { depth: 0, kind, term: None, whole: self, node: None });
         }
         let root = self.root.iter().filter(|root| self.nearest.is_none() || root.kind != Kind::All);
         root.for_each(|root| self.add_parts(root, parts.len(), &mut parts));
         parts
     }
 
-    fn add_parts<'q>(&'q self, node: &'q Node, depth: usize, parts: &mut Vec<Part<'q>>) {
+    fn add_parts<'q>(&'q self, node: &'q Node, depth: usize, parts: &mut Vec<Subquery<'q>>) {
         let (kind, term, inner) = describe(&node.kind);
-        parts.push(Part { depth, kind, term, whole: self, node: Some(node) });
+        parts.push(Subquery { depth, kind, term, whole: self, node: Some(node) });
         for node in inner {
             if parts.len() < PARTS_MAX {
                 self.add_parts(node, depth + 1, parts);

@@ -13,7 +13,7 @@ use super::{Dialect, Kind, NODES_MAX, Nearest, Node, Query, QueryOptions};
 use crate::definition::{Definition, FieldKind, Language};
 use crate::error::{SearchError, text};
 use crate::expand::Pattern;
-use crate::text::{Words, normalize};
+use crate::text::{Tokenizer, normalize};
 
 /// A recursive descent parser for one query.
 pub(super) struct Parser<'q> {
@@ -48,7 +48,7 @@ impl Query {
         let mut parser = Parser {
             definition,
             options,
-            lexer: Lexer { query, at: 0, is_first_dialect, is_behind_field: false },
+            lexer: Lexer { query, at: 0, is_first_dialect, is_after_field: false },
             next: None,
             last: 0,
             near: b"",
@@ -63,7 +63,7 @@ impl Query {
         if !options.in_fields.is_empty()
             && let Some(root) = &mut root
         {
-            root.limit(text_fields(definition, options.in_fields));
+            root.restrict_to_fields(text_fields(definition, options.in_fields));
         }
         let is_filtered = !matches!(root, None | Some(Node { kind: Kind::All, .. }));
         let nearest = parser.nearest(is_filtered)?;
@@ -106,7 +106,7 @@ impl<'q> Parser<'q> {
     }
 
     pub(super) fn expect(&mut self, sign: u8) -> Result<(), SearchError> {
-        if self.peek() == Token::Sign(sign) {
+        if self.peek() == Token::Punct(sign) {
             self.take();
             return Ok(());
         }
@@ -115,7 +115,7 @@ impl<'q> Parser<'q> {
 
     /// Returns a syntax error for the next token.
     pub(super) fn unexpected(&mut self) -> SearchError {
-        if let Token::Sign(b'%' | b'"' | b'$') = self.take()
+        if let Token::Punct(b'%' | b'"' | b'$') = self.take()
             && self.peek() != Token::End
         {
             // The following word gives better context.
@@ -129,7 +129,7 @@ impl<'q> Parser<'q> {
     }
 
     /// Sets the error context for text read without the lexer.
-    pub(super) fn note(&mut self, offset: usize, near: &'q [u8]) {
+    pub(super) fn set_error_context(&mut self, offset: usize, near: &'q [u8]) {
         (self.last, self.near) = (offset, near);
     }
 
@@ -155,7 +155,7 @@ impl<'q> Parser<'q> {
             return Err(SearchError::new("Query is nested too deeply"));
         }
         let may_be_all = self.depth == 1 || !self.is_first_dialect();
-        let node = if may_be_all && self.peek() == Token::Sign(b'*') {
+        let node = if may_be_all && self.peek() == Token::Punct(b'*') {
             // `*` must appear alone: it would be redundant next to other operands.
             self.take();
             Some(Node::new(Kind::All))
@@ -163,7 +163,7 @@ impl<'q> Parser<'q> {
             self.sequence_of_unions(None)?
         } else {
             let mut node = self.sequence()?;
-            while self.peek() == Token::Sign(b'|') {
+            while self.peek() == Token::Punct(b'|') {
                 self.take();
                 node = Node::or(node, self.sequence()?);
             }
@@ -184,12 +184,12 @@ impl<'q> Parser<'q> {
 
     /// Dialect 1: implicit AND of unions. The operand of `-` or `~` can end at the next such
     /// operator.
-    fn sequence_of_unions(&mut self, behind: Option<u8>) -> Result<Option<Node>, SearchError> {
+    fn sequence_of_unions(&mut self, after: Option<u8>) -> Result<Option<Node>, SearchError> {
         let mut node = self.union()?;
         while self.unit_follows() {
-            let ends = match (behind, self.peek()) {
-                (Some(_), Token::Sign(b'~')) => true,
-                (Some(sign), Token::Quoted(_) | Token::Sign(b'-')) => sign == b'-',
+            let ends = match (after, self.peek()) {
+                (Some(_), Token::Punct(b'~')) => true,
+                (Some(sign), Token::Quoted(_) | Token::Punct(b'-')) => sign == b'-',
                 _ => false,
             };
             if ends {
@@ -203,7 +203,7 @@ impl<'q> Parser<'q> {
     /// Dialect 1: a union.
     fn union(&mut self) -> Result<Option<Node>, SearchError> {
         let mut node = self.unit()?;
-        while self.peek() == Token::Sign(b'|') {
+        while self.peek() == Token::Punct(b'|') {
             self.take();
             node = Node::or(node, self.unit()?);
         }
@@ -215,7 +215,7 @@ impl<'q> Parser<'q> {
             self.peek(),
             Token::End
                 | Token::Arrow
-                | Token::Sign(
+                | Token::Punct(
                     b'|' | b')' | b']' | b'}' | b':' | b';' | b'*' | b'{' | b'[' | b'%' | b'"'
                 )
                 | Token::Compare(_)
@@ -226,9 +226,9 @@ impl<'q> Parser<'q> {
     fn unit(&mut self) -> Result<Option<Node>, SearchError> {
         self.count()?;
         let mut node = match self.peek() {
-            Token::Sign(sign @ (b'-' | b'~')) => return self.modified(sign),
+            Token::Punct(sign @ (b'-' | b'~')) => return self.modified(sign),
             Token::Field(_) if !self.is_in_field => self.field()?,
-            Token::Sign(b'(') => {
+            Token::Punct(b'(') => {
                 self.take();
                 let node = self.expression()?;
                 self.expect(b')')?;
@@ -240,10 +240,10 @@ impl<'q> Parser<'q> {
                 self.word_or_missing()?
             }
             Token::Word(_) => self.words()?,
-            Token::Starred(part, before, behind) => {
+            Token::Starred(part, before, after) => {
                 self.take();
                 let part = self.lower(part)?.into_bytes().into();
-                let pattern = match (before, behind) {
+                let pattern = match (before, after) {
                     (true, true) => Pattern::Infix(part),
                     (true, false) => Pattern::Suffix(part),
                     (false, _) => Pattern::Prefix(part),
@@ -312,7 +312,7 @@ impl<'q> Parser<'q> {
             self.take();
             return self.comparison(&names[0], operator).map(Some);
         }
-        while self.peek() == Token::Sign(b'|') {
+        while self.peek() == Token::Punct(b'|') {
             self.take();
             match self.take() {
                 Token::Word(Text::Word(name)) | Token::Field(name) => names.push(unescape(name)),
@@ -321,8 +321,8 @@ impl<'q> Parser<'q> {
         }
         self.expect(b':')?;
         match self.peek() {
-            Token::Sign(b'[') => self.range(&names[0]).map(Some),
-            Token::Sign(b'{') => self.tags(&names[0]).map(Some),
+            Token::Punct(b'[') => self.range(&names[0]).map(Some),
+            Token::Punct(b'{') => self.tags(&names[0]).map(Some),
             _ => {
                 let names: Vec<&[u8]> = names.iter().map(Vec::as_slice).collect();
                 let fields = text_fields(self.definition, &names);
@@ -341,7 +341,7 @@ impl<'q> Parser<'q> {
                 if fields != 0 && !is_param && node.as_ref().is_some_and(Node::is_empty_text) {
                     self.check_empty(&names)?;
                 }
-                node.iter_mut().for_each(|node| node.limit(fields));
+                node.iter_mut().for_each(|node| node.restrict_to_fields(fields));
                 Ok(node)
             }
         }
@@ -361,7 +361,7 @@ impl<'q> Parser<'q> {
     /// `ismissing(@name)`, or the word itself.
     fn word_or_missing(&mut self) -> Result<Option<Node>, SearchError> {
         let mut ahead = self.lexer.clone();
-        if ahead.next().0 != Token::Sign(b'(') || !matches!(ahead.next().0, Token::Field(_)) {
+        if ahead.next().0 != Token::Punct(b'(') || !matches!(ahead.next().0, Token::Field(_)) {
             return self.words();
         }
         self.take();
@@ -424,7 +424,7 @@ impl<'q> Parser<'q> {
 
     fn phrase(&mut self, quoted: &[u8]) -> Result<Option<Node>, SearchError> {
         let quoted = text(quoted);
-        let (mut words, mut nodes) = (Words::of(&quoted, self.options.language), Vec::new());
+        let (mut words, mut nodes) = (Tokenizer::of(&quoted, self.options.language), Vec::new());
         while let Some(word) = words.next() {
             self.count()?;
             // Stop words have no positions, so their neighbours are adjacent.

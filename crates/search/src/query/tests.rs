@@ -23,7 +23,7 @@ fn explain(dialect: u64, query: &str) -> String {
 }
 
 #[test]
-fn queries_are_understood_as_in_redis() {
+fn queries_parse_as_in_redis() {
     let mut lines = include_str!("explained.txt").lines().skip(1);
     let mut wrong = Vec::new();
     while let (Some(question), Some(want)) = (lines.next(), lines.next()) {
@@ -37,7 +37,7 @@ fn queries_are_understood_as_in_redis() {
 }
 
 #[test]
-fn signs_in_tags_stand_for_themselves() {
+fn punctuation_in_tags_is_literal() {
     for (query, want) in [
         (r"@g:{a@b.com | 5.5 | a\-b | x-y}", "TAG:@g { a@b.com 5.5 a-b x-y }"),
         (r#"@g:{"a | b"}"#, "TAG:@g { INTERSECT { a | b } }"),
@@ -130,7 +130,7 @@ fn options_of_vector_searches_are_checked() {
 }
 
 #[test]
-fn no_query_takes_stack_or_memory_without_end() {
+fn query_stack_and_memory_are_bounded() {
     for (part, close) in [("(", ")"), ("-", ""), ("@t:(", ")"), ("~", "")] {
         // Dialect 2 does not allow nested fields.
         for dialect in 1..=if part.starts_with('@') { 1 } else { 2 } {

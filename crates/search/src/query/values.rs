@@ -48,8 +48,9 @@ impl<'q> Parser<'q> {
                 self.shape(name, relation, shape)
             }
             [from, to] => {
-                let [(min, with_min), (max, with_max)] = [self.limit(from)?, self.limit(to)?];
-                let range = Range { min, max, with_min, with_max };
+                let [(min, min_inclusive), (max, max_inclusive)] =
+                    [self.limit(from)?, self.limit(to)?];
+                let range = Range { min, max, min_inclusive, max_inclusive };
                 Ok(Node::new(Kind::Numeric(name, range)))
             }
             [longitude, latitude, radius, unit] => {
@@ -105,9 +106,9 @@ impl<'q> Parser<'q> {
         let value = self.number((value, start))?;
         let (min, max) = (f64::NEG_INFINITY, f64::INFINITY);
         let range = match operator {
-            b"<" => Range { min, max: value, with_min: true, with_max: false },
+            b"<" => Range { min, max: value, min_inclusive: true, max_inclusive: false },
             b"<=" => Range::closed(min, value),
-            b">" => Range { min: value, max, with_min: false, with_max: true },
+            b">" => Range { min: value, max, min_inclusive: false, max_inclusive: true },
             b">=" => Range::closed(value, max),
             _ => Range::closed(value, value),
         };
@@ -145,7 +146,7 @@ impl<'q> Parser<'q> {
     }
 
     fn error_with(&mut self, (item, at): Item<'q>) -> SearchError {
-        self.note(at, item);
+        self.set_error_context(at, item);
         self.error_at(at)
     }
 
@@ -256,22 +257,22 @@ impl<'q> Parser<'q> {
         if let [mark @ b'"', ..] | [mark @ b'\'', b'\'', ..] = self.lexer.query[self.lexer.at..] {
             self.lexer.at += 1;
             let quoted = self.lexer.quoted(mark).ok_or_else(|| self.error_at(start))?;
-            let star_behind = self.lexer.peek_byte(0) == Some(b'*');
-            self.lexer.at += usize::from(star_behind);
+            let star_after = self.lexer.peek_byte(0) == Some(b'*');
+            self.lexer.at += usize::from(star_after);
             self.skip_spaces();
-            return Ok(starred(unescape_tag(quoted), star_before, star_behind));
+            return Ok(starred(unescape_tag(quoted), star_before, star_after));
         }
-        let (tag, star_behind) = self.plain_tag(has_params)?;
+        let (tag, star_after) = self.plain_tag(has_params)?;
         let written = self.lexer.query[start..self.lexer.at].trim_ascii();
         if !written.is_empty() {
-            self.note(start, written);
+            self.set_error_context(start, written);
         }
         self.skip_spaces();
         // Only a parameter can be the empty tag without quotation marks.
-        if tag.is_empty() && (!written.starts_with(b"$") || star_behind) {
+        if tag.is_empty() && (!written.starts_with(b"$") || star_after) {
             return Err(self.error_at(self.lexer.at.min(self.lexer.query.len() - 1)));
         }
-        Ok(starred(tag, star_before, star_behind))
+        Ok(starred(tag, star_before, star_after))
     }
 
     /// Reads an unquoted tag, collapsing whitespace. Also returns whether a star follows. Each word
@@ -341,9 +342,9 @@ fn unescape_tag(tag: &[u8]) -> Vec<u8> {
 }
 
 /// Builds a tag, or a pattern if it has a leading or trailing star.
-fn starred(tag: Vec<u8>, star_before: bool, star_behind: bool) -> TagValue {
+fn starred(tag: Vec<u8>, star_before: bool, star_after: bool) -> TagValue {
     let tag = tag.into();
-    match (star_before, star_behind) {
+    match (star_before, star_after) {
         (false, false) => TagValue::Tag(tag),
         (false, true) => TagValue::Pattern(Pattern::Prefix(tag)),
         (true, false) => TagValue::Pattern(Pattern::Suffix(tag)),

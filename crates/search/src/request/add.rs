@@ -68,12 +68,12 @@ impl<'a> AddRequest<'a> {
         }
         request.fields = pairs.iter().map(|[field, value]| (*field, *value)).collect();
         let score = (score < 1.0 || request.is_partial).then_some(written);
-        let own = [
+        let metadata = [
             definition.score_source().zip(score),
             definition.language_source().zip(language),
             definition.payload_source().zip(payload),
         ];
-        request.fields.extend(own.into_iter().flatten());
+        request.fields.extend(metadata.into_iter().flatten());
         Ok(request)
     }
 
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named() {
+    fn invalid_arguments_are_reported() {
         for (line, want) in [
             ("x FIELDS", "Could not parse document score"),
             ("nan FIELDS", "Score must be between 0 and 1"),

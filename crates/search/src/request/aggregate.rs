@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::options::{Reader, RequestOptions, Settings, query, unknown};
+use super::options::{OptionsParser, RequestOptions, Settings, query, unknown};
 use crate::aggregate::{Aggregation, next_step};
 use crate::arguments::Arguments;
 use crate::definition::Definition;
@@ -48,7 +48,7 @@ impl AggregateRequest {
     ) -> Result<AggregateRequest, SearchError> {
         let mut rest = Arguments::new(arguments);
         let written = query(&mut rest)?;
-        let mut reader = Reader::new(definition, settings);
+        let mut reader = OptionsParser::new(definition, settings);
         let (mut cursor, mut adds_scores) = (None, false);
         let (mut steps, mut has_loaded) = (Vec::new(), false);
         while let Some(word) = rest.peek() {
@@ -87,7 +87,7 @@ impl AggregateRequest {
         let mut run = Run::new(index, self.query.clone(), &names, scorer);
         for (column, source) in sources.iter().enumerate() {
             if source.is_loaded {
-                run.as_written(index, column);
+                run.use_raw_values(index, column);
             }
             if self.options.dialect >= Dialect::Three && self.aggregation.shows(source) {
                 run.with_matches(index, column);

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use super::aggregate::{AggregateRequest, CursorOptions, read_cursor};
-use super::options::{Reader, RequestOptions, Settings, unknown};
+use super::options::{OptionsParser, RequestOptions, Settings, unknown};
 use super::search::{SearchRequest, SortBy};
 use crate::aggregate::{Aggregation, next_step};
-use crate::arguments::{Arguments, OUTSIDE, parse};
+use crate::arguments::{Arguments, OUT_OF_BOUNDS, parse};
 use crate::definition::{Definition, FieldKind, Metric, VectorOptions};
 use crate::error::{SearchError, text};
 use crate::excerpt::Excerpts;
@@ -15,7 +15,7 @@ use crate::query::{Dialect, Kind, Nearest, Query, Within};
 use crate::value::Value;
 
 /// Default for both `K` and the number of returned rows.
-const COUNT: usize = 10;
+const DEFAULT_COUNT: usize = 10;
 
 const SCORE: &[u8] = b"__score";
 const DISTANCE: &[u8] = b"__vector_distance";
@@ -52,7 +52,7 @@ pub struct Candidate {
 
 /// The arguments after `VSIM`.
 #[derive(Default)]
-struct Similar<'a> {
+struct VsimClause<'a> {
     field: &'a [u8],
     vector: &'a [u8],
     count: Option<usize>,
@@ -88,23 +88,24 @@ impl HybridRequest {
         let mut rest = Arguments::new(arguments);
         // Dialect 1 has no parameters.
         let settings = Settings { dialect: settings.dialect.max(Dialect::Two), ..*settings };
-        let mut reader = Reader::new(definition, &settings);
+        let mut reader = OptionsParser::new(definition, &settings);
         let (written, text_as) = read_search(&mut rest, &mut reader)?;
-        let similar = Similar::read(&mut rest)?;
+        let vsim = VsimClause::read(&mut rest)?;
         let mut tail = Tail::default();
         while !rest.is_empty() {
             if !tail.read(&mut rest)? && !reader.read_anywhere(&mut rest)? {
                 return Err(unknown(arguments, &rest));
             }
         }
-        let score_names = [text_as, similar.score_as, tail.score_as];
-        let names = given_names(score_names, tail.has_load, definition)?;
+        let score_names = [text_as, vsim.score_as, tail.score_as];
+        let names = implicit_columns(score_names, tail.has_load, definition)?;
         let (mut query, options) = plain_query(&reader, written)?;
-        query.mute_tags();
+        query.zero_tag_weights();
         let window = tail.fusion.window();
-        let (vector, metric) = similar.request(&reader, definition, window)?;
+        let (vector, metric) = vsim.request(&reader, definition, window)?;
         let aggregation = Aggregation::with_values(&names, &tail.steps, definition, &query, seed)?;
-        let rows_max = if tail.has_limit || aggregation.is_grouped() { usize::MAX } else { COUNT };
+        let rows_max =
+            if tail.has_limit || aggregation.is_grouped() { usize::MAX } else { DEFAULT_COUNT };
         let text = search(query, options.clone(), window);
         let (query, cursor) = (text.query.clone(), tail.cursor);
         Ok(HybridRequest {
@@ -119,8 +120,8 @@ impl HybridRequest {
     }
 
     /// Converts a vector distance to a score.
-    pub fn nearness(&self, distance: f64) -> f64 {
-        self.metric.nearness(distance)
+    pub fn similarity(&self, distance: f64) -> f64 {
+        self.metric.similarity(distance)
     }
 
     /// Keeps the top candidates of each search, which may come from several nodes.
@@ -143,20 +144,20 @@ impl HybridRequest {
             }
         };
         let [text_as, vector_as, both_as] = self.score_names.each_ref().map(Option::as_deref);
-        let (mut fused, mut places) = (Vec::<Candidate>::new(), BTreeMap::new());
+        let (mut fused, mut positions) = (Vec::<Candidate>::new(), BTreeMap::new());
         for (order, (is_text, name)) in found.into_iter().zip([(true, text_as), (false, vector_as)])
         {
             for (rank, mut candidate) in order.into_iter().enumerate() {
                 let score = std::mem::take(&mut candidate.score);
-                let place = *places.entry(candidate.key.clone()).or_insert(fused.len());
-                if place == fused.len() {
+                let position = *positions.entry(candidate.key.clone()).or_insert(fused.len());
+                if position == fused.len() {
                     // A hash may have fields of these names.
                     set(&mut candidate.values, text_as, Value::Null);
                     set(&mut candidate.values, vector_as, Value::Null);
                     fused.push(candidate);
                 }
-                fused[place].score += self.fusion.share(is_text, rank, score);
-                set(&mut fused[place].values, name, score.into());
+                fused[position].score += self.fusion.contribution(is_text, rank, score);
+                set(&mut fused[position].values, name, score.into());
             }
         }
         fused.sort_by(|one, other| other.score.total_cmp(&one.score));
@@ -171,7 +172,7 @@ impl HybridRequest {
 /// `SEARCH query [SCORER name] [YIELD_SCORE_AS name]`: the query, and the name of its score.
 fn read_search<'a>(
     rest: &mut Arguments<'a>,
-    reader: &mut Reader<'a>,
+    reader: &mut OptionsParser<'a>,
 ) -> Result<(&'a [u8], Option<&'a [u8]>), SearchError> {
     // Redis accepts an optional count of the searches.
     rest.has("2");
@@ -191,7 +192,7 @@ fn read_search<'a>(
 }
 
 /// The implicit columns. With `LOAD`, the key and score must be requested explicitly.
-fn given_names<'a>(
+fn implicit_columns<'a>(
     score_names: [Option<&'a [u8]>; 3],
     has_load: bool,
     definition: &Definition,
@@ -212,7 +213,7 @@ fn given_names<'a>(
 
 /// Parses a query and rejects vector expressions, which belong in `VSIM`.
 fn plain_query(
-    reader: &Reader<'_>,
+    reader: &OptionsParser<'_>,
     written: &[u8],
 ) -> Result<(Query, RequestOptions), SearchError> {
     let (query, options) = reader.finish(written)?;
@@ -225,7 +226,7 @@ fn plain_query(
 /// A search that returns up to `count` keys.
 fn search(query: Query, options: RequestOptions, count: usize) -> SearchRequest {
     SearchRequest {
-        takes_first: false,
+        stops_early: false,
         query: query.into(),
         options: RequestOptions { no_content: true, ..options },
         returned: None,
@@ -240,24 +241,24 @@ fn unknown_in(word: &[u8], part: &str) -> SearchError {
     SearchError::new(format!("Unknown argument `{}` in {part}", text(word)))
 }
 
-impl<'a> Similar<'a> {
+impl<'a> VsimClause<'a> {
     /// `@field $vector [KNN count … | RANGE count …] [FILTER query] [YIELD_SCORE_AS name]`
-    fn read(rest: &mut Arguments<'a>) -> Result<Similar<'a>, SearchError> {
+    fn read(rest: &mut Arguments<'a>) -> Result<VsimClause<'a>, SearchError> {
         let [field, vector] = rest.take("VSIM")?;
         let field = field.strip_prefix(b"@");
         let field = field.ok_or(SearchError::new("Missing @ prefix for vector field name"))?;
-        let mut similar = Similar { field, vector, ..Similar::default() };
+        let mut vsim = VsimClause { field, vector, ..VsimClause::default() };
         if let Some(method) = ["KNN", "RANGE"].into_iter().find(|method| rest.has(method)) {
-            similar.read_method(method, &mut Arguments::new(rest.list(method)?))?;
+            vsim.read_method(method, &mut Arguments::new(rest.list(method)?))?;
         }
         loop {
             // Another `FILTER` is a step.
-            if similar.filter.is_none() && rest.has("FILTER") {
-                similar.filter = Some(read_filter(rest)?);
+            if vsim.filter.is_none() && rest.has("FILTER") {
+                vsim.filter = Some(read_filter(rest)?);
             } else if rest.has("YIELD_SCORE_AS") {
-                similar.score_as = Some(rest.value("YIELD_SCORE_AS")?);
+                vsim.score_as = Some(rest.value("YIELD_SCORE_AS")?);
             } else {
-                return Ok(similar);
+                return Ok(vsim);
             }
         }
     }
@@ -279,7 +280,7 @@ impl<'a> Similar<'a> {
             ("KNN", None, _) => Err(SearchError::new("Missing required argument K")),
             ("RANGE", _, None) => Err(SearchError::new("Missing required argument RADIUS")),
             (_, _, Some(radius)) if radius.is_nan() || radius < 0.0 => {
-                Err(SearchError::arguments("RADIUS", OUTSIDE))
+                Err(SearchError::arguments("RADIUS", OUT_OF_BOUNDS))
             }
             _ => Ok(()),
         }
@@ -288,7 +289,7 @@ impl<'a> Similar<'a> {
     /// Builds the vector search for up to `window` documents. Also returns the field's metric.
     fn request(
         &self,
-        reader: &Reader<'a>,
+        reader: &OptionsParser<'a>,
         definition: &Definition,
         window: usize,
     ) -> Result<(SearchRequest, Metric), SearchError> {
@@ -314,16 +315,20 @@ impl<'a> Similar<'a> {
                 distance_as,
             }));
         } else {
-            count = count.min(self.count.unwrap_or(COUNT));
+            count = count.min(self.count.unwrap_or(DEFAULT_COUNT));
             let candidates = self.candidates;
             query.nearest = Some(Nearest { field, count, vector, param, candidates, distance_as });
         }
-        let sort_by = Some(SortBy { name: DISTANCE.into(), highest_first: false });
+        let sort_by = Some(SortBy { name: DISTANCE.into(), descending: false });
         Ok((SearchRequest { sort_by, ..search(query, options, count) }, metric))
     }
 
     /// The query vector, from a parameter or inline.
-    fn vector(&self, reader: &Reader<'a>, field: &VectorOptions) -> Result<&'a [u8], SearchError> {
+    fn vector(
+        &self,
+        reader: &OptionsParser<'a>,
+        field: &VectorOptions,
+    ) -> Result<&'a [u8], SearchError> {
         let name = self.vector.strip_prefix(b"$");
         let value = name.and_then(|name| reader.param(name));
         let vector = value.unwrap_or(self.vector);
@@ -393,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn documents_of_both_orders_come_first() {
+    fn documents_in_both_rankings_come_first() {
         let candidate = |(key, score): (&str, f64)| Candidate {
             key: key.as_bytes().into(),
             score,
@@ -418,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn unfit_words_are_named() {
+    fn invalid_arguments_are_reported() {
         for (arguments, want) in [
             ("x VSIM @v abc", "SEARCH keyword is required"),
             ("SEARCH x", "VSIM argument is required"),

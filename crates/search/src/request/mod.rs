@@ -39,4 +39,4 @@ pub use add::AddRequest;
 pub use aggregate::{AggregateRequest, CursorOptions};
 pub use hybrid::{Candidate, HybridRequest};
 pub use options::{RequestOptions, Settings};
-pub use search::{Returned, SearchRequest, SortBy};
+pub use search::{ReturnField, SearchRequest, SortBy};

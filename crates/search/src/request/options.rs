@@ -70,7 +70,7 @@ pub struct RequestOptions {
 }
 
 /// Parser state for the shared options, including those used only to parse the query.
-pub(super) struct Reader<'a> {
+pub(super) struct OptionsParser<'a> {
     definition: &'a Definition,
     pub(super) options: RequestOptions,
     params: Option<Vec<(&'a [u8], &'a [u8])>>,
@@ -82,12 +82,12 @@ pub(super) struct Reader<'a> {
     in_order: bool,
     patterns: PatternLimits,
     can_expand: bool,
-    names_dialect: bool,
+    has_explicit_dialect: bool,
 }
 
-impl<'a> Reader<'a> {
-    pub(super) fn new(definition: &'a Definition, settings: &Settings) -> Reader<'a> {
-        Reader {
+impl<'a> OptionsParser<'a> {
+    pub(super) fn new(definition: &'a Definition, settings: &Settings) -> OptionsParser<'a> {
+        OptionsParser {
             definition,
             options: RequestOptions {
                 dialect: settings.dialect,
@@ -111,7 +111,7 @@ impl<'a> Reader<'a> {
             in_order: false,
             patterns: settings.patterns,
             can_expand: settings.can_expand,
-            names_dialect: false,
+            has_explicit_dialect: false,
         }
     }
 
@@ -125,14 +125,14 @@ impl<'a> Reader<'a> {
         } else if arguments.has("DIALECT") {
             let missing = SearchError::new("Need an argument for DIALECT");
             let dialect = parse(arguments.next().ok_or(missing)?).and_then(Dialect::new);
-            let unfit = "DIALECT requires a non negative integer >=1 and <= 4";
-            self.options.dialect = dialect.ok_or(SearchError::new(unfit))?;
-            self.names_dialect = true;
+            let invalid = "DIALECT requires a non negative integer >=1 and <= 4";
+            self.options.dialect = dialect.ok_or(SearchError::new(invalid))?;
+            self.has_explicit_dialect = true;
         } else if arguments.has("TIMEOUT") {
             let missing = SearchError::new("Need argument for TIMEOUT");
             let timeout = parse(arguments.next().ok_or(missing)?);
-            let unfit = SearchError::new("TIMEOUT requires a non negative integer");
-            self.options.timeout_ms = Some(timeout.ok_or(unfit)?);
+            let invalid = SearchError::new("TIMEOUT requires a non negative integer");
+            self.options.timeout_ms = Some(timeout.ok_or(invalid)?);
         } else if arguments.has("FORMAT") {
             let missing = SearchError::new("Need an argument for FORMAT");
             let name = arguments.next().ok_or(missing)?;
@@ -254,14 +254,14 @@ impl<'a> Reader<'a> {
             in_order: self.in_order,
             patterns: self.patterns,
         };
-        let mut kept = self.options.clone();
-        if kept.is_expanded && kept.dialect < Dialect::Three {
-            if self.names_dialect {
+        let mut request_options = self.options.clone();
+        if request_options.is_expanded && request_options.dialect < Dialect::Three {
+            if self.has_explicit_dialect {
                 return Err(SearchError::new("EXPAND format requires dialect 3 or greater"));
             }
-            kept.dialect = Dialect::Three;
+            request_options.dialect = Dialect::Three;
         }
-        Ok((Query::parse(query, self.definition, &options)?, kept))
+        Ok((Query::parse(query, self.definition, &options)?, request_options))
     }
 }
 
@@ -276,7 +276,7 @@ pub(super) fn query<'a>(arguments: &mut Arguments<'a>) -> Result<&'a [u8], Searc
 
 /// The error for an unknown argument.
 pub(super) fn unknown(all: &[&[u8]], rest: &Arguments<'_>) -> SearchError {
-    let place = all.len() - rest.len();
-    let word = text(all[place]);
-    SearchError::new(format!("Unknown argument `{word}` at position {place} for <main>"))
+    let position = all.len() - rest.len();
+    let word = text(all[position]);
+    SearchError::new(format!("Unknown argument `{word}` at position {position} for <main>"))
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::options::{Reader, RequestOptions, Settings, query, unknown};
+use super::options::{OptionsParser, RequestOptions, Settings, query, unknown};
 use crate::arguments::{Arguments, parse};
 use crate::definition::Definition;
 use crate::error::{SearchError, text};
-use crate::excerpt::{Excerpts, Marker};
+use crate::excerpt::{Excerpts, Highlighter};
 use crate::fields::{Circle, GeoUnit, Range};
 use crate::hits::Hits;
 use crate::index::Index;
@@ -26,7 +26,7 @@ pub struct SearchRequest {
     /// Options shared with `FT.AGGREGATE`.
     pub options: RequestOptions,
     /// `RETURN`: the fields to return. `None` means all.
-    pub returned: Option<Vec<Returned>>,
+    pub returned: Option<Vec<ReturnField>>,
     /// `SORTBY`: sorts by a value instead of the score.
     pub sort_by: Option<SortBy>,
     /// `LIMIT`: number of results to skip.
@@ -36,12 +36,12 @@ pub struct SearchRequest {
     /// `HIGHLIGHT` and `SUMMARIZE`
     pub excerpts: Excerpts,
     /// `WITHOUTCOUNT` on an unranked query: stops after the first matches.
-    pub(super) takes_first: bool,
+    pub(super) stops_early: bool,
 }
 
 /// A field of the reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Returned {
+pub struct ReturnField {
     /// A hash field, JSON path, distance alias or `__key`.
     pub source: Box<[u8]>,
     /// The name in the reply.
@@ -54,7 +54,7 @@ pub struct SortBy {
     /// A field name or distance alias.
     pub name: Box<[u8]>,
     /// `DESC`
-    pub highest_first: bool,
+    pub descending: bool,
 }
 
 impl SearchRequest {
@@ -69,39 +69,39 @@ impl SearchRequest {
     ) -> Result<SearchRequest, SearchError> {
         let mut rest = Arguments::new(arguments);
         let written = query(&mut rest)?;
-        let mut reader = Reader::new(definition, settings);
-        let mut words = Words::default();
+        let mut reader = OptionsParser::new(definition, settings);
+        let mut parsed = SearchOnlyOptions::default();
         while !rest.is_empty() {
-            if !words.read(&mut rest, definition, settings)? && !reader.read(&mut rest)? {
+            if !parsed.read(&mut rest, definition, settings)? && !reader.read(&mut rest)? {
                 return Err(unknown(arguments, &rest));
             }
         }
         let (mut query, mut options) = reader.finish(written)?;
-        words.filters.into_iter().for_each(|filter| query.narrow(filter));
-        if let Some(SortBy { name, .. }) = &words.sort_by
+        parsed.filters.into_iter().for_each(|filter| query.narrow(filter));
+        if let Some(SortBy { name, .. }) = &parsed.sort_by
             && definition.field(name).is_none()
             && !query.distance_names().contains(name)
         {
             let text = format!("Property `{}` not loaded nor in schema", text(name));
             return Err(SearchError::new(text));
         }
-        options.no_content |= words.returned.as_ref().is_some_and(Vec::is_empty);
-        for returned in words.returned.iter().flatten() {
-            words.excerpts.show(&returned.name);
+        options.no_content |= parsed.returned.as_ref().is_some_and(Vec::is_empty);
+        for returned in parsed.returned.iter().flatten() {
+            parsed.excerpts.show(&returned.name);
         }
-        let (offset, count) = words.limit.unwrap_or((0, 10));
+        let (offset, count) = parsed.limit.unwrap_or((0, 10));
         let count = count.min(settings.search_rows_max - offset);
-        let is_counted = words.is_counted.unwrap_or(options.dialect != Dialect::Four);
-        let is_ranked = words.sort_by.is_some() || options.with_scores || query.is_ranked();
+        let is_counted = parsed.is_counted.unwrap_or(options.dialect != Dialect::Four);
+        let is_ranked = parsed.sort_by.is_some() || options.with_scores || query.is_ranked();
         Ok(SearchRequest {
-            takes_first: !is_counted && !is_ranked && count > 0,
+            stops_early: !is_counted && !is_ranked && count > 0,
             query: query.into(),
             options,
-            returned: words.returned,
-            sort_by: words.sort_by,
+            returned: parsed.returned,
+            sort_by: parsed.sort_by,
             offset,
             count,
-            excerpts: words.excerpts,
+            excerpts: parsed.excerpts,
         })
     }
 
@@ -118,49 +118,49 @@ impl SearchRequest {
         let names: Vec<&[u8]> = columns.iter().map(|name| &**name).collect();
         // With `SORTBY`, scores are needed only for `WITHSCORES`.
         let needs_scores = self.count > 0 && (self.sort_by.is_none() || self.options.with_scores);
-        let scorer = (needs_scores && !self.takes_first).then_some(self.options.scorer);
+        let scorer = (needs_scores && !self.stops_early).then_some(self.options.scorer);
         let mut run = Run::new(index, self.query.clone(), &names, scorer);
         self.options.payload.iter().for_each(|payload| run.set_payload(payload));
         run
     }
 
     /// The number of matches after which searching and counting can stop.
-    pub fn enough(&self) -> Option<u64> {
-        self.takes_first.then_some((self.offset + self.count) as u64)
+    pub fn early_stop_count(&self) -> Option<u64> {
+        self.stops_early.then_some((self.offset + self.count) as u64)
     }
 
     /// Creates a highlighter if `HIGHLIGHT` or `SUMMARIZE` was given.
     ///
     /// # Errors
     /// If the index was created with `NOOFFSETS` or `NOHL`.
-    pub fn marker(&self, index: &Index) -> Result<Option<Marker>, SearchError> {
-        let marker = || Marker::new(index, &self.query, &self.excerpts);
-        (!self.excerpts.is_empty()).then(marker).transpose()
+    pub fn highlighter(&self, index: &Index) -> Result<Option<Highlighter>, SearchError> {
+        let highlighter = || Highlighter::new(index, &self.query, &self.excerpts);
+        (!self.excerpts.is_empty()).then(highlighter).transpose()
     }
 
     /// Creates the collector for the requested page.
     pub fn hits(&self) -> Hits {
         let hits = match &self.sort_by {
-            Some(sort_by) => Hits::by_value(sort_by.highest_first, self.offset, self.count),
+            Some(sort_by) => Hits::by_value(sort_by.descending, self.offset, self.count),
             None => Hits::by_score(self.offset, self.count),
         };
-        let hits = hits.up_to(self.enough().unwrap_or(u64::MAX));
+        let hits = hits.up_to(self.early_stop_count().unwrap_or(u64::MAX));
         if self.options.scorer == Scorer::Bm25StdNorm { hits.normalized() } else { hits }
     }
 }
 
 /// Options specific to `FT.SEARCH`.
 #[derive(Default)]
-struct Words {
+struct SearchOnlyOptions {
     filters: Vec<Kind>,
-    returned: Option<Vec<Returned>>,
+    returned: Option<Vec<ReturnField>>,
     sort_by: Option<SortBy>,
     limit: Option<(usize, usize)>,
     is_counted: Option<bool>,
     excerpts: Excerpts,
 }
 
-impl Words {
+impl SearchOnlyOptions {
     /// Parses the next option. Returns whether it was recognized.
     fn read(
         &mut self,
@@ -180,11 +180,11 @@ impl Words {
             }
             let missing = SearchError::new("Bad SORTBY arguments");
             let name = arguments.next().ok_or(missing)?.into();
-            let highest_first = !arguments.has("ASC") && arguments.has("DESC");
+            let descending = !arguments.has("ASC") && arguments.has("DESC");
             if arguments.has("MAX") {
                 return Err(SearchError::new("SORTBY MAX is not supported by FT.SEARCH"));
             }
-            self.sort_by = Some(SortBy { name, highest_first });
+            self.sort_by = Some(SortBy { name, descending });
         } else if arguments.has("WITHCOUNT") {
             self.is_counted = Some(true);
         } else if arguments.has("WITHOUTCOUNT") {
@@ -221,12 +221,12 @@ fn numeric_filter(arguments: &mut Arguments<'_>) -> Result<Kind, SearchError> {
     let limit = |written: &[u8], which: &str| {
         let (number, includes) =
             written.strip_prefix(b"(").map_or((written, true), |rest| (rest, false));
-        let unfit = || SearchError::new(format!("Bad {which} range: {}", text(written)));
-        Ok((parse::<f64>(number).ok_or_else(unfit)?, includes))
+        let invalid = || SearchError::new(format!("Bad {which} range: {}", text(written)));
+        Ok((parse::<f64>(number).ok_or_else(invalid)?, includes))
     };
-    let (min, with_min) = limit(from, "lower")?;
-    let (max, with_max) = limit(to, "upper")?;
-    Ok(Kind::Numeric(name.into(), Range { min, max, with_min, with_max }))
+    let (min, min_inclusive) = limit(from, "lower")?;
+    let (max, max_inclusive) = limit(to, "upper")?;
+    Ok(Kind::Numeric(name.into(), Range { min, max, min_inclusive, max_inclusive }))
 }
 
 /// `GEOFILTER field longitude latitude radius unit`
@@ -245,7 +245,7 @@ fn geo_filter(arguments: &mut Arguments<'_>) -> Result<Kind, SearchError> {
 fn returned(
     arguments: &mut Arguments<'_>,
     definition: &Definition,
-) -> Result<Vec<Returned>, SearchError> {
+) -> Result<Vec<ReturnField>, SearchError> {
     let mut fields = Arguments::new(arguments.list("RETURN")?);
     let (mut returned, mut names) = (Vec::new(), BTreeSet::new());
     while let Some(field) = fields.next() {
@@ -264,7 +264,7 @@ fn returned(
         }
         let known = definition.field(field).map(|number| &definition.fields[number].source);
         let source = known.map_or_else(|| field.into(), Clone::clone);
-        returned.push(Returned { source, name: name.into() });
+        returned.push(ReturnField { source, name: name.into() });
     }
     Ok(returned)
 }

@@ -39,7 +39,7 @@ fn found(bench: &Bench, arguments: &str) -> String {
 }
 
 #[test]
-fn options_choose_documents() {
+fn options_filter_documents() {
     let bench = bench();
     for (options, want) in [
         ("hello", "ab"),
@@ -89,7 +89,7 @@ fn scores_can_be_kept_below_one() {
 }
 
 #[test]
-fn payloads_are_compared_by_their_bits() {
+fn payloads_are_scored_by_hamming_distance() {
     let mut bench = Bench::new("PAYLOAD_FIELD p SCHEMA t TEXT");
     for (key, payload) in [("a", "aaaa"), ("b", "aaab"), ("c", "aaa"), ("d", "aabb")] {
         bench.set(key, &format!("t=x|p={payload}")).unwrap();
@@ -99,7 +99,7 @@ fn payloads_are_compared_by_their_bits() {
 }
 
 #[test]
-fn searches_are_refused_in_the_words_of_redis() {
+fn search_errors_match_redis() {
     for (options, want) in [
         ("FOO", "Unknown argument `FOO` at position 1 for <main>"),
         ("NOCONTENT LIMIT 0 1 FOO", "Unknown argument `FOO` at position 5 for <main>"),
@@ -158,7 +158,7 @@ fn searches_are_refused_in_the_words_of_redis() {
 }
 
 #[test]
-fn aggregations_are_refused_in_the_words_of_redis() {
+fn aggregate_errors_match_redis() {
     for (options, want) in [
         ("RETURN 1 t", "RETURN is not supported on FT.AGGREGATE"),
         ("highlight", "HIGHLIGHT is not supported on FT.AGGREGATE"),
@@ -182,7 +182,7 @@ fn aggregations_are_refused_in_the_words_of_redis() {
 }
 
 #[test]
-fn options_stand_between_the_steps_of_an_aggregation() {
+fn options_are_accepted_between_steps() {
     let request = aggregate(
         "$word VERBATIM ADDSCORES LOAD 1 @t WITHCURSOR MAXIDLE 10 COUNT 1 TIMEOUT 5 SORTBY 1 @n LIMIT 0 2 \
          PARAMS 2 word hello APPLY upper(@t) AS u DIALECT 2",
@@ -199,7 +199,7 @@ fn options_stand_between_the_steps_of_an_aggregation() {
 }
 
 #[test]
-fn fields_are_shown_as_the_request_says() {
+fn field_options_are_applied() {
     let definition = Definition::parse(&words("SCHEMA title AS t TEXT n NUMERIC")).unwrap();
     let parse = |options: &str| {
         let arguments = format!("hello {options}");

@@ -9,7 +9,7 @@ use rstar::primitives::Rectangle;
 
 use super::surface::{Bounds, Point};
 use super::{Relation, Shape};
-use crate::store::{DocSet, Pieces};
+use crate::store::{ChunkedVec, DocSet};
 
 /// Maximum number of boxes collected from the R-tree without yielding. Beyond that, all documents
 /// are scanned.
@@ -21,7 +21,7 @@ const BOX_BYTES: usize = 200;
 /// A `GEOSHAPE` field.
 #[derive(Debug, Default)]
 pub(crate) struct ShapeField {
-    shapes: Pieces<Option<Arc<Shape>>>,
+    shapes: ChunkedVec<Option<Arc<Shape>>>,
     /// Boxes are deduplicated: removing one of many equal boxes would scan them all.
     boxes: RTree<Rectangle<Point>>,
     by_box: BTreeMap<[[u64; 3]; 2], DocSet>,

@@ -18,7 +18,7 @@ pub use surface::Surface;
 use surface::{Bounds, Edge, Point, along, is_same};
 
 /// Maximum number of edges to scan linearly. Larger shapes get an R-tree.
-const EDGES_APART_MAX: usize = 32;
+const LINEAR_SCAN_EDGES_MAX: usize = 32;
 
 /// Maximum number of edge pairs with overlapping boxes in one polygon. Real maps have a few per
 /// edge.
@@ -45,12 +45,12 @@ impl Relation {
     }
 
     /// Whether the document's shape has this relation to the query's shape.
-    fn holds(self, own: &Shape, asked: &Shape) -> bool {
+    fn holds(self, own: &Shape, query: &Shape) -> bool {
         match self {
-            Relation::Contains => asked.is_within(own),
-            Relation::Within => own.is_within(asked),
-            Relation::Disjoint => !own.intersects(asked),
-            Relation::Intersects => own.intersects(asked),
+            Relation::Contains => query.is_within(own),
+            Relation::Within => own.is_within(query),
+            Relation::Disjoint => !own.intersects(query),
+            Relation::Intersects => own.intersects(query),
         }
     }
 }
@@ -79,7 +79,7 @@ impl PartialEq for Shape {
 
 /// The regions of a shape that a point or boundary touches.
 #[derive(Debug, Clone, Copy, Default)]
-struct Reach {
+struct Regions {
     inside: bool,
     border: bool,
     outside: bool,
@@ -109,7 +109,8 @@ impl Shape {
             bounds.merge(&around);
             boxes.push(EdgeBox::new(Rectangle::from_aabb(around), at));
         }
-        shape.tree = (boxes.len() > EDGES_APART_MAX).then(|| Box::new(RTree::bulk_load(boxes)));
+        shape.tree =
+            (boxes.len() > LINEAR_SCAN_EDGES_MAX).then(|| Box::new(RTree::bulk_load(boxes)));
         shape.check()?;
         // A spherical polygon extends beyond its boundary's box where a coordinate axis passes
         // through it.
@@ -166,11 +167,11 @@ impl Shape {
 
     fn edges(&self) -> impl Iterator<Item = EdgeAt> {
         let rings = self.rings.iter().enumerate();
-        rings.flat_map(|(ring, points)| (0..points.len() - 1).map(move |place| (ring, place)))
+        rings.flat_map(|(ring, points)| (0..points.len() - 1).map(move |vertex| (ring, vertex)))
     }
 
-    fn edge(&self, (ring, place): EdgeAt) -> Edge {
-        (self.rings[ring][place], self.rings[ring][place + 1])
+    fn edge(&self, (ring, vertex): EdgeAt) -> Edge {
+        (self.rings[ring][vertex], self.rings[ring][vertex + 1])
     }
 
     /// The edges that may touch `edge`.
@@ -188,23 +189,23 @@ impl Shape {
         }
     }
 
-    fn locate(&self, point: Point) -> Reach {
+    fn locate(&self, point: Point) -> Regions {
         if let Some(own) = self.point() {
             let inside = is_same(own, point);
-            return Reach { inside, border: false, outside: !inside };
+            return Regions { inside, border: false, outside: !inside };
         }
         let near = self.edges_near((point, point));
         if near.into_iter().any(|at| self.surface.is_on(self.edge(at), point)) {
-            return Reach { border: true, ..Reach::default() };
+            return Regions { border: true, ..Regions::default() };
         }
         self.side_of(point)
     }
 
     /// Point-in-polygon test by ray casting, for a point not on the boundary.
-    fn side_of(&self, point: Point) -> Reach {
+    fn side_of(&self, point: Point) -> Regions {
         let north = self.edges().filter(|at| self.surface.is_north_of(self.edge(*at), point));
         let inside = (north.count() % 2 == 1) != self.has_north_pole;
-        Reach { inside, border: false, outside: !inside }
+        Regions { inside, border: false, outside: !inside }
     }
 
     /// Whether the boundaries of two polygons may touch. Usually one polygon is small and they do
@@ -214,9 +215,9 @@ impl Shape {
     }
 
     /// Classifies this polygon's boundary relative to another polygon.
-    fn trace(&self, other: &Shape, may_touch: bool) -> Reach {
-        let (surface, mut reach) = (self.surface, Reach::default());
-        for at in self.edges().filter(|(_, place)| may_touch || *place == 0) {
+    fn trace(&self, other: &Shape, may_touch: bool) -> Regions {
+        let (surface, mut regions) = (self.surface, Regions::default());
+        for at in self.edges().filter(|(_, vertex)| may_touch || *vertex == 0) {
             let edge = self.edge(at);
             // A ring stays on one side until it touches the other border.
             let (mut cuts, mut may_change): (SmallVec<[Point; 4]>, _) =
@@ -224,12 +225,12 @@ impl Shape {
             let near = if may_touch { other.edges_near(edge) } else { Edges::new() };
             for near in near.into_iter().map(|near| other.edge(near)) {
                 if surface.cross(edge, near) {
-                    return Reach { inside: true, border: true, outside: true };
+                    return Regions { inside: true, border: true, outside: true };
                 }
                 let is_cut = surface.is_on(edge, near.0);
                 cuts.extend(is_cut.then_some(near.0));
                 if is_cut || surface.is_on(near, edge.0) {
-                    (reach.border, may_change) = (true, true);
+                    (regions.border, may_change) = (true, true);
                 }
             }
             if !may_change {
@@ -239,11 +240,11 @@ impl Shape {
             for piece in cuts.windows(2).filter(|piece| !is_same(piece[0], piece[1])) {
                 let middle = surface.middle((piece[0], piece[1]));
                 let there = if may_touch { other.locate(middle) } else { other.side_of(middle) };
-                reach.inside |= there.inside;
-                reach.outside |= there.outside;
+                regions.inside |= there.inside;
+                regions.outside |= there.outside;
             }
         }
-        reach
+        regions
     }
 
     fn is_within(&self, other: &Shape) -> bool {

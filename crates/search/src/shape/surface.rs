@@ -6,7 +6,7 @@
 use rstar::AABB;
 
 /// Relative tolerance for point equality, since decimal fractions are inexact.
-const SAME: f64 = 1e-12;
+const RELATIVE_TOLERANCE: f64 = 1e-12;
 
 /// A coordinate system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,17 +43,18 @@ fn length(a: Point) -> f64 {
 }
 
 /// The distance within which points touch each other or an edge.
-fn slack(points: &[Point]) -> f64 {
+fn tolerance(points: &[Point]) -> f64 {
     // Avoids `max`, whose NaN handling is slow.
-    SAME * points
-        .as_flattened()
-        .iter()
-        .map(|one| one.abs())
-        .fold(0.0, |most, one| if one > most { one } else { most })
+    RELATIVE_TOLERANCE
+        * points
+            .as_flattened()
+            .iter()
+            .map(|one| one.abs())
+            .fold(0.0, |most, one| if one > most { one } else { most })
 }
 
 pub(super) fn is_same(a: Point, b: Point) -> bool {
-    length(minus(a, b)) <= slack(&[a, b])
+    length(minus(a, b)) <= tolerance(&[a, b])
 }
 
 /// The point's unnormalized projection onto the edge.
@@ -96,15 +97,15 @@ impl Surface {
 
     /// An edge's bounding box, padded by the tolerance.
     pub(super) fn bounds(self, (from, to): Edge) -> Bounds {
-        let near = 2.0 * slack(&[from, to]);
-        let room = match self {
+        let near = 2.0 * tolerance(&[from, to]);
+        let padding = match self {
             // The R-tree compares boxes by volume, so they need a nonzero height.
             Surface::Flat => [near, near, 0.5],
             // The arc bulges beyond its chord.
             Surface::Spherical => [near + (1.0 - length(plus(from, to)) / 2.0).max(0.0); 3],
         };
         let ends = Bounds::from_corners(from, to);
-        Bounds::from_corners(minus(ends.lower(), room), plus(ends.upper(), room))
+        Bounds::from_corners(minus(ends.lower(), padding), plus(ends.upper(), padding))
     }
 
     /// Signed distance of a point from the edge's line, positive to the left.
@@ -116,8 +117,8 @@ impl Surface {
 
     /// 1 for a point to the left of the line through an edge, -1 for one to the right, 0 for one on it.
     fn side(self, edge: Edge, point: Point) -> i8 {
-        let (left, slack) = (self.left_of(edge, point), slack(&[edge.0, edge.1, point]));
-        i8::from(left > slack) - i8::from(left < -slack)
+        let (left, tolerance) = (self.left_of(edge, point), tolerance(&[edge.0, edge.1, point]));
+        i8::from(left > tolerance) - i8::from(left < -tolerance)
     }
 
     /// Whether a point lies on an edge, or is one of its ends.

@@ -20,7 +20,7 @@ fn relate(one: &str, other: &str, surface: Surface) -> (bool, bool) {
 }
 
 #[test]
-fn shapes_lie_to_each_other_as_on_paper() {
+fn relations_of_simple_shapes() {
     for (why, one, other, want) in [
         ("inside", "POINT(5 5)", SQUARE, (true, true)),
         ("on the border", "POINT(0 5)", SQUARE, (false, true)),
@@ -46,7 +46,7 @@ fn shapes_lie_to_each_other_as_on_paper() {
 }
 
 #[test]
-fn the_globe_has_no_rim() {
+fn spherical_shapes_wrap_around() {
     let pacific = "POLYGON((170 -10, 170 10, -170 10, -170 -10))";
     let arctic = "POLYGON((0 70, 90 70, 180 70, -90 70))";
     let antarctic = "POLYGON((0 -70, 90 -70, 180 -70, -90 -70))";
@@ -70,7 +70,7 @@ fn the_globe_has_no_rim() {
 }
 
 #[test]
-fn what_is_no_shape_is_refused() {
+fn invalid_shapes_are_rejected() {
     let many = format!("POLYGON(({}0 0))", "1 1,".repeat(20_000));
     let teeth = (0..3000).map(|n| format!("{n} 0, {} 9000,", n + 9000)).collect::<String>();
     let comb = format!("POLYGON(({teeth} 20000 -1))");
@@ -95,7 +95,7 @@ fn what_is_no_shape_is_refused() {
 }
 
 #[test]
-fn a_search_rests_and_follows_changes() {
+fn search_yields_and_sees_updates() {
     let corner = |n: i32| (f64::from(n) / 100.0 * std::f64::consts::TAU).sin_cos();
     let corners = (0..100).map(corner).map(|(x, y)| format!("{} {}", 10.5 * x, 10.5 * y));
     let disc = format!("POLYGON(({}))", corners.collect::<Vec<_>>().join(","));
@@ -118,7 +118,7 @@ fn a_search_rests_and_follows_changes() {
 }
 
 #[test]
-fn all_boxes_of_a_grid_lie_to_each_other_as_their_sides_do() {
+fn box_relations_match_interval_relations() {
     let sides: Vec<(u8, u8)> =
         (0..4).flat_map(|from| (from + 1..5).map(move |to| (from, to))).collect();
     let boxes: Vec<_> = sides.iter().flat_map(|x| sides.iter().map(|y| [*x, *y])).collect();

@@ -10,7 +10,7 @@ use crate::expand::{Pattern, Scan};
 use crate::index::Index;
 use crate::query::{Dialect, Kind, Node, Query, QueryOptions, TagValue};
 use crate::request::Settings;
-use crate::text::{TermKind, Words};
+use crate::text::{TermKind, Tokenizer};
 
 /// Maximum number of suggestions per word.
 const SUGGESTIONS_MAX: usize = 100;
@@ -19,7 +19,7 @@ const SUGGESTIONS_MAX: usize = 100;
 const WORDS_MAX: usize = 1000;
 
 /// Maximum number of postings to check for a field match. Beyond that, a match is assumed.
-const LOOKED_AT_MAX: usize = 10_000;
+const POSTINGS_CHECKED_MAX: usize = 10_000;
 
 /// A running `FT.SPELLCHECK`.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub struct SpellCheck {
     exclude: Vec<Box<[u8]>>,
     words: VecDeque<(Box<str>, u128)>,
     /// The dictionary being scanned: 0 for the index's terms, then the `INCLUDE` dictionaries.
-    place: usize,
+    dictionary_index: usize,
     scan: Option<Scan>,
     suggestions: Vec<(f64, Box<[u8]>)>,
     found: Vec<Misspelled>,
@@ -52,7 +52,7 @@ pub struct Misspelled {
 
 impl Misspelled {
     /// Merges each shard's document count and misspellings, keeping the words that no shard has.
-    pub fn of_all(parts: Vec<(u64, Vec<Misspelled>)>) -> Vec<Misspelled> {
+    pub fn merge_shards(parts: Vec<(u64, Vec<Misspelled>)>) -> Vec<Misspelled> {
         let all = parts.iter().map(|(documents, _)| documents).sum::<u64>().max(1) as f64;
         let mut lacking: BTreeMap<usize, Vec<(u64, &Misspelled)>> = BTreeMap::new();
         for (documents, words) in &parts {
@@ -97,7 +97,7 @@ impl SpellCheck {
             include: Vec::new(),
             exclude: Vec::new(),
             words: VecDeque::new(),
-            place: 0,
+            dictionary_index: 0,
             scan: None,
             suggestions: Vec::new(),
             found: Vec::new(),
@@ -106,9 +106,10 @@ impl SpellCheck {
             if rest.has("DISTANCE") {
                 let missing = "DISTANCE arg is given but no DISTANCE comes after";
                 let distance = parse(rest.next().ok_or(SearchError::new(missing))?);
-                let unfit = "bad distance given, distance must be a natural number between 1 to 4";
+                let invalid =
+                    "bad distance given, distance must be a natural number between 1 to 4";
                 let fits = distance.filter(|distance| (1..=4).contains(distance));
-                check.distance = fits.ok_or(SearchError::new(unfit))?;
+                check.distance = fits.ok_or(SearchError::new(invalid))?;
             } else if rest.has("TERMS") {
                 let missing =
                     |_| SearchError::new("TERM arg is given but no TERM params comes after");
@@ -127,10 +128,10 @@ impl SpellCheck {
                 }
                 list.push(name.into());
             } else if rest.has("DIALECT") {
-                let unfit = "DIALECT requires a non negative integer >=1 and <= 4";
+                let invalid = "DIALECT requires a non negative integer >=1 and <= 4";
                 let number = rest.next().ok_or(SearchError::new("Need an argument for DIALECT"))?;
                 check.dialect =
-                    parse(number).and_then(Dialect::new).ok_or(SearchError::new(unfit))?;
+                    parse(number).and_then(Dialect::new).ok_or(SearchError::new(invalid))?;
             } else if rest.has("FULLSCOREINFO") {
                 check.counts_documents = true;
             } else {
@@ -157,7 +158,7 @@ impl SpellCheck {
                 for value in values {
                     let TagValue::Tag(tag) = value else { continue };
                     let tag = text(tag);
-                    let mut words = Words::new(&tag);
+                    let mut words = Tokenizer::new(&tag);
                     while let Some(word) = words.next()
                         && self.words.len() < WORDS_MAX
                     {
@@ -180,7 +181,7 @@ impl SpellCheck {
             if budget == 0 {
                 return true;
             }
-            if self.place == 0
+            if self.dictionary_index == 0
                 && self.scan.is_none()
                 && self.is_known(index, dictionaries, &word, fields)
             {
@@ -190,8 +191,10 @@ impl SpellCheck {
             }
             let pattern = || Pattern::Fuzzy(word.clone(), self.distance);
             let mut scan = self.scan.take().unwrap_or_else(|| Scan::new(pattern(), usize::MAX));
-            let named =
-                self.place.checked_sub(1).map(|place| dictionaries.get(&self.include[place]));
+            let named = self
+                .dictionary_index
+                .checked_sub(1)
+                .map(|dictionary_index| dictionaries.get(&self.include[dictionary_index]));
             let is_done = match named {
                 None => scan.run(index.text.words().0, None, |_| true, &mut budget),
                 Some(Some(dictionary)) => scan.run(dictionary, None, |_| true, &mut budget),
@@ -206,9 +209,9 @@ impl SpellCheck {
                 self.scan = Some(scan);
                 return true;
             }
-            self.place += 1;
-            if self.place > self.include.len() {
-                self.place = 0;
+            self.dictionary_index += 1;
+            if self.dictionary_index > self.include.len() {
+                self.dictionary_index = 0;
                 self.words.pop_front();
                 keep_best(&mut self.suggestions);
                 let suggestions = std::mem::take(&mut self.suggestions);
@@ -258,7 +261,7 @@ fn score(index: &Index, word: &[u8], fields: u128) -> Option<f64> {
     let postings = index.text.postings(TermKind::Word, word)?;
     let mut reader = postings.reader();
     let mut next = reader.current().map(|entry| entry.posting);
-    for _ in 0..LOOKED_AT_MAX {
+    for _ in 0..POSTINGS_CHECKED_MAX {
         let posting = next?;
         if posting.fields & fields != 0 {
             break;

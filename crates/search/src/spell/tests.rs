@@ -66,7 +66,7 @@ fn similar_words_are_suggested_by_their_frequency() {
 }
 
 #[test]
-fn unfit_options_are_named() {
+fn invalid_options_are_reported() {
     for (arguments, want) in [
         ("a DISTANCE 5", "bad distance given, distance must be a natural number between 1 to 4"),
         ("a DISTANCE", "DISTANCE arg is given but no DISTANCE comes after"),

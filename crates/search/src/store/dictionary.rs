@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::sorted::Place;
+use super::sorted::Position;
 use super::{Interner, Sorted};
 
 /// An [`Interner`] that also keeps its strings sorted, for prefix scans.
@@ -46,23 +46,23 @@ impl Dictionary {
         if let Some(number) = self.texts.find(text) {
             return (number, false);
         }
-        let place = self.order.find(|&other| self.texts.text(other) < text);
+        let position = self.order.find(|&other| self.texts.text(other) < text);
         let number = self.texts.add(shared());
-        self.order.insert(place, number);
+        self.order.insert(position, number);
         (number, true)
     }
 
     /// Removes a string.
     pub(crate) fn remove(&mut self, number: u32) {
         let text = self.texts.text(number);
-        let place = self.order.find(|&other| self.texts.text(other) < text);
-        self.order.remove(place);
+        let position = self.order.find(|&other| self.texts.text(other) < text);
+        self.order.remove(position);
         self.texts.remove(number);
     }
 
     /// Iterates over strings and IDs, starting at `text`.
     pub(crate) fn from(&self, text: &[u8]) -> Texts<'_> {
-        Texts { dictionary: self, place: self.order.find(|&other| self.text(other) < text) }
+        Texts { dictionary: self, position: self.order.find(|&other| self.text(other) < text) }
     }
 
     /// Heap usage in bytes.
@@ -74,14 +74,14 @@ impl Dictionary {
 /// A sorted iterator over a dictionary's strings and IDs.
 pub(crate) struct Texts<'d> {
     dictionary: &'d Dictionary,
-    place: Place,
+    position: Position,
 }
 
 impl Texts<'_> {
     /// Seeks to `text`, which must be greater than all strings returned so far.
     pub(crate) fn skip_to(&mut self, text: &[u8]) {
         let Dictionary { texts, order } = self.dictionary;
-        self.place = order.find_from(self.place, |&other| texts.text(other) < text);
+        self.position = order.find_from(self.position, |&other| texts.text(other) < text);
     }
 }
 
@@ -89,8 +89,8 @@ impl<'d> Iterator for Texts<'d> {
     type Item = (&'d [u8], u32);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let number = self.dictionary.order.get(self.place)?;
-        self.place = self.dictionary.order.after(self.place);
+        let number = self.dictionary.order.get(self.position)?;
+        self.position = self.dictionary.order.after(self.position);
         Some((self.dictionary.text(number), number))
     }
 }

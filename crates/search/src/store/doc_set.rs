@@ -70,13 +70,13 @@ impl DocSet {
 /// A bitmap's size in bytes, including its heap allocations.
 pub(crate) fn bitmap_bytes(docs: &RoaringBitmap) -> usize {
     const CONTAINER: usize = 32;
-    let facts = docs.statistics();
-    let containers = match facts.n_containers as usize {
+    let stats = docs.statistics();
+    let containers = match stats.n_containers as usize {
         0 => 0,
         count => count.next_power_of_two().max(4) * CONTAINER,
     };
     // The statistics report twice the size of array containers. A bitset container has 2^16 bits.
-    let arrays = facts.n_bytes_array_containers / 2 + facts.n_bytes_run_containers;
-    let bits = facts.n_bitset_containers as usize * (1 << 13);
+    let arrays = stats.n_bytes_array_containers / 2 + stats.n_bytes_run_containers;
+    let bits = stats.n_bitset_containers as usize * (1 << 13);
     size_of::<RoaringBitmap>() + containers + arrays as usize + bits
 }

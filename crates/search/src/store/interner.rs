@@ -6,7 +6,7 @@ use std::sync::Arc;
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 
-use super::{Pieces, vec_bytes};
+use super::{ChunkedVec, vec_bytes};
 
 /// Allocation size of an `Arc<[u8]>`: two reference counts, the data, and padding.
 fn arc_bytes(len: usize) -> usize {
@@ -16,7 +16,7 @@ fn arc_bytes(len: usize) -> usize {
 /// A bidirectional map between strings and IDs.
 #[derive(Debug, Clone)]
 pub(crate) struct Interner {
-    texts: Pieces<Option<Arc<[u8]>>>,
+    texts: ChunkedVec<Option<Arc<[u8]>>>,
     numbers: HashTable<u32>,
     free: Vec<u32>,
     hasher: FixedState,
@@ -27,7 +27,7 @@ impl Interner {
     /// The seed protects against hash flooding.
     pub(crate) fn new(seed: u64) -> Interner {
         Interner {
-            texts: Pieces::default(),
+            texts: ChunkedVec::default(),
             numbers: HashTable::new(),
             free: Vec::new(),
             hasher: FixedState::with_seed(seed),
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_used_again() {
+    fn ids_are_reused() {
         let mut interner = Interner::new(7);
         let empty = interner.heap_bytes();
         let numbers: Vec<u32> =

@@ -19,7 +19,7 @@ pub(crate) struct Sorted<T> {
 
 /// A position in a [`Sorted`]. Valid until the list changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Position {
     chunk: usize,
     index: usize,
 }
@@ -37,24 +37,24 @@ impl<T: Copy> Sorted<T> {
     }
 
     /// The partition point: the first position at which `is_before` is false.
-    pub(crate) fn find(&self, is_before: impl Fn(&T) -> bool) -> Place {
+    pub(crate) fn find(&self, is_before: impl Fn(&T) -> bool) -> Position {
         let chunk = self.chunks.partition_point(|chunk| chunk.last().is_some_and(&is_before));
         match self.chunks.get(chunk) {
-            Some(items) => Place { chunk, index: items.partition_point(is_before) },
-            None => Place { chunk, index: 0 },
+            Some(items) => Position { chunk, index: items.partition_point(is_before) },
+            None => Position { chunk, index: 0 },
         }
     }
 
     /// Like `find`, when the result is known to be at or after `from`. Gallops, so it is fast for
     /// nearby results.
-    pub(crate) fn find_from(&self, from: Place, is_before: impl Fn(&T) -> bool) -> Place {
+    pub(crate) fn find_from(&self, from: Position, is_before: impl Fn(&T) -> bool) -> Position {
         let items = self.chunks.get(from.chunk).map_or(&[][..], |chunk| &chunk[from.index..]);
         let (mut passed, mut step) = (0, 1);
         while passed < items.len() {
             let end = (passed + step).min(items.len());
             if !is_before(&items[end - 1]) {
                 let index = from.index + passed + items[passed..end - 1].partition_point(is_before);
-                return Place { index, ..from };
+                return Position { index, ..from };
             }
             (passed, step) = (end, step * 4);
         }
@@ -62,32 +62,33 @@ impl<T: Copy> Sorted<T> {
     }
 
     /// The next position.
-    pub(crate) fn after(&self, Place { chunk, index }: Place) -> Place {
+    pub(crate) fn after(&self, Position { chunk, index }: Position) -> Position {
         match index + 1 < self.chunks[chunk].len() {
-            true => Place { chunk, index: index + 1 },
-            false => Place { chunk: chunk + 1, index: 0 },
+            true => Position { chunk, index: index + 1 },
+            false => Position { chunk: chunk + 1, index: 0 },
         }
     }
 
     /// The item at a position.
-    pub(crate) fn get(&self, place: Place) -> Option<T> {
-        self.chunks.get(place.chunk)?.get(place.index).copied()
+    pub(crate) fn get(&self, position: Position) -> Option<T> {
+        self.chunks.get(position.chunk)?.get(position.index).copied()
     }
 
     /// Number of items before a position.
-    pub(crate) fn rank(&self, place: Place) -> usize {
-        self.chunks[..place.chunk].iter().map(Vec::len).sum::<usize>() + place.index
+    pub(crate) fn rank(&self, position: Position) -> usize {
+        self.chunks[..position.chunk].iter().map(Vec::len).sum::<usize>() + position.index
     }
 
     /// Iterates from a position.
-    pub(crate) fn from(&self, place: Place) -> impl Iterator<Item = T> + '_ {
-        let first = self.chunks.get(place.chunk).map_or(&[][..], |chunk| &chunk[place.index..]);
-        let others = self.chunks.get(place.chunk + 1..).unwrap_or_default();
+    pub(crate) fn from(&self, position: Position) -> impl Iterator<Item = T> + '_ {
+        let first =
+            self.chunks.get(position.chunk).map_or(&[][..], |chunk| &chunk[position.index..]);
+        let others = self.chunks.get(position.chunk + 1..).unwrap_or_default();
         first.iter().copied().chain(others.iter().flatten().copied())
     }
 
     /// Inserts an item at a position returned by [`find`](Sorted::find).
-    pub(crate) fn insert(&mut self, at: Place, item: T) {
+    pub(crate) fn insert(&mut self, at: Position, item: T) {
         self.len += 1;
         let at_end = at.chunk == self.chunks.len();
         if at_end && self.chunks.last().is_none_or(|last| last.len() == CHUNK_MAX) {
@@ -95,7 +96,7 @@ impl<T: Copy> Sorted<T> {
         }
         let at = if at_end && at.chunk > 0 && self.chunks.len() == at.chunk {
             // Ascending inserts fill chunks completely.
-            Place { chunk: at.chunk - 1, index: self.chunks[at.chunk - 1].len() }
+            Position { chunk: at.chunk - 1, index: self.chunks[at.chunk - 1].len() }
         } else {
             at
         };
@@ -118,7 +119,7 @@ impl<T: Copy> Sorted<T> {
     }
 
     /// Removes the item at a position.
-    pub(crate) fn remove(&mut self, at: Place) {
+    pub(crate) fn remove(&mut self, at: Position) {
         self.len -= 1;
         self.change(at.chunk, |chunk| {
             chunk.remove(at.index);
@@ -193,12 +194,12 @@ mod tests {
             let mut sorted = Sorted::default();
             let mut model = std::collections::BTreeSet::new();
             for (add_it, item) in changes {
-                let place = sorted.find(|&other| other < item);
+                let position = sorted.find(|&other| other < item);
                 if add_it && model.insert(item) {
-                    sorted.insert(place, item);
+                    sorted.insert(position, item);
                 } else if !add_it && model.remove(&item) {
-                    prop_assert_eq!(sorted.get(place), Some(item));
-                    sorted.remove(place);
+                    prop_assert_eq!(sorted.get(position), Some(item));
+                    sorted.remove(position);
                 }
             }
             prop_assert_eq!(sorted.len(), model.len());

@@ -30,7 +30,7 @@ fn fields(number: usize) -> String {
 }
 
 #[test]
-fn the_index_is_the_same() {
+fn bulk_index_matches_sequential_index() {
     let schema =
         "SCHEMA t TEXT WEIGHT 2 p TEXT PHONETIC dm:en INDEXEMPTY n NUMERIC g TAG INDEXMISSING";
     let (mut single, mut bulk) = (Bench::new(schema), Bench::new(schema));

@@ -173,7 +173,7 @@ fn documents_are_found_and_scored_as_in_redis() {
 }
 
 #[test]
-fn steps_give_the_rows_of_redis() {
+fn aggregations_match_redis() {
     let (bench, _) = golden();
     let mut lines = include_str!("aggregations.txt").lines().skip(1);
     let mut wrong = Vec::new();
@@ -213,7 +213,7 @@ fn synonyms_are_found() {
 }
 
 #[test]
-fn late_synonyms_hold_for_what_is_written_later() {
+fn late_synonyms_apply_to_later_writes() {
     let mut bench = Bench::new("SCHEMA t TEXT");
     let assert_found = |bench: &Bench, want: &str| {
         for budget in [1, 100_000] {
@@ -235,7 +235,7 @@ fn late_synonyms_hold_for_what_is_written_later() {
 }
 
 #[test]
-fn words_that_sound_alike_are_found_where_the_field_says_so() {
+fn phonetic_matching_applies_to_phonetic_fields() {
     let mut bench = Bench::new("SCHEMA t TEXT PHONETIC dm:en u TEXT");
     for (key, fields) in [("a", "t=jon"), ("b", "t=john"), ("c", "t=smith"), ("d", "u=jon")] {
         bench.set(key, fields).unwrap();
@@ -258,7 +258,7 @@ fn words_that_sound_alike_are_found_where_the_field_says_so() {
 
 /// `k1` = 1.2, `b` = 0.75 and IDF = ln(1 + (N − n + ½) / (n + ½)), as in Redis 8.
 #[test]
-fn bm25_weighs_rarity_frequency_and_length() {
+fn bm25_weighs_idf_frequency_and_length() {
     let mut bench = Bench::new("SCHEMA t TEXT");
     for (key, text) in [("a", "t=fox"), ("b", "t=fox fox dog dog"), ("c", "t=dog")] {
         bench.set(key, text).unwrap();
@@ -272,7 +272,7 @@ fn bm25_weighs_rarity_frequency_and_length() {
 }
 
 #[test]
-fn near_vectors_come_with_their_distances() {
+fn vector_search_returns_distances() {
     let mut bench = Bench::new(
         "SCHEMA t TEXT n NUMERIC v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2 h VECTOR HNSW 6 TYPE \
          FLOAT32 DIM 1 DISTANCE_METRIC L2",

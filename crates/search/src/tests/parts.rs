@@ -73,7 +73,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
-    fn three_parts_answer_as_one(
+    fn three_shards_match_one_node(
         documents in proptest::collection::vec((0..60u32, 0..5u32, 0..4u32, 0..3usize), 0..80),
         steps in 0..STEPS.len(),
         near in any::<bool>(),
@@ -97,10 +97,10 @@ proptest! {
         };
         let mut alone = parse();
         let rows_of_one = rows(&all, query, &mut alone);
-        let mut whole = parse().into_whole();
+        let mut whole = parse().into_coordinator();
         for part in &parts {
             let mut bytes = Vec::new();
-            rows(part, query, &mut parse().into_part()).iter().for_each(|row| row.write(&mut bytes));
+            rows(part, query, &mut parse().into_shard()).iter().for_each(|row| row.write(&mut bytes));
             let mut input = &bytes[..];
             let mut received = Vec::new();
             while !input.is_empty() {
@@ -114,15 +114,17 @@ proptest! {
 }
 
 #[test]
-fn strange_rows_are_refused() {
+fn malformed_rows_are_rejected() {
     let bench = Bench::new(SCHEMA);
     for steps in ["GROUPBY 1 @g REDUCE SUM 1 @n AS s", "SORTBY 1 @n"] {
         let definition = bench.index.definition();
         let query = nearest(&bench, "*");
-        let whole = Aggregation::parse(&words(steps), definition, &query, 5).unwrap().into_whole();
+        let whole =
+            Aggregation::parse(&words(steps), definition, &query, 5).unwrap().into_coordinator();
         for values in [vec![], vec![Value::Null; 2], vec![Value::Null; 9]] {
-            let mut whole =
-                Aggregation::parse(&words(steps), definition, &query, 5).unwrap().into_whole();
+            let mut whole = Aggregation::parse(&words(steps), definition, &query, 5)
+                .unwrap()
+                .into_coordinator();
             let row = Row { values, ..Row::default() };
             assert!(whole.merge([row]).is_err(), "{steps}");
         }

@@ -3,7 +3,7 @@
 use super::*;
 
 #[test]
-fn every_budget_gives_the_same_answer() {
+fn results_are_independent_of_budget() {
     let (bench, queries) = golden();
     for (query, _) in queries {
         let want = bench.search(query, Scorer::Bm25Std, u32::MAX);
@@ -75,7 +75,7 @@ fn each_document_is_found_once_while_all_change() {
 }
 
 #[test]
-fn numbers_do_not_grow_with_changes() {
+fn ids_stay_bounded_under_updates() {
     let mut bench = Bench::new("SCHEMA t TEXT g TAG SORTABLE");
     for round in 0..60 {
         for n in 0..200 {
@@ -91,7 +91,7 @@ fn numbers_do_not_grow_with_changes() {
 }
 
 #[test]
-fn an_unfit_document_is_not_there_at_all() {
+fn invalid_document_is_not_indexed() {
     let mut bench = Bench::new("SCHEMA t TEXT n NUMERIC l GEO");
     bench.set("d", "t=word|n=1").unwrap();
     for (fields, want) in [

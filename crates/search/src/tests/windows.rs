@@ -105,7 +105,7 @@ fn windows_give_the_same_rows_and_scores() {
 }
 
 #[test]
-fn the_first_documents_are_those_of_all_rows() {
+fn top_k_matches_full_sort() {
     let (bench, _) = filled();
     let orders: [fn() -> Hits; 4] = [
         || Hits::by_score(3, 10),
@@ -127,7 +127,7 @@ fn the_first_documents_are_those_of_all_rows() {
 }
 
 #[test]
-fn windows_show_the_documents_of_the_first_moment() {
+fn windows_read_the_initial_snapshot() {
     for query in ["*", "red", "red -sea"] {
         let (mut bench, mut numbers) = filled();
         let found = |batch: Batch| batch.rows.iter().map(|row| row.0).collect::<Vec<_>>();

@@ -19,7 +19,7 @@ pub(super) type Terms = [Option<u32>; TermKind::ALL.len()];
 #[derive(Debug)]
 pub(crate) struct Analysis {
     pub(super) language: Language,
-    found: Vec<Found>,
+    occurrences: Vec<Occurrence>,
     /// Words with a term that has no ID yet, each with its position and field.
     pub(super) new_words: Vec<(Box<str>, u32, TextOptions)>,
     position: u32,
@@ -28,7 +28,7 @@ pub(crate) struct Analysis {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Found {
+struct Occurrence {
     kind: TermKind,
     term: u32,
     position: u32,
@@ -43,7 +43,13 @@ fn frequency(weight: f64) -> u32 {
 
 impl Analysis {
     pub(crate) fn new(language: Language) -> Analysis {
-        Analysis { language, found: Vec::new(), new_words: Vec::new(), position: 0, length: 0 }
+        Analysis {
+            language,
+            occurrences: Vec::new(),
+            new_words: Vec::new(),
+            position: 0,
+            length: 0,
+        }
     }
 
     /// Starts the next value of a multi-value field.
@@ -73,20 +79,20 @@ impl Analysis {
             let Some(term) = term else { continue };
             let frequency =
                 frequency(field.weight * if kind == TermKind::Stem { STEM_WEIGHT } else { 1.0 });
-            self.found.push(Found { kind, term, position, frequency, field: field.bit });
+            self.occurrences.push(Occurrence { kind, term, position, frequency, field: field.bit });
         }
     }
 
     /// Call after adding terms and before reading them.
     pub(crate) fn sort(&mut self) {
         // The stable sort is fast on mostly sorted input.
-        self.found.sort();
+        self.occurrences.sort();
     }
 
     /// The document's highest term frequency.
     pub(crate) fn frequency_max(&self, options: IndexOptions) -> u32 {
         let each =
-            self.found.chunk_by(is_same_term).map(|same| posting(0, same, options).frequency);
+            self.occurrences.chunk_by(is_same_term).map(|same| posting(0, same, options).frequency);
         each.max().unwrap_or(0)
     }
 
@@ -96,7 +102,7 @@ impl Analysis {
         kind: TermKind,
         terms: &Range<u32>,
     ) -> impl Iterator<Item = u32> + use<'_> {
-        self.within(kind, terms).iter().map(|found| found.term)
+        self.within(kind, terms).iter().map(|occurrences| occurrences.term)
     }
 
     /// Calls `take` with the ID, posting and positions of each term in this range.
@@ -110,23 +116,24 @@ impl Analysis {
         for same in self.within(kind, terms).chunk_by(is_same_term) {
             positions.clear();
             if !options.no_offsets {
-                positions.extend(same.iter().map(|found| found.position));
+                positions.extend(same.iter().map(|occurrences| occurrences.position));
             }
             take(same[0].term, posting(doc, same, options), positions);
         }
     }
 
-    fn within(&self, kind: TermKind, terms: &Range<u32>) -> &[Found] {
-        let place = |term| self.found.partition_point(|one| (one.kind, one.term) < (kind, term));
-        &self.found[place(terms.start)..place(terms.end)]
+    fn within(&self, kind: TermKind, terms: &Range<u32>) -> &[Occurrence] {
+        let lower_bound =
+            |term| self.occurrences.partition_point(|one| (one.kind, one.term) < (kind, term));
+        &self.occurrences[lower_bound(terms.start)..lower_bound(terms.end)]
     }
 }
 
-fn is_same_term(one: &Found, other: &Found) -> bool {
+fn is_same_term(one: &Occurrence, other: &Occurrence) -> bool {
     (one.kind, one.term) == (other.kind, other.term)
 }
 
-fn posting(doc: u32, same: &[Found], options: IndexOptions) -> Posting {
+fn posting(doc: u32, same: &[Occurrence], options: IndexOptions) -> Posting {
     let frequency = same.iter().fold(0, |sum: u32, found| sum.saturating_add(found.frequency));
     let fields = same.iter().fold(0, |fields, found| fields | 1 << found.field);
     Posting {

@@ -2,14 +2,14 @@
 
 use roaring::RoaringBitmap;
 
-use super::Words;
+use super::Tokenizer;
 use super::analysis::{Analysis, Terms};
+use super::phonetic::phonetic_code;
 use super::postings::Postings;
-use super::sound::sound;
 use crate::definition::{Definition, IndexOptions, Language, TextOptions};
 use crate::expand::Trigrams;
 use crate::index::Job;
-use crate::store::{Dictionary, Pieces, vec_bytes};
+use crate::store::{ChunkedVec, Dictionary, vec_bytes};
 
 /// Minimum word length for stemming, in bytes.
 const STEMMED_BYTES_MIN: usize = 4;
@@ -29,11 +29,11 @@ pub(crate) enum TermKind {
     /// The word's stem, if it differs.
     Stem,
     /// The word's phonetic code.
-    Sound,
+    Phonetic,
 }
 
 impl TermKind {
-    pub(super) const ALL: [TermKind; 3] = [TermKind::Word, TermKind::Stem, TermKind::Sound];
+    pub(super) const ALL: [TermKind; 3] = [TermKind::Word, TermKind::Stem, TermKind::Phonetic];
 }
 
 /// A term dictionary and its posting lists.
@@ -49,12 +49,12 @@ struct Vocabulary {
 pub(crate) struct TextIndex {
     words: Vocabulary,
     stems: Vocabulary,
-    sounds: Vocabulary,
+    phonetic_codes: Vocabulary,
     records: u64,
     postings_bytes: usize,
     /// Stem cache for the index's default language, by word ID: 0 if not computed, 1 if the word is
     /// its own stem, otherwise the stem's ID plus two.
-    stems_of: Pieces<u32>,
+    stem_cache: ChunkedVec<u32>,
 }
 
 /// The posting lists of a range of terms. Disjoint ranges can be written in parallel.
@@ -81,10 +81,10 @@ impl TextIndex {
         TextIndex {
             words: vocabulary(suffixes),
             stems: vocabulary(false),
-            sounds: vocabulary(false),
+            phonetic_codes: vocabulary(false),
             records: 0,
             postings_bytes: 0,
-            stems_of: Pieces::default(),
+            stem_cache: ChunkedVec::default(),
         }
     }
 
@@ -97,7 +97,7 @@ impl TextIndex {
         definition: &Definition,
     ) {
         let language = analysis.language;
-        let mut words = Words::of(text, language);
+        let mut words = Tokenizer::of(text, language);
         while let Some(word) = words.next() {
             if !definition.stop_words.contains(word) {
                 analysis.add_word(word, self.known_terms(word, field, language, definition), field);
@@ -117,15 +117,15 @@ impl TextIndex {
         let stem = match has_stem(word, field) {
             false => None,
             true if language == definition.language => {
-                self.stems_of.get(term)?.checked_sub(1)?.checked_sub(1)
+                self.stem_cache.get(term)?.checked_sub(1)?.checked_sub(1)
             }
             true => match language.stem(word) {
                 stem if stem == word => None,
                 stem => Some(self.stems.terms.find(stem.as_bytes())?),
             },
         };
-        let sound = match field.phonetic.then(|| sound(word)).flatten() {
-            Some(sound) => Some(self.sounds.terms.find(sound.as_bytes())?),
+        let sound = match field.phonetic.then(|| phonetic_code(word)).flatten() {
+            Some(sound) => Some(self.phonetic_codes.terms.find(sound.as_bytes())?),
             None => None,
         };
         Some([Some(term), stem, sound])
@@ -141,11 +141,11 @@ impl TextIndex {
             let term = self.words.find_or_add(word.as_bytes());
             let stem = match has_stem(&word, &field) {
                 false => None,
-                true if language == definition.language => self.known_stem(term, &word, language),
+                true if language == definition.language => self.cached_stem(term, &word, language),
                 true => self.find_stem(&word, language),
             };
-            let sound = field.phonetic.then(|| sound(&word)).flatten();
-            let sound = sound.map(|sound| self.sounds.find_or_add(sound.as_bytes()));
+            let sound = field.phonetic.then(|| phonetic_code(&word)).flatten();
+            let sound = sound.map(|sound| self.phonetic_codes.find_or_add(sound.as_bytes()));
             analysis.add_terms([Some(term), stem, sound], position, &field);
         }
         analysis.sort();
@@ -158,11 +158,11 @@ impl TextIndex {
     }
 
     /// Like `find_stem`, but cached.
-    fn known_stem(&mut self, term: u32, word: &str, language: Language) -> Option<u32> {
-        match *self.stems_of.entry(term, || 0) {
+    fn cached_stem(&mut self, term: u32, word: &str, language: Language) -> Option<u32> {
+        match *self.stem_cache.entry(term, || 0) {
             0 => {
                 let stem = self.find_stem(word, language);
-                self.stems_of[term] = stem.map_or(1, |stem| stem + 2);
+                self.stem_cache[term] = stem.map_or(1, |stem| stem + 2);
                 stem
             }
             known => known.checked_sub(2),
@@ -210,7 +210,7 @@ impl TextIndex {
         let all = [
             (TermKind::Word, &mut self.words),
             (TermKind::Stem, &mut self.stems),
-            (TermKind::Sound, &mut self.sounds),
+            (TermKind::Phonetic, &mut self.phonetic_codes),
         ];
         all.map(|(kind, terms)| TermRange { kind, first: 0, postings: &mut terms.postings })
     }
@@ -235,30 +235,30 @@ impl TextIndex {
     /// postings and returns the resume position if work remains.
     pub(crate) fn sweep(
         &mut self,
-        gone: &RoaringBitmap,
-        from: SweepPlace,
+        deleted: &RoaringBitmap,
+        from: SweepCursor,
         budget: &mut u32,
-    ) -> Option<SweepPlace> {
-        let SweepPlace { mut kind, mut term } = from;
+    ) -> Option<SweepCursor> {
+        let SweepCursor { mut kind, mut term } = from;
         // Word and stem IDs may be reused, which invalidates the cache.
-        self.stems_of = Pieces::default();
+        self.stem_cache = ChunkedVec::default();
         loop {
             let vocabulary = self.vocabulary_mut(kind);
             let Some(postings) = vocabulary.postings.get_mut(term as usize) else {
                 kind = match kind {
                     TermKind::Word => TermKind::Stem,
-                    TermKind::Stem => TermKind::Sound,
-                    TermKind::Sound => return None,
+                    TermKind::Stem => TermKind::Phonetic,
+                    TermKind::Phonetic => return None,
                 };
                 term = 0;
                 continue;
             };
             if *budget == 0 {
-                return Some(SweepPlace { kind, term });
+                return Some(SweepCursor { kind, term });
             }
             *budget = budget.saturating_sub(postings.len() + 1);
             if postings.len() > 0 {
-                let (removed, change) = postings.sweep(gone);
+                let (removed, change) = postings.sweep(deleted);
                 if postings.len() == 0 {
                     vocabulary.remove(term);
                 }
@@ -271,7 +271,7 @@ impl TextIndex {
 
     /// Number of terms.
     pub(crate) fn terms(&self) -> usize {
-        self.words.terms.len() + self.stems.terms.len() + self.sounds.terms.len()
+        self.words.terms.len() + self.stems.terms.len() + self.phonetic_codes.terms.len()
     }
 
     /// Number of postings.
@@ -281,15 +281,15 @@ impl TextIndex {
 
     /// Heap usage of the dictionaries and of the posting lists, in bytes.
     pub(crate) fn heap_bytes(&self) -> (usize, usize) {
-        let all = [&self.words, &self.stems, &self.sounds].map(Vocabulary::heap_bytes);
-        (all.iter().sum::<usize>() + self.stems_of.heap_bytes(), self.postings_bytes)
+        let all = [&self.words, &self.stems, &self.phonetic_codes].map(Vocabulary::heap_bytes);
+        (all.iter().sum::<usize>() + self.stem_cache.heap_bytes(), self.postings_bytes)
     }
 
     fn vocabulary(&self, kind: TermKind) -> &Vocabulary {
         match kind {
             TermKind::Word => &self.words,
             TermKind::Stem => &self.stems,
-            TermKind::Sound => &self.sounds,
+            TermKind::Phonetic => &self.phonetic_codes,
         }
     }
 
@@ -297,21 +297,21 @@ impl TextIndex {
         match kind {
             TermKind::Word => &mut self.words,
             TermKind::Stem => &mut self.stems,
-            TermKind::Sound => &mut self.sounds,
+            TermKind::Phonetic => &mut self.phonetic_codes,
         }
     }
 }
 
 /// The resume position of a sweep.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct SweepPlace {
+pub(crate) struct SweepCursor {
     kind: TermKind,
     term: u32,
 }
 
-impl Default for SweepPlace {
-    fn default() -> SweepPlace {
-        SweepPlace { kind: TermKind::Word, term: 0 }
+impl Default for SweepCursor {
+    fn default() -> SweepCursor {
+        SweepCursor { kind: TermKind::Word, term: 0 }
     }
 }
 

@@ -2,14 +2,14 @@
 
 mod analysis;
 mod index;
+mod phonetic;
 mod postings;
-mod sound;
 mod stop_words;
 mod tokenizer;
 
 pub(crate) use analysis::Analysis;
-pub(crate) use index::{SweepPlace, TermKind, TextIndex};
+pub(crate) use index::{SweepCursor, TermKind, TextIndex};
+pub(crate) use phonetic::phonetic_code;
 pub(crate) use postings::{Postings, Reader};
-pub(crate) use sound::sound;
 pub use stop_words::StopWords;
-pub(crate) use tokenizer::{Words, is_separator, normalize};
+pub(crate) use tokenizer::{Tokenizer, is_separator, normalize};

@@ -39,17 +39,21 @@ pub(crate) struct Posting {
 
 /// A posting with its field mask reduced to a flag, so that it fits in CPU registers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Brief {
+pub(crate) struct CompactPosting {
     pub(crate) doc: u32,
     pub(crate) frequency: u32,
     /// Whether the term occurs in one of the requested fields.
-    pub(crate) is_wanted: bool,
+    pub(crate) matches_fields: bool,
 }
 
 impl Posting {
     #[inline]
-    fn brief(&self, wanted: u128) -> Brief {
-        Brief { doc: self.doc, frequency: self.frequency, is_wanted: self.fields & wanted != 0 }
+    fn compact(&self, field_mask: u128) -> CompactPosting {
+        CompactPosting {
+            doc: self.doc,
+            frequency: self.frequency,
+            matches_fields: self.fields & field_mask != 0,
+        }
     }
 }
 
@@ -69,7 +73,7 @@ impl<'b> Entry<'b> {
             if rest.is_empty() {
                 return None;
             }
-            last += read_number(&mut rest) as u32;
+            last += read_varint(&mut rest) as u32;
             Some(last)
         })
     }
@@ -116,14 +120,14 @@ impl Postings {
         let mut encoded = SmallVec::<[u8; 32]>::new();
         let mut last = 0;
         for &position in positions {
-            write_number(&mut encoded, u64::from(position - last));
+            write_varint(&mut encoded, u64::from(position - last));
             last = position;
         }
         let entry = Entry { posting, positions: &encoded };
         let before = vec_bytes(&self.blocks);
         let changed = if self.blocks.last().is_some_and(|last| last.last >= posting.doc) {
             let at = self.blocks.partition_point(|block| block.last < posting.doc);
-            self.insert_late(at, entry)
+            self.insert_out_of_order(at, entry)
         } else {
             match self.blocks.last_mut() {
                 Some(block) if block.count < BLOCK_MAX => block.push(entry),
@@ -144,7 +148,7 @@ impl Postings {
     }
 
     /// Inserts out of order, as needed for a reused document ID.
-    fn insert_late(&mut self, at: usize, entry: Entry<'_>) -> isize {
+    fn insert_out_of_order(&mut self, at: usize, entry: Entry<'_>) -> isize {
         let old = std::mem::replace(&mut self.blocks[at], Block::of(&[entry]));
         let mut entries: Vec<Entry<'_>> = old.entries().collect();
         let index = entries.partition_point(|other| other.posting.doc < entry.posting.doc);
@@ -163,14 +167,14 @@ impl Postings {
     /// Removes these documents. Returns the number of removed postings and the change in heap
     /// bytes. A block that loses its first posting may grow, since the others are encoded relative
     /// to it.
-    pub(crate) fn sweep(&mut self, gone: &RoaringBitmap) -> (u32, isize) {
+    pub(crate) fn sweep(&mut self, deleted: &RoaringBitmap) -> (u32, isize) {
         let (len, bytes) = (self.len, self.heap_bytes());
         self.blocks.retain_mut(|block| {
-            if gone.range_cardinality(block.first..=block.last) == 0 {
+            if deleted.range_cardinality(block.first..=block.last) == 0 {
                 return true;
             }
             let kept: Vec<Entry<'_>> =
-                block.entries().filter(|entry| !gone.contains(entry.posting.doc)).collect();
+                block.entries().filter(|entry| !deleted.contains(entry.posting.doc)).collect();
             self.len -= u32::from(block.count) - kept.len() as u32;
             if kept.is_empty() {
                 return false;
@@ -283,26 +287,33 @@ impl<'i> Reader<'i> {
     /// Calls `each` for the postings in `docs` and advances past them. `field_mask` selects the
     /// fields.
     #[inline]
-    pub(crate) fn each(&mut self, docs: Range<u32>, wanted: u128, mut each: impl FnMut(Brief)) {
+    pub(crate) fn each(
+        &mut self,
+        docs: Range<u32>,
+        field_mask: u128,
+        mut each: impl FnMut(CompactPosting),
+    ) {
         self.seek(docs.start);
         while let (Some(entry), Some(first)) = (self.current, self.first) {
             if entry.posting.doc >= docs.end {
                 return;
             }
-            each(entry.posting.brief(wanted));
-            let (mut rest, mut last, usual) = (self.rest, entry.posting.doc, first.brief(wanted));
+            each(entry.posting.compact(field_mask));
+            let (mut rest, mut last, usual) =
+                (self.rest, entry.posting.doc, first.compact(field_mask));
             while !rest.is_empty() {
                 let mut before = rest;
-                let brief = read_short(&mut rest, last, usual, wanted as u8).unwrap_or_else(|| {
-                    read_entry(&mut rest, last, self.first).posting.brief(wanted)
-                });
-                if brief.doc >= docs.end {
+                let compact =
+                    read_short(&mut rest, last, usual, field_mask as u8).unwrap_or_else(|| {
+                        read_entry(&mut rest, last, self.first).posting.compact(field_mask)
+                    });
+                if compact.doc >= docs.end {
                     self.current = Some(read_entry(&mut before, last, self.first));
                     self.rest = before;
                     return;
                 }
-                each(brief);
-                last = brief.doc;
+                each(compact);
+                last = compact.doc;
             }
             self.blocks = &self.blocks[1..];
             self.open();
@@ -322,19 +333,19 @@ impl<'i> Reader<'i> {
 /// Decodes an entry. `first` is the block's first posting, unless that is being decoded.
 #[inline(always)]
 fn read_entry<'b>(input: &mut &'b [u8], last: u32, first: Option<Posting>) -> Entry<'b> {
-    let head = read_number(input);
+    let head = read_varint(input);
     let doc = last + (head >> 2) as u32;
     let posting = match first {
         Some(first) if head & SAME_SHAPE != 0 => Posting { doc, ..first },
         _ => {
-            let frequency = read_number(input) as u32;
+            let frequency = read_varint(input) as u32;
             Posting { doc, frequency, fields: read_fields(input) }
         }
     };
     let bytes = if head & ONE_POSITION != 0 {
         input.iter().position(|byte| byte & 0x80 == 0).map_or(0, |end| end + 1)
     } else {
-        read_number(input) as usize
+        read_varint(input) as usize
     };
     let (positions, rest) = input.split_at(bytes);
     *input = rest;
@@ -344,7 +355,12 @@ fn read_entry<'b>(input: &mut &'b [u8], last: u32, first: Option<Posting>) -> En
 /// Fast path for entries whose varints are all one byte, as is typical of frequent terms. Does not
 /// branch on the flags, which are unpredictable. `field_mask` holds the low field bits.
 #[inline(always)]
-fn read_short(input: &mut &[u8], last: u32, first: Brief, wanted: u8) -> Option<Brief> {
+fn read_short(
+    input: &mut &[u8],
+    last: u32,
+    first: CompactPosting,
+    field_mask: u8,
+) -> Option<CompactPosting> {
     let &[head, frequency, fields, behind] = input.first_chunk()?;
     let is_same = u64::from(head) & SAME_SHAPE != 0;
     let next = select_unpredictable(is_same, frequency, behind);
@@ -355,10 +371,14 @@ fn read_short(input: &mut &[u8], last: u32, first: Brief, wanted: u8) -> Option<
     }
     let positions = select_unpredictable(u64::from(head) & ONE_POSITION != 0, 0, next);
     *input = &input[select_unpredictable(is_same, 2, 4) + usize::from(positions)..];
-    Some(Brief {
+    Some(CompactPosting {
         doc: last + u32::from(head >> 2),
         frequency: select_unpredictable(is_same, first.frequency, frequency.into()),
-        is_wanted: select_unpredictable(is_same, first.is_wanted, fields >> 1 & wanted != 0),
+        matches_fields: select_unpredictable(
+            is_same,
+            first.matches_fields,
+            fields >> 1 & field_mask != 0,
+        ),
     })
 }
 
@@ -367,31 +387,31 @@ fn write_entry(out: &mut Vec<u8>, last: u32, first: Option<Posting>, entry: Entr
     let same = first == Some(Posting { doc: first.map_or(0, |first| first.doc), ..posting });
     let one = positions.iter().filter(|&byte| byte & 0x80 == 0).count() == 1;
     let flags = u64::from(same) * SAME_SHAPE + u64::from(one) * ONE_POSITION;
-    write_number(out, u64::from(posting.doc - last) << 2 | flags);
+    write_varint(out, u64::from(posting.doc - last) << 2 | flags);
     if !same {
-        write_number(out, u64::from(posting.frequency));
+        write_varint(out, u64::from(posting.frequency));
         write_fields(out, posting.fields);
     }
     if !one {
-        write_number(out, positions.len() as u64);
+        write_varint(out, positions.len() as u64);
     }
     out.extend_from_slice(positions);
 }
 
 #[inline]
-fn read_number(input: &mut &[u8]) -> u64 {
+fn read_varint(input: &mut &[u8]) -> u64 {
     match input.split_first() {
         // Nearly all are small.
         Some((&byte, rest)) if byte < 0x80 => {
             *input = rest;
             byte.into()
         }
-        _ => read_long_number(input),
+        _ => read_long_varint(input),
     }
 }
 
 #[inline]
-fn read_long_number(input: &mut &[u8]) -> u64 {
+fn read_long_varint(input: &mut &[u8]) -> u64 {
     let (mut number, mut shift) = (0, 0);
     while let Some((&byte, rest)) = input.split_first() {
         *input = rest;
@@ -404,7 +424,7 @@ fn read_long_number(input: &mut &[u8]) -> u64 {
     number
 }
 
-fn write_number(out: &mut impl Extend<u8>, mut number: u64) {
+fn write_varint(out: &mut impl Extend<u8>, mut number: u64) {
     while number >= 0x80 {
         out.extend([number as u8 | 0x80]);
         number >>= 7;
@@ -415,11 +435,11 @@ fn write_number(out: &mut impl Extend<u8>, mut number: u64) {
 /// Decodes a field mask. The first six fields fit in one byte, which covers nearly all indexes.
 #[inline]
 fn read_fields(input: &mut &[u8]) -> u128 {
-    let low = read_number(input);
+    let low = read_varint(input);
     let mut fields = u128::from(low >> 1);
     if low & 1 != 0 {
-        fields |= u128::from(read_number(input)) << 63;
-        fields |= u128::from(read_number(input)) << 126;
+        fields |= u128::from(read_varint(input)) << 63;
+        fields |= u128::from(read_varint(input)) << 126;
     }
     fields
 }
@@ -427,10 +447,10 @@ fn read_fields(input: &mut &[u8]) -> u128 {
 fn write_fields(out: &mut Vec<u8>, fields: u128) {
     const LOW: u128 = (1 << 63) - 1;
     let more = fields > LOW;
-    write_number(out, ((fields & LOW) as u64) << 1 | u64::from(more));
+    write_varint(out, ((fields & LOW) as u64) << 1 | u64::from(more));
     if more {
-        write_number(out, (fields >> 63 & LOW) as u64);
-        write_number(out, (fields >> 126) as u64);
+        write_varint(out, (fields >> 63 & LOW) as u64);
+        write_varint(out, (fields >> 126) as u64);
     }
 }
 
@@ -489,15 +509,15 @@ mod tests {
             }
             let (mut reader, mut found) = (postings.reader(), Vec::new());
             for first in (0..=doc).step_by(width as usize) {
-                reader.each(first..first + width, wanted, |brief| found.push(brief));
+                reader.each(first..first + width, wanted, |compact| found.push(compact));
             }
-            prop_assert!(found.into_iter().eq(all(&postings).into_iter().map(|(posting, _)| posting.brief(wanted))));
+            prop_assert!(found.into_iter().eq(all(&postings).into_iter().map(|(posting, _)| posting.compact(wanted))));
         }
 
         #[test]
-        fn what_was_written_is_read(
+        fn postings_round_trip(
             docs in prop::collection::vec((0u32..5000, 1u32..4, any::<u128>(), 0usize..4), 1..600),
-            gone in prop::collection::btree_set(0u32..5000, 0..1500),
+            deleted in prop::collection::btree_set(0u32..5000, 0..1500),
             targets in prop::collection::btree_set(0u32..5100, 0..50),
         ) {
             let (mut postings, mut model, mut bytes) = (Postings::default(), BTreeMap::new(), 0);
@@ -521,9 +541,9 @@ mod tests {
                 prop_assert_eq!(reader.seek(target), want);
             }
 
-            let (removed, change) = postings.sweep(&gone.iter().copied().collect());
+            let (removed, change) = postings.sweep(&deleted.iter().copied().collect());
             let before = model.len();
-            model.retain(|doc, _| !gone.contains(doc));
+            model.retain(|doc, _| !deleted.contains(doc));
             prop_assert_eq!(removed as usize, before - model.len());
             prop_assert_eq!(postings.heap_bytes() as isize, bytes + change);
             prop_assert_eq!(all(&postings), model.into_values().collect::<Vec<_>>());

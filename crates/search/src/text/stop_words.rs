@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn own_words_are_compared_in_lower_case() {
+    fn custom_words_are_lowercased() {
         let words = StopWords::new(&[b"The", b"fox", b"the"]);
         assert!(words.contains("the") && !words.contains("a"));
         assert_eq!(words.custom().map(<[_]>::len), Some(2));

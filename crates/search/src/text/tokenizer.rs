@@ -20,35 +20,35 @@ fn is_han(letter: char) -> bool {
 }
 
 /// Whether this is non-ASCII punctuation, such as the Chinese comma.
-fn is_wide_sign(letter: char) -> bool {
+fn is_non_ascii_punctuation(letter: char) -> bool {
     !letter.is_ascii() && !letter.is_alphanumeric()
 }
 
 /// Splits text into lowercase words.
-pub(crate) struct Words<'t> {
+pub(crate) struct Tokenizer<'t> {
     text: &'t str,
     rest: &'t str,
     word: String,
     /// Length of the last word in the source text, in bytes.
-    written: usize,
+    source_len: usize,
     /// Chinese has no spaces. Each character is a token, so no segmentation dictionary is needed.
     is_chinese: bool,
 }
 
-impl<'t> Words<'t> {
-    pub(crate) fn new(text: &'t str) -> Words<'t> {
-        Words { text, rest: text, word: String::new(), written: 0, is_chinese: false }
+impl<'t> Tokenizer<'t> {
+    pub(crate) fn new(text: &'t str) -> Tokenizer<'t> {
+        Tokenizer { text, rest: text, word: String::new(), source_len: 0, is_chinese: false }
     }
 
     /// Creates a tokenizer for this language.
-    pub(crate) fn of(text: &'t str, language: Language) -> Words<'t> {
-        Words { is_chinese: language == Language::Chinese, ..Words::new(text) }
+    pub(crate) fn of(text: &'t str, language: Language) -> Tokenizer<'t> {
+        Tokenizer { is_chinese: language == Language::Chinese, ..Tokenizer::new(text) }
     }
 
     /// The byte range of the last word.
     pub(crate) fn span(&self) -> (usize, usize) {
         let end = self.text.len() - self.rest.len();
-        (end - self.written, end)
+        (end - self.source_len, end)
     }
 
     /// The next word.
@@ -57,7 +57,7 @@ impl<'t> Words<'t> {
             let start = self.rest.bytes().position(|byte| !is_separator(byte))?;
             self.rest = &self.rest[start..];
             let first = self.rest.chars().next()?;
-            if self.is_chinese && is_wide_sign(first) {
+            if self.is_chinese && is_non_ascii_punctuation(first) {
                 self.rest = &self.rest[first.len_utf8()..];
                 continue;
             }
@@ -67,7 +67,7 @@ impl<'t> Words<'t> {
                 word_end(self.rest, self.is_chinese)
             };
             let (word, rest) = self.rest.split_at(end);
-            (self.rest, self.written) = (rest, end);
+            (self.rest, self.source_len) = (rest, end);
             normalize(word, &mut self.word);
             // A lone backslash unescapes to an empty word.
             if !self.word.is_empty() {
@@ -80,7 +80,7 @@ impl<'t> Words<'t> {
 /// End offset of the text's first word.
 fn word_end(letters: &str, is_chinese: bool) -> usize {
     let (text, mut at) = (letters.as_bytes(), 0);
-    let ends = |letter: char| is_han(letter) || is_wide_sign(letter);
+    let ends = |letter: char| is_han(letter) || is_non_ascii_punctuation(letter);
     while let Some(&byte) = text.get(at) {
         match byte {
             b'\\' if text.get(at + 1).is_some_and(u8::is_ascii) => at += 2,
@@ -120,14 +120,14 @@ mod tests {
     use super::*;
 
     fn words(text: &str) -> Vec<String> {
-        let mut words = Words::new(text);
+        let mut words = Tokenizer::new(text);
         std::iter::from_fn(|| words.next().map(str::to_owned)).collect()
     }
 
     /// Matches Redis Stack, except for line breaks and non-ASCII letters, which it leaves
     /// unchanged.
     #[test]
-    fn texts_are_cut_as_in_redis() {
+    fn tokens_match_redis() {
         for (text, want) in [
             ("Hello, World! foo-bar baz_x a.b.c", "hello world foo bar baz_x a b c"),
             ("it's C++ 3.14 -5 x@y.com", "it s c 3 14 5 x y com"),
@@ -147,13 +147,13 @@ mod tests {
 
     #[test]
     fn each_chinese_character_is_a_word() {
-        let mut words = Words::of("我爱Rust语言，café。", Language::Chinese);
+        let mut words = Tokenizer::of("我爱Rust语言，café。", Language::Chinese);
         let words: Vec<_> = std::iter::from_fn(|| words.next().map(str::to_owned)).collect();
         assert_eq!(words, ["我", "爱", "rust", "语", "言", "café"]);
     }
 
     #[test]
-    fn long_words_are_cut() {
+    fn long_words_are_truncated() {
         assert_eq!(words(&"ä".repeat(1000))[0].len(), WORD_BYTES_MAX);
     }
 }

@@ -36,7 +36,7 @@ pub(super) struct Graph {
 
 /// The neighbours found for a new row.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct Placement {
     pub(super) row: u32,
     /// The lowest layer first.
     layers: Vec<Neighbours>,
@@ -50,9 +50,9 @@ struct Neighbours {
     chosen: Vec<Neighbour>,
 }
 
-impl Place {
+impl Placement {
     /// All candidates, with their distances from the new row.
-    pub(super) fn nears(&self) -> impl Iterator<Item = &Neighbour> {
+    pub(super) fn candidates(&self) -> impl Iterator<Item = &Neighbour> {
         self.layers.iter().flat_map(|neighbours| &neighbours.found)
     }
 }
@@ -75,17 +75,17 @@ impl Graph {
         &self,
         target: &dyn Target,
         keep: usize,
-        looks: &mut usize,
+        visit_budget: &mut usize,
         accept: impl FnMut(u32) -> bool,
     ) -> Vec<Neighbour> {
         let Some(entry) = self.entry else { return Vec::new() };
         let mut walk = Walk::new(self, target, entry);
-        walk.distance_budget = *looks;
+        walk.distance_budget = *visit_budget;
         for layer in (1..=self.level(entry)).rev() {
             walk.search_layer(layer, keep / SEARCH_NARROWING + 1, |_| true);
         }
         let found = walk.search_layer(0, keep, accept);
-        *looks = walk.distance_budget;
+        *visit_budget = walk.distance_budget;
         found
     }
 
@@ -93,14 +93,14 @@ impl Graph {
 
     /// Finds the neighbours of an unlinked row. This is the expensive part of insertion, and is
     /// read-only.
-    pub(super) fn place(
+    pub(super) fn placement(
         &self,
         row: u32,
         space: &(impl Space + ?Sized),
         candidates: usize,
-    ) -> Place {
-        let mut place = Place { row, layers: Vec::new() };
-        let Some(entry) = self.entry else { return place };
+    ) -> Placement {
+        let mut placement = Placement { row, layers: Vec::new() };
+        let Some(entry) = self.entry else { return placement };
         let layers = self.layers_with_others(row);
         let target = space.target_at(row);
         let mut walk = Walk::new(self, &*target, entry);
@@ -111,10 +111,10 @@ impl Graph {
             let found = walk.search_layer(layer, candidates, |_| true);
             let chosen =
                 hnsw::select_neighbours(&found, self.links_max, |a, b| space.between(a, b));
-            place.layers.push(Neighbours { chosen, found });
+            placement.layers.push(Neighbours { chosen, found });
         }
-        place.layers.reverse();
-        place
+        placement.layers.reverse();
+        placement
     }
 
     /// Number of layers that a new row shares with existing rows.
@@ -123,14 +123,14 @@ impl Graph {
     }
 
     /// Whether an earlier placement still covers exactly the required layers.
-    pub(super) fn fits(&self, place: &Place) -> bool {
-        place.layers.len() == self.layers_with_others(place.row)
+    pub(super) fn is_current(&self, placement: &Placement) -> bool {
+        placement.layers.len() == self.layers_with_others(placement.row)
     }
 
     /// Inserts and links a new or reused row. The placement must be current, and its rows must be
     /// in the graph.
-    pub(super) fn insert(&mut self, place: &Place, space: &(impl Space + ?Sized)) {
-        let (row, level) = (place.row, self.new_level(place.row));
+    pub(super) fn insert(&mut self, placement: &Placement, space: &(impl Space + ?Sized)) {
+        let (row, level) = (placement.row, self.new_level(placement.row));
         let lists: Box<[Vec<u32>]> = vec![Vec::new(); level].into();
         self.upper_bytes += size_of_val(&*lists);
         while self.upper.len() <= row as usize {
@@ -138,7 +138,7 @@ impl Graph {
             self.base.push(std::iter::repeat_n(0, 2 * self.links_max + 1));
         }
         self.upper[row as usize] = lists;
-        for (layer, neighbours) in place.layers.iter().enumerate() {
+        for (layer, neighbours) in placement.layers.iter().enumerate() {
             hnsw::connect(self, row, layer, &neighbours.chosen, &neighbours.found, |_, a, b| {
                 space.between(a, b)
             });
@@ -178,7 +178,7 @@ impl Graph {
     }
 
     /// Sets the entry point to the highest-level row. `rows` must be all linked rows.
-    pub(super) fn enter(&mut self, rows: impl Iterator<Item = u32>) {
+    pub(super) fn reset_entry_point(&mut self, rows: impl Iterator<Item = u32>) {
         self.entry = rows.max_by_key(|row| (self.level(*row), Reverse(*row)));
     }
 

@@ -17,11 +17,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use slotward_hnsw::Neighbour;
 
-pub(crate) use search::{Accepted, VectorSearch, Wanted};
+pub(crate) use search::{DocFilter, SearchGoal, VectorSearch};
 
 use crate::definition::{HnswOptions, VectorAlgorithm, VectorOptions};
 use crate::store::vec_bytes;
-use graph::{Graph, Place};
+use graph::{Graph, Placement};
 use space::Vectors;
 
 /// The document ID of an unused row.
@@ -37,7 +37,7 @@ pub(crate) struct VectorField {
     /// Per document: its first row plus one, or 0 for none.
     rows: Vec<u32>,
     /// The remaining rows of multi-vector documents.
-    more: BTreeMap<u32, Box<[u32]>>,
+    extra_rows: BTreeMap<u32, Box<[u32]>>,
     free: Vec<u32>,
     graph: Option<Graph>,
     /// Rows that are not in the graph yet.
@@ -48,8 +48,8 @@ pub(crate) struct VectorField {
 
 /// A placement and the removal count when it was computed.
 #[derive(Debug)]
-pub(crate) struct Placed {
-    place: Place,
+pub(crate) struct PendingLink {
+    place: Placement,
     removals: u64,
 }
 
@@ -64,7 +64,7 @@ impl VectorField {
             options: options.clone(),
             docs: Vec::new(),
             rows: Vec::new(),
-            more: BTreeMap::new(),
+            extra_rows: BTreeMap::new(),
             free: Vec::new(),
             graph,
             unlinked: BTreeSet::new(),
@@ -88,7 +88,7 @@ impl VectorField {
 
     /// All rows of a document.
     fn rows_of(&self, doc: u32) -> impl Iterator<Item = u32> {
-        self.row(doc).into_iter().chain(self.more.get(&doc).into_iter().flatten().copied())
+        self.row(doc).into_iter().chain(self.extra_rows.get(&doc).into_iter().flatten().copied())
     }
 
     /// Replaces a document's vectors, given concatenated.
@@ -102,30 +102,30 @@ impl VectorField {
         }
         self.take_rows(doc).into_iter().for_each(|row| self.remove(row));
         let rows: Vec<u32> = vectors.map(|vector| self.add(vector)).collect();
-        self.give_rows(doc, &rows);
+        self.assign_rows(doc, &rows);
     }
 
     /// Moves a document's vectors to a new ID without changing the graph.
-    pub(crate) fn renumber(&mut self, was: u32, is: u32) {
-        let rows = self.take_rows(was);
-        self.give_rows(is, &rows);
+    pub(crate) fn renumber(&mut self, old_doc: u32, new_doc: u32) {
+        let rows = self.take_rows(old_doc);
+        self.assign_rows(new_doc, &rows);
     }
 
     fn take_rows(&mut self, doc: u32) -> Vec<u32> {
         let rows: Vec<u32> = self.rows_of(doc).collect();
         if !rows.is_empty() {
             self.rows[doc as usize] = 0;
-            self.more.remove(&doc);
+            self.extra_rows.remove(&doc);
         }
         rows
     }
 
-    fn give_rows(&mut self, doc: u32, rows: &[u32]) {
+    fn assign_rows(&mut self, doc: u32, rows: &[u32]) {
         let Some((first, others)) = rows.split_first() else { return };
         self.rows.resize(self.rows.len().max(doc as usize + 1), 0);
         self.rows[doc as usize] = first + 1;
         if !others.is_empty() {
-            self.more.insert(doc, others.into());
+            self.extra_rows.insert(doc, others.into());
         }
         rows.iter().for_each(|row| self.docs[*row as usize] = doc);
     }
@@ -154,7 +154,7 @@ impl VectorField {
         if graph.has_no_entry() {
             let (docs, unlinked) = (&self.docs, &self.unlinked);
             let rows = (0..docs.len() as u32).filter(|row| docs[*row as usize] != NONE);
-            graph.enter(rows.filter(|row| !unlinked.contains(row)));
+            graph.reset_entry_point(rows.filter(|row| !unlinked.contains(row)));
         }
     }
 
@@ -175,29 +175,30 @@ impl VectorField {
     }
 
     /// Finds a row's neighbours, if it is still unlinked.
-    pub(crate) fn place(&self, row: u32) -> Option<Placed> {
+    pub(crate) fn place(&self, row: u32) -> Option<PendingLink> {
         let (hnsw, graph) = self.hnsw().filter(|_| self.unlinked.contains(&row))?;
-        let place = graph.place(row, &*self.vectors, hnsw.build_candidates.max(hnsw.links));
-        Some(Placed { place, removals: self.removals })
+        let place = graph.placement(row, &*self.vectors, hnsw.build_candidates.max(hnsw.links));
+        Some(PendingLink { place, removals: self.removals })
     }
 
     /// Links a vector unless its placement is stale. Returns whether it was linked.
-    pub(crate) fn link_at(&mut self, Placed { place, removals }: &Placed) -> bool {
-        let is_as_found = |near: &Neighbour| {
+    pub(crate) fn link_at(&mut self, PendingLink { place, removals }: &PendingLink) -> bool {
+        let is_unchanged = |near: &Neighbour| {
             self.docs[near.node as usize] != NONE
                 && !self.unlinked.contains(&near.node)
                 && self.vectors.between(place.row, near.node) == near.distance
         };
         // After a removal, a candidate row may be unused or hold a different vector.
-        let holds = *removals == self.removals || place.nears().all(is_as_found);
-        let Some(graph) = self.graph.as_mut().filter(|graph| holds && graph.fits(place)) else {
+        let is_valid = *removals == self.removals || place.candidates().all(is_unchanged);
+        let Some(graph) = self.graph.as_mut().filter(|graph| is_valid && graph.is_current(place))
+        else {
             return false;
         };
-        let waits = self.unlinked.remove(&place.row);
-        if waits {
+        let was_unlinked = self.unlinked.remove(&place.row);
+        if was_unlinked {
             graph.insert(place, &*self.vectors);
         }
-        waits
+        was_unlinked
     }
 
     fn hnsw(&self) -> Option<(&HnswOptions, &Graph)> {
@@ -210,7 +211,11 @@ impl VectorField {
         let graph = self.graph.as_ref().map_or(0, Graph::heap_bytes);
         let numbers = vec_bytes(&self.docs) + vec_bytes(&self.rows) + vec_bytes(&self.free);
         // Including node overhead, a set entry takes 8 bytes and a map entry about 48.
-        self.vectors.heap_bytes() + numbers + graph + self.unlinked.len() * 8 + self.more.len() * 48
+        self.vectors.heap_bytes()
+            + numbers
+            + graph
+            + self.unlinked.len() * 8
+            + self.extra_rows.len() * 48
     }
 }
 

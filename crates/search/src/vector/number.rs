@@ -89,7 +89,7 @@ pub(super) struct Half(u16);
 
 /// `BFLOAT16`: the upper half of a `FLOAT32`.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Brief(u16);
+pub(super) struct Bf16(u16);
 
 impl Float for Half {
     type Wide = f32;
@@ -144,7 +144,7 @@ impl Half {
     }
 }
 
-impl Float for Brief {
+impl Float for Bf16 {
     type Wide = f32;
 
     #[inline(always)]
@@ -153,13 +153,13 @@ impl Float for Brief {
     }
 }
 
-impl Brief {
-    fn new(value: f32) -> Brief {
+impl Bf16 {
+    fn new(value: f32) -> Bf16 {
         let bits = value.to_bits();
         if value.is_nan() {
-            return Brief((bits >> 16) as u16 | 0x40);
+            return Bf16((bits >> 16) as u16 | 0x40);
         }
-        Brief(((u64::from(bits) + 0x7fff + u64::from(bits >> 16 & 1)) >> 16) as u16)
+        Bf16(((u64::from(bits) + 0x7fff + u64::from(bits >> 16 & 1)) >> 16) as u16)
     }
 }
 
@@ -189,7 +189,7 @@ macro_rules! short_number {
 }
 
 short_number!(Half, Half::products, Half::squares);
-short_number!(Brief, sums::products, sums::squares);
+short_number!(Bf16, sums::products, sums::squares);
 
 /// `INT8` and `UINT8`.
 macro_rules! byte_number {
@@ -222,12 +222,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_half_is_read_and_written() {
+    fn every_f16_round_trips() {
         for bits in 0..=u16::MAX {
             let value = Half(bits).get();
             assert!(value.is_nan() || Half::new(value).0 == bits, "{bits:x}");
-            let value = Brief(bits).get();
-            assert!(value.is_nan() || Brief::new(value).0 == bits, "{bits:x}");
+            let value = Bf16(bits).get();
+            assert!(value.is_nan() || Bf16::new(value).0 == bits, "{bits:x}");
         }
         let odd = [0x0001, 0x83ff, 0x7c00, 0xfc00].map(|bits| Half(bits).get());
         assert_eq!(odd, [2f32.powi(-24), -1023.0 * 2f32.powi(-24), f32::INFINITY, -f32::INFINITY]);
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn halves_have_the_same_sums_on_every_processor() {
+    fn f16_kernels_agree_across_cpus() {
         let finite: Vec<Half> =
             (0..=u16::MAX).map(Half).filter(|half| half.get().is_finite()).collect();
         for pair in finite.chunks_exact(2 * 75) {
@@ -269,7 +269,7 @@ mod tests {
             check::<f64>(&pairs, 1e-12);
             check::<f32>(&pairs, 1e-6);
             check::<Half>(&pairs, 4e-3);
-            check::<Brief>(&pairs, 4e-2);
+            check::<Bf16>(&pairs, 4e-2);
         }
     }
 }

@@ -9,11 +9,11 @@ use super::{NONE, VectorField};
 
 /// Maximum number of rows that a graph search visits before falling back to a time-sliced
 /// brute-force scan.
-const GRAPH_LOOKS_MAX: usize = 50_000;
+const GRAPH_VISITS_MAX: usize = 50_000;
 
 /// The type of vector search.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Wanted {
+pub(crate) enum SearchGoal {
     /// The `count` nearest neighbours.
     Nearest {
         count: usize,
@@ -26,17 +26,17 @@ pub(crate) enum Wanted {
 
 /// The pre-filter of a vector search.
 #[derive(Debug, Clone)]
-pub(crate) enum Accepted {
+pub(crate) enum DocFilter {
     All,
-    These(RoaringBitmap),
+    Only(RoaringBitmap),
 }
 
-impl Accepted {
+impl DocFilter {
     fn has(&self, doc: u32) -> bool {
         doc != NONE
             && match self {
-                Accepted::All => true,
-                Accepted::These(docs) => docs.contains(doc),
+                DocFilter::All => true,
+                DocFilter::Only(docs) => docs.contains(doc),
             }
     }
 }
@@ -45,32 +45,32 @@ impl Accepted {
 #[derive(Debug, Clone)]
 pub(crate) struct VectorSearch {
     vector: Box<[u8]>,
-    wanted: Wanted,
-    accepted: Accepted,
-    found: BinaryHeap<Kept>,
+    goal: SearchGoal,
+    accepted: DocFilter,
+    found: BinaryHeap<VectorHit>,
     /// Multi-vector documents already visited, so that each is returned once.
     seen: RoaringBitmap,
-    next: Next,
+    next: ResumeAt,
 }
 
 /// A result row. Ties prefer the oldest row, as in Redis.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Kept(Neighbour);
+struct VectorHit(Neighbour);
 
-impl Ord for Kept {
-    fn cmp(&self, Kept(other): &Kept) -> std::cmp::Ordering {
+impl Ord for VectorHit {
+    fn cmp(&self, VectorHit(other): &VectorHit) -> std::cmp::Ordering {
         self.0.distance.total_cmp(&other.distance).then(self.0.node.cmp(&other.node))
     }
 }
 
-impl PartialOrd for Kept {
-    fn partial_cmp(&self, other: &Kept) -> Option<std::cmp::Ordering> {
+impl PartialOrd for VectorHit {
+    fn partial_cmp(&self, other: &VectorHit) -> Option<std::cmp::Ordering> {
         Some(self.cmp(other))
     }
 }
 
 #[derive(Debug, Clone, Copy)]
-enum Next {
+enum ResumeAt {
     Begin,
     /// The next unlinked row to scan. The graph is searched afterwards.
     Unlinked(u32),
@@ -82,28 +82,29 @@ enum Next {
 
 impl VectorSearch {
     /// `vector` must have the field's dimensions.
-    pub(crate) fn new(vector: &[u8], wanted: Wanted, accepted: Accepted) -> VectorSearch {
+    pub(crate) fn new(vector: &[u8], goal: SearchGoal, accepted: DocFilter) -> VectorSearch {
         let vector = vector.into();
         let (found, seen) = (BinaryHeap::new(), RoaringBitmap::new());
-        VectorSearch { vector, wanted, accepted, found, seen, next: Next::Begin }
+        VectorSearch { vector, goal, accepted, found, seen, next: ResumeAt::Begin }
     }
 
     /// Visits about `budget` vectors. Returns whether the search is complete.
     pub(crate) fn run(&mut self, field: &VectorField, budget: &mut u32) -> bool {
         let target = field.vectors.target(&self.vector);
         let target = &*target;
-        if let Next::Begin = self.next {
+        if let ResumeAt::Begin = self.next {
             self.next = self.first_step(field);
         }
         // Unlinked rows first: one that is linked in the meantime is then found in the graph.
-        if let Next::Unlinked(first) = self.next {
+        if let ResumeAt::Unlinked(first) = self.next {
             let rows = field.unlinked.range(first..).copied();
-            if let Some(row) = self.look_at(field, target, rows, budget) {
-                self.next = Next::Unlinked(row);
+            if let Some(row) = self.scan_rows(field, target, rows, budget) {
+                self.next = ResumeAt::Unlinked(row);
                 return false;
             }
-            if let Some(found) = self.ask_graph(field, target) {
-                let mut known: Vec<u32> = self.found.iter().map(|Kept(near)| near.node).collect();
+            if let Some(found) = self.search_graph(field, target) {
+                let mut known: Vec<u32> =
+                    self.found.iter().map(|VectorHit(near)| near.node).collect();
                 known.sort_unstable();
                 let new = found.into_iter().filter(|near| known.binary_search(&near.node).is_err());
                 new.for_each(|near| self.take(field, target, near));
@@ -111,21 +112,21 @@ impl VectorSearch {
             }
             self.found.clear();
             self.seen.clear();
-            self.next = Next::Row(0);
+            self.next = ResumeAt::Row(0);
         }
         let rest = match (self.next, &self.accepted) {
-            (Next::Doc(first), Accepted::These(docs)) => {
+            (ResumeAt::Doc(first), DocFilter::Only(docs)) => {
                 let docs: Vec<u32> =
                     docs.range(first..).take((*budget as usize).saturating_add(1)).collect();
                 let (now, later) = docs.split_at(docs.len().min(*budget as usize));
                 *budget -= now.len() as u32;
                 let rows = now.iter().filter_map(|doc| field.row(*doc));
-                rows.for_each(|row| self.look(field, target, row));
-                later.first().copied().map(Next::Doc)
+                rows.for_each(|row| self.visit(field, target, row));
+                later.first().copied().map(ResumeAt::Doc)
             }
-            (Next::Row(first), _) => {
-                self.look_at(field, target, first..field.docs.len() as u32, budget).map(Next::Row)
-            }
+            (ResumeAt::Row(first), _) => self
+                .scan_rows(field, target, first..field.docs.len() as u32, budget)
+                .map(ResumeAt::Row),
             _ => None,
         };
         self.next = rest.unwrap_or(self.next);
@@ -133,7 +134,7 @@ impl VectorSearch {
     }
 
     /// Scans rows until the budget runs out. Returns the first unvisited row.
-    fn look_at(
+    fn scan_rows(
         &mut self,
         field: &VectorField,
         target: &dyn Target,
@@ -145,7 +146,7 @@ impl VectorSearch {
                 return Some(row);
             }
             *budget -= 1;
-            self.look(field, target, row);
+            self.visit(field, target, row);
         }
         None
     }
@@ -154,58 +155,58 @@ impl VectorSearch {
     /// search.
     pub(crate) fn found(&self, field: &VectorField) -> Vec<(u32, f64)> {
         let found = self.found.clone().into_sorted_vec();
-        let doc = |Kept(near)| (field.docs[near.node as usize], near.distance);
+        let doc = |VectorHit(near)| (field.docs[near.node as usize], near.distance);
         found.into_iter().map(doc).filter(|(doc, _)| self.accepted.has(*doc)).collect()
     }
 
     /// Uses brute force for a selective filter, where a graph search would mostly visit rejected
     /// rows.
-    fn first_step(&self, field: &VectorField) -> Next {
-        let Accepted::These(docs) = &self.accepted else {
-            return if field.hnsw().is_some() { Next::Unlinked(0) } else { Next::Row(0) };
+    fn first_step(&self, field: &VectorField) -> ResumeAt {
+        let DocFilter::Only(docs) = &self.accepted else {
+            return if field.hnsw().is_some() { ResumeAt::Unlinked(0) } else { ResumeAt::Row(0) };
         };
         let len = docs.len() as usize;
-        let Some((hnsw, _)) = field.hnsw() else { return Next::Doc(0) };
-        let graph_looks = match self.wanted {
-            Wanted::Nearest { count, candidates } => {
+        let Some((hnsw, _)) = field.hnsw() else { return ResumeAt::Doc(0) };
+        let graph_visits = match self.goal {
+            SearchGoal::Nearest { count, candidates } => {
                 let keep = candidates.unwrap_or(hnsw.search_candidates).max(count);
                 keep * hnsw.links * (field.len() / len.max(1) + 1)
             }
-            Wanted::Within { .. } => GRAPH_LOOKS_MAX,
+            SearchGoal::Within { .. } => GRAPH_VISITS_MAX,
         };
-        if len <= graph_looks { Next::Doc(0) } else { Next::Unlinked(0) }
+        if len <= graph_visits { ResumeAt::Doc(0) } else { ResumeAt::Unlinked(0) }
     }
 
     /// Searches the graph. Returns `None` if the visit budget runs out.
-    fn ask_graph(&self, field: &VectorField, target: &dyn Target) -> Option<Vec<Neighbour>> {
+    fn search_graph(&self, field: &VectorField, target: &dyn Target) -> Option<Vec<Neighbour>> {
         let (hnsw, graph) = field.hnsw()?;
-        let mut looks = GRAPH_LOOKS_MAX;
+        let mut visit_budget = GRAPH_VISITS_MAX;
         // Each row of the graph has a document.
-        let is_any = matches!(self.accepted, Accepted::All);
+        let is_any = matches!(self.accepted, DocFilter::All);
         let accept = |row: u32| is_any || self.accepted.has(field.docs[row as usize]);
-        match self.wanted {
-            Wanted::Nearest { count, candidates } => {
+        match self.goal {
+            SearchGoal::Nearest { count, candidates } => {
                 let mut keep = candidates.unwrap_or(hnsw.search_candidates).max(count);
                 loop {
-                    let mut found = graph.search(target, keep, &mut looks, accept);
+                    let mut found = graph.search(target, keep, &mut visit_budget, accept);
                     let is_all = found.len() < keep;
-                    if !field.more.is_empty() {
+                    if !field.extra_rows.is_empty() {
                         let mut docs = RoaringBitmap::new();
                         found.retain(|near| docs.insert(field.docs[near.node as usize]));
                     }
-                    if looks == 0 || is_all || found.len() >= count {
+                    if visit_budget == 0 || is_all || found.len() >= count {
                         found.truncate(count);
-                        return (looks > 0).then_some(found);
+                        return (visit_budget > 0).then_some(found);
                     }
                     keep *= 4;
                 }
             }
-            Wanted::Within { radius, epsilon } => {
+            SearchGoal::Within { radius, epsilon } => {
                 let edge = radius + radius.abs() * epsilon.unwrap_or(hnsw.epsilon);
                 let mut keep = hnsw.search_candidates.max(64);
                 loop {
-                    let mut found = graph.search(target, keep, &mut looks, accept);
-                    if looks == 0 {
+                    let mut found = graph.search(target, keep, &mut visit_budget, accept);
+                    if visit_budget == 0 {
                         return None;
                     }
                     if found.len() < keep || found.last().is_some_and(|last| last.distance > edge) {
@@ -218,7 +219,7 @@ impl VectorSearch {
         }
     }
 
-    fn look(&mut self, field: &VectorField, target: &dyn Target, row: u32) {
+    fn visit(&mut self, field: &VectorField, target: &dyn Target, row: u32) {
         if self.accepted.has(field.docs[row as usize]) {
             self.take(field, target, Neighbour { distance: target.distance(row), node: row });
         }
@@ -228,7 +229,7 @@ impl VectorSearch {
     #[inline]
     fn take(&mut self, field: &VectorField, target: &dyn Target, near: Neighbour) {
         let doc = field.docs[near.node as usize];
-        if !field.more.contains_key(&doc) {
+        if !field.extra_rows.contains_key(&doc) {
             self.keep(near);
         } else if self.seen.insert(doc) {
             let all = field
@@ -239,9 +240,9 @@ impl VectorSearch {
     }
 
     fn keep(&mut self, near: Neighbour) {
-        let near = Kept(near);
-        match self.wanted {
-            Wanted::Nearest { count, .. } => {
+        let near = VectorHit(near);
+        match self.goal {
+            SearchGoal::Nearest { count, .. } => {
                 let is_full = self.found.len() >= count;
                 if !is_full || self.found.peek().is_some_and(|worst| near < *worst) {
                     self.found.push(near);
@@ -250,8 +251,8 @@ impl VectorSearch {
                     }
                 }
             }
-            Wanted::Within { radius, .. } if near.0.distance <= radius => self.found.push(near),
-            Wanted::Within { .. } => {}
+            SearchGoal::Within { radius, .. } if near.0.distance <= radius => self.found.push(near),
+            SearchGoal::Within { .. } => {}
         }
     }
 }

@@ -7,7 +7,7 @@ use slotward_hnsw::{Neighbour, Rows, Target};
 use slotward_types::prefetch;
 
 use super::graph::Space;
-use super::number::{Brief, Half, Number};
+use super::number::{Bf16, Half, Number};
 use crate::definition::{Metric, NumberType, VectorOptions};
 use crate::store::vec_bytes;
 
@@ -25,30 +25,30 @@ pub(super) trait Vectors: Space + Debug + Send + Sync {
 }
 
 #[derive(Debug)]
-struct Typed<N> {
+struct TypedVectors<N> {
     metric: Metric,
     rows: Rows<N>,
     /// Each vector's norm, for the cosine metric. Vectors are stored unnormalized so that changes
     /// can be detected.
-    lengths: Vec<f64>,
+    norms: Vec<f64>,
 }
 
 /// Creates the storage for a field's element type.
 pub(super) fn vectors(options: &VectorOptions) -> Box<dyn Vectors> {
     match options.number {
-        NumberType::Float32 => Box::new(Typed::<f32>::new(options)),
-        NumberType::Float64 => Box::new(Typed::<f64>::new(options)),
-        NumberType::Float16 => Box::new(Typed::<Half>::new(options)),
-        NumberType::BFloat16 => Box::new(Typed::<Brief>::new(options)),
-        NumberType::Int8 => Box::new(Typed::<i8>::new(options)),
-        NumberType::UInt8 => Box::new(Typed::<u8>::new(options)),
+        NumberType::Float32 => Box::new(TypedVectors::<f32>::new(options)),
+        NumberType::Float64 => Box::new(TypedVectors::<f64>::new(options)),
+        NumberType::Float16 => Box::new(TypedVectors::<Half>::new(options)),
+        NumberType::BFloat16 => Box::new(TypedVectors::<Bf16>::new(options)),
+        NumberType::Int8 => Box::new(TypedVectors::<i8>::new(options)),
+        NumberType::UInt8 => Box::new(TypedVectors::<u8>::new(options)),
     }
 }
 
-impl<N: Number> Typed<N> {
-    fn new(options: &VectorOptions) -> Typed<N> {
+impl<N: Number> TypedVectors<N> {
+    fn new(options: &VectorOptions) -> TypedVectors<N> {
         let rows = Rows::new(options.dimensions);
-        Typed { metric: options.metric, rows, lengths: Vec::new() }
+        TypedVectors { metric: options.metric, rows, norms: Vec::new() }
     }
 
     #[inline]
@@ -57,16 +57,16 @@ impl<N: Number> Typed<N> {
             Metric::L2 => N::square(a, b),
             Metric::InnerProduct => 1.0 - N::dot(a, b),
             Metric::Cosine => {
-                let lengths = a_length * b_length;
+                let norms = a_length * b_length;
                 // A zero vector is treated as orthogonal to all others.
-                if lengths == 0.0 { 1.0 } else { 1.0 - N::dot(a, b) / lengths }
+                if norms == 0.0 { 1.0 } else { 1.0 - N::dot(a, b) / norms }
             }
         }
     }
 
     #[inline]
     fn at(&self, row: u32) -> (&[N], f64) {
-        (self.rows.row(row as usize), self.lengths.get(row as usize).copied().unwrap_or_default())
+        (self.rows.row(row as usize), self.norms.get(row as usize).copied().unwrap_or_default())
     }
 }
 
@@ -74,28 +74,28 @@ fn length<N: Number>(vector: &[N]) -> f64 {
     N::dot(vector, vector).sqrt()
 }
 
-impl<N: Number> Space for Typed<N> {
+impl<N: Number> Space for TypedVectors<N> {
     fn between(&self, a: u32, b: u32) -> f64 {
         self.distance(self.at(a), self.at(b))
     }
 
     fn target_at(&self, row: u32) -> Box<dyn Target + '_> {
         let (numbers, length) = self.at(row);
-        Box::new(Sought { among: self, numbers: numbers.into(), length })
+        Box::new(QueryVector { storage: self, numbers: numbers.into(), length })
     }
 }
 
 /// A query vector.
-struct Sought<'v, N: Number> {
-    among: &'v Typed<N>,
+struct QueryVector<'v, N: Number> {
+    storage: &'v TypedVectors<N>,
     numbers: Cow<'v, [N]>,
     length: f64,
 }
 
-impl<N: Number> Target for Sought<'_, N> {
+impl<N: Number> Target for QueryVector<'_, N> {
     #[inline]
     fn distance(&self, row: u32) -> f64 {
-        self.among.distance((&self.numbers, self.length), self.among.at(row))
+        self.storage.distance((&self.numbers, self.length), self.storage.at(row))
     }
 
     fn distances(&self, rows: &[u32], out: &mut Vec<Neighbour>) {
@@ -104,7 +104,7 @@ impl<N: Number> Target for Sought<'_, N> {
         // Prefetch the start of every row first, so that the cache misses overlap.
         for row in rows {
             let lines =
-                self.among.rows.row(*row as usize).iter().step_by(LINE_BYTES / size_of::<N>());
+                self.storage.rows.row(*row as usize).iter().step_by(LINE_BYTES / size_of::<N>());
             lines.take(LINES).for_each(|number| prefetch((&raw const *number).cast()));
         }
         out.clear();
@@ -112,12 +112,12 @@ impl<N: Number> Target for Sought<'_, N> {
     }
 }
 
-impl<N: Number> Vectors for Typed<N> {
+impl<N: Number> Vectors for TypedVectors<N> {
     fn set(&mut self, row: u32, vector: &[u8]) {
         let numbers = N::read(vector);
         if self.metric == Metric::Cosine {
-            self.lengths.resize(self.lengths.len().max(row as usize + 1), 0.0);
-            self.lengths[row as usize] = length(&numbers);
+            self.norms.resize(self.norms.len().max(row as usize + 1), 0.0);
+            self.norms[row as usize] = length(&numbers);
         }
         if row as usize == self.rows.len() {
             self.rows.push(numbers);
@@ -135,7 +135,7 @@ impl<N: Number> Vectors for Typed<N> {
     fn target<'v>(&'v self, vector: &[u8]) -> Box<dyn Target + 'v> {
         let numbers = N::read(vector);
         let length = length(&numbers);
-        Box::new(Sought { among: self, numbers: numbers.into(), length })
+        Box::new(QueryVector { storage: self, numbers: numbers.into(), length })
     }
 
     fn encode(&self, numbers: &[f64]) -> Vec<u8> {
@@ -145,6 +145,6 @@ impl<N: Number> Vectors for Typed<N> {
     }
 
     fn heap_bytes(&self) -> usize {
-        self.rows.heap_bytes() + vec_bytes(&self.lengths)
+        self.rows.heap_bytes() + vec_bytes(&self.norms)
     }
 }

@@ -109,22 +109,22 @@ pub(super) mod f16c {
     #[inline]
     pub(crate) fn products(a: &[Half], b: &[Half]) -> Option<f32> {
         // SAFETY: AVX2 and F16C support is checked at runtime.
-        is_there().then(|| unsafe { wide_sum(a, b, product) })
+        is_supported().then(|| unsafe { simd_sum(a, b, product) })
     }
 
     #[inline]
     pub(crate) fn squares(a: &[Half], b: &[Half]) -> Option<f32> {
         // SAFETY: AVX2 and F16C support is checked at runtime.
-        is_there().then(|| unsafe { wide_sum(a, b, square) })
+        is_supported().then(|| unsafe { simd_sum(a, b, square) })
     }
 
     #[inline]
-    fn is_there() -> bool {
+    fn is_supported() -> bool {
         is_x86_feature_detected!("avx2") && is_x86_feature_detected!("f16c")
     }
 
     #[target_feature(enable = "avx2,f16c")]
-    fn wide_sum(a: &[Half], b: &[Half], step: impl Fn(f32, f32) -> f32) -> f32 {
+    fn simd_sum(a: &[Half], b: &[Half], step: impl Fn(f32, f32) -> f32) -> f32 {
         let read = |numbers: &[Half; LANES]| {
             // SAFETY: the transmuted types have the same size, and every bit pattern is valid for
             // both.

@@ -27,8 +27,8 @@ fn vector(seed: u32) -> Vec<u8> {
 
 fn search(
     field: &VectorField,
-    wanted: Wanted,
-    accepted: Accepted,
+    wanted: SearchGoal,
+    accepted: DocFilter,
     stretch: u32,
 ) -> Vec<(u32, f64)> {
     let mut search = VectorSearch::new(&vector(1_000_000), wanted, accepted);
@@ -37,7 +37,7 @@ fn search(
 }
 
 #[test]
-fn the_graph_finds_nearly_what_is_there() {
+fn graph_search_has_high_recall() {
     for metric in [Metric::L2, Metric::Cosine, Metric::InnerProduct] {
         let (mut flat, mut graph) = (field(false, metric), field(true, metric));
         for doc in 0..1500 {
@@ -53,20 +53,20 @@ fn the_graph_finds_nearly_what_is_there() {
         }
         (0..50).for_each(|_| assert!(graph.link()));
         assert!(graph.unlinked() > 0);
-        let wanted = Wanted::Nearest { count: 20, candidates: None };
-        let want = search(&flat, wanted, Accepted::All, 100);
-        let found = search(&graph, wanted, Accepted::All, 100);
+        let wanted = SearchGoal::Nearest { count: 20, candidates: None };
+        let want = search(&flat, wanted, DocFilter::All, 100);
+        let found = search(&graph, wanted, DocFilter::All, 100);
         assert_eq!((want.len(), found.len()), (20, 20));
         let common = found.iter().filter(|near| want.contains(near)).count();
         assert!(common >= 18, "{metric:?}: {common} of 20");
 
-        let within = Wanted::Within { radius: want[15].1, epsilon: None };
-        assert_eq!(search(&flat, within, Accepted::All, u32::MAX), want[..16]);
-        let found = search(&graph, within, Accepted::All, u32::MAX);
+        let within = SearchGoal::Within { radius: want[15].1, epsilon: None };
+        assert_eq!(search(&flat, within, DocFilter::All, u32::MAX), want[..16]);
+        let found = search(&graph, within, DocFilter::All, u32::MAX);
         assert!(found.len() >= 14 && found.iter().all(|near| want.contains(near)));
 
         for accepted in [(0..1000u32).collect::<RoaringBitmap>(), (50..60).collect()] {
-            let accepted = Accepted::These(accepted);
+            let accepted = DocFilter::Only(accepted);
             let want = search(&flat, wanted, accepted.clone(), 7);
             let found = search(&graph, wanted, accepted, 7);
             assert_eq!(want.len(), found.len());
@@ -87,9 +87,9 @@ fn a_document_with_several_vectors_counts_once() {
         graph.set(doc, Some(&vectors));
     }
     while graph.link() {}
-    let wanted = Wanted::Nearest { count: 10, candidates: None };
+    let wanted = SearchGoal::Nearest { count: 10, candidates: None };
     let (want, found) =
-        (search(&flat, wanted, Accepted::All, 7), search(&graph, wanted, Accepted::All, 7));
+        (search(&flat, wanted, DocFilter::All, 7), search(&graph, wanted, DocFilter::All, 7));
     for nearest in [&want, &found] {
         assert_eq!(nearest.iter().map(|near| near.0).collect::<RoaringBitmap>().len(), 10);
     }
@@ -105,15 +105,15 @@ fn vectors_that_are_linked_during_a_search_are_found_once() {
         flat.set(doc, Some(&vector(doc)));
         graph.set(doc, Some(&vector(doc)));
     }
-    let wanted = Wanted::Nearest { count: 20, candidates: Some(300) };
+    let wanted = SearchGoal::Nearest { count: 20, candidates: Some(300) };
     let (mut slow, mut stretches) =
-        (VectorSearch::new(&vector(1_000_000), wanted, Accepted::All), 0);
+        (VectorSearch::new(&vector(1_000_000), wanted, DocFilter::All), 0);
     while !slow.run(&graph, &mut 10) {
         stretches += 1;
         (0..15).for_each(|_| _ = graph.link());
     }
     assert!(stretches > 10, "it rests although the graph is empty");
-    assert_eq!(slow.found(&graph), search(&flat, wanted, Accepted::All, 100));
+    assert_eq!(slow.found(&graph), search(&flat, wanted, DocFilter::All, 100));
 }
 
 #[test]
@@ -124,16 +124,16 @@ fn a_graph_can_become_empty_and_grow_again() {
             field.set(doc, Some(&vector(doc)));
             field.link();
         }
-        let wanted = Wanted::Nearest { count: 200, candidates: None };
-        assert_eq!(search(&field, wanted, Accepted::All, 1000).len(), 200);
+        let wanted = SearchGoal::Nearest { count: 200, candidates: None };
+        assert_eq!(search(&field, wanted, DocFilter::All, 1000).len(), 200);
         (0..200).for_each(|doc| field.set(doc, None));
-        assert!(search(&field, wanted, Accepted::All, 1000).is_empty());
+        assert!(search(&field, wanted, DocFilter::All, 1000).is_empty());
     }
     assert_eq!(field.docs.len(), 200);
 }
 
 #[test]
-fn distances_are_redis_s() {
+fn distances_match_redis() {
     let bytes = |numbers: [f32; 2]| numbers.map(f32::to_le_bytes).concat();
     for (metric, want) in
         [(Metric::L2, 8.0), (Metric::InnerProduct, -10.0), (Metric::Cosine, 0.016_130_1)]
@@ -146,8 +146,8 @@ fn distances_are_redis_s() {
         };
         let mut field = VectorField::new(1, &options);
         field.set(0, Some(&bytes([1.0, 2.0])));
-        let wanted = Wanted::Nearest { count: 1, candidates: None };
-        let mut search = VectorSearch::new(&bytes([3.0, 4.0]), wanted, Accepted::All);
+        let wanted = SearchGoal::Nearest { count: 1, candidates: None };
+        let mut search = VectorSearch::new(&bytes([3.0, 4.0]), wanted, DocFilter::All);
         assert!(search.run(&field, &mut 10));
         let found = search.found(&field);
         assert!((found[0].1 - want).abs() < 1e-6, "{metric:?}: {found:?}");
@@ -155,7 +155,7 @@ fn distances_are_redis_s() {
 }
 
 #[test]
-fn vectors_that_are_placed_side_by_side_are_found() {
+fn vectors_linked_in_parallel_are_found() {
     let (mut flat, mut graph) = (field(false, Metric::L2), field(true, Metric::L2));
     for doc in 0..1500 {
         flat.set(doc, Some(&vector(doc)));
@@ -176,9 +176,9 @@ fn vectors_that_are_placed_side_by_side_are_found() {
         assert!(!graph.link_at(&places[0]), "nothing is linked twice");
     }
     assert!((15..400).contains(&refused), "{refused}");
-    let wanted = Wanted::Nearest { count: 20, candidates: None };
+    let wanted = SearchGoal::Nearest { count: 20, candidates: None };
     let (want, found) =
-        (search(&flat, wanted, Accepted::All, 100), search(&graph, wanted, Accepted::All, 100));
+        (search(&flat, wanted, DocFilter::All, 100), search(&graph, wanted, DocFilter::All, 100));
     assert!(found.iter().filter(|near| want.contains(near)).count() >= 18);
     // This would fail unless links are bidirectional.
     (0..1500).for_each(|doc| graph.set(doc, None));
@@ -199,8 +199,8 @@ fn the_right_one_of_many_clusters_is_found() {
     (0..CLUSTERS * 120).for_each(|doc| field.set(doc, Some(&point(doc))));
     while field.link() {}
     let is_found = |doc: &u32| {
-        let wanted = Wanted::Nearest { count: 1, candidates: Some(20) };
-        let mut search = VectorSearch::new(&point(*doc), wanted, Accepted::All);
+        let wanted = SearchGoal::Nearest { count: 1, candidates: Some(20) };
+        let mut search = VectorSearch::new(&point(*doc), wanted, DocFilter::All);
         assert!(search.run(&field, &mut 1));
         search.found(&field)[0].0 % CLUSTERS == doc % CLUSTERS
     };
@@ -209,13 +209,13 @@ fn the_right_one_of_many_clusters_is_found() {
 }
 
 #[test]
-fn angles_between_doubles_are_as_exact_as_these() {
+fn f64_cosine_keeps_double_precision() {
     let (algorithm, number) = (VectorAlgorithm::Flat, NumberType::Float64);
     let options = VectorOptions { algorithm, number, dimensions: 2, metric: Metric::Cosine };
     let mut field = VectorField::new(1, &options);
     field.set(0, Some(&field.encode(&[0.1, 0.2])));
-    let wanted = Wanted::Nearest { count: 1, candidates: None };
-    let mut search = VectorSearch::new(&field.encode(&[0.1, 0.1]), wanted, Accepted::All);
+    let wanted = SearchGoal::Nearest { count: 1, candidates: None };
+    let mut search = VectorSearch::new(&field.encode(&[0.1, 0.1]), wanted, DocFilter::All);
     assert!(search.run(&field, &mut 10));
     let (_, distance) = search.found(&field)[0];
     assert!((distance - (1.0 - 0.9f64.sqrt())).abs() < 1e-14, "{distance}");

@@ -7,14 +7,14 @@
 //! **Invariant:** a topology reaches the machine before the outcome of the proposal that made it.
 
 mod clock;
-mod notes;
+mod master_offsets;
 mod peers;
+mod pending_events;
 mod propose;
-mod reached;
 mod revocations;
-mod seats;
 mod service;
-mod strangers;
+mod unassigned;
+mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -35,13 +35,13 @@ use tokio::time::{Instant, timeout};
 use crate::raft::{ClusterHistory, Group, GroupId, RaftId, Status, history_entry};
 
 pub(crate) use clock::now;
-use notes::{Leader, Notes};
 pub(crate) use peers::Peers;
+use pending_events::{Leader, PendingEvents};
 pub(crate) use revocations::Revocations;
 pub use revocations::RevocationsError;
-pub(crate) use seats::assign as assign_seats;
 pub(crate) use service::ControlService;
-pub(crate) use strangers::forget_strangers;
+pub(crate) use unassigned::forget_unassigned_nodes;
+pub(crate) use voters::assign as assign_seats;
 
 /// Tick interval just after a stream has closed.
 const TICK_FAST: Duration = Duration::from_millis(10);
@@ -49,14 +49,14 @@ const TICK_FAST: Duration = Duration::from_millis(10);
 const FAST_FOR: Duration = Duration::from_secs(3);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_TIMING: Millis = Millis(1000);
-const INBOX: usize = 4096;
+const INBOX_CAPACITY: usize = 4096;
 /// Maximum number of messages queued for a node before its stream is closed.
-const OUTBOX: usize = 256;
-const EVENTS: usize = 4096;
+const OUTBOX_CAPACITY: usize = 256;
+const EVENTS_CAPACITY: usize = 4096;
 
 /// A message for subscribers.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Published {
+pub(crate) struct PublishedEvent {
     /// `+sdown`, `+switch-master`…
     pub(crate) channel: &'static str,
     /// The payload.
@@ -85,16 +85,16 @@ pub(crate) struct SentinelView {
     /// The cluster history.
     pub(crate) history: Arc<ClusterHistory>,
     /// Locally observed events, while the group cannot commit them.
-    pub(crate) fresh: Vec<ClusterEvent>,
+    pub(crate) uncommitted_events: Vec<ClusterEvent>,
 }
 
 impl SentinelView {
     /// Whether the leader and a majority of the voters are reachable. Having a leader is not
     /// enough: a partitioned leader still considers itself the leader.
-    pub(crate) fn can_decide(&self) -> bool {
+    pub(crate) fn has_quorum(&self) -> bool {
         let is_down = |id: &RaftId| self.silence.get(id).is_some_and(|(_, down)| *down);
-        let heard = self.group.voters.iter().filter(|id| !is_down(id)).count();
-        self.group.leader.is_some_and(|id| !is_down(&id)) && heard > self.group.voters.len() / 2
+        let reachable = self.group.voters.iter().filter(|id| !is_down(id)).count();
+        self.group.leader.is_some_and(|id| !is_down(&id)) && reachable > self.group.voters.len() / 2
     }
 }
 
@@ -109,15 +109,15 @@ enum Message {
         accepted: oneshot::Sender<bool>,
     },
     SentinelView(oneshot::Sender<SentinelView>),
-    ForgetSilent,
+    RemoveUnreachable,
     Timing(Timing),
     Propose(Entry, oneshot::Sender<Result<(), String>>),
     /// An event for the cluster history.
-    Note(ClusterEvent),
+    Record(ClusterEvent),
     /// Whether the proposed history events were committed.
-    Noted(bool),
+    Recorded(bool),
     /// The requester of the change that produced this topology version.
-    AskedBy(u64, String),
+    RequestedBy(u64, String),
 }
 
 type Outbox = mpsc::Sender<Result<SentinelMessage, tonic::Status>>;
@@ -126,7 +126,7 @@ type Outbox = mpsc::Sender<Result<SentinelMessage, tonic::Status>>;
 #[derive(Clone)]
 pub(crate) struct Control {
     inbox: mpsc::Sender<Message>,
-    events: broadcast::Sender<Arc<Published>>,
+    events: broadcast::Sender<Arc<PublishedEvent>>,
 }
 
 /// The receiving end of [`Control`].
@@ -137,8 +137,8 @@ pub(crate) struct Inbox {
 impl Control {
     /// Creates a handle and the task's inbox.
     pub(crate) fn new() -> (Control, Inbox) {
-        let (inbox, messages) = mpsc::channel(INBOX);
-        let (events, _) = broadcast::channel(EVENTS);
+        let (inbox, messages) = mpsc::channel(INBOX_CAPACITY);
+        let (events, _) = broadcast::channel(EVENTS_CAPACITY);
         (Control { inbox, events }, Inbox { messages })
     }
 
@@ -151,13 +151,13 @@ impl Control {
 
     /// Requests a manual failover, as `SENTINEL FAILOVER` does.
     pub(crate) async fn fail_over(&self, request: FailoverRequest) {
-        self.tell(SentinelEvent::FailoverWished(request)).await;
+        self.send_event(SentinelEvent::FailoverRequested(request)).await;
     }
 
     /// Removes unreachable sentinels from the group, if this one is the leader.
-    pub(crate) async fn forget_silent(&self) {
+    pub(crate) async fn remove_unreachable(&self) {
         // Fails only when the task has ended.
-        let _ = self.inbox.send(Message::ForgetSilent).await;
+        let _ = self.inbox.send(Message::RemoveUnreachable).await;
     }
 
     /// Proposes an entry, forwarding it to the leader if needed.
@@ -173,14 +173,14 @@ impl Control {
     }
 
     /// Records an event in the cluster history. Drops it if the inbox is full.
-    pub(crate) fn note(&self, event: ClusterEvent) {
-        let _ = self.inbox.try_send(Message::Note(event));
+    pub(crate) fn record(&self, event: ClusterEvent) {
+        let _ = self.inbox.try_send(Message::Record(event));
     }
 
     /// Records the requester of the change that produced `version`.
-    pub(crate) async fn asked_by(&self, version: u64, by: String) {
+    pub(crate) async fn record_requester(&self, version: u64, by: String) {
         // Fails only when the task has ended.
-        let _ = self.inbox.send(Message::AskedBy(version, by)).await;
+        let _ = self.inbox.send(Message::RequestedBy(version, by)).await;
     }
 
     /// Sets the timing that this sentinel proposes whenever it is the leader.
@@ -190,7 +190,7 @@ impl Control {
     }
 
     /// Subscribes to all future events.
-    pub(crate) fn subscribe(&self) -> broadcast::Receiver<Arc<Published>> {
+    pub(crate) fn subscribe(&self) -> broadcast::Receiver<Arc<PublishedEvent>> {
         self.events.subscribe()
     }
 
@@ -198,17 +198,17 @@ impl Control {
     pub(crate) fn publish(&self, channel: &'static str, message: String) {
         tracing::info!("{channel} {message}");
         // There may be no subscribers.
-        let _ = self.events.send(Arc::new(Published { channel, message }));
+        let _ = self.events.send(Arc::new(PublishedEvent { channel, message }));
     }
 
-    async fn tell(&self, event: SentinelEvent) {
+    async fn send_event(&self, event: SentinelEvent) {
         // Fails only when the task has ended.
         let _ = self.inbox.send(Message::Event(event)).await;
     }
 }
 
 /// The resources that the task needs to execute effects.
-pub(crate) struct Watch {
+pub(crate) struct TaskContext {
     /// Guards the gRPC port.
     pub(crate) auth: Arc<crate::auth::Authenticator>,
     pub(crate) control: Control,
@@ -221,16 +221,16 @@ pub(crate) struct Watch {
 
 /// The task's own state.
 struct Task {
-    watch: Watch,
+    context: TaskContext,
     machine: SentinelMachine,
     /// The open stream of each node.
     streams: BTreeMap<NodeId, Stream>,
-    news: News,
+    deltas: DeltaCache,
     effects: Vec<SentinelEffect>,
-    notes: Notes,
+    pending_events: PendingEvents,
     fast_until: Millis,
     /// Whether this sentinel is a voter.
-    votes: bool,
+    is_voter: bool,
     /// The group's features, as last reported to the state machine.
     features: Features,
     /// The last logged leader.
@@ -241,20 +241,21 @@ struct Task {
 
 /// Caches the last topology delta, since most nodes are at the same version.
 #[derive(Default)]
-struct News {
+struct DeltaCache {
     versions: Option<(u64, u64)>,
     message: SentinelMessage,
 }
 
-impl News {
-    fn of(&mut self, told: Option<&Topology>, topology: &Arc<Topology>) -> SentinelMessage {
-        let Some(told) = told.filter(|told| told.version <= topology.version) else {
+impl DeltaCache {
+    fn of(&mut self, last_sent: Option<&Topology>, topology: &Arc<Topology>) -> SentinelMessage {
+        let Some(last_sent) = last_sent.filter(|last_sent| last_sent.version <= topology.version)
+        else {
             let whole = ToNode::Topology(Arc::clone(topology));
-            return (&FromSentinel::Says(whole)).into();
+            return (&FromSentinel::Protocol(whole)).into();
         };
-        let versions = Some((told.version, topology.version));
+        let versions = Some((last_sent.version, topology.version));
         if self.versions != versions {
-            self.message = (&FromSentinel::Changes(Box::new(topology.since(told)))).into();
+            self.message = (&FromSentinel::Patch(Box::new(topology.since(last_sent)))).into();
             self.versions = versions;
         }
         self.message.clone()
@@ -266,38 +267,38 @@ struct Stream {
     run: Incarnation,
     outbox: Outbox,
     /// The last topology sent on this stream.
-    told: Option<Arc<Topology>>,
+    last_sent: Option<Arc<Topology>>,
 }
 
 /// Runs until its thread ends.
 pub(crate) async fn run(
-    watch: Watch,
+    context: TaskContext,
     mut inbox: Inbox,
     topology: Arc<Topology>,
     mut applied: mpsc::UnboundedReceiver<Arc<Topology>>,
 ) {
     let config = SentinelConfig {
-        id: SentinelId(watch.group.raft_id()),
-        revoked: watch.revocations.initial(),
-        reached: watch.revocations.initially_reached(),
+        id: SentinelId(context.group.raft_id()),
+        revoked: context.revocations.initial(),
+        reached: context.revocations.initial_offsets(),
         topology,
-        log_end: watch.group.log_end(),
+        log_end: context.group.log_end(),
     };
     let now = clock::now();
     let mut task = Task {
         machine: SentinelMachine::new(now, config),
         streams: BTreeMap::new(),
-        news: News::default(),
+        deltas: DeltaCache::default(),
         effects: Vec::new(),
-        notes: Notes::default(),
+        pending_events: PendingEvents::default(),
         fast_until: now,
-        votes: false,
+        is_voter: false,
         features: Features::NONE,
         leader: None,
         timing_at: now,
-        watch,
+        context,
     };
-    let mut status = task.watch.group.watch();
+    let mut status = task.context.group.watch();
     status.mark_changed();
     let mut ticked = Instant::now();
     loop {
@@ -313,12 +314,12 @@ pub(crate) async fn run(
                         Some(message) => task.on_message(message),
                         None => return,
                     },
-                    () = tokio::time::sleep_until(ticked + task.pause()) => {
+                    () = tokio::time::sleep_until(ticked + task.tick_interval()) => {
                         ticked = Instant::now();
                         task.step(SentinelEvent::Tick);
         task.update_features();
-                        task.put_timing_in_force(clock::now());
-                        task.write_notes();
+                        task.propose_timing(clock::now());
+                        task.flush_history();
                     }
                 }
     }
@@ -326,9 +327,9 @@ pub(crate) async fn run(
 
 impl Task {
     /// Returns the current tick interval.
-    fn pause(&self) -> Duration {
+    fn tick_interval(&self) -> Duration {
         let heartbeat = Duration::from_millis(self.machine.topology().timing.heartbeat.0);
-        match (clock::now() < self.fast_until, self.votes) {
+        match (clock::now() < self.fast_until, self.is_voter) {
             (true, _) => TICK_FAST,
             (false, true) => heartbeat / 4,
             // No decision depends on a non-voter.
@@ -345,7 +346,7 @@ impl Task {
                 self.step(event);
             }
             Message::Opened { stream, node, outbox, accepted } => {
-                let is_clone = self.machine.hears_other_run(clock::now(), node);
+                let is_clone = self.machine.has_other_live_incarnation(clock::now(), node);
                 // The node may have gone.
                 if accepted.send(!is_clone).is_err() || is_clone {
                     return;
@@ -355,25 +356,25 @@ impl Task {
                 // its stream.
                 if open.is_none_or(|open| open.run <= node.incarnation) {
                     let run = node.incarnation;
-                    let open = Stream { id: stream, run, outbox, told: None };
+                    let open = Stream { id: stream, run, outbox, last_sent: None };
                     self.streams.insert(node.node, open);
                     self.step(SentinelEvent::StreamOpened(stream, node));
                 }
             }
-            Message::ForgetSilent => self.forget_silent(),
-            Message::Timing(timing) => self.watch.timing = Some(timing),
+            Message::RemoveUnreachable => self.remove_unreachable(),
+            Message::Timing(timing) => self.context.timing = Some(timing),
             Message::Propose(entry, reply) => {
-                let (group, peers) = (self.watch.group.clone(), self.watch.peers.clone());
+                let (group, peers) = (self.context.group.clone(), self.context.peers.clone());
                 tokio::spawn(async move {
                     let limit = PROPOSE_TIMEOUT;
-                    let said = propose::anywhere(&group, &peers, (entry, ""), limit, false).await;
+                    let result = propose::submit(&group, &peers, (entry, ""), limit, false).await;
                     // The caller may be gone.
-                    let _ = reply.send(propose::for_client(said));
+                    let _ = reply.send(propose::for_client(result));
                 });
             }
-            Message::Note(event) => self.notes.add(clock::now(), event),
-            Message::Noted(is_kept) => self.notes.on_proposed(is_kept),
-            Message::AskedBy(version, by) => self.notes.attribute(version, &by),
+            Message::Record(event) => self.pending_events.add(clock::now(), event),
+            Message::Recorded(is_committed) => self.pending_events.on_proposed(is_committed),
+            Message::RequestedBy(version, by) => self.pending_events.attribute(version, &by),
             Message::SentinelView(reply) => {
                 // The caller may be gone.
                 let _ = reply.send(self.view());
@@ -382,14 +383,14 @@ impl Task {
     }
 
     fn update_features(&mut self) {
-        let features = self.watch.group.features();
+        let features = self.context.group.features();
         if std::mem::replace(&mut self.features, features) != features {
             self.step(SentinelEvent::Features(features));
         }
     }
 
-    fn forget_silent(&self) {
-        let (group, peers) = (self.watch.group.clone(), &self.watch.peers);
+    fn remove_unreachable(&self) {
+        let (group, peers) = (self.context.group.clone(), &self.context.peers);
         let status = group.status();
         let silent: BTreeSet<RaftId> =
             status.members.keys().copied().filter(|id| peers.silence(*id).1).collect();
@@ -397,7 +398,7 @@ impl Task {
             return;
         }
         tokio::spawn(async move {
-            match timeout(PROPOSE_TIMEOUT, group.expel(silent)).await {
+            match timeout(PROPOSE_TIMEOUT, group.remove_members(silent)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::warn!("cannot remove unreachable sentinels: {error}"),
                 Err(_) => {
@@ -414,7 +415,7 @@ impl Task {
 
     fn on_status(&mut self, status: &Status) {
         let leader = status.leader.map(SentinelId);
-        self.votes = status.voters.contains(&self.watch.group.raft_id());
+        self.is_voter = status.voters.contains(&self.context.group.raft_id());
         let voters: BTreeSet<SentinelId> = status.voters.iter().copied().map(SentinelId).collect();
         if self.leader != status.leader {
             self.leader = status.leader;
@@ -422,10 +423,10 @@ impl Task {
             match address {
                 _ if status.leading => {
                     tracing::info!(term = status.term, "this sentinel now leads the group");
-                    let resp = &self.watch.group.me().resp;
+                    let resp = &self.context.group.me().resp;
                     let text = format!("sentinel {resp} became leader in term {}", status.term);
-                    let event = ClusterEvent::new(EventKind::Leader, text).at(resp);
-                    self.notes.add(clock::now(), event);
+                    let event = ClusterEvent::new(EventKind::Leader, text).with_address(resp);
+                    self.pending_events.add(clock::now(), event);
                 }
                 Some(leader) => {
                     tracing::info!(term = status.term, "this sentinel now follows {}", leader.resp)
@@ -437,14 +438,14 @@ impl Task {
     }
 
     /// As leader, proposes the configured timing if it is not in effect.
-    fn put_timing_in_force(&mut self, now: Millis) {
-        let Some(timing) = self.watch.timing.clone() else { return };
-        let leads = self.leader == Some(self.watch.group.raft_id());
+    fn propose_timing(&mut self, now: Millis) {
+        let Some(timing) = self.context.timing.clone() else { return };
+        let leads = self.leader == Some(self.context.group.raft_id());
         if !leads || now < self.timing_at || self.machine.topology().timing == timing {
             return;
         }
         self.timing_at = now + RETRY_TIMING;
-        let group = self.watch.group.clone();
+        let group = self.context.group.clone();
         tokio::spawn(async move {
             match group.propose(Entry::SetTiming(timing), PROPOSE_TIMEOUT).await {
                 Ok(Ok(_)) => tracing::info!("timing settings applied"),
@@ -455,18 +456,20 @@ impl Task {
     }
 
     /// As leader, proposes the pending history events.
-    fn write_notes(&mut self) {
+    fn flush_history(&mut self) {
         let leader = match self.leader {
-            Some(id) if id == self.watch.group.raft_id() => Leader::Me,
+            Some(id) if id == self.context.group.raft_id() => Leader::Me,
             Some(_) => Leader::Another,
-            None => Leader::Nobody,
+            None => Leader::Unknown,
         };
-        let (group, control) = (self.watch.group.clone(), self.watch.control.clone());
-        let Some(events) = self.notes.due(clock::now(), leader, || group.history()) else { return };
+        let (group, control) = (self.context.group.clone(), self.context.control.clone());
+        let Some(events) = self.pending_events.due(clock::now(), leader, || group.history()) else {
+            return;
+        };
         tokio::spawn(async move {
             let outcome = group.propose(history_entry(&events), PROPOSE_TIMEOUT).await;
             // Fails only when the task has ended.
-            let _ = control.inbox.send(Message::Noted(outcome.is_ok())).await;
+            let _ = control.inbox.send(Message::Recorded(outcome.is_ok())).await;
         });
     }
 
@@ -479,24 +482,24 @@ impl Task {
 
     /// Starts executing an effect. Never blocks.
     fn perform(&mut self, effect: SentinelEffect) {
-        let control = self.watch.control.clone();
+        let control = self.context.control.clone();
         match effect {
-            SentinelEffect::Persist(id, revoked) => self.watch.revocations.write(id, revoked),
-            SentinelEffect::Remember(reached) => self.watch.revocations.remember(reached),
+            SentinelEffect::Persist(id, revoked) => self.context.revocations.write(id, revoked),
+            SentinelEffect::SaveOffsets(reached) => self.context.revocations.write_offsets(reached),
             SentinelEffect::ToNode(node, message) => self.send(node, message),
             SentinelEffect::ToPeer(peer, message) => {
-                self.watch.peers.tell(&self.watch.group, peer, message);
+                self.context.peers.send(&self.context.group, peer, message);
             }
             SentinelEffect::Propose(id, entry) => self.propose(id, entry),
             SentinelEffect::Probe { node, host, port } => {
                 let limit = Duration::from_millis(self.machine.reconnect_wait(node).0);
                 tokio::spawn(async move {
                     let reached = probe(&host, port, limit).await;
-                    control.tell(SentinelEvent::Probed(node, reached)).await;
+                    control.send_event(SentinelEvent::Probed(node, reached)).await;
                 });
             }
             SentinelEffect::Publish { channel, message } => control.publish(channel, message),
-            SentinelEffect::Note(event) => self.notes.add(clock::now(), event),
+            SentinelEffect::RecordEvent(event) => self.pending_events.add(clock::now(), event),
         }
     }
 
@@ -504,10 +507,10 @@ impl Task {
         let Some(stream) = self.streams.get_mut(&node) else { return };
         let message = match message {
             ToNode::Topology(topology) => {
-                let told = stream.told.replace(Arc::clone(&topology));
-                self.news.of(told.as_deref(), &topology)
+                let last_sent = stream.last_sent.replace(Arc::clone(&topology));
+                self.deltas.of(last_sent.as_deref(), &topology)
             }
-            message => SentinelMessage::from(&FromSentinel::Says(message)),
+            message => SentinelMessage::from(&FromSentinel::Protocol(message)),
         };
         if let Err(mpsc::error::TrySendError::Full(_)) = stream.outbox.try_send(Ok(message)) {
             // A topology or command must not be dropped. Closing the stream makes the node
@@ -518,10 +521,10 @@ impl Task {
     }
 
     fn propose(&self, id: ProposalId, entry: Entry) {
-        let (group, control) = (self.watch.group.clone(), self.watch.control.clone());
+        let (group, control) = (self.context.group.clone(), self.context.control.clone());
         tokio::spawn(async move {
             let outcome = propose::outcome(group.propose(entry, PROPOSE_TIMEOUT).await);
-            control.tell(SentinelEvent::Proposed(id, outcome)).await;
+            control.send_event(SentinelEvent::Proposed(id, outcome)).await;
         });
     }
 
@@ -529,22 +532,22 @@ impl Task {
         let now = clock::now();
         let topology = Arc::clone(self.machine.topology());
         let status = |&node: &NodeId| Some((node, self.machine.status(now, node)?));
-        let group = self.watch.group.status();
-        let silence = |&id: &RaftId| (id, self.watch.peers.silence(id));
+        let group = self.context.group.status();
+        let silence = |&id: &RaftId| (id, self.context.peers.silence(id));
         let mut view = SentinelView {
             silence: group.members.keys().map(silence).collect(),
-            history: self.watch.group.history(),
-            fresh: Vec::new(),
+            history: self.context.group.history(),
+            uncommitted_events: Vec::new(),
             nodes: topology.nodes.keys().filter_map(status).collect(),
             health: self.machine.health(),
             group,
             features: self.features,
-            authentication: self.watch.auth.status(),
-            name: self.watch.group.name(),
+            authentication: self.context.auth.status(),
+            name: self.context.group.name(),
             topology,
         };
-        if !view.can_decide() {
-            view.fresh = self.notes.fresh();
+        if !view.has_quorum() {
+            view.uncommitted_events = self.pending_events.uncommitted();
         }
         view
     }
@@ -557,7 +560,7 @@ async fn probe(host: &str, port: u16, limit: Duration) -> bool {
 }
 
 /// Logs an invalid message from a peer and converts the error to a gRPC status.
-fn refused(error: InvalidMessage) -> tonic::Status {
+fn invalid_message(error: InvalidMessage) -> tonic::Status {
     tracing::warn!("invalid message: {error}");
     error.into()
 }

@@ -19,10 +19,10 @@ use tonic::transport::Channel;
 use super::Control;
 use crate::raft::{Group, Member, RaftId, Status, open_channel};
 
-const TELL_TIMEOUT: Duration = Duration::from_millis(500);
-const HELLO_EVERY: Duration = Duration::from_millis(500);
+const SEND_TIMEOUT: Duration = Duration::from_millis(500);
+const HELLO_INTERVAL: Duration = Duration::from_millis(500);
 /// Longer than the interval, since a late reply still shows liveness.
-const GREET_TIMEOUT: Duration = Duration::from_secs(2);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of in-flight messages.
 const IN_FLIGHT: usize = 256;
 
@@ -30,13 +30,13 @@ const IN_FLIGHT: usize = 256;
 #[derive(Clone)]
 pub(crate) struct Peers {
     channels: Arc<Mutex<BTreeMap<String, Channel>>>,
-    heard: Arc<Mutex<BTreeMap<RaftId, Heard>>>,
+    liveness: Arc<Mutex<BTreeMap<RaftId, Liveness>>>,
     in_flight: Arc<Semaphore>,
     connector: Connector,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Heard {
+struct Liveness {
     last: Instant,
     down: bool,
 }
@@ -47,7 +47,7 @@ impl Peers {
         Peers {
             connector,
             channels: Arc::default(),
-            heard: Arc::default(),
+            liveness: Arc::default(),
             in_flight: Arc::new(Semaphore::new(IN_FLIGHT)),
         }
     }
@@ -66,7 +66,7 @@ impl Peers {
     }
 
     /// Sends without waiting. The state machine retries important messages.
-    pub(crate) fn tell(&self, group: &Group, to: SentinelId, message: PeerMessage) {
+    pub(crate) fn send(&self, group: &Group, to: SentinelId, message: PeerMessage) {
         let status = group.status();
         let Some(channel) = status.members.get(&to.0).and_then(|peer| self.channel(&peer.grpc))
         else {
@@ -75,7 +75,7 @@ impl Peers {
         let Ok(permit) = Arc::clone(&self.in_flight).try_acquire_owned() else { return };
         let envelope =
             PeerEnvelope { from: group.raft_id(), to: to.0, message: Some(message.into()) };
-        let limit = TELL_TIMEOUT + group.distance(to.0) * 2;
+        let limit = SEND_TIMEOUT + group.rtt(to.0) * 2;
         tokio::spawn(async move {
             let mut client = ControlClient::new(channel);
             if let Ok(Err(status)) = timeout(limit, client.tell(envelope)).await {
@@ -87,39 +87,45 @@ impl Peers {
 
     /// Returns the time since a peer's last reply, and whether it is considered down.
     pub(crate) fn silence(&self, id: RaftId) -> (Duration, bool) {
-        let heard = self.heard.lock().expect("no holder of this lock panics");
-        heard.get(&id).map_or((Duration::ZERO, false), |heard| (heard.last.elapsed(), heard.down))
+        let liveness = self.liveness.lock().expect("no holder of this lock panics");
+        liveness
+            .get(&id)
+            .map_or((Duration::ZERO, false), |liveness| (liveness.last.elapsed(), liveness.down))
     }
 
     /// Pings peers forever, and publishes an event when one goes down or recovers. The leader pings
     /// all members; the others ping only the voters, since all-to-all traffic would dominate with a
     /// sentinel in every node.
     pub(crate) async fn watch(self, group: Group, control: Control) {
-        let mut ticks = tokio::time::interval(HELLO_EVERY);
+        let mut ticks = tokio::time::interval(HELLO_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            group.keep_pace();
+            group.update_time_scale();
             let Status { leading, mut members, voters, .. } = group.status();
             members.retain(|id, _| *id != group.raft_id() && (leading || voters.contains(id)));
             let Some(view) = control.view().await else { return };
             let down_after = Duration::from_millis(view.topology.timing.down_after.0);
-            self.heard.lock().expect("no holder panics").retain(|id, _| members.contains_key(id));
+            self.liveness
+                .lock()
+                .expect("no holder panics")
+                .retain(|id, _| members.contains_key(id));
             for (id, member) in members {
                 let down = self.is_down(id, down_after);
-                self.note(&control, &view.topology, id, &member, down);
-                tokio::spawn(self.clone().greet(group.clone(), id, member));
+                self.set_down(&control, &view.topology, id, &member, down);
+                tokio::spawn(self.clone().send_hello(group.clone(), id, member));
             }
         }
     }
 
     fn is_down(&self, id: RaftId, down_after: Duration) -> bool {
-        let mut heard = self.heard.lock().expect("no holder of this lock panics");
-        let heard = heard.entry(id).or_insert_with(|| Heard { last: Instant::now(), down: false });
-        heard.last.elapsed() > down_after.max(HELLO_EVERY * 3)
+        let mut liveness = self.liveness.lock().expect("no holder of this lock panics");
+        let liveness =
+            liveness.entry(id).or_insert_with(|| Liveness { last: Instant::now(), down: false });
+        liveness.last.elapsed() > down_after.max(HELLO_INTERVAL * 3)
     }
 
-    fn note(
+    fn set_down(
         &self,
         control: &Control,
         topology: &Topology,
@@ -127,19 +133,19 @@ impl Peers {
         member: &Member,
         down: bool,
     ) {
-        let mut heard = self.heard.lock().expect("no holder of this lock panics");
-        let Some(heard) = heard.get_mut(&id) else { return };
-        if heard.down == down {
+        let mut liveness = self.liveness.lock().expect("no holder of this lock panics");
+        let Some(liveness) = liveness.get_mut(&id) else { return };
+        if liveness.down == down {
             return;
         }
-        heard.down = down;
+        liveness.down = down;
         let (host, port) = host_port::split(&member.resp).unwrap_or((&member.resp, "0"));
         let channel = if down { "+sdown" } else { "-sdown" };
         let (kind, text) = match down {
             true => (EventKind::Silent, format!("sentinel {} is unreachable", member.resp)),
             false => (EventKind::Heard, format!("sentinel {} is reachable again", member.resp)),
         };
-        control.note(ClusterEvent::new(kind, text).at(&member.resp));
+        control.record(ClusterEvent::new(kind, text).with_address(&member.resp));
         // Redis Sentinel emits this event once per monitored master.
         for shard in topology.shards.values() {
             let Some(master) = topology.nodes.get(&shard.master.node) else { continue };
@@ -151,20 +157,20 @@ impl Peers {
         }
     }
 
-    async fn greet(self, group: Group, id: RaftId, member: Member) {
+    async fn send_hello(self, group: Group, id: RaftId, member: Member) {
         let Some(channel) = self.channel(&member.grpc) else { return };
         let request = HelloRequest { from: Some(group.introduction()) };
         let mut client = RaftClient::new(channel);
-        let asked = Instant::now();
-        let Ok(Ok(reply)) = timeout(GREET_TIMEOUT, client.hello(request)).await else { return };
+        let sent_at = Instant::now();
+        let Ok(Ok(reply)) = timeout(HELLO_TIMEOUT, client.hello(request)).await else { return };
         group.note_reply(reply.get_ref());
-        let there = reply.into_inner().sentinel.map(Member::try_from);
+        let remote = reply.into_inner().sentinel.map(Member::try_from);
         // A different id at the same address is a different sentinel.
-        if there.is_some_and(|there| there.is_ok_and(|there| there.id == member.id)) {
-            group.answered(id, asked.elapsed());
-            let mut heard = self.heard.lock().expect("no holder of this lock panics");
-            if let Some(heard) = heard.get_mut(&id) {
-                heard.last = Instant::now();
+        if remote.is_some_and(|remote| remote.is_ok_and(|remote| remote.id == member.id)) {
+            group.record_rtt(id, sent_at.elapsed());
+            let mut liveness = self.liveness.lock().expect("no holder of this lock panics");
+            if let Some(liveness) = liveness.get_mut(&id) {
+                liveness.last = Instant::now();
             }
         }
     }

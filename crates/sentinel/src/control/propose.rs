@@ -42,7 +42,7 @@ pub(super) fn for_client(reply: Result<wire::ProposeReply, Status>) -> Result<()
 ///
 /// # Errors
 /// If no leader accepted the entry, in which case it has no effect.
-pub(super) async fn anywhere(
+pub(super) async fn submit(
     group: &Group,
     peers: &Peers,
     (entry, by): (Entry, &str),
@@ -56,8 +56,8 @@ pub(super) async fn anywhere(
         let left = deadline.saturating_duration_since(Instant::now());
         let leader = now.leader.and_then(|leader| now.members.get(&leader));
         let result = match leader {
-            _ if now.leading => here(group, entry.clone(), left).await,
-            Some(leader) if !forwarded => there(peers, &leader.grpc, (&entry, by), left).await,
+            _ if now.leading => propose_locally(group, entry.clone(), left).await,
+            Some(leader) if !forwarded => forward(peers, &leader.grpc, (&entry, by), left).await,
             _ => None,
         };
         if let Some(reply) = result {
@@ -74,7 +74,11 @@ pub(super) async fn anywhere(
 }
 
 /// Proposes on this sentinel. Returns `None` if the entry was not accepted.
-async fn here(group: &Group, entry: Entry, limit: Duration) -> Option<wire::ProposeReply> {
+async fn propose_locally(
+    group: &Group,
+    entry: Entry,
+    limit: Duration,
+) -> Option<wire::ProposeReply> {
     let outcome = match group.propose(entry, limit).await {
         Ok(Ok(version)) => Reply::Applied(version),
         Ok(Err(rejected)) => Reply::Rejected((&rejected).into()),
@@ -85,17 +89,17 @@ async fn here(group: &Group, entry: Entry, limit: Duration) -> Option<wire::Prop
 }
 
 /// Forwards to the leader. Returns `None` if the entry was not accepted.
-async fn there(
+async fn forward(
     peers: &Peers,
     grpc: &str,
     (entry, by): (&Entry, &str),
     limit: Duration,
 ) -> Option<wire::ProposeReply> {
     let mut client = ControlClient::new(peers.channel(grpc)?);
-    let ask = limit.saturating_sub(MARGIN).as_millis() as u32;
+    let remaining_ms = limit.saturating_sub(MARGIN).as_millis() as u32;
     let request = wire::ProposeRequest {
         entry: Some(entry.into()),
-        timeout_ms: ask.max(1),
+        timeout_ms: remaining_ms.max(1),
         forwarded: true,
         by: by.to_owned(),
     };

@@ -9,11 +9,11 @@ use std::io;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, Sender, channel};
 
-use slotward_failover::{PersistId, Reached, Revocations as Map, SentinelEvent};
+use slotward_failover::{MasterOffsets, PersistId, Revocations as Map, SentinelEvent};
 
-use super::{Control, reached};
+use super::{Control, master_offsets};
 use crate::disk;
-use crate::say::Failure;
+use crate::report::Failure;
 
 const FILE: &str = "revocations";
 const MAGIC: [u8; 4] = *b"SWRV";
@@ -26,13 +26,13 @@ pub struct RevocationsError(#[from] io::Error);
 /// A write request.
 enum Job {
     Revoked(PersistId, Map),
-    Reached(Reached),
+    Reached(MasterOffsets),
 }
 
 /// Writes revocations and master offsets on a dedicated thread.
 pub(crate) struct Revocations {
     initial: Map,
-    reached: Reached,
+    reached: MasterOffsets,
     jobs: Sender<Job>,
 }
 
@@ -48,7 +48,7 @@ impl Revocations {
             Some(bytes) => decode(&bytes)?,
             None => Map::new(),
         };
-        let reached = reached::read(dir);
+        let reached = master_offsets::read(dir);
         let (jobs, queue) = channel();
         let dir = dir.to_owned();
         std::thread::Builder::new()
@@ -63,7 +63,7 @@ impl Revocations {
     }
 
     /// The master offsets loaded at startup.
-    pub(crate) fn initially_reached(&self) -> Reached {
+    pub(crate) fn initial_offsets(&self) -> MasterOffsets {
         self.reached.clone()
     }
 
@@ -74,7 +74,7 @@ impl Revocations {
     }
 
     /// Stores the master offsets.
-    pub(crate) fn remember(&self, reached: Reached) {
+    pub(crate) fn write_offsets(&self, reached: MasterOffsets) {
         let _ = self.jobs.send(Job::Reached(reached));
     }
 }
@@ -84,7 +84,7 @@ fn write_all(dir: &Path, queue: &Receiver<Job>, control: &Control, failure: &Fai
         let (id, revoked) = match job {
             Job::Revoked(id, revoked) => (id, revoked),
             Job::Reached(reached) => {
-                if let Err(error) = reached::write(dir, &reached) {
+                if let Err(error) = master_offsets::write(dir, &reached) {
                     tracing::debug!("cannot write the masters' offsets: {error}");
                 }
                 continue;
@@ -120,7 +120,7 @@ mod tests {
     use slotward_types::Epoch;
 
     #[test]
-    fn they_read_back_and_damage_is_noticed() {
+    fn revocations_round_trip_and_corruption_is_detected() {
         let revoked = Map::from([(ShardId(1), Epoch(7)), (ShardId(9), Epoch(2))]);
         let bytes = encode(&revoked).unwrap();
         assert_eq!(decode(&bytes).unwrap(), revoked);

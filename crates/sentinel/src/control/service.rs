@@ -20,7 +20,10 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Control, Message, OUTBOX, PROPOSE_TIMEOUT, Peers, SentinelView, propose, refused};
+use super::{
+    Control, Message, OUTBOX_CAPACITY, PROPOSE_TIMEOUT, Peers, SentinelView, invalid_message,
+    propose,
+};
 use crate::auth::Authenticator;
 use crate::raft::{Group, Member, history_entry};
 use crate::status;
@@ -42,7 +45,7 @@ pub(crate) struct ControlService {
     peers: Peers,
     me: Member,
     auth: Arc<Authenticator>,
-    streams_ever: Arc<AtomicU64>,
+    next_stream_id: Arc<AtomicU64>,
 }
 
 impl ControlService {
@@ -54,16 +57,16 @@ impl ControlService {
         auth: Arc<Authenticator>,
     ) -> Self {
         let me = group.me().clone();
-        ControlService { control, group, peers, me, auth, streams_ever: Arc::default() }
+        ControlService { control, group, peers, me, auth, next_stream_id: Arc::default() }
     }
 
     /// Whether the group needs no rebuild: it commits an entry that this sentinel applies, and its
     /// topology is not behind the node's. A responsive leader is not enough: it may have a restored
     /// log.
-    async fn is_whole(&self, of_node: &Topology) -> bool {
+    async fn is_healthy(&self, of_node: &Topology) -> bool {
         let (no_events, applied) = ((history_entry(&[]), ""), self.group.applied_index());
         let reply =
-            propose::anywhere(&self.group, &self.peers, no_events, PROPOSE_TIMEOUT, false).await;
+            propose::submit(&self.group, &self.peers, no_events, PROPOSE_TIMEOUT, false).await;
         let Ok(ProposeReply { outcome: Some(Outcome::Applied(leaders)) }) = reply else {
             return false;
         };
@@ -90,11 +93,11 @@ impl Service for ControlService {
             .ok_or_else(|| {
                 Status::invalid_argument("the stream closed before the first message")
             })?;
-        let FromNode::Open(node) = FromNode::try_from(first).map_err(refused)? else {
+        let FromNode::Open(node) = FromNode::try_from(first).map_err(invalid_message)? else {
             return Err(Status::invalid_argument("the first message must identify the node"));
         };
-        let stream = StreamId(self.streams_ever.fetch_add(1, Ordering::Relaxed));
-        let (outbox, outgoing) = mpsc::channel(OUTBOX);
+        let stream = StreamId(self.next_stream_id.fetch_add(1, Ordering::Relaxed));
+        let (outbox, outgoing) = mpsc::channel(OUTBOX_CAPACITY);
         let welcome = FromSentinel::Welcome(SentinelId(self.group.raft_id()));
         outbox.try_send(Ok((&welcome).into())).expect("the outbox is empty");
         let (accepted, is_accepted) = oneshot::channel();
@@ -119,18 +122,18 @@ impl Service for ControlService {
         let request = request.into_inner();
         let entry =
             request.entry.ok_or_else(|| Status::invalid_argument("the entry is missing"))?;
-        let entry = Entry::try_from(entry).map_err(refused)?;
+        let entry = Entry::try_from(entry).map_err(invalid_message)?;
         let limit = match request.timeout_ms {
             0 => PROPOSE_TIMEOUT,
             limit => Duration::from_millis(limit.into()).min(PROPOSE_TIMEOUT_MAX),
         };
         let by: String = request.by.chars().take(BY_CHARS_MAX).collect();
         let (group, peers) = (&self.group, &self.peers);
-        let reply = propose::anywhere(group, peers, (entry, &by), limit, request.forwarded).await?;
+        let reply = propose::submit(group, peers, (entry, &by), limit, request.forwarded).await?;
         if let Some(Outcome::Applied(version)) = reply.outcome
             && !by.is_empty()
         {
-            self.control.asked_by(version, by).await;
+            self.control.record_requester(version, by).await;
         }
         Ok(Response::new(reply))
     }
@@ -162,7 +165,7 @@ impl Service for ControlService {
         let view = self.control.view().await;
         let view = view.ok_or_else(|| Status::unavailable("this sentinel is stopping"))?;
         let count = usize::try_from(count).unwrap_or(usize::MAX);
-        let json = view.history.json(&view.fresh, since_ms, count);
+        let json = view.history.json(&view.uncommitted_events, since_ms, count);
         Ok(Response::new(GetHistoryReply { json }))
     }
 
@@ -173,8 +176,8 @@ impl Service for ControlService {
         let topology = request.into_inner().topology;
         let topology =
             topology.ok_or_else(|| Status::invalid_argument("the topology is missing"))?;
-        let topology = Topology::try_from(topology).map_err(refused)?;
-        if self.is_whole(&topology).await {
+        let topology = Topology::try_from(topology).map_err(invalid_message)?;
+        if self.is_healthy(&topology).await {
             return Err(Status::failed_precondition(
                 "the sentinels have a majority and a current topology",
             ));
@@ -195,8 +198,8 @@ impl Service for ControlService {
         }
         let message =
             envelope.message.ok_or_else(|| Status::invalid_argument("the message is missing"))?;
-        let message = message.try_into().map_err(refused)?;
-        self.control.tell(SentinelEvent::FromPeer(SentinelId(envelope.from), message)).await;
+        let message = message.try_into().map_err(invalid_message)?;
+        self.control.send_event(SentinelEvent::FromPeer(SentinelId(envelope.from), message)).await;
         Ok(Response::new(TellReply {}))
     }
 }
@@ -220,20 +223,20 @@ async fn listen(
         }
         if message.round_trip_ms != round_trip {
             round_trip = message.round_trip_ms;
-            let far = Millis(round_trip.min(ROUND_TRIP_MS_MAX).into());
-            control.tell(SentinelEvent::RoundTrip(stream, far)).await;
+            let rtt = Millis(round_trip.min(ROUND_TRIP_MS_MAX).into());
+            control.send_event(SentinelEvent::RoundTrip(stream, rtt)).await;
         }
         match FromNode::try_from(message) {
-            Ok(FromNode::Says(message)) => {
-                control.tell(SentinelEvent::FromNode(stream, message)).await;
+            Ok(FromNode::Protocol(message)) => {
+                control.send_event(SentinelEvent::FromNode(stream, message)).await;
             }
             Ok(FromNode::Open(_)) => break,
             Err(error) => {
-                refused(error);
+                invalid_message(error);
                 break;
             }
         }
     }
     auth.on_closed(stream);
-    control.tell(SentinelEvent::StreamClosed(stream)).await;
+    control.send_event(SentinelEvent::StreamClosed(stream)).await;
 }

@@ -17,8 +17,8 @@ use crate::link;
 use crate::raft::{GroupId, Member};
 
 /// Interval between invitations to the same node, which may have been reset.
-const TELL_AGAIN_AFTER: Duration = Duration::from_secs(5);
-const LOOK_FOR_REPLICAS_EVERY: Duration = Duration::from_secs(1);
+const INVITE_INTERVAL: Duration = Duration::from_secs(5);
+const REPLICA_SCAN_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum depth of chained replication followed to find the master.
 const CHAIN_MAX: usize = 4;
 
@@ -26,20 +26,20 @@ pub(super) type Address = (String, u16);
 
 /// The last invitation sent to each address, and the time of the last replica scan.
 #[derive(Default)]
-pub(super) struct Announced {
+pub(super) struct Invitations {
     to: BTreeMap<Address, (Vec<String>, Instant)>,
-    looked: Option<Instant>,
+    scanned_at: Option<Instant>,
 }
 
 impl Discovery {
     /// Sends the sentinel list to a shard's current and prospective nodes. `survey` is the group's
     /// state before the takeover: its replicas are invited even if their master is gone.
-    pub(super) async fn tell_all(
+    pub(super) async fn invite_all(
         &self,
         monitor: &Monitor,
         view: &SentinelView,
         (shard, survey): (&Shard, Option<&Survey>),
-        announced: &mut Announced,
+        announced: &mut Invitations,
     ) -> io::Result<()> {
         let Some(group) = self.group.name() else { return Ok(()) };
         let sentinels = sentinels(view);
@@ -56,19 +56,20 @@ impl Discovery {
         }
         let is_due = |address: &Address| {
             let before = announced.to.get(address);
-            before.is_none_or(|(list, at)| *list != sentinels || at.elapsed() > TELL_AGAIN_AFTER)
+            before.is_none_or(|(list, at)| *list != sentinels || at.elapsed() > INVITE_INTERVAL)
         };
         // Concurrently, so that an unresponsive node does not delay the others.
-        let mut telling = JoinSet::new();
-        for (address, how) in addresses.into_iter().filter(|(address, _)| is_due(address)) {
+        let mut tasks = JoinSet::new();
+        for (address, subcommand) in addresses.into_iter().filter(|(address, _)| is_due(address)) {
             let (this, monitor, sentinels) = (self.clone(), monitor.clone(), sentinels.clone());
-            telling.spawn(async move {
-                let outcome = this.tell(&monitor, (how, group), &address, &sentinels).await;
+            tasks.spawn(async move {
+                let outcome =
+                    this.invite(&monitor, (subcommand, group), &address, &sentinels).await;
                 (address, outcome)
             });
         }
         let mut failed = Ok(());
-        for (address, outcome) in telling.join_all().await {
+        for (address, outcome) in tasks.join_all().await {
             match outcome {
                 Ok(()) => drop(announced.to.insert(address, (sentinels.clone(), Instant::now()))),
                 Err(error) => {
@@ -80,10 +81,10 @@ impl Discovery {
         failed
     }
 
-    pub(super) async fn tell(
+    pub(super) async fn invite(
         &self,
         monitor: &Monitor,
-        (how, group): (&str, GroupId),
+        (subcommand, group): (&str, GroupId),
         (host, port): &Address,
         sentinels: &[String],
     ) -> io::Result<()> {
@@ -97,14 +98,14 @@ impl Discovery {
         }
         if !monitor.password.is_empty() {
             // The node may know only the hash of this password. Older versions reply with an error.
-            link.ask(&[&b"SLOTWARD"[..], b"INVITE", &monitor.password]).await?;
+            link.request(&[&b"SLOTWARD"[..], b"INVITE", &monitor.password]).await?;
         }
         let watched = (&monitor.host, monitor.port) == (host, *port);
         let announced = if watched && self.announce_hostnames { host.as_str() } else { "" };
         let group = group.to_string();
-        let mut words = vec!["SLOTWARD", how, &group, &monitor.name, announced];
+        let mut words = vec!["SLOTWARD", subcommand, &group, &monitor.name, announced];
         words.extend(sentinels.iter().map(String::as_str));
-        match link.ask(&words).await? {
+        match link.request(&words).await? {
             Value::Error(text) => Err(io::Error::other(text)),
             _ => Ok(()),
         }
@@ -123,7 +124,7 @@ async fn nodes(
     monitor: &Monitor,
     topology: &Topology,
     (shard, survey): (&Shard, Option<&Survey>),
-    announced: &mut Announced,
+    announced: &mut Invitations,
 ) -> Vec<Address> {
     let secured = monitor.tls.is_some();
     let of =
@@ -138,12 +139,12 @@ async fn nodes(
     // served could be promoted while empty.
     let known = survey.into_iter().flat_map(|survey| &survey.replicas);
     known.for_each(|replica| add((replica.host.clone(), replica.port)));
-    let due = announced.looked.is_none_or(|at| at.elapsed() >= LOOK_FOR_REPLICAS_EVERY);
+    let due = announced.scanned_at.is_none_or(|at| at.elapsed() >= REPLICA_SCAN_INTERVAL);
     if due
         && shard.phase == Phase::Served
         && let Some(master) = of(shard.master.node)
     {
-        announced.looked = Some(Instant::now());
+        announced.scanned_at = Some(Instant::now());
         let replicas = report_of(monitor, &master).await.map(|report| report.replicas);
         let replicas = replicas.unwrap_or_default().into_iter();
         replicas.for_each(|replica| add((replica.host, replica.port)));
@@ -170,6 +171,7 @@ pub(super) async fn master_of(monitor: &Monitor) -> io::Result<Address> {
 }
 
 pub(super) async fn report_of(monitor: &Monitor, (host, port): &Address) -> io::Result<Report> {
-    let told = link::open(host, *port, monitor).await?.ask_text(&["INFO", "replication"]).await?;
-    Report::parse(&told).ok_or_else(|| io::Error::other("INFO reports no role"))
+    let info =
+        link::open(host, *port, monitor).await?.request_text(&["INFO", "replication"]).await?;
+    Report::parse(&info).ok_or_else(|| io::Error::other("INFO reports no role"))
 }

@@ -100,14 +100,14 @@ mod tests {
     }
 
     #[test]
-    fn a_hello_reads_back() {
+    fn a_hello_round_trips() {
         for hello in [hello("10.0.0.1", None), hello("[::1]", Some(GroupId(77)))] {
             assert_eq!(Hello::parse(&hello.to_string()), Some(hello));
         }
     }
 
     #[test]
-    fn what_is_no_hello_of_ours_is_passed_over() {
+    fn foreign_messages_are_ignored() {
         let ours = hello("10.0.0.1", None).to_string();
         let of_redis = ours.splitn(9, ',').take(8).collect::<Vec<_>>().join(",");
         for (why, text) in [

@@ -26,18 +26,18 @@ use crate::config::Monitor;
 use crate::control::Control;
 use crate::link;
 use crate::raft::Group;
-use crate::say::Limited;
+use crate::report::RateLimitedLog;
 use crate::watched::Watched;
 use hello::Hello;
 
 /// Hello intervals before and after the Raft group has formed.
-const HELLO_EVERY: Duration = Duration::from_millis(300);
-const HELLO_EVERY_LATER: Duration = Duration::from_secs(2);
+const HELLO_INTERVAL: Duration = Duration::from_millis(300);
+const SETTLED_HELLO_INTERVAL: Duration = Duration::from_secs(2);
 const RECONNECT_AFTER: Duration = Duration::from_millis(500);
 /// Retry delay for a server without `SLOTWARD HELLO`, which may be replaced later.
-const STRANGER_PAUSE: Duration = Duration::from_secs(5);
+const UNSUPPORTED_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Interval between checks for changes to the set of monitored groups.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// State shared by the discovery tasks.
 #[derive(Clone)]
@@ -51,7 +51,7 @@ pub(crate) struct Discovery {
 
 /// The server through which sentinels discover each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Rendezvous {
     /// The configured server.
     Configured,
     /// The current master, if it is a different server.
@@ -61,55 +61,56 @@ enum Place {
 impl Discovery {
     /// Runs until its thread ends.
     pub(crate) async fn run(self) {
-        let mut tended: BTreeMap<String, [JoinHandle<()>; 3]> = BTreeMap::new();
+        let mut running: BTreeMap<String, [JoinHandle<()>; 3]> = BTreeMap::new();
         loop {
             // If a group was removed and quickly added again, restart all its tasks.
-            tended.retain(|_, tasks| {
-                let goes_on = tasks.iter().all(|task| !task.is_finished());
-                if !goes_on {
+            running.retain(|_, tasks| {
+                let is_running = tasks.iter().all(|task| !task.is_finished());
+                if !is_running {
                     tasks.iter().for_each(JoinHandle::abort);
                 }
-                goes_on
+                is_running
             });
             for monitor in self.watched.to_adopt() {
-                if tended.contains_key(&monitor.name) {
+                if running.contains_key(&monitor.name) {
                     continue;
                 }
-                let meet = |place| tokio::spawn(self.clone().meet(monitor.clone(), place));
+                let discover =
+                    |rendezvous| tokio::spawn(self.clone().discover(monitor.clone(), rendezvous));
                 let tasks = [
-                    meet(Place::Configured),
-                    meet(Place::Master),
-                    tokio::spawn(self.clone().tend(monitor.clone())),
+                    discover(Rendezvous::Configured),
+                    discover(Rendezvous::Master),
+                    tokio::spawn(self.clone().manage(monitor.clone())),
                 ];
-                tended.insert(monitor.name, tasks);
+                running.insert(monitor.name, tasks);
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 
-    fn address(&self, monitor: &Monitor, place: Place) -> Option<Address> {
+    fn address(&self, monitor: &Monitor, rendezvous: Rendezvous) -> Option<Address> {
         let configured = Address::new(&monitor.host, monitor.port);
-        match place {
-            Place::Configured => Some(configured),
-            Place::Master => {
+        match rendezvous {
+            Rendezvous::Configured => Some(configured),
+            Rendezvous::Master => {
                 let master = self.watched.survey(&monitor.name)?.master;
                 Some(master).filter(|master| *master != configured)
             }
         }
     }
 
-    async fn meet(self, monitor: Monitor, place: Place) {
-        let mut said = Limited::new(Duration::from_secs(30));
+    async fn discover(self, monitor: Monitor, rendezvous: Rendezvous) {
+        let mut log = RateLimitedLog::new(Duration::from_secs(30));
         while self.watched.adopts(&monitor.name) {
-            let Some(address) = self.address(&monitor, place) else {
-                tokio::time::sleep(HELLO_EVERY_LATER).await;
+            let Some(address) = self.address(&monitor, rendezvous) else {
+                tokio::time::sleep(SETTLED_HELLO_INTERVAL).await;
                 continue;
             };
-            let pause = match self.greet(&monitor, place, &address).await {
+            let pause = match self.exchange_hellos(&monitor, rendezvous, &address).await {
                 Ok(pause) => pause,
                 Err(error) => {
                     let name = &monitor.name;
-                    said.info(|| {
+                    log.info(|| {
                         format!("cannot discover sentinels through {address} ({name}): {error}")
                     });
                     RECONNECT_AFTER
@@ -121,20 +122,20 @@ impl Discovery {
 
     /// Exchanges hellos on one connection until it fails or the rendezvous changes. Returns the
     /// delay before the next attempt.
-    async fn greet(
+    async fn exchange_hellos(
         &self,
         monitor: &Monitor,
-        place: Place,
+        rendezvous: Rendezvous,
         address: &Address,
     ) -> io::Result<Duration> {
         let mut link = link::open(&address.host, address.port, monitor).await?;
         while self.watched.adopts(&monitor.name)
-            && self.address(monitor, place).as_ref() == Some(address)
+            && self.address(monitor, rendezvous).as_ref() == Some(address)
         {
             let hello = self.hello(monitor).await.to_string();
-            match link.ask(&["SLOTWARD", "HELLO", &hello]).await? {
+            match link.request(&["SLOTWARD", "HELLO", &hello]).await? {
                 Value::Error(text) if text.starts_with("ERR unknown command") => {
-                    return Ok(STRANGER_PAUSE);
+                    return Ok(UNSUPPORTED_RETRY_DELAY);
                 }
                 Value::Error(text) => return Err(io::Error::other(text)),
                 reply => {
@@ -143,7 +144,7 @@ impl Discovery {
                     {
                         self.on_hello(monitor, text);
                     }
-                    self.group.has_met();
+                    self.group.on_rendezvous_reply();
                 }
             }
             tokio::time::sleep(self.pause()).await;
@@ -152,7 +153,7 @@ impl Discovery {
     }
 
     fn pause(&self) -> Duration {
-        if self.group.is_settled() { HELLO_EVERY_LATER } else { HELLO_EVERY }
+        if self.group.is_settled() { SETTLED_HELLO_INTERVAL } else { HELLO_INTERVAL }
     }
 
     fn on_hello(&self, monitor: &Monitor, text: &str) {

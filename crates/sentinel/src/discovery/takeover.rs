@@ -16,32 +16,32 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use slotward_failover::Entry;
-use slotward_redis_sentinel::{Makeup, Role, Survey};
+use slotward_redis_sentinel::{Composition, Role, Survey};
 use slotward_topology::{Phase, Shard, Topology};
 use slotward_types::NodeId;
 use tokio::task::JoinSet;
 
 use super::Discovery;
-use super::adopt::{Address, Announced, master_of, report_of, sentinels};
+use super::adopt::{Address, Invitations, master_of, report_of, sentinels};
 use crate::config::Monitor;
 use crate::control::SentinelView;
-use crate::say::Limited;
+use crate::report::RateLimitedLog;
 
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 /// Check interval during a takeover, while the group's clients are blocked.
-const LOOK_OFTEN: Duration = Duration::from_millis(30);
+const FAST_CHECK_INTERVAL: Duration = Duration::from_millis(30);
 /// Time that a member must have had a leader before it treats its topology as current.
 const CATCH_UP: Duration = Duration::from_secs(1);
 /// Time allowed for peers to apply a claim, and for any replica they promoted to report its role.
 const SETTLE: Duration = Duration::from_millis(300);
 /// Base timeout for the master to register after accepting, excluding network latency.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(4);
+const REGISTER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Initial and maximum backoff after a failed claim. Doubles each time.
-const CLAIM_AGAIN: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
+const CLAIM_BACKOFF: (Duration, Duration) = (Duration::from_secs(3), Duration::from_secs(60));
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A group's management state, according to the topology.
-enum Standing<'a> {
+enum Ownership<'a> {
     /// Managed by the Raft group.
     Shard(&'a Shard),
     /// Being taken over; briefly unmanaged.
@@ -52,44 +52,44 @@ enum Standing<'a> {
     Watched,
 }
 
-impl Standing<'_> {
-    fn of<'a>(topology: &'a Topology, name: &str) -> Standing<'a> {
+impl Ownership<'_> {
+    fn of<'a>(topology: &'a Topology, name: &str) -> Ownership<'a> {
         let unmanaged = &topology.unmanaged;
         match topology.plain_group(name) {
-            Some(shard) => Standing::Shard(shard),
-            None if unmanaged.claimed.contains(name) => Standing::Claimed,
+            Some(shard) => Ownership::Shard(shard),
+            None if unmanaged.claimed.contains(name) => Ownership::Claimed,
             None if unmanaged.released.get(name).is_some_and(|it| it.master.is_some()) => {
-                Standing::Released
+                Ownership::Released
             }
-            None => Standing::Watched,
+            None => Ownership::Watched,
         }
     }
 }
 
 /// The local state of a group's takeover.
-struct Care {
-    announced: Announced,
+struct TakeoverState {
+    announced: Invitations,
     /// When a leader became known.
-    led: Option<Instant>,
+    leader_since: Option<Instant>,
     /// When this sentinel first saw the claim as leader, and when the master accepted.
     claimed: Option<Instant>,
     agreed: Option<Instant>,
     /// Earliest time of the next claim, and the next backoff.
     claim_at: Instant,
-    pause: Duration,
+    backoff: Duration,
 }
 
 impl Discovery {
     /// Keeps a group managed for as long as it is configured.
-    pub(super) async fn tend(self, monitor: Monitor) {
-        let mut said = Limited::new(Duration::from_secs(30));
-        let mut care = Care {
-            announced: Announced::default(),
-            led: None,
+    pub(super) async fn manage(self, monitor: Monitor) {
+        let mut log = RateLimitedLog::new(Duration::from_secs(30));
+        let mut state = TakeoverState {
+            announced: Invitations::default(),
+            leader_since: None,
             claimed: None,
             agreed: None,
             claim_at: Instant::now(),
-            pause: CLAIM_AGAIN.0,
+            backoff: CLAIM_BACKOFF.0,
         };
         while let Some(current) =
             self.watched.to_adopt().into_iter().find(|one| one.name == monitor.name)
@@ -97,70 +97,74 @@ impl Discovery {
             let monitor =
                 Monitor { user: current.user, password: current.password, ..monitor.clone() };
             let Some(view) = self.control.view().await else { return };
-            let standing = Standing::of(&view.topology, &monitor.name);
-            let is_changing = match &standing {
-                Standing::Shard(shard) => shard.phase == Phase::New,
-                Standing::Claimed => true,
-                Standing::Released | Standing::Watched => false,
+            let ownership = Ownership::of(&view.topology, &monitor.name);
+            let is_changing = match &ownership {
+                Ownership::Shard(shard) => shard.phase == Phase::New,
+                Ownership::Claimed => true,
+                Ownership::Released | Ownership::Watched => false,
             };
-            if let Err(error) = self.look_after(&monitor, &view, standing, &mut care).await {
+            if let Err(error) = self.reconcile(&monitor, &view, ownership, &mut state).await {
                 let name = &monitor.name;
                 tracing::debug!("{name}: {error}");
-                said.info(|| format!("{name} is not fully adopted: {error}"));
+                log.info(|| format!("{name} is not fully adopted: {error}"));
             }
-            tokio::time::sleep(if is_changing { LOOK_OFTEN } else { LOOK_EVERY }).await;
+            tokio::time::sleep(if is_changing { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL })
+                .await;
         }
     }
 
-    async fn look_after(
+    async fn reconcile(
         &self,
         monitor: &Monitor,
         view: &SentinelView,
-        standing: Standing<'_>,
-        care: &mut Care,
+        ownership: Ownership<'_>,
+        state: &mut TakeoverState,
     ) -> io::Result<()> {
         let (name, leads) = (&monitor.name, view.group.leading);
-        care.led =
-            view.group.leader.and(care.led).or_else(|| view.group.leader.map(|_| Instant::now()));
-        if !matches!(standing, Standing::Claimed) {
-            (care.claimed, care.agreed) = (None, None);
+        state.leader_since = view
+            .group
+            .leader
+            .and(state.leader_since)
+            .or_else(|| view.group.leader.map(|_| Instant::now()));
+        if !matches!(ownership, Ownership::Claimed) {
+            (state.claimed, state.agreed) = (None, None);
         }
-        if !leads || !matches!(standing, Standing::Shard(_)) {
-            care.announced = Announced::default();
+        if !leads || !matches!(ownership, Ownership::Shard(_)) {
+            state.announced = Invitations::default();
         }
-        match standing {
-            Standing::Shard(shard) => {
+        match ownership {
+            Ownership::Shard(shard) => {
                 self.watched.hold(name, true);
                 let survey = self.watched.survey(name);
                 let announced = if leads {
                     let group = (shard, survey.as_ref());
-                    self.tell_all(monitor, view, group, &mut care.announced).await
+                    self.invite_all(monitor, view, group, &mut state.announced).await
                 } else {
                     Ok(())
                 };
                 // Until all replicas have registered, the next leader may have to invite them.
-                if survey.is_none_or(|survey| is_whole(shard, &survey)) {
+                if survey.is_none_or(|survey| is_fully_adopted(shard, &survey)) {
                     self.watched.hand_over(name);
                 }
                 announced
             }
-            Standing::Claimed => {
+            Ownership::Claimed => {
                 self.watched.hold(name, true);
-                if leads { self.take_over(monitor, view, care).await } else { Ok(()) }
+                if leads { self.take_over(monitor, view, state).await } else { Ok(()) }
             }
-            Standing::Released => {
+            Ownership::Released => {
                 self.watched.hand_over(name);
                 let how = "it was released: SENTINEL SET name adopt yes adopts it again";
                 Err(io::Error::other(how))
             }
-            Standing::Watched => {
+            Ownership::Watched => {
                 // The local topology may lag behind the log.
                 let is_behind = self.group.name().is_some()
-                    && care.led.is_none_or(|since| since.elapsed() < CATCH_UP);
+                    && state.leader_since.is_none_or(|since| since.elapsed() < CATCH_UP);
                 if is_behind {
                     return Ok(());
                 }
-                if !self.watched.knows(name) {
+                if !self.watched.has_group(name) {
                     // As in Redis, a configured server that is down is assumed to be the master.
                     let found = master_of(monitor).await;
                     let (host, port) =
@@ -168,33 +172,38 @@ impl Discovery {
                     self.watched.watch_at(name, slotward_redis_sentinel::Address::new(host, port));
                 }
                 self.watched.hold(name, false);
-                if leads { self.claim(name, view, care).await } else { Ok(()) }
+                if leads { self.claim(name, view, state).await } else { Ok(()) }
             }
         }
     }
 
     /// Claims a group if it is eligible for takeover.
-    async fn claim(&self, name: &str, view: &SentinelView, care: &Care) -> io::Result<()> {
-        let Some(survey) = self.watched.survey(name).filter(|_| Instant::now() >= care.claim_at)
+    async fn claim(
+        &self,
+        name: &str,
+        view: &SentinelView,
+        state: &TakeoverState,
+    ) -> io::Result<()> {
+        let Some(survey) = self.watched.survey(name).filter(|_| Instant::now() >= state.claim_at)
         else {
             return Ok(());
         };
         let is_ours =
             |id: &NodeId| view.group.members.values().any(|member| member.id == id.to_string());
-        match survey.makeup {
-            Makeup::Mixed(other) => {
+        match survey.composition {
+            Composition::Mixed(other) => {
                 let why = format!(
                     "{other} is not a Slotward node, so the Redis Sentinel protocol is used"
                 );
                 Err(io::Error::other(why))
             }
-            Makeup::Slotward if !survey.sentinels.iter().all(is_ours) => {
+            Composition::Slotward if !survey.sentinels.iter().all(is_ours) => {
                 Err(io::Error::other("sentinels outside this group watch it, too"))
             }
-            Makeup::Slotward if survey.is_calm => {
-                self.put(Entry::Claim { group: name.to_owned() }).await
+            Composition::Slotward if survey.is_stable => {
+                self.propose(Entry::Claim { group: name.to_owned() }).await
             }
-            Makeup::Slotward | Makeup::Unknown => Ok(()),
+            Composition::Slotward | Composition::Unknown => Ok(()),
         }
     }
 
@@ -203,25 +212,26 @@ impl Discovery {
         &self,
         monitor: &Monitor,
         view: &SentinelView,
-        care: &mut Care,
+        state: &mut TakeoverState,
     ) -> io::Result<()> {
-        let waited = care.claimed.get_or_insert_with(Instant::now).elapsed();
-        let is_coming = care.agreed.is_some_and(|since| since.elapsed() < self.time_to_come(view));
-        if waited < SETTLE || is_coming {
+        let waited = state.claimed.get_or_insert_with(Instant::now).elapsed();
+        let is_registering =
+            state.agreed.is_some_and(|since| since.elapsed() < self.register_timeout(view));
+        if waited < SETTLE || is_registering {
             return Ok(());
         }
-        let outcome = if care.agreed.is_some() {
+        let outcome = if state.agreed.is_some() {
             Err(io::Error::other("its master accepted adoption but did not register"))
         } else {
-            self.call_master(monitor, view).await
+            self.invite_master(monitor, view).await
         };
         match outcome {
-            Ok(()) => care.agreed = Some(Instant::now()),
+            Ok(()) => state.agreed = Some(Instant::now()),
             Err(error) => {
-                care.claim_at = Instant::now() + care.pause;
-                care.pause = (care.pause * 2).min(CLAIM_AGAIN.1);
+                state.claim_at = Instant::now() + state.backoff;
+                state.backoff = (state.backoff * 2).min(CLAIM_BACKOFF.1);
                 let epoch = Default::default();
-                self.put(Entry::Release { group: monitor.name.clone(), epoch }).await?;
+                self.propose(Entry::Release { group: monitor.name.clone(), epoch }).await?;
                 return Err(error);
             }
         }
@@ -229,12 +239,12 @@ impl Discovery {
     }
 
     /// Timeout for a master to register after accepting. Registration takes several round trips.
-    fn time_to_come(&self, view: &SentinelView) -> Duration {
-        let way = view.group.members.keys().map(|id| self.group.distance(*id)).max();
-        GIVE_UP_AFTER + way.unwrap_or_default() * 10
+    fn register_timeout(&self, view: &SentinelView) -> Duration {
+        let rtt = view.group.members.keys().map(|id| self.group.rtt(*id)).max();
+        REGISTER_TIMEOUT + rtt.unwrap_or_default() * 10
     }
 
-    async fn call_master(&self, monitor: &Monitor, view: &SentinelView) -> io::Result<()> {
+    async fn invite_master(&self, monitor: &Monitor, view: &SentinelView) -> io::Result<()> {
         let survey = self.watched.survey(&monitor.name);
         let (Some(survey), Some(group)) = (survey, self.group.name()) else {
             return Err(io::Error::other("this sentinel does not know its master"));
@@ -243,7 +253,7 @@ impl Discovery {
             |at: &slotward_redis_sentinel::Address| -> Address { (at.host.clone(), at.port) };
         let master = address(&survey.master);
         self.check_roles(monitor, &master, &survey).await?;
-        self.tell(monitor, ("ATTEND", group), &master, &sentinels(view)).await
+        self.invite(monitor, ("ATTEND", group), &master, &sentinels(view)).await
     }
 
     /// A failover that started before the claim may have promoted a replica.
@@ -257,21 +267,21 @@ impl Discovery {
             return Err(io::Error::other("its master has just changed"));
         }
         // Concurrently, since clients are blocked meanwhile.
-        let mut asked = JoinSet::new();
+        let mut checks = JoinSet::new();
         for replica in survey.replicas.clone() {
             let monitor = monitor.clone();
-            asked.spawn(async move {
+            checks.spawn(async move {
                 let report = report_of(&monitor, &(replica.host.clone(), replica.port)).await;
                 report.is_ok_and(|report| report.role == Role::Master).then_some(replica)
             });
         }
-        match asked.join_all().await.into_iter().flatten().next() {
+        match checks.join_all().await.into_iter().flatten().next() {
             Some(replica) => Err(io::Error::other(format!("{replica} is a master, too"))),
             None => Ok(()),
         }
     }
 
-    async fn put(&self, entry: Entry) -> io::Result<()> {
+    async fn propose(&self, entry: Entry) -> io::Result<()> {
         match self.group.propose(entry, PROPOSE_TIMEOUT).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(refused)) => Err(io::Error::other(refused)),
@@ -281,6 +291,6 @@ impl Discovery {
 }
 
 /// Whether the shard is served and has at least as many nodes as before the takeover.
-fn is_whole(shard: &Shard, survey: &Survey) -> bool {
+fn is_fully_adopted(shard: &Shard, survey: &Survey) -> bool {
     shard.phase == Phase::Served && shard.members.len() > survey.replicas.len()
 }

@@ -11,9 +11,9 @@ use slotward_types::Epoch;
 
 /// Per shard: the epoch of the last counted change, and the total.
 #[derive(Debug, Default)]
-pub(super) struct Lost(Mutex<Option<BTreeMap<ShardId, (Epoch, u64)>>>);
+pub(super) struct LostBytes(Mutex<Option<BTreeMap<ShardId, (Epoch, u64)>>>);
 
-impl Lost {
+impl LostBytes {
     /// The bytes lost since the first call, by shard.
     pub(super) fn count(&self, topology: &Topology) -> BTreeMap<ShardId, u64> {
         let mut known = self.0.lock().expect("no holder of this lock panics");

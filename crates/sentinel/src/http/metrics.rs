@@ -13,11 +13,11 @@ use crate::control::SentinelView;
 use crate::resp;
 use crate::status;
 
-pub(super) async fn answer(http: &Http) -> Response {
+pub(super) async fn handle(http: &Http) -> Response {
     let Some(view) = http.server.control.view().await else {
         return Response::text(Status::SERVICE_UNAVAILABLE, "this sentinel is stopping");
     };
-    let info = resp::ask(&http.server, &view, &["INFO"]);
+    let info = resp::run_command(&http.server, &view, &["INFO"]);
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let mut out = slotward_metrics::node(info.as_str().unwrap_or_default(), now.as_secs_f64());
     masters(http, &view, &mut out);
@@ -27,21 +27,22 @@ pub(super) async fn answer(http: &Http) -> Response {
 
 /// Adds the per-master metrics that exporters collect from a sentinel.
 fn masters(http: &Http, view: &SentinelView, out: &mut Exposition) {
-    let ask = |words: &[&str]| resp::ask(&http.server, view, words);
-    let is_well = |fields: &Vec<(String, String)>| {
+    let query = |words: &[&str]| resp::run_command(&http.server, view, words);
+    let is_healthy = |fields: &Vec<(String, String)>| {
         let flags = fields.iter().find(|(name, _)| name == "flags").map_or("", |(_, flags)| flags);
         !flags.contains("_down") && !flags.contains("disconnected")
     };
-    for fields in entries(&ask(&["SENTINEL", "MASTERS"])) {
+    for fields in entries(&query(&["SENTINEL", "MASTERS"])) {
         let Some((_, name)) = fields.iter().find(|(name, _)| name == "name") else { continue };
-        let well =
-            |what| entries(&ask(&["SENTINEL", what, name])).iter().filter(|e| is_well(e)).count();
-        let quorum = ask(&["SENTINEL", "CKQUORUM", name]);
+        let count_healthy = |what| {
+            entries(&query(&["SENTINEL", what, name])).iter().filter(|e| is_healthy(e)).count()
+        };
+        let quorum = query(&["SENTINEL", "CKQUORUM", name]);
         let quorum = match &quorum {
             Value::Error(text) => Err(text.as_str()),
             value => Ok(value.as_str().unwrap_or_default()),
         };
-        let (ok_replicas, ok_sentinels) = (well("REPLICAS"), well("SENTINELS"));
+        let (ok_replicas, ok_sentinels) = (count_healthy("REPLICAS"), count_healthy("SENTINELS"));
         Master { fields: &fields, ok_replicas, ok_sentinels, quorum }.add_to(out);
     }
 }
@@ -59,7 +60,7 @@ pub(super) fn entries(reply: &Value) -> Vec<Vec<(String, String)>> {
 /// Adds the shard and node metrics from the topology.
 fn shards(http: &Http, view: &SentinelView, out: &mut Exposition) {
     let flag = |holds: bool| f64::from(u8::from(holds));
-    out.add(&metrics::HAS_LEADER, &[], flag(view.can_decide()));
+    out.add(&metrics::HAS_LEADER, &[], flag(view.has_quorum()));
     let lost = http.lost.count(&view.topology);
     for (id, shard) in &view.topology.shards {
         let name = shard.name.as_str();
@@ -73,15 +74,15 @@ fn shards(http: &Http, view: &SentinelView, out: &mut Exposition) {
     }
     for node in view.topology.nodes.values() {
         let shard = view.topology.shard_of(node.id).map_or("", |shard| shard.name.as_str());
-        let heard = view.nodes.get(&node.id).is_some_and(|seen| seen.connected && !seen.sdown);
+        let online = view.nodes.get(&node.id).is_some_and(|seen| seen.connected && !seen.sdown);
         let address = format!("{}:{}", node.host, node.port);
-        out.add(&metrics::NODE_ONLINE, &[&address, shard], flag(heard));
+        out.add(&metrics::NODE_ONLINE, &[&address, shard], flag(online));
     }
 }
 
 /// Counts the reachable in-sync replicas.
 fn promotable(view: &SentinelView, shard: &Shard) -> usize {
     let members = shard.in_sync.members.iter().filter(|member| member.node != shard.master.node);
-    let heard = members.filter_map(|member| view.nodes.get(&member.node));
-    heard.filter(|seen| seen.connected && !seen.sdown).count()
+    let online = members.filter_map(|member| view.nodes.get(&member.node));
+    online.filter(|seen| seen.connected && !seen.sdown).count()
 }

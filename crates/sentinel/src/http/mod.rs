@@ -12,11 +12,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use slotward_console::Console;
-use slotward_http::{Refusal, Request, Route, Security, Site};
+use slotward_http::{AccessDenied, Request, Route, Security, Site};
 
 use crate::config::SentinelConfig;
 use crate::resp::{self, Server};
-use lost::Lost;
+use lost::LostBytes;
 use scrape::Access;
 
 /// Lower priority than the threads that monitor the nodes.
@@ -28,7 +28,7 @@ struct Http {
     security: Security,
     /// The accepted host names.
     names: Vec<String>,
-    lost: Lost,
+    lost: LostBytes,
     access: Access,
     console: Console,
     has_console: bool,
@@ -63,7 +63,7 @@ pub(crate) async fn serve(
             plain: config.tls_port() != Some(config.port),
         },
         names: announced.into_iter().chain(&settings.http_hosts).cloned().collect(),
-        lost: Lost::default(),
+        lost: LostBytes::default(),
         access: Access::new(&config),
         console,
         has_console: settings.http_console,
@@ -94,15 +94,15 @@ impl Site for Http {
     }
 
     /// As on the RESP port, a sentinel without a password accepts all clients.
-    fn lets_in(&self, _: IpAddr) -> bool {
+    fn allows_peer(&self, _: IpAddr) -> bool {
         true
     }
 
-    fn is_called(&self, host: &str) -> bool {
+    fn allows_host(&self, host: &str) -> bool {
         self.names.iter().any(|known| known.eq_ignore_ascii_case(host))
     }
 
-    fn admit(&self, request: &Request) -> Result<(), Refusal> {
+    fn authorize(&self, request: &Request) -> Result<(), AccessDenied> {
         resp::admit(&self.server, request.credentials.as_ref())
     }
 }

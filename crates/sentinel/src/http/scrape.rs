@@ -66,14 +66,15 @@ impl Target {
 }
 
 /// Returns a node's metrics, or reports it as unreachable.
-pub(super) async fn answer(http: &Http, request: &Request) -> Response {
-    let Some(told) = request.asked("target").filter(|told| !told.is_empty()) else {
+pub(super) async fn handle(http: &Http, request: &Request) -> Response {
+    let Some(requested) = request.query_param("target").filter(|requested| !requested.is_empty())
+    else {
         return Response::text(
             Status::BAD_REQUEST,
             "missing target: use ?target=redis://HOST:PORT",
         );
     };
-    let Some((host, port)) = parse(told) else {
+    let Some((host, port)) = parse(requested) else {
         let line = "invalid target: expected redis://HOST:PORT";
         return Response::text(Status::BAD_REQUEST, line);
     };
@@ -85,7 +86,7 @@ pub(super) async fn answer(http: &Http, request: &Request) -> Response {
         let line = "the target is not monitored by this sentinel: see /discover-cluster-nodes";
         return Response::text(Status::FORBIDDEN, line);
     };
-    let text = match ask(target, request.credentials.as_ref()).await {
+    let text = match query(target, request.credentials.as_ref()).await {
         Ok(info) => {
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             slotward_metrics::node(&info, now.as_secs_f64()).render()
@@ -114,9 +115,9 @@ pub(super) fn addresses(http: &Http, view: &SentinelView) -> Vec<String> {
 /// Host and port of `redis://user@host:port/0`, `host:port` and the like.
 fn parse(target: &str) -> Option<(&str, u16)> {
     let rest = target.split_once("://").map_or(target, |(_, rest)| rest);
-    let place = rest.split(['/', '?']).next()?;
-    let place = place.rsplit_once('@').map_or(place, |(_, place)| place);
-    host_port::parse(place)
+    let authority = rest.split(['/', '?']).next()?;
+    let authority = authority.rsplit_once('@').map_or(authority, |(_, authority)| authority);
+    host_port::parse(authority)
 }
 
 /// Returns all allowed targets: the nodes of the topology, and the servers monitored with the Redis
@@ -124,9 +125,10 @@ fn parse(target: &str) -> Option<(&str, u16)> {
 fn targets(http: &Http, view: &SentinelView) -> Vec<Target> {
     let (access, topology) = (&http.access, &view.topology);
     let mut targets: Vec<Target> = topology.nodes.values().map(|node| access.node(node)).collect();
-    let ask =
-        |what: &str, name: &str| entries(&resp::ask(&http.server, view, &["SENTINEL", what, name]));
-    for master in entries(&resp::ask(&http.server, view, &["SENTINEL", "MASTERS"])) {
+    let query = |what: &str, name: &str| {
+        entries(&resp::run_command(&http.server, view, &["SENTINEL", what, name]))
+    };
+    for master in entries(&resp::run_command(&http.server, view, &["SENTINEL", "MASTERS"])) {
         let name = field(&master, "name").to_owned();
         if topology.shard_named(&name).is_some() {
             continue;
@@ -137,7 +139,7 @@ fn targets(http: &Http, view: &SentinelView) -> Vec<Target> {
             Some(Credentials { user, password })
         });
         let login = login.unwrap_or_else(|| access.login.clone());
-        for server in std::iter::once(master).chain(ask("REPLICAS", &name)) {
+        for server in std::iter::once(master).chain(query("REPLICAS", &name)) {
             targets.push(Target {
                 host: field(&server, "ip").to_owned(),
                 port: field(&server, "port").parse().unwrap_or(0),
@@ -166,14 +168,14 @@ impl Access {
 }
 
 /// Fetches the server's `INFO`, using the configured credentials or else those of the request.
-async fn ask(target: &Target, told: Option<&Credentials>) -> io::Result<String> {
+async fn query(target: &Target, requested: Option<&Credentials>) -> io::Result<String> {
     let mut client = link::connect(&target.host, target.port, target.tls.as_deref()).await?;
-    let login = Some(&target.login).filter(|login| !login.password.is_empty()).or(told);
+    let login = Some(&target.login).filter(|login| !login.password.is_empty()).or(requested);
     if let Some(Credentials { user, password }) = login {
         // A server without a password rejects `AUTH`, but still serves `INFO`.
         client.log_in(user, password).await?;
     }
-    client.ask_text(&["INFO", "everything", slotward_metrics::SECTION]).await
+    client.request_text(&["INFO", "everything", slotward_metrics::SECTION]).await
 }
 
 #[cfg(test)]
@@ -181,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn targets_are_addresses_in_any_dress() {
+    fn targets_parse_in_any_url_form() {
         for (target, want) in [
             ("redis://10.0.0.1:7000", Some(("10.0.0.1", 7000))),
             ("rediss://ann:pass@h:7/0?x=1", Some(("h", 7))),

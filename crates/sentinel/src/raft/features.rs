@@ -22,7 +22,7 @@ const FILE: &str = "features";
 
 /// The features that members have announced.
 #[derive(Debug, Default)]
-pub(super) struct Announced {
+pub(super) struct AnnouncedFeatures {
     by_member: BTreeMap<RaftId, Features>,
     keys_serials: BTreeMap<RaftId, u64>,
     /// The last known features common to all members.
@@ -30,13 +30,13 @@ pub(super) struct Announced {
     on_disk: Features,
 }
 
-impl Announced {
+impl AnnouncedFeatures {
     /// Loads the stored features. A missing or unreadable file means none.
-    pub(super) fn read(dir: &Path) -> Announced {
+    pub(super) fn read(dir: &Path) -> AnnouncedFeatures {
         let text =
             disk::read(dir, FILE).ok().flatten().and_then(|bytes| String::from_utf8(bytes).ok());
-        let kept = Features(text.and_then(|text| text.trim().parse().ok()).unwrap_or(0));
-        Announced { by_group: kept, on_disk: kept, ..Announced::default() }
+        let stored = Features(text.and_then(|text| text.trim().parse().ok()).unwrap_or(0));
+        AnnouncedFeatures { by_group: stored, on_disk: stored, ..AnnouncedFeatures::default() }
     }
 
     fn of(&self, member: RaftId) -> Features {
@@ -50,7 +50,7 @@ impl Group {
         self.inner.network.connector.keyring.group().has_passwords()
     }
 
-    fn announced(&self) -> MutexGuard<'_, Announced> {
+    fn announced(&self) -> MutexGuard<'_, AnnouncedFeatures> {
         self.inner.announced.lock().expect("no holder of this lock panics")
     }
 
@@ -105,7 +105,7 @@ impl Group {
     /// # Errors
     /// When a member could not decode it.
     pub(super) fn negotiate(&self, entry: Entry) -> Result<Entry, Rejected> {
-        let (features, needs) = (self.features(), entry.needs());
+        let (features, needs) = (self.features(), entry.required_features());
         if !features.includes(needs) {
             let (members, announced) = (self.status().members, self.announced());
             let lacks = |id: RaftId| id != self.raft_id() && !announced.of(id).includes(needs);
@@ -124,7 +124,7 @@ impl Group {
     pub(super) async fn store_features(&self) {
         let (features, members) = (self.features(), self.status().members);
         {
-            let known: Vec<RaftId> = self.acquaintances().iter().map(raft_id).collect();
+            let known: Vec<RaftId> = self.known_peers().iter().map(raft_id).collect();
             let mut announced = self.announced();
             announced.by_member.retain(|id, _| members.contains_key(id) || known.contains(id));
             announced.keys_serials.retain(|id, _| members.contains_key(id));

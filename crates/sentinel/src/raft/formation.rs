@@ -56,11 +56,11 @@ pub(crate) struct Plan {
 
 impl Plan {
     /// Validates a plan from an untrusted source.
-    pub(crate) fn is_sound(&self) -> bool {
-        let sound = |(id, member): (&RaftId, &Member)| {
+    pub(crate) fn is_valid(&self) -> bool {
+        let valid = |(id, member): (&RaftId, &Member)| {
             member.id.parse::<NodeId>().is_ok() && super::raft_id(member) == *id
         };
-        (1..=MEMBERS_MAX).contains(&self.members.len()) && self.members.iter().all(sound)
+        (1..=MEMBERS_MAX).contains(&self.members.len()) && self.members.iter().all(valid)
     }
 }
 
@@ -76,7 +76,7 @@ pub(crate) struct Ledger {
 
 /// A Paxos request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Ask {
+pub(crate) enum PaxosRequest {
     /// Phase 1: promise to reject lower ballots, and return any accepted plan.
     Prepare(Ballot),
     /// Phase 2: accept the plan under this ballot.
@@ -87,7 +87,7 @@ pub(crate) enum Ask {
 
 /// A Paxos reply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Answer {
+pub(crate) enum PaxosReply {
     /// A promise for the ballot, with any plan accepted under a lower one.
     Promised(Ballot, Option<(Ballot, Plan)>),
     /// The plan is accepted under the ballot.
@@ -98,21 +98,23 @@ pub(crate) enum Answer {
     Formed(GroupId, Option<Plan>),
 }
 
-impl Ask {
+impl PaxosRequest {
     /// Whether the request is well-formed.
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         match self {
-            Ask::Prepare(_) => true,
-            Ask::Accept(_, plan) | Ask::Decided(plan) => plan.is_sound(),
+            PaxosRequest::Prepare(_) => true,
+            PaxosRequest::Accept(_, plan) | PaxosRequest::Decided(plan) => plan.is_valid(),
         }
     }
 }
 
-impl Answer {
+impl PaxosReply {
     /// Whether the reply is well-formed.
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_valid(&self) -> bool {
         match self {
-            Answer::Promised(_, Some((_, plan))) | Answer::Formed(_, Some(plan)) => plan.is_sound(),
+            PaxosReply::Promised(_, Some((_, plan))) | PaxosReply::Formed(_, Some(plan)) => {
+                plan.is_valid()
+            }
             _ => true,
         }
     }
@@ -131,7 +133,7 @@ struct Attempt {
     ballot: Ballot,
     needed: usize,
     /// The plan to propose if no acceptor has accepted one.
-    wish: Plan,
+    preferred: Plan,
     promises: BTreeMap<RaftId, Option<(Ballot, Plan)>>,
     /// The proposed plan, once a quorum has promised.
     plan: Option<Plan>,
@@ -160,35 +162,37 @@ impl Formation {
     }
 
     /// Handles another sentinel's request.
-    pub(crate) fn answer(&mut self, ask: Ask) -> Answer {
+    pub(crate) fn on_request(&mut self, request: PaxosRequest) -> PaxosReply {
         if let Some(group) = self.ledger.group {
-            return Answer::Formed(group, self.ledger.plan.clone());
+            return PaxosReply::Formed(group, self.ledger.plan.clone());
         }
-        match ask {
-            Ask::Prepare(ballot) | Ask::Accept(ballot, _) if ballot < self.ledger.promised => {
-                Answer::Refused(self.ledger.promised)
+        match request {
+            PaxosRequest::Prepare(ballot) | PaxosRequest::Accept(ballot, _)
+                if ballot < self.ledger.promised =>
+            {
+                PaxosReply::Refused(self.ledger.promised)
             }
-            Ask::Prepare(ballot) => {
+            PaxosRequest::Prepare(ballot) => {
                 self.ledger.promised = ballot;
-                Answer::Promised(ballot, self.ledger.accepted.clone())
+                PaxosReply::Promised(ballot, self.ledger.accepted.clone())
             }
-            Ask::Accept(ballot, plan) => {
+            PaxosRequest::Accept(ballot, plan) => {
                 self.ledger.promised = ballot;
                 self.ledger.accepted = Some((ballot, plan));
-                Answer::Accepted(ballot)
+                PaxosReply::Accepted(ballot)
             }
-            Ask::Decided(plan) => {
-                self.belong(plan.group, Some(plan.clone()));
-                Answer::Formed(plan.group, Some(plan))
+            PaxosRequest::Decided(plan) => {
+                self.bind_to_group(plan.group, Some(plan.clone()));
+                PaxosReply::Formed(plan.group, Some(plan))
             }
         }
     }
 
     /// Starts an attempt with a quorum of `needed`, including this sentinel. Returns `None` if it
     /// already belongs to a group.
-    pub(crate) fn begin(&mut self, needed: usize, wish: Plan) -> Option<Ask> {
+    pub(crate) fn begin(&mut self, needed: usize, preferred: Plan) -> Option<PaxosRequest> {
         assert!(
-            needed > 0 && wish.members.contains_key(&self.id),
+            needed > 0 && preferred.members.contains_key(&self.id),
             "the proposer must be a member of its plan"
         );
         if self.ledger.group.is_some() {
@@ -197,32 +201,32 @@ impl Formation {
         let ballot = Ballot { round: self.ledger.promised.round + 1, by: self.id };
         let promises = BTreeMap::new();
         let accepted = BTreeSet::new();
-        self.attempt = Some(Attempt { ballot, needed, wish, promises, plan: None, accepted });
-        let mine = self.answer(Ask::Prepare(ballot));
-        let next = self.on_answer(self.id, mine);
-        Some(next.unwrap_or(Ask::Prepare(ballot)))
+        self.attempt = Some(Attempt { ballot, needed, preferred, promises, plan: None, accepted });
+        let mine = self.on_request(PaxosRequest::Prepare(ballot));
+        let next = self.on_reply(self.id, mine);
+        Some(next.unwrap_or(PaxosRequest::Prepare(ballot)))
     }
 
     /// Handles a reply. Returns the next request to broadcast, if any.
-    pub(crate) fn on_answer(&mut self, from: RaftId, answer: Answer) -> Option<Ask> {
-        match answer {
-            Answer::Formed(group, plan) => {
-                self.belong(group, plan);
+    pub(crate) fn on_reply(&mut self, from: RaftId, reply: PaxosReply) -> Option<PaxosRequest> {
+        match reply {
+            PaxosReply::Formed(group, plan) => {
+                self.bind_to_group(group, plan);
                 None
             }
-            Answer::Refused(ballot) => {
+            PaxosReply::Refused(ballot) => {
                 // The next attempt begins above it.
                 self.ledger.promised = self.ledger.promised.max(ballot);
                 self.attempt = None;
                 None
             }
-            Answer::Promised(ballot, accepted) => self.on_promise(from, ballot, accepted),
-            Answer::Accepted(ballot) => self.on_accepted(from, ballot),
+            PaxosReply::Promised(ballot, accepted) => self.on_promise(from, ballot, accepted),
+            PaxosReply::Accepted(ballot) => self.on_accepted(from, ballot),
         }
     }
 
     /// Joins this group after contact with a member. Returns `false` if it belongs to another.
-    pub(crate) fn belong(&mut self, group: GroupId, plan: Option<Plan>) -> bool {
+    pub(crate) fn bind_to_group(&mut self, group: GroupId, plan: Option<Plan>) -> bool {
         if self.ledger.group.is_some_and(|mine| mine != group) {
             return false;
         }
@@ -239,7 +243,7 @@ impl Formation {
         from: RaftId,
         ballot: Ballot,
         accepted: Option<(Ballot, Plan)>,
-    ) -> Option<Ask> {
+    ) -> Option<PaxosRequest> {
         let attempt = self.attempt.as_mut().filter(|attempt| attempt.ballot == ballot)?;
         if attempt.plan.is_some() {
             return None;
@@ -251,29 +255,29 @@ impl Formation {
         // The plan accepted under the highest ballot may already be chosen.
         let accepted = attempt.promises.values().flatten();
         let plan =
-            accepted.max_by_key(|(ballot, _)| *ballot).map_or(&attempt.wish, |(_, plan)| plan);
+            accepted.max_by_key(|(ballot, _)| *ballot).map_or(&attempt.preferred, |(_, plan)| plan);
         let plan = plan.clone();
         attempt.plan = Some(plan.clone());
-        let mine = self.answer(Ask::Accept(ballot, plan.clone()));
+        let mine = self.on_request(PaxosRequest::Accept(ballot, plan.clone()));
         // Abort if we have promised a higher ballot in the meantime.
-        let Answer::Accepted(_) = mine else {
+        let PaxosReply::Accepted(_) = mine else {
             self.attempt = None;
             return None;
         };
         let next = self.on_accepted(self.id, ballot);
-        Some(next.unwrap_or(Ask::Accept(ballot, plan)))
+        Some(next.unwrap_or(PaxosRequest::Accept(ballot, plan)))
     }
 
-    fn on_accepted(&mut self, from: RaftId, ballot: Ballot) -> Option<Ask> {
+    fn on_accepted(&mut self, from: RaftId, ballot: Ballot) -> Option<PaxosRequest> {
         let attempt = self.attempt.as_mut().filter(|attempt| attempt.ballot == ballot)?;
         let plan = attempt.plan.clone()?;
         attempt.accepted.insert(from);
         if attempt.accepted.len() < attempt.needed {
             return None;
         }
-        let decided = self.belong(plan.group, Some(plan.clone()));
+        let decided = self.bind_to_group(plan.group, Some(plan.clone()));
         assert!(decided && self.ledger.plan.as_ref() == Some(&plan), "two plans were decided");
-        Some(Ask::Decided(plan))
+        Some(PaxosRequest::Decided(plan))
     }
 }
 

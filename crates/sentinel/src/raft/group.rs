@@ -17,16 +17,16 @@ use slotward_types::NodeId;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::features::Announced;
+use super::features::AnnouncedFeatures;
 use super::formation::{Formation, GroupId};
 use super::history::ClusterHistory;
 use super::log::LogStore;
 use super::machine::{OnApplied, StateMachine};
-use super::membership::{Acquaintances, runs_at};
+use super::membership::{KnownPeers, runs_at};
 use super::network::Network;
 use super::{Member, Proposal, Raft, RaftId, RaftOutcome, TypeConfig, WalError, ledger};
-use crate::config::Hosted;
-use crate::say::{Failure, Limited};
+use crate::config::EmbeddedMode;
+use crate::report::{Failure, RateLimitedLog};
 
 /// The local Raft member's configuration.
 #[derive(Debug, Clone)]
@@ -44,9 +44,9 @@ pub(crate) struct GroupConfig {
     /// Whether sentinels that are not among `peers` may belong to the group.
     pub(crate) open: bool,
     /// Set if this sentinel, and so every member, is embedded in a data node.
-    pub(crate) hosted: Option<Hosted>,
+    pub(crate) embedded: Option<EmbeddedMode>,
     /// Whether there is a rendezvous server for peer discovery.
-    pub(crate) meets: bool,
+    pub(crate) has_rendezvous: bool,
     /// Minimum number of sentinels needed to form a group.
     pub(crate) quorum: usize,
     /// Milliseconds between a leader's heartbeats.
@@ -114,9 +114,9 @@ pub(crate) struct Status {
 
 impl Status {
     /// Returns the voters' addresses, [in the format that nodes parse](Member::both_ports).
-    pub(crate) fn voting(&self) -> Vec<String> {
-        let voting = self.members.iter().filter(|(id, _)| self.voters.contains(id));
-        voting.map(|(_, member)| member.both_ports()).collect()
+    pub(crate) fn voter_addresses(&self) -> Vec<String> {
+        let voter_addresses = self.members.iter().filter(|(id, _)| self.voters.contains(id));
+        voter_addresses.map(|(_, member)| member.both_ports()).collect()
     }
 }
 
@@ -132,8 +132,8 @@ pub(super) struct Inner {
     pub(super) peers: BTreeSet<String>,
     pub(super) seeds: BTreeSet<String>,
     pub(super) open: bool,
-    pub(super) hosted: Option<Hosted>,
-    pub(super) meets: bool,
+    pub(super) embedded: Option<EmbeddedMode>,
+    pub(super) has_rendezvous: bool,
     pub(super) quorum: usize,
     pub(super) dir: PathBuf,
     /// The minimum election timeout.
@@ -145,14 +145,14 @@ pub(super) struct Inner {
     pub(super) formation: tokio::sync::Mutex<Formation>,
     /// The group it belongs to, once it does.
     pub(super) name: Arc<OnceLock<GroupId>>,
-    pub(super) acquaintances: Mutex<Acquaintances>,
+    pub(super) known_peers: Mutex<KnownPeers>,
     /// Times of the first and last join request from sentinels that are already members.
-    pub(super) asking: Mutex<BTreeMap<RaftId, (Instant, Instant)>>,
+    pub(super) repeated_joins: Mutex<BTreeMap<RaftId, (Instant, Instant)>>,
     pub(super) failure: Failure,
     /// The features of the other members.
-    pub(super) announced: Mutex<Announced>,
+    pub(super) announced: Mutex<AnnouncedFeatures>,
     /// Limits the warnings about a leader with a restored log.
-    pub(super) rolled_back: Mutex<Limited>,
+    pub(super) rolled_back: Mutex<RateLimitedLog>,
     /// The highest term that another member has reported.
     pub(super) newest_term: AtomicU64,
     raft: Raft,
@@ -210,11 +210,11 @@ impl Group {
             peers: config.peers,
             seeds: config.seeds,
             open: config.open,
-            hosted: config.hosted,
-            meets: config.meets,
-            announced: Mutex::new(Announced::read(&config.dir)),
+            embedded: config.embedded,
+            has_rendezvous: config.has_rendezvous,
+            announced: Mutex::new(AnnouncedFeatures::read(&config.dir)),
             newest_term: AtomicU64::new(0),
-            rolled_back: Mutex::new(Limited::new(Duration::from_secs(30))),
+            rolled_back: Mutex::new(RateLimitedLog::new(Duration::from_secs(30))),
             quorum: config.quorum,
             dir: config.dir,
             election: Duration::from_millis(config.election_ms.0),
@@ -222,8 +222,8 @@ impl Group {
             machine: applied,
             formation: tokio::sync::Mutex::new(formation),
             name,
-            acquaintances: Mutex::default(),
-            asking: Mutex::default(),
+            known_peers: Mutex::default(),
+            repeated_joins: Mutex::default(),
             failure,
             raft,
             log,
@@ -232,7 +232,7 @@ impl Group {
             status,
         };
         let group = Group { inner: Arc::new(inner) };
-        tokio::spawn(group.clone().take_part());
+        tokio::spawn(group.clone().maintain_membership());
         tokio::spawn(group.clone().upkeep());
         Ok((group, topology))
     }
@@ -298,16 +298,18 @@ impl Group {
 
     /// Transfers leadership to a voter that `is_reachable`, so that a planned shutdown needs no
     /// election timeout. Does nothing on a follower.
-    pub(crate) async fn hand_over(&self, answers: impl Fn(RaftId) -> bool) {
+    pub(crate) async fn transfer_leadership(&self, is_reachable: impl Fn(RaftId) -> bool) {
         let status = self.status();
         if !status.leading {
             return;
         }
-        if let Some(&heir) = status.voters.iter().find(|&&id| id != self.raft_id() && answers(id)) {
-            let _ = self.raft().trigger().transfer_leader(heir).await;
+        if let Some(&successor) =
+            status.voters.iter().find(|&&id| id != self.raft_id() && is_reachable(id))
+        {
+            let _ = self.raft().trigger().transfer_leader(successor).await;
             let mut changes = self.watch();
             let gone = changes.wait_for(|status| !status.leading);
-            let limit = Duration::from_millis(500) + self.distance(heir) * 4;
+            let limit = Duration::from_millis(500) + self.rtt(successor) * 4;
             let _ = timeout(limit, gone).await;
         }
     }

@@ -20,12 +20,12 @@ const EVENTS_MAX: usize = 5000;
 /// Maximum number of events per log entry.
 pub(crate) const BATCH_MAX: usize = 500;
 /// Number of event ids reserved for each log entry.
-const NUMBERS: u64 = 1000;
-const _: () = assert!((BATCH_MAX as u64) < NUMBERS);
+const IDS_PER_ENTRY: u64 = 1000;
+const _: () = assert!((BATCH_MAX as u64) < IDS_PER_ENTRY);
 /// Maximum clock skew between two sentinels that report the same event.
-const CLOCKS_MS: u64 = 10_000;
+const CLOCK_SKEW_MS: u64 = 10_000;
 /// Number of recent events searched for a duplicate.
-const LOOK_BACK: usize = 1000;
+const DEDUP_WINDOW: usize = 1000;
 
 /// Builds the log entry for these events.
 pub(crate) fn entry(events: &[ClusterEvent]) -> Entry {
@@ -50,7 +50,7 @@ pub(crate) struct ClusterHistory(VecDeque<ClusterEvent>);
 impl ClusterHistory {
     /// Appends the events of a log entry.
     pub(crate) fn add(&mut self, index: u64, events: Vec<ClusterEvent>) {
-        let numbered = (index * NUMBERS + 1..).zip(events.into_iter().take(BATCH_MAX));
+        let numbered = (index * IDS_PER_ENTRY + 1..).zip(events.into_iter().take(BATCH_MAX));
         self.0.extend(numbered.map(|(id, event)| ClusterEvent { id, ..event }));
         let surplus = self.0.len().saturating_sub(EVENTS_MAX);
         self.0.drain(..surplus);
@@ -58,8 +58,8 @@ impl ClusterHistory {
 
     /// Whether any sentinel has already recorded this event.
     pub(crate) fn has(&self, event: &ClusterEvent) -> bool {
-        let lately = self.0.iter().rev().take(LOOK_BACK);
-        let mut near = lately.filter(|known| known.at_ms.abs_diff(event.at_ms) <= CLOCKS_MS);
+        let recent = self.0.iter().rev().take(DEDUP_WINDOW);
+        let mut near = recent.filter(|known| known.at_ms.abs_diff(event.at_ms) <= CLOCK_SKEW_MS);
         near.any(|known| known.is_same(event))
     }
 
@@ -67,9 +67,9 @@ impl ClusterHistory {
     /// at the end.
     ///
     /// Clocks may jump, so all events after the first match are included, regardless of timestamp.
-    pub(crate) fn json(&self, fresh: &[ClusterEvent], since_ms: u64, count: usize) -> String {
+    pub(crate) fn json(&self, uncommitted: &[ClusterEvent], since_ms: u64, count: usize) -> String {
         let all: Vec<&ClusterEvent> =
-            self.0.iter().chain(fresh).skip_while(|event| event.at_ms < since_ms).collect();
+            self.0.iter().chain(uncommitted).skip_while(|event| event.at_ms < since_ms).collect();
         let shown = &all[all.len().saturating_sub(count)..];
         serde_json::to_string(shown).expect("an event is plain data")
     }
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     fn event(at_ms: u64, text: &str) -> ClusterEvent {
-        ClusterEvent { at_ms, ..ClusterEvent::new(EventKind::Silent, text).at("a:1") }
+        ClusterEvent { at_ms, ..ClusterEvent::new(EventKind::Silent, text).with_address("a:1") }
     }
 
     fn texts(json: &str) -> Vec<String> {
@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn sentinels_that_do_not_know_it_refuse_such_an_entry() {
+    fn older_sentinels_reject_a_history_entry() {
         let entry = entry(&[event(1, "x")]);
         assert_eq!(events_in(&entry).unwrap(), [event(1, "x")]);
         let mut topology = Topology::default();
@@ -119,21 +119,21 @@ mod tests {
         let mut history = ClusterHistory::default();
         history.add(7, vec![event(1000, "a"), event(1_000_000, "ahead")]);
         history.add(9, vec![event(1100, "back"), event(1200, "b")]);
-        let fresh = [event(1300, "fresh")];
+        let uncommitted = [event(1300, "fresh")];
         for (since, count, want) in [
             (0, 9, &["a", "ahead", "back", "b", "fresh"][..]),
             (0, 2, &["b", "fresh"]),
             (1001, 9, &["ahead", "back", "b", "fresh"]),
             (2_000_000, 9, &[]),
         ] {
-            assert_eq!(texts(&history.json(&fresh, since, count)), want, "since {since}");
+            assert_eq!(texts(&history.json(&uncommitted, since, count)), want, "since {since}");
         }
         let ids: Vec<u64> = history.0.iter().map(|event| event.id).collect();
         assert_eq!(ids, [7001, 7002, 9001, 9002], "rising");
     }
 
     #[test]
-    fn it_is_bounded_and_reads_back() {
+    fn history_is_bounded_and_round_trips() {
         let mut history = ClusterHistory::default();
         for index in 0..EVENTS_MAX as u64 + 10 {
             history.add(index, vec![event(index, "x")]);
@@ -145,12 +145,12 @@ mod tests {
     }
 
     #[test]
-    fn what_two_sentinels_noticed_is_one_event() {
+    fn duplicate_events_are_detected() {
         let mut history = ClusterHistory::default();
         history.add(1, vec![event(50_000, "has been silent for 1200 ms")]);
         assert!(history.has(&event(50_020, "has been silent for 1220 ms")));
         assert!(!history.has(&event(90_000, "has been silent for 1200 ms")), "once more");
-        let other = ClusterEvent::new(EventKind::Heard, "").at("a:1");
+        let other = ClusterEvent::new(EventKind::Heard, "").with_address("a:1");
         assert!(!history.has(&ClusterEvent { at_ms: 50_000, ..other }));
     }
 }

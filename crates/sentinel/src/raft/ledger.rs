@@ -35,19 +35,19 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::raft::formation::{Ask, Formation, GroupId, Plan};
+    use crate::raft::formation::{Formation, GroupId, PaxosRequest, Plan};
     use crate::raft::{Member, raft_id};
     use crate::testing::TempDir;
 
     #[test]
-    fn it_reads_back_and_damage_is_noticed() {
+    fn ledger_round_trips_and_corruption_is_detected() {
         let dir = TempDir::new();
         assert_eq!(read(dir.path()).unwrap(), Ledger::default(), "no file yet");
         let me = Member { id: "01".repeat(20), resp: "a:1".into(), grpc: "a:2".into() };
         let members = BTreeMap::from([(raft_id(&me), me.clone())]);
         let mut formation = Formation::new(raft_id(&me), Ledger::default());
         let plan = Plan { group: GroupId(5), members };
-        assert_eq!(formation.begin(1, plan.clone()), Some(Ask::Decided(plan)));
+        assert_eq!(formation.begin(1, plan.clone()), Some(PaxosRequest::Decided(plan)));
         write(dir.path(), formation.ledger()).unwrap();
         assert_eq!(read(dir.path()).unwrap(), *formation.ledger());
         let whole = std::fs::read(dir.path().join(FILE)).unwrap();

@@ -42,7 +42,7 @@ struct Shared {
 }
 
 struct Inner {
-    entries: BTreeMap<u64, Kept>,
+    entries: BTreeMap<u64, CachedEntry>,
     vote: Option<VoteOf<TypeConfig>>,
     purged: Option<LogIdOf<TypeConfig>>,
     committed: Option<LogIdOf<TypeConfig>>,
@@ -50,7 +50,7 @@ struct Inner {
     jobs: Option<Sender<Job>>,
 }
 
-struct Kept {
+struct CachedEntry {
     entry: EntryOf<TypeConfig>,
     /// The approximate size on the wire.
     bytes: usize,
@@ -58,10 +58,10 @@ struct Kept {
 
 struct Job {
     records: Vec<Record>,
-    done: Done,
+    done: Completion,
 }
 
-enum Done {
+enum Completion {
     Flushed(IOFlushed<TypeConfig>),
     Durable(oneshot::Sender<io::Result<()>>),
     /// No waiter, and no fsync needed.
@@ -85,7 +85,7 @@ impl LogStore {
                 .replay(&record)
                 .map_err(|source| WalError::Io { path: dir.to_owned(), source })?;
         }
-        inner.check_that_nothing_is_missing(dir)?;
+        inner.check_contiguous(dir)?;
         let thread = std::thread::Builder::new()
             .name("sentinel-log".into())
             .spawn(move || write_all(wal, &queue))
@@ -113,13 +113,13 @@ impl LogStore {
 
     /// The total size of the retained entries.
     pub(super) fn bytes(&self) -> usize {
-        self.lock().entries.values().map(|kept| kept.bytes).sum()
+        self.lock().entries.values().map(|cached| cached.bytes).sum()
     }
 
     /// Looks up a member in the log's last membership entry.
     pub(super) fn member(&self, id: RaftId) -> Option<Member> {
         let inner = self.lock();
-        let last = inner.entries.values().rev().find_map(|kept| match &kept.entry.payload {
+        let last = inner.entries.values().rev().find_map(|cached| match &cached.entry.payload {
             EntryPayload::Membership(membership) => Some(membership),
             _ => None,
         });
@@ -140,7 +140,7 @@ impl LogStore {
     }
 
     /// Applies `change`, queues `record` and returns once it is durable.
-    async fn durably(
+    async fn write_durably(
         &self,
         change: impl FnOnce(&mut Inner),
         record: Record,
@@ -149,7 +149,7 @@ impl LogStore {
         {
             let mut inner = self.lock();
             change(&mut inner);
-            inner.send(Job { records: vec![record], done: Done::Durable(done) })?;
+            inner.send(Job { records: vec![record], done: Completion::Durable(done) })?;
         }
         wait.await.map_err(|_| closed())?
     }
@@ -160,7 +160,7 @@ impl Inner {
         match record.kind {
             Kind::Entry => {
                 let (entry, bytes) = (decode(&record.payload)?, record.payload.len());
-                self.entries.insert(record.index, Kept { entry, bytes });
+                self.entries.insert(record.index, CachedEntry { entry, bytes });
             }
             Kind::Vote => self.vote = Some(decode(&record.payload)?),
             Kind::Truncate => self.truncate_from(record.index),
@@ -172,7 +172,7 @@ impl Inner {
     }
 
     /// Checks that the entries are contiguous, starting after the last purged one.
-    fn check_that_nothing_is_missing(&self, dir: &Path) -> Result<(), WalError> {
+    fn check_contiguous(&self, dir: &Path) -> Result<(), WalError> {
         let beginning = self.purged.map_or(0, |purged| purged.index() + 1);
         let mut found = (beginning..).zip(self.entries.keys());
         match found.find(|(wanted, first)| wanted != *first) {
@@ -201,7 +201,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<EntryOf<TypeConfig>>, io::Error> {
-        Ok(self.lock().entries.range(range).map(|(_, kept)| kept.entry.clone()).collect())
+        Ok(self.lock().entries.range(range).map(|(_, cached)| cached.entry.clone()).collect())
     }
 
     async fn limited_get_log_entries(
@@ -211,12 +211,12 @@ impl RaftLogReader<TypeConfig> for LogStore {
     ) -> Result<Vec<EntryOf<TypeConfig>>, io::Error> {
         let inner = self.lock();
         let mut bytes = 0;
-        let fits = |(index, kept): &(&u64, &Kept)| {
-            bytes += kept.bytes;
+        let fits = |(index, cached): &(&u64, &CachedEntry)| {
+            bytes += cached.bytes;
             **index == start || bytes <= BATCH_BYTES
         };
         let batch = inner.entries.range(start..end).take_while(fits);
-        Ok(batch.map(|(_, kept)| kept.entry.clone()).collect())
+        Ok(batch.map(|(_, cached)| cached.entry.clone()).collect())
     }
 
     async fn read_vote(&mut self) -> Result<Option<VoteOf<TypeConfig>>, io::Error> {
@@ -229,7 +229,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         let inner = self.lock();
-        let last = inner.entries.last_key_value().map(|(_, kept)| kept.entry.log_id());
+        let last = inner.entries.last_key_value().map(|(_, cached)| cached.entry.log_id());
         Ok(LogState { last_purged_log_id: inner.purged, last_log_id: last.or(inner.purged) })
     }
 
@@ -239,7 +239,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
 
     async fn save_vote(&mut self, vote: &VoteOf<TypeConfig>) -> Result<(), io::Error> {
         let record = Record { kind: Kind::Vote, index: 0, payload: encode(vote)? };
-        self.durably(|inner| inner.vote = Some(*vote), record).await
+        self.write_durably(|inner| inner.vote = Some(*vote), record).await
     }
 
     async fn save_committed(
@@ -250,7 +250,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let record = Record { kind: Kind::Committed, index, payload: encode(&committed)? };
         let mut inner = self.lock();
         inner.committed = committed;
-        inner.send(Job { records: vec![record], done: Done::Unneeded })
+        inner.send(Job { records: vec![record], done: Completion::Unneeded })
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogIdOf<TypeConfig>>, io::Error> {
@@ -271,10 +271,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         for entry in entries {
             let index = entry.index();
             let payload = encode(&entry)?;
-            inner.entries.insert(index, Kept { entry, bytes: payload.len() });
+            inner.entries.insert(index, CachedEntry { entry, bytes: payload.len() });
             records.push(Record { kind: Kind::Entry, index, payload });
         }
-        inner.send(Job { records, done: Done::Flushed(callback) })
+        inner.send(Job { records, done: Completion::Flushed(callback) })
     }
 
     async fn truncate_after(
@@ -283,12 +283,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     ) -> Result<(), io::Error> {
         let index = last_log_id.map_or(0, |id| id.index() + 1);
         let record = Record { kind: Kind::Truncate, index, payload: Vec::new() };
-        self.durably(|inner| inner.truncate_from(index), record).await
+        self.write_durably(|inner| inner.truncate_from(index), record).await
     }
 
     async fn purge(&mut self, log_id: LogIdOf<TypeConfig>) -> Result<(), io::Error> {
         let record = Record { kind: Kind::Purge, index: log_id.index(), payload: encode(&log_id)? };
-        self.durably(|inner| inner.purge(log_id), record).await
+        self.write_durably(|inner| inner.purge(log_id), record).await
     }
 }
 
@@ -303,10 +303,10 @@ fn write_all(mut wal: Wal, queue: &Receiver<Job>) {
         let outcome = || result.as_ref().copied().map_err(|e| io::Error::other(e.to_string()));
         for job in jobs {
             match job.done {
-                Done::Flushed(callback) => callback.io_completed(outcome()),
+                Completion::Flushed(callback) => callback.io_completed(outcome()),
                 // The receiver may have stopped waiting.
-                Done::Durable(done) => drop(done.send(outcome())),
-                Done::Unneeded => {}
+                Completion::Durable(done) => drop(done.send(outcome())),
+                Completion::Unneeded => {}
             }
         }
     }
@@ -317,13 +317,13 @@ fn write_all(mut wal: Wal, queue: &Receiver<Job>) {
 
 fn write_jobs(wal: &mut Wal, jobs: &[Job]) -> Result<(), WalError> {
     let mut purged = false;
-    let mut wanted = false;
+    let mut needs_sync = false;
     for job in jobs {
         wal.append(&job.records)?;
-        wanted |= !matches!(job.done, Done::Unneeded);
+        needs_sync |= !matches!(job.done, Completion::Unneeded);
         purged |= job.records.iter().any(|record| record.kind == Kind::Purge);
     }
-    if wanted {
+    if needs_sync {
         wal.sync()?;
     }
     if purged {

@@ -46,12 +46,12 @@ struct State {
     membership: StoredMembershipOf<TypeConfig>,
     topology: Arc<Topology>,
     history: Arc<ClusterHistory>,
-    snapshot: Option<Stored>,
+    snapshot: Option<StoredSnapshot>,
 }
 
 /// A snapshot.
 #[derive(Clone)]
-pub(super) struct Stored {
+pub(super) struct StoredSnapshot {
     meta: SnapshotMetaOf<TypeConfig>,
     topology: Vec<u8>,
 }
@@ -61,7 +61,7 @@ impl StateMachine {
     pub(crate) fn open(dir: &Path, on_applied: OnApplied) -> io::Result<StateMachine> {
         let mut state = State::default();
         if let Some(bytes) = disk::read(dir, FILE)? {
-            let stored = Stored::decode(&bytes)?;
+            let stored = StoredSnapshot::decode(&bytes)?;
             state.restore(stored)?;
         }
         let state = Arc::new(Mutex::new(state));
@@ -121,7 +121,7 @@ impl StateMachine {
     }
 
     /// Captures the applied state as a snapshot.
-    pub(super) fn capture(&self) -> io::Result<Stored> {
+    pub(super) fn capture(&self) -> io::Result<StoredSnapshot> {
         let (meta, topology, history) = {
             let state = self.lock();
             let last_membership = state.membership.clone();
@@ -129,16 +129,18 @@ impl StateMachine {
             (meta, Arc::clone(&state.topology), Arc::clone(&state.history))
         };
         let topology = stored::encode(&topology, &history)?;
-        Ok(Stored { meta, topology })
+        Ok(StoredSnapshot { meta, topology })
     }
 
     /// Persists and caches a snapshot, unless the current one is at least as new. Returns the one
     /// that is retained.
-    pub(super) async fn store(&self, stored: Stored) -> io::Result<Stored> {
-        let _alone = self.writing.lock().await;
-        let kept = self.lock().snapshot.clone();
-        if let Some(kept) = kept.filter(|kept| kept.meta.last_log_id >= stored.meta.last_log_id) {
-            return Ok(kept);
+    pub(super) async fn store(&self, stored: StoredSnapshot) -> io::Result<StoredSnapshot> {
+        let _guard = self.writing.lock().await;
+        let current = self.lock().snapshot.clone();
+        if let Some(current) =
+            current.filter(|current| current.meta.last_log_id >= stored.meta.last_log_id)
+        {
+            return Ok(current);
         }
         let (dir, bytes) = (self.dir.clone(), stored.encode()?);
         tokio::task::spawn_blocking(move || disk::replace(&dir, FILE, &bytes))
@@ -150,7 +152,7 @@ impl StateMachine {
 }
 
 impl State {
-    fn restore(&mut self, stored: Stored) -> io::Result<()> {
+    fn restore(&mut self, stored: StoredSnapshot) -> io::Result<()> {
         let (topology, history) = stored::decode(&stored.topology)?;
         self.topology = Arc::new(topology);
         // A leader of an older version sends no history. Keep the local one.
@@ -164,7 +166,7 @@ impl State {
     }
 }
 
-impl Stored {
+impl StoredSnapshot {
     fn encode(&self) -> io::Result<Vec<u8>> {
         let head = postcard::to_stdvec(&self.meta).map_err(io::Error::other)?;
         let mut body = (head.len() as u32).to_le_bytes().to_vec();
@@ -173,13 +175,13 @@ impl Stored {
         Ok(disk::seal(MAGIC, &body))
     }
 
-    fn decode(bytes: &[u8]) -> io::Result<Stored> {
+    fn decode(bytes: &[u8]) -> io::Result<StoredSnapshot> {
         let damaged = || io::Error::new(io::ErrorKind::InvalidData, "not an intact snapshot");
         let body = disk::unseal(MAGIC, bytes)?;
         let (length, body) = body.split_at_checked(4).ok_or_else(damaged)?;
         let length = u32::from_le_bytes(length.try_into().expect("4 bytes")) as usize;
         let (meta, topology) = body.split_at_checked(length).ok_or_else(damaged)?;
-        Ok(Stored { meta: decode(meta)?, topology: topology.to_vec() })
+        Ok(StoredSnapshot { meta: decode(meta)?, topology: topology.to_vec() })
     }
 }
 
@@ -220,7 +222,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         meta: &SnapshotMetaOf<TypeConfig>,
         snapshot: Vec<u8>,
     ) -> Result<(), io::Error> {
-        let stored = Stored { meta: meta.clone(), topology: snapshot };
+        let stored = StoredSnapshot { meta: meta.clone(), topology: snapshot };
         let topology = Arc::new(stored::decode(&stored.topology)?.0);
         self.store(stored.clone()).await?;
         self.lock().restore(stored)?;
@@ -240,7 +242,7 @@ impl RaftSnapshotBuilder<TypeConfig> for StateMachine {
     type SnapshotData = Vec<u8>;
 
     async fn build_snapshot(&mut self) -> Result<SnapshotOf<TypeConfig, Vec<u8>>, io::Error> {
-        let Stored { meta, topology } = self.store(self.capture()?).await?;
+        let StoredSnapshot { meta, topology } = self.store(self.capture()?).await?;
         Ok(Snapshot { meta, snapshot: topology })
     }
 }

@@ -12,17 +12,17 @@ use slotward_proto::raft::raft_client::RaftClient;
 use slotward_proto::raft::{HelloReply, HelloRequest, RaftMessage, Sentinel};
 use tokio::time::timeout;
 
-use super::formation::{Answer, Ask, Formation, GroupId, Plan};
+use super::formation::{Formation, GroupId, PaxosReply, PaxosRequest, Plan};
 use super::group::{Group, ProposeError, propose_error, raft_id};
 use super::network::{Network, decode, encode, never_arrived};
 use super::{Member, RaftId, ledger};
-use crate::config::Hosted;
-use crate::say::Limited;
+use crate::config::EmbeddedMode;
+use crate::report::RateLimitedLog;
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
-const HELLO_EVERY: Duration = Duration::from_millis(200);
+const HELLO_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval between membership checks in the steady state.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const FORM_TIMEOUT: Duration = Duration::from_secs(1);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The group is formed once no new peer has appeared for this long. Later peers join it.
@@ -30,63 +30,63 @@ const SETTLED_AFTER: Duration = Duration::from_millis(700);
 /// Delay before forming a single-member group.
 const ALONE_AFTER: Duration = Duration::from_secs(5);
 /// Extra delay per sentinel with a lower id, so that those propose first.
-const TURN: Duration = Duration::from_millis(1500);
+const RANK_DELAY: Duration = Duration::from_millis(1500);
 /// Time after which an unseen peer is no longer counted or contacted.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(30);
+const PEER_TTL: Duration = Duration::from_secs(30);
 /// Replication to a member is considered stalled if it repeats join requests for this long, with
 /// gaps below `JOIN_GAP_MAX`.
-const DEAF_AFTER: Duration = Duration::from_secs(3);
-const ASKS_NO_MORE: Duration = Duration::from_secs(1);
-const ACQUAINTANCES_MAX: usize = 64;
+const STALLED_AFTER: Duration = Duration::from_secs(3);
+const JOIN_GAP_MAX: Duration = Duration::from_secs(1);
+const KNOWN_PEERS_MAX: usize = 64;
 /// Maximum number of voters. Each one adds a copy to every write.
 const VOTERS_MAX: usize = 7;
 
 /// The peers discovered so far.
 #[derive(Debug, Default)]
-pub(super) struct Acquaintances {
+pub(super) struct KnownPeers {
     /// By gRPC address.
-    heard: BTreeMap<String, Heard>,
+    seen: BTreeMap<String, KnownPeer>,
     /// Time of the last reply from a rendezvous server.
-    pub(super) met_at: Option<Instant>,
+    pub(super) rendezvous_at: Option<Instant>,
 }
 
 #[derive(Debug)]
-struct Heard {
+struct KnownPeer {
     at: Instant,
     member: Member,
     /// Whether the peer announced itself, to us or at a rendezvous. Peers known only from gossip
     /// are probed but neither counted nor gossiped, or a dead peer would circulate forever.
-    itself: bool,
+    is_direct: bool,
 }
 
-impl Acquaintances {
-    fn learn_of(&mut self, member: Member, itself: bool) {
-        if !itself && self.heard.contains_key(&member.grpc) {
+impl KnownPeers {
+    fn learn_of(&mut self, member: Member, is_direct: bool) {
+        if !is_direct && self.seen.contains_key(&member.grpc) {
             return;
         }
-        let heard = Heard { at: Instant::now(), member, itself };
-        self.heard.insert(heard.member.grpc.clone(), heard);
-        while self.heard.len() > ACQUAINTANCES_MAX {
-            let oldest = self.heard.iter().min_by_key(|(_, heard)| heard.at);
+        let seen = KnownPeer { at: Instant::now(), member, is_direct };
+        self.seen.insert(seen.member.grpc.clone(), seen);
+        while self.seen.len() > KNOWN_PEERS_MAX {
+            let oldest = self.seen.iter().min_by_key(|(_, seen)| seen.at);
             let oldest = oldest.map(|(address, _)| address.clone()).expect("the map is not empty");
-            self.heard.remove(&oldest);
+            self.seen.remove(&oldest);
         }
     }
 
     fn forget(&mut self) {
-        self.heard.retain(|_, heard| heard.at.elapsed() < FORGOTTEN_AFTER);
+        self.seen.retain(|_, seen| seen.at.elapsed() < PEER_TTL);
     }
 }
 
 /// State carried between iterations of the membership task.
 struct Round {
     /// The sentinels without a group that were present in the last round.
-    there: BTreeSet<RaftId>,
+    present: BTreeSet<RaftId>,
     since: Instant,
     /// Earliest time of the next attempt.
     not_before: Instant,
-    waits: Limited,
-    quarrel: Limited,
+    wait_log: RateLimitedLog,
+    conflict_log: RateLimitedLog,
 }
 
 type Replies = BTreeMap<String, (Member, HelloReply)>;
@@ -96,8 +96,8 @@ pub(super) async fn runs_at(network: &Network, member: &Member) -> bool {
     let Ok(channel) = network.channel(&member.grpc) else { return false };
     let mut client = RaftClient::new(channel);
     let reply = timeout(HELLO_TIMEOUT, client.hello(HelloRequest { from: None })).await;
-    let there = reply.ok().and_then(|reply| reply.ok()?.into_inner().sentinel);
-    there.is_some_and(|there| there.id == Sentinel::from(member).id)
+    let present = reply.ok().and_then(|reply| reply.ok()?.into_inner().sentinel);
+    present.is_some_and(|present| present.id == Sentinel::from(member).id)
 }
 
 impl Group {
@@ -111,45 +111,45 @@ impl Group {
         self.learn_of(member, true);
     }
 
-    fn learn_of(&self, member: Member, itself: bool) {
+    fn learn_of(&self, member: Member, is_direct: bool) {
         let one_of_us = self.inner.open || self.inner.peers.contains(&member.grpc);
         if member.id != self.me().id && one_of_us {
-            self.acquainted().learn_of(member, itself);
+            self.lock_known_peers().learn_of(member, is_direct);
         }
     }
 
-    fn acquainted(&self) -> MutexGuard<'_, Acquaintances> {
-        self.inner.acquaintances.lock().expect("no holder of this lock panics")
+    fn lock_known_peers(&self) -> MutexGuard<'_, KnownPeers> {
+        self.inner.known_peers.lock().expect("no holder of this lock panics")
     }
 
     /// Records a reply from a rendezvous server, which lists all peers that have used it.
-    pub(crate) fn has_met(&self) {
-        self.acquainted().met_at = Some(Instant::now());
+    pub(crate) fn on_rendezvous_reply(&self) {
+        self.lock_known_peers().rendezvous_at = Some(Instant::now());
     }
 
     /// Returns the peers that announced themselves recently.
-    pub(super) fn acquaintances(&self) -> Vec<Member> {
-        let mut known = self.acquainted();
+    pub(super) fn known_peers(&self) -> Vec<Member> {
+        let mut known = self.lock_known_peers();
         known.forget();
-        let spoke = known.heard.values().filter(|heard| heard.itself);
-        spoke.map(|heard| heard.member.clone()).collect()
+        let spoke = known.seen.values().filter(|seen| seen.is_direct);
+        spoke.map(|seen| seen.member.clone()).collect()
     }
 
     /// Whether this sentinel is a full member under its current address.
     pub(crate) fn is_settled(&self) -> bool {
-        self.has_place(self.raft_id(), self.me())
+        self.is_full_member(self.raft_id(), self.me())
     }
 
     /// Whether the sentinel is a member at this address and, unless embedded, a voter.
-    fn has_place(&self, id: RaftId, member: &Member) -> bool {
+    fn is_full_member(&self, id: RaftId, member: &Member) -> bool {
         let status = self.status();
-        let votes = status.voters.contains(&id) || self.inner.hosted.is_some();
+        let votes = status.voters.contains(&id) || self.inner.embedded.is_some();
         votes && status.members.get(&id) == Some(member)
     }
 
     /// Updates the Paxos state and persists it before returning. A write error is fatal, since the
     /// state on disk is then unknown.
-    pub(super) async fn decide<T>(
+    pub(super) async fn update_formation<T>(
         &self,
         change: impl FnOnce(&mut Formation) -> T,
     ) -> io::Result<T> {
@@ -175,11 +175,11 @@ impl Group {
     }
 
     /// Joins `group` on contact from one of its members. Returns `false` if we belong to another.
-    pub(super) async fn belong(&self, group: GroupId) -> io::Result<bool> {
+    pub(super) async fn bind_to_group(&self, group: GroupId) -> io::Result<bool> {
         if let Some(mine) = self.name() {
             return Ok(mine == group);
         }
-        self.decide(|formation| formation.belong(group, None)).await
+        self.update_formation(|formation| formation.bind_to_group(group, None)).await
     }
 
     /// Admits a sentinel: a new one, a replacement for one at the same address that lost its disk,
@@ -190,10 +190,10 @@ impl Group {
             return Err(ProposeError::NotLeader);
         }
         let id = raft_id(&member);
-        if self.has_place(id, &member) {
-            if self.is_deaf(id) {
+        if self.is_full_member(id, &member) {
+            if self.is_stalled(id) {
                 tracing::warn!(sentinel = %member.resp, "Raft replication to this member is stalled; transferring leadership");
-                self.hand_over(|heir| heir != id).await;
+                self.transfer_leadership(|successor| successor != id).await;
             }
             return Ok(());
         }
@@ -215,7 +215,7 @@ impl Group {
             .map(|(old, _)| *old)
             .collect();
         // Embedded sentinels join as learners. Voters are selected later.
-        let votes = self.inner.hosted.is_none() || !predecessors.is_disjoint(&status.voters);
+        let votes = self.inner.embedded.is_none() || !predecessors.is_disjoint(&status.voters);
         let stay = status.voters.difference(&predecessors).copied();
         let voters: BTreeSet<RaftId> = stay.chain(votes.then_some(id)).collect();
         if voters.len() > VOTERS_MAX {
@@ -244,21 +244,21 @@ impl Group {
     /// Whether an existing member keeps sending join requests, which means that it is not receiving
     /// the log. openraft's stream to a member that has moved can stall permanently, and only a new
     /// leader opens another.
-    fn is_deaf(&self, id: RaftId) -> bool {
-        let mut asking = self.inner.asking.lock().expect("no holder of this lock panics");
-        asking.retain(|_, (_, last)| last.elapsed() < ASKS_NO_MORE);
+    fn is_stalled(&self, id: RaftId) -> bool {
+        let mut joins = self.inner.repeated_joins.lock().expect("no holder of this lock panics");
+        joins.retain(|_, (_, last)| last.elapsed() < JOIN_GAP_MAX);
         let now = Instant::now();
-        let (first, last) = asking.entry(id).or_insert((now, now));
+        let (first, last) = joins.entry(id).or_insert((now, now));
         *last = now;
-        let is_deaf = first.elapsed() > DEAF_AFTER;
-        if is_deaf {
-            asking.clear();
+        let is_stalled = first.elapsed() > STALLED_AFTER;
+        if is_stalled {
+            joins.clear();
         }
-        is_deaf
+        is_stalled
     }
 
     /// Removes permanently failed sentinels from the group. Works only on the leader.
-    pub(crate) async fn expel(&self, gone: BTreeSet<RaftId>) -> Result<(), ProposeError> {
+    pub(crate) async fn remove_members(&self, gone: BTreeSet<RaftId>) -> Result<(), ProposeError> {
         let voters: BTreeSet<RaftId> = self.status().voters.difference(&gone).copied().collect();
         if gone.is_empty() || voters.is_empty() {
             return Ok(());
@@ -285,14 +285,14 @@ impl Group {
     }
 
     /// Joins or forms a group, then keeps this sentinel's address in it current. Runs forever.
-    pub(super) async fn take_part(self) {
+    pub(super) async fn maintain_membership(self) {
         let now = Instant::now();
         let mut round = Round {
-            there: BTreeSet::new(),
+            present: BTreeSet::new(),
             since: now,
             not_before: now,
-            waits: Limited::new(Duration::from_secs(10)),
-            quarrel: Limited::new(Duration::from_secs(10)),
+            wait_log: RateLimitedLog::new(Duration::from_secs(10)),
+            conflict_log: RateLimitedLog::new(Duration::from_secs(10)),
         };
         loop {
             self.start_if_planned().await;
@@ -300,14 +300,14 @@ impl Group {
             if self.is_settled() && status.leader.is_some() && !self.is_superseded(status.term) {
                 // A peer that receives our hello learns our address and requests to join.
                 if !self.introduced().is_empty() {
-                    self.greet_everybody().await;
+                    self.broadcast_hello().await;
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(CHECK_INTERVAL).await;
                 continue;
             }
-            let replies = self.greet_everybody().await;
-            self.look_around(&mut round, &replies).await;
-            tokio::time::sleep(HELLO_EVERY).await;
+            let replies = self.broadcast_hello().await;
+            self.join_or_form(&mut round, &replies).await;
+            tokio::time::sleep(HELLO_INTERVAL).await;
         }
     }
 
@@ -329,12 +329,12 @@ impl Group {
         }
     }
 
-    async fn look_around(&self, round: &mut Round, replies: &Replies) {
+    async fn join_or_form(&self, round: &mut Round, replies: &Replies) {
         let groups: BTreeSet<GroupId> =
             replies.values().filter_map(|(_, reply)| GroupId::parse(&reply.group)).collect();
         if let Some(mine) = self.name() {
             if groups.iter().any(|group| *group != mine) {
-                round.quarrel.warn(|| {
+                round.conflict_log.warn(|| {
                     format!(
                         "other sentinels belong to another group than this one ({mine}): \
                              the two were formed independently; stop the \
@@ -347,14 +347,14 @@ impl Group {
                     tracing::info!("the group does not know this sentinel's address yet: {error}");
                 }
             } else {
-                self.ask_to_join(mine, replies).await;
+                self.request_join(mine, replies).await;
             }
             return;
         }
         match groups.len() {
-            0 => self.form_when_it_is_time(round, replies).await,
-            1 => self.ask_to_join(*groups.first().expect("there is one"), replies).await,
-            _ => round.quarrel.warn(|| {
+            0 => self.form_if_ready(round, replies).await,
+            1 => self.request_join(*groups.first().expect("there is one"), replies).await,
+            _ => round.conflict_log.warn(|| {
                 "the other sentinels belong to several groups; not joining any".to_owned()
             }),
         }
@@ -363,7 +363,7 @@ impl Group {
     /// Adds an operator-supplied gRPC address of a possible member.
     pub(crate) fn introduce(&self, grpc: &str) {
         let mut introduced = self.inner.introduced.lock().expect("no holder of this lock panics");
-        if introduced.len() < ACQUAINTANCES_MAX {
+        if introduced.len() < KNOWN_PEERS_MAX {
             introduced.insert(grpc.to_owned(), Instant::now());
         }
     }
@@ -371,14 +371,14 @@ impl Group {
     /// Returns the operator-supplied addresses that have not replied yet.
     fn introduced(&self) -> Vec<String> {
         let mut introduced = self.inner.introduced.lock().expect("no holder of this lock panics");
-        introduced.retain(|_, since| since.elapsed() < FORGOTTEN_AFTER);
+        introduced.retain(|_, since| since.elapsed() < PEER_TTL);
         introduced.keys().cloned().collect()
     }
 
     /// Returns the embedded sentinels' addresses by their nodes' announced hostnames, which survive
     /// a change of all IP addresses.
     fn by_name(&self) -> Vec<String> {
-        if self.inner.hosted.is_none() {
+        if self.inner.embedded.is_none() {
             return Vec::new();
         }
         let topology = self.inner.machine.topology();
@@ -387,12 +387,12 @@ impl Group {
     }
 
     /// Sends a hello to every known address. Returns the replies by address.
-    pub(super) async fn greet_everybody(&self) -> Replies {
+    pub(super) async fn broadcast_hello(&self) -> Replies {
         let mut addresses: BTreeSet<String> = self.inner.peers.clone();
         addresses.extend(self.introduced());
         addresses.extend(self.by_name());
         addresses.extend(self.inner.seeds.iter().cloned());
-        addresses.extend(self.acquainted().heard.keys().cloned());
+        addresses.extend(self.lock_known_peers().seen.keys().cloned());
         addresses.extend(self.status().members.into_values().map(|member| member.grpc));
         addresses.remove(&self.me().grpc);
         let mut asked = tokio::task::JoinSet::new();
@@ -406,7 +406,7 @@ impl Group {
                 let reply = timeout(HELLO_TIMEOUT, client.hello(request)).await.ok()?.ok()?;
                 let reply = reply.into_inner();
                 let member = Member::try_from(reply.sentinel.clone()?).ok()?;
-                group.answered(raft_id(&member), asked.elapsed());
+                group.record_rtt(raft_id(&member), asked.elapsed());
                 Some((address, member, reply))
             });
         }
@@ -419,7 +419,7 @@ impl Group {
             self.inner.introduced.lock().expect("no holder panics").remove(&address);
             self.meet(member.clone());
             self.note_reply(&reply);
-            for other in reply.known.iter().chain(&reply.members).take(ACQUAINTANCES_MAX) {
+            for other in reply.known.iter().chain(&reply.members).take(KNOWN_PEERS_MAX) {
                 if let Ok(other) = Member::try_from(other.clone()) {
                     self.learn_of(other, false);
                 }
@@ -431,7 +431,7 @@ impl Group {
 
     /// Sends a join request to the leader, because this sentinel is not yet a full member under its
     /// current address.
-    async fn ask_to_join(&self, group: GroupId, replies: &Replies) {
+    async fn request_join(&self, group: GroupId, replies: &Replies) {
         let mine = self.introduction();
         let is_current = |reply: &HelloReply| {
             GroupId::parse(&reply.group) == Some(group) && !self.is_superseded(reply.term)
@@ -456,30 +456,30 @@ impl Group {
 
     /// Returns the formation quorum: the configured quorum, and at least a majority of the known
     /// sentinels.
-    fn needed(&self, there: usize) -> usize {
-        let known = self.acquaintances().iter().map(raft_id).collect::<BTreeSet<_>>().len() + 1;
-        let all = known.max(self.inner.peers.len()).max(there);
+    fn needed(&self, present: usize) -> usize {
+        let known = self.known_peers().iter().map(raft_id).collect::<BTreeSet<_>>().len() + 1;
+        let all = known.max(self.inner.peers.len()).max(present);
         self.inner.quorum.max(all / 2 + 1)
     }
 
     /// Called when no reachable peer has a group. Forms one once a quorum is present, the peer set
     /// is stable, and peers with lower ids have had their turn.
-    async fn form_when_it_is_time(&self, round: &mut Round, replies: &Replies) {
-        if self.inner.hosted == Some(Hosted::Joins) {
-            round.waits.info(|| "waiting for a member of the group to reply".to_owned());
+    async fn form_if_ready(&self, round: &mut Round, replies: &Replies) {
+        if self.inner.embedded == Some(EmbeddedMode::Join) {
+            round.wait_log.info(|| "waiting for a member of the group to reply".to_owned());
             return;
         }
         let mut members: BTreeMap<RaftId, Member> =
             replies.values().map(|(member, _)| (raft_id(member), member.clone())).collect();
         members.insert(self.raft_id(), self.me().clone());
-        let there: BTreeSet<RaftId> = members.keys().copied().collect();
-        if there != round.there {
-            round.there = there;
+        let present: BTreeSet<RaftId> = members.keys().copied().collect();
+        if present != round.present {
+            round.present = present;
             round.since = Instant::now();
         }
         let needed = self.needed(members.len());
         if members.len() < needed {
-            round.waits.info(|| {
+            round.wait_log.info(|| {
                 let count = members.len() - 1;
                 format!(
                     "waiting for peers to form the group: {count} reachable, {} needed",
@@ -490,26 +490,28 @@ impl Group {
         }
         let alone = members.len() == 1 && self.inner.open;
         let complete = !self.inner.open && members.len() == self.inner.peers.len();
-        let patience = match () {
-            () if self.inner.hosted.is_some() => Duration::ZERO,
+        let settle_time = match () {
+            () if self.inner.embedded.is_some() => Duration::ZERO,
             () if alone => ALONE_AFTER,
             () if complete => Duration::ZERO,
             () => SETTLED_AFTER,
         };
         let before_us = members.keys().filter(|id| **id < self.raft_id()).count() as u32;
         let now = Instant::now();
-        if now < round.not_before || now.duration_since(round.since) < patience + TURN * before_us {
+        if now < round.not_before
+            || now.duration_since(round.since) < settle_time + RANK_DELAY * before_us
+        {
             return;
         }
         // Before forming a group alone, check the rendezvous server for peers.
-        let met = self.acquainted().met_at;
-        if alone && self.inner.meets && met.is_none_or(|met| met < round.since) {
+        let met = self.lock_known_peers().rendezvous_at;
+        if alone && self.inner.has_rendezvous && met.is_none_or(|met| met < round.since) {
             round
-                .waits
+                .wait_log
                 .info(|| "waiting for the monitored server to list the other sentinels".to_owned());
             return;
         }
-        round.not_before = now + TURN / 2 + TURN * members.len() as u32;
+        round.not_before = now + RANK_DELAY / 2 + RANK_DELAY * members.len() as u32;
         if let Err(error) = self.attempt(needed, members).await {
             tracing::error!("cannot form the group: {error}");
         }
@@ -518,39 +520,40 @@ impl Group {
     async fn attempt(&self, needed: usize, members: BTreeMap<RaftId, Member>) -> io::Result<()> {
         let name = u128::from_le_bytes(slotward_system::random_bytes()?);
         let plan = Plan { group: GroupId(name), members: members.clone() };
-        let mut ask = self.decide(|formation| formation.begin(needed, plan)).await?;
-        while let Some(asked) = ask.take() {
-            if let Ask::Decided(plan) = &asked {
+        let mut request = self.update_formation(|formation| formation.begin(needed, plan)).await?;
+        while let Some(current) = request.take() {
+            if let PaxosRequest::Decided(plan) = &current {
                 let names: Vec<&str> = plan.members.values().map(|m| m.resp.as_str()).collect();
                 tracing::info!(group = %plan.group, "formed the group of {}", names.join(", "));
             }
-            for (id, answer) in self.ask_everybody(&members, &asked).await {
-                let next = self.decide(|formation| formation.on_answer(id, answer)).await?;
-                ask = next.or(ask);
+            for (id, answer) in self.broadcast_paxos(&members, &current).await {
+                let next =
+                    self.update_formation(|formation| formation.on_reply(id, answer)).await?;
+                request = next.or(request);
             }
         }
         Ok(())
     }
 
-    async fn ask_everybody(
+    async fn broadcast_paxos(
         &self,
         members: &BTreeMap<RaftId, Member>,
-        ask: &Ask,
-    ) -> Vec<(RaftId, Answer)> {
-        let Ok(payload) = encode(ask) else { return Vec::new() };
-        let mut asked = tokio::task::JoinSet::new();
+        request: &PaxosRequest,
+    ) -> Vec<(RaftId, PaxosReply)> {
+        let Ok(payload) = encode(request) else { return Vec::new() };
+        let mut calls = tokio::task::JoinSet::new();
         for (&to, member) in members.iter().filter(|(id, _)| **id != self.raft_id()) {
             let Ok(channel) = self.inner.network.channel(&member.grpc) else { continue };
             let payload = payload.clone().into();
             let message = RaftMessage { to, payload, group: String::new() };
-            let limit = FORM_TIMEOUT + self.distance(to) * 2;
-            asked.spawn(async move {
+            let limit = FORM_TIMEOUT + self.rtt(to) * 2;
+            calls.spawn(async move {
                 let mut client = RaftClient::new(channel);
                 let reply = timeout(limit, client.form(message)).await.ok()?.ok()?;
-                let answer: Answer = decode(&reply.get_ref().payload).ok()?;
-                answer.is_sound().then_some((to, answer))
+                let answer: PaxosReply = decode(&reply.get_ref().payload).ok()?;
+                answer.is_valid().then_some((to, answer))
             });
         }
-        asked.join_all().await.into_iter().flatten().collect()
+        calls.join_all().await.into_iter().flatten().collect()
     }
 }

@@ -4,7 +4,6 @@
 //! comes from its disk, not its address: after disk loss it returns with a new id, since it may
 //! have forgotten its vote.
 
-mod distance;
 mod features;
 mod formation;
 mod group;
@@ -14,8 +13,9 @@ mod log;
 mod machine;
 mod membership;
 mod network;
-mod pace;
 mod rebuild;
+mod rtt;
+mod scaled_clock;
 mod service;
 mod stored;
 #[cfg(test)]
@@ -128,7 +128,7 @@ openraft::declare_raft_types!(
         NodeId = RaftId,
         Node = Member,
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, RaftId>,
-        AsyncRuntime = pace::Paced,
+        AsyncRuntime = scaled_clock::ScaledRuntime,
 );
 
 pub(crate) type Raft = openraft::Raft<TypeConfig, machine::StateMachine>;

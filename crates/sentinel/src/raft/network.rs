@@ -28,16 +28,16 @@ use slotward_proto::raft::{RaftMessage, SnapshotPiece};
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Request, Response, Status};
 
-use super::distance::{Distances, patience};
 use super::formation::GroupId;
+use super::rtt::{RttTracker, rpc_timeout};
 use super::{Member, RaftId, TypeConfig};
 
 /// Size of a snapshot chunk.
-const PIECE_BYTES: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 /// Maximum message size on the small channel.
 const SMALL_BYTES: usize = 16 << 10;
 /// Timeout for installing a snapshot, excluding transfer time.
-const INSTALL: Duration = Duration::from_secs(10);
+const INSTALL_TIMEOUT: Duration = Duration::from_secs(10);
 const BACKOFF: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 
@@ -49,7 +49,7 @@ pub(crate) struct Network {
     pub(super) connector: Connector,
     channels: Arc<Mutex<BTreeMap<(String, Size), Channel>>>,
     met: Arc<Mutex<BTreeMap<RaftId, String>>>,
-    pub(super) distances: Distances,
+    pub(super) rtts: RttTracker,
 }
 
 /// A channel's message size class.
@@ -68,8 +68,8 @@ impl Size {
 impl Network {
     /// Creates the transport for member `id`. `group` is set once it belongs to one.
     pub(crate) fn new(id: RaftId, group: Arc<OnceLock<GroupId>>, connector: Connector) -> Self {
-        let (channels, met, distances) = Default::default();
-        Network { id, group, connector, channels, met, distances }
+        let (channels, met, rtts) = Default::default();
+        Network { id, group, connector, channels, met, rtts }
     }
 
     /// Records the gRPC address at which a member just replied. It overrides the address in the
@@ -78,7 +78,7 @@ impl Network {
         self.met.lock().expect("no holder of this lock panics").insert(id, grpc.to_owned());
     }
 
-    fn whereabouts(&self, id: RaftId, node: &Member) -> String {
+    fn address_of(&self, id: RaftId, node: &Member) -> String {
         let met = self.met.lock().expect("no holder of this lock panics");
         met.get(&id).unwrap_or(&node.grpc).clone()
     }
@@ -140,7 +140,7 @@ pub(crate) struct Peer {
 }
 
 type Fault = RPCError<TypeConfig>;
-type Answer = Result<Response<RaftMessage>, Status>;
+type RpcResult = Result<Response<RaftMessage>, Status>;
 
 impl Peer {
     fn message<T: Serialize>(&self, value: &T) -> Result<RaftMessage, Fault> {
@@ -149,7 +149,7 @@ impl Peer {
     }
 
     fn client(&self, size: Size) -> Result<RaftClient<Channel>, Fault> {
-        let grpc = self.network.whereabouts(self.target, &self.node);
+        let grpc = self.network.address_of(self.target, &self.node);
         let channel = self.network.channel_for(&grpc, size).map_err(|error| {
             let why = format!("{grpc} cannot be used as an address: {error}");
             RPCError::Unreachable(Unreachable::from_string(why))
@@ -158,11 +158,11 @@ impl Peer {
     }
 
     /// Makes a unary call.
-    async fn ask<R: DeserializeOwned>(
+    async fn unary<R: DeserializeOwned>(
         &self,
         action: RPCTypes,
         value: &impl Serialize,
-        call: impl AsyncFnOnce(&mut RaftClient<Channel>, RaftMessage) -> Answer,
+        call: impl AsyncFnOnce(&mut RaftClient<Channel>, RaftMessage) -> RpcResult,
     ) -> Result<R, Fault> {
         let message = self.message(value)?;
         let bytes = message.payload.len();
@@ -180,9 +180,9 @@ impl Peer {
         &self,
         action: RPCTypes,
         (bytes, extra): (usize, Duration),
-        call: impl Future<Output = Answer>,
+        call: impl Future<Output = RpcResult>,
     ) -> Result<R, Fault> {
-        let limit = patience(bytes, self.network.distances.to(self.target)) + extra;
+        let limit = rpc_timeout(bytes, self.network.rtts.to(self.target)) + extra;
         match tokio::time::timeout(limit, call).await {
             Ok(Ok(reply)) => decode(&reply.get_ref().payload).map_err(fault),
             Ok(Err(status)) if never_arrived(&status) => {
@@ -207,7 +207,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, Fault> {
-        self.ask(RPCTypes::AppendEntries, &rpc, RaftClient::append_entries).await
+        self.unary(RPCTypes::AppendEntries, &rpc, RaftClient::append_entries).await
     }
 
     async fn vote(
@@ -215,7 +215,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Fault> {
-        self.ask(RPCTypes::Vote, &rpc, RaftClient::vote).await
+        self.unary(RPCTypes::Vote, &rpc, RaftClient::vote).await
     }
 
     async fn pre_vote(
@@ -223,7 +223,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         rpc: VoteRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, Fault> {
-        self.ask(RPCTypes::Vote, &rpc, RaftClient::pre_vote).await
+        self.unary(RPCTypes::Vote, &rpc, RaftClient::pre_vote).await
     }
 
     async fn full_snapshot(
@@ -234,7 +234,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let mut client = self.client(Size::Large)?;
-        let size = (snapshot.snapshot.len(), INSTALL);
+        let size = (snapshot.snapshot.len(), INSTALL_TIMEOUT);
         let head = encode(&(vote, snapshot.meta)).map_err(fault)?;
         let pieces = pieces(self.target, &self.group()?, head, &snapshot.snapshot);
         let call = client.install_snapshot(Request::new(tokio_stream::iter(pieces)));
@@ -249,7 +249,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         request: TransferLeaderRequest<TypeConfig>,
         _: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, Fault> {
-        self.ask(RPCTypes::TransferLeader, &request, RaftClient::transfer_leader).await
+        self.unary(RPCTypes::TransferLeader, &request, RaftClient::transfer_leader).await
     }
 
     fn backoff(&self) -> Option<Backoff> {
@@ -268,7 +268,7 @@ fn pieces(to: RaftId, group: &str, head: Vec<u8>, data: &[u8]) -> Vec<SnapshotPi
         data: data.to_vec().into(),
     };
     let mut pieces = vec![piece(head, &[])];
-    pieces.extend(data.chunks(PIECE_BYTES).map(|data| piece(Vec::new(), data)));
+    pieces.extend(data.chunks(CHUNK_BYTES).map(|data| piece(Vec::new(), data)));
     pieces
 }
 

@@ -36,11 +36,11 @@ impl Group {
     /// # Errors
     /// When the disk fails, or this sentinel is not elected afterwards.
     pub(crate) async fn rebuild(&self, from_nodes: Topology) -> Result<(), Status> {
-        let replies = self.greet_everybody().await;
+        let replies = self.broadcast_hello().await;
         let theirs = replies.values().find_map(|(_, reply)| GroupId::parse(&reply.group));
         let fresh = GroupId(u128::from_le_bytes(slotward_system::random_bytes()?));
         let name = self.name().or(theirs).unwrap_or(fresh);
-        self.belong(name).await?;
+        self.bind_to_group(name).await?;
 
         let own = self.inner.machine.topology();
         let is_newer = own.version > from_nodes.version && !own.is_behind(&from_nodes);

@@ -11,7 +11,7 @@ use slotward_proto::raft::{
 use slotward_topology::Features;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::formation::{Ask, GroupId};
+use super::formation::{GroupId, PaxosRequest};
 use super::group::{Group, ProposeError};
 use super::network::{decode, encode};
 use super::{Member, RaftId, TypeConfig};
@@ -19,7 +19,7 @@ use super::{Member, RaftId, TypeConfig};
 /// Maximum size of an incoming snapshot.
 const SNAPSHOT_BYTES_MAX: usize = 256 << 20;
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 impl Group {
     /// Rejects a message addressed to a different Raft id.
@@ -34,7 +34,7 @@ impl Group {
     async fn check_group(&self, group: &str) -> Result<(), Status> {
         let group =
             GroupId::parse(group).ok_or_else(|| Status::invalid_argument("invalid group name"))?;
-        let belongs = self.belong(group).await.map_err(stopped)?;
+        let belongs = self.bind_to_group(group).await.map_err(stopped)?;
         if belongs {
             return Ok(());
         }
@@ -48,7 +48,7 @@ impl Group {
     }
 }
 
-fn answer<T: Serialize>(value: &T) -> Answer<RaftMessage> {
+fn respond<T: Serialize>(value: &T) -> RpcResult<RaftMessage> {
     let payload = encode(value).map_err(|error| Status::internal(error.to_string()))?;
     Ok(Response::new(RaftMessage { to: 0, payload: payload.into(), group: String::new() }))
 }
@@ -59,29 +59,29 @@ fn stopped(error: impl std::fmt::Display) -> Status {
 
 #[tonic::async_trait]
 impl RaftService for Group {
-    async fn append_entries(&self, request: Request<RaftMessage>) -> Answer<RaftMessage> {
+    async fn append_entries(&self, request: Request<RaftMessage>) -> RpcResult<RaftMessage> {
         let request: AppendEntriesRequest<TypeConfig> = self.request(request.get_ref()).await?;
         self.check_generation(&request.vote)?;
         self.check_not_rolled_back(&request)?;
-        answer(&self.raft().append_entries(request).await.map_err(stopped)?)
+        respond(&self.raft().append_entries(request).await.map_err(stopped)?)
     }
 
-    async fn vote(&self, request: Request<RaftMessage>) -> Answer<RaftMessage> {
+    async fn vote(&self, request: Request<RaftMessage>) -> RpcResult<RaftMessage> {
         let request: VoteRequest<TypeConfig> = self.request(request.get_ref()).await?;
         self.check_generation(&request.vote)?;
-        answer(&self.raft().vote(request).await.map_err(stopped)?)
+        respond(&self.raft().vote(request).await.map_err(stopped)?)
     }
 
-    async fn pre_vote(&self, request: Request<RaftMessage>) -> Answer<RaftMessage> {
+    async fn pre_vote(&self, request: Request<RaftMessage>) -> RpcResult<RaftMessage> {
         let request: VoteRequest<TypeConfig> = self.request(request.get_ref()).await?;
         self.check_generation(&request.vote)?;
-        answer(&self.raft().pre_vote(request).await.map_err(stopped)?)
+        respond(&self.raft().pre_vote(request).await.map_err(stopped)?)
     }
 
     async fn install_snapshot(
         &self,
         request: Request<Streaming<SnapshotPiece>>,
-    ) -> Answer<RaftMessage> {
+    ) -> RpcResult<RaftMessage> {
         let mut pieces = request.into_inner();
         let first = pieces
             .message()
@@ -100,26 +100,31 @@ impl RaftService for Group {
             snapshot.extend_from_slice(&piece.data);
         }
         let snapshot = Snapshot { meta, snapshot };
-        answer(&self.raft().install_full_snapshot(vote, snapshot).await.map_err(stopped)?)
+        respond(&self.raft().install_full_snapshot(vote, snapshot).await.map_err(stopped)?)
     }
 
-    async fn transfer_leader(&self, request: Request<RaftMessage>) -> Answer<RaftMessage> {
+    async fn transfer_leader(&self, request: Request<RaftMessage>) -> RpcResult<RaftMessage> {
         let request = self.request(request.get_ref()).await?;
-        answer(&self.raft().handle_transfer_leader(request).await.map_err(stopped)?)
+        respond(&self.raft().handle_transfer_leader(request).await.map_err(stopped)?)
     }
 
-    async fn form(&self, request: Request<RaftMessage>) -> Answer<RaftMessage> {
+    async fn form(&self, request: Request<RaftMessage>) -> RpcResult<RaftMessage> {
         let message = request.get_ref();
         self.check_target(message.to)?;
-        let ask: Ask = decode(&message.payload)
+        let paxos_request: PaxosRequest = decode(&message.payload)
             .map_err(|error| Status::invalid_argument(error.to_string()))?;
-        if !ask.is_sound() {
+        if !paxos_request.is_valid() {
             return Err(Status::invalid_argument("invalid formation plan"));
         }
-        answer(&self.decide(|formation| formation.answer(ask)).await.map_err(stopped)?)
+        respond(
+            &self
+                .update_formation(|formation| formation.on_request(paxos_request))
+                .await
+                .map_err(stopped)?,
+        )
     }
 
-    async fn hello(&self, request: Request<HelloRequest>) -> Answer<HelloReply> {
+    async fn hello(&self, request: Request<HelloRequest>) -> RpcResult<HelloReply> {
         if let Some(from) = request.into_inner().from {
             self.note_features(&from);
             Member::try_from(from).into_iter().for_each(|from| self.meet(from));
@@ -135,11 +140,11 @@ impl RaftService for Group {
             members: status.members.values().map(Sentinel::from).collect(),
             leader_id: leader.map(|member| Sentinel::from(member).id).unwrap_or_default(),
             group,
-            known: self.acquaintances().iter().map(Sentinel::from).collect(),
+            known: self.known_peers().iter().map(Sentinel::from).collect(),
         }))
     }
 
-    async fn join(&self, request: Request<Sentinel>) -> Answer<JoinReply> {
+    async fn join(&self, request: Request<Sentinel>) -> RpcResult<JoinReply> {
         let used = self.inner.machine.topology().features_used;
         if !Features(request.get_ref().features).includes(used) {
             return Err(Status::failed_precondition(format!(

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn snapshots_of_both_versions_read_back() {
+    fn snapshots_of_both_versions_decode() {
         let mut topology = Topology { version: 7, ..Topology::default() };
         topology.unmanaged.claimed.insert("a".to_owned());
         topology.unmanaged.released.insert("b".to_owned(), Released::default());
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_have_the_numbers_that_logs_on_disk_have() {
+    fn entry_tags_are_stable() {
         // New kinds come last.
         let move_id = Default::default();
         for (number, entry) in [

@@ -43,7 +43,7 @@ fn append(wal: &mut Wal, index: u64) {
 }
 
 #[test]
-fn entries_that_are_missing_stop_the_start() {
+fn a_log_gap_fails_startup() {
     for (why, written, wanted) in [
         ("the beginning", &[3, 4][..], Some(0)),
         ("one in the middle", &[0, 1, 3], Some(2)),
@@ -67,7 +67,7 @@ fn entries_that_are_missing_stop_the_start() {
 }
 
 #[tokio::test]
-async fn what_is_sent_at_once_has_a_size() {
+async fn batch_size_is_limited() {
     let dir = TempDir::new();
     let (mut wal, _) = Wal::open(dir.path()).unwrap();
     // Sizes typical of ACL changes: one entry more than fits in a batch, then one that exceeds a

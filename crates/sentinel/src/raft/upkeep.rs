@@ -42,14 +42,14 @@ impl Group {
             let address = |id: &RaftId| membership.get_node(id).map(|member| &member.grpc);
             let is_replaced =
                 |id: &RaftId| membership.voter_ids().any(|voter| address(&voter) == address(id));
-            let is_gone = |id: &RaftId| is_replaced(id) && !self.has_greeted(*id);
+            let is_gone = |id: &RaftId| is_replaced(id) && !self.is_known_peer(*id);
             let gone: BTreeSet<RaftId> = membership.learner_ids().filter(is_gone).collect();
             if gone.is_empty() {
                 return;
             }
             ChangeMembers::RemoveNodes(gone)
         };
-        match self.raft().change_membership(change, self.inner.hosted.is_some()).await {
+        match self.raft().change_membership(change, self.inner.embedded.is_some()).await {
             Ok(_) => tracing::info!("finished an interrupted membership change"),
             Err(error) => {
                 tracing::debug!("cannot finish a membership change: {error}")
@@ -57,8 +57,8 @@ impl Group {
         }
     }
 
-    fn has_greeted(&self, id: RaftId) -> bool {
-        self.acquaintances().iter().any(|member| super::raft_id(member) == id)
+    fn is_known_peer(&self, id: RaftId) -> bool {
+        self.known_peers().iter().any(|member| super::raft_id(member) == id)
     }
 
     async fn compact(&self) {

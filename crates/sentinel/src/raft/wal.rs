@@ -433,13 +433,13 @@ fn create_segment(
 }
 
 fn carry(carried: &mut [Option<Record>; 3], record: &Record) {
-    let place = match record.kind {
+    let index = match record.kind {
         Kind::Vote => 0,
         Kind::Purge => 1,
         Kind::Committed => 2,
         Kind::Entry | Kind::Truncate | Kind::Sealed => return,
     };
-    carried[place] = Some(record.clone());
+    carried[index] = Some(record.clone());
 }
 
 fn index_max(records: &[Record]) -> Option<u64> {

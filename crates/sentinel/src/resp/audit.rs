@@ -6,7 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use slotward_commands::{AuditLimit, CommandId, Flags, audited_error, audited_text};
 use slotward_types::UnixMillis;
 
-use super::commands::{Call, Handled, printable};
+use super::commands::{Call, HandlerResult, printable};
 use super::table::TABLE;
 
 /// Rate-limits audit lines and counts the suppressed ones.
@@ -20,13 +20,14 @@ fn now() -> UnixMillis {
 
 impl Audit {
     fn admits(&self, id: CommandId) -> bool {
-        self.0.lock().expect("no holder of this lock panics").admits(id, now())
+        self.0.lock().expect("no holder of this lock panics").should_log(id, now())
     }
 
     /// Logs the number of suppressed lines. Call periodically.
     pub(super) fn tick(&self) {
-        let left_out = self.0.lock().expect("no holder of this lock panics").take_left_out(now());
-        for (id, count) in left_out {
+        let suppressed =
+            self.0.lock().expect("no holder of this lock panics").take_suppressed(now());
+        for (id, count) in suppressed {
             let command = TABLE.registry.full_name(id).replace('|', " ");
             tracing::info!(command, count, "audit: more of the same within a minute, left out");
         }
@@ -34,8 +35,8 @@ impl Audit {
 }
 
 /// Logs an executed command if it is audited.
-pub(super) fn note(call: &Call<'_>, id: CommandId, done: &Handled) {
-    let is_audited = TABLE.registry.command(id).flags.has(Flags::AUDITED) && !call.only_asked;
+pub(super) fn record(call: &Call<'_>, id: CommandId, done: &HandlerResult) {
+    let is_audited = TABLE.registry.command(id).flags.has(Flags::AUDITED) && !call.skip_audit;
     if !is_audited || !call.server.audit.admits(id) {
         return;
     }

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 use slotward_resp::Protocol;
 use tokio::sync::Notify;
 
-use super::commands::{Call, Handled, Then, printable, text};
+use super::commands::{Call, FollowUp, HandlerResult, printable, text};
 use super::session::Session;
 use super::table::{ADMIN, FAST, Row};
 
@@ -29,7 +29,7 @@ pub(super) static CLIENT: &[Row] = &[
     Row::new("kill", -3, ADMIN, ("2.4.0", "Closes the matching client connections."), kill),
     Row::new("list", -2, ADMIN, ("2.4.0", "Lists the connections, one per line."), |call| {
         let clients = call.server.clients();
-        let lines: String = clients.iter().map(|client| client.seen().line).collect();
+        let lines: String = clients.iter().map(|client| client.info().line).collect();
         call.reply.verbatim("txt", lines.as_bytes());
         Ok(())
     }),
@@ -43,7 +43,7 @@ pub(super) static CLIENT: &[Row] = &[
 
 /// A snapshot of a connection's state, for other connections.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Seen {
+pub(crate) struct ClientInfo {
     pub(super) user: Option<Box<[u8]>>,
     is_subscribed: bool,
     /// Its line in `CLIENT LIST`.
@@ -55,7 +55,7 @@ pub(crate) struct Seen {
 pub(crate) struct Client {
     pub(super) id: u64,
     address: String,
-    seen: Mutex<Seen>,
+    info: Mutex<ClientInfo>,
     /// Notified to close the connection.
     pub(super) killed: Notify,
 }
@@ -68,13 +68,13 @@ impl Client {
         Arc::new(client)
     }
 
-    pub(super) fn seen(&self) -> Seen {
-        self.seen.lock().expect("no holder of this lock panics").clone()
+    pub(super) fn info(&self) -> ClientInfo {
+        self.info.lock().expect("no holder of this lock panics").clone()
     }
 
     /// Refreshes the snapshot from the session.
     pub(super) fn update(&self, session: &Session) {
-        *self.seen.lock().expect("no holder of this lock panics") = Seen {
+        *self.info.lock().expect("no holder of this lock panics") = ClientInfo {
             user: session.user.clone(),
             is_subscribed: session.is_subscribed(),
             line: session.describe(),
@@ -110,9 +110,9 @@ pub(super) fn name(name: &[u8]) -> Result<String, String> {
     Ok(printable(name, name.len()))
 }
 
-fn setinfo(call: &mut Call<'_>) -> Handled {
+fn setinfo(call: &mut Call<'_>) -> HandlerResult {
     let (attribute, value) = (&call.args[2], &call.args[3]);
-    let place = if attribute.eq_ignore_ascii_case(b"lib-name") {
+    let field = if attribute.eq_ignore_ascii_case(b"lib-name") {
         &mut call.session.library
     } else if attribute.eq_ignore_ascii_case(b"lib-ver") {
         &mut call.session.library_version
@@ -126,18 +126,18 @@ fn setinfo(call: &mut Call<'_>) -> Handled {
             "ERR {attribute} cannot contain spaces, newlines or special characters."
         ));
     }
-    *place = printable(value, value.len());
+    *field = printable(value, value.len());
     call.reply.ok();
     Ok(())
 }
 
-type Condition<'a> = Box<dyn Fn(&Client, &Seen) -> bool + 'a>;
+type Condition<'a> = Box<dyn Fn(&Client, &ClientInfo) -> bool + 'a>;
 
 /// `CLIENT KILL address`, or `CLIENT KILL [ID id] [ADDR address] [USER name] [TYPE normal|pubsub] [SKIPME yes|no]`.
-fn kill(call: &mut Call<'_>) -> Handled {
+fn kill(call: &mut Call<'_>) -> HandlerResult {
     let by_address = call.args.len() == 3;
     let mut conditions: Vec<Condition<'_>> = Vec::new();
-    let mut spares_self = !by_address;
+    let mut skip_me = !by_address;
     if by_address {
         let address = &call.args[2];
         conditions.push(Box::new(move |client, _| client.address.as_bytes() == address));
@@ -159,36 +159,36 @@ fn kill(call: &mut Call<'_>) -> Handled {
                 if call.server.users().get(value).is_none() {
                     return Err(format!("ERR No such user '{}'", printable(value, 128)));
                 }
-                conditions.push(Box::new(move |_, seen| seen.user.as_deref() == Some(value)));
+                conditions.push(Box::new(move |_, info| info.user.as_deref() == Some(value)));
             }
             b"type" => {
-                let listens = match value.to_ascii_lowercase().as_slice() {
+                let is_pubsub = match value.to_ascii_lowercase().as_slice() {
                     b"normal" => false,
                     b"pubsub" => true,
                     _ => {
                         return Err(format!("ERR Unknown client type '{}'", printable(value, 128)));
                     }
                 };
-                conditions.push(Box::new(move |_, seen| seen.is_subscribed == listens));
+                conditions.push(Box::new(move |_, info| info.is_subscribed == is_pubsub));
             }
-            b"skipme" if value.eq_ignore_ascii_case(b"yes") => spares_self = true,
-            b"skipme" if value.eq_ignore_ascii_case(b"no") => spares_self = false,
+            b"skipme" if value.eq_ignore_ascii_case(b"yes") => skip_me = true,
+            b"skipme" if value.eq_ignore_ascii_case(b"no") => skip_me = false,
             _ => return Err("ERR syntax error".into()),
         }
     }
     let mut count = 0;
     for client in call.server.clients() {
-        let seen = client.seen();
-        if !conditions.iter().all(|holds| holds(&client, &seen)) {
+        let info = client.info();
+        if !conditions.iter().all(|holds| holds(&client, &info)) {
             continue;
         }
         if client.id != call.session.id {
             client.killed.notify_one();
-        } else if spares_self {
+        } else if skip_me {
             continue;
         } else {
             // Send the reply before closing.
-            call.then = Then::Close;
+            call.follow_up = FollowUp::Close;
         }
         count += 1;
     }

@@ -1,12 +1,12 @@
 //! A sentinel's command table, and the handlers of its general commands.
 
 use slotward_commands::{
-    Channels, CommandId, Flags, Found, Reach, command_count, command_docs, command_info,
-    command_list,
+    AccessScope, Channels, CommandId, CommandLookup, Flags, command_count, command_docs,
+    command_info, command_list,
 };
 use slotward_failover::FailoverRequest;
 use slotward_resp::{Args, Protocol, Reply};
-use slotward_topology::{BusTraffic, Seen, Timing, Viewpoint};
+use slotward_topology::{BusTraffic, Timing, TopologyView, Viewpoint};
 use slotward_types::{Epoch, REDIS_VERSION, UnixMillis, slot_of};
 
 use super::server::Server;
@@ -30,14 +30,14 @@ pub(crate) struct Call<'a> {
     /// The reply buffer.
     pub(crate) reply: &'a mut Reply,
     /// Set if the call changed nothing, so that it is not audited.
-    pub(crate) only_asked: bool,
+    pub(crate) skip_audit: bool,
     /// The action to run after the handler.
-    pub(crate) then: Then,
+    pub(crate) follow_up: FollowUp,
 }
 
 /// An action that the connection's task runs after a command.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Then {
+pub(crate) enum FollowUp {
     /// Only send the reply.
     Nothing,
     /// Close the connection.
@@ -45,9 +45,9 @@ pub(crate) enum Then {
     /// Request a failover.
     FailOver(FailoverRequest),
     /// Remove unreachable sentinels from the Raft group.
-    ForgetSilent,
+    RemoveUnreachable,
     /// Apply these timing settings.
-    Time(Timing),
+    SetTiming(Timing),
     /// Release a group from Raft management at this epoch, then reply.
     Release(String, Epoch),
     /// Clear a group's released state.
@@ -57,19 +57,20 @@ pub(crate) enum Then {
 }
 
 /// A handler's result. The error is the full reply text, including the error code.
-pub(crate) type Handled = Result<(), String>;
+pub(crate) type HandlerResult = Result<(), String>;
 
 const ABOUT_CLIENTS: (&str, &str) = ("2.4.0", "Manages client connections.");
 
 /// Every command.
 pub(super) static COMMANDS: &[Row] = &[
     Row::new("acl", -2, ADMIN, ("6.0.0", "Manages users and permissions."), container)
-        .above(users::ACL),
+        .with_subcommands(users::ACL),
     Row::new("auth", -2, OPEN, ("1.0.0", "Authenticates as a user."), users::auth),
-    Row::new("client", -2, FAST, ABOUT_CLIENTS, container).above(clients::CLIENT),
+    Row::new("client", -2, FAST, ABOUT_CLIENTS, container).with_subcommands(clients::CLIENT),
     Row::new("cluster", -2, FAST, ("3.0.0", "Inspects the cluster topology."), container)
-        .above(CLUSTER),
-    Row::new("command", -1, FAST, ("2.8.13", "Describes the commands."), command).above(COMMAND),
+        .with_subcommands(CLUSTER),
+    Row::new("command", -1, FAST, ("2.8.13", "Describes the commands."), command)
+        .with_subcommands(COMMAND),
     Row::new("hello", -1, OPEN, ("6.0.0", "Negotiates the protocol version."), hello),
     Row::new("info", -1, FAST, ("1.0.0", "Returns the sentinel's state and statistics."), info),
     Row::new(
@@ -80,7 +81,7 @@ pub(super) static COMMANDS: &[Row] = &[
         ping,
     ),
     Row::new("psubscribe", -2, PUBSUB, ("2.0.0", "Subscribes to events by pattern."), psubscribe)
-        .reaching(Reach::channels(Channels::Patterns(1))),
+        .with_channels(AccessScope::channels(Channels::Patterns(1))),
     Row::new("publish", 3, PUBSUB, ("2.0.0", "Accepts a peer's hello message."), publish),
     Row::new("punsubscribe", -1, PUBSUB, ("2.0.0", "Unsubscribes from patterns."), punsubscribe),
     Row::new(
@@ -99,17 +100,17 @@ pub(super) static COMMANDS: &[Row] = &[
     ),
     Row::new("role", 1, FAST, ("2.8.12", "Returns the role and the monitored masters."), role),
     Row::new("sentinel", -2, ADMIN, ("2.8.4", "Manages monitored masters."), container)
-        .above(sentinel::SUBCOMMANDS),
+        .with_subcommands(sentinel::SUBCOMMANDS),
     Row::new("shutdown", -1, CHANGE, ("1.0.0", "Stops the sentinel."), shutdown),
     Row::new("subscribe", -2, PUBSUB, ("2.0.0", "Subscribes to event channels."), subscribe)
-        .reaching(Reach::channels(Channels::From(1))),
+        .with_channels(AccessScope::channels(Channels::From(1))),
     Row::new("unsubscribe", -1, PUBSUB, ("2.0.0", "Unsubscribes from channels."), unsubscribe),
 ];
 
 static CLUSTER: &[Row] = &[
     Row::new("info", 2, FAST, ("3.0.0", "Describes the cluster."), |call| {
         let text = slotward_topology::info(
-            &seen(call.view, &call.session.viewpoint),
+            &cluster_view(call.view, &call.session.viewpoint),
             true,
             &BusTraffic::default(),
         );
@@ -125,16 +126,16 @@ static CLUSTER: &[Row] = &[
         Ok(())
     }),
     Row::new("nodes", 2, FAST, ("3.0.0", "Lists the nodes, one per line."), |call| {
-        let text = slotward_topology::nodes(&seen(call.view, &call.session.viewpoint));
+        let text = slotward_topology::nodes(&cluster_view(call.view, &call.session.viewpoint));
         call.reply.verbatim("txt", text.as_bytes());
         Ok(())
     }),
     Row::new("shards", 2, FAST, ("7.0.0", "Describes the shards."), |call| {
-        slotward_topology::shards(&seen(call.view, &call.session.viewpoint), call.reply);
+        slotward_topology::shards(&cluster_view(call.view, &call.session.viewpoint), call.reply);
         Ok(())
     }),
     Row::new("slots", 2, FAST, ("3.0.0", "Lists slot ranges and their nodes."), |call| {
-        slotward_topology::slots(&seen(call.view, &call.session.viewpoint), call.reply);
+        slotward_topology::slots(&cluster_view(call.view, &call.session.viewpoint), call.reply);
         Ok(())
     }),
 ];
@@ -156,14 +157,14 @@ static COMMAND: &[Row] = &[
 
 /// Executes one command and writes its reply or error.
 pub(crate) fn execute(call: &mut Call<'_>) {
-    let begun = call.reply.len();
+    let reply_start = call.reply.len();
     let done = admit(call).and_then(|id| {
         let done = TABLE.handler(id)(call);
-        audit::note(call, id, &done);
+        audit::record(call, id, &done);
         done
     });
     if let Err(error) = done {
-        call.reply.truncate(begun);
+        call.reply.truncate(reply_start);
         call.reply.error(&error);
     }
 }
@@ -173,12 +174,12 @@ pub(crate) fn execute(call: &mut Call<'_>) {
 fn admit(call: &Call<'_>) -> Result<CommandId, String> {
     let registry = &TABLE.registry;
     let found = registry.find(call.args);
-    let Found::Command(id) = found else {
-        return Err(registry.unknown_text(found, call.args).to_string());
+    let CommandLookup::Command(id) = found else {
+        return Err(registry.unknown_command_error(found, call.args).to_string());
     };
     let command = registry.command(id);
-    if !command.arity.admits(call.args.len()) {
-        return Err(registry.arity_text(id).to_string());
+    if !command.arity.accepts(call.args.len()) {
+        return Err(registry.arity_error(id).to_string());
     }
     if !command.flags.has(Flags::NO_AUTH) {
         users::check(call, id)?;
@@ -195,7 +196,7 @@ fn admit(call: &Call<'_>) -> Result<CommandId, String> {
 }
 
 /// Placeholder handler: a missing or unknown subcommand is rejected earlier.
-fn container(_: &mut Call<'_>) -> Handled {
+fn container(_: &mut Call<'_>) -> HandlerResult {
     Err("ERR syntax error".into())
 }
 
@@ -209,9 +210,9 @@ pub(crate) fn text(bytes: &[u8]) -> Option<&str> {
     std::str::from_utf8(bytes).ok()
 }
 
-fn seen<'a>(view: &'a SentinelView, client: &'a Viewpoint) -> Seen<'a> {
+fn cluster_view<'a>(view: &'a SentinelView, client: &'a Viewpoint) -> TopologyView<'a> {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    Seen {
+    TopologyView {
         topology: &view.topology,
         viewer: None,
         health: &view.health,
@@ -220,7 +221,7 @@ fn seen<'a>(view: &'a SentinelView, client: &'a Viewpoint) -> Seen<'a> {
     }
 }
 
-fn ping(call: &mut Call<'_>) -> Handled {
+fn ping(call: &mut Call<'_>) -> HandlerResult {
     let message = call.args.get(1);
     if call.args.len() > 2 {
         return Err("ERR wrong number of arguments for 'ping' command".into());
@@ -238,7 +239,7 @@ fn ping(call: &mut Call<'_>) -> Handled {
     Ok(())
 }
 
-fn hello(call: &mut Call<'_>) -> Handled {
+fn hello(call: &mut Call<'_>) -> HandlerResult {
     let mut args = call.args.from(1).iter();
     let mut protocol = call.session.protocol;
     if let Some(version) = args.next() {
@@ -293,20 +294,20 @@ fn hello(call: &mut Call<'_>) -> Handled {
     Ok(())
 }
 
-fn quit(call: &mut Call<'_>) -> Handled {
+fn quit(call: &mut Call<'_>) -> HandlerResult {
     call.reply.ok();
-    call.then = Then::Close;
+    call.follow_up = FollowUp::Close;
     Ok(())
 }
 
-fn reset(call: &mut Call<'_>) -> Handled {
-    call.session.reset(users::newcomer(call.server));
+fn reset(call: &mut Call<'_>) -> HandlerResult {
+    call.session.reset(users::initial_user(call.server));
     call.reply.set_protocol(Protocol::Resp2);
     call.reply.simple("RESET");
     Ok(())
 }
 
-fn shutdown(call: &mut Call<'_>) -> Handled {
+fn shutdown(call: &mut Call<'_>) -> HandlerResult {
     for option in call.args.from(1).iter() {
         // There is no data to save and no replica to wait for, so the options have no effect.
         let known = [&b"nosave"[..], b"save", b"now", b"force", b"abort"];
@@ -317,11 +318,11 @@ fn shutdown(call: &mut Call<'_>) -> Handled {
             return Err("ERR No shutdown in progress.".into());
         }
     }
-    call.then = Then::Stop;
+    call.follow_up = FollowUp::Stop;
     Ok(())
 }
 
-fn role(call: &mut Call<'_>) -> Handled {
+fn role(call: &mut Call<'_>) -> HandlerResult {
     call.reply.array(2);
     call.reply.bulk(b"sentinel");
     let shards = call.view.topology.shards.values().map(|shard| shard.name.clone());
@@ -332,7 +333,7 @@ fn role(call: &mut Call<'_>) -> Handled {
 }
 
 /// Other sentinels also publish hello messages to us directly.
-fn publish(call: &mut Call<'_>) -> Handled {
+fn publish(call: &mut Call<'_>) -> HandlerResult {
     if &call.args[1] != slotward_redis_sentinel::CHANNEL.as_bytes() {
         return Err("ERR Only HELLO messages are accepted by Sentinel instances.".into());
     }
@@ -343,7 +344,7 @@ fn publish(call: &mut Call<'_>) -> Handled {
     Ok(())
 }
 
-fn subscribe(call: &mut Call<'_>) -> Handled {
+fn subscribe(call: &mut Call<'_>) -> HandlerResult {
     for channel in call.args.from(1).iter() {
         call.session.channels.insert(channel.to_vec());
         confirm(call, b"subscribe", Some(channel));
@@ -351,7 +352,7 @@ fn subscribe(call: &mut Call<'_>) -> Handled {
     Ok(())
 }
 
-fn psubscribe(call: &mut Call<'_>) -> Handled {
+fn psubscribe(call: &mut Call<'_>) -> HandlerResult {
     for pattern in call.args.from(1).iter() {
         call.session.patterns.insert(pattern.to_vec());
         confirm(call, b"psubscribe", Some(pattern));
@@ -359,7 +360,7 @@ fn psubscribe(call: &mut Call<'_>) -> Handled {
     Ok(())
 }
 
-fn unsubscribe(call: &mut Call<'_>) -> Handled {
+fn unsubscribe(call: &mut Call<'_>) -> HandlerResult {
     let named: Vec<Vec<u8>> = match call.args.len() {
         1 => call.session.channels.iter().cloned().collect(),
         _ => call.args.from(1).iter().map(<[u8]>::to_vec).collect(),
@@ -374,7 +375,7 @@ fn unsubscribe(call: &mut Call<'_>) -> Handled {
     Ok(())
 }
 
-fn punsubscribe(call: &mut Call<'_>) -> Handled {
+fn punsubscribe(call: &mut Call<'_>) -> HandlerResult {
     let named: Vec<Vec<u8>> = match call.args.len() {
         1 => call.session.patterns.iter().cloned().collect(),
         _ => call.args.from(1).iter().map(<[u8]>::to_vec).collect(),
@@ -396,14 +397,14 @@ fn confirm(call: &mut Call<'_>, kind: &[u8], what: Option<&[u8]>) {
     call.reply.integer(call.session.subscriptions() as i64);
 }
 
-fn command(call: &mut Call<'_>) -> Handled {
+fn command(call: &mut Call<'_>) -> HandlerResult {
     command_info(&TABLE.registry, call.args.from(2), call.reply);
     Ok(())
 }
 
 type Section = fn(&Call<'_>) -> String;
 
-fn info(call: &mut Call<'_>) -> Handled {
+fn info(call: &mut Call<'_>) -> HandlerResult {
     let sections: [(&str, Section); 4] = [
         ("server", info_server),
         ("clients", info_clients),
@@ -437,7 +438,7 @@ fn info_server(call: &Call<'_>) -> String {
         ("uptime_in_seconds", uptime.to_string()),
         ("uptime_in_days", (uptime / 86_400).to_string()),
     ];
-    let rules = call.server.tls.as_ref().and_then(|tls| tls.rules());
+    let rules = call.server.tls.as_ref().and_then(|tls| tls.configs());
     let expiry = rules.map(|rules| ("slotward_tls_certificate_expires", rules.expires.to_string()));
     section("Server", &fields.into_iter().chain(expiry).collect::<Vec<_>>())
 }

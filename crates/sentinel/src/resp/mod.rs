@@ -6,17 +6,17 @@
 mod audit;
 mod clients;
 mod commands;
-mod elsewhere;
+mod internal;
 mod sentinel;
 mod server;
 mod session;
 mod table;
 #[cfg(test)]
 mod tests;
+mod translate;
 mod users;
 mod watched;
-mod within;
 
+pub(crate) use internal::{admit, run_command};
 pub(crate) use server::{Server, serve};
 pub(crate) use users::requires_login;
-pub(crate) use within::{admit, ask};

@@ -12,7 +12,7 @@ use slotward_topology::{Node, Shard};
 use slotward_types::glob_match;
 use slotward_types::host_port;
 
-use super::commands::{Call, Handled, Then, section, text};
+use super::commands::{Call, FollowUp, HandlerResult, section, text};
 use super::table::{ADMIN, CHANGE, Row, TABLE};
 use super::watched;
 use crate::control::{SentinelView, now};
@@ -23,7 +23,7 @@ use crate::status;
 pub(super) static SUBCOMMANDS: &[Row] = &[
     Row::new("ckquorum", 3, ADMIN, ("2.8.4", "Checks whether a failover is possible."), ckquorum),
     Row::new("config", -4, CHANGE, ("6.2.0", "Shows or changes settings."), watched::config)
-        .hiding(Secrets::After(&[("sentinel-pass", 1)])),
+        .with_secrets(Secrets::After(&[("sentinel-pass", 1)])),
     Row::new("debug", -2, ADMIN, ("7.0.0", "Gets or sets internal timers."), watched::debug),
     Row::new("failover", 3, CHANGE, ("2.8.4", "Starts a manual failover."), failover),
     Row::new("flushconfig", 2, ADMIN, ("2.8.4", "Saves the config file."), watched::save),
@@ -68,7 +68,7 @@ pub(super) static SUBCOMMANDS: &[Row] = &[
     Row::new("reset", 3, CHANGE, ("2.8.4", "Clears stale discovery state."), reset),
     Row::new("sentinels", 3, ADMIN, ("2.8.4", "Describes the other sentinels."), sentinels),
     Row::new("set", -5, CHANGE, ("2.8.4", "Sets a master's monitoring options."), watched::set)
-        .hiding(Secrets::After(&[("auth-pass", 1), ("rename-command", 2)])),
+        .with_secrets(Secrets::After(&[("auth-pass", 1), ("rename-command", 2)])),
     Row::new(
         "simulate-failure",
         -3,
@@ -96,28 +96,28 @@ pub(super) static SUBCOMMANDS: &[Row] = &[
 const FAILOVER_TIMEOUT_MS: u64 = 180_000;
 
 /// `[SINCE ms] [COUNT n]`.
-fn history(call: &mut Call<'_>) -> Handled {
+fn history(call: &mut Call<'_>) -> HandlerResult {
     let (mut since, mut count) = (0, u64::MAX);
     let mut index = 2;
     while index < call.args.len() {
         let word = text(&call.args[index]).map(str::to_ascii_lowercase);
-        let place = match word.as_deref() {
+        let option = match word.as_deref() {
             Some("since") => &mut since,
             Some("count") => &mut count,
             _ => return Err("ERR syntax error".into()),
         };
         let number = (index + 1 < call.args.len()).then(|| text(&call.args[index + 1])).flatten();
         let number = number.and_then(|number| number.parse().ok());
-        *place = number.ok_or("ERR value is not an integer or out of range")?;
+        *option = number.ok_or("ERR value is not an integer or out of range")?;
         index += 2;
     }
     let count = usize::try_from(count).unwrap_or(usize::MAX);
-    let json = call.view.history.json(&call.view.fresh, since, count);
+    let json = call.view.history.json(&call.view.uncommitted_events, since, count);
     call.reply.bulk(json.as_bytes());
     Ok(())
 }
 
-fn get_master_addr_by_name(call: &mut Call<'_>) -> Handled {
+fn get_master_addr_by_name(call: &mut Call<'_>) -> HandlerResult {
     let shard = text(&call.args[2]).and_then(|name| call.view.topology.shard_named(name));
     let master = shard.and_then(|shard| call.view.topology.nodes.get(&shard.master.node));
     let watched = || {
@@ -137,35 +137,36 @@ fn get_master_addr_by_name(call: &mut Call<'_>) -> Handled {
     Ok(())
 }
 
-fn masters(call: &mut Call<'_>) -> Handled {
+fn masters(call: &mut Call<'_>) -> HandlerResult {
     let mut entries: Vec<Fields> =
         call.view.topology.shards.values().map(|shard| master_fields(call.view, shard)).collect();
     for name in watched::names(call) {
         let master = call.server.watched.with(|state| state.monitor.master(now(), &name));
-        entries.extend(master.map(|master| watched::seen(call, master)));
+        entries.extend(master.map(|master| watched::translate_hosts(call, master)));
     }
     list(call, &entries);
     Ok(())
 }
 
-fn master(call: &mut Call<'_>) -> Handled {
-    let fields = match named(call)? {
-        Named::Shard(shard) => master_fields(call.view, shard),
-        Named::Group(name) => {
+fn master(call: &mut Call<'_>) -> HandlerResult {
+    let fields = match lookup_master(call)? {
+        MasterRef::Shard(shard) => master_fields(call.view, shard),
+        MasterRef::Group(name) => {
             let master = call.server.watched.with(|state| state.monitor.master(now(), &name));
-            watched::seen(call, master.unwrap_or_default())
+            watched::translate_hosts(call, master.unwrap_or_default())
         }
     };
     entry(call, &fields);
     Ok(())
 }
 
-fn replicas(call: &mut Call<'_>) -> Handled {
-    let shard = match named(call)? {
-        Named::Shard(shard) => shard,
-        Named::Group(name) => {
+fn replicas(call: &mut Call<'_>) -> HandlerResult {
+    let shard = match lookup_master(call)? {
+        MasterRef::Shard(shard) => shard,
+        MasterRef::Group(name) => {
             let replicas = call.server.watched.with(|state| state.monitor.replicas(now(), &name));
-            let replicas = replicas.into_iter().flatten().map(|fields| watched::seen(call, fields));
+            let replicas =
+                replicas.into_iter().flatten().map(|fields| watched::translate_hosts(call, fields));
             let replicas: Vec<Fields> = replicas.collect();
             list(call, &replicas);
             return Ok(());
@@ -179,8 +180,8 @@ fn replicas(call: &mut Call<'_>) -> Handled {
     Ok(())
 }
 
-fn sentinels(call: &mut Call<'_>) -> Handled {
-    if let Named::Group(name) = named(call)? {
+fn sentinels(call: &mut Call<'_>) -> HandlerResult {
+    if let MasterRef::Group(name) = lookup_master(call)? {
         let others = call.server.watched.with(|state| state.monitor.sentinels(now(), &name));
         list(call, &others.unwrap_or_default());
         return Ok(());
@@ -197,14 +198,14 @@ fn sentinels(call: &mut Call<'_>) -> Handled {
     Ok(())
 }
 
-fn ckquorum(call: &mut Call<'_>) -> Handled {
-    let quorum = match named(call)? {
-        Named::Shard(_) => {
+fn ckquorum(call: &mut Call<'_>) -> HandlerResult {
+    let quorum = match lookup_master(call)? {
+        MasterRef::Shard(_) => {
             let usable = usable(call.view);
             let enough = usable >= majority(call.view);
             Some(Quorum { usable, can_agree: enough, can_elect: enough })
         }
-        Named::Group(name) => call.server.watched.with(|state| state.monitor.quorum(&name)),
+        MasterRef::Group(name) => call.server.watched.with(|state| state.monitor.quorum(&name)),
     };
     let Quorum { usable, can_agree, can_elect } = quorum.ok_or(NO_SUCH_MASTER)?;
     if can_agree && can_elect {
@@ -228,10 +229,10 @@ fn ckquorum(call: &mut Call<'_>) -> Handled {
     Err(text)
 }
 
-fn failover(call: &mut Call<'_>) -> Handled {
-    let shard = match named(call)? {
-        Named::Shard(shard) => shard,
-        Named::Group(name) => return watched::failover(call, &name),
+fn failover(call: &mut Call<'_>) -> HandlerResult {
+    let shard = match lookup_master(call)? {
+        MasterRef::Shard(shard) => shard,
+        MasterRef::Group(name) => return watched::failover(call, &name),
     };
     let view = call.view;
     let status = view.nodes.get(&shard.master.node);
@@ -241,33 +242,33 @@ fn failover(call: &mut Call<'_>) -> Handled {
     let in_sync = shard.replicas().any(|node| {
         let member = shard.in_sync.members.iter().any(|member| member.node == node);
         let priority = view.topology.nodes.get(&node).map_or(0, |node| node.priority);
-        let heard = view.nodes.get(&node).is_some_and(|status| !status.sdown);
-        member && priority > 0 && heard
+        let is_up = view.nodes.get(&node).is_some_and(|status| !status.sdown);
+        member && priority > 0 && is_up
     });
     if !in_sync {
         return Err("NOGOODSLAVE No suitable replica to promote".into());
     }
-    let hears = status.is_some_and(|status| status.connected && !status.sdown);
-    let mode = if hears { FailoverMode::HandOver } else { FailoverMode::Force };
-    call.then =
-        Then::FailOver(FailoverRequest { shard: shard.id, epoch: shard.epoch, to: None, mode });
+    let master_is_up = status.is_some_and(|status| status.connected && !status.sdown);
+    let mode = if master_is_up { FailoverMode::HandOver } else { FailoverMode::Force };
+    call.follow_up =
+        FollowUp::FailOver(FailoverRequest { shard: shard.id, epoch: shard.epoch, to: None, mode });
     call.reply.ok();
     Ok(())
 }
 
-fn reset(call: &mut Call<'_>) -> Handled {
+fn reset(call: &mut Call<'_>) -> HandlerResult {
     let names = call.view.topology.shards.values().map(|shard| shard.name.as_bytes());
     let matched = names.filter(|name| glob_match(&call.args[2], name)).count();
     let pattern = &call.args[2];
     let reset = call.server.watched.with(|state| state.monitor.reset(now(), pattern));
     call.reply.integer((matched + reset) as i64);
     if matched > 0 {
-        call.then = Then::ForgetSilent;
+        call.follow_up = FollowUp::RemoveUnreachable;
     }
     Ok(())
 }
 
-fn help(call: &mut Call<'_>) -> Handled {
+fn help(call: &mut Call<'_>) -> HandlerResult {
     let container = TABLE.registry.by_name(b"sentinel").expect("this runs one of its subcommands");
     let subcommands = TABLE.registry.command(container).subcommands;
     slotward_commands::help("SENTINEL", subcommands, call.reply);
@@ -318,17 +319,17 @@ fn info_line(view: &SentinelView, shard: &Shard) -> String {
 const NO_SUCH_MASTER: &str = "ERR No such master with that name";
 
 /// The result of looking up a master by name.
-enum Named<'a> {
+enum MasterRef<'a> {
     /// A shard of the topology.
     Shard(&'a Shard),
     /// A group monitored with the Redis Sentinel protocol.
     Group(String),
 }
 
-fn named<'a>(call: &Call<'a>) -> Result<Named<'a>, String> {
+fn lookup_master<'a>(call: &Call<'a>) -> Result<MasterRef<'a>, String> {
     match text(&call.args[2]).and_then(|name| call.view.topology.shard_named(name)) {
-        Some(shard) => Ok(Named::Shard(shard)),
-        None => watched::named(call).map(Named::Group),
+        Some(shard) => Ok(MasterRef::Shard(shard)),
+        None => watched::named(call).map(MasterRef::Group),
     }
 }
 
@@ -415,14 +416,14 @@ fn common_fields(
     fields.extend([
         ("down-after-milliseconds", down_after.to_string()),
         ("info-refresh", silence.clone()),
-        ("role-reported", reported(kind, status).into()),
+        ("role-reported", reported_role(kind, status).into()),
         ("role-reported-time", silence),
     ]);
     fields
 }
 
 /// The role reported in the node's last heartbeat.
-fn reported(kind: &str, status: Option<&NodeStatus>) -> &'static str {
+fn reported_role(kind: &str, status: Option<&NodeStatus>) -> &'static str {
     let beat = status.and_then(|status| status.heartbeat.as_ref());
     match beat.map(|beat| beat.role) {
         Some(NodeRole::Master) => "master",

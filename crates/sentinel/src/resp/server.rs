@@ -21,14 +21,14 @@ use tokio::sync::watch;
 
 use super::audit::Audit;
 use super::clients::Client;
-use super::commands::{self, Call, Handled, Then};
+use super::commands::{self, Call, FollowUp, HandlerResult};
 use super::session::Session;
-use super::{elsewhere, users, watched};
+use super::{translate, users, watched};
 use crate::config::SentinelConfig;
-use crate::control::{Control, Published};
+use crate::control::{Control, PublishedEvent};
 use crate::process::SentinelError;
 use crate::raft::Member;
-use crate::say::Limited;
+use crate::report::RateLimitedLog;
 use crate::watched::Watched;
 
 /// Request size limits. Sentinel commands are short.
@@ -64,7 +64,7 @@ pub(crate) struct Server {
     /// Maximum number of concurrent clients.
     pub(crate) clients_max: usize,
     /// The client idle timeout, if any.
-    silence_max: Option<Duration>,
+    idle_timeout: Option<Duration>,
     /// The idle timeout for unauthenticated clients.
     auth_timeout: Option<Duration>,
     /// Its certificates.
@@ -75,9 +75,9 @@ pub(crate) struct Server {
     pub(crate) stop: watch::Sender<bool>,
     /// The connections that sent `SHUTDOWN`. They stay open until exit, so that a script can then
     /// start another process on the same ports.
-    stoppers: Mutex<Vec<(ReadHalf<Wire>, WriteHalf<Wire>)>>,
+    shutdown_clients: Mutex<Vec<(ReadHalf<Wire>, WriteHalf<Wire>)>>,
     /// Total number of connections accepted.
-    clients_ever: AtomicU64,
+    total_connections: AtomicU64,
     /// The connected clients.
     clients: Mutex<BTreeMap<u64, Arc<Client>>>,
 }
@@ -91,8 +91,8 @@ impl Server {
         watched: Watched,
     ) -> Result<Server, SentinelError> {
         let settings = config.settings.settings();
-        let users = users::of(settings).map_err(SentinelError::Users)?;
-        let silence_max = Duration::from_secs(settings.timeout);
+        let users = users::from_settings(settings).map_err(SentinelError::Users)?;
+        let idle_timeout = Duration::from_secs(settings.timeout);
         Ok(Server {
             control,
             me,
@@ -103,14 +103,14 @@ impl Server {
             audit: Audit::default(),
             set_log_level: config.set_log_level,
             clients_max: config.clients_max,
-            silence_max: Some(silence_max).filter(|limit| !limit.is_zero()),
+            idle_timeout: Some(idle_timeout).filter(|limit| !limit.is_zero()),
             auth_timeout: Some(Duration::from_secs(settings.auth_timeout))
                 .filter(|limit| !limit.is_zero()),
             tls: config.security.as_ref().map(|security| Arc::clone(&security.tls)),
             started: Instant::now(),
             stop: watch::Sender::new(false),
-            stoppers: Mutex::default(),
-            clients_ever: AtomicU64::new(0),
+            shutdown_clients: Mutex::default(),
+            total_connections: AtomicU64::new(0),
             clients: Mutex::default(),
         })
     }
@@ -121,7 +121,10 @@ impl Server {
     }
 
     /// Updates the ACL users atomically.
-    pub(super) fn change_users(&self, edit: impl FnOnce(&mut Users) -> Handled) -> Handled {
+    pub(super) fn change_users(
+        &self,
+        edit: impl FnOnce(&mut Users) -> HandlerResult,
+    ) -> HandlerResult {
         let mut users = self.users.lock().expect("no holder of this lock panics");
         let mut changed = Users::clone(&users);
         edit(&mut changed)?;
@@ -143,16 +146,16 @@ impl Server {
     /// Closes the oldest unauthenticated connections among those with an id up to `last_id`.
     fn limit_unauthenticated(&self, last_id: u64) {
         let clients = self.clients().into_iter().rev();
-        let late = clients.filter(|client| client.id <= last_id && client.seen().user.is_none());
+        let late = clients.filter(|client| client.id <= last_id && client.info().user.is_none());
         late.skip(UNAUTHENTICATED_MAX.min(self.clients_max / 2))
             .for_each(|client| client.killed.notify_one());
     }
 
     /// Closes the connections of deleted users.
-    pub(super) fn end_clients_without_user(&self) {
+    pub(super) fn kill_clients_of_deleted_users(&self) {
         let users = self.users();
         for client in self.clients() {
-            if client.seen().user.is_some_and(|user| users.get(&user).is_none()) {
+            if client.info().user.is_some_and(|user| users.get(&user).is_none()) {
                 client.killed.notify_one();
             }
         }
@@ -161,7 +164,7 @@ impl Server {
 
 /// Accepts connections until the sentinel stops.
 pub(crate) async fn serve(server: Arc<Server>, tls: Option<Arc<Tls>>, listener: TcpListener) {
-    let mut said = Limited::new(Duration::from_secs(5));
+    let mut log = RateLimitedLog::new(Duration::from_secs(5));
     let mut spare = SpareDescriptor::default();
     // A TLS client cannot be sent an error without a handshake.
     let reply: &[u8] = if tls.is_some() { b"" } else { TOO_MANY };
@@ -169,11 +172,11 @@ pub(crate) async fn serve(server: Arc<Server>, tls: Option<Arc<Tls>>, listener: 
     let (mut grace, mut last_id) = (tokio::time::interval(AUTH_GRACE), 0);
     let mut handshakes = Handshakes::default();
     loop {
-        handshakes.make_way().await;
+        handshakes.wait_for_capacity().await;
         let accepted = tokio::select! {
             _ = grace.tick() => {
                 server.limit_unauthenticated(last_id);
-                last_id = server.clients_ever.load(Ordering::Relaxed);
+                last_id = server.total_connections.load(Ordering::Relaxed);
                 continue;
             }
             accepted = listener.accept() => accepted,
@@ -200,7 +203,7 @@ pub(crate) async fn serve(server: Arc<Server>, tls: Option<Arc<Tls>>, listener: 
             Err(error)
                 if SpareDescriptor::is_needed(&error) && spare.refuse(&listener, reply) > 0 => {}
             Err(error) => {
-                said.warn(|| format!("cannot accept a connection: {error}"));
+                log.warn(|| format!("cannot accept a connection: {error}"));
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
         }
@@ -211,7 +214,7 @@ struct Connection {
     server: Arc<Server>,
     session: Session,
     client: Arc<Client>,
-    events: Option<Receiver<Arc<Published>>>,
+    events: Option<Receiver<Arc<PublishedEvent>>>,
     output: WriteHalf<Wire>,
     input: ReadHalf<Wire>,
     buffer: Vec<u8>,
@@ -222,7 +225,7 @@ struct Connection {
 /// Whether to keep serving a connection.
 #[derive(PartialEq, Eq)]
 enum Next {
-    Go,
+    Continue,
     Close,
     /// Shut down the process.
     Stop,
@@ -236,19 +239,19 @@ impl Connection {
             return output.write_all(TOO_MANY).await;
         }
         let session = Session {
-            id: server.clients_ever.fetch_add(1, Ordering::Relaxed) + 1,
+            id: server.total_connections.fetch_add(1, Ordering::Relaxed) + 1,
             address: peer.to_string(),
             viewpoint: Viewpoint {
-                host: server.announce_to.of(peer.ip()).cloned(),
+                host: server.announce_to.host_for(peer.ip()).cloned(),
                 over_tls,
                 over_ipv6: peer.ip().to_canonical().is_ipv6(),
                 endpoint_type: EndpointType::Ip,
             },
-            user: users::newcomer(&server),
+            user: users::initial_user(&server),
             ..Session::default()
         };
         let client = Client::new(&session);
-        let _listed = Listed::new(&server, &client);
+        let _registration = Registration::new(&server, &client);
         let mut connection = Connection {
             server: Arc::clone(&server),
             session,
@@ -262,7 +265,11 @@ impl Connection {
         };
         if connection.serve().await? == Next::Stop {
             let Connection { input, output, .. } = connection;
-            server.stoppers.lock().expect("no holder of this lock panics").push((input, output));
+            server
+                .shutdown_clients
+                .lock()
+                .expect("no holder of this lock panics")
+                .push((input, output));
             server.stop.send_replace(true);
         }
         Ok(())
@@ -272,23 +279,23 @@ impl Connection {
         loop {
             self.buffer.reserve(READ_BYTES);
             // Subscribers are exempt from the idle timeout.
-            let silence_max = self.server.silence_max.filter(|_| !self.session.is_subscribed());
+            let idle_timeout = self.server.idle_timeout.filter(|_| !self.session.is_subscribed());
             let auth_timeout = self.server.auth_timeout.filter(|_| self.session.user.is_none());
-            let silence_max = silence_max.into_iter().chain(auth_timeout).min();
+            let idle_timeout = idle_timeout.into_iter().chain(auth_timeout).min();
             let next = tokio::select! {
                 read = self.input.read_buf(&mut self.buffer) => match read? {
                     0 => Next::Close,
                     _ => self.execute().await?,
                 },
                 () = self.client.killed.notified() => Next::Close,
-                () = silence(silence_max) => Next::Close,
+                () = sleep_or_pending(idle_timeout) => Next::Close,
                 event = next_event(&mut self.events) => match event {
                     Ok(event) => self.deliver(&event).await?,
                     // Disconnect a slow subscriber rather than drop events silently.
                     Err(RecvError::Lagged(_) | RecvError::Closed) => Next::Close,
                 },
             };
-            if next != Next::Go {
+            if next != Next::Continue {
                 return Ok(next);
             }
         }
@@ -321,7 +328,7 @@ impl Connection {
                     spans.clear();
                     self.spans = spans;
                     start = end;
-                    if next != Next::Go {
+                    if next != Next::Continue {
                         break next;
                     }
                     if reply.len() >= WRITE_BYTES {
@@ -329,7 +336,7 @@ impl Connection {
                         reply.buffer_mut().clear();
                     }
                 }
-                Ok(Decoded::Incomplete { .. }) => break Next::Go,
+                Ok(Decoded::Incomplete { .. }) => break Next::Continue,
                 Err(error) => {
                     reply.error(&format!("ERR {error}"));
                     break Next::Close;
@@ -347,51 +354,51 @@ impl Connection {
 
     async fn command(&mut self, args: Args<'_>, reply: &mut Reply) -> io::Result<Next> {
         if args.is_empty() {
-            return Ok(Next::Go);
+            return Ok(Next::Continue);
         }
         let Some(view) = self.server.control.view().await else { return Ok(Next::Close) };
-        let view = elsewhere::view(view, &self.session.viewpoint);
+        let view = translate::view(view, &self.session.viewpoint);
         let mut call = Call {
             server: &self.server,
             session: &mut self.session,
             view: &view,
             args,
             reply,
-            only_asked: false,
-            then: Then::Nothing,
+            skip_audit: false,
+            follow_up: FollowUp::Nothing,
         };
         commands::execute(&mut call);
-        let then = call.then;
+        let then = call.follow_up;
         if self.session.is_subscribed() != self.events.is_some() {
             self.events = self.session.is_subscribed().then(|| self.server.control.subscribe());
         }
         match then {
-            Then::Nothing => {}
-            Then::Close => return Ok(Next::Close),
-            Then::FailOver(request) => self.server.control.fail_over(request).await,
-            Then::ForgetSilent => self.server.control.forget_silent().await,
-            Then::Time(timing) => self.server.control.set_timing(timing).await,
-            Then::Release(group, epoch) => {
+            FollowUp::Nothing => {}
+            FollowUp::Close => return Ok(Next::Close),
+            FollowUp::FailOver(request) => self.server.control.fail_over(request).await,
+            FollowUp::RemoveUnreachable => self.server.control.remove_unreachable().await,
+            FollowUp::SetTiming(timing) => self.server.control.set_timing(timing).await,
+            FollowUp::Release(group, epoch) => {
                 match watched::release(&self.server, &group, epoch).await {
                     Ok(()) => reply.ok(),
                     Err(text) => reply.error(&text),
                 }
             }
-            Then::ForgetRelease(group) => watched::forget_release(&self.server, group).await,
-            Then::Stop => return Ok(Next::Stop),
+            FollowUp::ForgetRelease(group) => watched::forget_release(&self.server, group).await,
+            FollowUp::Stop => return Ok(Next::Stop),
         }
-        Ok(Next::Go)
+        Ok(Next::Continue)
     }
 
-    async fn deliver(&mut self, event: &Published) -> io::Result<Next> {
-        let elsewhere = match &self.session.viewpoint.host {
+    async fn deliver(&mut self, event: &PublishedEvent) -> io::Result<Next> {
+        let translated = match &self.session.viewpoint.host {
             Some(host) => {
                 let Some(view) = self.server.control.view().await else { return Ok(Next::Close) };
-                Some(elsewhere::event(&view, host, &event.message))
+                Some(translate::event(&view, host, &event.message))
             }
             None => None,
         };
-        let message = elsewhere.as_ref().unwrap_or(&event.message).as_bytes();
+        let message = translated.as_ref().unwrap_or(&event.message).as_bytes();
         let mut reply = Reply::new(Vec::new(), self.session.protocol);
         let channel = event.channel.as_bytes();
         if self.session.channels.contains(channel) {
@@ -408,12 +415,12 @@ impl Connection {
             reply.bulk(message);
         }
         self.write(reply.as_bytes()).await?;
-        Ok(Next::Go)
+        Ok(Next::Continue)
     }
 }
 
 /// Sleeps for `limit`, or forever if there is none.
-async fn silence(limit: Option<Duration>) {
+async fn sleep_or_pending(limit: Option<Duration>) {
     match limit {
         Some(limit) => tokio::time::sleep(limit).await,
         None => std::future::pending().await,
@@ -422,8 +429,8 @@ async fn silence(limit: Option<Duration>) {
 
 /// Waits for the next event. Never resolves without a subscription.
 async fn next_event(
-    events: &mut Option<Receiver<Arc<Published>>>,
-) -> Result<Arc<Published>, RecvError> {
+    events: &mut Option<Receiver<Arc<PublishedEvent>>>,
+) -> Result<Arc<PublishedEvent>, RecvError> {
     match events {
         Some(events) => events.recv().await,
         None => std::future::pending().await,
@@ -431,17 +438,17 @@ async fn next_event(
 }
 
 /// A guard that keeps a connection in the client registry.
-struct Listed<'s>(&'s Server, u64);
+struct Registration<'s>(&'s Server, u64);
 
-impl<'s> Listed<'s> {
+impl<'s> Registration<'s> {
     fn new(server: &'s Server, client: &Arc<Client>) -> Self {
         let mut clients = server.clients.lock().expect("no holder of this lock panics");
         clients.insert(client.id, Arc::clone(client));
-        Listed(server, client.id)
+        Registration(server, client.id)
     }
 }
 
-impl Drop for Listed<'_> {
+impl Drop for Registration<'_> {
     fn drop(&mut self) {
         let mut clients = self.0.clients.lock().expect("no holder of this lock panics");
         clients.remove(&self.1);

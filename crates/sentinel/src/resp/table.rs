@@ -2,11 +2,13 @@
 
 use std::sync::LazyLock;
 
-use slotward_commands::{Arity, Command, CommandId, Flags, Group, Reach, Registry, Run, Secrets};
+use slotward_commands::{
+    AccessScope, Arity, Command, CommandId, Flags, Group, Registry, Run, Secrets,
+};
 
-use super::commands::{self, Call, Handled};
+use super::commands::{self, Call, HandlerResult};
 
-pub(super) type Handler = fn(&mut Call<'_>) -> Handled;
+pub(super) type Handler = fn(&mut Call<'_>) -> HandlerResult;
 
 /// A command or a subcommand.
 pub(super) struct Row {
@@ -15,7 +17,7 @@ pub(super) struct Row {
     /// The handler.
     run: Handler,
     /// The subcommands.
-    below: &'static [Row],
+    subcommands: &'static [Row],
 }
 
 /// Flags common to all commands: a sentinel has no data that could be loading or stale.
@@ -47,22 +49,22 @@ impl Row {
         let run_by = Run::Node;
         let command =
             Command { run: run_by, name, arity, flags, group, since, summary, ..Command::BLANK };
-        Row { command, run, below: &[] }
+        Row { command, run, subcommands: &[] }
     }
 
     /// Declares the channels that the command accesses.
-    pub(super) const fn reaching(self, reach: Reach) -> Row {
-        Row { command: Command { reach, ..self.command }, ..self }
+    pub(super) const fn with_channels(self, reach: AccessScope) -> Row {
+        Row { command: Command { scope: reach, ..self.command }, ..self }
     }
 
     /// Declares arguments to redact from logs.
-    pub(super) const fn hiding(self, secrets: Secrets) -> Row {
+    pub(super) const fn with_secrets(self, secrets: Secrets) -> Row {
         Row { command: Command { secrets, ..self.command }, ..self }
     }
 
     /// Adds subcommands.
-    pub(super) const fn above(self, below: &'static [Row]) -> Row {
-        Row { below, ..self }
+    pub(super) const fn with_subcommands(self, subcommands: &'static [Row]) -> Row {
+        Row { subcommands, ..self }
     }
 }
 
@@ -74,17 +76,18 @@ pub(super) struct Table {
 
 /// The global command table.
 pub(super) static TABLE: LazyLock<Table> = LazyLock::new(|| {
-    let with_below = |row: &'static Row| -> &'static Command {
-        if row.below.is_empty() {
+    let to_command = |row: &'static Row| -> &'static Command {
+        if row.subcommands.is_empty() {
             return &row.command;
         }
-        let below: Vec<Command> = row.below.iter().map(|row| row.command).collect();
-        Box::leak(Box::new(Command { subcommands: below.leak(), ..row.command }))
+        let subcommands: Vec<Command> = row.subcommands.iter().map(|row| row.command).collect();
+        Box::leak(Box::new(Command { subcommands: subcommands.leak(), ..row.command }))
     };
     // The registry numbers them in this order.
-    let handlers = commands::COMMANDS.iter().flat_map(|row| std::iter::once(row).chain(row.below));
+    let handlers =
+        commands::COMMANDS.iter().flat_map(|row| std::iter::once(row).chain(row.subcommands));
     let handlers = handlers.map(|row| row.run).collect();
-    Table { registry: Registry::of(commands::COMMANDS.iter().map(with_below)), handlers }
+    Table { registry: Registry::of(commands::COMMANDS.iter().map(to_command)), handlers }
 });
 
 impl Table {

@@ -10,20 +10,20 @@ use slotward_failover::{
 };
 use slotward_resp::{OwnedArgs, Protocol, Reply};
 use slotward_topology::{
-    Cut, ForClients, Health, InSyncSet, Member as Run, Node, NodeKind, Phase, Shard, ShardId,
+    ClientEndpoints, Cut, Health, InSyncSet, Member as Run, Node, NodeKind, Phase, Shard, ShardId,
     SlotRanges, Takeover, Topology, Viewpoint,
 };
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, ReplId, ReplOffset};
 
-use super::commands::{Call, Then, execute};
+use super::commands::{Call, FollowUp, execute};
 use super::server::Server;
 use super::session::Session;
 use crate::config::SentinelConfig;
 use crate::control::{Control, SentinelView};
 use crate::raft::{Member, Status};
-use crate::say::Failure;
+use crate::report::Failure;
 use crate::testing::TempDir;
-use crate::watched::{Start, Watched};
+use crate::watched::{StartOptions, Watched};
 
 fn id(byte: u8) -> NodeId {
     NodeId::from_bytes([byte; 20])
@@ -45,7 +45,7 @@ fn node(byte: u8, port: u16) -> Node {
         met: true,
         zone: String::new(),
         priority: 100,
-        for_clients: ForClients::default(),
+        for_clients: ClientEndpoints::default(),
         config_epoch: Epoch(0),
     }
 }
@@ -130,7 +130,7 @@ fn view() -> SentinelView {
             (3, (Duration::from_millis(200), false)),
         ]),
         history: Arc::default(),
-        fresh: vec![ClusterEvent {
+        uncommitted_events: vec![ClusterEvent {
             at_ms: 1000,
             ..ClusterEvent::new(EventKind::Silent, "10.0.0.1:7001 has been silent for 1200 ms")
         }],
@@ -148,7 +148,7 @@ fn server(requirepass: Option<&str>) -> Server {
     let (control, _) = Control::new();
     let me = view().group.members[&1].clone();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let watched = Watched::start(Start {
+    let watched = Watched::start(StartOptions {
         config: settings.clone(),
         file: None,
         dir: dir.path().to_owned(),
@@ -168,18 +168,18 @@ struct Client {
     server: Server,
     session: Session,
     view: SentinelView,
-    then: Then,
+    then: FollowUp,
 }
 
 impl Client {
     fn new() -> Client {
         let session =
             Session { id: 1, user: Some(b"default".as_slice().into()), ..Session::default() };
-        Client { server: server(None), session, view: view(), then: Then::Nothing }
+        Client { server: server(None), session, view: view(), then: FollowUp::Nothing }
     }
 
     /// Runs a command and returns the raw reply, line by line.
-    fn says(&mut self, command: &str) -> String {
+    fn raw_reply(&mut self, command: &str) -> String {
         let args: OwnedArgs = command.split(' ').map(str::as_bytes).collect();
         let mut reply = Reply::new(Vec::new(), self.session.protocol);
         let mut call = Call {
@@ -188,17 +188,17 @@ impl Client {
             view: &self.view,
             args: args.as_args(),
             reply: &mut reply,
-            only_asked: false,
-            then: Then::Nothing,
+            skip_audit: false,
+            follow_up: FollowUp::Nothing,
         };
         execute(&mut call);
-        self.then = call.then;
+        self.then = call.follow_up;
         String::from_utf8(reply.into_buffer()).unwrap().replace("\r\n", "\n")
     }
 
     /// The reply without the lengths of its strings, fields on one line.
     fn fields(&mut self, command: &str) -> String {
-        let reply = self.says(command);
+        let reply = self.raw_reply(command);
         let lines: Vec<&str> = reply.lines().filter(|line| !line.starts_with('$')).collect();
         let mut text = String::new();
         for line in lines {
@@ -218,12 +218,12 @@ fn check(command: &str, want: &Expect) {
 fn the_address_of_a_master() {
     let mut client = Client::new();
     assert_eq!(
-        client.says("SENTINEL get-master-addr-by-name mymaster"),
+        client.raw_reply("SENTINEL get-master-addr-by-name mymaster"),
         "*2\n$8\n10.0.0.1\n$4\n6379\n"
     );
-    assert_eq!(client.says("SENTINEL get-master-addr-by-name other"), "*-1\n");
-    client.says("HELLO 3");
-    assert_eq!(client.says("sentinel GET-MASTER-ADDR-BY-NAME other"), "_\n");
+    assert_eq!(client.raw_reply("SENTINEL get-master-addr-by-name other"), "*-1\n");
+    client.raw_reply("HELLO 3");
+    assert_eq!(client.raw_reply("sentinel GET-MASTER-ADDR-BY-NAME other"), "_\n");
 }
 
 #[test]
@@ -242,7 +242,7 @@ fn a_master() {
     "#]],
     );
     let mut client = Client::new();
-    client.says("HELLO 3");
+    client.raw_reply("HELLO 3");
     expect![[r#"
         %20 name mymaster ip 10.0.0.1 port 6379 runid 0101010101010101010101010101010101010101 flags master link-pending-commands 0 link-refcount 1 last-ping-sent 0 last-ok-ping-reply 40 last-ping-reply 40 down-after-milliseconds 1200 info-refresh 40 role-reported master role-reported-time 40 config-epoch 3 num-slaves 1 num-other-sentinels 2 quorum 2 failover-timeout 180000 parallel-syncs 1
     "#]].assert_eq(&client.fields("SENTINEL master mymaster"));
@@ -269,8 +269,11 @@ fn a_master_that_is_down() {
         master0:name=mymaster,status=odown,address=10.0.0.1:6379,slaves=1,sentinels=3
 
     "#]]
-    .assert_eq(&client.says("INFO sentinel"));
-    assert_eq!(client.says("SENTINEL FAILOVER mymaster"), "-INPROG Failover already in progress\n");
+    .assert_eq(&client.raw_reply("INFO sentinel"));
+    assert_eq!(
+        client.raw_reply("SENTINEL FAILOVER mymaster"),
+        "-INPROG Failover already in progress\n"
+    );
 }
 
 #[test]
@@ -293,7 +296,7 @@ fn replicas_and_sentinels() {
 }
 
 #[test]
-fn small_ones() {
+fn miscellaneous_commands() {
     for (command, want) in [
         ("PING", "+PONG\n"),
         ("PING hello", "$5\nhello\n"),
@@ -321,7 +324,7 @@ fn small_ones() {
         ("HELLO 4", "-NOPROTO unsupported protocol version\n"),
         ("SHUTDOWN LATER", "-ERR syntax error\n"),
     ] {
-        assert_eq!(Client::new().says(command), want, "{command}");
+        assert_eq!(Client::new().raw_reply(command), want, "{command}");
     }
 }
 
@@ -329,59 +332,61 @@ fn small_ones() {
 fn too_few_sentinels() {
     let mut client = Client::new();
     client.view.silence.insert(3, (Duration::from_millis(5000), true));
-    let reply = client.says("SENTINEL ckquorum mymaster");
+    let reply = client.raw_reply("SENTINEL ckquorum mymaster");
     assert!(reply.starts_with("-NOQUORUM 1 usable Sentinels. "), "{reply}");
 }
 
 #[test]
 fn a_failover_goes_to_the_task() {
     let mut client = Client::new();
-    assert_eq!(client.says("SENTINEL FAILOVER mymaster"), "+OK\n");
-    assert!(matches!(client.then, Then::FailOver(request) if request.shard == ShardId(1)));
+    assert_eq!(client.raw_reply("SENTINEL FAILOVER mymaster"), "+OK\n");
+    assert!(matches!(client.then, FollowUp::FailOver(request) if request.shard == ShardId(1)));
     client.view.nodes.get_mut(&id(2)).unwrap().sdown = true;
     assert_eq!(
-        client.says("SENTINEL FAILOVER mymaster"),
+        client.raw_reply("SENTINEL FAILOVER mymaster"),
         "-NOGOODSLAVE No suitable replica to promote\n"
     );
-    assert_eq!(client.then, Then::Nothing);
+    assert_eq!(client.then, FollowUp::Nothing);
 }
 
 #[test]
 fn subscriptions() {
     let mut client = Client::new();
     assert_eq!(
-        client.says("SUBSCRIBE +sdown -sdown"),
+        client.raw_reply("SUBSCRIBE +sdown -sdown"),
         "*3\n$9\nsubscribe\n$6\n+sdown\n:1\n*3\n$9\nsubscribe\n$6\n-sdown\n:2\n"
     );
-    assert_eq!(client.says("PSUBSCRIBE *"), "*3\n$10\npsubscribe\n$1\n*\n:3\n");
-    assert_eq!(client.says("PING"), "*2\n$4\npong\n$0\n\n");
+    assert_eq!(client.raw_reply("PSUBSCRIBE *"), "*3\n$10\npsubscribe\n$1\n*\n:3\n");
+    assert_eq!(client.raw_reply("PING"), "*2\n$4\npong\n$0\n\n");
     assert_eq!(
-        client.says("ROLE"),
+        client.raw_reply("ROLE"),
         "-ERR Can't execute 'role': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
          are allowed in this context\n"
     );
-    assert_eq!(client.says("PUNSUBSCRIBE"), "*3\n$12\npunsubscribe\n$1\n*\n:2\n");
-    assert_eq!(client.says("PUNSUBSCRIBE"), "*3\n$12\npunsubscribe\n$-1\n:2\n");
-    client.says("UNSUBSCRIBE");
+    assert_eq!(client.raw_reply("PUNSUBSCRIBE"), "*3\n$12\npunsubscribe\n$1\n*\n:2\n");
+    assert_eq!(client.raw_reply("PUNSUBSCRIBE"), "*3\n$12\npunsubscribe\n$-1\n:2\n");
+    client.raw_reply("UNSUBSCRIBE");
     assert!(!client.session.is_subscribed());
-    client.says("HELLO 3");
-    assert_eq!(client.says("SUBSCRIBE x"), ">3\n$9\nsubscribe\n$1\nx\n:1\n");
-    assert_eq!(client.says("PING"), "+PONG\n", "RESP3 needs no special context");
-    assert_eq!(client.says("RESET"), "+RESET\n");
+    client.raw_reply("HELLO 3");
+    assert_eq!(client.raw_reply("SUBSCRIBE x"), ">3\n$9\nsubscribe\n$1\nx\n:1\n");
+    assert_eq!(client.raw_reply("PING"), "+PONG\n", "RESP3 needs no special context");
+    assert_eq!(client.raw_reply("RESET"), "+RESET\n");
     assert!(!client.session.is_subscribed());
 }
 
 #[test]
-fn a_password_is_asked_for() {
+fn a_password_is_required() {
     let mut client = Client::new();
-    assert!(client.says("AUTH x").starts_with("-ERR AUTH <password> called without any password"));
+    assert!(
+        client.raw_reply("AUTH x").starts_with("-ERR AUTH <password> called without any password")
+    );
     client.server = server(Some("secret"));
     client.session.user = None;
-    assert_eq!(client.says("PING"), "-NOAUTH Authentication required.\n");
-    assert!(client.says("HELLO 3").starts_with("-NOAUTH HELLO must be called"));
+    assert_eq!(client.raw_reply("PING"), "-NOAUTH Authentication required.\n");
+    assert!(client.raw_reply("HELLO 3").starts_with("-NOAUTH HELLO must be called"));
     for wrong in ["AUTH secre", "AUTH secrets", "AUTH bob secret", "HELLO 3 AUTH default x"] {
         let want = "-WRONGPASS invalid username-password pair or user is disabled.\n";
-        assert_eq!(client.says(wrong), want, "{wrong}");
+        assert_eq!(client.raw_reply(wrong), want, "{wrong}");
     }
     assert_eq!(client.session.protocol, Protocol::Resp2, "a refused HELLO changes nothing");
     expect![[r#"
@@ -389,11 +394,11 @@ fn a_password_is_asked_for() {
         *0
     "#]]
     .assert_eq(&client.fields("HELLO 3 AUTH default secret SETNAME me"));
-    assert_eq!(client.says("CLIENT GETNAME"), "$2\nme\n");
+    assert_eq!(client.raw_reply("CLIENT GETNAME"), "$2\nme\n");
 }
 
 #[test]
-fn what_happened_is_a_json_array() {
+fn the_history_is_a_json_array() {
     let mut client = Client::new();
     let event = "[{\"id\":0,\"atMs\":1000,\"kind\":\"silent\",\"text\":\"10.0.0.1:7001 has been silent \
                  for 1200 ms\"}]";
@@ -407,13 +412,17 @@ fn what_happened_is_a_json_array() {
         (" SINCE -1", "-ERR value is not an integer or out of range\n"),
         (" BEFORE 7", "-ERR syntax error\n"),
     ] {
-        assert_eq!(client.says(&format!("SENTINEL SLOTWARD-HISTORY{options}")), want, "{options}");
+        assert_eq!(
+            client.raw_reply(&format!("SENTINEL SLOTWARD-HISTORY{options}")),
+            want,
+            "{options}"
+        );
     }
 }
 
 #[test]
 fn the_status_document() {
-    let reply = Client::new().says("SENTINEL SLOTWARD-STATUS");
+    let reply = Client::new().raw_reply("SENTINEL SLOTWARD-STATUS");
     let (_, text) = reply.split_once('\n').unwrap();
     let value: serde_json::Value = serde_json::from_str(text).unwrap();
     expect![[r#"
@@ -569,12 +578,12 @@ fn the_status_document() {
 }
 
 #[test]
-fn a_client_from_elsewhere_finds_everybody_at_one_host() {
+fn replies_use_the_clients_host_override() {
     let mut client = Client::new();
     let elsewhere = Viewpoint { host: Some("localhost".into()), ..Viewpoint::default() };
-    client.view = super::elsewhere::view(client.view, &elsewhere);
+    client.view = super::translate::view(client.view, &elsewhere);
     assert_eq!(
-        client.says("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"),
+        client.raw_reply("SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"),
         "*2\n$9\nlocalhost\n$4\n6379\n"
     );
     let replicas = client.fields("SENTINEL REPLICAS mymaster");
@@ -585,11 +594,11 @@ fn a_client_from_elsewhere_finds_everybody_at_one_host() {
 }
 
 #[test]
-fn events_name_that_host_too() {
+fn events_use_the_clients_host_override() {
     let view = view();
     let node = view.topology.nodes.values().next().unwrap();
     let (host, port) = (node.host.clone(), node.port);
-    let shown = |text: &str| super::elsewhere::event(&view, "outside", text);
+    let shown = |text: &str| super::translate::event(&view, "outside", text);
     assert_eq!(
         shown(&format!("mymaster {host} {port} {host} 6380")),
         format!("mymaster outside {port} outside 6380")

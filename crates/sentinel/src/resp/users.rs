@@ -1,10 +1,10 @@
 //! Authentication and permissions, using the rules of the `acl` crate.
 
-use slotward_acl::{Asked, DEFAULT, Defaults, Denied, User, Users, valid_name};
+use slotward_acl::{AclRequest, DEFAULT, Defaults, Denied, User, Users, valid_name};
 use slotward_commands::{CATEGORIES, CommandId, Secrets, category};
 use slotward_config::Settings;
 
-use super::commands::{Call, Handled, printable};
+use super::commands::{Call, HandlerResult, printable};
 use super::server::Server;
 use super::session::Session;
 use super::table::{ADMIN, CHANGE, FAST, Row, TABLE};
@@ -20,7 +20,7 @@ pub(super) static ACL: &[Row] = &[
         Ok(())
     }),
     Row::new("setuser", -3, CHANGE, ("6.0.0", "Creates or changes a user."), setuser)
-        .hiding(Secrets::Rules(2)),
+        .with_secrets(Secrets::Rules(2)),
     Row::new("users", 2, ADMIN, ("6.0.0", "Lists the usernames."), |call| {
         let users = call.server.users();
         call.reply.array(users.iter().len());
@@ -34,7 +34,7 @@ pub(super) static ACL: &[Row] = &[
 ];
 
 /// Builds the users from the settings. `requirepass` is the default user's password.
-pub(super) fn of(settings: &Settings) -> Result<Users, String> {
+pub(super) fn from_settings(settings: &Settings) -> Result<Users, String> {
     let registry = &TABLE.registry;
     let mut default = User::unlimited(registry);
     if !settings.requirepass.is_empty() {
@@ -52,26 +52,27 @@ pub(super) fn of(settings: &Settings) -> Result<Users, String> {
 
 /// Whether these settings require clients to authenticate.
 pub(crate) fn requires_login(settings: &Settings) -> bool {
-    let is_open = |user: &User| user.is_enabled() && user.takes_any_password();
-    of(settings).is_ok_and(|users| !users.get(DEFAULT).is_some_and(is_open))
+    let is_open = |user: &User| user.is_enabled() && user.is_nopass();
+    from_settings(settings).is_ok_and(|users| !users.get(DEFAULT).is_some_and(is_open))
 }
 
 /// Returns the user of a new connection: the default user, if it needs no password.
-pub(super) fn newcomer(server: &Server) -> Option<Box<[u8]>> {
+pub(super) fn initial_user(server: &Server) -> Option<Box<[u8]>> {
     let users = server.users();
     let default = users.get(DEFAULT)?;
-    (default.is_enabled() && default.takes_any_password()).then(|| DEFAULT.into())
+    (default.is_enabled() && default.is_nopass()).then(|| DEFAULT.into())
 }
 
 /// Whether the connection's user may run this command.
-pub(super) fn check(call: &Call<'_>, id: CommandId) -> Handled {
+pub(super) fn check(call: &Call<'_>, id: CommandId) -> HandlerResult {
     let users = call.server.users();
     let name = call.session.user.as_deref();
     let Some((name, user)) = name.and_then(|name| Some((name, users.get(name)?))) else {
         return Err("NOAUTH Authentication required.".into());
     };
-    let asked = Asked { registry: &TABLE.registry, id, argv: call.args, db: 0, databases: 1 };
-    user.check(&asked).map_err(|denied| match denied {
+    let request =
+        AclRequest { registry: &TABLE.registry, id, argv: call.args, db: 0, databases: 1 };
+    user.check(&request).map_err(|denied| match denied {
         Denied::Channel(_) => "NOPERM No permissions to access a channel".to_owned(),
         _ => {
             let (name, command) = (printable(name, 128), TABLE.registry.full_name(id));
@@ -80,14 +81,14 @@ pub(super) fn check(call: &Call<'_>, id: CommandId) -> Handled {
     })
 }
 
-pub(super) fn auth(call: &mut Call<'_>) -> Handled {
+pub(super) fn auth(call: &mut Call<'_>) -> HandlerResult {
     let (user, password) = match call.args.len() {
         2 => (DEFAULT, &call.args[1]),
         3 => (&call.args[1], &call.args[2]),
         _ => return Err("ERR syntax error".into()),
     };
     let users = call.server.users();
-    let open = users.get(DEFAULT).is_some_and(User::takes_any_password);
+    let open = users.get(DEFAULT).is_some_and(User::is_nopass);
     if call.args.len() == 2 && open {
         return Err("ERR AUTH <password> called without any password configured for the default \
                     user. Are you sure your configuration is correct?"
@@ -104,15 +105,15 @@ pub(super) fn log_in(
     session: &mut Session,
     name: &[u8],
     password: &[u8],
-) -> Handled {
-    if !server.users().get(name).is_some_and(|user| user.admits(password)) {
+) -> HandlerResult {
+    if !server.users().get(name).is_some_and(|user| user.accepts_password(password)) {
         return Err("WRONGPASS invalid username-password pair or user is disabled.".into());
     }
     session.user = Some(name.into());
     Ok(())
 }
 
-fn cat(call: &mut Call<'_>) -> Handled {
+fn cat(call: &mut Call<'_>) -> HandlerResult {
     let registry = &TABLE.registry;
     let Some(name) = call.args.get(2) else {
         call.reply.array(CATEGORIES.len());
@@ -127,7 +128,7 @@ fn cat(call: &mut Call<'_>) -> Handled {
     Ok(())
 }
 
-fn setuser(call: &mut Call<'_>) -> Handled {
+fn setuser(call: &mut Call<'_>) -> HandlerResult {
     let name = &call.args[2];
     if !valid_name(name) {
         return Err("ERR Usernames can't contain spaces or null characters".into());
@@ -135,7 +136,7 @@ fn setuser(call: &mut Call<'_>) -> Handled {
     let (registry, defaults) = (&TABLE.registry, Defaults::default());
     call.server.change_users(|users| {
         let user = users.get(name).cloned().unwrap_or_else(|| User::new(registry, defaults));
-        let changed = user.changed(registry, defaults, call.args.from(3).iter());
+        let changed = user.with_rules(registry, defaults, call.args.from(3).iter());
         users.insert(name, changed.map_err(|error| format!("ERR {error}"))?);
         Ok(())
     })?;
@@ -143,7 +144,7 @@ fn setuser(call: &mut Call<'_>) -> Handled {
     Ok(())
 }
 
-fn deluser(call: &mut Call<'_>) -> Handled {
+fn deluser(call: &mut Call<'_>) -> HandlerResult {
     let names = call.args.from(2);
     if names.iter().any(|name| name == DEFAULT) {
         return Err("ERR The 'default' user cannot be removed".into());
@@ -153,7 +154,7 @@ fn deluser(call: &mut Call<'_>) -> Handled {
         removed = names.iter().filter(|name| users.remove(name)).count();
         Ok(())
     })?;
-    call.server.end_clients_without_user();
+    call.server.kill_clients_of_deleted_users();
     call.reply.integer(removed as i64);
     Ok(())
 }

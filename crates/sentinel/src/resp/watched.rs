@@ -4,11 +4,11 @@
 use slotward_acl::{DEFAULT, Defaults};
 use slotward_config::{SentinelLines, bytes_of, text_of};
 use slotward_failover::Entry;
-use slotward_redis_sentinel::{Address, FailoverRefused, Fields, Verdict};
+use slotward_redis_sentinel::{Address, FailoverRefused, Fields, MasterDownReply};
 use slotward_topology::{Member, Shard};
 use slotward_types::{Epoch, Millis, NodeId, glob_match_nocase};
 
-use super::commands::{Call, Handled, Then, printable, text};
+use super::commands::{Call, FollowUp, HandlerResult, printable, text};
 use super::server::Server;
 use super::table::TABLE;
 use crate::config::{is_executable, timing};
@@ -26,13 +26,13 @@ pub(super) fn names(call: &Call<'_>) -> Vec<String> {
 /// The group that a command names.
 pub(super) fn named(call: &Call<'_>) -> Result<String, String> {
     text(&call.args[2])
-        .filter(|name| call.server.watched.knows(name))
+        .filter(|name| call.server.watched.has_group(name))
         .map(str::to_owned)
         .ok_or_else(|| "ERR No such master with that name".to_owned())
 }
 
 /// Applies the client's host override to a server's fields.
-pub(super) fn seen(call: &Call<'_>, mut fields: Fields) -> Fields {
+pub(super) fn translate_hosts(call: &Call<'_>, mut fields: Fields) -> Fields {
     if let Some(host) = &call.session.viewpoint.host {
         for (name, value) in &mut fields {
             if *name == "ip" || *name == "master-host" {
@@ -44,7 +44,7 @@ pub(super) fn seen(call: &Call<'_>, mut fields: Fields) -> Fields {
 }
 
 /// `SENTINEL FAILOVER` for a watched group.
-pub(super) fn failover(call: &mut Call<'_>, name: &str) -> Handled {
+pub(super) fn failover(call: &mut Call<'_>, name: &str) -> HandlerResult {
     let begun = call.server.watched.with(|state| state.monitor.fail_over(now(), name));
     begun.map_err(|refused| match refused {
         FailoverRefused::Unknown => "ERR No such master with that name".to_owned(),
@@ -56,7 +56,7 @@ pub(super) fn failover(call: &mut Call<'_>, name: &str) -> Handled {
 }
 
 /// `SENTINEL IS-MASTER-DOWN-BY-ADDR ip port epoch runid`, sent by other sentinels.
-pub(super) fn is_master_down(call: &mut Call<'_>) -> Handled {
+pub(super) fn is_master_down(call: &mut Call<'_>) -> HandlerResult {
     let host = text(&call.args[2]).unwrap_or_default();
     let port = text(&call.args[3]).and_then(|text| text.parse().ok());
     let epoch = text(&call.args[4]).and_then(|text| text.parse().ok());
@@ -66,8 +66,10 @@ pub(super) fn is_master_down(call: &mut Call<'_>) -> Handled {
     // `*` means that no vote is requested.
     let candidate = text(&call.args[5]).and_then(|id| id.parse().ok());
     let master = Address::new(host, port);
-    let Verdict { is_down, vote } =
-        call.server.watched.with(|state| state.monitor.verdict(now(), &master, epoch, candidate));
+    let MasterDownReply { is_down, vote } = call
+        .server
+        .watched
+        .with(|state| state.monitor.is_master_down_by_addr(now(), &master, epoch, candidate));
     call.reply.array(3);
     call.reply.integer(is_down.into());
     match vote {
@@ -79,7 +81,7 @@ pub(super) fn is_master_down(call: &mut Call<'_>) -> Handled {
 }
 
 /// `SENTINEL MONITOR name host port quorum`.
-pub(super) fn monitor(call: &mut Call<'_>) -> Handled {
+pub(super) fn monitor(call: &mut Call<'_>) -> HandlerResult {
     let words: Vec<&str> = call.args.from(2).iter().filter_map(text).collect();
     let [name, host, port, quorum] = words[..] else { return Err("ERR syntax error".into()) };
     if call.view.topology.shard_named(name).is_some() {
@@ -93,14 +95,14 @@ pub(super) fn monitor(call: &mut Call<'_>) -> Handled {
     }
     watched.with(|state| {
         let lines = &state.config.settings().sentinel;
-        if lines.monitor(name).is_some() && (!is_released || state.monitor.knows(name)) {
+        if lines.monitor(name).is_some() && (!is_released || state.monitor.has_group(name)) {
             return Err("ERR Duplicate master name.".to_owned());
         }
         let lines = lines
             .with(&["monitor", name, host, port, quorum])
             .map_err(|error| format!("ERR {error}"))?;
         state.config.set_sentinel(lines);
-        state.keep_out(name, true);
+        state.exclude_from_adoption(name, true);
         Ok(())
     })?;
     watched.watch(name, None);
@@ -108,24 +110,25 @@ pub(super) fn monitor(call: &mut Call<'_>) -> Handled {
 }
 
 /// `SENTINEL REMOVE name`. A Raft-managed group is released before the reply is sent.
-pub(super) fn remove(call: &mut Call<'_>) -> Handled {
+pub(super) fn remove(call: &mut Call<'_>) -> HandlerResult {
     let name = text(&call.args[2]).unwrap_or_default();
     let topology = &call.view.topology;
     if let Some(shard) = topology.plain_group(name) {
-        if has_heir(call.view, shard) {
+        if has_successor(call.view, shard) {
             return Err(
                 "INPROG its master is down and a replica is about to take over: try again".into()
             );
         }
-        call.then = Then::Release(name.to_owned(), shard.epoch);
+        call.follow_up = FollowUp::Release(name.to_owned(), shard.epoch);
         return Ok(());
     }
-    let is_told = |state: &mut State| state.config.settings().sentinel.monitor(name).is_some();
-    if !call.server.watched.with(is_told) && topology.shard_named(name).is_some() {
+    let is_configured =
+        |state: &mut State| state.config.settings().sentinel.monitor(name).is_some();
+    if !call.server.watched.with(is_configured) && topology.shard_named(name).is_some() {
         return Err(format!(
             "ERR '{name}' is a shard of a cluster: CLUSTER FORGET removes its nodes"
         ));
-    } else if !call.server.watched.with(is_told) {
+    } else if !call.server.watched.with(is_configured) {
         return Err("ERR No such master with that name".to_owned());
     }
     forget(call.server, name);
@@ -133,21 +136,21 @@ pub(super) fn remove(call: &mut Call<'_>) -> Handled {
 }
 
 /// Whether the master is down and a replica is about to be promoted.
-fn has_heir(view: &SentinelView, shard: &Shard) -> bool {
+fn has_successor(view: &SentinelView, shard: &Shard) -> bool {
     let is_down = |node: &NodeId| view.nodes.get(node).is_some_and(|status| status.sdown);
-    let is_fit = |run: &Member| {
+    let is_eligible = |run: &Member| {
         let node = view.topology.nodes.get(&run.node);
         *run != shard.master
             && node.is_some_and(|node| node.member() == *run && node.priority > 0)
             && !is_down(&run.node)
     };
-    is_down(&shard.master.node) && shard.in_sync.members.iter().any(is_fit)
+    is_down(&shard.master.node) && shard.in_sync.members.iter().any(is_eligible)
 }
 
 fn forget(server: &Server, name: &str) {
     server.watched.with(|state| {
         state.monitor.remove(name);
-        state.keep_out(name, false);
+        state.exclude_from_adoption(name, false);
         let lines = state.config.settings().sentinel.without(name);
         state.config.set_sentinel(lines);
     });
@@ -178,7 +181,7 @@ pub(super) async fn forget_release(server: &Server, group: String) {
 
 /// Rewrites the config file and replies. Implements `SENTINEL FLUSHCONFIG`, and runs after every
 /// change.
-pub(super) fn save(call: &mut Call<'_>) -> Handled {
+pub(super) fn save(call: &mut Call<'_>) -> HandlerResult {
     write(call.server)?;
     call.reply.ok();
     Ok(())
@@ -190,7 +193,7 @@ fn write(server: &Server) -> Result<(), String> {
         let included: Vec<_> = state.included_users().bytes().collect();
         let named = included.iter().filter_map(|line| line.split_first());
         let named = named.map(|(name, rules)| (name.as_slice(), rules.iter().map(Vec::as_slice)));
-        let (own, changed) = users.beside(&TABLE.registry, Defaults::default(), named);
+        let (own, changed) = users.without_included(&TABLE.registry, Defaults::default(), named);
         let lines = own.iter().map(|(name, user)| user.line(name)).map(|line| {
             let line = text_of(&line);
             line.split(' ').skip(1).map(str::to_owned).collect()
@@ -213,11 +216,11 @@ fn write(server: &Server) -> Result<(), String> {
 }
 
 /// `SENTINEL SET name option value [option value …]`, with the option names of `sentinel.conf`.
-pub(super) fn set(call: &mut Call<'_>) -> Handled {
+pub(super) fn set(call: &mut Call<'_>) -> HandlerResult {
     let name = text(&call.args[2]).unwrap_or_default();
     let words: Vec<String> = call.args.from(3).iter().map(text_of).collect();
     let mut words = words.iter().map(String::as_str);
-    let mut said = Vec::new();
+    let mut changes = Vec::new();
     let (at, timing) = call.server.watched.with(|state| -> Result<_, String> {
         let mut lines = state.config.settings().sentinel.clone();
         if lines.monitor(name).is_none() {
@@ -229,16 +232,16 @@ pub(super) fn set(call: &mut Call<'_>) -> Handled {
                 words.by_ref().take(if option == "rename-command" { 2 } else { 1 }).collect();
             match (option.as_str(), &values[..]) {
                 // Update the config file only if it explicitly disables adoption.
-                ("adopt", [wish @ ("yes" | "no")]) => {
-                    state.keep_out(name, *wish == "no");
-                    if *wish == "yes" && lines.monitor(name).is_some_and(|known| !known.adopt) {
+                ("adopt", [value @ ("yes" | "no")]) => {
+                    state.exclude_from_adoption(name, *value == "no");
+                    if *value == "yes" && lines.monitor(name).is_some_and(|known| !known.adopt) {
                         lines = with_option(&lines, name, &option, &values)?;
                     }
                 }
                 _ => lines = with_option(&lines, name, &option, &values)?,
             }
             is_login |= option.starts_with("auth-");
-            said.push(format!("{option} {}", if is_login { "*" } else { values[0] }));
+            changes.push(format!("{option} {}", if is_login { "*" } else { values[0] }));
         }
         let monitor = lines.monitor(name).expect("the monitor exists").clone();
         state.config.set_sentinel(lines);
@@ -249,23 +252,23 @@ pub(super) fn set(call: &mut Call<'_>) -> Handled {
         // All Slotward nodes share one `down-after`.
         let monitors = &state.config.settings().sentinel.monitors;
         let down_after = monitors.iter().filter_map(|monitor| monitor.down_after_ms).max();
-        let is_timed = said.iter().any(|change| change.starts_with("down-after"));
+        let is_timed = changes.iter().any(|change| change.starts_with("down-after"));
         let timing = is_timed.then(|| timing(state.config.settings(), down_after));
         Ok((state.monitor.master_address(name), timing))
     })?;
     let at = at.map_or_else(String::new, |at| format!("{} {}", at.host, at.port));
-    for change in said {
+    for change in changes {
         call.server.control.publish("+set", format!("master {name} {at} {change}"));
     }
     let topology = &call.view.topology;
     let is_adopted = call.server.watched.adopts(name);
     let released = topology.unmanaged.released.get(name);
     if is_adopted && released.is_some_and(|released| released.master.is_some()) {
-        call.then = Then::ForgetRelease(name.to_owned());
+        call.follow_up = FollowUp::ForgetRelease(name.to_owned());
     } else if let Some(timing) = timing
         && (is_adopted || topology.shard_named(name).is_some())
     {
-        call.then = Then::Time(timing);
+        call.follow_up = FollowUp::SetTiming(timing);
     }
     save(call)
 }
@@ -338,10 +341,10 @@ fn yes_no(set: bool) -> String {
 }
 
 /// `SENTINEL CONFIG GET pattern…` and `SENTINEL CONFIG SET name value…`.
-pub(super) fn config(call: &mut Call<'_>) -> Handled {
+pub(super) fn config(call: &mut Call<'_>) -> HandlerResult {
     match call.args[2].to_ascii_lowercase().as_slice() {
         b"get" => {
-            call.only_asked = true;
+            call.skip_audit = true;
             config_get(call)
         }
         b"set" => config_set(call),
@@ -349,7 +352,7 @@ pub(super) fn config(call: &mut Call<'_>) -> Handled {
     }
 }
 
-fn config_get(call: &mut Call<'_>) -> Handled {
+fn config_get(call: &mut Call<'_>) -> HandlerResult {
     let patterns = call.args.from(3);
     let is_wanted =
         |name: &str| patterns.iter().any(|pattern| glob_match_nocase(pattern, name.as_bytes()));
@@ -367,9 +370,9 @@ fn config_get(call: &mut Call<'_>) -> Handled {
     Ok(())
 }
 
-fn config_set(call: &mut Call<'_>) -> Handled {
+fn config_set(call: &mut Call<'_>) -> HandlerResult {
     let words: Vec<String> = call.args.from(3).iter().map(text_of).collect();
-    let mut seen: Vec<String> = Vec::new();
+    let mut seen_names: Vec<String> = Vec::new();
     let level = call.server.watched.with(|state| -> Result<Option<&'static str>, String> {
         let mut config = state.config.clone();
         let mut level = None;
@@ -382,7 +385,7 @@ fn config_set(call: &mut Call<'_>) -> Handled {
             let [_, value] = pair else {
                 return Err(format!("ERR Missing argument '{name}' value"));
             };
-            if seen.contains(&name) {
+            if seen_names.contains(&name) {
                 return Err(format!("ERR Duplicate argument '{name}' to SENTINEL CONFIG SET"));
             }
             let invalid =
@@ -394,11 +397,11 @@ fn config_set(call: &mut Call<'_>) -> Handled {
                 let lines = config.settings().sentinel.with(&[&name, value]);
                 config.set_sentinel(lines.map_err(|_| invalid)?);
             }
-            seen.push(name);
+            seen_names.push(name);
         }
         state.config = config;
         state.announce();
-        if seen.iter().any(|name| name.starts_with("sentinel-")) {
+        if seen_names.iter().any(|name| name.starts_with("sentinel-")) {
             state.monitor.reconnect_peers();
         }
         Ok(level)
@@ -410,7 +413,7 @@ fn config_set(call: &mut Call<'_>) -> Handled {
 }
 
 /// `SENTINEL INFO-CACHE name…`.
-pub(super) fn info_cache(call: &mut Call<'_>) -> Handled {
+pub(super) fn info_cache(call: &mut Call<'_>) -> HandlerResult {
     let names: Vec<String> = call.args.from(2).iter().filter_map(text).map(str::to_owned).collect();
     let reply = &mut *call.reply;
     call.server.watched.with(|state| {
@@ -435,7 +438,7 @@ pub(super) fn info_cache(call: &mut Call<'_>) -> Handled {
 const CRASHES: [&str; 2] = ["crash-after-election", "crash-after-promotion"];
 
 /// `SENTINEL SIMULATE-FAILURE flag…`.
-pub(super) fn simulate_failure(call: &mut Call<'_>) -> Handled {
+pub(super) fn simulate_failure(call: &mut Call<'_>) -> HandlerResult {
     let flags: Vec<String> =
         call.args.from(2).iter().map(|flag| printable(flag, 64).to_ascii_lowercase()).collect();
     if flags.iter().any(|flag| flag == "help") {
@@ -456,7 +459,7 @@ pub(super) fn simulate_failure(call: &mut Call<'_>) -> Handled {
 }
 
 /// `SENTINEL PENDING-SCRIPTS`.
-pub(super) fn pending_scripts(call: &mut Call<'_>) -> Handled {
+pub(super) fn pending_scripts(call: &mut Call<'_>) -> HandlerResult {
     let jobs = call.server.watched.jobs();
     call.reply.array(jobs.len());
     for job in jobs {
@@ -469,8 +472,8 @@ pub(super) fn pending_scripts(call: &mut Call<'_>) -> Handled {
         };
         call.reply.map(5);
         call.reply.bulk(b"argv");
-        call.reply.array(job.words.len());
-        job.words.iter().for_each(|word| call.reply.bulk(word.as_bytes()));
+        call.reply.array(job.argv.len());
+        job.argv.iter().for_each(|word| call.reply.bulk(word.as_bytes()));
         for (name, value) in [
             ("flags", state.to_owned()),
             ("pid", job.process.unwrap_or(0).to_string()),
@@ -484,10 +487,10 @@ pub(super) fn pending_scripts(call: &mut Call<'_>) -> Handled {
     Ok(())
 }
 
-type Time = fn(&mut State) -> &mut Millis;
+type TimerAccessor = fn(&mut State) -> &mut Millis;
 
 /// The timers that `SENTINEL DEBUG` gets and sets.
-const TIMES: &[(&str, Time)] = &[
+const TIMERS: &[(&str, TimerAccessor)] = &[
     ("info-period", |state| &mut state.monitor.periods().info),
     ("ping-period", |state| &mut state.monitor.periods().ping),
     ("ask-period", |state| &mut state.monitor.periods().ask),
@@ -502,20 +505,20 @@ const TIMES: &[(&str, Time)] = &[
 ];
 
 /// `SENTINEL DEBUG [name milliseconds…]`.
-pub(super) fn debug(call: &mut Call<'_>) -> Handled {
+pub(super) fn debug(call: &mut Call<'_>) -> HandlerResult {
     let words: Vec<String> = call.args.from(2).iter().map(|word| printable(word, 64)).collect();
     let reply = &mut *call.reply;
     call.server.watched.with(|state| {
         if words.is_empty() {
-            reply.map(TIMES.len());
-            for (name, time) in TIMES {
+            reply.map(TIMERS.len());
+            for (name, time) in TIMERS {
                 reply.bulk(name.as_bytes());
                 reply.bulk(time(state).0.to_string().as_bytes());
             }
             return Ok(());
         }
         for pair in words.chunks(2) {
-            let row = TIMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(&pair[0]));
+            let row = TIMERS.iter().find(|(name, _)| name.eq_ignore_ascii_case(&pair[0]));
             let ((_, time), [name, value]) = (
                 row.ok_or_else(|| {
                     format!(

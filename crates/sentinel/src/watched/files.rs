@@ -14,13 +14,13 @@ use slotward_config::{
     Config, Lines, SentinelLines, bytes_of, for_redis, included_masters_changed, included_users,
     rewrite_only, text_of,
 };
-use slotward_redis_sentinel::{Address, Memory, Monitor};
+use slotward_redis_sentinel::{Address, Monitor, PersistentState};
 
 use crate::disk;
 
-const MEMORY_FILE: &str = "watched";
+const STATE_FILE: &str = "watched";
 /// A copy of the config file that `redis-sentinel` can read.
-pub(crate) const FOR_REDIS: &str = "redis-sentinel.conf";
+pub(crate) const REDIS_CONFIG_FILE: &str = "redis-sentinel.conf";
 const MAGIC: [u8; 4] = *b"SWwd";
 /// The directives that clients can change.
 const CHANGEABLE: &[&str] = &["sentinel", "loglevel", "user"];
@@ -39,8 +39,8 @@ pub(super) struct Files {
 
 /// The contents of the state file.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Kept {
-    pub(super) memory: Memory,
+pub(super) struct StateFile {
+    pub(super) memory: PersistentState,
     /// Each master's configured address. If an operator has changed it since, the configuration
     /// wins.
     pub(super) told: BTreeMap<String, Address>,
@@ -53,18 +53,18 @@ pub(super) struct Kept {
 }
 
 impl Files {
-    pub(super) fn open(dir: PathBuf, config: Option<PathBuf>) -> io::Result<(Files, Kept)> {
-        let kept = match disk::read(&dir, MEMORY_FILE)? {
+    pub(super) fn open(dir: PathBuf, config: Option<PathBuf>) -> io::Result<(Files, StateFile)> {
+        let stored = match disk::read(&dir, STATE_FILE)? {
             Some(bytes) => serde_json::from_slice(disk::unseal(MAGIC, &bytes)?)?,
-            None => Kept::default(),
+            None => StateFile::default(),
         };
-        Ok((Files { dir, config, last: Vec::new() }, kept))
+        Ok((Files { dir, config, last: Vec::new() }, stored))
     }
 
     /// Writes the state file if its contents have changed.
-    pub(super) fn remember(
+    pub(super) fn persist(
         &mut self,
-        memory: &Memory,
+        memory: &PersistentState,
         lines: &SentinelLines,
         kept_out: &BTreeSet<String>,
     ) -> io::Result<()> {
@@ -72,15 +72,15 @@ impl Files {
             let monitor = lines.monitor(name)?;
             Some((name.clone(), Address::new(&monitor.host, monitor.port)))
         };
-        let kept = Kept {
+        let stored = StateFile {
             memory: memory.clone(),
             told: memory.groups.keys().filter_map(told).collect(),
             lines: self.config.is_none().then(|| lines.lines().to_vec()),
             kept_out: kept_out.clone(),
         };
-        let bytes = serde_json::to_vec(&kept)?;
+        let bytes = serde_json::to_vec(&stored)?;
         if bytes != self.last {
-            disk::replace(&self.dir, MEMORY_FILE, &disk::seal(MAGIC, &bytes))?;
+            disk::replace(&self.dir, STATE_FILE, &disk::seal(MAGIC, &bytes))?;
             self.last = bytes;
         }
         Ok(())
@@ -96,7 +96,7 @@ impl Files {
     /// Rewrites the config file with the current settings and master addresses.
     pub(super) fn save(&self, config: &mut Config, monitor: &Monitor) -> Result<(), SaveError> {
         let mut lines = config.settings().sentinel.clone();
-        for (name, group) in monitor.memory().groups {
+        for (name, group) in monitor.persistent_state().groups {
             let Some(quorum) = lines.monitor(&name).map(|known| known.quorum.to_string()) else {
                 continue;
             };
@@ -113,7 +113,7 @@ impl Files {
         }
         slotward_system::replace(path, &bytes_of(&written))?;
         // For migrating back: Redis Sentinel rejects Slotward-only settings.
-        disk::replace(&self.dir, FOR_REDIS, &bytes_of(&for_redis(&written)))?;
+        disk::replace(&self.dir, REDIS_CONFIG_FILE, &bytes_of(&for_redis(&written)))?;
         let changed = included_masters_changed(&text, config);
         if !changed.is_empty() {
             return Err(io::Error::other(format!(

@@ -7,7 +7,9 @@ use std::sync::Arc;
 
 use slotward_client::RespClient;
 use slotward_config::Config;
-use slotward_redis_sentinel::{Address, CHANNEL, Ends, Event, LinkId, Question, To};
+use slotward_redis_sentinel::{
+    Address, CHANNEL, Destination, Event, LinkAddresses, LinkId, RequestKind,
+};
 use slotward_resp::Value;
 use slotward_tls::{Tls, Wire};
 use tokio::sync::mpsc::UnboundedReceiver;
@@ -23,60 +25,63 @@ pub(super) struct Login {
 }
 
 impl Login {
-    pub(super) fn of(config: &Config, to: &To) -> Login {
+    pub(super) fn of(config: &Config, to: &Destination) -> Login {
         let settings = config.settings();
         let lines = &settings.sentinel;
         let (user, password) = match to {
-            To::Server { group, .. } => match lines.monitor(group) {
+            Destination::Server { group, .. } => match lines.monitor(group) {
                 Some(monitor) => (&monitor.user, &monitor.password),
                 None => return Login::default(),
             },
             // Default to `requirepass`, for sentinels that share a password.
-            To::Sentinel(_) if lines.password.is_empty() => (&lines.user, &settings.requirepass),
-            To::Sentinel(_) => (&lines.user, &lines.password),
+            Destination::Sentinel(_) if lines.password.is_empty() => {
+                (&lines.user, &settings.requirepass)
+            }
+            Destination::Sentinel(_) => (&lines.user, &lines.password),
         };
         Login { user: user.clone(), password: password.clone() }
     }
 }
 
 /// Connects, then relays the monitor's requests and their replies until either side closes.
-pub(super) async fn talk(
+pub(super) async fn run(
     watched: &Watched,
     id: LinkId,
     address: &Address,
-    listens: bool,
+    subscribes: bool,
     (tls, login): (Option<Arc<Tls>>, Login),
-    mut requests: UnboundedReceiver<(Question, Vec<String>)>,
+    mut requests: UnboundedReceiver<(RequestKind, Vec<String>)>,
 ) -> io::Result<()> {
     let mut link = link::connect(&address.host, address.port, tls.as_deref()).await?;
-    enter(&mut link, &login, listens).await?;
+    handshake(&mut link, &login, subscribes).await?;
     let socket = link.stream().socket();
     let ip = |end: SocketAddr| end.ip().to_canonical().to_string();
-    let ends = Ends { here: ip(socket.local_addr()?), there: ip(socket.peer_addr()?) };
-    if listens && let Value::Error(text) = link.ask(&["SUBSCRIBE", CHANNEL]).await? {
+    let addresses =
+        LinkAddresses { local: ip(socket.local_addr()?), remote: ip(socket.peer_addr()?) };
+    if subscribes && let Value::Error(text) = link.request(&["SUBSCRIBE", CHANNEL]).await? {
         return Err(io::Error::other(text));
     }
-    watched.step(Event::Opened(id, ends));
-    let mut questions = VecDeque::new();
+    watched.step(Event::Opened(id, addresses));
+    let mut pending = VecDeque::new();
     loop {
         tokio::select! {
             request = requests.recv() => {
-                let Some((question, words)) = request else { return Ok(()) };
+                let Some((kind, words)) = request else { return Ok(()) };
                 link.send(&words).await?;
-                questions.push_back(question);
+                pending.push_back(kind);
             }
             value = link.read() => {
                 let value = value?;
-                if listens {
+                if subscribes {
                     if let [_, _, text] = value.as_array().unwrap_or_default()
                         && let Some(text) = text.as_str()
                     {
-                        watched.step(Event::Heard(id, text.to_owned()));
+                        watched.step(Event::HelloReceived(id, text.to_owned()));
                     }
                 } else {
-                    let question = questions.pop_front();
-                    let question = question.ok_or_else(|| io::Error::other("unexpected reply"))?;
-                    watched.step(Event::Replied(id, question, value));
+                    let kind = pending.pop_front();
+                    let kind = kind.ok_or_else(|| io::Error::other("unexpected reply"))?;
+                    watched.step(Event::Replied(id, kind, value));
                 }
             }
         }
@@ -85,15 +90,15 @@ pub(super) async fn talk(
 
 /// Authenticates. Success is judged by `PING`, since a server without a password rejects `AUTH` but
 /// still serves commands.
-async fn enter(
+async fn handshake(
     link: &mut RespClient<Wire>,
     Login { user, password }: &Login,
-    listens: bool,
+    subscribes: bool,
 ) -> io::Result<()> {
     let _refusal = link.log_in(user, password).await?;
-    let name = if listens { "sentinel-pubsub" } else { "sentinel-cmd" };
-    link.ask(&["CLIENT", "SETNAME", name]).await?;
-    match link.ask(&["PING"]).await? {
+    let name = if subscribes { "sentinel-pubsub" } else { "sentinel-cmd" };
+    link.request(&["CLIENT", "SETNAME", name]).await?;
+    match link.request(&["PING"]).await? {
         Value::Error(text) if text.starts_with("NOAUTH") || text.starts_with("NOPERM") => {
             Err(io::Error::other(text))
         }

@@ -16,7 +16,8 @@ use std::time::Duration;
 
 use slotward_config::{Config, SentinelLines};
 use slotward_redis_sentinel::{
-    Address, Effect, Event, GroupMemory, LinkId, Monitor, Myself, Question, Survey, To,
+    Address, Destination, Effect, Event, LinkId, Monitor, Myself, PersistedGroup, RequestKind,
+    Survey,
 };
 use slotward_tls::Tls;
 use slotward_types::NodeId;
@@ -24,9 +25,9 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
 
 use crate::control::{Control, now};
-use crate::say::Failure;
-pub(crate) use files::FOR_REDIS;
+use crate::report::Failure;
 use files::Files;
+pub(crate) use files::REDIS_CONFIG_FILE;
 pub(crate) use files::SaveError;
 use link::Login;
 pub(crate) use scripts::Job;
@@ -36,7 +37,7 @@ pub(crate) use settings::Defaults;
 const TICK: Duration = Duration::from_millis(50);
 
 /// The parameters of [`Watched::start`].
-pub(crate) struct Start {
+pub(crate) struct StartOptions {
     pub(crate) config: Config,
     /// The config file, if any.
     pub(crate) file: Option<PathBuf>,
@@ -63,7 +64,7 @@ struct Shared {
     handle: Handle,
     scripts: Scripts,
     /// Notified when a group is added.
-    begun: Notify,
+    group_added: Notify,
 }
 
 /// The state guarded by [`Watched::with`].
@@ -78,40 +79,48 @@ pub(crate) struct State {
     /// The default announced port.
     port: u16,
     files: Files,
-    links: BTreeMap<LinkId, mpsc::UnboundedSender<(Question, Vec<String>)>>,
+    links: BTreeMap<LinkId, mpsc::UnboundedSender<(RequestKind, Vec<String>)>>,
 }
 
 impl Watched {
     /// Starts monitoring the groups in the state file and those excluded from adoption.
-    pub(crate) fn start(start: Start) -> std::io::Result<Watched> {
-        let Start { mut config, file, dir, id, port, tls, control, failure, handle } = start;
-        let (files, kept) = Files::open(dir, file)?;
-        if let Some(lines) = kept.lines.filter(|_| config.settings().sentinel.is_empty()) {
-            config.set_sentinel(SentinelLines::of(lines).unwrap_or_default());
+    pub(crate) fn start(start: StartOptions) -> std::io::Result<Watched> {
+        let StartOptions { mut config, file, dir, id, port, tls, control, failure, handle } = start;
+        let (files, stored) = Files::open(dir, file)?;
+        if let Some(lines) = stored.lines.filter(|_| config.settings().sentinel.is_empty()) {
+            config.set_sentinel(SentinelLines::from_lines(lines).unwrap_or_default());
         }
         let lines = config.settings().sentinel.clone();
         let me = Myself { id, host: None, port, announces_hostnames: false };
-        let epoch = kept.memory.epoch.max(lines.current_epoch);
+        let epoch = stored.memory.epoch.max(lines.current_epoch);
         let seed = u64::from_le_bytes(id.as_bytes()[..8].try_into().expect("eight bytes"));
         let state = State {
             monitor: Monitor::new(now(), me, epoch, seed),
             defaults: Defaults::default(),
-            kept_out: kept.kept_out,
+            kept_out: stored.kept_out,
             port,
             config,
             files,
             links: BTreeMap::new(),
         };
         let scripts = Scripts::default();
-        let begun = Notify::new();
+        let group_added = Notify::new();
         let state = Mutex::new(state);
-        let watched =
-            Watched(Arc::new(Shared { state, control, tls, failure, handle, scripts, begun }));
+        let watched = Watched(Arc::new(Shared {
+            state,
+            control,
+            tls,
+            failure,
+            handle,
+            scripts,
+            group_added,
+        }));
         watched.with(|state| state.announce());
         for monitor in &lines.monitors {
-            let told = Address::new(&monitor.host, monitor.port);
-            let known = kept.memory.groups.get(&monitor.name);
-            let known = known.filter(|_| kept.told.get(&monitor.name) == Some(&told)).cloned();
+            let configured = Address::new(&monitor.host, monitor.port);
+            let known = stored.memory.groups.get(&monitor.name);
+            let known =
+                known.filter(|_| stored.told.get(&monitor.name) == Some(&configured)).cloned();
             if known.is_some() || !watched.adopts(&monitor.name) {
                 watched.watch(&monitor.name, known);
                 // Hold until we know that the Raft group has not adopted it in the meantime.
@@ -142,18 +151,19 @@ impl Watched {
     }
 
     /// Starts monitoring a configured group, from its `known` state if any.
-    pub(crate) fn watch(&self, name: &str, known: Option<GroupMemory>) {
+    pub(crate) fn watch(&self, name: &str, known: Option<PersistedGroup>) {
         self.with(|state| {
             let lines = &state.config.settings().sentinel;
-            let Some(monitor) = lines.monitor(name).filter(|_| !state.monitor.knows(name)) else {
+            let Some(monitor) = lines.monitor(name).filter(|_| !state.monitor.has_group(name))
+            else {
                 return;
             };
-            let known =
-                known.unwrap_or_else(|| settings::memory_of(monitor, state.monitor.me().id));
+            let known = known
+                .unwrap_or_else(|| settings::state_from_config(monitor, state.monitor.me().id));
             let settings = state.defaults.settings_of(monitor);
             state.monitor.watch(now(), name, settings, known);
         });
-        self.0.begun.notify_one();
+        self.0.group_added.notify_one();
     }
 
     /// Starts monitoring a configured group with this master, unless it is already monitored.
@@ -161,9 +171,9 @@ impl Watched {
         let known = {
             let state = self.lock();
             let monitor = state.config.settings().sentinel.monitor(name);
-            monitor.map(|monitor| settings::memory_of(monitor, state.monitor.me().id))
+            monitor.map(|monitor| settings::state_from_config(monitor, state.monitor.me().id))
         };
-        self.watch(name, known.map(|known| GroupMemory { master, ..known }));
+        self.watch(name, known.map(|known| PersistedGroup { master, ..known }));
     }
 
     /// Returns the groups to adopt if their servers are Slotward nodes.
@@ -199,14 +209,14 @@ impl Watched {
     }
 
     /// Whether a group of this name is watched.
-    pub(crate) fn knows(&self, name: &str) -> bool {
-        self.lock().monitor.knows(name)
+    pub(crate) fn has_group(&self, name: &str) -> bool {
+        self.lock().monitor.has_group(name)
     }
 
     async fn tick(self) {
         loop {
             if self.lock().monitor.names().len() == 0 {
-                self.0.begun.notified().await;
+                self.0.group_added.notified().await;
             }
             self.step(Event::Tick);
             tokio::time::sleep(TICK).await;
@@ -220,8 +230,8 @@ impl Watched {
 
     fn perform(&self, state: &mut State, effect: Effect) {
         match effect {
-            Effect::Remember => {
-                if let Err(error) = state.remember() {
+            Effect::Persist => {
+                if let Err(error) = state.persist() {
                     self.0.failure.report(format!("cannot persist the monitor's state: {error}"));
                 }
             }
@@ -231,12 +241,13 @@ impl Watched {
                 let login = Login::of(&state.config, &to);
                 let (watched, tls) = (self.clone(), self.0.tls.clone());
                 self.0.handle.spawn(async move {
-                    let (address, listens) = match &to {
-                        To::Server { address, listens, .. } => (address, *listens),
-                        To::Sentinel(address) => (address, false),
+                    let (address, subscribes) = match &to {
+                        Destination::Server { address, subscribes, .. } => (address, *subscribes),
+                        Destination::Sentinel(address) => (address, false),
                     };
-                    let talk = link::talk(&watched, id, address, listens, (tls, login), inbox);
-                    if let Err(error) = talk.await {
+                    let connection =
+                        link::run(&watched, id, address, subscribes, (tls, login), inbox);
+                    if let Err(error) = connection.await {
                         tracing::debug!("the connection to {address} failed: {error}");
                     }
                     watched.with(|state| {
@@ -246,13 +257,13 @@ impl Watched {
                 });
             }
             Effect::Disconnect(id) => drop(state.links.remove(&id)),
-            Effect::Ask { link, question, words } => {
+            Effect::Request { link, request, words } => {
                 if let Some(requests) = state.links.get(&link) {
                     // If the task has ended, the monitor is about to get `Event::Closed`.
-                    let _ = requests.send((question, words));
+                    let _ = requests.send((request, words));
                 }
             }
-            Effect::Say { channel, message, notify } => {
+            Effect::Publish { channel, message, notify } => {
                 let lines = &state.config.settings().sentinel;
                 let group = notify.and_then(|name| lines.monitor(&name));
                 if let Some(script) = group.map(|group| &group.notification_script) {
@@ -282,8 +293,8 @@ impl State {
     }
 
     /// Disables or enables adoption of a group. Persisted with the next state change.
-    pub(crate) fn keep_out(&mut self, name: &str, is_out: bool) {
-        if is_out {
+    pub(crate) fn exclude_from_adoption(&mut self, name: &str, is_excluded: bool) {
+        if is_excluded {
             self.kept_out.insert(name.to_owned());
             self.monitor.hold(now(), name, false);
         } else {
@@ -304,9 +315,9 @@ impl State {
     }
 
     /// Writes the state file.
-    fn remember(&mut self) -> std::io::Result<()> {
+    fn persist(&mut self) -> std::io::Result<()> {
         let lines = &self.config.settings().sentinel;
-        self.files.remember(&self.monitor.memory(), lines, &self.kept_out)
+        self.files.persist(&self.monitor.persistent_state(), lines, &self.kept_out)
     }
 
     /// Returns the users defined in included config files.
@@ -317,6 +328,6 @@ impl State {
     /// Rewrites the config file.
     pub(crate) fn save(&mut self) -> Result<(), SaveError> {
         self.files.save(&mut self.config, &self.monitor)?;
-        self.remember().map_err(SaveError::from)
+        self.persist().map_err(SaveError::from)
     }
 }

@@ -10,13 +10,13 @@ const RUN_TIME_MAX: Duration = Duration::from_secs(60);
 /// Initial retry delay. Doubles each time.
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 const RETRIES_MAX: u32 = 10;
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A running or queued script invocation.
 #[derive(Debug, Clone)]
 pub(crate) struct Job {
     /// The program and its arguments.
-    pub(crate) words: Vec<String>,
+    pub(crate) argv: Vec<String>,
     /// The process id, while running.
     pub(crate) process: Option<u32>,
     /// The start time, actual or scheduled.
@@ -33,7 +33,7 @@ pub(super) struct Scripts(Arc<Mutex<Queue>>);
 struct Queue {
     jobs: Vec<(Job, Option<Child>)>,
     /// Whether the runner thread is active.
-    tended: bool,
+    has_runner: bool,
 }
 
 impl Scripts {
@@ -42,18 +42,18 @@ impl Scripts {
         if program.is_empty() {
             return;
         }
-        let mut words = vec![program.to_owned()];
-        words.extend(arguments);
+        let mut argv = vec![program.to_owned()];
+        argv.extend(arguments);
         let mut queue = self.0.lock().expect("no holder of this lock panics");
         if queue.jobs.len() >= JOBS_MAX {
             tracing::warn!("{program} was skipped: the script queue is full");
             return;
         }
-        queue.jobs.push((Job { words, process: None, at: Instant::now(), retries: 0 }, None));
-        if !queue.tended {
+        queue.jobs.push((Job { argv, process: None, at: Instant::now(), retries: 0 }, None));
+        if !queue.has_runner {
             let scripts = self.clone();
             let thread = std::thread::Builder::new().name("sentinel-script".into());
-            queue.tended = match thread.spawn(move || scripts.tend()) {
+            queue.has_runner = match thread.spawn(move || scripts.run_queue()) {
                 Ok(_) => true,
                 Err(error) => {
                     tracing::warn!("cannot start a thread for {program}: {error}");
@@ -69,7 +69,7 @@ impl Scripts {
     }
 
     /// Spawns and reaps processes until the queue is empty.
-    fn tend(self) {
+    fn run_queue(self) {
         loop {
             {
                 let mut queue = self.0.lock().expect("no holder of this lock panics");
@@ -82,23 +82,23 @@ impl Scripts {
                     }
                 }
                 if queue.jobs.is_empty() {
-                    queue.tended = false;
+                    queue.has_runner = false;
                     return;
                 }
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }
 
 fn start(job: &mut Job, child: &mut Option<Child>) {
-    let mut command = Command::new(&job.words[0]);
-    command.args(&job.words[1..]).stdin(Stdio::null()).stdout(Stdio::null());
+    let mut command = Command::new(&job.argv[0]);
+    command.args(&job.argv[1..]).stdin(Stdio::null()).stdout(Stdio::null());
     job.at = Instant::now();
     match command.spawn() {
         Ok(started) => (job.process, *child) = (Some(started.id()), Some(started)),
         Err(error) => {
-            tracing::warn!("cannot run {}: {error}", job.words[0]);
+            tracing::warn!("cannot run {}: {error}", job.argv[0]);
             retry(job);
         }
     }
@@ -110,7 +110,7 @@ fn is_done(job: &mut Job, child: &mut Option<Child>) -> bool {
     let status = match process.try_wait() {
         Ok(None) if job.at.elapsed() < RUN_TIME_MAX => return false,
         Ok(None) => {
-            tracing::warn!("{} timed out; killing it", job.words[0]);
+            tracing::warn!("{} timed out; killing it", job.argv[0]);
             // It may have just exited.
             let _ = process.kill();
             let _ = process.wait();
@@ -128,7 +128,7 @@ fn is_done(job: &mut Job, child: &mut Option<Child>) -> bool {
             false
         }
         code => {
-            tracing::warn!("{} failed ({code:?})", job.words[0]);
+            tracing::warn!("{} failed ({code:?})", job.argv[0]);
             true
         }
     }

@@ -1,7 +1,7 @@
 //! Converts a group's configuration to the monitor's settings and state.
 
 use slotward_config::Monitor;
-use slotward_redis_sentinel::{Address, GroupMemory, Settings};
+use slotward_redis_sentinel::{Address, PersistedGroup, Settings};
 use slotward_types::{Millis, NodeId};
 
 /// Redis Sentinel's defaults.
@@ -32,11 +32,11 @@ impl Defaults {
 }
 
 /// Returns the group state that Redis Sentinel saved in the config file.
-pub(super) fn memory_of(monitor: &Monitor, me: NodeId) -> GroupMemory {
+pub(super) fn state_from_config(monitor: &Monitor, me: NodeId) -> PersistedGroup {
     let address = |(host, port): &(String, u16)| Address::new(host, *port);
     let sentinel =
         |(id, host, port): &(NodeId, String, u16)| (*id, Address::new(host.as_str(), *port));
-    GroupMemory {
+    PersistedGroup {
         master: Address::new(&monitor.host, monitor.port),
         config_epoch: monitor.config_epoch,
         // The file does not record the candidate. Assume a vote for ourselves, so that no other

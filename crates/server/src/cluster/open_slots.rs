@@ -106,7 +106,7 @@ impl OpenSlots {
     }
 
     /// The suffix of this node's own line in `CLUSTER NODES`.
-    pub(crate) fn shown(&self) -> String {
+    pub(crate) fn nodes_suffix(&self) -> String {
         let mut text = String::new();
         for (slot, (open, _)) in self.open.lock().iter() {
             let written = match open {
@@ -130,9 +130,9 @@ pub(crate) fn set(node: &Node, slot: Slot, open: Option<Open>) {
     // `redis-cli --cluster fix` follows its `DELSLOTS` at the other nodes with a `SETSLOT`.
     node.open_slots.disowned.lock().remove(&SlotRanges::from_iter([slot]));
     let map = node.slot_map.load();
-    let leaves = matches!(open, Some(Open::Migrating(_)));
+    let is_migrating = matches!(open, Some(Open::Migrating(_)));
     log_slots(node, &map, &slots);
-    node.served.put(slot, map.is_mine(slot) && !leaves && !is_down(node, &map));
+    node.served.put(slot, map.is_mine(slot) && !is_migrating && !is_down(node, &map));
 }
 
 /// Publishes which slots are served here.
@@ -263,17 +263,17 @@ impl ExecutionContext<'_> {
         let (node, view) = (self.node, self.admission);
         let limits = &view.live.data.limits;
         let mut db = Db::new(node.keyspace, locked, self.conn.db, view.now, view.policy, limits);
-        let is_there = |key: &&&[u8]| {
+        let exists = |key: &&&[u8]| {
             db.expires_at(&node.keyspace.key(key)).is_some()
                 || node.open_slots.in_flight.lock().contains(&(self.conn.db, key.to_vec()))
         };
-        let found = keys.iter().filter(is_there).count();
+        let found = keys.iter().filter(exists).count();
         let is_asking = is_asking || flags.has(Flags::ASKING);
-        if found == 0 && matches!(open, Open::Migrating(_)) && self.conn.awaits_set {
+        if found == 0 && matches!(open, Open::Migrating(_)) && self.conn.awaits_in_sync {
             // `ASK` implies that the keys have migrated. A successor that still had them would undo
             // the client's next write.
-            self.conn.guard_in_slot(view.word);
-            self.conn.tell_up_to(Some(node.replication.end_of(slot)));
+            self.conn.guard_in_slot(view.role);
+            self.conn.depend_on_log(Some(node.replication.end_of(slot)));
         }
         match open {
             Open::Migrating(to) if found == 0 && !keys.is_empty() => {

@@ -26,7 +26,7 @@ pub(super) fn times(call: &mut NodeCall<'_>) -> CommandResult {
         ));
     }
     let now = clock::unix_now();
-    node.replication.tell_times_for(now, Millis(seconds.min(3600) * 1000));
+    node.replication.enable_timestamps_for(now, Millis(seconds.min(3600) * 1000));
     call.reply.integer(now.0 / 1000);
     Ok(())
 }
@@ -36,7 +36,7 @@ pub(super) fn export(call: &mut NodeCall<'_>) -> CommandResult {
     let commands = if call.is_word(2, "indexes") {
         call.node.search.stored().commands()
     } else if call.is_word(2, "settings") {
-        let (_, settings) = shared::known(call.node);
+        let (_, settings) = shared::current(call.node);
         let public = settings.iter().filter(|(name, _)| !is_secret(name));
         public.map(|(name, value)| ["CONFIG", "SET", name, value].map(bytes_of).to_vec()).collect()
     } else {
@@ -51,7 +51,7 @@ pub(super) fn export(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 /// `SLOTWARD BACKUP unix-time-seconds`
-pub(super) fn note_time(call: &mut NodeCall<'_>) -> CommandResult {
+pub(super) fn record_backup_time(call: &mut NodeCall<'_>) -> CommandResult {
     let at = u64::try_from(call.int(2)?).map_err(|_| CmdError::NotAnInteger)?;
     // A time from a clock that is ahead would silence the alert for old backups.
     let at = at.min(clock::unix_now().0.unsigned_abs() / 1000);
@@ -71,7 +71,7 @@ fn path(node: &Node) -> PathBuf {
 
 fn store_time(node: &Node) {
     static WRITING: Mutex<()> = Mutex::new(());
-    let _alone = WRITING.lock();
+    let _guard = WRITING.lock();
     let text = format!("{}\n", node.backed_up_at.load(Ordering::Relaxed));
     if let Err(error) = slotward_system::replace(&path(node), text.as_bytes()) {
         tracing::debug!(%error, "cannot store the time of the last backup");

@@ -5,7 +5,7 @@ use slotward_types::Millis;
 
 use super::client_filter::Filter;
 use super::{ADMIN, ANYTIME, NODE, container, row};
-use crate::execution::blocking::{self, Force};
+use crate::execution::blocking::{self, UnblockMode};
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
 use crate::execution::conn::Replies;
 use crate::execution::in_sync::{NO_SET, WriteAcks};
@@ -392,7 +392,7 @@ fn no_evict(call: &mut NodeCall<'_>) -> CommandResult {
 fn no_touch(call: &mut NodeCall<'_>) -> CommandResult {
     let on = on_or_off(call)?;
     call.conn.client.mark(mark::NO_TOUCH, on);
-    call.conn.leaves_no_trace = on;
+    call.conn.no_touch = on;
     call.reply.ok();
     Ok(())
 }
@@ -413,11 +413,11 @@ fn write_acks(call: &mut NodeCall<'_>) -> CommandResult {
     ];
     let chosen = words.into_iter().find(|(word, _)| call.is_word(2, word));
     let (_, acks) = chosen.ok_or(CmdError::Syntax)?;
-    if acks == WriteAcks::InSync && !call.word.is_managed() {
+    if acks == WriteAcks::InSync && !call.role.is_managed() {
         return Err(CmdError::text(NO_SET));
     }
     call.conn.set_write_acks(call.node, acks);
-    call.conn.look_at_acks(call.word, call.live.in_sync);
+    call.conn.refresh_ack_mode(call.role, call.live.in_sync);
     call.reply.ok();
     Ok(())
 }
@@ -454,7 +454,7 @@ fn unblock(call: &mut NodeCall<'_>) -> CommandResult {
         return Err(CmdError::text("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
     }
     let is_error = call.argv.len() == 4 && call.is_word(3, "ERROR");
-    let force = if is_error { Force::Error } else { Force::Timeout };
+    let force = if is_error { UnblockMode::Error } else { UnblockMode::Timeout };
     let client = u64::try_from(id).ok().and_then(|id| call.node.clients.get(id));
     let ended = client.is_some_and(|client| blocking::unblock(call.node, &client, force));
     call.reply.integer(i64::from(ended));

@@ -9,7 +9,7 @@ use crate::execution::call::NodeCall;
 use crate::services::clients::{Client, LETTERS};
 
 /// One filter condition.
-enum What {
+enum Condition {
     Ids(Vec<u64>),
     Kind(&'static str),
     User(String),
@@ -26,30 +26,30 @@ enum What {
 }
 
 /// Parses an option's value at the given argument index.
-type Read = fn(&NodeCall<'_>, usize) -> Result<What, CmdError>;
+type ParseValue = fn(&NodeCall<'_>, usize) -> Result<Condition, CmdError>;
 
 /// Each option's name, whether it accepts a `NOT-` prefix, and its parser. `ID` and `SKIPME` are
 /// parsed separately.
-const OPTIONS: &[(&str, bool, Read)] = &[
-    ("TYPE", true, |call, at| Ok(What::Kind(client_kind(call, at)?))),
+const OPTIONS: &[(&str, bool, ParseValue)] = &[
+    ("TYPE", true, |call, at| Ok(Condition::Kind(client_kind(call, at)?))),
     ("USER", true, |call, at| {
         let user = call.text(at);
-        match call.node.acl.knows(user.as_bytes()) {
-            true => Ok(What::User(user)),
+        match call.node.acl.has_user(user.as_bytes()) {
+            true => Ok(Condition::User(user)),
             false => Err(other(format!("ERR No such user '{user}'"))),
         }
     }),
-    ("ADDR", true, |call, at| Ok(What::Address(call.text(at)))),
-    ("LADDR", true, |call, at| Ok(What::Local(call.text(at)))),
-    ("IP", true, |call, at| Ok(What::Ip(call.text(at)))),
-    ("NAME", true, |call, at| Ok(What::Name(call.text(at)))),
-    ("LIB-NAME", true, |call, at| Ok(What::LibName(call.text(at)))),
-    ("LIB-VER", true, |call, at| Ok(What::LibVersion(call.text(at)))),
+    ("ADDR", true, |call, at| Ok(Condition::Address(call.text(at)))),
+    ("LADDR", true, |call, at| Ok(Condition::Local(call.text(at)))),
+    ("IP", true, |call, at| Ok(Condition::Ip(call.text(at)))),
+    ("NAME", true, |call, at| Ok(Condition::Name(call.text(at)))),
+    ("LIB-NAME", true, |call, at| Ok(Condition::LibName(call.text(at)))),
+    ("LIB-VER", true, |call, at| Ok(Condition::LibVersion(call.text(at)))),
     ("FLAGS", true, |call, at| {
         let flags = call.text(at);
         let is_known = |flag| flag == 'N' || LETTERS.iter().any(|(_, known)| *known == flag);
         match flags.chars().all(is_known) {
-            true => Ok(What::Flags(flags)),
+            true => Ok(Condition::Flags(flags)),
             false => Err(other(format!("ERR Unknown flags found in the provided filter: {flags}"))),
         }
     }),
@@ -60,11 +60,11 @@ const OPTIONS: &[(&str, bool, Read)] = &[
         u16::try_from(number)
             .ok()
             .filter(|db| *db < count)
-            .map(What::Db)
+            .map(Condition::Db)
             .ok_or_else(|| other(format!("ERR DB number should be between 0 and {}", count - 1)))
     }),
-    ("MAXAGE", false, |call, at| seconds(call, at, "maxage").map(What::AgeSeconds)),
-    ("IDLE", false, |call, at| seconds(call, at, "idle").map(What::IdleSeconds)),
+    ("MAXAGE", false, |call, at| seconds(call, at, "maxage").map(Condition::AgeSeconds)),
+    ("IDLE", false, |call, at| seconds(call, at, "idle").map(Condition::IdleSeconds)),
 ];
 
 fn other(text: String) -> CmdError {
@@ -90,19 +90,19 @@ fn client_kind(call: &NodeCall<'_>, index: usize) -> Result<&'static str, CmdErr
 /// The conditions of a command.
 pub(super) struct Filter {
     /// Pairs of (negated, condition).
-    conditions: Vec<(bool, What)>,
-    spares_self: bool,
+    conditions: Vec<(bool, Condition)>,
+    skip_me: bool,
 }
 
 impl Filter {
     /// Matches by address only, including the calling connection.
     pub(super) fn of_address(address: String) -> Filter {
-        Filter { conditions: vec![(false, What::Address(address))], spares_self: false }
+        Filter { conditions: vec![(false, Condition::Address(address))], skip_me: false }
     }
 
     /// Parses the options, starting at the third argument.
-    pub(super) fn parse(call: &NodeCall<'_>, spares_self: bool) -> Result<Filter, CmdError> {
-        let mut filter = Filter { conditions: Vec::new(), spares_self };
+    pub(super) fn parse(call: &NodeCall<'_>, skip_me: bool) -> Result<Filter, CmdError> {
+        let mut filter = Filter { conditions: Vec::new(), skip_me };
         let mut at = 2;
         while at < call.argv.len() {
             let word = call.text(at).to_ascii_uppercase();
@@ -117,11 +117,11 @@ impl Filter {
             if name == "ID" {
                 let ids = ids(call, at)?;
                 at += ids.len();
-                filter.conditions.push((is_negated, What::Ids(ids)));
+                filter.conditions.push((is_negated, Condition::Ids(ids)));
                 continue;
             }
             if word == "SKIPME" {
-                filter.spares_self = match call.text(at).to_ascii_lowercase().as_str() {
+                filter.skip_me = match call.text(at).to_ascii_lowercase().as_str() {
                     "yes" => true,
                     "no" => false,
                     _ => return Err(CmdError::Syntax),
@@ -142,13 +142,12 @@ impl Filter {
     pub(super) fn find(&self, call: &NodeCall<'_>) -> Vec<std::sync::Arc<Client>> {
         let mut clients = call.node.clients.all();
         clients.retain(|client| {
-            let is_spared = self.spares_self && client.id == call.conn.client.id;
-            !is_spared
+            let is_skipped = self.skip_me && client.id == call.conn.client.id;
+            !is_skipped
                 && !client.is_killed()
-                && self
-                    .conditions
-                    .iter()
-                    .all(|(is_negated, what)| holds(what, client, call) != *is_negated)
+                && self.conditions.iter().all(|(is_negated, condition)| {
+                    matches_client(condition, client, call) != *is_negated
+                })
         });
         clients
     }
@@ -164,25 +163,27 @@ fn ids(call: &NodeCall<'_>, from: usize) -> Result<Vec<u64>, CmdError> {
     Ok(ids)
 }
 
-fn holds(what: &What, client: &Client, call: &NodeCall<'_>) -> bool {
+fn matches_client(condition: &Condition, client: &Client, call: &NodeCall<'_>) -> bool {
     let is_since = |ms: i64, seconds: i64| (call.now.0 - ms) / 1000 >= seconds;
-    match what {
-        What::Ids(ids) => ids.contains(&client.id),
-        What::Kind(kind) => client.kind() == *kind,
-        What::User(user) => *client.user() == **user,
-        What::Address(address) => *client.address() == **address,
-        What::Local(local) => *client.local() == **local,
-        What::Ip(ip) => host_port::parse(client.address()).is_some_and(|(host, _)| host == *ip),
-        What::Name(name) => client.names.lock().name == *name,
-        What::LibName(name) => client.names.lock().lib_name == *name,
-        What::LibVersion(version) => client.names.lock().lib_version == *version,
-        What::Flags(flags) => {
+    match condition {
+        Condition::Ids(ids) => ids.contains(&client.id),
+        Condition::Kind(kind) => client.kind() == *kind,
+        Condition::User(user) => *client.user() == **user,
+        Condition::Address(address) => *client.address() == **address,
+        Condition::Local(local) => *client.local() == **local,
+        Condition::Ip(ip) => {
+            host_port::parse(client.address()).is_some_and(|(host, _)| host == *ip)
+        }
+        Condition::Name(name) => client.names.lock().name == *name,
+        Condition::LibName(name) => client.names.lock().lib_name == *name,
+        Condition::LibVersion(version) => client.names.lock().lib_version == *version,
+        Condition::Flags(flags) => {
             let letters = client.letters();
             flags.chars().all(|flag| letters.contains(flag))
         }
-        What::Db(db) => client.db.load(Ordering::Relaxed) == *db,
-        What::AgeSeconds(seconds) => is_since(client.since.0, *seconds),
-        What::IdleSeconds(seconds) => {
+        Condition::Db(db) => client.db.load(Ordering::Relaxed) == *db,
+        Condition::AgeSeconds(seconds) => is_since(client.since.0, *seconds),
+        Condition::IdleSeconds(seconds) => {
             is_since(client.last_active.load(Ordering::Relaxed), *seconds)
         }
     }

@@ -2,7 +2,7 @@
 //! sentinels, or are applied locally in a single-node cluster.
 
 use slotward_commands::{Arg, CmdError, Command, Flags, Group};
-use slotward_topology::{Seen, SlotMap};
+use slotward_topology::{SlotMap, TopologyView};
 use slotward_types::{NodeId, Slot, slot_of};
 
 use super::setslot::setslot;
@@ -13,8 +13,8 @@ use crate::cluster::control::{self, ClusterChange};
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
 use crate::services::clients::mark;
 
-const ABOUT_CHANGES: Flags = Flags::ADMIN.and(Flags::STALE).and(Flags::NO_ASYNC_LOADING);
-const CHANGE: Flags = ABOUT_CHANGES.and(Flags::AUDITED);
+const CLUSTER_ADMIN: Flags = Flags::ADMIN.and(Flags::STALE).and(Flags::NO_ASYNC_LOADING);
+const CHANGE: Flags = CLUSTER_ADMIN.and(Flags::AUDITED);
 
 const fn cluster(
     name: &'static str,
@@ -28,7 +28,7 @@ const fn cluster(
 }
 
 /// The row of a command that sets a connection's cluster mode.
-const fn of_connection(name: &'static str, flags: Flags, summary: &'static str) -> Command {
+const fn connection_row(name: &'static str, flags: Flags, summary: &'static str) -> Command {
     Command { categories: &["connection"], ..row(name, 1, flags, Group::Cluster, "3.0.0", summary) }
 }
 
@@ -40,7 +40,7 @@ const NODE_ARG: &[Arg] = &[Arg::string("node-id")];
 /// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
-        of_connection(
+        connection_row(
             "asking",
             Flags::FAST,
             "Lets the next command use a slot that is being imported.",
@@ -48,7 +48,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Handler::Immediate(asking),
     ),
     NodeCommand::new(
-        of_connection(
+        connection_row(
             "readonly",
             ANYTIME.and(Flags::FAST),
             "Lets a replica serve this connection's reads.",
@@ -56,7 +56,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Handler::Immediate(readonly),
     ),
     NodeCommand::new(
-        of_connection(
+        connection_row(
             "readwrite",
             ANYTIME.and(Flags::FAST),
             "Redirects this connection's reads to the master again.",
@@ -383,7 +383,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 cluster(
                     "getslotmigrations",
                     2,
-                    ABOUT_CHANGES,
+                    CLUSTER_ADMIN,
                     "9.0.0",
                     "Lists this shard's slot moves (Valkey command).",
                     &[],
@@ -428,7 +428,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 cluster(
                     "saveconfig",
                     2,
-                    ABOUT_CHANGES,
+                    CLUSTER_ADMIN,
                     "3.0.0",
                     "Does nothing: cluster state is saved automatically.",
                     &[],
@@ -456,17 +456,17 @@ pub(super) fn text_error(text: String) -> CmdError {
 }
 
 /// Calls `show` with this node's view of the cluster.
-fn seen<R>(
+fn view<R>(
     call: &mut NodeCall<'_>,
-    show: impl FnOnce(&Seen<'_>, &mut NodeCall<'_>, &SlotMap) -> R,
+    show: impl FnOnce(&TopologyView<'_>, &mut NodeCall<'_>, &SlotMap) -> R,
 ) -> Result<R, CmdError> {
     needs_cluster(call)?;
     let map = call.node.slot_map.load_full();
     let health = control::health(call.node);
     let client = call.conn.client.viewpoint(&call.live.settings);
     let (topology, now) = (map.topology(), call.now);
-    let seen = Seen { topology, viewer: map.me(), health: &health, now, client: &client };
-    Ok(show(&seen, call, &map))
+    let view = TopologyView { topology, viewer: map.me(), health: &health, now, client: &client };
+    Ok(show(&view, call, &map))
 }
 
 fn asking(call: &mut NodeCall<'_>) -> CommandResult {
@@ -494,17 +494,17 @@ fn readwrite(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn info(call: &mut NodeCall<'_>) -> CommandResult {
     let full_coverage = call.live.settings.cluster_require_full_coverage;
-    seen(call, |seen, call, _| {
+    view(call, |view, call, _| {
         let traffic = call.node.pubsub.links.traffic();
-        let text = slotward_topology::info(seen, full_coverage, &traffic);
+        let text = slotward_topology::info(view, full_coverage, &traffic);
         call.reply.verbatim("txt", text.as_bytes());
     })
 }
 
 fn nodes(call: &mut NodeCall<'_>) -> CommandResult {
-    seen(call, |seen, call, _| {
-        let mut text = slotward_topology::nodes(seen);
-        let open = call.node.open_slots.shown();
+    view(call, |view, call, _| {
+        let mut text = slotward_topology::nodes(view);
+        let open = call.node.open_slots.nodes_suffix();
         if let Some(line) = text.find("myself").filter(|_| !open.is_empty()) {
             let end = text[line..].find('\n').map_or(text.len(), |end| line + end);
             text.insert_str(end, &open);
@@ -514,21 +514,21 @@ fn nodes(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn slots(call: &mut NodeCall<'_>) -> CommandResult {
-    seen(call, |seen, call, _| slotward_topology::slots(seen, call.reply))
+    view(call, |view, call, _| slotward_topology::slots(view, call.reply))
 }
 
 fn shards(call: &mut NodeCall<'_>) -> CommandResult {
-    seen(call, |seen, call, _| slotward_topology::shards(seen, call.reply))
+    view(call, |view, call, _| slotward_topology::shards(view, call.reply))
 }
 
 fn links(call: &mut NodeCall<'_>) -> CommandResult {
     needs_cluster(call)?;
-    slotward_topology::links(&call.node.pubsub.links.shown(), call.reply);
+    slotward_topology::links(&call.node.pubsub.links.connected(), call.reply);
     Ok(())
 }
 
 fn myid(call: &mut NodeCall<'_>) -> CommandResult {
-    seen(call, |_, call, map| match map.me() {
+    view(call, |_, call, map| match map.me() {
         Some(id) => {
             call.reply.bulk(id.to_string().as_bytes());
             Ok(())
@@ -538,17 +538,17 @@ fn myid(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn myshardid(call: &mut NodeCall<'_>) -> CommandResult {
-    seen(call, |seen, call, map| {
-        let shard = map.me().and_then(|me| seen.topology.shard_of(me));
+    view(call, |view, call, map| {
+        let shard = map.me().and_then(|me| view.topology.shard_of(me));
         let id = shard.map_or(0, |shard| shard.id.0);
         call.reply.bulk(format!("{id:040x}").as_bytes());
     })
 }
 
 fn replicas(call: &mut NodeCall<'_>) -> CommandResult {
-    seen(call, |seen, call, _| {
+    view(call, |view, call, _| {
         let node = call.argv.get(2).unwrap_or_default();
-        slotward_topology::replicas(seen, node, call.reply).map_err(text_error)
+        slotward_topology::replicas(view, node, call.reply).map_err(text_error)
     })?
 }
 
@@ -634,7 +634,7 @@ fn port(call: &NodeCall<'_>, index: usize, what: &str) -> Result<u16, CmdError> 
 fn slot_list(call: &NodeCall<'_>) -> Result<Vec<Slot>, CmdError> {
     let slots =
         (2..call.argv.len()).map(|index| slot(call, index)).collect::<Result<Vec<_>, _>>()?;
-    without_repeats(slots)
+    reject_duplicates(slots)
 }
 
 fn range_list(call: &NodeCall<'_>) -> Result<Vec<Slot>, CmdError> {
@@ -654,10 +654,10 @@ fn range_list(call: &NodeCall<'_>) -> Result<Vec<Slot>, CmdError> {
         }
         slots.extend(Slot::all().filter(|slot| (start..=end).contains(slot)));
     }
-    without_repeats(slots)
+    reject_duplicates(slots)
 }
 
-fn without_repeats(slots: Vec<Slot>) -> Result<Vec<Slot>, CmdError> {
+fn reject_duplicates(slots: Vec<Slot>) -> Result<Vec<Slot>, CmdError> {
     let mut sorted = slots.clone();
     sorted.sort_unstable();
     match sorted.windows(2).find(|pair| pair[0] == pair[1]) {
@@ -711,15 +711,15 @@ fn change<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         check_not_held(call)?;
         let node = call.node.clone();
         if let ClusterChange::Meet { host, port, cport } = change {
-            let answer = control::meet(&node, host, port, cport).await.map_err(text_error)?;
-            call.reply.simple(&answer);
+            let reply = control::meet(&node, host, port, cport).await.map_err(text_error)?;
+            call.reply.simple(&reply);
             return Ok(());
         }
         let control =
             node.control.get().ok_or(CmdError::text("ERR the control plane is not running"))?;
-        let answer = control.change_for(&call.conn.client, change).await;
-        let answer = answer.map_err(|refusal| text_error(refusal.text))?;
-        call.reply.simple(&answer);
+        let reply = control.change_for(&call.conn.client, change).await;
+        let reply = reply.map_err(|refusal| text_error(refusal.text))?;
+        call.reply.simple(&reply);
         Ok(())
     })
 }

@@ -108,10 +108,10 @@ fn set(call: &mut NodeCall<'_>) -> CommandResult {
     if call.node.loading.is_active() && pairs.iter().any(is_busy) {
         return Err(CmdError::text(LOADING));
     }
-    let protected_too = call.is_allowed(call.live.settings.enable_protected_configs);
+    let allow_protected = call.is_allowed(call.live.settings.enable_protected_configs);
     let workers = call.node.worker_count();
     settings::change(call.worker, |config| {
-        let changed = config.set(&pairs, protected_too).map_err(|error| error.to_string())?;
+        let changed = config.set(&pairs, allow_protected).map_err(|error| error.to_string())?;
         if changed.iter().any(|row| row.name == "maxclients") {
             descriptors::check(config.settings(), workers)?;
         }
@@ -130,7 +130,7 @@ fn set(call: &mut NodeCall<'_>) -> CommandResult {
     call.node.update_credentials();
     settings::shared::update_secrets(call.node, &call.conn.client, &pairs);
     // The new monitoring settings already apply to this command.
-    call.attention.set(call.node.observe.attention(call.node.live.load().attention));
+    call.attention.set(call.node.observe.thresholds(call.node.live.load().log_thresholds));
     call.reply.ok();
     Ok(())
 }
@@ -152,7 +152,7 @@ fn rewrite(call: &mut NodeCall<'_>) -> CommandResult {
 type Rewrite = fn(&str, &slotward_config::Config) -> String;
 
 /// Rewrites the configuration file. `DEBUG CONFIG-REWRITE-FORCE-ALL` also writes default values.
-pub(super) fn rewrite_with(call: &mut NodeCall<'_>, how: Rewrite) -> CommandResult {
+pub(super) fn rewrite_with(call: &mut NodeCall<'_>, render: Rewrite) -> CommandResult {
     let path = &call.node.config_file;
     if path.is_empty() {
         return Err(CmdError::text("ERR The server is running without a config file"));
@@ -163,7 +163,7 @@ pub(super) fn rewrite_with(call: &mut NodeCall<'_>, how: Rewrite) -> CommandResu
     let failed = |error: &dyn std::fmt::Display| {
         CmdError::Other(format!("ERR Rewriting config file: {error}").into())
     };
-    let changed = write_file(call.node, Path::new(path), how).map_err(|error| {
+    let changed = write_file(call.node, Path::new(path), render).map_err(|error| {
         tracing::warn!("the configuration file {path} cannot be rewritten: {error}");
         failed(&error)
     })?;
@@ -173,16 +173,16 @@ pub(super) fn rewrite_with(call: &mut NodeCall<'_>, how: Rewrite) -> CommandResu
             "written except for the users '{users}', which are defined in an included file. Change them there"
         )));
     }
-    settings::shared::forget_kept(call.node);
+    settings::shared::remove_cached(call.node);
     if call.live.settings.aclfile.is_empty() {
-        acl::forget_kept(call.node);
+        acl::remove_cached_users(call.node);
     }
     call.reply.ok();
     Ok(())
 }
 
 /// Writes the file. Returns the users that were skipped because included files define them.
-fn write_file(node: &Node, path: &Path, how: Rewrite) -> io::Result<Vec<String>> {
+fn write_file(node: &Node, path: &Path, render: Rewrite) -> io::Result<Vec<String>> {
     let text = match fs::read(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
         read => text_of(&read?),
@@ -197,7 +197,7 @@ fn write_file(node: &Node, path: &Path, how: Rewrite) -> io::Result<Vec<String>>
     } else {
         slotward_system::replace
     };
-    replace(path, &bytes_of(&how(&text, &config)))?;
+    replace(path, &bytes_of(&render(&text, &config)))?;
     Ok(changed)
 }
 

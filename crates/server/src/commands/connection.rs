@@ -1,6 +1,6 @@
 //! Connection commands: authentication, protocol negotiation and database selection.
 
-use slotward_commands::{Arg, CmdError, Databases, Flags, Group, Reach, Secrets};
+use slotward_commands::{AccessScope, Arg, CmdError, Databases, Flags, Group, Secrets};
 use slotward_keyspace::DbIndex;
 use slotward_resp::Protocol;
 
@@ -70,7 +70,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     ),
     NodeCommand::new(
         slotward_commands::Command {
-            reach: Reach::databases(Databases::At(&[1])),
+            scope: AccessScope::databases(Databases::At(&[1])),
             args: &[Arg::integer("index")],
             ..row(
                 "select",
@@ -115,7 +115,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 ];
 
 fn ping(call: &mut NodeCall<'_>) -> CommandResult {
-    if call.argv.len() <= 2 && call.conn.is_confined() {
+    if call.argv.len() <= 2 && call.conn.is_in_subscriber_mode() {
         // Use the Pub/Sub message format, the only one that the client expects.
         call.reply.array(2);
         call.reply.bulk(b"pong");
@@ -126,7 +126,7 @@ fn ping(call: &mut NodeCall<'_>) -> CommandResult {
     if call.node.stalls.is_stuck() {
         return Err(CmdError::text("ERR a worker of this node is stuck: see its log"));
     }
-    if call.word.is_master() && call.node.saves.refuses_writes(&call.live.settings) {
+    if call.role.is_master() && call.node.saves.refuses_writes(&call.live.settings) {
         return Err(CmdError::text(MISCONF));
     }
     match call.argv.len() {
@@ -152,17 +152,17 @@ fn reset(call: &mut NodeCall<'_>) -> CommandResult {
     call.conn.end_transaction();
     call.conn.unsubscribe_all(call.worker);
     call.conn.untrack(call.node);
-    call.node.observe.forget(&call.conn.client);
+    call.node.observe.remove_monitor(&call.conn.client);
     call.conn.db = DbIndex::default();
     call.conn.readonly = false;
     call.conn.fieldsets.clear();
     call.conn.asking = false;
-    call.conn.leaves_no_trace = false;
+    call.conn.no_touch = false;
     call.conn.staleness_max = None;
     call.conn.set_write_acks(call.node, WriteAcks::Default);
-    call.conn.look_at_acks(call.word, call.live.in_sync);
+    call.conn.refresh_ack_mode(call.role, call.live.in_sync);
     call.conn.replies = Replies::On;
-    call.conn.become_user(call.node.acl.newcomer());
+    call.conn.become_user(call.node.acl.implicit_account());
     call.conn.client.mark(mark::READONLY | mark::NO_EVICT | mark::NO_TOUCH, false);
     call.conn.client.names.lock().name.clear();
     call.conn.set_protocol(Protocol::Resp2, call.reply);
@@ -195,7 +195,7 @@ fn auth(call: &mut NodeCall<'_>) -> CommandResult {
         3 => (&call.argv[1], &call.argv[2]),
         _ => return Err(CmdError::Syntax),
     };
-    let account = acl::admit(call, name, password).ok_or(WRONG_PASSWORD)?;
+    let account = acl::authenticate_user(call, name, password).ok_or(WRONG_PASSWORD)?;
     call.conn.become_user(Some(account));
     call.reply.ok();
     Ok(())
@@ -232,8 +232,10 @@ fn hello(call: &mut NodeCall<'_>) -> CommandResult {
         }
     }
     let account = match credentials {
-        Some((name, password)) => Some(acl::admit(call, name, password).ok_or(WRONG_PASSWORD)?),
-        None => call.conn.account.clone().or_else(|| call.node.acl.newcomer()),
+        Some((name, password)) => {
+            Some(acl::authenticate_user(call, name, password).ok_or(WRONG_PASSWORD)?)
+        }
+        None => call.conn.account.clone().or_else(|| call.node.acl.implicit_account()),
     };
     if account.is_none() {
         return Err(CmdError::text(

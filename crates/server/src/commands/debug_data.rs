@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::node::Node;
-use crate::persistence::load::{self, Counts, Due, LoadError};
+use crate::persistence::load::{self, ExpiredKeyPolicy, LoadError, LoadProgress};
 use crate::platform::clock;
 use crate::services::pause::Paused;
 use crate::{execution::script, persistence::saves};
@@ -38,7 +38,7 @@ pub(super) async fn reload(call: &mut NodeCall<'_>) -> CommandResult {
         }
     }
     let node = call.node.clone();
-    let _held = Held::new(&node).await;
+    let _pause = PauseGuard::new(&node).await;
     let saved_at = save.then(|| node.replication.written());
     if save {
         saves::save(&node).await.map_err(|error| CmdError::Other(error.into()))?;
@@ -47,31 +47,31 @@ pub(super) async fn reload(call: &mut NodeCall<'_>) -> CommandResult {
         CmdError::Other(format!("ERR Error trying to load the RDB dump: {error}").into())
     };
     let functions =
-        read_back(&node, flush, saved_at).await.map_err(|error| failed(error.to_string()))?;
+        load_snapshot(&node, flush, saved_at).await.map_err(|error| failed(error.to_string()))?;
     script::reload_functions(call.worker, &functions, (flush, merge)).map_err(failed)?;
     call.reply.ok();
     Ok(())
 }
 
 /// Pauses data commands until dropped.
-struct Held(Arc<Node>);
+struct PauseGuard(Arc<Node>);
 
-impl Held {
-    async fn new(node: &Arc<Node>) -> Held {
+impl PauseGuard {
+    async fn new(node: &Arc<Node>) -> PauseGuard {
         let until = clock::boot_now() + Millis(RELOAD_MAX.as_millis() as u64);
         node.barrier.run(|| node.pause.hold(Paused::Everything, until)).await;
-        Held(node.clone())
+        PauseGuard(node.clone())
     }
 }
 
-impl Drop for Held {
+impl Drop for PauseGuard {
     fn drop(&mut self) {
-        self.0.pause.let_go();
+        self.0.pause.release_hold();
     }
 }
 
 /// Loads the snapshot file and returns its function libraries.
-async fn read_back(
+async fn load_snapshot(
     node: &Arc<Node>,
     flush: bool,
     saved_at: Option<slotward_types::ReplOffset>,
@@ -82,10 +82,11 @@ async fn read_back(
     let (sender, receiver) = oneshot::channel();
     let loading = node.clone();
     std::thread::Builder::new().name("load".into()).spawn(move || {
-        let fresh = flush.then(|| loading.keyspace.new_alike());
+        let fresh = flush.then(|| loading.keyspace.new_staging());
         let into: &Keyspace = fresh.as_ref().unwrap_or(loading.keyspace);
         let live = loading.live.load_full();
-        let loaded = load::load(file, (into, &live), (Due::Keep, 2), &Counts::default());
+        let loaded =
+            load::load(file, (into, &live), (ExpiredKeyPolicy::Keep, 2), &LoadProgress::default());
         // The receiver may have been dropped.
         let _gone = sender.send(loaded.map(|(about, ..)| (about.functions, fresh)));
     })?;

@@ -11,27 +11,27 @@ use slotward_topology::Viewpoint;
 
 use crate::commands::module::BUILT_IN;
 use crate::node::Node;
-use crate::persistence::saves::Begun;
+use crate::persistence::saves::ActiveSave;
 use crate::platform::memory::{self, human};
 use crate::search::commands::write_summary;
 use crate::services::cached_sockets::Purpose;
-use crate::services::clients::Crowd;
-use crate::services::lifetimes::Lifetimes;
+use crate::services::clients::ClientTotals;
 use crate::services::pause::Paused;
 use crate::services::pubsub::Scope;
 use crate::services::stats::Totals;
+use crate::services::ttl_sample::TtlSample;
 use crate::{REDIS_VERSION, VERSION, platform::clock};
 
 /// Lazily computed node statistics, shared by all fields of one reply.
-struct Seen<'n> {
+struct InfoSnapshot<'n> {
     node: &'n Arc<Node>,
     totals: OnceCell<Totals>,
     memory: OnceCell<memory::Usage>,
-    crowd: OnceCell<Crowd>,
-    lifetimes: OnceCell<Vec<Lifetimes>>,
+    clients: OnceCell<ClientTotals>,
+    lifetimes: OnceCell<Vec<TtlSample>>,
 }
 
-impl Seen<'_> {
+impl InfoSnapshot<'_> {
     fn totals(&self) -> &Totals {
         self.totals.get_or_init(|| self.node.stats.totals())
     }
@@ -41,39 +41,39 @@ impl Seen<'_> {
         self.memory.get_or_init(memory::usage)
     }
 
-    fn crowd(&self) -> &Crowd {
-        self.crowd.get_or_init(|| self.node.clients.crowd())
+    fn clients(&self) -> &ClientTotals {
+        self.clients.get_or_init(|| self.node.clients.totals())
     }
 
     /// Sampled TTL statistics, per database.
-    fn lifetimes(&self) -> &[Lifetimes] {
+    fn lifetimes(&self) -> &[TtlSample] {
         self.lifetimes.get_or_init(|| {
             let (keyspace, live, now) =
                 (self.node.keyspace, self.node.live.load(), clock::unix_now());
             let mut random = Random::new(clock::unix_micros() as u64);
             let from = (now, &live.data.limits);
             let databases = (0..keyspace.databases()).map(DbIndex);
-            databases.map(|db| Lifetimes::sample(keyspace, db, from, &mut random)).collect()
+            databases.map(|db| TtlSample::sample(keyspace, db, from, &mut random)).collect()
         })
     }
 
     /// Replication traffic in bytes, as [in, out].
     fn replicated(&self) -> [u64; 2] {
-        let rare = &self.node.stats.rare;
+        let rare = &self.node.stats.shared;
         [&rare.replication_in, &rare.replication_out].map(|bytes| bytes.load(Ordering::Relaxed))
     }
 }
 
-type Field = (&'static str, fn(&Seen<'_>) -> String);
+type Field = (&'static str, fn(&InfoSnapshot<'_>) -> String);
 
 /// A section's contents.
 enum Body {
     /// One field per line.
     Fields(&'static [Field]),
     /// Fixed fields, followed by optional lines.
-    FieldsAnd(&'static [Field], fn(&Seen<'_>, &mut String)),
+    FieldsAnd(&'static [Field], fn(&InfoSnapshot<'_>, &mut String)),
     /// Custom lines.
-    Lines(fn(&Seen<'_>, &mut String)),
+    Lines(fn(&InfoSnapshot<'_>, &mut String)),
 }
 
 struct Section {
@@ -91,7 +91,7 @@ const SECTIONS: &[Section] = &[
         name: "server",
         title: "Server",
         by_default: true,
-        body: Body::FieldsAnd(SERVER, at_times),
+        body: Body::FieldsAnd(SERVER, optional_server_fields),
     },
     Section { name: "clients", title: "Clients", by_default: true, body: Body::Fields(CLIENTS) },
     Section { name: "memory", title: "Memory", by_default: true, body: Body::Fields(MEMORY) },
@@ -107,7 +107,7 @@ const SECTIONS: &[Section] = &[
         name: "replication",
         title: "Replication",
         by_default: true,
-        body: Body::Lines(|seen, out| crate::replication::info(seen.node, out)),
+        body: Body::Lines(|info, out| crate::replication::info(info.node, out)),
     },
     Section { name: "cpu", title: "CPU", by_default: true, body: Body::Fields(CPU) },
     Section { name: "modules", title: "Modules", by_default: true, body: Body::Lines(modules) },
@@ -115,7 +115,7 @@ const SECTIONS: &[Section] = &[
         name: SEARCH,
         title: "search_index",
         by_default: false,
-        body: Body::Lines(|seen, out| write_summary(seen.node, out)),
+        body: Body::Lines(|info, out| write_summary(info.node, out)),
     },
     Section {
         name: "commandstats",
@@ -153,25 +153,25 @@ const SEARCH: &str = "search";
 const DEBUG: &str = "debug";
 
 /// Renders the requested sections, or the default ones if none are requested.
-pub(crate) fn render(node: &Arc<Node>, asked: &[String]) -> String {
-    let has = |name: &str| asked.iter().any(|asked| asked == name);
+pub(crate) fn render(node: &Arc<Node>, requested: &[String]) -> String {
+    let has = |name: &str| requested.iter().any(|requested| requested == name);
     let everything = has("all") || has("everything");
-    let by_default = asked.is_empty() || has("default");
-    let seen = Seen {
+    let by_default = requested.is_empty() || has("default");
+    let info = InfoSnapshot {
         node,
         totals: OnceCell::new(),
         memory: OnceCell::new(),
-        crowd: OnceCell::new(),
+        clients: OnceCell::new(),
         lifetimes: OnceCell::new(),
     };
     if everything || by_default || has("memory") {
         // Sample before allocating the reply.
-        node.note_memory(seen.memory().allocated);
+        node.update_memory_peak(info.memory().allocated);
     }
     let mut out = String::new();
     for section in SECTIONS {
-        let is_particular = [DEBUG, slotward_metrics::SECTION].contains(&section.name);
-        let wanted = (everything && !is_particular)
+        let is_opt_in = [DEBUG, slotward_metrics::SECTION].contains(&section.name);
+        let wanted = (everything && !is_opt_in)
             || has(section.name)
             || (section.name == SEARCH && has("modules"))
             || (by_default && section.by_default);
@@ -184,31 +184,31 @@ pub(crate) fn render(node: &Arc<Node>, asked: &[String]) -> String {
         let _infallible = write!(out, "# {}\r\n", section.title);
         match &section.body {
             Body::Fields(fields) => {
-                write_fields(fields, &seen, &mut out);
+                write_fields(fields, &info, &mut out);
             }
             Body::FieldsAnd(fields, lines) => {
-                write_fields(fields, &seen, &mut out);
-                lines(&seen, &mut out);
+                write_fields(fields, &info, &mut out);
+                lines(&info, &mut out);
             }
-            Body::Lines(lines) => lines(&seen, &mut out),
+            Body::Lines(lines) => lines(&info, &mut out),
         }
     }
     out
 }
 
-fn write_fields(fields: &[Field], seen: &Seen<'_>, out: &mut String) {
+fn write_fields(fields: &[Field], info: &InfoSnapshot<'_>, out: &mut String) {
     for (name, value) in fields {
-        let _infallible = write!(out, "{name}:{}\r\n", value(seen));
+        let _infallible = write!(out, "{name}:{}\r\n", value(info));
     }
 }
 
 /// Optional fields: the certificate's expiry time, and the time left while a shutdown waits for
 /// replicas.
-fn at_times(seen: &Seen<'_>, out: &mut String) {
-    if let Some(expires) = seen.node.security.expires() {
+fn optional_server_fields(info: &InfoSnapshot<'_>, out: &mut String) {
+    if let Some(expires) = info.node.security.expires() {
         let _infallible = write!(out, "slotward_tls_certificate_expires:{expires}\r\n");
     }
-    if let Some(left) = seen.node.shutdown.milliseconds_left() {
+    if let Some(left) = info.node.shutdown.milliseconds_left() {
         let _infallible = write!(out, "shutdown_in_milliseconds:{left}\r\n");
     }
 }
@@ -218,45 +218,45 @@ const SERVER: &[Field] = &[
     ("redis_git_sha1", |_| "00000000".to_owned()),
     ("redis_git_dirty", |_| "0".to_owned()),
     ("redis_build_id", |_| "0".to_owned()),
-    ("redis_mode", |seen| if seen.node.is_cluster() { "cluster" } else { "standalone" }.to_owned()),
+    ("redis_mode", |info| if info.node.is_cluster() { "cluster" } else { "standalone" }.to_owned()),
     ("slotward_version", |_| VERSION.to_owned()),
     ("os", |_| operating_system()),
     ("arch_bits", |_| usize::BITS.to_string()),
     ("monotonic_clock", |_| "POSIX clock_gettime".to_owned()),
-    ("multiplexing_api", |seen| {
-        if seen.node.clients.uses_io_uring.load(Ordering::Relaxed) { "io_uring" } else { "epoll" }
+    ("multiplexing_api", |info| {
+        if info.node.clients.uses_io_uring.load(Ordering::Relaxed) { "io_uring" } else { "epoll" }
             .to_owned()
     }),
     ("atomicvar_api", |_| "c11-builtin".to_owned()),
     ("gcc_version", |_| "0.0.0".to_owned()),
     ("process_id", |_| std::process::id().to_string()),
     ("process_supervised", |_| "no".to_owned()),
-    ("run_id", |seen| seen.node.run_id.clone()),
-    ("tcp_port", |seen| seen.node.live.load().settings.own_port().to_string()),
+    ("run_id", |info| info.node.run_id.clone()),
+    ("tcp_port", |info| info.node.live.load().settings.own_port().to_string()),
     ("server_time_usec", |_| clock::unix_micros().to_string()),
-    ("uptime_in_seconds", |seen| seen.node.uptime_seconds().to_string()),
-    ("uptime_in_days", |seen| (seen.node.uptime_seconds() / 86_400).to_string()),
-    ("hz", |seen| seen.node.live.load().settings.hz.to_string()),
-    ("configured_hz", |seen| seen.node.live.load().settings.hz.to_string()),
+    ("uptime_in_seconds", |info| info.node.uptime_seconds().to_string()),
+    ("uptime_in_days", |info| (info.node.uptime_seconds() / 86_400).to_string()),
+    ("hz", |info| info.node.live.load().settings.hz.to_string()),
+    ("configured_hz", |info| info.node.live.load().settings.hz.to_string()),
     ("lru_clock", |_| ((clock::unix_now().0 / 1000) & 0xff_ffff).to_string()),
     ("executable", |_| {
         std::env::current_exe().map_or_else(|_| String::new(), |path| path.display().to_string())
     }),
-    ("config_file", |seen| seen.node.config_file.clone()),
-    ("io_threads_active", |seen| u8::from(seen.node.worker_count() > 1).to_string()),
-    ("io_threads", |seen| seen.node.worker_count().to_string()),
-    ("availability_zone", |seen| seen.node.live.load().settings.zone.clone()),
-    ("listener0", |seen| {
-        let live = seen.node.live.load();
+    ("config_file", |info| info.node.config_file.clone()),
+    ("io_threads_active", |info| u8::from(info.node.worker_count() > 1).to_string()),
+    ("io_threads", |info| info.node.worker_count().to_string()),
+    ("availability_zone", |info| info.node.live.load().settings.zone.clone()),
+    ("listener0", |info| {
+        let live = info.node.live.load();
         let binds: String = live.settings.bind.iter().map(|to| format!("bind={to},")).collect();
         format!("name=tcp,{binds}port={}", live.settings.port)
     }),
 ];
 
-fn threads(seen: &Seen<'_>, out: &mut String) {
-    for worker in 0..seen.node.worker_count() {
-        let count = seen.crowd().by_worker.get(worker).copied().unwrap_or(0);
-        let stats = seen.node.stats.worker(worker);
+fn threads(info: &InfoSnapshot<'_>, out: &mut String) {
+    for worker in 0..info.node.worker_count() {
+        let count = info.clients().by_worker.get(worker).copied().unwrap_or(0);
+        let stats = info.node.stats.worker(worker);
         let (reads, writes) = (stats.reads.get(), stats.writes.get());
         let _infallible =
             write!(out, "io_thread_{worker}:clients={count},reads={reads},writes={writes}\r\n");
@@ -265,11 +265,11 @@ fn threads(seen: &Seen<'_>, out: &mut String) {
 
 const ROUNDS: &[Field] = &[
     ("eventloop_duration_aof_sum", |_| "0".to_owned()),
-    ("eventloop_duration_cron_sum", |seen| seen.node.stats.rounds().timer_micros.to_string()),
-    ("eventloop_duration_max", |seen| seen.node.stats.rounds().longest_micros.to_string()),
-    ("eventloop_cmd_per_cycle_max", |seen| {
+    ("eventloop_duration_cron_sum", |info| info.node.stats.event_loop().timer_micros.to_string()),
+    ("eventloop_duration_max", |info| info.node.stats.event_loop().longest_micros.to_string()),
+    ("eventloop_cmd_per_cycle_max", |info| {
         // Approximated by the mean, since batches are not measured individually.
-        (seen.totals().commands / seen.totals().reads.max(1)).max(1).to_string()
+        (info.totals().commands / info.totals().reads.max(1)).max(1).to_string()
     }),
 ];
 
@@ -282,129 +282,129 @@ fn operating_system() -> String {
 }
 
 const CLIENTS: &[Field] = &[
-    ("connected_clients", |seen| seen.crowd().clients.to_string()),
-    ("cluster_connections", |seen| seen.node.pubsub.links.shown().len().to_string()),
-    ("maxclients", |seen| seen.node.live.load().settings.maxclients.to_string()),
-    ("client_recent_max_input_buffer", |seen| seen.crowd().input_max.to_string()),
-    ("client_recent_max_output_buffer", |seen| seen.crowd().output_max.to_string()),
-    ("blocked_clients", |seen| seen.crowd().blocked.to_string()),
-    ("pubsub_clients", |seen| seen.crowd().subscribed.to_string()),
-    ("tracking_clients", |seen| seen.node.tracking.clients().to_string()),
-    ("watching_clients", |seen| seen.crowd().watching.to_string()),
-    ("clients_in_timeout_table", |seen| seen.crowd().with_timeout.to_string()),
-    ("total_watched_keys", |seen| seen.crowd().watched.to_string()),
-    ("total_blocking_keys", |seen| seen.node.keyspace.awaited_keys().0.to_string()),
-    ("total_blocking_keys_on_nokey", |seen| seen.node.keyspace.awaited_keys().1.to_string()),
-    ("paused_reason", |seen| {
-        let is_paused = seen.node.pause.now() != Paused::Nothing;
+    ("connected_clients", |info| info.clients().clients.to_string()),
+    ("cluster_connections", |info| info.node.pubsub.links.connected().len().to_string()),
+    ("maxclients", |info| info.node.live.load().settings.maxclients.to_string()),
+    ("client_recent_max_input_buffer", |info| info.clients().input_max.to_string()),
+    ("client_recent_max_output_buffer", |info| info.clients().output_max.to_string()),
+    ("blocked_clients", |info| info.clients().blocked.to_string()),
+    ("pubsub_clients", |info| info.clients().subscribed.to_string()),
+    ("tracking_clients", |info| info.node.tracking.clients().to_string()),
+    ("watching_clients", |info| info.clients().watching.to_string()),
+    ("clients_in_timeout_table", |info| info.clients().with_timeout.to_string()),
+    ("total_watched_keys", |info| info.clients().watched.to_string()),
+    ("total_blocking_keys", |info| info.node.keyspace.awaited_keys().0.to_string()),
+    ("total_blocking_keys_on_nokey", |info| info.node.keyspace.awaited_keys().1.to_string()),
+    ("paused_reason", |info| {
+        let is_paused = info.node.pause.now() != Paused::Nothing;
         if is_paused { "client_pause" } else { "none" }.to_owned()
     }),
-    ("paused_actions", |seen| {
-        match seen.node.pause.now() {
+    ("paused_actions", |info| {
+        match info.node.pause.now() {
             Paused::Nothing => "none",
             Paused::Writes => "write",
             Paused::Everything => "all",
         }
         .to_owned()
     }),
-    ("paused_timeout_milliseconds", |seen| seen.node.pause.left().0.to_string()),
+    ("paused_timeout_milliseconds", |info| info.node.pause.left().0.to_string()),
 ];
 
-fn peak(seen: &Seen<'_>) -> u64 {
-    seen.node.memory_peak.bytes.load(Ordering::Relaxed).max(seen.memory().allocated)
+fn peak(info: &InfoSnapshot<'_>) -> u64 {
+    info.node.memory_peak.bytes.load(Ordering::Relaxed).max(info.memory().allocated)
 }
 
-fn dataset(seen: &Seen<'_>) -> u64 {
-    seen.node.keyspace.memory_used().min(seen.memory().allocated)
+fn dataset(info: &InfoSnapshot<'_>) -> u64 {
+    info.node.keyspace.memory_used().min(info.memory().allocated)
 }
 
 /// Memory used by the Lua interpreters.
-fn machines(seen: &Seen<'_>) -> u64 {
-    seen.node.scripts.memory.load(Ordering::Relaxed) as u64
+fn vm_bytes(info: &InfoSnapshot<'_>) -> u64 {
+    info.node.scripts.memory.load(Ordering::Relaxed) as u64
 }
 
-fn texts_of_functions(seen: &Seen<'_>) -> u64 {
-    seen.node.scripts.functions.load().texts().map(|text| text.len() as u64).sum()
+fn function_source_bytes(info: &InfoSnapshot<'_>) -> u64 {
+    info.node.scripts.functions.load().texts().map(|text| text.len() as u64).sum()
 }
 
 /// Memory used by the source code of scripts and functions.
-fn texts(seen: &Seen<'_>) -> u64 {
-    seen.node.scripts.counts().1 as u64 + texts_of_functions(seen)
+fn source_bytes(info: &InfoSnapshot<'_>) -> u64 {
+    info.node.scripts.counts().1 as u64 + function_source_bytes(info)
 }
 
 const MEMORY: &[Field] = &[
-    ("used_memory", |seen| seen.memory().allocated.to_string()),
-    ("used_memory_human", |seen| human(seen.memory().allocated)),
-    ("used_memory_rss", |seen| seen.memory().resident.to_string()),
-    ("used_memory_rss_human", |seen| human(seen.memory().resident)),
-    ("used_memory_peak", |seen| peak(seen).to_string()),
-    ("used_memory_peak_human", |seen| human(peak(seen))),
-    ("used_memory_peak_time", |seen| {
-        seen.node.memory_peak.at_s.load(Ordering::Relaxed).to_string()
+    ("used_memory", |info| info.memory().allocated.to_string()),
+    ("used_memory_human", |info| human(info.memory().allocated)),
+    ("used_memory_rss", |info| info.memory().resident.to_string()),
+    ("used_memory_rss_human", |info| human(info.memory().resident)),
+    ("used_memory_peak", |info| peak(info).to_string()),
+    ("used_memory_peak_human", |info| human(peak(info))),
+    ("used_memory_peak_time", |info| {
+        info.node.memory_peak.at_s.load(Ordering::Relaxed).to_string()
     }),
-    ("used_memory_peak_perc", |seen| {
-        format!("{:.2}%", seen.memory().allocated as f64 * 100.0 / peak(seen).max(1) as f64)
+    ("used_memory_peak_perc", |info| {
+        format!("{:.2}%", info.memory().allocated as f64 * 100.0 / peak(info).max(1) as f64)
     }),
-    ("used_memory_overhead", |seen| (seen.memory().allocated - dataset(seen)).to_string()),
-    ("used_memory_startup", |seen| seen.node.memory_at_start.to_string()),
-    ("used_memory_dataset", |seen| dataset(seen).to_string()),
-    ("used_memory_dataset_perc", |seen| {
-        format!("{:.2}%", dataset(seen) as f64 * 100.0 / seen.memory().allocated.max(1) as f64)
+    ("used_memory_overhead", |info| (info.memory().allocated - dataset(info)).to_string()),
+    ("used_memory_startup", |info| info.node.memory_at_start.to_string()),
+    ("used_memory_dataset", |info| dataset(info).to_string()),
+    ("used_memory_dataset_perc", |info| {
+        format!("{:.2}%", dataset(info) as f64 * 100.0 / info.memory().allocated.max(1) as f64)
     }),
-    ("allocator_allocated", |seen| seen.memory().allocated.to_string()),
-    ("allocator_active", |seen| seen.memory().active.to_string()),
-    ("allocator_resident", |seen| seen.memory().mapped.to_string()),
+    ("allocator_allocated", |info| info.memory().allocated.to_string()),
+    ("allocator_active", |info| info.memory().active.to_string()),
+    ("allocator_resident", |info| info.memory().mapped.to_string()),
     ("allocator_muzzy", |_| memory::muzzy_bytes().to_string()),
     ("total_system_memory", |_| memory::system_bytes().to_string()),
     ("total_system_memory_human", |_| human(memory::system_bytes())),
     ("slotward_transparent_huge_pages", |_| memory::huge_pages()),
     ("slotward_overcommit_memory", |_| memory::overcommit()),
-    ("used_memory_lua", |seen| machines(seen).to_string()),
-    ("used_memory_vm_eval", |seen| machines(seen).to_string()),
-    ("used_memory_lua_human", |seen| human(machines(seen))),
-    ("used_memory_scripts_eval", |seen| seen.node.scripts.counts().1.to_string()),
-    ("number_of_cached_scripts", |seen| seen.node.scripts.counts().0.to_string()),
-    ("number_of_functions", |seen| seen.node.scripts.functions.load().count().to_string()),
-    ("number_of_libraries", |seen| seen.node.scripts.functions.load().libraries().to_string()),
+    ("used_memory_lua", |info| vm_bytes(info).to_string()),
+    ("used_memory_vm_eval", |info| vm_bytes(info).to_string()),
+    ("used_memory_lua_human", |info| human(vm_bytes(info))),
+    ("used_memory_scripts_eval", |info| info.node.scripts.counts().1.to_string()),
+    ("number_of_cached_scripts", |info| info.node.scripts.counts().0.to_string()),
+    ("number_of_functions", |info| info.node.scripts.functions.load().count().to_string()),
+    ("number_of_libraries", |info| info.node.scripts.functions.load().libraries().to_string()),
     // Functions run in the same interpreters as scripts.
     ("used_memory_vm_functions", |_| "0".to_owned()),
-    ("used_memory_vm_total", |seen| machines(seen).to_string()),
-    ("used_memory_vm_total_human", |seen| human(machines(seen))),
-    ("used_memory_functions", |seen| texts_of_functions(seen).to_string()),
-    ("used_memory_scripts", |seen| texts(seen).to_string()),
-    ("used_memory_scripts_human", |seen| human(texts(seen))),
-    ("maxmemory", |seen| seen.node.live.load().settings.maxmemory.to_string()),
-    ("maxmemory_human", |seen| human(seen.node.live.load().settings.maxmemory)),
-    ("maxmemory_policy", |seen| seen.node.live.load().settings.maxmemory_policy.to_owned()),
-    ("allocator_frag_ratio", |seen| ratio(seen.memory().active, seen.memory().allocated)),
-    ("allocator_frag_bytes", |seen| difference(seen.memory().active, seen.memory().allocated)),
-    ("allocator_rss_ratio", |seen| ratio(seen.memory().mapped, seen.memory().active)),
-    ("allocator_rss_bytes", |seen| difference(seen.memory().mapped, seen.memory().active)),
-    ("rss_overhead_ratio", |seen| ratio(seen.memory().resident, seen.memory().mapped)),
-    ("rss_overhead_bytes", |seen| difference(seen.memory().resident, seen.memory().mapped)),
-    ("mem_fragmentation_ratio", |seen| ratio(seen.memory().resident, seen.memory().allocated)),
-    ("mem_fragmentation_bytes", |seen| difference(seen.memory().resident, seen.memory().allocated)),
-    ("mem_not_counted_for_evict", |seen| seen.node.replica_bytes().to_string()),
-    ("mem_replication_backlog", |seen| seen.node.replication.memory_bytes().to_string()),
-    ("mem_total_replication_buffers", |seen| seen.node.replication.memory_bytes().to_string()),
+    ("used_memory_vm_total", |info| vm_bytes(info).to_string()),
+    ("used_memory_vm_total_human", |info| human(vm_bytes(info))),
+    ("used_memory_functions", |info| function_source_bytes(info).to_string()),
+    ("used_memory_scripts", |info| source_bytes(info).to_string()),
+    ("used_memory_scripts_human", |info| human(source_bytes(info))),
+    ("maxmemory", |info| info.node.live.load().settings.maxmemory.to_string()),
+    ("maxmemory_human", |info| human(info.node.live.load().settings.maxmemory)),
+    ("maxmemory_policy", |info| info.node.live.load().settings.maxmemory_policy.to_owned()),
+    ("allocator_frag_ratio", |info| ratio(info.memory().active, info.memory().allocated)),
+    ("allocator_frag_bytes", |info| difference(info.memory().active, info.memory().allocated)),
+    ("allocator_rss_ratio", |info| ratio(info.memory().mapped, info.memory().active)),
+    ("allocator_rss_bytes", |info| difference(info.memory().mapped, info.memory().active)),
+    ("rss_overhead_ratio", |info| ratio(info.memory().resident, info.memory().mapped)),
+    ("rss_overhead_bytes", |info| difference(info.memory().resident, info.memory().mapped)),
+    ("mem_fragmentation_ratio", |info| ratio(info.memory().resident, info.memory().allocated)),
+    ("mem_fragmentation_bytes", |info| difference(info.memory().resident, info.memory().allocated)),
+    ("mem_not_counted_for_evict", |info| info.node.replica_bytes().to_string()),
+    ("mem_replication_backlog", |info| info.node.replication.memory_bytes().to_string()),
+    ("mem_total_replication_buffers", |info| info.node.replication.memory_bytes().to_string()),
     ("mem_replica_full_sync_buffer", |_| "0".to_owned()),
-    ("mem_clients_slaves", |seen| {
-        let has_some = !seen.node.replication.replicas.all().is_empty();
-        if has_some { seen.node.replica_bytes() } else { 0 }.to_string()
+    ("mem_clients_slaves", |info| {
+        let has_some = !info.node.replication.replicas.all().is_empty();
+        if has_some { info.node.replica_bytes() } else { 0 }.to_string()
     }),
-    ("mem_clients_normal", |seen| seen.crowd().memory_bytes.to_string()),
-    ("mem_cluster_links", |seen| seen.node.pubsub.links.waiting_bytes().to_string()),
+    ("mem_clients_normal", |info| info.clients().memory_bytes.to_string()),
+    ("mem_cluster_links", |info| info.node.pubsub.links.waiting_bytes().to_string()),
     ("mem_aof_buffer", |_| "0".to_owned()),
-    ("mem_allocator", |seen| {
+    ("mem_allocator", |info| {
         // Another allocator (in tests) keeps no statistics.
-        if seen.memory().active > 0 { "jemalloc-5.3.0" } else { "system" }.to_owned()
+        if info.memory().active > 0 { "jemalloc-5.3.0" } else { "system" }.to_owned()
     }),
     ("mem_overhead_db_hashtable_rehashing", |_| "0".to_owned()),
     ("active_defrag_running", |_| "0".to_owned()),
-    ("lazyfree_pending_objects", |seen| {
-        (seen.node.lazy_free.pending() + seen.node.keyspace.to_free_len() as u64).to_string()
+    ("lazyfree_pending_objects", |info| {
+        (info.node.lazy_free.pending() + info.node.keyspace.to_free_len() as u64).to_string()
     }),
-    ("lazyfreed_objects", |seen| seen.node.lazy_free.freed().to_string()),
+    ("lazyfreed_objects", |info| info.node.lazy_free.freed().to_string()),
 ];
 
 fn ratio(more: u64, less: u64) -> String {
@@ -416,76 +416,78 @@ fn difference(more: u64, less: u64) -> String {
 }
 
 /// Formats a property of the save in progress, if any.
-fn saving(seen: &Seen<'_>, tell: fn(&Begun) -> String) -> Option<String> {
-    seen.node.saves.state().running.as_ref().map(tell)
+fn saving(info: &InfoSnapshot<'_>, field: fn(&ActiveSave) -> String) -> Option<String> {
+    info.node.saves.state().running.as_ref().map(field)
 }
 
-fn persistence(seen: &Seen<'_>, out: &mut String) {
-    let loading = if seen.node.loading.is_active() { LOADING } else { &[] };
+fn persistence(info: &InfoSnapshot<'_>, out: &mut String) {
+    let loading = if info.node.loading.is_active() { LOADING } else { &[] };
     for (name, value) in PERSISTENCE.iter().chain(loading) {
-        let _infallible = write!(out, "{name}:{}\r\n", value(seen));
+        let _infallible = write!(out, "{name}:{}\r\n", value(info));
     }
-    for (name, value) in crate::persistence::aof::fields(seen.node) {
+    for (name, value) in crate::persistence::aof::fields(info.node) {
         let _infallible = write!(out, "{name}:{value}\r\n");
     }
 }
 
 /// Fields shown only while loading.
 const LOADING: &[Field] = &[
-    ("loading_start_time", |seen| (seen.node.loading.now().begun_ms / 1000).to_string()),
-    ("loading_total_bytes", |seen| seen.node.loading.now().bytes_total.to_string()),
+    ("loading_start_time", |info| (info.node.loading.current().begun_ms / 1000).to_string()),
+    ("loading_total_bytes", |info| info.node.loading.current().bytes_total.to_string()),
     ("loading_rdb_used_mem", |_| "0".to_owned()),
-    ("loading_loaded_bytes", |seen| count(&seen.node.loading.now().counts.bytes)),
-    ("loading_loaded_perc", |seen| format!("{:.2}", seen.node.loading.now().share() * 100.0)),
-    ("loading_eta_seconds", |seen| seen.node.loading.now().seconds_left().to_string()),
+    ("loading_loaded_bytes", |info| count(&info.node.loading.current().counts.bytes)),
+    ("loading_loaded_perc", |info| {
+        format!("{:.2}", info.node.loading.current().fraction_done() * 100.0)
+    }),
+    ("loading_eta_seconds", |info| info.node.loading.current().seconds_left().to_string()),
 ];
 
 const PERSISTENCE: &[Field] = &[
-    ("loading", |seen| u8::from(seen.node.loading.is_active()).to_string()),
-    ("async_loading", |seen| u8::from(seen.node.replication.is_receiving()).to_string()),
-    ("current_cow_peak", |seen| {
-        saving(seen, |save| count(&save.progress.ahead_bytes)).unwrap_or_else(|| "0".to_owned())
+    ("loading", |info| u8::from(info.node.loading.is_active()).to_string()),
+    ("async_loading", |info| u8::from(info.node.replication.is_receiving()).to_string()),
+    ("current_cow_peak", |info| {
+        saving(info, |save| count(&save.progress.ahead_bytes)).unwrap_or_else(|| "0".to_owned())
     }),
-    ("current_cow_size", |seen| {
-        saving(seen, |save| count(&save.progress.ahead_bytes)).unwrap_or_else(|| "0".to_owned())
+    ("current_cow_size", |info| {
+        saving(info, |save| count(&save.progress.ahead_bytes)).unwrap_or_else(|| "0".to_owned())
     }),
     ("current_cow_size_age", |_| "0".to_owned()),
-    ("current_fork_perc", |seen| {
-        let done = saving(seen, |save| format!("{:.2}", save.progress.share() * 100.0));
+    ("current_fork_perc", |info| {
+        let done = saving(info, |save| format!("{:.2}", save.progress.fraction_done() * 100.0));
         done.unwrap_or_else(|| "0.00".to_owned())
     }),
-    ("current_save_keys_processed", |seen| {
-        saving(seen, |save| count(&save.progress.keys)).unwrap_or_else(|| "0".to_owned())
+    ("current_save_keys_processed", |info| {
+        saving(info, |save| count(&save.progress.keys)).unwrap_or_else(|| "0".to_owned())
     }),
-    ("current_save_keys_total", |seen| {
-        saving(seen, |save| count(&save.progress.keys_total)).unwrap_or_else(|| "0".to_owned())
+    ("current_save_keys_total", |info| {
+        saving(info, |save| count(&save.progress.keys_total)).unwrap_or_else(|| "0".to_owned())
     }),
-    ("rdb_changes_since_last_save", |seen| {
-        seen.node.saves.unsaved(seen.totals().changes).to_string()
+    ("rdb_changes_since_last_save", |info| {
+        info.node.saves.unsaved(info.totals().changes).to_string()
     }),
-    ("rdb_bgsave_in_progress", |seen| {
-        let for_replicas = seen.node.replication.is_making_snapshot();
-        u8::from(for_replicas || seen.node.saves.state().running.is_some()).to_string()
+    ("rdb_bgsave_in_progress", |info| {
+        let for_replicas = info.node.replication.is_making_snapshot();
+        u8::from(for_replicas || info.node.saves.state().running.is_some()).to_string()
     }),
-    ("rdb_last_save_time", |seen| seen.node.saves.state().last_save_s.to_string()),
-    ("slotward_last_backup_time", |seen| {
-        seen.node.backed_up_at.load(Ordering::Relaxed).to_string()
+    ("rdb_last_save_time", |info| info.node.saves.state().last_save_s.to_string()),
+    ("slotward_last_backup_time", |info| {
+        info.node.backed_up_at.load(Ordering::Relaxed).to_string()
     }),
-    ("slotward_disk_free_bytes", |seen| {
-        seen.node.saves.state().disk_free_bytes.map_or(-1, i128::from).to_string()
+    ("slotward_disk_free_bytes", |info| {
+        info.node.saves.state().disk_free_bytes.map_or(-1, i128::from).to_string()
     }),
-    ("rdb_last_bgsave_status", |seen| {
-        if seen.node.saves.has_failed() { "err" } else { "ok" }.to_owned()
+    ("rdb_last_bgsave_status", |info| {
+        if info.node.saves.has_failed() { "err" } else { "ok" }.to_owned()
     }),
-    ("rdb_last_bgsave_time_sec", |seen| seen.node.saves.state().last_took_s.to_string()),
-    ("rdb_current_bgsave_time_sec", |seen| {
-        let since = saving(seen, |save| (clock::unix_now().0 / 1000 - save.at_s).to_string());
+    ("rdb_last_bgsave_time_sec", |info| info.node.saves.state().last_took_s.to_string()),
+    ("rdb_current_bgsave_time_sec", |info| {
+        let since = saving(info, |save| (clock::unix_now().0 / 1000 - save.at_s).to_string());
         since.unwrap_or_else(|| "-1".to_owned())
     }),
-    ("rdb_saves", |seen| seen.node.saves.state().count.to_string()),
-    ("rdb_last_cow_size", |seen| seen.node.saves.state().last_ahead_bytes.to_string()),
-    ("rdb_last_load_keys_expired", |seen| count(&seen.node.loading.now().counts.expired)),
-    ("rdb_last_load_keys_loaded", |seen| count(&seen.node.loading.now().counts.keys)),
+    ("rdb_saves", |info| info.node.saves.state().count.to_string()),
+    ("rdb_last_cow_size", |info| info.node.saves.state().last_ahead_bytes.to_string()),
+    ("rdb_last_load_keys_expired", |info| count(&info.node.loading.current().counts.expired)),
+    ("rdb_last_load_keys_loaded", |info| count(&info.node.loading.current().counts.keys)),
     ("module_fork_in_progress", |_| "0".to_owned()),
     ("module_fork_last_cow_size", |_| "0".to_owned()),
 ];
@@ -495,99 +497,101 @@ fn count(counter: &AtomicU64) -> String {
 }
 
 const STATS: &[Field] = &[
-    ("total_connections_received", |seen| {
-        seen.node.stats.connections.load(Ordering::Relaxed).to_string()
+    ("total_connections_received", |info| {
+        info.node.stats.connections.load(Ordering::Relaxed).to_string()
     }),
-    ("total_commands_processed", |seen| seen.totals().commands.to_string()),
-    ("instantaneous_ops_per_sec", |seen| format!("{:.0}", seen.node.stats.per_second()[0])),
-    ("total_net_input_bytes", |seen| (seen.totals().bytes_in + seen.replicated()[0]).to_string()),
-    ("total_net_output_bytes", |seen| (seen.totals().bytes_out + seen.replicated()[1]).to_string()),
-    ("total_net_repl_input_bytes", |seen| seen.replicated()[0].to_string()),
-    ("total_net_repl_output_bytes", |seen| seen.replicated()[1].to_string()),
-    ("instantaneous_input_kbps", |seen| format!("{:.2}", seen.node.stats.per_second()[1] / 1024.0)),
-    ("instantaneous_output_kbps", |seen| {
-        format!("{:.2}", seen.node.stats.per_second()[2] / 1024.0)
+    ("total_commands_processed", |info| info.totals().commands.to_string()),
+    ("instantaneous_ops_per_sec", |info| format!("{:.0}", info.node.stats.per_second()[0])),
+    ("total_net_input_bytes", |info| (info.totals().bytes_in + info.replicated()[0]).to_string()),
+    ("total_net_output_bytes", |info| (info.totals().bytes_out + info.replicated()[1]).to_string()),
+    ("total_net_repl_input_bytes", |info| info.replicated()[0].to_string()),
+    ("total_net_repl_output_bytes", |info| info.replicated()[1].to_string()),
+    ("instantaneous_input_kbps", |info| format!("{:.2}", info.node.stats.per_second()[1] / 1024.0)),
+    ("instantaneous_output_kbps", |info| {
+        format!("{:.2}", info.node.stats.per_second()[2] / 1024.0)
     }),
-    ("instantaneous_input_repl_kbps", |seen| {
-        format!("{:.2}", seen.node.stats.per_second()[3] / 1024.0)
+    ("instantaneous_input_repl_kbps", |info| {
+        format!("{:.2}", info.node.stats.per_second()[3] / 1024.0)
     }),
-    ("instantaneous_output_repl_kbps", |seen| {
-        format!("{:.2}", seen.node.stats.per_second()[4] / 1024.0)
+    ("instantaneous_output_repl_kbps", |info| {
+        format!("{:.2}", info.node.stats.per_second()[4] / 1024.0)
     }),
-    ("rejected_connections", |seen| {
-        seen.node.stats.connections_refused.load(Ordering::Relaxed).to_string()
+    ("rejected_connections", |info| {
+        info.node.stats.connections_refused.load(Ordering::Relaxed).to_string()
     }),
-    ("sync_full", |seen| count(&seen.node.replication.counters().full)),
-    ("sync_partial_ok", |seen| count(&seen.node.replication.counters().partial)),
-    ("sync_partial_err", |seen| count(&seen.node.replication.counters().refused)),
-    ("expired_subkeys", |seen| count(&seen.node.stats.rare.expired_fields)),
-    ("expired_keys", |seen| count(&seen.node.stats.rare.expired_keys)),
-    ("expired_stale_perc", |seen| format!("{:.2}", Lifetimes::due_percent(seen.lifetimes()))),
-    ("expired_time_cap_reached_count", |seen| count(&seen.node.stats.rare.expiry_cut_short)),
-    ("expire_cycle_cpu_milliseconds", |seen| (seen.totals().expiry_micros / 1000).to_string()),
-    ("evicted_keys", |seen| seen.totals().evicted.to_string()),
-    ("evicted_clients", |seen| count(&seen.node.stats.clients_evicted)),
-    ("evicted_scripts", |seen| seen.node.scripts.counts().2.to_string()),
-    ("total_eviction_exceeded_time", |seen| {
-        let before = seen.node.stats.rare.memory_exceeded_ms.load(Ordering::Relaxed);
-        (before + seen.node.stats.memory_exceeded_now_ms()).to_string()
+    ("sync_full", |info| count(&info.node.replication.counters().full)),
+    ("sync_partial_ok", |info| count(&info.node.replication.counters().partial)),
+    ("sync_partial_err", |info| count(&info.node.replication.counters().refused)),
+    ("expired_subkeys", |info| count(&info.node.stats.shared.expired_fields)),
+    ("expired_keys", |info| count(&info.node.stats.shared.expired_keys)),
+    ("expired_stale_perc", |info| format!("{:.2}", TtlSample::expired_percent(info.lifetimes()))),
+    ("expired_time_cap_reached_count", |info| {
+        count(&info.node.stats.shared.expiry_time_cap_reached)
     }),
-    ("current_eviction_exceeded_time", |seen| seen.node.stats.memory_exceeded_now_ms().to_string()),
-    ("keyspace_hits", |seen| seen.totals().hits.to_string()),
-    ("keyspace_misses", |seen| seen.totals().misses.to_string()),
-    ("pubsub_channels", |seen| seen.node.pubsub.count(Scope::Channel).to_string()),
-    ("pubsub_patterns", |seen| seen.node.pubsub.count(Scope::Pattern).to_string()),
-    ("pubsubshard_channels", |seen| seen.node.pubsub.count(Scope::Shard).to_string()),
-    ("pubsub_link_messages_dropped", |seen| seen.node.pubsub.links.dropped().to_string()),
+    ("expire_cycle_cpu_milliseconds", |info| (info.totals().expiry_micros / 1000).to_string()),
+    ("evicted_keys", |info| info.totals().evicted.to_string()),
+    ("evicted_clients", |info| count(&info.node.stats.clients_evicted)),
+    ("evicted_scripts", |info| info.node.scripts.counts().2.to_string()),
+    ("total_eviction_exceeded_time", |info| {
+        let before = info.node.stats.shared.memory_exceeded_ms.load(Ordering::Relaxed);
+        (before + info.node.stats.memory_exceeded_now_ms()).to_string()
+    }),
+    ("current_eviction_exceeded_time", |info| info.node.stats.memory_exceeded_now_ms().to_string()),
+    ("keyspace_hits", |info| info.totals().hits.to_string()),
+    ("keyspace_misses", |info| info.totals().misses.to_string()),
+    ("pubsub_channels", |info| info.node.pubsub.count(Scope::Channel).to_string()),
+    ("pubsub_patterns", |info| info.node.pubsub.count(Scope::Pattern).to_string()),
+    ("pubsubshard_channels", |info| info.node.pubsub.count(Scope::Shard).to_string()),
+    ("pubsub_link_messages_dropped", |info| info.node.pubsub.links.dropped().to_string()),
     ("latest_fork_usec", |_| "0".to_owned()),
     ("total_forks", |_| "0".to_owned()),
-    ("migrate_cached_sockets", |seen| seen.node.cached_sockets.count(Purpose::Keys).to_string()),
-    ("slave_expires_tracked_keys", |seen| seen.node.replica_expiry.count().to_string()),
+    ("migrate_cached_sockets", |info| info.node.cached_sockets.count(Purpose::Migrate).to_string()),
+    ("slave_expires_tracked_keys", |info| info.node.replica_expiry.count().to_string()),
     ("active_defrag_hits", |_| "0".to_owned()),
     ("active_defrag_misses", |_| "0".to_owned()),
     ("active_defrag_key_hits", |_| "0".to_owned()),
     ("active_defrag_key_misses", |_| "0".to_owned()),
     ("total_active_defrag_time", |_| "0".to_owned()),
     ("current_active_defrag_time", |_| "0".to_owned()),
-    ("tracking_total_keys", |seen| seen.node.tracking.keys().to_string()),
-    ("tracking_total_items", |seen| seen.node.tracking.items().to_string()),
-    ("tracking_total_prefixes", |seen| seen.node.tracking.prefixes().to_string()),
-    ("unexpected_error_replies", |seen| count(&seen.node.stats.rare.failed_of_master)),
-    ("total_error_replies", |seen| seen.totals().errors.to_string()),
-    ("acl_access_denied_auth", |seen| seen.node.acl.denied("auth").to_string()),
-    ("acl_access_denied_cmd", |seen| seen.node.acl.denied("command").to_string()),
-    ("acl_access_denied_key", |seen| seen.node.acl.denied("key").to_string()),
-    ("acl_access_denied_channel", |seen| seen.node.acl.denied("channel").to_string()),
-    ("acl_access_denied_db", |seen| seen.node.acl.denied("database").to_string()),
+    ("tracking_total_keys", |info| info.node.tracking.keys().to_string()),
+    ("tracking_total_items", |info| info.node.tracking.items().to_string()),
+    ("tracking_total_prefixes", |info| info.node.tracking.prefixes().to_string()),
+    ("unexpected_error_replies", |info| count(&info.node.stats.shared.master_command_errors)),
+    ("total_error_replies", |info| info.totals().errors.to_string()),
+    ("acl_access_denied_auth", |info| info.node.acl.denied("auth").to_string()),
+    ("acl_access_denied_cmd", |info| info.node.acl.denied("command").to_string()),
+    ("acl_access_denied_key", |info| info.node.acl.denied("key").to_string()),
+    ("acl_access_denied_channel", |info| info.node.acl.denied("channel").to_string()),
+    ("acl_access_denied_db", |info| info.node.acl.denied("database").to_string()),
     ("dump_payload_sanitizations", |_| "0".to_owned()),
-    ("total_reads_processed", |seen| seen.totals().reads.to_string()),
-    ("total_writes_processed", |seen| seen.totals().writes.to_string()),
-    ("io_threaded_reads_processed", |seen| {
-        if seen.node.worker_count() > 1 { seen.totals().reads } else { 0 }.to_string()
+    ("total_reads_processed", |info| info.totals().reads.to_string()),
+    ("total_writes_processed", |info| info.totals().writes.to_string()),
+    ("io_threaded_reads_processed", |info| {
+        if info.node.worker_count() > 1 { info.totals().reads } else { 0 }.to_string()
     }),
-    ("io_threaded_writes_processed", |seen| {
-        if seen.node.worker_count() > 1 { seen.totals().writes } else { 0 }.to_string()
+    ("io_threaded_writes_processed", |info| {
+        if info.node.worker_count() > 1 { info.totals().writes } else { 0 }.to_string()
     }),
-    ("io_threaded_total_prefetch_batches", |seen| seen.totals().prefetched_groups.to_string()),
-    ("io_threaded_total_prefetch_entries", |seen| seen.totals().prefetched.to_string()),
-    ("client_query_buffer_limit_disconnections", |seen| count(&seen.node.stats.inputs_exceeded)),
-    ("client_output_buffer_limit_disconnections", |seen| count(&seen.node.stats.outputs_exceeded)),
+    ("io_threaded_total_prefetch_batches", |info| info.totals().prefetched_groups.to_string()),
+    ("io_threaded_total_prefetch_entries", |info| info.totals().prefetched.to_string()),
+    ("client_query_buffer_limit_disconnections", |info| count(&info.node.stats.inputs_exceeded)),
+    ("client_output_buffer_limit_disconnections", |info| count(&info.node.stats.outputs_exceeded)),
     ("reply_buffer_shrinks", |_| "0".to_owned()),
     ("reply_buffer_expands", |_| "0".to_owned()),
-    ("eventloop_cycles", |seen| seen.node.stats.rounds().count.to_string()),
-    ("eventloop_duration_sum", |seen| {
-        let rounds = seen.node.stats.rounds();
+    ("eventloop_cycles", |info| info.node.stats.event_loop().count.to_string()),
+    ("eventloop_duration_sum", |info| {
+        let rounds = info.node.stats.event_loop();
         (rounds.command_micros + rounds.timer_micros).to_string()
     }),
-    ("eventloop_duration_cmd_sum", |seen| seen.node.stats.rounds().command_micros.to_string()),
-    ("instantaneous_eventloop_cycles_per_sec", |seen| {
-        format!("{:.0}", seen.node.stats.per_second()[5])
+    ("eventloop_duration_cmd_sum", |info| info.node.stats.event_loop().command_micros.to_string()),
+    ("instantaneous_eventloop_cycles_per_sec", |info| {
+        format!("{:.0}", info.node.stats.per_second()[5])
     }),
-    ("instantaneous_eventloop_duration_usec", |seen| {
-        let [.., rounds, micros] = seen.node.stats.per_second();
+    ("instantaneous_eventloop_duration_usec", |info| {
+        let [.., rounds, micros] = info.node.stats.per_second();
         format!("{:.0}", (micros / rounds.max(1.0)).ceil())
     }),
-    ("commands_set_aside", |seen| seen.totals().parked.to_string()),
+    ("commands_set_aside", |info| info.totals().parked.to_string()),
 ];
 
 const CPU: &[Field] = &[
@@ -595,22 +599,22 @@ const CPU: &[Field] = &[
     ("used_cpu_user", |_| format!("{:.6}", clock::cpu_seconds().user)),
     ("used_cpu_sys_children", |_| "0.000000".to_owned()),
     ("used_cpu_user_children", |_| "0.000000".to_owned()),
-    ("used_cpu_sys_main_thread", |seen| {
-        format!("{:.6}", seen.node.stats.main_thread_seconds().system)
+    ("used_cpu_sys_main_thread", |info| {
+        format!("{:.6}", info.node.stats.main_thread_seconds().system)
     }),
-    ("used_cpu_user_main_thread", |seen| {
-        format!("{:.6}", seen.node.stats.main_thread_seconds().user)
+    ("used_cpu_user_main_thread", |info| {
+        format!("{:.6}", info.node.stats.main_thread_seconds().user)
     }),
 ];
 
 const CLUSTER: &[Field] = &[
-    ("cluster_enabled", |seen| u8::from(seen.node.is_cluster()).to_string()),
-    ("slotward_open_slots", |seen| {
-        seen.node.open_slots.shown().split_whitespace().count().to_string()
+    ("cluster_enabled", |info| u8::from(info.node.is_cluster()).to_string()),
+    ("slotward_open_slots", |info| {
+        info.node.open_slots.nodes_suffix().split_whitespace().count().to_string()
     }),
 ];
 
-fn modules(_: &Seen<'_>, out: &mut String) {
+fn modules(_: &InfoSnapshot<'_>, out: &mut String) {
     for (name, version) in BUILT_IN {
         let _infallible = write!(
             out,
@@ -619,8 +623,8 @@ fn modules(_: &Seen<'_>, out: &mut String) {
     }
 }
 
-fn command_stats(seen: &Seen<'_>, out: &mut String) {
-    for (index, counts) in seen.totals().by_command.iter().enumerate() {
+fn command_stats(info: &InfoSnapshot<'_>, out: &mut String) {
+    for (index, counts) in info.totals().by_command.iter().enumerate() {
         let [calls, ticks, rejected, failed] = *counts;
         if calls + rejected + failed == 0 {
             continue;
@@ -631,16 +635,16 @@ fn command_stats(seen: &Seen<'_>, out: &mut String) {
             out,
             "cmdstat_{}:calls={calls},usec={micros},usec_per_call={:.2},rejected_calls={rejected},\
              failed_calls={failed}\r\n",
-            seen.node.commands.registry().full_name(id),
+            info.node.commands.registry().full_name(id),
             micros as f64 / calls.max(1) as f64,
         );
     }
 }
 
-fn latency_stats(seen: &Seen<'_>, out: &mut String) {
-    let live = seen.node.live.load();
-    for (id, durations) in seen.node.stats.durations() {
-        let name = seen.node.commands.registry().full_name(id);
+fn latency_stats(info: &InfoSnapshot<'_>, out: &mut String) {
+    let live = info.node.live.load();
+    for (id, durations) in info.node.stats.durations() {
+        let name = info.node.commands.registry().full_name(id);
         let percentiles: Vec<String> = live
             .settings
             .latency_tracking_info_percentiles
@@ -653,15 +657,15 @@ fn latency_stats(seen: &Seen<'_>, out: &mut String) {
     }
 }
 
-fn error_stats(seen: &Seen<'_>, out: &mut String) {
-    for (kind, count) in &seen.totals().by_error {
+fn error_stats(info: &InfoSnapshot<'_>, out: &mut String) {
+    for (kind, count) in &info.totals().by_error {
         let _infallible = write!(out, "errorstat_{kind}:count={count}\r\n");
     }
 }
 
 /// Fields that `/metrics` needs and no other section has. Some mirror other commands' replies.
-fn for_metrics(seen: &Seen<'_>, out: &mut String) {
-    let (node, live) = (seen.node, seen.node.live.load());
+fn for_metrics(info: &InfoSnapshot<'_>, out: &mut String) {
+    let (node, live) = (info.node, info.node.live.load());
     let mut line = |name: &str, value: &dyn std::fmt::Display| {
         let _infallible = write!(out, "{name}:{value}\r\n");
     };
@@ -687,7 +691,7 @@ fn for_metrics(seen: &Seen<'_>, out: &mut String) {
     if node.is_cluster() {
         let map = node.slot_map.load();
         let (health, client) = (crate::cluster::control::health(node), Viewpoint::default());
-        let about = slotward_topology::Seen {
+        let view = slotward_topology::TopologyView {
             topology: map.topology(),
             viewer: map.me(),
             health: &health,
@@ -695,17 +699,17 @@ fn for_metrics(seen: &Seen<'_>, out: &mut String) {
             client: &client,
         };
         let full = live.settings.cluster_require_full_coverage;
-        out.push_str(&slotward_topology::info(&about, full, &node.pubsub.links.traffic()));
+        out.push_str(&slotward_topology::info(&view, full, &node.pubsub.links.traffic()));
     }
 }
 
-fn keyspace(seen: &Seen<'_>, out: &mut String) {
-    for db in (0..seen.node.keyspace.databases()).map(DbIndex) {
-        let keys = seen.node.keyspace.dbsize(db);
+fn keyspace(info: &InfoSnapshot<'_>, out: &mut String) {
+    for db in (0..info.node.keyspace.databases()).map(DbIndex) {
+        let keys = info.node.keyspace.dbsize(db);
         if keys > 0 {
-            let volatile = seen.node.keyspace.volatile_keys(db);
-            let mean_ms = seen.lifetimes()[usize::from(db.0)].mean_ms();
-            let hashes = seen.node.keyspace.hashes_with_ending_fields_in(db);
+            let volatile = info.node.keyspace.volatile_keys(db);
+            let mean_ms = info.lifetimes()[usize::from(db.0)].mean_ms();
+            let hashes = info.node.keyspace.hashes_with_expiring_fields_in(db);
             let _infallible = write!(
                 out,
                 "db{}:keys={keys},expires={volatile},avg_ttl={mean_ms},subexpiry={hashes}\r\n",

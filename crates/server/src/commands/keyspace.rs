@@ -1,7 +1,7 @@
 //! Commands on whole databases. They iterate slot by slot, or act atomically under the worker
 //! barrier.
 
-use slotward_commands::{Arg, CmdError, Command, Databases, Flags, Group, Reach};
+use slotward_commands::{AccessScope, Arg, CmdError, Command, Databases, Flags, Group};
 use slotward_keyspace::{Db, DbIndex, DbSet, Locked};
 use slotward_types::{Slot, glob_match};
 
@@ -66,12 +66,12 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             "response_policy:special",
             "nondeterministic_output",
         ]),
-        Handler::ImmediateOrAsync(randomkey_at_once, randomkey),
+        Handler::ImmediateOrAsync(try_randomkey, randomkey),
     ),
     NodeCommand::new(
         Command {
             categories: &["keyspace", "dangerous"],
-            reach: Reach::databases(Databases::All),
+            scope: AccessScope::databases(Databases::All),
             args: FLUSH_ARGS,
             complexity: "O(1); the memory is freed in the background",
             ..row(
@@ -106,7 +106,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             categories: &["keyspace", "dangerous"],
-            reach: Reach::databases(Databases::At(&[1, 2])),
+            scope: AccessScope::databases(Databases::At(&[1, 2])),
             args: &[Arg::integer("index1"), Arg::integer("index2")],
             ..row(
                 "swapdb",
@@ -127,8 +127,8 @@ fn dbsize(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 /// The first slot at or after `from` with visible keys in `db`.
-pub(super) fn next_shown_slot(node: &Node, db: DbIndex, from: Slot) -> Option<Slot> {
-    node.moves.next_shown_slot(node.keyspace, db, from)
+pub(super) fn next_visible_slot(node: &Node, db: DbIndex, from: Slot) -> Option<Slot> {
+    node.moves.next_visible_slot(node.keyspace, db, from)
 }
 
 fn keys<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
@@ -139,7 +139,7 @@ fn keys<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let mut count = 0;
         let mut next = Some(Slot::ZERO);
         let mut turns = 0;
-        while let Some(slot) = next.and_then(|from| next_shown_slot(call.node, db, from)) {
+        while let Some(slot) = next.and_then(|from| next_visible_slot(call.node, db, from)) {
             call.in_slot(slot, db, |view, call| {
                 let mut cursor = 0;
                 loop {
@@ -173,12 +173,12 @@ fn random_slot(call: &NodeCall<'_>) -> Option<(Slot, u64)> {
         (source.below(u64::from(Slot::COUNT)), source.next_u64())
     };
     let start = Slot::new(start).expect("it is below the number of slots");
-    let next = |from| next_shown_slot(call.node, call.conn.db, from);
+    let next = |from| next_visible_slot(call.node, call.conn.db, from);
     Some((next(start).or_else(|| next(Slot::ZERO))?, random))
 }
 
 /// The fast path of `RANDOMKEY`, for when the first slot tried is unlocked and has no expired keys.
-fn randomkey_at_once(call: &mut NodeCall<'_>) -> Option<CommandResult> {
+fn try_randomkey(call: &mut NodeCall<'_>) -> Option<CommandResult> {
     let Some((slot, random)) = random_slot(call) else {
         call.reply.null();
         return Some(Ok(()));
@@ -217,7 +217,7 @@ fn randomkey<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 }
 
 /// Accepts `ASYNC` and `SYNC`, but memory is always freed in the background.
-fn flush_words(call: &NodeCall<'_>) -> CommandResult {
+fn check_flush_args(call: &NodeCall<'_>) -> CommandResult {
     match call.argv.len() {
         1 => Ok(()),
         2 if call.is_word(1, "ASYNC") || call.is_word(1, "SYNC") => Ok(()),
@@ -226,7 +226,7 @@ fn flush_words(call: &NodeCall<'_>) -> CommandResult {
 }
 
 fn flush(call: &mut NodeCall<'_>, dbs: DbSet) -> CommandResult {
-    flush_words(call)?;
+    check_flush_args(call)?;
     let nothing = Locked::new();
     let held = call.held.as_deref().unwrap_or(&nothing);
     call.node.moves.on_flush();

@@ -115,19 +115,19 @@ fn help(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 /// A value in the `MEMORY STATS` reply.
-enum Figure {
+enum StatValue {
     Bytes(u64),
     Ratio(f64),
     /// A database's hash table overhead.
     Tables(u64),
 }
 
-impl Figure {
+impl StatValue {
     fn write(&self, reply: &mut Reply) {
         match self {
-            Figure::Bytes(bytes) => reply.integer(*bytes as i64),
-            Figure::Ratio(ratio) => reply.double(*ratio),
-            Figure::Tables(bytes) => {
+            StatValue::Bytes(bytes) => reply.integer(*bytes as i64),
+            StatValue::Ratio(ratio) => reply.double(*ratio),
+            StatValue::Tables(bytes) => {
                 reply.map(2);
                 reply.bulk(b"overhead.hashtable.main");
                 reply.integer(*bytes as i64);
@@ -158,11 +158,11 @@ fn table_bytes(call: &NodeCall<'_>, db: DbIndex) -> u64 {
 }
 
 fn stats(call: &mut NodeCall<'_>) -> CommandResult {
-    use Figure::{Bytes, Ratio, Tables};
+    use StatValue::{Bytes, Ratio, Tables};
     let node = call.node;
-    let seen = memory::usage();
-    let peak = node.memory_peak.bytes.load(Ordering::Relaxed).max(seen.allocated);
-    let dataset = node.keyspace.memory_used().min(seen.allocated);
+    let usage = memory::usage();
+    let peak = node.memory_peak.bytes.load(Ordering::Relaxed).max(usage.allocated);
+    let dataset = node.keyspace.memory_used().min(usage.allocated);
     let databases = (0..node.keyspace.databases()).map(DbIndex);
     let keys: u64 = databases.clone().map(|db| node.keyspace.dbsize(db)).sum();
     let tables: Vec<(String, u64)> = databases
@@ -170,11 +170,11 @@ fn stats(call: &mut NodeCall<'_>) -> CommandResult {
         .map(|db| (format!("db.{}", db.0), table_bytes(call, db)))
         .collect();
     let has_replicas = !node.replication.replicas.all().is_empty();
-    let clients = node.clients.crowd().memory_bytes;
+    let clients = node.clients.totals().memory_bytes;
     let functions = node.scripts.functions.load().texts().map(|text| text.len() as u64).sum();
     let before_tables = [
         ("peak.allocated", Bytes(peak)),
-        ("total.allocated", Bytes(seen.allocated)),
+        ("total.allocated", Bytes(usage.allocated)),
         ("startup.allocated", Bytes(node.memory_at_start)),
         ("replication.backlog", Bytes(node.replication.memory_bytes())),
         // A full sync loads directly from the socket into the keyspace.
@@ -193,44 +193,44 @@ fn stats(call: &mut NodeCall<'_>) -> CommandResult {
         // Tables grow a group at a time.
         ("overhead.db.hashtable.rehashing", Bytes(0)),
         ("db.dict.rehashing.count", Bytes(0)),
-        ("overhead.total", Bytes(seen.allocated - dataset)),
+        ("overhead.total", Bytes(usage.allocated - dataset)),
         ("keys.count", Bytes(keys)),
         ("keys.bytes-per-key", Bytes(dataset.checked_div(keys).unwrap_or(0))),
         ("dataset.bytes", Bytes(dataset)),
-        ("dataset.percentage", Ratio(share(dataset, seen.allocated) * 100.0)),
-        ("peak.percentage", Ratio(share(seen.allocated, peak) * 100.0)),
+        ("dataset.percentage", Ratio(ratio(dataset, usage.allocated) * 100.0)),
+        ("peak.percentage", Ratio(ratio(usage.allocated, peak) * 100.0)),
     ];
     let tables = tables.iter().map(|(name, bytes)| (name.as_str(), Tables(*bytes)));
-    let figures = before_tables.into_iter().chain(tables).chain(after_tables);
-    let figures: Vec<_> = figures.chain(of_allocator(&seen)).collect();
-    call.reply.map(figures.len());
-    for (name, figure) in figures {
+    let values = before_tables.into_iter().chain(tables).chain(after_tables);
+    let values: Vec<_> = values.chain(allocator_stats(&usage)).collect();
+    call.reply.map(values.len());
+    for (name, value) in values {
         call.reply.bulk(name.as_bytes());
-        figure.write(call.reply);
+        value.write(call.reply);
     }
     Ok(())
 }
 
-fn share(part: u64, whole: u64) -> f64 {
+fn ratio(part: u64, whole: u64) -> f64 {
     part as f64 / whole.max(1) as f64
 }
 
 /// Allocator statistics, fragmentation and RSS overhead.
-fn of_allocator(seen: &memory::Usage) -> [(&'static str, Figure); 12] {
-    use Figure::{Bytes, Ratio};
+fn allocator_stats(usage: &memory::Usage) -> [(&'static str, StatValue); 12] {
+    use StatValue::{Bytes, Ratio};
     [
-        ("allocator.allocated", Bytes(seen.allocated)),
-        ("allocator.active", Bytes(seen.active)),
-        ("allocator.resident", Bytes(seen.mapped)),
+        ("allocator.allocated", Bytes(usage.allocated)),
+        ("allocator.active", Bytes(usage.active)),
+        ("allocator.resident", Bytes(usage.mapped)),
         ("allocator.muzzy", Bytes(memory::muzzy_bytes())),
-        ("allocator-fragmentation.ratio", Ratio(share(seen.active, seen.allocated))),
-        ("allocator-fragmentation.bytes", Bytes(seen.active.saturating_sub(seen.allocated))),
-        ("allocator-rss.ratio", Ratio(share(seen.mapped, seen.active))),
-        ("allocator-rss.bytes", Bytes(seen.mapped.saturating_sub(seen.active))),
-        ("rss-overhead.ratio", Ratio(share(seen.resident, seen.mapped))),
-        ("rss-overhead.bytes", Bytes(seen.resident.saturating_sub(seen.mapped))),
-        ("fragmentation", Ratio(share(seen.resident, seen.allocated))),
-        ("fragmentation.bytes", Bytes(seen.resident.saturating_sub(seen.allocated))),
+        ("allocator-fragmentation.ratio", Ratio(ratio(usage.active, usage.allocated))),
+        ("allocator-fragmentation.bytes", Bytes(usage.active.saturating_sub(usage.allocated))),
+        ("allocator-rss.ratio", Ratio(ratio(usage.mapped, usage.active))),
+        ("allocator-rss.bytes", Bytes(usage.mapped.saturating_sub(usage.active))),
+        ("rss-overhead.ratio", Ratio(ratio(usage.resident, usage.mapped))),
+        ("rss-overhead.bytes", Bytes(usage.resident.saturating_sub(usage.mapped))),
+        ("fragmentation", Ratio(ratio(usage.resident, usage.allocated))),
+        ("fragmentation.bytes", Bytes(usage.resident.saturating_sub(usage.allocated))),
     ]
 }
 

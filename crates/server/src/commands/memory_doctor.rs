@@ -5,13 +5,13 @@ use std::sync::atomic::Ordering;
 use slotward_keyspace::{DbIndex, ExpiryPolicy};
 use slotward_types::Slot;
 
-use super::keyspace::next_shown_slot;
+use super::keyspace::next_visible_slot;
 use crate::execution::call::{HandlerFuture, NodeCall};
 use crate::platform::memory::{self, human};
-use crate::services::clients::Crowd;
+use crate::services::clients::ClientTotals;
 
 /// Consumers below the used memory divided by this are not reported.
-const PARTS: u64 = 10;
+const SHARE_DIVISOR: u64 = 10;
 /// Minimum size of a reported consumer.
 const BYTES_MIN: u64 = 1 << 20;
 /// Minimum memory growth since startup for producing a report.
@@ -21,15 +21,15 @@ const SCRIPTS_MAX: usize = 1000;
 /// A higher mean buffer size suggests clients that do not read replies or send too much at once.
 const CLIENT_BYTES_MAX: u64 = 200 << 10;
 /// Keys scanned per acquisition of a slot's lock.
-const KEYS_AT_ONCE: usize = 256;
+const KEYS_PER_LOCK: usize = 256;
 /// Batches scanned before yielding to the worker's other connections.
-const LOOKS_PER_TURN: usize = 16;
+const BATCHES_PER_TURN: usize = 16;
 
 /// The node's memory usage by consumer.
 struct Findings {
     usage: memory::Usage,
     peak: u64,
-    clients: Crowd,
+    clients: ClientTotals,
     replica_bytes: u64,
     backlog_bytes: u64,
     scripts: usize,
@@ -50,8 +50,8 @@ struct LargeKey {
 type Finding = (&'static str, fn(&Findings) -> Option<String>);
 
 const FINDINGS: &[Finding] = &[
-    ("Big key", |seen| {
-        seen.largest.as_ref().map(|key| {
+    ("Big key", |stats| {
+        stats.largest.as_ref().map(|key| {
             let name = key.name[..key.name.len().min(100)].escape_ascii();
             let (bytes, db) = (human(key.bytes as u64), key.db.0);
             format!(
@@ -59,83 +59,85 @@ const FINDINGS: &[Finding] = &[
             )
         })
     }),
-    ("Client buffers", |seen| {
-        let (bytes, (most, id)) = (seen.clients.memory_bytes, seen.clients.largest);
-        let is_much = seen.is_much(bytes) || bytes / seen.clients.all.max(1) > CLIENT_BYTES_MAX;
-        is_much.then(|| {
+    ("Client buffers", |stats| {
+        let (bytes, (most, id)) = (stats.clients.memory_bytes, stats.clients.largest);
+        let is_significant =
+            stats.is_significant(bytes) || bytes / stats.clients.all.max(1) > CLIENT_BYTES_MAX;
+        is_significant.then(|| {
             format!(
                 "{} connections hold {}, and the largest, id={id}, has {}. client-output-buffer-limit \
                  and maxmemory-clients set limits.",
-                seen.clients.all,
+                stats.clients.all,
                 human(bytes),
                 human(most),
             )
         })
     }),
-    ("Replica buffers", |seen| {
-        seen.is_much(seen.replica_bytes).then(|| {
+    ("Replica buffers", |stats| {
+        stats.is_significant(stats.replica_bytes).then(|| {
             format!(
                 "{} are buffered for replicas that are slow or have high latency.",
-                human(seen.replica_bytes)
+                human(stats.replica_bytes)
             )
         })
     }),
-    ("Replication backlog", |seen| {
-        seen.is_much(seen.backlog_bytes).then(|| {
+    ("Replication backlog", |stats| {
+        stats.is_significant(stats.backlog_bytes).then(|| {
             format!(
                 "It holds {}, so that reconnecting replicas need no full sync. repl-backlog-size sets its size.",
-                human(seen.backlog_bytes)
+                human(stats.backlog_bytes)
             )
         })
     }),
-    ("Scripts", |seen| {
-        let is_much = seen.is_much(seen.script_bytes) || seen.scripts > SCRIPTS_MAX;
-        is_much.then(|| {
+    ("Scripts", |stats| {
+        let is_significant =
+            stats.is_significant(stats.script_bytes) || stats.scripts > SCRIPTS_MAX;
+        is_significant.then(|| {
             format!(
                 "{} scripts and their interpreters hold {}. Pass values as arguments instead of \
                  embedding them in scripts. SCRIPT FLUSH clears the cache.",
-                seen.scripts,
-                human(seen.script_bytes)
+                stats.scripts,
+                human(stats.script_bytes)
             )
         })
     }),
-    ("Lazy freeing", |seen| {
-        (seen.unfreed > 0).then(|| {
+    ("Lazy freeing", |stats| {
+        (stats.unfreed > 0).then(|| {
             format!(
                 "{} large deleted values are still being freed in the background.",
-                seen.unfreed
+                stats.unfreed
             )
         })
     }),
-    ("Fragmentation", |seen| {
-        let lost = seen.usage.resident.saturating_sub(seen.usage.allocated);
-        (seen.is_much(lost) && lost > seen.usage.allocated / 5 * 2).then(|| {
+    ("Fragmentation", |stats| {
+        let lost = stats.usage.resident.saturating_sub(stats.usage.allocated);
+        (stats.is_significant(lost) && lost > stats.usage.allocated / 5 * 2).then(|| {
             format!(
                 "RSS exceeds used memory by {}. MEMORY PURGE releases free pages; the rest is reused for new values.",
                 human(lost)
             )
         })
     }),
-    ("Peak", |seen| {
-        (seen.peak > seen.usage.allocated / 2 * 3).then(|| {
+    ("Peak", |stats| {
+        (stats.peak > stats.usage.allocated / 2 * 3).then(|| {
             format!(
                 "Usage peaked at {} and is now {}.",
-                human(seen.peak),
-                human(seen.usage.allocated)
+                human(stats.peak),
+                human(stats.usage.allocated)
             )
         })
     }),
 ];
 
 impl Findings {
-    fn is_much(&self, bytes: u64) -> bool {
-        bytes >= least_worth_mentioning(&self.usage)
+    fn is_significant(&self, bytes: u64) -> bool {
+        bytes >= report_threshold(&self.usage)
     }
 
     fn text(&self) -> String {
         let found: Vec<String> = FINDINGS
             .iter()
-            .filter_map(|(name, say)| Some(format!(" * {name}: {}\n\n", say(self)?)))
+            .filter_map(|(name, check)| Some(format!(" * {name}: {}\n\n", check(self)?)))
             .collect();
         let used = human(self.usage.allocated);
         if found.is_empty() {
@@ -145,8 +147,8 @@ impl Findings {
     }
 }
 
-fn least_worth_mentioning(usage: &memory::Usage) -> u64 {
-    (usage.allocated / PARTS).max(BYTES_MIN)
+fn report_threshold(usage: &memory::Usage) -> u64 {
+    (usage.allocated / SHARE_DIVISOR).max(BYTES_MIN)
 }
 
 pub(super) fn doctor<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
@@ -162,18 +164,18 @@ pub(super) fn doctor<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let functions: usize = node.scripts.functions.load().texts().map(<[u8]>::len).sum();
         let interpreters = node.scripts.memory.load(Ordering::Relaxed);
         let has_replicas = !node.replication.replicas.all().is_empty();
-        let seen = Findings {
+        let stats = Findings {
             usage,
             peak: node.memory_peak.bytes.load(Ordering::Relaxed).max(usage.allocated),
-            clients: node.clients.crowd(),
+            clients: node.clients.totals(),
             replica_bytes: if has_replicas { node.replica_bytes() } else { 0 },
             backlog_bytes: node.replication.memory_bytes(),
             scripts,
             script_bytes: (texts + functions) as u64 + interpreters as u64,
             unfreed: node.lazy_free.pending() + node.keyspace.to_free_len() as u64,
-            largest: largest_key(call, least_worth_mentioning(&usage)).await,
+            largest: largest_key(call, report_threshold(&usage)).await,
         };
-        call.reply.verbatim("txt", seen.text().as_bytes());
+        call.reply.verbatim("txt", stats.text().as_bytes());
         Ok(())
     })
 }
@@ -184,13 +186,13 @@ async fn largest_key(call: &mut NodeCall<'_>, least: u64) -> Option<LargeKey> {
     if keyspace.memory_used() < least {
         return None;
     }
-    let (mut largest, mut least, mut looks) = (None, least as usize, 0);
+    let (mut largest, mut least, mut batches) = (None, least as usize, 0);
     for db in (0..keyspace.databases()).map(DbIndex) {
         let (mut next, mut cursor) = (Some(Slot::ZERO), 0);
-        while let Some(slot) = next.and_then(|from| next_shown_slot(call.node, db, from)) {
+        while let Some(slot) = next.and_then(|from| next_visible_slot(call.node, db, from)) {
             let (found, at) = call
                 .in_slot_under(ExpiryPolicy::Ignore, slot, db, |view, _| {
-                    view.largest_in_slot(slot, cursor, KEYS_AT_ONCE, least)
+                    view.largest_in_slot(slot, cursor, KEYS_PER_LOCK, least)
                 })
                 .await;
             if let Some((name, bytes)) = found {
@@ -199,8 +201,8 @@ async fn largest_key(call: &mut NodeCall<'_>, least: u64) -> Option<LargeKey> {
             }
             cursor = at;
             next = if at == 0 { Slot::new(u64::from(slot.get()) + 1).ok() } else { Some(slot) };
-            looks += 1;
-            if looks % LOOKS_PER_TURN == 0 && call.held.is_none() {
+            batches += 1;
+            if batches % BATCHES_PER_TURN == 0 && call.held.is_none() {
                 tokio::task::yield_now().await;
             }
         }
@@ -215,7 +217,7 @@ mod tests {
     const MB: u64 = 1 << 20;
 
     /// A node that uses 100 MB and has no large consumer.
-    fn sound() -> Findings {
+    fn healthy() -> Findings {
         let usage = memory::Usage {
             allocated: 100 * MB,
             active: 101 * MB,
@@ -225,7 +227,12 @@ mod tests {
         Findings {
             usage,
             peak: 110 * MB,
-            clients: Crowd { all: 10, memory_bytes: MB, largest: (MB / 2, 7), ..Crowd::default() },
+            clients: ClientTotals {
+                all: 10,
+                memory_bytes: MB,
+                largest: (MB / 2, 7),
+                ..ClientTotals::default()
+            },
             replica_bytes: MB,
             backlog_bytes: MB,
             scripts: 20,
@@ -236,34 +243,34 @@ mod tests {
     }
 
     #[test]
-    fn it_names_who_holds_much() {
+    fn reports_large_consumers() {
         type Change = fn(&mut Findings);
         let changes: [(Change, &str, &str); 8] = [
             (
-                |seen| {
+                |stats| {
                     let name = b"a\xffb".to_vec();
-                    seen.largest = Some(LargeKey { db: DbIndex(3), name, bytes: 30 << 20 });
+                    stats.largest = Some(LargeKey { db: DbIndex(3), name, bytes: 30 << 20 });
                 },
                 "Big key",
                 "\"a\\xffb\" in database 3 holds 30.00M",
             ),
             (
-                |seen| seen.clients.memory_bytes = 20 * MB,
+                |stats| stats.clients.memory_bytes = 20 * MB,
                 "Client buffers",
                 "20.00M, and the largest, id=7",
             ),
-            (|seen| seen.replica_bytes = 20 * MB, "Replica buffers", "20.00M"),
-            (|seen| seen.backlog_bytes = 20 * MB, "Replication backlog", "20.00M"),
-            (|seen| seen.scripts = 5000, "Scripts", "5000 scripts"),
-            (|seen| seen.unfreed = 2, "Lazy freeing", "2 large deleted values"),
-            (|seen| seen.usage.resident = 150 * MB, "Fragmentation", "by 50.00M"),
-            (|seen| seen.peak = 200 * MB, "Peak", "peaked at 200.00M"),
+            (|stats| stats.replica_bytes = 20 * MB, "Replica buffers", "20.00M"),
+            (|stats| stats.backlog_bytes = 20 * MB, "Replication backlog", "20.00M"),
+            (|stats| stats.scripts = 5000, "Scripts", "5000 scripts"),
+            (|stats| stats.unfreed = 2, "Lazy freeing", "2 large deleted values"),
+            (|stats| stats.usage.resident = 150 * MB, "Fragmentation", "by 50.00M"),
+            (|stats| stats.peak = 200 * MB, "Peak", "peaked at 200.00M"),
         ];
-        assert!(!sound().text().contains(" * "), "{}", sound().text());
+        assert!(!healthy().text().contains(" * "), "{}", healthy().text());
         for (change, name, detail) in changes {
-            let mut seen = sound();
-            change(&mut seen);
-            let text = seen.text();
+            let mut stats = healthy();
+            change(&mut stats);
+            let text = stats.text();
             assert!(text.contains(&format!("\n\n * {name}: ")), "{text}");
             assert!(text.contains(detail) && text.matches(" * ").count() == 1, "{text}");
         }

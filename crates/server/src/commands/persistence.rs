@@ -81,7 +81,7 @@ fn bgsave<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             let node = call.node.clone();
             call.node.spawn_on_applier(move |_| async move {
                 // Any error has already been logged.
-                let _said = saves::begin(&node).await;
+                let _logged = saves::begin(&node).await;
             });
             call.reply.simple("Background saving scheduled");
             return Ok(());

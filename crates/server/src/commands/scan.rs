@@ -12,7 +12,7 @@ use slotward_topology::Route;
 use slotward_types::{Slot, glob_match, slot_of};
 
 use super::cluster::needs_cluster;
-use super::keyspace::{EXPIRED_PER_SLOT, next_shown_slot};
+use super::keyspace::{EXPIRED_PER_SLOT, next_visible_slot};
 use super::row;
 use crate::execution::call::{Handler, HandlerFuture, NodeCall, NodeCommand};
 
@@ -74,7 +74,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 ];
 
 /// The parsed scan options.
-struct Scan {
+struct ScanOptions {
     pattern: Option<Vec<u8>>,
     count: usize,
     kind: Option<String>,
@@ -82,9 +82,9 @@ struct Scan {
     slot: Option<Slot>,
 }
 
-impl Scan {
-    fn parse(call: &NodeCall<'_>, of_cluster: bool) -> Result<Scan, CmdError> {
-        let mut scan = Scan { pattern: None, count: 10, kind: None, slot: None };
+impl ScanOptions {
+    fn parse(call: &NodeCall<'_>, is_cluster: bool) -> Result<ScanOptions, CmdError> {
+        let mut scan = ScanOptions { pattern: None, count: 10, kind: None, slot: None };
         let mut at = 2;
         while at < call.argv.len() {
             if call.is_word(at, "NOVALUES") {
@@ -103,7 +103,7 @@ impl Scan {
                     .ok_or(CmdError::Syntax)?;
             } else if call.is_word(at, "TYPE") {
                 scan.kind = Some(call.text(at + 1));
-            } else if of_cluster && call.is_word(at, "SLOT") {
+            } else if is_cluster && call.is_word(at, "SLOT") {
                 if scan.slot.is_some() {
                     return Err(CmdError::text("ERR SLOT option can only be specified once"));
                 }
@@ -121,7 +121,7 @@ impl Scan {
 
 /// The results collected so far.
 #[derive(Default)]
-struct Found {
+struct ScanResults {
     keys: Vec<Vec<u8>>,
     /// The number of keys examined.
     visited: usize,
@@ -131,21 +131,21 @@ struct Found {
 /// the end), or `None` if `may_read`, checked under the slot's lock, is false.
 async fn walk(
     call: &mut NodeCall<'_>,
-    scan: &Scan,
-    (slot, place): (Slot, u64),
-    found: &mut Found,
-    may_look: impl Fn(&NodeCall<'_>) -> bool,
+    scan: &ScanOptions,
+    (slot, position): (Slot, u64),
+    found: &mut ScanResults,
+    may_read: impl Fn(&NodeCall<'_>) -> bool,
 ) -> Option<u64> {
     let db: DbIndex = call.conn.db;
     // Check ownership and scan under a single lock acquisition.
     call.in_slot(slot, db, |view, call| {
-        if !may_look(call) {
+        if !may_read(call) {
             return None;
         }
         view.expire_due(slot, EXPIRED_PER_SLOT);
-        let mut place = place;
+        let mut position = position;
         loop {
-            place = view.scan_slot(slot, place, &mut |entry| {
+            position = view.scan_slot(slot, position, &mut |entry| {
                 found.visited += 1;
                 let is_kind = |kind: &String| kind.eq_ignore_ascii_case(entry.value.type_name());
                 let is_wanted =
@@ -155,15 +155,15 @@ async fn walk(
                     found.keys.push(entry.key.to_vec());
                 }
             });
-            if place == 0 || found.visited >= scan.count {
-                return Some(place);
+            if position == 0 || found.visited >= scan.count {
+                return Some(position);
             }
         }
     })
     .await
 }
 
-fn reply_found(call: &mut NodeCall<'_>, cursor: &str, found: &Found) {
+fn reply_results(call: &mut NodeCall<'_>, cursor: &str, found: &ScanResults) {
     call.reply.array(2);
     call.reply.bulk(cursor.as_bytes());
     call.reply.array(found.keys.len());
@@ -178,32 +178,35 @@ fn scan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let cursor = std::str::from_utf8(call.arg(1)).ok().and_then(|text| text.parse().ok());
         let cursor: u64 = cursor.ok_or(CmdError::text("ERR invalid cursor"))?;
-        let scan = Scan::parse(call, false)?;
+        let scan = ScanOptions::parse(call, false)?;
         let slot = cursor & u64::from(Slot::COUNT - 1);
         let mut slot = Slot::new(slot).expect("the mask leaves a slot's number");
-        let mut place = cursor >> SLOT_BITS;
-        let mut found = Found::default();
+        let mut position = cursor >> SLOT_BITS;
+        let mut found = ScanResults::default();
         let cursor = loop {
-            if place == 0 {
-                match next_shown_slot(call.node, call.conn.db, slot) {
+            if position == 0 {
+                match next_visible_slot(call.node, call.conn.db, slot) {
                     Some(used) => slot = used,
                     None => break 0,
                 }
             }
-            let walked = walk(call, &scan, (slot, place), &mut found, |_| true).await;
-            place = walked.expect("every slot is readable");
-            if place == 0 {
+            let walked = walk(call, &scan, (slot, position), &mut found, |_| true).await;
+            position = walked.expect("every slot is readable");
+            if position == 0 {
                 match after(slot) {
                     Some(next) => slot = next,
                     None => break 0,
                 }
             }
             if found.visited >= scan.count {
-                assert!(place < 1 << (64 - SLOT_BITS), "a slot's cursor leaves room for the slot");
-                break place << SLOT_BITS | u64::from(slot.get());
+                assert!(
+                    position < 1 << (64 - SLOT_BITS),
+                    "a slot's cursor leaves room for the slot"
+                );
+                break position << SLOT_BITS | u64::from(slot.get());
             }
         };
-        reply_found(call, &cursor.to_string(), &found);
+        reply_results(call, &cursor.to_string(), &found);
         Ok(())
     })
 }
@@ -211,7 +214,7 @@ fn scan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 /// A `CLUSTERSCAN` cursor: a process fingerprint, a slot's hash tag, and a position in that slot.
 struct ClusterCursor<'a> {
     fingerprint: &'a str,
-    place: u64,
+    position: u64,
 }
 
 impl<'a> ClusterCursor<'a> {
@@ -219,17 +222,18 @@ impl<'a> ClusterCursor<'a> {
     /// routing.
     fn parse(text: &'a [u8]) -> Option<ClusterCursor<'a>> {
         let text = std::str::from_utf8(text).ok()?;
-        let (rest, place) = text.rsplit_once('-')?;
+        let (rest, position) = text.rsplit_once('-')?;
         let (fingerprint, tag) = rest.split_once('-')?;
-        let place = place.parse().ok()?;
-        (!fingerprint.is_empty() && !tag.is_empty()).then_some(ClusterCursor { fingerprint, place })
+        let position = position.parse().ok()?;
+        (!fingerprint.is_empty() && !tag.is_empty())
+            .then_some(ClusterCursor { fingerprint, position })
     }
 
     /// Formats a cursor. Position 0 is valid on every node, so it needs no fingerprint.
-    fn text(fingerprint: &str, slot: Slot, place: u64) -> String {
+    fn text(fingerprint: &str, slot: Slot, position: u64) -> String {
         let tag = std::str::from_utf8(tag_of(slot)).expect("tags are letters and digits");
-        let fingerprint = if place == 0 { "0" } else { fingerprint };
-        format!("{fingerprint}-{{{tag}}}-{place}")
+        let fingerprint = if position == 0 { "0" } else { fingerprint };
+        format!("{fingerprint}-{{{tag}}}-{position}")
     }
 }
 
@@ -300,52 +304,52 @@ fn is_served(call: &NodeCall<'_>, slot: Slot) -> bool {
 fn clusterscan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         needs_cluster(call)?;
-        let scan = Scan::parse(call, true)?;
+        let scan = ScanOptions::parse(call, true)?;
         let only = scan.pattern.as_deref().and_then(slot_of_pattern);
-        let nothing = Found::default();
+        let nothing = ScanResults::default();
         // If `SLOT` and the pattern imply different slots, nothing can match.
         if let (Some(slot), Some(only)) = (scan.slot, only)
             && slot != only
         {
-            reply_found(call, "0", &nothing);
+            reply_results(call, "0", &nothing);
             return Ok(());
         }
         let own = fingerprint(call);
         if call.arg(1) == b"0" {
             let first = scan.slot.or(only).unwrap_or(Slot::ZERO);
-            reply_found(call, &ClusterCursor::text(&own, first, 0), &nothing);
+            reply_results(call, &ClusterCursor::text(&own, first, 0), &nothing);
             return Ok(());
         }
         let cursor =
             ClusterCursor::parse(call.arg(1)).ok_or(CmdError::text("ERR Invalid cursor"))?;
         let mut slot = slot_of(call.arg(1));
-        if scan.slot.is_some_and(|asked| asked != slot) {
+        if scan.slot.is_some_and(|requested| requested != slot) {
             return Err(CmdError::text("ERR Cursor slot mismatch with SLOT argument"));
         }
         if let Some(only) = only
             && only != slot
         {
             let next = if slot < only { ClusterCursor::text(&own, only, 0) } else { "0".into() };
-            reply_found(call, &next, &nothing);
+            reply_results(call, &next, &nothing);
             return Ok(());
         }
         // Another process's position is meaningless here, so restart the slot.
-        let mut place = if cursor.fingerprint == own { cursor.place } else { 0 };
-        let stays = scan.slot.or(only).is_some();
-        let mut found = Found::default();
+        let mut position = if cursor.fingerprint == own { cursor.position } else { 0 };
+        let is_single_slot = scan.slot.or(only).is_some();
+        let mut found = ScanResults::default();
         let next = loop {
-            let may_look = |call: &NodeCall<'_>| is_served(call, slot);
-            match walk(call, &scan, (slot, place), &mut found, may_look).await {
+            let may_read = |call: &NodeCall<'_>| is_served(call, slot);
+            match walk(call, &scan, (slot, position), &mut found, may_read).await {
                 // The slot has moved. The client's next call is redirected.
                 None => break ClusterCursor::text(&own, slot, 0),
                 Some(0) => {}
                 Some(on) => break ClusterCursor::text(&own, slot, on),
             }
-            let Some(following) = (if stays { None } else { after(slot) }) else {
+            let Some(following) = (if is_single_slot { None } else { after(slot) }) else {
                 break "0".into();
             };
-            place = 0;
-            slot = match next_of_interest(call, following) {
+            position = 0;
+            slot = match next_relevant_slot(call, following) {
                 Some(next) => next,
                 None => break "0".into(),
             };
@@ -353,13 +357,13 @@ fn clusterscan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 break ClusterCursor::text(&own, slot, 0);
             }
         };
-        reply_found(call, &next, &found);
+        reply_results(call, &next, &found);
         Ok(())
     })
 }
 
 /// The first slot at or after `from` that has local keys or is served by another node.
-fn next_of_interest(call: &NodeCall<'_>, from: Slot) -> Option<Slot> {
+fn next_relevant_slot(call: &NodeCall<'_>, from: Slot) -> Option<Slot> {
     let used = call.node.keyspace.next_used_slot(call.conn.db, from);
     let mut slot = Some(from);
     while let Some(at) = slot {
@@ -414,7 +418,7 @@ mod tests {
             ("a number", "5", None),
         ] {
             let cursor = ClusterCursor::parse(text.as_bytes());
-            assert_eq!(cursor.map(|cursor| (cursor.fingerprint, cursor.place)), want, "{why}");
+            assert_eq!(cursor.map(|cursor| (cursor.fingerprint, cursor.position)), want, "{why}");
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use slotward_commands::{
-    Arg, CmdError, Command, Flags, FoundSeries, Group, Indirect, SeriesForm, SeriesSearch,
+    Arg, CmdError, Command, Flags, Group, Indirect, SeriesMatch, SeriesQueryKind, SeriesSearch,
 };
 use slotward_resp::{Args, OwnedArgs};
 use slotward_topology::SlotRanges;
@@ -13,7 +13,7 @@ use slotward_types::{Slot, slot_of};
 
 use super::keyspace::SLOTS_PER_TURN;
 use super::row;
-use crate::cluster::questions::{Answer, Question, ask_all, is_served, served_of};
+use crate::cluster::fan_out::{ShardQuery, ShardReply, is_served, query_all, served_subset};
 use crate::execution::call::{Handler, HandlerFuture, NodeCall, NodeCommand};
 
 const fn command(
@@ -40,7 +40,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             SeriesSearch::NEWEST_ARGS,
             "Returns the latest sample of each time series that matches a label filter.",
         ),
-        Handler::Async(|call| search(call, SeriesForm::Newest)),
+        Handler::Async(|call| search(call, SeriesQueryKind::Newest)),
     ),
     NodeCommand::new(
         command(
@@ -50,7 +50,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             SeriesSearch::SAMPLES_ARGS,
             "Returns samples of the time series that match a label filter, oldest first, optionally grouped.",
         ),
-        Handler::Async(|call| search(call, SeriesForm::Samples)),
+        Handler::Async(|call| search(call, SeriesQueryKind::Samples)),
     ),
     NodeCommand::new(
         command(
@@ -60,7 +60,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             SeriesSearch::SAMPLES_ARGS,
             "Returns samples of the time series that match a label filter, newest first, optionally grouped.",
         ),
-        Handler::Async(|call| search(call, SeriesForm::SamplesNewestFirst)),
+        Handler::Async(|call| search(call, SeriesQueryKind::SamplesNewestFirst)),
     ),
     NodeCommand::new(
         command(
@@ -70,7 +70,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             SeriesSearch::KEYS_ARGS,
             "Lists the time series that match a label filter.",
         ),
-        Handler::Async(|call| search(call, SeriesForm::Keys)),
+        Handler::Async(|call| search(call, SeriesQueryKind::Keys)),
     ),
     NodeCommand::new(
         command(
@@ -80,7 +80,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             SeriesSearch::LABELS_ARGS,
             "Lists time series label names, or the values of one label.",
         ),
-        Handler::Async(|call| search(call, SeriesForm::Labels)),
+        Handler::Async(|call| search(call, SeriesQueryKind::Labels)),
     ),
     // Redis's module must be notified of topology changes, so cluster setup scripts call this.
     NodeCommand::new(
@@ -99,15 +99,15 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     ),
 ];
 
-fn search<'a>(call: &'a mut NodeCall<'_>, form: SeriesForm) -> HandlerFuture<'a> {
+fn search<'a>(call: &'a mut NodeCall<'_>, form: SeriesQueryKind) -> HandlerFuture<'a> {
     Box::pin(async move {
         let rest = call.argv.from(1);
         let words: OwnedArgs = std::iter::once(form.name().as_bytes()).chain(rest.iter()).collect();
         let search = SeriesSearch::parse(words.as_args())?;
-        let mut found = ask_all(call, &search, words.as_args()).await?;
+        let mut found = query_all(call, &search, words.as_args()).await?;
         let may_read =
-            |series: &FoundSeries| call.allows(call.conn.db, Indirect::Read(series.key()));
-        if search.passes_over_forbidden() {
+            |series: &SeriesMatch| call.allows(call.conn.db, Indirect::Read(series.key()));
+        if search.skips_denied_series() {
             found.retain(may_read);
         } else if !found
             .iter()
@@ -120,24 +120,24 @@ fn search<'a>(call: &'a mut NodeCall<'_>, form: SeriesForm) -> HandlerFuture<'a>
     })
 }
 
-impl Question for SeriesSearch {
+impl ShardQuery for SeriesSearch {
     const KIND: &'static str = "series";
-    type Part = FoundSeries;
+    type Part = SeriesMatch;
 
     fn parse(words: Args<'_>) -> Result<SeriesSearch, CmdError> {
         SeriesSearch::parse(words)
     }
 
-    async fn look(
+    async fn run_local(
         &self,
         call: &mut NodeCall<'_>,
         slots: &SlotRanges,
-    ) -> Result<Answer<FoundSeries>, CmdError> {
+    ) -> Result<ShardReply<SeriesMatch>, CmdError> {
         let node = call.node.clone();
-        let before = served_of(&node, slots);
+        let before = served_subset(&node, slots);
         let keys = node.keyspace.find_series(call.conn.db, self.matchers());
         // A slot served both before and after the index lookup was served during it.
-        let mut slots = served_of(&node, &before);
+        let mut slots = served_subset(&node, &before);
         let mut keys: Vec<(Slot, Arc<[u8]>)> =
             keys.into_iter().map(|key| (slot_of(&key), key)).collect();
         keys.sort_unstable_by_key(|(slot, _)| *slot);
@@ -150,7 +150,7 @@ impl Question for SeriesSearch {
             if !slots.contains(slot) {
                 continue;
             }
-            let Some(found) = look_into(self, call, of_slot, &mut bytes_left).await else {
+            let Some(found) = read_slot(self, call, of_slot, &mut bytes_left).await else {
                 gone.insert(slot);
                 continue;
             };
@@ -163,26 +163,26 @@ impl Question for SeriesSearch {
             }
         }
         slots.remove(&gone);
-        Ok(Answer { slots, parts })
+        Ok(ShardReply { slots, parts })
     }
 
-    fn encode(parts: &[FoundSeries]) -> Vec<u8> {
-        FoundSeries::encode(parts)
+    fn encode(parts: &[SeriesMatch]) -> Vec<u8> {
+        SeriesMatch::encode(parts)
     }
 
-    fn decode(bytes: &[u8]) -> Option<Vec<FoundSeries>> {
-        FoundSeries::decode(bytes)
+    fn decode(bytes: &[u8]) -> Option<Vec<SeriesMatch>> {
+        SeriesMatch::decode(bytes)
     }
 }
 
 /// Reads these series of one slot. Returns `None` if the slot is no longer served here. Sets
 /// `bytes_left` to 0 if the limit is exceeded.
-async fn look_into(
+async fn read_slot(
     search: &SeriesSearch,
     call: &mut NodeCall<'_>,
     keys: &[(Slot, Arc<[u8]>)],
     bytes_left: &mut usize,
-) -> Option<Vec<FoundSeries>> {
+) -> Option<Vec<SeriesMatch>> {
     let (slot, db) = (keys[0].0, call.conn.db);
     let mut latest = BTreeMap::new();
     if search.wants_latest() {
@@ -209,7 +209,7 @@ async fn look_into(
             let found = view.key(key);
             let series = view.peek_series(&found)?;
             let latest = latest.get(key).copied().flatten();
-            let found = search.look_at(key, series, latest, *bytes_left)?;
+            let found = search.evaluate(key, series, latest, *bytes_left)?;
             *bytes_left = bytes_left.saturating_sub(found.size());
             Some(found)
         };

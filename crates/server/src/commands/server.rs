@@ -7,7 +7,7 @@ use slotward_commands::{
 
 use super::{ADMIN, ANYTIME, row};
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
-use crate::node::shutdown::Wish;
+use crate::node::shutdown::ShutdownOptions;
 use crate::{commands::info, execution::audit, persistence::aof, platform::clock};
 
 const fn server(
@@ -22,7 +22,7 @@ const fn server(
 
 /// The row of `COMMAND` or a subcommand. They are in the connection category because clients call
 /// them on connect.
-const fn of_commands(
+const fn introspection_row(
     name: &'static str,
     arity: i16,
     since: &'static str,
@@ -74,18 +74,18 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Handler::Async(shutdown),
     ),
     NodeCommand {
-        row: of_commands("command", -1, "2.8.13", "Returns metadata for all commands.")
+        row: introspection_row("command", -1, "2.8.13", "Returns metadata for all commands.")
             .with_tips(&["nondeterministic_output_order"]),
         run: Some(Handler::Immediate(command)),
         subcommands: &[
             NodeCommand::new(
-                of_commands("count", 2, "2.8.13", "Returns the number of commands."),
+                introspection_row("count", 2, "2.8.13", "Returns the number of commands."),
                 Handler::Immediate(command_count_),
             ),
             NodeCommand::new(
                 Command {
                     args: &[Arg::string("command-name").optional().multiple()],
-                    ..of_commands("info", -2, "2.8.13", "Returns command metadata.")
+                    ..introspection_row("info", -2, "2.8.13", "Returns command metadata.")
                         .with_tips(&["nondeterministic_output_order"])
                 },
                 Handler::Immediate(command_info_),
@@ -93,7 +93,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             NodeCommand::new(
                 Command {
                     args: &[Arg::string("command-name").optional().multiple()],
-                    ..of_commands("docs", -2, "7.0.0", "Returns command documentation.")
+                    ..introspection_row("docs", -2, "7.0.0", "Returns command documentation.")
                         .with_tips(&["nondeterministic_output_order"])
                 },
                 Handler::Immediate(command_docs_),
@@ -101,7 +101,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             NodeCommand::new(
                 Command {
                     args: &[Arg::string("filterby").optional().multiple()],
-                    ..of_commands("list", -2, "7.0.0", "Lists the names of commands.")
+                    ..introspection_row("list", -2, "7.0.0", "Lists the names of commands.")
                         .with_tips(&["nondeterministic_output_order"])
                 },
                 Handler::Immediate(command_list_),
@@ -110,7 +110,12 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Command {
                     args: &[Arg::string("command"), Arg::string("arg").optional().multiple()],
                     secrets: Secrets::From(3),
-                    ..of_commands("getkeys", -3, "2.8.13", "Returns a command's key arguments.")
+                    ..introspection_row(
+                        "getkeys",
+                        -3,
+                        "2.8.13",
+                        "Returns a command's key arguments.",
+                    )
                 },
                 Handler::Immediate(command_getkeys_),
             ),
@@ -118,7 +123,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Command {
                     args: &[Arg::string("command"), Arg::string("arg").optional().multiple()],
                     secrets: Secrets::From(3),
-                    ..of_commands(
+                    ..introspection_row(
                         "getkeysandflags",
                         -3,
                         "7.0.0",
@@ -128,7 +133,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Handler::Immediate(command_getkeysandflags_),
             ),
             NodeCommand::new(
-                of_commands("help", 2, "5.0.0", "Lists the subcommands."),
+                introspection_row("help", 2, "5.0.0", "Lists the subcommands."),
                 Handler::Immediate(command_help),
             ),
         ],
@@ -165,13 +170,13 @@ fn time(call: &mut NodeCall<'_>) -> CommandResult {
 /// On success the connection just closes. A reply is sent only if the shutdown is aborted.
 fn shutdown<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        let (mut wish, mut abort) = (Wish::default(), false);
+        let (mut request, mut abort) = (ShutdownOptions::default(), false);
         for index in 1..call.argv.len() {
             match call.text(index).to_ascii_uppercase().as_str() {
-                "NOSAVE" if wish.save != Some(true) => wish.save = Some(false),
-                "SAVE" if wish.save != Some(false) => wish.save = Some(true),
-                "NOW" => wish.now = true,
-                "FORCE" => wish.force = true,
+                "NOSAVE" if request.save != Some(true) => request.save = Some(false),
+                "SAVE" if request.save != Some(false) => request.save = Some(true),
+                "NOW" => request.now = true,
+                "FORCE" => request.force = true,
                 "ABORT" => abort = true,
                 _ => return Err(CmdError::Syntax),
             }
@@ -191,7 +196,7 @@ fn shutdown<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         if let Some(connection) = call.conn.client.copy_socket() {
             call.node.shutdown.keep_open(connection);
         }
-        call.node.shutdown.ask(wish);
+        call.node.shutdown.request(request);
         call.node.shutdown.cancelled().await;
         Err(CmdError::text("ERR Errors trying to SHUTDOWN. Check logs."))
     })

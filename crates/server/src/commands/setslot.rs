@@ -17,8 +17,8 @@ use crate::node::Node;
 use crate::services::clients::Client;
 
 /// Timeout for a node to become master.
-pub(super) const MASTER_PATIENCE: Duration = Duration::from_secs(5);
-const MASTER_PAUSE: Duration = Duration::from_millis(5);
+pub(super) const PROMOTION_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// `CLUSTER SETSLOT slot IMPORTING|MIGRATING|NODE id`, `… STABLE`
 pub(super) fn setslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
@@ -44,11 +44,11 @@ pub(super) fn setslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                     return Err(text_error(text));
                 }
                 become_master(&node, &client).await?;
-                emptied(&node, slot).await?;
+                wait_until_cleared(&node, slot).await?;
                 Some(Open::Importing(from))
             }
             ("NODE", 5) => {
-                give_slot(&node, &client, slot, master_id(call, 4)?).await?;
+                assign_slot(&node, &client, slot, master_id(call, 4)?).await?;
                 None
             }
             _ => {
@@ -57,7 +57,7 @@ pub(super) fn setslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 ));
             }
         };
-        share(&node, &client, slot, open).await?;
+        store_in_topology(&node, &client, slot, open).await?;
         open_slots::set(&node, slot, open);
         call.reply.ok();
         Ok(())
@@ -65,7 +65,12 @@ pub(super) fn setslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 }
 
 /// Stores the slot's state in the topology, so that the shard's next master inherits it.
-async fn share(node: &Node, by: &Client, slot: Slot, open: Option<Open>) -> Result<(), CmdError> {
+async fn store_in_topology(
+    node: &Node,
+    by: &Client,
+    slot: Slot,
+    open: Option<Open>,
+) -> Result<(), CmdError> {
     let map = node.slot_map.load_full();
     let topology = map.topology();
     let shard_of = |id| topology.shard_of(id).map(|shard| shard.id);
@@ -104,24 +109,24 @@ async fn become_master(node: &Node, by: &Client) -> Result<(), CmdError> {
     if node.slot_map.load().topology().shard_of(me).is_none() {
         change_cluster(node, by, ClusterChange::GiveSlots { slots: Vec::new(), to: me }).await?;
     }
-    let until = Instant::now() + MASTER_PATIENCE;
+    let until = Instant::now() + PROMOTION_TIMEOUT;
     while !(node.role.load().is_master() && node.role.holds_lease(node.role.load())) {
         if Instant::now() >= until {
             return Err(CmdError::text("ERR Please use SETSLOT only with masters."));
         }
-        tokio::time::sleep(MASTER_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }
 
 /// Waits until any keys left from an earlier move of the slot are deleted.
-async fn emptied(node: &Arc<Node>, slot: Slot) -> Result<(), CmdError> {
-    let until = Instant::now() + MASTER_PATIENCE;
+async fn wait_until_cleared(node: &Arc<Node>, slot: Slot) -> Result<(), CmdError> {
+    let until = Instant::now() + PROMOTION_TIMEOUT;
     while node.moves.hides(slot) {
         if Instant::now() >= until {
             return Err(text_error(format!("ERR slot {slot} is being moved already")));
         }
-        tokio::time::sleep(MASTER_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     if !confirm_removals(node, slot).await {
         return Err(text_error(format!(
@@ -132,7 +137,7 @@ async fn emptied(node: &Arc<Node>, slot: Slot) -> Result<(), CmdError> {
 }
 
 /// Assigns the slot to `to`, after its keys have been migrated.
-async fn give_slot(node: &Node, by: &Client, slot: Slot, to: NodeId) -> Result<(), CmdError> {
+async fn assign_slot(node: &Node, by: &Client, slot: Slot, to: NodeId) -> Result<(), CmdError> {
     let map = node.slot_map.load_full();
     let owner = map.topology().shards.values().find(|shard| shard.slots.contains(slot));
     if owner.is_some_and(|shard| shard.master.node == to) {

@@ -8,7 +8,7 @@ use slotward_topology::{MoveId, SlotRanges};
 use slotward_types::{NodeId, Slot};
 
 use super::cluster::{needs_cluster, text_error};
-use super::setslot::{MASTER_PATIENCE, change_cluster};
+use super::setslot::{PROMOTION_TIMEOUT, change_cluster};
 use crate::cluster::control::ClusterChange;
 use crate::cluster::moves::Report;
 use crate::execution::call::{CommandResult, HandlerFuture, NodeCall};
@@ -50,7 +50,7 @@ async fn begin(node: &Node, by: &Client, slots: SlotRanges, to: NodeId) -> Resul
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
-        let known = tokio::time::timeout(MASTER_PATIENCE, known).await;
+        let known = tokio::time::timeout(PROMOTION_TIMEOUT, known).await;
         known.map_err(|_| CmdError::text("ERR the target has not become a master in time"))?;
     }
     change_cluster(node, by, ClusterChange::MoveSlots { slots, to }).await
@@ -84,10 +84,10 @@ pub(super) fn migrateslots<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> 
 }
 
 /// Cancels the matching moves and returns their count.
-async fn cancel(node: &Node, by: &Client, which: impl Fn(&Report) -> bool) -> usize {
+async fn cancel(node: &Node, by: &Client, filter: impl Fn(&Report) -> bool) -> usize {
     let running = node.moves.reports.all().into_iter();
     let mut count = 0;
-    for report in running.filter(|report| report.ended.is_none() && which(report)) {
+    for report in running.filter(|report| report.ended.is_none() && filter(report)) {
         // This fails if the move has already finished.
         let cancelled = change_cluster(node, by, ClusterChange::CancelMove(report.id)).await;
         count += usize::from(cancelled.is_ok());
@@ -100,13 +100,13 @@ pub(super) fn cancelslotmigrations<'a>(call: &'a mut NodeCall<'_>) -> HandlerFut
     Box::pin(async move {
         super::cluster::check_not_held(call)?;
         needs_cluster(call)?;
-        cancel(call.node, &call.conn.client, |report| report.leaves).await;
+        cancel(call.node, &call.conn.client, |report| report.is_outgoing).await;
         call.reply.ok();
         Ok(())
     })
 }
 
-fn shown(slots: &SlotRanges) -> String {
+fn format_ranges(slots: &SlotRanges) -> String {
     let range = |(first, last): &(u16, u16)| format!("{first}-{last}");
     slots.ranges().iter().map(range).collect::<Vec<_>>().join(" ")
 }
@@ -123,7 +123,7 @@ pub(super) fn getslotmigrations(call: &mut NodeCall<'_>) -> CommandResult {
     reports.reverse();
     call.reply.array(reports.len());
     for report in &reports {
-        let state = match (report.ended, report.has_arrived) {
+        let state = match (report.ended, report.is_committed) {
             (None, _) => "migrating",
             (Some(_), true) => "success",
             (Some(_), false) => "cancelled",
@@ -134,8 +134,8 @@ pub(super) fn getslotmigrations(call: &mut NodeCall<'_>) -> CommandResult {
         call.reply.map(13);
         let texts = [
             ("name", name_of(report.id)),
-            ("operation", if report.leaves { "EXPORT" } else { "IMPORT" }.to_owned()),
-            ("slot_ranges", shown(&report.slots)),
+            ("operation", if report.is_outgoing { "EXPORT" } else { "IMPORT" }.to_owned()),
+            ("slot_ranges", format_ranges(&report.slots)),
             ("target_node", report.target.to_string()),
             ("source_node", report.source.to_string()),
             ("state", state.to_owned()),
@@ -177,17 +177,18 @@ pub(super) fn migration<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             _ => return Err(CmdError::Syntax),
         };
         let is_wanted = |report: &Report| {
-            !report.leaves && wanted.as_ref().is_none_or(|wanted| *wanted == name_of(report.id))
+            !report.is_outgoing
+                && wanted.as_ref().is_none_or(|wanted| *wanted == name_of(report.id))
         };
         if call.is_word(2, "CANCEL") {
             let count = cancel(call.node, &call.conn.client, is_wanted).await;
             call.reply.integer(count as i64);
         } else if call.is_word(2, "STATUS") {
-            call.effects.set_only_asked();
+            call.effects.set_query_only();
             let reports: Vec<Report> =
                 call.node.moves.reports.all().into_iter().filter(is_wanted).collect();
             call.reply.array(reports.len());
-            reports.iter().for_each(|report| show(call, report));
+            reports.iter().for_each(|report| reply_status(call, report));
         } else {
             return Err(CmdError::Syntax);
         }
@@ -208,8 +209,8 @@ async fn import(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-fn show(call: &mut NodeCall<'_>, report: &Report) {
-    let state = match (report.ended, report.has_arrived) {
+fn reply_status(call: &mut NodeCall<'_>, report: &Report) {
+    let state = match (report.ended, report.is_committed) {
         (None, _) => "running",
         (Some(_), true) => "completed",
         (Some(_), false) => "canceled",
@@ -217,7 +218,7 @@ fn show(call: &mut NodeCall<'_>, report: &Report) {
     let ended = report.ended.unwrap_or_default();
     let fields = [
         ("id", name_of(report.id)),
-        ("slots", shown(&report.slots)),
+        ("slots", format_ranges(&report.slots)),
         ("source", report.source.to_string()),
         ("dest", report.target.to_string()),
         ("operation", "import".to_owned()),

@@ -38,7 +38,7 @@ const KEYS: usize = 0;
 const MEMORY: usize = 4;
 
 /// Entries measured per acquisition of a slot's lock.
-const MEASURED_AT_ONCE: usize = 1000;
+const ENTRIES_PER_LOCK: usize = 1000;
 
 /// A slot and its [`METRICS`].
 type Line = (Slot, [u64; METRICS.len()]);
@@ -115,10 +115,10 @@ async fn measure(call: &mut NodeCall<'_>, slot: Slot) -> u64 {
         let mut cursor = 0;
         loop {
             let piece =
-                call.in_slot(slot, db, |view, _| view.measure_slot(slot, cursor, MEASURED_AT_ONCE));
+                call.in_slot(slot, db, |view, _| view.measure_slot(slot, cursor, ENTRIES_PER_LOCK));
             let (bytes, next) = piece.await;
             total += bytes as u64;
-            let_others(call).await;
+            maybe_yield(call).await;
             if next == 0 {
                 break;
             }
@@ -128,7 +128,7 @@ async fn measure(call: &mut NodeCall<'_>, slot: Slot) -> u64 {
     total
 }
 
-async fn let_others(call: &NodeCall<'_>) {
+async fn maybe_yield(call: &NodeCall<'_>) {
     if call.held.is_none() {
         tokio::task::yield_now().await;
     }
@@ -159,7 +159,7 @@ pub(super) fn slot_stats<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             let [ticks, bytes_in, bytes_out] = call.node.observe.slot_costs.of(slot);
             lines.push((slot, [keys, clock::ticks_to_micros(ticks), bytes_in, bytes_out, bytes]));
             if lines.len().is_multiple_of(SLOTS_PER_TURN) {
-                let_others(call).await;
+                maybe_yield(call).await;
             }
         }
         if let Some((metric, ascending)) = order {

@@ -12,11 +12,11 @@ use slotward_types::{Epoch, Incarnation};
 use super::config::is_secret;
 use super::{ADMIN, container, recovery, row};
 use crate::cluster::control::{self, HasVersion, SentinelGroup};
+use crate::cluster::fan_out::{self, ShardQuery as _};
 use crate::cluster::moves;
-use crate::cluster::questions::{self, Question as _};
 use crate::commands::settings::shared;
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
-use crate::search::commands::questions as search;
+use crate::search::commands::fan_out as search;
 use crate::services::pubsub::{Scope, relay};
 
 /// A command that only nodes, sentinels and operators' tools use.
@@ -211,7 +211,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 "Records the time of the last backup, for INFO.",
                 &[Arg::integer("unix-time-seconds")],
             ),
-            Handler::Immediate(super::backup::note_time),
+            Handler::Immediate(super::backup::record_backup_time),
         ),
         NodeCommand::new(
             sub(
@@ -298,15 +298,13 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
 
 fn ask<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        call.check_member_rights()?;
+        call.check_member_permissions()?;
         match call.arg(2) {
             kind if kind == SeriesSearch::KIND.as_bytes() => {
-                questions::answer::<SeriesSearch>(call).await
+                fan_out::reply::<SeriesSearch>(call).await
             }
-            kind if kind == HasVersion::KIND.as_bytes() => {
-                questions::answer::<HasVersion>(call).await
-            }
-            _ => search::answer(call)
+            kind if kind == HasVersion::KIND.as_bytes() => fan_out::reply::<HasVersion>(call).await,
+            _ => search::handle_request(call)
                 .await
                 .unwrap_or_else(|| Err(CmdError::text("ERR Unknown query type"))),
         }
@@ -314,7 +312,7 @@ fn ask<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 }
 
 fn takeslots(call: &mut NodeCall<'_>) -> CommandResult {
-    call.check_member_rights()?;
+    call.check_member_permissions()?;
     let number = |index| call.int(index).ok().and_then(|number| u64::try_from(number).ok());
     let parsed = || {
         let key = StageKey { id: MoveId(number(2)?), source_epoch: Epoch(number(3)?) };
@@ -372,7 +370,7 @@ fn attend<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             return Err(CmdError::text("ERR SLOTWARD ATTEND is not allowed in transactions"));
         }
         let words: Vec<String> = (2..call.argv.len()).map(|index| call.text(index)).collect();
-        let sentinel_group = SentinelGroup::from_words(&words).map_err(refused)?;
+        let sentinel_group = SentinelGroup::from_args(&words).map_err(refused)?;
         let rejoins = call.is_word(1, "rejoin");
         control::join_sentinels(call.node, sentinel_group, rejoins).await.map_err(refused)?;
         call.reply.ok();
@@ -402,7 +400,7 @@ fn history<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let (mut since, mut count) = (0, u64::MAX);
         let mut index = 2;
         while index < call.argv.len() {
-            let place = match call.arg(index) {
+            let option = match call.arg(index) {
                 word if word.eq_ignore_ascii_case(b"SINCE") => &mut since,
                 word if word.eq_ignore_ascii_case(b"COUNT") => &mut count,
                 _ => return Err(CmdError::Syntax),
@@ -411,7 +409,7 @@ fn history<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 return Err(CmdError::Syntax);
             }
             let number = u64::try_from(call.int(index + 1)?);
-            *place = number.map_err(|_| CmdError::NotAnInteger)?;
+            *option = number.map_err(|_| CmdError::NotAnInteger)?;
             index += 2;
         }
         let json = control::history(call.node, since, count).await.map_err(refused)?;
@@ -441,10 +439,11 @@ fn met<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let by = call.text(2).parse().map_err(|_| CmdError::Syntax)?;
         let words: Vec<String> = (4..call.argv.len()).map(|index| call.text(index)).collect();
-        let theirs = (!words.is_empty()).then(|| SentinelGroup::from_words(&words)).transpose();
+        let theirs = (!words.is_empty()).then(|| SentinelGroup::from_args(&words)).transpose();
         let theirs = theirs.map_err(refused)?;
-        let answer = control::met(call.node, by, &call.text(3), theirs).await.map_err(refused)?;
-        call.reply.simple(&answer);
+        let reply =
+            control::on_meet(call.node, by, &call.text(3), theirs).await.map_err(refused)?;
+        call.reply.simple(&reply);
         Ok(())
     })
 }
@@ -453,27 +452,27 @@ fn met<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 fn settings<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let words: Vec<String> = call.argv.from(3).iter().map(text_of).collect();
-        let of_set = |error: SetError| CmdError::Other(error.to_string().into());
+        let to_error = |error: SetError| CmdError::Other(error.to_string().into());
         if call.argv.len() > 2 && call.held.is_some() {
             return Err(CmdError::text("ERR Shared settings cannot be changed in transactions"));
         } else if call.is_word(2, "set") && words.len() >= 2 && words.len().is_multiple_of(2) {
             shared::change(call.node, &call.conn.client, |settings| {
                 let mut pairs = words.chunks_exact(2);
-                pairs.try_for_each(|pair| settings.set(&pair[0], &pair[1])).map_err(of_set)
+                pairs.try_for_each(|pair| settings.set(&pair[0], &pair[1])).map_err(to_error)
             })
             .await?;
         } else if call.is_word(2, "unset") && !words.is_empty() {
             shared::change(call.node, &call.conn.client, |settings| {
-                words.iter().try_for_each(|name| settings.unset(name)).map_err(of_set)
+                words.iter().try_for_each(|name| settings.unset(name)).map_err(to_error)
             })
             .await?;
         } else if call.argv.len() > 2 {
             return Err(CmdError::Syntax);
         } else {
-            call.effects.set_only_asked();
+            call.effects.set_query_only();
         }
         let version = call.node.settings_version.load(Ordering::Acquire);
-        let (_, settings) = shared::known(call.node);
+        let (_, settings) = shared::current(call.node);
         call.reply.array(2);
         call.reply.integer(version as i64);
         call.reply.map(settings.iter().len());

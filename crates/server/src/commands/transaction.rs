@@ -76,7 +76,7 @@ fn exec(call: &mut NodeCall<'_>) -> CommandResult {
     if call.conn.transaction.is_none() {
         return Err(without_multi("EXEC"));
     }
-    call.conn.exec_asked = true;
+    call.conn.exec_requested = true;
     Ok(())
 }
 

@@ -15,34 +15,34 @@ use slotward_uring::Ring;
 
 use crate::connections::connection_limit::ConnectionLimiter;
 use crate::execution::admission::Admission;
-use crate::execution::batch::{Batch, Left};
-use crate::execution::blocking::{self, Answer};
-use crate::execution::conn::{Conn, DetachedConnection, End, Takeover};
+use crate::execution::batch::{Batch, BatchRemainder};
+use crate::execution::blocking::{self, UnblockReply};
+use crate::execution::conn::{CloseReason, Conn, DetachedConnection, Takeover};
 use crate::execution::in_sync::WriteAcks;
 use crate::execution::output_buffer;
 use crate::execution::prepare::Prepared;
-use crate::execution::worker::{Lent, Worker};
-use crate::execution::writing::{self, deliver_mail};
+use crate::execution::worker::{PooledScratch, Worker};
+use crate::execution::writing::{self, deliver_pushes};
 use crate::node::Node;
 use crate::platform::clock;
 use crate::platform::stream::{Accepted, Stream, poll_read_vec};
 use crate::services::clients::Client;
 
 /// Maximum bytes read in one turn while receiving a large argument.
-const READ_AT_ONCE: usize = 4 << 20;
+const READ_BYTES_PER_TURN: usize = 4 << 20;
 /// Minimum growth of a partial command's buffer.
 const INPUT_BYTES_STEP: usize = 16 << 10;
 
 /// The received part of an incomplete command.
 #[derive(Default)]
-struct Input {
+struct QueryBuffer {
     buffer: Vec<u8>,
     spans: Vec<Span>,
     decoder: CommandDecoder,
     needed: usize,
 }
 
-impl Input {
+impl QueryBuffer {
     /// Whether the partial command needs more buffer capacity.
     fn is_full(&self) -> bool {
         let len = self.buffer.len();
@@ -50,7 +50,7 @@ impl Input {
     }
 
     /// Publishes the buffer's size to the client's statistics.
-    fn note(&self, client: &Client) {
+    fn publish_size(&self, client: &Client) {
         let all = self.buffer.len();
         // For a large argument, only its received payload counts as pending, as in Redis.
         let head = self.decoder.head_of_argument(&self.buffer);
@@ -65,7 +65,7 @@ pub(crate) async fn serve(
     limiter: Rc<ConnectionLimiter>,
     ring: Option<Ring>,
 ) {
-    limiter.pass(&worker).await;
+    limiter.acquire(&worker).await;
     let node = worker.node.clone();
     let peer = accepted.peer();
     node.clients.arriving.fetch_sub(1, Ordering::Relaxed);
@@ -77,7 +77,7 @@ pub(crate) async fn serve(
         }
     };
     let now = clock::unix_now();
-    let client = node.clients.enter(stream.as_raw_fd(), peer, now, worker.index);
+    let client = node.clients.register(stream.as_raw_fd(), peer, now, worker.index);
     if let Stream::Tls(secured) = &stream {
         client.note_tls(secured.peer_name());
     }
@@ -86,40 +86,41 @@ pub(crate) async fn serve(
     client.note_origin(&live.settings);
     // The waker is stable for the task's lifetime.
     let waker = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
-    let certified =
-        node.acl.certified(&live.settings, client.certificate_name.get().map(|name| &**name));
-    let account = certified.or_else(|| node.acl.newcomer());
+    let certified = node
+        .acl
+        .account_for_certificate(&live.settings, client.certificate_name.get().map(|name| &**name));
+    let account = certified.or_else(|| node.acl.implicit_account());
     let mut conn = Conn::new(client.clone(), account, waker);
-    conn.owed_count = worker.owed.clone();
+    conn.pending_reply_count = worker.pending_replies.clone();
     worker.local.borrow_mut().open(&conn.mailbox);
     drop(live);
-    let mut input = Input::default();
+    let mut input = QueryBuffer::default();
     if stream.readable().await.is_ok() {
-        limiter.pass(&worker).await;
+        limiter.acquire(&worker).await;
     }
-    let end = converse(&worker, &mut stream, &mut conn, &mut input).await;
-    if conn.output_buffer.is_some() && end != End::Dropped {
+    let end = request_loop(&worker, &mut stream, &mut conn, &mut input).await;
+    if conn.output_buffer.is_some() && end != CloseReason::Dropped {
         // If that fails, the client is gone.
         let _gone = Box::pin(output_buffer::drain(&worker, &stream, &mut conn)).await;
     }
-    if end == End::Closed {
-        limiter.pass(&worker).await;
+    if end == CloseReason::Closed {
+        limiter.acquire(&worker).await;
     }
     conn.end_transaction();
     conn.unsubscribe_all(&worker);
     conn.untrack(&node);
     conn.set_write_acks(&node, WriteAcks::Default);
-    node.observe.forget(&client);
+    node.observe.remove_monitor(&client);
     worker.local.borrow_mut().close(client.id);
     let (takeover, handshake) = (conn.takeover.take(), conn.replica.take());
     drop(conn);
     let detached = DetachedConnection { stream, unread: input.buffer, client, worker, handshake };
     match (end, takeover) {
         // Boxed to keep the connection's future small.
-        (End::TakenOver, Some(takeover)) => Box::pin(hand_over(detached, takeover)).await,
+        (CloseReason::TakenOver, Some(takeover)) => Box::pin(hand_over(detached, takeover)).await,
         (end, _) => {
             tracing::debug!(client = detached.client.id, ?end, "a connection ended");
-            leave(&node, &detached.client);
+            unregister(&node, &detached.client);
         }
     }
 }
@@ -134,30 +135,30 @@ async fn hand_over(mut detached: DetachedConnection, takeover: Takeover) {
             client.set_socket(stream.as_raw_fd());
             let detached = Rc::new(DetachedConnection { stream, ..detached });
             takeover(detached.clone()).await;
-            leave(&node, &client);
+            unregister(&node, &client);
         }
         Err(error) => {
             tracing::warn!(client = client.id, %error, "cannot serve a link");
-            leave(&node, &client);
+            unregister(&node, &client);
         }
     }
 }
 
 /// Unregisters the client. Call before closing the socket, since its descriptor may be reused
 /// immediately.
-fn leave(node: &Node, client: &Client) {
-    node.clients.leave(client.id);
+fn unregister(node: &Node, client: &Client) {
+    node.clients.unregister(client.id);
     client.forget_socket();
 }
 
-async fn converse(
+async fn request_loop(
     worker: &Rc<Worker>,
     stream: &mut Stream,
     conn: &mut Conn,
-    input: &mut Input,
-) -> End {
+    input: &mut QueryBuffer,
+) -> CloseReason {
     loop {
-        let mut answer = None;
+        let mut unblocked = None;
         if conn.blocked.is_some() {
             if conn.output_buffer.is_some()
                 && let Err(end) = Box::pin(output_buffer::drain(worker, stream, conn)).await
@@ -166,32 +167,32 @@ async fn converse(
             }
             // Boxed to keep the connection's future small.
             match Box::pin(blocking::sleep(worker, stream, conn, &mut input.buffer)).await {
-                Ok(how) => answer = Some(how),
+                Ok(how) => unblocked = Some(how),
                 Err(end) => return end,
             }
         }
-        let received = match answer {
+        let received = match unblocked {
             // Commands pipelined after the blocking one run immediately.
             Some(_) => Ok(Received::Bytes(worker.lend())),
             None => receive(worker, stream, conn, input).await,
         };
         let lent = match received {
             Ok(Received::Bytes(lent)) => lent,
-            Ok(Received::Mail) => match deliver_mail(worker, stream, conn).await {
+            Ok(Received::Push) => match deliver_pushes(worker, stream, conn).await {
                 Ok(()) => continue,
                 Err(end) => return end,
             },
-            Ok(Received::End) => return End::Closed,
+            Ok(Received::End) => return CloseReason::Closed,
             Err(error) => {
                 tracing::debug!(client = conn.client.id, %error, "a connection broke");
-                return End::Closed;
+                return CloseReason::Closed;
             }
         };
-        if let Err(end) = serve_batch(worker, stream, conn, input, lent, answer).await {
+        if let Err(end) = serve_batch(worker, stream, conn, input, lent, unblocked).await {
             return end;
         }
         if conn.client.is_killed() {
-            return End::Closed;
+            return CloseReason::Closed;
         }
     }
 }
@@ -199,9 +200,9 @@ async fn converse(
 /// The event that woke a connection.
 enum Received {
     /// Input, in these buffers or appended to the partial command.
-    Bytes(Lent),
+    Bytes(PooledScratch),
     /// A push message is pending.
-    Mail,
+    Push,
     /// The end of the stream.
     End,
 }
@@ -211,12 +212,12 @@ async fn receive(
     worker: &Rc<Worker>,
     stream: &mut Stream,
     conn: &mut Conn,
-    input: &mut Input,
+    input: &mut QueryBuffer,
 ) -> io::Result<Received> {
     if !input.buffer.is_empty() {
-        make_room(input);
-        input.note(&conn.client);
-        worker.node.note_client(&worker.node.live.load(), &conn.client);
+        reserve_input(input);
+        input.publish_size(&conn.client);
+        worker.node.update_client_memory(&worker.node.live.load(), &conn.client);
     }
     let received = std::future::poll_fn(|context| {
         let is_written = conn.output_buffer.is_none()
@@ -230,8 +231,8 @@ async fn receive(
         match poll_read_vec(stream, context, buffer) {
             Poll::Ready(Ok(mut read)) => {
                 // Read as much of a large argument as is available.
-                while read > 0 && read < READ_AT_ONCE && input.is_full() {
-                    make_room(input);
+                while read > 0 && read < READ_BYTES_PER_TURN && input.is_full() {
+                    reserve_input(input);
                     match poll_read_vec(stream, context, &mut input.buffer) {
                         Poll::Ready(Ok(more)) if more > 0 => read += more,
                         // The next read detects EOF again.
@@ -247,7 +248,7 @@ async fn receive(
         }
     })
     .await?;
-    let Some((read, lent)) = received else { return Ok(Received::Mail) };
+    let Some((read, lent)) = received else { return Ok(Received::Push) };
     worker.stats.bytes_in.add(read as u64);
     worker.stats.reads.add(1);
     conn.client.bytes_in.add(read as u64);
@@ -256,16 +257,16 @@ async fn receive(
 
 /// Reserves capacity for the announced length, but at most about four times the bytes received,
 /// since the announcement is untrusted.
-fn make_room(input: &mut Input) {
+fn reserve_input(input: &mut QueryBuffer) {
     let len = input.buffer.len();
-    let most = (3 * len).max(4 * INPUT_BYTES_STEP);
+    let max_growth = (3 * len).max(4 * INPUT_BYTES_STEP);
     // Reserve exactly for a large argument, and grow geometrically for many small ones.
     let is_large = len >= 4 * INPUT_BYTES_STEP && input.decoder.head_of_argument(&input.buffer) > 0;
-    let least = if is_large { 1 } else { INPUT_BYTES_STEP.max(len / 4) };
-    let missing = input.needed.saturating_sub(len).max(least);
+    let min_growth = if is_large { 1 } else { INPUT_BYTES_STEP.max(len / 4) };
+    let missing = input.needed.saturating_sub(len).max(min_growth);
     if input.buffer.capacity() - len < INPUT_BYTES_STEP.min(missing) {
         // Slightly exceed the cap to avoid another reallocation.
-        let more = if missing <= most + INPUT_BYTES_STEP { missing } else { most };
+        let more = if missing <= max_growth + INPUT_BYTES_STEP { missing } else { max_growth };
         input.buffer.reserve_exact(more);
     }
 }
@@ -275,23 +276,23 @@ async fn serve_batch(
     worker: &Rc<Worker>,
     stream: &mut Stream,
     conn: &mut Conn,
-    input: &mut Input,
-    mut lent: Lent,
-    answer: Option<Answer>,
-) -> Result<(), End> {
+    input: &mut QueryBuffer,
+    mut lent: PooledScratch,
+    unblocked: Option<UnblockReply>,
+) -> Result<(), CloseReason> {
     let owned = !input.buffer.is_empty();
     let mut buffer = std::mem::take(if owned { &mut input.buffer } else { &mut lent.read });
     lent.spans.append(&mut input.spans);
     lent.reply.set_protocol(conn.protocol);
     conn.client.note_input(buffer.len(), 0);
     let mut batch = Batch::new(worker, conn, &mut lent, Admission::new(&worker.node));
-    batch.look_at_conn();
+    batch.apply_conn_options();
     batch.scratch.effects.set_wanted(batch.admission.live.data.notify);
-    if let Some(answer) = answer {
-        batch.context().deliver(answer)?;
+    if let Some(unblocked) = unblocked {
+        batch.context().deliver(unblocked)?;
         if batch.conn.closing {
             batch.flush(stream).await?;
-            return Err(End::Closed);
+            return Err(CloseReason::Closed);
         }
     }
     if batch.conn.listening {
@@ -312,8 +313,8 @@ async fn serve_batch(
             let taken_over = conn.takeover.is_some();
             return Err(match ended {
                 Err(end) => end,
-                Ok(_) if taken_over => End::TakenOver,
-                Ok(_) => End::Closed,
+                Ok(_) if taken_over => CloseReason::TakenOver,
+                Ok(_) => CloseReason::Closed,
             });
         }
     };
@@ -323,17 +324,17 @@ async fn serve_batch(
         lent.group.clear();
         lent.spans.clear();
     }
-    keep_rest(input, &mut lent, buffer, owned, &left);
-    input.note(&conn.client);
+    save_partial_command(input, &mut lent, buffer, owned, &left);
+    input.publish_size(&conn.client);
     writing::finish_batch(worker, stream, conn, lent).await?;
     if conn.output_buffer.is_some() {
-        worker.node.note_client(&worker.node.live.load(), &conn.client);
+        worker.node.update_client_memory(&worker.node.live.load(), &conn.client);
     }
     check_input(worker, conn, input)
 }
 
 /// Closes a client that exceeds `client-query-buffer-limit`.
-fn check_input(worker: &Worker, conn: &Conn, input: &Input) -> Result<(), End> {
+fn check_input(worker: &Worker, conn: &Conn, input: &QueryBuffer) -> Result<(), CloseReason> {
     let bytes = input.buffer.len() as u64;
     if bytes > 0 && bytes > worker.node.live.load().settings.client_query_buffer_limit {
         worker.node.stats.inputs_exceeded.fetch_add(1, Ordering::Relaxed);
@@ -341,13 +342,19 @@ fn check_input(worker: &Worker, conn: &Conn, input: &Input) -> Result<(), End> {
             client = conn.client.id,
             "closing a client that exceeded client-query-buffer-limit"
         );
-        return Err(End::Closed);
+        return Err(CloseReason::Closed);
     }
     Ok(())
 }
 
 /// Keeps the incomplete command at the end of a batch, if there is one.
-fn keep_rest(input: &mut Input, lent: &mut Lent, mut buffer: Vec<u8>, owned: bool, left: &Left) {
+fn save_partial_command(
+    input: &mut QueryBuffer,
+    lent: &mut PooledScratch,
+    mut buffer: Vec<u8>,
+    owned: bool,
+    left: &BatchRemainder,
+) {
     // Rebase the partial command's parsed arguments, which start at `at`.
     let at = left.at as u32;
     let from = lent.group.last().map_or(0, Prepared::spans_end);
@@ -363,8 +370,8 @@ fn keep_rest(input: &mut Input, lent: &mut Lent, mut buffer: Vec<u8>, owned: boo
     } else {
         if left.at < buffer.len() {
             let rest = &buffer[left.at..];
-            let room = input.needed.clamp(rest.len(), rest.len() + INPUT_BYTES_STEP);
-            input.buffer = Vec::with_capacity(room);
+            let capacity = input.needed.clamp(rest.len(), rest.len() + INPUT_BYTES_STEP);
+            input.buffer = Vec::with_capacity(capacity);
             input.buffer.extend_from_slice(rest);
         }
         buffer.clear();

@@ -16,19 +16,19 @@ use crate::execution::writing::RoundEnd;
 pub(crate) struct ConnectionLimiter {
     waiting: RefCell<VecDeque<Waker>>,
     /// Permits left in this round.
-    left: Cell<u32>,
-    is_kept: Cell<bool>,
+    permits: Cell<u32>,
+    is_refilling: Cell<bool>,
 }
 
 impl ConnectionLimiter {
     /// Waits for a permit. Returns immediately unless churn is high.
-    pub(crate) async fn pass(self: &Rc<Self>, worker: &Rc<Worker>) {
-        if !self.is_kept.replace(true) {
-            self.left.set(worker.node.live.load().settings.max_new_connections_per_cycle);
-            tokio::task::spawn_local(keep(self.clone(), worker.clone()));
+    pub(crate) async fn acquire(self: &Rc<Self>, worker: &Rc<Worker>) {
+        if !self.is_refilling.replace(true) {
+            self.permits.set(worker.node.live.load().settings.max_new_connections_per_cycle);
+            tokio::task::spawn_local(refill(self.clone(), worker.clone()));
         }
-        if let Some(left) = self.left.get().checked_sub(1) {
-            return self.left.set(left);
+        if let Some(permits) = self.permits.get().checked_sub(1) {
+            return self.permits.set(permits);
         }
         let mut is_waiting = false;
         std::future::poll_fn(|context| {
@@ -44,21 +44,21 @@ impl ConnectionLimiter {
 }
 
 /// Refills the permits and wakes waiters each round, until a round has no waiters.
-async fn keep(limiter: Rc<ConnectionLimiter>, worker: Rc<Worker>) {
+async fn refill(limiter: Rc<ConnectionLimiter>, worker: Rc<Worker>) {
     loop {
         // Resumes after the runtime has polled for I/O.
         tokio::task::yield_now().await;
         // Let this round's replies go out before admitting more connections.
         RoundEnd::default().await;
-        let most = worker.node.live.load().settings.max_new_connections_per_cycle;
+        let per_round = worker.node.live.load().settings.max_new_connections_per_cycle;
         let mut waiting = limiter.waiting.borrow_mut();
-        let called = waiting.len().min(most as usize);
-        if called == 0 {
-            return limiter.is_kept.set(false);
+        let woken = waiting.len().min(per_round as usize);
+        if woken == 0 {
+            return limiter.is_refilling.set(false);
         }
         // A local client that just got its reply may be waiting for this CPU.
         std::thread::yield_now();
-        waiting.drain(..called).for_each(Waker::wake);
-        limiter.left.set(most - called as u32);
+        waiting.drain(..woken).for_each(Waker::wake);
+        limiter.permits.set(per_round - woken as u32);
     }
 }

@@ -22,7 +22,7 @@ use crate::node::Node;
 use crate::platform::stream::Accepted;
 
 /// Unix socket connections allowed beyond `maxclients`, so that an administrator can still connect.
-const UNIX_CLIENTS_MORE: usize = 32;
+const UNIX_EXTRA_CLIENTS: usize = 32;
 
 /// Minimum listen backlog, even if `tcp-backlog` is lower, as in every shipped `redis.conf`. The
 /// kernel drops connection attempts when the queue is full, and clients retry only after a second.
@@ -31,7 +31,7 @@ const BACKLOG_MIN: u32 = 4096;
 /// Nice value of the accept thread, so that workers get priority when CPUs are scarce.
 const ACCEPT_NICENESS: i32 = 10;
 
-const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
+const MAX_CLIENTS_REPLY: &[u8] = b"-ERR max number of clients reached\r\n";
 const PROTECTED: &[u8] = b"-DENIED Protected mode is on and no password is set, so only clients on \
     this machine are served. Set requirepass, or protected-mode no where the network is trusted.\r\n";
 
@@ -104,8 +104,8 @@ pub(crate) fn serve(node: &Arc<Node>, listeners: Vec<Listener>) -> anyhow::Resul
     };
     for listener in listeners {
         match &listener {
-            Listener::Tcp(socket) => node.listening.enter_tcp(socket),
-            Listener::Unix(_, path) => node.listening.enter_unix(path),
+            Listener::Tcp(socket) => node.listening.register_tcp(socket),
+            Listener::Unix(_, path) => node.listening.register_unix(path),
             Listener::Tls(_) => {}
         }
         thread.spawn(accept(node.clone(), listener));
@@ -196,7 +196,7 @@ fn bind(address: SocketAddr, settings: &Settings) -> io::Result<TcpListener> {
 fn open_unix(settings: &Settings) -> anyhow::Result<Listener> {
     let path = &settings.unixsocket;
     let failed = |error: io::Error| anyhow::anyhow!("Failed opening Unix socket {path}: {error}");
-    make_way(path).map_err(failed)?;
+    remove_stale_socket(path).map_err(failed)?;
     let listener = UnixListener::bind(path).map_err(failed)?;
     listener.set_nonblocking(true).map_err(failed)?;
     if settings.unixsocketperm != 0 {
@@ -216,7 +216,7 @@ fn open_unix(settings: &Settings) -> anyhow::Result<Listener> {
 }
 
 /// Removes a stale Unix socket. Fails if a server is listening on it or the path is not a socket.
-fn make_way(path: &str) -> io::Result<()> {
+fn remove_stale_socket(path: &str) -> io::Result<()> {
     if std::fs::metadata(path).is_ok_and(|found| !found.file_type().is_socket()) {
         return Err(io::Error::other("the file exists and is not a socket"));
     }
@@ -287,7 +287,7 @@ async fn accept(node: Arc<Node>, listener: Listener) {
 }
 
 /// Round-robin counter for assigning connections to workers.
-static TURN: AtomicUsize = AtomicUsize::new(0);
+static NEXT_WORKER: AtomicUsize = AtomicUsize::new(0);
 
 #[allow(unsafe_code)]
 async fn accept_from<L: AsFd + AsRawFd>(
@@ -308,7 +308,7 @@ async fn accept_from<L: AsFd + AsRawFd>(
             // `CONFIG SET` has closed it.
             Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => return Ok(()),
             Ok(Err(error)) => {
-                if refuse_all(node, &mut spare, listener.get_ref(), &error, TOO_MANY) {
+                if refuse_all(node, &mut spare, listener.get_ref(), &error, MAX_CLIENTS_REPLY) {
                     continue;
                 }
                 tracing::warn!(%error, "cannot accept a connection");
@@ -318,9 +318,9 @@ async fn accept_from<L: AsFd + AsRawFd>(
             Err(_would_block) => continue,
         };
         if let Some(accepted) =
-            accepted(socket, peer).and_then(|accepted| let_in(node, accepted, true))
+            accepted(socket, peer).and_then(|accepted| admit(node, accepted, true))
         {
-            hand_on(node, accepted);
+            dispatch(node, accepted);
         }
     }
 }
@@ -341,19 +341,19 @@ pub(crate) fn refuse_all(
 
 /// Returns the connection if it is admitted. Otherwise closes it, after an error reply if
 /// `send_error` is set.
-pub(crate) fn let_in(node: &Node, accepted: Accepted, in_words: bool) -> Option<Accepted> {
+pub(crate) fn admit(node: &Node, accepted: Accepted, send_error: bool) -> Option<Accepted> {
     let refuse = |accepted: Accepted, why| {
         node.stats.connections_refused.fetch_add(1, Ordering::Relaxed);
-        if in_words {
-            accepted.last_word(why);
+        if send_error {
+            accepted.reject_with(why);
         }
         None
     };
     let live = node.live.load();
     node.stats.connections.fetch_add(1, Ordering::Relaxed);
-    let more = if matches!(accepted, Accepted::Unix(..)) { UNIX_CLIENTS_MORE } else { 0 };
+    let more = if matches!(accepted, Accepted::Unix(..)) { UNIX_EXTRA_CLIENTS } else { 0 };
     if node.clients.count() >= live.settings.maxclients as usize + more {
-        return refuse(accepted, TOO_MANY);
+        return refuse(accepted, MAX_CLIENTS_REPLY);
     }
     if !may_connect(node, &live.settings, &accepted) {
         return refuse(accepted, PROTECTED);
@@ -362,9 +362,9 @@ pub(crate) fn let_in(node: &Node, accepted: Accepted, in_words: bool) -> Option<
 }
 
 /// Sends a connection to the next worker.
-pub(crate) fn hand_on(node: &Node, accepted: Accepted) {
+pub(crate) fn dispatch(node: &Node, accepted: Accepted) {
     node.clients.arriving.fetch_add(1, Ordering::Relaxed);
-    node.send(TURN.fetch_add(1, Ordering::Relaxed), Job::Serve(accepted));
+    node.send(NEXT_WORKER.fetch_add(1, Ordering::Relaxed), Job::Serve(accepted));
 }
 
 /// Protected mode: without a password, only local clients are accepted.

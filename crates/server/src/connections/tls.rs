@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use slotward_config::{Config, Settings};
 use slotward_system::{SpareDescriptor, set_keepalive};
-use slotward_tls::{Handshakes, Session, is_about_tls};
+use slotward_tls::{Handshakes, Session, is_tls_setting};
 use socket2::SockRef;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
@@ -35,7 +35,7 @@ pub(crate) fn on_settings(
     after: &Config,
     changed: &[&str],
 ) -> Result<(), (String, String)> {
-    let matters = |name: &&&str| is_about_tls(name) || **name == "bind";
+    let matters = |name: &&&str| is_tls_setting(name) || **name == "bind";
     let Some(name) = changed.iter().find(matters) else { return Ok(()) };
     let (old, new) = (before.settings(), after.settings());
     let refuse = |why: String| ((*name).to_owned(), why);
@@ -107,7 +107,7 @@ pub(crate) fn serve(node: &Arc<Node>, listeners: Vec<TcpListener>) -> anyhow::Re
 async fn accept(node: Arc<Node>, listener: tokio::net::TcpListener) {
     let (mut handshakes, mut spare) = (Handshakes::default(), SpareDescriptor::default());
     loop {
-        handshakes.make_way().await;
+        handshakes.wait_for_capacity().await;
         let accepted = match listener.accept().await {
             Ok((stream, peer)) => stream.into_std().map(|stream| (stream, peer)),
             Err(error) => Err(error),
@@ -126,7 +126,7 @@ async fn accept(node: Arc<Node>, listener: tokio::net::TcpListener) {
         };
         // Rejected clients get no error reply, which would require a handshake.
         let Some(Accepted::Tcp(stream, peer)) =
-            listen::let_in(&node, Accepted::Tcp(stream, peer), false)
+            listen::admit(&node, Accepted::Tcp(stream, peer), false)
         else {
             continue;
         };
@@ -137,24 +137,24 @@ async fn accept(node: Arc<Node>, listener: tokio::net::TcpListener) {
             continue;
         }
         let node = node.clone();
-        let shaking = tokio::spawn(async move {
-            match shake_hands(&node, stream, peer).await {
-                Ok(accepted) => listen::hand_on(&node, accepted),
-                Err(error) => node.security.failures.note(peer, &error),
+        let handshake_task = tokio::spawn(async move {
+            match handshake(&node, stream, peer).await {
+                Ok(accepted) => listen::dispatch(&node, accepted),
+                Err(error) => node.security.failures.record(peer, &error),
             }
         });
-        handshakes.add(shaking.abort_handle());
+        handshakes.add(handshake_task.abort_handle());
     }
 }
 
-async fn shake_hands(
+async fn handshake(
     node: &Node,
     stream: std::net::TcpStream,
     peer: SocketAddr,
 ) -> io::Result<Accepted> {
-    let rules = node.security.rules.rules().ok_or_else(|| io::Error::other("TLS is off"))?;
+    let rules = node.security.rules.configs().ok_or_else(|| io::Error::other("TLS is off"))?;
     let stream = tokio::net::TcpStream::from_std(stream)?;
     let mut session = Session::server(rules.server.clone()).map_err(io::Error::other)?;
-    timeout(HANDSHAKE_TIMEOUT, session.shake_hands(&stream)).await??;
+    timeout(HANDSHAKE_TIMEOUT, session.handshake(&stream)).await??;
     Ok(Accepted::Tls(stream.into_std()?, peer, Box::new(session)))
 }

@@ -15,7 +15,7 @@ use crate::connections::connection;
 use crate::connections::connection_limit::ConnectionLimiter;
 use crate::execution::worker::{Job, Worker};
 use crate::node::Node;
-use crate::platform::threads::{answer_promptly, keep_to};
+use crate::platform::threads::{pin_to_cpus, prefer_low_latency};
 use crate::services::pubsub;
 
 /// Starts the worker threads and logs their I/O backend. The last one serves no connections: it
@@ -24,22 +24,22 @@ pub(crate) fn start_all(
     node: &Arc<Node>,
     inboxes: Vec<mpsc::UnboundedReceiver<Job>>,
 ) -> anyhow::Result<Vec<JoinHandle<()>>> {
-    let wish = node.live.load().settings.io_uring;
-    let (mut threads, mut rings, mut refusal) = (Vec::new(), 0, None);
+    let uring_mode = node.live.load().settings.io_uring;
+    let (mut threads, mut rings, mut ring_error) = (Vec::new(), 0, None);
     for (index, inbox) in inboxes.into_iter().enumerate() {
-        let wants_ring = wish != "no" && index < node.worker_count();
+        let wants_ring = uring_mode != "no" && index < node.worker_count();
         let (thread, ring) = start(node, index, inbox, wants_ring)
             .with_context(|| format!("cannot start worker {index}"))?;
         threads.push(thread);
         match ring {
             Some(Ok(())) => rings += 1,
-            Some(Err(error)) => refusal = Some(error),
+            Some(Err(error)) => ring_error = Some(error),
             None => {}
         }
     }
     node.clients.uses_io_uring.store(rings > 0, Ordering::Relaxed);
-    match refusal {
-        Some(error) if wish == "yes" => anyhow::bail!(
+    match ring_error {
+        Some(error) if uring_mode == "yes" => anyhow::bail!(
             "io-uring is yes, but the kernel refuses io_uring: {error}. It needs Linux 6.0, and the default rules \
              of containers forbid it. Set io-uring to auto or no"
         ),
@@ -79,12 +79,12 @@ fn start(
             Ok(runtime) => runtime,
             Err(error) => return drop(started.send(Err(error))),
         };
-        keep_to(&node.live.load().settings.server_cpulist);
-        answer_promptly();
+        pin_to_cpus(&node.live.load().settings.server_cpulist);
+        prefer_low_latency();
         runtime.block_on(async {
             let mut ring = None;
             let outcome = wants_ring.then(|| Ring::start().map(|made| ring = Some(made)));
-            let _heard = started.send(Ok(outcome));
+            let _sent = started.send(Ok(outcome));
             run(node, index, inbox, ring).await;
         });
     })?;
@@ -101,7 +101,9 @@ async fn run(
     let limiter = Rc::new(ConnectionLimiter::default());
     tokio::task::spawn_local(pubsub::run(worker.clone()));
     let waking = worker.clone();
-    tokio::task::spawn_local(async move { waking.node.gates.attend(&waking.held).await });
+    tokio::task::spawn_local(async move {
+        waking.node.held_replies.forward_wakeups(&waking.held).await
+    });
     loop {
         let job = tokio::select! {
             job = inbox.recv() => job,
@@ -128,7 +130,7 @@ async fn run(
 async fn finish_round(worker: &Worker) {
     const ROUNDS_MAX: usize = 16;
     for _ in 0..ROUNDS_MAX {
-        if worker.unwritten.get() == 0 && worker.owed.is_zero() {
+        if worker.unwritten.get() == 0 && worker.pending_replies.is_zero() {
             return;
         }
         tokio::task::yield_now().await;

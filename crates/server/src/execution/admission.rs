@@ -15,13 +15,13 @@ use crate::node::Node;
 use crate::node::live::Live;
 use crate::node::role::RoleWord;
 use crate::platform::clock;
-use crate::services::observe::Attention;
+use crate::services::observe::LogThresholds;
 use crate::services::pause::Paused;
 
 /// The node state that a batch runs under. Read once, and refreshed after every wait.
 pub(crate) struct Admission {
     /// Role and epoch.
-    pub(crate) word: RoleWord,
+    pub(crate) role: RoleWord,
     /// The settings. Borrowed, because a reference count would make all workers write one cache
     /// line per batch.
     pub(crate) live: Guard<Arc<Live>>,
@@ -43,7 +43,7 @@ pub(crate) struct Admission {
     /// Whether commands that allocate must first enforce `maxmemory`.
     pub(crate) limits_memory: bool,
     /// Thresholds above which a command is inspected, e.g. for the slow log.
-    pub(crate) attention: Cell<Attention>,
+    pub(crate) attention: Cell<LogThresholds>,
 }
 
 const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
@@ -64,12 +64,12 @@ pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory
 impl Admission {
     /// Captures the current state.
     pub(crate) fn new(node: &Node) -> Admission {
-        let word = node.role.load();
+        let role = node.role.load();
         let live = node.live.load();
         let settings = &live.settings;
-        let leased = node.role.holds_lease(word);
+        let leased = node.role.holds_lease(role);
         let paused = node.pause.of_data() != Paused::Nothing;
-        let is_stale = !word.is_master()
+        let is_stale = !role.is_master()
             && !settings.replica_serve_stale_data
             && !node.replication.is_in_sync();
         let is_loading = node.loading.is_active();
@@ -84,40 +84,40 @@ impl Admission {
         };
         let write_refusal = if read_refusal.is_some() {
             read_refusal
-        } else if !word.is_master() {
-            (settings.replica_read_only || word.is_managed()).then_some(READ_ONLY)
+        } else if !role.is_master() {
+            (settings.replica_read_only || role.is_managed()).then_some(READ_ONLY)
         } else if settings.min_replicas_to_write > 0
             && !node.replication.has_good_replicas(settings)
         {
             Some(NO_REPLICAS)
-        } else if live.in_sync && !word.is_managed() {
+        } else if live.in_sync && !role.is_managed() {
             Some(NO_SET)
-        } else if word.is_master() && node.saves.refuses_writes(settings) {
+        } else if role.is_master() && node.saves.refuses_writes(settings) {
             Some(MISCONF)
-        } else if word.is_master() {
+        } else if role.is_master() {
             node.aof.refusal()
         } else {
             None
         };
         Admission {
-            word,
+            role,
             now: clock::unix_now(),
-            policy: node.expiry_policy_of(word, leased, paused),
+            policy: node.expiry_policy_of(role, leased, paused),
             paused,
             limits_memory: settings.maxmemory > 0
-                && (word.is_master() || !settings.replica_ignore_maxmemory),
+                && (role.is_master() || !settings.replica_ignore_maxmemory),
             busy: node.scripts.busy().filter(|_| busy_refuses_all(settings)),
             write_refusal,
             read_refusal,
             is_stale,
             is_loading,
-            attention: Cell::new(node.observe.attention(live.attention)),
+            attention: Cell::new(node.observe.thresholds(live.log_thresholds)),
             live,
         }
     }
 
     /// For replaying logged commands, which were already admitted.
-    pub(crate) fn of_log(node: &Node) -> Admission {
+    pub(crate) fn for_replay(node: &Node) -> Admission {
         Admission {
             policy: ExpiryPolicy::Ignore,
             write_refusal: None,
@@ -135,7 +135,7 @@ impl Admission {
     #[inline]
     pub(crate) fn policy_for(&self, flags: Flags) -> ExpiryPolicy {
         let writes_on_replica =
-            self.policy == ExpiryPolicy::Hide && flags.has(Flags::WRITE) && !self.word.is_master();
+            self.policy == ExpiryPolicy::Hide && flags.has(Flags::WRITE) && !self.role.is_master();
         if writes_on_replica { ExpiryPolicy::Delete } else { self.policy }
     }
 
@@ -150,10 +150,10 @@ impl Admission {
 
     /// Refuses reads if this replica may exceed the client's staleness limit.
     #[inline]
-    pub(crate) fn limit_staleness(&mut self, node: &Node, most: Option<Millis>) {
-        if let Some(most) = most
-            && !self.word.is_master()
-            && node.replication.staleness() > most
+    pub(crate) fn limit_staleness(&mut self, node: &Node, staleness_max: Option<Millis>) {
+        if let Some(staleness_max) = staleness_max
+            && !self.role.is_master()
+            && node.replication.staleness() > staleness_max
         {
             self.read_refusal = self.read_refusal.or(Some(TOO_OLD));
         }
@@ -168,7 +168,7 @@ impl Admission {
     /// pause would not propagate its deletion, and replicas would still have it.
     #[inline]
     pub(crate) fn is_outdated(&self, node: &Node) -> bool {
-        node.role.load() != self.word || (node.pause.of_data() != Paused::Nothing) != self.paused
+        node.role.load() != self.role || (node.pause.of_data() != Paused::Nothing) != self.paused
     }
 
     /// The error reply for a command with these flags, if it is refused.

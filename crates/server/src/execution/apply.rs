@@ -7,7 +7,9 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::task::Waker;
 
-use slotward_commands::{Call, CmdError, CommandId, EventClass, Fieldsets, Found, KeyShape};
+use slotward_commands::{
+    Call, CmdError, CommandId, CommandLookup, EventClass, Fieldsets, KeyShape,
+};
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Keyspace, Locked};
 use slotward_resp::Args;
 use slotward_types::{Slot, UnixMillis, slot_of};
@@ -15,9 +17,9 @@ use slotward_types::{Slot, UnixMillis, slot_of};
 use crate::execution::blocking;
 use crate::execution::call::{CommandResult, Exec, Handler, NodeCall};
 use crate::execution::conn::Conn;
-use crate::execution::locking::{self, Gate};
-use crate::execution::transaction::follows_far_rules;
-use crate::execution::worker::{Lent, Worker};
+use crate::execution::locking::{self, MultiSlotGuard};
+use crate::execution::transaction::follows_cross_slot_rules;
+use crate::execution::worker::{PooledScratch, Worker};
 use crate::node::Node;
 use crate::node::live::Live;
 use crate::platform::clock::{self, Ticks};
@@ -28,7 +30,7 @@ pub(crate) use parallel::ParallelApplier;
 /// A replicated command that this node cannot apply, which would make it diverge from its master.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("the command '{name}' of the master cannot be applied: {why}")]
-pub(crate) struct Unapplied {
+pub(crate) struct ApplyError {
     name: String,
     why: String,
     /// Whether other commands in the same unit or after it were already applied.
@@ -36,60 +38,60 @@ pub(crate) struct Unapplied {
 }
 
 /// Maximum length of an unknown command's name in an error message.
-const NAMED_BYTES_MAX: usize = 100;
+const NAME_BYTES_MAX: usize = 100;
 
-impl Unapplied {
-    fn new(node: &Node, argv: Args<'_>, why: &str) -> Unapplied {
+impl ApplyError {
+    fn new(node: &Node, argv: Args<'_>, why: &str) -> ApplyError {
         let name = match node.commands.find_logged(argv) {
-            Found::Command(id) => node.commands.registry().full_name(id).to_owned(),
+            CommandLookup::Command(id) => node.commands.registry().full_name(id).to_owned(),
             found => {
-                let words = if matches!(found, Found::Unknown) { 1 } else { 2 };
+                let words = if matches!(found, CommandLookup::Unknown) { 1 } else { 2 };
                 let word = |word: &[u8]| {
-                    String::from_utf8_lossy(&word[..word.len().min(NAMED_BYTES_MAX)]).into_owned()
+                    String::from_utf8_lossy(&word[..word.len().min(NAME_BYTES_MAX)]).into_owned()
                 };
                 argv.iter().take(words).map(word).collect::<Vec<_>>().join(" ")
             }
         };
-        Unapplied { name, why: why.to_owned(), is_midway: false }
+        ApplyError { name, why: why.to_owned(), is_midway: false }
     }
 
     /// The error for a command that failed during execution.
-    pub(crate) fn midway(node: &Node, argv: Args<'_>, why: &str) -> Unapplied {
-        Unapplied { is_midway: true, ..Unapplied::new(node, argv, why) }
+    pub(crate) fn midway(node: &Node, argv: Args<'_>, why: &str) -> ApplyError {
+        ApplyError { is_midway: true, ..ApplyError::new(node, argv, why) }
     }
 
     /// Validates commands before any is applied.
     ///
     /// # Errors
     /// For the first command that is unknown or has the wrong arity.
-    pub(crate) fn check(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> Result<(), Unapplied> {
+    pub(crate) fn check(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> Result<(), ApplyError> {
         for (_, argv) in commands {
             match node.commands.find_logged(*argv) {
-                Found::Command(id) if node.commands.info(id).arity.admits(argv.len()) => {}
-                Found::Command(_) => {
-                    return Err(Unapplied::new(node, *argv, "wrong number of arguments"));
+                CommandLookup::Command(id) if node.commands.info(id).arity.accepts(argv.len()) => {}
+                CommandLookup::Command(_) => {
+                    return Err(ApplyError::new(node, *argv, "wrong number of arguments"));
                 }
-                _ => return Err(Unapplied::new(node, *argv, "unknown command")),
+                _ => return Err(ApplyError::new(node, *argv, "unknown command")),
             }
         }
         Ok(())
     }
 }
 
-fn needs(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> Needs {
+fn needs(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> LockRequirements {
     let table = &node.commands;
-    let mut needs = Needs { slots: Vec::new(), whole: false, more: false };
+    let mut needs = LockRequirements { slots: Vec::new(), whole: false, more: false };
     let mut indexes = Vec::new();
     for (_, argv) in commands {
-        let Found::Command(id) = table.find_logged(*argv) else { continue };
+        let CommandLookup::Command(id) = table.find_logged(*argv) else { continue };
         indexes.clear();
         if table.registry().keys_of(id, *argv, &mut indexes).is_ok() {
             needs.slots.extend(indexes.iter().map(|index| slot_of(&argv[*index])));
         }
         let info = table.info(id);
-        needs.whole |= info.exec.is_about_more_than_keys();
-        needs.more |= follows_far_rules(node, info.flags);
-        needs.more |= table.registry().may_need_more(id) && !node.is_cluster();
+        needs.whole |= info.exec.needs_whole_keyspace();
+        needs.more |= follows_cross_slot_rules(node, info.flags);
+        needs.more |= table.registry().may_need_more_slots(id) && !node.is_cluster();
     }
     needs.slots.sort_unstable();
     needs.slots.dedup();
@@ -113,10 +115,10 @@ pub(crate) fn slot_of_unit(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> Opt
 pub(crate) struct Applier<'w> {
     worker: &'w Rc<Worker>,
     live: std::sync::Arc<Live>,
-    lent: Lent,
+    lent: PooledScratch,
     now: UnixMillis,
     /// The first command that failed.
-    failure: Option<Unapplied>,
+    failure: Option<ApplyError>,
     /// Additional slots that the last command needs before it can run.
     missing: Vec<Slot>,
     /// The time the last command ended, or the next one's slots were locked.
@@ -127,32 +129,32 @@ pub(crate) struct Applier<'w> {
 pub(crate) const GROUP: usize = 32;
 
 /// A data command of a kind that always has exactly one key.
-pub(crate) struct Simple<'a> {
+pub(crate) struct SingleKeyCommand<'a> {
     db: DbIndex,
     id: CommandId,
     argv: Args<'a>,
     key: Key<'a>,
 }
 
-impl<'a> Simple<'a> {
+impl<'a> SingleKeyCommand<'a> {
     /// Whether it may need slots besides its key's, which rules out parallel apply.
     pub(crate) fn may_need_more(&self, node: &Node) -> bool {
-        follows_far_rules(node, node.commands.info(self.id).flags)
+        follows_cross_slot_rules(node, node.commands.info(self.id).flags)
     }
 
     /// The key's slot and database.
-    pub(crate) fn place(&self) -> (Slot, DbIndex) {
+    pub(crate) fn slot_and_db(&self) -> (Slot, DbIndex) {
         (self.key.slot, self.db)
     }
 
     /// Returns `None` unless this is a single-key data command.
-    pub(crate) fn of(node: &Node, db: DbIndex, argv: Args<'a>) -> Option<Simple<'a>> {
-        let Found::Command(id) = node.commands.find_logged(argv) else { return None };
+    pub(crate) fn of(node: &Node, db: DbIndex, argv: Args<'a>) -> Option<SingleKeyCommand<'a>> {
+        let CommandLookup::Command(id) = node.commands.find_logged(argv) else { return None };
         let info = node.commands.info(id);
         match (info.exec, info.shape) {
-            (Exec::Data(_), KeyShape::One(index)) if info.arity.admits(argv.len()) => {
+            (Exec::Data(_), KeyShape::One(index)) if info.arity.accepts(argv.len()) => {
                 let key = node.keyspace.key(argv.get(usize::from(index))?);
-                Some(Simple { db, id, argv, key })
+                Some(SingleKeyCommand { db, id, argv, key })
             }
             _ => None,
         }
@@ -161,11 +163,11 @@ impl<'a> Simple<'a> {
 
 /// The key of a data command that always has exactly one.
 fn only_key<'a>(node: &Node, argv: Args<'a>) -> Option<Key<'a>> {
-    Simple::of(node, DbIndex(0), argv).map(|simple| simple.key)
+    SingleKeyCommand::of(node, DbIndex(0), argv).map(|simple| simple.key)
 }
 
 /// The locks that a unit of commands needs.
-struct Needs {
+struct LockRequirements {
     slots: Vec<Slot>,
     /// Whether a command affects the whole keyspace.
     whole: bool,
@@ -185,7 +187,7 @@ impl<'w> Applier<'w> {
     ///
     /// # Errors
     /// The first failure. Later commands were still applied.
-    pub(crate) fn outcome(&mut self) -> Result<(), Unapplied> {
+    pub(crate) fn outcome(&mut self) -> Result<(), ApplyError> {
         self.failure.take().map_or(Ok(()), Err)
     }
 
@@ -196,7 +198,7 @@ impl<'w> Applier<'w> {
 
     /// Runs commands until one finds its slot locked or needs more slots. Returns how many ran. The
     /// caller is inside the barrier and must check [`Applier::outcome`].
-    pub(crate) fn apply_simple(&mut self, commands: &[Simple<'_>]) -> usize {
+    pub(crate) fn apply_single_key(&mut self, commands: &[SingleKeyCommand<'_>]) -> usize {
         self.prefetch(commands);
         self.last = Ticks::now();
         for (at, command) in commands.iter().enumerate() {
@@ -214,7 +216,11 @@ impl<'w> Applier<'w> {
     }
 
     /// Runs commands under one slot's lock, and calls `after` before releasing it.
-    pub(crate) async fn apply_in_slot(&mut self, commands: &[Simple<'_>], after: impl FnOnce()) {
+    pub(crate) async fn apply_in_slot(
+        &mut self,
+        commands: &[SingleKeyCommand<'_>],
+        after: impl FnOnce(),
+    ) {
         let (_inside, guard) = self.worker.lock(commands[0].key.slot).await;
         self.prefetch(commands);
         self.last = Ticks::now();
@@ -226,7 +232,7 @@ impl<'w> Applier<'w> {
         after();
     }
 
-    fn prefetch(&self, commands: &[Simple<'_>]) {
+    fn prefetch(&self, commands: &[SingleKeyCommand<'_>]) {
         for fetch in [Keyspace::prefetch_slot, Keyspace::prefetch_group, Keyspace::prefetch_entry] {
             commands.iter().for_each(|one| fetch(self.worker.node.keyspace, one.db, &one.key));
         }
@@ -237,7 +243,7 @@ impl<'w> Applier<'w> {
     /// and [`Applier::outcome`] after.
     pub(crate) async fn apply(&mut self, commands: &[(DbIndex, Args<'_>)], after: impl FnOnce()) {
         if let [(db, argv)] = commands
-            && let Some(command) = Simple::of(&self.worker.node, *db, *argv)
+            && let Some(command) = SingleKeyCommand::of(&self.worker.node, *db, *argv)
             && !command.may_need_more(&self.worker.node)
         {
             return self.apply_in_slot(&[command], after).await;
@@ -248,7 +254,7 @@ impl<'w> Applier<'w> {
             needs.slots = Slot::all().collect();
         }
         if needs.more && !needs.whole {
-            return self.apply_with_more(commands, &needs.slots, after).await;
+            return self.apply_with_dynamic_slots(commands, &needs.slots, after).await;
         }
         if needs.whole {
             let mut after = Some(after);
@@ -261,22 +267,22 @@ impl<'w> Applier<'w> {
                 .await;
             return;
         }
-        let (_gate, _inside, mut locked) = locking::lock(self.worker, &needs.slots).await;
+        let (_multi_slot, _inside, mut locked) = locking::lock(self.worker, &needs.slots).await;
         self.run_all(commands, &mut locked);
         after();
     }
 
     /// Runs commands that may discover more slots. Holds the multi-slot lock exclusively, so it can
     /// wait for slots in any order.
-    async fn apply_with_more(
+    async fn apply_with_dynamic_slots(
         &mut self,
         commands: &[(DbIndex, Args<'_>)],
         slots: &[Slot],
         after: impl FnOnce(),
     ) {
         let worker = self.worker;
-        let gate = Gate::alone(&worker.node.barrier).await;
-        let (inside, mut locked) = locking::lock_behind(&gate, worker, slots).await;
+        let multi_slot = MultiSlotGuard::exclusive(&worker.node.barrier).await;
+        let (inside, mut locked) = locking::lock_under(&multi_slot, worker, slots).await;
         let mut inside = Some(inside);
         self.last = Ticks::now();
         for (db, argv) in commands {
@@ -319,8 +325,8 @@ impl<'w> Applier<'w> {
         locked: &mut Locked<'static>,
     ) -> bool {
         let node = &self.worker.node;
-        let Found::Command(id) = node.commands.find_logged(argv) else {
-            self.failure.get_or_insert_with(|| Unapplied::new(node, argv, "unknown command"));
+        let CommandLookup::Command(id) = node.commands.find_logged(argv) else {
+            self.failure.get_or_insert_with(|| ApplyError::new(node, argv, "unknown command"));
             return true;
         };
         self.run_found(id, db, argv, first_key, locked)
@@ -346,16 +352,16 @@ impl<'w> Applier<'w> {
             Exec::Node(Handler::Async(_) | Handler::ImmediateOrAsync(..) | Handler::Script(_))
             | Exec::Container => Ok(()),
         };
-        if self.lent.effects.needs_more() {
-            self.missing = self.lent.effects.take_needs();
+        if self.lent.effects.needs_more_slots() {
+            self.missing = self.lent.effects.take_needed_slots();
             self.lent.reply.truncate(0);
             return false;
         }
         let has_failed = outcome.is_err();
         if let Err(error) = outcome {
-            node.stats.rare.failed_of_master.fetch_add(1, Ordering::Relaxed);
+            node.stats.shared.master_command_errors.fetch_add(1, Ordering::Relaxed);
             // The master executed it, so this replica has now diverged.
-            self.failure.get_or_insert_with(|| Unapplied::midway(node, argv, &error.to_string()));
+            self.failure.get_or_insert_with(|| ApplyError::midway(node, argv, &error.to_string()));
         }
         self.count(id, has_failed);
         self.worker.stats.changes.add(self.lent.effects.changes());
@@ -412,11 +418,11 @@ impl<'w> Applier<'w> {
             allows: None,
         };
         let wanted = self.live.data.notify;
-        if wanted.intersects(EventClass::NOTED) {
-            call.db.note();
+        if wanted.intersects(EventClass::IMPLICIT) {
+            call.db.enable_events();
         }
         let outcome = handler(&mut call);
-        let notes = call.db.take_notes();
+        let notes = call.db.take_events();
         drop(call);
         let node = &self.worker.node;
         node.pubsub.notify_notes(wanted, notes, false);
@@ -434,7 +440,7 @@ impl<'w> Applier<'w> {
         locked: &mut Locked<'static>,
     ) -> CommandResult {
         let account = Some(self.worker.node.acl.node());
-        let mut conn = Conn::new(Client::of_the_master(), account, Waker::noop().clone());
+        let mut conn = Conn::new(Client::for_master(), account, Waker::noop().clone());
         conn.db = db;
         let lent = &mut *self.lent;
         run(&mut NodeCall {
@@ -443,11 +449,11 @@ impl<'w> Applier<'w> {
             node: &self.worker.node,
             worker: self.worker,
             live: &self.live,
-            attention: &Cell::new(self.live.attention),
+            attention: &Cell::new(self.live.log_thresholds),
             reply: &mut lent.reply,
             effects: &mut lent.effects,
             now: self.now,
-            word: self.worker.node.role.load(),
+            role: self.worker.node.role.load(),
             held: Some(locked),
         })
     }

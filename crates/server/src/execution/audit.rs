@@ -1,6 +1,6 @@
 //! Audit logging of administrative commands.
 
-use slotward_commands::{CommandId, Flags, Found};
+use slotward_commands::{CommandId, CommandLookup, Flags};
 use slotward_resp::Args;
 
 use crate::execution::call::{CommandResult, NodeCall};
@@ -9,19 +9,19 @@ use crate::execution::execute::ExecutionContext;
 impl ExecutionContext<'_> {
     /// Logs an executed node command if it is audited.
     pub(crate) fn audit(&self, id: CommandId, argv: Args<'_>, outcome: &CommandResult) {
-        if self.node.commands.info(id).flags.has(Flags::AUDITED) && !self.effects.only_asked() {
+        if self.node.commands.info(id).flags.has(Flags::AUDITED) && !self.effects.query_only() {
             let error = outcome.as_ref().err().map(ToString::to_string);
             let registry = self.node.commands.registry();
             let client = &self.conn.client;
-            self.node.observe.audit.note(registry, (id, argv), client, error.as_deref());
+            self.node.observe.audit.record(registry, (id, argv), client, error.as_deref());
         }
     }
 }
 
 /// Logs a command before it runs, because it may never return.
 pub(crate) fn audit_beforehand(call: &NodeCall<'_>) {
-    if let Found::Command(id) = call.node.commands.find(call.argv) {
+    if let CommandLookup::Command(id) = call.node.commands.find(call.argv) {
         let registry = call.node.commands.registry();
-        call.node.observe.audit.note(registry, (id, call.argv), &call.conn.client, None);
+        call.node.observe.audit.record(registry, (id, call.argv), &call.conn.client, None);
     }
 }

@@ -7,21 +7,21 @@ use slotward_resp::{CommandDecoder, Decoded, Limits};
 
 use crate::execution::admission::Admission;
 use crate::execution::blocking;
-use crate::execution::conn::{Conn, End};
+use crate::execution::conn::{CloseReason, Conn};
 use crate::execution::execute::{ExecutionContext, Flow};
 use crate::execution::output_buffer;
 use crate::execution::parked;
 use crate::execution::prepare::{self, GROUP, Prepared};
-use crate::execution::worker::{Pause, Scratch, Worker};
-use crate::execution::writing::{self, Moment, REPLY_BYTES_HELD};
+use crate::execution::worker::{Scratch, Worker, YieldPermit};
+use crate::execution::writing::{self, REPLY_FLUSH_BYTES, WriteTiming};
 use crate::platform::clock::{self, Ticks};
 use crate::platform::stream::Stream;
 
 /// Time slice after which a connection yields to the worker's other connections.
-const STRETCH_MICROS: f64 = 250.0;
+const TIME_SLICE_MICROS: f64 = 250.0;
 
 /// Maximum time for which replies to pipelined queries are coalesced.
-const QUERIES_MICROS: f64 = 1000.0;
+const QUERY_COALESCE_MICROS: f64 = 1000.0;
 
 /// The state of a batch being served.
 pub(crate) struct Batch<'b> {
@@ -36,12 +36,12 @@ pub(crate) struct Batch<'b> {
     /// When the last command ended.
     pub(crate) last: Ticks,
     /// The buffered replies, if all are replies to queries.
-    queries: Option<Queries>,
+    queries: Option<QueryReplies>,
 }
 
 /// Replies to commands that only read and may wait, such as `FT.SEARCH` and `SCAN`.
 #[derive(Clone, Copy)]
-struct Queries {
+struct QueryReplies {
     bytes: usize,
     since: Ticks,
 }
@@ -67,7 +67,7 @@ impl<'b> Batch<'b> {
         stream: &mut Stream,
         buffer: &mut [u8],
         decoder: &mut CommandDecoder,
-    ) -> Result<Left, End> {
+    ) -> Result<BatchRemainder, CloseReason> {
         let mut at = 0;
         let mut begun = self.last;
         loop {
@@ -77,51 +77,57 @@ impl<'b> Batch<'b> {
             self.last = Ticks::now();
             let ended_after = self.execute_group(stream, buffer).await?;
             if std::mem::take(&mut self.conn.published) {
-                Box::pin(self.worker.node.pubsub.relief()).await;
+                Box::pin(self.worker.node.pubsub.wait_for_capacity()).await;
             }
             if self.worker.node.pressure.is_high() {
-                let waited = Box::pin(self.worker.node.pressure.relief()).await.as_millis() as u64;
+                let waited = Box::pin(self.worker.node.pressure.wait_for_capacity())
+                    .await
+                    .as_millis() as u64;
                 let (node, settings) = (&self.worker.node, &self.admission.live.settings);
-                node.observe.note_latency(settings, "snapshot-pressure", waited);
+                node.observe.record_latency(settings, "snapshot-pressure", waited);
             }
             if self.worker.node.search.pressure().is_high() {
-                Box::pin(self.worker.node.search.pressure().relief()).await;
+                Box::pin(self.worker.node.search.pressure().wait_for_capacity()).await;
             }
             self.conn.client.commands.add(self.scratch.group.len() as u64);
             if let Some(index) = ended_after {
                 // Do not execute anything after a command that blocked or ended the connection.
                 let end = self.scratch.group[index].end();
                 self.flush(stream).await?;
-                return Ok(Left { at: end, needed: end, ended: self.conn.blocked.is_none() });
+                return Ok(BatchRemainder {
+                    at: end,
+                    needed: end,
+                    ended: self.conn.blocked.is_none(),
+                });
             }
             match found {
                 Ok(Group::Full) => {
-                    if self.scratch.reply.len() > REPLY_BYTES_HELD {
+                    if self.scratch.reply.len() > REPLY_FLUSH_BYTES {
                         self.flush(stream).await?;
                     }
-                    if self.last.since(begun) as f64 > STRETCH_MICROS * clock::ticks_per_micro()
-                        && let Some(pause) = self.worker.pause()
+                    if self.last.since(begun) as f64 > TIME_SLICE_MICROS * clock::ticks_per_micro()
+                        && let Some(pause) = self.worker.yield_permit()
                     {
-                        Box::pin(self.rest(pause)).await?;
+                        Box::pin(self.yield_turn(pause)).await?;
                         begun = self.last;
                     }
                 }
                 Ok(Group::Last { needed }) => {
-                    return Ok(Left { at, needed, ended: false });
+                    return Ok(BatchRemainder { at, needed, ended: false });
                 }
                 Err(error) => {
                     self.worker.stats.on_error("ERR");
                     self.scratch.reply.error(&format!("ERR {error}"));
                     self.flush(stream).await?;
-                    return Ok(Left { at, needed: at, ended: true });
+                    return Ok(BatchRemainder { at, needed: at, ended: true });
                 }
             }
         }
     }
 
     /// Yields to the worker's other connections during a long batch.
-    async fn rest(&mut self, _pause: Pause<'_>) -> Result<(), End> {
-        self.worker.give_way().await;
+    async fn yield_turn(&mut self, _pause: YieldPermit<'_>) -> Result<(), CloseReason> {
+        self.worker.yield_slice().await;
         self.renew()
     }
 
@@ -170,7 +176,7 @@ impl<'b> Batch<'b> {
         &mut self,
         stream: &mut Stream,
         buffer: &[u8],
-    ) -> Result<Option<usize>, End> {
+    ) -> Result<Option<usize>, CloseReason> {
         let mut index = 0;
         while index < self.scratch.group.len() {
             match self.execute_some(buffer, &mut index) {
@@ -195,7 +201,7 @@ impl<'b> Batch<'b> {
                 return Ok(Some(index - 1));
             }
             if self.conn.client.is_killed() {
-                return Err(End::Closed);
+                return Err(CloseReason::Closed);
             }
         }
         Ok(None)
@@ -232,14 +238,17 @@ impl<'b> Batch<'b> {
                 break;
             }
             if output_max > 0 && context.reply.len() as u64 > output_max {
-                context.conn.client.give_up(&context.node.stats, "its replies exceed the limit");
+                context
+                    .conn
+                    .client
+                    .kill_for_output_limit(&context.node.stats, "its replies exceed the limit");
                 // Free the oversized shared buffer.
                 *context.reply.buffer_mut() = Vec::new();
                 break;
             }
-            if inside.is_to_give_way() {
+            if inside.should_yield() {
                 context.append_staged();
-                inside.give_way();
+                inside.yield_to_action();
             }
         }
         context.end_staging();
@@ -262,59 +271,60 @@ impl<'b> Batch<'b> {
 
     /// Refreshes role, settings and time. If replies from a previous managed role are pending, the
     /// connection is dropped.
-    pub(crate) fn renew(&mut self) -> Result<(), End> {
-        let word = self.admission.word;
+    pub(crate) fn renew(&mut self) -> Result<(), CloseReason> {
+        let role = self.admission.role;
         self.admission = Admission::new(&self.worker.node);
-        self.look_at_conn();
+        self.apply_conn_options();
         self.scratch.effects.set_wanted(self.admission.live.data.notify);
         self.last = Ticks::now();
-        let managed = word.is_managed() || self.admission.word.is_managed();
-        if self.admission.word != word && self.conn.owed.is_some() {
+        let managed = role.is_managed() || self.admission.role.is_managed();
+        if self.admission.role != role && self.conn.pending_replies.is_some() {
             if managed && !self.scratch.reply.is_empty() {
-                return Err(End::Dropped);
+                return Err(CloseReason::Dropped);
             }
-            self.conn.owed = None;
+            self.conn.pending_replies = None;
         }
         Ok(())
     }
 
     /// Applies the connection's options to the admission state.
-    pub(crate) fn look_at_conn(&mut self) {
-        self.conn.look_at_acks(self.admission.word, self.admission.live.in_sync);
+    pub(crate) fn apply_conn_options(&mut self) {
+        self.conn.refresh_ack_mode(self.admission.role, self.admission.live.in_sync);
         self.admission.limit_staleness(&self.worker.node, self.conn.staleness_max);
         // A large command requires a large input buffer.
         let bytes = self.conn.client.input_bytes.load(Ordering::Relaxed);
-        self.admission.attention.set(self.admission.attention.get().to_input(bytes as usize));
+        self.admission.attention.set(self.admission.attention.get().for_input(bytes as usize));
     }
 
     /// Writes the replies so far.
     #[inline]
-    pub(crate) async fn flush(&mut self, stream: &Stream) -> Result<(), End> {
+    pub(crate) async fn flush(&mut self, stream: &Stream) -> Result<(), CloseReason> {
         if self.conn.mailbox.has_mail() && self.conn.blocked.is_none() {
             self.conn.mailbox.move_to(self.scratch.reply.buffer_mut());
         }
         let replies = self.scratch.reply.as_bytes();
-        writing::write(self.worker, stream, self.conn, replies, Moment::Immediately).await?;
+        writing::write(self.worker, stream, self.conn, replies, WriteTiming::Immediately).await?;
         self.scratch.reply.truncate(0);
         self.queries = None;
-        output_buffer::be_patient(self.worker, stream, self.conn).await
+        output_buffer::apply_backpressure(self.worker, stream, self.conn).await
     }
 
     /// Flushes before a query, unless the buffer holds only replies to quick queries: a write per
     /// query would add a fifth to their cost. Replies to writes are never delayed.
-    pub(crate) async fn flush_before_query(&mut self, stream: &Stream) -> Result<(), End> {
+    pub(crate) async fn flush_before_query(&mut self, stream: &Stream) -> Result<(), CloseReason> {
         let (bytes, now) = (self.scratch.reply.len(), Ticks::now());
-        let may_wait = |queries: Queries| {
-            let is_recent =
-                (now.since(queries.since) as f64) < QUERIES_MICROS * clock::ticks_per_micro();
-            is_recent && queries.bytes == bytes && bytes <= REPLY_BYTES_HELD
+        let may_wait = |queries: QueryReplies| {
+            let is_recent = (now.since(queries.since) as f64)
+                < QUERY_COALESCE_MICROS * clock::ticks_per_micro();
+            is_recent && queries.bytes == bytes && bytes <= REPLY_FLUSH_BYTES
         };
-        if self.queries.is_some_and(may_wait) && !self.conn.awaits_set {
+        if self.queries.is_some_and(may_wait) && !self.conn.awaits_in_sync {
             // Clear the pending-reply state as a flush would: a handover does not wait for queries.
-            return writing::write(self.worker, stream, self.conn, &[], Moment::Immediately).await;
+            return writing::write(self.worker, stream, self.conn, &[], WriteTiming::Immediately)
+                .await;
         }
         self.flush(stream).await?;
-        self.queries = Some(Queries { bytes: 0, since: now });
+        self.queries = Some(QueryReplies { bytes: 0, since: now });
         Ok(())
     }
 
@@ -331,10 +341,10 @@ impl<'b> Batch<'b> {
         client.last_active.store(self.admission.now.0, Ordering::Relaxed);
         client.last_command.store(self.conn.last_command, Ordering::Relaxed);
         client.db.store(self.conn.db.0, Ordering::Relaxed);
-        if self.conn.keeps() || client.kept_bytes.load(Ordering::Relaxed) > 0 {
-            self.conn.show_kept();
+        if self.conn.has_retained_state() || client.state_bytes.load(Ordering::Relaxed) > 0 {
+            self.conn.publish_retained_bytes();
         }
-        self.worker.node.note_client(&self.admission.live, client);
+        self.worker.node.update_client_memory(&self.admission.live, client);
     }
 }
 
@@ -350,7 +360,7 @@ enum Group {
 }
 
 /// Where a batch stopped.
-pub(crate) struct Left {
+pub(crate) struct BatchRemainder {
     /// Index of the first byte that was not consumed.
     pub(crate) at: usize,
     /// The buffer length needed to complete the next command.

@@ -29,13 +29,13 @@ use slotward_types::{ReplOffset, Slot, UnixMillis, slot_of};
 
 use crate::execution::admission::Admission;
 use crate::execution::call::Exec;
-use crate::execution::conn::{Conn, End, Replies};
-use crate::execution::copies::Copies;
+use crate::execution::conn::{CloseReason, Conn, Replies};
 use crate::execution::data_command::DataCall;
 use crate::execution::execute::ExecutionContext;
 use crate::execution::locking;
-use crate::execution::worker::{Lent, Worker};
-use crate::execution::writing::deliver_mail;
+use crate::execution::wait_acks::AckTarget;
+use crate::execution::worker::{PooledScratch, Worker};
+use crate::execution::writing::deliver_pushes;
 use crate::node::Node;
 use crate::node::role::RoleWord;
 use crate::platform::clock::{self, Ticks};
@@ -43,14 +43,14 @@ use crate::platform::stream::{Stream, poll_read_vec};
 use crate::services::clients::Client;
 
 /// Maximum input buffered for a blocked client before reading stops.
-const SENT_AHEAD_MAX: usize = 1 << 20;
+const READ_AHEAD_MAX: usize = 1 << 20;
 
 const ROLE_CHANGED: &str = "UNBLOCKED force unblock from blocking operation, instance state changed \
                             (master -> replica?)";
 const BY_COMMAND: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
 /// The command of a blocked client.
-pub(crate) struct Wait {
+pub(crate) struct BlockedCommand {
     client: Arc<Client>,
     id: CommandId,
     args: OwnedArgs,
@@ -62,11 +62,11 @@ pub(crate) struct Wait {
     /// The slots needed whichever key becomes ready.
     needed: Vec<Slot>,
     /// Set if it waits for acknowledgements of its writes instead of keys.
-    copies: Option<Copies>,
+    ack_target: Option<AckTarget>,
     /// A replica may serve it: it only reads, and the client sent `READONLY`.
-    any_copy_does: bool,
+    replica_ok: bool,
     /// The reply on timeout, for a command that accepts a partial result.
-    less: Mutex<Option<Vec<u8>>>,
+    partial_reply: Mutex<Option<Vec<u8>>>,
     state: Mutex<State>,
 }
 
@@ -74,59 +74,59 @@ pub(crate) struct Wait {
 struct State {
     /// The wait has ended. The connection may already have taken the reply.
     ended: bool,
-    answer: Option<Answer>,
+    answer: Option<UnblockReply>,
     waker: Option<Waker>,
 }
 
 /// The reply that ends a wait.
-pub(crate) struct Answer {
+pub(crate) struct UnblockReply {
     bytes: Vec<u8>,
     /// The role it was produced in, if it exposes data.
-    word: Option<RoleWord>,
+    role: Option<RoleWord>,
     /// The log offset after the command's effect, if it was executed and thus counted.
     executed: Option<ReplOffset>,
     /// Close the connection after this reply.
-    last: bool,
+    closes: bool,
 }
 
 /// The connection's handle to its blocked command. Dropping it leaves the wait queues.
 pub(crate) struct Blocked {
-    wait: Arc<Wait>,
-    _place: Option<Waiting>,
+    wait: Arc<BlockedCommand>,
+    _registration: Option<Waiting>,
 }
 
 /// A blocked client cannot be served because a slot it needs is locked.
 #[derive(Debug)]
-pub(crate) struct Missing {
+pub(crate) struct SlotContended {
     /// The locked slot.
     slot: Slot,
     /// The slots of the ready keys not yet served.
     pub(crate) ready: Vec<Slot>,
 }
 
-impl Wait {
+impl BlockedCommand {
     /// Marks the client as blocked on this command.
-    fn note(self: &Arc<Self>) {
+    fn mark_blocked(self: &Arc<Self>) {
         let wait: Arc<dyn Any + Send + Sync> = self.clone();
         self.client.set_blocked(Arc::downgrade(&wait), self.until.is_some());
     }
 
     /// The client's blocked command, if any.
-    fn of(client: &Client) -> Option<Arc<Wait>> {
+    fn of(client: &Client) -> Option<Arc<BlockedCommand>> {
         Some(client.blocked()?.downcast().expect("nothing else blocks clients"))
     }
 
     /// Stores the reply and immediately marks the client as unblocked.
-    fn settle(&self, state: &mut State, answer: Answer) -> Option<Waker> {
+    fn settle(&self, state: &mut State, answer: UnblockReply) -> Option<Waker> {
         assert!(!state.ended, "a wait ends once");
         state.ended = true;
         state.answer = Some(answer);
-        self.client.end_wait();
+        self.client.clear_blocked();
         state.waker.take()
     }
 
     /// Ends the wait. Returns `false` if it had already ended.
-    fn end(&self, answer: Answer) -> bool {
+    fn end(&self, answer: UnblockReply) -> bool {
         let mut state = self.state.lock();
         if state.ended {
             return false;
@@ -153,23 +153,23 @@ impl Wait {
     /// Ends the wait with the timeout reply, or the current acknowledgement count. Both expose
     /// data, so the role is recorded.
     fn time_out(&self, node: &Node) -> bool {
-        let word = Some(node.role.load());
+        let role = Some(node.role.load());
         let mut reply = Reply::new(Vec::new(), self.protocol);
-        match self.copies {
-            None => match &*self.less.lock() {
-                Some(less) => reply.raw(less),
+        match self.ack_target {
+            None => match &*self.partial_reply.lock() {
+                Some(partial_reply) => reply.raw(partial_reply),
                 None => reply.null_array(),
             },
-            Some(copies) => copies.write(node, &mut reply),
+            Some(ack_target) => ack_target.write(node, &mut reply),
         }
-        let executed = self.copies.map(|copies| copies.offset);
-        self.end(Answer { bytes: reply.into_buffer(), word, executed, last: false })
+        let executed = self.ack_target.map(|ack_target| ack_target.offset);
+        self.end(UnblockReply { bytes: reply.into_buffer(), role, executed, closes: false })
     }
 
-    fn refuse(&self, text: &str, last: bool) -> bool {
+    fn refuse(&self, text: &str, closes: bool) -> bool {
         let mut reply = Reply::new(Vec::new(), self.protocol);
         reply.error(text);
-        self.end(Answer { bytes: reply.into_buffer(), word: None, executed: None, last })
+        self.end(UnblockReply { bytes: reply.into_buffer(), role: None, executed: None, closes })
     }
 
     /// The redirect or error reply if one of its slots is no longer served here.
@@ -180,7 +180,7 @@ impl Wait {
             return None;
         }
         let map = node.slot_map.load();
-        let route = map.route(*lost, self.any_copy_does, settings.cluster_require_full_coverage);
+        let route = map.route(*lost, self.replica_ok, settings.cluster_require_full_coverage);
         route.refusal(&self.client.viewpoint(settings))
     }
 }
@@ -191,14 +191,15 @@ impl ExecutionContext<'_> {
     pub(crate) fn block(
         &mut self,
         data: &DataCall<'_>,
-        what: WaitFor,
+        wait_for: WaitFor,
         start: usize,
         locked: &Locked<'static>,
     ) {
-        let less = what.takes_less.then(|| self.reply.as_bytes()[start..].to_vec());
+        let partial_reply =
+            wait_for.accepts_partial.then(|| self.reply.as_bytes()[start..].to_vec());
         self.reply.truncate(start);
         if self.node.observe.has_watchers() {
-            self.show(data.id, data.argv);
+            self.feed_monitors(data.id, data.argv);
         }
         let keyspace = self.node.keyspace;
         let mut indexes = Vec::new();
@@ -211,35 +212,36 @@ impl ExecutionContext<'_> {
             slots
         };
         let slots = slots_of(&mut indexes.iter().copied());
-        let others = indexes.iter().copied().filter(|index| !what.keys.contains(index));
-        let wait = Arc::new(Wait {
+        let others = indexes.iter().copied().filter(|index| !wait_for.keys.contains(index));
+        let wait = Arc::new(BlockedCommand {
             client: self.conn.client.clone(),
             id: data.id,
             needed: slots_of(&mut others.into_iter()),
-            copies: None,
-            any_copy_does: self.conn.readonly
+            ack_target: None,
+            replica_ok: self.conn.readonly
                 && data.flags.has(Flags::READ)
                 && !data.flags.has(Flags::WRITE),
             slots,
             db: self.conn.db,
             protocol: self.conn.protocol,
-            until: what.until,
-            less: Mutex::new(less),
+            until: wait_for.until,
+            partial_reply: Mutex::new(partial_reply),
             state: Mutex::default(),
-            args: what.again.unwrap_or_else(|| data.argv.into()),
+            args: wait_for.retry_args.unwrap_or_else(|| data.argv.into()),
         });
-        let keys: Vec<Key<'_>> = what.keys.map(|index| keyspace.key(&data.argv[index])).collect();
+        let keys: Vec<Key<'_>> =
+            wait_for.keys.map(|index| keyspace.key(&data.argv[index])).collect();
         let waiter: Waiter = wait.clone();
-        let place = keyspace.wait_for(locked, wait.db, &keys, what.wanted, &waiter);
-        wait.note();
+        let registration = keyspace.wait_for(locked, wait.db, &keys, wait_for.wanted, &waiter);
+        wait.mark_blocked();
         // Pairs with the fence in `on_role`: either it sees this wait, or we see the role change.
         fence(Ordering::SeqCst);
-        if self.node.role.load() != self.admission.word {
+        if self.node.role.load() != self.admission.role {
             wait.refuse(ROLE_CHANGED, true);
         } else if let Some(text) = wait.redirect(self.node) {
             wait.refuse(&text, false);
         }
-        self.conn.blocked = Some(Box::new(Blocked { wait, _place: Some(place) }));
+        self.conn.blocked = Some(Box::new(Blocked { wait, _registration: Some(registration) }));
     }
 
     /// Serves, in order, the clients blocked on ready keys in the locked slots.
@@ -247,13 +249,16 @@ impl ExecutionContext<'_> {
     /// # Errors
     /// If a command needs another slot that is locked: see [`serve_waiting_in`].
     #[cold]
-    pub(crate) fn serve_waiting(&mut self, locked: &mut Locked<'static>) -> Result<(), Missing> {
+    pub(crate) fn serve_waiting(
+        &mut self,
+        locked: &mut Locked<'static>,
+    ) -> Result<(), SlotContended> {
         assert!(
             self.conn.propagated.is_none(),
             "blocked clients are served only after a transaction ends"
         );
         // While a master refuses writes, the keys stay ready for later.
-        if self.admission.word.is_master() && self.admission.refusal(Flags::WRITE).is_some() {
+        if self.admission.role.is_master() && self.admission.refusal(Flags::WRITE).is_some() {
             return Ok(());
         }
         let keyspace = self.node.keyspace;
@@ -266,7 +271,10 @@ impl ExecutionContext<'_> {
                 if let Err(slot) = self.serve_key(key, locked) {
                     let left = &ready[at..];
                     left.iter().for_each(|key| keyspace.put_ready_back(key));
-                    return Err(Missing { slot, ready: left.iter().map(|key| key.slot).collect() });
+                    return Err(SlotContended {
+                        slot,
+                        ready: left.iter().map(|key| key.slot).collect(),
+                    });
                 }
             }
         }
@@ -287,7 +295,8 @@ impl ExecutionContext<'_> {
                 return Ok(());
             };
             after = number;
-            let wait = waiter.downcast::<Wait>().expect("nothing else waits in this process");
+            let wait =
+                waiter.downcast::<BlockedCommand>().expect("nothing else waits in this process");
             let mut state = wait.state.lock();
             let is_write = node.commands.info(wait.id).flags.has(Flags::WRITE);
             let refused = is_write && self.admission.refusal(Flags::WRITE).is_some();
@@ -318,15 +327,15 @@ impl ExecutionContext<'_> {
     /// results stops waiting when its key is deleted.
     fn run_for(
         &mut self,
-        wait: &Wait,
+        wait: &BlockedCommand,
         locked: &mut Locked<'static>,
         is_gone: bool,
-    ) -> Option<Answer> {
+    ) -> Option<UnblockReply> {
         let info = *self.node.commands.info(wait.id);
         let Exec::Data(run) = info.exec else { unreachable!("only data commands wait for keys") };
         let argv: Args<'_> = wait.args.as_args();
         let slot = if let [slot] = wait.slots[..] { Some(slot) } else { None };
-        if let Some(text) = self.refusal_of_waiting(&wait.client, wait.db.0, (wait.id, argv)) {
+        if let Some(text) = self.denial_for_blocked(&wait.client, wait.db.0, (wait.id, argv)) {
             return Some(self.refuse_waiting(wait, &text));
         }
         let actor = wait.client.id;
@@ -350,8 +359,8 @@ impl ExecutionContext<'_> {
             input: self.input,
         };
         let outcome = context.call_and_propagate(&data, locked);
-        let what = if outcome.is_ok() { context.effects.take_wait() } else { None };
-        let waits_on = what.is_some_and(|what| !(what.takes_less && is_gone));
+        let wait_for = if outcome.is_ok() { context.effects.take_wait() } else { None };
+        let waits_on = wait_for.is_some_and(|wait_for| !(wait_for.accepts_partial && is_gone));
         if !waits_on {
             context.settle(wait.id, 0, outcome, argv);
         }
@@ -361,19 +370,19 @@ impl ExecutionContext<'_> {
         self.conn.listening = listening;
         self.conn.client = client;
         self.conn.last_write = last_write;
-        let word = Some(self.admission.word);
+        let role = Some(self.admission.role);
         if waits_on {
-            if let Some(less) = &mut *wait.less.lock() {
-                *less = reply.into_buffer();
+            if let Some(partial_reply) = &mut *wait.partial_reply.lock() {
+                *partial_reply = reply.into_buffer();
             }
             return None;
         }
-        Some(Answer { bytes: reply.into_buffer(), word, executed, last: false })
+        Some(UnblockReply { bytes: reply.into_buffer(), role, executed, closes: false })
     }
 
     /// Rejects a blocked command that is no longer permitted.
     #[cold]
-    fn refuse_waiting(&self, wait: &Wait, text: &str) -> Answer {
+    fn refuse_waiting(&self, wait: &BlockedCommand, text: &str) -> UnblockReply {
         let stats = &self.worker.stats;
         stats.command(wait.id.index()).rejected.add(1);
         stats.on_error(text);
@@ -381,25 +390,25 @@ impl ExecutionContext<'_> {
         reply.error(text);
         // Mark it as counted, so that delivery does not count it again.
         let executed = Some(ReplOffset(0));
-        Answer { bytes: reply.into_buffer(), word: None, executed, last: false }
+        UnblockReply { bytes: reply.into_buffer(), role: None, executed, closes: false }
     }
 
     /// Writes the reply that ended the connection's wait.
     ///
     /// # Errors
     /// If the reply was produced in another role and may no longer be sent.
-    pub(crate) fn deliver(&mut self, answer: Answer) -> Result<(), End> {
-        if let Some(word) = answer.word {
-            if word.is_managed() && word != self.admission.word {
-                return Err(End::Dropped);
+    pub(crate) fn deliver(&mut self, answer: UnblockReply) -> Result<(), CloseReason> {
+        if let Some(role) = answer.role {
+            if role.is_managed() && role != self.admission.role {
+                return Err(CloseReason::Dropped);
             }
-            self.conn.guard(self.admission.word);
+            self.conn.guard(self.admission.role);
         }
         match answer.executed {
             Some(offset) => self.conn.last_write = self.conn.last_write.max(offset),
             None => self.count_unserved(&answer),
         }
-        self.conn.closing |= answer.last;
+        self.conn.closing |= answer.closes;
         let start = self.reply.len();
         self.reply.raw(&answer.bytes);
         self.suppress_reply(start);
@@ -407,7 +416,7 @@ impl ExecutionContext<'_> {
     }
 
     /// Updates the statistics for a command that was unblocked without being executed.
-    fn count_unserved(&mut self, answer: &Answer) {
+    fn count_unserved(&mut self, answer: &UnblockReply) {
         let stats = &self.worker.stats;
         let counters = stats.command(usize::from(self.conn.last_command));
         stats.commands.add(1);
@@ -420,8 +429,8 @@ impl ExecutionContext<'_> {
 }
 
 /// Blocks the connection until its writes have enough acknowledgements.
-pub(crate) fn wait_for_copies(conn: &mut Conn, copies: Copies, until: Option<UnixMillis>) {
-    let wait = Arc::new(Wait {
+pub(crate) fn wait_for_acks(conn: &mut Conn, ack_target: AckTarget, until: Option<UnixMillis>) {
+    let wait = Arc::new(BlockedCommand {
         client: conn.client.clone(),
         id: CommandId(conn.last_command),
         args: OwnedArgs::default(),
@@ -430,22 +439,25 @@ pub(crate) fn wait_for_copies(conn: &mut Conn, copies: Copies, until: Option<Uni
         until,
         slots: Vec::new(),
         needed: Vec::new(),
-        copies: Some(copies),
-        any_copy_does: false,
-        less: Mutex::default(),
+        ack_target: Some(ack_target),
+        replica_ok: false,
+        partial_reply: Mutex::default(),
         state: Mutex::default(),
     });
-    wait.note();
-    conn.blocked = Some(Box::new(Blocked { wait, _place: None }));
+    wait.mark_blocked();
+    conn.blocked = Some(Box::new(Blocked { wait, _registration: None }));
 }
 
 /// Serves the clients blocked on ready keys in the locked slots, for callers without a connection.
 ///
 /// # Errors
 /// See [`ExecutionContext::serve_waiting`].
-pub(crate) fn serve(worker: &Rc<Worker>, locked: &mut Locked<'static>) -> Result<(), Missing> {
+pub(crate) fn serve(
+    worker: &Rc<Worker>,
+    locked: &mut Locked<'static>,
+) -> Result<(), SlotContended> {
     let account = Some(worker.node.acl.node());
-    let mut conn = Conn::new(Client::of_the_master(), account, Waker::noop().clone());
+    let mut conn = Conn::new(Client::for_master(), account, Waker::noop().clone());
     let mut lent = worker.lend();
     let lent = &mut *lent;
     let result = ExecutionContext {
@@ -468,7 +480,7 @@ pub(crate) async fn serve_waiting_in(worker: &Rc<Worker>, slots: Vec<Slot>) {
     for slot in slots {
         let mut needed = vec![slot];
         loop {
-            let (_gate, _inside, mut locked) = locking::lock(worker, &needed).await;
+            let (_multi_slot, _inside, mut locked) = locking::lock(worker, &needed).await;
             let Err(missing) = serve(worker, &mut locked) else { break };
             needed.push(missing.slot);
             needed.sort_unstable();
@@ -488,7 +500,7 @@ pub(crate) async fn sleep(
     stream: &mut Stream,
     conn: &mut Conn,
     sent_ahead: &mut Vec<u8>,
-) -> Result<Answer, End> {
+) -> Result<UnblockReply, CloseReason> {
     let node = &worker.node;
     let blocked = conn.blocked.take().expect("the connection is blocked");
     let wait = &blocked.wait;
@@ -502,13 +514,13 @@ pub(crate) async fn sleep(
         }
     };
     let mut time_left = std::pin::pin!(time_left);
-    let copied = async {
-        match wait.copies {
+    let acked = async {
+        match wait.ack_target {
             None => std::future::pending().await,
-            Some(copies) => copies.gather(node).await,
+            Some(ack_target) => ack_target.wait_until_met(node).await,
         }
     };
-    let mut copied = std::pin::pin!(copied);
+    let mut acked = std::pin::pin!(acked);
     let mut is_gone = false;
     loop {
         tokio::select! {
@@ -517,12 +529,12 @@ pub(crate) async fn sleep(
             () = conn.mailbox.arrived() => {
                 // Blocked clients still receive push messages. These precede a reply that arrives
                 // concurrently.
-                if let Err(end) = deliver_mail(worker, stream, conn).await {
-                    wait.end(Answer { bytes: Vec::new(), word: None, executed: None, last: true });
+                if let Err(end) = deliver_pushes(worker, stream, conn).await {
+                    wait.end(UnblockReply { bytes: Vec::new(), role: None, executed: None, closes: true });
                     return Err(end);
                 }
             }
-            outcome = &mut copied => {
+            outcome = &mut acked => {
                 match outcome {
                     Ok(()) => wait.time_out(node),
                     Err(refusal) => wait.refuse(refusal, false),
@@ -534,7 +546,7 @@ pub(crate) async fn sleep(
                 wait.time_out(node);
                 break;
             }
-            more = read_ahead(worker, stream, sent_ahead), if sent_ahead.len() < SENT_AHEAD_MAX => {
+            more = read_ahead(worker, stream, sent_ahead), if sent_ahead.len() < READ_AHEAD_MAX => {
                 if !more {
                     is_gone = true;
                     break;
@@ -543,9 +555,9 @@ pub(crate) async fn sleep(
         }
     }
     if is_gone {
-        let nothing = Answer { bytes: Vec::new(), word: None, executed: None, last: true };
+        let nothing = UnblockReply { bytes: Vec::new(), role: None, executed: None, closes: true };
         wait.end(nothing);
-        return Err(End::Closed);
+        return Err(CloseReason::Closed);
     }
     let answer = wait.state.lock().answer.take();
     Ok(answer.expect("an ended wait has a reply"))
@@ -554,7 +566,7 @@ pub(crate) async fn sleep(
 /// Buffers the client's input. Returns `false` on disconnect.
 async fn read_ahead(worker: &Rc<Worker>, stream: &mut Stream, into: &mut Vec<u8>) -> bool {
     let read = poll_fn(|context| {
-        let mut lent: Lent = worker.lend();
+        let mut lent: PooledScratch = worker.lend();
         let Poll::Ready(result) = poll_read_vec(stream, context, &mut lent.read) else {
             return Poll::Pending;
         };
@@ -569,7 +581,7 @@ async fn read_ahead(worker: &Rc<Worker>, stream: &mut Stream, into: &mut Vec<u8>
 
 /// The mode of `CLIENT UNBLOCK`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Force {
+pub(crate) enum UnblockMode {
     /// As if the command had timed out.
     Timeout,
     /// With an error.
@@ -577,11 +589,11 @@ pub(crate) enum Force {
 }
 
 /// Unblocks a client. Returns `false` if it was not blocked.
-pub(crate) fn unblock(node: &Node, client: &Client, force: Force) -> bool {
-    let Some(wait) = Wait::of(client) else { return false };
-    match force {
-        Force::Timeout => wait.time_out(node),
-        Force::Error => wait.refuse(BY_COMMAND, false),
+pub(crate) fn unblock(node: &Node, client: &Client, mode: UnblockMode) -> bool {
+    let Some(wait) = BlockedCommand::of(client) else { return false };
+    match mode {
+        UnblockMode::Timeout => wait.time_out(node),
+        UnblockMode::Error => wait.refuse(BY_COMMAND, false),
     }
 }
 
@@ -591,7 +603,7 @@ pub(crate) fn on_role(node: &Node) {
     if node.role.load().is_master() {
         return;
     }
-    for wait in node.clients.all().iter().filter_map(|client| Wait::of(client)) {
+    for wait in node.clients.all().iter().filter_map(|client| BlockedCommand::of(client)) {
         wait.refuse(ROLE_CHANGED, true);
     }
 }
@@ -599,14 +611,14 @@ pub(crate) fn on_role(node: &Node) {
 /// Call after the served slots change. Redirects clients blocked on slots that moved away.
 pub(crate) fn on_slots(node: &Node) {
     fence(Ordering::SeqCst);
-    for wait in node.clients.all().iter().filter_map(|client| Wait::of(client)) {
+    for wait in node.clients.all().iter().filter_map(|client| BlockedCommand::of(client)) {
         if let Some(text) = wait.redirect(node) {
             wait.refuse(&text, false);
         }
     }
 }
 
-impl std::fmt::Debug for Wait {
+impl std::fmt::Debug for BlockedCommand {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "BlockedCommand({:?})", self.args)
     }

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use slotward_commands::{
-    Arity, CmdError, Command, CommandId, Effects, Flags, Found, KeyShape, Registry, Run,
+    Arity, CmdError, Command, CommandId, CommandLookup, Effects, Flags, KeyShape, Registry, Run,
 };
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
 use slotward_resp::{Args, OwnedArgs, Reply};
@@ -15,12 +15,12 @@ use slotward_types::{Slot, UnixMillis};
 
 use crate::execution::conn::Conn;
 use crate::execution::renamed::Renamed;
-use crate::execution::script::Calls;
+use crate::execution::script::ScriptInvocation;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::node::live::Live;
 use crate::node::role::RoleWord;
-use crate::services::observe::Attention;
+use crate::services::observe::LogThresholds;
 
 /// A handler's result. On an error, any partial reply is discarded.
 pub(crate) type CommandResult = Result<(), CmdError>;
@@ -43,7 +43,7 @@ pub(crate) enum Handler {
         for<'a> fn(&'a mut NodeCall<'_>) -> HandlerFuture<'a>,
     ),
     /// Runs a script, under the locks of its keys.
-    Script(Calls),
+    Script(ScriptInvocation),
 }
 
 /// A node command's table row and handler.
@@ -81,7 +81,7 @@ pub(crate) struct NodeCall<'c> {
     /// The current settings.
     pub(crate) live: &'c Live,
     /// Thresholds above which a command is inspected, e.g. for the slow log.
-    pub(crate) attention: &'c Cell<Attention>,
+    pub(crate) attention: &'c Cell<LogThresholds>,
     /// The reply buffer.
     pub(crate) reply: &'c mut Reply,
     /// The changes to propagate.
@@ -89,7 +89,7 @@ pub(crate) struct NodeCall<'c> {
     /// The time of the call.
     pub(crate) now: UnixMillis,
     /// Role and epoch of the call.
-    pub(crate) word: RoleWord,
+    pub(crate) role: RoleWord,
     /// In a transaction, the locked slots: all of them if any command affects the whole keyspace.
     pub(crate) held: Option<&'c mut Locked<'static>>,
 }
@@ -106,8 +106,8 @@ impl NodeCall<'_> {
     }
 
     /// Whether the argument at `index` equals `word`, ignoring case.
-    pub(crate) fn is_word(&self, index: usize, word: &str) -> bool {
-        self.argv.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
+    pub(crate) fn is_word(&self, index: usize, role: &str) -> bool {
+        self.argv.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(role.as_bytes()))
     }
 
     /// The argument at `index` as an integer.
@@ -163,9 +163,9 @@ impl NodeCall<'_> {
         match &mut self.conn.propagated {
             // Keep them in order among the transaction's effects, since it may have swapped
             // databases.
-            Some(kept) => {
+            Some(pending) => {
                 let removed = self.node.take_expired(view).into_iter();
-                kept.extend(removed.map(|removal| (removal.db, removal.command)));
+                pending.extend(removed.map(|removal| (removal.db, removal.command)));
             }
             None => _ = self.node.propagate_expired(view),
         }
@@ -180,14 +180,14 @@ pub(crate) enum Exec {
     /// A node command.
     Node(Handler),
     /// A script.
-    Script(Calls),
+    Script(ScriptInvocation),
     /// No handler: a subcommand is required.
     Container,
 }
 
 impl Exec {
     /// Whether it needs more than the slots of its keys.
-    pub(crate) fn is_about_more_than_keys(&self) -> bool {
+    pub(crate) fn needs_whole_keyspace(&self) -> bool {
         matches!(
             self,
             Exec::Node(Handler::Exclusive(_) | Handler::Async(_) | Handler::ImmediateOrAsync(..))
@@ -210,7 +210,7 @@ pub(crate) struct CommandInfo {
     pub(crate) member: u16,
     /// The argument count at which the command touches one key in constant time, so that other
     /// slots may stay locked. 0 if there is none.
-    pub(crate) brief_with: usize,
+    pub(crate) brief_argc: usize,
 }
 
 /// All commands of the node.
@@ -253,12 +253,12 @@ impl CommandTable {
                 let flags = registry.flags(id);
                 let member = registry.member_index(id).unwrap_or(0);
                 let shape = registry.key_shape(id);
-                let is_brief = flags.has(Flags::FAST) || flags.has(Flags::BRIEF);
-                let brief_with = match (&exec, shape) {
+                let is_brief = flags.has(Flags::FAST) || flags.has(Flags::USUALLY_FAST);
+                let brief_argc = match (&exec, shape) {
                     (Exec::Data(_), KeyShape::One(_)) if is_brief => row.arity.min(),
                     _ => 0,
                 };
-                CommandInfo { exec, flags, arity: row.arity, shape, member, brief_with }
+                CommandInfo { exec, flags, arity: row.arity, shape, member, brief_argc }
             })
             .collect();
         let renamed = Renamed::new(&registry, renamed)?;
@@ -278,12 +278,12 @@ impl CommandTable {
 
     /// Whether these logged arguments name a known command.
     pub(crate) fn knows(&self, argv: Args<'_>) -> bool {
-        matches!(self.registry.find(argv), Found::Command(_))
+        matches!(self.registry.find(argv), CommandLookup::Command(_))
     }
 
     /// Looks up a command sent by a client.
     #[inline]
-    pub(crate) fn find(&self, argv: Args<'_>) -> Found {
+    pub(crate) fn find(&self, argv: Args<'_>) -> CommandLookup {
         match &self.renamed {
             None => self.registry.find(argv),
             Some(renamed) => renamed.find(&self.registry, argv),
@@ -291,7 +291,7 @@ impl CommandTable {
     }
 
     /// Looks up a logged command, which always has its original name.
-    pub(crate) fn find_logged(&self, argv: Args<'_>) -> Found {
+    pub(crate) fn find_logged(&self, argv: Args<'_>) -> CommandLookup {
         self.registry.find(argv)
     }
 
@@ -304,8 +304,8 @@ impl CommandTable {
     /// Returns the command under its original name, for propagation, if the client used a renamed
     /// one.
     #[inline]
-    pub(crate) fn by_own_name(&self, argv: Args<'_>) -> Option<OwnedArgs> {
-        self.renamed.as_ref()?.by_own_name(&self.registry, argv)
+    pub(crate) fn with_original_name(&self, argv: Args<'_>) -> Option<OwnedArgs> {
+        self.renamed.as_ref()?.with_original_name(&self.registry, argv)
     }
 }
 

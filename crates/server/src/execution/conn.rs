@@ -18,15 +18,15 @@ use slotward_types::{Millis, ReplOffset, Slot};
 use crate::execution::blocking::Blocked;
 use crate::execution::in_sync::WriteAcks;
 use crate::execution::output_buffer::OutputBuffer;
-use crate::execution::owed::{Owed, OwedCount};
-use crate::execution::script::{self, Running};
+use crate::execution::pending_replies::{PendingReplies, PendingReplyCount};
+use crate::execution::script::{self, RunningScript};
 use crate::execution::transaction::Transaction;
 use crate::execution::watched::{NAME_BYTES, WatchedKeys};
 use crate::execution::worker::Worker;
 use crate::node::cluster_change::ClusterChange;
 use crate::node::role::RoleWord;
 use crate::platform::stream::Stream;
-use crate::services::acl::{Account, Rights};
+use crate::services::acl::{Account, CachedPermissions};
 use crate::services::clients::{Client, mark};
 use crate::services::fencing;
 use crate::services::pubsub::Mailbox;
@@ -49,7 +49,7 @@ pub(crate) enum Replies {
 #[derive(Debug)]
 pub(crate) enum ReplicaOf {
     /// Become a master.
-    Nobody,
+    NoOne,
     /// Replicate from this host and port.
     Master(String, u16),
 }
@@ -83,7 +83,7 @@ pub(crate) struct Conn {
     /// The authenticated user, if any.
     pub(crate) account: Option<Arc<Account>>,
     /// The user's permissions, if they need checking.
-    pub(crate) rights: Rights,
+    pub(crate) permissions: CachedPermissions,
     /// Set by `READONLY`: a replica may serve its reads.
     pub(crate) readonly: bool,
     /// The next command may use a slot that is being imported.
@@ -99,9 +99,9 @@ pub(crate) struct Conn {
     /// Set while unwritten replies expose data. They may be sent only under the role, epoch and
     /// lease they were produced in. Other replies (`INFO`, errors, role changes) can always be
     /// sent.
-    pub(crate) owed: Option<Owed>,
+    pub(crate) pending_replies: Option<PendingReplies>,
     /// The worker's count of connections with such replies.
-    pub(crate) owed_count: OwedCount,
+    pub(crate) pending_reply_count: PendingReplyCount,
     /// Close after the replies are written.
     pub(crate) closing: bool,
     /// Hand the socket over after the replies are written.
@@ -113,7 +113,7 @@ pub(crate) struct Conn {
     /// The `CLIENT WRITE-ACKS` mode.
     pub(crate) write_acks: WriteAcks,
     /// Whether replies wait for the in-sync set.
-    pub(crate) awaits_set: bool,
+    pub(crate) awaits_in_sync: bool,
     /// The log offset that the unwritten replies depend on.
     pub(crate) reply_offset: ReplOffset,
     /// The log offset after its last write (`WAIT`).
@@ -121,17 +121,17 @@ pub(crate) struct Conn {
     /// The effects to propagate, collected while `EXEC` runs.
     pub(crate) propagated: Option<Vec<(DbIndex, OwnedArgs)>>,
     /// The suspended script, if any.
-    pub(crate) running: Option<Box<Running>>,
+    pub(crate) running: Option<Box<RunningScript>>,
     /// The script debugging state.
     pub(crate) debug: Option<script::Debug>,
     /// The time returned to the running script, in microseconds. Frozen for the script's duration.
     pub(crate) script_micros: Option<i64>,
     /// `EXEC` was just received.
-    pub(crate) exec_asked: bool,
+    pub(crate) exec_requested: bool,
     /// A `REPLICAOF` deferred until the transaction ends.
-    pub(crate) master_wish: Option<ReplicaOf>,
+    pub(crate) deferred_replicaof: Option<ReplicaOf>,
     /// A cluster change requested by the last command, whose reply waits for the decision.
-    pub(crate) wished: Option<Box<ClusterChange>>,
+    pub(crate) cluster_change: Option<Box<ClusterChange>>,
     /// The ID of the last command.
     pub(crate) last_command: u16,
     /// Set while the last command is blocked.
@@ -149,7 +149,7 @@ pub(crate) struct Conn {
     /// It has published something in this batch.
     pub(crate) published: bool,
     /// Reads do not update the keys' access statistics (`CLIENT NO-TOUCH`).
-    pub(crate) leaves_no_trace: bool,
+    pub(crate) no_touch: bool,
     /// Replies that the socket has not accepted yet.
     pub(crate) output_buffer: Option<Box<OutputBuffer>>,
     /// The client-side caching state.
@@ -158,7 +158,7 @@ pub(crate) struct Conn {
 
 /// The reason the command loop ended.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum End {
+pub(crate) enum CloseReason {
     /// Either side closed the connection.
     Closed,
     /// The socket was handed over.
@@ -175,21 +175,25 @@ impl Conn {
     /// If replies of another term are pending in the batch, since one lease check cannot cover
     /// both.
     #[inline]
-    pub(crate) fn guard(&mut self, word: RoleWord) {
-        self.guard_in_slot(word);
-        self.tell_up_to(None);
+    pub(crate) fn guard(&mut self, role: RoleWord) {
+        self.guard_in_slot(role);
+        self.depend_on_log(None);
     }
 
     /// Like `guard`, for a single-slot reply. The caller records the log offset it depends on.
     #[inline]
-    pub(crate) fn guard_in_slot(&mut self, word: RoleWord) {
-        if self.owed.as_ref().is_none_or(|owed| owed.made_in != word) {
-            self.owe(word);
+    pub(crate) fn guard_in_slot(&mut self, role: RoleWord) {
+        if self
+            .pending_replies
+            .as_ref()
+            .is_none_or(|pending_replies| pending_replies.made_in != role)
+        {
+            self.mark_pending(role);
         }
     }
 
-    fn owe(&mut self, word: RoleWord) {
-        let before = self.owed.replace(self.owed_count.add(word));
+    fn mark_pending(&mut self, role: RoleWord) {
+        let before = self.pending_replies.replace(self.pending_reply_count.add(role));
         assert!(
             before.is_none_or(|before| !before.made_in.is_managed()),
             "replies of two terms in one batch"
@@ -205,30 +209,30 @@ impl Conn {
             db: DbIndex::default(),
             protocol: Protocol::Resp2,
             account,
-            rights: Rights::default(),
+            permissions: CachedPermissions::default(),
             readonly: false,
             asking: false,
             fence: None,
             transaction: None,
             watched: WatchedKeys::default(),
             replies: Replies::On,
-            owed: None,
-            owed_count: OwedCount::default(),
+            pending_replies: None,
+            pending_reply_count: PendingReplyCount::default(),
             closing: false,
             takeover: None,
             replica: None,
             staleness_max: None,
             write_acks: WriteAcks::default(),
-            awaits_set: false,
+            awaits_in_sync: false,
             reply_offset: ReplOffset(0),
             last_write: ReplOffset(0),
             propagated: None,
             running: None,
             debug: None,
             script_micros: None,
-            exec_asked: false,
-            master_wish: None,
-            wished: None,
+            exec_requested: false,
+            deferred_replicaof: None,
+            cluster_change: None,
             last_command: u16::MAX,
             blocked: None,
             unserved: Vec::new(),
@@ -237,7 +241,7 @@ impl Conn {
             listening: false,
             pushed: false,
             published: false,
-            leaves_no_trace: false,
+            no_touch: false,
             output_buffer: None,
             tracked: None,
         }
@@ -245,13 +249,13 @@ impl Conn {
 
     /// Whether it holds transaction, watch, subscription or tracking state.
     #[inline]
-    pub(super) fn keeps(&self) -> bool {
+    pub(super) fn has_retained_state(&self) -> bool {
         self.listening || self.transaction.is_some() || !self.watched.is_empty()
     }
 
     /// Publishes the memory used by state held between commands.
     #[cold]
-    pub(super) fn show_kept(&self) {
+    pub(super) fn publish_retained_bytes(&self) {
         let queued = self.transaction.as_ref().map_or(0, |transaction| transaction.bytes());
         let watched = self.watched.bytes();
         let subscriptions: u64 = self
@@ -262,7 +266,7 @@ impl Conn {
             .sum();
         let tracked = self.tracked.as_ref().map_or(0, |tracked| tracked.bytes());
         self.client.queued_bytes.store(queued, Ordering::Relaxed);
-        self.client.kept_bytes.store(watched + subscriptions + tracked, Ordering::Relaxed);
+        self.client.state_bytes.store(watched + subscriptions + tracked, Ordering::Relaxed);
     }
 
     /// Whether no further command of the batch is to be executed.

@@ -1,6 +1,6 @@
 //! Executes data commands: locks slots, calls the handler, propagates effects.
 
-use slotward_commands::{Call, CommandId, EventClass, Flags, Found, take_removals};
+use slotward_commands::{Call, CommandId, CommandLookup, EventClass, Flags, take_removals};
 use slotward_keyspace::{Db, Key, Locked};
 use slotward_resp::Args;
 use slotward_types::Slot;
@@ -46,7 +46,7 @@ impl ExecutionContext<'_> {
         if let Some(refusal) = self.admission(info.flags) {
             return self.refuse_routed(id, info.flags, prepared, refusal);
         }
-        if let Some(wait) = Self::waits(self.node.pause.of_data(), info.flags) {
+        if let Some(wait) = Self::pause_wait(self.node.pause.of_data(), info.flags) {
             return Flow::Wait(wait);
         }
         let key = prepared.key.map(|key| key.key(argv));
@@ -54,7 +54,7 @@ impl ExecutionContext<'_> {
         let mut data = DataCall { id, flags: info.flags, run, argv, key, slot: None, actor };
         match prepared.slots {
             Slots::One(slot) => {
-                let held = self.worker.staged.take(slot, prepared.place);
+                let held = self.worker.staged.take(slot, prepared.input_range);
                 let Some(mut locked) =
                     held.or_else(|| self.node.keyspace.try_lock(slot).map(Locked::from))
                 else {
@@ -68,7 +68,7 @@ impl ExecutionContext<'_> {
             Slots::None => self.call(&data, &mut Locked::new()),
             Slots::Many(from, to) => {
                 let slots = &slots[from as usize..to as usize];
-                let Some((_gate, mut locked)) = locking::try_lock(self.node, slots) else {
+                let Some((_multi_slot, mut locked)) = locking::try_lock(self.node, slots) else {
                     return Flow::Wait(Wait::Slots);
                 };
                 self.data_in_slots(&data, slots, &mut locked)
@@ -142,18 +142,18 @@ impl ExecutionContext<'_> {
         slots: &[Slot],
         locked: &mut Locked<'static>,
     ) -> Flow {
-        let Found::Command(id) = prepared.found() else { return Flow::Next };
+        let CommandLookup::Command(id) = prepared.found() else { return Flow::Next };
         let info = *self.node.commands.info(id);
         let Exec::Data(run) = info.exec else { return Flow::Next };
         if let Some(refusal) = self.admission.refusal(info.flags) {
             return self.refuse_routed(id, info.flags, prepared, refusal);
         }
         // Permissions may have been revoked while waiting for the slots.
-        if self.conn.is_to_be_checked(id, argv) && self.is_refused(id, info.flags, argv) {
+        if self.conn.needs_acl_check(id, argv) && self.reject_if_denied(id, info.flags, argv) {
             return Flow::Next;
         }
         // A pause may have started in the meantime.
-        if let Some(wait) = Self::waits(self.node.pause.of_data(), info.flags) {
+        if let Some(wait) = Self::pause_wait(self.node.pause.of_data(), info.flags) {
             return Flow::Wait(wait);
         }
         let key = prepared.key.map(|key| key.key(argv));
@@ -176,14 +176,14 @@ impl ExecutionContext<'_> {
         let start = self.reply.len();
         let outcome = self.call_and_propagate(data, locked);
         if outcome.is_ok()
-            && let Some(what) = self.effects.take_wait()
+            && let Some(wait_for) = self.effects.take_wait()
         {
-            self.block(data, *what, start, locked);
+            self.block(data, *wait_for, start, locked);
             return Flow::Next;
         }
-        if self.effects.needs_more() {
+        if self.effects.needs_more_slots() {
             self.reply.truncate(start);
-            return Flow::Wait(Wait::More);
+            return Flow::Wait(Wait::MoreSlots);
         }
         self.settle(data.id, start, outcome, data.argv);
         if self.node.keyspace.has_ready() {
@@ -205,8 +205,8 @@ impl ExecutionContext<'_> {
     ) -> CommandResult {
         self.effects.clear();
         // This changes only in a barrier action, so it is stable until the effects are appended.
-        self.effects.set_heard(self.node.replication.wants_writes());
-        self.conn.guard_in_slot(self.admission.word);
+        self.effects.set_propagating(self.node.replication.wants_writes());
+        self.conn.guard_in_slot(self.admission.role);
         let admission = self.admission;
         let wanted = admission.live.data.notify;
         let (outcome, expired, notes, (hits, misses)) = {
@@ -234,18 +234,18 @@ impl ExecutionContext<'_> {
                 allows: Some(&allows),
             };
             call.db.set_actor(data.actor);
-            if self.conn.leaves_no_trace {
-                call.db.note_uses(false);
+            if self.conn.no_touch {
+                call.db.set_access_tracking(false);
             }
-            if wanted.intersects(EventClass::NOTED) {
-                call.db.note();
+            if wanted.intersects(EventClass::IMPLICIT) {
+                call.db.enable_events();
             }
             let outcome = (data.run)(&mut call);
             let expired = take_removals(&mut call.db, admission.live.data.lazy_free.expire);
-            (outcome, expired, call.db.take_notes(), call.db.lookups())
+            (outcome, expired, call.db.take_events(), call.db.lookups())
         };
         if self.conn.listening && data.flags.has(Flags::READ) {
-            self.remember_read(data);
+            self.track_read(data);
         }
         if data.flags.has(Flags::READ) {
             self.worker.stats.hits.add(hits.into());
@@ -258,10 +258,10 @@ impl ExecutionContext<'_> {
             self.propagate(data.slot, data.argv, expired);
         }
         // Staged writes record the slot's log dependency when they are appended.
-        if self.conn.awaits_set && !self.worker.staged.is_in_slot() {
+        if self.conn.awaits_in_sync && !self.worker.staged.is_in_slot() {
             // The effects of a transaction or script are not in the log yet.
             let slot = data.slot.filter(|_| self.conn.propagated.is_none());
-            self.conn.tell_up_to(slot.map(|slot| self.node.replication.end_of(slot)));
+            self.conn.depend_on_log(slot.map(|slot| self.node.replication.end_of(slot)));
         }
         outcome
     }

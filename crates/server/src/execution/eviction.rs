@@ -18,39 +18,39 @@ use slotward_resp::OwnedArgs;
 use slotward_types::{Slot, UnixMillis};
 use smallvec::SmallVec;
 
-use crate::execution::expiry::{self, Room};
+use crate::execution::expiry::{self, ReclaimOutcome};
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::node::live::Live;
 use crate::platform::clock;
-use crate::services::eviction::{Candidate, Order, Policy, Pool, patience, score};
+use crate::services::eviction::{Candidate, Order, Policy, Pool, score, time_limit};
 use crate::services::observe::Storm;
 
 /// Consecutive failed attempts after which nothing is considered evictable.
-const FRUITLESS_MAX: u32 = 64;
+const MISSES_MAX: u32 = 64;
 
 /// Maximum age of the measured non-data memory usage during eviction.
-const FRESH_MS: u64 = 3;
+const MEMORY_SAMPLE_AGE_MS: u64 = 3;
 
 /// Volatile policies pick randomly among this many consecutive slots.
-const SLOTS_PER_LOOK: u64 = 4;
+const VOLATILE_SLOT_SPREAD: u64 = 4;
 
 /// Up to this average number of keys per slot, whole slots are sampled.
-const FEW_PER_SLOT: u64 = 16;
+const SPARSE_KEYS_PER_SLOT: u64 = 16;
 /// Maximum keys sampled from one slot.
-const KEYS_PER_LOOK: usize = 32;
+const SAMPLE_KEYS_MAX: usize = 32;
 
 /// The number of evictable keys in each database that has any.
-type Counts = SmallVec<[(DbIndex, u64); 4]>;
+type EvictableCounts = SmallVec<[(DbIndex, u64); 4]>;
 
 /// Evicts keys until memory is below the limit. Returns `false` if it is still above and nothing is
 /// evictable, so commands that allocate are refused. Exceeding the time budget
 /// (`maxmemory-eviction-tenacity`) defers the rest and is not a failure.
-pub(crate) fn make_room(worker: &Worker, live: &Live) -> bool {
+pub(crate) fn enforce_maxmemory(worker: &Worker, live: &Live) -> bool {
     let (node, settings) = (&worker.node, &live.settings);
     let policy = Policy::named(settings.maxmemory_policy);
     // Evicting one key too many is cheaper than wrongly refusing a write.
-    let fresh_ms = if policy.is_some() { FRESH_MS } else { 1 };
+    let fresh_ms = if policy.is_some() { MEMORY_SAMPLE_AGE_MS } else { 1 };
     if !node.exceeds_memory(settings.maxmemory, fresh_ms) {
         return true;
     }
@@ -58,8 +58,8 @@ pub(crate) fn make_room(worker: &Worker, live: &Live) -> bool {
         // While deletions are not allowed, neither are writes.
         return policy.is_some();
     }
-    let (begun, patience) = (Instant::now(), patience(settings.maxmemory_eviction_tenacity));
-    if expiry::make_room(worker, live, patience) == Room::Made {
+    let (begun, time_limit) = (Instant::now(), time_limit(settings.maxmemory_eviction_tenacity));
+    if expiry::reclaim_expired(worker, live, time_limit) == ReclaimOutcome::Reclaimed {
         return true;
     }
     let Some(policy) = policy else { return false };
@@ -68,42 +68,48 @@ pub(crate) fn make_room(worker: &Worker, live: &Live) -> bool {
     if pool.order != Some(policy.order) {
         *pool = Pool { order: Some(policy.order), ..Pool::default() };
     }
-    let mut round =
-        Round { node, live, policy, now: clock::unix_now(), pool: &mut pool, random: &mut random };
-    let has_room = evict_until_room(worker, settings, &mut round, (begun, patience));
-    node.observe.note_piece(settings, Storm::Eviction, begun.elapsed());
-    has_room
+    let mut evictor = Evictor {
+        node,
+        live,
+        policy,
+        now: clock::unix_now(),
+        pool: &mut pool,
+        random: &mut random,
+    };
+    let can_allocate = evict_until_below_limit(worker, settings, &mut evictor, (begun, time_limit));
+    node.observe.record_cycle(settings, Storm::Eviction, begun.elapsed());
+    can_allocate
 }
 
 /// Evicts after the currently ready tasks have run. If nothing is evictable, the next command that
 /// allocates gets the error.
-pub(crate) async fn make_room_soon(worker: Rc<Worker>) {
+pub(crate) async fn enforce_maxmemory_soon(worker: Rc<Worker>) {
     let _inside = worker.participant.enter();
     worker.node.measure_memory();
-    make_room(&worker, &worker.node.live.load());
+    enforce_maxmemory(&worker, &worker.node.live.load());
 }
 
-fn evict_until_room(
+fn evict_until_below_limit(
     worker: &Worker,
     settings: &Settings,
-    round: &mut Round<'_>,
-    (begun, patience): (Instant, Option<Duration>),
+    evictor: &mut Evictor<'_>,
+    (begun, time_limit): (Instant, Option<Duration>),
 ) -> bool {
     let node = &worker.node;
-    let mut fruitless = 0;
+    let mut misses = 0;
     while node.memory_estimate() > settings.maxmemory {
-        match round.evict_one() {
-            Drawn::Gone => {
+        match evictor.evict_one() {
+            EvictOutcome::Evicted => {
                 worker.stats.evicted.add(1);
-                fruitless = 0;
+                misses = 0;
             }
-            Drawn::NoneMayGo => return false,
-            Drawn::Missed => fruitless += 1,
+            EvictOutcome::NoCandidates => return false,
+            EvictOutcome::Missed => misses += 1,
         }
-        if fruitless == FRUITLESS_MAX {
+        if misses == MISSES_MAX {
             return false;
         }
-        if patience.is_some_and(|patience| begun.elapsed() > patience) {
+        if time_limit.is_some_and(|time_limit| begun.elapsed() > time_limit) {
             return true;
         }
     }
@@ -112,16 +118,16 @@ fn evict_until_room(
 
 /// The result of an eviction attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Drawn {
+enum EvictOutcome {
     /// A key was evicted.
-    Gone,
+    Evicted,
     /// The sampled slots were locked or had no candidates.
     Missed,
     /// No key is evictable.
-    NoneMayGo,
+    NoCandidates,
 }
 
-struct Round<'a> {
+struct Evictor<'a> {
     node: &'a Node,
     live: &'a Live,
     policy: Policy,
@@ -130,20 +136,20 @@ struct Round<'a> {
     random: &'a mut Random,
 }
 
-impl Round<'_> {
+impl Evictor<'_> {
     /// Removes one key, if one is found.
-    fn evict_one(&mut self) -> Drawn {
-        let any = self.draw();
+    fn evict_one(&mut self) -> EvictOutcome {
+        let any = self.sample();
         while let Some(candidate) = self.pool.candidates.pop() {
             if self.evict(&candidate) {
-                return Drawn::Gone;
+                return EvictOutcome::Evicted;
             }
         }
-        if any { Drawn::Missed } else { Drawn::NoneMayGo }
+        if any { EvictOutcome::Missed } else { EvictOutcome::NoCandidates }
     }
 
     /// Samples keys into the pool. Returns `false` if none is evictable.
-    fn draw(&mut self) -> bool {
+    fn sample(&mut self) -> bool {
         let wanted = match self.policy.order {
             Order::Random => 1,
             _ => self.live.settings.maxmemory_samples as usize,
@@ -153,23 +159,23 @@ impl Round<'_> {
             true => keyspace.volatile_keys(db),
             false => keyspace.dbsize(db),
         };
-        let counts: Counts =
+        let counts: EvictableCounts =
             self.dbs().map(|db| (db, count(db))).filter(|(_, keys)| *keys > 0).collect();
         let total: u64 = counts.iter().map(|(_, keys)| keys).sum();
         if total == 0 {
             return false;
         }
-        if total <= FEW_PER_SLOT * Slot::COUNT as u64 {
-            self.draw_neighbours(&counts, total, wanted);
+        if total <= SPARSE_KEYS_PER_SLOT * Slot::COUNT as u64 {
+            self.sample_consecutive(&counts, total, wanted);
         } else {
-            self.draw_scattered(&counts, total, wanted);
+            self.sample_scattered(&counts, total, wanted);
         }
         true
     }
 
     /// Samples all keys of consecutive slots, which needs fewer visits when slots are sparse.
-    fn draw_neighbours(&mut self, counts: &Counts, total: u64, wanted: usize) {
-        let Some((db, mut slot)) = self.place(counts, total) else { return };
+    fn sample_consecutive(&mut self, counts: &EvictableCounts, total: u64, wanted: usize) {
+        let Some((db, mut slot)) = self.pick_slot(counts, total) else { return };
         let mut seen = 0;
         // A slot may be locked, or have no evictable keys by now.
         for _ in 0..8 * wanted + 8 {
@@ -180,11 +186,11 @@ impl Round<'_> {
             let Some(guard) = self.node.keyspace.try_lock(slot) else { continue };
             let mut locked = Locked::from(guard);
             let mut held = view(self.node, self.live, db, self.now, &mut locked);
-            let has_many = held.slot_len(slot) > KEYS_PER_LOOK;
+            let has_many = held.slot_len(slot) > SAMPLE_KEYS_MAX;
             let random = if has_many { self.random.next_u64() } else { 0 };
             let (order, pool) = (self.policy.order, &mut *self.pool);
             seen +=
-                held.sample(slot, random, KEYS_PER_LOOK, self.policy.volatile, &mut |sampled| {
+                held.sample(slot, random, SAMPLE_KEYS_MAX, self.policy.volatile, &mut |sampled| {
                     pool.offer_sampled(order, db, &sampled)
                 });
             if seen >= wanted {
@@ -194,7 +200,7 @@ impl Round<'_> {
     }
 
     /// Samples a few keys from each of several random slots.
-    fn draw_scattered(&mut self, counts: &Counts, total: u64, wanted: usize) {
+    fn sample_scattered(&mut self, counts: &EvictableCounts, total: u64, wanted: usize) {
         let mut seen = 0;
         let keys: u64 = self.dbs().map(|db| self.node.keyspace.dbsize(db)).sum();
         let crowded = 4 * keys / Slot::COUNT as u64 + 2;
@@ -203,7 +209,7 @@ impl Round<'_> {
             if seen >= wanted {
                 return;
             }
-            let Some((db, slot)) = self.place(counts, total) else { return };
+            let Some((db, slot)) = self.pick_slot(counts, total) else { return };
             let Some(guard) = self.node.keyspace.try_lock(slot) else { continue };
             let mut locked = Locked::from(guard);
             let (order, pool) = (self.policy.order, &mut *self.pool);
@@ -230,7 +236,7 @@ impl Round<'_> {
     }
 
     /// Picks a database with evictable keys, and a slot likely to hold some.
-    fn place(&mut self, counts: &Counts, total: u64) -> Option<(DbIndex, Slot)> {
+    fn pick_slot(&mut self, counts: &EvictableCounts, total: u64) -> Option<(DbIndex, Slot)> {
         let mut nth = self.random.below(total);
         let (db, _) = counts.iter().find(|(_, here)| {
             let found = nth < *here;
@@ -241,7 +247,7 @@ impl Round<'_> {
         let mut slot = self.next_slot(*db, from)?;
         if self.policy.volatile {
             // Reduce the bias towards slots after a gap. Gaps are common when few keys have a TTL.
-            for _ in 0..self.random.below(SLOTS_PER_LOOK) {
+            for _ in 0..self.random.below(VOLATILE_SLOT_SPREAD) {
                 slot = self.next_slot(*db, slot.get() + 1).unwrap_or(slot);
             }
         }

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use slotward_commands::{CommandId, Effects, Flags, Found};
+use slotward_commands::{CommandId, CommandLookup, Effects, Flags};
 use slotward_resp::{Args, Reply};
 use slotward_types::Slot;
 
@@ -71,30 +71,30 @@ pub(crate) enum Wait {
     /// A pause is in effect. The flag is set if the command may write.
     Pause(bool),
     /// Additional slots that its handler discovered.
-    More,
+    MoreSlots,
     /// A precondition of a script.
-    Script(script::Before),
+    Script(script::ParkReason),
 }
 
 impl ExecutionContext<'_> {
     /// Executes one command as far as possible without waiting.
     #[inline]
     pub(crate) fn run(&mut self, prepared: &Prepared, argv: Args<'_>, slots: &[Slot]) -> Flow {
-        let Found::Command(id) = prepared.found() else {
+        let CommandLookup::Command(id) = prepared.found() else {
             return self.unknown(prepared.found(), argv);
         };
         let info = *self.node.commands.info(id);
-        if !info.arity.admits(argv.len()) {
-            return self.reject(id, &self.node.commands.registry().arity_text(id).to_string());
+        if !info.arity.accepts(argv.len()) {
+            return self.reject(id, &self.node.commands.registry().arity_error(id).to_string());
         }
-        if self.conn.is_to_be_checked(id, argv) && self.is_refused(id, info.flags, argv) {
+        if self.conn.needs_acl_check(id, argv) && self.reject_if_denied(id, info.flags, argv) {
             return Flow::Next;
         }
         if self.conn.listening
             && !info.flags.has(Flags::WHILE_SUBSCRIBED)
-            && self.conn.is_confined()
+            && self.conn.is_in_subscriber_mode()
         {
-            return self.reject_confined(id);
+            return self.reject_while_subscribed(id);
         }
         if let Some(text) = self.admission.busy
             && !info.flags.has(Flags::ALLOW_BUSY)
@@ -103,7 +103,7 @@ impl ExecutionContext<'_> {
         }
         self.conn.last_command = id.0;
         self.worker.stats.last_command.store(id.0 + 1, Ordering::Relaxed);
-        if argv.len() != info.brief_with {
+        if argv.len() != info.brief_argc {
             self.append_staged();
         }
         if self.conn.transaction.is_some() && !info.flags.has(Flags::NOT_QUEUED) {
@@ -130,11 +130,11 @@ impl ExecutionContext<'_> {
             return self.reject(id, text);
         }
         self.conn.end_transaction();
-        self.reject(id, &transaction::because_of(text))
+        self.reject(id, &transaction::execabort_error(text))
     }
 
     #[cold]
-    fn reject_confined(&mut self, id: CommandId) -> Flow {
+    fn reject_while_subscribed(&mut self, id: CommandId) -> Flow {
         let name = self.node.commands.registry().full_name(id);
         let text = format!(
             "ERR Can't execute '{name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / \
@@ -153,18 +153,18 @@ impl ExecutionContext<'_> {
             && self.node.memory_estimate() > self.admission.live.settings.maxmemory
         {
             self.append_staged();
-            let has_room = eviction::make_room(self.worker, &self.admission.live);
+            let can_allocate = eviction::enforce_maxmemory(self.worker, &self.admission.live);
             if self.conn.listening {
                 // Eviction messages precede the reply of the command that triggered them.
                 self.deliver_messages();
             }
-            return (!has_room && flags.has(Flags::DENYOOM)).then_some(OUT_OF_MEMORY);
+            return (!can_allocate && flags.has(Flags::DENYOOM)).then_some(OUT_OF_MEMORY);
         }
         refusal
     }
 
     /// The wait that this pause imposes on a command with these flags, if any.
-    pub(crate) fn waits(paused: Paused, flags: Flags) -> Option<Wait> {
+    pub(crate) fn pause_wait(paused: Paused, flags: Flags) -> Option<Wait> {
         match paused {
             Paused::Nothing => None,
             Paused::Writes if !flags.has(Flags::WRITE) && !flags.has(Flags::MAY_REPLICATE) => None,

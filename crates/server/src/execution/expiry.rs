@@ -26,25 +26,25 @@ const PERIOD: Duration = Duration::from_millis(100);
 /// Interval while many keys expire: the timer's resolution.
 const PERIOD_MIN: Duration = Duration::from_millis(1);
 /// Target: at most one expired key per this many volatile keys.
-const KEYS_PER_DEAD: u64 = 100;
+const KEYS_PER_STALE: u64 = 100;
 /// This many expired keys are always tolerated.
-const DEAD_MIN: u64 = 50;
+const STALE_KEYS_MIN: u64 = 50;
 /// Time slice added per unit of `active-expire-effort`.
-const STRETCH_PER_EFFORT: Duration = Duration::from_micros(100);
+const SLICE_PER_EFFORT: Duration = Duration::from_micros(100);
 /// Base length of a time slice.
-const STRETCH: Duration = Duration::from_micros(100);
+const SLICE_BASE: Duration = Duration::from_micros(100);
 /// Limit for extending a slice while expiry lags behind client writes.
-const STRETCH_MAX: Duration = Duration::from_micros(500);
+const SLICE_MAX: Duration = Duration::from_micros(500);
 /// A slice may also match the CPU time that clients just used, up to this limit.
-const STRETCH_ALIKE_MAX: Duration = Duration::from_millis(10);
+const SLICE_MATCHED_MAX: Duration = Duration::from_millis(10);
 /// Number of slots prefetched together.
-const TOGETHER: usize = 8;
+const PREFETCH_SLOTS: usize = 8;
 /// Keys examined per slot lock acquisition.
 const KEYS_PER_LOCK: usize = 64;
 /// Keys examined per acquisition of a contended slot.
 const KEYS_PER_WAIT: usize = 512;
 /// Timeout for locking a slot, after which it is left for the next cycle.
-const WAIT_MAX: Duration = Duration::from_millis(5);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(5);
 /// Number of slots that a worker claims at a time.
 const BLOCK: u16 = 256;
 const BLOCKS: u16 = Slot::COUNT / BLOCK;
@@ -52,15 +52,15 @@ const BLOCKS: u16 = Slot::COUNT / BLOCK;
 // No slot is left out.
 const _: () = assert!(BLOCKS * BLOCK == Slot::COUNT && 65_536 % BLOCKS as u32 == 0);
 
-type SomeSlots = SmallVec<[Slot; TOGETHER]>;
+type SlotBatch = SmallVec<[Slot; PREFETCH_SLOTS]>;
 
 /// A round-robin cursor over blocks of slots, shared by all workers.
 #[derive(Debug, Default)]
-pub(crate) struct Rota {
+pub(crate) struct ExpiryCursor {
     next: AtomicU16,
 }
 
-impl Rota {
+impl ExpiryCursor {
     /// Claims the least recently visited block.
     fn next_block(&self) -> Range<u16> {
         let first = self.next.fetch_add(1, Ordering::Relaxed) % BLOCKS * BLOCK;
@@ -70,7 +70,7 @@ impl Rota {
 
 /// Runs active expiry on this worker until shutdown.
 pub(crate) async fn run(worker: Rc<Worker>) {
-    let (mut pause, mut looked_at, mut debt) = (PERIOD, Instant::now(), Debt::default());
+    let (mut pause, mut last_cycle, mut debt) = (PERIOD, Instant::now(), Debt::default());
     loop {
         tokio::time::sleep(pause).await;
         if !is_allowed(&worker.node) {
@@ -81,9 +81,9 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         let removed = Cycle::new(&worker, &mut debt).run().await;
         // Nothing is due any more, whatever was written.
         debt.keys = 0;
-        let left = keys_that_end(&worker.node) / worker.node.worker_count() as u64;
-        pause = pause_after(looked_at.elapsed(), removed, left);
-        looked_at = Instant::now();
+        let left = volatile_count(&worker.node) / worker.node.worker_count() as u64;
+        pause = pause_after(last_cycle.elapsed(), removed, left);
+        last_cycle = Instant::now();
     }
 }
 
@@ -95,17 +95,17 @@ fn is_allowed(node: &Node) -> bool {
         && !node.loading.is_active()
 }
 
-fn keys_that_end(node: &Node) -> u64 {
+fn volatile_count(node: &Node) -> u64 {
     let keyspace: &Keyspace = node.keyspace;
     let keys: u64 = (0..keyspace.databases()).map(|db| keyspace.volatile_keys(DbIndex(db))).sum();
-    keys + keyspace.hashes_with_ending_fields() as u64
+    keys + keyspace.hashes_with_expiring_fields() as u64
 }
 
 /// The delay before the next cycle, given that `removed` keys expired within `elapsed` and `left`
 /// volatile keys remain.
 fn pause_after(elapsed: Duration, removed: u64, left: u64) -> Duration {
-    let bearable = (left / KEYS_PER_DEAD).max(DEAD_MIN);
-    let next = elapsed.as_secs_f64() * bearable as f64 / removed.max(1) as f64;
+    let tolerated = (left / KEYS_PER_STALE).max(STALE_KEYS_MIN);
+    let next = elapsed.as_secs_f64() * tolerated as f64 / removed.max(1) as f64;
     // Keys expire in bursts, so back off gradually after an empty cycle.
     let longest = (2 * elapsed).clamp(PERIOD_MIN, PERIOD);
     Duration::from_secs_f64(next.min(PERIOD.as_secs_f64())).clamp(PERIOD_MIN, longest)
@@ -123,8 +123,8 @@ struct Debt {
 impl Debt {
     /// Adds this worker's share of the volatile keys written since the last update.
     fn grow(&mut self, node: &Node) {
-        let expired = node.stats.rare.expired_keys.load(Ordering::Relaxed);
-        let known = keys_that_end(node) + expired;
+        let expired = node.stats.shared.expired_keys.load(Ordering::Relaxed);
+        let known = volatile_count(node) + expired;
         let new = known.saturating_sub(self.known) / node.worker_count().max(1) as u64;
         // Remove more than arrive, so that the backlog shrinks.
         self.keys += new + new / 4;
@@ -140,7 +140,7 @@ struct Cycle<'w> {
     removed: u64,
     /// Start of the current time slice.
     begun: Instant,
-    stretch: Duration,
+    slice: Duration,
     /// Maximum length of the current time slice.
     longest: Duration,
 }
@@ -148,9 +148,9 @@ struct Cycle<'w> {
 impl<'w> Cycle<'w> {
     fn new(worker: &'w Rc<Worker>, debt: &'w mut Debt) -> Cycle<'w> {
         let live = worker.node.live.load_full();
-        let stretch = STRETCH + STRETCH_PER_EFFORT * live.settings.active_expire_effort;
-        let longest = STRETCH_MAX;
-        Cycle { worker, live, debt, removed: 0, begun: Instant::now(), stretch, longest }
+        let slice = SLICE_BASE + SLICE_PER_EFFORT * live.settings.active_expire_effort;
+        let longest = SLICE_MAX;
+        Cycle { worker, live, debt, removed: 0, begun: Instant::now(), slice, longest }
     }
 
     async fn run(mut self) -> u64 {
@@ -158,36 +158,36 @@ impl<'w> Cycle<'w> {
         for _ in 0..usize::from(BLOCKS).div_ceil(node.worker_count().max(1)) {
             // Leave keys that expire from now on for the next cycle, so that this one terminates.
             let (now, mut slots) = (clock::unix_now(), node.expiry.next_block());
-            let mut due = SomeSlots::new();
+            let mut due = SlotBatch::new();
             loop {
-                let room = TOGETHER - due.len();
-                due.extend(node.keyspace.due_slots(now, slots.clone()).take(room));
+                let spare = PREFETCH_SLOTS - due.len();
+                due.extend(node.keyspace.due_slots(now, slots.clone()).take(spare));
                 let Some(last) = due.last() else { break };
                 slots.start = slots.start.max(last.get() + 1);
-                let taken = self.visit(&mut due, now);
-                for slot in taken {
+                let contended = self.visit(&mut due, now);
+                for slot in contended {
                     self.wait_for(slot, now).await;
                 }
-                if self.is_to_rest() {
-                    self.rest().await;
+                if self.should_yield() {
+                    self.yield_turn().await;
                 }
             }
         }
-        self.end_stretch();
+        self.end_slice();
         self.removed
     }
 
     /// Expires keys in these slots, leaving in `slots` the ones with more to do. Returns the slots
     /// that were locked.
-    fn visit(&mut self, slots: &mut SomeSlots, now: UnixMillis) -> SomeSlots {
+    fn visit(&mut self, slots: &mut SlotBatch, now: UnixMillis) -> SlotBatch {
         let _inside = self.worker.participant.enter();
         let keyspace = self.worker.node.keyspace;
-        let (mut held, mut taken) =
-            (SmallVec::<[SlotGuard<'_>; TOGETHER]>::new(), SomeSlots::new());
+        let (mut held, mut contended) =
+            (SmallVec::<[SlotGuard<'_>; PREFETCH_SLOTS]>::new(), SlotBatch::new());
         for slot in slots.drain(..) {
             match keyspace.try_lock(slot) {
                 Some(guard) => held.push(guard),
-                None => taken.push(slot),
+                None => contended.push(slot),
             }
         }
         keyspace.prefetch_due(&held);
@@ -198,7 +198,7 @@ impl<'w> Cycle<'w> {
                 slots.extend(keyspace.is_due(slot, now).then_some(slot));
             }
         }
-        taken
+        contended
     }
 
     fn count(&mut self, removed: usize) {
@@ -208,8 +208,8 @@ impl<'w> Cycle<'w> {
 
     /// Queues for a contended slot, on which `try_lock` might never succeed.
     async fn wait_for(&mut self, slot: Slot, now: UnixMillis) {
-        self.end_stretch();
-        let held = tokio::time::timeout(WAIT_MAX, self.worker.lock(slot)).await;
+        self.end_slice();
+        let held = tokio::time::timeout(LOCK_TIMEOUT, self.worker.lock(slot)).await;
         self.begun = Instant::now();
         if let Ok((_inside, guard)) = held
             && let Some(removed) = expire(self.worker, &self.live, guard, KEYS_PER_WAIT, now)
@@ -218,27 +218,27 @@ impl<'w> Cycle<'w> {
         }
     }
 
-    fn is_to_rest(&self) -> bool {
+    fn should_yield(&self) -> bool {
         let elapsed = self.begun.elapsed();
-        elapsed > self.stretch && (self.debt.keys == 0 || elapsed > self.longest)
+        elapsed > self.slice && (self.debt.keys == 0 || elapsed > self.longest)
     }
 
     /// Yields to the worker's connections.
-    async fn rest(&mut self) {
-        self.worker.node.stats.rare.expiry_cut_short.fetch_add(1, Ordering::Relaxed);
-        self.end_stretch();
+    async fn yield_turn(&mut self) {
+        self.worker.node.stats.shared.expiry_time_cap_reached.fetch_add(1, Ordering::Relaxed);
+        self.end_slice();
         // Measure CPU time: while the worker was descheduled, clients were waiting too.
-        let rested = clock::thread_time();
-        self.worker.give_way().await;
+        let cpu_before = clock::thread_time();
+        self.worker.yield_slice().await;
         self.begun = Instant::now();
-        self.longest = (clock::thread_time() - rested).clamp(STRETCH_MAX, STRETCH_ALIKE_MAX);
+        self.longest = (clock::thread_time() - cpu_before).clamp(SLICE_MAX, SLICE_MATCHED_MAX);
         self.debt.grow(&self.worker.node);
     }
 
-    fn end_stretch(&self) {
+    fn end_slice(&self) {
         let (took, settings) = (self.begun.elapsed(), &self.live.settings);
         self.worker.stats.expiry_micros.add(took.as_micros() as u64);
-        self.worker.node.observe.note_piece(settings, Storm::Expiry, took);
+        self.worker.node.observe.record_cycle(settings, Storm::Expiry, took);
     }
 }
 
@@ -256,14 +256,14 @@ fn expire(
     if node.expiry_policy() != ExpiryPolicy::Delete || node.moves.hides(slot) {
         return None;
     }
-    let (mut locked, is_told) = (Locked::from(guard), node.tells_of_expiry());
+    let (mut locked, must_propagate) = (Locked::from(guard), node.has_expiry_listeners());
     let (policy, limits) = (ExpiryPolicy::Delete, &live.data.limits);
     let mut db = Db::new(node.keyspace, &mut locked, DbIndex(0), now, policy, limits);
-    if is_told {
+    if must_propagate {
         db.expire_due(slot, budget);
         return Some(node.propagate_expired(&mut db));
     }
-    db.forget_expired();
+    db.stop_recording_expired();
     let (removed, hashes) = (db.expire_due(slot, budget), db.take_expired_fields());
     let fields: usize = hashes.iter().map(|hash| hash.fields.len()).sum();
     Some(node.count_expired(removed - fields, &hashes))
@@ -271,43 +271,47 @@ fn expire(
 
 /// The result of freeing memory by removing expired keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Room {
+pub(crate) enum ReclaimOutcome {
     /// Memory is below the limit, or more expired keys remain to be removed.
-    Made,
+    Reclaimed,
     /// No expired keys remain.
-    Lacking,
+    Exhausted,
 }
 
 /// Removes expired keys until memory is below the limit or `time_limit` elapses. The caller is
 /// inside the barrier.
-pub(crate) fn make_room(worker: &Worker, live: &Live, patience: Option<Duration>) -> Room {
+pub(crate) fn reclaim_expired(
+    worker: &Worker,
+    live: &Live,
+    time_limit: Option<Duration>,
+) -> ReclaimOutcome {
     let (node, now) = (&worker.node, clock::unix_now());
     if !node.active_expiry.load(Ordering::Relaxed) || worker.nothing_due.get() == now {
-        return Room::Lacking;
+        return ReclaimOutcome::Exhausted;
     }
-    let (begun, mut is_taken) = (Instant::now(), false);
+    let (begun, mut is_contended) = (Instant::now(), false);
     for _ in 0..BLOCKS {
         let mut slots = node.expiry.next_block();
         while let Some(slot) = node.keyspace.next_due_slot(now, slots.clone()) {
             let held = node.keyspace.try_lock(slot);
-            is_taken |= held.is_none();
+            is_contended |= held.is_none();
             let removed = held.and_then(|guard| expire(worker, live, guard, KEYS_PER_LOCK, now));
             if removed.is_none() {
                 slots.start = slot.get() + 1;
             }
             if node.memory_estimate() <= live.settings.maxmemory
-                || patience.is_some_and(|patience| begun.elapsed() > patience)
+                || time_limit.is_some_and(|time_limit| begun.elapsed() > time_limit)
             {
-                return Room::Made;
+                return ReclaimOutcome::Reclaimed;
             }
         }
     }
     // A locked slot will be free shortly, unless a long-running script holds it.
-    if is_taken && !node.barrier.has_long_stays() {
-        return Room::Made;
+    if is_contended && !node.barrier.has_long_guards() {
+        return ReclaimOutcome::Reclaimed;
     }
     worker.nothing_due.set(now);
-    Room::Lacking
+    ReclaimOutcome::Exhausted
 }
 
 #[cfg(test)]
@@ -315,7 +319,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_more_is_due_the_sooner_it_is_looked_for() {
+    fn interval_shrinks_as_more_keys_expire() {
         let ms = Duration::from_millis;
         for (why, elapsed, removed, left, want) in [
             ("nothing is due", ms(10), 0, 1_000_000, ms(20)),
@@ -332,8 +336,8 @@ mod tests {
     }
 
     #[test]
-    fn every_slot_has_its_turn() {
-        let rota = Rota { next: AtomicU16::new(u16::MAX - 5) };
+    fn cursor_covers_every_slot() {
+        let rota = ExpiryCursor { next: AtomicU16::new(u16::MAX - 5) };
         let mut seen: Vec<u16> = (0..BLOCKS).flat_map(|_| rota.next_block()).collect();
         seen.sort_unstable();
         assert!(seen.into_iter().eq(0..Slot::COUNT));

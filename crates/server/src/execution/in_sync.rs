@@ -19,12 +19,12 @@ use slotward_resp::decode_value;
 use slotward_topology::Member;
 use slotward_types::{Epoch, Millis, ReplOffset, Slot};
 
-use crate::execution::conn::{Conn, End};
+use crate::execution::conn::{CloseReason, Conn};
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::node::role::RoleWord;
 use crate::platform::clock;
-use crate::services::gates::Gates;
+use crate::services::held_replies::HeldReplies;
 
 /// The error that replaces a reply after a timeout. The write may or may not survive.
 const UNCONFIRMED: &str = "UNCONFIRMED it was executed, but not all in-sync replicas have it yet: it \
@@ -37,7 +37,7 @@ const ASK_UNCONFIRMED: &[u8] =
 pub(crate) const NO_SET: &str =
     "ERR insync needs sentinels: they know who may succeed this master, and must have its writes";
 /// An offset that stands for the whole log.
-const ALL: ReplOffset = ReplOffset(u64::MAX);
+const WHOLE_LOG: ReplOffset = ReplOffset(u64::MAX);
 
 /// Which replies wait for the in-sync set (`CLIENT WRITE-ACKS`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -53,61 +53,61 @@ pub(crate) enum WriteAcks {
 
 /// The node's view of its in-sync set.
 pub(crate) struct InSync {
-    water: Mutex<HighWater>,
+    high_water: Mutex<HighWater>,
     /// The high-water mark: replies that depend on the log up to here may be sent.
     mark: AtomicU64,
     /// Number of connections in this mode, plus other users of prompt acknowledgements.
-    asked: AtomicUsize,
+    prompt_ack_users: AtomicUsize,
     /// Number of connections with held replies.
     waiting: AtomicUsize,
     /// Incremented to make waiters recheck their timeout and lease.
     ticks: AtomicU64,
-    gates: Arc<Gates>,
+    held_replies: Arc<HeldReplies>,
 }
 
 impl InSync {
     /// Creates an empty set. Progress wakes the given held replies.
-    pub(crate) fn new(gates: Arc<Gates>) -> InSync {
+    pub(crate) fn new(held_replies: Arc<HeldReplies>) -> InSync {
         InSync {
-            water: Mutex::default(),
+            high_water: Mutex::default(),
             mark: AtomicU64::new(0),
-            asked: AtomicUsize::new(0),
+            prompt_ack_users: AtomicUsize::new(0),
             waiting: AtomicUsize::new(0),
             ticks: AtomicU64::new(0),
-            gates,
+            held_replies,
         }
     }
 
     /// Whether any connection or the settings use this mode.
     #[inline]
     pub(crate) fn is_used(&self, node: &Node) -> bool {
-        self.asked.load(Ordering::Relaxed) > 0 || node.live.load().in_sync
+        self.prompt_ack_users.load(Ordering::Relaxed) > 0 || node.live.load().in_sync
     }
 
     /// Sets the members whose acknowledgements are required.
     pub(crate) fn set_awaited(&self, epoch: Epoch, members: Vec<Member>) {
-        self.change(|water| water.set_awaited(epoch, members));
+        self.change(|high_water| high_water.set_awaited(epoch, members));
     }
 
     /// Records a replica's acknowledgement, received on a link of this epoch.
     pub(crate) fn on_ack(&self, epoch: Epoch, from: Member, offset: ReplOffset) {
-        self.change(|water| water.on_ack(epoch, from, offset));
+        self.change(|high_water| high_water.on_ack(epoch, from, offset));
     }
 
     fn change(&self, change: impl FnOnce(&mut HighWater)) {
-        let mut water = self.water.lock();
-        change(&mut water);
-        let mark = water.mark().0;
+        let mut high_water = self.high_water.lock();
+        change(&mut high_water);
+        let mark = high_water.mark().0;
         if self.mark.swap(mark, Ordering::SeqCst) < mark && self.waiting.load(Ordering::SeqCst) > 0
         {
-            self.gates.open();
+            self.held_replies.wake_all();
         }
     }
 
     /// Returns the high-water mark and the number of awaited replicas.
     pub(crate) fn status(&self, log_end: ReplOffset) -> (ReplOffset, usize) {
-        let water = self.water.lock();
-        (water.mark().min(log_end), water.awaited().len())
+        let high_water = self.high_water.lock();
+        (high_water.mark().min(log_end), high_water.awaited().len())
     }
 
     fn lacks(&self, reply_offset: ReplOffset) -> bool {
@@ -116,11 +116,11 @@ impl InSync {
 
     /// Registers or unregisters a request for immediate acknowledgements, even with no waiting
     /// clients.
-    pub(crate) fn hurry(&self, wanted: bool) {
+    pub(crate) fn request_prompt_acks(&self, wanted: bool) {
         if wanted {
-            self.asked.fetch_add(1, Ordering::SeqCst);
+            self.prompt_ack_users.fetch_add(1, Ordering::SeqCst);
         } else {
-            self.asked.fetch_sub(1, Ordering::SeqCst);
+            self.prompt_ack_users.fetch_sub(1, Ordering::SeqCst);
         }
     }
 
@@ -128,28 +128,28 @@ impl InSync {
     pub(crate) fn tick(&self) {
         if self.waiting.load(Ordering::SeqCst) > 0 {
             self.ticks.fetch_add(1, Ordering::SeqCst);
-            self.gates.open();
+            self.held_replies.wake_all();
         }
     }
 }
 
 /// The log offset of each slot's last change, which replies about that slot depend on.
-pub(crate) struct SlotEnds {
+pub(crate) struct SlotOffsets {
     of_slot: Box<[AtomicU64]>,
     /// The offset of the last multi-slot change, or the initial offset.
     of_all: AtomicU64,
 }
 
-impl SlotEnds {
+impl SlotOffsets {
     /// Initializes every slot to `end`.
-    pub(crate) fn new(end: ReplOffset) -> SlotEnds {
+    pub(crate) fn new(end: ReplOffset) -> SlotOffsets {
         let of_slot = (0..Slot::COUNT).map(|_| AtomicU64::new(0)).collect();
-        SlotEnds { of_slot, of_all: AtomicU64::new(end.0) }
+        SlotOffsets { of_slot, of_all: AtomicU64::new(end.0) }
     }
 
     /// Records a change. Call with the affected slots locked.
     #[inline]
-    pub(crate) fn note(&self, slot: Option<Slot>, end: ReplOffset) {
+    pub(crate) fn record(&self, slot: Option<Slot>, end: ReplOffset) {
         match slot {
             Some(slot) => self.of_slot[slot.index()].store(end.0, Ordering::Relaxed),
             None => drop(self.of_all.fetch_max(end.0, Ordering::Relaxed)),
@@ -169,35 +169,35 @@ impl Conn {
     pub(crate) fn set_write_acks(&mut self, node: &Node, acks: WriteAcks) {
         let is_in_sync = acks == WriteAcks::InSync;
         if is_in_sync != (self.write_acks == WriteAcks::InSync) {
-            node.in_sync.hurry(is_in_sync);
+            node.in_sync.request_prompt_acks(is_in_sync);
         }
         self.write_acks = acks;
     }
 
     /// Recomputes whether replies wait for the in-sync set.
     #[inline]
-    pub(crate) fn look_at_acks(&mut self, word: RoleWord, by_default: bool) {
+    pub(crate) fn refresh_ack_mode(&mut self, role: RoleWord, by_default: bool) {
         let wanted = match self.write_acks {
             WriteAcks::Default => by_default,
             WriteAcks::Async => false,
             WriteAcks::InSync => true,
         };
         // A replica may expose writes that its master has not acknowledged yet.
-        self.awaits_set = wanted && word.is_managed() && word.is_master();
+        self.awaits_in_sync = wanted && role.is_managed() && role.is_master();
     }
 
     /// Records that a reply depends on the log up to `end`; `None` means all of it.
     #[inline]
-    pub(crate) fn tell_up_to(&mut self, end: Option<ReplOffset>) {
-        self.reply_offset = self.reply_offset.max(end.unwrap_or(ALL));
+    pub(crate) fn depend_on_log(&mut self, end: Option<ReplOffset>) {
+        self.reply_offset = self.reply_offset.max(end.unwrap_or(WHOLE_LOG));
     }
 
     /// Records that an async command's reply depends on the whole log, in this role. Earlier
     /// dependencies were cleared when the preceding replies were flushed. In async mode such a
     /// reply may outlast the role.
-    pub(crate) fn tell_of_all(&mut self, word: RoleWord) {
-        if self.awaits_set {
-            self.guard(word);
+    pub(crate) fn depend_on_whole_log(&mut self, role: RoleWord) {
+        if self.awaits_in_sync {
+            self.guard(role);
         }
     }
 
@@ -206,7 +206,7 @@ impl Conn {
     #[inline]
     pub(crate) fn awaited_offset(&mut self, node: &Node) -> Option<ReplOffset> {
         let reply_offset = std::mem::take(&mut self.reply_offset);
-        if !self.awaits_set || reply_offset == ReplOffset(0) {
+        if !self.awaits_in_sync || reply_offset == ReplOffset(0) {
             return None;
         }
         // A joining replica must catch up to the log end read after it was registered here. Either
@@ -228,12 +228,12 @@ pub(crate) async fn confirmed<'r>(
     reply_offset: ReplOffset,
     made_in: Option<RoleWord>,
     replies: &'r [u8],
-) -> Result<Cow<'r, [u8]>, End> {
+) -> Result<Cow<'r, [u8]>, CloseReason> {
     let (node, begun) = (&worker.node, clock::boot_now());
     node.in_sync.waiting.fetch_add(1, Ordering::SeqCst);
     let ticks = node.in_sync.ticks.load(Ordering::SeqCst);
     let verdict = || {
-        if !node.in_sync.lacks(reply_offset) || made_in.is_some_and(|word| node.role.load() != word)
+        if !node.in_sync.lacks(reply_offset) || made_in.is_some_and(|role| node.role.load() != role)
         {
             return Some(true);
         }
@@ -241,18 +241,18 @@ pub(crate) async fn confirmed<'r>(
         if node.in_sync.ticks.load(Ordering::SeqCst) == ticks {
             return None;
         }
-        if made_in.is_some_and(|word| !node.role.may_reply(word)) {
+        if made_in.is_some_and(|role| !node.role.may_reply(role)) {
             return Some(true);
         }
-        let patience = Millis(node.live.load().settings.insync_timeout);
-        (clock::boot_now().since(begun) >= patience).then_some(false)
+        let timeout = Millis(node.live.load().settings.insync_timeout);
+        (clock::boot_now().since(begun) >= timeout).then_some(false)
     };
-    let is_held = node.gates.pass(&worker.held, verdict).await;
+    let is_confirmed = node.held_replies.wait_for(&worker.held, verdict).await;
     node.in_sync.waiting.fetch_sub(1, Ordering::SeqCst);
-    if is_held {
+    if is_confirmed {
         return Ok(Cow::Borrowed(replies));
     }
-    unconfirmed(replies).map(Cow::Owned).ok_or(End::Dropped)
+    unconfirmed(replies).map(Cow::Owned).ok_or(CloseReason::Dropped)
 }
 
 /// Replaces each non-error reply with an error. Push messages are unchanged.
@@ -276,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_not_confirmed_becomes_as_many_errors() {
+    fn each_unconfirmed_reply_becomes_an_error() {
         let replies = b"+OK\r\n-WRONGTYPE x\r\n>1\r\n+m\r\n*2\r\n:1\r\n$1\r\na\r\n$-1\r\n";
         let error = format!("-{UNCONFIRMED}\r\n");
         let want = format!("{error}-WRONGTYPE x\r\n>1\r\n+m\r\n{error}{error}");
@@ -285,12 +285,12 @@ mod tests {
     }
 
     #[test]
-    fn a_slots_end_covers_changes_of_all() {
-        let ends = SlotEnds::new(ReplOffset(5));
+    fn slot_offset_includes_multi_slot_changes() {
+        let ends = SlotOffsets::new(ReplOffset(5));
         let [a, b] = [1, 2].map(|slot| Slot::new(slot).expect("there is one"));
-        ends.note(Some(a), ReplOffset(9));
+        ends.record(Some(a), ReplOffset(9));
         assert_eq!((ends.get(a), ends.get(b)), (ReplOffset(9), ReplOffset(5)));
-        ends.note(None, ReplOffset(12));
+        ends.record(None, ReplOffset(12));
         assert_eq!((ends.get(a), ends.get(b)), (ReplOffset(12), ReplOffset(12)));
     }
 }

@@ -10,38 +10,38 @@ use tokio::sync::{OwnedRwLockReadGuard, OwnedRwLockWriteGuard};
 
 use crate::execution::worker::Worker;
 use crate::node::Node;
-use crate::platform::barrier::{Barrier, Inside};
+use crate::platform::barrier::{Barrier, BarrierGuard};
 
 /// A guard of the multi-slot lock.
-pub(crate) enum Gate {
+pub(crate) enum MultiSlotGuard {
     /// Not held: at most one slot is needed.
     None,
     /// Shared: slots must be locked in ascending order.
     Shared { _guard: OwnedRwLockReadGuard<()> },
     /// Exclusive: slots may be locked in any order.
-    Alone { _guard: OwnedRwLockWriteGuard<()> },
+    Exclusive { _guard: OwnedRwLockWriteGuard<()> },
 }
 
-impl Gate {
+impl MultiSlotGuard {
     /// Acquires the lock in shared mode.
-    async fn shared(barrier: &Barrier) -> Gate {
-        Gate::Shared { _guard: barrier.several().clone().read_owned().await }
+    async fn shared(barrier: &Barrier) -> MultiSlotGuard {
+        MultiSlotGuard::Shared { _guard: barrier.multi_slot_lock().clone().read_owned().await }
     }
 
     /// Acquires the lock exclusively.
-    pub(crate) async fn alone(barrier: &Barrier) -> Gate {
-        Gate::Alone { _guard: barrier.several().clone().write_owned().await }
+    pub(crate) async fn exclusive(barrier: &Barrier) -> MultiSlotGuard {
+        MultiSlotGuard::Exclusive { _guard: barrier.multi_slot_lock().clone().write_owned().await }
     }
 
     /// Tries to acquire the lock exclusively, without waiting.
-    pub(crate) fn try_alone(barrier: &Barrier) -> Option<Gate> {
-        let guard = barrier.several().clone().try_write_owned().ok()?;
-        Some(Gate::Alone { _guard: guard })
+    pub(crate) fn try_exclusive(barrier: &Barrier) -> Option<MultiSlotGuard> {
+        let guard = barrier.multi_slot_lock().clone().try_write_owned().ok()?;
+        Some(MultiSlotGuard::Exclusive { _guard: guard })
     }
 
     /// Whether the lock is held exclusively.
-    pub(crate) fn is_alone(&self) -> bool {
-        matches!(self, Gate::Alone { .. })
+    pub(crate) fn is_exclusive(&self) -> bool {
+        matches!(self, MultiSlotGuard::Exclusive { .. })
     }
 }
 
@@ -49,26 +49,26 @@ impl Gate {
 pub(crate) async fn lock<'w>(
     worker: &'w Worker,
     slots: &[Slot],
-) -> (Gate, Inside<'w>, Locked<'static>) {
-    let gate = match slots.len() {
-        0 | 1 => Gate::None,
-        _ => Gate::shared(&worker.node.barrier).await,
+) -> (MultiSlotGuard, BarrierGuard<'w>, Locked<'static>) {
+    let multi_slot = match slots.len() {
+        0 | 1 => MultiSlotGuard::None,
+        _ => MultiSlotGuard::shared(&worker.node.barrier).await,
     };
-    let (inside, locked) = lock_behind(&gate, worker, slots).await;
-    (gate, inside, locked)
+    let (inside, locked) = lock_under(&multi_slot, worker, slots).await;
+    (multi_slot, inside, locked)
 }
 
 /// Like [`lock`], for a caller that already has its multi-slot guard.
 ///
 /// # Panics
 /// If several slots are requested without the multi-slot lock.
-pub(crate) async fn lock_behind<'w>(
-    gate: &Gate,
+pub(crate) async fn lock_under<'w>(
+    multi_slot: &MultiSlotGuard,
     worker: &'w Worker,
     slots: &[Slot],
-) -> (Inside<'w>, Locked<'static>) {
-    let is_behind = !matches!(gate, Gate::None);
-    assert!(is_behind || slots.len() < 2, "locking several slots requires the multi-slot lock");
+) -> (BarrierGuard<'w>, Locked<'static>) {
+    let is_held = !matches!(multi_slot, MultiSlotGuard::None);
+    assert!(is_held || slots.len() < 2, "locking several slots requires the multi-slot lock");
     let mut locked = Locked::new();
     let Some((last, first)) = slots.split_last() else {
         return (worker.participant.enter(), locked);
@@ -86,11 +86,11 @@ pub(crate) async fn lock_behind<'w>(
 pub(crate) async fn lock_one_more<'w>(
     worker: &'w Worker,
     slot: Slot,
-    inside: &mut Option<Inside<'w>>,
+    inside: &mut Option<BarrierGuard<'w>>,
     locked: &mut Locked<'static>,
 ) {
     // Release the worker's barrier flag, which its other connections use in the meantime.
-    let stay = worker.node.barrier.stay();
+    let stay = worker.node.barrier.long_guard();
     *inside = None;
     let (entered, guard) = worker.lock(slot).await;
     *inside = Some(entered);
@@ -99,12 +99,14 @@ pub(crate) async fn lock_one_more<'w>(
 }
 
 /// Locks slots, given in ascending order, if all are free. The caller is inside the barrier.
-pub(crate) fn try_lock(node: &Node, slots: &[Slot]) -> Option<(Gate, Locked<'static>)> {
-    let gate = match slots.len() {
-        0 | 1 => Gate::None,
-        _ => Gate::Shared { _guard: node.barrier.several().clone().try_read_owned().ok()? },
+pub(crate) fn try_lock(node: &Node, slots: &[Slot]) -> Option<(MultiSlotGuard, Locked<'static>)> {
+    let multi_slot = match slots.len() {
+        0 | 1 => MultiSlotGuard::None,
+        _ => MultiSlotGuard::Shared {
+            _guard: node.barrier.multi_slot_lock().clone().try_read_owned().ok()?,
+        },
     };
-    Some((gate, lock_free(node, slots)?))
+    Some((multi_slot, try_lock_all(node, slots)?))
 }
 
 /// Tries to lock slots, given in ascending order, from a barrier action, which already holds the
@@ -114,7 +116,7 @@ pub(crate) fn try_lock(node: &Node, slots: &[Slot]) -> Option<(Gate, Locked<'sta
 /// If no barrier action is running.
 pub(crate) fn lock_in_action(node: &Node, slots: &[Slot]) -> Option<Locked<'static>> {
     assert!(node.barrier.is_acting(), "must be called from a barrier action");
-    lock_free(node, slots)
+    try_lock_all(node, slots)
 }
 
 /// Locks slots, given in ascending order, from outside the barrier. This requires the multi-slot
@@ -122,16 +124,16 @@ pub(crate) fn lock_in_action(node: &Node, slots: &[Slot]) -> Option<Locked<'stat
 pub(crate) async fn lock_outside(
     node: &Node,
     slots: impl Iterator<Item = Slot>,
-) -> (Gate, Locked<'static>) {
-    let gate = Gate::shared(&node.barrier).await;
+) -> (MultiSlotGuard, Locked<'static>) {
+    let multi_slot = MultiSlotGuard::shared(&node.barrier).await;
     let mut locked = Locked::new();
     for slot in slots {
         locked.push(node.keyspace.lock(slot).await);
     }
-    (gate, locked)
+    (multi_slot, locked)
 }
 
-fn lock_free(node: &Node, slots: &[Slot]) -> Option<Locked<'static>> {
+fn try_lock_all(node: &Node, slots: &[Slot]) -> Option<Locked<'static>> {
     let mut locked = Locked::new();
     for slot in slots {
         locked.push(node.keyspace.try_lock(*slot)?);

@@ -16,10 +16,10 @@ impl ExecutionContext<'_> {
         handler: Handler,
         argv: Args<'_>,
     ) -> Flow {
-        let of_data = info.flags.is_of_data();
+        let of_data = info.flags.accesses_data();
         let pause = &self.node.pause;
         let paused = if of_data { pause.of_data() } else { pause.now() };
-        if let Some(wait) = Self::waits(paused, info.flags) {
+        if let Some(wait) = Self::pause_wait(paused, info.flags) {
             return Flow::Wait(wait);
         }
         let refusal = match info.flags.has(Flags::WRITE) {
@@ -31,13 +31,13 @@ impl ExecutionContext<'_> {
         }
         let may_wait = !matches!(handler, Handler::Immediate(_));
         if of_data || (may_wait && !info.flags.has(Flags::STALE)) {
-            self.conn.guard(self.admission.word);
+            self.conn.guard(self.admission.role);
         }
         match handler {
             Handler::Immediate(run) => {
                 self.node_now(id, run, argv);
-                if self.conn.exec_asked {
-                    self.conn.exec_asked = false;
+                if self.conn.exec_requested {
+                    self.conn.exec_requested = false;
                     return Flow::Wait(Wait::Exec);
                 }
                 Flow::Next
@@ -67,7 +67,7 @@ impl ExecutionContext<'_> {
         let start = self.reply.len();
         self.effects.clear();
         let outcome = run(&mut self.node_call(argv, None));
-        if self.conn.exec_asked {
+        if self.conn.exec_requested {
             // Its reply is yet to come.
             return;
         }
@@ -90,7 +90,7 @@ impl ExecutionContext<'_> {
             reply: &mut *self.reply,
             effects: &mut *self.effects,
             now: self.admission.now,
-            word: self.admission.word,
+            role: self.admission.role,
             held,
         }
     }

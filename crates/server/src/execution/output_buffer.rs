@@ -15,18 +15,18 @@ use std::time::{Duration, Instant};
 
 use slotward_config::BufferLimit;
 
-use crate::execution::conn::{Conn, End};
+use crate::execution::conn::{CloseReason, Conn};
 use crate::execution::worker::Worker;
 use crate::node::role::RoleWord;
 use crate::platform::stream::Stream;
 use crate::services::clients::mark;
 
 /// Reading resumes after the client has accepted no output for this long.
-const PATIENCE: Duration = Duration::from_millis(100);
+const STALL_TIMEOUT: Duration = Duration::from_millis(100);
 /// Interval between checks of the soft limit.
-const LOOK: Duration = Duration::from_secs(1);
+const LIMIT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum chunk size. Small replies share a chunk.
-const PIECE_BYTES: usize = 16 << 10;
+const CHUNK_BYTES: usize = 16 << 10;
 
 /// Maximum output buffered for an unauthenticated client.
 const UNAUTHENTICATED_BYTES_MAX: usize = 64 << 10;
@@ -35,12 +35,12 @@ const UNAUTHENTICATED_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug, Default)]
 pub(crate) struct OutputBuffer {
     /// Chunked, so that growth never reallocates.
-    pieces: VecDeque<Vec<u8>>,
+    chunks: VecDeque<Vec<u8>>,
     /// Bytes of the first chunk already written.
     written: usize,
     bytes: usize,
     /// Total capacity of the chunks.
-    held: usize,
+    allocated: usize,
     /// The role the replies were produced in, if they expose data.
     made_in: Option<RoleWord>,
     /// The client accepted nothing within the stall timeout.
@@ -52,23 +52,23 @@ pub(crate) struct OutputBuffer {
 impl OutputBuffer {
     fn put(&mut self, mut replies: &[u8]) {
         self.bytes += replies.len();
-        if let Some(last) = self.pieces.back_mut() {
-            let room = (last.capacity() - last.len()).min(replies.len());
-            last.extend_from_slice(&replies[..room]);
-            replies = &replies[room..];
+        if let Some(last) = self.chunks.back_mut() {
+            let spare = (last.capacity() - last.len()).min(replies.len());
+            last.extend_from_slice(&replies[..spare]);
+            replies = &replies[spare..];
         }
         if !replies.is_empty() {
-            let mut piece = Vec::with_capacity(replies.len().max(PIECE_BYTES));
-            piece.extend_from_slice(replies);
-            self.held += piece.capacity();
-            self.pieces.push_back(piece);
+            let mut chunk = Vec::with_capacity(replies.len().max(CHUNK_BYTES));
+            chunk.extend_from_slice(replies);
+            self.allocated += chunk.capacity();
+            self.chunks.push_back(chunk);
         }
     }
 
     /// Writes as much as the socket accepts. Returns whether anything was written.
     fn write(&mut self, worker: &Worker, stream: &Stream) -> io::Result<bool> {
         let before = self.bytes;
-        while let Some(first) = self.pieces.front() {
+        while let Some(first) = self.chunks.front() {
             match stream.try_write(&first[self.written..]) {
                 Ok(count) => self.advance(count),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
@@ -82,8 +82,8 @@ impl OutputBuffer {
     fn advance(&mut self, count: usize) {
         self.bytes -= count;
         self.written += count;
-        if self.pieces.front().is_some_and(|first| first.len() == self.written) {
-            self.held -= self.pieces.pop_front().map_or(0, |first| first.capacity());
+        if self.chunks.front().is_some_and(|first| first.len() == self.written) {
+            self.allocated -= self.chunks.pop_front().map_or(0, |first| first.capacity());
             self.written = 0;
         }
     }
@@ -100,38 +100,38 @@ impl Conn {
     }
 
     /// Writes buffered output without blocking. Returns whether the buffer is now empty.
-    fn write_buffered(&mut self, worker: &Worker, stream: &Stream) -> Result<bool, End> {
+    fn write_buffered(&mut self, worker: &Worker, stream: &Stream) -> Result<bool, CloseReason> {
         let Some(output) = &mut self.output_buffer else { return Ok(true) };
         if output.made_in.is_some_and(|made_in| !worker.node.role.may_reply(made_in)) {
-            return Err(End::Dropped);
+            return Err(CloseReason::Dropped);
         }
-        if output.write(worker, stream).map_err(|_| End::Closed)? {
+        if output.write(worker, stream).map_err(|_| CloseReason::Closed)? {
             output.is_stuck = false;
         }
         let (left, since) = (output.bytes, output.since);
-        self.client.output_bytes.store(output.held as u64, Ordering::Relaxed);
+        self.client.output_bytes.store(output.allocated as u64, Ordering::Relaxed);
         if left == 0 {
             self.output_buffer = None;
             note_wait(worker, since);
-            self.client.over_since.store(0, Ordering::Relaxed);
+            self.client.soft_limit_since.store(0, Ordering::Relaxed);
         }
         Ok(left == 0)
     }
 
     /// Closes a client that exceeds its output buffer limit.
-    fn check_buffered(&mut self, worker: &Worker) -> Result<(), End> {
+    fn check_buffered(&mut self, worker: &Worker) -> Result<(), CloseReason> {
         let limit = self.output_limit(worker);
         if self.client.is_killed() {
-            return Err(End::Closed);
+            return Err(CloseReason::Closed);
         }
         let unread = self.output_buffer.as_ref().map_or(0, |output| output.bytes);
         if self.account.is_none() && unread > UNAUTHENTICATED_BYTES_MAX {
-            return Err(End::Dropped);
+            return Err(CloseReason::Dropped);
         }
         if self.client.exceeds(&limit) {
             note_wait(worker, self.output_buffer.as_ref().and_then(|output| output.since));
-            self.client.give_up(&worker.node.stats, "it does not read its replies");
-            return Err(End::Closed);
+            self.client.kill_for_output_limit(&worker.node.stats, "it does not read its replies");
+            return Err(CloseReason::Closed);
         }
         Ok(())
     }
@@ -142,11 +142,11 @@ impl Conn {
         &mut self,
         worker: &Worker,
         stream: &Stream,
-        patience: Duration,
-    ) -> Result<Option<bool>, End> {
-        match tokio::time::timeout(patience, stream.writable()).await {
+        timeout: Duration,
+    ) -> Result<Option<bool>, CloseReason> {
+        match tokio::time::timeout(timeout, stream.writable()).await {
             Ok(Ok(())) => self.write_buffered(worker, stream).map(Some),
-            Ok(Err(_)) => Err(End::Closed),
+            Ok(Err(_)) => Err(CloseReason::Closed),
             Err(_elapsed) => Ok(None),
         }
     }
@@ -157,26 +157,26 @@ fn note_wait(worker: &Worker, since: Option<Instant>) {
     let ms = since.map_or(0, |since| since.elapsed().as_millis() as u64);
     if ms > 0 {
         let node = &worker.node;
-        node.observe.note_latency(&node.live.load().settings, "client-output", ms);
+        node.observe.record_latency(&node.live.load().settings, "client-output", ms);
     }
 }
 
 /// Appends replies that the socket did not accept to the output buffer.
 #[cold]
-pub(crate) fn keep(
+pub(crate) fn enqueue(
     worker: &Worker,
     stream: &Stream,
     conn: &mut Conn,
     replies: &[u8],
     made_in: Option<RoleWord>,
-) -> Result<(), End> {
+) -> Result<(), CloseReason> {
     let output = conn.output_buffer.get_or_insert_default();
     output.since.get_or_insert_with(Instant::now);
     if let (Some(before), Some(now)) = (output.made_in, made_in)
         && before != now
         && before.is_managed()
     {
-        return Err(End::Dropped);
+        return Err(CloseReason::Dropped);
     }
     output.made_in = made_in.or(output.made_in);
     output.put(replies);
@@ -188,21 +188,25 @@ pub(crate) fn keep(
 
 /// Waits until the output is drained, or the client stalls and reading must resume.
 #[inline]
-pub(crate) async fn be_patient(
+pub(crate) async fn apply_backpressure(
     worker: &Worker,
     stream: &Stream,
     conn: &mut Conn,
-) -> Result<(), End> {
+) -> Result<(), CloseReason> {
     // Boxed to keep the connection's future small.
     match conn.output_buffer.as_ref().is_some_and(|output| !output.is_stuck) {
-        true => Box::pin(give_time(worker, stream, conn)).await,
+        true => Box::pin(drain_until_stalled(worker, stream, conn)).await,
         false => Ok(()),
     }
 }
 
-async fn give_time(worker: &Worker, stream: &Stream, conn: &mut Conn) -> Result<(), End> {
+async fn drain_until_stalled(
+    worker: &Worker,
+    stream: &Stream,
+    conn: &mut Conn,
+) -> Result<(), CloseReason> {
     loop {
-        match conn.wait_buffered(worker, stream, PATIENCE).await? {
+        match conn.wait_buffered(worker, stream, STALL_TIMEOUT).await? {
             Some(true) => return Ok(()),
             Some(false) => conn.check_buffered(worker)?,
             None => {
@@ -216,10 +220,14 @@ async fn give_time(worker: &Worker, stream: &Stream, conn: &mut Conn) -> Result<
 }
 
 /// Writes all buffered output. Call before a connection blocks, closes or is handed over.
-pub(crate) async fn drain(worker: &Worker, stream: &Stream, conn: &mut Conn) -> Result<(), End> {
+pub(crate) async fn drain(
+    worker: &Worker,
+    stream: &Stream,
+    conn: &mut Conn,
+) -> Result<(), CloseReason> {
     while conn.output_buffer.is_some() {
         conn.check_buffered(worker)?;
-        conn.wait_buffered(worker, stream, LOOK).await?;
+        conn.wait_buffered(worker, stream, LIMIT_CHECK_INTERVAL).await?;
     }
     Ok(())
 }
@@ -230,9 +238,9 @@ pub(crate) fn poll(
     stream: &Stream,
     conn: &mut Conn,
     context: &mut Context<'_>,
-) -> Poll<Result<(), End>> {
+) -> Poll<Result<(), CloseReason>> {
     while conn.output_buffer.is_some() {
-        std::task::ready!(stream.poll_writable(context)).map_err(|_| End::Closed)?;
+        std::task::ready!(stream.poll_writable(context)).map_err(|_| CloseReason::Closed)?;
         conn.write_buffered(worker, stream)?;
     }
     Poll::Ready(Ok(()))
@@ -243,7 +251,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pieces_leave_in_order_and_in_any_portions() {
+    fn partial_writes_preserve_order() {
         for portion in [1, 7, 16 << 10, 40_000] {
             let mut output = OutputBuffer::default();
             let mut wanted = Vec::new();
@@ -254,13 +262,13 @@ mod tests {
             }
             assert_eq!(output.bytes, wanted.len());
             let mut seen = Vec::new();
-            while let Some(first) = output.pieces.front() {
+            while let Some(first) = output.chunks.front() {
                 let rest = &first[output.written..];
                 let count = portion.min(rest.len());
                 seen.extend_from_slice(&rest[..count]);
                 output.advance(count);
             }
-            assert!(seen == wanted && output.bytes == 0 && output.held == 0, "by {portion}");
+            assert!(seen == wanted && output.bytes == 0 && output.allocated == 0, "by {portion}");
         }
     }
 }

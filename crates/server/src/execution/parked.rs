@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
-use slotward_commands::{CommandId, Flags, Found};
+use slotward_commands::{CommandId, CommandLookup, Flags};
 use slotward_keyspace::Locked;
 use slotward_resp::Args;
 use slotward_types::Slot;
@@ -13,15 +13,15 @@ use slotward_types::Slot;
 use crate::execution::admission::Admission;
 use crate::execution::batch::Batch;
 use crate::execution::call::{CommandResult, Exec, Handler, HandlerFuture, NodeCall};
-use crate::execution::conn::End;
+use crate::execution::conn::CloseReason;
 use crate::execution::execute::{Flow, Wait};
-use crate::execution::locking::{self, Gate};
+use crate::execution::locking::{self, MultiSlotGuard};
 use crate::execution::prepare::slots_of;
 use crate::execution::script;
 use crate::execution::transaction;
 use crate::node::Node;
-use crate::node::cluster_change::Attempts;
-use crate::platform::barrier::Inside;
+use crate::node::cluster_change::ConflictRetry;
+use crate::platform::barrier::BarrierGuard;
 use crate::platform::stream::Stream;
 use crate::services::clients::mark;
 use crate::services::pause::Paused;
@@ -34,7 +34,7 @@ pub(crate) async fn wait(
     buffer: &[u8],
     index: usize,
     wait: Wait,
-) -> Result<bool, End> {
+) -> Result<bool, CloseReason> {
     match wait {
         Wait::Slot(slot) => {
             let worker = batch.worker;
@@ -45,8 +45,8 @@ pub(crate) async fn wait(
                 None => Ok(true),
             }
         }
-        Wait::Slots => with_several(batch, buffer, index).await,
-        Wait::More => with_more(batch, buffer, index).await,
+        Wait::Slots => run_multi_slot(batch, buffer, index).await,
+        Wait::MoreSlots => run_with_dynamic_slots(batch, buffer, index).await,
         Wait::Script(before) => run_script(batch, buffer, index, before).await,
         Wait::Pause(writes) => {
             batch.flush(stream).await?;
@@ -64,7 +64,7 @@ pub(crate) async fn wait(
             Ok(true)
         }
         Wait::Node(id) => {
-            let mut is_done = exclusive_at_once(batch, buffer, index, id).await;
+            let mut is_done = try_exclusive(batch, buffer, index, id).await;
             if !is_done {
                 // This may be slow, so flush earlier replies first.
                 let flags = batch.worker.node.commands.info(id).flags;
@@ -75,8 +75,8 @@ pub(crate) async fn wait(
                 batch.renew()?;
                 is_done = node_command(batch, buffer, index, id).await;
                 batch.note_query();
-                if flags.is_of_data() {
-                    batch.conn.tell_of_all(batch.admission.word);
+                if flags.accesses_data() {
+                    batch.conn.depend_on_whole_log(batch.admission.role);
                 }
             }
             // It may have changed anything (`SWAPDB`).
@@ -94,8 +94,8 @@ async fn run_script(
     batch: &mut Batch<'_>,
     buffer: &[u8],
     index: usize,
-    before: script::Before,
-) -> Result<bool, End> {
+    before: script::ParkReason,
+) -> Result<bool, CloseReason> {
     let prepared = batch.scratch.group[index];
     let spans = std::mem::take(&mut batch.scratch.spans);
     let slots = std::mem::take(&mut batch.scratch.slots);
@@ -107,13 +107,17 @@ async fn run_script(
 }
 
 /// Locks the slots of a multi-key command and runs it.
-async fn with_several(batch: &mut Batch<'_>, buffer: &[u8], index: usize) -> Result<bool, End> {
+async fn run_multi_slot(
+    batch: &mut Batch<'_>,
+    buffer: &[u8],
+    index: usize,
+) -> Result<bool, CloseReason> {
     let worker = batch.worker;
     let prepared = batch.scratch.group[index];
     let slots: Vec<Slot> = slots_of(&prepared, &batch.scratch.slots).to_vec();
     let held = locking::lock(worker, &slots);
     match or_busy(batch, index, Some(&slots), held).await {
-        Some((_gate, inside, mut locked)) => {
+        Some((_multi_slot, inside, mut locked)) => {
             resume(batch, buffer, index, inside, &mut locked).map(is_done)
         }
         None => Ok(true),
@@ -132,7 +136,9 @@ async fn or_busy<T>(
     wait: impl Future<Output = T>,
 ) -> Option<T> {
     let node = &batch.worker.node;
-    let Found::Command(id) = batch.scratch.group[index].found() else { return Some(wait.await) };
+    let CommandLookup::Command(id) = batch.scratch.group[index].found() else {
+        return Some(wait.await);
+    };
     match script::or_busy(node, slots, node.commands.info(id).flags, wait).await {
         Ok(got) => Some(got),
         Err(text) => {
@@ -144,22 +150,26 @@ async fn or_busy<T>(
 
 /// Retries a command that discovers keys as it runs, until all their slots are locked. The
 /// exclusive multi-slot lock allows waiting for any slot.
-async fn with_more(batch: &mut Batch<'_>, buffer: &[u8], index: usize) -> Result<bool, End> {
+async fn run_with_dynamic_slots(
+    batch: &mut Batch<'_>,
+    buffer: &[u8],
+    index: usize,
+) -> Result<bool, CloseReason> {
     let worker = batch.worker;
-    let gate = Gate::alone(&worker.node.barrier);
-    let Some(gate) = or_busy(batch, index, None, gate).await else { return Ok(true) };
+    let multi_slot = MultiSlotGuard::exclusive(&worker.node.barrier);
+    let Some(multi_slot) = or_busy(batch, index, None, multi_slot).await else { return Ok(true) };
     let prepared = batch.scratch.group[index];
     let mut slots: Vec<Slot> = slots_of(&prepared, &batch.scratch.slots).to_vec();
     loop {
-        slots.append(&mut batch.scratch.effects.take_needs());
+        slots.append(&mut batch.scratch.effects.take_needed_slots());
         slots.sort_unstable();
         slots.dedup();
-        let held = locking::lock_behind(&gate, worker, &slots);
+        let held = locking::lock_under(&multi_slot, worker, &slots);
         let Some((inside, mut locked)) = or_busy(batch, index, Some(&slots), held).await else {
             return Ok(true);
         };
         match resume(batch, buffer, index, inside, &mut locked)? {
-            Flow::Wait(Wait::More) => {}
+            Flow::Wait(Wait::MoreSlots) => {}
             flow => return Ok(is_done(flow)),
         }
     }
@@ -169,9 +179,9 @@ fn resume(
     batch: &mut Batch<'_>,
     buffer: &[u8],
     index: usize,
-    _inside: Inside<'_>,
+    _inside: BarrierGuard<'_>,
     locked: &mut Locked<'static>,
-) -> Result<Flow, End> {
+) -> Result<Flow, CloseReason> {
     batch.renew()?;
     let prepared = batch.scratch.group[index];
     let spans = std::mem::take(&mut batch.scratch.spans);
@@ -184,30 +194,25 @@ fn resume(
 
 /// Runs an exclusive command if the worker barrier is available immediately. Otherwise, or for
 /// other commands, does nothing and returns `false`.
-async fn exclusive_at_once(
-    batch: &mut Batch<'_>,
-    buffer: &[u8],
-    index: usize,
-    id: CommandId,
-) -> bool {
+async fn try_exclusive(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: CommandId) -> bool {
     let node = batch.worker.node.clone();
     let info = node.commands.info(id);
     let Exec::Node(Handler::Exclusive(run)) = info.exec else { return false };
     let writes = info.flags.has(Flags::WRITE);
-    let of_data = info.flags.is_of_data();
+    let of_data = info.flags.accesses_data();
     let prepared = batch.scratch.group[index];
     let spans = std::mem::take(&mut batch.scratch.spans);
     let argv = prepared.argv(buffer, &spans);
     batch.scratch.effects.clear();
     let start = batch.scratch.reply.len();
     let mut context = batch.context();
-    let is_done = node.barrier.run_now(|| {
-        if of_data && node.pause.stops(writes) || node.role.load() != context.admission.word {
+    let is_done = node.barrier.try_run(|| {
+        if of_data && node.pause.stops(writes) || node.role.load() != context.admission.role {
             return false;
         }
         let outcome = run(&mut context.node_call(argv, None));
         // A cluster change needs the sentinels, so retry on the async path.
-        let is_decided = context.conn.wished.take().is_none();
+        let is_decided = context.conn.cluster_change.take().is_none();
         if is_decided {
             context.settle_node(id, start, outcome, argv);
         } else {
@@ -259,9 +264,9 @@ async fn exclusive(
 ) -> bool {
     let flags = node.commands.info(id).flags;
     let writes = flags.has(Flags::WRITE);
-    let of_data = flags.is_of_data();
+    let of_data = flags.accesses_data();
     let start = batch.scratch.reply.len();
-    let attempts = Attempts::begin();
+    let attempts = ConflictRetry::begin();
     loop {
         let mut context = batch.context();
         let mut is_paused = false;
@@ -272,7 +277,7 @@ async fn exclusive(
                 return;
             }
             // The role may have changed while the barrier was waited for.
-            if context.node.role.load() != context.admission.word
+            if context.node.role.load() != context.admission.role
                 && let Some(refusal) = Admission::new(node).refusal(flags)
             {
                 context.reject(id, refusal);
@@ -287,7 +292,7 @@ async fn exclusive(
         if is_paused {
             return false;
         }
-        let Some(change) = batch.conn.wished.take() else {
+        let Some(change) = batch.conn.cluster_change.take() else {
             if writes {
                 node.saves.until_emptied().await;
             }
@@ -298,7 +303,7 @@ async fn exclusive(
             return true;
         };
         batch.scratch.reply.truncate(start);
-        if !attempts.again(&refusal).await {
+        if !attempts.should_retry(&refusal).await {
             batch.context().reject(id, &refusal.text);
             return true;
         }
@@ -306,8 +311,8 @@ async fn exclusive(
 }
 
 /// Polls a handler once. With all slots locked it should not need to wait.
-pub(crate) fn at_once(mut later: HandlerFuture<'_>) -> CommandResult {
-    match Pin::new(&mut later).poll(&mut Context::from_waker(Waker::noop())) {
+pub(crate) fn poll_once(mut future: HandlerFuture<'_>) -> CommandResult {
+    match Pin::new(&mut future).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(outcome) => outcome,
         Poll::Pending => Err(slotward_commands::CmdError::text(
             "ERR This command would have to wait, which it cannot inside a transaction",

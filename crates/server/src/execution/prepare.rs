@@ -1,6 +1,6 @@
 //! Looks up a group of commands and prefetches their keys.
 
-use slotward_commands::{CommandId, Found, KeyShape};
+use slotward_commands::{CommandId, CommandLookup, KeyShape};
 use slotward_keyspace::{DbIndex, Key, Keyspace};
 use slotward_resp::{Args, Span};
 use slotward_types::Slot;
@@ -16,11 +16,11 @@ pub(crate) const GROUP: usize = 16;
 /// A parsed and looked-up command. Its arguments remain in the input buffer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Prepared {
-    found: Found,
+    found: CommandLookup,
     /// Its arguments' spans: from, to.
     spans: (u32, u32),
     /// Its half-open byte range in the input.
-    pub(super) place: (usize, usize),
+    pub(super) input_range: (usize, usize),
     pub(super) key: Option<PreparedKey>,
     pub(super) slots: Slots,
     /// See [`CommandInfo::member`].
@@ -46,11 +46,11 @@ pub(super) enum Slots {
 
 impl Prepared {
     /// Creates a command from a range of the scratch's spans, before lookup.
-    pub(crate) fn at(from: usize, to: usize, place: (usize, usize)) -> Prepared {
+    pub(crate) fn at(from: usize, to: usize, input_range: (usize, usize)) -> Prepared {
         Prepared {
-            found: Found::Unknown,
+            found: CommandLookup::Unknown,
             spans: (from as u32, to as u32),
-            place,
+            input_range,
             key: None,
             slots: Slots::None,
             member: 0,
@@ -59,7 +59,7 @@ impl Prepared {
 
     /// The lookup result.
     #[inline]
-    pub(crate) fn found(&self) -> Found {
+    pub(crate) fn found(&self) -> CommandLookup {
         self.found
     }
 
@@ -70,13 +70,13 @@ impl Prepared {
 
     /// Index of the first byte after it.
     pub(crate) fn end(&self) -> usize {
-        self.place.1
+        self.input_range.1
     }
 
     /// Whether it looks up a member in the same collection as `other`. A hash collision only wastes
     /// a prefetch.
     #[inline]
-    fn looks_into_same_as(&self, other: &Prepared) -> bool {
+    fn shares_collection_with(&self, other: &Prepared) -> bool {
         match (self.key, other.key) {
             (Some(key), Some(other)) => self.member != 0 && key.hash == other.hash,
             _ => false,
@@ -84,8 +84,11 @@ impl Prepared {
     }
 
     /// The command's details, if it runs a script.
-    pub(crate) fn as_script(&self, node: &Node) -> Option<(CommandId, CommandInfo, script::Calls)> {
-        let Found::Command(id) = self.found else { return None };
+    pub(crate) fn as_script(
+        &self,
+        node: &Node,
+    ) -> Option<(CommandId, CommandInfo, script::ScriptInvocation)> {
+        let CommandLookup::Command(id) = self.found else { return None };
         let info = *node.commands.info(id);
         if let Exec::Script(calls) = info.exec { Some((id, info, calls)) } else { None }
     }
@@ -115,7 +118,7 @@ pub(crate) fn prepare(node: &Node, db: DbIndex, buffer: &[u8], scratch: &mut Scr
     for prepared in group.iter_mut() {
         let argv = prepared.argv(buffer, spans);
         prepared.found = node.commands.find(argv);
-        let Found::Command(id) = prepared.found else { continue };
+        let CommandLookup::Command(id) = prepared.found else { continue };
         let info = node.commands.info(id);
         prepared.member = info.member;
         match info.shape {
@@ -146,7 +149,7 @@ pub(crate) fn prepare(node: &Node, db: DbIndex, buffer: &[u8], scratch: &mut Scr
     }
     let mut rest = group.as_slice();
     while let [first, ..] = rest {
-        let run = rest.iter().take_while(|prepared| prepared.looks_into_same_as(first)).count();
+        let run = rest.iter().take_while(|prepared| prepared.shares_collection_with(first)).count();
         // Prefetching a single member gains nothing.
         if run > 1 {
             prefetch_members(node, db, buffer, spans, &rest[..run]);

@@ -1,7 +1,7 @@
 //! Propagates a command's changes to subscribers and the replication log.
 
 use slotward_commands::{EventClass, Flags, Removal};
-use slotward_keyspace::{DbIndex, Notes};
+use slotward_keyspace::{DbEvents, DbIndex};
 use slotward_resp::{Args, OwnedArgs};
 use slotward_types::{ReplOffset, Slot};
 
@@ -17,7 +17,7 @@ impl ExecutionContext<'_> {
         wanted: EventClass,
         data: &DataCall<'_>,
         expired: &[Removal],
-        notes: Notes,
+        notes: DbEvents,
     ) {
         let node = self.node;
         expired.iter().for_each(|removal| node.pubsub.notify_removal(wanted, removal));
@@ -33,11 +33,11 @@ impl ExecutionContext<'_> {
         let changes = self.effects.changes();
         self.worker.stats.changes.add(changes);
         if !removed.is_empty() {
-            self.node.stats.rare.on_removed(&removed);
+            self.node.stats.shared.on_removed(&removed);
         }
         if !self.node.replication.wants_writes() {
-            if !self.admission.word.is_master() {
-                self.node.replica_expiry.note(self.node, self.conn.db, argv);
+            if !self.admission.role.is_master() {
+                self.node.replica_expiry.track(self.node, self.conn.db, argv);
             }
             return;
         }
@@ -55,15 +55,15 @@ impl ExecutionContext<'_> {
     #[inline(never)]
     fn propagate_now(&mut self, slot: Option<Slot>, argv: Args<'_>, removed: Vec<Removal>) {
         let changes = self.effects.changes();
-        let own = self.node.commands.by_own_name(argv);
-        let argv = own.as_ref().map_or(argv, OwnedArgs::as_args);
+        let original = self.node.commands.with_original_name(argv);
+        let argv = original.as_ref().map_or(argv, OwnedArgs::as_args);
         let db = self.conn.db;
-        if let Some(kept) = &mut self.conn.propagated {
+        if let Some(pending) = &mut self.conn.propagated {
             // In a transaction, buffer the effects and append them atomically at the end.
-            kept.extend(removed.into_iter().map(|removal| (removal.db, removal.command)));
+            pending.extend(removed.into_iter().map(|removal| (removal.db, removal.command)));
             match self.effects.rewritten() {
-                Some(commands) => kept.extend(commands.iter().map(|c| (db, c.clone()))),
-                None if changes > 0 => kept.push((db, argv.into())),
+                Some(commands) => pending.extend(commands.iter().map(|c| (db, c.clone()))),
+                None if changes > 0 => pending.push((db, argv.into())),
                 None => {}
             }
             return;
@@ -83,7 +83,7 @@ impl ExecutionContext<'_> {
 
     #[inline]
     fn append(&self, slot: Option<Slot>, commands: &[(DbIndex, Args<'_>)]) -> ReplOffset {
-        self.node.replication.tell_time(self.admission.now);
+        self.node.replication.append_timestamp(self.admission.now);
         self.node.replication.append(slot, commands)
     }
 }

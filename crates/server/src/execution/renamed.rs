@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use slotward_commands::{CommandId, Found, Registry};
+use slotward_commands::{CommandId, CommandLookup, Registry};
 use slotward_config::bytes_of;
 use slotward_resp::{Args, OwnedArgs};
 
@@ -48,23 +48,27 @@ impl Renamed {
     }
 
     /// Looks up a command, applying the renames.
-    pub(crate) fn find(&self, registry: &Registry, argv: Args<'_>) -> Found {
+    pub(crate) fn find(&self, registry: &Registry, argv: Args<'_>) -> CommandLookup {
         let id = argv.get(0).and_then(|name| self.top_level(registry, name));
-        let Some(id) = id else { return Found::Unknown };
+        let Some(id) = id else { return CommandLookup::Unknown };
         let subcommands = registry.subcommands(id);
         let Some(word) = argv.get(1).filter(|_| !subcommands.is_empty()) else {
-            return Found::Command(id);
+            return CommandLookup::Command(id);
         };
-        let is_it =
+        let has_name =
             |sub: &&CommandId| registry.command(**sub).name.as_bytes().eq_ignore_ascii_case(word);
         subcommands
             .iter()
-            .find(is_it)
-            .map_or(Found::UnknownSubcommand(id), |id| Found::Command(*id))
+            .find(has_name)
+            .map_or(CommandLookup::UnknownSubcommand(id), |id| CommandLookup::Command(*id))
     }
 
     /// Returns the command under its original name, if it was called by a new one.
-    pub(crate) fn by_own_name(&self, registry: &Registry, argv: Args<'_>) -> Option<OwnedArgs> {
+    pub(crate) fn with_original_name(
+        &self,
+        registry: &Registry,
+        argv: Args<'_>,
+    ) -> Option<OwnedArgs> {
         let id = (*self.0.get(&argv[0].to_ascii_lowercase())?)?;
         let name = registry.command(id).name.as_bytes();
         Some(std::iter::once(name).chain(argv.from(1).iter()).collect())
@@ -76,13 +80,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_given_and_taken() {
+    fn commands_are_renamed_and_disabled() {
         let registry = Registry::new([]);
         let line = |from: &str, to: &str| vec![from.to_owned(), to.to_owned()];
         let lines =
             [line("SET", "put"), line("get", ""), line("object", "thing"), line("del", "set")];
         let renamed = Renamed::new(&registry, &lines).unwrap().expect("there are some");
-        let id = |name: &str| registry.by_name(name.as_bytes()).map(Found::Command);
+        let id = |name: &str| registry.by_name(name.as_bytes()).map(CommandLookup::Command);
         for (words, want) in [
             ("PUT k v", id("set")),
             ("set k", id("del")),
@@ -94,10 +98,10 @@ mod tests {
         ] {
             let args: OwnedArgs = words.split(' ').map(str::as_bytes).collect();
             let found = renamed.find(&registry, args.as_args());
-            assert_eq!(found, want.unwrap_or(Found::Unknown), "{words}");
+            assert_eq!(found, want.unwrap_or(CommandLookup::Unknown), "{words}");
         }
         let args: OwnedArgs = [&b"Put"[..], b"k", b"v"].into_iter().collect();
-        let own = renamed.by_own_name(&registry, args.as_args()).expect("it was renamed");
+        let own = renamed.with_original_name(&registry, args.as_args()).expect("it was renamed");
         assert_eq!(own.as_args().iter().collect::<Vec<_>>(), [&b"set"[..], b"k", b"v"]);
         for (lines, want) in [
             (vec![line("none", "x")], "No such command"),

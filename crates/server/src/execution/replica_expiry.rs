@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use slotward_commands::Found;
+use slotward_commands::CommandLookup;
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
 use slotward_resp::Args;
 use slotward_types::UnixMillis;
@@ -15,7 +15,7 @@ use crate::node::Node;
 use crate::platform::clock;
 
 /// Time slice before yielding to the worker's connections.
-const STRETCH: Duration = Duration::from_micros(500);
+const TIME_SLICE: Duration = Duration::from_micros(500);
 
 /// Keys written locally on a replica that may have a TTL, ordered by next check time.
 #[derive(Debug, Default)]
@@ -26,7 +26,7 @@ pub(crate) struct ReplicaExpiry {
 type Expiring = (UnixMillis, DbIndex, Vec<u8>);
 
 /// Check time of keys whose expiry time is not known yet.
-const AT_ONCE: UnixMillis = UnixMillis(i64::MIN);
+const CHECK_NOW: UnixMillis = UnixMillis(i64::MIN);
 
 impl ReplicaExpiry {
     /// The number of tracked keys.
@@ -36,12 +36,12 @@ impl ReplicaExpiry {
 
     /// Tracks the keys of a local write.
     #[cold]
-    pub(crate) fn note(&self, node: &Node, db: DbIndex, argv: Args<'_>) {
-        let Found::Command(id) = node.commands.find(argv) else { return };
+    pub(crate) fn track(&self, node: &Node, db: DbIndex, argv: Args<'_>) {
+        let CommandLookup::Command(id) = node.commands.find(argv) else { return };
         let mut indexes = Vec::new();
         if node.commands.registry().keys_of(id, argv, &mut indexes).is_ok() {
             let mut keys = self.keys.lock();
-            keys.extend(indexes.into_iter().map(|index| (AT_ONCE, db, argv[index].to_vec())));
+            keys.extend(indexes.into_iter().map(|index| (CHECK_NOW, db, argv[index].to_vec())));
         }
     }
 
@@ -63,10 +63,10 @@ pub(crate) async fn tick(worker: &Rc<Worker>) {
     }
     let mut begun = Instant::now();
     for (_, db, key) in node.replica_expiry.take_due(clock::unix_now()) {
-        if let Some(at) = look_at(worker, db, &key) {
+        if let Some(at) = expire_if_due(worker, db, &key) {
             node.replica_expiry.keys.lock().insert((at, db, key));
         }
-        if begun.elapsed() > STRETCH {
+        if begun.elapsed() > TIME_SLICE {
             tokio::task::yield_now().await;
             begun = Instant::now();
         }
@@ -74,16 +74,16 @@ pub(crate) async fn tick(worker: &Rc<Worker>) {
 }
 
 /// Deletes the key if it has expired. Otherwise returns its next check time, if it has a TTL.
-fn look_at(worker: &Worker, db: DbIndex, key: &[u8]) -> Option<UnixMillis> {
+fn expire_if_due(worker: &Worker, db: DbIndex, key: &[u8]) -> Option<UnixMillis> {
     let node = &worker.node;
     let key = node.keyspace.key(key);
     let _inside = worker.participant.enter();
-    let Some(guard) = node.keyspace.try_lock(key.slot) else { return Some(AT_ONCE) };
+    let Some(guard) = node.keyspace.try_lock(key.slot) else { return Some(CHECK_NOW) };
     let (mut locked, now, live) = (Locked::from(guard), clock::unix_now(), node.live.load());
     let (policy, limits) = (ExpiryPolicy::Delete, &live.data.limits);
     let mut view = Db::new(node.keyspace, &mut locked, db, now, policy, limits);
-    let ends = view.expires_at(&key).flatten();
+    let expires_at = view.expires_at(&key).flatten();
     // Do not propagate: sub-replicas receive only the master's stream.
     node.take_expired(&mut view);
-    ends
+    expires_at
 }

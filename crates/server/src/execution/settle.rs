@@ -1,6 +1,6 @@
 //! Command completion: error replies, statistics and reply suppression.
 
-use slotward_commands::{CmdError, CommandId, Found};
+use slotward_commands::{CmdError, CommandId, CommandLookup};
 use slotward_resp::Args;
 
 use crate::execution::call::CommandResult;
@@ -11,17 +11,17 @@ use crate::services::pubsub;
 
 impl ExecutionContext<'_> {
     #[cold]
-    pub(super) fn unknown(&mut self, found: Found, argv: Args<'_>) -> Flow {
-        let text = self.node.commands.registry().unknown_text(found, argv).to_string();
+    pub(super) fn unknown(&mut self, found: CommandLookup, argv: Args<'_>) -> Flow {
+        let text = self.node.commands.registry().unknown_command_error(found, argv).to_string();
         self.refuse(&text)
     }
 
     #[cold]
     pub(crate) fn container(&mut self, id: CommandId, argv: Args<'_>) -> Flow {
         if argv.len() < 2 {
-            return self.reject(id, &self.node.commands.registry().arity_text(id).to_string());
+            return self.reject(id, &self.node.commands.registry().arity_error(id).to_string());
         }
-        self.unknown(Found::UnknownSubcommand(id), argv)
+        self.unknown(CommandLookup::UnknownSubcommand(id), argv)
     }
 
     /// Rejects a known command without executing it.
@@ -34,7 +34,7 @@ impl ExecutionContext<'_> {
     #[cold]
     fn refuse(&mut self, text: &str) -> Flow {
         if let Some(transaction) = &mut self.conn.transaction {
-            transaction.spoil();
+            transaction.abort();
         }
         let start = self.reply.len();
         self.worker.stats.on_error(text);
@@ -56,7 +56,7 @@ impl ExecutionContext<'_> {
         if let Err(error) = outcome {
             self.reply.truncate(start);
             if error == CmdError::ReplyTooLong && self.admission.live.output.hard_bytes > 0 {
-                self.conn.client.give_up(
+                self.conn.client.kill_for_output_limit(
                     &self.node.stats,
                     "the requested reply exceeds the output buffer limit",
                 );
@@ -90,14 +90,14 @@ impl ExecutionContext<'_> {
         let reply_bytes = self.reply.len() - start;
         let attention = self.admission.attention.get();
         if ticks >= attention.ticks || reply_bytes >= attention.reply_bytes {
-            self.attend(id, ticks, reply_bytes, argv);
+            self.observe_command(id, ticks, reply_bytes, argv);
         }
     }
 
     /// Appends pending push messages after the replies.
     #[cold]
     pub(crate) fn deliver_messages(&mut self) {
-        pubsub::hand_on(self.worker);
+        pubsub::deliver_pending(self.worker);
         if self.conn.mailbox.has_mail() {
             self.conn.mailbox.move_to(self.reply.buffer_mut());
         }

@@ -11,7 +11,7 @@ use slotward_types::Slot;
 use crate::execution::admission::Admission;
 use crate::execution::batch::Batch;
 use crate::execution::call::{CommandInfo, CommandResult, Exec, Handler};
-use crate::execution::conn::{End, Replies};
+use crate::execution::conn::{CloseReason, Replies};
 use crate::execution::data_command::DataCall;
 use crate::execution::execute::{ExecutionContext, Flow};
 use crate::execution::locking;
@@ -20,7 +20,7 @@ use crate::execution::prepare::{Prepared, slots_of};
 use crate::execution::script;
 use crate::execution::watched::WatchedKeys;
 use crate::node::Node;
-use crate::platform::barrier::Inside;
+use crate::platform::barrier::BarrierGuard;
 use crate::platform::clock::{self, Ticks};
 use crate::services::clients::mark;
 
@@ -29,22 +29,22 @@ use crate::services::clients::mark;
 pub(crate) struct Transaction {
     queue: Vec<(CommandId, OwnedArgs)>,
     bytes: u64,
-    spoiled: bool,
+    is_aborted: bool,
 }
 
 impl Transaction {
     /// Queues a command.
     pub(crate) fn queue(&mut self, id: CommandId, args: OwnedArgs) {
         // The rest of a transaction that cannot succeed need not be kept.
-        if !self.spoiled {
+        if !self.is_aborted {
             self.bytes += args.as_args().bytes_total() as u64;
             self.queue.push((id, args));
         }
     }
 
     /// Marks the transaction as failed after a queueing error, so that `EXEC` aborts.
-    pub(crate) fn spoil(&mut self) {
-        self.spoiled = true;
+    pub(crate) fn abort(&mut self) {
+        self.is_aborted = true;
         self.queue = Vec::new();
         self.bytes = 0;
     }
@@ -63,7 +63,7 @@ impl Transaction {
 const ABORTED: &str = "EXECABORT Transaction discarded because of previous errors.";
 
 /// The locks and admission flags of a transaction.
-struct Needs {
+struct LockRequirements {
     /// The slots of its keys, ascending. This node must serve them.
     routed: Vec<Slot>,
     /// The slots to lock, ascending: `routed` plus those of watched keys.
@@ -81,13 +81,13 @@ struct Needs {
 }
 
 /// Runs the queued commands and counts the `EXEC`.
-pub(crate) async fn exec(batch: &mut Batch<'_>) -> Result<(), End> {
+pub(crate) async fn exec(batch: &mut Batch<'_>) -> Result<(), CloseReason> {
     let id = CommandId(batch.conn.last_command);
     let (begun, start) = (Ticks::now(), batch.scratch.reply.len());
     exec_queued(batch).await?;
-    if let Some(wish) = batch.conn.master_wish.take() {
+    if let Some(target) = batch.conn.deferred_replicaof.take() {
         let node = batch.worker.node.clone();
-        node.replication.carry_out(&node, wish).await;
+        node.replication.apply_replicaof(&node, target).await;
         batch.renew()?;
     }
     let has_failed = batch.scratch.reply.as_bytes().get(start) == Some(&b'-');
@@ -98,11 +98,11 @@ pub(crate) async fn exec(batch: &mut Batch<'_>) -> Result<(), End> {
     Ok(())
 }
 
-async fn exec_queued(batch: &mut Batch<'_>) -> Result<(), End> {
+async fn exec_queued(batch: &mut Batch<'_>) -> Result<(), CloseReason> {
     let transaction = batch.conn.transaction.take().unwrap_or_default();
     let watched = std::mem::take(&mut batch.conn.watched);
     batch.conn.end_transaction();
-    if transaction.spoiled {
+    if transaction.is_aborted {
         refuse(batch, ABORTED);
         return Ok(());
     }
@@ -111,13 +111,13 @@ async fn exec_queued(batch: &mut Batch<'_>) -> Result<(), End> {
         let needs = needs(&node, &transaction, &watched);
         let writes = needs.flags.has(Flags::WRITE) || needs.flags.has(Flags::MAY_REPLICATE);
         batch.conn.client.mark(mark::BLOCKED, true);
-        node.pause.wait_if(writes).await;
+        node.pause.wait_if_paused(writes).await;
         batch.conn.client.mark(mark::BLOCKED, false);
         if batch.admission.limits_memory && needs.flags.has(Flags::WRITE) {
             let worker = batch.worker;
             let _inside = worker.participant.enter();
             if let Some(text) = batch.context().admission(needs.flags) {
-                refuse(batch, &because_of(text));
+                refuse(batch, &execabort_error(text));
                 return Ok(());
             }
         }
@@ -133,12 +133,12 @@ async fn attempt(
     batch: &mut Batch<'_>,
     transaction: &Transaction,
     watched: &WatchedKeys,
-    needs: &Needs,
+    needs: &LockRequirements,
     writes: bool,
-) -> Result<bool, End> {
+) -> Result<bool, CloseReason> {
     let node = batch.worker.node.clone();
     if needs.only_cluster && transaction.len() > 0 {
-        return ask_cluster(batch, transaction).await;
+        return exec_cluster_only(batch, transaction).await;
     }
     if needs.scripts {
         return attempt_with_scripts(batch, transaction, watched, needs, writes).await;
@@ -163,16 +163,16 @@ async fn attempt(
     let worker = batch.worker;
     let held = locking::lock(worker, &needs.slots);
     let held = script::or_busy(&node, Some(&needs.slots), Flags::NONE, held).await;
-    let (_gate, _inside, mut locked) = match held {
+    let (_multi_slot, _inside, mut locked) = match held {
         Ok(held) => held,
         Err(text) => {
-            refuse(batch, &because_of(text));
+            refuse(batch, &execabort_error(text));
             return Ok(true);
         }
     };
     batch.renew()?;
     // A pause starts in a barrier action, so none can start after this check.
-    if node.pause.stops(writes) || follows_far_rules(&node, needs.flags) {
+    if node.pause.stops(writes) || follows_cross_slot_rules(&node, needs.flags) {
         return Ok(false);
     }
     run(batch, transaction, watched, needs, &mut locked);
@@ -181,14 +181,17 @@ async fn attempt(
 
 /// Runs a transaction of cluster commands without locks. Each may wait for the sentinels, as it
 /// would outside a transaction.
-async fn ask_cluster(batch: &mut Batch<'_>, transaction: &Transaction) -> Result<bool, End> {
+async fn exec_cluster_only(
+    batch: &mut Batch<'_>,
+    transaction: &Transaction,
+) -> Result<bool, CloseReason> {
     let node = batch.worker.node.clone();
     batch.renew()?;
     batch.scratch.reply.array(transaction.len());
     for (id, args) in &transaction.queue {
         let argv = args.as_args();
         let mut context = batch.context();
-        if context.is_refused_by_now(*id, argv) {
+        if context.reject_queued_if_denied(*id, argv) {
             continue;
         }
         let Exec::Node(Handler::Async(run) | Handler::ImmediateOrAsync(_, run)) =
@@ -201,7 +204,7 @@ async fn ask_cluster(batch: &mut Batch<'_>, transaction: &Transaction) -> Result
         context.effects.clear();
         let outcome = run(&mut context.node_call(argv, None)).await;
         context.propagate_and_audit(*id, &outcome, argv);
-        context.settle_quietly(*id, start, outcome, argv);
+        context.settle_queued(*id, start, outcome, argv);
     }
     batch.renew()?;
     Ok(true)
@@ -213,18 +216,18 @@ async fn attempt_with_scripts(
     batch: &mut Batch<'_>,
     transaction: &Transaction,
     watched: &WatchedKeys,
-    needs: &Needs,
+    needs: &LockRequirements,
     writes: bool,
-) -> Result<bool, End> {
+) -> Result<bool, CloseReason> {
     let node = batch.worker.node.clone();
     let all: Vec<Slot> = if needs.whole { Slot::all().collect() } else { Vec::new() };
     let slots = if needs.whole { &all } else { &needs.slots };
-    let alone = needs.whole || !batch.admission.live.settings.cluster_enabled;
-    let hold = script::hold(batch.worker, slots, alone);
+    let exclusive = needs.whole || !batch.admission.live.settings.cluster_enabled;
+    let hold = script::hold(batch.worker, slots, exclusive);
     let (inside, held) = match script::or_busy(&node, Some(slots), Flags::NONE, hold).await {
         Ok(held) => held,
         Err(text) => {
-            refuse(batch, &because_of(text));
+            refuse(batch, &execabort_error(text));
             return Ok(true);
         }
     };
@@ -239,7 +242,7 @@ async fn attempt_with_scripts(
     }
     for (id, args) in &transaction.queue {
         let argv = args.as_args();
-        if batch.context().is_refused_by_now(*id, argv) {
+        if batch.context().reject_queued_if_denied(*id, argv) {
             continue;
         }
         if let Exec::Script(calls) = node.commands.info(*id).exec {
@@ -258,13 +261,13 @@ async fn run_queued<'w>(
     id: CommandId,
     argv: Args<'_>,
     locked: &mut Locked<'static>,
-    inside: &mut Option<Inside<'w>>,
+    inside: &mut Option<BarrierGuard<'w>>,
 ) {
     let worker = batch.worker;
     loop {
         let start = batch.scratch.reply.len();
         batch.context().run_queued(id, argv, locked);
-        let more = batch.scratch.effects.take_needs();
+        let more = batch.scratch.effects.take_needed_slots();
         if more.is_empty() {
             return;
         }
@@ -283,19 +286,19 @@ fn refuse(batch: &mut Batch<'_>, text: &str) {
 }
 
 /// The `EXECABORT` reply for a refused transaction.
-pub(crate) fn because_of(refusal: &str) -> String {
+pub(crate) fn execabort_error(refusal: &str) -> String {
     format!("EXECABORT Transaction discarded because of: {refusal}")
 }
 
 /// Whether a command with these flags may need the destination slots of compaction rules. Stable
 /// while its keys' slots are locked.
-pub(crate) fn follows_far_rules(node: &Node, flags: Flags) -> bool {
-    flags.has(Flags::FOLLOWS_RULES) && node.keyspace.has_far_rules() && !node.is_cluster()
+pub(crate) fn follows_cross_slot_rules(node: &Node, flags: Flags) -> bool {
+    flags.has(Flags::FOLLOWS_RULES) && node.keyspace.has_cross_slot_rules() && !node.is_cluster()
 }
 
-fn needs(node: &Node, transaction: &Transaction, watched: &WatchedKeys) -> Needs {
+fn needs(node: &Node, transaction: &Transaction, watched: &WatchedKeys) -> LockRequirements {
     let registry = node.commands.registry();
-    let mut needs = Needs {
+    let mut needs = LockRequirements {
         routed: Vec::new(),
         slots: Vec::new(),
         whole: false,
@@ -320,13 +323,13 @@ fn needs(node: &Node, transaction: &Transaction, watched: &WatchedKeys) -> Needs
             flags = script::flags_of(node, calls, argv, flags);
             needs.scripts = true;
         }
-        needs.scripts |= registry.may_need_more(*id) && !is_cluster;
-        needs.scripts |= follows_far_rules(node, flags);
+        needs.scripts |= registry.may_need_more_slots(*id) && !is_cluster;
+        needs.scripts |= follows_cross_slot_rules(node, flags);
         needs.flags = needs.flags.and(flags);
         if !flags.has(Flags::STALE) {
             needs.common = Flags::NONE;
         }
-        needs.whole |= info.exec.is_about_more_than_keys();
+        needs.whole |= info.exec.needs_whole_keyspace();
         needs.only_cluster = needs.only_cluster && registry.command(*id).group == Group::Cluster;
     }
     let watched = watched.iter().map(Watch::slot);
@@ -343,13 +346,13 @@ fn run(
     batch: &mut Batch<'_>,
     transaction: &Transaction,
     watched: &WatchedKeys,
-    needs: &Needs,
+    needs: &LockRequirements,
     locked: &mut Locked<'static>,
 ) {
     if begin(batch, transaction, watched, needs, locked) {
         for (id, args) in &transaction.queue {
             let mut context = batch.context();
-            if !context.is_refused_by_now(*id, args.as_args()) {
+            if !context.reject_queued_if_denied(*id, args.as_args()) {
                 context.run_queued(*id, args.as_args(), locked);
             }
         }
@@ -362,20 +365,20 @@ fn begin(
     batch: &mut Batch<'_>,
     transaction: &Transaction,
     watched: &WatchedKeys,
-    needs: &Needs,
+    needs: &LockRequirements,
     locked: &mut Locked<'static>,
 ) -> bool {
     if batch.admission.is_outdated(&batch.worker.node) {
         // The role changed or a pause ended while waiting for the slots. Replies from the old role
         // must not be sent in the new one.
-        let word = batch.admission.word;
-        if word.is_managed() && batch.worker.node.role.load() != word {
+        let role = batch.admission.role;
+        if role.is_managed() && batch.worker.node.role.load() != role {
             batch.conn.client.kill();
             return false;
         }
         batch.admission = Admission::new(&batch.worker.node);
     }
-    notice_expired(batch, watched, locked);
+    expire_watched(batch, watched, locked);
     let mut context = batch.context();
     if watched.iter().any(Watch::is_dirty) {
         context.reply.null_array();
@@ -389,7 +392,7 @@ fn begin(
     };
     let queue = transaction.queue.iter().map(|(id, args)| (*id, args.as_args()));
     let flags = if is_write { Flags::WRITE } else { Flags::READ };
-    let refused = refusal.map(because_of).or_else(|| {
+    let refused = refusal.map(execabort_error).or_else(|| {
         let routed = context.route_transaction(queue, &needs.routed, flags, locked);
         routed.err().map(|error| error.to_string())
     });
@@ -412,7 +415,7 @@ fn end(batch: &mut Batch<'_>, locked: &mut Locked<'static>) {
             propagated.iter().map(|(db, args)| (*db, args.as_args())).collect();
         let mut slots = locked.slots();
         let slot = slots.next().filter(|_| slots.next().is_none());
-        context.node.replication.tell_time(context.admission.now);
+        context.node.replication.append_timestamp(context.admission.now);
         context.conn.last_write = context.node.replication.append(slot, &commands);
     }
     context.node.tracking.flush();
@@ -426,7 +429,7 @@ fn end(batch: &mut Batch<'_>, locked: &mut Locked<'static>) {
 }
 
 /// Looks up the watched keys, so that any that expired invalidate their watch.
-fn notice_expired(batch: &Batch<'_>, watched: &WatchedKeys, locked: &mut Locked<'static>) {
+fn expire_watched(batch: &Batch<'_>, watched: &WatchedKeys, locked: &mut Locked<'static>) {
     if watched.is_empty() {
         return;
     }
@@ -502,7 +505,7 @@ impl ExecutionContext<'_> {
                 unreachable!("scripts are run where they may wait; containers are not queued")
             }
         };
-        self.settle_quietly(id, start, outcome, argv);
+        self.settle_queued(id, start, outcome, argv);
     }
 
     fn call_queued_node(
@@ -517,12 +520,12 @@ impl ExecutionContext<'_> {
         let outcome = match handler {
             Handler::Immediate(run) | Handler::Exclusive(run) => run(&mut call),
             Handler::Async(run) | Handler::ImmediateOrAsync(_, run) => {
-                parked::at_once(run(&mut call))
+                parked::poll_once(run(&mut call))
             }
             Handler::Script(_) => unreachable!("script handlers are mapped to Exec::Script"),
         };
-        if self.node.commands.info(id).flags.is_of_data() {
-            self.conn.tell_of_all(self.admission.word);
+        if self.node.commands.info(id).flags.accesses_data() {
+            self.conn.depend_on_whole_log(self.admission.role);
         }
         self.propagate_and_audit(id, &outcome, argv);
         outcome
@@ -530,7 +533,7 @@ impl ExecutionContext<'_> {
 
     /// Like [`ExecutionContext::settle`], but never suppresses the reply, which is part of
     /// `EXEC`'s.
-    fn settle_quietly(
+    fn settle_queued(
         &mut self,
         id: CommandId,
         start: usize,

@@ -14,28 +14,28 @@ use slotward_resp::{Protocol, Reply, Span};
 use slotward_types::{Slot, UnixMillis};
 use tokio::sync::mpsc;
 
-use crate::execution::owed::OwedCount;
+use crate::execution::pending_replies::PendingReplyCount;
 use crate::execution::prepare::Prepared;
-use crate::execution::script::Machines;
+use crate::execution::script::InterpreterPool;
 use crate::execution::write_batch::Staged;
 use crate::execution::writing::RoundEnd;
 use crate::node::Node;
-use crate::platform::barrier::{Inside, Participant};
+use crate::platform::barrier::{BarrierGuard, Participant};
 use crate::platform::clock;
 use crate::platform::stream::Accepted;
 use crate::services::eviction;
-use crate::services::gates;
-use crate::services::pubsub::{Local, Post};
+use crate::services::held_replies;
+use crate::services::pubsub::{LocalSubscribers, PushQueue};
 use crate::services::stats::WorkerStats;
 
 /// Size of the socket read buffer. Pooled, so it costs nothing per connection.
 const READ_BYTES: usize = 64 << 10;
 /// A reply buffer with a larger capacity is freed instead of reused.
-const REPLY_BYTES_KEPT: usize = 256 << 10;
+const REPLY_CAPACITY_MAX: usize = 256 << 10;
 /// Buffer sets pooled per worker. More are in use only while connections wait in mid-batch.
-const SCRATCH_KEPT: usize = 4;
+const SCRATCH_POOL_MAX: usize = 4;
 /// Reply buffers pooled per worker: about the number of connections ready per round under load.
-const REPLIES_KEPT: usize = 64;
+const REPLY_POOL_MAX: usize = 64;
 
 /// Work that is sent to a worker from outside.
 pub(crate) enum Job {
@@ -64,9 +64,9 @@ pub(crate) struct Worker {
     /// The worker's index.
     pub(crate) index: u16,
     /// The queue of push messages for its connections.
-    pub(crate) post: Arc<Post>,
+    pub(crate) post: Arc<PushQueue>,
     /// Its connections' subscriptions.
-    pub(crate) local: RefCell<Local>,
+    pub(crate) local: RefCell<LocalSubscribers>,
     /// The last time it found no expired key in any slot.
     pub(crate) nothing_due: Cell<UnixMillis>,
     /// The pool of eviction candidates.
@@ -74,17 +74,17 @@ pub(crate) struct Worker {
     /// Number of connections whose replies are deferred to the end of the round.
     pub(crate) unwritten: Cell<usize>,
     /// Number of connections with unwritten replies that expose data.
-    pub(crate) owed: OwedCount,
+    pub(crate) pending_replies: PendingReplyCount,
     /// The pool of Lua interpreters.
-    pub(crate) machines: Machines,
+    pub(crate) interpreters: InterpreterPool,
     /// Connections whose replies are held back.
-    pub(crate) held: gates::Held,
+    pub(crate) held: held_replies::ReplyWaiters,
     /// Writes of the current group that are not in the log yet.
     pub(crate) staged: Staged,
     /// Number of connections yielding in mid-batch.
-    resting: Cell<usize>,
+    yielding: Cell<usize>,
     /// Number of time slices started after a yield.
-    stretches: Cell<u64>,
+    slices: Cell<u64>,
     /// Buffers for replies that wait to be written.
     replies: RefCell<Vec<Vec<u8>>>,
     // Boxed, so that lending moves a pointer.
@@ -111,15 +111,15 @@ pub(crate) struct Scratch {
 }
 
 /// Pooled buffers, returned to the worker on drop.
-pub(crate) struct Lent {
+pub(crate) struct PooledScratch {
     scratch: Option<Box<Scratch>>,
     worker: Rc<Worker>,
 }
 
 /// A permit to yield in mid-batch while holding buffers.
-pub(crate) struct Pause<'w>(&'w Cell<usize>);
+pub(crate) struct YieldPermit<'w>(&'w Cell<usize>);
 
-impl Drop for Pause<'_> {
+impl Drop for YieldPermit<'_> {
     fn drop(&mut self) {
         self.0.set(self.0.get() - 1);
     }
@@ -128,29 +128,29 @@ impl Drop for Pause<'_> {
 impl Worker {
     /// Takes a permit to yield in mid-batch. Returns `None` if too many connections already hold
     /// buffers that way.
-    pub(crate) fn pause(&self) -> Option<Pause<'_>> {
-        let resting = self.resting.get();
-        (resting < SCRATCH_KEPT).then(|| {
-            self.resting.set(resting + 1);
-            Pause(&self.resting)
+    pub(crate) fn yield_permit(&self) -> Option<YieldPermit<'_>> {
+        let yielding = self.yielding.get();
+        (yielding < SCRATCH_POOL_MAX).then(|| {
+            self.yielding.set(yielding + 1);
+            YieldPermit(&self.yielding)
         })
     }
 
     /// Yields between time slices of long work. Pending clients get their replies before any task
     /// starts its next slice, so they wait for one slice instead of one per task.
-    pub(crate) async fn give_way(&self) {
+    pub(crate) async fn yield_slice(&self) {
         // Retry at most once, to avoid starvation.
         for _ in 0..2 {
-            let stretches = self.stretches.get();
+            let slices = self.slices.get();
             tokio::task::yield_now().await;
             // One round executes new commands; the next submits their replies to the ring.
             RoundEnd::default().await;
             RoundEnd::default().await;
-            if self.stretches.get() == stretches {
+            if self.slices.get() == slices {
                 break;
             }
         }
-        self.stretches.update(|count| count + 1);
+        self.slices.update(|count| count + 1);
     }
 
     /// Creates the worker with this index, on its own thread.
@@ -161,25 +161,25 @@ impl Worker {
             stats: node.stats.worker(index),
             random: RefCell::new(Random::new(node.seed_for(index))),
             index: number,
-            post: Arc::clone(node.pubsub.post(index)),
+            post: Arc::clone(node.pubsub.push_queue(index)),
             local: RefCell::default(),
             nothing_due: Cell::new(UnixMillis(i64::MIN)),
             evictable: RefCell::default(),
             pool: RefCell::default(),
             unwritten: Cell::default(),
-            owed: OwedCount::default(),
-            resting: Cell::default(),
-            stretches: Cell::default(),
-            held: gates::Held::new(number),
+            pending_replies: PendingReplyCount::default(),
+            yielding: Cell::default(),
+            slices: Cell::default(),
+            held: held_replies::ReplyWaiters::new(number),
             staged: Staged::default(),
             replies: RefCell::default(),
-            machines: Machines::default(),
+            interpreters: InterpreterPool::default(),
             node: node.clone(),
         })
     }
 
     /// Lends a set of buffers, all empty.
-    pub(crate) fn lend(self: &Rc<Self>) -> Lent {
+    pub(crate) fn lend(self: &Rc<Self>) -> PooledScratch {
         let scratch = self.pool.borrow_mut().pop().unwrap_or_else(|| {
             Box::new(Scratch {
                 read: Vec::with_capacity(READ_BYTES),
@@ -191,21 +191,21 @@ impl Worker {
                 effects: Effects::new(EventClass::NONE),
             })
         });
-        Lent { scratch: Some(scratch), worker: self.clone() }
+        PooledScratch { scratch: Some(scratch), worker: self.clone() }
     }
 
     /// Returns a buffer from [`PooledScratch::take_replies`] to the pool.
-    pub(crate) fn keep_replies(&self, mut replies: Vec<u8>) {
-        let mut kept = self.replies.borrow_mut();
-        if kept.len() < REPLIES_KEPT {
+    pub(crate) fn recycle_replies(&self, mut replies: Vec<u8>) {
+        let mut reply_pool = self.replies.borrow_mut();
+        if reply_pool.len() < REPLY_POOL_MAX {
             replies.clear();
-            kept.push(replies);
+            reply_pool.push(replies);
         }
     }
 
     /// Locks a slot and enters the barrier together. Holding the slot outside would block a barrier
     /// action that needs it.
-    pub(crate) async fn lock(&self, slot: Slot) -> (Inside<'_>, SlotGuard<'static>) {
+    pub(crate) async fn lock(&self, slot: Slot) -> (BarrierGuard<'_>, SlotGuard<'static>) {
         let keyspace = self.node.keyspace;
         {
             let inside = self.participant.enter();
@@ -226,13 +226,13 @@ impl Worker {
         .await;
         let ms = clock::boot_now().since(begun).0;
         if ms > 0 {
-            self.node.observe.note_latency(&self.node.live.load().settings, "slot-wait", ms);
+            self.node.observe.record_latency(&self.node.live.load().settings, "slot-wait", ms);
         }
         held
     }
 }
 
-impl Lent {
+impl PooledScratch {
     /// Takes the reply buffer, so that the other buffers can be returned.
     pub(crate) fn take_replies(&mut self) -> Vec<u8> {
         let empty = self.worker.replies.borrow_mut().pop().unwrap_or_default();
@@ -240,25 +240,25 @@ impl Lent {
     }
 }
 
-impl Deref for Lent {
+impl Deref for PooledScratch {
     type Target = Scratch;
     fn deref(&self) -> &Scratch {
         self.scratch.as_ref().expect("the buffers are here until the drop")
     }
 }
 
-impl DerefMut for Lent {
+impl DerefMut for PooledScratch {
     fn deref_mut(&mut self) -> &mut Scratch {
         self.scratch.as_mut().expect("the buffers are here until the drop")
     }
 }
 
-impl Drop for Lent {
+impl Drop for PooledScratch {
     fn drop(&mut self) {
         let mut scratch = self.scratch.take().expect("the buffers are here until the drop");
         let mut pool = self.worker.pool.borrow_mut();
         // Do not pool a set whose read buffer was taken.
-        if pool.len() >= SCRATCH_KEPT || scratch.read.capacity() < READ_BYTES {
+        if pool.len() >= SCRATCH_POOL_MAX || scratch.read.capacity() < READ_BYTES {
             return;
         }
         scratch.read.clear();
@@ -272,7 +272,7 @@ impl Drop for Lent {
         scratch.keys.clear();
         scratch.effects.clear();
         scratch.reply.truncate(0);
-        if scratch.reply.buffer_mut().capacity() > REPLY_BYTES_KEPT {
+        if scratch.reply.buffer_mut().capacity() > REPLY_CAPACITY_MAX {
             *scratch.reply.buffer_mut() = Vec::new();
         }
         scratch.spans.shrink_to(4096);

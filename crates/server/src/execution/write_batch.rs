@@ -28,7 +28,7 @@ struct Writes {
     is_open: bool,
     /// The current command's input range. Empty once it is done, because commands of scripts and
     /// blocked clients come from other buffers.
-    place: (usize, usize),
+    input_range: (usize, usize),
     /// The current command's slot has staged writes.
     is_in_slot: bool,
     /// The slot and input range of each staged command.
@@ -46,9 +46,9 @@ impl Staged {
     /// Starts the command at `input_range`. Returns its slot's lock if staged writes hold it; give
     /// it back with [`Staged::keep`].
     #[inline]
-    pub(crate) fn take(&self, slot: Slot, place: (usize, usize)) -> Option<Locked<'static>> {
+    pub(crate) fn take(&self, slot: Slot, input_range: (usize, usize)) -> Option<Locked<'static>> {
         let writes = &mut *self.0.borrow_mut();
-        writes.place = place;
+        writes.input_range = input_range;
         let index = writes.held.iter().position(|(held, _)| *held == slot)?;
         writes.is_in_slot = true;
         Some(writes.held.swap_remove(index).1)
@@ -64,7 +64,7 @@ impl Staged {
     #[inline]
     pub(crate) fn keep(&self, slot: Slot, locked: Locked<'static>) {
         let writes = &mut *self.0.borrow_mut();
-        writes.place = (0, 0);
+        writes.input_range = (0, 0);
         if std::mem::take(&mut writes.is_in_slot) {
             writes.held.push((slot, locked));
         }
@@ -74,7 +74,7 @@ impl Staged {
     #[inline]
     fn add(&self, slot: Slot, argv: Args<'_>) -> bool {
         let writes = &mut *self.0.borrow_mut();
-        let (from, to) = writes.place;
+        let (from, to) = writes.input_range;
         if to - from > COMMAND_BYTES_MAX {
             return false;
         }
@@ -95,7 +95,7 @@ impl ExecutionContext<'_> {
         // Release a contended slot immediately.
         slot.is_some_and(|slot| {
             staged.0.borrow().is_open
-                && !self.node.keyspace.is_crowded(slot)
+                && !self.node.keyspace.is_contended(slot)
                 && staged.add(slot, argv)
         })
     }
@@ -118,11 +118,11 @@ impl ExecutionContext<'_> {
     fn append_all_staged(&mut self) {
         let writes = &mut *self.worker.staged.0.borrow_mut();
         let replication = &self.node.replication;
-        replication.tell_time(self.admission.now);
+        replication.append_timestamp(self.admission.now);
         let end = replication.append_each(self.conn.db, self.input, &writes.commands);
         self.conn.last_write = end;
-        if self.conn.awaits_set {
-            self.conn.tell_up_to(Some(end));
+        if self.conn.awaits_in_sync {
+            self.conn.depend_on_log(Some(end));
         }
         writes.commands.clear();
         writes.held.clear();

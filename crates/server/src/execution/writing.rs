@@ -13,20 +13,20 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use crate::execution::conn::{Conn, End};
+use crate::execution::conn::{CloseReason, Conn};
 use crate::execution::in_sync;
 use crate::execution::output_buffer;
-use crate::execution::worker::{Lent, Worker};
+use crate::execution::worker::{PooledScratch, Worker};
 use crate::platform::stream::Stream;
 
 /// Replies beyond this are written before the next group is executed.
-pub(crate) const REPLY_BYTES_HELD: usize = 128 << 10;
+pub(crate) const REPLY_FLUSH_BYTES: usize = 128 << 10;
 /// Larger replies are written immediately: a wakeup is cheap compared with copying them.
 const DEFERRED_BYTES_MAX: usize = 16 << 10;
 
 /// When replies are handed to the kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Moment {
+pub(crate) enum WriteTiming {
     /// Before any other connection runs, unless the replies wait for the disk or for replicas.
     Immediately,
     /// Together with those of the other connections that are ready.
@@ -38,17 +38,17 @@ pub(crate) async fn finish_batch(
     worker: &Rc<Worker>,
     stream: &Stream,
     conn: &mut Conn,
-    mut lent: Lent,
-) -> Result<(), End> {
+    mut lent: PooledScratch,
+) -> Result<(), CloseReason> {
     // Pending push messages follow the replies. While blocked, leave them queued so that they stay
     // ordered with the reply.
     if conn.mailbox.has_mail() && conn.blocked.is_none() {
         conn.mailbox.move_to(lent.reply.buffer_mut());
     }
     if lent.reply.is_empty() || lent.reply.len() > DEFERRED_BYTES_MAX {
-        write(worker, stream, conn, lent.reply.as_bytes(), Moment::Immediately).await?;
+        write(worker, stream, conn, lent.reply.as_bytes(), WriteTiming::Immediately).await?;
         drop(lent);
-        return output_buffer::be_patient(worker, stream, conn).await;
+        return output_buffer::apply_backpressure(worker, stream, conn).await;
     }
     let replies = lent.take_replies();
     drop(lent);
@@ -58,11 +58,11 @@ pub(crate) async fn finish_batch(
     if !matches!(stream, Stream::Ring(_)) || worker.node.replication.wants_writes() {
         RoundEnd::default().await;
     }
-    let written = write(worker, stream, conn, &replies, Moment::RoundEnd).await;
+    let written = write(worker, stream, conn, &replies, WriteTiming::RoundEnd).await;
     worker.unwritten.update(|count| count - 1);
     written?;
-    worker.keep_replies(replies);
-    output_buffer::be_patient(worker, stream, conn).await
+    worker.recycle_replies(replies);
+    output_buffer::apply_backpressure(worker, stream, conn).await
 }
 
 /// Writes replies if the role they were produced in still holds. Buffers whatever the socket does
@@ -73,8 +73,8 @@ pub(crate) async fn write(
     stream: &Stream,
     conn: &mut Conn,
     replies: &[u8],
-    moment: Moment,
-) -> Result<(), End> {
+    timing: WriteTiming,
+) -> Result<(), CloseReason> {
     let node = &worker.node;
     node.replication.wake();
     let awaited = conn.awaited_offset(node);
@@ -83,8 +83,8 @@ pub(crate) async fn write(
         Box::pin(node.aof.wait_until_released(worker, conn.last_write)).await?;
     }
     // Kept until the replies are with the kernel.
-    let owed = conn.owed.take();
-    let made_in = owed.as_ref().map(|owed| owed.made_in);
+    let pending = conn.pending_replies.take();
+    let made_in = pending.as_ref().map(|pending| pending.made_in);
     if replies.is_empty() {
         return Ok(());
     }
@@ -98,49 +98,51 @@ pub(crate) async fn write(
         None => replies,
     };
     if made_in.is_some_and(|made_in| !node.role.may_reply(made_in)) {
-        return Err(End::Dropped);
+        return Err(CloseReason::Dropped);
     }
     let stats = &worker.stats;
     stats.writes.add(1);
     if conn.output_buffer.is_some() || replies.len() > DEFERRED_BYTES_MAX {
         let limit = node.live.load().output.hard_bytes;
         if limit > 0 && replies.len() as u64 > limit {
-            conn.client.give_up(&node.stats, "a reply exceeds the limit");
-            return Err(End::Closed);
+            conn.client.kill_for_output_limit(&node.stats, "a reply exceeds the limit");
+            return Err(CloseReason::Closed);
         }
     }
     if conn.output_buffer.is_some() {
-        return output_buffer::keep(worker, stream, conn, replies, made_in);
+        return output_buffer::enqueue(worker, stream, conn, replies, made_in);
     }
     let written = match stream {
-        Stream::Ring(socket) if moment == Moment::RoundEnd => socket.write_in_round(replies).await,
+        Stream::Ring(socket) if timing == WriteTiming::RoundEnd => {
+            socket.write_in_round(replies).await
+        }
         _ => stream.try_write(replies),
     };
     let written = match written {
         Ok(written) => written,
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => 0,
-        Err(_) => return Err(End::Closed),
+        Err(_) => return Err(CloseReason::Closed),
     };
     stats.bytes_out.add(written as u64);
     conn.client.bytes_out.add(written as u64);
     match written < replies.len() {
-        true => output_buffer::keep(worker, stream, conn, &replies[written..], made_in),
+        true => output_buffer::enqueue(worker, stream, conn, &replies[written..], made_in),
         false => Ok(()),
     }
 }
 
 /// Writes pending push messages, while the connection has no replies to write.
-pub(crate) async fn deliver_mail(
+pub(crate) async fn deliver_pushes(
     worker: &Rc<Worker>,
     stream: &Stream,
     conn: &Conn,
-) -> Result<(), End> {
+) -> Result<(), CloseReason> {
     let mailbox = &conn.mailbox;
     while mailbox.has_mail() {
         let written = {
             let mut lent = worker.lend();
             let bytes = lent.reply.buffer_mut();
-            mailbox.copy_to(bytes, REPLY_BYTES_HELD);
+            mailbox.copy_to(bytes, REPLY_FLUSH_BYTES);
             stream.try_write(bytes)
         };
         match written {
@@ -151,13 +153,13 @@ pub(crate) async fn deliver_mail(
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                 if stream.writable().await.is_err() || conn.client.is_killed() {
-                    return Err(End::Closed);
+                    return Err(CloseReason::Closed);
                 }
             }
-            Err(_) => return Err(End::Closed),
+            Err(_) => return Err(CloseReason::Closed),
         }
     }
-    if conn.client.is_killed() { Err(End::Closed) } else { Ok(()) }
+    if conn.client.is_killed() { Err(CloseReason::Closed) } else { Ok(()) }
 }
 
 /// A future that completes after every currently ready task of the worker has run.
@@ -186,7 +188,7 @@ mod tests {
     use std::cell::RefCell;
 
     #[test]
-    fn a_round_ends_when_all_that_were_ready_have_had_their_turn() {
+    fn round_ends_after_all_ready_tasks_ran() {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .build_local(tokio::runtime::LocalOptions::default())
             .expect("a runtime without i/o");

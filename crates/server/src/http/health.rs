@@ -10,25 +10,25 @@ use crate::node::Node;
 
 /// The result of a health check.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Verdict {
+pub(super) struct CheckResult {
     pub(super) status: Status,
     /// A human-readable reason.
-    pub(super) why: String,
+    pub(super) reason: String,
 }
 
-impl Verdict {
+impl CheckResult {
     /// A passing result.
-    pub(super) fn well(why: impl Into<String>) -> Verdict {
-        Verdict { status: Status::OK, why: why.into() }
+    pub(super) fn pass(reason: impl Into<String>) -> CheckResult {
+        CheckResult { status: Status::OK, reason: reason.into() }
     }
 
     /// Fails the check if a worker is stuck.
-    pub(super) fn unless_stuck(self, node: &Node) -> Verdict {
-        if node.stalls.is_stuck() { Verdict::not("a worker is stuck") } else { self }
+    pub(super) fn unless_stuck(self, node: &Node) -> CheckResult {
+        if node.stalls.is_stuck() { CheckResult::fail("a worker is stuck") } else { self }
     }
 
-    fn not(why: impl Into<String>) -> Verdict {
-        Verdict { status: Status::SERVICE_UNAVAILABLE, why: why.into() }
+    fn fail(reason: impl Into<String>) -> CheckResult {
+        CheckResult { status: Status::SERVICE_UNAVAILABLE, reason: reason.into() }
     }
 }
 
@@ -38,7 +38,7 @@ pub(super) struct Condition {
     /// Loading progress in percent, while loading.
     loading: Option<f64>,
     /// Whether the node is managed by sentinels but in no shard.
-    homeless: bool,
+    unassigned: bool,
     /// Whether the node is a master.
     master: bool,
     /// Whether it holds a valid lease.
@@ -54,8 +54,8 @@ pub(super) fn of(node: &Node) -> Condition {
     let (word, map) = (node.role.load(), node.slot_map.load());
     let shard = map.me().and_then(|me| map.topology().shard_of(me));
     Condition {
-        loading: node.loading.is_active().then(|| node.loading.now().share() * 100.0),
-        homeless: word.is_managed() && shard.is_none(),
+        loading: node.loading.is_active().then(|| node.loading.current().fraction_done() * 100.0),
+        unassigned: word.is_managed() && shard.is_none(),
         master: word.is_master(),
         leased: node.role.holds_lease(word),
         linked: node.replication.is_in_sync(),
@@ -65,45 +65,49 @@ pub(super) fn of(node: &Node) -> Condition {
 
 impl Condition {
     /// Whether clients may be sent here.
-    pub(super) fn ready(&self) -> Verdict {
+    pub(super) fn ready(&self) -> CheckResult {
         if let Some(percent) = self.loading {
-            return Verdict::not(format!("loading data: {percent:.0} %"));
+            return CheckResult::fail(format!("loading data: {percent:.0} %"));
         }
         match self {
-            Condition { homeless: true, .. } => Verdict::not("in no shard yet"),
+            Condition { unassigned: true, .. } => CheckResult::fail("in no shard yet"),
             Condition { master: false, age: None, .. } => {
-                Verdict::not("the initial sync with the master has not finished")
+                CheckResult::fail("the initial sync with the master has not finished")
             }
-            _ => Verdict::well("ready"),
+            _ => CheckResult::pass("ready"),
         }
     }
 
     /// Whether writes may be sent here.
-    pub(super) fn master(&self) -> Verdict {
+    pub(super) fn master(&self) -> CheckResult {
         match self {
-            Condition { master: false, .. } => Verdict::not("not a master"),
-            Condition { loading: Some(_), .. } => Verdict::not("a master that is loading data"),
-            Condition { leased: false, .. } => Verdict::not("a master without a lease"),
-            _ => Verdict::well("master"),
+            Condition { master: false, .. } => CheckResult::fail("not a master"),
+            Condition { loading: Some(_), .. } => {
+                CheckResult::fail("a master that is loading data")
+            }
+            Condition { leased: false, .. } => CheckResult::fail("a master without a lease"),
+            _ => CheckResult::pass("master"),
         }
     }
 
     /// Whether replica reads may be sent here. `lag` is the maximum staleness.
-    pub(super) fn replica(&self, lag: Option<&str>) -> Verdict {
+    pub(super) fn replica(&self, lag: Option<&str>) -> CheckResult {
         let Some(limit_ms) = lag.map_or(Some(u64::MAX), milliseconds) else {
-            let why = "lag must be a duration: 500ms, 2s, 1m";
-            return Verdict { status: Status::BAD_REQUEST, why: why.to_owned() };
+            let reason = "lag must be a duration: 500ms, 2s, 1m";
+            return CheckResult { status: Status::BAD_REQUEST, reason: reason.to_owned() };
         };
         match self {
-            Condition { master: true, .. } => Verdict::not("not a replica"),
-            Condition { loading: Some(_), .. } => Verdict::not("a replica that is loading data"),
+            Condition { master: true, .. } => CheckResult::fail("not a replica"),
+            Condition { loading: Some(_), .. } => {
+                CheckResult::fail("a replica that is loading data")
+            }
             Condition { linked: false, .. } => {
-                Verdict::not("a replica without a link to its master")
+                CheckResult::fail("a replica without a link to its master")
             }
             Condition { age: Some(Millis(age_ms)), .. } if *age_ms > limit_ms => {
-                Verdict::not(format!("a replica with data that may be {age_ms} ms old"))
+                CheckResult::fail(format!("a replica with data that may be {age_ms} ms old"))
             }
-            _ => Verdict::well("replica"),
+            _ => CheckResult::pass("replica"),
         }
     }
 }
@@ -125,7 +129,7 @@ mod tests {
 
     const MASTER: Condition = Condition {
         loading: None,
-        homeless: false,
+        unassigned: false,
         master: true,
         leased: true,
         linked: false,
@@ -135,9 +139,9 @@ mod tests {
         Condition { master: false, linked: true, age: Some(Millis(700)), ..MASTER };
 
     #[test]
-    fn what_is_said_in_each_condition() {
+    fn check_results_for_each_state() {
         let loading = Some(45.0);
-        for (why, condition, want) in [
+        for (reason, condition, want) in [
             ("a master", MASTER, [200, 200, 503]),
             ("that lost its lease", Condition { leased: false, ..MASTER }, [200, 503, 503]),
             ("that loads", Condition { loading, ..MASTER }, [503, 503, 503]),
@@ -146,12 +150,12 @@ mod tests {
             ("that is new", Condition { linked: false, age: None, ..REPLICA }, [503, 503, 503]),
             (
                 "that nobody has placed",
-                Condition { homeless: true, linked: false, age: None, ..REPLICA },
+                Condition { unassigned: true, linked: false, age: None, ..REPLICA },
                 [503, 503, 503],
             ),
         ] {
             let said = [condition.ready(), condition.master(), condition.replica(None)];
-            assert_eq!(said.map(|verdict| verdict.status.as_u16()), want, "{why}");
+            assert_eq!(said.map(|verdict| verdict.status.as_u16()), want, "{reason}");
         }
     }
 

@@ -15,36 +15,37 @@ use crate::node::Node;
 use crate::platform::clock;
 
 /// The cache's lifetime, as a multiple of the time taken to render it.
-const REST: u32 = 20;
+const CACHE_TTL_FACTOR: u32 = 20;
 /// Timeout for the applier to collect the metrics.
-const PATIENCE: Duration = Duration::from_secs(5);
+const COLLECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The cached response.
 #[derive(Default)]
-pub(super) struct Metrics(Mutex<Option<Text>>);
+pub(super) struct Metrics(Mutex<Option<CachedMetrics>>);
 
-struct Text {
+struct CachedMetrics {
     text: Bytes,
-    good_until: Instant,
+    expires_at: Instant,
 }
 
 impl Metrics {
     /// Returns the metrics, from the cache if it is fresh.
-    pub(super) async fn answer(&self, node: &Arc<Node>) -> Response {
+    pub(super) async fn respond(&self, node: &Arc<Node>) -> Response {
         // Concurrent requests wait for one refresh.
         let mut last = self.0.lock().await;
-        if let Some(text) = last.as_ref().filter(|text| Instant::now() < text.good_until) {
+        if let Some(text) = last.as_ref().filter(|text| Instant::now() < text.expires_at) {
             return Response::ok(slotward_metrics::CONTENT_TYPE, text.text.clone());
         }
-        let (told, counted) = oneshot::channel();
-        let of = Arc::clone(node);
+        let (sender, receiver) = oneshot::channel();
+        let task_node = Arc::clone(node);
         node.spawn_on_applier(move |_| async move {
             let begun = Instant::now();
             let sections = ["everything", slotward_metrics::SECTION].map(str::to_owned);
             // The request may have been cancelled.
-            let _ = told.send((info::render(&of, &sections), begun.elapsed()));
+            let _ = sender.send((info::render(&task_node, &sections), begun.elapsed()));
         });
-        let Ok(Ok((info, counting))) = tokio::time::timeout(PATIENCE, counted).await else {
+        let Ok(Ok((info, collect_time))) = tokio::time::timeout(COLLECT_TIMEOUT, receiver).await
+        else {
             return Response::text(
                 Status::SERVICE_UNAVAILABLE,
                 "the node is busy or shutting down",
@@ -54,8 +55,8 @@ impl Metrics {
         let text = slotward_metrics::node(&info, clock::unix_now().0 as f64 / 1000.0).render();
         let text = Bytes::from(text);
         let now = Instant::now();
-        let good_until = now + (counting + (now - begun)) * REST;
-        *last = Some(Text { text: text.clone(), good_until });
+        let expires_at = now + (collect_time + (now - begun)) * CACHE_TTL_FACTOR;
+        *last = Some(CachedMetrics { text: text.clone(), expires_at });
         Response::ok(slotward_metrics::CONTENT_TYPE, text)
     }
 }

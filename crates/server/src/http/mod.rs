@@ -5,9 +5,9 @@
 //!
 //! All paths are defined in [`routes`].
 
+mod auth;
 mod health;
 mod metrics;
-mod readers;
 mod routes;
 
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use slotward_config::Settings;
 use slotward_console::Console;
-use slotward_http::{Refusal, Request, Route, Security, Site};
+use slotward_http::{AccessDenied, Request, Route, Security, Site};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
@@ -46,7 +46,7 @@ pub(crate) fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     let console = console(node);
     let site = Arc::new(Http { node: Arc::clone(node), metrics: Metrics::default(), console });
     let serving = Mutex::new(Serving::default());
-    node.http_port.is_opened_by(move |settings| open(&site, &mut serving.lock(), settings));
+    node.http_port.set_opener(move |settings| open(&site, &mut serving.lock(), settings));
     node.http_port.open(&node.live.load().settings)
 }
 
@@ -119,13 +119,13 @@ impl Site for Http {
         self.node.live.load().settings.http_console
     }
 
-    fn lets_in(&self, peer: IpAddr) -> bool {
+    fn allows_peer(&self, peer: IpAddr) -> bool {
         !self.node.live.load().settings.protected_mode
             || !self.node.acl.is_open()
             || peer.is_loopback()
     }
 
-    fn is_called(&self, host: &str) -> bool {
+    fn allows_host(&self, host: &str) -> bool {
         let live = self.node.live.load();
         let settings = &live.settings;
         let announced = [
@@ -138,7 +138,7 @@ impl Site for Http {
         known.any(|known| known.eq_ignore_ascii_case(host))
     }
 
-    fn admit(&self, request: &Request) -> Result<(), Refusal> {
-        readers::admit(&self.node, request)
+    fn authorize(&self, request: &Request) -> Result<(), AccessDenied> {
+        auth::admit(&self.node, request)
     }
 }

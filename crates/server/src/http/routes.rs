@@ -1,49 +1,51 @@
 //! The HTTP route table.
 
-use slotward_http::{Access, Answer, Request, Response, Route};
+use slotward_http::{Access, Request, Response, ResponseFuture, Route};
 
 use super::{Http, health};
 
 /// All routes. Add new endpoints here.
 pub(super) const ROUTES: &[Route<Http>] = &[
-    Route { path: "/metrics", access: Access::Reader, answer: metrics },
+    Route { path: "/metrics", access: Access::Reader, handler: metrics },
     Route {
         path: "/console",
-        access: Access::Visitor,
-        answer: |_, _| Box::pin(async { Response::redirect("console/") }),
+        access: Access::Console,
+        handler: |_, _| Box::pin(async { Response::redirect("console/") }),
     },
     Route {
         path: "/console/*",
-        access: Access::Visitor,
-        answer: |http, request| Box::pin(http.console.answer(request)),
+        access: Access::Console,
+        handler: |http, request| Box::pin(http.console.answer(request)),
     },
     Route {
         path: "/health",
-        access: Access::Anybody,
-        answer: |http, _| now(http, health::Verdict::well("alive")),
+        access: Access::Public,
+        handler: |http, _| health_response(http, health::CheckResult::pass("alive")),
     },
     Route {
         path: "/health/ready",
-        access: Access::Anybody,
-        answer: |http, _| now(http, health::of(&http.node).ready()),
+        access: Access::Public,
+        handler: |http, _| health_response(http, health::of(&http.node).ready()),
     },
     Route {
         path: "/health/master",
-        access: Access::Anybody,
-        answer: |http, _| now(http, health::of(&http.node).master()),
+        access: Access::Public,
+        handler: |http, _| health_response(http, health::of(&http.node).master()),
     },
     Route {
         path: "/health/replica",
-        access: Access::Anybody,
-        answer: |http, request| now(http, health::of(&http.node).replica(request.asked("lag"))),
+        access: Access::Public,
+        handler: |http, request| {
+            health_response(http, health::of(&http.node).replica(request.query_param("lag")))
+        },
     },
 ];
 
-fn now<'a>(http: &Http, verdict: health::Verdict) -> Answer<'a> {
-    let verdict = verdict.unless_stuck(&http.node);
-    Box::pin(async move { Response::text(verdict.status, &verdict.why) })
+fn health_response<'a>(http: &Http, result: health::CheckResult) -> ResponseFuture<'a> {
+    let result = result.unless_stuck(&http.node);
+    Box::pin(async move { Response::text(result.status, &result.reason) })
 }
 
-fn metrics<'a>(http: &'a Http, _: &'a Request) -> Answer<'a> {
-    Box::pin(http.metrics.answer(&http.node))
+fn metrics<'a>(http: &'a Http, _: &'a Request) -> ResponseFuture<'a> {
+    Box::pin(http.metrics.respond(&http.node))
 }

@@ -7,8 +7,8 @@ use slotward_topology::{CommonKind, MoveId, SlotRanges};
 use slotward_types::{NodeId, Slot};
 
 /// Timeout and interval for retrying a change after a version conflict.
-const OVERTAKEN_FOR: Duration = Duration::from_secs(10);
-const OVERTAKEN_PAUSE: Duration = Duration::from_millis(5);
+const CONFLICT_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+const CONFLICT_RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A cluster change requested by a client.
 #[derive(Debug)]
@@ -63,48 +63,48 @@ pub(crate) enum ClusterChange {
 
 /// The reason a cluster change failed.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct NotChanged {
+pub(crate) struct ClusterChangeError {
     /// The complete error reply.
     pub(crate) text: String,
     /// The change conflicted with a concurrent one and should be retried.
-    pub(crate) is_overtaken: bool,
+    pub(crate) is_conflict: bool,
 }
 
-impl From<String> for NotChanged {
-    fn from(text: String) -> NotChanged {
-        NotChanged { text, is_overtaken: false }
+impl From<String> for ClusterChangeError {
+    fn from(text: String) -> ClusterChangeError {
+        ClusterChangeError { text, is_conflict: false }
     }
 }
 
-impl From<&str> for NotChanged {
-    fn from(text: &str) -> NotChanged {
+impl From<&str> for ClusterChangeError {
+    fn from(text: &str) -> ClusterChangeError {
         text.to_owned().into()
     }
 }
 
-impl From<Rejected> for NotChanged {
-    fn from(rejected: Rejected) -> NotChanged {
-        let is_overtaken = matches!(rejected, Rejected::StaleCommon { .. });
-        NotChanged { text: rejected.to_string(), is_overtaken }
+impl From<Rejected> for ClusterChangeError {
+    fn from(rejected: Rejected) -> ClusterChangeError {
+        let is_conflict = matches!(rejected, Rejected::StaleCommon { .. });
+        ClusterChangeError { text: rejected.to_string(), is_conflict }
     }
 }
 
 /// Retry state for a change that may conflict with concurrent ones.
-pub(crate) struct Attempts(Instant);
+pub(crate) struct ConflictRetry(Instant);
 
-impl Attempts {
+impl ConflictRetry {
     /// Starts the retry deadline.
-    pub(crate) fn begin() -> Attempts {
-        Attempts(Instant::now() + OVERTAKEN_FOR)
+    pub(crate) fn begin() -> ConflictRetry {
+        ConflictRetry(Instant::now() + CONFLICT_RETRY_TIMEOUT)
     }
 
     /// Whether to retry after this error. Sleeps first, so that this node can learn of the
     /// conflicting change.
-    pub(crate) async fn again(&self, refusal: &NotChanged) -> bool {
-        if !refusal.is_overtaken || Instant::now() >= self.0 {
+    pub(crate) async fn should_retry(&self, refusal: &ClusterChangeError) -> bool {
+        if !refusal.is_conflict || Instant::now() >= self.0 {
             return false;
         }
-        tokio::time::sleep(OVERTAKEN_PAUSE).await;
+        tokio::time::sleep(CONFLICT_RETRY_INTERVAL).await;
         true
     }
 }
@@ -114,10 +114,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_who_was_overtaken_tries_again() {
+    fn only_conflicts_are_retried() {
         let stale = Rejected::StaleCommon { kind: CommonKind::Users, version: 3 };
-        assert!(NotChanged::from(stale).is_overtaken);
-        assert!(!NotChanged::from(Rejected::StaleVersion(3)).is_overtaken);
-        assert!(!NotChanged::from("ERR the users have version 3, it says").is_overtaken);
+        assert!(ClusterChangeError::from(stale).is_conflict);
+        assert!(!ClusterChangeError::from(Rejected::StaleVersion(3)).is_conflict);
+        assert!(!ClusterChangeError::from("ERR the users have version 3, it says").is_conflict);
     }
 }

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use slotward_commands::{
-    CuckooShape, DataSettings, LazyFree, SeriesEncoding, SeriesIgnore, SeriesPolicy,
+    CuckooParams, DataSettings, LazyFree, SeriesEncoding, SeriesIgnore, SeriesPolicy,
     SeriesSettings, SketchDefaults,
 };
 use slotward_config::{BufferLimit, Settings};
 use slotward_keyspace::EncodingLimits;
 use slotward_resp::Limits;
 
-use crate::services::observe::Attention;
+use crate::services::observe::LogThresholds;
 use crate::services::pubsub;
 
 /// The current settings and values derived from them.
@@ -26,7 +26,7 @@ pub(crate) struct Live {
     /// Request size limits.
     pub(crate) limits: Limits,
     /// Thresholds for the command logs.
-    pub(crate) attention: Attention,
+    pub(crate) log_thresholds: LogThresholds,
     /// Whether per-command latency histograms are recorded.
     pub(crate) tracks_latency: bool,
     /// Limit on the total memory of all clients.
@@ -48,7 +48,7 @@ impl Live {
                 bulk_bytes_max: bytes(settings.proto_max_bulk_len),
                 ..Limits::default()
             },
-            attention: Attention::of(&settings),
+            log_thresholds: LogThresholds::of(&settings),
             tracks_latency: settings.latency_tracking,
             client_memory_max: settings.maxmemory_clients.of(settings.maxmemory),
             in_sync: settings.write_acks == "insync",
@@ -98,7 +98,7 @@ fn data_settings(settings: &Settings) -> DataSettings {
             bloom_error: settings.bf_error_rate.0,
             bloom_capacity: settings.bf_initial_size,
             bloom_growth: settings.bf_expansion_factor,
-            cuckoo: CuckooShape {
+            cuckoo: CuckooParams {
                 capacity: settings.cf_initial_size,
                 bucket_size: u8::try_from(settings.cf_bucket_size).unwrap_or(u8::MAX),
                 moves_max: settings.cf_max_iterations,

@@ -8,7 +8,7 @@ use slotward_client::RespClient;
 use slotward_topology::Common;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{ANSWER_PATIENCE, Node};
+use super::{Node, REPLY_TIMEOUT};
 use crate::platform::stream::Stream;
 
 impl Node {
@@ -63,15 +63,15 @@ impl Node {
         if !keyring.is_enforced() {
             return Ok(stream);
         }
-        let (map, mut client) =
-            (self.slot_map.load_full(), RespClient::new(stream, ANSWER_PATIENCE));
+        let (map, mut client) = (self.slot_map.load_full(), RespClient::new(stream, REPLY_TIMEOUT));
         // A node that lost its data directory has the address under both its old and new IDs.
         let nodes = map.topology().nodes.values();
         for node in
             nodes.filter(|node| node.host == host && [node.port, node.tls_port].contains(&port))
         {
             let challenge = Challenge::new(keyring, node.id.as_bytes());
-            let reply = client.ask(&[&b"SLOTWARD"[..], b"IDENTIFY", &challenge.request]).await?;
+            let reply =
+                client.request(&[&b"SLOTWARD"[..], b"IDENTIFY", &challenge.request]).await?;
             if reply.as_bytes().is_some_and(|proof| challenge.is_met_by(proof)) {
                 return Ok(client.into_parts().0);
             }

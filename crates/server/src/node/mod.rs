@@ -24,11 +24,13 @@ use slotward_topology::SlotMap;
 use slotward_types::Slot;
 use tokio::runtime::Handle;
 
-use crate::cluster::control::{self, ControlHandle, HostSentinel, Hosting, Meeting, SentinelGroup};
+use crate::cluster::control::{
+    self, ControlHandle, Hosting, SentinelGroup, SentinelHellos, SentinelLauncher,
+};
 use crate::cluster::moves::Moves;
 use crate::cluster::open_slots::OpenSlots;
 use crate::execution::call::CommandTable;
-use crate::execution::expiry::Rota;
+use crate::execution::expiry::ExpiryCursor;
 use crate::execution::in_sync::InSync;
 use crate::execution::replica_expiry::ReplicaExpiry;
 use crate::execution::script::Scripts;
@@ -51,7 +53,7 @@ use crate::services::cached_sockets::CachedSockets;
 use crate::services::client_eviction;
 use crate::services::clients::{Client, Clients};
 use crate::services::eviction;
-use crate::services::gates::Gates;
+use crate::services::held_replies::HeldReplies;
 use crate::services::http_port::HttpPort;
 use crate::services::listening::Listening;
 use crate::services::observe::Observe;
@@ -65,7 +67,7 @@ use crate::services::tls::Security;
 use crate::services::tracking::Tracking;
 
 /// Timeout for a reply from another node.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A data node. One per process, shared by all its threads.
 pub(crate) struct Node {
@@ -112,7 +114,7 @@ pub(crate) struct Node {
     /// Statistics.
     pub(crate) stats: Stats,
     /// Memory in use outside the dataset; negative if the dataset's size is overestimated.
-    memory_beside_data: AtomicI64,
+    memory_overhead: AtomicI64,
     /// Cached connections to other servers.
     pub(crate) cached_sockets: CachedSockets,
     /// Monotonic time of the last measurement triggered by an estimate above the limit.
@@ -130,7 +132,7 @@ pub(crate) struct Node {
     /// Scripts and functions.
     pub(crate) scripts: Scripts,
     /// The next slots for active expiry to scan.
-    pub(crate) expiry: Rota,
+    pub(crate) expiry: ExpiryCursor,
     /// Expiry of keys that clients wrote to a replica.
     pub(crate) replica_expiry: ReplicaExpiry,
     /// The log, the replicas, the master.
@@ -142,7 +144,7 @@ pub(crate) struct Node {
     /// The embedded sentinel.
     pub(crate) hosting: Hosting,
     /// Lets the sentinels monitoring this node discover each other.
-    pub(crate) meeting: Meeting,
+    pub(crate) meeting: SentinelHellos,
     /// Shutdown state.
     pub(crate) shutdown: Shutdown,
     /// Whether active expiry is enabled (`DEBUG SET-ACTIVE-EXPIRE`).
@@ -158,7 +160,7 @@ pub(crate) struct Node {
     /// Files with data that the node had to discard.
     pub(crate) rollbacks: Rollbacks,
     /// Wait queues for connections with held replies.
-    pub(crate) gates: Arc<Gates>,
+    pub(crate) held_replies: Arc<HeldReplies>,
     /// The AOF.
     pub(crate) aof: Aof,
     /// The in-sync set's acknowledgements of this master's writes.
@@ -193,7 +195,7 @@ pub(crate) struct Peak {
 pub struct Host {
     /// Starts an embedded sentinel. Without it, a node with no configured sentinels cannot `MEET`
     /// others.
-    pub sentinel: Option<HostSentinel>,
+    pub sentinel: Option<SentinelLauncher>,
     /// Sets the log level.
     pub set_log_level: fn(&str),
 }
@@ -206,7 +208,7 @@ impl Default for Host {
 }
 
 /// Parameters for constructing a node.
-pub(crate) struct Origin {
+pub(crate) struct NodeParams {
     /// The settings.
     pub(crate) config: Config,
     /// The path of the configuration file.
@@ -234,21 +236,22 @@ fn new_keyspace(settings: &Settings, seed: u64) -> anyhow::Result<&'static Keysp
 
 impl Node {
     /// Creates a node that does not serve clients yet.
-    pub(crate) fn new(origin: Origin) -> anyhow::Result<Arc<Node>> {
-        let settings = origin.config.settings().clone();
-        let (managed, seed) = (origin.sentinel_group.is_some(), origin.seed);
+    pub(crate) fn new(params: NodeParams) -> anyhow::Result<Arc<Node>> {
+        let settings = params.config.settings().clone();
+        let (managed, seed) = (params.sentinel_group.is_some(), params.seed);
         // A released node keeps the users it got from its sentinels.
-        let is_released = control::has_note(&settings);
-        let (commands, keyspace) = (origin.commands, new_keyspace(&settings, seed[3])?);
-        let (clients, threads) = (Arc::<Clients>::default(), origin.workers + 1);
+        let is_released = control::has_release_marker(&settings);
+        let (commands, keyspace) = (params.commands, new_keyspace(&settings, seed[3])?);
+        let (clients, threads) = (Arc::<Clients>::default(), params.workers + 1);
         let lazy_free = LazyFree::start(settings.bio_cpulist.clone())?;
-        let (gates, pubsub) = (Arc::new(Gates::new(threads)), Arc::new(PubSub::new(threads)));
+        let (held_replies, pubsub) =
+            (Arc::new(HeldReplies::new(threads)), Arc::new(PubSub::new(threads)));
         Ok(Node::into_shared(Node {
             started_at: Instant::now(),
             run_id: format!("{:016x}{:016x}{:08x}", seed[0], seed[1], seed[2] as u32),
             live: ArcSwap::from_pointee(Live::new(settings.clone())),
-            config: Mutex::new(origin.config),
-            config_file: origin.config_file,
+            config: Mutex::new(params.config),
+            config_file: params.config_file,
             keyspace,
             search: Search::new(keyspace, lazy_free.clone(), seed[3]),
             lazy_free,
@@ -256,7 +259,7 @@ impl Node {
             served: ServedSlots::new(!settings.cluster_enabled),
             open_slots: OpenSlots::default(),
             moves: Moves::default(),
-            slot_map: ArcSwap::from_pointee(origin.slot_map),
+            slot_map: ArcSwap::from_pointee(params.slot_map),
             barrier: Arc::default(),
             security: Security::new(&settings)?,
             stats: Stats::new(threads, commands.registry().len()),
@@ -271,14 +274,14 @@ impl Node {
             clients,
             pubsub,
             scripts: Scripts::default(),
-            expiry: Rota::default(),
+            expiry: ExpiryCursor::default(),
             replica_expiry: ReplicaExpiry::default(),
             replication: Replication::new(&settings, managed),
             control: OnceLock::new(),
-            sentinel_group: tokio::sync::Mutex::new(origin.sentinel_group),
-            set_log_level: origin.host.set_log_level,
-            hosting: Hosting::new(origin.host.sentinel),
-            meeting: Meeting::default(),
+            sentinel_group: tokio::sync::Mutex::new(params.sentinel_group),
+            set_log_level: params.host.set_log_level,
+            hosting: Hosting::new(params.host.sentinel),
+            meeting: SentinelHellos::default(),
             shutdown: Shutdown::default(),
             active_expiry: AtomicBool::new(true),
             timers_paused: AtomicBool::new(false),
@@ -286,13 +289,13 @@ impl Node {
             saves: Saves::default(),
             pressure: Arc::default(),
             rollbacks: Rollbacks::default(),
-            aof: Aof::new(gates.clone()),
-            in_sync: InSync::new(gates.clone()),
-            gates,
+            aof: Aof::new(held_replies.clone()),
+            in_sync: InSync::new(held_replies.clone()),
+            held_replies,
             loading: Loading::default(),
             memory_at_start: memory::usage().allocated,
             memory_peak: Peak::default(),
-            memory_beside_data: AtomicI64::new(0),
+            memory_overhead: AtomicI64::new(0),
             memory_measured_at: AtomicU64::new(0),
             listening: Listening::default(),
             http_port: HttpPort::default(),
@@ -353,7 +356,7 @@ impl Node {
     /// Waits until the replies to executed data commands are written, as far as the sockets accept
     /// them. Held replies get a short grace period. The caller must block new data commands.
     pub(crate) async fn replies_written(&self) {
-        self.on_each_worker(|worker| async move { worker.owed.settled().await }).await;
+        self.on_each_worker(|worker| async move { worker.pending_replies.drained().await }).await;
     }
 
     /// Runs a task on each worker, and waits for all of them.
@@ -418,14 +421,14 @@ impl Node {
     }
 
     /// Whether expired keys must be reported to replicas, subscribers or tracking clients.
-    pub(crate) fn tells_of_expiry(&self) -> bool {
+    pub(crate) fn has_expiry_listeners(&self) -> bool {
         self.replication.wants_writes() || self.pubsub.has_subscribers() || self.tracking.is_used()
     }
 
     /// Propagates expired keys to replicas and notifies subscribers. Call while the slots are still
     /// locked.
     pub(crate) fn propagate_expired(&self, db: &mut Db<'_>) -> usize {
-        if !self.tells_of_expiry() {
+        if !self.has_expiry_listeners() {
             let keys = db.take_expired().len();
             return self.count_expired(keys, &db.take_expired_fields());
         }
@@ -445,7 +448,7 @@ impl Node {
         let removed = slotward_commands::take_removals(db, live.data.lazy_free.expire);
         // Keys that expire during loading are counted separately.
         if !removed.is_empty() && !self.loading.is_active() {
-            self.stats.rare.on_removed(&removed);
+            self.stats.shared.on_removed(&removed);
         }
         removed.iter().for_each(|removal| self.pubsub.notify_removal(live.data.notify, removal));
         self.tracking.flush();
@@ -457,7 +460,7 @@ impl Node {
         // Keys that expire during loading are counted separately.
         if keys + hashes.len() > 0 && !self.loading.is_active() {
             let fields = hashes.iter().map(|hash| hash.fields.len()).sum();
-            self.stats.rare.on_expired(keys, fields);
+            self.stats.shared.on_expired(keys, fields);
         }
         keys + hashes.len()
     }
@@ -484,7 +487,7 @@ impl Node {
     /// When the connection breaks, or the node refuses the password.
     pub(crate) async fn log_in(&self, stream: Stream) -> io::Result<RespClient<Stream>> {
         let settings = self.live.load().settings.clone();
-        let mut client = RespClient::new(stream, ANSWER_PATIENCE);
+        let mut client = RespClient::new(stream, REPLY_TIMEOUT);
         let (user, password) = settings.member_login();
         match client.log_in(user, password).await? {
             Some(refusal) => Err(io::Error::other(refusal)),
@@ -494,8 +497,8 @@ impl Node {
 
     /// Updates the accounting after a connection's memory usage may have changed.
     #[inline]
-    pub(crate) fn note_client(&self, live: &Live, client: &Client) {
-        client_eviction::note(&self.clients, &self.stats, live.client_memory_max, client);
+    pub(crate) fn update_client_memory(&self, live: &Live, client: &Client) {
+        client_eviction::update_usage(&self.clients, &self.stats, live.client_memory_max, client);
     }
 
     /// Evicts clients if their total memory exceeds the limit. Call periodically to catch growth
@@ -529,7 +532,7 @@ impl Node {
     /// Estimates memory usage, including buffers: the tracked dataset size plus the last measured
     /// overhead.
     pub(crate) fn memory_estimate(&self) -> u64 {
-        let rest = self.memory_beside_data.load(Ordering::Relaxed);
+        let rest = self.memory_overhead.load(Ordering::Relaxed);
         self.keyspace.memory_used().saturating_add_signed(rest)
     }
 
@@ -557,12 +560,12 @@ impl Node {
     pub(crate) fn measure_memory(&self) {
         let used = memory::allocated().unwrap_or_else(memory::resident_bytes);
         let data = self.keyspace.memory_used() + self.replica_bytes();
-        self.memory_beside_data.store(used as i64 - data as i64, Ordering::Relaxed);
-        self.note_memory(used);
+        self.memory_overhead.store(used as i64 - data as i64, Ordering::Relaxed);
+        self.update_memory_peak(used);
     }
 
     /// Updates the peak memory usage and returns it.
-    pub(crate) fn note_memory(&self, used: u64) -> u64 {
+    pub(crate) fn update_memory_peak(&self, used: u64) -> u64 {
         let before = self.memory_peak.bytes.fetch_max(used, Ordering::Relaxed);
         if used > before {
             self.memory_peak.at_s.store(clock::unix_now().0 / 1000, Ordering::Relaxed);

@@ -116,8 +116,8 @@ impl RoleView {
     pub(crate) fn lease_left(&self) -> Option<Millis> {
         let word = self.load();
         let until = self.lease_until.load(Ordering::SeqCst);
-        let has_end = word.is_managed() && word.is_master() && until != u64::MAX;
-        has_end.then(|| Millis(until).since(clock::boot_now()))
+        let expires = word.is_managed() && word.is_master() && until != u64::MAX;
+        expires.then(|| Millis(until).since(clock::boot_now()))
     }
 
     /// Whether replies of commands executed under `word` may leave the node now.
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn served_slots_are_as_told() {
+    fn served_slots_reflect_updates() {
         let served = ServedSlots::new(false);
         served.set(|slot| slot.get() % 3 == 0);
         for slot in Slot::all() {

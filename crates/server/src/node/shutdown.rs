@@ -15,16 +15,16 @@ enum Stage {
     #[default]
     Running,
     /// Requested by a signal or `SHUTDOWN`: the node leaves its shard gracefully.
-    Asked,
+    Requested,
     /// An immediate shutdown is requested.
-    Hurried,
+    Immediate,
     /// Workers stop.
     Begun,
 }
 
 /// Options of a shutdown request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct Wish {
+pub(crate) struct ShutdownOptions {
     /// Skip all waiting.
     pub(crate) now: bool,
     /// Whether to save the data; `None` saves if save points are configured.
@@ -37,15 +37,15 @@ pub(crate) struct Wish {
 #[derive(Debug, Default)]
 pub(crate) struct Shutdown(
     watch::Sender<Stage>,
-    Mutex<Wish>,
-    Mutex<Option<Awaited>>,
+    Mutex<ShutdownOptions>,
+    Mutex<Option<ReplicaCatchUp>>,
     /// The connections of the clients that requested shutdown.
     Mutex<Vec<OwnedFd>>,
 );
 
 /// The wait for replicas to catch up.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Awaited {
+pub(crate) struct ReplicaCatchUp {
     /// The offset that replicas must reach.
     pub(crate) end: ReplOffset,
     /// The deadline, on the monotonic clock.
@@ -54,12 +54,12 @@ pub(crate) struct Awaited {
 
 impl Shutdown {
     /// Requests shutdown. A repeated request, or `now`, makes it immediate.
-    pub(crate) fn ask(&self, wish: Wish) {
-        *self.1.lock() = wish;
+    pub(crate) fn request(&self, options: ShutdownOptions) {
+        *self.1.lock() = options;
         self.0.send_modify(|stage| {
             let next = match stage {
-                Stage::Running if !wish.now => Stage::Asked,
-                _ => Stage::Hurried,
+                Stage::Running if !options.now => Stage::Requested,
+                _ => Stage::Immediate,
             };
             *stage = next.max(*stage);
         });
@@ -77,22 +77,22 @@ impl Shutdown {
     }
 
     /// Sets or clears the wait for replicas, and returns the previous one.
-    pub(crate) fn set_awaited(&self, awaited: Option<Awaited>) -> Option<Awaited> {
-        std::mem::replace(&mut *self.2.lock(), awaited)
+    pub(crate) fn set_catch_up(&self, catch_up: Option<ReplicaCatchUp>) -> Option<ReplicaCatchUp> {
+        std::mem::replace(&mut *self.2.lock(), catch_up)
     }
 
     /// The current or last wait for replicas.
-    pub(crate) fn awaited(&self) -> Option<Awaited> {
+    pub(crate) fn catch_up(&self) -> Option<ReplicaCatchUp> {
         *self.2.lock()
     }
 
     /// Milliseconds left to wait for replicas, if shutdown has reached that step.
     pub(crate) fn milliseconds_left(&self) -> Option<u64> {
-        self.awaited().map(|awaited| awaited.deadline.since(clock::boot_now()).0)
+        self.catch_up().map(|catch_up| catch_up.deadline.since(clock::boot_now()).0)
     }
 
     /// The options of the latest request.
-    pub(crate) fn wish(&self) -> Wish {
+    pub(crate) fn options(&self) -> ShutdownOptions {
         *self.1.lock()
     }
 
@@ -105,11 +105,11 @@ impl Shutdown {
     /// Cancels the request. Returns false if there is none or it is too late.
     pub(crate) fn cancel(&self) -> bool {
         let cancelled = self.0.send_if_modified(|stage| {
-            let asked = *stage == Stage::Asked;
-            if asked {
+            let requested = *stage == Stage::Requested;
+            if requested {
                 *stage = Stage::Running;
             }
-            asked
+            requested
         });
         if cancelled {
             self.3.lock().clear();
@@ -118,13 +118,13 @@ impl Shutdown {
     }
 
     /// Waits until shutdown is requested.
-    pub(crate) async fn asked(&self) {
-        self.until(|stage| stage >= Stage::Asked).await;
+    pub(crate) async fn requested(&self) {
+        self.until(|stage| stage >= Stage::Requested).await;
     }
 
     /// Waits until an immediate shutdown is requested.
-    pub(crate) async fn hurried(&self) {
-        self.until(|stage| stage >= Stage::Hurried).await;
+    pub(crate) async fn immediate_requested(&self) {
+        self.until(|stage| stage >= Stage::Immediate).await;
     }
 
     /// Waits until the request is cancelled.
@@ -138,8 +138,8 @@ impl Shutdown {
     }
 
     /// Whether shutdown has been requested.
-    pub(crate) fn is_asked(&self) -> bool {
-        *self.0.borrow() >= Stage::Asked
+    pub(crate) fn is_requested(&self) -> bool {
+        *self.0.borrow() >= Stage::Requested
     }
 
     /// Whether shutdown has begun.
@@ -164,17 +164,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_second_request_hurries_and_only_the_first_can_be_taken_back() {
+    fn a_second_request_is_immediate_and_cannot_be_cancelled() {
         let shutdown = Shutdown::default();
         assert!(!shutdown.cancel(), "nobody asked");
-        shutdown.ask(Wish::default());
+        shutdown.request(ShutdownOptions::default());
         assert!(shutdown.cancel() && !shutdown.cancel());
-        shutdown.ask(Wish::default());
-        shutdown.ask(Wish::default());
-        assert_eq!(*shutdown.0.borrow(), Stage::Hurried);
+        shutdown.request(ShutdownOptions::default());
+        shutdown.request(ShutdownOptions::default());
+        assert_eq!(*shutdown.0.borrow(), Stage::Immediate);
         assert!(!shutdown.cancel(), "too late");
         shutdown.begin();
-        shutdown.ask(Wish { now: true, ..Wish::default() });
+        shutdown.request(ShutdownOptions { now: true, ..ShutdownOptions::default() });
         assert_eq!(*shutdown.0.borrow(), Stage::Begun);
     }
 }

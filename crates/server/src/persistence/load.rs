@@ -10,28 +10,28 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Keyspace, Locked};
 use slotward_rdb::{
-    Entries, Entry, Event, ModuleData, Part, RdbError, ReadLimits, Reader, StreamAux,
+    Entry, Event, ModuleData, RawEntries, RdbError, RdbItem, ReadLimits, Reader, StreamAux,
 };
 use slotward_types::{ReplId, ReplOffset, Slot, UnixMillis};
 use smallvec::SmallVec;
 
 use crate::node::live::Live;
 use crate::platform::clock;
-use crate::platform::threads::Courtesy;
+use crate::platform::threads::Yielder;
 use crate::search::stored::StoredSearch;
 
 /// Maximum chunks queued per helper thread.
-const PARTS_AHEAD: usize = 2;
+const HELPER_QUEUE_CAPACITY: usize = 2;
 /// Number of entries prefetched together.
-const BATCH: usize = 16;
+const PREFETCH_BATCH: usize = 16;
 /// Entries inserted per run. Limits how often threads contending for a slot hand over its lock.
-const STRETCH: usize = 16 * BATCH;
+const INSERT_BATCH: usize = 16 * PREFETCH_BATCH;
 /// Maximum number of skipped keys that are logged by name.
-const NAMED_MAX: u64 = 10;
+const LOGGED_SKIPS_MAX: u64 = 10;
 
 /// The handling of already expired keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Due {
+pub(crate) enum ExpiredKeyPolicy {
     /// Keep them: the master deletes them.
     Keep,
     /// Drop them, unless replicas may partially resync from the RDB's position.
@@ -40,7 +40,7 @@ pub(crate) enum Due {
 
 /// Progress counters of a load.
 #[derive(Debug, Default)]
-pub(crate) struct Counts {
+pub(crate) struct LoadProgress {
     /// Bytes read.
     pub(crate) bytes: AtomicU64,
     /// Keys loaded.
@@ -50,14 +50,14 @@ pub(crate) struct Counts {
     /// Empty collections skipped.
     empty: AtomicU64,
     /// Module values and auxiliary data skipped.
-    of_modules: AtomicU64,
+    module_records: AtomicU64,
     stopped: AtomicBool,
 }
 
-impl Counts {
+impl LoadProgress {
     /// Whether any module data was skipped.
     pub(crate) fn has_skipped_modules(&self) -> bool {
-        self.of_modules.load(Ordering::Relaxed) > 0
+        self.module_records.load(Ordering::Relaxed) > 0
     }
 
     /// Cancels the load.
@@ -68,11 +68,11 @@ impl Counts {
 
 /// The contents of an RDB other than its keys.
 #[derive(Debug, Default)]
-pub(crate) struct About {
+pub(crate) struct RdbMetadata {
     /// The replication position.
     pub(crate) stream: Option<StreamAux>,
     /// Auxiliary fields, by name.
-    pub(crate) more: BTreeMap<String, String>,
+    pub(crate) aux: BTreeMap<String, String>,
     /// Source code of function libraries.
     pub(crate) functions: Vec<Vec<u8>>,
     /// Scripts that later commands may call by SHA. Redis before version 7 stored them in the RDB.
@@ -119,9 +119,9 @@ impl LoadError {
     }
 
     /// Whether retrying with the same data would fail again.
-    pub(crate) fn is_lasting(&self) -> bool {
+    pub(crate) fn is_permanent(&self) -> bool {
         match self {
-            LoadError::Rdb { error, .. } => error.is_lasting(),
+            LoadError::Rdb { error, .. } => error.is_permanent(),
             LoadError::NoSuchDatabase(_) | LoadError::Function(_) | LoadError::Search(_) => true,
             LoadError::Gone | LoadError::Stopped => false,
         }
@@ -133,33 +133,33 @@ impl LoadError {
 pub(crate) fn load<R: Read>(
     source: R,
     (keyspace, live): (&Keyspace, &Live),
-    (due, threads): (Due, usize),
-    counts: &Counts,
-) -> Result<(About, R, Vec<u8>), LoadError> {
+    (expired_policy, threads): (ExpiredKeyPolicy, usize),
+    counts: &LoadProgress,
+) -> Result<(RdbMetadata, R, Vec<u8>), LoadError> {
     let loader = Loader {
         keyspace,
         live,
         limits: ReadLimits::NONE,
-        drop_due: AtomicBool::new(due == Due::Drop),
+        drop_expired: AtomicBool::new(expired_policy == ExpiredKeyPolicy::Drop),
         now: clock::unix_now(),
         counts,
         failure: Mutex::new(None),
     };
     let mut reader = Reader::new(source, &live.data.limits, loader.limits);
     if live.settings.module_data == "skip" {
-        reader = reader.passing_modules();
+        reader = reader.skipping_modules();
     }
-    let mut about = About::default();
+    let mut metadata = RdbMetadata::default();
     std::thread::scope(|scope| {
         let helpers: Vec<Helper> = (1..threads)
             .map(|_| {
-                let (sender, parts) = mpsc::sync_channel(PARTS_AHEAD);
+                let (sender, parts) = mpsc::sync_channel(HELPER_QUEUE_CAPACITY);
                 let loader = &loader;
-                scope.spawn(move || loader.help(&parts));
+                scope.spawn(move || loader.run_helper(&parts));
                 sender
             })
             .collect();
-        let outcome = loader.distribute(&mut reader, &mut about, &helpers);
+        let outcome = loader.distribute(&mut reader, &mut metadata, &helpers);
         if outcome.is_err() {
             loader.counts.stop();
         }
@@ -170,19 +170,19 @@ pub(crate) fn load<R: Read>(
     }
     loader.counts.report();
     let (source, rest) = reader.into_rest();
-    Ok((about, source, rest))
+    Ok((metadata, source, rest))
 }
 
 /// The queue of a helper thread.
-type Helper = SyncSender<(DbIndex, Entries)>;
+type Helper = SyncSender<(DbIndex, RawEntries)>;
 
 struct Loader<'l> {
     keyspace: &'l Keyspace,
     live: &'l Live,
     limits: ReadLimits,
-    drop_due: AtomicBool,
+    drop_expired: AtomicBool,
     now: UnixMillis,
-    counts: &'l Counts,
+    counts: &'l LoadProgress,
     /// The first error on a helper thread.
     failure: Mutex<Option<LoadError>>,
 }
@@ -195,53 +195,53 @@ impl<'l> Loader<'l> {
     fn distribute<R: Read>(
         &self,
         reader: &mut Reader<'_, R>,
-        about: &mut About,
+        metadata: &mut RdbMetadata,
         helpers: &[Helper],
     ) -> Result<(), LoadError> {
-        let (mut db, mut turn, mut courtesy) = (DbIndex(0), 0, Courtesy::new());
+        let (mut db, mut turn, mut yielder) = (DbIndex(0), 0, Yielder::new());
         loop {
-            courtesy.give_way();
-            let next = reader.next_part();
+            yielder.maybe_yield();
+            let next = reader.next_item();
             let position = reader.position();
             self.counts.bytes.store(position, Ordering::Relaxed);
             if self.is_stopped() {
                 return Err(self.failure.lock().take().unwrap_or(LoadError::Stopped));
             }
             match next.map_err(|error| LoadError::Rdb { error, position })? {
-                Part::Entries(entries) => {
-                    if let Some(entries) = hand_out(helpers, &mut turn, (db, entries)) {
+                RdbItem::RawEntries(entries) => {
+                    if let Some(entries) = try_dispatch(helpers, &mut turn, (db, entries)) {
                         // All helpers are busy.
                         self.load_part(db, entries)?;
                     }
                 }
-                Part::Event(Event::Select(number)) => {
+                RdbItem::Event(Event::Select(number)) => {
                     let known = u16::try_from(number).ok();
                     let known = known.filter(|number| *number < self.keyspace.databases());
                     db = DbIndex(known.ok_or(LoadError::NoSuchDatabase(number))?);
                 }
-                Part::Event(Event::Entry(entry)) => self.insert(db, &mut vec![entry]),
-                Part::Event(Event::End) => return Ok(()),
-                Part::Event(Event::ModuleData(data)) => self.on_search(data, about)?,
-                Part::Event(event) => self.on_other(event, about),
+                RdbItem::Event(Event::Entry(entry)) => self.insert(db, &mut vec![entry]),
+                RdbItem::Event(Event::End) => return Ok(()),
+                RdbItem::Event(Event::ModuleData(data)) => self.on_search(data, metadata)?,
+                RdbItem::Event(event) => self.on_other(event, metadata),
             }
         }
     }
 
-    fn on_other(&self, event: Event, about: &mut About) {
+    fn on_other(&self, event: Event, metadata: &mut RdbMetadata) {
         match event {
-            Event::Aux { name, value } if name == b"lua" => about.scripts.push(value),
+            Event::Aux { name, value } if name == b"lua" => metadata.scripts.push(value),
             Event::Aux { name, value } => {
                 let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-                about.more.insert(text(&name), text(&value));
-                about.stream = stream_of(&about.more);
-                if about.stream.is_some() {
+                metadata.aux.insert(text(&name), text(&value));
+                metadata.stream = stream_of(&metadata.aux);
+                if metadata.stream.is_some() {
                     // Replicas that hold these keys learn of their expiry only through the log.
-                    self.drop_due.store(false, Ordering::Relaxed);
+                    self.drop_expired.store(false, Ordering::Relaxed);
                 }
             }
-            Event::Function(text) => about.functions.push(text),
+            Event::Function(text) => metadata.functions.push(text),
             Event::Skipped { key, module } => self.counts.on_skipped(&key, module.as_deref()),
-            Event::PassedData(module) => self.on_passed(&module),
+            Event::SkippedModuleData(module) => self.on_skipped_module_data(&module),
             Event::ModuleData(_)
             | Event::Resize { .. }
             | Event::Select(_)
@@ -250,17 +250,17 @@ impl<'l> Loader<'l> {
         }
     }
 
-    fn on_passed(&self, module: &str) {
-        self.counts.of_modules.fetch_add(1, Ordering::Relaxed);
+    fn on_skipped_module_data(&self, module: &str) {
+        self.counts.module_records.fetch_add(1, Ordering::Relaxed);
         tracing::warn!("skipping auxiliary data of module type {module}");
     }
 
     /// Reads search index definitions, which must be in a known format.
-    fn on_search(&self, data: ModuleData, about: &mut About) -> Result<(), LoadError> {
+    fn on_search(&self, data: ModuleData, metadata: &mut RdbMetadata) -> Result<(), LoadError> {
         let module = data.type_name.clone();
-        match about.search.read(data) {
+        match metadata.search.read(data) {
             Err(_) if self.live.settings.module_data == "skip" => {
-                self.on_passed(&module);
+                self.on_skipped_module_data(&module);
                 Ok(())
             }
             outcome => outcome.map_err(|error| LoadError::Search(error.to_string())),
@@ -268,7 +268,7 @@ impl<'l> Loader<'l> {
     }
 
     /// Loads chunks until the queue closes or any thread fails.
-    fn help(&self, parts: &Receiver<(DbIndex, Entries)>) {
+    fn run_helper(&self, parts: &Receiver<(DbIndex, RawEntries)>) {
         for (db, entries) in parts {
             if self.is_stopped() {
                 continue;
@@ -280,9 +280,9 @@ impl<'l> Loader<'l> {
         }
     }
 
-    fn load_part(&self, db: DbIndex, entries: Entries) -> Result<(), LoadError> {
+    fn load_part(&self, db: DbIndex, entries: RawEntries) -> Result<(), LoadError> {
         let mut reader = entries.into_reader(&self.live.data.limits, self.limits);
-        let (mut batch, mut courtesy) = (Vec::with_capacity(STRETCH), Courtesy::new());
+        let (mut batch, mut yielder) = (Vec::with_capacity(INSERT_BATCH), Yielder::new());
         loop {
             let next = reader.next_event();
             let next =
@@ -290,9 +290,9 @@ impl<'l> Loader<'l> {
             match next {
                 Event::Entry(entry) => {
                     batch.push(entry);
-                    if batch.len() == STRETCH {
+                    if batch.len() == INSERT_BATCH {
                         self.insert(db, &mut batch);
-                        courtesy.give_way();
+                        yielder.maybe_yield();
                     }
                 }
                 Event::Skipped { key, module } => self.counts.on_skipped(&key, module.as_deref()),
@@ -307,7 +307,7 @@ impl<'l> Loader<'l> {
 
     /// Drains `entries` into the keyspace.
     fn insert(&self, db: DbIndex, entries: &mut Vec<Entry>) {
-        if self.drop_due.load(Ordering::Relaxed) {
+        if self.drop_expired.load(Ordering::Relaxed) {
             let before = entries.len();
             entries.retain(|entry| entry.expires_at.is_none_or(|at| at >= self.now));
             let expired = (before - entries.len()) as u64;
@@ -320,7 +320,7 @@ impl<'l> Loader<'l> {
         }
         let (mut held, mut entries) = (None, entries.drain(..));
         while entries.len() > 0 {
-            self.insert_batch(db, entries.by_ref().take(BATCH).collect(), &mut held);
+            self.insert_batch(db, entries.by_ref().take(PREFETCH_BATCH).collect(), &mut held);
         }
     }
 
@@ -328,21 +328,21 @@ impl<'l> Loader<'l> {
     fn insert_batch(
         &self,
         db: DbIndex,
-        entries: SmallVec<[Entry; BATCH]>,
+        entries: SmallVec<[Entry; PREFETCH_BATCH]>,
         held: &mut Option<(Slot, Locked<'l>)>,
     ) {
         let keyspace = self.keyspace;
         // Prefetch, so that the keys' cache misses overlap.
-        let mut places = SmallVec::<[(Slot, u64); BATCH]>::new();
+        let mut locations = SmallVec::<[(Slot, u64); PREFETCH_BATCH]>::new();
         for entry in &*entries {
             let key = keyspace.key(&entry.key);
             keyspace.prefetch_slot(db, &key);
-            places.push((key.slot, key.hash));
+            locations.push((key.slot, key.hash));
         }
-        for (entry, (slot, hash)) in entries.iter().zip(&places) {
+        for (entry, (slot, hash)) in entries.iter().zip(&locations) {
             keyspace.prefetch_group(db, &Key { bytes: &entry.key, slot: *slot, hash: *hash });
         }
-        for (Entry { key, value, expires_at }, (slot, hash)) in entries.into_iter().zip(places) {
+        for (Entry { key, value, expires_at }, (slot, hash)) in entries.into_iter().zip(locations) {
             let key = Key { bytes: &key, slot, hash };
             if held.as_ref().is_none_or(|(held, _)| *held != slot) {
                 // Release the lock before waiting for the next one.
@@ -358,7 +358,11 @@ impl<'l> Loader<'l> {
 }
 
 /// Sends a chunk to a helper with queue capacity. Returns it if there is none.
-fn hand_out(helpers: &[Helper], turn: &mut usize, part: (DbIndex, Entries)) -> Option<Entries> {
+fn try_dispatch(
+    helpers: &[Helper],
+    turn: &mut usize,
+    part: (DbIndex, RawEntries),
+) -> Option<RawEntries> {
     let mut part = part;
     for _ in helpers {
         *turn = (*turn + 1) % helpers.len();
@@ -371,18 +375,18 @@ fn hand_out(helpers: &[Helper], turn: &mut usize, part: (DbIndex, Entries)) -> O
 }
 
 /// Parses the replication position from the auxiliary fields, if complete.
-fn stream_of(more: &BTreeMap<String, String>) -> Option<StreamAux> {
-    let id: ReplId = more.get("repl-id")?.parse().ok()?;
-    let offset = ReplOffset(more.get("repl-offset")?.parse().ok()?);
-    let db = more.get("repl-stream-db").and_then(|db| db.parse().ok());
+fn stream_of(aux: &BTreeMap<String, String>) -> Option<StreamAux> {
+    let id: ReplId = aux.get("repl-id")?.parse().ok()?;
+    let offset = ReplOffset(aux.get("repl-offset")?.parse().ok()?);
+    let db = aux.get("repl-stream-db").and_then(|db| db.parse().ok());
     Some(StreamAux { id, offset, db })
 }
 
-impl Counts {
+impl LoadProgress {
     #[cold]
     fn on_skipped(&self, key: &[u8], module: Option<&str>) {
-        let count = if module.is_some() { &self.of_modules } else { &self.empty };
-        if count.fetch_add(1, Ordering::Relaxed) >= NAMED_MAX {
+        let count = if module.is_some() { &self.module_records } else { &self.empty };
+        if count.fetch_add(1, Ordering::Relaxed) >= LOGGED_SKIPS_MAX {
             return;
         }
         let key = String::from_utf8_lossy(key);
@@ -399,9 +403,9 @@ impl Counts {
         if empty > 0 {
             tracing::info!("empty keys skipped: {empty}");
         }
-        let of_modules = self.of_modules.load(Ordering::Relaxed);
-        if of_modules > 0 {
-            tracing::warn!("module data records skipped: {of_modules}");
+        let module_records = self.module_records.load(Ordering::Relaxed);
+        if module_records > 0 {
+            tracing::warn!("module data records skipped: {module_records}");
         }
     }
 }

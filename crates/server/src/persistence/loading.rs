@@ -19,18 +19,18 @@ use tokio::sync::oneshot;
 use crate::execution::script::{self, Functions};
 use crate::node::Node;
 use crate::persistence::aof;
-use crate::persistence::load::{self, About, Counts, Due, LoadError};
+use crate::persistence::load::{self, ExpiredKeyPolicy, LoadError, LoadProgress, RdbMetadata};
 use crate::platform::clock;
 use crate::{persistence::saves, persistence::snapshot};
 
 /// Interval between progress log lines.
-const REPORT: Duration = Duration::from_secs(2);
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The current or most recent load.
 #[derive(Debug, Default)]
 pub(crate) struct Loading {
     active: AtomicBool,
-    now: ArcSwap<CurrentLoad>,
+    current: ArcSwap<CurrentLoad>,
 }
 
 /// The state of one load.
@@ -41,12 +41,12 @@ pub(crate) struct CurrentLoad {
     /// Total bytes to read.
     pub(crate) bytes_total: u64,
     /// Progress counters.
-    pub(crate) counts: Counts,
+    pub(crate) counts: LoadProgress,
 }
 
 impl CurrentLoad {
     /// The fraction read, from 0 to 1.
-    pub(crate) fn share(&self) -> f64 {
+    pub(crate) fn fraction_done(&self) -> f64 {
         let bytes = self.counts.bytes.load(Ordering::Relaxed);
         (bytes as f64 / self.bytes_total.max(1) as f64).min(1.0)
     }
@@ -54,21 +54,25 @@ impl CurrentLoad {
     /// Estimated seconds remaining at the average rate so far.
     pub(crate) fn seconds_left(&self) -> u64 {
         let elapsed = (clock::unix_now().0 - self.begun_ms).max(0) as f64 / 1000.0;
-        let share = self.share();
-        if share == 0.0 { 0 } else { (elapsed * (1.0 - share) / share) as u64 }
+        let fraction_done = self.fraction_done();
+        if fraction_done == 0.0 {
+            0
+        } else {
+            (elapsed * (1.0 - fraction_done) / fraction_done) as u64
+        }
     }
 
     /// Awaits one step of the load, logging progress periodically.
-    pub(crate) async fn reported<F: Future>(&self, part: F) -> F::Output {
+    pub(crate) async fn with_progress_log<F: Future>(&self, part: F) -> F::Output {
         let mut part = std::pin::pin!(part);
-        let mut ticks = tokio::time::interval(REPORT);
+        let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
         ticks.tick().await;
         loop {
             tokio::select! {
                 outcome = &mut part => return outcome,
                 _ = ticks.tick() => tracing::info!(
                     keys = self.counts.keys.load(Ordering::Relaxed),
-                    "loading: {:.0} %, about {} s left", self.share() * 100.0, self.seconds_left()
+                    "loading: {:.0} %, about {} s left", self.fraction_done() * 100.0, self.seconds_left()
                 ),
             }
         }
@@ -83,17 +87,18 @@ impl Loading {
     }
 
     /// The current or most recent load.
-    pub(crate) fn now(&self) -> Arc<CurrentLoad> {
-        self.now.load_full()
+    pub(crate) fn current(&self) -> Arc<CurrentLoad> {
+        self.current.load_full()
     }
 
     /// Starts a load. Clients get `LOADING` until [`Loading::end`].
     pub(crate) fn begin(&self, bytes_total: u64) -> Arc<CurrentLoad> {
         let begun_ms = clock::unix_now().0;
-        let now = Arc::new(CurrentLoad { begun_ms, bytes_total, counts: Counts::default() });
-        self.now.store(now.clone());
+        let current =
+            Arc::new(CurrentLoad { begun_ms, bytes_total, counts: LoadProgress::default() });
+        self.current.store(current.clone());
         self.active.store(true, Ordering::Release);
-        now
+        current
     }
 
     /// Clients are served from now on.
@@ -103,9 +108,9 @@ impl Loading {
 }
 
 /// A file that was loaded.
-pub(crate) struct Loaded {
+pub(crate) struct LoadedRdb {
     /// The RDB's metadata.
-    pub(crate) about: About,
+    pub(crate) metadata: RdbMetadata,
     /// The file, positioned where reading stopped.
     pub(crate) file: Box<dyn FileSource>,
     /// Bytes already read past the end of the RDB.
@@ -116,41 +121,42 @@ pub(crate) struct Loaded {
 pub(crate) async fn load_rdb(
     node: &Arc<Node>,
     file: Box<dyn FileSource>,
-    due: Due,
-    now: &Arc<CurrentLoad>,
-) -> Result<Loaded, LoadError> {
+    expired_policy: ExpiredKeyPolicy,
+    current: &Arc<CurrentLoad>,
+) -> Result<LoadedRdb, LoadError> {
     let (sender, receiver) = oneshot::channel();
-    let (loading, counting) = (node.clone(), now.clone());
+    let (loading, counting) = (node.clone(), current.clone());
     let spawned = std::thread::Builder::new().name("load".into()).spawn(move || {
         let live = loading.live.load_full();
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
         let into = (loading.keyspace, &*live);
-        let outcome = load::load(file, into, (due, threads), &counting.counts);
+        let outcome = load::load(file, into, (expired_policy, threads), &counting.counts);
         // The receiver is gone if the process is shutting down.
-        let _unwanted = sender.send(outcome);
+        let _sent = sender.send(outcome);
     });
     spawned.map_err(|_| LoadError::Gone)?;
-    let outcome = now.reported(receiver).await;
-    let (about, file, rest) = outcome.map_err(|_| LoadError::Gone)??;
-    keep_functions(node, about.functions.clone(), about.scripts.clone()).await?;
-    let search = node.search.take_loaded(&about.search);
+    let outcome = current.with_progress_log(receiver).await;
+    let (metadata, file, rest) = outcome.map_err(|_| LoadError::Gone)??;
+    install_functions(node, metadata.functions.clone(), metadata.scripts.clone()).await?;
+    let search = node.search.apply_loaded(&metadata.search);
     search.map_err(|error| LoadError::Search(error.to_string()))?;
-    Ok(Loaded { about, file, rest })
+    Ok(LoadedRdb { metadata, file, rest })
 }
 
 /// Replaces the function libraries with the loaded ones, and caches the loaded scripts.
-async fn keep_functions(
+async fn install_functions(
     node: &Arc<Node>,
     texts: Vec<Vec<u8>>,
     scripts: Vec<Vec<u8>>,
 ) -> Result<(), LoadError> {
     let (sender, receiver) = oneshot::channel();
     node.spawn_on_applier(move |worker| async move {
-        script::keep_texts(&worker, &scripts);
-        let functions = Functions::of_data_set(&worker, &texts).map_err(LoadError::Function);
-        let kept = functions.map(|them| worker.node.scripts.take_loaded(Arc::new(them)));
+        script::cache_scripts(&worker, &scripts);
+        let functions = Functions::from_rdb(&worker, &texts).map_err(LoadError::Function);
+        let kept =
+            functions.map(|libraries| worker.node.scripts.install_loaded(Arc::new(libraries)));
         // The receiver is gone if the process is shutting down.
-        let _unwanted = sender.send(kept);
+        let _sent = sender.send(kept);
     });
     receiver.await.map_err(|_| LoadError::Gone)?
 }
@@ -160,8 +166,8 @@ async fn keep_functions(
 /// # Errors
 /// If a file cannot be read. The node must not start: its next snapshot would overwrite data that
 /// may be repairable.
-pub(crate) async fn load_kept(node: &Arc<Node>) -> anyhow::Result<()> {
-    remove_remains(node);
+pub(crate) async fn load_persisted(node: &Arc<Node>) -> anyhow::Result<()> {
+    remove_temp_files(node);
     if node.live.load().settings.appendonly {
         return aof::start(node).await;
     }
@@ -169,15 +175,15 @@ pub(crate) async fn load_kept(node: &Arc<Node>) -> anyhow::Result<()> {
 }
 
 /// Removes temporary files left by crashes. Each can be as large as the data set.
-fn remove_remains(node: &Node) {
+fn remove_temp_files(node: &Node) {
     let settings = node.live.load().settings.clone();
     let snapshots = saves::file_of(&settings)
-        .and_then(|(folder, _)| snapshot::remove_remains(&folder, settings.port));
-    let log = if settings.appendonly { aof::remove_remains(&settings) } else { Ok(()) };
+        .and_then(|(folder, _)| snapshot::remove_temp_files(&folder, settings.port));
+    let log = if settings.appendonly { aof::remove_temp_files(&settings) } else { Ok(()) };
     // The config and ACL files are also written through temporary files.
     let others = [&node.config_file, &settings.aclfile];
     let others = others.into_iter().filter(|file| !file.is_empty());
-    let others = others.map(|file| slotward_system::remove_remains(Path::new(file)));
+    let others = others.map(|file| slotward_system::remove_temp_file(Path::new(file)));
     for error in [snapshots, log].into_iter().chain(others).filter_map(Result::err) {
         tracing::warn!("cannot remove leftover temporary files: {error}");
     }
@@ -197,34 +203,38 @@ pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         opened => opened.map_err(|error| fatal(&error))?,
     };
-    let now = node.loading.begin(file.len().map_err(|error| fatal(&error))?);
+    let current = node.loading.begin(file.len().map_err(|error| fatal(&error))?);
     // A master deletes expired keys; a replica waits for its master to do so.
     let managed = node.role.load().is_managed();
-    let due = if managed || settings.replicaof.is_some() { Due::Keep } else { Due::Drop };
-    let loaded = load_rdb(node, file, due, &now).await.map_err(|error| {
+    let expired_policy = if managed || settings.replicaof.is_some() {
+        ExpiredKeyPolicy::Keep
+    } else {
+        ExpiredKeyPolicy::Drop
+    };
+    let loaded = load_rdb(node, file, expired_policy, &current).await.map_err(|error| {
         let advice = error.advice();
         anyhow::anyhow!("{}{advice}", fatal(&error))
     })?;
-    if now.counts.has_skipped_modules() {
+    if current.counts.has_skipped_modules() {
         keep_original(Path::new(&settings.dir), &settings.dbfilename)?;
     }
-    if let Some(stream) = loaded.about.stream {
-        let is_master = due == Due::Drop;
-        node.replication.came_back(stream, is_master);
-        node.replication.set_history(snapshot::history_of(&loaded.about.more));
+    if let Some(stream) = loaded.metadata.stream {
+        let is_master = expired_policy == ExpiredKeyPolicy::Drop;
+        node.replication.restore_position(stream, is_master);
+        node.replication.set_history(snapshot::history_of(&loaded.metadata.aux));
         if is_master {
             // Replicas that partially resync still hold these keys, so propagate their expiry.
-            now.counts.expired.fetch_add(remove_due(node), Ordering::Relaxed);
+            current.counts.expired.fetch_add(remove_expired(node), Ordering::Relaxed);
         }
     }
-    let seconds = (clock::unix_now().0 - now.begun_ms) as f64 / 1000.0;
+    let seconds = (clock::unix_now().0 - current.begun_ms) as f64 / 1000.0;
     tracing::info!(
         "Done loading RDB, keys loaded: {}, keys expired: {}.",
-        now.counts.keys.load(Ordering::Relaxed),
-        now.counts.expired.load(Ordering::Relaxed)
+        current.counts.keys.load(Ordering::Relaxed),
+        current.counts.expired.load(Ordering::Relaxed)
     );
     tracing::info!("DB loaded from disk: {seconds:.3} seconds");
-    node.saves.on_kept(node.stats.changes());
+    node.saves.mark_saved(node.stats.changes());
     Ok(())
 }
 
@@ -245,7 +255,7 @@ pub(crate) fn keep_original(folder: &Path, name: &str) -> anyhow::Result<()> {
             fs::copy(&path, &other)?;
             fs::File::open(&other)?.sync_all()?;
         }
-        Folder::new(folder).sync_names()?;
+        Folder::new(folder).sync_dir()?;
         Ok::<String, io::Error>(kept)
     };
     let kept = keep().with_context(|| {
@@ -256,10 +266,10 @@ pub(crate) fn keep_original(folder: &Path, name: &str) -> anyhow::Result<()> {
 }
 
 /// Keys examined between propagations of expired keys.
-const KEYS_AT_ONCE: usize = 4096;
+const EXPIRE_BATCH: usize = 4096;
 
 /// Deletes expired keys and returns their count. Runs before clients are served.
-fn remove_due(node: &Node) -> u64 {
+fn remove_expired(node: &Node) -> u64 {
     let (live, now) = (node.live.load(), clock::unix_now());
     let mut removed = 0;
     while let Some(slot) = node.keyspace.next_due_slot(now, 0..Slot::COUNT) {
@@ -267,7 +277,7 @@ fn remove_due(node: &Node) -> u64 {
         let (policy, limits) = (ExpiryPolicy::Delete, &live.data.limits);
         let mut db = Db::new(node.keyspace, &mut locked, DbIndex(0), now, policy, limits);
         while node.keyspace.is_due(slot, now) {
-            db.expire_due(slot, KEYS_AT_ONCE);
+            db.expire_due(slot, EXPIRE_BATCH);
             removed += node.propagate_expired(&mut db) as u64;
         }
     }

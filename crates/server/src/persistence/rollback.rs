@@ -15,14 +15,14 @@ use slotward_system::Folder;
 use slotward_topology::{OpenSlot, SlotRanges};
 use slotward_types::Slot;
 
-use super::snapshot::{Target, begin_save_of};
+use super::snapshot::{SaveTarget, begin_save_of};
 use crate::execution::apply::slot_of_unit;
 use crate::node::Node;
 use crate::platform::clock;
 use crate::services::rollback;
 
 /// Writes commands to a rollback file.
-pub(crate) struct Commands {
+pub(crate) struct RollbackWriter {
     file: BufWriter<Replacement>,
     db: Option<u16>,
     count: u64,
@@ -82,7 +82,7 @@ impl MoveFilter {
     }
 }
 
-impl Commands {
+impl RollbackWriter {
     /// Adds a command or a transaction of a replication stream.
     pub(crate) fn add(&mut self, unit: &Unit<'_>) -> io::Result<()> {
         if unit.is_signal {
@@ -111,7 +111,7 @@ impl Commands {
 
 /// Returns the directory and name for a new file, or `None` if rollback files are disabled or an
 /// earlier attempt wrote it.
-fn prepare(node: &Node, reason: &str, what: &str) -> io::Result<Option<(Arc<dyn Disk>, String)>> {
+fn prepare(node: &Node, reason: &str, label: &str) -> io::Result<Option<(Arc<dyn Disk>, String)>> {
     let settings = node.live.load().settings.clone();
     if !settings.rollback_files {
         tracing::warn!(
@@ -120,15 +120,15 @@ fn prepare(node: &Node, reason: &str, what: &str) -> io::Result<Option<(Arc<dyn 
         );
         return Ok(None);
     }
-    let suffix = format!("-{reason}-{}-{what}", settings.own_port());
+    let suffix = format!("-{reason}-{}-{label}", settings.own_port());
     if rollback::list(&settings)?.iter().any(|file| file.name.ends_with(&suffix)) {
         return Ok(None);
     }
     let path = rollback::folder(&settings);
     std::fs::create_dir_all(&path)?;
-    Folder::new(&settings.dir).sync_names()?;
+    Folder::new(&settings.dir).sync_dir()?;
     let folder = Folder::new(path);
-    super::snapshot::remove_remains(&folder, settings.port)?;
+    super::snapshot::remove_temp_files(&folder, settings.port)?;
     Ok(Some((Arc::new(folder), format!("{}{suffix}", clock::unix_now().0))))
 }
 
@@ -149,16 +149,16 @@ fn report(node: &Node, name: &str, content: &str) {
 /// writes no file if `source` is incomplete.
 pub(crate) async fn save_commands(
     node: &Arc<Node>,
-    what: &str,
-    source: impl FnOnce(&Node, &mut Commands) -> anyhow::Result<bool> + Send + 'static,
+    label: &str,
+    source: impl FnOnce(&Node, &mut RollbackWriter) -> anyhow::Result<bool> + Send + 'static,
 ) -> anyhow::Result<bool> {
-    let (node, what) = (Arc::clone(node), format!("{what}.aof"));
+    let (node, label) = (Arc::clone(node), format!("{label}.aof"));
     let write = move || {
-        let Some((disk, name)) = prepare(&node, "tail", &what)? else { return Ok(true) };
+        let Some((disk, name)) = prepare(&node, "tail", &label)? else { return Ok(true) };
         let temporary = super::snapshot::temporary_name(node.live.load().settings.port);
         let file = BufWriter::new(Replacement::begin(disk, &temporary)?);
         let mut commands =
-            Commands { file, db: None, count: 0, moves: MoveFilter::new(Arc::clone(&node)) };
+            RollbackWriter { file, db: None, count: 0, moves: MoveFilter::new(Arc::clone(&node)) };
         let is_complete = source(&node, &mut commands)?;
         if is_complete && commands.count > 0 {
             commands.file.into_inner().map_err(io::IntoInnerError::into_error)?.commit(&name)?;
@@ -166,22 +166,22 @@ pub(crate) async fn save_commands(
         }
         anyhow::Ok(is_complete)
     };
-    tokio::task::spawn_blocking(write).await?.context(CANNOT)
+    tokio::task::spawn_blocking(write).await?.context(WRITE_FAILED)
 }
 
-const CANNOT: &str = "cannot write a rollback file, so the data are kept (free disk space, or set rollback-files no)";
+const WRITE_FAILED: &str = "cannot write a rollback file, so the data are kept (free disk space, or set rollback-files no)";
 
 /// Writes the whole data set, with `label` in the file name.
-pub(crate) async fn save_data_set(node: &Arc<Node>, what: &str) -> anyhow::Result<()> {
-    save_keys(node, ("diverged", what), None, "of a data set that the master's replaces").await
+pub(crate) async fn save_data_set(node: &Arc<Node>, label: &str) -> anyhow::Result<()> {
+    save_keys(node, ("diverged", label), None, "of a data set that the master's replaces").await
 }
 
 /// Writes the keys of slots that this node's shard does not own.
 pub(crate) async fn save_slots(node: &Arc<Node>, slots: &SlotRanges) -> anyhow::Result<()> {
-    let what = format!("{}-at-{}", slots.count(), node.replication.offset());
+    let label = format!("{}-at-{}", slots.count(), node.replication.offset());
     save_keys(
         node,
-        ("slots", &what),
+        ("slots", &label),
         Some(slots.slots().collect()),
         "of slots that belong to other shards",
     )
@@ -190,18 +190,21 @@ pub(crate) async fn save_slots(node: &Arc<Node>, slots: &SlotRanges) -> anyhow::
 
 async fn save_keys(
     node: &Arc<Node>,
-    (reason, what): (&str, &str),
+    (reason, label): (&str, &str),
     slots: Option<Arc<[Slot]>>,
-    whose: &str,
+    description: &str,
 ) -> anyhow::Result<()> {
-    let Some((disk, name)) = prepare(node, reason, &format!("{what}.rdb")).context(CANNOT)? else {
+    let Some((disk, name)) =
+        prepare(node, reason, &format!("{label}.rdb")).context(WRITE_FAILED)?
+    else {
         return Ok(());
     };
-    let target = Target { disk, name: name.clone(), is_log_base: false, progress: Arc::default() };
+    let target =
+        SaveTarget { disk, name: name.clone(), is_log_base: false, progress: Arc::default() };
     let progress = Arc::clone(&target.progress);
-    let saving = begin_save_of(node, target, slots, || ()).await.context(CANNOT)?;
-    saving.running.finish().await.context(CANNOT)?;
+    let saving = begin_save_of(node, target, slots, || ()).await.context(WRITE_FAILED)?;
+    saving.running.finish().await.context(WRITE_FAILED)?;
     let keys = progress.keys.load(std::sync::atomic::Ordering::Relaxed);
-    report(node, &name, &format!("{keys} keys {whose}"));
+    report(node, &name, &format!("{keys} keys {description}"));
     Ok(())
 }

@@ -13,8 +13,8 @@ use slotward_types::Millis;
 use tokio::sync::oneshot;
 
 use crate::node::Node;
-use crate::node::shutdown::Wish;
-use crate::persistence::snapshot::{self, Progress, SaveError, Saving, Target};
+use crate::node::shutdown::ShutdownOptions;
+use crate::persistence::snapshot::{self, Progress, SaveError, SaveTarget, Saving};
 use crate::platform::clock;
 use crate::services::pause::Paused;
 
@@ -31,7 +31,7 @@ const STOPPING: &str = "ERR the node is stopping";
 /// The node's save state.
 #[derive(Debug)]
 pub(crate) struct Saves {
-    state: Mutex<State>,
+    state: Mutex<SaveStatus>,
     /// Whether the last save failed.
     failed: AtomicBool,
     /// Whether an empty snapshot is being written after `FLUSHALL`.
@@ -40,9 +40,9 @@ pub(crate) struct Saves {
 
 /// The save status reported by `INFO`.
 #[derive(Debug, Clone)]
-pub(crate) struct State {
+pub(crate) struct SaveStatus {
     /// The save in progress.
-    pub(crate) running: Option<Begun>,
+    pub(crate) running: Option<ActiveSave>,
     /// Unix time in seconds of the last successful save, or of startup if there was none.
     pub(crate) last_save_s: i64,
     /// Start time of the last attempt.
@@ -61,7 +61,7 @@ pub(crate) struct State {
 
 /// A save in progress.
 #[derive(Debug, Clone)]
-pub(crate) struct Begun {
+pub(crate) struct ActiveSave {
     /// The start time, in Unix seconds.
     pub(crate) at_s: i64,
     /// Progress counters.
@@ -70,7 +70,7 @@ pub(crate) struct Begun {
 
 /// The reason a save could not start.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refused {
+pub(crate) enum SaveRefused {
     #[error("ERR Background save already in progress")]
     Busy,
     #[error("ERR {0}")]
@@ -79,7 +79,7 @@ pub(crate) enum Refused {
 
 impl Default for Saves {
     fn default() -> Self {
-        let state = State {
+        let state = SaveStatus {
             running: None,
             last_save_s: now_s(),
             last_try_s: 0,
@@ -111,7 +111,7 @@ impl Saves {
     }
 
     /// The current status.
-    pub(crate) fn state(&self) -> State {
+    pub(crate) fn state(&self) -> SaveStatus {
         self.state.lock().clone()
     }
 
@@ -139,19 +139,19 @@ impl Saves {
     }
 
     /// Records the change count that has been persisted.
-    pub(crate) fn on_kept(&self, changes: u64) {
+    pub(crate) fn mark_saved(&self, changes: u64) {
         self.state.lock().saved_changes = changes;
     }
 
     /// Registers a new save. Only one may run at a time.
-    fn reserve(&self) -> Result<Arc<Progress>, Refused> {
+    fn reserve(&self) -> Result<Arc<Progress>, SaveRefused> {
         let mut state = self.state.lock();
         if state.running.is_some() {
-            return Err(Refused::Busy);
+            return Err(SaveRefused::Busy);
         }
         let progress = Arc::<Progress>::default();
         state.last_try_s = now_s();
-        state.running = Some(Begun { at_s: state.last_try_s, progress: progress.clone() });
+        state.running = Some(ActiveSave { at_s: state.last_try_s, progress: progress.clone() });
         Ok(progress)
     }
 
@@ -197,22 +197,22 @@ pub(crate) fn file_of(settings: &Settings) -> io::Result<(Folder, String)> {
 /// Starts a save of the state at some instant during this call. Returns a receiver for the result.
 pub(crate) async fn begin(
     node: &Arc<Node>,
-) -> Result<oneshot::Receiver<Result<(), String>>, Refused> {
+) -> Result<oneshot::Receiver<Result<(), String>>, SaveRefused> {
     let settings = node.live.load().settings.clone();
     let (folder, name) = file_of(&settings).map_err(SaveError::Io)?;
     let progress = node.saves.reserve()?;
-    let target = Target { disk: Arc::new(folder), name, is_log_base: false, progress };
+    let target = SaveTarget { disk: Arc::new(folder), name, is_log_base: false, progress };
     let begun = snapshot::begin_save(node, target, || node.stats.changes()).await;
     let saving = begun.inspect_err(|error| {
         tracing::error!("cannot begin to save the data set: {error}");
         node.saves.on_ended(Err(error));
     })?;
-    let (tell, ended) = oneshot::channel();
+    let (result_tx, ended) = oneshot::channel();
     let saved = node.clone();
     // Use a separate task, since the requesting client may disconnect.
     node.spawn_on_applier(move |_| async move {
         let outcome = finish(&saved, saving).await;
-        let _unwanted = tell.send(outcome);
+        let _sent = result_tx.send(outcome);
     });
     Ok(ended)
 }
@@ -221,7 +221,7 @@ pub(crate) async fn begin(
 /// not see.
 pub(crate) async fn begin_for_client(
     node: &Arc<Node>,
-) -> Result<oneshot::Receiver<Result<(), String>>, Refused> {
+) -> Result<oneshot::Receiver<Result<(), String>>, SaveRefused> {
     node.saves.until_emptied().await;
     begin(node).await
 }
@@ -296,13 +296,13 @@ pub(crate) fn on_flush_all(node: &Arc<Node>) {
         return;
     }
     // The removal counts as a change after this.
-    node.saves.on_kept(node.stats.changes() + 1);
+    node.saves.mark_saved(node.stats.changes() + 1);
     node.saves.emptying.store(true, Ordering::Release);
     let node = node.clone();
     node.clone().spawn_on_applier(move |_| async move {
         if save_after_others(&node).await.is_err() {
             // Retry at the next save point.
-            node.saves.on_kept(0);
+            node.saves.mark_saved(0);
         }
         node.saves.emptying.store(false, Ordering::Release);
     });
@@ -312,7 +312,7 @@ pub(crate) fn on_flush_all(node: &Arc<Node>) {
 async fn save_after_others(node: &Arc<Node>) -> Result<(), String> {
     let ended = loop {
         match begin(node).await {
-            Err(Refused::Busy) => tokio::time::sleep(STOP_WAIT).await,
+            Err(SaveRefused::Busy) => tokio::time::sleep(STOP_WAIT).await,
             begun => break begun.map_err(|refused| refused.to_string())?,
         }
     };
@@ -321,9 +321,9 @@ async fn save_after_others(node: &Arc<Node>) -> Result<(), String> {
 
 /// Saves before shutdown, if required. Returns `false` if shutdown must be aborted. Command
 /// execution stays paused unless the save fails.
-pub(crate) async fn save_at_the_end(node: &Arc<Node>, wish: Wish) -> bool {
+pub(crate) async fn save_on_shutdown(node: &Arc<Node>, request: ShutdownOptions) -> bool {
     node.saves.stop();
-    if !wish.save.unwrap_or(!node.live.load().settings.save.is_empty()) {
+    if !request.save.unwrap_or(!node.live.load().settings.save.is_empty()) {
         return true;
     }
     // Writes acknowledged from here on would be missing from the file.
@@ -334,7 +334,7 @@ pub(crate) async fn save_at_the_end(node: &Arc<Node>, wish: Wish) -> bool {
     match save_after_others(node).await {
         Ok(()) => true,
         // The error has been logged.
-        Err(_) if wish.force => {
+        Err(_) if request.force => {
             tracing::warn!("Error trying to save the DB, exiting anyway.");
             true
         }
@@ -342,7 +342,7 @@ pub(crate) async fn save_at_the_end(node: &Arc<Node>, wish: Wish) -> bool {
             tracing::warn!("Error trying to save the DB, can't exit.");
             // Only the client that requested the shutdown sees the error.
             node.saves.failed.store(had_failed, Ordering::Relaxed);
-            node.pause.let_go();
+            node.pause.release_hold();
             false
         }
     }
@@ -353,7 +353,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_save_point_is_due_after_its_time_with_its_changes() {
+    fn save_point_needs_both_time_and_changes() {
         let points =
             [SavePoint { seconds: 3600, changes: 1 }, SavePoint { seconds: 60, changes: 100 }];
         for (why, changes, seconds, want) in [
@@ -368,11 +368,11 @@ mod tests {
     }
 
     #[test]
-    fn one_at_a_time_and_a_failure_is_remembered() {
+    fn saves_are_exclusive_and_failure_is_recorded() {
         let saves = Saves::default();
         let settings = slotward_config::Config::new().settings().clone();
         saves.reserve().unwrap();
-        assert!(matches!(saves.reserve(), Err(Refused::Busy)));
+        assert!(matches!(saves.reserve(), Err(SaveRefused::Busy)));
         saves.on_ended(Err(&SaveError::Stopped));
         assert!(!saves.refuses_writes(&settings), "somebody stopped it");
         saves.reserve().unwrap();

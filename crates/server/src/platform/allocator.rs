@@ -4,7 +4,7 @@
 use std::alloc::{GlobalAlloc, Layout};
 use std::ptr::{self, NonNull};
 
-use slotward_slab::Class;
+use slotward_slab::SizeClass;
 use tikv_jemallocator::Jemalloc;
 
 /// The global allocator. Its functions are compiled here because the crate that installs it is less
@@ -17,7 +17,7 @@ pub struct Allocator;
 unsafe impl GlobalAlloc for Allocator {
     #[inline(never)]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        match Class::of(layout) {
+        match SizeClass::of(layout) {
             Some(class) => slotward_slab::allocate(class).map_or(ptr::null_mut(), NonNull::as_ptr),
             // SAFETY: as the caller promises.
             None => unsafe { Jemalloc.alloc(layout) },
@@ -28,7 +28,7 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         // SAFETY: as the caller promises; what is written has just been allocated.
         unsafe {
-            if Class::of(layout).is_none() {
+            if SizeClass::of(layout).is_none() {
                 return Jemalloc.alloc_zeroed(layout);
             }
             let memory = self.alloc(layout);
@@ -43,7 +43,7 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
         // SAFETY: as the caller promises.
         unsafe {
-            match Class::of(layout) {
+            match SizeClass::of(layout) {
                 Some(class) => slotward_slab::free(NonNull::new_unchecked(memory), class),
                 None => Jemalloc.dealloc(memory, layout),
             }
@@ -55,7 +55,7 @@ unsafe impl GlobalAlloc for Allocator {
         // SAFETY: the caller promises that the new size fits the alignment, and that the memory has this layout.
         unsafe {
             let new = Layout::from_size_align_unchecked(new_size, layout.align());
-            match (Class::of(layout), Class::of(new)) {
+            match (SizeClass::of(layout), SizeClass::of(new)) {
                 (None, None) => Jemalloc.realloc(memory, layout, new_size),
                 (before, after) if before == after => memory,
                 _ => {

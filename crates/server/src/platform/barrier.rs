@@ -26,7 +26,7 @@ const WINDOW: Duration = Duration::from_millis(1);
 /// One flag per cache line: a participant writes its own with every batch.
 #[repr(align(128))]
 #[derive(Debug, Default)]
-struct Seat {
+struct BarrierFlag {
     inside: AtomicBool,
 }
 
@@ -34,29 +34,29 @@ struct Seat {
 #[derive(Debug, Default)]
 pub(crate) struct Barrier {
     raised: AtomicBool,
-    seats: RwLock<Vec<Arc<Seat>>>,
+    flags: RwLock<Vec<Arc<BarrierFlag>>>,
     /// Held shared by operations that hold one slot while waiting for another, and exclusively by
     /// an action, so that it finds no slot locked from outside the barrier.
-    several: Arc<tokio::sync::RwLock<()>>,
+    multi_slot_lock: Arc<tokio::sync::RwLock<()>>,
     /// Number of live [`LongBarrierGuard`]s.
-    staying: AtomicUsize,
+    long_guards: AtomicUsize,
     /// Number of pending actions.
-    wanted: AtomicUsize,
-    gate: Mutex<()>,
+    pending_actions: AtomicUsize,
+    wait_lock: Mutex<()>,
     lowered: Condvar,
 }
 
 /// Counts an action for as long as it waits.
-struct Wanted<'b>(&'b AtomicUsize);
+struct PendingAction<'b>(&'b AtomicUsize);
 
-impl<'b> Wanted<'b> {
+impl<'b> PendingAction<'b> {
     fn new(count: &'b AtomicUsize) -> Self {
         count.fetch_add(1, Ordering::Relaxed);
-        Wanted(count)
+        PendingAction(count)
     }
 }
 
-impl Drop for Wanted<'_> {
+impl Drop for PendingAction<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -66,21 +66,21 @@ impl Drop for Wanted<'_> {
 #[derive(Debug)]
 pub(crate) struct Participant {
     barrier: Arc<Barrier>,
-    seat: Arc<Seat>,
+    flag: Arc<BarrierFlag>,
 }
 
 /// Proof that no whole-keyspace action runs while it exists.
 #[derive(Debug)]
-pub(crate) struct Inside<'p> {
+pub(crate) struct BarrierGuard<'p> {
     participant: &'p Participant,
 }
 
 impl Barrier {
     /// Registers a new participant.
     pub(crate) fn participant(self: &Arc<Self>) -> Participant {
-        let seat = Arc::new(Seat::default());
-        self.seats.write().push(seat.clone());
-        Participant { barrier: self.clone(), seat }
+        let flag = Arc::new(BarrierFlag::default());
+        self.flags.write().push(flag.clone());
+        Participant { barrier: self.clone(), flag }
     }
 
     /// Runs `action` while no command is executing. The caller must not be inside.
@@ -90,10 +90,10 @@ impl Barrier {
     }
 
     /// Like [`Barrier::run`], but tries only once. Returns `None` if the action did not run.
-    pub(crate) fn run_now<R>(&self, action: impl FnOnce() -> R) -> Option<R> {
-        let _wanted = Wanted::new(&self.wanted);
-        let _nobody_holds_a_slot = self.several.try_write().ok()?;
-        if self.has_long_stays() {
+    pub(crate) fn try_run<R>(&self, action: impl FnOnce() -> R) -> Option<R> {
+        let _pending = PendingAction::new(&self.pending_actions);
+        let _exclusive = self.multi_slot_lock.try_write().ok()?;
+        if self.has_long_guards() {
             return None;
         }
         let mut action = Some(action);
@@ -102,10 +102,10 @@ impl Barrier {
 
     /// Like [`Barrier::run`], but the action may return `None` to be retried later.
     pub(crate) async fn run_when<R>(&self, mut action: impl FnMut() -> Option<R>) -> R {
-        let _wanted = Wanted::new(&self.wanted);
+        let _pending = PendingAction::new(&self.pending_actions);
         loop {
-            let nobody_holds_a_slot = self.several.write().await;
-            while self.staying.load(Ordering::Relaxed) == 0 {
+            let exclusive = self.multi_slot_lock.write().await;
+            while self.long_guards.load(Ordering::Relaxed) == 0 {
                 if let Some(result) = self.attempt(&mut action) {
                     return result;
                 }
@@ -113,20 +113,20 @@ impl Barrier {
                 tokio::time::sleep(WINDOW).await;
             }
             // A suspended script may take long. Let multi-slot operations proceed meanwhile.
-            drop(nobody_holds_a_slot);
+            drop(exclusive);
             tokio::time::sleep(WINDOW).await;
         }
     }
 
     /// Whether an action is pending, so long-running participants should leave soon.
     #[inline]
-    pub(crate) fn is_wanted(&self) -> bool {
-        self.wanted.load(Ordering::Relaxed) > 0
+    pub(crate) fn has_pending_action(&self) -> bool {
+        self.pending_actions.load(Ordering::Relaxed) > 0
     }
 
     /// Whether a suspended script holds a [`LongBarrierGuard`].
-    pub(crate) fn has_long_stays(&self) -> bool {
-        self.staying.load(Ordering::Relaxed) > 0
+    pub(crate) fn has_long_guards(&self) -> bool {
+        self.long_guards.load(Ordering::Relaxed) > 0
     }
 
     /// Whether an action runs.
@@ -137,23 +137,23 @@ impl Barrier {
     /// The multi-slot lock, held by a multi-slot operation for as long as it holds its slots. A
     /// single-slot operation stays inside throughout and does not need it. Used only by
     /// `execution::locking`.
-    pub(crate) fn several(&self) -> &Arc<tokio::sync::RwLock<()>> {
-        &self.several
+    pub(crate) fn multi_slot_lock(&self) -> &Arc<tokio::sync::RwLock<()>> {
+        &self.multi_slot_lock
     }
 
     fn attempt<R>(&self, action: &mut impl FnMut() -> Option<R>) -> Option<R> {
         // Held throughout, so that no participant can register and enter unnoticed.
-        let seats = self.seats.read();
+        let flags = self.flags.read();
         // SeqCst here and in `Participant::enter`: each side stores its flag and then loads the
         // other's, so at least one sees the other.
         self.raised.store(true, Ordering::SeqCst);
         let deadline = Instant::now() + WINDOW;
-        let are_empty = || seats.iter().all(|seat| seat.empties_before(deadline));
+        let are_clear = || flags.iter().all(|flag| flag.clears_before(deadline));
         // Check twice: a thread may have set a second flag before clearing its first. After the
         // first pass it cannot set another.
-        let result = if are_empty() && are_empty() { action() } else { None };
+        let result = if are_clear() && are_clear() { action() } else { None };
         self.raised.store(false, Ordering::SeqCst);
-        drop(self.gate.lock());
+        drop(self.wait_lock.lock());
         self.lowered.notify_all();
         result
     }
@@ -166,15 +166,15 @@ impl Barrier {
             }
             std::hint::spin_loop();
         }
-        let mut gate = self.gate.lock();
+        let mut wait_lock = self.wait_lock.lock();
         while self.raised.load(Ordering::SeqCst) {
-            self.lowered.wait(&mut gate);
+            self.lowered.wait(&mut wait_lock);
         }
     }
 }
 
-impl Seat {
-    fn empties_before(&self, deadline: Instant) -> bool {
+impl BarrierFlag {
+    fn clears_before(&self, deadline: Instant) -> bool {
         let mut spins = 0u32;
         while self.inside.load(Ordering::SeqCst) {
             spins += 1;
@@ -198,14 +198,14 @@ impl Participant {
     /// # Panics
     /// When this participant is inside already.
     #[inline]
-    pub(crate) fn enter(&self) -> Inside<'_> {
-        assert!(!self.seat.inside.load(Ordering::Relaxed), "a participant entered twice");
+    pub(crate) fn enter(&self) -> BarrierGuard<'_> {
+        assert!(!self.flag.inside.load(Ordering::Relaxed), "a participant entered twice");
         loop {
-            self.seat.inside.store(true, Ordering::SeqCst);
+            self.flag.inside.store(true, Ordering::SeqCst);
             if !self.barrier.raised.load(Ordering::SeqCst) {
-                return Inside { participant: self };
+                return BarrierGuard { participant: self };
             }
-            self.seat.inside.store(false, Ordering::SeqCst);
+            self.flag.inside.store(false, Ordering::SeqCst);
             self.barrier.wait_until_lowered();
         }
     }
@@ -213,52 +213,52 @@ impl Participant {
 
 /// Like [`BarrierGuard`], but may outlive the worker's own guard.
 #[derive(Debug)]
-pub(crate) struct Stay(Participant);
+pub(crate) struct LongBarrierGuard(Participant);
 
 impl Barrier {
     /// Takes a separate flag for a caller that is already inside, which may then drop its first
     /// guard.
-    pub(crate) fn stay(self: &Arc<Self>) -> Stay {
+    pub(crate) fn long_guard(self: &Arc<Self>) -> LongBarrierGuard {
         let participant = self.participant();
-        self.staying.fetch_add(1, Ordering::Relaxed);
-        participant.seat.inside.store(true, Ordering::SeqCst);
-        Stay(participant)
+        self.long_guards.fetch_add(1, Ordering::Relaxed);
+        participant.flag.inside.store(true, Ordering::SeqCst);
+        LongBarrierGuard(participant)
     }
 }
 
-impl Drop for Stay {
+impl Drop for LongBarrierGuard {
     fn drop(&mut self) {
-        self.0.seat.inside.store(false, Ordering::SeqCst);
-        self.0.barrier.staying.fetch_sub(1, Ordering::Relaxed);
+        self.0.flag.inside.store(false, Ordering::SeqCst);
+        self.0.barrier.long_guards.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
 impl Drop for Participant {
     fn drop(&mut self) {
-        self.barrier.seats.write().retain(|seat| !Arc::ptr_eq(seat, &self.seat));
+        self.barrier.flags.write().retain(|flag| !Arc::ptr_eq(flag, &self.flag));
     }
 }
 
-impl Inside<'_> {
+impl BarrierGuard<'_> {
     /// Whether an action is waiting for participants to leave. Check between commands.
     #[inline]
-    pub(crate) fn is_to_give_way(&self) -> bool {
+    pub(crate) fn should_yield(&self) -> bool {
         self.participant.barrier.raised.load(Ordering::Relaxed)
     }
 
     /// Lets the waiting action run. The caller holds no slot.
     #[cold]
-    pub(crate) fn give_way(&mut self) {
-        self.participant.seat.inside.store(false, Ordering::SeqCst);
+    pub(crate) fn yield_to_action(&mut self) {
+        self.participant.flag.inside.store(false, Ordering::SeqCst);
         self.participant.barrier.wait_until_lowered();
         std::mem::forget(self.participant.enter());
     }
 }
 
-impl Drop for Inside<'_> {
+impl Drop for BarrierGuard<'_> {
     #[inline]
     fn drop(&mut self) {
-        self.participant.seat.inside.store(false, Ordering::Release);
+        self.participant.flag.inside.store(false, Ordering::Release);
     }
 }
 
@@ -289,7 +289,7 @@ mod tests {
                 pair.first.fetch_add(1, Ordering::Relaxed);
                 std::hint::spin_loop();
                 pair.second.fetch_add(1, Ordering::Relaxed);
-                inside.give_way();
+                inside.yield_to_action();
             }
             rounds += 1;
         }
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn an_action_that_finds_no_moment_is_withdrawn() {
+    fn a_blocked_action_backs_off() {
         let barrier = Arc::new(Barrier::default());
         let participant = barrier.participant();
         let inside = participant.enter();
@@ -342,11 +342,11 @@ mod tests {
     }
 
     #[test]
-    fn who_stays_on_another_seat_is_inside() {
+    fn a_long_guard_blocks_actions() {
         let barrier = Arc::new(Barrier::default());
         let worker = barrier.participant();
         let inside = worker.enter();
-        let script = barrier.stay();
+        let script = barrier.long_guard();
         drop(inside);
         assert_eq!(barrier.attempt(&mut || Some(1)), None, "the script is inside");
         drop(worker.enter());
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_left_is_not_waited_for() {
+    fn a_departed_participant_does_not_block_actions() {
         let barrier = Arc::new(Barrier::default());
         let participant = barrier.participant();
         std::mem::forget(participant.enter());

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_clocks_agree_on_what_a_moment_is() {
+    fn the_clocks_agree_on_elapsed_time() {
         start();
         assert!(unix_now().0 > 1_600_000_000_000, "later than 2020");
         let (before, after) = (boot_now(), boot_now());

@@ -4,24 +4,24 @@ use slotward_config::{BadValue, Config, Settings};
 
 /// File descriptors reserved for files, links to other nodes, and Unix socket connections beyond
 /// `maxclients`.
-const OF_OUR_OWN: u64 = 96;
+const RESERVED_FDS: u64 = 96;
 /// File descriptors reserved per worker.
-const OF_A_WORKER: u64 = 4;
+const RESERVED_FDS_PER_WORKER: u64 = 4;
 
 /// Raises the open file limit for `maxclients` as far as possible. Returns the number of clients it
 /// allows.
-fn permit(settings: &Settings, workers: usize) -> u32 {
+fn raise_limit(settings: &Settings, workers: usize) -> u32 {
     let clients = settings.maxclients;
-    let of_http = if settings.http_port == 0 { 0 } else { slotward_http::CONNECTIONS_MAX as u64 };
-    let own = OF_OUR_OWN + of_http + OF_A_WORKER * workers as u64;
-    let permitted = slotward_system::raise_open_files(u64::from(clients) + own);
-    u32::try_from(clients_within(permitted, own)).map_or(clients, |most| most.min(clients))
+    let http_fds = if settings.http_port == 0 { 0 } else { slotward_http::CONNECTIONS_MAX as u64 };
+    let reserved = RESERVED_FDS + http_fds + RESERVED_FDS_PER_WORKER * workers as u64;
+    let permitted = slotward_system::raise_open_files(u64::from(clients) + reserved);
+    u32::try_from(clients_within(permitted, reserved)).map_or(clients, |most| most.min(clients))
 }
 
 /// The reserve is generous, so clients get a quarter of the descriptors even under a very low
 /// limit. Excess connections are rejected individually.
-fn clients_within(permitted: u64, own: u64) -> u64 {
-    permitted.saturating_sub(own).max(permitted / 4).max(1)
+fn clients_within(permitted: u64, reserved: u64) -> u64 {
+    permitted.saturating_sub(reserved).max(permitted / 4).max(1)
 }
 
 /// Lowers `maxclients` to what the system permits, and logs a warning.
@@ -30,7 +30,7 @@ fn clients_within(permitted: u64, own: u64) -> u64 {
 /// When the setting cannot be changed.
 pub(crate) fn limit_clients(config: &mut Config, workers: usize) -> Result<(), BadValue> {
     let wanted = config.settings().maxclients;
-    let most = permit(config.settings(), workers);
+    let most = raise_limit(config.settings(), workers);
     if most < wanted {
         tracing::warn!(
             "maxclients has been reduced from {wanted} to {most} to compensate for low ulimit. If you \
@@ -46,7 +46,7 @@ pub(crate) fn limit_clients(config: &mut Config, workers: usize) -> Result<(), B
 /// # Errors
 /// Returns the error reply if it does not.
 pub(crate) fn check(settings: &Settings, workers: usize) -> Result<(), String> {
-    let most = permit(settings, workers);
+    let most = raise_limit(settings, workers);
     if most < settings.maxclients {
         return Err(format!(
             "ERR CONFIG SET failed (possibly related to argument 'maxclients') - The operating system is \
@@ -62,10 +62,10 @@ mod tests {
 
     #[test]
     fn clients_have_what_the_process_does_not_need() {
-        for (permitted, own, want) in
+        for (permitted, reserved, want) in
             [(10_100, 100, 10_000), (200, 100, 100), (100, 100, 25), (2, 100, 1)]
         {
-            assert_eq!(clients_within(permitted, own), want, "{permitted}");
+            assert_eq!(clients_within(permitted, reserved), want, "{permitted}");
         }
     }
 }

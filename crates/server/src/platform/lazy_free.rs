@@ -6,7 +6,7 @@ use std::sync::{Arc, mpsc};
 
 use slotward_config::CpuList;
 
-use crate::platform::threads::keep_to;
+use crate::platform::threads::pin_to_cpus;
 
 /// A handle to the lazy-free thread.
 #[derive(Debug, Clone)]
@@ -18,16 +18,16 @@ pub(crate) struct LazyFree {
 
 impl LazyFree {
     /// Starts the thread, pinned to the given CPUs. It exits when the last handle is dropped.
-    pub(crate) fn start(processors: CpuList) -> std::io::Result<LazyFree> {
+    pub(crate) fn start(cpus: CpuList) -> std::io::Result<LazyFree> {
         let (sender, receiver) = mpsc::channel::<(u64, Box<dyn Any + Send>)>();
         let pending = Arc::new(AtomicU64::new(0));
         let freed = Arc::new(AtomicU64::new(0));
         let counts = (pending.clone(), freed.clone());
         std::thread::Builder::new().name("lazy-free".into()).stack_size(256 << 10).spawn(
             move || {
-                keep_to(&processors);
-                for (count, things) in receiver {
-                    drop(things);
+                pin_to_cpus(&cpus);
+                for (count, values) in receiver {
+                    drop(values);
                     counts.0.fetch_sub(count, Ordering::Relaxed);
                     counts.1.fetch_add(count, Ordering::Relaxed);
                 }
@@ -37,20 +37,20 @@ impl LazyFree {
     }
 
     /// Drops `value` in the background.
-    pub(crate) fn drop_later<T: Send + 'static>(&self, thing: T) {
-        self.send(1, Box::new(thing));
+    pub(crate) fn drop_later<T: Send + 'static>(&self, value: T) {
+        self.send(1, Box::new(value));
     }
 
     /// Drops several values in the background.
-    pub(crate) fn drop_all_later<T: Send + 'static>(&self, things: Vec<T>) {
-        self.send(things.len() as u64, Box::new(things));
+    pub(crate) fn drop_all_later<T: Send + 'static>(&self, values: Vec<T>) {
+        self.send(values.len() as u64, Box::new(values));
     }
 
-    fn send(&self, count: u64, things: Box<dyn Any + Send>) {
+    fn send(&self, count: u64, values: Box<dyn Any + Send>) {
         self.pending.fetch_add(count, Ordering::Relaxed);
         // The thread outlives every handle, so the send cannot fail. If it did, the values would be
         // dropped here, which is only slower.
-        if self.sender.send((count, things)).is_err() {
+        if self.sender.send((count, values)).is_err() {
             self.pending.fetch_sub(count, Ordering::Relaxed);
         }
     }

@@ -91,14 +91,14 @@ pub(crate) fn overcommit() -> String {
 /// Configures when, and on which thread, the allocator purges unused pages. Call before the workers
 /// start.
 pub(crate) fn start(in_background: bool) {
-    purge_soon();
+    shorten_decay_time();
     purge_in_background(in_background);
 }
 
 /// Sets whether a jemalloc background thread purges unused pages (`jemalloc-bg-thread`). Otherwise
 /// the freeing thread does, which takes milliseconds.
-pub(crate) fn purge_in_background(wanted: bool) {
-    if let Err(error) = background_thread::write(wanted) {
+pub(crate) fn purge_in_background(enabled: bool) {
+    if let Err(error) = background_thread::write(enabled) {
         tracing::debug!(%error, "cannot configure the allocator's background thread");
     }
 }
@@ -107,16 +107,16 @@ pub(crate) fn purge_in_background(wanted: bool) {
 /// the default of ten, pages freed by growing tables add about 3 % to a node that is being filled.
 /// Applies to the first arena and to those created later.
 #[allow(unsafe_code)]
-fn purge_soon() {
-    const USUAL_MS: isize = 10_000;
-    const SOON_MS: isize = 1000;
+fn shorten_decay_time() {
+    const DEFAULT_DECAY_MS: isize = 10_000;
+    const DECAY_MS: isize = 1000;
     // SAFETY: the name is a nul-terminated control whose value is a `ssize_t`.
-    if unsafe { raw::read(b"opt.dirty_decay_ms\0") } != Ok(USUAL_MS) {
+    if unsafe { raw::read(b"opt.dirty_decay_ms\0") } != Ok(DEFAULT_DECAY_MS) {
         return;
     }
     for name in [&b"arenas.dirty_decay_ms\0"[..], b"arena.0.dirty_decay_ms\0"] {
         // SAFETY: the name is a nul-terminated control whose value is a `ssize_t`.
-        if let Err(error) = unsafe { raw::write(name, SOON_MS) } {
+        if let Err(error) = unsafe { raw::write(name, DECAY_MS) } {
             tracing::debug!(%error, "cannot set the allocator's decay time");
         }
     }

@@ -7,7 +7,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use slotward_tls::{Secured, Session};
+use slotward_tls::{Session, TlsSocket};
 use slotward_uring::Ring;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -41,7 +41,7 @@ pub(crate) enum Stream {
     /// Over a Unix socket.
     Unix(tokio::net::UnixStream),
     /// Over TLS. Boxed to keep the enum small.
-    Tls(Box<Secured>),
+    Tls(Box<TlsSocket>),
 }
 
 impl Accepted {
@@ -63,13 +63,13 @@ impl Accepted {
             Accepted::Unix(stream, _) => Stream::Unix(tokio::net::UnixStream::from_std(stream)?),
             Accepted::Tls(stream, _, session) => {
                 let stream = tokio::net::TcpStream::from_std(stream)?;
-                Stream::Tls(Box::new(Secured::new(stream, *session)))
+                Stream::Tls(Box::new(TlsSocket::new(stream, *session)))
             }
         })
     }
 
     /// Writes a final message to a rejected client. Anything that would block is discarded.
-    pub(crate) fn last_word(mut self, text: &[u8]) {
+    pub(crate) fn reject_with(mut self, text: &[u8]) {
         use std::io::Write;
         let result = match &mut self {
             Accepted::Tcp(stream, _) => stream.write(text),

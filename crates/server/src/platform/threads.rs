@@ -7,12 +7,12 @@ use slotward_config::CpuList;
 use slotward_keyspace::WalkStep;
 
 /// Pins this thread, and threads it spawns, to the given CPUs. An empty list does nothing.
-pub(crate) fn keep_to(processors: &CpuList) {
-    if processors.numbers.is_empty() {
+pub(crate) fn pin_to_cpus(cpus: &CpuList) {
+    if cpus.numbers.is_empty() {
         return;
     }
     let mut set = CpuSet::new();
-    let known = processors.numbers.iter().filter(|number| **number < CpuSet::MAX_CPU);
+    let known = cpus.numbers.iter().filter(|number| **number < CpuSet::MAX_CPU);
     known.for_each(|number| set.set(*number));
     if let Err(error) = sched_setaffinity(None, &set) {
         tracing::warn!(%error, "cannot set a thread's CPU affinity");
@@ -21,10 +21,10 @@ pub(crate) fn keep_to(processors: &CpuList) {
 
 /// Requests short time slices, so that under CPU contention this thread is scheduled soon after
 /// waking. Its CPU share is unchanged.
-pub(crate) fn answer_promptly() {
+pub(crate) fn prefer_low_latency() {
     /// The minimum time slice on Linux.
     const SLICE: Duration = Duration::from_micros(100);
-    ask_for_slices(SLICE);
+    set_time_slice(SLICE);
 }
 
 /// Time slice of background threads. Longer than that of workers, so that workers preempt them, but
@@ -32,27 +32,27 @@ pub(crate) fn answer_promptly() {
 const BACKGROUND_SLICE: Duration = Duration::from_micros(250);
 
 /// Lowers this thread's priority below that of the workers.
-pub(crate) fn stand_back() {
-    be_nicer(10);
+pub(crate) fn lower_priority() {
+    increase_nice(10);
 }
 
 /// Lowers the priority further, for a thread that holds nothing clients wait for. Threads that
 /// might hold something run first.
-pub(crate) fn stand_far_back() {
-    be_nicer(15);
+pub(crate) fn lowest_priority() {
+    increase_nice(15);
 }
 
 /// Raises this thread's nice value by `by`.
-fn be_nicer(by: i32) {
+fn increase_nice(by: i32) {
     // Best effort.
-    let _wished = rustix::process::nice(by);
-    ask_for_slices(BACKGROUND_SLICE);
+    let _best_effort = rustix::process::nice(by);
+    set_time_slice(BACKGROUND_SLICE);
 }
 
 /// Sets this thread's time slice; zero means the default. Only Linux 6.12 and later honour it
 /// (`sched_setattr(2)`, `sched_runtime`).
 #[allow(unsafe_code)]
-fn ask_for_slices(slice: Duration) {
+fn set_time_slice(slice: Duration) {
     // SAFETY: plain numbers, for which zeroes are valid.
     let mut attributes: libc::sched_attr = unsafe { std::mem::zeroed() };
     let size = size_of::<libc::sched_attr>();
@@ -69,46 +69,47 @@ fn ask_for_slices(slice: Duration) {
 /// Cooperative yielding for a busy thread: between units of work, it lets other runnable threads
 /// use its CPU. The kernel would otherwise preempt it only at the next tick, up to 4 ms later.
 #[derive(Debug)]
-pub(crate) struct Courtesy {
-    again_at: Instant,
+pub(crate) struct Yielder {
+    next_yield_at: Instant,
     /// Minimum run time between yields.
-    shortest: Duration,
+    run_time_min: Duration,
 }
 
-impl Courtesy {
-    pub(crate) fn new() -> Courtesy {
+impl Yielder {
+    pub(crate) fn new() -> Yielder {
         // Yielding sooner would forfeit more CPU share than the thread has used.
-        Courtesy { again_at: Instant::now(), shortest: Duration::from_micros(100) }
+        Yielder { next_yield_at: Instant::now(), run_time_min: Duration::from_micros(100) }
     }
 
     /// For a thread with [short time slices](prefer_low_latency), which workers cannot preempt. It
     /// loses little by yielding.
-    pub(crate) fn among_equals() -> Courtesy {
-        Courtesy { shortest: Duration::from_micros(50), ..Courtesy::new() }
+    pub(crate) fn low_latency() -> Yielder {
+        Yielder { run_time_min: Duration::from_micros(50), ..Yielder::new() }
     }
 
     /// Yields if due. Call after a fraction of a millisecond of work.
-    pub(crate) fn give_way(&mut self) {
+    pub(crate) fn maybe_yield(&mut self) {
         /// The thread runs for this fraction of the time it yielded before yielding again, so it
         /// makes progress even when the CPUs are saturated.
-        const PART: u32 = 8;
+        const RUN_TIME_DIVISOR: u32 = 8;
         let begun = Instant::now();
-        if begun < self.again_at {
+        if begun < self.next_yield_at {
             return;
         }
         std::thread::yield_now();
         let back = Instant::now();
-        self.again_at = back + ((back - begun) / PART).clamp(self.shortest, BACKGROUND_SLICE);
+        self.next_yield_at =
+            back + ((back - begun) / RUN_TIME_DIVISOR).clamp(self.run_time_min, BACKGROUND_SLICE);
     }
 
     /// Yields after a step of a keyspace walk.
     pub(crate) fn after_walk(&mut self, walked: WalkStep) {
         /// Roughly the time a worker needs for one round of requests.
-        const MOMENT: Duration = Duration::from_micros(50);
-        if walked == WalkStep::UntilWanted {
-            std::thread::sleep(MOMENT);
+        const BACKOFF: Duration = Duration::from_micros(50);
+        if walked == WalkStep::Contended {
+            std::thread::sleep(BACKOFF);
         } else {
-            self.give_way();
+            self.maybe_yield();
         }
     }
 }

@@ -14,13 +14,13 @@ use slotward_replication::{Payload, PayloadProgress};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::node::Node;
-use crate::platform::threads::{Courtesy, stand_far_back};
-use crate::replication::follower::Broken;
+use crate::platform::threads::{Yielder, lowest_priority};
+use crate::replication::follower::LinkError;
 
 /// Bytes per system call. Small, because the kernel may not preempt one.
-const PIECE_BYTES: usize = 64 << 10;
+const IO_BYTES: usize = 64 << 10;
 /// Interval between cancellation checks.
-const PAUSE: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
+const POLL_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 
 /// A thread that writes to a socket. It exits soon after this is dropped.
 pub(super) struct Outbound {
@@ -31,15 +31,15 @@ pub(super) struct Outbound {
 impl Outbound {
     /// Starts the thread, which must be the socket's only writer until it finishes. It fails with
     /// `TimedOut` if the peer accepts nothing for `stall_timeout`.
-    pub(super) fn start(socket: BorrowedFd<'_>, patience: Duration) -> io::Result<Outbound> {
+    pub(super) fn start(socket: BorrowedFd<'_>, stall_timeout: Duration) -> io::Result<Outbound> {
         let socket = socket.try_clone_to_owned()?;
         let (chunks, received) = mpsc::channel(1);
-        let (mut tell, outcome) = oneshot::channel();
+        let (mut result_tx, outcome) = oneshot::channel();
         std::thread::Builder::new().name("bulk".into()).spawn(move || {
-            stand_far_back();
-            let written = write_all(&socket, received, &mut tell, patience);
+            lowest_priority();
+            let written = write_all(&socket, received, &mut result_tx, stall_timeout);
             // The receiver is gone if the link has closed.
-            let _unwanted = tell.send(written);
+            let _sent = result_tx.send(written);
         })?;
         Ok(Outbound { chunks, outcome })
     }
@@ -66,38 +66,38 @@ async fn outcome(awaited: &mut oneshot::Receiver<io::Result<()>>) -> io::Result<
 fn write_all(
     socket: &OwnedFd,
     mut chunks: mpsc::Receiver<Arc<Vec<u8>>>,
-    tell: &mut oneshot::Sender<io::Result<()>>,
-    patience: Duration,
+    result_tx: &mut oneshot::Sender<io::Result<()>>,
+    stall_timeout: Duration,
 ) -> io::Result<()> {
-    let mut courtesy = Courtesy::new();
+    let mut yielder = Yielder::new();
     while let Some(chunk) = chunks.blocking_recv() {
         // A large chunk on a slow link can take long, so time out only on lack of progress.
-        let (mut left, mut went_on) = (&chunk[..], Instant::now());
-        while !left.is_empty() && !tell.is_closed() {
-            match send(socket, &left[..left.len().min(PIECE_BYTES)], SendFlags::NOSIGNAL) {
-                Ok(written) => (left, went_on) = (&left[written..], Instant::now()),
-                Err(Errno::AGAIN) if went_on.elapsed() > patience => {
+        let (mut left, mut progressed_at) = (&chunk[..], Instant::now());
+        while !left.is_empty() && !result_tx.is_closed() {
+            match send(socket, &left[..left.len().min(IO_BYTES)], SendFlags::NOSIGNAL) {
+                Ok(written) => (left, progressed_at) = (&left[written..], Instant::now()),
+                Err(Errno::AGAIN) if progressed_at.elapsed() > stall_timeout => {
                     return Err(io::ErrorKind::TimedOut.into());
                 }
                 Err(Errno::AGAIN) => wait(socket, PollFlags::OUT)?,
                 Err(Errno::INTR) => {}
                 Err(error) => return Err(error.into()),
             }
-            courtesy.give_way();
+            yielder.maybe_yield();
         }
     }
     Ok(())
 }
 
-fn wait(socket: &OwnedFd, what: PollFlags) -> io::Result<()> {
-    match poll(&mut [PollFd::new(socket, what)], Some(&PAUSE)) {
+fn wait(socket: &OwnedFd, events: PollFlags) -> io::Result<()> {
+    match poll(&mut [PollFd::new(socket, events)], Some(&POLL_TIMEOUT)) {
         Ok(_) | Err(Errno::INTR) => Ok(()),
         Err(error) => Err(error.into()),
     }
 }
 
 /// The bytes received after the RDB, or the error that ended the transfer.
-pub(super) type Received = Result<Vec<u8>, Broken>;
+pub(super) type TransferResult = Result<Vec<u8>, LinkError>;
 
 /// Reads the RDB from the master's socket on the loader thread, as its only reader.
 pub(super) struct Inbound {
@@ -107,7 +107,7 @@ pub(super) struct Inbound {
     /// Received bytes not yet processed.
     received: Vec<u8>,
     /// Reports the transfer's result. `None` once it has completed or failed.
-    tell: Option<oneshot::Sender<Received>>,
+    result_tx: Option<oneshot::Sender<TransferResult>>,
 }
 
 impl Inbound {
@@ -118,60 +118,60 @@ impl Inbound {
         socket: BorrowedFd<'_>,
         payload: Payload,
         received: Vec<u8>,
-    ) -> io::Result<(Inbound, oneshot::Receiver<Received>)> {
-        let (tell, loaded) = oneshot::channel();
+    ) -> io::Result<(Inbound, oneshot::Receiver<TransferResult>)> {
+        let (result_tx, loaded) = oneshot::channel();
         let socket = socket.try_clone_to_owned()?;
-        Ok((Inbound { node, socket, payload, received, tell: Some(tell) }, loaded))
+        Ok((Inbound { node, socket, payload, received, result_tx: Some(result_tx) }, loaded))
     }
 
     /// The next, possibly empty, chunk of the RDB; `None` at the end.
     pub(super) fn next(&mut self) -> Option<Vec<u8>> {
-        let mut tell = self.tell.take()?;
+        let mut result_tx = self.result_tx.take()?;
         // The receiver is gone if the replication target changed.
         if self.received.is_empty()
-            && let Err(error) = self.read(&mut tell)
+            && let Err(error) = self.read(&mut result_tx)
         {
-            let _unwanted = tell.send(Err(error));
+            let _sent = result_tx.send(Err(error));
             return None;
         }
-        let mut piece = Vec::new();
-        let progress = self.payload.feed(&self.received, &mut piece);
+        let mut chunk = Vec::new();
+        let progress = self.payload.feed(&self.received, &mut chunk);
         self.node.replication.link.on_received(self.payload.received());
         match progress {
             PayloadProgress::Done { rest } => {
-                let _unwanted = tell.send(Ok(self.received.split_off(rest)));
+                let _sent = result_tx.send(Ok(self.received.split_off(rest)));
             }
             PayloadProgress::More => {
                 self.received.clear();
-                self.tell = Some(tell);
+                self.result_tx = Some(result_tx);
             }
         }
-        Some(piece)
+        Some(chunk)
     }
 
     /// Blocks until more data arrives.
-    fn read(&mut self, tell: &mut oneshot::Sender<Received>) -> Result<(), Broken> {
+    fn read(&mut self, result_tx: &mut oneshot::Sender<TransferResult>) -> Result<(), LinkError> {
         let begun = Instant::now();
-        self.received.resize(PIECE_BYTES, 0);
-        while !tell.is_closed() {
+        self.received.resize(IO_BYTES, 0);
+        while !result_tx.is_closed() {
             match recv(&self.socket, &mut *self.received, RecvFlags::empty()) {
-                Ok((0, _)) => return Err(Broken::Closed),
+                Ok((0, _)) => return Err(LinkError::Closed),
                 Ok((read, _)) => {
                     self.received.truncate(read);
-                    let counter = &self.node.stats.rare.replication_in;
+                    let counter = &self.node.stats.shared.replication_in;
                     counter.fetch_add(read as u64, Ordering::Relaxed);
                     return Ok(());
                 }
                 Err(Errno::AGAIN) => wait(&self.socket, PollFlags::IN)?,
                 Err(Errno::INTR) => {}
-                Err(error) => return Err(Broken::Io(error.into())),
+                Err(error) => return Err(LinkError::Io(error.into())),
             }
-            let patience = self.node.live.load().settings.repl_timeout;
-            if begun.elapsed() > Duration::from_secs(patience) {
-                return Err(Broken::Silent);
+            let stall_timeout = self.node.live.load().settings.repl_timeout;
+            if begun.elapsed() > Duration::from_secs(stall_timeout) {
+                return Err(LinkError::TimedOut);
             }
         }
-        Err(Broken::Replaced)
+        Err(LinkError::Replaced)
     }
 }
 
@@ -183,7 +183,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(1);
+    const TIMEOUT: Duration = Duration::from_secs(1);
 
     fn pair() -> (UnixStream, UnixStream) {
         let (ours, theirs) = UnixStream::pair().unwrap();
@@ -199,58 +199,57 @@ mod tests {
             theirs.read_to_end(&mut all).unwrap();
             all
         });
-        let mut outbound = Outbound::start(ours.as_fd(), PATIENCE).unwrap();
+        let mut outbound = Outbound::start(ours.as_fd(), TIMEOUT).unwrap();
         for byte in 0..20 {
-            outbound.send(Arc::new(vec![byte; 3 * PIECE_BYTES + 1])).await.unwrap();
+            outbound.send(Arc::new(vec![byte; 3 * IO_BYTES + 1])).await.unwrap();
         }
         outbound.finish().await.unwrap();
         drop(ours);
-        let expected =
-            (0..20).flat_map(|byte| vec![byte; 3 * PIECE_BYTES + 1]).collect::<Vec<u8>>();
+        let expected = (0..20).flat_map(|byte| vec![byte; 3 * IO_BYTES + 1]).collect::<Vec<u8>>();
         assert!(reading.join().unwrap() == expected);
     }
 
     #[tokio::test]
-    async fn a_socket_that_takes_nothing_is_left_when_nobody_waits() {
+    async fn stalled_writer_exits_on_drop() {
         let (ours, mut theirs) = pair();
-        let mut outbound = Outbound::start(ours.as_fd(), PATIENCE).unwrap();
-        outbound.send(Arc::new(vec![1; 100 * PIECE_BYTES])).await.unwrap();
+        let mut outbound = Outbound::start(ours.as_fd(), TIMEOUT).unwrap();
+        outbound.send(Arc::new(vec![1; 100 * IO_BYTES])).await.unwrap();
         drop((outbound, ours));
         let mut all = Vec::new();
         // It ends only when the thread has closed its side, too.
         theirs.read_to_end(&mut all).unwrap();
-        assert!(all.len() < 100 * PIECE_BYTES);
+        assert!(all.len() < 100 * IO_BYTES);
     }
 
     #[tokio::test]
-    async fn a_chunk_may_take_longer_than_the_patience_as_long_as_it_goes_on() {
+    async fn slow_transfer_with_progress_does_not_time_out() {
         let (ours, mut theirs) = pair();
         let reading = std::thread::spawn(move || {
-            let mut piece = vec![0; PIECE_BYTES];
+            let mut chunk = vec![0; IO_BYTES];
             for _ in 0..50 {
-                theirs.read_exact(&mut piece).unwrap();
-                std::thread::sleep(PATIENCE / 40);
+                theirs.read_exact(&mut chunk).unwrap();
+                std::thread::sleep(TIMEOUT / 40);
             }
         });
-        let mut outbound = Outbound::start(ours.as_fd(), PATIENCE).unwrap();
-        outbound.send(Arc::new(vec![1; 50 * PIECE_BYTES])).await.unwrap();
+        let mut outbound = Outbound::start(ours.as_fd(), TIMEOUT).unwrap();
+        outbound.send(Arc::new(vec![1; 50 * IO_BYTES])).await.unwrap();
         outbound.finish().await.unwrap();
         reading.join().unwrap();
     }
 
     #[tokio::test]
-    async fn a_socket_that_takes_nothing_for_too_long_is_given_up() {
+    async fn stalled_socket_times_out() {
         let (ours, _theirs) = pair();
         let mut outbound = Outbound::start(ours.as_fd(), Duration::ZERO).unwrap();
-        outbound.send(Arc::new(vec![1; 100 * PIECE_BYTES])).await.unwrap();
+        outbound.send(Arc::new(vec![1; 100 * IO_BYTES])).await.unwrap();
         assert_eq!(outbound.finish().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
 
     #[tokio::test]
-    async fn a_closed_socket_is_told() {
+    async fn closed_socket_is_reported() {
         let (ours, theirs) = pair();
         drop(theirs);
-        let mut outbound = Outbound::start(ours.as_fd(), PATIENCE).unwrap();
+        let mut outbound = Outbound::start(ours.as_fd(), TIMEOUT).unwrap();
         outbound.send(Arc::new(vec![1])).await.unwrap();
         assert_eq!(outbound.finish().await.unwrap_err().kind(), io::ErrorKind::BrokenPipe);
     }

@@ -10,13 +10,13 @@ use crate::cluster::control;
 use crate::execution::blocking;
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
 use crate::execution::conn::{DetachedConnection, ReplicaOf};
-use crate::execution::copies;
+use crate::execution::wait_acks;
 use crate::node::Node;
 use crate::replication::Replication;
 use crate::replication::handover;
 use crate::replication::info;
-use crate::replication::link::Order;
-use crate::replication::session::{self, Request};
+use crate::replication::link::ReplicationTarget;
+use crate::replication::session::{self, SyncRequest};
 
 const FOLLOW: Flags = Flags::ADMIN
     .and(Flags::STALE)
@@ -86,7 +86,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             run: Run::Node,
             ..Command::BLANK
         },
-        Handler::Immediate(copies::wait),
+        Handler::Immediate(wait_acks::wait),
     ),
     NodeCommand::new(
         Command {
@@ -102,7 +102,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             run: Run::Node,
             ..Command::BLANK
         },
-        Handler::Immediate(copies::waitaof),
+        Handler::Immediate(wait_acks::waitaof),
     ),
     NodeCommand::new(
         Command {
@@ -112,7 +112,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 .and(Flags::NOSCRIPT)
                 .and(Flags::ANYTIME)
                 .and(Flags::ALLOW_BUSY)
-                .and(Flags::OF_REPLICAS),
+                .and(Flags::REPLICA_LINK),
             group: Group::Server,
             since: "3.0.0",
             summary: "Sends a replica's options and acknowledgements to its master. Internal.",
@@ -164,8 +164,8 @@ fn replicaof<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 "ERR REPLICAOF not allowed: the sentinels decide whom this node follows.",
             ));
         }
-        let wish = if call.is_word(1, "no") && call.is_word(2, "one") {
-            ReplicaOf::Nobody
+        let target = if call.is_word(1, "no") && call.is_word(2, "one") {
+            ReplicaOf::NoOne
         } else {
             let port = u16::try_from(call.int(2)?);
             ReplicaOf::Master(
@@ -175,14 +175,14 @@ fn replicaof<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         };
         if call.held.is_some() {
             // Defer it: stopping the old link may need the transaction's locks.
-            let follows = matches!(wish, ReplicaOf::Master(..));
+            let follows = matches!(target, ReplicaOf::Master(..));
             call.node.replication.announce(follows);
-            call.conn.master_wish = Some(wish);
+            call.conn.deferred_replicaof = Some(target);
             call.reply.ok();
             return Ok(());
         }
         let node = call.node.clone();
-        if node.replication.carry_out(&node, wish).await {
+        if node.replication.apply_replicaof(&node, target).await {
             call.reply.ok();
         } else {
             call.reply.simple("OK Already connected to specified master");
@@ -193,10 +193,10 @@ fn replicaof<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 
 impl Replication {
     /// Applies `REPLICAOF`. Returns `false` if the node already replicates from that master.
-    pub(crate) async fn carry_out(&self, node: &Node, wish: ReplicaOf) -> bool {
-        match wish {
-            ReplicaOf::Nobody => {
-                follow_nobody(node).await;
+    pub(crate) async fn apply_replicaof(&self, node: &Node, target: ReplicaOf) -> bool {
+        match target {
+            ReplicaOf::NoOne => {
+                become_master(node).await;
                 true
             }
             ReplicaOf::Master(host, port) => replicate_from(node, host, port).await,
@@ -206,24 +206,24 @@ impl Replication {
 
 /// Makes an unmanaged node a replica. Returns `false` if it already replicates from that master.
 pub(crate) async fn replicate_from(node: &Node, host: String, port: u16) -> bool {
-    let order = Order { host, port, members: None };
+    let target = ReplicationTarget { host, port, members: None };
     let replication = &node.replication;
-    let _alone = replication.switching.lock().await;
-    if replication.link.current().is_some_and(|current| *current == order) {
+    let _switching = replication.switching.lock().await;
+    if replication.link.current().is_some_and(|current| *current == target) {
         return false;
     }
-    note_master(node, &format!("{} {}", order.host, order.port));
+    record_master(node, &format!("{} {}", target.host, target.port));
     node.role.set_role(false, Epoch(0));
     blocking::on_role(node);
-    replication.begin_following(node, order).await;
+    replication.begin_following(node, target).await;
     true
 }
 
 /// Promotes an unmanaged node to master, unless it is one.
-pub(super) async fn follow_nobody(node: &Node) {
-    let _alone = node.replication.switching.lock().await;
+pub(super) async fn become_master(node: &Node) {
+    let _switching = node.replication.switching.lock().await;
     if node.replication.is_following() {
-        note_master(node, "");
+        record_master(node, "");
         node.replication.end_following(node).await;
         node.role.set_role(true, Epoch(0));
         tracing::info!("this server is a master now");
@@ -231,7 +231,7 @@ pub(super) async fn follow_nobody(node: &Node) {
 }
 
 /// Updates the `replicaof` setting for `CONFIG GET` and `CONFIG REWRITE`.
-pub(super) fn note_master(node: &Node, master: &str) {
+pub(super) fn record_master(node: &Node, master: &str) {
     control::on_master(node, master);
     if let Err(error) = node.config.lock().resolve("replicaof", master) {
         tracing::warn!(master, "cannot store the master's address in the configuration: {error}");
@@ -239,10 +239,10 @@ pub(super) fn note_master(node: &Node, master: &str) {
 }
 
 fn replconf(call: &mut NodeCall<'_>) -> CommandResult {
-    let us = *call.node.replication.us.lock();
+    let identity = *call.node.replication.identity.lock();
     let peer = call.conn.replica.get_or_insert_default();
-    match peer.on_replconf(call.argv.from(1), us.as_ref()) {
-        Replconf::Answer(line) => {
+    match peer.on_replconf(call.argv.from(1), identity.as_ref()) {
+        Replconf::Reply(line) => {
             match line.strip_prefix('-') {
                 Some(error) => call.reply.error(error),
                 None => call.reply.simple(line.strip_prefix('+').unwrap_or(&line)),
@@ -275,19 +275,19 @@ fn psync<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 return Err(CmdError::text("ERR PSYNC FAILOVER replid must match my replid."));
             }
             tracing::info!("the master hands its role over");
-            follow_nobody(&node).await;
+            become_master(&node).await;
         }
-        become_link(call, Request { resume, psync: true });
+        become_link(call, SyncRequest { resume, psync: true });
         Ok(())
     })
 }
 
 fn sync(call: &mut NodeCall<'_>) -> CommandResult {
-    become_link(call, Request { resume: None, psync: false });
+    become_link(call, SyncRequest { resume: None, psync: false });
     Ok(())
 }
 
-fn become_link(call: &mut NodeCall<'_>, request: Request) {
+fn become_link(call: &mut NodeCall<'_>, request: SyncRequest) {
     call.conn.takeover = Some(Box::new(move |detached: Rc<DetachedConnection>| {
         Box::pin(session::serve(detached, request))
     }));

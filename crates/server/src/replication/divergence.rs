@@ -8,7 +8,7 @@ use slotward_types::{Epoch, ReplOffset};
 
 use crate::node::Node;
 use crate::persistence::aof;
-use crate::persistence::rollback::{self, Commands};
+use crate::persistence::rollback::{self, RollbackWriter};
 
 /// Maximum size of a tail copied from the backlog.
 const TAIL_BYTES_MAX: u64 = 256 << 20;
@@ -28,25 +28,26 @@ enum Divergence {
 /// snapshot.
 pub(super) async fn save(node: &Arc<Node>, master: Resume) -> anyhow::Result<()> {
     let own = node.replication.log.resume();
-    let what = format!("{:.8}-{}", own.id.to_string(), own.next);
+    let label = format!("{:.8}-{}", own.id.to_string(), own.next);
     match divergence(node, own, master) {
         Divergence::None => return Ok(()),
         Divergence::Tail(from) => {
-            let in_memory = move |node: &Node, out: &mut Commands| from_backlog(node, from, out);
-            if rollback::save_commands(node, &what, in_memory).await? {
+            let in_memory =
+                move |node: &Node, out: &mut RollbackWriter| from_backlog(node, from, out);
+            if rollback::save_commands(node, &label, in_memory).await? {
                 return Ok(());
             }
-            let on_disk = move |node: &Node, out: &mut Commands| {
+            let on_disk = move |node: &Node, out: &mut RollbackWriter| {
                 aof::read_tail(node, from, own.next, |unit| out.add(unit))
             };
-            if aof::flush(node).await && rollback::save_commands(node, &what, on_disk).await? {
+            if aof::flush(node).await && rollback::save_commands(node, &label, on_disk).await? {
                 return Ok(());
             }
         }
         Divergence::Whole => {}
     }
     let has_keys = (0..node.keyspace.databases()).any(|db| node.keyspace.dbsize(DbIndex(db)) > 0);
-    if has_keys { rollback::save_data_set(node, &what).await } else { Ok(()) }
+    if has_keys { rollback::save_data_set(node, &label).await } else { Ok(()) }
 }
 
 fn divergence(node: &Node, own: Resume, master: Resume) -> Divergence {
@@ -69,7 +70,7 @@ fn divergence(node: &Node, own: Resume, master: Resume) -> Divergence {
 }
 
 /// Copies the commands from `from` on. False if the backlog does not have them, or their database is not known.
-fn from_backlog(node: &Node, from: ReplOffset, out: &mut Commands) -> anyhow::Result<bool> {
+fn from_backlog(node: &Node, from: ReplOffset, out: &mut RollbackWriter) -> anyhow::Result<bool> {
     let log = &node.replication.log;
     let (own, mut bytes) = (log.resume(), Vec::new());
     let reader = log

@@ -7,9 +7,9 @@ use std::time::Duration;
 use slotward_types::{Millis, ReplOffset};
 
 use crate::node::Node;
-use crate::node::shutdown::Awaited;
+use crate::node::shutdown::ReplicaCatchUp;
 use crate::platform::clock;
-use crate::replication::session::{Replica, State};
+use crate::replication::session::{Replica, ReplicaState};
 use crate::services::pause::Paused;
 
 /// Recheck interval when no acknowledgement arrives.
@@ -20,7 +20,7 @@ const HANDOVER_SHARE: u64 = 200;
 
 /// The replicas that must catch up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Who {
+enum DrainScope {
     /// Every streaming replica.
     All,
     /// One that the sentinels could promote; the others get the rest from it.
@@ -29,28 +29,28 @@ enum Who {
 
 /// Waits up to `shutdown-timeout` seconds until the process can exit without data loss. In a
 /// managed shard, `leave` asks the sentinels to promote a replica, if one is eligible.
-pub(crate) async fn leave_in_order(node: &Node, leave: impl Future<Output = ()>) {
+pub(crate) async fn drain_for_shutdown(node: &Node, leave: impl Future<Output = ()>) {
     let seconds = node.live.load().settings.shutdown_timeout;
     let is_managed = node.role.load().is_managed();
     let millis_per_second = if is_managed { 1000 - HANDOVER_SHARE } else { 1000 };
     let deadline = clock::boot_now() + Millis(seconds.saturating_mul(millis_per_second));
     if is_managed {
-        wait(node, deadline, Who::Successor).await;
+        wait(node, deadline, DrainScope::Successor).await;
         // Keep serving writes until there is a new master.
-        stay(node);
+        cancel_drain(node);
     }
     leave.await;
-    wait(node, deadline, Who::All).await;
+    wait(node, deadline, DrainScope::All).await;
 }
 
 /// Resumes the writes that [`drain_for_shutdown`] paused.
-pub(crate) fn stay(node: &Node) {
-    if node.shutdown.set_awaited(None).is_some() {
-        node.pause.let_go();
+pub(crate) fn cancel_drain(node: &Node) {
+    if node.shutdown.set_catch_up(None).is_some() {
+        node.pause.release_hold();
     }
 }
 
-async fn wait(node: &Node, deadline: Millis, who: Who) {
+async fn wait(node: &Node, deadline: Millis, scope: DrainScope) {
     if clock::boot_now() >= deadline || followers(node).is_empty() {
         return;
     }
@@ -60,22 +60,22 @@ async fn wait(node: &Node, deadline: Millis, who: Who) {
         .run(|| {
             node.pause.hold(Paused::Writes, Millis(u64::MAX));
             let end = replication.offset();
-            node.shutdown.set_awaited(Some(Awaited { end, deadline }));
+            node.shutdown.set_catch_up(Some(ReplicaCatchUp { end, deadline }));
             // Without a lease nothing is appended: a successor may have begun where the log ends.
             if node.role.holds_lease(node.role.load()) {
-                replication.ask_for_acks();
+                replication.request_acks();
             }
             end
         })
         .await;
-    if has_arrived(node, end, who) {
+    if is_caught_up(node, end, scope) {
         return;
     }
     tracing::info!("Waiting for replicas before shutting down.");
     loop {
         let mut acked = std::pin::pin!(replication.replicas.acked().notified());
         acked.as_mut().enable();
-        if has_arrived(node, end, who) || clock::boot_now() >= deadline {
+        if is_caught_up(node, end, scope) || clock::boot_now() >= deadline {
             return;
         }
         let _either = tokio::time::timeout(TICK, acked).await;
@@ -92,18 +92,18 @@ fn followers(node: &Node) -> Vec<std::sync::Arc<Replica>> {
     replicas
 }
 
-fn has_arrived(node: &Node, end: ReplOffset, who: Who) -> bool {
+fn is_caught_up(node: &Node, end: ReplOffset, scope: DrainScope) -> bool {
     let followers = followers(node);
-    match who {
-        Who::All => followers.iter().all(|replica| replica.acked() >= end),
-        Who::Successor => {
+    match scope {
+        DrainScope::All => followers.iter().all(|replica| replica.acked() >= end),
+        DrainScope::Successor => {
             let map = node.slot_map.load();
-            let us = *node.replication.us.lock();
-            let shard = us.and_then(|us| map.topology().shard_of(us.node));
+            let identity = *node.replication.identity.lock();
+            let shard = identity.and_then(|identity| map.topology().shard_of(identity.node));
             let is_promotable = |replica: &Replica| {
                 let members = shard.map(|shard| &shard.in_sync.members);
                 replica.peer.member.is_some_and(|member| {
-                    members.is_some_and(|them| them.iter().any(|it| it.node == member.node))
+                    members.is_some_and(|set| set.iter().any(|it| it.node == member.node))
                 })
             };
             let has_all = |replica: &&std::sync::Arc<Replica>| replica.acked() >= end;
@@ -116,7 +116,7 @@ fn has_arrived(node: &Node, end: ReplOffset, who: Who) -> bool {
 pub(crate) fn report_lag(node: &Node) {
     let followers = followers(node);
     // Later log entries are not client writes.
-    let end = node.shutdown.awaited().map_or(node.replication.offset(), |awaited| awaited.end);
+    let end = node.shutdown.catch_up().map_or(node.replication.offset(), |awaited| awaited.end);
     let mut in_sync = 0;
     for replica in &followers {
         let behind = end.0.saturating_sub(replica.acked().0);
@@ -124,12 +124,12 @@ pub(crate) fn report_lag(node: &Node) {
             in_sync += 1;
             continue;
         }
-        let lag = if replica.state() == State::Online { replica.lag_seconds() } else { 0 };
+        let lag = if replica.state() == ReplicaState::Online { replica.lag_seconds() } else { 0 };
         tracing::warn!(
             "Lagging replica {}:{} reported offset {behind} behind master, lag={lag}, state={}.",
             replica.ip,
             replica.peer.listening_port,
-            replica.state().word()
+            replica.state().name()
         );
     }
     if !followers.is_empty() {

@@ -12,31 +12,31 @@ use std::time::Duration;
 
 use slotward_failover::NodeEvent;
 use slotward_replication::{
-    BadFrame, Frames, Framing, Freshness, Granted, Handshake, HandshakeError, Introduction,
-    Payload, PayloadProgress, StreamError, StreamLimits, StreamParser,
+    BadFrame, Framing, Freshness, Handshake, HandshakeError, HandshakeParams, LinkDecoder, Payload,
+    PayloadProgress, StreamError, StreamLimits, StreamParser, SyncGrant,
 };
 use slotward_types::{ReplId, ReplOffset};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, interval, timeout};
 
-use crate::execution::apply::Unapplied;
+use crate::execution::apply::ApplyError;
 use crate::execution::script::{self, Functions};
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::persistence::load::LoadError;
 use crate::platform::clock;
 use crate::platform::random::random_id;
+use crate::replication::backoff::ReconnectBackoff;
 use crate::replication::bulk::Inbound;
-use crate::replication::link::{LinkPhase, MasterLink, Numbered, Order};
+use crate::replication::link::{LinkPhase, MasterLink, ReplicationTarget, VersionedTarget};
 use crate::replication::load::{self, LoadReceiver};
-use crate::replication::pace::Pace;
 use crate::replication::stream::Streaming;
-use crate::replication::wire::{Wire, patience};
+use crate::replication::wire::{Wire, repl_timeout};
 
 /// Maximum RDB chunks queued for the loader.
-const PIECES_AHEAD: usize = 16;
+const LOAD_QUEUE_CAPACITY: usize = 16;
 /// An empty line, which masters ignore.
-const SIGN_OF_LIFE: &[u8] = b"\n";
+const KEEPALIVE: &[u8] = b"\n";
 /// Maximum size of one transaction.
 const UNIT_BYTES_MAX: usize = 1 << 30;
 /// Interval for keepalives to the master and for timeout checks.
@@ -44,7 +44,7 @@ pub(super) const TICK: Duration = Duration::from_secs(1);
 
 /// Why a link ended.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Broken {
+pub(super) enum LinkError {
     #[error("the replication target changed")]
     Replaced,
     #[error("the master closed the link")]
@@ -52,31 +52,31 @@ pub(super) enum Broken {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error("timed out waiting for the master")]
-    Silent,
+    TimedOut,
     #[error(transparent)]
     Handshake(#[from] HandshakeError),
     #[error("the master's handshake has a line that is too long")]
-    EndlessLine,
+    LineTooLong,
     #[error(transparent)]
     Load(#[from] LoadError),
     #[error("the master sent unexpected data after the RDB")]
-    Overlong,
+    TrailingData,
     #[error(transparent)]
     Frame(#[from] BadFrame),
     #[error(transparent)]
     Stream(#[from] StreamError),
     #[error(transparent)]
-    Unapplied(#[from] Unapplied),
+    Apply(#[from] ApplyError),
     #[error("{0:#}")]
     Rollback(anyhow::Error),
 }
 
-impl Broken {
+impl LinkError {
     /// Whether this node rejected the master's data, so that a retry would fail the same way.
     fn is_refusal(&self) -> bool {
         match self {
-            Broken::Load(error) => error.is_lasting(),
-            Broken::Stream(_) | Broken::Unapplied(_) => true,
+            LinkError::Load(error) => error.is_permanent(),
+            LinkError::Stream(_) | LinkError::Apply(_) => true,
             _ => false,
         }
     }
@@ -86,20 +86,20 @@ impl Broken {
 pub(crate) async fn manage(worker: Rc<Worker>) {
     let node = worker.node.clone();
     let link = &node.replication.link;
-    let mut orders = link.orders.subscribe();
+    let mut targets = link.targets.subscribe();
     loop {
-        let Numbered { number, order } = orders.borrow_and_update().clone();
+        let VersionedTarget { number, target } = targets.borrow_and_update().clone();
         link.begun.send_replace(number);
-        match order {
+        match target {
             None => {
                 link.set_phase(LinkPhase::None);
-                if orders.changed().await.is_err() {
+                if targets.changed().await.is_err() {
                     return;
                 }
             }
-            Some(order) => {
-                let follower = Follower { worker: worker.clone(), node: node.clone(), order };
-                follower.follow(&mut orders).await;
+            Some(target) => {
+                let follower = Follower { worker: worker.clone(), node: node.clone(), target };
+                follower.follow(&mut targets).await;
             }
         }
     }
@@ -109,11 +109,11 @@ pub(crate) async fn manage(worker: Rc<Worker>) {
 pub(super) struct Follower {
     pub(super) worker: Rc<Worker>,
     pub(super) node: Arc<Node>,
-    pub(super) order: Arc<Order>,
+    pub(super) target: Arc<ReplicationTarget>,
 }
 
 /// Receives changes of the replication target.
-pub(super) type Orders = watch::Receiver<Numbered>;
+pub(super) type TargetReceiver = watch::Receiver<VersionedTarget>;
 
 impl Follower {
     pub(super) fn link(&self) -> &MasterLink {
@@ -121,30 +121,30 @@ impl Follower {
     }
 
     /// Replicates until the target changes.
-    async fn follow(&self, orders: &mut Orders) {
-        let Order { host, port, .. } = &*self.order;
+    async fn follow(&self, targets: &mut TargetReceiver) {
+        let ReplicationTarget { host, port, .. } = &*self.target;
         tracing::info!(host, port, "following a master");
         self.link().down_since.store(clock::boot_now().0, Ordering::Relaxed);
         *self.link().refusal.lock() = None;
         *self.link().error.lock() = None;
-        self.link().wants_everything.store(false, Ordering::Relaxed);
-        let mut pace = Pace::default();
+        self.link().needs_full_sync.store(false, Ordering::Relaxed);
+        let mut backoff = ReconnectBackoff::default();
         loop {
             self.link().set_phase(LinkPhase::Connect);
             let begun = Instant::now();
-            let broken = self.attempt(orders).await;
+            let broken = self.attempt(targets).await;
             let phase = self.link().phase();
             let (was_up, up_for) = (phase == LinkPhase::Up, self.link().up_for());
             self.link().set_phase(LinkPhase::Connect);
-            if matches!(broken, Broken::Replaced) {
+            if matches!(broken, LinkError::Replaced) {
                 return;
             }
             let closed = was_up && is_close(&broken);
-            self.node.replication.tell(NodeEvent::LinkDown { closed });
+            self.node.replication.emit_event(NodeEvent::LinkDown { closed });
             *self.link().error.lock() = Some(broken.to_string());
             let pause = match broken.is_refusal() {
-                true => pace.after_refusal(up_for),
-                false => pace.after_break(was_up, begun.elapsed()),
+                true => backoff.after_refusal(up_for),
+                false => backoff.after_disconnect(was_up, begun.elapsed()),
             };
             match (phase, &broken) {
                 _ if broken.is_refusal() => {
@@ -156,7 +156,7 @@ impl Follower {
                     );
                     *self.link().refusal.lock() = Some(broken.to_string());
                 }
-                (LinkPhase::Connecting | LinkPhase::ShakingHands, Broken::Silent) => {
+                (LinkPhase::Connecting | LinkPhase::Handshake, LinkError::TimedOut) => {
                     tracing::warn!(host, port, "Timeout connecting to the MASTER...");
                 }
                 (LinkPhase::Syncing, _) => {
@@ -165,21 +165,21 @@ impl Follower {
                 _ => tracing::info!(host, port, was_up, "the link to the master ended: {broken}"),
             }
             tokio::select! {
-                _ = orders.changed() => return,
+                _ = targets.changed() => return,
                 () = tokio::time::sleep(pause) => {}
             }
         }
     }
 
     /// Runs one connection until it fails or the target changes.
-    async fn attempt(&self, orders: &mut Orders) -> Broken {
+    async fn attempt(&self, targets: &mut TargetReceiver) -> LinkError {
         let begun = tokio::select! {
             biased;
-            _ = orders.changed() => return Broken::Replaced,
+            _ = targets.changed() => return LinkError::Replaced,
             begun = self.begin() => begun,
         };
         match begun {
-            Ok(streaming) => match streaming.run(orders).await {
+            Ok(streaming) => match streaming.run(targets).await {
                 Ok(never) => match never {},
                 Err(broken) => broken,
             },
@@ -188,65 +188,66 @@ impl Follower {
     }
 
     /// Connects, handshakes and syncs. Cancel safe: the data and the log stay unchanged.
-    async fn begin(&self) -> Result<Streaming<'_>, Broken> {
+    async fn begin(&self) -> Result<Streaming<'_>, LinkError> {
         self.link().set_phase(LinkPhase::Connecting);
         // A node stalled in the barrier must not reconnect.
         drop(self.worker.participant.enter());
         let mut wire = self.connect().await?;
-        self.link().set_phase(LinkPhase::ShakingHands);
+        self.link().set_phase(LinkPhase::Handshake);
         self.link().on_attempt();
-        let granted = self.shake_hands(&mut wire).await?;
-        let framed = self.order.members.is_some();
+        let granted = self.handshake(&mut wire).await?;
+        let framed = self.target.members.is_some();
         let parser = match granted {
-            Granted::Continue { id } => self.go_on(id),
-            Granted::Full { id, offset, framing } => {
-                self.synchronise(&mut wire, id, offset, framing).await?
+            SyncGrant::Continue { id } => self.partial_resync(id),
+            SyncGrant::Full { id, offset, framing } => {
+                self.full_sync(&mut wire, id, offset, framing).await?
             }
         };
         let streaming = Streaming {
             follower: self,
             wire,
             parser,
-            frames: framed.then(Frames::default),
+            frames: framed.then(LinkDecoder::default),
             freshness: Freshness::default(),
-            owes: None,
+            pending_fsync_ack: None,
         };
         self.link().set_phase(LinkPhase::Up);
         *self.link().refusal.lock() = None;
         *self.link().error.lock() = None;
-        self.link().heard();
-        if let Some((us, _)) = self.order.members {
-            self.node.replication.tell(NodeEvent::LinkUp { epoch: us.epoch });
+        self.link().record_io();
+        if let Some((identity, _)) = self.target.members {
+            self.node.replication.emit_event(NodeEvent::LinkUp { epoch: identity.epoch });
         }
         // Report our offset, which also signals that we are online.
         streaming.acknowledge(None).await?;
         Ok(streaming)
     }
 
-    async fn connect(&self) -> Result<Wire, Broken> {
-        let Order { host, port, .. } = &*self.order;
+    async fn connect(&self) -> Result<Wire, LinkError> {
+        let ReplicationTarget { host, port, .. } = &*self.target;
         let secured = self.node.live.load().settings.tls_replication;
         let connecting = async {
-            match self.order.members {
+            match self.target.members {
                 Some(_) => self.node.connect_member(secured, host, *port).await,
                 None => self.node.connect(secured, host, *port).await,
             }
         };
-        let patience = patience(&self.node);
-        let stream = timeout(patience, connecting).await.map_err(|_| Broken::Silent)??;
+        let connect_timeout = repl_timeout(&self.node);
+        let stream =
+            timeout(connect_timeout, connecting).await.map_err(|_| LinkError::TimedOut)??;
         Ok(Wire::new(&self.worker, stream)?)
     }
 
-    async fn shake_hands(&self, wire: &mut Wire) -> Result<Granted, Broken> {
+    async fn handshake(&self, wire: &mut Wire) -> Result<SyncGrant, LinkError> {
         let settings = self.node.live.load().settings.clone();
         let filled = |bytes: &[u8]| (!bytes.is_empty()).then(|| bytes.to_vec());
-        let (user, password) = match self.order.members {
+        let (user, password) = match self.target.members {
             Some(_) => settings.member_login(),
             None => (&settings.masteruser[..], &settings.masterauth[..]),
         };
         let announced = settings.replica_announce_port;
         let handover = &self.node.replication.handover;
-        let introduction = Introduction {
+        let params = HandshakeParams {
             user: filled(user),
             password: filled(password),
             listening_port: match announced {
@@ -256,18 +257,18 @@ impl Follower {
             },
             announced_ip: (!settings.replica_announce_ip.is_empty())
                 .then(|| settings.replica_announce_ip.clone()),
-            member: self.order.members,
+            member: self.target.members,
             resume: {
                 let log = &self.node.replication.log;
-                let goes_on =
-                    log.is_active() && !self.link().wants_everything.load(Ordering::Relaxed);
-                goes_on.then(|| log.resume())
+                let can_resume =
+                    log.is_active() && !self.link().needs_full_sync.load(Ordering::Relaxed);
+                can_resume.then(|| log.resume())
             },
-            hands_over: handover.is_asking(),
+            hands_over: handover.is_promoting(),
             is_copy: false,
         };
         let mut out = Vec::new();
-        let mut handshake = Handshake::begin(introduction, &mut out);
+        let mut handshake = Handshake::begin(params, &mut out);
         loop {
             if !out.is_empty() {
                 wire.write(&out).await?;
@@ -275,10 +276,10 @@ impl Follower {
             }
             let line = wire.line().await?;
             let granted = handshake.on_line(&line, &mut out);
-            if handover.is_asking()
+            if handover.is_promoting()
                 && matches!(granted, Ok(Some(_)) | Err(HandshakeError::Refused(_)))
             {
-                handover.on_answer(granted.is_ok());
+                handover.on_reply(granted.is_ok());
             }
             if let Some(granted) = granted? {
                 return Ok(granted);
@@ -286,13 +287,13 @@ impl Follower {
         }
     }
 
-    fn go_on(&self, id: Option<ReplId>) -> StreamParser {
+    fn partial_resync(&self, id: Option<ReplId>) -> StreamParser {
         let replication = &self.node.replication;
         let before = replication.log.resume();
         if let Some(id) = id.filter(|id| *id != before.id) {
             replication.log.adopt(id);
             // Sub-replicas must reconnect to learn the new ID before receiving data under it.
-            replication.replicas.kick();
+            replication.replicas.disconnect_all();
         }
         tracing::info!(offset = before.next.0, "Successful partial resynchronization with master.");
         self.parser(before.next, replication.log.db().unwrap_or(0))
@@ -306,10 +307,10 @@ impl Follower {
 
     /// Handles a command that cannot be applied by forcing a full sync, which will include its
     /// result.
-    pub(super) async fn on_unapplied(&self, unapplied: &Unapplied) {
+    pub(super) async fn on_apply_error(&self, error: &ApplyError) {
         let (node, replication) = (&self.node, &self.node.replication);
-        self.link().wants_everything.store(true, Ordering::Relaxed);
-        if !unapplied.is_midway {
+        self.link().needs_full_sync.store(true, Ordering::Relaxed);
+        if !error.is_midway {
             // The data matches the master's state before that command, so a newer version could
             // resume from here.
             return;
@@ -322,29 +323,29 @@ impl Follower {
             replication.log.restart(id, end, db);
         };
         node.barrier.run(rename).await;
-        replication.replicas.kick();
+        replication.replicas.disconnect_all();
     }
 
     // --- full sync
 
-    async fn synchronise(
+    async fn full_sync(
         &self,
         wire: &mut Wire,
         id: ReplId,
         offset: ReplOffset,
         framing: Framing,
-    ) -> Result<StreamParser, Broken> {
+    ) -> Result<StreamParser, LinkError> {
         let (node, replication) = (&self.node, &self.node.replication);
         tracing::info!(%id, offset = offset.0, "MASTER <-> REPLICA sync: Loading DB in memory");
         self.link().set_phase(LinkPhase::Syncing);
         self.link().received.store(0, Ordering::Relaxed);
-        if let Some((us, _)) = self.order.members {
-            replication.tell(NodeEvent::LinkSyncing { epoch: us.epoch });
+        if let Some((identity, _)) = self.target.members {
+            replication.emit_event(NodeEvent::LinkSyncing { epoch: identity.epoch });
         }
-        if self.order.members.is_some() {
+        if self.target.members.is_some() {
             let saving =
                 super::divergence::save(node, slotward_replication::Resume { id, next: offset });
-            alive_until(wire, saving).await?.map_err(Broken::Rollback)?;
+            with_keepalive(wire, saving).await?.map_err(LinkError::Rollback)?;
         }
         let payload = Payload::new(framing);
         let outcome = match wire.stream.plain_socket() {
@@ -352,8 +353,8 @@ impl Follower {
                 let received = std::mem::take(&mut wire.received);
                 let (mut inbound, rest) = Inbound::new(node.clone(), socket, payload, received)?;
                 let outcome = self.load(move || inbound.next())?;
-                let Ok(rest) = alive_until(wire, rest).await? else {
-                    return Err(reason(outcome).await);
+                let Ok(rest) = with_keepalive(wire, rest).await? else {
+                    return Err(load_error(outcome).await);
                 };
                 wire.received = rest?;
                 outcome
@@ -361,33 +362,37 @@ impl Follower {
             // Only the worker can decrypt it.
             None => self.receive(wire, payload).await?,
         };
-        let loaded = alive_until(wire, outcome).await?.map_err(|_| LoadError::Gone)??;
+        let loaded = with_keepalive(wire, outcome).await?.map_err(|_| LoadError::Gone)??;
         let keys = loaded.keys;
         let db = loaded.stream_db;
-        let functions = Functions::of_data_set(&self.worker, &loaded.functions);
+        let functions = Functions::from_rdb(&self.worker, &loaded.functions);
         let functions = Arc::new(functions.map_err(LoadError::Function)?);
-        script::keep_texts(&self.worker, &loaded.scripts);
+        script::cache_scripts(&self.worker, &loaded.scripts);
         let old = node
             .barrier
             .run(|| {
-                node.scripts.take_loaded(functions.clone());
+                node.scripts.install_loaded(functions.clone());
                 let old = node.keyspace.replace(&loaded.keyspace);
-                let search = node.search.take_loaded(&loaded.search);
+                let search = node.search.apply_loaded(&loaded.search);
                 replication.log.restart(id, offset, Some(db));
-                if let Some((us, _)) = self.order.members {
-                    let shard =
-                        node.slot_map.load().topology().shard_of(us.node).map(|shard| shard.id);
-                    replication.set_history(shard.map(|shard| (shard, us.epoch)));
+                if let Some((identity, _)) = self.target.members {
+                    let shard = node
+                        .slot_map
+                        .load()
+                        .topology()
+                        .shard_of(identity.node)
+                        .map(|shard| shard.id);
+                    replication.set_history(shard.map(|shard| (shard, identity.epoch)));
                 }
                 node.tracking.flush();
                 search.map(|()| old)
             })
             .await;
         // The log continues the master's by now: a partial sync would hide that indexes are missing.
-        self.link().wants_everything.store(old.is_err(), Ordering::Relaxed);
+        self.link().needs_full_sync.store(old.is_err(), Ordering::Relaxed);
         let old = old.map_err(|error| LoadError::Search(error.to_string()))?;
         node.lazy_free.drop_later((old, loaded));
-        replication.replicas.kick();
+        replication.replicas.disconnect_all();
         tracing::info!(keys, "MASTER <-> REPLICA sync: Finished with success");
         Ok(self.parser(offset, db))
     }
@@ -397,28 +402,32 @@ impl Follower {
         &self,
         next: impl FnMut() -> Option<Vec<u8>> + Send + 'static,
     ) -> io::Result<LoadReceiver> {
-        load::start(self.node.keyspace.new_alike(), self.node.live.load_full(), next)
+        load::start(self.node.keyspace.new_staging(), self.node.live.load_full(), next)
     }
 
-    async fn receive(&self, wire: &mut Wire, mut payload: Payload) -> Result<LoadReceiver, Broken> {
-        let (pieces, mut received) = mpsc::channel(PIECES_AHEAD);
+    async fn receive(
+        &self,
+        wire: &mut Wire,
+        mut payload: Payload,
+    ) -> Result<LoadReceiver, LinkError> {
+        let (chunks, mut received) = mpsc::channel(LOAD_QUEUE_CAPACITY);
         let outcome = self.load(move || received.blocking_recv())?;
-        let mut said = Instant::now();
+        let mut last_keepalive = Instant::now();
         loop {
-            let mut piece = Vec::new();
+            let mut chunk = Vec::new();
             let received = std::mem::take(&mut wire.received);
-            let progress = payload.feed(&received, &mut piece);
+            let progress = payload.feed(&received, &mut chunk);
             self.link().on_received(payload.received());
-            if !piece.is_empty() && pieces.send(piece).await.is_err() {
-                return Err(reason(outcome).await);
+            if !chunk.is_empty() && chunks.send(chunk).await.is_err() {
+                return Err(load_error(outcome).await);
             }
             if let PayloadProgress::Done { rest } = progress {
                 wire.received = received[rest..].to_vec();
                 return Ok(outcome);
             }
-            if said.elapsed() > TICK {
-                wire.write(SIGN_OF_LIFE).await?;
-                said = Instant::now();
+            if last_keepalive.elapsed() > TICK {
+                wire.write(KEEPALIVE).await?;
+                last_keepalive = Instant::now();
             }
             wire.read().await?;
         }
@@ -426,30 +435,30 @@ impl Follower {
 }
 
 /// Awaits a slow operation while sending keepalives to the master.
-async fn alive_until<T>(wire: &Wire, awaited: impl Future<Output = T>) -> Result<T, Broken> {
+async fn with_keepalive<T>(wire: &Wire, awaited: impl Future<Output = T>) -> Result<T, LinkError> {
     let (mut awaited, mut ticks) = (std::pin::pin!(awaited), interval(TICK));
     loop {
         tokio::select! {
             result = &mut awaited => return Ok(result),
-            _ = ticks.tick() => wire.write(SIGN_OF_LIFE).await?,
+            _ = ticks.tick() => wire.write(KEEPALIVE).await?,
         }
     }
 }
 
 /// The reason the loader thread stopped early.
-async fn reason(outcome: LoadReceiver) -> Broken {
+async fn load_error(outcome: LoadReceiver) -> LinkError {
     match outcome.await {
-        Ok(Ok(_)) => Broken::Overlong,
+        Ok(Ok(_)) => LinkError::TrailingData,
         Ok(Err(error)) => error.into(),
         Err(_) => LoadError::Gone.into(),
     }
 }
 
 /// Whether the peer closed the link, as happens when its process dies.
-fn is_close(broken: &Broken) -> bool {
+fn is_close(broken: &LinkError) -> bool {
     match broken {
-        Broken::Closed => true,
-        Broken::Io(error) => {
+        LinkError::Closed => true,
+        LinkError::Io(error) => {
             matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
         }
         _ => false,

@@ -14,8 +14,8 @@ use tokio::sync::Notify;
 
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
 use crate::node::Node;
-use crate::replication::commands::{follow_nobody, replicate_from};
-use crate::replication::session::{Replica, State};
+use crate::replication::commands::{become_master, replicate_from};
+use crate::replication::session::{Replica, ReplicaState};
 use crate::services::pause::Paused;
 
 /// The command definition.
@@ -59,11 +59,11 @@ pub(crate) struct Handover {
 #[derive(Debug, Default)]
 struct Attempt {
     /// This node follows the new master and is requesting its promotion.
-    is_asking: AtomicBool,
+    is_promoting: AtomicBool,
     /// The new master has refused.
     is_refused: AtomicBool,
     /// Notified when the new master accepts or refuses.
-    answered: Notify,
+    replied: Notify,
     is_aborted: AtomicBool,
     aborted: Notify,
 }
@@ -76,48 +76,50 @@ impl Attempt {
 
 impl Handover {
     /// The state as shown in `INFO`.
-    pub(crate) fn word(&self) -> &'static str {
+    pub(crate) fn state_name(&self) -> &'static str {
         match &*self.current.lock() {
             None => "no-failover",
             Some(attempt) if attempt.is_aborted() => "no-failover",
-            Some(attempt) if attempt.is_asking.load(Ordering::Acquire) => "failover-in-progress",
+            Some(attempt) if attempt.is_promoting.load(Ordering::Acquire) => "failover-in-progress",
             Some(_) => "waiting-for-sync",
         }
     }
 
     /// Whether this node's new master has yet to be promoted.
-    pub(crate) fn is_asking(&self) -> bool {
+    pub(crate) fn is_promoting(&self) -> bool {
         let current = self.current.lock();
-        current.as_ref().is_some_and(|it| it.is_asking.load(Ordering::Acquire) && !it.is_aborted())
+        current
+            .as_ref()
+            .is_some_and(|it| it.is_promoting.load(Ordering::Acquire) && !it.is_aborted())
     }
 
     /// Records the new master's reply.
-    pub(crate) fn on_answer(&self, agrees: bool) {
+    pub(crate) fn on_reply(&self, agrees: bool) {
         if let Some(attempt) = &*self.current.lock() {
             attempt.is_refused.store(!agrees, Ordering::Release);
-            attempt.answered.notify_one();
+            attempt.replied.notify_one();
         }
     }
 }
 
 /// The arguments of `FAILOVER`.
 #[derive(Debug, Default)]
-struct Wish {
+struct FailoverRequest {
     /// Address of the replica; `None` for whichever is ready first.
     to: Option<(String, u16)>,
     /// Maximum time to wait for the replica, with writes paused.
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
     /// Fail over even after the timeout.
     is_forced: bool,
 }
 
-impl Wish {
+impl FailoverRequest {
     /// Whether this replica is an acceptable target.
     fn is_for(&self, replica: &Replica) -> bool {
-        let is_it = |(host, port): &(String, u16)| {
+        let has_address = |(host, port): &(String, u16)| {
             replica.ip.eq_ignore_ascii_case(host) && replica.peer.listening_port == *port
         };
-        self.to.as_ref().is_none_or(is_it)
+        self.to.as_ref().is_none_or(has_address)
     }
 }
 
@@ -141,7 +143,7 @@ fn failover(call: &mut NodeCall<'_>) -> CommandResult {
         call.reply.ok();
         return Ok(());
     }
-    let wish = parse(call)?;
+    let request = parse(call)?;
     if current.is_some() {
         return Err(CmdError::text("ERR FAILOVER already in progress."));
     }
@@ -152,87 +154,89 @@ fn failover(call: &mut NodeCall<'_>) -> CommandResult {
     if replicas.is_empty() {
         return Err(CmdError::text("ERR FAILOVER requires connected replicas."));
     }
-    if wish.to.is_some() {
-        let target = replicas.iter().find(|replica| wish.is_for(replica));
+    if request.to.is_some() {
+        let target = replicas.iter().find(|replica| request.is_for(replica));
         let target =
             target.ok_or(CmdError::text("ERR FAILOVER target HOST and PORT is not a replica."))?;
-        if target.state() != State::Online {
+        if target.state() != ReplicaState::Online {
             return Err(CmdError::text("ERR FAILOVER target replica is not online."));
         }
     }
     let attempt = Arc::new(Attempt::default());
     *current = Some(attempt.clone());
     drop(current);
-    tracing::info!(to = ?wish.to, "FAILOVER requested");
-    call.node.spawn_on_applier(move |_| async move { run(&node, &attempt, wish).await });
+    tracing::info!(to = ?request.to, "FAILOVER requested");
+    call.node.spawn_on_applier(move |_| async move { run(&node, &attempt, request).await });
     call.reply.ok();
     Ok(())
 }
 
-fn parse(call: &NodeCall<'_>) -> Result<Wish, CmdError> {
-    let (mut wish, mut index) = (Wish::default(), 1);
+fn parse(call: &NodeCall<'_>) -> Result<FailoverRequest, CmdError> {
+    let (mut request, mut index) = (FailoverRequest::default(), 1);
     while index < call.argv.len() {
         let left = call.argv.len() - index - 1;
-        if call.is_word(index, "timeout") && left >= 1 && wish.patience.is_none() {
+        if call.is_word(index, "timeout") && left >= 1 && request.timeout.is_none() {
             let millis = call.int(index + 1)?;
             let millis = u64::try_from(millis).ok().filter(|millis| *millis > 0);
             let millis =
                 millis.ok_or(CmdError::text("ERR FAILOVER timeout must be greater than 0"))?;
-            wish.patience = Some(Duration::from_millis(millis));
+            request.timeout = Some(Duration::from_millis(millis));
             index += 2;
-        } else if call.is_word(index, "to") && left >= 2 && wish.to.is_none() {
+        } else if call.is_word(index, "to") && left >= 2 && request.to.is_none() {
             let port = parse_integer(call.arg(index + 2)).and_then(|port| u16::try_from(port).ok());
             let port = port.ok_or(CmdError::NotAnInteger)?;
-            wish.to = Some((call.text(index + 1), port));
+            request.to = Some((call.text(index + 1), port));
             index += 3;
-        } else if call.is_word(index, "force") && !wish.is_forced {
-            wish.is_forced = true;
+        } else if call.is_word(index, "force") && !request.is_forced {
+            request.is_forced = true;
             index += 1;
         } else {
             return Err(CmdError::Syntax);
         }
     }
-    if wish.is_forced && (wish.to.is_none() || wish.patience.is_none()) {
+    if request.is_forced && (request.to.is_none() || request.timeout.is_none()) {
         return Err(CmdError::text(
             "ERR FAILOVER with force option requires both a timeout and target HOST and IP.",
         ));
     }
-    Ok(wish)
+    Ok(request)
 }
 
 /// Runs the handover.
-async fn run(node: &Arc<Node>, attempt: &Attempt, wish: Wish) {
+async fn run(node: &Arc<Node>, attempt: &Attempt, request: FailoverRequest) {
     node.barrier.run(|| node.pause.hold(Paused::Writes, Millis(u64::MAX))).await;
-    let patience = wish.patience.unwrap_or(Duration::MAX);
+    let timeout = request.timeout.unwrap_or(Duration::MAX);
     let ready = tokio::select! {
         biased;
         () = attempt.aborted.notified() => None,
-        ready = caught_up(node, &wish) => Some(ready),
-        () = tokio::time::sleep(patience) => {
-            let outcome = if wish.is_forced { "failing over" } else { "aborting" };
+        ready = caught_up(node, &request) => Some(ready),
+        () = tokio::time::sleep(timeout) => {
+            let outcome = if request.is_forced { "failing over" } else { "aborting" };
             tracing::info!("Replica never caught up before timeout: time out exceeded, {outcome}.");
-            wish.to.clone().filter(|_| wish.is_forced)
+            request.to.clone().filter(|_| request.is_forced)
         }
     };
     match ready {
         Some((host, port)) => hand_over(node, attempt, host, port).await,
         None => tracing::info!("FAILOVER aborted"),
     }
-    node.pause.let_go();
+    node.pause.release_hold();
     *node.replication.handover.current.lock() = None;
 }
 
 /// Waits for a replica to catch up and returns its address.
-async fn caught_up(node: &Node, wish: &Wish) -> (String, u16) {
+async fn caught_up(node: &Node, request: &FailoverRequest) -> (String, u16) {
     let replicas = &node.replication.replicas;
-    node.replication.ask_for_acks();
+    node.replication.request_acks();
     loop {
         let mut acked = std::pin::pin!(replicas.acked().notified());
         acked.as_mut().enable();
         let end = node.replication.offset();
         let all = replicas.all();
-        let mut online = all.iter().filter(|replica| replica.state() == State::Online);
-        if let Some(ready) = online.find(|replica| wish.is_for(replica) && replica.acked() >= end) {
+        let mut online = all.iter().filter(|replica| replica.state() == ReplicaState::Online);
+        if let Some(ready) =
+            online.find(|replica| request.is_for(replica) && replica.acked() >= end)
+        {
             return (ready.ip.clone(), ready.peer.listening_port);
         }
         // Expired keys may be removed meanwhile, which the replica has to learn, too.
@@ -243,12 +247,12 @@ async fn caught_up(node: &Node, wish: &Wish) -> (String, u16) {
 /// Follows the new master until it agrees to be one.
 async fn hand_over(node: &Arc<Node>, attempt: &Attempt, host: String, port: u16) {
     tracing::info!(host, port, "following the new master");
-    attempt.is_asking.store(true, Ordering::Release);
+    attempt.is_promoting.store(true, Ordering::Release);
     replicate_from(node, host, port).await;
     tokio::select! {
         biased;
         () = attempt.aborted.notified() => {}
-        () = attempt.answered.notified() => {
+        () = attempt.replied.notified() => {
             if !attempt.is_refused.load(Ordering::Acquire) {
                 tracing::info!("FAILOVER is complete");
                 return;
@@ -256,5 +260,5 @@ async fn hand_over(node: &Arc<Node>, attempt: &Attempt, host: String, port: u16)
             tracing::warn!("Failover target rejected psync request");
         }
     }
-    follow_nobody(node).await;
+    become_master(node).await;
 }

@@ -7,7 +7,7 @@ use slotward_types::NodeId;
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::node::Node;
 use crate::replication::link::LinkPhase;
-use crate::replication::session::State;
+use crate::replication::session::ReplicaState;
 
 const NO_ID: &str = "0000000000000000000000000000000000000000";
 
@@ -23,7 +23,7 @@ pub(crate) fn info(node: &Node, out: &mut String) {
     replicas(node, out);
     let status = replication.log.status();
     let second = status.history.second();
-    line(out, "master_failover_state", replication.handover.word());
+    line(out, "master_failover_state", replication.handover.state_name());
     line(out, "master_replid", status.history.id());
     match second {
         Some(second) => line(out, "master_replid2", second.id),
@@ -39,21 +39,21 @@ pub(crate) fn info(node: &Node, out: &mut String) {
     line(out, "repl_backlog_first_byte_offset", first);
     line(out, "repl_backlog_histlen", status.end.0 - status.first.0);
     line(out, "slotward_repl_log_memory", status.memory_bytes);
-    if let Some(us) = *replication.us.lock() {
-        line(out, "slotward_shard_epoch", us.epoch);
+    if let Some(identity) = *replication.identity.lock() {
+        line(out, "slotward_shard_epoch", identity.epoch);
         if node.role.load().is_master() {
             let (held, others) = node.in_sync.status(status.end);
             line(out, "slotward_in_sync_replicas", others);
             line(out, "slotward_in_sync_offset", held);
         }
-        last_failover(node, us.node, out);
+        last_failover(node, identity.node, out);
     }
 }
 
 /// Appends the details of the shard's last failover.
-fn last_failover(node: &Node, us: NodeId, out: &mut String) {
+fn last_failover(node: &Node, identity: NodeId, out: &mut String) {
     let map = node.slot_map.load();
-    let shard = map.topology().shard_of(us);
+    let shard = map.topology().shard_of(identity);
     let Some(takeover) = shard.and_then(|shard| shard.last_takeover()) else { return };
     line(out, "slotward_last_failover_epoch", takeover.epoch);
     line(out, "slotward_last_failover_from", takeover.from.node);
@@ -69,14 +69,15 @@ fn line(out: &mut String, name: &str, value: impl std::fmt::Display) {
 
 fn following(node: &Node, out: &mut String) {
     let (link, settings) = (&node.replication.link, node.live.load().settings.clone());
-    let order = link.current();
-    let (host, port) = order.map_or((String::new(), 0), |order| (order.host.clone(), order.port));
+    let target = link.current();
+    let (host, port) =
+        target.map_or((String::new(), 0), |target| (target.host.clone(), target.port));
     let phase = link.phase();
     let is_up = phase == LinkPhase::Up;
     line(out, "master_host", host);
     line(out, "master_port", port);
     line(out, "master_link_status", if is_up { "up" } else { "down" });
-    let silent = if is_up { link.silent_seconds() as i64 } else { -1 };
+    let silent = if is_up { link.last_io_seconds() as i64 } else { -1 };
     line(out, "master_last_io_seconds_ago", silent);
     // Staleness is undefined before the first sync.
     let staleness = if link.was_synchronised() { link.staleness().0 as i64 } else { -1 };
@@ -91,25 +92,25 @@ fn following(node: &Node, out: &mut String) {
         line(out, "master_sync_read_bytes", link.received_bytes());
         line(out, "master_sync_left_bytes", 0);
         line(out, "master_sync_perc", "0.00");
-        line(out, "master_sync_last_io_seconds_ago", link.silent_seconds());
+        line(out, "master_sync_last_io_seconds_ago", link.last_io_seconds());
     }
     // The RDB is loaded straight from the socket, and the master buffers concurrent writes.
     line(out, "replica_full_sync_buffer_size", 0);
     line(out, "replica_full_sync_buffer_peak", 0);
-    let [attempts, attempts_in_all] = link.attempts();
+    let [attempts, total_attempts] = link.attempts();
     line(out, "master_current_sync_attempts", attempts);
-    line(out, "master_total_sync_attempts", attempts_in_all);
+    line(out, "master_total_sync_attempts", total_attempts);
     if is_up {
         line(out, "master_link_up_since_seconds", link.up_seconds());
     } else {
         line(out, "master_link_down_since_seconds", link.down_seconds());
     }
-    line(out, "total_disconnect_time_sec", link.down_seconds_in_all());
-    let whys = [
+    line(out, "total_disconnect_time_sec", link.total_down_seconds());
+    let reasons = [
         ("slotward_master_link_error", link.error()),
         ("slotward_master_link_refusal", link.refusal()),
     ];
-    for (name, why) in whys {
+    for (name, why) in reasons {
         if let Some(why) = why {
             line(out, name, why.replace(char::is_control, " "));
         }
@@ -132,7 +133,7 @@ fn replicas(node: &Node, out: &mut String) {
             "ip={},port={},state={},offset={},lag={}",
             replica.ip,
             replica.peer.listening_port,
-            replica.state().word(),
+            replica.state().name(),
             replica.acked(),
             replica.lag_seconds(),
         );
@@ -145,20 +146,20 @@ pub(crate) fn role(call: &mut NodeCall<'_>) -> CommandResult {
     let replication = &call.node.replication;
     let offset = replication.offset().0 as i64;
     if replication.is_following() {
-        let order = replication.link.current();
+        let target = replication.link.current();
         let (host, port) =
-            order.map_or((String::new(), 0), |order| (order.host.clone(), order.port));
+            target.map_or((String::new(), 0), |target| (target.host.clone(), target.port));
         let phase = replication.link.phase();
         call.reply.array(5);
         call.reply.bulk(b"slave");
         call.reply.bulk(host.as_bytes());
         call.reply.integer(i64::from(port));
-        call.reply.bulk(phase.word().as_bytes());
+        call.reply.bulk(phase.name().as_bytes());
         call.reply.integer(if phase == LinkPhase::Up { offset } else { -1 });
         return Ok(());
     }
     let mut online = replication.replicas.all();
-    online.retain(|replica| replica.state() == State::Online);
+    online.retain(|replica| replica.state() == ReplicaState::Online);
     call.reply.array(3);
     call.reply.bulk(b"master");
     call.reply.integer(offset);

@@ -14,7 +14,7 @@ use crate::platform::clock;
 
 /// The master to replicate from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Order {
+pub(crate) struct ReplicationTarget {
     /// The master's host.
     pub(crate) host: String,
     /// The master's port.
@@ -33,7 +33,7 @@ pub(crate) enum LinkPhase {
     /// Connecting to the master.
     Connecting,
     /// The handshake is in progress.
-    ShakingHands,
+    Handshake,
     /// Receiving and loading an RDB.
     Syncing,
     /// Applying the stream.
@@ -45,18 +45,18 @@ impl LinkPhase {
         LinkPhase::None,
         LinkPhase::Connect,
         LinkPhase::Connecting,
-        LinkPhase::ShakingHands,
+        LinkPhase::Handshake,
         LinkPhase::Syncing,
         LinkPhase::Up,
     ];
 
     /// The state as shown by `ROLE`.
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             LinkPhase::None => "none",
             LinkPhase::Connect => "connect",
             LinkPhase::Connecting => "connecting",
-            LinkPhase::ShakingHands => "handshake",
+            LinkPhase::Handshake => "handshake",
             LinkPhase::Syncing => "sync",
             LinkPhase::Up => "connected",
         }
@@ -65,19 +65,19 @@ impl LinkPhase {
 
 /// A replication target with its sequence number.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Numbered {
+pub(super) struct VersionedTarget {
     pub(super) number: u64,
-    pub(super) order: Option<Arc<Order>>,
+    pub(super) target: Option<Arc<ReplicationTarget>>,
 }
 
 /// The node's handle for observing and controlling the link.
 pub(crate) struct MasterLink {
-    pub(super) orders: watch::Sender<Numbered>,
+    pub(super) targets: watch::Sender<VersionedTarget>,
     /// Sequence number of the target in effect. All older links have stopped.
     pub(super) begun: watch::Sender<u64>,
     phase: AtomicU8,
     /// Monotonic time of the last data from the master.
-    heard_at: AtomicU64,
+    last_io_at: AtomicU64,
     /// Monotonic time as of which the data is known to be current.
     pub(super) as_of: AtomicU64,
     /// The time the link went down.
@@ -91,33 +91,33 @@ pub(crate) struct MasterLink {
     /// Monotonic time at which the link last came up.
     up_since: AtomicU64,
     /// The local data cannot be resumed from, so the next sync must be full.
-    pub(super) wants_everything: AtomicBool,
+    pub(super) needs_full_sync: AtomicBool,
     /// The error if the link is down because this node rejected the master's data.
     pub(super) refusal: Mutex<Option<String>>,
     /// The last link or connection error, while the link is down.
     pub(super) error: Mutex<Option<String>>,
     /// The epoch and master stamp of the lease acknowledgement to send.
-    pub(super) answer: Mutex<Option<(Epoch, u64)>>,
+    pub(super) lease_ack: Mutex<Option<(Epoch, u64)>>,
     pub(super) notify: Notify,
 }
 
 impl Default for MasterLink {
     fn default() -> Self {
         MasterLink {
-            orders: watch::Sender::default(),
+            targets: watch::Sender::default(),
             begun: watch::Sender::default(),
             phase: AtomicU8::new(LinkPhase::None as u8),
-            heard_at: AtomicU64::new(0),
+            last_io_at: AtomicU64::new(0),
             as_of: AtomicU64::new(0),
             down_since: AtomicU64::new(0),
             down_before_ms: AtomicU64::new(0),
             attempts: Default::default(),
             received: AtomicU64::new(0),
             up_since: AtomicU64::new(0),
-            wants_everything: AtomicBool::new(false),
+            needs_full_sync: AtomicBool::new(false),
             refusal: Mutex::new(None),
             error: Mutex::new(None),
-            answer: Mutex::new(None),
+            lease_ack: Mutex::new(None),
             notify: Notify::new(),
         }
     }
@@ -125,31 +125,31 @@ impl Default for MasterLink {
 
 impl MasterLink {
     /// Follows this master from now on.
-    pub(crate) fn follow(&self, order: Order) {
-        self.order(Some(Arc::new(order)));
+    pub(crate) fn follow(&self, target: ReplicationTarget) {
+        self.set_target(Some(Arc::new(target)));
     }
 
     /// Stops replicating. Returns once all received data has been applied and the link has stopped.
     pub(crate) async fn halt(&self) {
-        let number = self.order(None);
+        let number = self.set_target(None);
         let mut begun = self.begun.subscribe();
         // The sender lives in `self`, so this cannot fail.
         let _ended = begun.wait_for(|begun| *begun >= number).await;
     }
 
-    fn order(&self, order: Option<Arc<Order>>) -> u64 {
+    fn set_target(&self, target: Option<Arc<ReplicationTarget>>) -> u64 {
         let mut number = 0;
-        self.orders.send_modify(|numbered| {
+        self.targets.send_modify(|numbered| {
             numbered.number += 1;
-            numbered.order = order;
+            numbered.target = target;
             number = numbered.number;
         });
         number
     }
 
     /// The current replication target.
-    pub(crate) fn current(&self) -> Option<Arc<Order>> {
-        self.orders.borrow().order.clone()
+    pub(crate) fn current(&self) -> Option<Arc<ReplicationTarget>> {
+        self.targets.borrow().target.clone()
     }
 
     /// The state of the link.
@@ -163,8 +163,8 @@ impl MasterLink {
     }
 
     /// Seconds since the last data from the master.
-    pub(crate) fn silent_seconds(&self) -> u64 {
-        clock::boot_now().since(Millis(self.heard_at.load(Ordering::Relaxed))).0 / 1000
+    pub(crate) fn last_io_seconds(&self) -> u64 {
+        clock::boot_now().since(Millis(self.last_io_at.load(Ordering::Relaxed))).0 / 1000
     }
 
     /// Whether the node has ever been in sync with its master.
@@ -188,7 +188,7 @@ impl MasterLink {
     }
 
     /// Total seconds the link was down while a master was configured.
-    pub(crate) fn down_seconds_in_all(&self) -> u64 {
+    pub(crate) fn total_down_seconds(&self) -> u64 {
         let now = match self.phase() {
             LinkPhase::None | LinkPhase::Up => 0,
             _ => clock::boot_now().since(Millis(self.down_since.load(Ordering::Relaxed))).0,
@@ -222,8 +222,8 @@ impl MasterLink {
     }
 
     /// Queues a lease acknowledgement for the master.
-    pub(crate) fn answer(&self, ack: &LeaseAck) {
-        *self.answer.lock() = Some((ack.epoch, ack.sent.0));
+    pub(crate) fn lease_ack(&self, ack: &LeaseAck) {
+        *self.lease_ack.lock() = Some((ack.epoch, ack.sent.0));
         self.notify.notify_one();
     }
 
@@ -257,11 +257,11 @@ impl MasterLink {
     /// Records the number of RDB bytes received.
     pub(super) fn on_received(&self, bytes: u64) {
         self.received.store(bytes, Ordering::Relaxed);
-        self.heard();
+        self.record_io();
     }
 
     /// Records that data arrived from the master.
-    pub(super) fn heard(&self) {
-        self.heard_at.store(clock::boot_now().0, Ordering::Relaxed);
+    pub(super) fn record_io(&self) {
+        self.last_io_at.store(clock::boot_now().0, Ordering::Relaxed);
     }
 }

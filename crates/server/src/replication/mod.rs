@@ -7,6 +7,7 @@
 //! following and not happens inside the worker barrier; the old copy of the data lives until the
 //! new one is complete.
 
+mod backoff;
 mod bulk;
 mod commands;
 mod divergence;
@@ -16,7 +17,6 @@ mod handover;
 mod info;
 mod link;
 mod load;
-mod pace;
 mod session;
 mod snapshot;
 mod stream;
@@ -41,19 +41,19 @@ use slotward_resp::Args;
 use slotward_topology::ShardId;
 use slotward_types::{Epoch, Millis, ReplId, ReplOffset, Slot};
 
-use crate::execution::in_sync::SlotEnds;
+use crate::execution::in_sync::SlotOffsets;
 use crate::node::Node;
 use crate::persistence::aof::Phase;
 use crate::platform::random::random_id;
 
 pub(crate) use commands::COMMANDS;
-pub(crate) use drain::{leave_in_order, report_lag, stay};
+pub(crate) use drain::{cancel_drain, drain_for_shutdown, report_lag};
 use handover::Handover;
 pub(crate) use info::info;
-use link::{LinkPhase, MasterLink, Order};
+use link::{LinkPhase, MasterLink, ReplicationTarget};
 use session::Replicas;
 use snapshot::FullSyncs;
-use times::Times;
+use times::LogTimestamps;
 
 /// The control plane's instruction to replicate from a master.
 #[derive(Debug, Clone)]
@@ -63,7 +63,7 @@ pub(crate) struct FollowOrder {
     /// The master.
     pub(crate) master: slotward_topology::Member,
     /// This node.
-    pub(crate) us: slotward_topology::Member,
+    pub(crate) identity: slotward_topology::Member,
     /// The master's host.
     pub(crate) host: String,
     /// The master's port.
@@ -77,7 +77,7 @@ pub(crate) type EventSink = Arc<dyn Fn(NodeEvent) + Send + Sync>;
 pub(crate) struct Replication {
     log: Arc<Log>,
     /// Whether local effects are appended: the log is active and the node is not a replica.
-    wanted: AtomicBool,
+    is_propagating: AtomicBool,
     following: AtomicBool,
     pub(crate) replicas: Replicas,
     full_syncs: FullSyncs,
@@ -86,19 +86,19 @@ pub(crate) struct Replication {
     /// Held while `REPLICAOF` changes role and link, which takes several steps.
     switching: tokio::sync::Mutex<()>,
     /// This node's identity in a managed shard.
-    us: Mutex<Option<Member>>,
+    identity: Mutex<Option<Member>>,
     /// In a managed shard, the shard that the data belongs to and its newest epoch.
     history: Mutex<Option<(ShardId, Epoch)>>,
     /// The log offset of each slot's last change. Set once this node has been a managed master.
-    ends: OnceLock<SlotEnds>,
+    slot_offsets: OnceLock<SlotOffsets>,
     events: RwLock<Option<EventSink>>,
-    counters: Counters,
-    times: Times,
+    counters: SyncCounters,
+    times: LogTimestamps,
 }
 
 /// Sync counters for `INFO stats`.
 #[derive(Debug, Default)]
-pub(crate) struct Counters {
+pub(crate) struct SyncCounters {
     /// Full syncs served.
     pub(crate) full: AtomicU64,
     /// Partial resyncs accepted.
@@ -109,8 +109,8 @@ pub(crate) struct Counters {
     any: AtomicBool,
 }
 
-impl Counters {
-    fn on_given(&self, counter: &AtomicU64) {
+impl SyncCounters {
+    fn on_sync_served(&self, counter: &AtomicU64) {
         counter.fetch_add(1, Ordering::Relaxed);
         self.any.store(true, Ordering::Relaxed);
     }
@@ -140,7 +140,7 @@ impl Replication {
             log.activate(random_id());
         }
         Replication {
-            wanted: AtomicBool::new(log.is_active()),
+            is_propagating: AtomicBool::new(log.is_active()),
             following: AtomicBool::new(false),
             log,
             replicas: Replicas::default(),
@@ -148,19 +148,19 @@ impl Replication {
             link: MasterLink::default(),
             handover: Handover::default(),
             switching: tokio::sync::Mutex::default(),
-            us: Mutex::new(None),
+            identity: Mutex::new(None),
             history: Mutex::new(None),
-            ends: OnceLock::new(),
+            slot_offsets: OnceLock::new(),
             events: RwLock::default(),
-            counters: Counters::default(),
-            times: Times::default(),
+            counters: SyncCounters::default(),
+            times: LogTimestamps::default(),
         }
     }
 
     /// Whether effects have to be appended.
     #[inline]
     pub(crate) fn wants_writes(&self) -> bool {
-        self.wanted.load(Ordering::Relaxed)
+        self.is_propagating.load(Ordering::Relaxed)
     }
 
     /// Appends one execution's effects atomically, as a transaction if there are several. Returns
@@ -187,7 +187,7 @@ impl Replication {
             }
             self.log.append(batch)
         });
-        self.note_end(slot, end)
+        self.record_slot_offset(slot, end)
     }
 
     /// Appends encoded commands for one database that need not be applied atomically.
@@ -198,7 +198,7 @@ impl Replication {
         bytes: &[u8],
     ) -> ReplOffset {
         let target = slot.map_or(Target::Barrier, Target::Slot);
-        self.note_end(slot, self.log.append_one(db.0, target, bytes))
+        self.record_slot_offset(slot, self.log.append_one(db.0, target, bytes))
     }
 
     /// Appends several encoded commands, each with its slot and its range in `input`. All the slots
@@ -210,15 +210,15 @@ impl Replication {
         commands: &[(Slot, Range<usize>)],
     ) -> ReplOffset {
         let end = self.log.append_each(db.0, input, commands);
-        if let Some(ends) = self.ends.get() {
-            commands.iter().for_each(|(slot, _)| ends.note(Some(*slot), end));
+        if let Some(slot_offsets) = self.slot_offsets.get() {
+            commands.iter().for_each(|(slot, _)| slot_offsets.record(Some(*slot), end));
         }
         end
     }
 
-    fn note_end(&self, slot: Option<Slot>, end: ReplOffset) -> ReplOffset {
-        if let Some(ends) = self.ends.get() {
-            ends.note(slot, end);
+    fn record_slot_offset(&self, slot: Option<Slot>, end: ReplOffset) -> ReplOffset {
+        if let Some(slot_offsets) = self.slot_offsets.get() {
+            slot_offsets.record(slot, end);
         }
         end
     }
@@ -226,7 +226,7 @@ impl Replication {
     /// The offset of the slot's last change, or the log's end if unknown. The caller holds the
     /// slot.
     pub(crate) fn end_of(&self, slot: Slot) -> ReplOffset {
-        self.ends.get().map_or_else(|| self.offset(), |ends| ends.get(slot))
+        self.slot_offsets.get().map_or_else(|| self.offset(), |slot_offsets| slot_offsets.get(slot))
     }
 
     /// Wakes the log's readers. Called once per batch of commands.
@@ -256,12 +256,12 @@ impl Replication {
     ///
     /// A replica resumes from there. A master accepts partial resyncs only up to there, since
     /// replicas may hold later writes from its previous run under the old ID.
-    pub(crate) fn came_back(&self, stream: StreamAux, is_master: bool) {
+    pub(crate) fn restore_position(&self, stream: StreamAux, is_master: bool) {
         self.log.restart(stream.id, stream.offset, stream.db);
         if is_master {
             self.log.promote(random_id());
         }
-        self.wanted.store(is_master, Ordering::SeqCst);
+        self.is_propagating.store(is_master, Ordering::SeqCst);
         self.following.store(!is_master, Ordering::Release);
     }
 
@@ -293,17 +293,17 @@ impl Replication {
     }
 
     /// Requests an acknowledgement from all replicas.
-    pub(crate) fn ask_for_acks(&self) {
+    pub(crate) fn request_acks(&self) {
         self.append_signal(&[b"REPLCONF", b"GETACK", b"*"]);
     }
 
     /// Attaches a reader at the log's end for the AOF, activating the log on a master. Call inside
     /// a barrier action.
-    pub(crate) fn read_on(&self, new_id: ReplId) -> (LogReader, StreamPoint) {
+    pub(crate) fn attach_reader(&self, new_id: ReplId) -> (LogReader, StreamPoint) {
         let is_master = !self.is_following();
         if is_master {
             self.log.activate(new_id);
-            self.wanted.store(true, Ordering::SeqCst);
+            self.is_propagating.store(true, Ordering::SeqCst);
         }
         self.log.attach_at_end(is_master)
     }
@@ -352,7 +352,7 @@ impl Replication {
     }
 
     /// The sync counters.
-    pub(crate) fn counters(&self) -> &Counters {
+    pub(crate) fn counters(&self) -> &SyncCounters {
         &self.counters
     }
 
@@ -405,7 +405,7 @@ impl Replication {
         node.barrier
             .run(|| {
                 self.log.activate(new_id);
-                self.wanted.store(!self.is_following(), Ordering::SeqCst);
+                self.is_propagating.store(!self.is_following(), Ordering::SeqCst);
                 node.role.manage();
             })
             .await;
@@ -414,7 +414,7 @@ impl Replication {
     /// Leaves the sentinels' control, as a master or as a replica of `master`. All replies must
     /// have been sent, and no command may be running.
     pub(crate) async fn release(&self, node: &Node, master: Option<(String, u16)>) {
-        *self.us.lock() = None;
+        *self.identity.lock() = None;
         *self.events.write() = None;
         self.set_history(None);
         match master {
@@ -425,13 +425,13 @@ impl Replication {
             None => {
                 // Do this before allowing writes, so that they are logged.
                 self.end_following(node).await;
-                commands::note_master(node, "");
+                commands::record_master(node, "");
                 node.barrier.run(|| node.role.release(true)).await;
             }
         }
     }
 
-    fn tell(&self, event: NodeEvent) {
+    fn emit_event(&self, event: NodeEvent) {
         if let Some(sink) = &*self.events.read() {
             sink(event);
         }
@@ -456,9 +456,13 @@ impl Replication {
             incarnation: member.incarnation,
             epoch: order.epoch,
         };
-        *self.us.lock() = Some(member(order.us));
-        let members = Some((member(order.us), member(order.master)));
-        self.begin_following(node, Order { host: order.host, port: order.port, members }).await
+        *self.identity.lock() = Some(member(order.identity));
+        let members = Some((member(order.identity), member(order.master)));
+        self.begin_following(
+            node,
+            ReplicationTarget { host: order.host, port: order.port, members },
+        )
+        .await
     }
 
     /// Stops replicating, after applying the data received. On a master, waits for running
@@ -472,23 +476,23 @@ impl Replication {
     pub(crate) async fn become_master(
         &self,
         node: &Node,
-        us: slotward_topology::Member,
+        identity: slotward_topology::Member,
         epoch: Epoch,
     ) {
-        let us = Member { node: us.node, incarnation: us.incarnation, epoch };
-        *self.us.lock() = Some(us);
+        let identity = Member { node: identity.node, incarnation: identity.incarnation, epoch };
+        *self.identity.lock() = Some(identity);
         self.end_following(node).await;
         // Other members may lack the existing data.
         let end = self.offset();
-        self.ends.get_or_init(|| SlotEnds::new(end)).note(None, end);
-        self.replicas.kick();
+        self.slot_offsets.get_or_init(|| SlotOffsets::new(end)).record(None, end);
+        self.replicas.disconnect_all();
     }
 
     /// Leaves the shard and becomes an unassigned master.
     pub(crate) async fn detach(&self, node: &Node) {
-        *self.us.lock() = None;
+        *self.identity.lock() = None;
         self.end_following(node).await;
-        self.replicas.kick();
+        self.replicas.disconnect_all();
     }
 
     /// Sends the master's clock to all replicas of the same epoch.
@@ -497,12 +501,12 @@ impl Replication {
     }
 
     /// Sends the master a lease acknowledgement, which carries a promise.
-    pub(crate) fn answer_master(&self, ack: &LeaseAck) {
-        self.link.answer(ack);
+    pub(crate) fn send_lease_ack(&self, ack: &LeaseAck) {
+        self.link.lease_ack(ack);
     }
 
     /// Frees the backlog after `repl-backlog-ttl`, if only replicas needed the log.
-    async fn forget_backlog(&self, node: &Node) {
+    async fn free_backlog(&self, node: &Node) {
         let is_for_replicas = || {
             !self.is_following()
                 && self.log.is_active()
@@ -516,7 +520,7 @@ impl Replication {
         }
         let stop = || {
             if is_for_replicas() {
-                self.wanted.store(false, Ordering::SeqCst);
+                self.is_propagating.store(false, Ordering::SeqCst);
                 self.log.deactivate();
             }
         };
@@ -534,19 +538,19 @@ impl Replication {
         }
     }
 
-    async fn begin_following(&self, node: &Node, order: Order) -> ReplOffset {
+    async fn begin_following(&self, node: &Node, target: ReplicationTarget) -> ReplOffset {
         self.following.store(true, Ordering::Release);
         // Stop appending local writes.
         let stopped = || {
-            self.wanted.store(false, Ordering::SeqCst);
+            self.is_propagating.store(false, Ordering::SeqCst);
             self.log.end()
         };
         let end = node.barrier.run(stopped).await;
         // In a managed shard, replicas must handshake again in the new epoch.
-        if order.members.is_some() {
-            self.replicas.kick();
+        if target.members.is_some() {
+            self.replicas.disconnect_all();
         }
-        self.link.follow(order);
+        self.link.follow(target);
         end
     }
 
@@ -560,12 +564,12 @@ impl Replication {
                     self.log.promote(new_id);
                     // Replicas reconnect with the old ID and learn the new one before anything is
                     // written.
-                    self.replicas.kick();
+                    self.replicas.disconnect_all();
                 }
                 if node.aof.phase() != Phase::Off {
                     self.log.activate(new_id);
                 }
-                self.wanted.store(self.log.is_active(), Ordering::SeqCst);
+                self.is_propagating.store(self.log.is_active(), Ordering::SeqCst);
             })
             .await;
     }

@@ -12,11 +12,11 @@ use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use slotward_commands::{Flags, Found};
+use slotward_commands::{CommandLookup, Flags};
 use slotward_failover::{LeaseAck, LeasePing, NodeEvent};
 use slotward_replication::{
-    LogReader, Peer, Replconf, Resume, StreamPoint, Wanted, begin_stream_frame, end_stream_frame,
-    push_ask_frame, push_stamp_frame,
+    LogReader, Peer, RdbFilter, Replconf, Resume, StreamPoint, begin_stream_frame,
+    end_stream_frame, push_ack_request_frame, push_stamp_frame,
 };
 use slotward_resp::{Args, CommandDecoder, Decoded, Limits};
 use slotward_types::host_port;
@@ -28,7 +28,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, timeout};
 use crate::execution::conn::DetachedConnection;
 use crate::execution::worker::Worker;
 use crate::node::Node;
-use crate::persistence::snapshot::Prepared;
+use crate::persistence::snapshot::PreparedSnapshot;
 use crate::platform::clock;
 use crate::platform::random::random_id;
 use crate::platform::stream::Stream;
@@ -39,19 +39,19 @@ use crate::services::clients::mark;
 /// Maximum log bytes copied and written at a time.
 const CHUNK_BYTES: usize = 256 << 10;
 /// RDB bytes written before yielding to the worker's other connections.
-const PIECE_BYTES: usize = 64 << 10;
+const WRITE_BYTES_PER_TURN: usize = 64 << 10;
 /// Maximum unparsed input. Replicas send only short commands.
 const INPUT_BYTES_MAX: usize = 64 << 10;
 /// Window for coalescing writes on a busy worker. Waking a replica costs more than copying short
 /// commands.
-const TOGETHER: Duration = Duration::from_micros(500);
+const COALESCE_WINDOW: Duration = Duration::from_micros(500);
 const TICK: Duration = Duration::from_secs(1);
 /// Timeout for an RDB-only replica to finish reading and close.
-const PARTING: Duration = Duration::from_secs(10);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The sync state of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum State {
+pub(crate) enum ReplicaState {
     /// Waiting for the snapshot, or receiving it as it is generated.
     Waiting,
     /// Receiving a completed snapshot.
@@ -60,13 +60,13 @@ pub(crate) enum State {
     Online,
 }
 
-impl State {
+impl ReplicaState {
     /// The state as shown in `INFO`.
-    pub(crate) fn word(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
-            State::Waiting => "wait_bgsave",
-            State::Sending => "send_bulk",
-            State::Online => "online",
+            ReplicaState::Waiting => "wait_bgsave",
+            ReplicaState::Sending => "send_bulk",
+            ReplicaState::Online => "online",
         }
     }
 }
@@ -91,21 +91,21 @@ pub(crate) struct Replica {
     unwritten: AtomicU64,
     /// The master's clock and lease that are to be sent next.
     ping: Mutex<Option<(u64, u64)>>,
-    kicked: AtomicBool,
+    must_disconnect: AtomicBool,
     notify: Notify,
 }
 
 impl Replica {
     /// The sync state.
-    pub(crate) fn state(&self) -> State {
+    pub(crate) fn state(&self) -> ReplicaState {
         match self.state.load(Ordering::Acquire) {
-            0 => State::Waiting,
-            1 => State::Sending,
-            _ => State::Online,
+            0 => ReplicaState::Waiting,
+            1 => ReplicaState::Sending,
+            _ => ReplicaState::Online,
         }
     }
 
-    fn set_state(&self, state: State) {
+    fn set_state(&self, state: ReplicaState) {
         self.state.store(state as u8, Ordering::Release);
     }
 
@@ -151,7 +151,7 @@ impl Replicas {
 
     fn online(&self) -> Vec<Arc<Replica>> {
         let mut replicas = self.all();
-        replicas.retain(|replica| replica.state() == State::Online);
+        replicas.retain(|replica| replica.state() == ReplicaState::Online);
         replicas
     }
 
@@ -176,9 +176,9 @@ impl Replicas {
     }
 
     /// Disconnects all replicas, forcing a new handshake.
-    pub(crate) fn kick(&self) {
+    pub(crate) fn disconnect_all(&self) {
         for replica in self.known.read().iter() {
-            replica.kicked.store(true, Ordering::Release);
+            replica.must_disconnect.store(true, Ordering::Release);
             replica.notify.notify_one();
         }
     }
@@ -200,15 +200,15 @@ impl Replicas {
         let replica = Arc::new(Replica {
             client_id: detached.client.id,
             ip,
-            follows: psync && !peer.is_copy && !peer.data_set_only,
+            follows: psync && !peer.is_copy && !peer.rdb_only,
             peer,
-            state: AtomicU8::new(State::Waiting as u8),
+            state: AtomicU8::new(ReplicaState::Waiting as u8),
             acked: AtomicU64::new(0),
             durable: AtomicU64::new(0),
             acked_at: AtomicU64::new(clock::boot_now().0),
             unwritten: AtomicU64::new(0),
             ping: Mutex::new(None),
-            kicked: AtomicBool::new(false),
+            must_disconnect: AtomicBool::new(false),
             notify: Notify::new(),
         });
         self.known.write().push(replica.clone());
@@ -221,13 +221,13 @@ impl Replicas {
 
     /// Whether one of them waits for a snapshot.
     fn is_any_waiting(&self) -> bool {
-        self.known.read().iter().any(|replica| replica.state() == State::Waiting)
+        self.known.read().iter().any(|replica| replica.state() == ReplicaState::Waiting)
     }
 }
 
 /// A replica's sync request.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Request {
+pub(crate) struct SyncRequest {
     /// The position for a partial resync.
     pub(crate) resume: Option<Resume>,
     /// The replica sent `PSYNC`, so it expects a sync type reply and sends acknowledgements.
@@ -236,7 +236,7 @@ pub(crate) struct Request {
 
 /// Why a link ended.
 #[derive(Debug, thiserror::Error)]
-enum Ended {
+enum SessionError {
     #[error("the replica closed the link")]
     Closed,
     #[error("the link broke: {0}")]
@@ -244,30 +244,34 @@ enum Ended {
     #[error("the replica was refused: {0}")]
     Refused(String),
     #[error("the role of this node has changed")]
-    Kicked,
+    RoleChanged,
     #[error("the replica timed out")]
-    Silent,
+    TimedOut,
     #[error("the replica fell too far behind")]
     Behind,
     #[error("the replica sent an invalid command")]
-    Nonsense,
+    Protocol,
     #[error(
         "Replica generated a reply to command '{0}', disconnecting it: this command is not \
         allowed on a replication link"
     )]
-    Talkative(String),
+    UnexpectedCommand(String),
     #[error("the snapshot failed: {0}")]
     Snapshot(String),
 }
 
-impl Ended {
-    fn of_outbound(error: io::Error) -> Ended {
-        if error.kind() == io::ErrorKind::TimedOut { Ended::Silent } else { Ended::Io(error) }
+impl SessionError {
+    fn of_outbound(error: io::Error) -> SessionError {
+        if error.kind() == io::ErrorKind::TimedOut {
+            SessionError::TimedOut
+        } else {
+            SessionError::Io(error)
+        }
     }
 }
 
 /// Serves a replica until its link ends.
-pub(crate) async fn serve(detached: Rc<DetachedConnection>, request: Request) {
+pub(crate) async fn serve(detached: Rc<DetachedConnection>, request: SyncRequest) {
     let node = detached.worker.node.clone();
     let peer = detached.handshake.as_deref().cloned().unwrap_or_default();
     detached.client.mark(mark::REPLICA, true);
@@ -284,12 +288,12 @@ pub(crate) async fn serve(detached: Rc<DetachedConnection>, request: Request) {
         request,
         input: Input { buffer: detached.unread.clone(), decoder: CommandDecoder::default() },
         has_acked: false,
-        asked: None,
+        ack_requested: None,
         ticks: ticks(),
     };
     let result = session.run().await;
-    let closed_there = matches!(result, Err(Ended::Closed));
-    if matches!(result, Err(Ended::Silent)) && replica.state() != State::Online {
+    let closed_by_peer = matches!(result, Err(SessionError::Closed));
+    if matches!(result, Err(SessionError::TimedOut)) && replica.state() != ReplicaState::Online {
         tracing::warn!(replica = replica.ip, "Disconnecting timedout replica (full sync)");
     }
     if let Err(ended) = result {
@@ -304,9 +308,9 @@ pub(crate) async fn serve(detached: Rc<DetachedConnection>, request: Request) {
         node.replication.full_syncs.stop();
     }
     // Report this before closing the connection, which the replica may mistake for a crash.
-    if let Some(member) = replica.peer.member.filter(|_| !closed_there) {
+    if let Some(member) = replica.peer.member.filter(|_| !closed_by_peer) {
         let of = slotward_topology::Member { node: member.node, incarnation: member.incarnation };
-        node.replication.tell(NodeEvent::ReplicaGone { member: of, epoch: member.epoch });
+        node.replication.emit_event(NodeEvent::ReplicaGone { member: of, epoch: member.epoch });
     }
 }
 
@@ -327,12 +331,12 @@ struct Session {
     node: Arc<Node>,
     detached: Rc<DetachedConnection>,
     replica: Arc<Replica>,
-    request: Request,
+    request: SyncRequest,
     input: Input,
     /// Whether the replica has acknowledged anything on this link.
     has_acked: bool,
     /// The offset and time of the last acknowledgement request, if clients wait for it.
-    asked: Option<(ReplOffset, Instant)>,
+    ack_requested: Option<(ReplOffset, Instant)>,
     ticks: Interval,
 }
 
@@ -346,41 +350,41 @@ enum Event {
 }
 
 impl Session {
-    async fn run(&mut self) -> Result<(), Ended> {
+    async fn run(&mut self) -> Result<(), SessionError> {
         self.admit().await?;
         let reader = match self.resume() {
             Some(reader) => {
                 let id = self.node.replication.data_plane().0;
-                let line = if self.replica.peer.takes_new_id {
+                let line = if self.replica.peer.supports_psync2 {
                     format!("+CONTINUE {id}\r\n")
                 } else {
                     "+CONTINUE\r\n".to_owned()
                 };
-                self.say(line.as_bytes()).await?;
+                self.write_all(line.as_bytes()).await?;
                 tracing::info!(replica = self.replica.ip, "accepted a partial resync");
                 reader
             }
             None => {
-                let reader = self.full().await?;
-                if self.replica.peer.data_set_only {
+                let reader = self.full_sync().await?;
+                if self.replica.peer.rdb_only {
                     drop(reader);
-                    return self.part().await;
+                    return self.close_gracefully().await;
                 }
                 reader
             }
         };
         self.replica.acknowledge(ReplOffset(0));
-        self.replica.set_state(State::Online);
+        self.replica.set_state(ReplicaState::Online);
         self.stream(reader).await
     }
 
     /// Rejects the replica if this node cannot serve it.
-    async fn admit(&mut self) -> Result<(), Ended> {
+    async fn admit(&mut self) -> Result<(), SessionError> {
         let replication = &self.node.replication;
         let refusal = if replication.is_following() && !replication.is_in_sync() {
             Some("-NOMASTERLINK Can't SYNC while not connected with my master\r\n".to_owned())
         } else {
-            let ours = *replication.us.lock();
+            let ours = *replication.identity.lock();
             // The epoch may have changed since the replica's `REPLCONF`.
             let stale = self
                 .replica
@@ -392,20 +396,20 @@ impl Session {
         match refusal {
             None => Ok(()),
             Some(line) => {
-                self.say(line.as_bytes()).await?;
-                Err(Ended::Refused(line))
+                self.write_all(line.as_bytes()).await?;
+                Err(SessionError::Refused(line))
             }
         }
     }
 
     fn resume(&self) -> Option<LogReader> {
         let replication = &self.node.replication;
-        if self.replica.peer.data_set_only {
+        if self.replica.peer.rdb_only {
             return None;
         }
         let reader = self.request.resume.and_then(|from| replication.log.attach(from));
         if reader.is_some() {
-            replication.counters.on_given(&replication.counters.partial);
+            replication.counters.on_sync_served(&replication.counters.partial);
         } else if self.request.resume.is_some() {
             replication.counters.refused.fetch_add(1, Ordering::Relaxed);
         }
@@ -414,27 +418,27 @@ impl Session {
 
     // --- the snapshot
 
-    async fn full(&mut self) -> Result<LogReader, Ended> {
+    async fn full_sync(&mut self) -> Result<LogReader, SessionError> {
         let node = self.node.clone();
-        node.replication.counters.on_given(&node.replication.counters.full);
-        if self.replica.peer.wanted != Wanted::Everything {
+        node.replication.counters.on_sync_served(&node.replication.counters.full);
+        if self.replica.peer.rdb_filter != RdbFilter::Everything {
             return self.without_keys().await;
         }
         let replica = self.replica.clone();
         let mut started = std::pin::pin!(node.replication.full_syncs.join(&node, &replica.peer));
         let started = self.keep_alive_until(started.as_mut()).await?;
-        let started = started.map_err(|error| Ended::Snapshot(error.to_string()))?;
+        let started = started.map_err(|error| SessionError::Snapshot(error.to_string()))?;
         self.grant(&started.point).await?;
         let Started { reader, body, .. } = started;
         match body {
             Body::Marked { mark, mut chunks } => {
-                self.say(&[b"$EOF:", &mark[..], b"\r\n"].concat()).await?;
+                self.write_all(&[b"$EOF:", &mark[..], b"\r\n"].concat()).await?;
                 let mut outbound = self.outbound()?;
                 while let Some(chunk) = self.next_chunk(&mut chunks, &reader).await? {
-                    self.send(&mut outbound, chunk.map_err(Ended::Snapshot)?).await?;
+                    self.send(&mut outbound, chunk.map_err(SessionError::Snapshot)?).await?;
                 }
                 self.finish(outbound).await?;
-                self.say(&mark).await?;
+                self.write_all(&mark).await?;
                 self.wait_for_ack().await?;
             }
             Body::Spooled(spooled) => {
@@ -443,61 +447,61 @@ impl Session {
                 let (file, len) = spool
                     .map_err(|_| "its thread exited".to_owned())
                     .and_then(|spool| spool)
-                    .map_err(Ended::Snapshot)?;
-                self.replica.set_state(State::Sending);
-                self.say(format!("${len}\r\n").as_bytes()).await?;
+                    .map_err(SessionError::Snapshot)?;
+                self.replica.set_state(ReplicaState::Sending);
+                self.write_all(format!("${len}\r\n").as_bytes()).await?;
                 self.send_file(&file, len).await?;
             }
         }
         Ok(reader)
     }
 
-    async fn grant(&self, point: &StreamPoint) -> Result<(), Ended> {
+    async fn grant(&self, point: &StreamPoint) -> Result<(), SessionError> {
         if self.request.psync {
             let line = format!("+FULLRESYNC {} {}\r\n", point.id, point.offset);
-            self.say(line.as_bytes()).await?;
+            self.write_all(line.as_bytes()).await?;
         }
         Ok(())
     }
 
     /// Sends an RDB without keys (`rdb-filter-only`), which is ready immediately.
-    async fn without_keys(&mut self) -> Result<LogReader, Ended> {
+    async fn without_keys(&mut self) -> Result<LogReader, SessionError> {
         let node = self.node.clone();
-        let mut prepared = Prepared::new(&node, Arc::default());
-        let with_functions = self.replica.peer.wanted == Wanted::Functions;
+        let mut prepared = PreparedSnapshot::new(&node, Arc::default());
+        let with_functions = self.replica.peer.rdb_filter == RdbFilter::Functions;
         let new_id = random_id();
         let (reader, point, data) = node
             .barrier
             .run(|| {
-                let (reader, point) = node.replication.read_on(new_id);
+                let (reader, point) = node.replication.attach_reader(new_id);
                 (reader, point, prepared.without_keys(point, with_functions))
             })
             .await;
         self.grant(&point).await?;
-        if self.replica.peer.takes_mark {
+        if self.replica.peer.supports_eof {
             let mark = new_mark();
-            self.say(&[b"$EOF:", &mark[..], b"\r\n", &data[..], &mark[..]].concat()).await?;
+            self.write_all(&[b"$EOF:", &mark[..], b"\r\n", &data[..], &mark[..]].concat()).await?;
             self.wait_for_ack().await?;
         } else {
-            self.say(&[format!("${}\r\n", data.len()).as_bytes(), &data].concat()).await?;
+            self.write_all(&[format!("${}\r\n", data.len()).as_bytes(), &data].concat()).await?;
         }
         Ok(reader)
     }
 
     /// Half-closes the link of an RDB-only replica and waits for it to close. Closing with unread
     /// input would reset the connection and lose in-flight data.
-    async fn part(&mut self) -> Result<(), Ended> {
+    async fn close_gracefully(&mut self) -> Result<(), SessionError> {
         tracing::info!(replica = self.replica.ip, "RDB-only transfer complete, closing the link");
         let Some(socket) = self.detached.stream.plain_socket() else { return Ok(()) };
         SockRef::from(&socket).shutdown(std::net::Shutdown::Write)?;
-        match timeout(PARTING, self.until_closed()).await {
-            Ok(Ended::Closed) | Err(_) => Ok(()),
+        match timeout(CLOSE_TIMEOUT, self.until_closed()).await {
+            Ok(SessionError::Closed) | Err(_) => Ok(()),
             Ok(ended) => Err(ended),
         }
     }
 
     /// Drains the replica's input until it disconnects.
-    async fn until_closed(&mut self) -> Ended {
+    async fn until_closed(&mut self) -> SessionError {
         loop {
             if let Err(error) = self.detached.stream.readable().await {
                 return error.into();
@@ -513,7 +517,7 @@ impl Session {
         &mut self,
         chunks: &mut mpsc::Receiver<Chunk>,
         reader: &LogReader,
-    ) -> Result<Option<Chunk>, Ended> {
+    ) -> Result<Option<Chunk>, SessionError> {
         loop {
             let stream = &self.detached.stream;
             tokio::select! {
@@ -525,30 +529,30 @@ impl Session {
                 }
                 _ = self.ticks.tick() => {
                     if reader.is_lost() {
-                        return Err(Ended::Behind);
+                        return Err(SessionError::Behind);
                     }
                 }
             }
         }
     }
 
-    async fn send_file(&mut self, file: &std::fs::File, len: u64) -> Result<(), Ended> {
+    async fn send_file(&mut self, file: &std::fs::File, len: u64) -> Result<(), SessionError> {
         use std::os::unix::fs::FileExt;
         let (mut outbound, mut at) = (self.outbound()?, 0);
         while at < len {
-            let part = usize::try_from(len - at).unwrap_or(usize::MAX).min(CHUNK_BYTES);
-            let mut chunk = vec![0; part];
+            let chunk_len = usize::try_from(len - at).unwrap_or(usize::MAX).min(CHUNK_BYTES);
+            let mut chunk = vec![0; chunk_len];
             // Written a moment ago: it comes from the page cache.
             file.read_exact_at(&mut chunk, at)?;
             self.send(&mut outbound, Arc::new(chunk)).await?;
-            at += part as u64;
+            at += chunk_len as u64;
         }
         self.finish(outbound).await
     }
 
     /// A thread that sends the data set, unless the worker has to encrypt it.
-    fn outbound(&self) -> Result<Option<Outbound>, Ended> {
-        let start = |socket| Outbound::start(socket, self.silence_max());
+    fn outbound(&self) -> Result<Option<Outbound>, SessionError> {
+        let start = |socket| Outbound::start(socket, self.repl_timeout());
         Ok(self.detached.stream.plain_socket().map(start).transpose()?)
     }
 
@@ -556,19 +560,19 @@ impl Session {
         &self,
         outbound: &mut Option<Outbound>,
         chunk: Arc<Vec<u8>>,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), SessionError> {
         match outbound {
             Some(outbound) => {
                 self.on_written(chunk.len());
-                outbound.send(chunk).await.map_err(Ended::of_outbound)
+                outbound.send(chunk).await.map_err(SessionError::of_outbound)
             }
-            None => self.say(&chunk).await,
+            None => self.write_all(&chunk).await,
         }
     }
 
-    async fn finish(&self, outbound: Option<Outbound>) -> Result<(), Ended> {
+    async fn finish(&self, outbound: Option<Outbound>) -> Result<(), SessionError> {
         match outbound {
-            Some(outbound) => outbound.finish().await.map_err(Ended::of_outbound),
+            Some(outbound) => outbound.finish().await.map_err(SessionError::of_outbound),
             None => Ok(()),
         }
     }
@@ -577,7 +581,7 @@ impl Session {
     async fn keep_alive_until<T>(
         &mut self,
         mut awaited: Pin<&mut impl Future<Output = T>>,
-    ) -> Result<T, Ended> {
+    ) -> Result<T, SessionError> {
         loop {
             let stream = &self.detached.stream;
             tokio::select! {
@@ -586,11 +590,11 @@ impl Session {
                     ready?;
                     self.receive()?;
                 }
-                () = self.replica.notify.notified() => self.check_kicked()?,
+                () = self.replica.notify.notified() => self.check_disconnect()?,
                 _ = self.ticks.tick() => {
                     // A node stalled in the barrier must not send keepalives.
                     drop(self.detached.worker.participant.enter());
-                    self.say(b"\n").await?;
+                    self.write_all(b"\n").await?;
                 }
             }
         }
@@ -598,24 +602,24 @@ impl Session {
 
     /// Waits for the first acknowledgement before streaming. A replica looks for the EOF marker at
     /// the end of its input, so further bytes would hide it.
-    async fn wait_for_ack(&mut self) -> Result<(), Ended> {
-        if self.replica.peer.data_set_only {
+    async fn wait_for_ack(&mut self) -> Result<(), SessionError> {
+        if self.replica.peer.rdb_only {
             return Ok(());
         }
         // Loading has no time limit as long as the replica sends keepalives.
-        let mut heard = Instant::now();
+        let mut last_io = Instant::now();
         while !self.has_acked {
             let stream = &self.detached.stream;
             tokio::select! {
                 ready = stream.readable() => {
                     ready?;
                     self.receive()?;
-                    heard = Instant::now();
+                    last_io = Instant::now();
                 }
-                () = self.replica.notify.notified() => self.check_kicked()?,
+                () = self.replica.notify.notified() => self.check_disconnect()?,
                 _ = self.ticks.tick() => {
-                    if heard.elapsed() > self.silence_max() {
-                        return Err(Ended::Silent);
+                    if last_io.elapsed() > self.repl_timeout() {
+                        return Err(SessionError::TimedOut);
                     }
                 }
             }
@@ -625,7 +629,7 @@ impl Session {
 
     // --- the log
 
-    async fn stream(&mut self, mut reader: LogReader) -> Result<(), Ended> {
+    async fn stream(&mut self, mut reader: LogReader) -> Result<(), SessionError> {
         let framed = self.replica.peer.member.is_some();
         let mut out = Vec::new();
         let mut written = 0;
@@ -641,8 +645,10 @@ impl Session {
             match self.next_event(&reader, written < out.len()).await? {
                 Event::Received => self.receive()?,
                 Event::Writable => written += self.write_some(&out[written..])?,
-                Event::More => leave_turns(&reader, &mut lag_before, self.asked.is_some()).await,
-                Event::Notified => self.check_kicked()?,
+                Event::More => {
+                    yield_to_coalesce(&reader, &mut lag_before, self.ack_requested.is_some()).await
+                }
+                Event::Notified => self.check_disconnect()?,
                 Event::Tick => self.check_lag(&reader, &mut over_soft_since)?,
             }
         }
@@ -654,7 +660,7 @@ impl Session {
         reader: &mut LogReader,
         framed: bool,
         out: &mut Vec<u8>,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), SessionError> {
         if framed && let Some((sent, lease)) = self.replica.ping.lock().take() {
             let role = &self.node.role;
             let end = if role.holds_lease(role.load()) {
@@ -665,21 +671,21 @@ impl Session {
             push_stamp_frame(out, sent, lease, end);
         }
         let is_nothing_new = reader.lag_bytes() == 0 && !reader.is_lost();
-        if is_nothing_new || self.gathers_until(reader).is_some() {
+        if is_nothing_new || self.coalesce_until(reader).is_some() {
             return Ok(());
         }
         let frame = framed.then(|| begin_stream_frame(out));
-        let read = reader.read(CHUNK_BYTES, out).map_err(|_| Ended::Behind)?;
+        let read = reader.read(CHUNK_BYTES, out).map_err(|_| SessionError::Behind)?;
         // Bytes of a new history must not reach a replica that has only the old ID, or it could not
         // resume.
-        self.check_kicked()?;
+        self.check_disconnect()?;
         if let Some(begin) = frame {
             end_stream_frame(out, begin);
             debug_assert!(read > 0, "a frame has bytes");
             let is_awaited = self.node.in_sync.is_used(&self.node);
-            self.asked = is_awaited.then(|| (reader.position(), Instant::now()));
+            self.ack_requested = is_awaited.then(|| (reader.position(), Instant::now()));
             if is_awaited {
-                push_ask_frame(out);
+                push_ack_request_frame(out);
             }
         }
         Ok(())
@@ -687,20 +693,24 @@ impl Session {
 
     /// While an acknowledgement is outstanding, new writes are batched for the next one. Returns
     /// the deadline, which the runtime's timer rounds up to a millisecond.
-    fn gathers_until(&self, reader: &LogReader) -> Option<Instant> {
-        let (upto, at) = self.asked?;
-        let until = at + TOGETHER;
-        let gathers = self.replica.acked() < upto
+    fn coalesce_until(&self, reader: &LogReader) -> Option<Instant> {
+        let (upto, at) = self.ack_requested?;
+        let until = at + COALESCE_WINDOW;
+        let coalesces = self.replica.acked() < upto
             && reader.lag_bytes() < CHUNK_BYTES as u64
             && Instant::now() < until;
-        gathers.then_some(until)
+        coalesces.then_some(until)
     }
 
-    async fn next_event(&mut self, reader: &LogReader, unwritten: bool) -> Result<Event, Ended> {
+    async fn next_event(
+        &mut self,
+        reader: &LogReader,
+        unwritten: bool,
+    ) -> Result<Event, SessionError> {
         let stream = &self.detached.stream;
-        let gathers_until = self.gathers_until(reader);
+        let coalesce_until = self.coalesce_until(reader);
         let more = async {
-            if let Some(until) = gathers_until {
+            if let Some(until) = coalesce_until {
                 tokio::time::sleep_until(until).await;
             }
             std::future::poll_fn(|context| {
@@ -709,9 +719,9 @@ impl Session {
             .await;
         };
         tokio::select! {
-            ready = stream.readable() => ready.map(|()| Event::Received).map_err(Ended::Io),
+            ready = stream.readable() => ready.map(|()| Event::Received).map_err(SessionError::Io),
             ready = stream.writable(), if unwritten => {
-                ready.map(|()| Event::Writable).map_err(Ended::Io)
+                ready.map(|()| Event::Writable).map_err(SessionError::Io)
             }
             () = more => Ok(Event::More),
             () = self.replica.notify.notified() => Ok(Event::Notified),
@@ -719,15 +729,23 @@ impl Session {
         }
     }
 
-    fn check_kicked(&self) -> Result<(), Ended> {
-        if self.replica.kicked.load(Ordering::Acquire) { Err(Ended::Kicked) } else { Ok(()) }
+    fn check_disconnect(&self) -> Result<(), SessionError> {
+        if self.replica.must_disconnect.load(Ordering::Acquire) {
+            Err(SessionError::RoleChanged)
+        } else {
+            Ok(())
+        }
     }
 
-    fn check_lag(&self, reader: &LogReader, over_since: &mut Option<Instant>) -> Result<(), Ended> {
-        let silent = Duration::from_secs(self.replica.lag_seconds()) > self.silence_max();
+    fn check_lag(
+        &self,
+        reader: &LogReader,
+        over_since: &mut Option<Instant>,
+    ) -> Result<(), SessionError> {
+        let silent = Duration::from_secs(self.replica.lag_seconds()) > self.repl_timeout();
         // A `SYNC` client sends no acknowledgements.
         if self.request.psync && silent {
-            return Err(Ended::Silent);
+            return Err(SessionError::TimedOut);
         }
         let (limit, backlog_bytes) = {
             let settings = &self.node.live.load().settings;
@@ -740,26 +758,26 @@ impl Session {
         }
         let since = over_since.get_or_insert_with(Instant::now);
         if since.elapsed() > Duration::from_secs(limit.soft_seconds) {
-            return Err(Ended::Behind);
+            return Err(SessionError::Behind);
         }
         Ok(())
     }
 
-    fn silence_max(&self) -> Duration {
+    fn repl_timeout(&self) -> Duration {
         Duration::from_secs(self.node.live.load().settings.repl_timeout)
     }
 
     // --- the socket
 
     /// Writes all bytes. Fails if the replica accepts nothing for `repl-timeout`.
-    async fn say(&self, bytes: &[u8]) -> Result<(), Ended> {
+    async fn write_all(&self, bytes: &[u8]) -> Result<(), SessionError> {
         let mut left = bytes;
         while !left.is_empty() {
-            match timeout(self.silence_max(), self.detached.stream.writable()).await {
+            match timeout(self.repl_timeout(), self.detached.stream.writable()).await {
                 Ok(ready) => ready?,
-                Err(_) => return Err(Ended::Silent),
+                Err(_) => return Err(SessionError::TimedOut),
             }
-            let piece = &left[..left.len().min(PIECE_BYTES)];
+            let piece = &left[..left.len().min(WRITE_BYTES_PER_TURN)];
             left = &left[self.write_some(piece)?..];
             tokio::task::yield_now().await;
         }
@@ -775,30 +793,30 @@ impl Session {
 
     fn on_written(&self, bytes: usize) {
         self.detached.client.bytes_out.add(bytes as u64);
-        self.node.stats.rare.replication_out.fetch_add(bytes as u64, Ordering::Relaxed);
+        self.node.stats.shared.replication_out.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Reads available input and processes its acknowledgements.
-    fn receive(&mut self) -> Result<(), Ended> {
+    fn receive(&mut self) -> Result<(), SessionError> {
         let mut chunk = [0; 4096];
         loop {
             match self.detached.stream.try_read(&mut chunk) {
-                Ok(0) => return Err(Ended::Closed),
+                Ok(0) => return Err(SessionError::Closed),
                 Ok(read) => {
                     self.detached.client.bytes_in.add(read as u64);
                     self.input.buffer.extend_from_slice(&chunk[..read]);
                     if self.input.buffer.len() > INPUT_BYTES_MAX {
-                        self.understand()?;
+                        self.parse_input()?;
                     }
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error.into()),
             }
         }
-        self.understand()
+        self.parse_input()
     }
 
-    fn understand(&mut self) -> Result<(), Ended> {
+    fn parse_input(&mut self) -> Result<(), SessionError> {
         let mut buffer = std::mem::take(&mut self.input.buffer);
         let mut at = 0;
         loop {
@@ -806,7 +824,7 @@ impl Session {
             self.input.decoder = CommandDecoder::default();
             let decoded =
                 self.input.decoder.decode(&mut buffer, at, &mut spans, &Limits::UNAUTHENTICATED);
-            match decoded.map_err(|_| Ended::Nonsense)? {
+            match decoded.map_err(|_| SessionError::Protocol)? {
                 Decoded::Incomplete { .. } => break,
                 Decoded::Command { end } => {
                     self.on_command(Args::new(&buffer, &spans))?;
@@ -816,24 +834,26 @@ impl Session {
         }
         buffer.drain(..at);
         if buffer.len() > INPUT_BYTES_MAX {
-            return Err(Ended::Nonsense);
+            return Err(SessionError::Protocol);
         }
         self.input.buffer = buffer;
         Ok(())
     }
 
-    fn on_command(&mut self, args: Args<'_>) -> Result<(), Ended> {
+    fn on_command(&mut self, args: Args<'_>) -> Result<(), SessionError> {
         if args.is_empty() {
             // A keepalive.
             return Ok(());
         }
         let table = &self.node.commands;
         match table.find(args) {
-            Found::Command(id) if table.info(id).flags.has(Flags::OF_REPLICAS) => {}
-            Found::Command(id) => {
-                return Err(Ended::Talkative(table.registry().full_name(id).to_owned()));
+            CommandLookup::Command(id) if table.info(id).flags.has(Flags::REPLICA_LINK) => {}
+            CommandLookup::Command(id) => {
+                return Err(SessionError::UnexpectedCommand(
+                    table.registry().full_name(id).to_owned(),
+                ));
             }
-            _ => return Err(Ended::Talkative("unknown".to_owned())),
+            _ => return Err(SessionError::UnexpectedCommand("unknown".to_owned())),
         }
         // Handshake options cannot change during the link.
         let mut peer = self.replica.peer.clone();
@@ -859,7 +879,7 @@ impl Session {
             let offset =
                 if has_log && self.node.in_sync.is_used(&self.node) { held } else { offset };
             let ack = LeaseAck { from, epoch, sent: Millis(sent), offset };
-            self.node.replication.tell(NodeEvent::LeaseAck(ack));
+            self.node.replication.emit_event(NodeEvent::LeaseAck(ack));
         }
         Ok(())
     }
@@ -867,7 +887,7 @@ impl Session {
 
 /// Yields so that other connections' writes are coalesced into the next send. Yields only once if
 /// clients wait for the replica, and not at all if a large lag is growing.
-async fn leave_turns(reader: &LogReader, lag_before: &mut u64, is_awaited: bool) {
+async fn yield_to_coalesce(reader: &LogReader, lag_before: &mut u64, is_awaited: bool) {
     let is_near = |lag| lag < CHUNK_BYTES as u64;
     let mut lag = reader.lag_bytes();
     if !is_near(lag) {
@@ -882,7 +902,7 @@ async fn leave_turns(reader: &LogReader, lag_before: &mut u64, is_awaited: bool)
     loop {
         tokio::task::yield_now().await;
         let now = reader.lag_bytes();
-        if is_awaited || now == lag || !is_near(now) || begin.elapsed() > TOGETHER {
+        if is_awaited || now == lag || !is_near(now) || begin.elapsed() > COALESCE_WINDOW {
             return;
         }
         lag = now;
@@ -912,7 +932,7 @@ pub(crate) async fn keep_alive(worker: Rc<Worker>) {
         if !node.replication.replicas.all().is_empty() {
             alone_since = Instant::now();
         } else if ttl > 0 && alone_since.elapsed() > Duration::from_secs(ttl) {
-            node.replication.forget_backlog(&node).await;
+            node.replication.free_backlog(&node).await;
         }
         if last.elapsed() < Duration::from_secs(period) {
             continue;

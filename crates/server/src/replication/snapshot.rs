@@ -16,23 +16,23 @@ use slotward_replication::{LogReader, Peer, StreamPoint};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::node::Node;
-use crate::persistence::snapshot::{Prepared, Pressure, Progress, Snapshot};
+use crate::persistence::snapshot::{PreparedSnapshot, Pressure, Progress, Snapshot};
 use crate::platform::clock;
 use crate::platform::random::{random_bytes, random_id};
-use crate::platform::threads::stand_back;
+use crate::platform::threads::lower_priority;
 
 /// Chunks queued per replica before the walk blocks.
 const CHUNKS_AHEAD: usize = 8;
 /// Poll interval while waiting for the slowest replica.
-const PAUSE: Duration = Duration::from_millis(1);
+const SEND_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Chunk size for sending spilled data.
 const SPILLED_CHUNK_BYTES: usize = 256 << 10;
 /// Below this key count a full sync is quick, so the default delay is skipped.
 const KEYS_WORTH_WAITING: u64 = 1_000_000;
 /// The default `repl-diskless-sync-delay`, in seconds.
-const DELAY_BY_ITSELF: u64 = 5;
+const DEFAULT_DELAY_S: u64 = 5;
 /// Poll interval during the delay.
-const LOOK_PAUSE: Duration = Duration::from_millis(10);
+const DELAY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// An RDB chunk, or the error that ended the snapshot.
 pub(super) type Chunk = Result<Arc<Vec<u8>>, String>;
@@ -62,8 +62,8 @@ pub(crate) struct Started {
     pub(crate) body: Body,
 }
 
-struct Waiting {
-    takes_mark: bool,
+struct WaitingReplica {
+    supports_eof: bool,
     reads_valkey: bool,
     start: oneshot::Sender<Started>,
 }
@@ -71,7 +71,7 @@ struct Waiting {
 /// Replicas that wait for the next snapshot.
 #[derive(Default)]
 pub(crate) struct FullSyncs {
-    waiting: Mutex<Vec<Waiting>>,
+    waiting: Mutex<Vec<WaitingReplica>>,
     /// Snapshots for replicas that are being made.
     running: Mutex<Vec<Arc<Progress>>>,
 }
@@ -89,13 +89,13 @@ impl FullSyncs {
         let (start, started) = oneshot::channel();
         let is_first = {
             let mut waiting = self.waiting.lock();
-            let Peer { takes_mark, reads_valkey, .. } = *peer;
-            waiting.push(Waiting { takes_mark, reads_valkey, start });
+            let Peer { supports_eof, reads_valkey, .. } = *peer;
+            waiting.push(WaitingReplica { supports_eof, reads_valkey, start });
             waiting.len() == 1
         };
         if is_first {
             let shared = node.clone();
-            node.spawn_on_applier(move |_| begin_together(shared));
+            node.spawn_on_applier(move |_| start_shared_snapshot(shared));
         }
         started.await
     }
@@ -112,8 +112,8 @@ impl FullSyncs {
 
     /// Whether a waiting replica needs a spooled RDB. As in Redis, that starts immediately: old
     /// tools expect a prompt first line.
-    fn has_hurry(&self) -> bool {
-        self.waiting.lock().iter().any(|waiting| !waiting.takes_mark)
+    fn needs_spool(&self) -> bool {
+        self.waiting.lock().iter().any(|waiting| !waiting.supports_eof)
     }
 
     /// Number of connected replicas waiting for the next snapshot.
@@ -123,30 +123,30 @@ impl FullSyncs {
 }
 
 /// Whether more replicas may join before the snapshot begins (`repl-diskless-sync-delay`).
-fn is_to_wait(node: &Node, keys: u64, waited: Duration) -> bool {
+fn should_delay(node: &Node, keys: u64, waited: Duration) -> bool {
     let live = node.live.load();
     let settings = &live.settings;
-    let (delay, most) =
+    let (delay, replicas_max) =
         (settings.repl_diskless_sync_delay, settings.repl_diskless_sync_max_replicas as usize);
     let waiting = node.replication.full_syncs.waiting_count();
-    let is_full = most > 0 && waiting >= most;
+    let is_full = replicas_max > 0 && waiting >= replicas_max;
     // A second snapshot is cheap, so by default only a large data set is worth the delay.
-    let is_worth_it = delay != DELAY_BY_ITSELF || keys > KEYS_WORTH_WAITING;
+    let is_worth_it = delay != DEFAULT_DELAY_S || keys > KEYS_WORTH_WAITING;
     settings.repl_diskless_sync
         && waiting > 0
         && !is_full
-        && !node.replication.full_syncs.has_hurry()
+        && !node.replication.full_syncs.needs_spool()
         && is_worth_it
         && waited < Duration::from_secs(delay)
 }
 
 /// Gives others time to join, then begins the snapshot for all of them.
-async fn begin_together(node: Arc<Node>) {
+async fn start_shared_snapshot(node: Arc<Node>) {
     let keys: u64 =
         (0..node.keyspace.databases()).map(|db| node.keyspace.dbsize(DbIndex(db))).sum();
     let begun = Instant::now();
-    while is_to_wait(&node, keys, begun.elapsed()) {
-        tokio::time::sleep(LOOK_PAUSE).await;
+    while should_delay(&node, keys, begun.elapsed()) {
+        tokio::time::sleep(DELAY_POLL_INTERVAL).await;
     }
     let mut waiting = std::mem::take(&mut *node.replication.full_syncs.waiting.lock());
     waiting.retain(|waiting| !waiting.start.is_closed());
@@ -156,7 +156,7 @@ async fn begin_together(node: Arc<Node>) {
     }
     let progress = Arc::<Progress>::default();
     node.replication.full_syncs.running.lock().push(progress.clone());
-    let mut prepared = Prepared::new(&node, progress.clone());
+    let mut prepared = PreparedSnapshot::new(&node, progress.clone());
     if waiting.iter().all(|waiting| waiting.reads_valkey) {
         prepared.set_dialect(Dialect::Valkey);
     }
@@ -168,7 +168,7 @@ async fn begin_together(node: Arc<Node>) {
             let is_master = !replication.is_following();
             if is_master {
                 replication.log.activate(new_id);
-                replication.wanted.store(true, std::sync::atomic::Ordering::SeqCst);
+                replication.is_propagating.store(true, std::sync::atomic::Ordering::SeqCst);
             }
             let readers: Vec<(LogReader, StreamPoint)> =
                 (0..count).map(|_| replication.log.attach_at_end(is_master)).collect();
@@ -176,15 +176,15 @@ async fn begin_together(node: Arc<Node>) {
             (readers, snapshot)
         })
         .await;
-    let mut outlets = Outlets::default();
+    let mut sinks = ReplicaSinks::default();
     for (waiting, (reader, point)) in waiting.into_iter().zip(readers) {
-        let body = outlets.open(waiting.takes_mark);
+        let body = sinks.open(waiting.supports_eof);
         // A disconnected replica is detected when its chunk channel closes.
         let _gone = waiting.start.send(Started { point, reader, body });
     }
     let thread = std::thread::Builder::new().name("snapshot".into());
     let running = Running { node: node.clone(), progress };
-    if let Err(error) = thread.spawn(move || run(&running, snapshot, outlets)) {
+    if let Err(error) = thread.spawn(move || run(&running, snapshot, sinks)) {
         tracing::error!("cannot start the snapshot thread: {error}");
     }
 }
@@ -204,7 +204,7 @@ impl Drop for Running {
 
 /// The destinations of the RDB chunks.
 #[derive(Default)]
-struct Outlets {
+struct ReplicaSinks {
     streams: Vec<mpsc::Sender<Chunk>>,
     spools: Vec<oneshot::Sender<Spool>>,
     /// The spill file for slow replicas.
@@ -213,9 +213,9 @@ struct Outlets {
     served: usize,
 }
 
-impl Outlets {
-    fn open(&mut self, takes_mark: bool) -> Body {
-        if takes_mark {
+impl ReplicaSinks {
+    fn open(&mut self, supports_eof: bool) -> Body {
+        if supports_eof {
             let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
             self.streams.push(sender);
             Body::Marked { mark: new_mark(), chunks }
@@ -241,30 +241,30 @@ pub(super) fn new_mark() -> [u8; 40] {
 }
 
 /// Generates the snapshot on this thread, for all waiting replicas.
-fn run(running: &Running, snapshot: Snapshot, mut outlets: Outlets) {
-    stand_back();
+fn run(running: &Running, snapshot: Snapshot, mut sinks: ReplicaSinks) {
+    lower_priority();
     let begun = clock::boot_now();
-    let outcome = outlets.serve(&running.node, snapshot);
+    let outcome = sinks.serve(&running.node, snapshot);
     let took = clock::boot_now().since(begun).0;
     match outcome {
         Ok(bytes) => {
-            let (replicas, took_ms) = (outlets.served, took);
+            let (replicas, took_ms) = (sinks.served, took);
             tracing::info!(bytes, replicas, took_ms, "a snapshot for replicas is complete");
         }
         Err(error) => {
             tracing::warn!("a snapshot for replicas failed: {error}");
-            for stream in outlets.streams.drain(..) {
+            for stream in sinks.streams.drain(..) {
                 // Ignore replicas that have disconnected.
                 let _gone = stream.blocking_send(Err(error.to_string()));
             }
-            for spool in outlets.spools.drain(..) {
+            for spool in sinks.spools.drain(..) {
                 let _gone = spool.send(Err(error.to_string()));
             }
         }
     }
 }
 
-impl Outlets {
+impl ReplicaSinks {
     fn serve(&mut self, node: &Node, snapshot: Snapshot) -> io::Result<u64> {
         let dir = node.live.load().settings.dir.clone();
         let mut file = if self.spools.is_empty() { None } else { Some(spool_file(&dir)?) };
@@ -295,7 +295,7 @@ impl Outlets {
                 tracing::info!("replicas are slow: the rest of their data set goes through a file");
                 self.spill = Some(spool_file(dir)?);
             } else {
-                std::thread::sleep(PAUSE);
+                std::thread::sleep(SEND_POLL_INTERVAL);
             }
         }
         match &mut self.spill {

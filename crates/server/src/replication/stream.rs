@@ -7,23 +7,23 @@ use std::time::Duration;
 
 use slotward_failover::{LeasePing, NodeEvent};
 use slotward_keyspace::DbIndex;
-use slotward_replication::{Frames, Freshness, LinkEvent, StreamParser, Target, Unit, Units};
+use slotward_replication::{Freshness, LinkDecoder, LinkEvent, StreamParser, Target, Unit, Units};
 use slotward_resp::{Args, encode_command};
 use slotward_types::{Millis, ReplOffset};
 use smallvec::SmallVec;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::execution::apply::{Applier, GROUP, ParallelApplier, Simple, Unapplied};
+use crate::execution::apply::{Applier, ApplyError, GROUP, ParallelApplier, SingleKeyCommand};
 use crate::execution::script;
 use crate::node::Node;
 use crate::platform::clock;
-use crate::replication::follower::{Broken, Follower, Orders, TICK};
+use crate::replication::follower::{Follower, LinkError, TICK, TargetReceiver};
 use crate::replication::wire::Wire;
 
 /// Size of the read buffer.
 pub(super) const READ_BYTES: usize = 256 << 10;
 /// Time limit for draining received data before closing the link.
-const DRAIN: Duration = Duration::from_millis(200);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A link whose stream is being applied.
 pub(super) struct Streaming<'f> {
@@ -31,10 +31,10 @@ pub(super) struct Streaming<'f> {
     pub(super) wire: Wire,
     pub(super) parser: StreamParser,
     /// In a managed shard, separates stamps from stream bytes.
-    pub(super) frames: Option<Frames>,
+    pub(super) frames: Option<LinkDecoder>,
     pub(super) freshness: Freshness,
     /// An acknowledged offset that was not durable yet. It is acknowledged again after the fsync.
-    pub(super) owes: Option<ReplOffset>,
+    pub(super) pending_fsync_ack: Option<ReplOffset>,
 }
 
 /// Streaming ends only with an error.
@@ -42,45 +42,45 @@ pub(super) enum Never {}
 
 impl Streaming<'_> {
     /// Applies the stream until the link fails or the target changes.
-    pub(super) async fn run(mut self, orders: &mut Orders) -> Result<Never, Broken> {
+    pub(super) async fn run(mut self, targets: &mut TargetReceiver) -> Result<Never, LinkError> {
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut heard = Instant::now();
+        let mut last_io = Instant::now();
         self.apply_received().await?;
         loop {
             let link = self.follower.link();
             tokio::select! {
                 biased;
-                _ = orders.changed() => {
+                _ = targets.changed() => {
                     self.drain().await;
-                    return Err(Broken::Replaced);
+                    return Err(LinkError::Replaced);
                 }
                 () = link.notify.notified() => {
-                    let answer = link.answer.lock().take();
+                    let lease_ack = link.lease_ack.lock().take();
                     // An acknowledgement meant for an earlier master would be a false promise to
                     // this one (rule 8).
-                    let us = self.follower.order.members.map(|(us, _)| us.epoch);
-                    if let Some((_, sent)) = answer.filter(|(epoch, _)| Some(*epoch) == us) {
+                    let ours = self.follower.target.members.map(|(ours, _)| ours.epoch);
+                    if let Some((_, sent)) = lease_ack.filter(|(epoch, _)| Some(*epoch) == ours) {
                         self.acknowledge(Some(sent)).await?;
                     }
                 }
-                () = self.follower.node.aof.synced().notified(), if self.owes.is_some() => {
-                    if self.follower.node.aof.durable() >= self.owes {
-                        self.owes = None;
+                () = self.follower.node.aof.synced().notified(), if self.pending_fsync_ack.is_some() => {
+                    if self.follower.node.aof.durable() >= self.pending_fsync_ack {
+                        self.pending_fsync_ack = None;
                         self.acknowledge(None).await?;
                     }
                 }
                 _ = ticks.tick() => {
-                    if heard.elapsed() > self.wire.patience() {
-                        return Err(Broken::Silent);
+                    if last_io.elapsed() > self.wire.repl_timeout() {
+                        return Err(LinkError::TimedOut);
                     }
                     self.acknowledge(None).await?;
                 }
                 ready = self.wire.stream.readable() => {
                     ready?;
                     if self.wire.read_now()? {
-                        heard = Instant::now();
-                        link.heard();
+                        last_io = Instant::now();
+                        link.record_io();
                         self.apply_received().await?;
                     }
                 }
@@ -92,7 +92,7 @@ impl Streaming<'_> {
     async fn drain(&mut self) {
         // Let the runtime poll for data that arrived while this thread was busy or stopped.
         tokio::task::yield_now().await;
-        let deadline = Instant::now() + DRAIN;
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
         while Instant::now() < deadline {
             match self.wire.read_now() {
                 Ok(true) => {
@@ -108,9 +108,9 @@ impl Streaming<'_> {
         }
     }
 
-    async fn apply_received(&mut self) -> Result<(), Broken> {
+    async fn apply_received(&mut self) -> Result<(), LinkError> {
         let received = std::mem::take(&mut self.wire.received);
-        let came = clock::boot_now();
+        let received_at = clock::boot_now();
         let mut ack_wanted = false;
         match &mut self.frames {
             None => self.parser.feed(&received),
@@ -120,15 +120,15 @@ impl Streaming<'_> {
                 frames.feed(&received, |event| match event {
                     LinkEvent::Stream(bytes) => parser.feed(bytes),
                     LinkEvent::Stamp { sent, lease, log_end } => {
-                        self.freshness.on_stamp(came, sent, log_end);
+                        self.freshness.on_stamp(received_at, sent, log_end);
                         stamp = Some((sent, lease));
                     }
-                    LinkEvent::Ask => ack_wanted = true,
+                    LinkEvent::AckRequest => ack_wanted = true,
                 })?;
                 if let (Some((sent, lease)), Some((_, master))) =
-                    (stamp, self.follower.order.members)
+                    (stamp, self.follower.target.members)
                 {
-                    self.follower.node.replication.tell(NodeEvent::LeasePing(LeasePing {
+                    self.follower.node.replication.emit_event(NodeEvent::LeasePing(LeasePing {
                         from: slotward_topology::Member {
                             node: master.node,
                             incarnation: master.incarnation,
@@ -148,15 +148,15 @@ impl Streaming<'_> {
         match self.apply_units(is_behind).await {
             Ok(is_wanted) => ack_wanted |= is_wanted,
             Err(broken) => {
-                if let Broken::Unapplied(unapplied) = &broken {
-                    self.follower.on_unapplied(unapplied).await;
+                if let LinkError::Apply(unapplied) = &broken {
+                    self.follower.on_apply_error(unapplied).await;
                 }
                 return Err(broken);
             }
         }
         self.follower.node.replication.wake();
         let as_of = match self.frames {
-            None => Some(came),
+            None => Some(received_at),
             Some(_) => self.freshness.on_applied(self.follower.node.replication.log.end()),
         };
         if let Some(as_of) = as_of {
@@ -166,13 +166,14 @@ impl Streaming<'_> {
             self.acknowledge(None).await?;
             let node = &self.follower.node;
             let end = node.replication.log.end();
-            self.owes = node.aof.durable().filter(|durable| *durable < end).map(|_| end);
+            self.pending_fsync_ack =
+                node.aof.durable().filter(|durable| *durable < end).map(|_| end);
         }
         Ok(())
     }
 
     /// Applies all complete units. Returns whether the master requested an acknowledgement.
-    async fn apply_units(&mut self, is_behind: bool) -> Result<bool, Broken> {
+    async fn apply_units(&mut self, is_behind: bool) -> Result<bool, LinkError> {
         let (worker, node) = (&self.follower.worker, &self.follower.node);
         let mut applier = Applier::new(worker);
         // While the replica keeps up, one thread suffices and uses less CPU time.
@@ -184,20 +185,23 @@ impl Streaming<'_> {
             if units.is_empty() {
                 break;
             }
-            let done =
-                if parallel.is_none() { apply_simple(&mut applier, node, &units) } else { 0 };
+            let done = if parallel.is_none() {
+                apply_single_key_units(&mut applier, node, &units)
+            } else {
+                0
+            };
             applier.outcome()?;
             for unit in units.iter().skip(done) {
                 ack_wanted |= unit.ack_wanted;
                 let commands: SmallVec<[(DbIndex, Args<'_>); 4]> =
                     unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();
                 if let Some(parallel) = &mut parallel {
-                    let is_taken = parallel.take(&commands);
+                    let is_taken = parallel.try_queue(&commands);
                     if is_taken {
                         applied.add(&unit);
                     }
                     if !is_taken || parallel.is_full() {
-                        parallel.finish(|| applied.keep(node)).await?;
+                        parallel.finish(|| applied.append_to_log(node)).await?;
                     }
                     if is_taken {
                         continue;
@@ -205,28 +209,28 @@ impl Streaming<'_> {
                 }
                 if commands.is_empty() {
                     let _inside = worker.participant.enter();
-                    keep_verbatim(node, &unit, Target::Barrier);
+                    append_unit(node, &unit, Target::Barrier);
                     continue;
                 }
-                Unapplied::check(node, &commands)?;
-                let keep = || keep_verbatim(node, &unit, Target::Barrier);
+                ApplyError::check(node, &commands)?;
+                let append_to_log = || append_unit(node, &unit, Target::Barrier);
                 if commands.iter().any(|(_, argv)| script::is_script(node, *argv)) {
                     // Masters before Redis 5 replicate scripts instead of their effects.
-                    run_scripts(&mut applier, &commands, keep).await?;
+                    run_scripts(&mut applier, &commands, append_to_log).await?;
                 } else {
-                    applier.apply(&commands, keep).await;
+                    applier.apply(&commands, append_to_log).await;
                     applier.outcome()?;
                 }
             }
         }
         if let Some(mut parallel) = parallel {
-            parallel.finish(|| applied.keep(node)).await?;
+            parallel.finish(|| applied.append_to_log(node)).await?;
         }
         Ok(ack_wanted)
     }
 
     /// Acknowledges our offset, echoing the master's stamp if given.
-    pub(super) async fn acknowledge(&self, sent: Option<u64>) -> Result<(), Broken> {
+    pub(super) async fn acknowledge(&self, sent: Option<u64>) -> Result<(), LinkError> {
         let node = &self.follower.node;
         let offset = node.replication.log.end();
         let durable = node.aof.durable();
@@ -249,7 +253,7 @@ async fn run_scripts(
     applier: &mut Applier<'_>,
     commands: &[(DbIndex, Args<'_>)],
     after: impl FnOnce(),
-) -> Result<(), Unapplied> {
+) -> Result<(), ApplyError> {
     let (worker, mut after) = (applier.worker(), Some(after));
     for (index, command @ (db, argv)) in commands.iter().enumerate() {
         let is_last = index + 1 == commands.len();
@@ -266,19 +270,19 @@ async fn run_scripts(
 }
 
 /// Applies the leading units that are single-key commands. Returns their count.
-fn apply_simple(applier: &mut Applier<'_>, node: &Node, units: &Units<'_>) -> usize {
-    let mut simple = SmallVec::<[Simple<'_>; GROUP]>::new();
+fn apply_single_key_units(applier: &mut Applier<'_>, node: &Node, units: &Units<'_>) -> usize {
+    let mut simple = SmallVec::<[SingleKeyCommand<'_>; GROUP]>::new();
     for unit in units.iter() {
         let mut commands = unit.commands();
         let (Some((db, argv)), None) = (commands.next(), commands.next()) else { break };
-        let Some(command) = Simple::of(node, DbIndex(db), argv) else { break };
+        let Some(command) = SingleKeyCommand::of(node, DbIndex(db), argv) else { break };
         simple.push(command);
     }
     if simple.is_empty() {
         return 0;
     }
     let _inside = applier.worker().participant.enter();
-    let count = applier.apply_simple(&simple);
+    let count = applier.apply_single_key(&simple);
     if let Some(last) = count.checked_sub(1).and_then(|last| units.iter().nth(last)) {
         let log = &node.replication.log;
         let end = log.append_verbatim(units.bytes(0..count), last.db, Target::Barrier);
@@ -303,7 +307,7 @@ impl Applied {
     }
 
     /// Appends the bytes to our log verbatim.
-    fn keep(&mut self, node: &Node) {
+    fn append_to_log(&mut self, node: &Node) {
         let end = node.replication.log.append_verbatim(&self.bytes, self.db, Target::Barrier);
         assert_eq!(end, self.end, "a replica's log offset must match its master's");
         self.bytes.clear();
@@ -311,7 +315,7 @@ impl Applied {
 }
 
 /// Appends a unit's bytes to our log verbatim.
-fn keep_verbatim(node: &Node, unit: &Unit<'_>, target: Target) {
+fn append_unit(node: &Node, unit: &Unit<'_>, target: Target) {
     let log = &node.replication.log;
     let end = match unit.is_signal {
         true => {

@@ -21,10 +21,10 @@ const INHERITED: Millis = Millis(60_000);
 
 /// The schedule of timestamps.
 #[derive(Debug)]
-pub(super) struct Times {
+pub(super) struct LogTimestamps {
     next: AtomicI64,
     until: AtomicI64,
-    turn: Mutex<Marks>,
+    marks: Mutex<Marks>,
 }
 
 #[derive(Debug, Default)]
@@ -35,15 +35,19 @@ struct Marks {
     slots: String,
 }
 
-impl Default for Times {
+impl Default for LogTimestamps {
     fn default() -> Self {
-        Times { next: AtomicI64::new(NEVER), until: AtomicI64::new(0), turn: Mutex::default() }
+        LogTimestamps {
+            next: AtomicI64::new(NEVER),
+            until: AtomicI64::new(0),
+            marks: Mutex::default(),
+        }
     }
 }
 
-impl Times {
+impl LogTimestamps {
     /// Enables timestamps at least until `until`.
-    fn want(&self, until: UnixMillis) {
+    fn enable_until(&self, until: UnixMillis) {
         self.until.fetch_max(until.0, Ordering::AcqRel);
         // If disabled, make a timestamp due immediately; otherwise keep the schedule.
         let _other = self.next.compare_exchange(NEVER, 0, Ordering::AcqRel, Ordering::Relaxed);
@@ -58,8 +62,8 @@ impl Times {
     /// Appends a timestamp unless another thread just did. Every writer that finds one due calls
     /// this before its own append.
     #[cold]
-    fn tell(&self, now: UnixMillis, mut append: impl FnMut(&str)) {
-        let mut marks = self.turn.lock();
+    fn append_if_due(&self, now: UnixMillis, mut append: impl FnMut(&str)) {
+        let mut marks = self.marks.lock();
         if !self.is_due(now) {
             return;
         }
@@ -81,21 +85,21 @@ impl Times {
 impl Replication {
     /// Appends a timestamp if due. Call before appending a command read at `now` or earlier.
     #[inline]
-    pub(crate) fn tell_time(&self, now: UnixMillis) {
+    pub(crate) fn append_timestamp(&self, now: UnixMillis) {
         if self.times.is_due(now) {
-            self.times.tell(now, |mark| self.append_signal(&[b"PING", mark.as_bytes()]));
+            self.times.append_if_due(now, |mark| self.append_signal(&[b"PING", mark.as_bytes()]));
         }
     }
 
     /// Enables timestamps for this duration. The caller is inside the barrier and may append.
-    pub(crate) fn tell_times_for(&self, now: UnixMillis, millis: Millis) {
-        self.times.want(UnixMillis(now.0.saturating_add_unsigned(millis.0)));
-        self.tell_time(now);
+    pub(crate) fn enable_timestamps_for(&self, now: UnixMillis, millis: Millis) {
+        self.times.enable_until(UnixMillis(now.0.saturating_add_unsigned(millis.0)));
+        self.append_timestamp(now);
     }
 
     /// To be called before new slots are served, and before the keys of former ones are removed.
     pub(crate) fn on_slots(&self, version: u64, owned: &SlotRanges, importing: &SlotRanges) {
-        let mut marks = self.times.turn.lock();
+        let mut marks = self.times.marks.lock();
         marks.slots = format!("slots {version};{owned};{importing}");
         if self.times.next.load(Ordering::Acquire) != NEVER {
             self.times.next.store(0, Ordering::Release);
@@ -105,7 +109,7 @@ impl Replication {
     /// Records a timestamp from the master, so that this node continues them if promoted.
     pub(super) fn on_second(&self, second: i64) {
         let marks = second.saturating_mul(1000);
-        self.times.want(UnixMillis(marks.saturating_add_unsigned(INHERITED.0)));
+        self.times.enable_until(UnixMillis(marks.saturating_add_unsigned(INHERITED.0)));
         self.times.next.store(marks.saturating_add(1000), Ordering::Release);
     }
 }
@@ -115,21 +119,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_second_is_told_once_and_only_while_somebody_wants_it() {
-        let times = Times::default();
+    fn each_second_is_logged_once_while_enabled() {
+        let times = LogTimestamps::default();
         let mut marks = Vec::new();
-        let mut tell = |now| {
+        let mut append_if_due = |now| {
             if times.is_due(UnixMillis(now)) {
-                times.tell(UnixMillis(now), |second| marks.push(second.parse::<i64>().unwrap()));
+                times.append_if_due(UnixMillis(now), |second| {
+                    marks.push(second.parse::<i64>().unwrap())
+                });
             }
         };
-        tell(5000);
-        times.want(UnixMillis(9000));
+        append_if_due(5000);
+        times.enable_until(UnixMillis(9000));
         for now in [5100, 5999, 6000, 6000, 5999, 8500, 8999, 9001, 10_000] {
-            tell(now);
+            append_if_due(now);
         }
-        times.want(UnixMillis(20_000));
-        tell(10_100);
+        times.enable_until(UnixMillis(20_000));
+        append_if_due(10_100);
         assert_eq!(marks, [5, 6, 8, 10]);
     }
 }

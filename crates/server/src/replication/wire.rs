@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use super::follower::{Broken, TICK};
+use super::follower::{LinkError, TICK};
 use super::stream::READ_BYTES;
 use crate::execution::worker::Worker;
 use crate::node::Node;
@@ -20,30 +20,30 @@ use crate::services::clients::{Client, mark};
 const LINE_BYTES_MAX: usize = 4096;
 
 /// The current `repl-timeout`.
-pub(super) fn patience(node: &Node) -> Duration {
+pub(super) fn repl_timeout(node: &Node) -> Duration {
     Duration::from_secs(node.live.load().settings.repl_timeout)
 }
 
 /// The link's entry in the client list, through which it can be killed.
-struct ShownClient {
+struct ClientEntry {
     node: Arc<Node>,
     client: Arc<Client>,
 }
 
-impl ShownClient {
-    fn enter(worker: &Worker, stream: &Stream) -> io::Result<ShownClient> {
+impl ClientEntry {
+    fn enter(worker: &Worker, stream: &Stream) -> io::Result<ClientEntry> {
         let node = worker.node.clone();
         let (peer, _) = stream.addresses()?;
         let (socket, now) = (stream.as_raw_fd(), clock::unix_now());
-        let client = node.clients.enter(socket, Peer::Tcp(peer), now, worker.index);
+        let client = node.clients.register(socket, Peer::Tcp(peer), now, worker.index);
         client.mark(mark::MASTER, true);
-        Ok(ShownClient { node, client })
+        Ok(ClientEntry { node, client })
     }
 }
 
-impl Drop for ShownClient {
+impl Drop for ClientEntry {
     fn drop(&mut self) {
-        self.node.clients.leave(self.client.id);
+        self.node.clients.unregister(self.client.id);
         self.client.forget_socket();
     }
 }
@@ -51,7 +51,7 @@ impl Drop for ShownClient {
 /// The socket and its unconsumed input.
 pub(super) struct Wire {
     /// Dropped first, since it refers to the socket's descriptor.
-    client: ShownClient,
+    client: ClientEntry,
     pub(super) stream: Stream,
     pub(super) received: Vec<u8>,
     /// The read buffer.
@@ -61,29 +61,29 @@ pub(super) struct Wire {
 impl Wire {
     /// Registers the connection in the client list.
     pub(super) fn new(worker: &Worker, stream: Stream) -> io::Result<Wire> {
-        let client = ShownClient::enter(worker, &stream)?;
+        let client = ClientEntry::enter(worker, &stream)?;
         Ok(Wire { client, stream, received: Vec::new(), chunk: vec![0; READ_BYTES].into() })
     }
 
     /// The current `repl-timeout`.
-    pub(super) fn patience(&self) -> Duration {
-        patience(&self.client.node)
+    pub(super) fn repl_timeout(&self) -> Duration {
+        repl_timeout(&self.client.node)
     }
 
-    pub(super) async fn write(&self, bytes: &[u8]) -> Result<(), Broken> {
-        let written = timeout(self.patience(), self.stream.write_all(bytes)).await;
-        Ok(written.map_err(|_| Broken::Silent)??)
+    pub(super) async fn write(&self, bytes: &[u8]) -> Result<(), LinkError> {
+        let written = timeout(self.repl_timeout(), self.stream.write_all(bytes)).await;
+        Ok(written.map_err(|_| LinkError::TimedOut)??)
     }
 
     /// Waits for bytes and appends them to `received`.
-    pub(super) async fn read(&mut self) -> Result<(), Broken> {
+    pub(super) async fn read(&mut self) -> Result<(), LinkError> {
         let begun = Instant::now();
         loop {
             match timeout(TICK, self.stream.readable()).await {
                 Ok(ready) => ready?,
                 // The setting may change meanwhile.
-                Err(_) if begun.elapsed() < self.patience() => continue,
-                Err(_) => return Err(Broken::Silent),
+                Err(_) if begun.elapsed() < self.repl_timeout() => continue,
+                Err(_) => return Err(LinkError::TimedOut),
             }
             if self.read_now()? {
                 return Ok(());
@@ -92,14 +92,14 @@ impl Wire {
     }
 
     /// Reads without blocking. Returns `false` if nothing was available.
-    pub(super) fn read_now(&mut self) -> Result<bool, Broken> {
+    pub(super) fn read_now(&mut self) -> Result<bool, LinkError> {
         match self.stream.try_read(&mut self.chunk) {
-            Ok(0) => Err(Broken::Closed),
+            Ok(0) => Err(LinkError::Closed),
             Ok(read) => {
                 self.received.extend_from_slice(&self.chunk[..read]);
-                let ShownClient { node, client } = &self.client;
+                let ClientEntry { node, client } = &self.client;
                 client.bytes_in.add(read as u64);
-                node.stats.rare.replication_in.fetch_add(read as u64, Ordering::Relaxed);
+                node.stats.shared.replication_in.fetch_add(read as u64, Ordering::Relaxed);
                 Ok(true)
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(false),
@@ -108,7 +108,7 @@ impl Wire {
     }
 
     /// The next line, without its terminator.
-    pub(super) async fn line(&mut self) -> Result<Vec<u8>, Broken> {
+    pub(super) async fn line(&mut self) -> Result<Vec<u8>, LinkError> {
         loop {
             if let Some(end) = memchr::memchr(b'\n', &self.received) {
                 let mut line: Vec<u8> = self.received.drain(..=end).collect();
@@ -119,7 +119,7 @@ impl Wire {
                 return Ok(line);
             }
             if self.received.len() > LINE_BYTES_MAX {
-                return Err(Broken::EndlessLine);
+                return Err(LinkError::LineTooLong);
             }
             self.read().await?;
         }

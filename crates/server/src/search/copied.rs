@@ -19,7 +19,8 @@ pub(super) struct Sources {
 impl Sources {
     pub(super) fn of(definition: &Definition) -> Sources {
         let fields = definition.fields.iter().map(|field| field.source.clone());
-        let mut names: Vec<_> = fields.chain(definition.own_sources().map(Box::from)).collect();
+        let mut names: Vec<_> =
+            fields.chain(definition.metadata_sources().map(Box::from)).collect();
         names.sort_unstable();
         names.dedup();
         let all = definition.filter.is_some() && definition.key_type == KeyType::Hash;
@@ -27,7 +28,7 @@ impl Sources {
     }
 
     /// Copies the needed fields. `None` if the value has the wrong type for this index.
-    pub(super) fn copy(&self, key: &[u8], value: &ValueRef<'_>) -> Option<Copied> {
+    pub(super) fn copy(&self, key: &[u8], value: &ValueRef<'_>) -> Option<DocumentCopy> {
         let fields = match (self.key_type, value) {
             (KeyType::Hash, ValueRef::Hash(hash)) if self.all => {
                 let field = |text: Vec<u8>| Content::One(Item::Text(Cow::Owned(text)));
@@ -50,18 +51,18 @@ impl Sources {
             }
             _ => return None,
         };
-        Some(Copied { key: key.into(), fields })
+        Some(DocumentCopy { key: key.into(), fields })
     }
 }
 
 /// An owned copy of a document's indexed fields.
 #[derive(Debug)]
-pub(super) struct Copied {
+pub(super) struct DocumentCopy {
     pub(super) key: Box<[u8]>,
     fields: Vec<(Box<[u8]>, Content<'static>)>,
 }
 
-impl Document for Copied {
+impl Document for DocumentCopy {
     fn key(&self) -> &[u8] {
         &self.key
     }
@@ -70,13 +71,13 @@ impl Document for Copied {
         let found = self.fields.binary_search_by(|(name, _)| (**name).cmp(source));
         match found.map(|at| &self.fields[at].1) {
             Err(_) | Ok(Content::Missing) => Content::Missing,
-            Ok(Content::One(item)) => Content::One(lend(item)),
-            Ok(Content::List(items)) => Content::List(items.iter().map(lend).collect()),
+            Ok(Content::One(item)) => Content::One(borrow_item(item)),
+            Ok(Content::List(items)) => Content::List(items.iter().map(borrow_item).collect()),
         }
     }
 }
 
-fn lend<'a>(item: &'a Item<'static>) -> Item<'a> {
+fn borrow_item<'a>(item: &'a Item<'static>) -> Item<'a> {
     match item {
         Item::Text(text) => Item::Text(Cow::Borrowed(text)),
         Item::Number(number) => Item::Number(*number),
@@ -95,15 +96,15 @@ pub(super) fn with_dot(path: &str) -> Cow<'_, str> {
 }
 
 /// The values that a path matches. Empty if the path is invalid or too expensive.
-pub(super) fn places<'d>(document: &'d Json, path: &[u8]) -> Vec<Value<'d>> {
+pub(super) fn path_matches<'d>(document: &'d Json, path: &[u8]) -> Vec<Value<'d>> {
     let text = std::str::from_utf8(path).ok().map(with_dot);
     let path = text.as_deref().and_then(|text| Path::parse(text).ok());
     let found = path.and_then(|path| path.find(document).ok()).unwrap_or_default();
-    found.into_iter().map(|place| document.at(place)).collect()
+    found.into_iter().map(|position| document.at(position)).collect()
 }
 
 fn at_path(document: &Json, path: &[u8]) -> Content<'static> {
-    let found = places(document, path);
+    let found = path_matches(document, path);
     match found[..] {
         [] => Content::Missing,
         [one] => match one.get() {
@@ -144,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_lead_to_what_fields_take() {
+    fn paths_resolve_to_field_values() {
         let text = |text: &'static str| Item::Text(text.as_bytes().into());
         let json = r#"{"a":"x","n":[1,null,2.5],"o":{"p":null},"t":[{"u":"y"},{"u":"z"}]}"#;
         assert_eq!(read(json, "$.a"), Content::One(text("x")));

@@ -11,8 +11,8 @@ use slotward_topology::SlotRanges;
 use slotward_types::{Slot, slot_of};
 
 use super::commands::warnings::Warnings;
-use super::feed::Fed;
-use super::loader::{LOADS_AT_ONCE, Loader, prefetch};
+use super::feed::IndexProgress;
+use super::loader::{LOADS_PER_SLICE, Loader, prefetch};
 use super::{Search, SearchIndex};
 use crate::execution::call::NodeCall;
 use crate::platform::barrier::Participant;
@@ -21,59 +21,64 @@ use crate::platform::barrier::Participant;
 const STEPS: u32 = 4096;
 
 /// Converts a search error to a command error.
-pub(super) fn refusal(error: SearchError) -> CmdError {
+pub(super) fn command_error(error: SearchError) -> CmdError {
     CmdError::Other(error.to_string().into())
 }
 
 /// Yields to other clients, unless a transaction or script blocks them anyway.
-pub(super) async fn rest(call: &NodeCall<'_>) {
+pub(super) async fn yield_to_clients(call: &NodeCall<'_>) {
     if call.held.is_none() {
-        call.worker.give_way().await;
+        call.worker.yield_slice().await;
     }
 }
 
 /// Indexes all earlier writes before a query on this index.
 pub(super) async fn catch_up(call: &mut NodeCall<'_>, index: &SearchIndex) {
     let search = call.node.search.clone();
-    let (until, begun) = (search.now(), Instant::now());
+    let (until, begun) = (search.watermark(), Instant::now());
     loop {
         let scans = search.wants_help(index, begun.elapsed());
         if let Some(locked) = &mut call.held {
             // A transaction holds all slots, so no other thread can make progress.
-            if let Fed::More = step(&search, Some(locked), until, scans) {
+            if let IndexProgress::More = step(&search, Some(locked), until, scans) {
                 continue;
             }
             return;
         }
         let worker = call.worker.clone();
-        let fed = {
+        let progress = {
             let _inside = worker.participant.enter();
             step(&search, None, until, scans)
         };
-        let fed = match fed {
-            Fed::Blocked(slot) => {
+        let progress = match progress {
+            IndexProgress::Blocked(slot) => {
                 let (_inside, guard) = worker.lock(slot).await;
                 step(&search, Some(&mut Locked::from(guard)), until, scans)
             }
-            fed => fed,
+            progress => progress,
         };
-        if fed == Fed::Done {
+        if progress == IndexProgress::Done {
             return;
         }
-        rest(call).await;
+        yield_to_clients(call).await;
     }
 }
 
-fn step(search: &Search, mut held: Option<&mut Locked<'static>>, until: u64, scans: bool) -> Fed {
+fn step(
+    search: &Search,
+    mut held: Option<&mut Locked<'static>>,
+    until: u64,
+    scans: bool,
+) -> IndexProgress {
     match search.feed(held.as_deref_mut(), until) {
-        Fed::Done if scans => search.scan(held, None),
-        fed => fed,
+        IndexProgress::Done if scans => search.scan(held, None),
+        progress => progress,
     }
 }
 
 /// A breakdown of a query's run time.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Spent {
+pub(super) struct QueryTimings {
     /// Time spent in the index, and the number of documents found.
     pub(super) index: Duration,
     pub(super) documents: u64,
@@ -83,11 +88,11 @@ pub(super) struct Spent {
 }
 
 /// A running query.
-pub(super) struct Looking {
+pub(super) struct RunningQuery {
     index: Arc<SearchIndex>,
     run: Run,
     loader: Loader,
-    time_max: Option<Duration>,
+    timeout: Option<Duration>,
     begun: Instant,
     /// More documents may match.
     has_more: bool,
@@ -95,10 +100,10 @@ pub(super) struct Looking {
     pub(super) timed_out: bool,
     /// The index was still being built during the query.
     was_incomplete: bool,
-    pub(super) spent: Spent,
+    pub(super) spent: QueryTimings,
 }
 
-impl Looking {
+impl RunningQuery {
     /// Starts a query, restricted to `slots` if given. `names` are the row columns. A timeout of 0
     /// means none.
     pub(super) fn new(
@@ -107,18 +112,18 @@ impl Looking {
         names: &[Box<[u8]>],
         (dialect, timeout_ms): (Dialect, u64),
         slots: Option<&SlotRanges>,
-    ) -> Looking {
+    ) -> RunningQuery {
         if let Some(slots) = slots {
             run.only_partitions(slots.slots().map(Slot::index));
         }
         let loader = Loader::new(&index.definition(), run.columns(), names, dialect);
-        let time_max = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
-        let (begun, spent) = (Instant::now(), Spent::default());
-        Looking {
+        let timeout = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
+        let (begun, spent) = (Instant::now(), QueryTimings::default());
+        RunningQuery {
             index,
             run,
             loader,
-            time_max,
+            timeout,
             begun,
             has_more: true,
             timed_out: false,
@@ -134,18 +139,18 @@ impl Looking {
     }
 
     /// Restarts the timeout.
-    pub(super) fn begin_time(&mut self) {
+    pub(super) fn restart_timeout(&mut self) {
         (self.begun, self.timed_out) = (Instant::now(), false);
     }
 
     /// Whether more documents may match and the query has not timed out.
-    pub(super) fn can_go_on(&self) -> bool {
+    pub(super) fn can_continue(&self) -> bool {
         self.has_more && !self.timed_out
     }
 
     /// Whether the last batch still needs document values loaded.
     pub(super) fn is_loading(&self) -> bool {
-        !self.loader.waiting().is_empty()
+        !self.loader.pending().is_empty()
     }
 
     /// See [`Run::progress`].
@@ -164,8 +169,8 @@ impl Looking {
             self.load(call, batch).await;
             self.spent.loads += begun.elapsed();
         }
-        if self.can_go_on() {
-            rest(call).await;
+        if self.can_continue() {
+            yield_to_clients(call).await;
         }
     }
 
@@ -191,7 +196,7 @@ impl Looking {
     fn find(&mut self, search: &Search, batch: &mut Batch) {
         self.was_incomplete |= search.is_scanning(&self.index);
         let begun = Instant::now();
-        self.index.look(|content| {
+        self.index.read(|content| {
             self.has_more = self.run.step(&content.index, STEPS, batch);
             if self.loader.is_needed() {
                 let keys = batch.rows.iter().map(|row| content.key(row.0).map(Box::from));
@@ -201,14 +206,14 @@ impl Looking {
         let now = Instant::now();
         self.spent.index += now - begun;
         self.spent.documents += batch.rows.len() as u64;
-        self.spent.loaded += self.loader.waiting().len() as u64;
-        self.timed_out = self.has_more && self.time_max.is_some_and(|max| now - self.begun > max);
+        self.spent.loaded += self.loader.pending().len() as u64;
+        self.timed_out = self.has_more && self.timeout.is_some_and(|max| now - self.begun > max);
     }
 
     /// Loads the values of all pending rows.
     async fn load(&mut self, call: &mut NodeCall<'_>, batch: &mut Batch) {
-        for number in 0..self.loader.waiting().len() {
-            prepare_loads(call, self.loader.waiting(), number).await;
+        for number in 0..self.loader.pending().len() {
+            prepare_loads(call, self.loader.pending(), number).await;
             match self.loader.next_slot() {
                 Some(slot) => {
                     call.in_slot(slot, DbIndex(0), |view, _| self.loader.put(Some(view), batch))
@@ -223,11 +228,11 @@ impl Looking {
 /// Call before loading each document, with the remaining keys (starting with its own) and the
 /// number already loaded. Periodically yields and prefetches the next documents.
 pub(super) async fn prepare_loads(call: &NodeCall<'_>, keys: &[Option<Box<[u8]>>], before: usize) {
-    if !before.is_multiple_of(LOADS_AT_ONCE) || call.held.is_some() {
+    if !before.is_multiple_of(LOADS_PER_SLICE) || call.held.is_some() {
         return;
     }
     if before > 0 {
-        rest(call).await;
+        yield_to_clients(call).await;
     }
     prefetch(call.node.keyspace, &call.worker.participant.enter(), keys);
 }

@@ -15,29 +15,29 @@ use slotward_search::Threads;
 use slotward_types::Slot;
 
 use super::Search;
-use super::copied::Copied;
-use super::helpers::Helpers;
+use super::copied::DocumentCopy;
+use super::helpers::IndexingPool;
 use super::index::SearchIndex;
 use super::linking::link_many;
 use crate::platform::barrier::Participant;
 use crate::platform::clock;
-use crate::platform::threads::{Courtesy, stand_back};
+use crate::platform::threads::{Yielder, lower_priority};
 
 /// The indexing time slice.
-pub(super) const STRETCH: Duration = Duration::from_micros(250);
+pub(super) const TIME_SLICE: Duration = Duration::from_micros(250);
 /// Inbox length that wakes the indexer thread.
 const KEYS_TO_WAKE: usize = 256;
 /// The indexer's polling interval, which backs off exponentially while it is not woken.
 const PERIOD: Duration = Duration::from_millis(10);
 const PERIOD_MAX: Duration = Duration::from_millis(500);
 /// Delay before retrying a locked slot.
-const MOMENT: Duration = Duration::from_micros(50);
+const LOCK_RETRY_DELAY: Duration = Duration::from_micros(50);
 /// Steps of deferred index work per lock acquisition.
 const STEPS: u32 = 2000;
 
 /// The outcome of an indexing time slice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Fed {
+pub(crate) enum IndexProgress {
     /// Caught up.
     Done,
     /// More work remains.
@@ -47,14 +47,14 @@ pub(crate) enum Fed {
 }
 
 /// A key's document, copied for each index that covers it.
-type Copies = Vec<(Arc<SearchIndex>, Option<Copied>)>;
+type Copies = Vec<(Arc<SearchIndex>, Option<DocumentCopy>)>;
 
 impl Search {
     /// Indexes keys changed before `until` ([`Search::watermark`]), for one time slice. The caller
     /// is inside the barrier and may hold slots.
-    pub(crate) fn feed(&self, mut held: Option<&mut Locked<'static>>, until: u64) -> Fed {
+    pub(crate) fn feed(&self, mut held: Option<&mut Locked<'static>>, until: u64) -> IndexProgress {
         if !self.inbox.is_behind(until) && self.in_flight.try_read().is_some() {
-            return Fed::Done;
+            return IndexProgress::Done;
         }
         let _feeding = (self.feeding.lock(), self.in_flight.write());
         let begun = Instant::now();
@@ -67,16 +67,16 @@ impl Search {
                     Some(guard) => self.copy(&key, &mut Locked::from(guard)),
                     None => {
                         self.inbox.put_back(key);
-                        return Fed::Blocked(slot);
+                        return IndexProgress::Blocked(slot);
                     }
                 },
             };
             self.put(&key, copies);
-            if begun.elapsed() > STRETCH {
-                return Fed::More;
+            if begun.elapsed() > TIME_SLICE {
+                return IndexProgress::More;
             }
         }
-        Fed::Done
+        IndexProgress::Done
     }
 
     /// Updates each index with its copy of a written key.
@@ -84,9 +84,9 @@ impl Search {
         for (index, document) in copies {
             index.change(|content| {
                 if content.put(key, document.as_ref()) {
-                    content.unfit.remove(key);
+                    content.failed_keys.remove(key);
                 } else if self.is_scanning(&index) {
-                    content.unfit.insert(key.into());
+                    content.failed_keys.insert(key.into());
                 }
             });
         }
@@ -109,18 +109,19 @@ impl Search {
     }
 
     /// Runs deferred index work for one time slice. Returns whether more remains.
-    fn tidy(&self) -> bool {
+    fn run_deferred_work(&self) -> bool {
         let indexes: Vec<_> = self.catalog.read().indexes.values().cloned().collect();
         let begun = Instant::now();
         let mut has_more = false;
         for index in indexes {
-            if !self.is_scanning(&index) && index.look(|content| content.unfit.capacity() > 0) {
-                index.content.write().unfit = HashSet::new();
+            if !self.is_scanning(&index) && index.read(|content| content.failed_keys.capacity() > 0)
+            {
+                index.content.write().failed_keys = HashSet::new();
             }
             has_more |= link_many(&index, || self.has_documents_waiting());
             // Release the lock between steps, so that readers can run.
             while index.content.write().index.work(STEPS) {
-                if begun.elapsed() > STRETCH {
+                if begun.elapsed() > TIME_SLICE {
                     has_more = true;
                     break;
                 }
@@ -135,9 +136,9 @@ impl Search {
     }
 
     /// Queues a changed key if an index covers it. Its slot must be locked.
-    pub(super) fn note(&self, key: &[u8]) {
+    pub(super) fn enqueue(&self, key: &[u8]) {
         if self.catalog.read().covers(key) && self.inbox.add(key) == KEYS_TO_WAKE {
-            self.bell.ring();
+            self.wakeup.notify();
         }
     }
 }
@@ -148,31 +149,31 @@ impl Search {
 /// If the thread cannot be spawned.
 pub(crate) fn start(search: Arc<Search>, participant: Participant) -> std::io::Result<()> {
     let run = move || {
-        stand_back();
-        let (mut period, mut courtesy) = (PERIOD, Courtesy::new());
-        let helpers = LazyCell::new(Helpers::start);
+        lower_priority();
+        let (mut period, mut yielder) = (PERIOD, Yielder::new());
+        let helpers = LazyCell::new(IndexingPool::start);
         loop {
-            let fed = {
+            let progress = {
                 let _inside = participant.enter();
                 match search.feed(None, u64::MAX) {
-                    Fed::Done if search.is_any_scanning() => {
-                        let fed =
+                    IndexProgress::Done if search.is_any_scanning() => {
+                        let progress =
                             search.scan(None, helpers.as_ref().map(|all| all as &dyn Threads));
                         search.thread_scanned_at.store(clock::boot_now().0, Ordering::Relaxed);
-                        fed
+                        progress
                     }
-                    fed => fed,
+                    progress => progress,
                 }
             };
-            match fed {
-                Fed::More => courtesy.give_way(),
-                Fed::Blocked(_) => std::thread::sleep(MOMENT),
-                Fed::Done if search.tidy() => courtesy.give_way(),
-                Fed::Done => {
-                    search.cursors.tidy();
+            match progress {
+                IndexProgress::More => yielder.maybe_yield(),
+                IndexProgress::Blocked(_) => std::thread::sleep(LOCK_RETRY_DELAY),
+                IndexProgress::Done if search.run_deferred_work() => yielder.maybe_yield(),
+                IndexProgress::Done => {
+                    search.cursors.remove_expired();
                     let is_used = !search.catalog.read().indexes.is_empty();
-                    let was_rung = search.bell.wait(is_used.then_some(period));
-                    period = if was_rung { PERIOD } else { (period * 2).min(PERIOD_MAX) };
+                    let was_notified = search.wakeup.wait(is_used.then_some(period));
+                    period = if was_notified { PERIOD } else { (period * 2).min(PERIOD_MAX) };
                 }
             }
         }

@@ -16,20 +16,20 @@ pub(super) fn thread_count() -> usize {
 
 /// A thread pool that includes its creating thread, which therefore never waits for a job that has
 /// not started. The other threads inherit its low priority.
-pub(super) struct Helpers(ThreadPool);
+pub(super) struct IndexingPool(ThreadPool);
 
-impl Helpers {
+impl IndexingPool {
     /// Returns `None` on a single CPU or if spawning fails. Call at most once per thread.
-    pub(super) fn start() -> Option<Helpers> {
+    pub(super) fn start() -> Option<IndexingPool> {
         let pool = ThreadPoolBuilder::new()
             .num_threads(Some(thread_count()).filter(|count| *count > 1)?)
             .use_current_thread()
             .thread_name(|number| format!("search-{number}"));
-        pool.build().ok().map(Helpers)
+        pool.build().ok().map(IndexingPool)
     }
 }
 
-impl Threads for Helpers {
+impl Threads for IndexingPool {
     fn count(&self) -> usize {
         self.0.current_num_threads()
     }

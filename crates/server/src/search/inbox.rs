@@ -100,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_waits_once_and_in_the_place_of_its_first_change() {
+    fn a_key_is_queued_once_in_order_of_first_change() {
         let inbox = Inbox::default();
         for key in ["a", "b", "a"] {
             inbox.add(key.as_bytes());

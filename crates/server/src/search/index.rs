@@ -9,7 +9,7 @@ use parking_lot::{Mutex, RwLock};
 use slotward_search::{Definition, Dialect, DocNumber, Index, Locator, SearchError, Threads};
 use slotward_types::Slot;
 
-use super::copied::{Copied, Sources};
+use super::copied::{DocumentCopy, Sources};
 use super::keys::Keys;
 use crate::platform::clock;
 
@@ -48,7 +48,7 @@ pub(crate) struct Content {
     pub(super) keys: Keys,
     /// Keys written during the scan that failed to index. Prevents the scan from counting them
     /// again.
-    pub(super) unfit: HashSet<Box<[u8]>>,
+    pub(super) failed_keys: HashSet<Box<[u8]>>,
 }
 
 impl SearchIndex {
@@ -60,7 +60,7 @@ impl SearchIndex {
             content: RwLock::new(Content {
                 index: Index::new(definition, seed),
                 keys: Keys::new(seed),
-                unfit: HashSet::new(),
+                failed_keys: HashSet::new(),
             }),
             complete_at: AtomicU64::new(0),
             is_slow_to_build: AtomicBool::new(false),
@@ -74,8 +74,8 @@ impl SearchIndex {
     }
 
     /// Runs `read` under the read lock. Keep it short: it blocks indexing.
-    pub(crate) fn look<R>(&self, look: impl FnOnce(&Content) -> R) -> R {
-        look(&self.content.read())
+    pub(crate) fn read<R>(&self, read: impl FnOnce(&Content) -> R) -> R {
+        read(&self.content.read())
     }
 
     /// Runs `change` under the write lock, and counts it as indexing time.
@@ -91,15 +91,15 @@ impl SearchIndex {
     }
 
     /// Records a query in this dialect.
-    pub(super) fn note_dialect(&self, dialect: Dialect) {
+    pub(super) fn record_dialect(&self, dialect: Dialect) {
         // Load first to avoid contended writes: the bit is nearly always set.
-        if !self.was_asked_in(dialect) {
+        if !self.has_used_dialect(dialect) {
             self.dialects.fetch_or(1 << dialect as u8, Ordering::Relaxed);
         }
     }
 
     /// Whether any query has used this dialect.
-    pub(super) fn was_asked_in(&self, dialect: Dialect) -> bool {
+    pub(super) fn has_used_dialect(&self, dialect: Dialect) -> bool {
         self.dialects.load(Ordering::Relaxed) >> dialect as u8 & 1 != 0
     }
 
@@ -134,13 +134,13 @@ impl SearchIndex {
 
     /// Whether the index needs the slot at this scan position. It gets each slot exactly once, in
     /// full.
-    pub(super) fn is_to_scan(&self, position: u64) -> bool {
+    pub(super) fn needs_scan(&self, position: u64) -> bool {
         let left = self.complete_at.load(Ordering::Relaxed).saturating_sub(position);
         (1..=u64::from(Slot::COUNT)).contains(&left)
     }
 
     /// Progress of the initial scan, from 0 to 1.
-    pub(super) fn share(&self, position: u64) -> f64 {
+    pub(super) fn scan_progress(&self, position: u64) -> f64 {
         let missing = self.complete_at.load(Ordering::Relaxed).saturating_sub(position);
         1.0 - (missing as f64 / f64::from(Slot::COUNT)).min(1.0)
     }
@@ -148,8 +148,8 @@ impl SearchIndex {
 
 impl Content {
     /// Indexes a key's document, or removes it for `None`. Returns false if indexing fails.
-    pub(super) fn put(&mut self, key: &[u8], document: Option<&Copied>) -> bool {
-        let Some(document) = document.filter(|document| self.index.wants(*document)) else {
+    pub(super) fn put(&mut self, key: &[u8], document: Option<&DocumentCopy>) -> bool {
+        let Some(document) = document.filter(|document| self.index.passes_filter(*document)) else {
             if let Some(number) = self.keys.remove(key) {
                 self.index.remove(number);
             }
@@ -166,10 +166,17 @@ impl Content {
     }
 
     /// Indexes documents found by the scan.
-    pub(super) fn put_old(&mut self, documents: &[Copied], threads: Option<&dyn Threads>) {
+    pub(super) fn put_scanned(
+        &mut self,
+        documents: &[DocumentCopy],
+        threads: Option<&dyn Threads>,
+    ) {
         let (mut new, mut others) = (Vec::new(), Vec::new());
-        for document in documents.iter().filter(|one| !self.unfit.contains(&one.key)) {
-            if threads.is_some() && !self.keys.has(&document.key) && self.index.wants(document) {
+        for document in documents.iter().filter(|one| !self.failed_keys.contains(&one.key)) {
+            if threads.is_some()
+                && !self.keys.has(&document.key)
+                && self.index.passes_filter(document)
+            {
                 new.push((self.keys.add(&document.key), document));
             } else {
                 others.push(document);

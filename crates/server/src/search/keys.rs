@@ -40,10 +40,10 @@ const _: () = assert!(size_of::<Entry>() == 24);
 impl Entry {
     fn new(text: &[u8], generation: Generation) -> Entry {
         let mut key = [0; SHORT_BYTES];
-        let Some(place) = key.get_mut(..text.len()) else {
+        let Some(inline) = key.get_mut(..text.len()) else {
             return Entry::Long { number: NO_NUMBER, generation, key: text.into() };
         };
-        place.copy_from_slice(text);
+        inline.copy_from_slice(text);
         Entry::Short { number: NO_NUMBER, generation, len: text.len() as u8, key }
     }
 
@@ -84,8 +84,8 @@ impl Keys {
     }
 
     fn find(&self, key: &[u8]) -> Option<u32> {
-        let is_it = |place: &u32| self.entries[*place as usize].key() == key;
-        self.by_key.find(self.hasher.hash_one(key), is_it).copied()
+        let is_match = |index: &u32| self.entries[*index as usize].key() == key;
+        self.by_key.find(self.hasher.hash_one(key), is_match).copied()
     }
 
     /// Whether the key is in the table.
@@ -100,26 +100,26 @@ impl Keys {
 
     /// Inserts the key if absent, and returns its locator.
     pub(super) fn add(&mut self, key: &[u8]) -> Locator {
-        let place = self.find(key).unwrap_or_else(|| {
-            let place = self.free.pop().unwrap_or_else(|| {
+        let index = self.find(key).unwrap_or_else(|| {
+            let index = self.free.pop().unwrap_or_else(|| {
                 if self.entries.len() == self.entries.capacity() {
                     self.entries.reserve_exact(self.entries.len() / 8 + 4);
                 }
                 self.entries.push(Entry::new(b"", 0));
                 u32::try_from(self.entries.len() - 1).expect("document numbers fit in 32 bits")
             });
-            let entry = &mut self.entries[place as usize];
+            let entry = &mut self.entries[index as usize];
             *entry = Entry::new(key, entry.generation());
             self.long_bytes += entry.heap_bytes();
             let Keys { by_key, entries, hasher, .. } = self;
-            by_key.insert_unique(hasher.hash_one(key), place, |other| {
+            by_key.insert_unique(hasher.hash_one(key), index, |other| {
                 hasher.hash_one(entries[*other as usize].key())
             });
-            place
+            index
         });
-        let generation = self.entries[place as usize].generation();
+        let generation = self.entries[index as usize].generation();
         let slot = (slot_of(key).index() as u64) << Locator::PARTITION_SHIFT;
-        Locator(slot | u64::from(generation) << 32 | u64::from(place))
+        Locator(slot | u64::from(generation) << 32 | u64::from(index))
     }
 
     /// Sets the document number for a locator.
@@ -132,15 +132,15 @@ impl Keys {
     /// Removes a key and returns its document number.
     pub(super) fn remove(&mut self, key: &[u8]) -> Option<DocNumber> {
         let Keys { by_key, entries, free, long_bytes, hasher } = self;
-        let is_it = |place: &u32| entries[*place as usize].key() == key;
-        let (place, _) = by_key.find_entry(hasher.hash_one(key), is_it).ok()?.remove();
-        let entry = &mut entries[place as usize];
+        let is_match = |index: &u32| entries[*index as usize].key() == key;
+        let (index, _) = by_key.find_entry(hasher.hash_one(key), is_match).ok()?.remove();
+        let entry = &mut entries[index as usize];
         let number = entry.number();
         *long_bytes -= entry.heap_bytes();
         *entry = Entry::new(b"", entry.generation() + 1);
         // An entry that has exhausted its generations is never reused.
         if entry.generation() < Generation::MAX {
-            free.push(place);
+            free.push(index);
         }
         number
     }
@@ -153,7 +153,7 @@ impl Keys {
 
     /// All keys.
     pub(super) fn iter(&self) -> impl Iterator<Item = &[u8]> {
-        self.by_key.iter().map(|place| self.entries[*place as usize].key())
+        self.by_key.iter().map(|index| self.entries[*index as usize].key())
     }
 
     /// Heap memory used by the table.
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_any_length_outlast_the_generations_of_a_place() {
+    fn keys_of_any_length_survive_generation_exhaustion() {
         let mut keys = Keys::new(3);
         let first = keys.add(b"first");
         keys.remove(b"first");

@@ -8,7 +8,7 @@ use std::thread;
 
 use super::helpers::thread_count;
 use super::index::SearchIndex;
-use crate::platform::threads::Courtesy;
+use crate::platform::threads::Yielder;
 
 /// Minimum backlog that justifies extra threads.
 const VECTORS_MIN: usize = 256;
@@ -24,16 +24,16 @@ pub(super) fn link_many(index: &SearchIndex, is_urgent: impl Fn() -> bool + Sync
     }
     let next = AtomicUsize::new(0);
     let link = || {
-        let mut courtesy = Courtesy::new();
+        let mut yielder = Yielder::new();
         while let Some(vector) = vectors.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let place = index.content.read().index.place_vector(*vector);
-            if let Some(place) = place {
-                index.content.write().index.link_vector(&place);
+            let placement = index.content.read().index.place_vector(*vector);
+            if let Some(placement) = placement {
+                index.content.write().index.link_vector(&placement);
             }
             if is_urgent() || index.dropped.load(Ordering::Relaxed) {
                 break;
             }
-            courtesy.give_way();
+            yielder.maybe_yield();
         }
     };
     thread::scope(|scope| {

@@ -5,11 +5,11 @@ use slotward_search::{Batch, Column, Definition, Dialect};
 use slotward_types::{Slot, slot_of};
 
 use super::Search;
-use super::shown::{source_of, value_at};
-use crate::platform::barrier::Inside;
+use super::projection::{source_of, value_at};
+use crate::platform::barrier::BarrierGuard;
 
 /// Documents loaded per time slice.
-pub(super) const LOADS_AT_ONCE: usize = 32;
+pub(super) const LOADS_PER_SLICE: usize = 32;
 
 /// Completes a batch, row by row.
 pub(super) struct Loader {
@@ -19,7 +19,7 @@ pub(super) struct Loader {
     dialect: Dialect,
     /// For each processed row, whether its document exists.
     found: Vec<bool>,
-    waiting: std::vec::IntoIter<Option<Box<[u8]>>>,
+    pending: std::vec::IntoIter<Option<Box<[u8]>>>,
 }
 
 impl Loader {
@@ -34,7 +34,7 @@ impl Loader {
             .filter(|(_, (column, _))| **column == Column::Load)
             .map(|(at, (_, name))| (at, source_of(definition, name).into()));
         let (sources, width) = (sources.collect(), columns.len());
-        Loader { sources, width, dialect, found: Vec::new(), waiting: Default::default() }
+        Loader { sources, width, dialect, found: Vec::new(), pending: Default::default() }
     }
 
     /// Whether any column needs loading.
@@ -44,19 +44,19 @@ impl Loader {
 
     /// Starts a batch whose rows have these keys. `None` marks a deleted document.
     pub(super) fn begin(&mut self, keys: Vec<Option<Box<[u8]>>>) {
-        self.waiting = keys.into_iter();
+        self.pending = keys.into_iter();
         self.found.clear();
     }
 
     /// The keys of the rows that are not complete yet.
-    pub(super) fn waiting(&self) -> &[Option<Box<[u8]>>] {
-        self.waiting.as_slice()
+    pub(super) fn pending(&self) -> &[Option<Box<[u8]>>] {
+        self.pending.as_slice()
     }
 
     /// Loads the next row from its document. After the last row, removes the rows whose document is
     /// missing.
     pub(super) fn put(&mut self, view: Option<&mut Db<'_>>, batch: &mut Batch) {
-        let key = self.waiting.next().flatten();
+        let key = self.pending.next().flatten();
         let values = &mut batch.values[self.found.len() * self.width..];
         let read = key.zip(view).and_then(|(key, view)| {
             let found = view.key(&key);
@@ -67,7 +67,7 @@ impl Loader {
             Some(())
         });
         self.found.push(read.is_some());
-        if self.waiting().is_empty() && self.found.contains(&false) {
+        if self.pending().is_empty() && self.found.contains(&false) {
             let mut rows = self.found.iter();
             let mut values = rows.clone().flat_map(|found| std::iter::repeat_n(found, self.width));
             batch.rows.retain(|_| rows.next() == Some(&true));
@@ -77,18 +77,18 @@ impl Loader {
 
     /// The slot of the next row's document, unless it is known to be deleted.
     pub(super) fn next_slot(&self) -> Option<Slot> {
-        self.waiting().first()?.as_deref().map(slot_of)
+        self.pending().first()?.as_deref().map(slot_of)
     }
 
     /// Loads some rows without blocking. Returns false at a locked slot.
     pub(super) fn try_some(
         &mut self,
         search: &Search,
-        inside: &Inside<'_>,
+        inside: &BarrierGuard<'_>,
         batch: &mut Batch,
     ) -> bool {
-        prefetch(search.keyspace, inside, self.waiting());
-        for _ in 0..self.waiting().len().min(LOADS_AT_ONCE) {
+        prefetch(search.keyspace, inside, self.pending());
+        for _ in 0..self.pending().len().min(LOADS_PER_SLICE) {
             match self.next_slot().map(|slot| search.keyspace.try_lock(slot)) {
                 Some(Some(guard)) => {
                     self.put(Some(&mut search.view(&mut Locked::from(guard))), batch)
@@ -102,8 +102,8 @@ impl Loader {
 }
 
 /// Prefetches the next documents into the CPU cache.
-pub(super) fn prefetch(keyspace: &Keyspace, _: &Inside<'_>, keys: &[Option<Box<[u8]>>]) {
-    let next = keys.iter().take(LOADS_AT_ONCE).flatten();
+pub(super) fn prefetch(keyspace: &Keyspace, _: &BarrierGuard<'_>, keys: &[Option<Box<[u8]>>]) {
+    let next = keys.iter().take(LOADS_PER_SLICE).flatten();
     let next: Vec<_> = next.map(|key| keyspace.key(key)).collect();
     for fetch in [Keyspace::prefetch_slot, Keyspace::prefetch_group, Keyspace::prefetch_entry] {
         next.iter().for_each(|key| fetch(keyspace, DbIndex(0), key));

@@ -20,9 +20,9 @@ pub(crate) mod index;
 mod keys;
 mod linking;
 mod loader;
+mod projection;
 mod query_threads;
 mod scan;
-mod shown;
 pub(crate) mod stored;
 
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, RwLock};
-use slotward_keyspace::{DbIndex, DbSet, EncodingLimits, Keyspace, Observer, Upheaval};
+use slotward_keyspace::{BulkChange, DbIndex, DbSet, EncodingLimits, Keyspace, Observer};
 use slotward_search::{Definition, Dictionaries, SearchError};
 use slotward_types::Slot;
 
@@ -59,56 +59,56 @@ pub(crate) struct Search {
     scan_until: AtomicU64,
     /// Time of the indexer thread's last scan step, on the monotonic clock.
     thread_scanned_at: AtomicU64,
-    bell: Bell,
+    wakeup: Wakeup,
     query_threads: Arc<QueryThreads>,
     limits: EncodingLimits,
     seed: u64,
     /// Open aggregation cursors.
     pub(crate) cursors: Cursors,
     /// The applied version of the cluster's definitions; 0 if the cluster has never had any.
-    of_cluster: AtomicU64,
+    cluster_version: AtomicU64,
 }
 
 /// Wakes the indexer thread.
 #[derive(Default)]
-struct Bell {
-    rung: Mutex<bool>,
+struct Wakeup {
+    notified: Mutex<bool>,
     changed: Condvar,
 }
 
-impl Bell {
-    fn ring(&self) {
-        *self.rung.lock() = true;
+impl Wakeup {
+    fn notify(&self) {
+        *self.notified.lock() = true;
         self.changed.notify_one();
     }
 
     /// Waits for a notification, for at most `period`. Returns whether it was notified.
     fn wait(&self, period: Option<Duration>) -> bool {
-        let mut rung = self.rung.lock();
-        if !*rung {
+        let mut notified = self.notified.lock();
+        if !*notified {
             match period {
-                Some(period) => drop(self.changed.wait_for(&mut rung, period)),
-                None => self.changed.wait(&mut rung),
+                Some(period) => drop(self.changed.wait_for(&mut notified, period)),
+                None => self.changed.wait(&mut notified),
             }
         }
-        std::mem::take(&mut *rung)
+        std::mem::take(&mut *notified)
     }
 }
 
 impl Observer for Search {
     fn changed(&self, db: DbIndex, key: &[u8]) {
         if db == DbIndex(0) {
-            self.note(key);
+            self.enqueue(key);
         }
     }
 
-    fn all_changed(&self, how: Upheaval) {
-        match how {
-            Upheaval::Flushed(DbSet::One(DbIndex(1..))) => {}
+    fn all_changed(&self, change: BulkChange) {
+        match change {
+            BulkChange::Flushed(DbSet::One(DbIndex(1..))) => {}
             // Cluster-wide indexes survive a flush of one node.
-            Upheaval::Flushed(_) if self.cluster_version() == 0 => self.clear(),
-            Upheaval::Swapped(one, other) if one != DbIndex(0) && other != DbIndex(0) => {}
-            _ => self.begin_anew(),
+            BulkChange::Flushed(_) if self.cluster_version() == 0 => self.clear(),
+            BulkChange::Swapped(one, other) if one != DbIndex(0) && other != DbIndex(0) => {}
+            _ => self.rebuild_all(),
         }
     }
 }
@@ -127,17 +127,17 @@ impl Search {
             scanned: AtomicU64::new(0),
             scan_until: AtomicU64::new(0),
             thread_scanned_at: AtomicU64::new(0),
-            bell: Bell::default(),
+            wakeup: Wakeup::default(),
             query_threads: Arc::default(),
             limits: EncodingLimits::default(),
             seed,
             cursors: Cursors::default(),
-            of_cluster: AtomicU64::new(0),
+            cluster_version: AtomicU64::new(0),
         })
     }
 
     /// The current inbox position. Earlier changes must be indexed before a query runs.
-    pub(crate) fn now(&self) -> u64 {
+    pub(crate) fn watermark(&self) -> u64 {
         self.inbox.end()
     }
 
@@ -148,7 +148,7 @@ impl Search {
 
     /// The applied version of the cluster's definitions.
     pub(crate) fn cluster_version(&self) -> u64 {
-        self.of_cluster.load(Ordering::Acquire)
+        self.cluster_version.load(Ordering::Acquire)
     }
 
     /// The hash seed, which protects against hash flooding.
@@ -164,8 +164,8 @@ impl Search {
     }
 
     /// Runs `read` on the dictionaries under the catalog lock. Keep it short.
-    pub(crate) fn with_dictionaries<R>(&self, look: impl FnOnce(&Dictionaries) -> R) -> R {
-        look(&self.catalog.read().dictionaries)
+    pub(crate) fn with_dictionaries<R>(&self, read: impl FnOnce(&Dictionaries) -> R) -> R {
+        read(&self.catalog.read().dictionaries)
     }
 
     /// Whether an index has this name. Aliases do not count.
@@ -188,14 +188,14 @@ impl Search {
     /// The `TEMPORARY` indexes that have passed their idle timeout.
     pub(crate) fn unused(&self, now_ms: u64) -> Vec<Box<[u8]>> {
         let catalog = self.catalog.read();
-        let is_over = |index: &&Arc<SearchIndex>| {
+        let is_expired = |index: &&Arc<SearchIndex>| {
             let used_at = index.used_at.load(Ordering::Relaxed);
             let seconds = index.definition().temporary_seconds;
             seconds.is_some_and(|seconds| {
                 now_ms.saturating_sub(used_at) >= seconds.saturating_mul(1000)
             })
         };
-        catalog.indexes.values().filter(is_over).map(|index| index.name.clone()).collect()
+        catalog.indexes.values().filter(is_expired).map(|index| index.name.clone()).collect()
     }
 
     /// Whether the index's initial scan is in progress.
@@ -204,8 +204,8 @@ impl Search {
     }
 
     /// Progress of the index's initial scan, from 0 to 1.
-    pub(crate) fn share(&self, index: &SearchIndex) -> f64 {
-        index.share(self.scanned.load(Ordering::Relaxed))
+    pub(crate) fn scan_progress(&self, index: &SearchIndex) -> f64 {
+        index.scan_progress(self.scanned.load(Ordering::Relaxed))
     }
 
     /// Adds an index. Returns false if the name is taken. Call in a barrier action.
@@ -226,7 +226,7 @@ impl Search {
         let before = self.catalog.write().insert(index);
         self.discard(before);
         self.keyspace.observe(true);
-        self.bell.ring();
+        self.wakeup.notify();
     }
 
     /// Schedules a full scan for this index. The current slot may be half done, so it is scanned
@@ -251,7 +251,7 @@ impl Search {
         index.extend(fields)?;
         if scans {
             self.scan_for(index);
-            self.bell.ring();
+            self.wakeup.notify();
         }
         Ok(())
     }
@@ -289,7 +289,7 @@ impl Search {
     }
 
     /// Empties all indexes and rescans the keyspace.
-    fn begin_anew(&self) {
+    fn rebuild_all(&self) {
         self.inbox.clear();
         for index in self.all() {
             self.put_index(&index.name, Definition::clone(&index.definition()), true);

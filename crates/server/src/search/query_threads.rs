@@ -12,10 +12,10 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 use crate::platform::barrier::{Barrier, Participant};
-use crate::platform::threads::{Courtesy, answer_promptly};
+use crate::platform::threads::{Yielder, prefer_low_latency};
 
 /// A query's time slice.
-const TURN: Duration = Duration::from_micros(250);
+const TIME_SLICE: Duration = Duration::from_micros(250);
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// Runs one step of work. Returns whether more remains.
@@ -46,18 +46,18 @@ impl QueryThreads {
         self: &Arc<Self>,
         barrier: &Arc<Barrier>,
         work: W,
-        stretch: fn(&mut W, &Participant) -> bool,
+        step: fn(&mut W, &Participant) -> bool,
     ) -> W {
         let (sender, done) = oneshot::channel();
         {
             let mut state = self.state.lock();
-            if !self.provide_thread(&mut state, barrier) {
+            if !self.ensure_thread(&mut state, barrier) {
                 return work;
             }
             let mut own = Some((work, sender));
             state.jobs.push_back(Box::new(move |participant| {
                 let ended =
-                    own.take_if(|(work, sender)| sender.is_closed() || !stretch(work, participant));
+                    own.take_if(|(work, sender)| sender.is_closed() || !step(work, participant));
                 ended.map(|(work, sender)| sender.send(work)).is_none()
             }));
         }
@@ -66,12 +66,11 @@ impl QueryThreads {
     }
 
     /// Spawns a thread if all are busy and the limit allows. Returns whether any thread exists.
-    fn provide_thread(self: &Arc<Self>, state: &mut State, barrier: &Arc<Barrier>) -> bool {
-        let processors = || thread::available_parallelism().map_or(1, NonZero::get);
-        let most = *self
-            .threads_max
-            .get_or_init(|| Some(processors()).filter(|all| *all > 1).unwrap_or(0));
-        if state.threads < most.min(state.running + state.jobs.len() + 1) {
+    fn ensure_thread(self: &Arc<Self>, state: &mut State, barrier: &Arc<Barrier>) -> bool {
+        let cpus = || thread::available_parallelism().map_or(1, NonZero::get);
+        let limit =
+            *self.threads_max.get_or_init(|| Some(cpus()).filter(|all| *all > 1).unwrap_or(0));
+        if state.threads < limit.min(state.running + state.jobs.len() + 1) {
             let (threads, barrier) = (self.clone(), barrier.clone());
             let started = thread::Builder::new()
                 .name("query".into())
@@ -84,8 +83,8 @@ impl QueryThreads {
     fn serve(&self, participant: &Participant) {
         // Keep normal priority: on a busy machine, queries would otherwise run 100 times slower and
         // time out.
-        answer_promptly();
-        let (mut state, mut courtesy) = (self.state.lock(), Courtesy::among_equals());
+        prefer_low_latency();
+        let (mut state, mut yielder) = (self.state.lock(), Yielder::low_latency());
         loop {
             let Some(mut job) = state.jobs.pop_front() else {
                 if self.has_jobs.wait_for(&mut state, IDLE_MAX).timed_out() && state.jobs.is_empty()
@@ -97,9 +96,9 @@ impl QueryThreads {
             };
             state.running += 1;
             let unfinished = MutexGuard::unlocked(&mut state, || {
-                let until = Instant::now() + TURN;
+                let until = Instant::now() + TIME_SLICE;
                 while job(participant) {
-                    courtesy.give_way();
+                    yielder.maybe_yield();
                     if Instant::now() >= until {
                         return Some(job);
                     }
@@ -118,8 +117,8 @@ mod tests {
 
     use super::*;
 
-    fn threads(most: usize) -> (Arc<QueryThreads>, Arc<Barrier>) {
-        let threads = QueryThreads { threads_max: most.into(), ..QueryThreads::default() };
+    fn threads(limit: usize) -> (Arc<QueryThreads>, Arc<Barrier>) {
+        let threads = QueryThreads { threads_max: limit.into(), ..QueryThreads::default() };
         (Arc::new(threads), Arc::default())
     }
 
@@ -130,7 +129,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn one_thread_lets_all_queries_have_turns() {
+    async fn one_thread_interleaves_all_queries() {
         let ((threads, barrier), is_over) = (threads(1), Arc::new(AtomicBool::new(false)));
         let long =
             threads.run(&barrier, is_over.clone(), |is_over, _| !is_over.load(Ordering::Relaxed));
@@ -147,7 +146,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn work_that_nobody_waits_for_is_dropped() {
+    async fn cancelled_work_is_dropped() {
         let ((threads, barrier), (held, dropped)) = (threads(1), oneshot::channel::<()>());
         tokio::select! {
             biased;

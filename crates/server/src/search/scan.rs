@@ -11,14 +11,14 @@ use slotward_search::Threads;
 use slotward_types::Slot;
 
 use super::Search;
-use super::copied::Copied;
-use super::feed::{Fed, STRETCH};
+use super::copied::DocumentCopy;
+use super::feed::{IndexProgress, TIME_SLICE};
 use super::index::SearchIndex;
 use crate::platform::clock;
 
 /// Target duration of a batch indexed in parallel. Queries on the index are blocked meanwhile.
-const STRETCH_TOGETHER: Duration = Duration::from_micros(800);
-const TOGETHER_MAX: usize = 4096;
+const PARALLEL_TIME_SLICE: Duration = Duration::from_micros(800);
+const BATCH_SIZE_MAX: usize = 4096;
 /// Maximum time a query spends helping to scan for its index.
 const HELP_MAX: Duration = Duration::from_millis(50);
 /// The scan thread counts as starved of CPU if it has not run for this long.
@@ -29,7 +29,7 @@ const STARVED_MS: u64 = 3;
 pub(super) struct Scan {
     cursor: u64,
     /// Adaptive batch size for parallel indexing.
-    together: usize,
+    batch_size: usize,
 }
 
 /// Documents to index, by index name.
@@ -39,7 +39,7 @@ struct Copies {
     len: usize,
 }
 
-type ForIndex = (Arc<SearchIndex>, Vec<Copied>);
+type ForIndex = (Arc<SearchIndex>, Vec<DocumentCopy>);
 
 impl Search {
     /// Indexes pre-existing keys for one time slice. The caller is inside the barrier and may hold
@@ -48,35 +48,37 @@ impl Search {
         &self,
         mut held: Option<&mut Locked<'static>>,
         threads: Option<&dyn Threads>,
-    ) -> Fed {
+    ) -> IndexProgress {
         if !self.is_any_scanning() {
-            return Fed::Done;
+            return IndexProgress::Done;
         }
         let mut scan = self.feeding.lock();
         let begun = Instant::now();
         loop {
-            let wanted = if threads.is_some() { scan.together.max(1) } else { 1 };
+            let wanted = if threads.is_some() { scan.batch_size.max(1) } else { 1 };
             let (mut copies, mut position) =
                 (Copies::default(), self.scanned.load(Ordering::Relaxed));
-            let mut fed = Fed::More;
-            while fed == Fed::More && copies.len < wanted {
-                fed = self.copy_next(held.as_deref_mut(), &mut position, &mut scan, &mut copies);
-                if begun.elapsed() > STRETCH {
+            let mut progress = IndexProgress::More;
+            while progress == IndexProgress::More && copies.len < wanted {
+                progress =
+                    self.copy_next(held.as_deref_mut(), &mut position, &mut scan, &mut copies);
+                if begun.elapsed() > TIME_SLICE {
                     break;
                 }
             }
             let (count, copied_at) = (copies.len, Instant::now());
             for (index, documents) in copies.by_index.into_values() {
-                index.change(|content| content.put_old(&documents, threads));
+                index.change(|content| content.put_scanned(&documents, threads));
             }
             // Advance the position only after the copied documents are indexed.
             self.scanned.store(position, Ordering::Relaxed);
             if threads.is_some() && count > 0 {
-                let fitting = count as f64 * STRETCH_TOGETHER.div_duration_f64(copied_at.elapsed());
-                scan.together = (fitting as usize).min(2 * wanted).min(TOGETHER_MAX);
+                let fitting =
+                    count as f64 * PARALLEL_TIME_SLICE.div_duration_f64(copied_at.elapsed());
+                scan.batch_size = (fitting as usize).min(2 * wanted).min(BATCH_SIZE_MAX);
             }
-            if fed != Fed::More || begun.elapsed() > STRETCH {
-                return fed;
+            if progress != IndexProgress::More || begun.elapsed() > TIME_SLICE {
+                return progress;
             }
         }
     }
@@ -84,11 +86,11 @@ impl Search {
     /// Whether a query that has run for `elapsed` should help with the scan. The first one does, so
     /// a small index completes immediately. Later ones help only while the scan thread is starved
     /// of CPU.
-    pub(super) fn wants_help(&self, index: &SearchIndex, taken: Duration) -> bool {
+    pub(super) fn wants_help(&self, index: &SearchIndex, elapsed: Duration) -> bool {
         if !self.is_scanning(index) {
             return false;
         }
-        if taken > HELP_MAX {
+        if elapsed > HELP_MAX {
             index.is_slow_to_build.store(true, Ordering::Relaxed);
             return false;
         }
@@ -108,9 +110,9 @@ impl Search {
         position: &mut u64,
         scan: &mut Scan,
         copies: &mut Copies,
-    ) -> Fed {
+    ) -> IndexProgress {
         if *position >= self.scan_until.load(Ordering::Relaxed) {
-            return Fed::Done;
+            return IndexProgress::Done;
         }
         let at = (*position % u64::from(Slot::COUNT)) as u16;
         let at = Slot::new(at.into()).expect("it is below the number of slots");
@@ -118,18 +120,18 @@ impl Search {
         let passed = next.map_or(usize::from(Slot::COUNT), Slot::index) - at.index();
         if passed > 0 {
             (*position, scan.cursor) = (*position + passed as u64, 0);
-            return Fed::More;
+            return IndexProgress::More;
         }
         let from = (at, *position, scan.cursor);
         scan.cursor = match held {
             Some(locked) if locked.holds(at) => self.copy_some(from, locked, copies),
             _ => match self.keyspace.try_lock(at) {
                 Some(guard) => self.copy_some(from, &mut Locked::from(guard), copies),
-                None => return Fed::Blocked(at),
+                None => return IndexProgress::Blocked(at),
             },
         };
         *position += u64::from(scan.cursor == 0);
-        Fed::More
+        IndexProgress::More
     }
 
     /// Copies some documents of a locked slot for the indexes that need them. Returns the next
@@ -151,7 +153,7 @@ impl Search {
                 return;
             }
             for index in
-                catalog.covering(entry.key).into_iter().filter(|one| one.is_to_scan(position))
+                catalog.covering(entry.key).into_iter().filter(|one| one.needs_scan(position))
             {
                 let Some(copy) = index.sources.read().copy(entry.key, &entry.value) else {
                     continue;

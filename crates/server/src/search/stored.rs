@@ -18,7 +18,7 @@ use super::catalog::Catalog;
 use super::{Search, SearchIndex};
 
 /// Format version of the cluster payload.
-const PAYLOAD: u8 = 1;
+const PAYLOAD_VERSION: u8 = 1;
 
 const INDEXES: (&str, u64) = ("ft_index0", 23);
 const DICTIONARIES: (&str, u64) = ("scdtype00", 1);
@@ -98,7 +98,7 @@ mod kind {
 }
 
 /// The sort index of a field that is not sortable.
-const NO_PLACE: u64 = u64::MAX;
+const NO_SORT_INDEX: u64 = u64::MAX;
 /// The timeout of an index that is not `TEMPORARY`.
 const NO_TIMEOUT: u64 = (-1000i64).cast_unsigned();
 /// The initial vector capacity that Redis reserves.
@@ -242,7 +242,7 @@ impl StoredSearch {
             (name, words, aliases, synonyms)
         };
         let indexes: Vec<_> = self.indexes.iter().map(index).collect();
-        postcard::to_allocvec(&(PAYLOAD, indexes, &self.dictionaries)).expect("plain data")
+        postcard::to_allocvec(&(PAYLOAD_VERSION, indexes, &self.dictionaries)).expect("plain data")
     }
 
     /// Decodes the output of [`StoredSearch::to_payload`]. `None` if the format is unknown.
@@ -250,7 +250,7 @@ impl StoredSearch {
         type Words = Vec<Vec<u8>>;
         type Lists = Vec<(Vec<u8>, Words)>;
         type Form = (Vec<(Vec<u8>, Words, Words, Lists)>, Lists);
-        let [PAYLOAD, rest @ ..] = payload else { return None };
+        let [PAYLOAD_VERSION, rest @ ..] = payload else { return None };
         let (indexes, dictionaries): Form = postcard::from_bytes(rest).ok()?;
         let index =
             |(name, words, aliases, synonyms)| StoredIndex { name, words, aliases, synonyms };
@@ -383,7 +383,7 @@ fn read_index<R: ReadParts>(parts: &mut R) -> Result<StoredIndex, R::Error> {
     if flags & index_bit::TEMPORARY != 0 {
         words.extend([b"TEMPORARY".to_vec(), (timeout_ms / 1000).to_string().into_bytes()]);
     }
-    for (is_said, word) in [
+    for (is_set, word) in [
         (flags & index_bit::OFFSETS == 0, "NOOFFSETS"),
         (flags & index_bit::FIELDS == 0, "NOFIELDS"),
         (flags & index_bit::FREQUENCIES == 0, "NOFREQS"),
@@ -391,7 +391,7 @@ fn read_index<R: ReadParts>(parts: &mut R) -> Result<StoredIndex, R::Error> {
         (flags & index_bit::MANY_TEXT_FIELDS != 0, "MAXTEXTFIELDS"),
         (flags & index_bit::SKIPS_SCAN != 0, "SKIPINITIALSCAN"),
     ] {
-        words.extend(is_said.then(|| word.as_bytes().to_vec()));
+        words.extend(is_set.then(|| word.as_bytes().to_vec()));
     }
     words.push(b"SCHEMA".to_vec());
     words.append(&mut fields);
@@ -404,29 +404,29 @@ fn read_field<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<(
     let name = text(parts)?;
     let source = text_if_any(parts)?.unwrap_or_else(|| name.clone());
     words.extend([source, b"AS".to_vec(), name]);
-    let (kind, options, _place) = (parts.number()?, parts.number()?, parts.number()?);
-    let mut say = |word: &str| words.push(word.as_bytes().to_vec());
+    let (kind, options, _sort_index) = (parts.number()?, parts.number()?, parts.number()?);
+    let mut push_arg = |word: &str| words.push(word.as_bytes().to_vec());
     match kind {
         kind::TEXT => {
             let _number = parts.number()?;
-            say("TEXT");
-            say("WEIGHT");
-            say(&parts.double()?.to_string());
+            push_arg("TEXT");
+            push_arg("WEIGHT");
+            push_arg(&parts.double()?.to_string());
             if options & field_bit::PHONETIC != 0 {
-                say("PHONETIC");
+                push_arg("PHONETIC");
                 // Redis uses the same phonetic matcher for all languages.
-                say("dm:en");
+                push_arg("dm:en");
             }
         }
-        kind::NUMERIC => say("NUMERIC"),
-        kind::GEO => say("GEO"),
+        kind::NUMERIC => push_arg("NUMERIC"),
+        kind::GEO => push_arg("GEO"),
         kind::TAG => {
             let flags = parts.number()?;
             let separator = parts.string()?;
-            say("TAG");
+            push_arg("TAG");
             // JSON indexes have no default separator.
             if separator != [0] {
-                say("SEPARATOR");
+                push_arg("SEPARATOR");
                 words.push(separator);
             }
             if flags & 1 != 0 {
@@ -435,8 +435,8 @@ fn read_field<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<(
         }
         kind::VECTOR => read_vector(parts, words)?,
         kind::SHAPE => {
-            say("GEOSHAPE");
-            say(if parts.number()? == 0 { Surface::Flat } else { Surface::Spherical }.name());
+            push_arg("GEOSHAPE");
+            push_arg(if parts.number()? == 0 { Surface::Flat } else { Surface::Spherical }.name());
         }
         _ => return Err(InvalidParts("a field of several types").into()),
     }
@@ -450,9 +450,9 @@ fn read_field<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<(
         (field_bit::NO_INDEX, "NOINDEX"),
     ] {
         // Numeric and geo fields are never normalized.
-        let is_said =
+        let is_set =
             options & bit != 0 && (word != "UNF" || ![kind::NUMERIC, kind::GEO].contains(&kind));
-        words.extend(is_said.then(|| word.as_bytes().to_vec()));
+        words.extend(is_set.then(|| word.as_bytes().to_vec()));
     }
     Ok(())
 }
@@ -583,7 +583,7 @@ impl Search {
     }
 
     /// Returns the base version and the new cluster payload for a change.
-    pub(crate) fn changed(&self, change: &Change<'_>) -> (u64, Vec<u8>) {
+    pub(crate) fn payload_with_change(&self, change: &Change<'_>) -> (u64, Vec<u8>) {
         let (version, mut stored) = (self.cluster_version(), self.stored());
         stored.change(change);
         (version, stored.to_payload())
@@ -591,8 +591,8 @@ impl Search {
 
     /// Replaces the node's definitions with the cluster's. Unchanged indexes keep their documents.
     /// Call in a barrier action.
-    pub(crate) fn take_common(&self, version: u64, payload: &[u8]) {
-        self.of_cluster.store(version, Ordering::Release);
+    pub(crate) fn apply_cluster_definitions(&self, version: u64, payload: &[u8]) {
+        self.cluster_version.store(version, Ordering::Release);
         let Some(stored) = StoredSearch::from_payload(payload) else {
             tracing::error!("the cluster's indexes are in an unknown format");
             return;
@@ -631,7 +631,7 @@ impl Search {
                 catalog.aliases.insert(alias.as_slice().into(), index.name.as_slice().into());
             }
         }
-        self.take_dictionaries(&stored);
+        self.replace_dictionaries(&stored);
     }
 
     /// Replaces the definitions with those of a loaded dataset. Call in a barrier action, or before
@@ -639,7 +639,7 @@ impl Search {
     ///
     /// # Errors
     /// If an index definition is invalid.
-    pub(crate) fn take_loaded(&self, stored: &StoredSearch) -> Result<(), SearchError> {
+    pub(crate) fn apply_loaded(&self, stored: &StoredSearch) -> Result<(), SearchError> {
         if self.cluster_version() > 0 {
             // The cluster's definitions take precedence.
             return Ok(());
@@ -656,11 +656,11 @@ impl Search {
                 self.change(&Change::Alias { alias, name: &index.name })?;
             }
         }
-        self.take_dictionaries(stored);
+        self.replace_dictionaries(stored);
         Ok(())
     }
 
-    fn take_dictionaries(&self, stored: &StoredSearch) {
+    fn replace_dictionaries(&self, stored: &StoredSearch) {
         let mut dictionaries = Dictionaries::new(self.seed());
         for (name, words) in &stored.dictionaries {
             let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
@@ -784,7 +784,7 @@ fn write_field(out: &mut dyn WriteParts, field: &Field, texts: &mut u64, sorted:
         out.number(*sorted);
         *sorted += 1;
     } else {
-        out.number(NO_PLACE);
+        out.number(NO_SORT_INDEX);
     }
     match &field.kind {
         FieldKind::Text(options) => {
@@ -804,9 +804,9 @@ fn write_field(out: &mut dyn WriteParts, field: &Field, texts: &mut u64, sorted:
 }
 
 fn write_vector(out: &mut dyn WriteParts, options: &VectorOptions) {
-    let place = |found: Option<usize>| found.expect("every kind has a number") as u64;
-    let number = place(NUMBERS.iter().position(|known| *known == options.number));
-    let metric = place(METRICS.iter().position(|known| *known == options.metric));
+    let to_id = |found: Option<usize>| found.expect("every kind has a number") as u64;
+    let number = to_id(NUMBERS.iter().position(|known| *known == options.number));
+    let metric = to_id(METRICS.iter().position(|known| *known == options.metric));
     out.number((options.dimensions * options.number.bytes()) as u64);
     match &options.algorithm {
         VectorAlgorithm::Flat => out.number(0),
@@ -828,7 +828,7 @@ fn write_vector(out: &mut dyn WriteParts, options: &VectorOptions) {
 #[cfg(test)]
 mod tests {
     use slotward_keyspace::EncodingLimits;
-    use slotward_rdb::{Event, Form, Preamble, ReadLimits, Reader};
+    use slotward_rdb::{Event, Preamble, RdbOptions, ReadLimits, Reader};
 
     use super::*;
 
@@ -840,7 +840,7 @@ mod tests {
         let words: Vec<&[u8]> = words.split(' ').map(str::as_bytes).collect();
         assert!(search.create(b"index", Definition::parse(&words).unwrap()));
         search.change(&Change::Alias { alias: b"other", name: b"index" }).unwrap();
-        let mut writer = Writer::new(&Preamble::default(), Form::default());
+        let mut writer = Writer::new(&Preamble::default(), RdbOptions::default());
         search.save(&mut writer);
         let bytes = [writer.take(), writer.finish()].concat();
         let limits = EncodingLimits::default();
@@ -856,7 +856,7 @@ mod tests {
     }
 
     #[test]
-    fn definitions_come_back_from_a_data_set() {
+    fn definitions_round_trip_through_a_snapshot() {
         for words in [
             "SCHEMA a TEXT",
             "ON JSON PREFIX 2 a: b: SCHEMA $.a AS a TAG SORTABLE $.n AS n NUMERIC SORTABLE NOINDEX",

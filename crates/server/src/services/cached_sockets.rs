@@ -8,24 +8,24 @@ use slotward_tls::Wire;
 use tokio::net::TcpStream;
 
 /// Idle timeout of a cached connection.
-const KEPT_FOR: Duration = Duration::from_secs(10);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of cached connections.
-const KEPT_MAX: usize = 64;
+const CACHED_MAX: usize = 64;
 
 /// A connection's purpose. Purposes do not share connections, since an authenticated one carries
 /// permissions that others must not get.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
     /// `MIGRATE`.
-    Keys,
+    Migrate,
     /// Fan-out queries to other masters.
-    Questions,
+    FanOut,
 }
 
 /// Idle connections available for reuse.
 #[derive(Debug, Default)]
 pub(crate) struct CachedSockets {
-    kept: Mutex<Vec<CachedSocket>>,
+    idle: Mutex<Vec<CachedSocket>>,
     count: AtomicUsize,
 }
 
@@ -44,25 +44,25 @@ impl CachedSockets {
         if self.count.load(Ordering::Relaxed) == 0 {
             return 0;
         }
-        let mut kept = self.kept.lock();
-        self.tidy(&mut kept);
-        kept.iter().filter(|link| link.purpose == purpose).count()
+        let mut idle = self.idle.lock();
+        self.remove_expired(&mut idle);
+        idle.iter().filter(|link| link.purpose == purpose).count()
     }
 
-    fn tidy(&self, kept: &mut Vec<CachedSocket>) {
-        kept.retain(|link| link.since.elapsed() < KEPT_FOR);
-        self.count.store(kept.len(), Ordering::Relaxed);
+    fn remove_expired(&self, idle: &mut Vec<CachedSocket>) {
+        idle.retain(|link| link.since.elapsed() < IDLE_TIMEOUT);
+        self.count.store(idle.len(), Ordering::Relaxed);
     }
 
     /// Takes a cached connection to this server for `purpose`, if any.
     pub(crate) fn take(&self, purpose: Purpose, host: &str, port: u16) -> Option<Wire> {
-        let mut kept = self.kept.lock();
-        self.tidy(&mut kept);
-        let is_it =
+        let mut idle = self.idle.lock();
+        self.remove_expired(&mut idle);
+        let is_match =
             |link: &CachedSocket| link.purpose == purpose && link.host == host && link.port == port;
-        let index = kept.iter().position(is_it)?;
-        let link = kept.swap_remove(index);
-        self.count.store(kept.len(), Ordering::Relaxed);
+        let index = idle.iter().position(is_match)?;
+        let link = idle.swap_remove(index);
+        self.count.store(idle.len(), Ordering::Relaxed);
         TcpStream::from_std(link.stream).ok().map(Wire::Plain)
     }
 
@@ -71,11 +71,11 @@ impl CachedSockets {
         // A TLS session is tied to the thread that started it.
         let Wire::Plain(stream) = stream else { return };
         let Ok(stream) = stream.into_std() else { return };
-        let mut kept = self.kept.lock();
-        if kept.len() < KEPT_MAX {
+        let mut idle = self.idle.lock();
+        if idle.len() < CACHED_MAX {
             let (host, since) = (host.to_owned(), Instant::now());
-            kept.push(CachedSocket { purpose, host, port, stream, since });
+            idle.push(CachedSocket { purpose, host, port, stream, since });
         }
-        self.tidy(&mut kept);
+        self.remove_expired(&mut idle);
     }
 }

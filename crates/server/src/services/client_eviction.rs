@@ -16,25 +16,25 @@ use crate::services::stats::Stats;
 
 /// Updates the total after a connection's memory usage may have changed.
 #[inline]
-pub(crate) fn note(clients: &Clients, stats: &Stats, limit: Option<u64>, client: &Client) {
+pub(crate) fn update_usage(clients: &Clients, stats: &Stats, limit: Option<u64>, client: &Client) {
     if let Some(limit) = limit {
-        note_against(clients, stats, limit, client);
+        update_and_enforce(clients, stats, limit, client);
     }
 }
 
 #[cold]
-fn note_against(clients: &Clients, stats: &Stats, limit: u64, client: &Client) {
+fn update_and_enforce(clients: &Clients, stats: &Stats, limit: u64, client: &Client) {
     let bytes = client.memory_bytes();
-    let before = client.noted_bytes.swap(bytes, Ordering::Relaxed);
-    let more = bytes.wrapping_sub(before);
-    let sum = clients.memory.fetch_add(more, Ordering::Relaxed).wrapping_add(more);
+    let before = client.accounted_bytes.swap(bytes, Ordering::Relaxed);
+    let delta = bytes.wrapping_sub(before);
+    let sum = clients.memory.fetch_add(delta, Ordering::Relaxed).wrapping_add(delta);
     if sum > limit {
         evict(clients, stats, limit);
     }
 }
 
 /// Accounts for bytes queued in mailboxes, which their connections may not report themselves.
-pub(crate) fn note_mail(clients: &Clients, stats: &Stats, limit: Option<u64>, bytes: u64) {
+pub(crate) fn add_mailbox_bytes(clients: &Clients, stats: &Stats, limit: Option<u64>, bytes: u64) {
     let Some(limit) = limit else { return };
     if clients.memory.fetch_add(bytes, Ordering::Relaxed).wrapping_add(bytes) > limit {
         evict(clients, stats, limit);
@@ -44,7 +44,7 @@ pub(crate) fn note_mail(clients: &Clients, stats: &Stats, limit: Option<u64>, by
 /// Recomputes client memory and evicts the largest clients until the total is within the limit.
 pub(crate) fn evict(clients: &Clients, stats: &Stats, limit: u64) {
     // Skip if another thread is already evicting.
-    let Some(_alone) = clients.evicting.try_lock() else { return };
+    let Some(_guard) = clients.evicting.try_lock() else { return };
     let mut known: Vec<(u64, Arc<Client>)> = clients
         .all()
         .into_iter()
@@ -59,11 +59,11 @@ pub(crate) fn evict(clients: &Clients, stats: &Stats, limit: u64) {
         if sum > limit && !client.is(mark::NO_EVICT) {
             tracing::info!(client = client.id, bytes, "closing a client: maxmemory-clients");
             stats.clients_evicted.fetch_add(1, Ordering::Relaxed);
-            client.noted_bytes.store(0, Ordering::Relaxed);
+            client.accounted_bytes.store(0, Ordering::Relaxed);
             client.kill();
             sum -= bytes;
         } else {
-            client.noted_bytes.store(*bytes, Ordering::Relaxed);
+            client.accounted_bytes.store(*bytes, Ordering::Relaxed);
         }
     }
     clients.memory.store(sum, Ordering::Relaxed);
@@ -71,16 +71,16 @@ pub(crate) fn evict(clients: &Clients, stats: &Stats, limit: u64) {
 
 /// Disconnects a client that has exceeded the soft output buffer limit for too long. Catches idle
 /// clients, which do not run this check themselves.
-pub(crate) fn check(stats: &Stats, client: &Client, settings: &Settings) {
-    let since = client.over_since.load(Ordering::Relaxed);
+pub(crate) fn enforce_soft_limit(stats: &Stats, client: &Client, settings: &Settings) {
+    let since = client.soft_limit_since.load(Ordering::Relaxed);
     if since == 0 {
         return;
     }
     let limits = &settings.client_output_buffer_limit;
     let limit = if client.is(mark::SUBSCRIBED) { &limits.pubsub } else { &limits.normal };
-    let patience = limit.soft_seconds.saturating_mul(1000);
-    if limit.soft_bytes > 0 && clock::boot_now().since(Millis(since)).0 >= patience {
-        client.give_up(stats, "it has not read its replies for too long");
+    let timeout_ms = limit.soft_seconds.saturating_mul(1000);
+    if limit.soft_bytes > 0 && clock::boot_now().since(Millis(since)).0 >= timeout_ms {
+        client.kill_for_output_limit(stats, "it has not read its replies for too long");
     }
 }
 
@@ -91,17 +91,17 @@ mod tests {
     use slotward_types::UnixMillis;
 
     #[test]
-    fn the_largest_go_first_and_the_exempt_stay() {
+    fn largest_clients_are_evicted_first_unless_exempt() {
         let (clients, stats) = (Clients::default(), Stats::new(1, 0));
         let holding = |bytes: u64| {
             // An unused file descriptor.
-            let client = clients.enter(-1, Peer::Named("".into()), UnixMillis(0), 0);
+            let client = clients.register(-1, Peer::Named("".into()), UnixMillis(0), 0);
             client.queued_bytes.store(bytes, Ordering::Relaxed);
             client
         };
         let (small, large, largest) = (holding(1 << 10), holding(1 << 20), holding(2 << 20));
         largest.mark(mark::NO_EVICT, true);
-        note(&clients, &stats, None, &large);
+        update_usage(&clients, &stats, None, &large);
         assert!(!large.is_killed(), "there is no limit");
         let all: u64 = clients.all().iter().map(|client| client.memory_bytes()).sum();
         evict(&clients, &stats, all);

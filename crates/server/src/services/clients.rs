@@ -118,16 +118,16 @@ pub(crate) struct Client {
     /// Bytes received that are not executed yet.
     pub(crate) input_bytes: AtomicU32,
     /// Spare capacity of the input buffer.
-    pub(crate) input_room: AtomicU32,
+    pub(crate) input_spare: AtomicU32,
     /// Bytes of queued commands.
     pub(crate) queued_bytes: AtomicU64,
     /// Bytes used by subscriptions, watched keys and tracking state.
-    pub(crate) kept_bytes: AtomicU64,
+    pub(crate) state_bytes: AtomicU64,
     /// Memory usage as last added to the total.
-    pub(crate) noted_bytes: AtomicU64,
+    pub(crate) accounted_bytes: AtomicU64,
     /// Monotonic time at which pending output first exceeded the soft limit; 0 if it is within the
     /// limit.
-    pub(crate) over_since: AtomicU64,
+    pub(crate) soft_limit_since: AtomicU64,
     pub(crate) bytes_in: Counter,
     pub(crate) bytes_out: Counter,
     pub(crate) commands: Counter,
@@ -142,7 +142,7 @@ pub(crate) struct Client {
     /// The worker that serves it.
     pub(crate) worker: u16,
     /// The host reported to this client for every node, overriding their announced addresses.
-    pub(crate) told_host: OnceLock<Arc<str>>,
+    pub(crate) announced_host: OnceLock<Arc<str>>,
     /// The common name of the client certificate, if any.
     pub(crate) certificate_name: OnceLock<Box<str>>,
     /// The authenticated user; `None` before authentication.
@@ -172,10 +172,10 @@ impl Client {
         /// Input up to this size is in buffers borrowed from the worker.
         const LENT_BYTES: u64 = 16 << 10;
         let input = u64::from(self.input_bytes.load(Ordering::Relaxed))
-            + u64::from(self.input_room.load(Ordering::Relaxed));
+            + u64::from(self.input_spare.load(Ordering::Relaxed));
         (if input > LENT_BYTES { input } else { 0 })
             + self.queued_bytes.load(Ordering::Relaxed)
-            + self.kept_bytes.load(Ordering::Relaxed)
+            + self.state_bytes.load(Ordering::Relaxed)
             + self.output_bytes.load(Ordering::Relaxed)
             + self.mail_bytes.load(Ordering::Relaxed)
             + size_of::<Client>() as u64
@@ -189,21 +189,21 @@ impl Client {
             return true;
         }
         if limit.soft_bytes == 0 || bytes <= limit.soft_bytes {
-            self.over_since.store(0, Ordering::Relaxed);
+            self.soft_limit_since.store(0, Ordering::Relaxed);
             return false;
         }
         let now = clock::boot_now();
-        let since = match self.over_since.load(Ordering::Relaxed) {
+        let since = match self.soft_limit_since.load(Ordering::Relaxed) {
             0 => now.0,
             since => since,
         };
-        self.over_since.store(since, Ordering::Relaxed);
+        self.soft_limit_since.store(since, Ordering::Relaxed);
         now.since(Millis(since)).0 >= limit.soft_seconds.saturating_mul(1000)
     }
 
     /// Disconnects the client for exceeding its output buffer limit.
-    pub(crate) fn give_up(&self, stats: &Stats, why: &str) {
-        tracing::warn!(client = self.id, "closing a client: {why}");
+    pub(crate) fn kill_for_output_limit(&self, stats: &Stats, reason: &str) {
+        tracing::warn!(client = self.id, "closing a client: {reason}");
         stats.outputs_exceeded.fetch_add(1, Ordering::Relaxed);
         self.kill();
     }
@@ -225,11 +225,11 @@ impl Client {
             queued: AtomicI32::new(-1),
             watched: AtomicU32::new(0),
             input_bytes: AtomicU32::new(0),
-            input_room: AtomicU32::new(0),
+            input_spare: AtomicU32::new(0),
             queued_bytes: AtomicU64::new(0),
-            kept_bytes: AtomicU64::new(0),
-            noted_bytes: AtomicU64::new(0),
-            over_since: AtomicU64::new(0),
+            state_bytes: AtomicU64::new(0),
+            accounted_bytes: AtomicU64::new(0),
+            soft_limit_since: AtomicU64::new(0),
             bytes_in: Counter::default(),
             bytes_out: Counter::default(),
             commands: Counter::default(),
@@ -238,7 +238,7 @@ impl Client {
             subscriptions: Default::default(),
             redirect: AtomicU64::new(0),
             worker,
-            told_host: OnceLock::new(),
+            announced_host: OnceLock::new(),
             certificate_name: OnceLock::new(),
             account: ArcSwapOption::empty(),
             names: Mutex::default(),
@@ -247,14 +247,14 @@ impl Client {
     }
 
     /// An unlisted pseudo-client that represents the master while its stream is applied.
-    pub(crate) fn of_the_master() -> Arc<Client> {
+    pub(crate) fn for_master() -> Arc<Client> {
         let client = Client::new(0, None, Peer::Named("".into()), UnixMillis(0), 0);
         client.mark(mark::MASTER, true);
         Arc::new(client)
     }
 
     /// The user and address, for messages.
-    pub(crate) fn who(&self) -> String {
+    pub(crate) fn user_and_address(&self) -> String {
         format!("{} from {}", self.user(), self.address())
     }
 
@@ -285,10 +285,10 @@ impl Client {
         self.with_socket(|socket| socket.try_clone_to_owned().ok())
     }
 
-    fn with_socket<T>(&self, look: impl FnOnce(BorrowedFd<'_>) -> Option<T>) -> Option<T> {
+    fn with_socket<T>(&self, action: impl FnOnce(BorrowedFd<'_>) -> Option<T>) -> Option<T> {
         let socket = self.socket.lock();
         // SAFETY: the socket is open as long as it is here, and the lock keeps it here.
-        look(unsafe { BorrowedFd::borrow_raw((*socket)?) })
+        action(unsafe { BorrowedFd::borrow_raw((*socket)?) })
     }
 
     /// Whether it comes from this machine.
@@ -312,15 +312,15 @@ impl Client {
         let Peer::Tcp(peer) = self.peer else { return };
         let from = peer.ip();
         self.mark(mark::IPV6, from.to_canonical().is_ipv6());
-        if let Some(host) = settings.announce_to.of(from) {
-            self.told_host.get_or_init(|| host.clone());
+        if let Some(host) = settings.announce_to.host_for(from) {
+            self.announced_host.get_or_init(|| host.clone());
         }
     }
 
     /// The client's network context, which determines the node addresses reported to it.
     pub(crate) fn viewpoint(&self, settings: &Settings) -> Viewpoint {
         Viewpoint {
-            host: self.told_host.get().cloned(),
+            host: self.announced_host.get().cloned(),
             over_tls: self.is(mark::TLS),
             over_ipv6: self.is(mark::IPV6),
             endpoint_type: match settings.cluster_preferred_endpoint_type {
@@ -359,7 +359,7 @@ impl Client {
     }
 
     /// Marks the client as no longer blocked.
-    pub(crate) fn end_wait(&self) {
+    pub(crate) fn clear_blocked(&self) {
         self.mark(mark::BLOCKED | mark::TIMED, false);
     }
 
@@ -380,9 +380,9 @@ impl Client {
 
     /// Records the input buffer's unprocessed bytes and spare capacity.
     #[inline]
-    pub(crate) fn note_input(&self, bytes: usize, room: usize) {
+    pub(crate) fn note_input(&self, bytes: usize, spare: usize) {
         self.input_bytes.store(u32::try_from(bytes).unwrap_or(u32::MAX), Ordering::Relaxed);
-        self.input_room.store(u32::try_from(room).unwrap_or(u32::MAX), Ordering::Relaxed);
+        self.input_spare.store(u32::try_from(spare).unwrap_or(u32::MAX), Ordering::Relaxed);
     }
 
     /// Whether the client has been killed.
@@ -462,7 +462,7 @@ impl Client {
             self.letters(),
             self.db.load(Ordering::Relaxed),
             self.queued.load(Ordering::Relaxed),
-            self.input_room.load(Ordering::Relaxed),
+            self.input_spare.load(Ordering::Relaxed),
             self.queued_bytes.load(Ordering::Relaxed),
             u32::from(output > 0),
             self.memory_bytes(),
@@ -486,9 +486,9 @@ pub(crate) struct Clients {
     pub(crate) memory: AtomicU64,
     /// Held during client eviction.
     pub(crate) evicting: Mutex<()>,
-    known: RwLock<BTreeMap<u64, Arc<Client>>>,
+    registered: RwLock<BTreeMap<u64, Arc<Client>>>,
     /// The number of registered clients, which the acceptor can read without a lock.
-    known_count: AtomicUsize,
+    registered_count: AtomicUsize,
     /// Connections accepted but not yet registered.
     pub(crate) arriving: AtomicUsize,
     /// Whether workers serve them through `io_uring`.
@@ -497,7 +497,7 @@ pub(crate) struct Clients {
 
 impl Clients {
     /// Registers a new connection.
-    pub(crate) fn enter(
+    pub(crate) fn register(
         &self,
         socket: RawFd,
         peer: Peer,
@@ -508,63 +508,63 @@ impl Clients {
         let is_unix = matches!(peer, Peer::Named(_));
         let client = Arc::new(Client::new(id, Some(socket), peer, now, worker));
         client.mark(mark::UNIX, is_unix);
-        self.known.write().insert(id, client.clone());
-        self.known_count.fetch_add(1, Ordering::Relaxed);
+        self.registered.write().insert(id, client.clone());
+        self.registered_count.fetch_add(1, Ordering::Relaxed);
         client
     }
 
     /// Unregisters a connection.
-    pub(crate) fn leave(&self, id: u64) {
-        if let Some(client) = self.known.write().remove(&id) {
-            let bytes = client.noted_bytes.swap(0, Ordering::Relaxed);
+    pub(crate) fn unregister(&self, id: u64) {
+        if let Some(client) = self.registered.write().remove(&id) {
+            let bytes = client.accounted_bytes.swap(0, Ordering::Relaxed);
             self.memory.fetch_sub(bytes, Ordering::Relaxed);
-            self.known_count.fetch_sub(1, Ordering::Relaxed);
+            self.registered_count.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
     /// Kills a connection and unregisters it immediately, without waiting for its task.
-    pub(crate) fn end(&self, client: &Client) {
+    pub(crate) fn disconnect(&self, client: &Client) {
         client.kill();
-        self.leave(client.id);
+        self.unregister(client.id);
     }
 
     /// Looks up a connection by ID.
     pub(crate) fn get(&self, id: u64) -> Option<Arc<Client>> {
-        self.known.read().get(&id).cloned()
+        self.registered.read().get(&id).cloned()
     }
 
     /// The number of connections.
     pub(crate) fn count(&self) -> usize {
-        self.known_count.load(Ordering::Relaxed) + self.arriving.load(Ordering::Relaxed)
+        self.registered_count.load(Ordering::Relaxed) + self.arriving.load(Ordering::Relaxed)
     }
 
     /// All clients, oldest first.
     pub(crate) fn all(&self) -> Vec<Arc<Client>> {
-        self.known.read().values().cloned().collect()
+        self.registered.read().values().cloned().collect()
     }
 
     /// Returns up to `limit` clients with IDs above the cursor `after`, and advances it. The cursor
     /// wraps to 0 at the end.
-    pub(crate) fn next(&self, after: &mut u64, most: usize) -> Vec<Arc<Client>> {
-        let known = self.known.read();
+    pub(crate) fn next(&self, after: &mut u64, limit: usize) -> Vec<Arc<Client>> {
+        let registered = self.registered.read();
         let part: Vec<_> =
-            known.range(*after + 1..).take(most).map(|(_, client)| client.clone()).collect();
-        *after = part.last().filter(|_| part.len() == most).map_or(0, |client| client.id);
+            registered.range(*after + 1..).take(limit).map(|(_, client)| client.clone()).collect();
+        *after = part.last().filter(|_| part.len() == limit).map_or(0, |client| client.id);
         part
     }
 
     /// Aggregates statistics over all clients.
-    pub(crate) fn crowd(&self) -> Crowd {
-        let mut crowd = Crowd::default();
+    pub(crate) fn totals(&self) -> ClientTotals {
+        let mut totals = ClientTotals::default();
         // A single pass: there may be many clients, and the lock blocks writers.
-        self.known.read().values().for_each(|client| crowd.add(client));
-        crowd
+        self.registered.read().values().for_each(|client| totals.add(client));
+        totals
     }
 }
 
 /// Totals over all connections, for `INFO` and `MEMORY`.
 #[derive(Debug, Default)]
-pub(crate) struct Crowd {
+pub(crate) struct ClientTotals {
     /// All connections.
     pub(crate) all: u64,
     /// Connections other than replicas and the master.
@@ -590,7 +590,7 @@ pub(crate) struct Crowd {
     pub(crate) by_worker: Vec<u64>,
 }
 
-impl Crowd {
+impl ClientTotals {
     fn add(&mut self, client: &Client) {
         let is = |bits| u64::from(client.is(bits));
         let watched = u64::from(client.watched.load(Ordering::Relaxed));
@@ -619,25 +619,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_all_in_the_end() {
+    fn batches_cover_all_clients() {
         let clients = Clients::default();
         for _ in 0..5 {
-            clients.enter(7, Peer::Named("".into()), UnixMillis(0), 0);
+            clients.register(7, Peer::Named("".into()), UnixMillis(0), 0);
         }
-        clients.leave(4);
+        clients.unregister(4);
         let mut after = 0;
         let mut part =
             || -> Vec<u64> { clients.next(&mut after, 2).iter().map(|client| client.id).collect() };
         assert_eq!([part(), part(), part()], [vec![1, 2], vec![3, 5], vec![]]);
         assert_eq!(part(), [1, 2], "and again");
-        assert_eq!(clients.crowd().clients, 4);
+        assert_eq!(clients.totals().clients, 4);
     }
 
     #[test]
     fn a_client_describes_itself() {
         let clients = Clients::default();
         let peer = Peer::Tcp("1.2.3.4:5".parse().unwrap());
-        let client = clients.enter(7, peer, UnixMillis(1000), 0);
+        let client = clients.register(7, peer, UnixMillis(1000), 0);
         client.mark(mark::MULTI | mark::READONLY, true);
         client.names.lock().name = "joe".into();
         let line = client.describe(UnixMillis(3500), "client|list");
@@ -649,14 +649,14 @@ mod tests {
         client.forget_socket();
         client.kill();
         assert!(client.is_killed());
-        clients.leave(1);
+        clients.unregister(1);
         assert_eq!(clients.count(), 0);
     }
 
     #[test]
-    fn who_comes_by_ipv6_is_a_client_like_others() {
+    fn ipv6_clients_are_normal_clients() {
         let peer = Peer::Tcp("[2001:db8::1]:5".parse().unwrap());
-        let client = Clients::default().enter(7, peer, UnixMillis(0), 0);
+        let client = Clients::default().register(7, peer, UnixMillis(0), 0);
         client.note_origin(slotward_config::Config::new().settings());
         assert!(client.is(mark::IPV6));
         assert_eq!(client.letters(), "N");

@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use slotward_config::Settings;
-use slotward_keyspace::{AccessRule, DbIndex, Sampled};
+use slotward_keyspace::{AccessRule, DbIndex, SampledKey};
 use slotward_types::UnixMillis;
 
 /// Maximum number of candidates retained between samples.
-const POOL: usize = 16;
+const POOL_SIZE: usize = 16;
 
 /// The eviction order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,14 +35,14 @@ pub(crate) struct Policy {
 impl Policy {
     /// Parses a policy name; `None` for `noeviction`.
     pub(crate) fn named(name: &str) -> Option<Policy> {
-        let (whose, order) = name.split_once('-')?;
+        let (scope, order) = name.split_once('-')?;
         let order = match order {
             "lru" | "lrm" => Order::Idle,
             "lfu" => Order::Count,
             "ttl" => Order::Expiry,
             _ => Order::Random,
         };
-        Some(Policy { order, volatile: whose == "volatile" })
+        Some(Policy { order, volatile: scope == "volatile" })
     }
 }
 
@@ -81,7 +81,7 @@ pub(crate) struct Pool {
 impl Pool {
     /// Inserts a sampled key if it ranks among the best.
     pub(crate) fn offer(&mut self, score: u64, db: DbIndex, key: &[u8]) {
-        let full = self.candidates.len() >= POOL;
+        let full = self.candidates.len() >= POOL_SIZE;
         if full && score <= self.candidates[0].score {
             return;
         }
@@ -96,7 +96,7 @@ impl Pool {
     }
 
     /// Scores and offers a key from a slot's sample.
-    pub(crate) fn offer_sampled(&mut self, order: Order, db: DbIndex, sampled: &Sampled<'_>) {
+    pub(crate) fn offer_sampled(&mut self, order: Order, db: DbIndex, sampled: &SampledKey<'_>) {
         let score = score(order, sampled.idle_seconds, sampled.count, sampled.expires_at);
         self.offer(score, db, sampled.key);
     }
@@ -104,7 +104,7 @@ impl Pool {
 
 /// Eviction time limit per command. As in Redis: 0.5 ms at tenacity 10, growing by 15 % per unit
 /// above that, and unlimited at 100.
-pub(crate) fn patience(tenacity: u32) -> Option<Duration> {
+pub(crate) fn time_limit(tenacity: u32) -> Option<Duration> {
     const AT_TEN_US: f64 = 500.0;
     let us = match tenacity {
         0..=10 => AT_TEN_US * f64::from(tenacity) / 10.0,
@@ -147,9 +147,9 @@ mod tests {
     }
 
     #[test]
-    fn patience_is_that_of_redis() {
+    fn time_limit_matches_redis() {
         for (tenacity, us) in [(0, Some(0)), (10, Some(500)), (11, Some(575)), (100, None)] {
-            assert_eq!(patience(tenacity), us.map(Duration::from_micros));
+            assert_eq!(time_limit(tenacity), us.map(Duration::from_micros));
         }
     }
 

@@ -13,7 +13,7 @@ pub(crate) struct HttpPort(OnceLock<Open>);
 
 impl HttpPort {
     /// Registers the callback.
-    pub(crate) fn is_opened_by(
+    pub(crate) fn set_opener(
         &self,
         open: impl Fn(&Settings) -> anyhow::Result<()> + Send + Sync + 'static,
     ) {

@@ -19,25 +19,25 @@ pub(crate) struct Listening {
     unix: Mutex<Option<(String, (u64, u64))>>,
 }
 
-fn numbers_of(path: &str) -> Option<(u64, u64)> {
+fn file_id(path: &str) -> Option<(u64, u64)> {
     fs::metadata(path).ok().map(|file| (file.dev(), file.ino()))
 }
 
 impl Listening {
     /// Registers a TCP listener.
-    pub(crate) fn enter_tcp(&self, socket: &Arc<TcpListener>) {
+    pub(crate) fn register_tcp(&self, socket: &Arc<TcpListener>) {
         self.tcp.lock().push(Arc::clone(socket));
     }
 
     /// Registers the Unix socket's path.
-    pub(crate) fn enter_unix(&self, path: &str) {
-        *self.unix.lock() = numbers_of(path).map(|numbers| (path.to_owned(), numbers));
+    pub(crate) fn register_unix(&self, path: &str) {
+        *self.unix.lock() = file_id(path).map(|id| (path.to_owned(), id));
     }
 
     /// Unlinks the Unix socket after listening stops, unless another server has replaced it.
     pub(crate) fn remove_unix(&self) {
-        if let Some((path, numbers)) = self.unix.lock().take()
-            && numbers_of(&path) == Some(numbers)
+        if let Some((path, id)) = self.unix.lock().take()
+            && file_id(&path) == Some(id)
             && let Err(error) = fs::remove_file(&path)
         {
             tracing::debug!(%error, path, "cannot remove the Unix socket");

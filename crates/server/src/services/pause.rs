@@ -22,12 +22,12 @@ pub(crate) enum Paused {
 /// Bit position in `Pause::state` of the hold's [`Paused`], above that of `CLIENT PAUSE`.
 const HELD_SHIFT: u32 = 2;
 /// Mask of the `CLIENT PAUSE` bits.
-const ASKED: u8 = (1 << HELD_SHIFT) - 1;
+const CLIENT_PAUSE_MASK: u8 = (1 << HELD_SHIFT) - 1;
 
 /// The pause of a node.
 #[derive(Debug, Default)]
 pub(crate) struct Pause {
-    what: AtomicU8,
+    state: AtomicU8,
     until: AtomicU64,
     held_until: AtomicU64,
     ended: Notify,
@@ -37,9 +37,9 @@ impl Pause {
     /// The `CLIENT PAUSE` mode in effect.
     #[inline]
     pub(crate) fn now(&self) -> Paused {
-        match self.what.load(Ordering::Relaxed) & ASKED {
+        match self.state.load(Ordering::Relaxed) & CLIENT_PAUSE_MASK {
             0 => Paused::Nothing,
-            what => self.check(what),
+            state => self.check(state),
         }
     }
 
@@ -54,7 +54,7 @@ impl Pause {
     /// The pause in effect for data commands, including the hold.
     #[inline]
     pub(crate) fn of_data(&self) -> Paused {
-        match self.what.load(Ordering::Relaxed) {
+        match self.state.load(Ordering::Relaxed) {
             0 => Paused::Nothing,
             _ => self.now().max(self.held()),
         }
@@ -70,12 +70,12 @@ impl Pause {
     }
 
     #[cold]
-    fn check(&self, what: u8) -> Paused {
-        Self::unless_over(what, &self.until)
+    fn check(&self, state: u8) -> Paused {
+        Self::unless_expired(state, &self.until)
     }
 
-    fn unless_over(what: u8, until: &AtomicU64) -> Paused {
-        match what {
+    fn unless_expired(state: u8, until: &AtomicU64) -> Paused {
+        match state {
             _ if clock::boot_now().0 >= until.load(Ordering::Acquire) => Paused::Nothing,
             0 => Paused::Nothing,
             1 => Paused::Writes,
@@ -86,25 +86,25 @@ impl Pause {
     /// The data commands that are held until the shard's master is known.
     #[cold]
     pub(crate) fn held(&self) -> Paused {
-        Self::unless_over(self.what.load(Ordering::Acquire) >> HELD_SHIFT, &self.held_until)
+        Self::unless_expired(self.state.load(Ordering::Acquire) >> HELD_SHIFT, &self.held_until)
     }
 
     /// Holds data commands until they are released or the deadline passes.
-    pub(crate) fn hold(&self, what: Paused, until: Millis) {
+    pub(crate) fn hold(&self, state: Paused, until: Millis) {
         self.held_until.store(until.0, Ordering::Release);
-        self.what.fetch_or((what as u8) << HELD_SHIFT, Ordering::AcqRel);
+        self.state.fetch_or((state as u8) << HELD_SHIFT, Ordering::AcqRel);
     }
 
     /// Releases held commands once the master is known.
-    pub(crate) fn let_go(&self) {
-        if self.what.fetch_and(ASKED, Ordering::AcqRel) & !ASKED != 0 {
+    pub(crate) fn release_hold(&self) {
+        if self.state.fetch_and(CLIENT_PAUSE_MASK, Ordering::AcqRel) & !CLIENT_PAUSE_MASK != 0 {
             self.ended.notify_waiters();
         }
     }
 
     /// Starts or extends a pause; the stricter mode wins. Call inside the worker barrier, so that
     /// no command is still executing afterwards.
-    pub(crate) fn begin(&self, what: Paused, until: Millis) {
+    pub(crate) fn begin(&self, state: Paused, until: Millis) {
         let running = self.now();
         let until = if running == Paused::Nothing {
             until.0
@@ -112,7 +112,7 @@ impl Pause {
             until.0.max(self.until.load(Ordering::Acquire))
         };
         self.until.store(until, Ordering::Release);
-        self.set(running.max(what));
+        self.set(running.max(state));
         // Make existing waiters pick up the new deadline.
         self.ended.notify_waiters();
     }
@@ -123,14 +123,14 @@ impl Pause {
         self.ended.notify_waiters();
     }
 
-    fn set(&self, what: Paused) {
-        let kept = |before: u8| Some((before & !ASKED) | what as u8);
+    fn set(&self, state: Paused) {
+        let update = |before: u8| Some((before & !CLIENT_PAUSE_MASK) | state as u8);
         // Cannot fail: the closure always returns `Some`.
-        let _before = self.what.fetch_update(Ordering::AcqRel, Ordering::Acquire, kept);
+        let _before = self.state.fetch_update(Ordering::AcqRel, Ordering::Acquire, update);
     }
 
     /// Like [`Pause::wait`], with a fast path when nothing is paused.
-    pub(crate) async fn wait_if(&self, writes: bool) {
+    pub(crate) async fn wait_if_paused(&self, writes: bool) {
         if self.of_data() != Paused::Nothing {
             self.wait(writes).await;
         }
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hold_is_about_data_and_leaves_a_clients_pause_alone() {
+    fn a_hold_affects_only_data_commands_and_preserves_client_pause() {
         let pause = Pause::default();
         let soon = clock::boot_now() + Millis(100_000);
         pause.begin(Paused::Writes, soon);
@@ -181,7 +181,7 @@ mod tests {
         pause.end();
         assert_eq!((pause.now(), pause.of_data()), (Paused::Nothing, Paused::Everything));
         pause.begin(Paused::Writes, soon);
-        pause.let_go();
+        pause.release_hold();
         assert_eq!((pause.now(), pause.of_data()), (Paused::Writes, Paused::Writes));
         pause.end();
         pause.hold(Paused::Everything, Millis(0));

@@ -34,7 +34,7 @@ impl Pressure {
     }
 
     /// Waits up to [`WAIT_MAX`] for the backlog to fall to the limit. Returns the time waited.
-    pub(crate) async fn relief(&self) -> Duration {
+    pub(crate) async fn wait_for_capacity(&self) -> Duration {
         let mut waited = Duration::ZERO;
         while self.is_high() && waited < WAIT_MAX {
             tokio::time::sleep(WAIT_STEP).await;

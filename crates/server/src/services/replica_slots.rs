@@ -11,7 +11,7 @@ use slotward_types::{Millis, Slot};
 pub(crate) struct ReplicaSlots {
     slots: Mutex<Slots>,
     /// Time of the last contact with a sentinel.
-    heard_at: AtomicU64,
+    last_contact: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -25,7 +25,7 @@ struct Slots {
 impl ReplicaSlots {
     /// Records contact with a sentinel, which means the topology is current.
     pub(crate) fn on_sentinel(&self, now: Millis) {
-        self.heard_at.store(now.0, Ordering::Relaxed);
+        self.last_contact.store(now.0, Ordering::Relaxed);
     }
 
     /// Updates the shard's slots. `age` is the replica's current staleness.
@@ -53,7 +53,7 @@ impl ReplicaSlots {
         let shard = map.me().and_then(|me| topology.shard_of(me));
         let is_migrating =
             shard.is_some_and(|shard| topology.moves.open.contains_key(&(shard.id, slot.get())));
-        let silence = now.since(Millis(self.heard_at.load(Ordering::Relaxed)));
+        let silence = now.since(Millis(self.last_contact.load(Ordering::Relaxed)));
         let slots = self.slots.lock();
         let is_arriving = age > now.since(slots.gained_at) && slots.gained.contains(slot);
         is_migrating || is_arriving || silence > limit.max(topology.timing.down_after)

@@ -86,13 +86,13 @@ fn surplus(files: &[RollbackFile], now: UnixMillis, seconds_max: u64, bytes_max:
     let is_old = |file: &&RollbackFile| {
         u64::try_from(now.0 - file.created.0).is_ok_and(|age| age / 1000 >= seconds_max)
     };
-    let mut gone = files.iter().take_while(is_old).count();
-    while gone + 1 < files.len()
-        && files[gone..].iter().map(|file| file.bytes).sum::<u64>() > bytes_max
+    let mut excess = files.iter().take_while(is_old).count();
+    while excess + 1 < files.len()
+        && files[excess..].iter().map(|file| file.bytes).sum::<u64>() > bytes_max
     {
-        gone += 1;
+        excess += 1;
     }
-    gone
+    excess
 }
 
 impl Rollbacks {
@@ -111,9 +111,9 @@ impl Rollbacks {
     /// Applies the retention, and counts what is left.
     pub(crate) fn prune(&self, settings: &Settings, now: UnixMillis) -> io::Result<()> {
         let files = list(settings)?;
-        let gone = surplus(&files, now, settings.rollback_max_age, settings.rollback_max_size);
-        self.count.store((files.len() - gone) as u32, Ordering::Relaxed);
-        for file in &files[..gone] {
+        let excess = surplus(&files, now, settings.rollback_max_age, settings.rollback_max_size);
+        self.count.store((files.len() - excess) as u32, Ordering::Relaxed);
+        for file in &files[..excess] {
             tracing::warn!(
                 "removing the rollback file {}: rollback-max-age or rollback-max-size is exceeded",
                 file.name
@@ -126,8 +126,8 @@ impl Rollbacks {
     /// Queues reports for the cluster's history.
     pub(crate) fn report(&self, reports: Vec<(UnixMillis, String)>) {
         let mut unreported = self.unreported.lock();
-        let room = UNREPORTED_MAX.saturating_sub(unreported.len());
-        unreported.extend(reports.into_iter().take(room));
+        let spare = UNREPORTED_MAX.saturating_sub(unreported.len());
+        unreported.extend(reports.into_iter().take(spare));
     }
 
     /// Takes the queued reports.
@@ -149,14 +149,18 @@ mod tests {
             reason: String::new(),
         };
         let files = [file(10), file(20), file(30)];
-        for (why, seconds_max, bytes_max, gone) in [
+        for (why, seconds_max, bytes_max, excess) in [
             ("within both limits", 100, 300, 0),
             ("one is too old", 25, 300, 1),
             ("all are too old", 5, 300, 3),
             ("two fit", 100, 250, 1),
             ("not even one fits", 100, 1, 2),
         ] {
-            assert_eq!(surplus(&files, UnixMillis(40_000), seconds_max, bytes_max), gone, "{why}");
+            assert_eq!(
+                surplus(&files, UnixMillis(40_000), seconds_max, bytes_max),
+                excess,
+                "{why}"
+            );
         }
     }
 }

@@ -201,7 +201,7 @@ impl Totals {
         }
     }
 
-    fn less(&mut self, base: &Totals) {
+    fn subtract(&mut self, base: &Totals) {
         for (total, base) in [
             (&mut self.commands, base.commands),
             (&mut self.bytes_in, base.bytes_in),
@@ -236,31 +236,31 @@ impl Totals {
 
 /// Node-wide counters, updated rarely enough for threads to share them.
 #[derive(Debug, Default)]
-pub(crate) struct Rare {
+pub(crate) struct SharedCounters {
     /// Expired keys.
     pub(crate) expired_keys: AtomicU64,
     /// Expired hash fields.
     pub(crate) expired_fields: AtomicU64,
     /// Active expiry cycles that hit their time limit.
-    pub(crate) expiry_cut_short: AtomicU64,
+    pub(crate) expiry_time_cap_reached: AtomicU64,
     /// Full sync and log bytes: read from the master, and written to replicas.
     pub(crate) replication_in: AtomicU64,
     pub(crate) replication_out: AtomicU64,
     /// Commands from the master that failed here.
-    pub(crate) failed_of_master: AtomicU64,
+    pub(crate) master_command_errors: AtomicU64,
     /// Milliseconds spent above the memory limit, excluding the current period.
     pub(crate) memory_exceeded_ms: AtomicU64,
 }
 
-impl Rare {
+impl SharedCounters {
     fn all(&self) -> [&AtomicU64; 7] {
         [
             &self.expired_keys,
             &self.expired_fields,
-            &self.expiry_cut_short,
+            &self.expiry_time_cap_reached,
             &self.replication_in,
             &self.replication_out,
-            &self.failed_of_master,
+            &self.master_command_errors,
             &self.memory_exceeded_ms,
         ]
     }
@@ -297,7 +297,7 @@ pub(crate) struct Stats {
     pub(crate) inputs_exceeded: AtomicU64,
     /// Peak number of connections.
     pub(crate) clients_peak: AtomicU64,
-    pub(crate) rare: Rare,
+    pub(crate) shared: SharedCounters,
     /// Monotonic time at which memory usage exceeded the limit; 0 if it is within the limit.
     memory_exceeded_since: AtomicU64,
     /// The OS thread ID of the timer thread.
@@ -317,7 +317,7 @@ struct Rates {
 /// Event loop statistics for monitoring tools. Each command batch and each timer run counts as a
 /// cycle.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Rounds {
+pub(crate) struct EventLoopStats {
     /// The number of cycles.
     pub(crate) count: u64,
     /// Microseconds that commands took.
@@ -341,7 +341,7 @@ impl Stats {
             outputs_exceeded: AtomicU64::new(0),
             inputs_exceeded: AtomicU64::new(0),
             clients_peak: AtomicU64::new(0),
-            rare: Rare::default(),
+            shared: SharedCounters::default(),
             memory_exceeded_since: AtomicU64::new(0),
             main_thread: AtomicI32::new(0),
             rates: Mutex::default(),
@@ -362,7 +362,7 @@ impl Stats {
     /// The sums since the start or the last reset.
     pub(crate) fn totals(&self) -> Totals {
         let mut totals = self.sums();
-        totals.less(&self.base.lock());
+        totals.subtract(&self.base.lock());
         totals
     }
 
@@ -372,7 +372,7 @@ impl Stats {
         let mut durations = self.all_durations();
         for (id, durations) in &mut durations {
             if let Some(base) = base.get(id) {
-                durations.less(base);
+                durations.subtract(base);
             }
         }
         durations.retain(|(_, durations)| durations.count() > 0);
@@ -412,7 +412,7 @@ impl Stats {
         ] {
             counter.store(0, Ordering::Relaxed);
         }
-        self.rare.all().into_iter().for_each(|counter| counter.store(0, Ordering::Relaxed));
+        self.shared.all().into_iter().for_each(|counter| counter.store(0, Ordering::Relaxed));
         self.rates.lock().per_second = Default::default();
     }
 
@@ -424,12 +424,12 @@ impl Stats {
     }
 
     /// Event loop statistics since startup.
-    pub(crate) fn rounds(&self) -> Rounds {
+    pub(crate) fn event_loop(&self) -> EventLoopStats {
         let [runs, timer_micros, longest_micros] =
             std::array::from_fn(|at| self.timers[at].load(Ordering::Relaxed));
         let reads: u64 = self.workers.iter().map(|stats| stats.reads.get()).sum();
         let ticks = self.workers.iter().map(|stats| stats.ticks.get()).sum();
-        Rounds {
+        EventLoopStats {
             count: runs + reads,
             command_micros: clock::ticks_to_micros(ticks),
             timer_micros,
@@ -444,7 +444,7 @@ impl Stats {
         if exceeds && since == 0 {
             self.memory_exceeded_since.store(now, Ordering::Relaxed);
         } else if !exceeds && since != 0 {
-            self.rare.memory_exceeded_ms.fetch_add(now - since, Ordering::Relaxed);
+            self.shared.memory_exceeded_ms.fetch_add(now - since, Ordering::Relaxed);
             self.memory_exceeded_since.store(0, Ordering::Relaxed);
         }
     }
@@ -479,9 +479,9 @@ impl Stats {
         let sum = |pick: fn(&WorkerStats) -> &Counter| {
             self.workers.iter().map(|stats| pick(stats).get()).sum::<u64>()
         };
-        let rounds = self.rounds();
-        let micros = rounds.command_micros + rounds.timer_micros;
-        let replicated = [&self.rare.replication_in, &self.rare.replication_out];
+        let event_loop = self.event_loop();
+        let micros = event_loop.command_micros + event_loop.timer_micros;
+        let replicated = [&self.shared.replication_in, &self.shared.replication_out];
         let [copied_in, copied_out] = replicated.map(|bytes| bytes.load(Ordering::Relaxed));
         let counts = [
             sum(|s| &s.commands),
@@ -489,7 +489,7 @@ impl Stats {
             sum(|s| &s.bytes_out) + copied_out,
             copied_in,
             copied_out,
-            rounds.count,
+            event_loop.count,
             micros,
         ];
         let mut rates = self.rates.lock();
@@ -539,7 +539,7 @@ mod tests {
     }
 
     #[test]
-    fn made_up_error_words_cannot_fill_the_memory() {
+    fn distinct_error_codes_are_bounded() {
         let worker = WorkerStats::new(0);
         (0..1000).for_each(|number| worker.on_error(&format!("E{number} x")));
         assert_eq!(worker.by_error.lock().len(), ERROR_KINDS_MAX);

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::Mutex;
 use slotward_auth::{Connector, Keyring};
 use slotward_config::Settings;
-use slotward_tls::{Reloader, Secured, Session, Tls};
+use slotward_tls::{Reloader, Session, Tls, TlsSocket};
 use tokio::runtime::Handle;
 use tokio::task::AbortHandle;
 
@@ -17,7 +17,7 @@ use crate::platform::clock;
 use crate::platform::stream::{Stream, connect_from};
 
 /// Minimum interval between warnings about failed handshakes.
-const SAY_EVERY_MS: u64 = 10_000;
+const LOG_INTERVAL_MS: u64 = 10_000;
 
 /// The node's certificates and keys.
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(crate) struct Security {
     pub(crate) rules: Arc<Tls>,
     /// The handshake thread, once started, and its accept loops.
     pub(crate) accept_runtime: Mutex<Option<AcceptRuntime>>,
-    pub(crate) failures: Failures,
+    pub(crate) failures: HandshakeFailures,
     reloader: Mutex<Reloader>,
     /// The keys for member authentication, and the version that the sentinels' log has for them.
     pub(crate) keyring: Arc<Keyring>,
@@ -42,15 +42,15 @@ pub(crate) struct AcceptRuntime {
 
 /// Rate-limits the logging of failed handshakes, which any peer can cause.
 #[derive(Debug, Default)]
-pub(crate) struct Failures {
-    unsaid: AtomicU64,
-    said_at: AtomicU64,
+pub(crate) struct HandshakeFailures {
+    unlogged: AtomicU64,
+    logged_at: AtomicU64,
 }
 
 impl Security {
     /// The earliest certificate expiry time, in Unix seconds; `None` if TLS is off.
     pub(crate) fn expires(&self) -> Option<u64> {
-        Some(self.rules.rules()?.expires)
+        Some(self.rules.configs()?.expires)
     }
 
     /// Loads the TLS configuration from the settings.
@@ -62,7 +62,7 @@ impl Security {
         Ok(Security {
             rules: Tls::new(settings)?,
             accept_runtime: Mutex::default(),
-            failures: Failures::default(),
+            failures: HandshakeFailures::default(),
             reloader,
             keyring: Arc::default(),
             keys_version: AtomicU64::new(0),
@@ -70,13 +70,13 @@ impl Security {
     }
 
     /// The TLS configuration for connections to sentinels, if they use TLS.
-    pub(crate) fn of_cluster(&self, settings: &Settings) -> Option<Arc<Tls>> {
+    pub(crate) fn cluster_tls(&self, settings: &Settings) -> Option<Arc<Tls>> {
         settings.tls_cluster.then(|| self.rules.clone())
     }
 
     /// Opens connections to sentinels.
     pub(crate) fn connector(&self, settings: &Settings) -> Connector {
-        Connector { tls: self.of_cluster(settings), keyring: Arc::clone(&self.keyring) }
+        Connector { tls: self.cluster_tls(settings), keyring: Arc::clone(&self.keyring) }
     }
 
     /// Reloads changed files, if a check is due.
@@ -100,23 +100,23 @@ impl Security {
         if !secured {
             return Ok(Stream::Tcp(stream));
         }
-        let rules = self.rules.rules().ok_or_else(|| io::Error::other("TLS is off"))?;
+        let rules = self.rules.configs().ok_or_else(|| io::Error::other("TLS is off"))?;
         let mut session = Session::client(rules.client.clone(), host).map_err(io::Error::other)?;
-        session.shake_hands(&stream).await?;
-        Ok(Stream::Tls(Box::new(Secured::new(stream, session))))
+        session.handshake(&stream).await?;
+        Ok(Stream::Tls(Box::new(TlsSocket::new(stream, session))))
     }
 }
 
-impl Failures {
+impl HandshakeFailures {
     /// Records a failed handshake.
-    pub(crate) fn note(&self, peer: SocketAddr, error: &io::Error) {
-        let count = self.unsaid.fetch_add(1, Ordering::Relaxed) + 1;
+    pub(crate) fn record(&self, peer: SocketAddr, error: &io::Error) {
+        let count = self.unlogged.fetch_add(1, Ordering::Relaxed) + 1;
         let now = clock::boot_now().0;
-        let said_at = self.said_at.load(Ordering::Relaxed);
+        let logged_at = self.logged_at.load(Ordering::Relaxed);
         tracing::debug!(%peer, %error, "TLS handshake failed");
-        if said_at == 0 || now.saturating_sub(said_at) > SAY_EVERY_MS {
-            self.said_at.store(now.max(1), Ordering::Relaxed);
-            self.unsaid.store(0, Ordering::Relaxed);
+        if logged_at == 0 || now.saturating_sub(logged_at) > LOG_INTERVAL_MS {
+            self.logged_at.store(now.max(1), Ordering::Relaxed);
+            self.unlogged.store(0, Ordering::Relaxed);
             tracing::warn!(
                 "Error accepting a client connection: {error} (addr={peer}, {count} since the last \
                  such line)"

@@ -4,7 +4,7 @@ use slotward_failover::Admission;
 use slotward_topology::ShardId;
 use slotward_types::Slot;
 
-use super::world::{SLOTS, World, real};
+use super::world::{SLOTS, World, to_slot};
 
 impl World {
     pub(super) fn check_all(&mut self) {
@@ -21,7 +21,7 @@ impl World {
         }
         for slot in 0..SLOTS {
             let node = &self.nodes[index];
-            let Admission::Execute(_) = node.machine.admit(real(slot)) else { continue };
+            let Admission::Execute(_) = node.machine.admit(to_slot(slot)) else { continue };
             let owner = self.owner_of(slot);
             if owner != node.shard {
                 let what = format!(
@@ -44,9 +44,9 @@ impl World {
 
     /// Accounts for the writes that the new master lacks. Only asynchronous replication may lose
     /// them.
-    pub(super) fn leave_tail(&mut self, shard: ShardId, to: usize) {
-        let slots = self.truth.shards[&shard].slots.clone();
-        for (&id, arrival) in &self.truth.moves.arrived.clone() {
+    pub(super) fn check_lost_writes(&mut self, shard: ShardId, to: usize) {
+        let slots = self.topology.shards[&shard].slots.clone();
+        for (&id, arrival) in &self.topology.moves.arrived.clone() {
             if arrival.shard == shard && !self.nodes[to].has_snapshot(id) {
                 self.violated(format!("n{to} may be promoted without the slots of move {id}"));
             }
@@ -74,11 +74,11 @@ impl World {
 
     /// Returns the reason the world has not converged, if any.
     pub(super) fn unsettled(&self) -> Option<String> {
-        if let Some(id) = self.truth.moves.running.keys().next() {
+        if let Some(id) = self.topology.moves.running.keys().next() {
             return Some(format!("move {id} never ends"));
         }
-        if !self.flights.is_empty() {
-            return Some(format!("{:?} never arrives", self.flights[0]));
+        if !self.in_flight.is_empty() {
+            return Some(format!("{:?} never arrives", self.in_flight[0]));
         }
         for (index, node) in self.nodes.iter().enumerate() {
             let master = &self.nodes[self.master_of(node.shard)];
@@ -95,7 +95,7 @@ impl World {
         }
         let served = (0..SLOTS).find(|&slot| {
             let master = &self.nodes[self.master_of(self.owner_of(slot))];
-            !matches!(master.machine.admit(real(slot)), Admission::Execute(_))
+            !matches!(master.machine.admit(to_slot(slot)), Admission::Execute(_))
         });
         served.map(|slot| format!("slot {slot} is not served"))
     }

@@ -97,10 +97,10 @@ fn finish(world: &mut World) -> Result<Report, String> {
                 world.violated(what);
                 break;
             }
-            let shards: Vec<ShardId> = world.truth.shards.keys().copied().collect();
+            let shards: Vec<ShardId> = world.topology.shards.keys().copied().collect();
             for shard in shards {
                 world.replace_lost_master(shard);
-                world.keep_set(shard, None);
+                world.update_in_sync_set(shard, None);
             }
             world.round(&|_| false);
         }
@@ -120,7 +120,7 @@ fn walk(world: &mut World, random: &mut Random) {
         world.round(&|_| false);
     }
     for _ in 0..STEPS {
-        happen(world, random, calm);
+        random_step(world, random, calm);
         if world.violation.is_some() {
             return;
         }
@@ -128,13 +128,13 @@ fn walk(world: &mut World, random: &mut Random) {
 }
 
 /// Executes one random step.
-fn happen(world: &mut World, random: &mut Random, calm: u64) {
+fn random_step(world: &mut World, random: &mut Random, calm: u64) {
     let any_node =
         |world: &World, random: &mut Random| random.below(world.nodes.len() as u64) as usize;
     let what = random.below(1000);
     let what = if what >= 965 && random.chance(calm) { what % 550 } else { what };
     match what {
-        0..550 => arrive(world, random),
+        0..550 => deliver_random(world, random),
         550..680 => {
             let (node, most) = (any_node(world, random), 1 + random.below(4) as usize);
             world.pull(node, most);
@@ -162,10 +162,10 @@ fn happen(world: &mut World, random: &mut Random, calm: u64) {
         }
         945..965 => begin(world, random),
         965..969 => {
-            let running: Vec<MoveId> = world.truth.moves.running.keys().copied().collect();
+            let running: Vec<MoveId> = world.topology.moves.running.keys().copied().collect();
             if !running.is_empty() {
                 let id = random.one_of(&running);
-                world.flights.push(world::Flight::Propose(Entry::CancelMove { id }));
+                world.in_flight.push(world::InFlight::Propose(Entry::CancelMove { id }));
             }
         }
         969..978 => {
@@ -178,24 +178,24 @@ fn happen(world: &mut World, random: &mut Random, calm: u64) {
             let node = any_node(world, random);
             let shard = world.nodes[node].shard;
             let out = random.chance(300).then_some(node);
-            world.keep_set(shard, out);
+            world.update_in_sync_set(shard, out);
         }
         986..993 => {
             let node = any_node(world, random);
             world.nodes[node].frozen = !world.nodes[node].frozen;
         }
-        _ => die_or_start(world, random),
+        _ => crash_or_restart(world, random),
     }
 }
 
 fn any_shard(world: &World, random: &mut Random) -> ShardId {
-    let shards: Vec<ShardId> = world.truth.shards.keys().copied().collect();
+    let shards: Vec<ShardId> = world.topology.shards.keys().copied().collect();
     random.one_of(&shards)
 }
 
 /// Returns the promotable nodes. There is always at least one.
 fn in_sync(world: &World, shard: ShardId) -> Vec<usize> {
-    let members = world.truth.shards[&shard].in_sync.members.iter();
+    let members = world.topology.shards[&shard].in_sync.members.iter();
     members
         .map(|member| (index_of(member.node), *member))
         .filter(|&(index, member)| world.nodes[index].up && world.nodes[index].member == member)
@@ -213,29 +213,29 @@ fn begin(world: &mut World, random: &mut Random) {
 }
 
 /// Delivers a pending event, usually in order. Messages may be duplicated or dropped.
-fn arrive(world: &mut World, random: &mut Random) {
-    if world.flights.is_empty() {
+fn deliver_random(world: &mut World, random: &mut Random) {
+    if world.in_flight.is_empty() {
         return;
     }
-    let count = world.flights.len() as u64;
+    let count = world.in_flight.len() as u64;
     let at = if random.chance(100) { random.below(count) } else { random.below(count.min(4)) };
     let at = at as usize;
-    if world.flights[at].to().is_some_and(|to| world.nodes[to].frozen) {
+    if world.in_flight[at].to().is_some_and(|to| world.nodes[to].frozen) {
         // Requeue it, so that it does not block other events.
-        let flight = world.flights.remove(at);
-        world.flights.push(flight);
+        let flight = world.in_flight.remove(at);
+        world.in_flight.push(flight);
         return;
     }
     if random.chance(60) {
-        let flight = world.flights.remove(at);
-        world.flights.push(flight);
+        let flight = world.in_flight.remove(at);
+        world.in_flight.push(flight);
         return;
     }
-    let lossy = world.flights[at].is_message();
+    let lossy = world.in_flight[at].is_message();
     let flight = if lossy && random.chance(15) {
-        world.flights[at].clone()
+        world.in_flight[at].clone()
     } else {
-        world.flights.remove(at)
+        world.in_flight.remove(at)
     };
     if !(lossy && random.chance(10)) {
         world.deliver(flight);
@@ -244,7 +244,7 @@ fn arrive(world: &mut World, random: &mut Random) {
 
 /// Crashes a node if its shard can tolerate that, or restarts one with all, part or none of its
 /// log.
-fn die_or_start(world: &mut World, random: &mut Random) {
+fn crash_or_restart(world: &mut World, random: &mut Random) {
     let node = random.below(world.nodes.len() as u64) as usize;
     if !world.nodes[node].up {
         let all = world.nodes[node].log.len() as u64;
@@ -266,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seeds_keep_every_promise_and_are_interesting() {
+    fn seeds_uphold_the_invariants_with_good_coverage() {
         let mut total = Report::default();
         for seed in 0..400 {
             let report = run(seed).unwrap_or_else(|what| panic!("seed {seed}: {what}"));
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_says_it_all() {
+    fn runs_are_deterministic() {
         assert_eq!(run(11), run(11));
         assert_eq!(trace(11).1, run(11));
         assert!(!trace(11).0.is_empty());

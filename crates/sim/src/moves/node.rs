@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use slotward_failover::{MoveConfig, MoveData, MoveMachine, MoveRecord, Piece, StageKey};
+use slotward_failover::{MoveConfig, MoveMachine, MoveOffsets, MoveRecord, Piece, StageKey};
 use slotward_topology::{Member, MoveId, ShardId, SlotRanges};
 use slotward_types::{Epoch, ReplOffset};
 
@@ -15,12 +15,12 @@ pub(super) type Data = BTreeMap<u16, BTreeSet<u64>>;
 pub(super) struct Record {
     /// Unique, so logs with the same record at an index are identical up to it.
     pub(super) serial: u64,
-    pub(super) what: What,
+    pub(super) operation: Operation,
 }
 
 /// A record's operation.
 #[derive(Debug, Clone)]
-pub(super) enum What {
+pub(super) enum Operation {
     Write {
         slot: u16,
         write: u64,
@@ -131,39 +131,39 @@ impl Node {
         self.set.iter().map(acked).min().unwrap_or(self.log.len())
     }
 
-    pub(super) fn data(&mut self) -> MoveData {
+    pub(super) fn data(&mut self) -> MoveOffsets {
         let held = if self.acting.is_some() { self.held() } else { 0 };
         self.high_water = self.high_water.max(held);
         if !self.disk_full && std::mem::take(&mut self.flushing) {
             self.saved = self.log.len();
         }
         let saved = ReplOffset(self.saved as u64);
-        MoveData { end: self.end(), held: ReplOffset(held as u64), saved, synced: saved }
+        MoveOffsets { end: self.end(), held: ReplOffset(held as u64), saved, synced: saved }
     }
 
     /// Appends and applies a record.
     pub(super) fn append(&mut self, record: Record) {
-        match &record.what {
-            What::Write { slot, write } => {
+        match &record.operation {
+            Operation::Write { slot, write } => {
                 self.live.entry(*slot).or_default().insert(*write);
             }
-            What::Move(MoveRecord::Begin { key, slots, .. }, _) => {
+            Operation::Move(MoveRecord::Begin { key, slots, .. }, _) => {
                 self.live.retain(|&slot, _| !contains(slots, slot));
                 self.staged.insert(*key, slots.clone());
             }
-            What::Move(MoveRecord::Piece { .. }, data) => {
+            Operation::Move(MoveRecord::Piece { .. }, data) => {
                 for (slot, writes) in data.iter() {
                     self.live.entry(*slot).or_default().extend(writes);
                 }
             }
-            What::Move(MoveRecord::Install { key, .. }, _) => {
+            Operation::Move(MoveRecord::Install { key, .. }, _) => {
                 self.staged.remove(key);
             }
-            What::Move(MoveRecord::Drop { key }, _) => {
+            Operation::Move(MoveRecord::Drop { key }, _) => {
                 let slots = self.staged.remove(key).unwrap_or_default();
                 self.live.retain(|&slot, _| !contains(&slots, slot));
             }
-            What::Move(MoveRecord::Leave { slots } | MoveRecord::Discard { slots }, _) => {
+            Operation::Move(MoveRecord::Leave { slots } | MoveRecord::Discard { slots }, _) => {
                 self.live.retain(|&slot, _| !contains(slots, slot));
             }
         }
@@ -187,8 +187,8 @@ impl Node {
 
     /// Whether the first `records` of its log contain the move's whole snapshot.
     pub(super) fn has_snapshot_within(&self, id: MoveId, records: usize) -> bool {
-        self.log.iter().take(records).any(|record| match &record.what {
-            What::Move(MoveRecord::Piece { key, piece: Piece::Part(_, Some(_)) }, _) => {
+        self.log.iter().take(records).any(|record| match &record.operation {
+            Operation::Move(MoveRecord::Piece { key, piece: Piece::Part(_, Some(_)) }, _) => {
                 key.id == id
             }
             _ => false,
@@ -217,7 +217,7 @@ impl Node {
     pub(super) fn next_piece(&mut self, id: MoveId, most: usize) -> Option<(Piece, Arc<Data>)> {
         let end = self.log.len();
         let out = self.streams.get_mut(&id)?;
-        let offset = |place: usize| ReplOffset(place as u64);
+        let offset = |index: usize| ReplOffset(index as u64);
         if out.next_part < out.parts.len() {
             let number = out.next_part;
             out.next_part += 1;
@@ -230,7 +230,7 @@ impl Node {
             out.sent = upto;
             let mut data = Data::new();
             for record in &self.log[from..upto] {
-                if let What::Write { slot, write } = record.what
+                if let Operation::Write { slot, write } = record.operation
                     && contains(&out.slots, slot)
                 {
                     data.entry(slot).or_default().insert(write);

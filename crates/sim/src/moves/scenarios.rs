@@ -8,17 +8,17 @@ use slotward_failover::{Admission, Entry, Piece, Plant, StageKey, plant};
 use slotward_topology::MoveId;
 use slotward_types::{Epoch, ReplOffset};
 
-use super::world::{Flight, Report, World, real, shard};
+use super::world::{InFlight, Report, World, shard, to_slot};
 use super::{catching_panics, finish};
 
-type Story = fn(&mut World);
+type Script = fn(&mut World);
 
-fn tell(story: Story, in_sync: bool, bug: Option<Plant>) -> Result<Report, String> {
+fn run_script(script: Script, in_sync: bool, bug: Option<Plant>) -> Result<Report, String> {
     plant(bug);
     let outcome = catching_panics(|| {
         let mut world = World::new(2, 2, in_sync);
-        world.quiet(20, &|_| false);
-        story(&mut world);
+        world.run_rounds(20, &|_| false);
+        script(&mut world);
         finish(&mut world)
     });
     plant(None);
@@ -27,23 +27,23 @@ fn tell(story: Story, in_sync: bool, bug: Option<Plant>) -> Result<Report, Strin
 
 /// Asserts that the scenario passes, and that with `bug` it fails with an error containing
 /// `expected`.
-fn breaks(story: Story, in_sync: bool, bug: Plant, noticed: &str) {
-    let well = tell(story, in_sync, None);
-    assert!(well.is_ok(), "without a bug: {well:?}");
-    let ill = tell(story, in_sync, Some(bug)).expect_err("the bug was not detected");
-    assert!(ill.contains(noticed), "unexpected violation: {ill}");
+fn assert_detects(script: Script, in_sync: bool, bug: Plant, expected: &str) {
+    let result = run_script(script, in_sync, None);
+    assert!(result.is_ok(), "without a bug: {result:?}");
+    let error = run_script(script, in_sync, Some(bug)).expect_err("the bug was not detected");
+    assert!(error.contains(expected), "unexpected violation: {error}");
 }
 
-fn ends_well(story: Story) {
+fn assert_passes(script: Script) {
     for in_sync in [false, true] {
-        let well = tell(story, in_sync, None);
-        assert!(well.is_ok(), "in_sync {in_sync}: {well:?}");
+        let result = run_script(script, in_sync, None);
+        assert!(result.is_ok(), "in_sync {in_sync}: {result:?}");
     }
 }
 
 impl World {
     /// Runs fault-free rounds, delaying the events that match `held_back`.
-    fn quiet(&mut self, rounds: u32, held_back: &dyn Fn(&Flight) -> bool) {
+    fn run_rounds(&mut self, rounds: u32, held_back: &dyn Fn(&InFlight) -> bool) {
         for _ in 0..rounds {
             self.round(held_back);
         }
@@ -52,11 +52,11 @@ impl World {
     /// Runs a round until the step budget `left` is used up.
     fn part_of_round(&mut self, left: &mut u32) {
         let mut step = || left.checked_sub(1).map(|less| *left = less).is_some();
-        let mut flights = std::mem::take(&mut self.flights).into_iter();
+        let mut flights = std::mem::take(&mut self.in_flight).into_iter();
         while flights.len() > 0 && step() {
             flights.next().into_iter().for_each(|flight| self.deliver(flight));
         }
-        self.flights.extend(flights);
+        self.in_flight.extend(flights);
         for index in 0..self.nodes.len() {
             if !step() {
                 return;
@@ -70,7 +70,7 @@ impl World {
     fn write_through(&mut self, slot: u16) {
         let owner = self.master_of(self.owner_of(slot));
         self.write(owner, slot);
-        self.quiet(4, &|flight| !touches_data(flight));
+        self.run_rounds(4, &|flight| !touches_data(flight));
     }
 
     fn begin_one(&mut self) -> MoveId {
@@ -78,97 +78,97 @@ impl World {
     }
 
     fn executes(&self, node: usize) -> bool {
-        matches!(self.nodes[node].machine.admit(real(0)), Admission::Execute(_))
+        matches!(self.nodes[node].machine.admit(to_slot(0)), Admission::Execute(_))
     }
 
     /// Removes the matching pending events, for later delivery.
-    fn catch(&mut self, what: &dyn Fn(&Flight) -> bool) -> Vec<Flight> {
-        let (caught, rest) = std::mem::take(&mut self.flights).into_iter().partition(what);
-        self.flights = rest;
+    fn intercept(&mut self, what: &dyn Fn(&InFlight) -> bool) -> Vec<InFlight> {
+        let (caught, rest) = std::mem::take(&mut self.in_flight).into_iter().partition(what);
+        self.in_flight = rest;
         caught
     }
 
     /// Runs until the target proposes the commit, which is held back.
     fn up_to_commit(&mut self) {
         self.begin_one();
-        self.quiet(20, &is_commit);
-        assert!(self.flights.iter().any(is_commit), "the target never proposed the commit");
+        self.run_rounds(20, &is_commit);
+        assert!(self.in_flight.iter().any(is_commit), "the target never proposed the commit");
         assert!(!self.executes(0) && !self.executes(2), "paused");
     }
 }
 
-fn touches_data(flight: &Flight) -> bool {
-    matches!(flight, Flight::Execute { .. } | Flight::Reply { .. })
+fn touches_data(flight: &InFlight) -> bool {
+    matches!(flight, InFlight::Execute { .. } | InFlight::Reply { .. })
 }
 
-fn is_commit(flight: &Flight) -> bool {
-    matches!(flight, Flight::Propose(Entry::CommitMove { .. }))
+fn is_commit(flight: &InFlight) -> bool {
+    matches!(flight, InFlight::Propose(Entry::CommitMove { .. }))
 }
 
-fn is_execution(flight: &Flight) -> bool {
-    matches!(flight, Flight::Execute { .. })
+fn is_execution(flight: &InFlight) -> bool {
+    matches!(flight, InFlight::Execute { .. })
 }
 
-fn is_proposal(flight: &Flight) -> bool {
-    matches!(flight, Flight::Propose(_))
+fn is_proposal(flight: &InFlight) -> bool {
+    matches!(flight, InFlight::Propose(_))
 }
 
-fn is_final(flight: &Flight) -> bool {
-    matches!(flight, Flight::Piece { piece: Piece::Final(_), .. })
+fn is_final(flight: &InFlight) -> bool {
+    matches!(flight, InFlight::Piece { piece: Piece::Final(_), .. })
 }
 
-fn is_topology_for(node: usize) -> impl Fn(&Flight) -> bool {
-    move |flight| matches!(flight, Flight::Topology { to, .. } if *to == node)
+fn is_topology_for(node: usize) -> impl Fn(&InFlight) -> bool {
+    move |flight| matches!(flight, InFlight::Topology { to, .. } if *to == node)
 }
 
 #[test]
 fn a_move_without_faults_takes_the_data_along() {
-    ends_well(|world| {
+    assert_passes(|world| {
         (0..5).for_each(|_| world.write_through(0));
         world.begin_one();
-        world.quiet(3, &|_| false);
+        world.run_rounds(3, &|_| false);
         world.write_through(0);
-        world.quiet(20, &|_| false);
-        assert!(world.truth.moves.running.is_empty() && world.executes(2) && !world.executes(0));
+        world.run_rounds(20, &|_| false);
+        assert!(world.topology.moves.running.is_empty() && world.executes(2) && !world.executes(0));
         assert_eq!(world.nodes[2].live[&0].len(), 6);
         assert!(!world.nodes[0].live.contains_key(&0), "the source keeps nothing");
         world.write_through(0);
         // And back.
         world.begin(&[0], shard(2), shard(1)).expect("it is there");
-        world.quiet(30, &|_| false);
+        world.run_rounds(30, &|_| false);
         assert_eq!(world.nodes[0].live[&0].len(), 7);
     });
 }
 
 #[test]
-fn the_source_stays_paused_until_the_log_speaks() {
-    let story: Story = |world| {
+fn the_source_stays_paused_until_commit_or_cancel() {
+    let script: Script = |world| {
         world.write_through(0);
         world.up_to_commit();
         world.now += 1_000;
-        world.quiet(4, &is_proposal);
+        world.run_rounds(4, &is_proposal);
         // Its timeout has long expired, but it may only propose a cancellation.
         world.write_through(0);
-        let late = world.catch(&is_commit);
-        world.catch(&is_proposal);
+        let late = world.intercept(&is_commit);
+        world.intercept(&is_proposal);
         late.into_iter().for_each(|commit| world.deliver(commit));
     };
-    breaks(story, false, Plant::MoveSourceResumes, "two owners");
-    breaks(story, true, Plant::MoveSourceResumes, "two owners");
+    assert_detects(script, false, Plant::MoveSourceResumes, "two owners");
+    assert_detects(script, true, Plant::MoveSourceResumes, "two owners");
 }
 
 #[test]
 fn a_copy_may_take_longer_than_a_stall() {
-    ends_well(|world| {
+    assert_passes(|world| {
         (0..3).for_each(|slot| world.write_through(slot));
         let id = world.begin(&[0, 1, 2], shard(1), shard(2)).expect("the move can start");
         while world.nodes[0].streams.is_empty() {
-            world.quiet(1, &|_| false);
+            world.run_rounds(1, &|_| false);
         }
         let (key, begun) = (StageKey { id, source_epoch: Epoch(1) }, world.now);
         while world.nodes[2].machine.stages().get(key).is_none_or(|stage| stage.upto.is_none()) {
             world.now += 290;
-            world.quiet(1, &|_| false);
+            world.run_rounds(1, &|_| false);
         }
         assert!(world.now - begun > 300, "the copy was too quick");
         assert_eq!(world.nodes[0].streams.values().next().map(|out| out.attempt), Some(1));
@@ -177,218 +177,228 @@ fn a_copy_may_take_longer_than_a_stall() {
 
 #[test]
 fn a_timeout_ends_in_a_cancel_and_the_source_goes_on() {
-    ends_well(|world| {
+    assert_passes(|world| {
         world.begin_one();
-        world.quiet(8, &|flight| is_final(flight) || is_proposal(flight));
+        world.run_rounds(8, &|flight| is_final(flight) || is_proposal(flight));
         assert!(!world.executes(0), "it is paused");
         world.now += 1_000;
-        world.quiet(4, &is_final);
-        assert!(world.truth.moves.running.is_empty() && world.executes(0));
+        world.run_rounds(4, &is_final);
+        assert!(world.topology.moves.running.is_empty() && world.executes(0));
         world.write_through(0);
     });
 }
 
 #[test]
 fn a_commit_from_before_the_sources_failover_comes_too_late() {
-    let story: Story = |world| {
+    let script: Script = |world| {
         world.write_through(0);
         world.up_to_commit();
-        let late = world.catch(&is_commit);
+        let late = world.intercept(&is_commit);
         world.fail_over(shard(1), 1);
-        world.quiet(4, &is_commit);
+        world.run_rounds(4, &is_commit);
         world.write_through(0);
         late.into_iter().for_each(|commit| world.deliver(commit));
-        world.quiet(4, &|_| false);
+        world.run_rounds(4, &|_| false);
     };
-    breaks(story, true, Plant::MoveCommitWithoutEpochs, "two owners");
+    assert_detects(script, true, Plant::MoveCommitWithoutEpochs, "two owners");
 }
 
 #[test]
 fn a_commit_settles_no_other_move() {
-    let story: Story = |world| {
+    let script: Script = |world| {
         world.write_through(0);
         world.up_to_commit();
-        let late = world.catch(&is_commit);
-        let id = MoveId(world.truth.moves.ever);
-        world.deliver(Flight::Propose(Entry::CancelMove { id }));
-        world.quiet(2, &|_| false);
+        let late = world.intercept(&is_commit);
+        let id = MoveId(world.topology.moves.ever);
+        world.deliver(InFlight::Propose(Entry::CancelMove { id }));
+        world.run_rounds(2, &|_| false);
         world.write_through(0);
         world.begin_one();
-        world.quiet(1, &|_| false);
+        world.run_rounds(1, &|_| false);
         late.into_iter().for_each(|commit| world.deliver(commit));
-        world.quiet(4, &|_| false);
+        world.run_rounds(4, &|_| false);
     };
-    breaks(story, true, Plant::MoveCommitWithoutId, "committed before its copy was sealed");
+    assert_detects(
+        script,
+        true,
+        Plant::MoveCommitWithoutId,
+        "committed before its copy was sealed",
+    );
 }
 
 #[test]
 fn the_targets_replica_has_the_slot_before_the_commit() {
-    let story: Story = |world| {
+    let script: Script = |world| {
         world.begin_one();
         // A write that has looked its owner up, and is executed just before the barrier.
-        let barrier = |flight: &Flight| matches!(flight, Flight::Barrier { .. });
+        let barrier = |flight: &InFlight| matches!(flight, InFlight::Barrier { .. });
         world.write(0, 0);
-        let write = world.catch(&is_execution);
-        let sent = |flight: &Flight| matches!(flight, Flight::Tell { .. }) || barrier(flight);
-        world.quiet(8, &sent);
+        let write = world.intercept(&is_execution);
+        let sent = |flight: &InFlight| matches!(flight, InFlight::Notify { .. }) || barrier(flight);
+        world.run_rounds(8, &sent);
         world.nodes[3].frozen = true;
         write.into_iter().for_each(|write| world.deliver(write));
-        world.quiet(12, &|_| false);
+        world.run_rounds(12, &|_| false);
         world.fail_over(shard(2), 3);
         world.nodes[3].frozen = false;
-        world.quiet(6, &|_| false);
+        world.run_rounds(6, &|_| false);
     };
-    breaks(story, true, Plant::MoveSetNotAwaited, "n3 may be promoted without write");
+    assert_detects(script, true, Plant::MoveSetNotAwaited, "n3 may be promoted without write");
 }
 
 #[test]
-fn hearing_late_that_a_move_began_wipes_nothing() {
-    let story: Story = |world| {
+fn a_late_topology_does_not_wipe_the_staged_copy() {
+    let script: Script = |world| {
         world.write_through(0);
         world.begin_one();
-        let late = world.catch(&is_topology_for(3));
-        world.quiet(8, &|flight| is_commit(flight) || is_topology_for(3)(flight));
+        let late = world.intercept(&is_topology_for(3));
+        world.run_rounds(8, &|flight| is_commit(flight) || is_topology_for(3)(flight));
         // The replica has replicated the whole copy before it learns of the move.
         late.into_iter().for_each(|topology| world.deliver(topology));
-        world.quiet(3, &is_commit);
+        world.run_rounds(3, &is_commit);
         // The master crashes right after the commit, so its follow-up records never reach the
         // replica.
-        let commit = world.catch(&is_commit);
+        let commit = world.intercept(&is_commit);
         world.crash(2);
         commit.into_iter().take(1).for_each(|commit| world.deliver(commit));
         world.fail_over(shard(2), 3);
-        world.quiet(6, &|_| false);
+        world.run_rounds(6, &|_| false);
         world.write_through(0);
     };
-    ends_well(story);
+    assert_passes(script);
 }
 
 #[test]
 fn a_master_that_returns_keeps_what_arrived_in_its_absence() {
-    let story: Story = |world| {
+    let script: Script = |world| {
         world.write_through(0);
         world.begin_one();
-        world.quiet(8, &is_commit);
+        world.run_rounds(8, &is_commit);
         // The move ends with the target's epoch, and the next one brings the slot to its successor.
         world.fail_over(shard(2), 3);
-        world.quiet(8, &|_| false);
+        world.run_rounds(8, &|_| false);
         world.begin_one();
-        world.quiet(20, &|_| false);
+        world.run_rounds(20, &|_| false);
         world.fail_over(shard(2), 2);
-        world.quiet(8, &|_| false);
+        world.run_rounds(8, &|_| false);
     };
-    breaks(story, true, Plant::MoveStagesOutliveEpoch, "without it");
+    assert_detects(script, true, Plant::MoveStagesOutliveEpoch, "without it");
 }
 
 #[test]
 fn the_copy_is_on_the_targets_disk_before_the_commit() {
-    let story: Story = |world| {
+    let script: Script = |world| {
         world.write_through(0);
         world.nodes[2].disk_full = true;
         world.begin_one();
-        world.quiet(12, &|_| false);
+        world.run_rounds(12, &|_| false);
         world.nodes[2].disk_full = false;
-        world.quiet(12, &|_| false);
+        world.run_rounds(12, &|_| false);
     };
-    breaks(story, true, Plant::MoveDiskNotAwaited, "a power cut would lose");
+    assert_detects(script, true, Plant::MoveDiskNotAwaited, "a power cut would lose");
 }
 
 #[test]
-fn a_deposed_sources_entries_belong_to_nobody() {
-    let story: Story = |world| {
-        let from_old = |flight: &Flight| {
-            matches!(flight, Flight::Piece { from: (0, _), piece: Piece::Entries(..), .. })
+fn a_deposed_sources_entries_are_rejected() {
+    let script: Script = |world| {
+        let from_old = |flight: &InFlight| {
+            matches!(flight, InFlight::Piece { from: (0, _), piece: Piece::Entries(..), .. })
         };
         world.begin_one();
-        world.quiet(4, &|flight| matches!(flight, Flight::Tell { .. }) || is_commit(flight));
+        world.run_rounds(4, &|flight| {
+            matches!(flight, InFlight::Notify { .. }) || is_commit(flight)
+        });
         // n0 executes a write that n1 never gets, and sends it to the target.
         world.nodes[1].frozen = true;
         world.write(0, 0);
-        world.quiet(2, &|flight| matches!(flight, Flight::Tell { .. }) || from_old(flight));
-        let late = world.catch(&from_old);
+        world
+            .run_rounds(2, &|flight| matches!(flight, InFlight::Notify { .. }) || from_old(flight));
+        let late = world.intercept(&from_old);
         assert_eq!(late.len(), 1, "the entry is in flight");
         world.nodes[0].frozen = true;
         world.nodes[1].frozen = false;
         world.fail_over(shard(1), 1);
-        world.quiet(6, &|_| false);
+        world.run_rounds(6, &|_| false);
         world.begin_one();
-        world.quiet(5, &|flight| matches!(flight, Flight::Tell { .. }) || is_commit(flight));
+        world.run_rounds(5, &|flight| {
+            matches!(flight, InFlight::Notify { .. }) || is_commit(flight)
+        });
         // The copy of the new source is exactly as long as the old source's history was.
         let stages = world.nodes[2].machine.stages();
         let key = StageKey { id: MoveId(2), source_epoch: Epoch(2) };
         let upto = stages.get(key).and_then(|stage| stage.upto).expect("the snapshot is there");
         world.write(1, 0);
-        world.catch(&is_execution).into_iter().for_each(|write| world.deliver(write));
+        world.intercept(&is_execution).into_iter().for_each(|write| world.deliver(write));
         late.into_iter().for_each(|piece| world.deliver(at_offset(piece, upto)));
         world.nodes[0].frozen = false;
-        world.quiet(20, &|_| false);
+        world.run_rounds(20, &|_| false);
         world.write_through(0);
     };
-    breaks(story, false, Plant::MoveStreamUnchecked, "without it");
+    assert_detects(script, false, Plant::MoveStreamUnchecked, "without it");
 }
 
 /// Moves the entries to another offset, since two histories may diverge anywhere.
-fn at_offset(flight: Flight, upto: ReplOffset) -> Flight {
+fn at_offset(flight: InFlight, upto: ReplOffset) -> InFlight {
     match flight {
-        Flight::Piece { from, to, key, attempt, piece: Piece::Entries(..), data } => {
+        InFlight::Piece { from, to, key, attempt, piece: Piece::Entries(..), data } => {
             let piece = Piece::Entries(upto, ReplOffset(upto.0 + 1));
-            Flight::Piece { from, to, key, attempt, piece, data }
+            InFlight::Piece { from, to, key, attempt, piece, data }
         }
         other => other,
     }
 }
 
 #[test]
-fn the_owner_is_asked_under_the_slots_lock() {
-    let story: Story = |world| {
+fn ownership_is_checked_under_the_slot_lock() {
+    let script: Script = |world| {
         world.write(0, 0);
         // The worker has looked up the owner, and stalls before taking the lock.
-        let frozen = world.catch(&is_execution);
+        let frozen = world.intercept(&is_execution);
         world.begin_one();
-        world.quiet(20, &|_| false);
+        world.run_rounds(20, &|_| false);
         assert!(world.executes(2), "the slot has moved");
         frozen.into_iter().for_each(|write| world.deliver(write));
-        world.quiet(4, &|_| false);
+        world.run_rounds(4, &|_| false);
     };
-    breaks(story, false, Plant::MoveOwnerBeforeLock, "not the owner");
-    breaks(story, true, Plant::MoveOwnerBeforeLock, "not the owner");
+    assert_detects(script, false, Plant::MoveOwnerBeforeLock, "not the owner");
+    assert_detects(script, true, Plant::MoveOwnerBeforeLock, "not the owner");
 }
 
 #[test]
-fn a_master_elected_again_says_nothing_of_an_earlier_epoch() {
-    let story: Story = |world| {
+fn a_reelected_master_drops_replies_of_earlier_epochs() {
+    let script: Script = |world| {
         // n0 executes a write that n1 never gets, and stalls before replying.
         world.nodes[1].frozen = true;
         world.write(0, 0);
-        world.catch(&is_execution).into_iter().for_each(|write| {
+        world.intercept(&is_execution).into_iter().for_each(|write| {
             world.deliver(write);
         });
-        let reply = world.catch(&|flight| matches!(flight, Flight::Reply { .. }));
+        let reply = world.intercept(&|flight| matches!(flight, InFlight::Reply { .. }));
         assert_eq!(reply.len(), 1, "it is executed");
         world.nodes[1].frozen = false;
         world.fail_over(shard(1), 1);
-        world.quiet(6, &|_| false);
+        world.run_rounds(6, &|_| false);
         world.begin_one();
-        world.quiet(20, &|_| false);
+        world.run_rounds(20, &|_| false);
         assert!(world.executes(2), "the slot has moved");
-        world.keep_set(shard(1), None);
+        world.update_in_sync_set(shard(1), None);
         world.fail_over(shard(1), 0);
-        world.quiet(6, &|_| false);
+        world.run_rounds(6, &|_| false);
         reply.into_iter().for_each(|reply| world.deliver(reply));
-        world.quiet(6, &|_| false);
+        world.run_rounds(6, &|_| false);
     };
-    breaks(story, false, Plant::MoveReplyOfOlderEpoch, "without it");
-    breaks(story, true, Plant::MoveReplyOfOlderEpoch, "without it");
+    assert_detects(script, false, Plant::MoveReplyOfOlderEpoch, "without it");
+    assert_detects(script, true, Plant::MoveReplyOfOlderEpoch, "without it");
 }
 
 #[test]
 fn the_targets_failover_before_the_commit_cancels() {
-    ends_well(|world| {
+    assert_passes(|world| {
         world.write_through(0);
         world.up_to_commit();
         world.fail_over(shard(2), 3);
-        assert!(world.truth.moves.running.is_empty());
-        world.quiet(6, &|_| false);
+        assert!(world.topology.moves.running.is_empty());
+        world.run_rounds(6, &|_| false);
         assert!(world.executes(0), "the source goes on");
         assert!(!world.nodes[3].live.contains_key(&0), "and nothing is left of the copy");
         world.write_through(0);
@@ -397,33 +407,33 @@ fn the_targets_failover_before_the_commit_cancels() {
 
 #[test]
 fn a_source_that_restarts_is_no_source() {
-    ends_well(|world| {
+    assert_passes(|world| {
         world.write_through(0);
         world.begin_one();
-        world.quiet(4, &is_commit);
+        world.run_rounds(4, &is_commit);
         world.crash(0);
         world.restart(0, usize::MAX);
-        world.quiet(10, &is_commit);
+        world.run_rounds(10, &is_commit);
         assert!(!world.executes(0), "it is not master");
         world.replace_lost_master(shard(1));
-        world.quiet(6, &|_| false);
-        assert!(world.executes(1) && world.truth.moves.running.is_empty());
+        world.run_rounds(6, &|_| false);
+        assert!(world.executes(1) && world.topology.moves.running.is_empty());
         world.write_through(0);
     });
 }
 
 #[test]
 fn several_moves_run_at_once_and_end_apart() {
-    ends_well(|world| {
+    assert_passes(|world| {
         (0..6).for_each(|slot| world.write_through(slot));
         let first = world.begin_one();
         let second = world.begin(&[1], shard(1), shard(2)).expect("another slot");
         let back = world.begin(&[3, 4], shard(2), shard(1)).expect("the other way");
         assert!(world.begin(&[0, 2], shard(1), shard(2)).is_none(), "slot 0 moves already");
-        world.quiet(2, &|_| false);
-        world.deliver(Flight::Propose(Entry::CancelMove { id: second }));
-        world.quiet(30, &|_| false);
-        let arrived: Vec<MoveId> = world.truth.moves.arrived.keys().copied().collect();
+        world.run_rounds(2, &|_| false);
+        world.deliver(InFlight::Propose(Entry::CancelMove { id: second }));
+        world.run_rounds(30, &|_| false);
+        let arrived: Vec<MoveId> = world.topology.moves.arrived.keys().copied().collect();
         assert_eq!(arrived, [first, back]);
         (0..6).for_each(|slot| world.write_through(slot));
     });
@@ -436,7 +446,7 @@ fn fail_over_after(steps: u32, sides: &[u64], dying: bool, in_sync: bool) -> Res
     let mut was_over = false;
     catching_panics(|| {
         let mut world = World::new(2, 2, in_sync);
-        world.quiet(20, &|_| false);
+        world.run_rounds(20, &|_| false);
         (0..3).for_each(|_| world.write_through(0));
         world.begin_one();
         let mut left = steps;
@@ -445,7 +455,7 @@ fn fail_over_after(steps: u32, sides: &[u64], dying: bool, in_sync: bool) -> Res
             world.write(owner, 0);
             world.part_of_round(&mut left);
         }
-        was_over = world.truth.moves.running.is_empty();
+        was_over = world.topology.moves.running.is_empty();
         for &side in sides {
             let (master, replica) = if side == 1 { (0, 1) } else { (2, 3) };
             if dying {
@@ -453,7 +463,7 @@ fn fail_over_after(steps: u32, sides: &[u64], dying: bool, in_sync: bool) -> Res
             }
             world.fail_over(shard(side), replica);
         }
-        world.quiet(30, &|_| false);
+        world.run_rounds(30, &|_| false);
         world.write_through(0);
         finish(&mut world)
     })?;
@@ -462,14 +472,15 @@ fn fail_over_after(steps: u32, sides: &[u64], dying: bool, in_sync: bool) -> Res
 
 /// Tries one kind of failover at every step of the move, and returns the first violation.
 fn breaks_at_a_step(sides: &[u64], dying: bool, in_sync: bool) -> Result<(), String> {
-    let told = |steps| format!("{sides:?} after {steps} steps, dying: {dying}, in sync: {in_sync}");
+    let describe =
+        |steps| format!("{sides:?} after {steps} steps, dying: {dying}, in sync: {in_sync}");
     let mut steps = 0;
     while !fail_over_after(steps, sides, dying, in_sync)
-        .map_err(|broken| format!("{}: {broken}", told(steps)))?
+        .map_err(|broken| format!("{}: {broken}", describe(steps)))?
     {
         steps += 1;
     }
-    assert!((50..1000).contains(&steps), "{}", told(steps));
+    assert!((50..1000).contains(&steps), "{}", describe(steps));
     Ok(())
 }
 

@@ -7,17 +7,17 @@ use slotward_failover::{
     Admission, Basis, Entry, MoveConfig, MoveEffect, MoveEvent, MoveRecord, Piece, Plant,
     Registration, StageKey, apply, planted,
 };
-use slotward_topology::{ForClients, Member, MoveId, NodeKind, ShardId, SlotRanges, Topology};
+use slotward_topology::{ClientEndpoints, Member, MoveId, NodeKind, ShardId, SlotRanges, Topology};
 use slotward_types::{Epoch, Incarnation, Millis, NodeId, Slot};
 
-use super::node::{Data, Node, Record, Reply, What};
+use super::node::{Data, Node, Operation, Record, Reply};
 
 /// Number of slots with data, initially split evenly among the shards.
 pub(super) const SLOTS: u16 = 6;
 
 /// An in-flight event. The driver decides when and whether it is delivered.
 #[derive(Debug, Clone)]
-pub(super) enum Flight {
+pub(super) enum InFlight {
     Topology {
         to: usize,
         run: u64,
@@ -52,7 +52,7 @@ pub(super) enum Flight {
         data: Arc<Data>,
     },
     /// From a target to a source.
-    Tell {
+    Notify {
         to: usize,
         run: u64,
         event: MoveEvent,
@@ -72,18 +72,18 @@ pub(super) enum Flight {
     },
 }
 
-impl Flight {
+impl InFlight {
     pub(super) fn to(&self) -> Option<usize> {
         match self {
-            Flight::Propose(_) => None,
-            Flight::Topology { to, .. }
-            | Flight::Role { to, .. }
-            | Flight::Barrier { to, .. }
-            | Flight::Open { to, .. }
-            | Flight::Piece { to, .. }
-            | Flight::Tell { to, .. }
-            | Flight::Execute { to, .. }
-            | Flight::Reply { to, .. } => Some(*to),
+            InFlight::Propose(_) => None,
+            InFlight::Topology { to, .. }
+            | InFlight::Role { to, .. }
+            | InFlight::Barrier { to, .. }
+            | InFlight::Open { to, .. }
+            | InFlight::Piece { to, .. }
+            | InFlight::Notify { to, .. }
+            | InFlight::Execute { to, .. }
+            | InFlight::Reply { to, .. } => Some(*to),
         }
     }
 
@@ -91,10 +91,10 @@ impl Flight {
     pub(super) fn is_message(&self) -> bool {
         !matches!(
             self,
-            Flight::Role { .. }
-                | Flight::Barrier { .. }
-                | Flight::Execute { .. }
-                | Flight::Reply { .. }
+            InFlight::Role { .. }
+                | InFlight::Barrier { .. }
+                | InFlight::Execute { .. }
+                | InFlight::Reply { .. }
         )
     }
 }
@@ -124,10 +124,10 @@ struct Execution {
 pub(super) struct World {
     pub(super) now: u64,
     pub(super) in_sync: bool,
-    pub(super) truth: Arc<Topology>,
+    pub(super) topology: Arc<Topology>,
     index: u64,
     pub(super) nodes: Vec<Node>,
-    pub(super) flights: Vec<Flight>,
+    pub(super) in_flight: Vec<InFlight>,
     serial: u64,
     writes: u64,
     executed: BTreeMap<u64, Execution>,
@@ -150,10 +150,10 @@ impl World {
         let mut world = World {
             now: 1_000,
             in_sync,
-            truth: Arc::default(),
+            topology: Arc::default(),
             index: 0,
             nodes: Vec::new(),
-            flights: Vec::new(),
+            in_flight: Vec::new(),
             serial: 0,
             writes: 0,
             executed: BTreeMap::new(),
@@ -171,29 +171,29 @@ impl World {
             world.register(index);
             let (by, host) = (node_id(0), "h".to_owned());
             let port = 7000 + index as u16;
-            world.decide(&Entry::Meet { by, host, port }).expect("it has registered");
+            world.commit(&Entry::Meet { by, host, port }).expect("it has registered");
         }
         let share = SLOTS / shards as u16;
         for number in 0..shards {
             let first = number as u16 * share;
             let slots = SlotRanges::try_from(vec![(first, first + share - 1)]).expect("a range");
             let master = world.nodes[number * per_shard].member;
-            world.decide(&Entry::AddSlots { node: master, slots }).expect("free slots");
-            let id = world.truth.shard_of(master.node).expect("just created").id;
-            let epoch = world.truth.shards[&id].epoch;
+            world.commit(&Entry::AddSlots { node: master, slots }).expect("free slots");
+            let id = world.topology.shard_of(master.node).expect("just created").id;
+            let epoch = world.topology.shards[&id].epoch;
             let mut members = BTreeSet::from([master]);
             for replica in 1..per_shard {
                 let node = world.nodes[number * per_shard + replica].member;
                 let master = master.node;
-                world.decide(&Entry::Replicate { node, master }).expect("a master");
+                world.commit(&Entry::Replicate { node, master }).expect("a master");
                 members.insert(node);
             }
             let by = master;
-            world.decide(&Entry::Serve { shard: id, epoch, by }).expect("its master");
+            world.commit(&Entry::Serve { shard: id, epoch, by }).expect("its master");
             let set = Entry::SetInSync { shard: id, epoch, version: 1, by, members };
-            world.decide(&set).expect("its members");
+            world.commit(&set).expect("its members");
         }
-        world.flights.clear();
+        world.in_flight.clear();
         for index in 0..world.nodes.len() {
             world.send_topology(index);
         }
@@ -212,14 +212,14 @@ impl World {
         }
     }
 
-    pub(super) fn say(&mut self, line: impl FnOnce(&World) -> String) {
+    pub(super) fn trace_line(&mut self, line: impl FnOnce(&World) -> String) {
         let Some(mut trace) = self.trace.take() else { return };
         trace.push(format!("{:>6} {}", self.now, line(self)));
         self.trace = Some(trace);
     }
 
     pub(super) fn violated(&mut self, what: String) {
-        self.say(|_| format!("VIOLATION {what}"));
+        self.trace_line(|_| format!("VIOLATION {what}"));
         self.violation.get_or_insert(what);
     }
 
@@ -233,25 +233,25 @@ impl World {
             kind: NodeKind::Cluster,
             zone: String::new(),
             priority: 100,
-            for_clients: ForClients::default(),
+            for_clients: ClientEndpoints::default(),
         };
-        self.decide(&Entry::Register(registration)).expect("a new run");
+        self.commit(&Entry::Register(registration)).expect("a new run");
     }
 
     fn send_topology(&mut self, to: usize) {
-        let (run, topology) = (self.nodes[to].run, Arc::clone(&self.truth));
-        self.flights.push(Flight::Topology { to, run, topology });
+        let (run, topology) = (self.nodes[to].run, Arc::clone(&self.topology));
+        self.in_flight.push(InFlight::Topology { to, run, topology });
     }
 
     /// Commits an entry and broadcasts the new topology.
-    pub(super) fn decide(&mut self, entry: &Entry) -> Result<(), String> {
+    pub(super) fn commit(&mut self, entry: &Entry) -> Result<(), String> {
         self.index += 1;
-        let before = self.truth.version;
-        let outcome = apply(Arc::make_mut(&mut self.truth), self.index, entry);
-        self.say(|_| format!("log: {entry:?}: {outcome:?}"));
+        let before = self.topology.version;
+        let outcome = apply(Arc::make_mut(&mut self.topology), self.index, entry);
+        self.trace_line(|_| format!("log: {entry:?}: {outcome:?}"));
         outcome.map_err(|error| error.to_string())?;
-        if self.truth.version > before {
-            self.committed.extend(self.truth.moves.arrived.keys());
+        if self.topology.version > before {
+            self.committed.extend(self.topology.moves.arrived.keys());
             for to in 0..self.nodes.len() {
                 if self.nodes[to].up {
                     self.send_topology(to);
@@ -263,18 +263,18 @@ impl World {
     }
 
     pub(super) fn master_of(&self, shard: ShardId) -> usize {
-        index_of(self.truth.shards[&shard].master.node)
+        index_of(self.topology.shards[&shard].master.node)
     }
 
     pub(super) fn owner_of(&self, slot: u16) -> ShardId {
-        self.truth.owner_of(real(slot)).expect("every slot has an owner").id
+        self.topology.owner_of(to_slot(slot)).expect("every slot has an owner").id
     }
 
     /// Whether the node holds its shard's lease. Failure detection and promises are not modelled: a
     /// promotion transfers the lease immediately.
     pub(super) fn has_lease(&self, index: usize) -> bool {
         let node = &self.nodes[index];
-        self.truth
+        self.topology
             .shards
             .get(&node.shard)
             .is_some_and(|shard| node.acting == Some(shard.epoch) && shard.master == node.member)
@@ -293,11 +293,11 @@ impl World {
         let now = Millis(self.now);
         let node = &mut self.nodes[index];
         let position = node.data();
-        self.say(|_| format!("n{index} <- {}", brief(&event)));
+        self.trace_line(|_| format!("n{index} <- {}", brief(&event)));
         let node = &mut self.nodes[index];
         node.machine.step(now, position, event, &mut effects);
         for effect in effects {
-            self.say(|_| format!("n{index} -> {effect:?}"));
+            self.trace_line(|_| format!("n{index} -> {effect:?}"));
             self.perform(index, effect, data, peer);
         }
         self.check(index);
@@ -315,7 +315,7 @@ impl World {
                         "n{index} commits move {id}, which a power cut would lose"
                     ));
                 }
-                self.flights.push(Flight::Propose(entry));
+                self.in_flight.push(InFlight::Propose(entry));
             }
             MoveEffect::Flush { .. } => node.flushing = true,
             MoveEffect::Append(record) => {
@@ -329,18 +329,18 @@ impl World {
                 }
                 let piece = matches!(record, MoveRecord::Piece { .. });
                 let data = if piece { Arc::clone(data) } else { Arc::default() };
-                self.append(index, What::Move(record, data));
+                self.append(index, Operation::Move(record, data));
             }
             MoveEffect::OpenStream { key, attempt, to, slots } => {
                 let to = index_of(to.node);
                 node.open(key, attempt, to, slots);
-                self.flights.push(Flight::Open { from: me, to, key, attempt });
+                self.in_flight.push(InFlight::Open { from: me, to, key, attempt });
             }
             MoveEffect::CloseStream { id } => {
                 node.streams.remove(&id);
             }
             MoveEffect::Pause { id, .. } => {
-                self.flights.push(Flight::Barrier { to: index, run, id });
+                self.in_flight.push(InFlight::Barrier { to: index, run, id });
             }
             MoveEffect::SendFinal { id, end, .. } => {
                 if let Some(out) = node.streams.get_mut(&id) {
@@ -351,56 +351,58 @@ impl World {
             MoveEffect::Resume { .. } | MoveEffect::Redirect { .. } => {}
             MoveEffect::RefuseStream { id, attempt } => {
                 let event = MoveEvent::StreamDown { id, attempt };
-                self.flights.push(Flight::Tell { to: peer.0, run: peer.1, event });
+                self.in_flight.push(InFlight::Notify { to: peer.0, run: peer.1, event });
             }
-            MoveEffect::TellStaged { id, attempt, to, upto, held } => {
+            MoveEffect::ReportStaged { id, attempt, to, upto, held } => {
                 let to = index_of(to.node);
                 let (run, event) =
                     (self.nodes[to].run, MoveEvent::Staged { id, attempt, upto, held });
-                self.flights.push(Flight::Tell { to, run, event });
+                self.in_flight.push(InFlight::Notify { to, run, event });
             }
         }
     }
 
-    fn append(&mut self, index: usize, what: What) {
+    fn append(&mut self, index: usize, what: Operation) {
         self.serial += 1;
-        self.nodes[index].append(Record { serial: self.serial, what });
+        self.nodes[index].append(Record { serial: self.serial, operation: what });
     }
 
     /// Delivers an event.
-    pub(super) fn deliver(&mut self, flight: Flight) {
+    pub(super) fn deliver(&mut self, flight: InFlight) {
         let none = Arc::default();
         let runs = |world: &World, to: usize, run| world.nodes[to].up && world.nodes[to].run == run;
         match flight {
-            Flight::Propose(entry) => drop(self.decide(&entry)),
-            Flight::Topology { to, run, topology } if runs(self, to, run) => {
+            InFlight::Propose(entry) => drop(self.commit(&entry)),
+            InFlight::Topology { to, run, topology } if runs(self, to, run) => {
                 let epoch = topology.shards[&self.nodes[to].shard].epoch;
                 self.step(to, MoveEvent::Topology(topology), &none, (to, run));
                 if epoch > self.nodes[to].seen {
-                    self.flights.push(Flight::Role { to, run, epoch });
+                    self.in_flight.push(InFlight::Role { to, run, epoch });
                 }
             }
-            Flight::Role { to, run, epoch } if runs(self, to, run) => self.take_role(to, epoch),
-            Flight::Barrier { to, run, id } if runs(self, to, run) => {
+            InFlight::Role { to, run, epoch } if runs(self, to, run) => self.take_role(to, epoch),
+            InFlight::Barrier { to, run, id } if runs(self, to, run) => {
                 let end = self.nodes[to].end();
                 self.step(to, MoveEvent::Paused { id, end }, &none, (to, run));
             }
-            Flight::Open { from, to, key, attempt } if self.nodes[to].up => {
+            InFlight::Open { from, to, key, attempt } if self.nodes[to].up => {
                 let event =
                     MoveEvent::StreamOpened { key, attempt, from: self.nodes[from.0].member };
                 self.step(to, event, &none, from);
             }
-            Flight::Piece { from, to, key, attempt, piece, data } if self.nodes[to].up => {
+            InFlight::Piece { from, to, key, attempt, piece, data } if self.nodes[to].up => {
                 let empty = matches!(piece, Piece::Entries(..)) && data.is_empty();
                 self.step(to, MoveEvent::Piece { key, attempt, piece, empty }, &data, from);
             }
-            Flight::Tell { to, run, event } if runs(self, to, run) => {
+            InFlight::Notify { to, run, event } if runs(self, to, run) => {
                 self.step(to, event, &none, (to, run));
             }
-            Flight::Execute { to, run, slot, write, routed } if runs(self, to, run) => {
+            InFlight::Execute { to, run, slot, write, routed } if runs(self, to, run) => {
                 self.execute(to, slot, write, routed);
             }
-            Flight::Reply { to, run, reply } if runs(self, to, run) => self.answer(to, run, reply),
+            InFlight::Reply { to, run, reply } if runs(self, to, run) => {
+                self.send_reply(to, run, reply)
+            }
             _ => {}
         }
     }
@@ -433,7 +435,7 @@ impl World {
 
     /// The master and the in-sync set of an epoch that is still the newest.
     fn promotion(&self, index: usize, epoch: Epoch) -> Option<(Member, BTreeSet<usize>)> {
-        let shard = &self.truth.shards[&self.nodes[index].shard];
+        let shard = &self.topology.shards[&self.nodes[index].shard];
         let set = shard.in_sync.members.iter().map(|member| index_of(member.node)).collect();
         (shard.epoch == epoch).then_some((shard.master, set))
     }
@@ -443,56 +445,56 @@ impl World {
         if !self.nodes[to].awake() {
             return;
         }
-        let routed = self.nodes[to].machine.admit(real(slot));
+        let routed = self.nodes[to].machine.admit(to_slot(slot));
         if let Admission::Execute(_) = routed {
             self.writes += 1;
             let (run, write) = (self.nodes[to].run, self.writes);
-            self.flights.push(Flight::Execute { to, run, slot, write, routed });
+            self.in_flight.push(InFlight::Execute { to, run, slot, write, routed });
         }
     }
 
     /// Under the slot's lock, rechecks ownership and logs the write.
     fn execute(&mut self, index: usize, slot: u16, write: u64, routed: Admission) {
-        let now = self.nodes[index].machine.admit(real(slot));
+        let now = self.nodes[index].machine.admit(to_slot(slot));
         let admitted = if planted(Plant::MoveOwnerBeforeLock) { routed } else { now };
         let (Admission::Execute(_), Some(epoch)) = (admitted, self.nodes[index].acting) else {
             return;
         };
         let by_owner = self.owner_of(slot) == self.nodes[index].shard && self.has_lease(index);
         self.executed.insert(write, Execution { by_owner });
-        self.say(|_| {
+        self.trace_line(|_| {
             format!("n{index} executes write {write} on slot {slot} in epoch {}", epoch.0)
         });
         let at = self.nodes[index].log.len();
-        self.append(index, What::Write { slot, write });
+        self.append(index, Operation::Write { slot, write });
         let run = self.nodes[index].run;
         let reply = Reply { slot, write, at, epoch };
-        self.flights.push(Flight::Reply { to: index, run, reply });
+        self.in_flight.push(InFlight::Reply { to: index, run, reply });
     }
 
     /// Rule 10: a reply is sent only under the lease, in the epoch of its execution.
-    fn answer(&mut self, to: usize, run: u64, reply: Reply) {
+    fn send_reply(&mut self, to: usize, run: u64, reply: Reply) {
         let node = &self.nodes[to];
         let same_epoch = node.acting == Some(reply.epoch);
         if !(same_epoch || planted(Plant::MoveReplyOfOlderEpoch) && node.acting.is_some()) {
             // Replies from an earlier epoch are dropped, unless the bug is planted.
             if planted(Plant::MoveReplyOfOlderEpoch) {
-                self.flights.push(Flight::Reply { to, run, reply });
+                self.in_flight.push(InFlight::Reply { to, run, reply });
             }
             return;
         }
         if !self.has_lease(to) {
             if planted(Plant::MoveReplyOfOlderEpoch) {
-                self.flights.push(Flight::Reply { to, run, reply });
+                self.in_flight.push(InFlight::Reply { to, run, reply });
             }
             return;
         }
         if self.in_sync && node.held() <= reply.at {
-            self.flights.push(Flight::Reply { to, run, reply });
+            self.in_flight.push(InFlight::Reply { to, run, reply });
             return;
         }
         let Reply { slot, write, .. } = reply;
-        self.say(|_| format!("n{to} acknowledges write {write} on slot {slot}"));
+        self.trace_line(|_| format!("n{to} acknowledges write {write} on slot {slot}"));
         self.report.acknowledged += 1;
         self.acked.entry(slot).or_default().insert(write);
         if !self.executed[&write].by_owner {
@@ -540,9 +542,9 @@ impl World {
             let out = &node.streams[&id];
             let (to, key, attempt) = (out.to, out.key, out.attempt);
             let is_copy = matches!(piece, Piece::Part(..));
-            self.flights.push(Flight::Piece { from, to, key, attempt, piece, data });
+            self.in_flight.push(InFlight::Piece { from, to, key, attempt, piece, data });
             if is_copy {
-                self.step(index, MoveEvent::CopyGoesOn { id, attempt }, &Arc::default(), from);
+                self.step(index, MoveEvent::CopyProgress { id, attempt }, &Arc::default(), from);
             }
         }
     }
@@ -561,18 +563,18 @@ impl World {
         source: ShardId,
         target: ShardId,
     ) -> Option<MoveId> {
-        let slots: SlotRanges = slots.iter().map(|&slot| real(slot)).collect();
-        let epoch = |shard| self.truth.shards[&shard].epoch;
+        let slots: SlotRanges = slots.iter().map(|&slot| to_slot(slot)).collect();
+        let epoch = |shard| self.topology.shards[&shard].epoch;
         let (source_epoch, target_epoch) = (epoch(source), epoch(target));
         let entry = Entry::BeginMove { slots, source, source_epoch, target, target_epoch };
-        self.decide(&entry).ok()?;
+        self.commit(&entry).ok()?;
         self.report.begun += 1;
-        Some(MoveId(self.truth.moves.ever))
+        Some(MoveId(self.topology.moves.ever))
     }
 
     /// Promotes an in-sync member, or confirms the current master.
     pub(super) fn fail_over(&mut self, shard: ShardId, to: usize) {
-        let known = &self.truth.shards[&shard];
+        let known = &self.topology.shards[&shard];
         let member = self.nodes[to].member;
         let confirmed = known.master == member;
         if !known.in_sync.members.contains(&member) {
@@ -581,24 +583,24 @@ impl World {
         if !confirmed {
             // A candidate stops replicating before it reports its offset.
             self.nodes[to].following = None;
-            self.leave_tail(shard, to);
+            self.check_lost_writes(shard, to);
         }
         let basis = if confirmed { Basis::Confirmed } else { Basis::RanOut };
-        let epoch = self.truth.shards[&shard].epoch;
+        let epoch = self.topology.shards[&shard].epoch;
         let entry = Entry::Promote { shard, epoch, to: member, basis, cut: None };
-        self.decide(&entry).expect("a member in sync");
+        self.commit(&entry).expect("a member in sync");
         self.report.failovers += 1;
     }
 
     /// Updates the in-sync set: removes stopped runs and `out`, and adds replicas that have caught
     /// up.
-    pub(super) fn keep_set(&mut self, shard: ShardId, out: Option<usize>) {
+    pub(super) fn update_in_sync_set(&mut self, shard: ShardId, out: Option<usize>) {
         let master = self.master_of(shard);
         let node = &self.nodes[master];
         let Some(epoch) = node.acting.filter(|_| node.awake() && self.has_lease(master)) else {
             return;
         };
-        let known = &self.truth.shards[&shard];
+        let known = &self.topology.shards[&shard];
         let held = node.high_water.max(node.inherited).max(node.held());
         let fits = |index: usize| {
             let replica = &self.nodes[index];
@@ -626,14 +628,14 @@ impl World {
         let set = members.iter().map(|member| index_of(member.node));
         let set: BTreeSet<usize> = set.filter(|&index| index != master).collect();
         // Rule 3 is tested elsewhere. Here the master and the log change atomically.
-        if self.decide(&Entry::SetInSync { shard, epoch, version, by, members }).is_ok() {
+        if self.commit(&Entry::SetInSync { shard, epoch, version, by, members }).is_ok() {
             self.nodes[master].set = set;
         }
     }
 
     pub(super) fn crash(&mut self, index: usize) {
         self.nodes[index].up = false;
-        self.say(|_| format!("n{index} dies"));
+        self.trace_line(|_| format!("n{index} dies"));
     }
 
     /// Restarts a node with the first `keep` records of its log.
@@ -643,18 +645,18 @@ impl World {
         let member = Member { incarnation, ..old.member };
         let log = old.log[..keep.min(old.log.len())].to_vec();
         let (shard, run) = (old.shard, old.run + 1);
-        self.say(|_| format!("n{index} starts again with {} records", log.len()));
+        self.trace_line(|_| format!("n{index} starts again with {} records", log.len()));
         self.nodes[index] = Node::start(self.config(member), shard, run, log);
         self.register(index);
     }
 
     /// Runs one fault-free round, delivering all events that are not held back.
-    pub(super) fn round(&mut self, held_back: &dyn Fn(&Flight) -> bool) {
-        let (back, now) = std::mem::take(&mut self.flights).into_iter().partition(held_back);
-        self.flights = back;
-        let (asleep, now): (Vec<Flight>, Vec<Flight>) =
+    pub(super) fn round(&mut self, held_back: &dyn Fn(&InFlight) -> bool) {
+        let (back, now) = std::mem::take(&mut self.in_flight).into_iter().partition(held_back);
+        self.in_flight = back;
+        let (asleep, now): (Vec<InFlight>, Vec<InFlight>) =
             now.into_iter().partition(|flight| flight.to().is_some_and(|to| self.nodes[to].frozen));
-        self.flights.extend(asleep);
+        self.in_flight.extend(asleep);
         for flight in now {
             self.deliver(flight);
         }
@@ -683,7 +685,7 @@ impl World {
                 self.restart(index, keep);
             }
         }
-        let shards: Vec<ShardId> = self.truth.shards.keys().copied().collect();
+        let shards: Vec<ShardId> = self.topology.shards.keys().copied().collect();
         for &shard in &shards {
             self.replace_lost_master(shard);
         }
@@ -694,7 +696,7 @@ impl World {
 
     /// Promotes an in-sync member if the shard's master has stopped.
     pub(super) fn replace_lost_master(&mut self, shard: ShardId) {
-        let known = &self.truth.shards[&shard];
+        let known = &self.topology.shards[&shard];
         let master = index_of(known.master.node);
         if self.nodes[master].up && self.nodes[master].member == known.master {
             return;
@@ -721,7 +723,7 @@ pub(super) fn index_of(node: NodeId) -> usize {
     usize::from(node.as_bytes()[0]) - 1
 }
 
-pub(super) fn real(slot: u16) -> Slot {
+pub(super) fn to_slot(slot: u16) -> Slot {
     Slot::new(u64::from(slot)).expect("a small number")
 }
 

@@ -2,7 +2,7 @@
 //! step is a separate event, so that a freeze, a demotion or lease expiry can occur between any
 //! two.
 
-use super::plane::Word;
+use super::plane::WorkerRole;
 use super::{Event, MS, Proc, World};
 use crate::history::{KEYS, Mark, Write};
 use crate::register::Call;
@@ -36,11 +36,11 @@ pub(super) struct Op {
 enum Stage {
     Sent,
     /// Role and lease were checked.
-    Admitted(Word),
+    Admitted(WorkerRole),
     /// Executed in this role; the lease must be rechecked.
-    Executed(Word),
+    Executed(WorkerRole),
     /// The recheck passed; the reply is pending.
-    Tested(Word),
+    Tested(WorkerRole),
     Over,
 }
 
@@ -86,13 +86,13 @@ impl World {
     }
 
     /// Runs an operation's next step.
-    pub(super) fn go_on(&mut self, proc: Proc, id: u64) {
-        let word = self.procs[proc].plane.word;
+    pub(super) fn advance_op(&mut self, proc: Proc, id: u64) {
+        let role = self.procs[proc].plane.role;
         let stage = self.op(id).stage;
         match stage {
-            Stage::Sent if word.master && self.holds_lease(proc) => {
-                self.op(id).stage = Stage::Admitted(word);
-                self.soon(proc, id);
+            Stage::Sent if role.master && self.holds_lease(proc) => {
+                self.op(id).stage = Stage::Admitted(role);
+                self.schedule_op(proc, id);
             }
             Stage::Sent => {
                 self.op(id).stage = Stage::Over;
@@ -100,90 +100,90 @@ impl World {
                 self.clients[shard].target = None;
             }
             // The role changed before the slot lock was taken, so start over.
-            Stage::Admitted(before) if before != word => {
+            Stage::Admitted(before) if before != role => {
                 self.op(id).stage = Stage::Sent;
-                self.soon(proc, id);
+                self.schedule_op(proc, id);
             }
-            Stage::Admitted(_) => self.execute(proc, id, word),
+            Stage::Admitted(_) => self.execute(proc, id, role),
             Stage::Executed(before) => {
-                let may = before == word && self.holds_lease(proc);
+                let may = before == role && self.holds_lease(proc);
                 if may || planted(Plant::ReplyWithoutTest) {
                     self.op(id).tested = may;
                     self.op(id).stage = Stage::Tested(before);
-                    self.soon(proc, id);
+                    self.schedule_op(proc, id);
                 } else {
                     // The connection is closed without a reply.
                     self.op(id).stage = Stage::Over;
                 }
             }
-            Stage::Tested(word) => self.reply(proc, id, word),
+            Stage::Tested(role) => self.reply(proc, id, role),
             Stage::Over => {}
         }
     }
 
-    fn soon(&mut self, proc: Proc, id: u64) {
-        let most = if self.random.chance(self.faults.stutter) { 1500 * MS } else { 300 };
+    fn schedule_op(&mut self, proc: Proc, id: u64) {
+        let most = if self.random.chance(self.faults.stall) { 1500 * MS } else { 300 };
         let after = 1 + self.random.below(most);
         self.due(after, proc, Event::Op(id));
     }
 
-    fn execute(&mut self, proc: Proc, id: u64, word: Word) {
+    fn execute(&mut self, proc: Proc, id: u64, role: WorkerRole) {
         let (is_write, in_sync, key) = {
             let op = self.op(id);
             (op.is_write, op.in_sync, op.key)
         };
         if is_write {
-            self.execute_write(proc, Write { epoch: word.epoch, op: id, key });
+            self.execute_write(proc, Write { epoch: role.epoch, op: id, key });
         }
         let history = &self.procs[proc].plane.history;
         let (value, mark) = (history.value(key), history.mark());
         let op = self.op(id);
         op.value = value;
         op.mark = mark;
-        op.stage = Stage::Executed(word);
+        op.stage = Stage::Executed(role);
         if in_sync {
             self.procs[proc].plane.waiting.push(id);
             self.release_waiting(proc);
         } else {
-            self.soon(proc, id);
+            self.schedule_op(proc, id);
         }
     }
 
     /// Releases the held replies that the replicas have acknowledged.
     pub(super) fn release_waiting(&mut self, proc: Proc) {
-        let word = self.procs[proc].plane.word;
+        let role = self.procs[proc].plane.role;
         let held = self.procs[proc].plane.high_water.mark();
         let waiting = std::mem::take(&mut self.procs[proc].plane.waiting);
         for id in waiting {
             let op = &mut self.ops[id as usize - 1];
-            let told = op.mark.len() as u64 * crate::history::WRITE_BYTES;
+            let required = op.mark.len() as u64 * crate::history::WRITE_BYTES;
             match op.stage {
                 // Demotion drops all pending replies.
-                Stage::Executed(before) if before != word => op.stage = Stage::Over,
-                Stage::Executed(_) if held.0 >= told => self.soon(proc, id),
+                Stage::Executed(before) if before != role => op.stage = Stage::Over,
+                Stage::Executed(_) if held.0 >= required => self.schedule_op(proc, id),
                 Stage::Executed(_) => self.procs[proc].plane.waiting.push(id),
                 _ => {}
             }
         }
     }
 
-    fn reply(&mut self, proc: Proc, id: u64, word: Word) {
+    fn reply(&mut self, proc: Proc, id: u64, role: WorkerRole) {
         let now = self.now;
         let op = self.op(id);
         op.ended = now;
         op.stage = Stage::Over;
         let (shard, mark, in_sync, tested) = (op.shard, op.mark, op.in_sync, op.tested);
         self.clients[shard].target = Some(proc);
-        self.watch.replies += 1;
+        self.checker.replies += 1;
         if !tested {
             let text = format!(
                 "{} acknowledges an operation of epoch {} without holding its lease (rule 10)",
                 self.name(proc),
-                word.epoch
+                role.epoch
             );
             self.violate(text);
         }
-        self.on_acknowledged(shard, word.epoch, in_sync.then_some(mark));
+        self.on_acknowledged(shard, role.epoch, in_sync.then_some(mark));
     }
 
     /// Aborts the in-flight operations after all in-sync data was lost.
@@ -215,7 +215,7 @@ impl World {
     }
 
     /// Whether a recent operation is between its execution and the lease recheck.
-    pub(crate) fn is_between(&self) -> bool {
+    pub(crate) fn has_op_awaiting_lease_check(&self) -> bool {
         let recent = self.ops.iter().rev().take(20);
         recent.filter(|op| !op.in_sync).any(|op| matches!(op.stage, Stage::Executed(_)))
     }

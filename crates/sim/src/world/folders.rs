@@ -12,15 +12,15 @@ impl World {
     /// promises are lost.
     pub(crate) fn restore_folder(&mut self, proc: Proc, kept_per_mille: u64) {
         self.kill(proc);
-        self.say(|world| format!("{} is restored from a backup", world.name(proc)));
+        self.trace_line(|world| format!("{} is restored from a backup", world.name(proc)));
         self.procs[proc].disk.state = self.procs[proc].disk.copy;
-        self.watch.acted.remove(&proc);
+        self.checker.acted.remove(&proc);
         self.start_with(proc, kept_per_mille);
     }
 
     /// Fills the disk for `ms` milliseconds. Writes are retried until they succeed.
     pub(crate) fn fill_disk(&mut self, proc: Proc, ms: u64) {
-        self.say(|world| format!("the disk of {} is full for {ms} ms", world.name(proc)));
+        self.trace_line(|world| format!("the disk of {} is full for {ms} ms", world.name(proc)));
         let disk = &mut self.procs[proc].disk;
         disk.free_at = disk.free_at.max(self.now + ms * MS);
     }
@@ -32,7 +32,7 @@ impl World {
         clone.incarnation.0 += 1;
         self.sentinels().all(|sentinel| match &self.procs[sentinel].machine {
             Some(super::Machine::Sentinel(machine)) => {
-                machine.hears_other_run(self.local(sentinel), clone)
+                machine.has_other_live_incarnation(self.local(sentinel), clone)
             }
             _ => false,
         })

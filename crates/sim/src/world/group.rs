@@ -6,7 +6,7 @@ use std::sync::Arc;
 use slotward_failover::{Basis, Entry, NodeEvent, Outcome, ProposalId, SentinelEvent, apply};
 use slotward_topology::{ShardId, Timing, Topology};
 
-use super::{Event, MS, Proc, Thing, World};
+use super::{Event, MS, Proc, Scheduled, World};
 
 /// An in-flight proposal.
 #[derive(Debug)]
@@ -68,16 +68,18 @@ impl World {
 
     pub(super) fn elect(&mut self) {
         let leads = self.leads_majority(self.group.leader);
-        if leads && !self.random.chance(self.faults.whim) {
+        if leads && !self.random.chance(self.faults.leader_change) {
             return;
         }
-        let fit: BTreeSet<Proc> = self.sentinels().filter(|&s| self.leads_majority(s)).collect();
-        let others: Vec<Proc> = fit.iter().copied().filter(|&s| s != self.group.leader).collect();
+        let eligible: BTreeSet<Proc> =
+            self.sentinels().filter(|&s| self.leads_majority(s)).collect();
+        let others: Vec<Proc> =
+            eligible.iter().copied().filter(|&s| s != self.group.leader).collect();
         if others.is_empty() {
             return;
         }
         self.group.leader = self.random.one_of(&others);
-        self.say(|world| format!("{} leads the group", world.name(world.group.leader)));
+        self.trace_line(|world| format!("{} leads the group", world.name(world.group.leader)));
         for sentinel in self.sentinels() {
             if self.alive(sentinel) {
                 let after = 50 * MS + self.random.below(150 * MS);
@@ -92,7 +94,7 @@ impl World {
         let not_leading = self.is_sentinel(from) && from != leader;
         let lost = self.random.chance(self.faults.loss);
         if !reachable || not_leading || lost || !self.leads_majority(leader) {
-            self.tell_outcome(800 * MS, from, id, Outcome::Unknown);
+            self.send_outcome(800 * MS, from, id, Outcome::Unknown);
             return;
         }
         let mut after = 500 + self.random.below(self.faults.delay_max.max(MS) * 2);
@@ -100,10 +102,10 @@ impl World {
             after += self.random.below(3000 * MS);
         }
         let run = self.procs[from].run;
-        self.schedule(after, Thing::Commit(Proposal { from, run, id, entry, leader }));
+        self.schedule(after, Scheduled::Commit(Proposal { from, run, id, entry, leader }));
     }
 
-    fn tell_outcome(&mut self, after: u64, to: Proc, id: ProposalId, outcome: Outcome) {
+    fn send_outcome(&mut self, after: u64, to: Proc, id: ProposalId, outcome: Outcome) {
         let event = if self.is_sentinel(to) {
             Event::Sentinel(SentinelEvent::Proposed(id, outcome))
         } else {
@@ -119,7 +121,7 @@ impl World {
         let lost = leader != self.group.leader && self.random.chance(500);
         if lost || !self.leads_majority(self.group.leader) {
             if same_run {
-                self.tell_outcome(MS, from, id, Outcome::Unknown);
+                self.send_outcome(MS, from, id, Outcome::Unknown);
             }
             return;
         }
@@ -129,11 +131,11 @@ impl World {
             Ok(_) => Outcome::Applied,
             Err(rejected) => Outcome::Rejected(rejected),
         };
-        self.say(|world| {
+        self.trace_line(|world| {
             format!("log {}: {}", world.group.index, view_entry(world, &entry, &outcome))
         });
         if outcome == Outcome::Applied && topology.version == self.group.index {
-            self.watch.on_topology(self.group.newest(), &topology);
+            self.checker.on_topology(self.group.newest(), &topology);
             self.group.versions.push(Arc::new(topology));
             if let Entry::Promote { shard, basis, .. } = &entry {
                 self.group.promotions.push((self.now, *shard, *basis));
@@ -144,7 +146,7 @@ impl World {
         if same_run {
             let outcome = if known { outcome } else { Outcome::Unknown };
             let after = 50 + self.random.below(self.faults.delay_max.max(MS));
-            self.tell_outcome(after, from, id, outcome);
+            self.send_outcome(after, from, id, outcome);
         }
         self.catch_up_log(self.group.leader);
         for sentinel in self.sentinels() {
@@ -160,21 +162,22 @@ impl World {
             let name = &self.topology().shards[&shard].name;
             let lost = (0..self.plan.shards.len()).find(|&s| World::group_name(s) == *name);
             let lost = lost.expect("every shard was planned");
-            self.watch.forget(lost, self.now);
+            self.checker.forget(lost, self.now);
             self.abandon_ops(lost);
         }
     }
 
     /// Applies the next committed entry, or all of them, on a sentinel.
     pub(super) fn catch_up_log(&mut self, sentinel: Proc) {
-        let (have, there) = (self.group.applied[sentinel], self.group.versions.len());
+        let (have, committed) = (self.group.applied[sentinel], self.group.versions.len());
         let leader = self.group.leader;
         let reachable = sentinel == leader || self.net.both_ways(sentinel, leader);
-        if have == there || !reachable || !self.usable(sentinel) || !self.leads_majority(leader) {
+        if have == committed || !reachable || !self.usable(sentinel) || !self.leads_majority(leader)
+        {
             return;
         }
         let all = sentinel == leader || self.random.chance(500);
-        let applied = if all { there } else { have + 1 };
+        let applied = if all { committed } else { have + 1 };
         self.group.applied[sentinel] = applied;
         let topology = Arc::clone(&self.group.versions[applied - 1]);
         self.step_sentinel(sentinel, SentinelEvent::Applied(topology));
@@ -188,7 +191,7 @@ impl World {
             Ok(_) => Outcome::Applied,
             Err(rejected) => Outcome::Rejected(rejected),
         };
-        self.say(|world| {
+        self.trace_line(|world| {
             format!("log {}: {}", world.group.index, view_entry(world, entry, &outcome))
         });
         if topology.version == self.group.index {
@@ -203,7 +206,7 @@ impl World {
     }
 
     /// Notifies a sentinel of the leader and the voters.
-    pub(crate) fn regroup(&mut self, sentinel: Proc) {
+    pub(crate) fn notify_membership(&mut self, sentinel: Proc) {
         self.due(100, sentinel, Event::Elected);
     }
 

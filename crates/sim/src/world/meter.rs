@@ -25,7 +25,7 @@ pub struct Meter {
     /// CPU time that each process has spent in its state machine.
     pub busy: BTreeMap<Proc, Duration>,
     /// The last topology sent on each stream, as the I/O drivers track it.
-    told: BTreeMap<(Proc, Proc), Arc<Topology>>,
+    last_sent: BTreeMap<(Proc, Proc), Arc<Topology>>,
     /// Cached sizes of the last topology delta and health message, which all nodes share.
     last_topology: ((u64, u64), u64),
     last_health: (usize, u64),
@@ -38,7 +38,7 @@ impl Meter {
             messages: BTreeMap::new(),
             bytes: BTreeMap::new(),
             busy: BTreeMap::new(),
-            told: BTreeMap::new(),
+            last_sent: BTreeMap::new(),
             last_topology: Default::default(),
             last_health: Default::default(),
         }
@@ -46,7 +46,7 @@ impl Meter {
 
     /// Returns a meter with zeroed counters and the same stream state.
     pub(super) fn next(&mut self) -> Meter {
-        Meter { told: std::mem::take(&mut self.told), ..Meter::new(self.clock) }
+        Meter { last_sent: std::mem::take(&mut self.last_sent), ..Meter::new(self.clock) }
     }
 
     pub(super) fn now(&self) -> Duration {
@@ -60,18 +60,20 @@ impl Meter {
                     ToSentinel::Heartbeat(_) => "heartbeats",
                     _ => "other",
                 };
-                (kind, size(&control::NodeMessage::from(&FromNode::Says(message.clone()))))
+                (kind, size(&control::NodeMessage::from(&FromNode::Protocol(message.clone()))))
             }
             Event::ToNode(_, message) => match message {
                 ToNode::Topology(topology) => {
-                    let told = self.told.insert((from, to), Arc::clone(topology));
-                    let told = told.filter(|told| told.version <= topology.version);
-                    let versions =
-                        told.as_ref().map_or((0, 0), |told| (told.version, topology.version));
-                    let bytes = match (told, self.last_topology) {
+                    let last_sent = self.last_sent.insert((from, to), Arc::clone(topology));
+                    let last_sent =
+                        last_sent.filter(|last_sent| last_sent.version <= topology.version);
+                    let versions = last_sent
+                        .as_ref()
+                        .map_or((0, 0), |last_sent| (last_sent.version, topology.version));
+                    let bytes = match (last_sent, self.last_topology) {
                         (_, (known, bytes)) if known == versions => bytes,
-                        (Some(told), _) => {
-                            let changes = FromSentinel::Changes(Box::new(topology.since(&told)));
+                        (Some(last_sent), _) => {
+                            let changes = FromSentinel::Patch(Box::new(topology.since(&last_sent)));
                             size(&control::SentinelMessage::from(&changes))
                         }
                         (None, _) => size_down(message),
@@ -110,5 +112,5 @@ fn size(message: &impl Message) -> u64 {
 }
 
 fn size_down(message: &ToNode) -> u64 {
-    size(&control::SentinelMessage::from(&FromSentinel::Says(message.clone())))
+    size(&control::SentinelMessage::from(&FromSentinel::Protocol(message.clone())))
 }

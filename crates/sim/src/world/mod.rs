@@ -24,7 +24,7 @@ use slotward_failover::{
 use slotward_topology::{ShardId, Timing, Topology};
 use slotward_types::{Epoch, Incarnation, Millis, NodeId};
 
-use crate::check::Watch;
+use crate::check::Checker;
 use crate::faults::Faults;
 use crate::random::Random;
 
@@ -93,12 +93,12 @@ struct Disk {
     /// Increases on every start, even after a restore: the server derives it from the clock.
     incarnation: u64,
     /// In-flight writes, in order.
-    writing: VecDeque<Kept>,
+    writing: VecDeque<DiskWrite>,
     free_at: u64,
 }
 
 #[derive(Debug, Clone)]
-enum Kept {
+enum DiskWrite {
     Revoked(Revocations),
     State(NodeState),
 }
@@ -122,7 +122,7 @@ struct Process {
     /// Open streams: a node's to sentinels, or a sentinel's to nodes.
     streams: BTreeMap<Proc, ConnId>,
     /// Time of the last message from each peer.
-    heard: BTreeMap<Proc, u64>,
+    last_received: BTreeMap<Proc, u64>,
     /// A node's data; idle in a sentinel.
     plane: Plane,
 }
@@ -139,7 +139,7 @@ enum Event {
     ToSentinel(ConnId, ToSentinel),
     ToNode(ConnId, ToNode),
     /// A role change has completed.
-    OrderDone(u64),
+    RoleChangeDone(u64),
     /// On a replication link.
     LinkMessage(ConnId, LinkMessage),
     /// The other end closed it.
@@ -161,12 +161,12 @@ impl Event {
                 | Event::Op(_)
                 | Event::Node(NodeEvent::LeaseAck(_) | NodeEvent::LeasePing(_))
                 | Event::LinkMessage(..)
-                | Event::OrderDone(_)
+                | Event::RoleChangeDone(_)
         )
     }
 }
 
-enum Thing {
+enum Scheduled {
     /// A process-local event.
     Due {
         to: Proc,
@@ -186,7 +186,7 @@ enum Thing {
 }
 
 /// Receives trace lines.
-type Teller = Box<dyn FnMut(&str)>;
+type Tracer = Box<dyn FnMut(&str)>;
 
 /// The simulation's state.
 pub struct World {
@@ -195,7 +195,7 @@ pub struct World {
     pub(crate) faults: Faults,
     plan: Plan,
     queue: BinaryHeap<Reverse<(u64, u64, usize)>>,
-    things: Vec<Option<Thing>>,
+    scheduled: Vec<Option<Scheduled>>,
     spare: Vec<usize>,
     order: u64,
     procs: Vec<Process>,
@@ -203,12 +203,12 @@ pub struct World {
     group: Group,
     clients: Vec<Client>,
     ops: Vec<clients::Op>,
-    pub(crate) watch: Watch,
+    pub(crate) checker: Checker,
     stops: BTreeSet<Proc>,
     /// Whether clients are paused.
     pub(crate) idle: bool,
     pub(crate) published: Vec<(u64, &'static str, String)>,
-    trace: Option<Teller>,
+    trace: Option<Tracer>,
     /// Number of events processed.
     pub(crate) events: u64,
     meter: Option<Meter>,
@@ -238,7 +238,7 @@ impl World {
                 disk: Disk::default(),
                 waiting: VecDeque::new(),
                 streams: BTreeMap::new(),
-                heard: BTreeMap::new(),
+                last_received: BTreeMap::new(),
                 plane: Plane::new(proc, &mut random),
             })
             .collect();
@@ -247,7 +247,7 @@ impl World {
             random,
             faults: Faults::none(),
             queue: BinaryHeap::new(),
-            things: Vec::new(),
+            scheduled: Vec::new(),
             spare: Vec::new(),
             order: 0,
             procs,
@@ -255,7 +255,7 @@ impl World {
             group: Group::new(plan.timing.clone(), plan.sentinels, plan.voters),
             clients: plan.shards.iter().map(|_| Client::default()).collect(),
             ops: Vec::new(),
-            watch: Watch::new(plan.shards.len()),
+            checker: Checker::new(plan.shards.len()),
             stops: BTreeSet::new(),
             idle: false,
             published: Vec::new(),
@@ -267,17 +267,17 @@ impl World {
         for proc in 0..world.procs.len() {
             world.start(proc);
         }
-        world.schedule(MS, Thing::Maintain);
-        world.schedule(100 * MS, Thing::Clients);
+        world.schedule(MS, Scheduled::Maintain);
+        world.schedule(100 * MS, Scheduled::Clients);
         world
     }
 
     /// Enables tracing.
-    pub fn tell(&mut self, to: impl FnMut(&str) + 'static) {
+    pub fn set_tracer(&mut self, to: impl FnMut(&str) + 'static) {
         self.trace = Some(Box::new(to));
     }
 
-    fn say(&mut self, line: impl FnOnce(&World) -> String) {
+    fn trace_line(&mut self, line: impl FnOnce(&World) -> String) {
         if self.trace.is_some() {
             let text = line(self);
             let text = format!("{:>9.3} ms  {text}", self.now as f64 / MS as f64);
@@ -372,16 +372,16 @@ impl World {
 
     // --- time
 
-    fn schedule(&mut self, after: u64, thing: Thing) {
+    fn schedule(&mut self, after: u64, item: Scheduled) {
         self.order += 1;
         let index = match self.spare.pop() {
             Some(index) => {
-                self.things[index] = Some(thing);
+                self.scheduled[index] = Some(item);
                 index
             }
             None => {
-                self.things.push(Some(thing));
-                self.things.len() - 1
+                self.scheduled.push(Some(item));
+                self.scheduled.len() - 1
             }
         };
         self.queue.push(Reverse((self.now + after, self.order, index)));
@@ -390,20 +390,20 @@ impl World {
     /// Schedules a process-local event.
     fn due(&mut self, after: u64, to: Proc, event: Event) {
         let run = self.procs[to].run;
-        self.schedule(after, Thing::Due { to, run, event });
+        self.schedule(after, Scheduled::Due { to, run, event });
     }
 
     fn run_to(&mut self, until: u64) {
         while let Some(&Reverse((at, _, index))) = self.queue.peek() {
-            if at > until || self.watch.violation.is_some() {
+            if at > until || self.checker.violation.is_some() {
                 break;
             }
             self.queue.pop();
             self.now = at;
-            let thing = self.things[index].take().expect("a queued event exists");
+            let item = self.scheduled[index].take().expect("a queued event exists");
             self.spare.push(index);
             self.events += 1;
-            self.happen(thing);
+            self.dispatch(item);
         }
         self.now = self.now.max(until);
     }
@@ -423,7 +423,7 @@ impl World {
     /// Runs until the condition holds, for at most `ms` milliseconds. Returns whether it holds.
     pub(crate) fn run_until(&mut self, ms: u64, holds: impl Fn(&World) -> bool) -> bool {
         let until = self.now + ms * MS;
-        while !holds(self) && self.now < until && self.watch.violation.is_none() {
+        while !holds(self) && self.now < until && self.checker.violation.is_none() {
             self.run_to(self.now + 50);
         }
         holds(self)
@@ -434,31 +434,31 @@ impl World {
         self.now / MS
     }
 
-    fn happen(&mut self, thing: Thing) {
-        match thing {
-            Thing::Due { to, run, event } => self.reach(to, run, event),
-            Thing::Arrive { from, to, run, event } => {
+    fn dispatch(&mut self, item: Scheduled) {
+        match item {
+            Scheduled::Due { to, run, event } => self.deliver(to, run, event),
+            Scheduled::Arrive { from, to, run, event } => {
                 if self.net.passes(from, to) {
                     self.receive(from, to, run, event);
                 } else {
                     self.net.hold_back(from, to, run, event);
                 }
             }
-            Thing::Commit(proposal) => self.commit(proposal),
-            Thing::Maintain => {
+            Scheduled::Commit(proposal) => self.commit(proposal),
+            Scheduled::Maintain => {
                 self.maintain();
-                self.schedule(MAINTAIN, Thing::Maintain);
+                self.schedule(MAINTAIN, Scheduled::Maintain);
             }
-            Thing::Clients => {
+            Scheduled::Clients => {
                 self.clients();
                 let after = 2 * MS + self.random.below(14 * MS);
-                self.schedule(after, Thing::Clients);
+                self.schedule(after, Scheduled::Clients);
             }
         }
     }
 
     /// Delivers an event unless the process has restarted. Queues it while the process is frozen.
-    fn reach(&mut self, to: Proc, run: u64, event: Event) {
+    fn deliver(&mut self, to: Proc, run: u64, event: Event) {
         if !self.alive(to) || self.procs[to].run != run {
             return;
         }
@@ -475,7 +475,7 @@ impl World {
 
     fn handle(&mut self, proc: Proc, event: Event) {
         if !event.is_quiet() {
-            self.say(|world| world.describe(proc, &event));
+            self.trace_line(|world| world.describe(proc, &event));
         }
         match event {
             Event::Tick => {
@@ -488,7 +488,7 @@ impl World {
                     if self.procs[proc].machine.as_ref().is_some_and(is_due) {
                         self.step_node(proc, NodeEvent::Tick);
                     }
-                    self.keep_link(proc);
+                    self.maintain_link(proc);
                 }
             }
             Event::Elected => {
@@ -505,10 +505,10 @@ impl World {
                 self.step_sentinel(proc, SentinelEvent::FromNode(stream, message));
             }
             Event::ToNode(conn, message) => self.on_sentinel(proc, conn, message),
-            Event::OrderDone(number) => self.order_done(proc, number),
+            Event::RoleChangeDone(number) => self.role_change_done(proc, number),
             Event::LinkMessage(conn, message) => self.on_link(proc, conn, message),
             Event::Closed(conn) => self.on_closed(proc, conn),
-            Event::Op(op) => self.go_on(proc, op),
+            Event::Op(op) => self.advance_op(proc, op),
             Event::Exit => self.kill(proc),
         }
     }
@@ -532,7 +532,7 @@ impl World {
         self.procs[proc].run += 1;
         self.procs[proc].frozen = false;
         self.procs[proc].waiting.clear();
-        self.say(|world| format!("{} starts", world.name(proc)));
+        self.trace_line(|world| format!("{} starts", world.name(proc)));
         let machine = if self.is_sentinel(proc) {
             Machine::Sentinel(Box::new(self.new_sentinel(proc)))
         } else {
@@ -548,7 +548,7 @@ impl World {
     /// Kills the process. The kernel closes its connections, so reachable peers notice.
     pub fn kill(&mut self, proc: Proc) {
         if self.end(proc) {
-            self.say(|world| format!("{} is killed", world.name(proc)));
+            self.trace_line(|world| format!("{} is killed", world.name(proc)));
             for (other, conn) in std::mem::take(&mut self.procs[proc].streams) {
                 self.close_to(proc, other, conn);
             }
@@ -561,10 +561,10 @@ impl World {
     /// Simulates a power failure: peers are not notified.
     pub fn power_off(&mut self, proc: Proc) {
         if self.end(proc) {
-            self.say(|world| format!("{} loses its power", world.name(proc)));
+            self.trace_line(|world| format!("{} loses its power", world.name(proc)));
             self.procs[proc].streams.clear();
             self.procs[proc].plane.take_links();
-            self.net.dark.insert(proc);
+            self.net.powered_off.insert(proc);
         }
     }
 
@@ -574,11 +574,11 @@ impl World {
         }
         self.procs[proc].frozen = false;
         // An in-flight write may or may not have reached the disk.
-        while let Some(kept) = self.procs[proc].disk.writing.pop_front() {
+        while let Some(write) = self.procs[proc].disk.writing.pop_front() {
             if !self.random.chance(500) {
                 break;
             }
-            self.keep(proc, kept);
+            self.apply_write(proc, write);
         }
         self.procs[proc].disk.writing.clear();
         true
@@ -587,7 +587,7 @@ impl World {
     /// Simulates `SIGSTOP` or a paused machine. Incoming events are queued.
     pub fn freeze(&mut self, proc: Proc) {
         if self.usable(proc) {
-            self.say(|world| format!("{} freezes", world.name(proc)));
+            self.trace_line(|world| format!("{} freezes", world.name(proc)));
             self.procs[proc].frozen = true;
         }
     }
@@ -597,7 +597,7 @@ impl World {
         if !self.procs[proc].frozen {
             return;
         }
-        self.say(|world| format!("{} thaws", world.name(proc)));
+        self.trace_line(|world| format!("{} thaws", world.name(proc)));
         self.procs[proc].frozen = false;
         let waiting = std::mem::take(&mut self.procs[proc].waiting);
         let (workers, control): (Vec<Event>, Vec<Event>) =
@@ -614,16 +614,16 @@ impl World {
     /// Blocks traffic in one direction.
     pub fn cut(&mut self, from: Proc, to: Proc) {
         if self.net.cuts.insert((from, to)) {
-            self.say(|world| {
+            self.trace_line(|world| {
                 format!("traffic blocked from {} to {}", world.name(from), world.name(to))
             });
         }
     }
 
     /// Restores traffic in one direction, and delivers TCP's retransmissions.
-    pub fn mend(&mut self, from: Proc, to: Proc) {
+    pub fn uncut(&mut self, from: Proc, to: Proc) {
         if self.net.cuts.remove(&(from, to)) {
-            self.say(|world| {
+            self.trace_line(|world| {
                 format!("traffic restored from {} to {}", world.name(from), world.name(to))
             });
             self.release_held(from, to);
@@ -631,7 +631,7 @@ impl World {
     }
 
     /// Blocks traffic in both directions.
-    pub fn part(&mut self, one: Proc, other: Proc) {
+    pub fn partition(&mut self, one: Proc, other: Proc) {
         self.cut(one, other);
         self.cut(other, one);
     }
@@ -639,7 +639,7 @@ impl World {
     /// Partitions a process from all others.
     pub fn isolate(&mut self, proc: Proc) {
         for other in self.procs().filter(|&other| other != proc) {
-            self.part(proc, other);
+            self.partition(proc, other);
         }
     }
 
@@ -651,17 +651,17 @@ impl World {
     /// Heals all partitions of a process.
     pub fn rejoin(&mut self, proc: Proc) {
         for other in self.procs() {
-            self.mend(proc, other);
-            self.mend(other, proc);
+            self.uncut(proc, other);
+            self.uncut(other, proc);
         }
     }
 
     /// Clears all faults and starts all stopped processes.
     pub fn heal(&mut self) {
-        self.say(|_| "--- the faults end".to_owned());
+        self.trace_line(|_| "--- the faults end".to_owned());
         self.faults = Faults::none();
         for (from, to) in self.net.cuts.clone() {
-            self.mend(from, to);
+            self.uncut(from, to);
         }
         for proc in self.procs() {
             self.thaw(proc);
@@ -673,10 +673,10 @@ impl World {
 
     // --- disks
 
-    fn persist(&mut self, proc: Proc, id: PersistId, kept: Kept) {
+    fn persist(&mut self, proc: Proc, id: PersistId, write: DiskWrite) {
         let took = self.random.below(self.faults.disk_max.max(MS)) + 200;
         let disk = &mut self.procs[proc].disk;
-        disk.writing.push_back(kept);
+        disk.writing.push_back(write);
         disk.free_at = disk.free_at.max(self.now) + took;
         let after = disk.free_at - self.now;
         self.due(after, proc, Event::Written(id));
@@ -688,8 +688,8 @@ impl World {
     }
 
     fn written(&mut self, proc: Proc, id: PersistId) {
-        let kept = self.procs[proc].disk.writing.pop_front().expect("it was being written");
-        self.keep(proc, kept);
+        let write = self.procs[proc].disk.writing.pop_front().expect("it was being written");
+        self.apply_write(proc, write);
         if self.is_sentinel(proc) {
             self.step_sentinel(proc, SentinelEvent::Persisted(id));
         } else {
@@ -697,11 +697,11 @@ impl World {
         }
     }
 
-    fn keep(&mut self, proc: Proc, kept: Kept) {
+    fn apply_write(&mut self, proc: Proc, write: DiskWrite) {
         let disk = &mut self.procs[proc].disk;
-        match kept {
-            Kept::Revoked(revoked) => disk.revoked = revoked,
-            Kept::State(state) => disk.state = state,
+        match write {
+            DiskWrite::Revoked(revoked) => disk.revoked = revoked,
+            DiskWrite::State(state) => disk.state = state,
         }
     }
 
@@ -714,7 +714,7 @@ impl World {
         }
     }
 
-    fn connect_now(&self, from: Proc, to: Proc) -> bool {
+    fn can_connect(&self, from: Proc, to: Proc) -> bool {
         self.alive(to) && self.net.both_ways(from, to)
     }
 

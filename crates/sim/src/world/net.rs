@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use slotward_failover::{NodeEvent, SentinelEvent, SentinelId, StreamId};
 
-use super::{Event, MS, Proc, Thing, World};
+use super::{Event, MS, Proc, Scheduled, World};
 
 /// Identifies a connection. Never reused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,7 +25,7 @@ pub(super) struct Net {
     /// Blocked `(from, to)` pairs.
     pub(super) cuts: BTreeSet<(Proc, Proc)>,
     /// Powered-off machines, which do not even send resets.
-    pub(super) dark: BTreeSet<Proc>,
+    pub(super) powered_off: BTreeSet<Proc>,
     /// When the last message of a connection arrives, per direction.
     last: BTreeMap<(ConnId, Proc), u64>,
     /// Messages waiting for a partition to heal.
@@ -72,19 +72,19 @@ impl World {
         }
         let mut after = self.delay();
         let on_stream = matches!(event, Event::ToSentinel(..) | Event::ToNode(..));
-        let alone = self.faults.datagrams && on_stream;
+        let is_datagram = self.faults.datagrams && on_stream;
         if self.random.chance(self.faults.loss) {
-            if alone {
+            if is_datagram {
                 return;
             }
             after += 200 * MS;
         }
         let mut at = self.not_before(from, to, self.now + after);
-        if !alone {
+        if !is_datagram {
             let last = self.net.last.entry((conn, to)).or_default();
             at = at.max(*last);
             *last = at;
-        } else if self.random.chance(self.faults.twice) {
+        } else if self.random.chance(self.faults.duplicate) {
             let later = at + self.delay() - self.now;
             self.arrive(later, from, to, event.clone());
         }
@@ -92,11 +92,11 @@ impl World {
     }
 
     /// Sends a datagram between sentinels.
-    pub(super) fn send_alone(&mut self, from: Proc, to: Proc, event: Event) {
+    pub(super) fn send_datagram(&mut self, from: Proc, to: Proc, event: Event) {
         if !self.net.passes(from, to) || self.random.chance(self.faults.loss) {
             return;
         }
-        if self.random.chance(self.faults.twice) {
+        if self.random.chance(self.faults.duplicate) {
             let after = self.delay();
             self.arrive(after, from, to, event.clone());
         }
@@ -111,7 +111,7 @@ impl World {
 
     fn arrive(&mut self, after: u64, from: Proc, to: Proc, event: Event) {
         let run = self.procs[to].run;
-        self.schedule(after, Thing::Arrive { from, to, run, event });
+        self.schedule(after, Scheduled::Arrive { from, to, run, event });
     }
 
     /// Delays new messages in this direction until `ms` milliseconds from now.
@@ -122,24 +122,24 @@ impl World {
     /// Receives a message. One for an unknown connection triggers a reset.
     pub(super) fn receive(&mut self, from: Proc, to: Proc, run: u64, event: Event) {
         let Some(conn) = Tcp::of(&event) else {
-            self.reach(to, run, event);
+            self.deliver(to, run, event);
             return;
         };
-        if self.knows(to, from, conn) {
+        if self.has_conn(to, from, conn) {
             if !self.procs[to].frozen {
-                self.procs[to].heard.insert(from, self.now);
+                self.procs[to].last_received.insert(from, self.now);
             }
-            self.reach(to, run, event);
-        } else if !matches!(event, Event::Closed(_)) && !self.net.dark.contains(&to) {
+            self.deliver(to, run, event);
+        } else if !matches!(event, Event::Closed(_)) && !self.net.powered_off.contains(&to) {
             self.close_to(to, from, conn);
         }
     }
 
     /// Whether this end has the connection. A listening socket accepts new links.
-    fn knows(&self, proc: Proc, other: Proc, conn: ConnId) -> bool {
+    fn has_conn(&self, proc: Proc, other: Proc, conn: ConnId) -> bool {
         self.alive(proc)
             && (self.procs[proc].streams.get(&other) == Some(&conn)
-                || self.procs[proc].plane.knows(conn))
+                || self.procs[proc].plane.has_conn(conn))
     }
 
     /// Notifies the peer that this end has closed.
@@ -183,7 +183,8 @@ impl World {
             for sentinel in self.sentinels() {
                 match self.procs[node].streams.get(&sentinel).copied() {
                     Some(conn) => {
-                        let heard = self.procs[node].heard.get(&sentinel).copied().unwrap_or(0);
+                        let heard =
+                            self.procs[node].last_received.get(&sentinel).copied().unwrap_or(0);
                         let silent = self.now - heard > KEEP_ALIVE;
                         if silent || self.random.chance(self.faults.reset) {
                             self.procs[node].streams.remove(&sentinel);
@@ -205,7 +206,7 @@ impl World {
         let conn = self.net.new_conn();
         self.procs[node].streams.insert(sentinel, conn);
         self.procs[sentinel].streams.insert(node, conn);
-        self.procs[node].heard.insert(sentinel, self.now);
+        self.procs[node].last_received.insert(sentinel, self.now);
         let opened = SentinelEvent::StreamOpened(StreamId(conn.0), self.member(node));
         self.step_sentinel(sentinel, opened);
         self.step_node(node, NodeEvent::SentinelUp(SentinelId(sentinel as u64)));

@@ -4,12 +4,12 @@ use slotward_failover::{
     DataPlane, NodeConfig, NodeEffect, NodeEvent, NodeMachine, Registration, SentinelId, ToNode,
     ToSentinel,
 };
-use slotward_topology::{ForClients, NodeKind};
+use slotward_topology::{ClientEndpoints, NodeKind};
 use slotward_types::Millis;
 
 use super::net::ConnId;
-use super::plane::{Order, Plane};
-use super::{Event, Kept, MS, Machine, Meter, Proc, World};
+use super::plane::{Plane, RoleChange};
+use super::{DiskWrite, Event, MS, Machine, Meter, Proc, World};
 use crate::history::WRITE_BYTES;
 
 /// Maximum lag of a replica that is proposed for the in-sync set.
@@ -17,7 +17,7 @@ const LAG_BYTES_MAX: u64 = 10 * WRITE_BYTES;
 
 impl World {
     pub(super) fn new_node(&mut self, proc: Proc, kept_per_mille: u64) -> NodeMachine {
-        self.net.dark.remove(&proc);
+        self.net.powered_off.remove(&proc);
         let before = &self.procs[proc].plane;
         let len = before.history.len() * kept_per_mille as usize / 1000;
         let plane = Plane::restarted(proc, &mut self.random, before, len);
@@ -35,7 +35,7 @@ impl World {
                 kind: NodeKind::Plain { group },
                 zone: String::new(),
                 priority: 100,
-                for_clients: ForClients::default(),
+                for_clients: ClientEndpoints::default(),
             },
             sentinels: self.plan.voters as u32,
             state: self.procs[proc].disk.state,
@@ -80,7 +80,7 @@ impl World {
 
     fn perform_node(&mut self, proc: Proc, effect: NodeEffect) {
         match effect {
-            NodeEffect::Persist(id, state) => self.persist(proc, id, Kept::State(state)),
+            NodeEffect::Persist(id, state) => self.persist(proc, id, DiskWrite::State(state)),
             NodeEffect::Broadcast(message) => {
                 for (to, conn) in self.procs[proc].streams.clone() {
                     self.send_up(proc, to, conn, message.clone());
@@ -95,20 +95,24 @@ impl World {
             NodeEffect::Propose(id, entry) => self.propose(proc, id, entry),
             NodeEffect::Follow { epoch, master, .. } => {
                 let to = self.proc_of(master.node);
-                self.order(proc, Order::Follow { epoch, master, proc: to });
+                self.order(proc, RoleChange::Follow { epoch, master, proc: to });
             }
-            NodeEffect::BecomeMaster { epoch } => self.order(proc, Order::BecomeMaster { epoch }),
-            NodeEffect::Detach => self.order(proc, Order::Detach),
+            NodeEffect::BecomeMaster { epoch } => {
+                self.order(proc, RoleChange::BecomeMaster { epoch })
+            }
+            NodeEffect::Detach => self.order(proc, RoleChange::Detach),
             NodeEffect::Release(_) => unreachable!("no operator releases a group in this world"),
-            NodeEffect::Halt(id) => self.order(proc, Order::Halt(id)),
+            NodeEffect::Halt(id) => self.order(proc, RoleChange::Halt(id)),
             NodeEffect::AcceptWrites { epoch, until } => {
-                self.say(|world| format!("{} accepts writes in epoch {epoch}", world.name(proc)));
-                self.watch.served.push((self.now, proc, epoch));
+                self.trace_line(|world| {
+                    format!("{} accepts writes in epoch {epoch}", world.name(proc))
+                });
+                self.checker.served.push((self.now, proc, epoch));
                 self.set_lease(proc, Some((epoch, until)));
             }
             NodeEffect::Lease { epoch, until } => self.set_lease(proc, Some((epoch, until))),
             NodeEffect::RefuseWrites => {
-                self.say(|world| format!("{} refuses writes", world.name(proc)));
+                self.trace_line(|world| format!("{} refuses writes", world.name(proc)));
                 self.set_lease(proc, None);
             }
             NodeEffect::Await { epoch, members } => {
@@ -116,15 +120,15 @@ impl World {
             }
             NodeEffect::Publish(_) => {}
             NodeEffect::PingReplicas(ping) => self.ping_replicas(proc, ping),
-            NodeEffect::AnswerMaster(ack) => self.answer_master(proc, ack),
+            NodeEffect::ReplyToMaster(ack) => self.ack_lease(proc, ack),
             NodeEffect::ProbeMaster { epoch, port, .. } => {
-                let reached = self.connect_now(proc, usize::from(port));
+                let reached = self.can_connect(proc, usize::from(port));
                 let after = MS + self.random.below(20 * MS);
                 let event = Event::Node(NodeEvent::MasterProbed { epoch, reached });
                 self.due(after, proc, event);
             }
             NodeEffect::Stop => {
-                self.say(|world| format!("{} may stop", world.name(proc)));
+                self.trace_line(|world| format!("{} may stop", world.name(proc)));
                 self.stops.insert(proc);
                 self.due(MS, proc, Event::Exit);
             }
@@ -144,14 +148,14 @@ impl World {
     }
 
     /// Sends an event to a node, as a client or operator would.
-    pub fn tell_node(&mut self, node: Proc, event: NodeEvent) {
+    pub fn send_to_node(&mut self, node: Proc, event: NodeEvent) {
         self.step_node(node, event);
     }
 
     /// Sends an event to a node if it is running and not frozen.
-    pub(crate) fn tell_if_alive(&mut self, node: Proc, event: NodeEvent) {
+    pub(crate) fn send_if_running(&mut self, node: Proc, event: NodeEvent) {
         if self.usable(node) {
-            self.say(|world| format!("{} receives: {event:?}", world.name(node)));
+            self.trace_line(|world| format!("{} receives: {event:?}", world.name(node)));
             self.step_node(node, event);
         }
     }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use slotward_failover::{HaltId, HighWater, LeaseAck, LeasePing, NodeEvent, Plant, planted};
 use slotward_replication::{
-    Granted, Handshake, Introduction, Log, Member as LinkMember, Peer, Replconf, Resume, Retention,
-    Target, parse_psync,
+    Handshake, HandshakeParams, Log, Member as LinkMember, Peer, Replconf, Resume, Retention,
+    SyncGrant, Target, parse_psync,
 };
 use slotward_resp::{Args, CommandDecoder, Decoded, Limits};
 use slotward_topology::Member;
@@ -28,7 +28,7 @@ const COPY_PARTS: u32 = 4;
 #[derive(Debug, Clone)]
 pub(super) enum LinkMessage {
     /// The replica's handshake commands.
-    Says(Vec<u8>),
+    Commands(Vec<u8>),
     /// The master's handshake replies.
     Lines(Vec<String>),
     /// A master-local event: send this chunk of the dataset.
@@ -45,7 +45,7 @@ pub(super) enum LinkMessage {
 
 /// A role change requested by the state machine. They run sequentially, and each takes time.
 #[derive(Debug, Clone)]
-pub(super) enum Order {
+pub(super) enum RoleChange {
     Follow { epoch: Epoch, master: Member, proc: Proc },
     BecomeMaster { epoch: Epoch },
     Detach,
@@ -54,7 +54,7 @@ pub(super) enum Order {
 
 /// Role and epoch as the workers see them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Word {
+pub(super) struct WorkerRole {
     pub(super) master: bool,
     pub(super) epoch: Epoch,
 }
@@ -67,7 +67,7 @@ struct Follow {
 }
 
 enum LinkState {
-    ShakingHands(Box<Handshake>),
+    Handshaking(Box<Handshake>),
     Syncing { id: ReplId, offset: ReplOffset },
     Up,
 }
@@ -79,7 +79,7 @@ struct ReplicaLink {
     epoch: Epoch,
     master: Member,
     state: LinkState,
-    heard: u64,
+    last_received: u64,
 }
 
 /// A master's end of a link.
@@ -88,27 +88,27 @@ struct Session {
     peer: Peer,
     /// Number of writes sent, once streaming has started.
     online: Option<usize>,
-    heard: u64,
+    last_received: u64,
 }
 
 pub(super) struct Plane {
     pub(super) log: Arc<Log>,
     pub(super) history: History,
-    pub(super) word: Word,
+    pub(super) role: WorkerRole,
     /// The lease as the workers see it, and as the state machine granted it.
     pub(super) lease_until: Millis,
-    told: Option<(Epoch, Millis)>,
-    orders: VecDeque<Order>,
+    granted_lease: Option<(Epoch, Millis)>,
+    role_changes: VecDeque<RoleChange>,
     busy: Option<u64>,
     /// The epoch in which it was master before the current role change.
-    was: Option<Epoch>,
+    former_epoch: Option<Epoch>,
     order_number: u64,
     us: Option<LinkMember>,
     following: bool,
     follow: Option<Follow>,
     link: Option<ReplicaLink>,
     retry_at: u64,
-    answer: Option<LeaseAck>,
+    pending_ack: Option<LeaseAck>,
     sessions: BTreeMap<ConnId, Session>,
     /// Operations whose replies wait for every replica.
     pub(super) waiting: Vec<u64>,
@@ -117,7 +117,7 @@ pub(super) struct Plane {
 }
 
 /// The epoch that a replica announces with `REPLCONF`.
-fn told_epoch(args: Args<'_>) -> Option<Epoch> {
+fn announced_epoch(args: Args<'_>) -> Option<Epoch> {
     let name = (1..args.len()).find(|&index| &args[index] == b"slotward-epoch")?;
     String::from_utf8_lossy(&args[name + 1]).parse().ok().map(Epoch)
 }
@@ -135,19 +135,19 @@ impl Plane {
         Plane {
             log,
             history: History::default(),
-            word: Word { master: true, epoch: Epoch(0) },
+            role: WorkerRole { master: true, epoch: Epoch(0) },
             lease_until: Millis(0),
-            told: None,
-            orders: VecDeque::new(),
+            granted_lease: None,
+            role_changes: VecDeque::new(),
             busy: None,
-            was: None,
+            former_epoch: None,
             order_number: 0,
             us: None,
             following: false,
             follow: None,
             link: None,
             retry_at: 0,
-            answer: None,
+            pending_ack: None,
             sessions: BTreeMap::new(),
             waiting: Vec::new(),
             high_water: HighWater::default(),
@@ -169,7 +169,7 @@ impl Plane {
         plane
     }
 
-    pub(super) fn knows(&self, conn: ConnId) -> bool {
+    pub(super) fn has_conn(&self, conn: ConnId) -> bool {
         self.sessions.contains_key(&conn)
             || self.link.as_ref().is_some_and(|link| link.conn == conn)
     }
@@ -204,10 +204,10 @@ impl World {
 
     pub(super) fn set_lease(&mut self, proc: Proc, lease: Option<(Epoch, Millis)>) {
         let plane = &mut self.procs[proc].plane;
-        plane.told = lease;
+        plane.granted_lease = lease;
         match lease {
             None => plane.lease_until = Millis(0),
-            Some((epoch, until)) if plane.word == (Word { master: true, epoch }) => {
+            Some((epoch, until)) if plane.role == (WorkerRole { master: true, epoch }) => {
                 plane.lease_until = until;
                 self.check_lease(proc);
             }
@@ -217,65 +217,65 @@ impl World {
 
     fn set_role(&mut self, proc: Proc, master: bool, epoch: Epoch) {
         let shard = self.shard_index(proc);
-        self.watch.on_role(proc, shard, epoch);
+        self.checker.on_role(proc, shard, epoch);
         let plane = &mut self.procs[proc].plane;
         plane.lease_until = Millis(0);
-        plane.word = Word { master, epoch };
-        let told = plane.told;
-        self.set_lease(proc, told);
+        plane.role = WorkerRole { master, epoch };
+        let granted_lease = plane.granted_lease;
+        self.set_lease(proc, granted_lease);
     }
 
     /// Whether the workers would send replies as master now.
     pub(super) fn holds_lease(&self, proc: Proc) -> bool {
         let plane = &self.procs[proc].plane;
-        self.alive(proc) && plane.word.master && self.local(proc) < plane.lease_until
+        self.alive(proc) && plane.role.master && self.local(proc) < plane.lease_until
     }
 
     // --- role changes
 
-    pub(super) fn order(&mut self, proc: Proc, order: Order) {
-        self.procs[proc].plane.orders.push_back(order);
-        self.next_order(proc);
+    pub(super) fn order(&mut self, proc: Proc, order: RoleChange) {
+        self.procs[proc].plane.role_changes.push_back(order);
+        self.start_role_change(proc);
     }
 
-    fn next_order(&mut self, proc: Proc) {
+    fn start_role_change(&mut self, proc: Proc) {
         let plane = &mut self.procs[proc].plane;
         if plane.busy.is_some() {
             return;
         }
-        let Some(order) = plane.orders.front().cloned() else { return };
+        let Some(order) = plane.role_changes.front().cloned() else { return };
         plane.order_number += 1;
         let number = plane.order_number;
         plane.busy = Some(number);
         match order {
-            Order::Follow { epoch, .. } => {
-                let before = self.procs[proc].plane.word;
-                self.procs[proc].plane.was = before.master.then_some(before.epoch);
+            RoleChange::Follow { epoch, .. } => {
+                let before = self.procs[proc].plane.role;
+                self.procs[proc].plane.former_epoch = before.master.then_some(before.epoch);
                 self.set_role(proc, false, epoch);
             }
-            Order::BecomeMaster { epoch } => {
+            RoleChange::BecomeMaster { epoch } => {
                 let me = self.member(proc);
                 let us = LinkMember { node: me.node, incarnation: me.incarnation, epoch };
                 self.procs[proc].plane.us = Some(us);
             }
-            Order::Detach | Order::Halt(_) => {}
+            RoleChange::Detach | RoleChange::Halt(_) => {}
         }
-        let most = if self.random.chance(self.faults.stutter * 10) { 80 * MS } else { 2 * MS };
+        let most = if self.random.chance(self.faults.stall * 10) { 80 * MS } else { 2 * MS };
         let after = 50 + self.random.below(most);
-        self.due(after, proc, Event::OrderDone(number));
+        self.due(after, proc, Event::RoleChangeDone(number));
     }
 
-    pub(super) fn order_done(&mut self, proc: Proc, number: u64) {
+    pub(super) fn role_change_done(&mut self, proc: Proc, number: u64) {
         assert_eq!(self.procs[proc].plane.busy, Some(number), "role changes complete in order");
         self.procs[proc].plane.busy = None;
-        let order = self.procs[proc].plane.orders.pop_front().expect("it was under way");
-        self.say(|world| {
-            format!("{} carries out {}", world.name(proc), world.describe_order(&order))
+        let order = self.procs[proc].plane.role_changes.pop_front().expect("it was under way");
+        self.trace_line(|world| {
+            format!("{} carries out {}", world.name(proc), world.describe_role_change(&order))
         });
         match order {
-            Order::Follow { epoch, master, proc: to } => {
+            RoleChange::Follow { epoch, master, proc: to } => {
                 let me = self.member(proc);
-                self.kick(proc);
+                self.disconnect_replicas(proc);
                 self.drop_link(proc);
                 let plane = &mut self.procs[proc].plane;
                 plane.us = Some(LinkMember { node: me.node, incarnation: me.incarnation, epoch });
@@ -283,39 +283,40 @@ impl World {
                 plane.follow = Some(Follow { epoch, master, proc: to });
                 plane.retry_at = 0;
                 let end = plane.log.end();
-                let was = plane.was.take().filter(|&epoch| epoch > Epoch(0));
-                self.keep_link(proc);
-                if let Some(epoch) = was {
+                let former_epoch = plane.former_epoch.take().filter(|&epoch| epoch > Epoch(0));
+                self.maintain_link(proc);
+                if let Some(epoch) = former_epoch {
                     self.step_node(proc, NodeEvent::HistoryEnded { epoch, end });
                 }
             }
-            Order::BecomeMaster { epoch } => {
+            RoleChange::BecomeMaster { epoch } => {
                 self.end_following(proc);
-                self.kick(proc);
+                self.disconnect_replicas(proc);
                 self.set_role(proc, true, epoch);
             }
-            Order::Detach => {
+            RoleChange::Detach => {
                 self.procs[proc].plane.us = None;
                 self.end_following(proc);
-                self.kick(proc);
+                self.disconnect_replicas(proc);
                 self.set_role(proc, true, Epoch(0));
             }
-            Order::Halt(id) => {
-                self.hand_in(proc);
+            RoleChange::Halt(id) => {
+                self.give_up_lease(proc);
                 self.procs[proc].plane.follow = None;
                 self.drop_link(proc);
                 self.step_node(proc, NodeEvent::Halted(id));
             }
         }
-        self.next_order(proc);
+        self.start_role_change(proc);
     }
 
     /// A master that halts gives up its lease, unless that is of a later epoch.
-    fn hand_in(&mut self, proc: Proc) {
+    fn give_up_lease(&mut self, proc: Proc) {
         let plane = &mut self.procs[proc].plane;
-        if plane.word.master {
+        if plane.role.master {
             plane.lease_until = Millis(0);
-            plane.told = plane.told.filter(|(epoch, _)| *epoch != plane.word.epoch);
+            plane.granted_lease =
+                plane.granted_lease.filter(|(epoch, _)| *epoch != plane.role.epoch);
         }
     }
 
@@ -329,7 +330,7 @@ impl World {
         }
     }
 
-    fn kick(&mut self, proc: Proc) {
+    fn disconnect_replicas(&mut self, proc: Proc) {
         for (conn, session) in std::mem::take(&mut self.procs[proc].plane.sessions) {
             self.close_to(proc, session.replica, conn);
         }
@@ -344,12 +345,12 @@ impl World {
     // --- the replica's end
 
     /// Connects to the master if needed, and drops timed-out links on both ends.
-    pub(super) fn keep_link(&mut self, proc: Proc) {
-        self.end_silent_sessions(proc);
-        let patience = self.plan.repl_timeout;
+    pub(super) fn maintain_link(&mut self, proc: Proc) {
+        self.close_idle_sessions(proc);
+        let timeout = self.plan.repl_timeout;
         let Some(follow) = self.procs[proc].plane.follow else { return };
         if let Some(link) = &self.procs[proc].plane.link {
-            if self.now - link.heard > patience {
+            if self.now - link.last_received > timeout {
                 self.drop_link(proc);
                 self.link_ended(proc, false);
             }
@@ -358,7 +359,7 @@ impl World {
         if self.now < self.procs[proc].plane.retry_at {
             return;
         }
-        if !self.connect_now(proc, follow.proc) {
+        if !self.can_connect(proc, follow.proc) {
             self.link_ended(proc, false);
             return;
         }
@@ -369,11 +370,11 @@ impl World {
             incarnation: member.incarnation,
             epoch: follow.epoch,
         };
-        let introduction = Introduction {
+        let introduction = HandshakeParams {
             listening_port: 1,
             member: Some((member(me), member(follow.master))),
             resume: Some(self.procs[proc].plane.log.resume()),
-            ..Introduction::default()
+            ..HandshakeParams::default()
         };
         let mut out = Vec::new();
         let handshake = Handshake::begin(introduction, &mut out);
@@ -382,13 +383,13 @@ impl World {
             proc: follow.proc,
             epoch: follow.epoch,
             master: follow.master,
-            state: LinkState::ShakingHands(Box::new(handshake)),
-            heard: self.now,
+            state: LinkState::Handshaking(Box::new(handshake)),
+            last_received: self.now,
         });
         let session =
-            Session { replica: proc, peer: Peer::default(), online: None, heard: self.now };
+            Session { replica: proc, peer: Peer::default(), online: None, last_received: self.now };
         self.procs[follow.proc].plane.sessions.insert(conn, session);
-        self.send_on(conn, proc, follow.proc, Event::LinkMessage(conn, LinkMessage::Says(out)));
+        self.send_on(conn, proc, follow.proc, Event::LinkMessage(conn, LinkMessage::Commands(out)));
     }
 
     fn link_ended(&mut self, proc: Proc, closed: bool) {
@@ -413,14 +414,14 @@ impl World {
         let now = self.now;
         let plane = &mut self.procs[proc].plane;
         if let Some(session) = plane.sessions.get_mut(&conn) {
-            session.heard = now;
+            session.last_received = now;
         } else if let Some(link) = plane.link.as_mut().filter(|link| link.conn == conn) {
-            link.heard = now;
+            link.last_received = now;
         } else {
             return;
         }
         match message {
-            LinkMessage::Says(bytes) => self.answer_handshake(proc, conn, bytes),
+            LinkMessage::Commands(bytes) => self.handle_handshake(proc, conn, bytes),
             LinkMessage::Lines(lines) => self.on_lines(proc, conn, &lines),
             LinkMessage::Sending(part, whole) => self.send_copy(proc, conn, part, whole),
             LinkMessage::Copy(part, whole) => self.on_copy(proc, part, &whole),
@@ -444,12 +445,12 @@ impl World {
         for line in lines {
             let mut out = Vec::new();
             let Some(link) = &mut self.procs[proc].plane.link else { return };
-            let LinkState::ShakingHands(handshake) = &mut link.state else { return };
+            let LinkState::Handshaking(handshake) = &mut link.state else { return };
             let (epoch, to) = (link.epoch, link.proc);
             match handshake.on_line(line.as_bytes(), &mut out) {
                 Ok(None) => {}
-                Ok(Some(Granted::Continue { id })) => self.go_on_from_here(proc, epoch, id),
-                Ok(Some(Granted::Full { id, offset, .. })) => {
+                Ok(Some(SyncGrant::Continue { id })) => self.resume_partial_sync(proc, epoch, id),
+                Ok(Some(SyncGrant::Full { id, offset, .. })) => {
                     link.state = LinkState::Syncing { id, offset };
                     if planted(Plant::CopyDroppedFirst) {
                         let plane = &mut self.procs[proc].plane;
@@ -465,18 +466,18 @@ impl World {
                 }
             }
             if !out.is_empty() {
-                self.send_on(conn, proc, to, Event::LinkMessage(conn, LinkMessage::Says(out)));
+                self.send_on(conn, proc, to, Event::LinkMessage(conn, LinkMessage::Commands(out)));
             }
         }
     }
 
-    fn go_on_from_here(&mut self, proc: Proc, epoch: Epoch, id: Option<ReplId>) {
+    fn resume_partial_sync(&mut self, proc: Proc, epoch: Epoch, id: Option<ReplId>) {
         let before = self.procs[proc].plane.log.resume().id;
         if let Some(id) = id.filter(|id| *id != before) {
             self.procs[proc].plane.log.adopt(id);
-            self.kick(proc);
+            self.disconnect_replicas(proc);
         }
-        self.watch.partial += 1;
+        self.checker.partial += 1;
         self.link_up(proc, epoch);
     }
 
@@ -493,8 +494,8 @@ impl World {
         assert_eq!(whole.offset(), offset, "the snapshot matches the announced offset");
         plane.history = History::clone(whole);
         plane.log.restart(id, offset, Some(0));
-        self.kick(proc);
-        self.watch.full += 1;
+        self.disconnect_replicas(proc);
+        self.checker.full += 1;
         self.link_up(proc, epoch);
     }
 
@@ -502,10 +503,10 @@ impl World {
         if let Some(link) = &mut self.procs[proc].plane.link {
             link.state = LinkState::Up;
         }
-        self.say(|world| format!("{} follows again, in epoch {epoch}", world.name(proc)));
+        self.trace_line(|world| format!("{} follows again, in epoch {epoch}", world.name(proc)));
         self.step_node(proc, NodeEvent::LinkUp { epoch });
         self.send_ack(proc, None);
-        self.answer_now(proc);
+        self.flush_lease_ack(proc);
     }
 
     fn send_ack(&mut self, proc: Proc, stamp: Option<Millis>) {
@@ -518,10 +519,10 @@ impl World {
     }
 
     /// Acknowledges the master's lease ping, now or once the link is up.
-    pub(super) fn answer_master(&mut self, proc: Proc, ack: LeaseAck) {
+    pub(super) fn ack_lease(&mut self, proc: Proc, ack: LeaseAck) {
         if ack.from == self.member(proc) {
-            self.procs[proc].plane.answer = Some(ack);
-            self.answer_now(proc);
+            self.procs[proc].plane.pending_ack = Some(ack);
+            self.flush_lease_ack(proc);
         } else if let Some(ReplicaLink { proc: to, state: LinkState::Up, .. }) =
             self.procs[proc].plane.link
         {
@@ -531,7 +532,7 @@ impl World {
         }
     }
 
-    fn answer_now(&mut self, proc: Proc) {
+    fn flush_lease_ack(&mut self, proc: Proc) {
         let plane = &mut self.procs[proc].plane;
         let up = plane
             .link
@@ -540,7 +541,7 @@ impl World {
             .map(|link| link.epoch);
         let Some(epoch) = up else { return };
         // Drop an acknowledgement meant for another epoch's master.
-        if let Some(ack) = plane.answer.take()
+        if let Some(ack) = plane.pending_ack.take()
             && ack.epoch == epoch
         {
             self.send_ack(proc, Some(ack.sent));
@@ -549,13 +550,13 @@ impl World {
 
     // --- the master's end
 
-    fn end_silent_sessions(&mut self, proc: Proc) {
-        let (now, patience) = (self.now, self.plan.repl_timeout);
+    fn close_idle_sessions(&mut self, proc: Proc) {
+        let (now, timeout) = (self.now, self.plan.repl_timeout);
         let reset = self.random.chance(self.faults.reset * 3);
         let sessions = &mut self.procs[proc].plane.sessions;
         let mut ended: Vec<(ConnId, Proc)> = sessions
             .iter()
-            .filter(|(_, session)| now - session.heard > patience)
+            .filter(|(_, session)| now - session.last_received > timeout)
             .map(|(conn, session)| (*conn, session.replica))
             .collect();
         if reset {
@@ -576,7 +577,7 @@ impl World {
         self.close_to(proc, replica, conn);
     }
 
-    fn answer_handshake(&mut self, proc: Proc, conn: ConnId, mut bytes: Vec<u8>) {
+    fn handle_handshake(&mut self, proc: Proc, conn: ConnId, mut bytes: Vec<u8>) {
         let (mut at, mut lines) = (0, Vec::new());
         while at < bytes.len() {
             let (mut spans, mut decoder) = (Vec::new(), CommandDecoder::default());
@@ -587,18 +588,18 @@ impl World {
             let plane = &mut self.procs[proc].plane;
             let mut us = plane.us;
             if let (true, Some(us)) = (planted(Plant::StaleEpochLink), &mut us) {
-                us.epoch = told_epoch(args).unwrap_or(us.epoch);
+                us.epoch = announced_epoch(args).unwrap_or(us.epoch);
             }
             let Some(session) = plane.sessions.get_mut(&conn) else { return };
             match &args[0] {
                 b"PING" => lines.push("+PONG".to_owned()),
                 b"REPLCONF" => match session.peer.on_replconf(args.from(1), us.as_ref()) {
-                    Replconf::Answer(line) => lines.push(line),
+                    Replconf::Reply(line) => lines.push(line),
                     other => panic!("{other:?} in a handshake"),
                 },
                 b"PSYNC" => {
                     let resume = parse_psync(&args[1], &args[2]).expect("our own command is valid");
-                    self.grant(proc, conn, resume);
+                    self.handle_psync(proc, conn, resume);
                     return;
                 }
                 other => panic!("{} in a handshake", String::from_utf8_lossy(other)),
@@ -610,7 +611,7 @@ impl World {
     }
 
     /// Handles `PSYNC`: checks the replica's epoch, then chooses a partial or full sync.
-    fn grant(&mut self, proc: Proc, conn: ConnId, resume: Option<Resume>) {
+    fn handle_psync(&mut self, proc: Proc, conn: ConnId, resume: Option<Resume>) {
         let plane = &self.procs[proc].plane;
         let session = &plane.sessions[&conn];
         let to = session.replica;

@@ -1,11 +1,11 @@
 //! Executes the effects of a sentinel's state machine.
 
 use slotward_failover::{
-    Reached, SentinelConfig, SentinelEffect, SentinelEvent, SentinelId, SentinelMachine,
+    MasterOffsets, SentinelConfig, SentinelEffect, SentinelEvent, SentinelId, SentinelMachine,
 };
 use std::sync::Arc;
 
-use super::{Event, Kept, MS, Machine, Meter, Proc, World};
+use super::{DiskWrite, Event, MS, Machine, Meter, Proc, World};
 
 impl World {
     pub(super) fn new_sentinel(&mut self, proc: Proc) -> SentinelMachine {
@@ -13,7 +13,7 @@ impl World {
         let config = SentinelConfig {
             id: SentinelId(proc as u64),
             revoked: self.procs[proc].disk.revoked.clone(),
-            reached: Reached::new(),
+            reached: MasterOffsets::new(),
             topology: self.group.on_disk(proc, behind),
             log_end: 0,
         };
@@ -39,11 +39,11 @@ impl World {
         let me = SentinelId(proc as u64);
         match effect {
             SentinelEffect::Persist(id, revoked) => {
-                self.say(|world| format!("{} revokes {revoked:?}", world.name(proc)));
-                self.persist(proc, id, Kept::Revoked(revoked));
+                self.trace_line(|world| format!("{} revokes {revoked:?}", world.name(proc)));
+                self.persist(proc, id, DiskWrite::Revoked(revoked));
             }
             // These are used only for reporting.
-            SentinelEffect::Remember(_) | SentinelEffect::Note(_) => {}
+            SentinelEffect::SaveOffsets(_) | SentinelEffect::RecordEvent(_) => {}
             SentinelEffect::ToNode(node, message) => {
                 let to = self.proc_of(node);
                 if let Some(&conn) = self.procs[proc].streams.get(&to) {
@@ -52,12 +52,12 @@ impl World {
             }
             SentinelEffect::ToPeer(to, message) => {
                 let event = Event::Sentinel(SentinelEvent::FromPeer(me, message));
-                self.send_alone(proc, to.0 as usize, event);
+                self.send_datagram(proc, to.0 as usize, event);
             }
             SentinelEffect::Propose(id, entry) => self.propose(proc, id, entry),
             SentinelEffect::Probe { node, .. } => {
                 let to = self.proc_of(node);
-                let reached = self.connect_now(proc, to);
+                let reached = self.can_connect(proc, to);
                 let after = MS + self.random.below(20 * MS);
                 let event = Event::Sentinel(SentinelEvent::Probed(node, reached));
                 self.due(after, proc, event);
@@ -78,7 +78,7 @@ impl World {
     }
 
     /// Whether the sentinel's topology is current and every epoch it revoked is superseded.
-    pub(super) fn is_calm(&self, sentinel: Proc) -> bool {
+    pub(super) fn is_settled(&self, sentinel: Proc) -> bool {
         let topology = self.topology();
         self.sentinel_machine(sentinel).is_some_and(|machine| {
             Arc::ptr_eq(machine.topology(), topology) || machine.topology() == topology
@@ -90,7 +90,7 @@ impl World {
     }
 
     /// Sends an event to a sentinel, as a client or operator would.
-    pub fn tell_sentinel(&mut self, sentinel: Proc, event: SentinelEvent) {
+    pub fn send_to_sentinel(&mut self, sentinel: Proc, event: SentinelEvent) {
         self.step_sentinel(sentinel, event);
     }
 }

@@ -3,13 +3,13 @@
 use slotward_failover::{Entry, NodeEvent, PeerMessage, SentinelEvent, ToNode, ToSentinel};
 use slotward_types::Epoch;
 
-use super::plane::Order;
+use super::plane::RoleChange;
 use super::{Event, MS, Machine, Proc, World};
 use crate::history::Mark;
 
 impl World {
     pub(crate) fn announce(&mut self, text: &str) {
-        self.say(|_| text.to_owned());
+        self.trace_line(|_| text.to_owned());
     }
 
     pub(crate) fn shard_count(&self) -> usize {
@@ -21,7 +21,7 @@ impl World {
     }
 
     pub(crate) fn role_epoch(&self, proc: Proc) -> Epoch {
-        self.procs[proc].plane.word.epoch
+        self.procs[proc].plane.role.epoch
     }
 
     pub(crate) fn history_includes(&self, proc: Proc, mark: Mark) -> bool {
@@ -70,7 +70,7 @@ impl World {
     /// is outstanding (rule 7).
     pub fn has_converged(&self) -> bool {
         (0..self.shard_count()).all(|shard| self.shard_converged(shard))
-            && self.sentinels().all(|sentinel| self.is_calm(sentinel))
+            && self.sentinels().all(|sentinel| self.is_settled(sentinel))
     }
 
     fn shard_converged(&self, index: usize) -> bool {
@@ -94,7 +94,7 @@ impl World {
     /// Runs until the cluster converges, for at most `ms` milliseconds.
     pub fn converges_within(&mut self, ms: u64) -> bool {
         let until = self.now + ms * MS;
-        while self.now < until && self.watch.violation.is_none() {
+        while self.now < until && self.checker.violation.is_none() {
             if self.has_converged() {
                 return true;
             }
@@ -110,11 +110,11 @@ impl World {
 
     /// The first invariant violation.
     pub fn violation(&self) -> Option<&str> {
-        self.watch.violation.as_deref()
+        self.checker.violation.as_deref()
     }
 
     /// Dumps the state, for failure messages.
-    pub fn picture(&self) -> String {
+    pub fn dump_state(&self) -> String {
         let mut text = format!("leader {}\n", self.name(self.group.leader));
         for shard in self.topology().shards.values() {
             let set: Vec<String> =
@@ -136,7 +136,7 @@ impl World {
                     "topology {} revoked {:?} settled {}",
                     machine.topology().version,
                     process.disk.revoked,
-                    self.is_calm(proc)
+                    self.is_settled(proc)
                 ),
                 Some(Machine::Node(machine)) => format!(
                     "run {} {:?} in {} lease {} persisted {:?} linked {} {} writes, {} streams",
@@ -182,14 +182,14 @@ impl World {
         }
     }
 
-    pub(super) fn describe_order(&self, order: &Order) -> String {
+    pub(super) fn describe_role_change(&self, order: &RoleChange) -> String {
         match order {
-            Order::Follow { epoch, master, .. } => {
+            RoleChange::Follow { epoch, master, .. } => {
                 format!("'follow {} in epoch {epoch}'", self.run_name(*master))
             }
-            Order::BecomeMaster { epoch } => format!("'become master in epoch {epoch}'"),
-            Order::Detach => "'detach'".to_owned(),
-            Order::Halt(_) => "'halt'".to_owned(),
+            RoleChange::BecomeMaster { epoch } => format!("'become master in epoch {epoch}'"),
+            RoleChange::Detach => "'detach'".to_owned(),
+            RoleChange::Halt(_) => "'halt'".to_owned(),
         }
     }
 

@@ -4,17 +4,17 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use slotward_replication::{Granted, Resume, StreamParser, Unit};
+use slotward_replication::{Resume, StreamParser, SyncGrant, Unit};
 use slotward_resp::info::field;
 use slotward_types::slot_of;
 
-use super::{Piece, QUEUE_BYTES_MAX, Queue, histories};
+use super::{PendingSegment, QUEUE_BYTES_MAX, Queue, replication_ids};
 use crate::backup::STREAM_LIMITS;
 use crate::backup::archive::FileWriter;
-use crate::backup::cut::Point;
+use crate::backup::cut::CutPoint;
 use crate::backup::link::{LinkError, NodeStream};
-use crate::backup::losses::Lookout;
-use crate::backup::manifest::{Stretch, shard_file};
+use crate::backup::losses::LossDetector;
+use crate::backup::manifest::{LogSegment, shard_file};
 use crate::backup::ownership::Claim;
 use crate::backup::shard::Copier;
 
@@ -26,13 +26,13 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 const SEARCH_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum size of a buffered segment. A larger one is streamed to the store and cannot survive an
 /// outage.
-const PIECE_BYTES_MAX: usize = 32 << 20;
+const SEGMENT_BYTES_MAX: usize = 32 << 20;
 
 pub(in crate::backup) struct Follower<'a> {
     link: NodeStream,
     parser: StreamParser,
     received: Resume,
-    cutter: Cutter<'a>,
+    segmenter: Segmenter<'a>,
 }
 
 impl<'a> Follower<'a> {
@@ -40,24 +40,24 @@ impl<'a> Follower<'a> {
         copier: &'a Copier<'a>,
         queue: &'a Queue,
         link: NodeStream,
-        point: Point,
+        point: CutPoint,
     ) -> Follower<'a> {
         let second = point.clock_ms.div_euclid(1000);
-        let cutter = Cutter {
+        let segmenter = Segmenter {
             copier,
             queue,
-            log_bytes_max: PIECE_BYTES_MAX
+            log_bytes_max: SEGMENT_BYTES_MAX
                 .min(QUEUE_BYTES_MAX / 8 / queue.state.lock().pieces.len()),
-            lookout: Lookout::new(second),
+            loss_detector: LossDetector::new(second),
             claim: None,
             second,
             closed: second,
             number: 1,
-            stretch: Stretch {
+            segment: LogSegment {
                 from: point.offset.0,
                 to: point.offset.0,
                 second,
-                ..Stretch::default()
+                ..LogSegment::default()
             },
             log: Vec::new(),
             has_commands: false,
@@ -68,38 +68,40 @@ impl<'a> Follower<'a> {
             link,
             parser,
             received: Resume { id: point.history, next: point.offset },
-            cutter,
+            segmenter,
         }
     }
 
     /// Runs until the chain ends. `ahead` holds bytes already received.
     pub(in crate::backup) fn run(mut self, ahead: Vec<u8>) {
         if let Err(error) = self.follow(ahead) {
-            self.cutter.queue.end_at(self.cutter.closed, Some(error));
+            self.segmenter.queue.end_at(self.segmenter.closed, Some(error));
         }
     }
 
     fn follow(&mut self, mut bytes: Vec<u8>) -> anyhow::Result<()> {
-        let (queue, mut heard) = (self.cutter.queue, Instant::now());
+        let (queue, mut last_received) = (self.segmenter.queue, Instant::now());
         loop {
             self.received.next.0 += bytes.len() as u64;
-            self.cutter.copier.bar.inc(bytes.len() as u64);
+            self.segmenter.copier.bar.inc(bytes.len() as u64);
             self.parser.feed(&bytes);
             while let Some(unit) = self.parser.next_unit()? {
-                self.cutter.add(&unit)?;
+                self.segmenter.add(&unit)?;
             }
-            if self.cutter.second >= queue.last() {
-                return self.cutter.finish();
+            if self.segmenter.second >= queue.last() {
+                return self.segmenter.finish();
             }
             if !std::mem::take(&mut bytes).is_empty() {
-                heard = Instant::now();
+                last_received = Instant::now();
             }
             match self.link.stream() {
-                Err(LinkError::GivenUp) => return Ok(()),
-                Ok(more) if !more.is_empty() || heard.elapsed() < IDLE_TIMEOUT => bytes = more,
+                Err(LinkError::Cancelled) => return Ok(()),
+                Ok(more) if !more.is_empty() || last_received.elapsed() < IDLE_TIMEOUT => {
+                    bytes = more
+                }
                 _ => match self.reconnect() {
-                    Ok(link) => (self.link, heard) = (link, Instant::now()),
-                    Err(error) => queue.end_at(self.cutter.second, Some(error)),
+                    Ok(link) => (self.link, last_received) = (link, Instant::now()),
+                    Err(error) => queue.end_at(self.segmenter.second, Some(error)),
                 },
             }
         }
@@ -107,14 +109,14 @@ impl<'a> Follower<'a> {
 
     /// Continues at the received offset, with whichever node has the history.
     fn reconnect(&mut self) -> anyhow::Result<NodeStream> {
-        let (Cutter { copier, queue, .. }, begun) = (&self.cutter, Instant::now());
-        let (shard, mut failed_at) = (copier.index + 1, begun);
+        let (Segmenter { copier, queue, .. }, started) = (&self.segmenter, Instant::now());
+        let (shard, mut failed_at) = (copier.index + 1, started);
         loop {
-            let is_over = begun.elapsed() > RECONNECT_TIMEOUT
+            let is_over = started.elapsed() > RECONNECT_TIMEOUT
                 || queue.is_ending()
-                || copier.given_up.load(Ordering::Relaxed);
+                || copier.cancelled.load(Ordering::Relaxed);
             match self.resume() {
-                Ok(Some((link, Granted::Continue { id }))) => {
+                Ok(Some((link, SyncGrant::Continue { id }))) => {
                     self.received.id = id.unwrap_or(self.received.id);
                     return Ok(link);
                 }
@@ -133,18 +135,18 @@ impl<'a> Follower<'a> {
     }
 
     /// Returns `None` if all masters reply but none has the history received so far.
-    fn resume(&self) -> anyhow::Result<Option<(NodeStream, Granted)>> {
-        let Copier { access, given_up, .. } = self.cutter.copier;
+    fn resume(&self) -> anyhow::Result<Option<(NodeStream, SyncGrant)>> {
+        let Copier { access, cancelled: given_up, .. } = self.segmenter.copier;
         let continues = |address: &str| {
             let info = access.connect(address)?.text(&["INFO", "replication"])?;
             let offset = field(&info, "master_repl_offset").and_then(|text| text.parse().ok());
             anyhow::Ok(
                 offset >= Some(self.received.next.0)
-                    && histories(&info).any(|id| id == self.received.id.to_string()),
+                    && replication_ids(&info).any(|id| id == self.received.id.to_string()),
             )
         };
         let (shards, mut outcome) =
-            (self.cutter.queue.state.lock().topology.shards.clone(), Ok(None));
+            (self.segmenter.queue.state.lock().topology.shards.clone(), Ok(None));
         for shard in shards {
             match continues(&shard.master) {
                 Ok(true) => {
@@ -154,7 +156,7 @@ impl<'a> Follower<'a> {
                     // A replica that has just restarted has no backlog.
                     if replica != shard.master
                         && continues(&replica).unwrap_or(false)
-                        && let Ok(link @ (_, Granted::Continue { .. })) = open(&replica)
+                        && let Ok(link @ (_, SyncGrant::Continue { .. })) = open(&replica)
                     {
                         return Ok(Some(link));
                     }
@@ -169,30 +171,30 @@ impl<'a> Follower<'a> {
 }
 
 /// Builds the current segment.
-struct Cutter<'a> {
+struct Segmenter<'a> {
     copier: &'a Copier<'a>,
     queue: &'a Queue,
     log_bytes_max: usize,
-    lookout: Lookout,
+    loss_detector: LossDetector,
     claim: Option<Claim>,
     /// The last second that the log has marked.
     second: i64,
     /// The second at which the previous segment ends.
     closed: i64,
     number: u32,
-    stretch: Stretch,
+    segment: LogSegment,
     log: Vec<u8>,
     has_commands: bool,
     file: Option<FileWriter>,
 }
 
-impl Cutter<'_> {
+impl Segmenter<'_> {
     fn add(&mut self, unit: &Unit<'_>) -> anyhow::Result<()> {
         self.append(unit.bytes()).context("cannot write the log")?;
-        self.stretch.to = unit.end.0;
+        self.segment.to = unit.end.0;
         self.has_commands |= !unit.is_signal;
-        if !self.is_of_moved_slot(unit) {
-            self.lookout.see(unit);
+        if !self.is_moved_slot_cleanup(unit) {
+            self.loss_detector.observe(unit);
         }
         if let Some(new) = Claim::of(unit, self.second)
             && self
@@ -200,7 +202,7 @@ impl Cutter<'_> {
                 .as_ref()
                 .is_none_or(|old| old.owned != new.owned || old.importing != new.importing)
         {
-            self.stretch.claims.push(self.claim.insert(new).clone());
+            self.segment.claims.push(self.claim.insert(new).clone());
         }
         if let Some(second) = unit.second {
             self.second = self.second.max(second);
@@ -218,7 +220,7 @@ impl Cutter<'_> {
     }
 
     /// Whether `unit` deletes keys that another shard now owns, which is not data loss.
-    fn is_of_moved_slot(&self, unit: &Unit<'_>) -> bool {
+    fn is_moved_slot_cleanup(&self, unit: &Unit<'_>) -> bool {
         let removal = unit.commands().next().filter(|(_, args)| args.get(0) == Some(b"UNLINK"));
         let key = removal.and_then(|(_, args)| args.get(1));
         key.zip(self.claim.as_ref()).is_some_and(|(key, claim)| !claim.owned.contains(slot_of(key)))
@@ -239,23 +241,23 @@ impl Cutter<'_> {
     }
 
     fn close(&mut self, until: i64) -> anyhow::Result<()> {
-        let next = Stretch {
-            from: self.stretch.to,
-            to: self.stretch.to,
+        let next = LogSegment {
+            from: self.segment.to,
+            to: self.segment.to,
             second: self.second,
-            ..Stretch::default()
+            ..LogSegment::default()
         };
-        let stretch = Stretch {
+        let segment = LogSegment {
             log: self.file.take().map(FileWriter::finish).transpose()?,
-            losses: self.lookout.take(),
-            ..std::mem::replace(&mut self.stretch, next)
+            losses: self.loss_detector.take(),
+            ..std::mem::replace(&mut self.segment, next)
         };
         let log =
             if std::mem::take(&mut self.has_commands) { self.log.clone() } else { Vec::new() };
         self.log.clear();
-        self.queue.push(self.copier.index, Piece { until, stretch, log });
+        self.queue.push(self.copier.index, PendingSegment { until, segment, log });
         (self.closed, self.number) = (until, self.number + 1);
-        self.queue.check_room()
+        self.queue.check_capacity()
     }
 
     fn finish(&mut self) -> anyhow::Result<()> {

@@ -19,7 +19,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 
 use super::cut::Cut;
-use super::manifest::Stretch;
+use super::manifest::LogSegment;
 use super::state::Kind;
 use crate::access::Topology;
 pub(super) use follower::Follower;
@@ -30,16 +30,16 @@ pub(super) use uploader::Uploader;
 const QUEUE_BYTES_MAX: usize = 512 << 20;
 
 /// A shard's part of an increment.
-struct Piece {
+struct PendingSegment {
     until: i64,
-    stretch: Stretch,
+    segment: LogSegment,
     /// Its log, unless that is in the store already or has no commands.
     log: Vec<u8>,
 }
 
-impl Piece {
+impl PendingSegment {
     fn memory(&self) -> usize {
-        self.log.capacity() + size_of::<Piece>()
+        self.log.capacity() + size_of::<PendingSegment>()
     }
 }
 
@@ -54,7 +54,7 @@ pub(super) struct Queue {
 }
 
 struct State {
-    pieces: Vec<VecDeque<Piece>>,
+    pieces: Vec<VecDeque<PendingSegment>>,
     changes: VecDeque<(i64, Kind, Vec<u8>)>,
     bytes: usize,
     /// Whether each shard's log reports its slots, once that is known. Those of version 0.2 do not.
@@ -83,7 +83,7 @@ impl Queue {
         Queue {
             first: clock_ms / 1000 + i64::from(period.max(2)),
             period: period.into(),
-            clock_offset_ms: clock_ms - cut.at.as_millisecond() - cut.held.as_millis() as i64,
+            clock_offset_ms: clock_ms - cut.at.as_millisecond() - cut.paused.as_millis() as i64,
             state: Mutex::new(state),
         }
     }
@@ -110,13 +110,13 @@ impl Queue {
         }
     }
 
-    fn push(&self, shard: usize, piece: Piece) {
+    fn push(&self, shard: usize, piece: PendingSegment) {
         let mut state = self.state.lock();
         state.bytes += piece.memory();
         state.pieces[shard].push_back(piece);
     }
 
-    fn check_room(&self) -> anyhow::Result<()> {
+    fn check_capacity(&self) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.state.lock().bytes < QUEUE_BYTES_MAX,
             "{} MiB of writes wait for the store",
@@ -127,6 +127,6 @@ impl Queue {
 }
 
 /// The replication ids whose history a node has, the current one first.
-fn histories(info: &str) -> impl Iterator<Item = &str> {
+fn replication_ids(info: &str) -> impl Iterator<Item = &str> {
     ["master_replid", "master_replid2"].into_iter().filter_map(|name| field(info, name))
 }

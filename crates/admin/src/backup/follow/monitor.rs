@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{anyhow, ensure};
 
-use super::{Queue, histories};
+use super::{Queue, replication_ids};
 use crate::access::{Access, Topology};
 use crate::backup::cut::Cut;
 use crate::backup::pool::Pool;
@@ -30,7 +30,7 @@ pub(in crate::backup) fn request_marks(client: &mut Client) -> Result<i64, Clien
 /// The chain cannot cover the cluster any more.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Outgrown(String);
+struct CoverageLost(String);
 
 pub(in crate::backup) struct Monitor<'a> {
     pool: Pool<'a>,
@@ -47,12 +47,12 @@ impl<'a> Monitor<'a> {
         Monitor { pool: Pool::new(access), state, histories, slots }
     }
 
-    pub(in crate::backup) fn run(mut self, queue: &Queue, given_up: &AtomicBool) {
+    pub(in crate::backup) fn run(mut self, queue: &Queue, cancelled: &AtomicBool) {
         let (mut succeeded, mut warned) = (Instant::now(), None);
         let wait_until = |ms: i64| {
             thread::sleep(Duration::from_millis((ms - queue.now_ms()).clamp(0, 1000) as u64))
         };
-        while !given_up.load(Ordering::Relaxed) {
+        while !cancelled.load(Ordering::Relaxed) {
             let second_ms = (queue.now_ms() / 1000 + 1) * 1000;
             wait_until(second_ms - STATE_LEAD_MS);
             let polled = self.poll_state(queue);
@@ -65,7 +65,7 @@ impl<'a> Monitor<'a> {
                     (queue.state.lock().verified, succeeded) = (second, Instant::now());
                     if second > queue.last() { return } else { continue }
                 }
-                Err(error) if is_late || error.is::<Outgrown>() || queue.is_ending() => error,
+                Err(error) if is_late || error.is::<CoverageLost>() || queue.is_ending() => error,
                 Err(error) => {
                     if succeeded.elapsed() > WARN_AFTER
                         && warned.replace(succeeded) != Some(succeeded)
@@ -103,17 +103,20 @@ impl<'a> Monitor<'a> {
             match self.verify_master(&shard.master, !shard.slots.is_empty()) {
                 Ok(Some(at)) => (second, followed) = (second.min(at), followed + 1),
                 Ok(None) => {}
-                Err(error) if error.is::<Outgrown>() => return Err(error),
+                Err(error) if error.is::<CoverageLost>() => return Err(error),
                 Err(_) if shard.slots.is_empty() => {}
                 Err(error) => failure = Err(error),
             }
         }
         failure?;
-        ensure!(followed >= self.slots.len(), Outgrown("a master has left the cluster".to_owned()));
+        ensure!(
+            followed >= self.slots.len(),
+            CoverageLost("a master has left the cluster".to_owned())
+        );
         if !self.has_same_slots(&topology) {
             let claiming = &queue.state.lock().claiming;
             let why = "slots have moved, and a shard's log does not report its slots";
-            ensure!(!claiming.contains(&Some(false)), Outgrown(why.to_owned()));
+            ensure!(!claiming.contains(&Some(false)), CoverageLost(why.to_owned()));
             // A follower that still copies its snapshot has seen no mark yet, so this is retried.
             ensure!(!claiming.contains(&None), why);
         }
@@ -124,13 +127,13 @@ impl<'a> Monitor<'a> {
     fn verify_master(&mut self, master: &str, has_slots: bool) -> anyhow::Result<Option<i64>> {
         let info =
             self.pool.with(master, |client| client.text(&["INFO", "replication", "keyspace"]))?;
-        if histories(&info).any(|id| self.histories.contains(id)) {
-            self.histories.extend(histories(&info).take(1).map(str::to_owned));
+        if replication_ids(&info).any(|id| self.histories.contains(id)) {
+            self.histories.extend(replication_ids(&info).take(1).map(str::to_owned));
             return Ok(Some(self.pool.with(master, request_marks)?));
         }
         ensure!(
             !has_slots && !info.contains(":keys="),
-            Outgrown(format!("{master} is a new master, or has lost its history"))
+            CoverageLost(format!("{master} is a new master, or has lost its history"))
         );
         Ok(None)
     }

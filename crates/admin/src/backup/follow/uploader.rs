@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::ensure;
 use jiff::Timestamp;
 
-use super::{Piece, Queue};
+use super::{PendingSegment, Queue};
 use crate::backup::archive::Archive;
 use crate::backup::manifest::{
     Change, FORMAT, HEAD, Head, Increment, MANIFEST, Manifest, increment_name, shard_file,
@@ -15,8 +15,8 @@ use crate::backup::pool::Pool;
 use crate::backup::{losses, report, warn};
 use crate::stop;
 
-const POLL: Duration = Duration::from_millis(20);
-const RETRY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Timeout for the shards to reach the chain's last second.
 const END_TIMEOUT: Duration = Duration::from_secs(30);
 /// Interval between repeated warnings.
@@ -49,7 +49,7 @@ impl<'a> Uploader<'a> {
             if !self.queue.is_ending() {
                 progressed = Instant::now();
             }
-            if stop::is_asked() {
+            if stop::is_requested() {
                 self.queue.end_at((self.queue.now_ms() + 500) / 1000 + 1, None);
             }
             if let Some((until, pieces)) = self.next() {
@@ -60,7 +60,7 @@ impl<'a> Uploader<'a> {
                     progressed.elapsed() < END_TIMEOUT,
                     "timed out waiting for a shard's log: the last seconds are missing"
                 );
-                thread::sleep(POLL);
+                thread::sleep(POLL_INTERVAL);
             }
         }
         self.write_head(None);
@@ -68,7 +68,7 @@ impl<'a> Uploader<'a> {
     }
 
     /// Returns the next increment's segments, once every shard has one and its end is verified.
-    fn next(&self) -> Option<(i64, Vec<Piece>)> {
+    fn next(&self) -> Option<(i64, Vec<PendingSegment>)> {
         let mut state = self.queue.state.lock();
         let until = state
             .pieces
@@ -77,19 +77,19 @@ impl<'a> Uploader<'a> {
         if until > state.verified || until <= self.until {
             return None;
         }
-        let pieces: Vec<Piece> =
+        let pieces: Vec<PendingSegment> =
             state.pieces.iter_mut().filter_map(std::collections::VecDeque::pop_front).collect();
-        state.bytes -= pieces.iter().map(Piece::memory).sum::<usize>();
+        state.bytes -= pieces.iter().map(PendingSegment::memory).sum::<usize>();
         Some((until, pieces))
     }
 
-    fn upload(&mut self, until: i64, mut pieces: Vec<Piece>) -> anyhow::Result<()> {
+    fn upload(&mut self, until: i64, mut pieces: Vec<PendingSegment>) -> anyhow::Result<()> {
         let (archive, number) = (self.archive, self.head.number + 1);
         Self::retry(|| upload_logs(archive, number, &mut pieces))?;
         let increment = Increment {
             format: FORMAT,
             until,
-            shards: pieces.into_iter().map(|piece| piece.stretch).collect(),
+            shards: pieces.into_iter().map(|piece| piece.segment).collect(),
             functions: None,
             changes: self.upload_changes(number, until)?,
             previous: self.head.checksum.clone(),
@@ -151,14 +151,14 @@ impl<'a> Uploader<'a> {
     fn retry<T>(mut write: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
         let mut warn_at = Instant::now();
         loop {
-            let is_last = stop::is_asked();
+            let is_last = stop::is_requested();
             match write() {
                 Err(error) if !is_last => {
                     if Instant::now() >= warn_at {
                         warn(&format!("{error:#}; retrying"));
                         warn_at = Instant::now() + WARN_INTERVAL;
                     }
-                    stop::sleep(RETRY);
+                    stop::sleep(RETRY_DELAY);
                 }
                 outcome => return outcome,
             }
@@ -167,9 +167,13 @@ impl<'a> Uploader<'a> {
 }
 
 /// Concurrently uploads the logs that are not in the store yet.
-fn upload_logs(archive: Archive<'_>, number: u32, pieces: &mut [Piece]) -> anyhow::Result<()> {
-    let upload = move |index: usize, piece: &mut Piece| {
-        piece.stretch.log =
+fn upload_logs(
+    archive: Archive<'_>,
+    number: u32,
+    pieces: &mut [PendingSegment],
+) -> anyhow::Result<()> {
+    let upload = move |index: usize, piece: &mut PendingSegment| {
+        piece.segment.log =
             Some(archive.put(&shard_file(Some(number), index, "aof"), &piece.log, false)?);
         piece.log = Vec::new();
         anyhow::Ok(())

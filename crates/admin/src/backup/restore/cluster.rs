@@ -11,13 +11,13 @@ use slotward_types::{Slot, slot_of};
 
 use super::{Dataset, Definitions, Options, Scratch};
 use crate::access::{Access, Topology};
-use crate::backup::state::{Kind, Words, strings};
+use crate::backup::state::{Argv, Kind, strings};
 use crate::backup::{report, warn};
 use crate::client::{Client, ClientError};
 use crate::{on_disk, stop};
 
 /// Maximum number of pipelined bytes per node before waiting for replies.
-const AHEAD_BYTES: usize = 4 << 20;
+const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 const SEND_BYTES: usize = 256 << 10;
 /// A large value may take long.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(300);
@@ -42,8 +42,8 @@ pub(super) struct Master {
     db: u16,
     outgoing: Vec<u8>,
     /// Sizes of the commands awaiting a reply.
-    unanswered: VecDeque<usize>,
-    bytes_unanswered: usize,
+    in_flight: VecDeque<usize>,
+    bytes_in_flight: usize,
 }
 
 impl<'a> Cluster<'a> {
@@ -118,11 +118,11 @@ impl<'a> Cluster<'a> {
             if std::mem::replace(&mut master.db, db) != db {
                 master.add(&[b"SELECT", db.to_string().as_bytes()])?;
             }
-            let (ends, value) = (
+            let (expiry, value) = (
                 entry.expires_at.map_or(0, |at| at.0).to_string(),
                 dump_for(master.dialect, &entry.value.as_ref()),
             );
-            master.add(&[b"RESTORE", &entry.key, ends.as_bytes(), &value, b"REPLACE", b"ABSTTL"])
+            master.add(&[b"RESTORE", &entry.key, expiry.as_bytes(), &value, b"REPLACE", b"ABSTTL"])
         })?;
         for master in &mut self.masters {
             let evicted = master.finish()?;
@@ -168,19 +168,19 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    fn set_settings(&mut self, settings: &[Words]) -> anyhow::Result<()> {
-        let with = |head: &str| -> Words {
+    fn set_settings(&mut self, settings: &[Argv]) -> anyhow::Result<()> {
+        let with = |head: &str| -> Argv {
             let pairs = settings.iter().flat_map(|words| words[2..].to_vec());
             head.split(' ').map(Vec::from).chain(pairs).collect()
         };
         if settings.is_empty() {
             return Ok(());
         }
-        match agreed(&mut self.masters[0].client, &with("SLOTWARD SETTINGS SET")) {
+        match call_with_quorum(&mut self.masters[0].client, &with("SLOTWARD SETTINGS SET")) {
             Err(ClientError::Refused(_, text))
                 if text.contains("has no sentinels") || text.contains("unknown command") =>
             {
-                for node in self.access.seen_nodes()? {
+                for node in self.access.live_nodes()? {
                     self.access.connect(&node)?.call_bytes(&with("CONFIG SET"))?;
                 }
                 Ok(())
@@ -190,29 +190,29 @@ impl<'a> Cluster<'a> {
     }
 
     /// Restores the users. With sentinels, the first node propagates them to the others.
-    fn set_users(&self, users: &[Words]) -> anyhow::Result<()> {
-        for node in if users.is_empty() { Vec::new() } else { self.access.seen_nodes()? } {
+    fn set_users(&self, users: &[Argv]) -> anyhow::Result<()> {
+        for node in if users.is_empty() { Vec::new() } else { self.access.live_nodes()? } {
             let mut client = self.access.connect(&node)?;
             let present = Kind::Users.commands(&Kind::Users.fetch(&mut client)?)?;
             users
                 .iter()
                 .filter(|words| !present.contains(words))
-                .try_for_each(|words| agreed(&mut client, words))?;
+                .try_for_each(|words| call_with_quorum(&mut client, words))?;
         }
         Ok(())
     }
 }
 
 /// Runs a command that may need a sentinel quorum, retrying transient errors.
-fn agreed(client: &mut Client, words: &[impl AsRef<[u8]>]) -> Result<(), ClientError> {
+fn call_with_quorum(client: &mut Client, words: &[impl AsRef<[u8]>]) -> Result<(), ClientError> {
     let deadline = Instant::now() + QUORUM_TIMEOUT;
-    let may_pass = |text: &str| {
+    let is_transient = |text: &str| {
         ["NOQUORUM", "TRYAGAIN", "CLUSTERDOWN"].iter().any(|code| text.starts_with(code))
     };
     loop {
         match client.call_bytes(words) {
             Err(ClientError::Refused(_, text))
-                if may_pass(&text) && Instant::now() < deadline && !stop::is_asked() =>
+                if is_transient(&text) && Instant::now() < deadline && !stop::is_requested() =>
             {
                 stop::sleep(Duration::from_millis(200));
             }
@@ -237,7 +237,7 @@ fn set_functions(client: &mut Client, definitions: &Definitions) -> Result<(), C
     if has_functions(client, definitions)? {
         return Ok(());
     }
-    agreed(client, &[&b"FUNCTION"[..], b"RESTORE", &definitions.function_dump, b"FLUSH"])
+    call_with_quorum(client, &[&b"FUNCTION"[..], b"RESTORE", &definitions.function_dump, b"FLUSH"])
 }
 
 fn set_indexes(
@@ -250,12 +250,14 @@ fn set_indexes(
         reply => strings(&reply?),
     };
     if replaces {
-        present.drain(..).try_for_each(|name| agreed(client, &[&b"FT.DROPINDEX"[..], &name]))?;
+        present
+            .drain(..)
+            .try_for_each(|name| call_with_quorum(client, &[&b"FT.DROPINDEX"[..], &name]))?;
         // Other servers cannot list their dictionaries.
         let left = Kind::Indexes.commands(&Kind::Indexes.fetch(client).unwrap_or_default())?;
         for words in left.iter().filter(|words| words[0] == b"FT.DICTADD") {
             if words.len() > 2 && !definitions.indexes.contains(words) {
-                agreed(client, &[&[b"FT.DICTDEL".to_vec()], &words[1..]].concat())?;
+                call_with_quorum(client, &[&[b"FT.DICTDEL".to_vec()], &words[1..]].concat())?;
             }
         }
     }
@@ -270,19 +272,19 @@ fn set_indexes(
     }
     for words in &definitions.indexes {
         stop::check()?;
-        agreed(client, words)?;
+        call_with_quorum(client, words)?;
     }
     Ok(())
 }
 
 impl Master {
     fn connect(access: &Access, address: &str) -> anyhow::Result<Master> {
-        let mut client = access.connect_for(address, REPLY_TIMEOUT)?;
+        let mut client = access.connect_with_timeout(address, REPLY_TIMEOUT)?;
         let info = client.text(&["INFO"])?;
         let is_valkey =
             field(&info, "valkey_version").is_some() && field(&info, "slotward_version").is_none();
         let dialect = if is_valkey { Dialect::Valkey } else { Dialect::Redis };
-        let (address, outgoing, unanswered) = (address.to_owned(), Vec::new(), VecDeque::new());
+        let (address, outgoing, in_flight) = (address.to_owned(), Vec::new(), VecDeque::new());
         Ok(Master {
             client,
             address,
@@ -290,8 +292,8 @@ impl Master {
             info,
             db: 0,
             outgoing,
-            unanswered,
-            bytes_unanswered: 0,
+            in_flight,
+            bytes_in_flight: 0,
         })
     }
 
@@ -308,9 +310,9 @@ impl Master {
         let before = self.outgoing.len();
         encode_command(&mut self.outgoing, words.iter().copied());
         let bytes = self.outgoing.len() - before;
-        self.unanswered.push_back(bytes);
-        self.bytes_unanswered += bytes;
-        if self.outgoing.len() >= SEND_BYTES { self.flush(AHEAD_BYTES) } else { Ok(()) }
+        self.in_flight.push_back(bytes);
+        self.bytes_in_flight += bytes;
+        if self.outgoing.len() >= SEND_BYTES { self.flush(IN_FLIGHT_BYTES_MAX) } else { Ok(()) }
     }
 
     /// Sends the buffered commands, then reads replies until at most `bytes_left` bytes are in
@@ -318,9 +320,9 @@ impl Master {
     fn flush(&mut self, bytes_left: usize) -> anyhow::Result<()> {
         self.client.send(&self.outgoing)?;
         self.outgoing.clear();
-        while self.bytes_unanswered > bytes_left {
+        while self.bytes_in_flight > bytes_left {
             self.client.receive().context("a key cannot be restored")?;
-            self.bytes_unanswered -= self.unanswered.pop_front().unwrap_or_default();
+            self.bytes_in_flight -= self.in_flight.pop_front().unwrap_or_default();
         }
         Ok(())
     }

@@ -16,8 +16,8 @@ use slotward_types::{ReplOffset, slot_of};
 use super::engine::Engine;
 use super::plan::{Extent, Plan};
 use super::scratch::Scratch;
-use crate::backup::archive::Damage;
-use crate::backup::ownership::Part;
+use crate::backup::archive::Corruption;
+use crate::backup::ownership::SlotSource;
 use crate::backup::{STREAM_LIMITS, progress_bar};
 use crate::stop;
 
@@ -26,7 +26,7 @@ const BASE: &str = "appendonly.aof.1.base.rdb";
 const INCREMENT: &str = "appendonly.aof.1.incr.aof";
 
 pub(in crate::backup) struct Dataset {
-    parts: Vec<(Part, PathBuf)>,
+    parts: Vec<(SlotSource, PathBuf)>,
     /// Keys that the last scan found in slots which their shard did not serve.
     pub(super) unserved: Cell<u64>,
 }
@@ -37,7 +37,7 @@ impl Dataset {
         let mut parts = Vec::new();
         for (number, part) in plan.parts()?.into_iter().enumerate() {
             let path = scratch.path().join(format!("part-{number}.rdb"));
-            if !scratch.has_kept(&path) {
+            if !scratch.can_reuse(&path) {
                 fs::rename(replay(plan, &part, &scratch.work_folder()?)?, &path)?;
             }
             parts.push((part, path));
@@ -119,7 +119,7 @@ pub(super) fn read_snapshot(
             Event::Select(number) => db = u16::try_from(number)?,
             Event::Entry(entry) => visit(db, entry)?,
             Event::ModuleData(data) => modules.push(data),
-            Event::Skipped { module: Some(module), .. } | Event::PassedData(module) => {
+            Event::Skipped { module: Some(module), .. } | Event::SkippedModuleData(module) => {
                 bail!("data of the module type {module} cannot be restored")
             }
             // Functions have their own file. The rest are hints, cached scripts and empty collections.
@@ -134,7 +134,7 @@ pub(super) fn read_snapshot(
 
 /// Builds a slot source's snapshot in `folder`. Backup files have the AOF format, so a node can
 /// load them.
-fn replay(plan: &Plan<'_>, part: &Part, folder: &Path) -> anyhow::Result<PathBuf> {
+fn replay(plan: &Plan<'_>, part: &SlotSource, folder: &Path) -> anyhow::Result<PathBuf> {
     let (shard, logs, log_folder) =
         (&plan.manifest.shards[part.shard], plan.logs(part), folder.join("appendonlydir"));
     fs::create_dir(&log_folder)?;
@@ -161,7 +161,7 @@ fn replay(plan: &Plan<'_>, part: &Part, folder: &Path) -> anyhow::Result<PathBuf
             .archive
             .read(log, |source| copy_log(&mut bar.wrap_read(source), extent, &mut out))
         {
-            Err(error) if error.is::<Damage>() && shard.log.as_ref() != Some(log) => {
+            Err(error) if error.is::<Corruption>() && shard.log.as_ref() != Some(log) => {
                 bail!("{error}. --accept-gap restores up to there")
             }
             outcome => outcome?,

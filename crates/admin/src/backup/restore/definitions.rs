@@ -9,7 +9,7 @@ use super::dataset::{Dataset, read_snapshot};
 use super::engine::Engine;
 use super::plan::Plan;
 use super::scratch::Scratch;
-use crate::backup::state::{Kind, Words};
+use crate::backup::state::{Argv, Kind};
 
 #[derive(Default)]
 pub(in crate::backup) struct Definitions {
@@ -17,10 +17,10 @@ pub(in crate::backup) struct Definitions {
     pub(super) function_dump: Vec<u8>,
     pub(super) libraries: Vec<Vec<u8>>,
     /// The indexes as commands. `module_data` has them in snapshot form.
-    pub(super) indexes: Vec<Words>,
+    pub(super) indexes: Vec<Argv>,
     pub(super) module_data: Vec<ModuleData>,
-    pub(super) users: Vec<Words>,
-    pub(super) settings: Vec<Words>,
+    pub(super) users: Vec<Argv>,
+    pub(super) settings: Vec<Argv>,
     /// Items that are not restored, each with the reason.
     pub(super) omitted: Vec<String>,
     are_indexes_in_snapshot: bool,
@@ -142,11 +142,11 @@ impl Definitions {
 
 /// Merges each synonym group into one command, and drops empty dictionaries and aliases shadowed by
 /// an index.
-fn condensed(commands: &[Words]) -> Vec<Words> {
+fn condensed(commands: &[Argv]) -> Vec<Argv> {
     const OPTION: &[u8] = b"SKIPINITIALSCAN";
     let is_index =
         |name: &[u8]| commands.iter().any(|words| words[0] == b"FT.CREATE" && words[1] == name);
-    let (mut kept, mut groups) = (Vec::new(), BTreeMap::<_, Words>::new());
+    let (mut kept, mut groups) = (Vec::new(), BTreeMap::<_, Argv>::new());
     for words in commands {
         match &words[0][..] {
             b"FT.DICTADD" if words.len() == 2 => {}

@@ -13,7 +13,7 @@ use anyhow::{Context, bail};
 use crate::client::{Client, ClientError};
 use crate::stop;
 
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const OPTIONS: [[&str; 2]; 9] = [
     ["--port", "0"],
     ["--unixsocket", "socket"],
@@ -73,7 +73,8 @@ impl Engine {
                 );
             }
             if let Ok(stream) = UnixStream::connect(&socket) {
-                let mut client = Client::over("the node that loads the backup", Box::new(stream));
+                let mut client =
+                    Client::from_stream("the node that loads the backup", Box::new(stream));
                 match client.call(&["DBSIZE"]) {
                     Ok(_) => {
                         return Ok(Engine {
@@ -86,7 +87,7 @@ impl Engine {
                     Err(error) => return Err(error.into()),
                 }
             }
-            thread::sleep(POLL);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use anyhow::{Context, ensure};
 use slotward_keyspace::{DbIndex, EntryRef};
 use slotward_persistence::Replacement;
-use slotward_rdb::{Entry, Form, Preamble, Writer};
+use slotward_rdb::{Entry, Preamble, RdbOptions, Writer};
 use slotward_system::{Folder, sync_folder};
 use slotward_types::{Slot, UnixMillis, slot_of};
 
@@ -19,7 +19,7 @@ use crate::cluster::form::share;
 
 /// Default names of the files that a node loads at startup.
 const SNAPSHOT: &str = "dump.rdb";
-const LOG: &str = "appendonlydir";
+const AOF_DIR: &str = "appendonlydir";
 const BUFFER_BYTES: usize = 1 << 20;
 
 pub(super) fn check(folders: &[PathBuf], replace: bool) -> anyhow::Result<()> {
@@ -36,11 +36,12 @@ pub(super) fn check(folders: &[PathBuf], replace: bool) -> anyhow::Result<()> {
             !matches!(lock, Ok(Err(fs::TryLockError::WouldBlock))),
             "a node is running in {name}: stop it, or use --cluster"
         );
-        let holds_data = folder.join(SNAPSHOT).exists() || folder.join(LOG).exists();
+        let holds_data = folder.join(SNAPSHOT).exists() || folder.join(AOF_DIR).exists();
         ensure!(replace || !holds_data, "{name} holds data: --replace drops them");
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
             let file = entry.file_name().to_string_lossy().into_owned();
-            let is_other_log = file != LOG && entry.path().join("appendonly.aof.manifest").exists();
+            let is_other_log =
+                file != AOF_DIR && entry.path().join("appendonly.aof.manifest").exists();
             ensure!(
                 !is_other_log
                     && !file.starts_with("slotward-topology-")
@@ -99,7 +100,7 @@ pub(super) fn fill(
     for (index, (_, file)) in snapshots.into_iter().enumerate() {
         file.commit(SNAPSHOT).with_context(cannot_write(index))?;
         // A node would load the AOF and ignore the snapshot.
-        let log = folders[index].join(LOG);
+        let log = folders[index].join(AOF_DIR);
         if log.exists() {
             fs::remove_dir_all(&log)
                 .and_then(|()| sync_folder(&folders[index]))
@@ -118,7 +119,8 @@ fn writer(definitions: &Definitions) -> Writer {
         created_at: UnixMillis(jiff::Timestamp::now().as_millisecond()),
         ..Preamble::default()
     };
-    let mut writer = Writer::new(&preamble, Form { field_ttls: true, ..Form::default() });
+    let mut writer =
+        Writer::new(&preamble, RdbOptions { field_ttls: true, ..RdbOptions::default() });
     definitions.libraries.iter().for_each(|text| writer.function(text));
     definitions.module_data.iter().for_each(|data| data.copy_to(&mut writer));
     writer

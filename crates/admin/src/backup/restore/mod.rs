@@ -45,7 +45,7 @@ pub(crate) struct Options {
     name: Option<String>,
     /// Restore all writes acknowledged before this second, e.g. 2026-11-21T10:00:00Z (needs
     /// `backup --follow`); UTC if no zone is given
-    #[arg(long, value_name = "TIME", value_parser = moment)]
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
     to_time: Option<Timestamp>,
     /// Write snapshots to these data directories instead of restoring into a running cluster; slots
     /// are split evenly in the order given
@@ -85,7 +85,7 @@ pub(crate) struct Options {
 }
 
 /// Parses a timestamp. Defaults to UTC, like all times that these commands print.
-fn moment(text: &str) -> Result<Timestamp, String> {
+fn parse_time(text: &str) -> Result<Timestamp, String> {
     let in_utc = || format!("{text}Z").parse::<Timestamp>();
     text.parse().or_else(|_| in_utc()).map_err(|error: jiff::Error| {
         format!("{error}; a time looks like 2026-11-21T10:00:00, or with a zone 2026-11-21T10:00:00+01:00")
@@ -117,9 +117,9 @@ fn open_scratch(
     let parent = options.scratch.as_deref();
     let source = &checksum(&serde_json::json!([plan.manifest.checksum, plan.second]))[..12];
     let target =
-        &checksum(&serde_json::json!([access.named(), format!("{:?}", options.folders)]))[..8];
+        &checksum(&serde_json::json!([access.seeds(), format!("{:?}", options.folders)]))[..8];
     let mut begun = None;
-    if options.resume && access.is_told() {
+    if options.resume && access.has_seeds() {
         begun = Scratch::find_begun(parent, source, &Cluster::connect(access, true)?.history());
         if begun.is_none() {
             report("No earlier run has written keys to this target.");
@@ -137,7 +137,7 @@ fn open_scratch(
 pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     const UNCHANGED: &str = "nothing was changed";
     ensure!(
-        access.is_told() == options.folders.is_empty(),
+        access.has_seeds() == options.folders.is_empty(),
         "specify exactly one target: --cluster HOST:PORT or --folders"
     );
     ensure!(
@@ -150,10 +150,13 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     let (name, manifest) = plan::choose(store, options)?;
     let archive = Archive { store, name: &name, keys };
     let plan = Plan::read(archive, manifest, options)?;
-    report(&format!("Restoring {name}: all writes acknowledged before {:.3}.", plan.moment()?));
+    report(&format!(
+        "Restoring {name}: all writes acknowledged before {:.3}.",
+        plan.restore_point()?
+    ));
     let (mut scratch, has_begun) = open_scratch(access, &plan, options)?;
     let may_hold_keys = options.replace || has_begun;
-    match access.is_told() {
+    match access.has_seeds() {
         true => drop(Cluster::connect(access, may_hold_keys)?),
         false => folders::check(&options.folders, options.replace)?,
     }
@@ -161,12 +164,12 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
         Definitions::read(&plan, |kind| options.omits(kind)).context(UNCHANGED)?;
     let dataset = Dataset::fetch(&plan, &scratch).context(UNCHANGED)?;
     definitions.verify(&dataset, &scratch).context(UNCHANGED)?;
-    let result = if access.is_told() {
+    let result = if access.has_seeds() {
         let mut cluster = Cluster::connect(access, may_hold_keys)?;
         preflight::check(&mut cluster, &dataset, &mut definitions, options).context(UNCHANGED)?;
         let fill = || cluster.fill(&dataset, &mut definitions, &mut scratch, options);
         (!options.dry_run).then(fill).transpose().with_context(|| {
-            let time = plan.second.and_then(|_| plan.moment().ok()).map(|time| format!(" --to-time {time}"));
+            let time = plan.second.and_then(|_| plan.restore_point().ok()).map(|time| format!(" --to-time {time}"));
             let (time, files) = (time.unwrap_or_default(), scratch.path().display());
             format!("the restore is incomplete; continue with --resume --name {name}{time}, or remove {files}")
         })?
@@ -190,14 +193,14 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use super::moment;
+    use super::parse_time;
 
     #[test]
     fn a_time_without_a_zone_is_utc() {
-        let want = moment("2026-11-21T10:00:00Z").unwrap();
+        let want = parse_time("2026-11-21T10:00:00Z").unwrap();
         for text in ["2026-11-21T10:00:00", "2026-11-21 10:00", "2026-11-21T11:00:00+01:00"] {
-            assert_eq!(moment(text), Ok(want), "{text}");
+            assert_eq!(parse_time(text), Ok(want), "{text}");
         }
-        assert!(moment("yesterday").unwrap_err().contains("a time looks like"));
+        assert!(parse_time("yesterday").unwrap_err().contains("a time looks like"));
     }
 }

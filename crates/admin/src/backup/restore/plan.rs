@@ -5,12 +5,12 @@ use jiff::Timestamp;
 use slotward_topology::SlotRanges;
 
 use super::Options;
-use crate::backup::archive::{Archive, FileSeal};
+use crate::backup::archive::{Archive, FileDigest};
 use crate::backup::catalog;
 use crate::backup::chain::Chain;
 use crate::backup::encryption::Keys;
 use crate::backup::manifest::{Increment, MANIFEST, Manifest};
-use crate::backup::ownership::{self, Claim, Part};
+use crate::backup::ownership::{self, Claim, SlotSource};
 use crate::backup::removal::MARKER;
 use crate::backup::state::Kind;
 use crate::backup::store::Store;
@@ -21,7 +21,7 @@ use crate::backup::warn;
 pub(super) fn choose(store: &dyn Store, options: &Options) -> anyhow::Result<(String, Manifest)> {
     const UNKNOWN: &str = "cannot determine which backup is the newest; choose one with --name";
     let keys = &Keys::default();
-    let none = || catalog::no_backup(store, &options.store, options.name.as_deref());
+    let none = || catalog::no_backup_message(store, &options.store, options.name.as_deref());
     if let Some(name) = &options.name {
         let name = name.trim_end_matches('/');
         return Ok((
@@ -35,7 +35,7 @@ pub(super) fn choose(store: &dyn Store, options: &Options) -> anyhow::Result<(St
         let age = listing.0.values().filter_map(|file| file.age).min();
         if let Some(manifest) = listing.manifest(archive).context(UNKNOWN)? {
             backups.push((
-                listing.reach(archive, &manifest).context(UNKNOWN)?,
+                listing.latest_time(archive, &manifest).context(UNKNOWN)?,
                 age,
                 name,
                 manifest,
@@ -46,15 +46,15 @@ pub(super) fn choose(store: &dyn Store, options: &Options) -> anyhow::Result<(St
             orphans.push((age, name));
         }
     }
-    let rank = |reach: Timestamp, manifest: &Manifest| match options.to_time {
-        None => (0, reach),
+    let rank = |latest: Timestamp, manifest: &Manifest| match options.to_time {
+        None => (0, latest),
         Some(time) if time.as_second() < manifest.first_second() => {
-            (-1 - manifest.first_second(), reach)
+            (-1 - manifest.first_second(), latest)
         }
-        Some(time) if time > reach => (0, reach),
+        Some(time) if time > latest => (0, latest),
         Some(_) => (1, manifest.at),
     };
-    let best = backups.into_iter().max_by_key(|(reach, _, _, manifest)| rank(*reach, manifest));
+    let best = backups.into_iter().max_by_key(|(latest, _, _, manifest)| rank(*latest, manifest));
     let (_, age, name, manifest) = best.with_context(none)?;
     if let Some((_, orphan)) =
         orphans.iter().find(|(other, _)| options.to_time.is_none() && *other <= age)
@@ -85,30 +85,30 @@ impl<'a> Plan<'a> {
         manifest: Manifest,
         options: &Options,
     ) -> anyhow::Result<Plan<'a>> {
-        let wanted = options.to_time.map(Timestamp::as_second);
+        let requested = options.to_time.map(Timestamp::as_second);
         let first = Timestamp::from_second(manifest.first_second())?;
         ensure!(
             options.to_time.is_none_or(|time| time >= first),
             "no backup reaches back to that second: the first is {first}"
         );
-        let mut chain = Chain::read(archive, &manifest, wanted)?;
+        let mut chain = Chain::read(archive, &manifest, requested)?;
         if options.accept_gap {
-            chain.end_at_damage(archive, |kind| options.omits(kind).is_some())?;
+            chain.truncate_at_corruption(archive, |kind| options.omits(kind).is_some())?;
         }
         let second = chain.increments.last().map(|last| last.until);
         let mut plan = Plan { archive, manifest, increments: chain.increments, second };
-        let ends = format!("the backup {} ends at {}", archive.name, plan.moment()?);
+        let ends = format!("the backup {} ends at {}", archive.name, plan.restore_point()?);
         match chain.gap {
-            _ if wanted.is_some() && wanted <= second => plan.second = wanted,
+            _ if requested.is_some() && requested <= second => plan.second = requested,
             Some(gap) if options.accept_gap => warn(&format!("{ends}, since {gap}")),
             Some(gap) => bail!("{ends}, since {gap}. --accept-gap restores up to there"),
-            None => ensure!(wanted.is_none(), ends),
+            None => ensure!(requested.is_none(), ends),
         }
         Ok(plan)
     }
 
     /// The restore point: writes acknowledged before it are restored.
-    pub(in crate::backup) fn moment(&self) -> anyhow::Result<Timestamp> {
+    pub(in crate::backup) fn restore_point(&self) -> anyhow::Result<Timestamp> {
         Ok(self.second.map_or(Ok(self.manifest.at), Timestamp::from_second)?)
     }
 
@@ -116,7 +116,7 @@ impl<'a> Plan<'a> {
         Some(second) < self.second
     }
 
-    pub(super) fn parts(&self) -> anyhow::Result<Vec<Part>> {
+    pub(super) fn parts(&self) -> anyhow::Result<Vec<SlotSource>> {
         let mut claims = Vec::new();
         for (index, shard) in self.manifest.shards.iter().enumerate() {
             let mut owned = SlotRanges::new();
@@ -138,22 +138,22 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns the logs to replay on a slot source's snapshot, in order.
-    pub(super) fn logs(&self, part: &Part) -> Vec<(&FileSeal, Extent)> {
+    pub(super) fn logs(&self, part: &SlotSource) -> Vec<(&FileDigest, Extent)> {
         const ALL: Extent = Extent::Bytes(u64::MAX);
         let mut logs =
             Vec::from_iter(self.manifest.shards[part.shard].log.iter().map(|log| (log, ALL)));
         for increment in &self.increments {
-            let stretch = &increment.shards[part.shard];
+            let segment = &increment.shards[part.shard];
             let extent = match (part.end, self.second) {
-                (Some(end), _) => Extent::Bytes(end.saturating_sub(stretch.from)),
+                (Some(end), _) => Extent::Bytes(end.saturating_sub(segment.from)),
                 (None, Some(second)) if second <= increment.until => Extent::UntilSecond(second),
                 _ => ALL,
             };
             logs.extend(
-                stretch
+                segment
                     .log
                     .iter()
-                    .filter(|_| self.includes(stretch.second))
+                    .filter(|_| self.includes(segment.second))
                     .map(|log| (log, extent)),
             );
         }
@@ -161,7 +161,7 @@ impl<'a> Plan<'a> {
     }
 
     /// The last file of this kind before the restore point.
-    pub(super) fn state_file(&self, kind: Kind) -> Option<&FileSeal> {
+    pub(super) fn state_file(&self, kind: Kind) -> Option<&FileDigest> {
         let is_functions = kind == Kind::Functions;
         let changed = self.increments.iter().rev().find_map(|increment| {
             let change = increment

@@ -12,7 +12,7 @@ use slotward_types::slot_of;
 
 use super::cluster::{Cluster, Master, has_functions};
 use super::{Dataset, Definitions, Options};
-use crate::backup::state::{Words, strings};
+use crate::backup::state::{Argv, strings};
 use crate::client::{Client, ClientError};
 
 /// Per-key memory overhead in Slotward and in other servers.
@@ -31,7 +31,7 @@ type Sample = (Vec<u8>, Vec<u8>);
 
 /// Statistics of the keys destined for one master.
 #[derive(Default)]
-struct Share {
+struct MasterStats {
     keys: u64,
     bytes: u64,
     databases: BTreeSet<u16>,
@@ -40,12 +40,12 @@ struct Share {
     /// For each type and encoding, the key with the smallest payload.
     samples: BTreeMap<(&'static str, u8), Sample>,
     /// Compaction rules into another slot.
-    distant_rules: usize,
+    cross_slot_rules: usize,
     /// A series with a `countnan` or `countall` rule, which crashes Redis Stack 7.4.
     nan_rule: Option<Vec<u8>>,
 }
 
-impl Share {
+impl MasterStats {
     fn add(&mut self, db: u16, entry: &Entry, payload: Vec<u8>) {
         let value = entry.value.as_ref();
         self.keys += 1;
@@ -59,7 +59,7 @@ impl Share {
             if aggregators.any(|one| matches!(one.name(), "countnan" | "countall")) {
                 self.nan_rule = Some(entry.key.clone());
             }
-            self.distant_rules += series
+            self.cross_slot_rules += series
                 .rules()
                 .iter()
                 .filter(|rule| slot_of(&rule.dest) != slot_of(&entry.key))
@@ -96,7 +96,7 @@ pub(super) fn check(
         check_commands(&mut cluster.masters[index], definitions, options)?;
         let key = unused_key(cluster, index, b"");
         has_all_keys &= check_key(&mut cluster.masters[index].client, &key).is_ok();
-        shares.push(Share::default());
+        shares.push(MasterStats::default());
     }
     dataset.scan("verifying", |db, entry| {
         let index = cluster.owner(&entry.key);
@@ -111,7 +111,7 @@ pub(super) fn check(
             check_memory(&cluster.masters[index], share, &definitions.settings)?;
         }
     }
-    let rules: usize = shares.iter().map(|share| share.distant_rules).sum();
+    let rules: usize = shares.iter().map(|share| share.cross_slot_rules).sum();
     if cluster.topology.is_cluster && rules > 0 {
         definitions.omitted.push(format!(
             "{rules} compaction rules (a cluster does not support cross-slot rules)"
@@ -127,7 +127,7 @@ fn adapt(cluster: &mut Cluster<'_>, definitions: &mut Definitions) -> anyhow::Re
         let member = strings(&cluster.masters[0].client.call(&["CONFIG", "GET", "masteruser"])?)
             .pop()
             .filter(|name| !name.is_empty());
-        let own = cluster.access.identity().0.map(slotward_config::bytes_of);
+        let own = cluster.access.credentials().0.map(slotward_config::bytes_of);
         let in_use = [member, own].map(|name| name.unwrap_or_else(|| b"default".to_vec()));
         for words in definitions.users.extract_if(.., |words| in_use.contains(&words[2])) {
             definitions.omitted.push(format!(
@@ -138,7 +138,7 @@ fn adapt(cluster: &mut Cluster<'_>, definitions: &mut Definitions) -> anyhow::Re
     }
     let replicas = cluster.topology.shards.iter().map(|shard| shard.replicas.len() as u64).min();
     let blocks_writes =
-        |words: &mut Words| words[2] == b"min-replicas-to-write" && size(&words[3]) > replicas;
+        |words: &mut Argv| words[2] == b"min-replicas-to-write" && parse_size(&words[3]) > replicas;
     if definitions.settings.extract_if(.., blocks_writes).count() > 0 {
         definitions
             .omitted
@@ -227,7 +227,7 @@ fn unused_key(cluster: &Cluster<'_>, index: usize, prefix: &[u8]) -> Vec<u8> {
 
 /// Probes type support by restoring already expired values, which a server parses but does not
 /// store.
-fn check_types(cluster: &mut Cluster<'_>, index: usize, share: &Share) -> anyhow::Result<()> {
+fn check_types(cluster: &mut Cluster<'_>, index: usize, share: &MasterStats) -> anyhow::Result<()> {
     if let Some(key) = &share.nan_rule {
         let info = &cluster.masters[index].info;
         let version = field(info, "redis_version")
@@ -246,10 +246,10 @@ fn check_types(cluster: &mut Cluster<'_>, index: usize, share: &Share) -> anyhow
         }
         let unused = unused_key(cluster, index, key);
         let master = &mut cluster.masters[index];
-        let is_ours = field(&master.info, "slotward_version").is_some();
+        let is_slotward = field(&master.info, "slotward_version").is_some();
         let (limit, used) = (master.number("maxmemory"), master.number("used_memory"));
         ensure!(
-            is_ours
+            is_slotward
                 || limit == 0
                 || payload.len() <= PROBE_BYTES
                 || used + 4 * payload.len() as u64 <= limit,
@@ -258,7 +258,7 @@ fn check_types(cluster: &mut Cluster<'_>, index: usize, share: &Share) -> anyhow
         );
         match master.client.call_bytes(&[&b"RESTORE"[..], &unused, b"1", payload, b"ABSTTL"]) {
             Err(ClientError::Refused(_, text))
-                if is_ours && (text.starts_with("OOM") || text.starts_with("NOPERM")) => {}
+                if is_slotward && (text.starts_with("OOM") || text.starts_with("NOPERM")) => {}
             outcome => drop(outcome.with_context(|| {
                 format!("the target cannot take the key {} of type {name}", key.escape_ascii())
             })?),
@@ -267,7 +267,7 @@ fn check_types(cluster: &mut Cluster<'_>, index: usize, share: &Share) -> anyhow
     Ok(())
 }
 
-fn check_limits(master: &mut Master, share: &Share) -> anyhow::Result<()> {
+fn check_limits(master: &mut Master, share: &MasterStats) -> anyhow::Result<()> {
     if share.databases.iter().any(|db| *db != 0) {
         for db in share.databases.iter().chain([&0]) {
             master
@@ -283,7 +283,7 @@ fn check_limits(master: &mut Master, share: &Share) -> anyhow::Result<()> {
             .ok()
             .and_then(|reply| strings(&reply).pop());
         let (bytes, key) = &share.largest;
-        if value.and_then(|value| size(&value)).is_some_and(|limit| *bytes as u64 > limit) {
+        if value.and_then(|value| parse_size(&value)).is_some_and(|limit| *bytes as u64 > limit) {
             bail!(
                 "the key {} has {bytes} bytes: raise {name} on {}",
                 key.escape_ascii(),
@@ -295,7 +295,7 @@ fn check_limits(master: &mut Master, share: &Share) -> anyhow::Result<()> {
 }
 
 /// Parses a size such as `28mb` the way a node does.
-fn size(text: &[u8]) -> Option<u64> {
+fn parse_size(text: &[u8]) -> Option<u64> {
     let mut config = slotward_config::Config::new();
     let mut shared = slotward_config::SharedSettings::parse("");
     shared.set("maxmemory", str::from_utf8(text).ok()?).ok()?;
@@ -303,9 +303,11 @@ fn size(text: &[u8]) -> Option<u64> {
     Some(config.settings().maxmemory)
 }
 
-fn check_memory(master: &Master, share: &Share, settings: &[Words]) -> anyhow::Result<()> {
-    let restored =
-        settings.iter().find(|words| words[2] == b"maxmemory").and_then(|words| size(&words[3]));
+fn check_memory(master: &Master, share: &MasterStats, settings: &[Argv]) -> anyhow::Result<()> {
+    let restored = settings
+        .iter()
+        .find(|words| words[2] == b"maxmemory")
+        .and_then(|words| parse_size(&words[3]));
     let (name, limit) = match restored.unwrap_or_else(|| master.number("maxmemory")) {
         0 => ("memory", master.number("total_system_memory")),
         limit => ("maxmemory", limit),

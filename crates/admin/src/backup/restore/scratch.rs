@@ -75,7 +75,7 @@ impl Scratch {
     }
 
     /// Whether this file was left by an earlier run and should be reused.
-    pub(super) fn has_kept(&self, file: &Path) -> bool {
+    pub(super) fn can_reuse(&self, file: &Path) -> bool {
         self.resumes && file.exists()
     }
 

@@ -9,7 +9,7 @@ use anyhow::Context;
 use slotward_persistence::{Disk, Replacement};
 use slotward_system::{Folder, sync_folder};
 
-use super::{Kept, Store, Upload};
+use super::{Store, StoredObject, Upload};
 
 /// Suffix of a file until it is complete. No finished backup file has it.
 pub(in crate::backup) const UNFINISHED: &str = ".unfinished";
@@ -55,13 +55,13 @@ fn make_folder(path: &Path) -> io::Result<()> {
     if path.is_dir() || path == Path::new("") {
         return Ok(());
     }
-    let above = path.parent().unwrap_or(Path::new(""));
-    make_folder(above)?;
+    let parent = path.parent().unwrap_or(Path::new(""));
+    make_folder(parent)?;
     match fs::create_dir(path) {
         Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
         _ => {}
     }
-    sync_folder(above)
+    sync_folder(parent)
 }
 
 impl Store for FolderStore {
@@ -93,7 +93,7 @@ impl Store for FolderStore {
         Ok(Some(Box::new(file)))
     }
 
-    fn list(&self, prefix: &str) -> anyhow::Result<Vec<Kept>> {
+    fn list(&self, prefix: &str) -> anyhow::Result<Vec<StoredObject>> {
         let mut found = Vec::new();
         let mut folders = vec![String::new()];
         while let Some(folder) = folders.pop() {
@@ -106,12 +106,12 @@ impl Store for FolderStore {
                 let entry = entry?;
                 let Ok(name) = entry.file_name().into_string() else { continue };
                 let name = format!("{folder}{name}");
-                let about = match entry.metadata() {
+                let metadata = match entry.metadata() {
                     // A running backup has renamed it.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                    about => about?,
+                    metadata => metadata?,
                 };
-                if about.is_dir() {
+                if metadata.is_dir() {
                     let name = format!("{name}/");
                     if name != "lost+found/"
                         && (name.starts_with(prefix) || prefix.starts_with(&name))
@@ -119,8 +119,8 @@ impl Store for FolderStore {
                         folders.push(name);
                     }
                 } else if name.starts_with(prefix) {
-                    let age = about.modified().ok().and_then(|at| at.elapsed().ok());
-                    found.push(Kept { name, bytes: about.len(), age });
+                    let age = metadata.modified().ok().and_then(|at| at.elapsed().ok());
+                    found.push(StoredObject { name, bytes: metadata.len(), age });
                 }
             }
         }

@@ -40,7 +40,7 @@ pub(super) trait Store: Send + Sync {
     fn open(&self, name: &str, from: u64) -> anyhow::Result<Option<Box<dyn Read + Send>>>;
 
     /// Lists all files with this prefix, sorted by name.
-    fn list(&self, prefix: &str) -> anyhow::Result<Vec<Kept>>;
+    fn list(&self, prefix: &str) -> anyhow::Result<Vec<StoredObject>>;
 
     /// Removes a file if it exists.
     fn remove(&self, name: &str) -> anyhow::Result<()>;
@@ -57,7 +57,7 @@ pub(super) trait Upload: Write + Send {
 
 /// A file in a store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Kept {
+pub(super) struct StoredObject {
     /// Path within the store.
     pub(super) name: String,
     /// File size.
@@ -67,16 +67,16 @@ pub(super) struct Kept {
 }
 
 /// Opens the store at `location`: a directory or `s3://BUCKET/PREFIX`.
-pub(super) fn open(place: &str, options: &StoreOptions) -> anyhow::Result<Box<dyn Store>> {
-    match place.strip_prefix("s3://") {
+pub(super) fn open(location: &str, options: &StoreOptions) -> anyhow::Result<Box<dyn Store>> {
+    match location.strip_prefix("s3://") {
         Some(rest) => {
             let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
             let store = S3Store::new(bucket, prefix, options);
-            Ok(Box::new(store.with_context(|| format!("cannot use {place}"))?))
+            Ok(Box::new(store.with_context(|| format!("cannot use {location}"))?))
         }
-        None if place.contains("://") || place.starts_with("s3:") => {
-            anyhow::bail!("{place} is neither a directory nor s3://BUCKET/PREFIX")
+        None if location.contains("://") || location.starts_with("s3:") => {
+            anyhow::bail!("{location} is neither a directory nor s3://BUCKET/PREFIX")
         }
-        None => Ok(Box::new(FolderStore::new(place))),
+        None => Ok(Box::new(FolderStore::new(location))),
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Every command first builds a [plan](plan), prints it, and then [executes it](execute).
 
-mod conduct;
+mod execute;
 mod plan;
 mod settings;
 mod stall;
@@ -18,14 +18,14 @@ use slotward_topology::cluster_nodes::NodeLine;
 use slotward_topology::rebalance::Owner;
 use slotward_types::Slot;
 
-use super::form::Place;
+use super::form::NodeAddress;
 use super::placement;
+use super::print_line;
 use super::progress::Progress;
-use super::recover::guard::{self, LOST_FOLDER};
-use super::say;
+use super::recover::guard::{self, LOST_DIR_ADVICE};
 use crate::access::{Access, Shard};
 use crate::stop;
-use conduct::Conductor;
+use execute::Executor;
 use plan::{Step, masters};
 pub(crate) use settings::{Config, config};
 use weigh::Measure;
@@ -49,7 +49,7 @@ pub(crate) struct Common {
 
 /// Options that control slot balancing.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Sharing {
+pub(crate) struct BalanceOptions {
     /// The metric to balance across masters
     #[arg(long, value_enum, default_value_t = Measure::Slots)]
     by: Measure,
@@ -64,7 +64,7 @@ pub(crate) struct Rebalance {
     #[command(flatten)]
     common: Common,
     #[command(flatten)]
-    sharing: Sharing,
+    sharing: BalanceOptions,
     /// A master's relative weight (default 1); 0 drains all its slots; may be repeated
     #[arg(long = "weight", value_name = "NODE=WEIGHT")]
     weights: Vec<Weight>,
@@ -103,10 +103,10 @@ pub(crate) struct Add {
     #[command(flatten)]
     common: Common,
     #[command(flatten)]
-    sharing: Sharing,
+    sharing: BalanceOptions,
     /// Address at which the other nodes reach the new node; it must be running and empty
     #[arg(value_name = "HOST:PORT")]
-    node: Place,
+    node: NodeAddress,
     /// Add it as a master and give it its share of the slots
     #[arg(long)]
     master: bool,
@@ -121,7 +121,7 @@ pub(crate) struct Remove {
     #[command(flatten)]
     common: Common,
     #[command(flatten)]
-    sharing: Sharing,
+    sharing: BalanceOptions,
     /// The node: HOST:PORT or a node ID prefix; a master's slots are first moved to the others
     node: String,
 }
@@ -222,7 +222,7 @@ fn find<'l>(lines: &'l [NodeLine], name: &str) -> anyhow::Result<&'l NodeLine> {
 /// Whether `name` is a full address or ID that is not in the cluster.
 fn is_gone(lines: &[NodeLine], name: &str) -> bool {
     let is_id = name.len() == 40 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let is_whole = is_id || name.parse::<Place>().is_ok();
+    let is_whole = is_id || name.parse::<NodeAddress>().is_ok();
     is_whole && lines.iter().all(|line| line.address != name && line.id != name)
 }
 
@@ -235,9 +235,9 @@ fn zone(access: &Access) -> impl Fn(&NodeLine) -> String {
     |line| placement::zone(access.connect(&line.address))
 }
 
-impl Sharing {
+impl BalanceOptions {
     /// Plans a rebalance and computes the resulting loads.
-    fn share_out(
+    fn plan_balance(
         &self,
         access: &Access,
         lines: &[NodeLine],
@@ -262,25 +262,27 @@ impl Common {
     /// Prints the plan and executes it.
     fn run(&self, access: &Access, plan: &Plan) -> anyhow::Result<()> {
         if self.json {
-            say(&serde_json::to_string(plan)?)?;
+            print_line(&serde_json::to_string(plan)?)?;
         } else {
             for Share { node, before, after } in &plan.shares {
-                say(&format!("{node}: {before:.0} {} -> {after:.0}", plan.unit))?;
+                print_line(&format!("{node}: {before:.0} {} -> {after:.0}", plan.unit))?;
             }
-            plan.steps.iter().try_for_each(|step| say(&step.to_string()))?;
+            plan.steps.iter().try_for_each(|step| print_line(&step.to_string()))?;
         }
         if self.dry_run {
             return Ok(());
         }
-        let progress = Progress::new("Cluster", conduct::parts(&plan.steps));
+        let progress = Progress::new("Cluster", execute::progress_units(&plan.steps));
         let deadline = Instant::now() + Duration::from_secs(self.timeout_s);
         let stall_timeout = Duration::from_secs(self.stall_timeout_s);
-        let mut conductor =
-            Conductor { access: access.clone(), deadline, stall_timeout, progress: &progress };
-        plan.steps.iter().try_for_each(|step| conductor.carry_out(step))?;
+        let mut executor =
+            Executor { access: access.clone(), deadline, stall_timeout, progress: &progress };
+        plan.steps.iter().try_for_each(|step| executor.execute_step(step))?;
         if !plan.steps.is_empty() {
-            conductor.settle().context("all steps are done, but the cluster is not healthy")?;
-            conductor.keep(&plan.steps)?;
+            executor
+                .wait_until_serving()
+                .context("all steps are done, but the cluster is not healthy")?;
+            executor.persist_moved(&plan.steps)?;
         }
         progress.finish(if plan.steps.is_empty() { "Nothing to do." } else { "Done." });
         Ok(())
@@ -298,7 +300,7 @@ pub(crate) fn rebalance(access: &Access, options: &Rebalance) -> anyhow::Result<
         let owner = owners.iter_mut().find(|owner| owner.address == node.address);
         owner.with_context(|| format!("{} is not a master", node.address))?.weight = *weight;
     }
-    common.run(access, &sharing.share_out(access, &lines, owners, threshold / 100.0)?)
+    common.run(access, &sharing.plan_balance(access, &lines, owners, threshold / 100.0)?)
 }
 
 /// Moves slots to a master.
@@ -307,24 +309,24 @@ pub(crate) fn reshard(access: &Access, options: &Reshard) -> anyhow::Result<()> 
     let Reshard { common, to, slots, from, ranges } = options;
     let lines = access.nodes()?;
     let to = find(&lines, to)?;
-    ensure!(to.is("master"), "{} is not a master", to.address);
+    ensure!(to.has_flag("master"), "{} is not a master", to.address);
     let steps = match slots {
         Some(count) => {
-            let mut givers = owners(&lines);
-            givers.retain(|owner| owner.address != to.address);
+            let mut sources = owners(&lines);
+            sources.retain(|owner| owner.address != to.address);
             if !from.is_empty() {
                 let named =
                     from.iter().map(|name| find(&lines, name)).collect::<Result<Vec<_>, _>>()?;
-                givers.retain(|owner| named.iter().any(|line| line.address == owner.address));
+                sources.retain(|owner| named.iter().any(|line| line.address == owner.address));
             }
-            plan::take(&givers, &to.address, *count)?
+            plan::take(&sources, &to.address, *count)?
         }
         None => {
             let mut slots: Vec<u16> =
                 ranges.iter().flat_map(|Range(first, last)| *first..=*last).collect();
             slots.sort_unstable();
             slots.dedup();
-            plan::take_these(&owners(&lines), &to.address, &slots)?
+            plan::take_slots(&owners(&lines), &to.address, &slots)?
         }
     };
     common.run(access, &steps.into())
@@ -336,17 +338,17 @@ pub(crate) fn add(access: &Access, options: &Add) -> anyhow::Result<()> {
     let Add { common, sharing, node, master, replica_of } = options;
     guard::refuse_lost_shard(access)?;
     let (mut lines, node) = (access.nodes()?, node.address());
-    let (mut begun, mut old_master) = (Vec::new(), None);
+    let (mut first_steps, mut old_master) = (Vec::new(), None);
     if let Some(old) = predecessor(access, &lines, &node)? {
         old_master = find(&lines, &old)?.master.clone();
         lines.retain(|line| line.id != old);
-        begun.push(Step::Forget { node: old });
+        first_steps.push(Step::Forget { node: old });
     }
     if !master {
         let master = replica_of.as_ref().or(old_master.as_ref());
         let master = master.map(|name| find(&lines, name)).transpose()?;
-        begun.extend(plan::add_replica(&lines, &node, master, zone(access))?);
-        return common.run(access, &begun.into());
+        first_steps.extend(plan::add_replica(&lines, &node, master, zone(access))?);
+        return common.run(access, &first_steps.into());
     }
     let mut owners = owners(&lines);
     owners.iter_mut().for_each(|owner| owner.takes = false);
@@ -360,11 +362,11 @@ pub(crate) fn add(access: &Access, options: &Add) -> anyhow::Result<()> {
             takes: true,
         }),
     }
-    let mut plan = sharing.share_out(access, &lines, owners, 0.0)?;
+    let mut plan = sharing.plan_balance(access, &lines, owners, 0.0)?;
     if !lines.iter().any(|line| line.address == node) {
         plan.steps.insert(0, Step::Meet { node });
     }
-    plan.steps.splice(0..0, begun);
+    plan.steps.splice(0..0, first_steps);
     common.run(access, &plan)
 }
 
@@ -386,7 +388,7 @@ fn predecessor(
     }
     ensure!(
         known.slots.is_empty(),
-        "{address} has lost its data directory, and no replica has taken over its slots. {LOST_FOLDER}"
+        "{address} has lost its data directory, and no replica has taken over its slots. {LOST_DIR_ADVICE}"
     );
     Ok(Some(known.id.clone()))
 }
@@ -399,10 +401,10 @@ pub(crate) fn remove(access: &Access, options: &Remove) -> anyhow::Result<()> {
     if is_gone(&lines, node) {
         // An earlier run may have ended before resetting the node itself.
         if !common.dry_run {
-            conduct::reset_if_alone(access, node);
+            execute::reset_if_alone(access, node);
         }
         if !common.json {
-            say(&format!("{node} is not in the cluster."))?;
+            print_line(&format!("{node} is not in the cluster."))?;
         }
         return common.run(access, &Plan::from(Vec::new()));
     }
@@ -418,7 +420,7 @@ pub(crate) fn remove(access: &Access, options: &Remove) -> anyhow::Result<()> {
             owner.gives = leaves;
             owner.weight = if leaves { 0.0 } else { 1.0 };
         }
-        plan = sharing.share_out(access, &lines, owners, 0.0)?;
+        plan = sharing.plan_balance(access, &lines, owners, 0.0)?;
     }
     plan.steps = plan::remove(&lines, node, plan.steps, zone(access))?;
     common.run(access, &plan)
@@ -433,7 +435,7 @@ pub(crate) fn failover(access: &Access, options: &Failover) -> anyhow::Result<()
     let (node, from) = match &node.master {
         Some(master) => (node.address.clone(), find(&lines, master)?.address.clone()),
         None => {
-            let replicas = node.replicas(&lines).filter(|line| !line.is("fail"));
+            let replicas = node.replicas(&lines).filter(|line| !line.has_flag("fail"));
             let replicas = replicas.map(|line| line.address.clone());
             let (slots, master) = (node.slots.clone(), node.address.clone());
             let shard = Shard { slots, master, replicas: replicas.collect() };

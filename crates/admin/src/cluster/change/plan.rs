@@ -53,7 +53,7 @@ impl fmt::Display for Step {
 
 /// The masters of a cluster that are up.
 pub(super) fn masters(lines: &[NodeLine]) -> impl Iterator<Item = &NodeLine> {
-    lines.iter().filter(|line| line.is("master") && !line.is("fail"))
+    lines.iter().filter(|line| line.has_flag("master") && !line.has_flag("fail"))
 }
 
 /// The steps of [`rebalance::balance`].
@@ -93,7 +93,7 @@ pub(super) fn take(from: &[Owner], to: &str, count: usize) -> anyhow::Result<Vec
 ///
 /// # Errors
 /// Fails if one of the slots has no master.
-pub(super) fn take_these(owners: &[Owner], to: &str, slots: &[u16]) -> anyhow::Result<Vec<Step>> {
+pub(super) fn take_slots(owners: &[Owner], to: &str, slots: &[u16]) -> anyhow::Result<Vec<Step>> {
     let mut left = slots.len();
     let mut steps = Vec::new();
     for owner in owners {
@@ -118,7 +118,7 @@ pub(super) fn add_replica(
 ) -> anyhow::Result<Vec<Step>> {
     let known = lines.iter().find(|line| line.address == node);
     ensure!(known.is_none_or(|line| line.slots.is_empty()), "{node} has slots: it is a master");
-    let newcomer = known.cloned().unwrap_or_else(|| NodeLine::stranger(node));
+    let newcomer = known.cloned().unwrap_or_else(|| NodeLine::new_node(node));
     let follows = known.and_then(|line| line.master.as_ref());
     if follows.is_some_and(|follows| master.is_none_or(|master| master.id == *follows)) {
         return Ok(Vec::new());
@@ -166,7 +166,7 @@ pub(super) fn upgrade(
         let filled = command.replace("{node}", &line.address).replace("{host}", host);
         Step::Restart { node: line.address.clone(), command: filled.replace("{port}", port) }
     };
-    let replicas = lines.iter().filter(|line| !line.is("master"));
+    let replicas = lines.iter().filter(|line| !line.has_flag("master"));
     let mut steps: Vec<Step> = replicas.map(restart).collect();
     for master in masters(lines) {
         match master.replicas(lines).next() {

@@ -13,12 +13,12 @@ use slotward_resp::Value;
 use super::Common;
 use crate::access::Access;
 use crate::client::Client;
+use crate::cluster::print_line;
 use crate::cluster::progress::Progress;
-use crate::cluster::say;
 use crate::stop;
 
 /// Interval between checks that a node has received the settings.
-const LOOK_AGAIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The options of `config`.
 #[derive(Debug, Clone, Args)]
@@ -48,7 +48,7 @@ impl FromStr for Pair {
 
 /// A node's copy of the cluster-wide settings.
 #[derive(Debug, Serialize)]
-struct Shared {
+struct SettingsSnapshot {
     version: i64,
     settings: BTreeMap<String, String>,
 }
@@ -61,11 +61,11 @@ struct Change<'a> {
     after: Option<&'a str>,
 }
 
-fn shown<'v>(name: &str, value: &'v str) -> &'v str {
+fn redacted<'v>(name: &str, value: &'v str) -> &'v str {
     if slotward_config::is_secret(name) { slotward_config::REDACTED } else { value }
 }
 
-fn ask(client: &mut Client, words: &[&str]) -> anyhow::Result<Shared> {
+fn call_settings(client: &mut Client, words: &[&str]) -> anyhow::Result<SettingsSnapshot> {
     let reply = client.call(&[&["SLOTWARD", "SETTINGS"], words].concat())?;
     let read = || {
         let Value::Array(parts) = &reply else { return None };
@@ -77,8 +77,8 @@ fn ask(client: &mut Client, words: &[&str]) -> anyhow::Result<Shared> {
         let texts: Vec<String> = texts.collect::<Option<_>>()?;
         let pairs = texts
             .chunks_exact(2)
-            .map(|pair| (pair[0].clone(), shown(&pair[0], &pair[1]).to_owned()));
-        Some(Shared { version: *version, settings: pairs.collect() })
+            .map(|pair| (pair[0].clone(), redacted(&pair[0], &pair[1]).to_owned()));
+        Some(SettingsSnapshot { version: *version, settings: pairs.collect() })
     };
     read().context("the node does not report the shared settings")
 }
@@ -87,33 +87,33 @@ fn ask(client: &mut Client, words: &[&str]) -> anyhow::Result<Shared> {
 pub(crate) fn config(access: &Access, options: &Config) -> anyhow::Result<()> {
     stop::listen()?;
     let Config { common, set, unset } = options;
-    let (mut client, _) = access.any()?;
-    let before = ask(&mut client, &[])?;
+    let (mut client, _) = access.connect_any()?;
+    let before = call_settings(&mut client, &[])?;
     if set.is_empty() && unset.is_empty() {
         if common.json {
-            return say(&serde_json::to_string(&before)?);
+            return print_line(&serde_json::to_string(&before)?);
         }
         return before
             .settings
             .iter()
-            .try_for_each(|(name, value)| say(&format!("{name} {value}")));
+            .try_for_each(|(name, value)| print_line(&format!("{name} {value}")));
     }
     let shared = |name: &str| before.settings.get(name).map(String::as_str);
     let set_now = set.iter().map(|Pair(name, value)| Change {
         setting: name,
         before: shared(name),
-        after: Some(shown(name, value)),
+        after: Some(redacted(name, value)),
     });
     let unset_now =
         unset.iter().map(|name| Change { setting: name, before: shared(name), after: None });
     let changes: Vec<Change<'_>> = set_now.chain(unset_now).collect();
     if common.json {
-        say(&serde_json::to_string(&changes)?)?;
+        print_line(&serde_json::to_string(&changes)?)?;
     } else {
         let word = |value: Option<&str>| value.map_or("each node's own".to_owned(), str::to_owned);
         changes.iter().try_for_each(|Change { setting, before, after }| match (before, after) {
-            (None, None) => say(&format!("{setting}: the nodes do not share it")),
-            _ => say(&format!("{setting}: {} -> {}", word(*before), word(*after))),
+            (None, None) => print_line(&format!("{setting}: the nodes do not share it")),
+            _ => print_line(&format!("{setting}: {} -> {}", word(*before), word(*after))),
         })?;
     }
     if common.dry_run {
@@ -127,7 +127,7 @@ pub(crate) fn config(access: &Access, options: &Config) -> anyhow::Result<()> {
         ("UNSET", still_shared.collect::<Vec<_>>()),
     ] {
         if !words.is_empty() {
-            version = ask(&mut client, &[&[word], &words[..]].concat())?.version;
+            version = call_settings(&mut client, &[&[word], &words[..]].concat())?.version;
         }
     }
     wait_for_all(access, common, version)
@@ -144,15 +144,15 @@ fn wait_for_all(access: &Access, common: &Common, version: i64) -> anyhow::Resul
     for node in nodes {
         progress.waiting(node);
         let mut client = access.connect(node)?;
-        let begun = Instant::now();
-        while ask(&mut client, &[])?.version < version {
+        let started = Instant::now();
+        while call_settings(&mut client, &[])?.version < version {
             stop::check()?;
             ensure!(
-                Instant::now() < deadline && begun.elapsed().as_secs() < common.stall_timeout_s,
+                Instant::now() < deadline && started.elapsed().as_secs() < common.stall_timeout_s,
                 "gave up waiting for {node} to get the settings. It gets them when it reaches its sentinels: \
                  `slotward cluster doctor` says what is wrong"
             );
-            thread::sleep(LOOK_AGAIN);
+            thread::sleep(POLL_INTERVAL);
         }
         progress.done(&format!("{node} has them"));
     }

@@ -12,7 +12,7 @@ use crate::access::Access;
 use crate::client::ClientError;
 
 /// Interval between probes.
-const PROBE_EVERY: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for one probe reply.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Memory growth that counts as progress, since a single large key advances no counter.
@@ -33,8 +33,8 @@ struct Activity {
 }
 
 impl Activity {
-    fn ask(access: &Access, node: &str) -> Result<Activity, ClientError> {
-        let mut client = access.connect_for(node, PROBE_TIMEOUT)?;
+    fn query(access: &Access, node: &str) -> Result<Activity, ClientError> {
+        let mut client = access.connect_with_timeout(node, PROBE_TIMEOUT)?;
         let info = client.text(&["INFO"])?;
         // Rejected during loading, and by other servers.
         let moves = client.call(&["CLUSTER", "GETSLOTMIGRATIONS"]).unwrap_or(Value::Null);
@@ -85,7 +85,7 @@ fn entry<'v>(map: &'v Value, name: &str) -> Option<&'v Value> {
 }
 
 /// Measures for how long a wait has made no progress.
-pub(super) struct Stall {
+pub(super) struct StallDetector {
     progressed: Instant,
     probed: Instant,
     marks: BTreeMap<String, Activity>,
@@ -93,11 +93,11 @@ pub(super) struct Stall {
     pub(super) failures: Vec<String>,
 }
 
-impl Stall {
+impl StallDetector {
     /// Starts tracking a wait.
-    pub(super) fn new() -> Stall {
+    pub(super) fn new() -> StallDetector {
         let now = Instant::now();
-        Stall { progressed: now, probed: now, marks: BTreeMap::new(), failures: Vec::new() }
+        StallDetector { progressed: now, probed: now, marks: BTreeMap::new(), failures: Vec::new() }
     }
 
     /// Probes the nodes if due. Progress means that all of them reply and that one of them or of
@@ -108,7 +108,7 @@ impl Stall {
         lines: &[NodeLine],
         nodes: &dyn Fn(&[NodeLine]) -> Vec<String>,
     ) {
-        if self.probed.elapsed() < PROBE_EVERY {
+        if self.probed.elapsed() < PROBE_INTERVAL {
             return;
         }
         self.failures.clear();
@@ -116,10 +116,10 @@ impl Stall {
         let required = nodes(lines);
         let masters = lines.iter().filter(|line| required.contains(&line.address));
         let replicas =
-            masters.flat_map(|line| line.replicas(lines)).filter(|line| !line.is("fail"));
+            masters.flat_map(|line| line.replicas(lines)).filter(|line| !line.has_flag("fail"));
         let replicas = replicas.map(|line| &line.address).filter(|node| !required.contains(node));
         for node in required.iter().chain(replicas) {
-            match Activity::ask(access, node) {
+            match Activity::query(access, node) {
                 Ok(now) => {
                     has_worked |= now.advances(self.marks.entry(node.clone()).or_insert(now))
                 }

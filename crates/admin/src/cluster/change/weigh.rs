@@ -63,14 +63,14 @@ pub(super) fn weigh(
         Measure::Slots | Measure::Keys => read(&mut clients, "key-count"),
         Measure::Memory => read(&mut clients, "memory-bytes"),
         Measure::Load => {
-            let mut counting = Counting { clients, begun: Vec::new() };
-            counting.begin()?;
-            let before = read(&mut counting.clients, "cpu-usec")?;
+            let mut guard = SlotStatsGuard { clients, enabled: Vec::new() };
+            guard.enable()?;
+            let before = read(&mut guard.clients, "cpu-usec")?;
             for _ in 0..observed.as_secs().max(1) {
                 stop::check()?;
                 thread::sleep(Duration::from_secs(1));
             }
-            let after = read(&mut counting.clients, "cpu-usec")?;
+            let after = read(&mut guard.clients, "cpu-usec")?;
             // The difference is negative if a slot's counter was reset.
             Ok(after.iter().zip(before).map(|(after, before)| (after - before).max(0.0)).collect())
         }
@@ -78,29 +78,29 @@ pub(super) fn weigh(
 }
 
 /// Enables slot statistics on the masters that had them off, until dropped.
-struct Counting {
+struct SlotStatsGuard {
     clients: Vec<Client>,
     /// Indexes of the masters on which this guard enabled them.
-    begun: Vec<usize>,
+    enabled: Vec<usize>,
 }
 
-impl Counting {
-    fn begin(&mut self) -> Result<(), ClientError> {
+impl SlotStatsGuard {
+    fn enable(&mut self) -> Result<(), ClientError> {
         for (index, client) in self.clients.iter_mut().enumerate() {
             let setting = client.call(&["CONFIG", "GET", SETTING])?;
             let value = setting.as_array().and_then(|pair| pair.get(1)).and_then(Value::as_str);
             if value != Some("yes") {
                 client.call(&["CONFIG", "SET", SETTING, "yes"])?;
-                self.begun.push(index);
+                self.enabled.push(index);
             }
         }
         Ok(())
     }
 }
 
-impl Drop for Counting {
+impl Drop for SlotStatsGuard {
     fn drop(&mut self) {
-        for index in &self.begun {
+        for index in &self.enabled {
             // Ignore errors: a node that is down collects no statistics.
             let _ = self.clients[*index].call(&["CONFIG", "SET", SETTING, "no"]);
         }
@@ -113,7 +113,7 @@ fn read(clients: &mut [Client], metric: &str) -> anyhow::Result<Vec<f64>> {
     for client in clients {
         let reply = client.call(&["CLUSTER", "SLOT-STATS", "ORDERBY", metric])?;
         for (slot, value) in
-            lines_of(&reply, metric).context("a master returned no slot statistics")?
+            parse_slot_stats(&reply, metric).context("a master returned no slot statistics")?
         {
             *loads.get_mut(slot).context("a master reported an invalid slot")? = value;
         }
@@ -122,7 +122,7 @@ fn read(clients: &mut [Client], metric: &str) -> anyhow::Result<Vec<f64>> {
 }
 
 /// `[[slot, [name, value, …]], …]`
-fn lines_of(reply: &Value, metric: &str) -> Option<BTreeMap<usize, f64>> {
+fn parse_slot_stats(reply: &Value, metric: &str) -> Option<BTreeMap<usize, f64>> {
     let lines = reply.as_array()?.iter().map(|line| {
         let [slot, metrics] = line.as_array()? else { return None };
         let mut pairs = metrics.as_array()?.chunks_exact(2);
@@ -140,7 +140,7 @@ mod tests {
     fn metrics_are_read_from_the_reply() {
         let text = b"*2\r\n*2\r\n:7\r\n*4\r\n$1\r\na\r\n:1\r\n$1\r\nb\r\n:2\r\n*2\r\n:9\r\n*2\r\n$1\r\nb\r\n:3\r\n";
         let (reply, _) = slotward_resp::decode_value(text).unwrap().unwrap();
-        assert_eq!(lines_of(&reply, "b"), Some(BTreeMap::from([(7, 2.0), (9, 3.0)])));
-        assert_eq!(lines_of(&reply, "a"), None);
+        assert_eq!(parse_slot_stats(&reply, "b"), Some(BTreeMap::from([(7, 2.0), (9, 3.0)])));
+        assert_eq!(parse_slot_stats(&reply, "a"), None);
     }
 }

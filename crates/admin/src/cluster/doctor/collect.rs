@@ -8,29 +8,29 @@ use parking_lot::Mutex;
 use slotward_resp::{Value, encode_command};
 use slotward_topology::cluster_nodes;
 
-use super::facts::{Answer, Delay, Facts, Node, Sentinel, Slow};
+use super::facts::{Diagnostics, Facts, LatencyEvent, Node, Sentinel, SlowlogEntry};
 use super::{ports, rules};
 use crate::access::Access;
 use crate::client::{Client, ClientError};
 use crate::cluster::status::{Report, SentinelOptions, sentinel_addresses};
 
 /// Timeout for one reply.
-const PATIENCE: Duration = Duration::from_secs(3);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of nodes queried concurrently.
-const AT_ONCE: usize = 64;
+const CONCURRENCY: usize = 64;
 /// Number of nodes through which the sentinels' status is queried.
 const RELAYS: usize = 3;
 /// Number of keys sampled per node for their size.
-const KEYS: usize = 200;
+const SAMPLE_KEYS: usize = 200;
 /// Number of largest keys to keep.
 const LARGE_KEYS: usize = 5;
 
 /// Maps `work` over the items in parallel, preserving their order.
-pub(super) fn for_all<T: Sync, R: Send>(all: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+pub(super) fn parallel_map<T: Sync, R: Send>(all: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let next = AtomicUsize::new(0);
     let results = Mutex::new(Vec::with_capacity(all.len()));
     thread::scope(|scope| {
-        for _ in 0..all.len().min(AT_ONCE) {
+        for _ in 0..all.len().min(CONCURRENCY) {
             scope.spawn(|| {
                 loop {
                     let index = next.fetch_add(1, Ordering::Relaxed);
@@ -54,40 +54,40 @@ fn now_ms() -> i64 {
 /// Discovers and queries all nodes.
 pub(super) fn facts(access: &Access, options: &SentinelOptions) -> anyhow::Result<Facts> {
     let (is_cluster, mut nodes) = nodes(access)?;
-    ask_nodes(access, &mut nodes, is_cluster);
-    let mut sentinels = options.named().to_vec();
+    query_nodes(access, &mut nodes, is_cluster);
+    let mut sentinels = options.addresses().to_vec();
     if sentinels.is_empty() {
-        let named = nodes.iter().filter_map(|node| node.told()?.setting("sentinels"));
+        let named = nodes.iter().filter_map(|node| node.diagnostics()?.setting("sentinels"));
         sentinels.extend(named.flat_map(sentinel_addresses));
         sentinels.sort();
         sentinels.dedup();
     }
     let source = options.source(access);
-    let sentinels = for_all(&sentinels, |address| {
-        let answer = source.at(std::slice::from_ref(address)).report(PATIENCE);
-        Sentinel { address: address.clone(), answer: answer.map_err(|error| format!("{error:#}")) }
+    let sentinels = parallel_map(&sentinels, |address| {
+        let reply = source.at(std::slice::from_ref(address)).report(REPLY_TIMEOUT);
+        Sentinel { address: address.clone(), reply: reply.map_err(|error| format!("{error:#}")) }
     });
     // Sentinels may be embedded in the nodes, or reachable only from them.
-    let relays = nodes.iter().filter(|node| node.told().is_some()).take(RELAYS);
+    let relays = nodes.iter().filter(|node| node.diagnostics().is_some()).take(RELAYS);
     let relays: Vec<String> = relays.map(|node| node.address.clone()).collect();
-    let relayed = source.at(&relays).newest_report(PATIENCE).ok();
-    let direct = sentinels.iter().filter_map(|sentinel| sentinel.answer.as_ref().ok());
+    let relayed = source.at(&relays).newest_report(REPLY_TIMEOUT).ok();
+    let direct = sentinels.iter().filter_map(|sentinel| sentinel.reply.as_ref().ok());
     let reports = direct.chain(&relayed).filter(|report| report.has_sentinels());
     let status = reports.max_by_key(|report| report.recency()).cloned();
     if let Some(status) = status.as_ref().filter(|_| !is_cluster) {
         let mut missing = missing_members(access, status, &nodes);
-        ask_nodes(access, &mut missing, is_cluster);
+        query_nodes(access, &mut missing, is_cluster);
         nodes.extend(missing);
     }
     let facts =
         Facts { is_cluster, nodes, sentinels, status, now_s: now_ms() / 1000, ..Facts::default() };
-    Ok(Facts { ports: ports::probe(&facts, access.speaks_tls()), ..facts })
+    Ok(Facts { ports: ports::probe(&facts, access.uses_tls()), ..facts })
 }
 
-fn ask_nodes(access: &Access, nodes: &mut [Node], is_cluster: bool) {
-    let answers = for_all(nodes, |node| ask(access, node, is_cluster));
-    for (node, answer) in nodes.iter_mut().zip(answers) {
-        node.answer = answer.map_err(|error| error.to_string());
+fn query_nodes(access: &Access, nodes: &mut [Node], is_cluster: bool) {
+    let replies = parallel_map(nodes, |node| query_node(access, node, is_cluster));
+    for (node, reply) in nodes.iter_mut().zip(replies) {
+        node.reply = reply.map_err(|error| error.to_string());
     }
 }
 
@@ -95,17 +95,17 @@ fn ask_nodes(access: &Access, nodes: &mut [Node], is_cluster: bool) {
 fn missing_members(access: &Access, status: &Report, nodes: &[Node]) -> Vec<Node> {
     let master = nodes.iter().find(|node| node.master.is_none()).map(|node| &node.address);
     let dead = status.dead_nodes().filter(|node| node.role != "master");
-    let dead = dead.map(|node| node.endpoint(access.speaks_tls()));
+    let dead = dead.map(|node| node.endpoint(access.uses_tls()));
     let missing = dead.filter(|address| nodes.iter().all(|node| node.address != *address));
-    missing.map(|address| unasked(&address, master.map(String::as_str))).collect()
+    missing.map(|address| unqueried(&address, master.map(String::as_str))).collect()
 }
 
-fn unasked(address: &str, master: Option<&str>) -> Node {
+fn unqueried(address: &str, master: Option<&str>) -> Node {
     Node {
         address: address.to_owned(),
         master: master.map(str::to_owned),
         slots: Vec::new(),
-        answer: Err("not queried".to_owned()),
+        reply: Err("not queried".to_owned()),
     }
 }
 
@@ -118,20 +118,20 @@ fn nodes(access: &Access) -> anyhow::Result<(bool, Vec<Node>)> {
             _ => return Err(error),
         },
     }
-    let asked = access.topology()?;
-    let masters = asked.shards.iter().map(|shard| shard.master.clone()).collect();
+    let seed_view = access.topology()?;
+    let masters = seed_view.shards.iter().map(|shard| shard.master.clone()).collect();
     // A replica does not know its siblings. If its master is down, its view is all there is.
-    let shards = access.through(masters).topology().unwrap_or(asked).shards.into_iter();
+    let shards = access.with_seeds(masters).topology().unwrap_or(seed_view).shards.into_iter();
     let nodes = shards.flat_map(|shard| {
-        let master = [unasked(&shard.master, None)].into_iter();
-        let replicas = shard.replicas.iter().map(|address| unasked(address, Some(&shard.master)));
+        let master = [unqueried(&shard.master, None)].into_iter();
+        let replicas = shard.replicas.iter().map(|address| unqueried(address, Some(&shard.master)));
         master.chain(replicas).collect::<Vec<Node>>()
     });
     Ok((false, nodes.collect()))
 }
 
 /// Pipelines the commands. Error replies become null, and permission errors are added to `refused`.
-fn ask_all(
+fn pipeline(
     client: &mut Client,
     commands: &[Vec<&[u8]>],
     refused: &mut Vec<String>,
@@ -141,7 +141,7 @@ fn ask_all(
         encode_command(&mut request, command.iter().copied());
     }
     client.send(&request)?;
-    let answer = |_| match client.receive() {
+    let reply = |_| match client.receive() {
         Err(ClientError::Refused(_, text)) => {
             // Older or other servers do not know all of these commands.
             if text.starts_with("NOPERM") && !refused.contains(&text) {
@@ -149,29 +149,29 @@ fn ask_all(
             }
             Ok(Value::Null)
         }
-        answer => answer,
+        reply => reply,
     };
-    commands.iter().map(answer).collect()
+    commands.iter().map(reply).collect()
 }
 
 fn words(line: &str) -> Vec<&[u8]> {
     line.split(' ').map(str::as_bytes).collect()
 }
 
-fn ask(access: &Access, node: &Node, is_cluster: bool) -> Result<Answer, ClientError> {
-    let mut client = access.connect_for(&node.address, PATIENCE)?;
-    let mut answer = Answer::default();
-    let begun = Instant::now();
-    let time = ask_all(&mut client, &[words("TIME")], &mut answer.refused)?;
-    let took = begun.elapsed().as_millis() as i64;
+fn query_node(access: &Access, node: &Node, is_cluster: bool) -> Result<Diagnostics, ClientError> {
+    let mut client = access.connect_with_timeout(&node.address, REPLY_TIMEOUT)?;
+    let mut reply = Diagnostics::default();
+    let started = Instant::now();
+    let time = pipeline(&mut client, &[words("TIME")], &mut reply.refused)?;
+    let took = started.elapsed().as_millis() as i64;
     if let Some(there) = read_time(&time[0]) {
         // The clock was read at some point during the round trip.
-        answer.clock = (there - (now_ms() - took / 2), took / 2 + 1);
+        reply.clock = (there - (now_ms() - took / 2), took / 2 + 1);
     }
     let mut settings = words("CONFIG GET");
     settings.extend(rules::settings().chain(ports::SETTINGS).map(str::as_bytes));
     let is_master = node.master.is_none();
-    let mut questions = vec![
+    let mut commands = vec![
         words("INFO"),
         settings,
         words("SLOWLOG GET 64"),
@@ -179,21 +179,21 @@ fn ask(access: &Access, node: &Node, is_cluster: bool) -> Result<Answer, ClientE
         words("HOTKEYS GET"),
     ];
     if is_master && is_cluster {
-        questions.extend([words("CLUSTER NODES"), words("CLUSTER GETSLOTMIGRATIONS")]);
+        commands.extend([words("CLUSTER NODES"), words("CLUSTER GETSLOTMIGRATIONS")]);
     }
-    let mut answers = ask_all(&mut client, &questions, &mut answer.refused)?.into_iter();
-    let mut next = || answers.next().unwrap_or(Value::Null);
-    answer.info = read_info(next().as_str().unwrap_or_default());
-    answer.settings = pairs(&next()).into_iter().filter_map(as_texts).collect();
-    answer.slow = next().as_array().into_iter().flatten().filter_map(read_slow).collect();
-    answer.delays = next().as_array().into_iter().flatten().filter_map(read_delay).collect();
-    answer.hot_keys = read_hot_keys(&next());
-    answer.open_slots = read_open_slots(next().as_str().unwrap_or_default());
-    answer.moves = next().as_array().into_iter().flatten().filter_map(read_move).collect();
+    let mut replies = pipeline(&mut client, &commands, &mut reply.refused)?.into_iter();
+    let mut next = || replies.next().unwrap_or(Value::Null);
+    reply.info = read_info(next().as_str().unwrap_or_default());
+    reply.settings = pairs(&next()).into_iter().filter_map(as_texts).collect();
+    reply.slow = next().as_array().into_iter().flatten().filter_map(read_slow).collect();
+    reply.delays = next().as_array().into_iter().flatten().filter_map(read_delay).collect();
+    reply.hot_keys = read_hot_keys(&next());
+    reply.open_slots = read_open_slots(next().as_str().unwrap_or_default());
+    reply.moves = next().as_array().into_iter().flatten().filter_map(read_move).collect();
     if is_master {
-        answer.large_keys = large_keys(&mut client, &mut answer.refused)?;
+        reply.large_keys = large_keys(&mut client, &mut reply.refused)?;
     }
-    Ok(answer)
+    Ok(reply)
 }
 
 /// Samples random keys for their size. In a large keyspace, rare large keys are missed.
@@ -201,12 +201,12 @@ fn large_keys(
     client: &mut Client,
     refused: &mut Vec<String>,
 ) -> Result<Vec<(String, u64)>, ClientError> {
-    let keys = ask_all(client, &vec![words("RANDOMKEY"); KEYS], refused)?;
+    let keys = pipeline(client, &vec![words("RANDOMKEY"); SAMPLE_KEYS], refused)?;
     let mut keys: Vec<&[u8]> = keys.iter().filter_map(Value::as_bytes).collect();
     keys.sort_unstable();
     keys.dedup();
-    let questions = keys.iter().map(|key| vec![&b"MEMORY"[..], b"USAGE", key]);
-    let sizes = ask_all(client, &questions.collect::<Vec<_>>(), refused)?;
+    let commands = keys.iter().map(|key| vec![&b"MEMORY"[..], b"USAGE", key]);
+    let sizes = pipeline(client, &commands.collect::<Vec<_>>(), refused)?;
     let mut sizes: Vec<(String, u64)> = keys
         .iter()
         .zip(&sizes)
@@ -258,19 +258,19 @@ fn read_info(text: &str) -> std::collections::BTreeMap<String, String> {
     fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-fn read_slow(value: &Value) -> Option<Slow> {
+fn read_slow(value: &Value) -> Option<SlowlogEntry> {
     let [_, at_s, micros, args, ..] = value.as_array()? else { return None };
     let command = args.as_array()?.first()?.as_bytes()?;
-    Some(Slow {
+    Some(SlowlogEntry {
         at_s: at_s.as_integer()?,
         micros: u64::try_from(micros.as_integer()?).ok()?,
         command: printable(&command.to_ascii_lowercase()),
     })
 }
 
-fn read_delay(value: &Value) -> Option<Delay> {
+fn read_delay(value: &Value) -> Option<LatencyEvent> {
     let [event, at_s, ms, ..] = value.as_array()? else { return None };
-    Some(Delay {
+    Some(LatencyEvent {
         event: event.as_str()?.to_owned(),
         at_s: at_s.as_integer()?,
         ms: u64::try_from(ms.as_integer()?).ok()?,
@@ -280,10 +280,10 @@ fn read_delay(value: &Value) -> Option<Delay> {
 /// Parses `HOTKEYS` into keys and their percentage of total CPU time.
 fn read_hot_keys(value: &Value) -> Vec<(String, u64)> {
     /// Minimum total CPU time for a meaningful measurement.
-    const LEAST_MICROS: i64 = 100_000;
+    const MICROS_MIN: i64 = 100_000;
     let Some(session) = value.as_array().and_then(<[Value]>::first) else { return Vec::new() };
     let all = field(session, "all-commands-all-slots-us").and_then(Value::as_integer);
-    let Some(all) = all.filter(|all| *all >= LEAST_MICROS) else { return Vec::new() };
+    let Some(all) = all.filter(|all| *all >= MICROS_MIN) else { return Vec::new() };
     let ratio = field(session, "sample-ratio").and_then(Value::as_integer).unwrap_or(1).max(1);
     let keys = field(session, "by-cpu-time-us").map(pairs).unwrap_or_default();
     let share = |(key, micros): (&Value, &Value)| {
@@ -304,9 +304,9 @@ fn read_open_slots(text: &str) -> Vec<String> {
 /// Parses a running outgoing slot move.
 fn read_move(value: &Value) -> Option<(String, i64)> {
     let text = |name| field(value, name).and_then(Value::as_str);
-    let goes_on = text("state") == Some("migrating") && text("operation") == Some("EXPORT");
+    let is_running = text("state") == Some("migrating") && text("operation") == Some("EXPORT");
     let slots = text("slot_ranges")?.to_owned();
-    goes_on.then_some((slots, field(value, "create_time")?.as_integer()?))
+    is_running.then_some((slots, field(value, "create_time")?.as_integer()?))
 }
 
 #[cfg(test)]
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_are_read() {
+    fn replies_are_parsed() {
         let time = Value::Array(vec![bulk("1700000000"), bulk("250000")]);
         assert_eq!(read_time(&time), Some(1_700_000_000_250));
         let info = read_info("# Server\r\na:1\r\nb:x:y\r\n");
@@ -369,8 +369,11 @@ mod tests {
     }
 
     #[test]
-    fn many_are_asked_and_answer_in_order() {
+    fn parallel_map_preserves_order() {
         let all: Vec<usize> = (0..300).collect();
-        assert_eq!(for_all(&all, |number| number * 2), (0..600).step_by(2).collect::<Vec<_>>());
+        assert_eq!(
+            parallel_map(&all, |number| number * 2),
+            (0..600).step_by(2).collect::<Vec<_>>()
+        );
     }
 }

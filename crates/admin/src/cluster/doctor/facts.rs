@@ -39,12 +39,12 @@ pub(super) struct Node {
     /// Its slots, as inclusive ranges.
     pub(super) slots: Vec<(u16, u16)>,
     /// Its diagnostics, or the query error.
-    pub(super) answer: Result<Answer, String>,
+    pub(super) reply: Result<Diagnostics, String>,
 }
 
 /// The diagnostics reported by a node.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Answer {
+pub(super) struct Diagnostics {
     /// `INFO`.
     pub(super) info: BTreeMap<String, String>,
     /// `CONFIG GET`.
@@ -52,9 +52,9 @@ pub(super) struct Answer {
     /// Its clock's offset from ours and the uncertainty of that, in milliseconds.
     pub(super) clock: (i64, i64),
     /// Its slow log.
-    pub(super) slow: Vec<Slow>,
+    pub(super) slow: Vec<SlowlogEntry>,
     /// `LATENCY LATEST`.
-    pub(super) delays: Vec<Delay>,
+    pub(super) delays: Vec<LatencyEvent>,
     /// The largest sampled keys and their sizes in bytes.
     pub(super) large_keys: Vec<(String, u64)>,
     /// Keys found by `HOTKEYS`, with their percentage of CPU time.
@@ -69,7 +69,7 @@ pub(super) struct Answer {
 
 /// An entry of the slow log.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Slow {
+pub(super) struct SlowlogEntry {
     /// Unix time in seconds.
     pub(super) at_s: i64,
     /// Execution time.
@@ -80,7 +80,7 @@ pub(super) struct Slow {
 
 /// An event of `LATENCY`.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Delay {
+pub(super) struct LatencyEvent {
     /// The event name.
     pub(super) event: String,
     /// Time of the latest occurrence, in Unix seconds.
@@ -95,10 +95,10 @@ pub(super) struct Sentinel {
     /// The queried address.
     pub(super) address: String,
     /// Its status, or the query error.
-    pub(super) answer: Result<Report, String>,
+    pub(super) reply: Result<Report, String>,
 }
 
-impl Answer {
+impl Diagnostics {
     /// A field of `INFO`.
     pub(super) fn text(&self, name: &str) -> &str {
         self.info.get(name).map_or("", String::as_str)
@@ -122,8 +122,8 @@ impl Node {
     }
 
     /// Its diagnostics, if it replied.
-    pub(super) fn told(&self) -> Option<&Answer> {
-        self.answer.as_ref().ok()
+    pub(super) fn diagnostics(&self) -> Option<&Diagnostics> {
+        self.reply.as_ref().ok()
     }
 
     /// The number of slots it owns.
@@ -143,14 +143,14 @@ impl Facts {
             address: line.address.clone(),
             master: line.master.as_ref().and_then(address_of),
             slots: line.slots.clone(),
-            answer: Err("not queried".to_owned()),
+            reply: Err("not queried".to_owned()),
         };
         lines.iter().map(node).collect()
     }
 
     /// The nodes that replied, with their diagnostics.
-    pub(super) fn told(&self) -> impl Iterator<Item = (&Node, &Answer)> {
-        self.nodes.iter().filter_map(|node| Some((node, node.told()?)))
+    pub(super) fn reachable(&self) -> impl Iterator<Item = (&Node, &Diagnostics)> {
+        self.nodes.iter().filter_map(|node| Some((node, node.diagnostics()?)))
     }
 
     /// The shards that hold data: each master with its replicas.

@@ -20,13 +20,13 @@ use self::facts::Facts;
 use self::rules::{Finding, Level};
 use crate::access::Access;
 use crate::backup;
-use crate::cluster::say;
+use crate::cluster::print_line;
 use crate::cluster::status::SentinelOptions;
 
 /// Maximum number of nodes listed per finding. The rest are only counted.
 const NODES_SHOWN: usize = 6;
 /// Exit code if the cluster could not be checked.
-const NOT_LOOKED: u8 = 2;
+const EXIT_UNCHECKED: u8 = 2;
 
 /// The options of `doctor`.
 #[derive(Debug, Clone, Args)]
@@ -53,18 +53,18 @@ struct Report<'r> {
 /// Runs the checks. Exits with 1 on a serious finding, and with 2 if the cluster could not be
 /// checked.
 pub(crate) fn run(access: &Access, options: &Doctor) -> ExitCode {
-    match look(access, options).and_then(|facts| tell(&facts, options.json)) {
+    match gather_facts(access, options).and_then(|facts| print_findings(&facts, options.json)) {
         Ok(0) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
         Err(error) => {
             // There is nowhere to report a failure to write to stderr.
             let _ = writeln!(std::io::stderr(), "Error: {error:#}");
-            ExitCode::from(NOT_LOOKED)
+            ExitCode::from(EXIT_UNCHECKED)
         }
     }
 }
 
-fn look(access: &Access, options: &Doctor) -> anyhow::Result<Facts> {
+fn gather_facts(access: &Access, options: &Doctor) -> anyhow::Result<Facts> {
     let mut facts = collect::facts(access, &options.sentinels)?;
     if let Some(store) = &options.backups {
         let newest = backup::newest(store, &options.store_options)?;
@@ -74,14 +74,14 @@ fn look(access: &Access, options: &Doctor) -> anyhow::Result<Facts> {
 }
 
 /// Prints the findings and returns the number of serious ones.
-fn tell(facts: &Facts, as_json: bool) -> anyhow::Result<usize> {
-    let findings = rules::judge(facts);
+fn print_findings(facts: &Facts, as_json: bool) -> anyhow::Result<usize> {
+    let findings = rules::evaluate(facts);
     let serious = findings.iter().filter(|finding| finding.level == Level::Serious).count();
     if as_json {
         let report = Report { nodes: facts.nodes.len(), serious, findings: &findings };
-        say(&serde_json::to_string(&report)?)?;
+        print_line(&serde_json::to_string(&report)?)?;
     } else {
-        say(&text(facts.nodes.len(), &findings, std::io::stdout().is_terminal()))?;
+        print_line(&text(facts.nodes.len(), &findings, std::io::stdout().is_terminal()))?;
     }
     Ok(serious)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use slotward_types::host_port;
 
-use super::collect::for_all;
+use super::collect::parallel_map;
 use super::facts::{Facts, Node};
 use crate::client::{self, ClientError};
 
@@ -25,8 +25,8 @@ pub(super) struct Ports {
     pub(super) refused_replicas: Vec<String>,
 }
 
-pub(super) fn probe(facts: &Facts, speaks_tls: bool) -> Ports {
-    let addresses: Vec<String> = tls_addresses(facts, speaks_tls).into_iter().collect();
+pub(super) fn probe(facts: &Facts, uses_tls: bool) -> Ports {
+    let addresses: Vec<String> = tls_addresses(facts, uses_tls).into_iter().collect();
     let expiry = |address: &String| {
         Some((address.clone(), client::served_expiry(address, TIMEOUT)?.cast_signed()))
     };
@@ -36,42 +36,45 @@ pub(super) fn probe(facts: &Facts, speaks_tls: bool) -> Ports {
             facts.status.iter().flat_map(|status| &status.sentinels).map(|one| &one.address),
         );
     }
-    let open = for_all(&Vec::from_iter(sentinels), |address| {
+    let open = parallel_map(&Vec::from_iter(sentinels), |address| {
         let mut client = client::connect(address, TIMEOUT).ok()?;
         client.call(&["ACL", "USERS"]).is_ok().then(|| (*address).clone())
     });
     Ports {
-        refused_replicas: for_all(&facts.nodes, refused_replica).into_iter().flatten().collect(),
-        certificates: for_all(&addresses, expiry).into_iter().flatten().collect(),
+        refused_replicas: parallel_map(&facts.nodes, refused_replica)
+            .into_iter()
+            .flatten()
+            .collect(),
+        certificates: parallel_map(&addresses, expiry).into_iter().flatten().collect(),
         open_sentinels: open.into_iter().flatten().collect(),
     }
 }
 
 /// A link outlives a change of password. Only the next login shows that `masterauth` is out of date.
 fn refused_replica(node: &Node) -> Option<String> {
-    let answer = node.told()?;
-    let setting = |name| answer.setting(name).filter(|value| !value.is_empty());
+    let diagnostics = node.diagnostics()?;
+    let setting = |name| diagnostics.setting(name).filter(|value| !value.is_empty());
     let login = ["AUTH", setting("masteruser").unwrap_or("default"), setting("masterauth")?];
     let reply = client::connect(node.master.as_ref()?, TIMEOUT).ok()?.call(&login);
     matches!(reply, Err(ClientError::Refused(_, text)) if text.starts_with("WRONGPASS"))
         .then(|| node.address.clone())
 }
 
-fn tls_addresses(facts: &Facts, speaks_tls: bool) -> BTreeSet<String> {
+fn tls_addresses(facts: &Facts, uses_tls: bool) -> BTreeSet<String> {
     let mut addresses = BTreeSet::new();
-    if speaks_tls {
+    if uses_tls {
         // Include unreachable ones: an expired certificate may be the cause.
         addresses.extend(facts.nodes.iter().map(|node| node.address.clone()));
         addresses.extend(facts.sentinels.iter().map(|sentinel| sentinel.address.clone()));
     }
-    for (node, answer) in facts.told() {
-        let port = |name| answer.setting(name).filter(|port| *port != "0");
+    for (node, diagnostics) in facts.reachable() {
+        let port = |name| diagnostics.setting(name).filter(|port| *port != "0");
         if let (Some(tls), Some((host, _))) = (port("tls-port"), host_port::split(&node.address)) {
             addresses.extend(
                 port("http-port").into_iter().chain([tls]).map(|port| format!("{host}:{port}")),
             );
         }
-        if answer.setting("tls-cluster") == Some("yes") {
+        if diagnostics.setting("tls-cluster") == Some("yes") {
             let sentinels = facts.status.iter().flat_map(|status| &status.sentinels);
             addresses.extend(sentinels.map(|sentinel| sentinel.grpc_address.clone()));
         }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use slotward_types::host_port;
 
-use super::facts::{Answer, Facts, Node};
+use super::facts::{Diagnostics, Facts, Node};
 use crate::cluster::status::Report;
 
 /// The severity of a finding.
@@ -42,8 +42,8 @@ pub(super) struct Finding {
 }
 
 /// A rule's result: level, description, nodes, advice.
-type Found = (Level, String, Vec<String>, String);
-type Rule = fn(&Facts) -> Vec<Found>;
+type RuleHit = (Level, String, Vec<String>, String);
+type Rule = fn(&Facts) -> Vec<RuleHit>;
 
 /// All rules. Findings of the same level keep this order.
 const RULES: &[(&str, Rule)] = &[
@@ -57,7 +57,7 @@ const RULES: &[(&str, Rule)] = &[
     ("disk-full", disk_full),
     ("save-failed", save_failed),
     ("memory-full", memory_full),
-    ("memory-promised", memory_promised),
+    ("memory-promised", memory_overcommitted),
     ("open-control-plane", open_control_plane),
     ("masterauth", masterauth),
     ("certificate", certificate),
@@ -81,11 +81,11 @@ const RULES: &[(&str, Rule)] = &[
     ("unequal", unequal),
     ("idle-master", idle_master),
     ("system", system),
-    ("not-told", not_told),
+    ("not-told", missing_permissions),
 ];
 
 /// Evaluates all rules. Returns the findings, most severe first.
-pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
+pub(super) fn evaluate(facts: &Facts) -> Vec<Finding> {
     let found = RULES.iter().flat_map(|(rule, check)| {
         let finding = |(level, what, nodes, advice)| Finding { rule, level, what, nodes, advice };
         check(facts).into_iter().map(finding)
@@ -96,7 +96,7 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
 }
 
 /// Advice for when starting the missing processes does not help.
-const RECOVER: &str = "slotward cluster recover shows a plan, and changes nothing without --yes (docs/operate/recovery.md).";
+const RECOVER_ADVICE: &str = "slotward cluster recover shows a plan, and changes nothing without --yes (docs/operate/recovery.md).";
 
 const HOUR_S: i64 = 3600;
 const DAY_S: i64 = 24 * HOUR_S;
@@ -107,18 +107,18 @@ fn found(
     what: impl Into<String>,
     nodes: Vec<String>,
     advice: impl Into<String>,
-) -> Option<Found> {
+) -> Option<RuleHit> {
     (!nodes.is_empty()).then(|| (level, what.into(), nodes, advice.into()))
 }
 
 /// Returns the nodes whose diagnostics match the predicate.
-fn nodes_that(facts: &Facts, is_so: impl Fn(&Answer) -> bool) -> Vec<String> {
-    let those = facts.told().filter(|(_, answer)| is_so(answer));
-    those.map(|(node, _)| node.address.clone()).collect()
+fn nodes_matching(facts: &Facts, predicate: impl Fn(&Diagnostics) -> bool) -> Vec<String> {
+    let matching = facts.reachable().filter(|(_, reply)| predicate(reply));
+    matching.map(|(node, _)| node.address.clone()).collect()
 }
 
 /// Formats a byte count for display.
-fn size(bytes: u64) -> String {
+fn format_bytes(bytes: u64) -> String {
     let units = ["B", "KB", "MB", "GB", "TB"];
     let mut value = bytes as f64;
     let mut unit = 0;
@@ -130,7 +130,7 @@ fn size(bytes: u64) -> String {
 
 // --- loss of data or availability, now or with the next failure
 
-fn slots_without_master(facts: &Facts) -> Vec<Found> {
+fn slots_without_master(facts: &Facts) -> Vec<RuleHit> {
     let count = facts.slots_without_owner();
     if count == 0 {
         return Vec::new();
@@ -138,30 +138,31 @@ fn slots_without_master(facts: &Facts) -> Vec<Found> {
     let what = format!("{count} slots have no master: commands on their keys fail");
     let advice = format!(
         "Start the nodes that had them, with their data directories. If these are gone for good, \
-         {RECOVER} Slots that never had a master: CLUSTER ADDSLOTS."
+         {RECOVER_ADVICE} Slots that never had a master: CLUSTER ADDSLOTS."
     );
     vec![(Level::Serious, what, Vec::new(), advice)]
 }
 
-fn shard_without_master(facts: &Facts) -> Vec<Found> {
+fn shard_without_master(facts: &Facts) -> Vec<RuleHit> {
     let shards = facts.status.iter().flat_map(Report::without_master);
     let finding = shards.map(|(shard, what)| {
         let master = shard.members.iter().take(1).map(|node| node.address.clone()).collect();
         let advice = format!(
             "Start the shard's nodes and the sentinels that are down, with their data \
-             directories. If no master comes back, {RECOVER}"
+             directories. If no master comes back, {RECOVER_ADVICE}"
         );
         (Level::Serious, what, master, advice)
     });
     finding.collect()
 }
 
-fn sentinels_behind(facts: &Facts) -> Vec<Found> {
+fn sentinels_behind(facts: &Facts) -> Vec<RuleHit> {
     let Some(status) = &facts.status else { return Vec::new() };
     let ahead = status.nodes().filter(|node| status.sentinels_empty || node.ahead == Some(true));
     let what = "nodes know a newer topology than the sentinels, whose data directories were lost \
         or restored from an old copy";
-    let advice = format!("Leave the nodes and their data directories as they are. {RECOVER}");
+    let advice =
+        format!("Leave the nodes and their data directories as they are. {RECOVER_ADVICE}");
     let mut nodes: Vec<String> = ahead.map(|node| node.address.clone()).collect();
     if status.sentinels_empty && nodes.is_empty() {
         nodes.extend(facts.nodes.iter().map(|node| node.address.clone()));
@@ -169,7 +170,7 @@ fn sentinels_behind(facts: &Facts) -> Vec<Found> {
     found(Level::Serious, what, nodes, advice).into_iter().collect()
 }
 
-fn rollback_files(facts: &Facts) -> Vec<Found> {
+fn rollback_files(facts: &Facts) -> Vec<RuleHit> {
     let nodes = facts.status.iter().flat_map(Report::nodes);
     let keeping = nodes.filter(|node| node.rollback_files.is_some_and(|count| count > 0));
     let what =
@@ -179,8 +180,8 @@ fn rollback_files(facts: &Facts) -> Vec<Found> {
     found(Level::Warning, what, nodes, advice).into_iter().collect()
 }
 
-fn unreachable(facts: &Facts) -> Vec<Found> {
-    let down = facts.nodes.iter().filter_map(|node| Some((node, node.answer.as_ref().err()?)));
+fn unreachable(facts: &Facts) -> Vec<RuleHit> {
+    let down = facts.nodes.iter().filter_map(|node| Some((node, node.reply.as_ref().err()?)));
     down.map(|(node, why)| {
         let is_master = node.master.is_none() && !(facts.is_cluster && node.slots.is_empty());
         let (level, role) =
@@ -188,11 +189,11 @@ fn unreachable(facts: &Facts) -> Vec<Found> {
         let what = format!("a {role} does not answer: {why}");
         // Without a reachable master, this node's data directory may hold the only copy.
         let is_spare = !is_master
-            && node.master.as_ref().is_none_or(|master| facts.told().any(|(it, _)| it.address == *master));
+            && node.master.as_ref().is_none_or(|master| facts.reachable().any(|(it, _)| it.address == *master));
         let start = "Start it with its data directory, or see why it cannot be reached. If it is gone for good";
         let advice = match (is_spare, facts.status.is_some()) {
             (true, _) => format!("{start}: slotward cluster remove."),
-            (false, true) => format!("{start}, {RECOVER}"),
+            (false, true) => format!("{start}, {RECOVER_ADVICE}"),
             (false, false) => "See why it cannot be reached. Do not start a master without its data: its replicas \
                                would become empty, too. See \"Losses\" in docs/operate/troubleshooting.md."
                 .to_owned(),
@@ -204,13 +205,13 @@ fn unreachable(facts: &Facts) -> Vec<Found> {
 
 /// Whether its replication link is up.
 fn follows(node: &Node) -> bool {
-    node.told().is_some_and(|answer| answer.text("master_link_status") == "up")
+    node.diagnostics().is_some_and(|reply| reply.text("master_link_status") == "up")
 }
 
-fn no_replica(facts: &Facts) -> Vec<Found> {
+fn no_replica(facts: &Facts) -> Vec<RuleHit> {
     let alone = facts.shards().filter(|(_, replicas)| !replicas.iter().any(|node| follows(node)));
     // A master that is down has a finding of its own.
-    let alone = alone.filter(|(master, _)| master.told().is_some());
+    let alone = alone.filter(|(master, _)| master.diagnostics().is_some());
     let alone: Vec<String> = alone.map(|(master, _)| master.address.clone()).collect();
     // A standalone server is presumably intentional.
     let level = if facts.nodes.len() > 1 { Level::Serious } else { Level::Warning };
@@ -221,19 +222,19 @@ fn no_replica(facts: &Facts) -> Vec<Found> {
     found(level, what, alone, advice).into_iter().collect()
 }
 
-fn sentinels(facts: &Facts) -> Vec<Found> {
+fn sentinels(facts: &Facts) -> Vec<RuleHit> {
     let mut all = Vec::new();
     let members = facts.status.as_ref().map_or(&[][..], |status| &status.sentinels);
     let count = members.len();
     let is_empty = |report: &Report| report.sentinels.is_empty();
-    let asked = |is_so: &dyn Fn(&Result<Report, String>) -> bool| {
-        let those = facts.sentinels.iter().filter(|sentinel| is_so(&sentinel.answer));
-        those.map(|sentinel| sentinel.address.clone()).collect::<BTreeSet<String>>()
+    let sentinels_matching = |predicate: &dyn Fn(&Result<Report, String>) -> bool| {
+        let matching = facts.sentinels.iter().filter(|sentinel| predicate(&sentinel.reply));
+        matching.map(|sentinel| sentinel.address.clone()).collect::<BTreeSet<String>>()
     };
-    let empty = asked(&|answer| answer.as_ref().is_ok_and(is_empty));
+    let empty = sentinels_matching(&|reply| reply.as_ref().is_ok_and(is_empty));
     let is_refusal = |why: &String| why.contains("WRONGPASS") || why.contains("NOAUTH");
-    let refusing = asked(&|answer| answer.as_ref().is_err_and(is_refusal));
-    let mut down = &asked(&Result::is_err) - &refusing;
+    let refusing = sentinels_matching(&|reply| reply.as_ref().is_err_and(is_refusal));
+    let mut down = &sentinels_matching(&Result::is_err) - &refusing;
     let what = "a sentinel refuses the password, and was not checked";
     all.extend(found(
         Level::Hint,
@@ -249,7 +250,7 @@ fn sentinels(facts: &Facts) -> Vec<Found> {
     if let Some(why) = no_quorum {
         let advice = format!(
             "A majority of them has to run and to reach each other. Start those that are missing, \
-             with their data directories. If these are gone for good, {RECOVER}"
+             with their data directories. If these are gone for good, {RECOVER_ADVICE}"
         );
         let nodes = down.union(&empty).cloned().collect();
         all.push((Level::Serious, format!("{why}: no failover is possible"), nodes, advice));
@@ -274,27 +275,27 @@ fn sentinels(facts: &Facts) -> Vec<Found> {
     all
 }
 
-const MAKE_ROOM: &str = "Enlarge the disk that holds the data directory (CONFIG GET dir), or move \
+const FREE_DISK_ADVICE: &str = "Enlarge the disk that holds the data directory (CONFIG GET dir), or move \
     unrelated files off it, and see the node's log. Keep the node running and its own files in \
     place.";
 
-fn disk_full(facts: &Facts) -> Vec<Found> {
-    let is_full = |it: &Answer| {
+fn disk_full(facts: &Facts) -> Vec<RuleHit> {
+    let is_full = |it: &Diagnostics| {
         it.text("slotward_disk_free_bytes").parse().is_ok_and(|free: u64| free < 1 << 20)
     };
-    found(Level::Serious, "the disk is full", nodes_that(facts, is_full), MAKE_ROOM)
+    found(Level::Serious, "the disk is full", nodes_matching(facts, is_full), FREE_DISK_ADVICE)
         .into_iter()
         .collect()
 }
 
-fn save_failed(facts: &Facts) -> Vec<Found> {
+fn save_failed(facts: &Facts) -> Vec<RuleHit> {
     let of = |field: &'static str, what: &str, advice: &str| {
-        found(Level::Serious, what, nodes_that(facts, |it| it.text(field) == "err"), advice)
+        found(Level::Serious, what, nodes_matching(facts, |it| it.text(field) == "err"), advice)
     };
-    let log = MAKE_ROOM;
-    let room = &format!("{log} Then BGSAVE.");
+    let log = FREE_DISK_ADVICE;
+    let snapshot_advice = &format!("{log} Then BGSAVE.");
     let failures = [
-        of("rdb_last_bgsave_status", "the last snapshot failed", room),
+        of("rdb_last_bgsave_status", "the last snapshot failed", snapshot_advice),
         of("aof_last_write_status", "the AOF cannot be written", log),
         of(
             "aof_last_bgrewrite_status",
@@ -305,16 +306,16 @@ fn save_failed(facts: &Facts) -> Vec<Found> {
     failures.into_iter().flatten().collect()
 }
 
-fn memory_full(facts: &Facts) -> Vec<Found> {
-    let percent = |answer: &Answer| {
+fn memory_full(facts: &Facts) -> Vec<RuleHit> {
+    let percent = |reply: &Diagnostics| {
         let used =
-            answer.number("used_memory").saturating_sub(answer.number("mem_not_counted_for_evict"));
-        used.saturating_mul(100).checked_div(answer.number("maxmemory")).unwrap_or(0)
+            reply.number("used_memory").saturating_sub(reply.number("mem_not_counted_for_evict"));
+        used.saturating_mul(100).checked_div(reply.number("maxmemory")).unwrap_or(0)
     };
     // A node with an eviction policy is expected to be full.
-    let refuses = |answer: &Answer| answer.text("maxmemory_policy") == "noeviction";
-    let full = nodes_that(facts, |it| refuses(it) && percent(it) >= 95);
-    let near = nodes_that(facts, |it| refuses(it) && (85..95).contains(&percent(it)));
+    let refuses = |reply: &Diagnostics| reply.text("maxmemory_policy") == "noeviction";
+    let full = nodes_matching(facts, |it| refuses(it) && percent(it) >= 95);
+    let near = nodes_matching(facts, |it| refuses(it) && (85..95).contains(&percent(it)));
     let advice = "Raise maxmemory, or add masters: slotward cluster add --master.";
     let full =
         found(Level::Serious, "memory is used up: writes are refused, or will be", full, advice);
@@ -325,29 +326,29 @@ fn memory_full(facts: &Facts) -> Vec<Found> {
 
 /// Detects hosts whose nodes' memory limits add up to more than the host has. A node without a
 /// limit counts with its current usage.
-fn memory_promised(facts: &Facts) -> Vec<Found> {
+fn memory_overcommitted(facts: &Facts) -> Vec<RuleHit> {
     let mut hosts: BTreeMap<&str, (u64, u64, bool, Vec<String>)> = BTreeMap::new();
-    for (node, answer) in facts.told() {
+    for (node, reply) in facts.reachable() {
         let host = hosts.entry(node.host()).or_default();
-        let (limit, used) = (answer.number("maxmemory"), answer.number("used_memory"));
+        let (limit, used) = (reply.number("maxmemory"), reply.number("used_memory"));
         host.0 += limit.max(used);
-        host.1 = answer.number("total_system_memory");
+        host.1 = reply.number("total_system_memory");
         host.2 |= limit == 0;
         host.3.push(node.address.clone());
     }
     let mut all = Vec::new();
-    for (host, (wanted, there, is_unlimited, nodes)) in hosts {
-        let (wanted_text, there_text) = (size(wanted), size(there));
-        if there > 0 && wanted > there {
+    for (host, (wanted, total, is_unlimited, nodes)) in hosts {
+        let (wanted_text, total_text) = (format_bytes(wanted), format_bytes(total));
+        if total > 0 && wanted > total {
             let what =
-                format!("nodes on {host} may take {wanted_text}, and the machine has {there_text}");
+                format!("nodes on {host} may take {wanted_text}, and the machine has {total_text}");
             let advice = "The OOM killer terminates processes when memory runs out. Add memory, \
                 move nodes to other machines, or lower maxmemory, but not below used_memory: that \
                 may evict keys.";
             all.push((Level::Serious, what, nodes, advice.to_owned()));
-        } else if is_unlimited && wanted > there / 2 {
+        } else if is_unlimited && wanted > total / 2 {
             let what = format!(
-                "there is no maxmemory on {host}, and {wanted_text} of {there_text} are used already"
+                "there is no maxmemory on {host}, and {wanted_text} of {total_text} are used already"
             );
             let advice = "The OOM killer terminates the process when memory runs out. Add memory \
                 or masters, and set maxmemory above used_memory, to three quarters of the \
@@ -358,9 +359,9 @@ fn memory_promised(facts: &Facts) -> Vec<Found> {
     all
 }
 
-fn open_control_plane(facts: &Facts) -> Vec<Found> {
+fn open_control_plane(facts: &Facts) -> Vec<RuleHit> {
     let Some(status) = &facts.status else { return Vec::new() };
-    let direct = facts.sentinels.iter().filter_map(|sentinel| sentinel.answer.as_ref().ok());
+    let direct = facts.sentinels.iter().filter_map(|sentinel| sentinel.reply.as_ref().ok());
     let states: Vec<&str> = direct
         .filter(|report| !report.sentinels.is_empty())
         .chain([status])
@@ -402,16 +403,16 @@ fn open_control_plane(facts: &Facts) -> Vec<Found> {
     .collect()
 }
 
-fn masterauth(facts: &Facts) -> Vec<Found> {
+fn masterauth(facts: &Facts) -> Vec<RuleHit> {
     let what = "masterauth is refused: replication stops at the next reconnect or failover";
     let advice =
         "Set the current password on all nodes: slotward cluster config masterauth=PASSWORD.";
     found(Level::Serious, what, facts.ports.refused_replicas.clone(), advice).into_iter().collect()
 }
 
-fn certificate(facts: &Facts) -> Vec<Found> {
-    let left_days = |answer: &Answer| {
-        let end: i64 = answer.text("slotward_tls_certificate_expires").parse().ok()?;
+fn certificate(facts: &Facts) -> Vec<RuleHit> {
+    let left_days = |reply: &Diagnostics| {
+        let end: i64 = reply.text("slotward_tls_certificate_expires").parse().ok()?;
         Some((end - facts.now_s).div_euclid(DAY_S))
     };
     let within = |days: std::ops::Range<i64>| {
@@ -419,7 +420,7 @@ fn certificate(facts: &Facts) -> Vec<Found> {
         let served =
             served.filter(|(_, end)| days.contains(&(end - facts.now_s).div_euclid(DAY_S)));
         let mut ports =
-            nodes_that(facts, |it| left_days(it).is_some_and(|left| days.contains(&left)));
+            nodes_matching(facts, |it| left_days(it).is_some_and(|left| days.contains(&left)));
         ports.extend(served.map(|(address, _)| address.clone()));
         ports.sort();
         ports.dedup();
@@ -443,17 +444,18 @@ fn certificate(facts: &Facts) -> Vec<Found> {
 }
 
 /// Single-host clusters are not reported: they are tests or unavoidable.
-fn one_host(facts: &Facts) -> Vec<Found> {
+fn one_host(facts: &Facts) -> Vec<RuleHit> {
     let hosts: BTreeSet<&str> = facts.nodes.iter().map(Node::host).collect();
-    let zone = |node: &Node| node.told().map_or("", |it| it.text("availability_zone")).to_owned();
+    let zone =
+        |node: &Node| node.diagnostics().map_or("", |it| it.text("availability_zone")).to_owned();
     let zones: BTreeSet<String> =
         facts.nodes.iter().map(zone).filter(|zone| !zone.is_empty()).collect();
     let together = |of: &dyn Fn(&Node) -> String| {
         let is_together = |(master, replicas): &(&Node, Vec<&Node>)| {
-            let place = of(master);
-            !place.is_empty()
+            let domain = of(master);
+            !domain.is_empty()
                 && !replicas.is_empty()
-                && replicas.iter().all(|node| of(node) == place)
+                && replicas.iter().all(|node| of(node) == domain)
         };
         let shards = facts.shards().filter(is_together);
         shards.map(|(master, _)| master.address.clone()).collect::<Vec<String>>()
@@ -473,11 +475,11 @@ fn one_host(facts: &Facts) -> Vec<Found> {
 
 // --- replicas
 
-fn link_down(facts: &Facts) -> Vec<Found> {
-    let down = facts.told().filter(|(node, _)| node.master.is_some() && !follows(node));
-    down.filter_map(|(node, answer)| {
+fn link_down(facts: &Facts) -> Vec<RuleHit> {
+    let down = facts.reachable().filter(|(node, _)| node.master.is_some() && !follows(node));
+    down.filter_map(|(node, reply)| {
         let nodes = vec![node.address.clone()];
-        if answer.text("master_sync_in_progress") == "1" {
+        if reply.text("master_sync_in_progress") == "1" {
             let what = "a replica is in a full sync with its master";
             return found(
                 Level::Hint,
@@ -487,7 +489,7 @@ fn link_down(facts: &Facts) -> Vec<Found> {
             );
         }
         let reasons = ["slotward_master_link_refusal", "slotward_master_link_error"];
-        let reason = reasons.map(|name| answer.text(name)).into_iter().find(|why| !why.is_empty());
+        let reason = reasons.map(|name| reply.text(name)).into_iter().find(|why| !why.is_empty());
         let why = reason.map(|why| format!(": {why}")).unwrap_or_default();
         let what = format!("a replica does not follow its master{why}");
         found(Level::Warning, what, nodes, "Its log says why. See docs/operate/troubleshooting.md.")
@@ -495,16 +497,16 @@ fn link_down(facts: &Facts) -> Vec<Found> {
     .collect()
 }
 
-fn replica_behind(facts: &Facts) -> Vec<Found> {
+fn replica_behind(facts: &Facts) -> Vec<RuleHit> {
     const STALE_MS: u64 = 10_000;
     const BEHIND: u64 = 32 * MIB;
     let behind = facts.shards().flat_map(|(master, replicas)| {
-        let end = master.told().map_or(0, |answer| answer.number("master_repl_offset"));
+        let end = master.diagnostics().map_or(0, |reply| reply.number("master_repl_offset"));
         let is_behind = move |node: &&Node| {
-            node.told().is_some_and(|answer| {
+            node.diagnostics().is_some_and(|reply| {
                 follows(node)
-                    && (end.saturating_sub(answer.number("slave_repl_offset")) > BEHIND
-                        || answer.number("slotward_staleness_ms") > STALE_MS)
+                    && (end.saturating_sub(reply.number("slave_repl_offset")) > BEHIND
+                        || reply.number("slotward_staleness_ms") > STALE_MS)
             })
         };
         replicas.into_iter().filter(is_behind).map(|node| node.address.clone())
@@ -517,21 +519,21 @@ fn replica_behind(facts: &Facts) -> Vec<Found> {
 // --- settings
 
 /// Whether the eviction policy marks all keys as disposable.
-fn is_cache(answer: &Answer) -> bool {
-    answer.text("maxmemory_policy").starts_with("allkeys-")
+fn is_cache(reply: &Diagnostics) -> bool {
+    reply.text("maxmemory_policy").starts_with("allkeys-")
 }
 
-fn not_saved(facts: &Facts) -> Vec<Found> {
+fn not_saved(facts: &Facts) -> Vec<RuleHit> {
     let saves = |node: &Node| {
-        node.told().is_none_or(|answer| {
-            answer.setting("appendonly") != Some("no")
-                || answer.setting("save").is_none_or(|points| !points.is_empty())
+        node.diagnostics().is_none_or(|reply| {
+            reply.setting("appendonly") != Some("no")
+                || reply.setting("save").is_none_or(|points| !points.is_empty())
         })
     };
     let lost = facts.shards().filter(|(master, replicas)| {
         !saves(master)
             && !replicas.iter().any(|node| saves(node))
-            && !master.told().is_some_and(is_cache)
+            && !master.diagnostics().is_some_and(is_cache)
     });
     let lost = lost.map(|(master, _)| master.address.clone()).collect();
     let what = "neither this master nor a replica saves its data: a power failure loses all of it";
@@ -539,19 +541,19 @@ fn not_saved(facts: &Facts) -> Vec<Found> {
     found(Level::Warning, what, lost, advice).into_iter().collect()
 }
 
-fn no_fsync(facts: &Facts) -> Vec<Found> {
-    let nodes = nodes_that(facts, |answer| {
-        answer.setting("appendonly") == Some("yes") && answer.setting("appendfsync") == Some("no")
+fn no_fsync(facts: &Facts) -> Vec<RuleHit> {
+    let nodes = nodes_matching(facts, |reply| {
+        reply.setting("appendonly") == Some("yes") && reply.setting("appendfsync") == Some("no")
     });
     let what = "appendfsync is no: a power failure loses 30 seconds of writes or more";
     let advice = "CONFIG SET appendfsync everysec costs little and loses one second at most.";
     found(Level::Warning, what, nodes, advice).into_iter().collect()
 }
 
-fn policy_without_limit(facts: &Facts) -> Vec<Found> {
-    let nodes = nodes_that(facts, |answer| {
-        answer.number("maxmemory") == 0
-            && !matches!(answer.text("maxmemory_policy"), "" | "noeviction")
+fn policy_without_limit(facts: &Facts) -> Vec<RuleHit> {
+    let nodes = nodes_matching(facts, |reply| {
+        reply.number("maxmemory") == 0
+            && !matches!(reply.text("maxmemory_policy"), "" | "noeviction")
     });
     let what = "maxmemory-policy is set, but there is no maxmemory: nothing is ever evicted";
     let advice = "If these keys are a cache and may be evicted, set maxmemory. If not, set maxmemory-policy noeviction.";
@@ -559,7 +561,7 @@ fn policy_without_limit(facts: &Facts) -> Vec<Found> {
 }
 
 /// Settings that should match on all nodes, since any of them may become master.
-const COMMON: &[&str] = &[
+const UNIFORM_SETTINGS: &[&str] = &[
     "maxmemory",
     "maxmemory-policy",
     "appendonly",
@@ -576,16 +578,16 @@ pub(super) const SETTINGS: &[&str] = &["sentinels"];
 
 /// All settings to query.
 pub(super) fn settings() -> impl Iterator<Item = &'static str> {
-    COMMON.iter().chain(SETTINGS).copied()
+    UNIFORM_SETTINGS.iter().chain(SETTINGS).copied()
 }
 
-fn settings_differ(facts: &Facts) -> Vec<Found> {
+fn settings_differ(facts: &Facts) -> Vec<RuleHit> {
     let mut differing = Vec::new();
     let mut odd: BTreeSet<String> = BTreeSet::new();
-    for name in COMMON {
+    for name in UNIFORM_SETTINGS {
         let mut values: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-        for (node, answer) in facts.told() {
-            if let Some(value) = answer.setting(name) {
+        for (node, reply) in facts.reachable() {
+            if let Some(value) = reply.setting(name) {
                 values.entry(value).or_default().push(&node.address);
             }
         }
@@ -607,14 +609,14 @@ fn settings_differ(facts: &Facts) -> Vec<Found> {
     found(Level::Warning, what, odd.into_iter().collect(), advice).into_iter().collect()
 }
 
-fn versions_differ(facts: &Facts) -> Vec<Found> {
-    let version = |answer: &Answer| match answer.text("slotward_version") {
-        "" => format!("redis {}", answer.text("redis_version")),
+fn versions_differ(facts: &Facts) -> Vec<RuleHit> {
+    let version = |reply: &Diagnostics| match reply.text("slotward_version") {
+        "" => format!("redis {}", reply.text("redis_version")),
         version => version.to_owned(),
     };
-    let versions: BTreeSet<String> = facts.told().map(|(_, answer)| version(answer)).collect();
+    let versions: BTreeSet<String> = facts.reachable().map(|(_, reply)| version(reply)).collect();
     let Some(newest) = versions.last().filter(|_| versions.len() > 1) else { return Vec::new() };
-    let others = nodes_that(facts, |answer| version(answer) != *newest);
+    let others = nodes_matching(facts, |reply| version(reply) != *newest);
     let what =
         format!("nodes run different versions: {}", Vec::from_iter(versions.clone()).join(", "));
     let advice = "Finish the upgrade: slotward cluster upgrade.";
@@ -623,33 +625,33 @@ fn versions_differ(facts: &Facts) -> Vec<Found> {
 
 // --- load
 
-fn clients(facts: &Facts) -> Vec<Found> {
-    let percent = |answer: &Answer| {
-        (answer.number("connected_clients") * 100)
-            .checked_div(answer.number("maxclients"))
+fn clients(facts: &Facts) -> Vec<RuleHit> {
+    let percent = |reply: &Diagnostics| {
+        (reply.number("connected_clients") * 100)
+            .checked_div(reply.number("maxclients"))
             .unwrap_or(0)
     };
-    let nodes = nodes_that(facts, |answer| percent(answer) >= 80);
+    let nodes = nodes_matching(facts, |reply| percent(reply) >= 80);
     let what = "the number of clients is near maxclients; more will be refused";
     let advice = "CLIENT LIST shows the clients and their idle times. Close unused connections \
                   (timeout 300), or raise maxclients.";
     found(Level::Warning, what, nodes, advice).into_iter().collect()
 }
 
-fn open_slots(facts: &Facts) -> Vec<Found> {
-    let open = facts.told().filter(|(_, answer)| !answer.open_slots.is_empty());
+fn open_slots(facts: &Facts) -> Vec<RuleHit> {
+    let open = facts.reachable().filter(|(_, reply)| !reply.open_slots.is_empty());
     let (nodes, slots): (Vec<String>, Vec<String>) =
-        open.map(|(node, answer)| (node.address.clone(), answer.open_slots.join(" "))).unzip();
+        open.map(|(node, reply)| (node.address.clone(), reply.open_slots.join(" "))).unzip();
     let what = format!("slots are still open from a manual migration: {}", slots.join(" "));
     let advice = "Their keys may be on two nodes. If no move is running, and once all masters answer, finish it: \
                   redis-cli --cluster fix HOST:PORT.";
     found(Level::Warning, what, nodes, advice).into_iter().collect()
 }
 
-fn slow_move(facts: &Facts) -> Vec<Found> {
+fn slow_move(facts: &Facts) -> Vec<RuleHit> {
     const LONG_S: i64 = 15 * 60;
-    let slow = facts.told().flat_map(|(node, answer)| {
-        let slow = answer.moves.iter().filter(|(_, since)| facts.now_s - since > LONG_S);
+    let slow = facts.reachable().flat_map(|(node, reply)| {
+        let slow = reply.moves.iter().filter(|(_, since)| facts.now_s - since > LONG_S);
         slow.map(|(slots, since)| {
             let minutes = (facts.now_s - since) / 60;
             (node.address.clone(), format!("{slots} for {minutes} minutes"))
@@ -662,10 +664,10 @@ fn slow_move(facts: &Facts) -> Vec<Found> {
     found(Level::Warning, what, nodes, advice).into_iter().collect()
 }
 
-fn backup(facts: &Facts) -> Vec<Found> {
+fn backup(facts: &Facts) -> Vec<RuleHit> {
     // With `--backups`, expect daily backups. The time recorded on the nodes may come from a weekly
     // schedule.
-    let last = facts.told().map(|(_, answer)| answer.number("slotward_last_backup_time")).max();
+    let last = facts.reachable().map(|(_, reply)| reply.number("slotward_last_backup_time")).max();
     let remembered = last.filter(|at_s| *at_s > 0).map(|at_s| facts.now_s - at_s as i64);
     let what = match (facts.backup_age_s, remembered) {
         (Some(None), _) => "there is no backup".to_owned(),
@@ -687,13 +689,13 @@ fn backup(facts: &Facts) -> Vec<Found> {
 
 /// Reports commands that stalled other clients in the last hour. An occasional 10 ms entry is
 /// normal.
-fn slow_commands(facts: &Facts) -> Vec<Found> {
+fn slow_commands(facts: &Facts) -> Vec<RuleHit> {
     const LONG_MICROS: u64 = 200_000;
     /// Admin commands wait for consensus without blocking other clients.
     const WAITING: &[&str] = &["acl", "cluster", "slotward"];
     let mut by_command: BTreeMap<&str, (u64, u64, u64, BTreeSet<String>)> = BTreeMap::new();
-    for (node, answer) in facts.told() {
-        for slow in answer.slow.iter().filter(|slow| facts.now_s - slow.at_s < HOUR_S) {
+    for (node, reply) in facts.reachable() {
+        for slow in reply.slow.iter().filter(|slow| facts.now_s - slow.at_s < HOUR_S) {
             let (count, sum, longest, nodes) = by_command.entry(&slow.command).or_default();
             (*count, *sum, *longest) = (*count + 1, *sum + slow.micros, slow.micros.max(*longest));
             nodes.insert(node.address.clone());
@@ -714,15 +716,15 @@ fn slow_commands(facts: &Facts) -> Vec<Found> {
     found(Level::Warning, what, nodes.into_iter().collect(), advice).into_iter().collect()
 }
 
-fn delays(facts: &Facts) -> Vec<Found> {
+fn delays(facts: &Facts) -> Vec<RuleHit> {
     let mut events: BTreeMap<&str, u64> = BTreeMap::new();
     let mut nodes = BTreeSet::new();
-    for (node, answer) in facts.told() {
+    for (node, reply) in facts.reachable() {
         // Command latency is covered by the slow log.
-        let is_new = |delay: &&super::facts::Delay| {
+        let is_new = |delay: &&super::facts::LatencyEvent| {
             facts.now_s - delay.at_s < HOUR_S && !delay.event.ends_with("command")
         };
-        for delay in answer.delays.iter().filter(is_new) {
+        for delay in reply.delays.iter().filter(is_new) {
             let longest = events.entry(&delay.event).or_default();
             *longest = delay.ms.max(*longest);
             nodes.insert(node.address.clone());
@@ -734,11 +736,11 @@ fn delays(facts: &Facts) -> Vec<Found> {
     found(Level::Warning, what, nodes.into_iter().collect(), advice).into_iter().collect()
 }
 
-fn hot_keys(facts: &Facts) -> Vec<Found> {
+fn hot_keys(facts: &Facts) -> Vec<RuleHit> {
     const HOT_PERCENT: u64 = 20;
     keys(
         facts,
-        |answer| &answer.hot_keys,
+        |reply| &reply.hot_keys,
         HOT_PERCENT,
         |percent| format!("{percent} % of CPU time"),
         "hot keys use much of a node's CPU time",
@@ -746,13 +748,13 @@ fn hot_keys(facts: &Facts) -> Vec<Found> {
     )
 }
 
-fn large_keys(facts: &Facts) -> Vec<Found> {
+fn large_keys(facts: &Facts) -> Vec<RuleHit> {
     const LARGE_BYTES: u64 = 32 * MIB;
     keys(
         facts,
-        |answer| &answer.large_keys,
+        |reply| &reply.large_keys,
         LARGE_BYTES,
-        size,
+        format_bytes,
         "some keys are very large",
         "Split them: reading, moving or deleting a whole key blocks other clients.",
     )
@@ -761,15 +763,16 @@ fn large_keys(facts: &Facts) -> Vec<Found> {
 /// Reports the keys whose metric reaches `threshold`.
 fn keys(
     facts: &Facts,
-    of: fn(&Answer) -> &Vec<(String, u64)>,
-    least: u64,
+    of: fn(&Diagnostics) -> &Vec<(String, u64)>,
+    threshold: u64,
     show: fn(u64) -> String,
     what: &str,
     advice: &str,
-) -> Vec<Found> {
+) -> Vec<RuleHit> {
     const SHOWN: usize = 5;
-    let all = facts.told().flat_map(|(node, answer)| of(answer).iter().map(move |key| (node, key)));
-    let mut all: Vec<_> = all.filter(|(_, (_, amount))| *amount >= least).collect();
+    let all =
+        facts.reachable().flat_map(|(node, reply)| of(reply).iter().map(move |key| (node, key)));
+    let mut all: Vec<_> = all.filter(|(_, (_, amount))| *amount >= threshold).collect();
     all.sort_by_key(|(_, (_, amount))| std::cmp::Reverse(*amount));
     // Replicas have the same keys.
     let mut seen = BTreeSet::new();
@@ -784,37 +787,43 @@ fn keys(
 // --- cluster-wide
 
 /// Reports clock skew beyond the measurement uncertainty and a tolerance.
-fn clocks(facts: &Facts) -> Vec<Found> {
-    const APART_MS: i64 = 500;
-    let earliest = facts.told().map(|(_, answer)| answer.clock.0 + answer.clock.1).min();
+fn clocks(facts: &Facts) -> Vec<RuleHit> {
+    const SKEW_MS_MAX: i64 = 500;
+    let earliest = facts.reachable().map(|(_, reply)| reply.clock.0 + reply.clock.1).min();
     let Some(earliest) = earliest else { return Vec::new() };
-    let ahead = nodes_that(facts, |answer| answer.clock.0 - answer.clock.1 - earliest > APART_MS);
-    let most = facts.told().map(|(_, answer)| answer.clock.0 - answer.clock.1 - earliest).max();
+    let ahead =
+        nodes_matching(facts, |reply| reply.clock.0 - reply.clock.1 - earliest > SKEW_MS_MAX);
+    let most = facts.reachable().map(|(_, reply)| reply.clock.0 - reply.clock.1 - earliest).max();
     let what = format!("clocks differ by {} ms: these are ahead", most.unwrap_or(0));
     let advice = "Synchronise them with NTP or chrony: key expiry and point-in-time restore use \
         each shard's own clock.";
     found(Level::Warning, what, ahead, advice).into_iter().collect()
 }
 
-fn unequal(facts: &Facts) -> Vec<Found> {
+fn unequal(facts: &Facts) -> Vec<RuleHit> {
     const DIFFERENCE: u64 = 256 * MIB;
-    let used = |node: &Node| node.told().map(|answer| answer.number("used_memory_dataset"));
+    let used = |node: &Node| node.diagnostics().map(|reply| reply.number("used_memory_dataset"));
     let shards: Vec<(&Node, u64)> =
         facts.shards().filter_map(|(master, _)| Some((master, used(master)?))).collect();
     let mean = shards.iter().map(|(_, bytes)| bytes).sum::<u64>() / shards.len().max(1) as u64;
     let is_large = |bytes: u64| bytes > 2 * mean && bytes - mean > DIFFERENCE;
     let large = shards.iter().filter(|(_, bytes)| is_large(*bytes));
-    let what =
-        format!("this master has more than twice the data of an average one ({})", size(mean));
+    let what = format!(
+        "this master has more than twice the data of an average one ({})",
+        format_bytes(mean)
+    );
     let advice = "slotward cluster rebalance --by memory";
     found(Level::Hint, what, large.map(|(node, _)| node.address.clone()).collect(), advice)
         .into_iter()
         .collect()
 }
 
-fn idle_master(facts: &Facts) -> Vec<Found> {
+fn idle_master(facts: &Facts) -> Vec<RuleHit> {
     let is_idle = |node: &&Node| {
-        facts.is_cluster && node.master.is_none() && node.slots.is_empty() && node.told().is_some()
+        facts.is_cluster
+            && node.master.is_none()
+            && node.slots.is_empty()
+            && node.diagnostics().is_some()
     };
     let idle = facts.nodes.iter().filter(is_idle).map(|node| node.address.clone()).collect();
     let what = "this node has no slots and is not a replica";
@@ -823,16 +832,16 @@ fn idle_master(facts: &Facts) -> Vec<Found> {
     found(Level::Hint, what, idle, advice).into_iter().collect()
 }
 
-fn system(facts: &Facts) -> Vec<Found> {
+fn system(facts: &Facts) -> Vec<RuleHit> {
     // Huge pages matter only where much memory was used and then freed.
-    let is_torn = |it: &Answer| {
+    let is_fragmented = |it: &Diagnostics| {
         let (used, held) = (it.number("used_memory"), it.number("used_memory_rss"));
         held > 2 * used && held - used > 512 * MIB
     };
-    let pages = nodes_that(facts, |it| {
-        is_torn(it) && it.text("slotward_transparent_huge_pages") == "always"
+    let pages = nodes_matching(facts, |it| {
+        is_fragmented(it) && it.text("slotward_transparent_huge_pages") == "always"
     });
-    let strict = nodes_that(facts, |it| it.text("slotward_overcommit_memory") == "2");
+    let strict = nodes_matching(facts, |it| it.text("slotward_overcommit_memory") == "2");
     let what = "transparent huge pages are always on: freed memory stays resident";
     let advice = "echo madvise > /sys/kernel/mm/transparent_hugepage/enabled";
     let strict_what = "vm.overcommit_memory is 2: the system may refuse memory that is free";
@@ -843,10 +852,10 @@ fn system(facts: &Facts) -> Vec<Found> {
         .collect()
 }
 
-fn not_told(facts: &Facts) -> Vec<Found> {
+fn missing_permissions(facts: &Facts) -> Vec<RuleHit> {
     let refused: BTreeSet<&str> =
-        facts.told().flat_map(|(_, answer)| answer.refused.iter().map(String::as_str)).collect();
-    let nodes = nodes_that(facts, |answer| !answer.refused.is_empty());
+        facts.reachable().flat_map(|(_, reply)| reply.refused.iter().map(String::as_str)).collect();
+    let nodes = nodes_matching(facts, |reply| !reply.refused.is_empty());
     let what = format!("some checks were not permitted: {}", Vec::from_iter(refused).join("; "));
     let advice = "Use a user with +@read +@fast +info +cluster +config|get +slowlog|get +latency|latest +hotkeys|get.";
     found(Level::Hint, what, nodes, advice).into_iter().collect()

@@ -1,15 +1,15 @@
 //! Each rule detects its own fault and no other; a healthy cluster has no findings.
 
-use super::facts::{Answer, Delay, Facts, Node, Sentinel, Slow};
-use super::rules::{Level, judge};
+use super::facts::{Diagnostics, Facts, LatencyEvent, Node, Sentinel, SlowlogEntry};
+use super::rules::{Level, evaluate};
 use super::text;
 use crate::cluster::status::{NodeReport, Report, SentinelReport, ShardReport};
 
 const NOW: i64 = 1_800_000_000;
 const GIB: u64 = 1 << 30;
 
-fn answer(master: Option<&str>) -> Answer {
-    let mut answer = Answer::default();
+fn answer(master: Option<&str>) -> Diagnostics {
+    let mut answer = Diagnostics::default();
     for (name, value) in [
         ("slotward_version", "1.0.0"),
         ("used_memory", "1000000000"),
@@ -44,7 +44,7 @@ fn node(address: &str, master: Option<&str>, slots: &[(u16, u16)]) -> Node {
         address: address.to_owned(),
         master: master.map(str::to_owned),
         slots: slots.to_vec(),
-        answer: Ok(answer(master)),
+        reply: Ok(answer(master)),
     }
 }
 
@@ -66,7 +66,7 @@ fn healthy() -> Facts {
         shards: vec![shard],
         ..Report::default()
     };
-    let sentinel = |number| Sentinel { address: format!("s{number}:1"), answer: Ok(group.clone()) };
+    let sentinel = |number| Sentinel { address: format!("s{number}:1"), reply: Ok(group.clone()) };
     Facts {
         is_cluster: true,
         nodes: vec![
@@ -83,8 +83,8 @@ fn healthy() -> Facts {
 }
 
 /// The diagnostics of the node at this index.
-fn at(facts: &mut Facts, index: usize) -> &mut Answer {
-    facts.nodes[index].answer.as_mut().expect("all nodes answer")
+fn at(facts: &mut Facts, index: usize) -> &mut Diagnostics {
+    facts.nodes[index].reply.as_mut().expect("all nodes answer")
 }
 
 fn status(facts: &mut Facts) -> &mut Report {
@@ -110,7 +110,7 @@ const FAULTS: &[(&str, Level, Plant)] = &[
     ("unreachable", Level::Warning, |it| {
         // Its master has another one.
         it.nodes.push(node("e:1", Some("b:1"), &[]));
-        it.nodes[4].answer = Err("connection refused".to_owned());
+        it.nodes[4].reply = Err("connection refused".to_owned());
     }),
     ("no-replica", Level::Serious, |it| _ = it.nodes.pop()),
     ("shard-without-master", Level::Serious, |it| status(it).shards[0].state = "down".to_owned()),
@@ -121,9 +121,9 @@ const FAULTS: &[(&str, Level, Plant)] = &[
     }),
     ("sentinels", Level::Warning, |it| status(it).sentinels.truncate(1)),
     ("sentinels", Level::Serious, |it| status(it).leader = None),
-    ("sentinels", Level::Warning, |it| it.sentinels[1].answer = Ok(Report::default())),
-    ("sentinels", Level::Warning, |it| it.sentinels[1].answer = Err("no answer".to_owned())),
-    ("sentinels", Level::Hint, |it| it.sentinels[1].answer = Err("WRONGPASS".to_owned())),
+    ("sentinels", Level::Warning, |it| it.sentinels[1].reply = Ok(Report::default())),
+    ("sentinels", Level::Warning, |it| it.sentinels[1].reply = Err("no answer".to_owned())),
+    ("sentinels", Level::Hint, |it| it.sentinels[1].reply = Err("WRONGPASS".to_owned())),
     ("masterauth", Level::Serious, |it| it.ports.refused_replicas.push("c:1".to_owned())),
     ("disk-full", Level::Serious, |it| set(it, 1, "slotward_disk_free_bytes", 0)),
     ("save-failed", Level::Serious, |it| set(it, 1, "rdb_last_bgsave_status", "err")),
@@ -174,11 +174,12 @@ const FAULTS: &[(&str, Level, Plant)] = &[
     ("backup", Level::Warning, |it| it.backup_age_s = Some(Some(100_000))),
     ("backup", Level::Warning, |it| set(it, 1, "slotward_last_backup_time", NOW - 9 * 86_400)),
     ("slow-commands", Level::Warning, |it| {
-        at(it, 1).slow = vec![Slow { at_s: NOW - 60, micros: 220_000, command: "keys".to_owned() }];
+        at(it, 1).slow =
+            vec![SlowlogEntry { at_s: NOW - 60, micros: 220_000, command: "keys".to_owned() }];
     }),
     ("delays", Level::Warning, |it| {
         let event = "eviction-storm".to_owned();
-        at(it, 1).delays = vec![Delay { event, at_s: NOW - 60, ms: 400 }];
+        at(it, 1).delays = vec![LatencyEvent { event, at_s: NOW - 60, ms: 400 }];
     }),
     ("hot-keys", Level::Warning, |it| at(it, 1).hot_keys = vec![("k".to_owned(), 60)]),
     ("large-keys", Level::Warning, |it| at(it, 1).large_keys = vec![("k".to_owned(), GIB)]),
@@ -199,12 +200,12 @@ const FAULTS: &[(&str, Level, Plant)] = &[
 
 #[test]
 fn nothing_is_wrong_with_a_healthy_cluster() {
-    assert_eq!(judge(&healthy()), []);
+    assert_eq!(evaluate(&healthy()), []);
     assert!(text(4, &[], false).contains("nothing is wrong"));
 }
 
 #[test]
-fn what_may_be_is_no_fault() {
+fn benign_states_are_not_reported() {
     let harmless: &[(&str, Plant)] = &[
         ("all on one machine", |it| {
             it.nodes
@@ -226,14 +227,14 @@ fn what_may_be_is_no_fault() {
         }),
         ("what was slow yesterday", |it| {
             let command = "keys".to_owned();
-            at(it, 1).slow = vec![Slow { at_s: NOW - 86_400, micros: 9_000_000, command }];
+            at(it, 1).slow = vec![SlowlogEntry { at_s: NOW - 86_400, micros: 9_000_000, command }];
         }),
         ("a cluster that was just formed", |it| {
             let command = "cluster".to_owned();
-            at(it, 1).slow = vec![Slow { at_s: NOW - 60, micros: 426_000, command }];
+            at(it, 1).slow = vec![SlowlogEntry { at_s: NOW - 60, micros: 426_000, command }];
         }),
         ("what every slow log has", |it| {
-            let slow = Slow { at_s: NOW - 60, micros: 20_000, command: "keys".to_owned() };
+            let slow = SlowlogEntry { at_s: NOW - 60, micros: 20_000, command: "keys".to_owned() };
             all(it, |it, index| at(it, index).slow = vec![slow.clone(); 64]);
         }),
         ("a clock that was read over a slow link", |it| at(it, 1).clock = (900, 600)),
@@ -242,7 +243,7 @@ fn what_may_be_is_no_fault() {
     for (why, plant) in harmless {
         let mut facts = healthy();
         plant(&mut facts);
-        assert_eq!(judge(&facts), [], "{why}");
+        assert_eq!(evaluate(&facts), [], "{why}");
     }
 }
 
@@ -252,7 +253,7 @@ fn each_fault_is_found_and_no_other() {
         let mut facts = healthy();
         plant(&mut facts);
         let found: Vec<(&str, Level)> =
-            judge(&facts).iter().map(|finding| (finding.rule, finding.level)).collect();
+            evaluate(&facts).iter().map(|finding| (finding.rule, finding.level)).collect();
         assert_eq!(found, [(*rule, *level)]);
     }
 }
@@ -262,7 +263,7 @@ fn no_advice_loses_data() {
     for (rule, _, plant) in FAULTS {
         let mut facts = healthy();
         plant(&mut facts);
-        let advice = judge(&facts).remove(0).advice;
+        let advice = evaluate(&facts).remove(0).advice;
         for step in
             ["FLUSH", "RESET", "FORCE", "TAKEOVER", "cluster create", "cluster form", "Empty "]
         {
@@ -275,9 +276,9 @@ fn no_advice_loses_data() {
 fn a_node_that_may_have_the_only_copy_is_not_to_be_removed() {
     let mut facts = healthy();
     for index in [0, 2] {
-        facts.nodes[index].answer = Err("connection refused".to_owned());
+        facts.nodes[index].reply = Err("connection refused".to_owned());
     }
-    let found = judge(&facts);
+    let found = evaluate(&facts);
     assert_eq!(found.len(), 2);
     for finding in found {
         assert!(finding.advice.contains("cluster recover") && !finding.advice.contains("remove"));
@@ -285,12 +286,12 @@ fn a_node_that_may_have_the_only_copy_is_not_to_be_removed() {
 }
 
 #[test]
-fn the_worst_comes_first_and_many_nodes_are_a_number() {
+fn findings_are_sorted_and_node_lists_truncated() {
     let mut facts = healthy();
     set(&mut facts, 1, "slotward_overcommit_memory", 2);
     set(&mut facts, 1, "connected_clients", 9000);
     set(&mut facts, 1, "rdb_last_bgsave_status", "err");
-    let mut found = judge(&facts);
+    let mut found = evaluate(&facts);
     let levels: Vec<Level> = found.iter().map(|finding| finding.level).collect();
     assert_eq!(levels, [Level::Serious, Level::Warning, Level::Hint]);
     found[0].nodes = (0..100).map(|number| format!("n{number}:1")).collect();
@@ -301,13 +302,13 @@ fn the_worst_comes_first_and_many_nodes_are_a_number() {
 }
 
 #[test]
-fn a_server_alone_is_told_what_it_risks() {
+fn standalone_server_gets_a_warning() {
     let mut facts = healthy();
     facts.is_cluster = false;
     facts.sentinels.clear();
     facts.status = None;
     facts.nodes.truncate(1);
-    let found = judge(&facts);
+    let found = evaluate(&facts);
     assert_eq!(
         found.iter().map(|one| (one.rule, one.level)).collect::<Vec<_>>(),
         [("no-replica", Level::Warning)]

@@ -6,7 +6,7 @@ use anyhow::bail;
 use slotward_resp::encode_command;
 use slotward_types::Slot;
 
-use super::{Forming, Place, wait_until};
+use super::{Forming, NodeAddress, wait_until};
 use crate::client::{Client, ClientError};
 use crate::cluster::recover::guard;
 
@@ -26,16 +26,16 @@ impl Forming<'_> {
     /// Fails if keys would be stranded, or if the cluster needs `slotward cluster recover`.
     pub(crate) fn preflight(&self, dry_run: bool) -> anyhow::Result<()> {
         self.check()?;
-        let access = self.access.through(self.nodes.iter().map(Place::address).collect());
-        let begun = Instant::now();
+        let access = self.access.with_seeds(self.nodes.iter().map(NodeAddress::address).collect());
+        let started = Instant::now();
         if !dry_run {
-            self.persist(|forming| {
-                let answers = forming.ids();
-                if answers.is_err() && begun.elapsed() > START_GRACE {
+            self.retry_step(|forming| {
+                let ids = forming.ids();
+                if ids.is_err() && started.elapsed() > START_GRACE {
                     guard::rebuild_if_behind(&access, self.deadline, false)?;
                     guard::refuse_lost_shard(&access)?;
                 }
-                answers.map(drop)
+                ids.map(drop)
             })?;
         }
         if guard::rebuild_if_behind(&access, self.deadline, dry_run)? && dry_run {

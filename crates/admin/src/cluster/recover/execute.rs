@@ -7,18 +7,18 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, anyhow, ensure};
 
-use super::plan::{Action, Heir, Recreation, Target, numbers};
+use super::plan::{Action, Recreation, SlotAssignment, Target, expand_ranges};
 use super::survey::{self, Status, Survey, call};
 use crate::access::Access;
 use crate::client::ClientError;
-use crate::cluster::form::{Place, is_temporary, is_uncertain};
+use crate::cluster::form::{NodeAddress, is_temporary, is_uncertain};
 use crate::cluster::process::wait_until;
 use crate::stop;
 
 /// Timeout for one change.
 const TIMEOUT: Duration = Duration::from_secs(30);
-const POLL: Duration = Duration::from_millis(50);
-const RETRY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// A promotion takes seconds, and a second request would start another.
 const TAKEOVER_RETRY: Duration = Duration::from_secs(10);
 /// How long a refusal that does not look temporary is retried: the status may lag behind the change.
@@ -36,7 +36,7 @@ pub(super) fn execute(access: &Access, contact: &str, action: &Action) -> anyhow
 
 /// Bootstraps a new sentinel group from a node, and waits until the other nodes accept it.
 pub(super) fn rebuild(access: &Access, node: &str) -> anyhow::Result<String> {
-    call(&mut access.connect_for(node, TIMEOUT)?, &["SLOTWARD", "REBUILD"]).context(
+    call(&mut access.connect_with_timeout(node, TIMEOUT)?, &["SLOTWARD", "REBUILD"]).context(
         "the sentinel group was not rebuilt (its sentinels must be running and have free disk \
          space; with an empty data directory, a sentinel needs the nodes' masterauth or \
          cluster-secret)",
@@ -45,7 +45,7 @@ pub(super) fn rebuild(access: &Access, node: &str) -> anyhow::Result<String> {
     wait_until(Instant::now() + TIMEOUT, || {
         survey = Survey::take(access);
         let joined = survey.stored.iter().all(|(_, stored)| stored.quorum && !stored.ahead);
-        stop::is_asked() || (joined && survey.has_quorum())
+        stop::is_requested() || (joined && survey.has_quorum())
     });
     stop::check()?;
     ensure!(survey.has_quorum(), "timed out waiting for a majority of the new sentinel group");
@@ -61,7 +61,7 @@ struct Executor<'a> {
 
 impl Executor<'_> {
     fn status(&self) -> anyhow::Result<Status> {
-        survey::status(self.access, [&self.contact].into_iter().chain(self.access.named()))
+        survey::status(self.access, [&self.contact].into_iter().chain(self.access.seeds()))
     }
 
     /// Repeats a request until the status shows its effect, and returns that status.
@@ -72,25 +72,25 @@ impl Executor<'_> {
         is_done: impl Fn(&Status) -> bool,
         request: impl Fn(&Status) -> anyhow::Result<()>,
     ) -> anyhow::Result<Status> {
-        let begun = Instant::now();
-        let (mut next_request, mut last_error) = (begun, None);
-        while begun.elapsed() < TIMEOUT {
+        let started = Instant::now();
+        let (mut next_request, mut last_error) = (started, None);
+        while started.elapsed() < TIMEOUT {
             stop::check()?;
             match self.status() {
                 Ok(status) if is_done(&status) => return Ok(status),
                 Ok(status) if Instant::now() >= next_request => {
                     last_error = request(&status).err();
                     next_request =
-                        Instant::now() + if last_error.is_some() { RETRY } else { retry };
-                    let is_final = last_error.as_ref().is_some_and(|error| !may_pass(error));
-                    if is_final && begun.elapsed() > REFUSAL_TIMEOUT {
+                        Instant::now() + if last_error.is_some() { RETRY_INTERVAL } else { retry };
+                    let is_final = last_error.as_ref().is_some_and(|error| !is_retryable(error));
+                    if is_final && started.elapsed() > REFUSAL_TIMEOUT {
                         break;
                     }
                 }
                 Ok(_) => {}
                 Err(error) => last_error = Some(error),
             }
-            thread::sleep(POLL);
+            thread::sleep(POLL_INTERVAL);
         }
         Err(last_error.unwrap_or_else(|| anyhow!("timeout")).context(format!("cannot {what}")))
     }
@@ -127,10 +127,10 @@ impl Executor<'_> {
 
     fn recreate(&self, recreation: &Recreation) -> anyhow::Result<String> {
         let Recreation { shard, heirs, replicas, forget } = recreation;
-        for node in heirs.iter().map(|heir| &heir.node).chain(replicas) {
+        for node in heirs.iter().map(|owner| &owner.node).chain(replicas) {
             self.meet(node)?;
         }
-        if let (Some(heir), Some(dead)) = (heirs.first(), forget.last()) {
+        if let (Some(owner), Some(dead)) = (heirs.first(), forget.last()) {
             let slots = |status: &Status| {
                 status.shard_of(&dead.id).map(|shard| shard.slots.clone()).unwrap_or_default()
             };
@@ -138,20 +138,20 @@ impl Executor<'_> {
             let is_accepted = Cell::new(false);
             self.converge(
                 &format!("take the slots from {shard}"),
-                RETRY,
+                RETRY_INTERVAL,
                 |status| is_accepted.get() || slots(status).is_empty(),
                 |status| {
-                    self.send_slots(status, &heir.node, "DELSLOTSRANGE", &slots(status))
+                    self.send_slots(status, &owner.node, "DELSLOTSRANGE", &slots(status))
                         .map(|()| is_accepted.set(true))
                 },
             )?;
-            heirs.iter().try_for_each(|heir| self.assign(heir))?;
-            replicas.iter().try_for_each(|replica| self.replicate(replica, &heir.node))?;
+            heirs.iter().try_for_each(|owner| self.assign(owner))?;
+            replicas.iter().try_for_each(|replica| self.replicate(replica, &owner.node))?;
         }
         for dead in forget {
             self.converge(
                 &format!("forget node {}", dead.id),
-                RETRY,
+                RETRY_INTERVAL,
                 |status| status.node(&dead.id).is_none(),
                 |status| {
                     let peer = live_member(status, "").context("no node of the cluster runs")?;
@@ -173,35 +173,36 @@ impl Executor<'_> {
         };
         let request = |status: &Status| {
             let peer = live_member(status, &node.id).unwrap_or_else(|| node.clone());
-            let Place { host, port } = peer.address.parse().map_err(anyhow::Error::msg)?;
+            let NodeAddress { host, port } = peer.address.parse().map_err(anyhow::Error::msg)?;
             self.send(status, node, &["CLUSTER", "MEET", &host, &port.to_string()])
         };
-        self.converge(&format!("add {}", node.address), RETRY, has_joined, request).map(drop)
+        self.converge(&format!("add {}", node.address), RETRY_INTERVAL, has_joined, request)
+            .map(drop)
     }
 
-    fn assign(&self, Heir { node, slots }: &Heir) -> anyhow::Result<()> {
+    fn assign(&self, SlotAssignment { node, slots }: &SlotAssignment) -> anyhow::Result<()> {
         let what = format!("assign slots to {}", node.address);
-        let first = numbers(slots).next().unwrap_or_default();
+        let first = expand_ranges(slots).next().unwrap_or_default();
         let owns = |status: &Status| {
             let shard = status.shard_of(&node.id);
-            shard.is_some_and(|shard| numbers(&shard.slots).any(|slot| slot == first))
+            shard.is_some_and(|shard| expand_ranges(&shard.slots).any(|slot| slot == first))
         };
         let request = |status: &Status| {
             let mut lost = status.shards.iter().filter(|shard| shard.all_failed());
-            if lost.any(|shard| numbers(&shard.slots).any(|slot| slot == first)) {
+            if lost.any(|shard| expand_ranges(&shard.slots).any(|slot| slot == first)) {
                 self.send_slots(status, node, "DELSLOTSRANGE", slots)?;
             }
             self.send_slots(status, node, "ADDSLOTSRANGE", slots)
         };
-        self.converge(&what, RETRY, owns, request)?;
+        self.converge(&what, RETRY_INTERVAL, owns, request)?;
         let serves = |status: &Status| status.shard_of(&node.id).is_some_and(|it| it.serves());
-        self.converge(&what, RETRY, serves, |_| Ok(())).map(drop)
+        self.converge(&what, RETRY_INTERVAL, serves, |_| Ok(())).map(drop)
     }
 
     fn replicate(&self, node: &Target, master: &Target) -> anyhow::Result<()> {
         self.converge(
             &format!("make {} a replica", node.address),
-            RETRY,
+            RETRY_INTERVAL,
             |status| status.shard_of(&node.id).is_some(),
             |status| self.send(status, node, &["CLUSTER", "REPLICATE", &master.id]),
         )
@@ -230,7 +231,7 @@ fn live_member(status: &Status, except: &str) -> Option<Target> {
 }
 
 /// Whether a request that failed with this error should be retried until the deadline.
-fn may_pass(error: &anyhow::Error) -> bool {
+fn is_retryable(error: &anyhow::Error) -> bool {
     match error.downcast_ref() {
         Some(ClientError::Refused(_, text)) => {
             is_temporary(text) || is_uncertain(text) || text.contains("being moved")

@@ -8,20 +8,20 @@ use serde_json::json;
 
 use super::plan::{self, Probes, is_lost, is_replaced};
 use super::survey::{self, Shard, Status, Survey};
-use super::{POLL, execute, note};
+use super::{POLL_INTERVAL, execute, note};
 use crate::access::Access;
-use crate::cluster::say;
+use crate::cluster::print_line;
 
 /// Maximum delay before a node with a newer topology than its sentinels reports `ahead`.
 const AHEAD_DELAY: Duration = Duration::from_secs(3);
 
 /// The advice for a shard whose keys are gone.
-pub(crate) const LOST_FOLDER: &str =
+pub(crate) const LOST_DIR_ADVICE: &str =
     "Restore the directory, or run `slotward cluster recover` to re-create the shard empty";
 
 /// The status and the probes, if the nodes return a status: Redis nodes and nodes without sentinels do not.
 fn observe(access: &Access) -> Option<(Status, Probes)> {
-    let status = survey::status(access, access.named()).ok()?;
+    let status = survey::status(access, access.seeds()).ok()?;
     let is_suspect = |shard: &Shard| !shard.slots.is_empty() && shard.all_failed();
     let probes = status.shards.iter().any(is_suspect).then(|| survey::probes(access, &status))?;
     Some((status, probes))
@@ -39,7 +39,7 @@ fn refuse(status: &Status, probes: &Probes) -> anyhow::Result<()> {
     if let Some(master) = shard.members.first().filter(|it| is_replaced(it, status, probes)) {
         let address = &master.address;
         bail!(
-            "{address} has lost its data directory, and no replica has the keys of its slots. {LOST_FOLDER}"
+            "{address} has lost its data directory, and no replica has the keys of its slots. {LOST_DIR_ADVICE}"
         );
     }
     let addresses: Vec<&str> = shard.members.iter().map(|node| node.address.as_str()).collect();
@@ -69,10 +69,10 @@ pub(crate) fn remove_lost_master(
     let Some(shard) = shard else { return refuse(&status, &probes).map(|()| false) };
     let step =
         plan::recreations(&status, &probes, &[shard]).remove(0).map_err(anyhow::Error::msg)?;
-    say(&if json { json!({"steps": [step]}).to_string() } else { step.to_string() })?;
+    print_line(&if json { json!({"steps": [step]}).to_string() } else { step.to_string() })?;
     if !dry_run {
         // Older versions cannot take slots from dead nodes.
-        let (mut client, contact) = access.any()?;
+        let (mut client, contact) = access.connect_any()?;
         survey::call(&mut client, &["SLOTWARD", "TOPOLOGY"])?;
         note(&execute::execute(access, &contact, &step.action)?);
     }
@@ -103,7 +103,7 @@ pub(crate) fn rebuild_if_behind(
             Instant::now() < deadline,
             "gave up waiting for a majority of the sentinels. If it is lost, run `slotward cluster recover`"
         );
-        thread::sleep(POLL);
+        thread::sleep(POLL_INTERVAL);
     };
     let (node, newest) = survey.newest().expect("the loop ends with one");
     let is_silent = |address: &String| survey.stored.iter().all(|(other, _)| other != address);

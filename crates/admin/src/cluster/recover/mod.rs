@@ -15,7 +15,7 @@ use anyhow::{bail, ensure};
 use clap::Args;
 use serde::Serialize;
 
-use super::say;
+use super::print_line;
 use crate::access::Access;
 use plan::{Plan, Step};
 use survey::{Survey, Unreachable};
@@ -25,7 +25,7 @@ const GRACE: Duration = Duration::from_secs(3);
 const GRACE_MAX: Duration = Duration::from_secs(20);
 /// Multiplier for the grace period while the cluster is likely to change by itself.
 const IN_FLUX_FACTOR: u32 = 3;
-const POLL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The options of `recover`.
 #[derive(Debug, Clone, Args)]
@@ -59,14 +59,14 @@ struct Outcome {
 /// Plans and executes a recovery.
 pub(crate) fn recover(access: &Access, options: &Recover) -> anyhow::Result<()> {
     ensure!(
-        access.is_told(),
+        access.has_seeds(),
         "no cluster specified: pass one of its nodes with --cluster HOST:PORT"
     );
     let mut recovery = Recovery { access, options, report: Report::default() };
     let outcome = recovery.run();
     if options.json {
         recovery.report.healthy = outcome.is_ok();
-        say(&serde_json::to_string(&recovery.report)?)?;
+        print_line(&serde_json::to_string(&recovery.report)?)?;
     }
     outcome
 }
@@ -84,12 +84,12 @@ impl Recovery<'_> {
             return self.print("Nothing to recover.");
         }
         if plan.rebuilds() {
-            self.carry_out(&plan, &contact)?;
+            self.execute_plan(&plan, &contact)?;
             (plan, contact) = settled_plan(self.access)?;
             ensure!(!plan.rebuilds(), "the new sentinel group does not work: see its logs");
         }
         if !plan.steps.is_empty() {
-            self.carry_out(&plan, &contact)?;
+            self.execute_plan(&plan, &contact)?;
             (plan, _) = settled_plan(self.access)?;
         }
         self.report.blocked.clone_from(&plan.blocked);
@@ -98,7 +98,7 @@ impl Recovery<'_> {
         self.print("All shards serve.")
     }
 
-    fn carry_out(&mut self, plan: &Plan, contact: &str) -> anyhow::Result<()> {
+    fn execute_plan(&mut self, plan: &Plan, contact: &str) -> anyhow::Result<()> {
         for Unreachable { error, .. } in &plan.unreachable {
             self.print(&format!("Left out: {error}"))?;
         }
@@ -137,13 +137,13 @@ impl Recovery<'_> {
             note(text);
             return Ok(());
         }
-        say(text)
+        print_line(text)
     }
 }
 
 /// The plan once the cluster has had time to recover by itself, and a node that returns the status.
 fn settled_plan(access: &Access) -> anyhow::Result<(Plan, String)> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
         let survey = Survey::take(access);
         let best = survey.stored.iter().max_by_key(|(_, stored)| (stored.quorum, stored.version));
@@ -158,10 +158,10 @@ fn settled_plan(access: &Access) -> anyhow::Result<(Plan, String)> {
         let mut shards = survey.status.iter().flat_map(|status| &status.shards);
         let is_settled =
             shards.all(|shard| shard.members.first().is_none_or(|master| master.is_live()));
-        if (plan.is_empty() && is_settled) || survey.is_ahead() || begun.elapsed() > grace {
+        if (plan.is_empty() && is_settled) || survey.is_ahead() || started.elapsed() > grace {
             return Ok((plan, contact.clone()));
         }
-        thread::sleep(POLL);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 

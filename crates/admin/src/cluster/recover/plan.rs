@@ -21,7 +21,7 @@ pub(super) struct Target {
 
 /// A master and the slots that it gets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-pub(super) struct Heir {
+pub(super) struct SlotAssignment {
     pub(super) node: Target,
     pub(super) slots: Ranges,
 }
@@ -30,7 +30,7 @@ pub(super) struct Heir {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub(super) struct Recreation {
     pub(super) shard: String,
-    pub(super) heirs: Vec<Heir>,
+    pub(super) heirs: Vec<SlotAssignment>,
     /// Spare nodes that become replicas of the first new owner.
     pub(super) replicas: Vec<Target>,
     /// The dead nodes, the master last.
@@ -95,8 +95,8 @@ impl fmt::Display for Action {
                 write!(f, "Promote {} to master of {shard}.", node.address)
             }
             Action::Recreate(Recreation { shard, heirs, replicas, forget }) => {
-                let heirs = heirs.iter().map(|Heir { node, slots }| {
-                    format!("{} gets {} slots", node.address, numbers(slots).count())
+                let heirs = heirs.iter().map(|SlotAssignment { node, slots }| {
+                    format!("{} gets {} slots", node.address, expand_ranges(slots).count())
                 });
                 let replicas =
                     replicas.iter().map(|node| format!("{} becomes its replica", node.address));
@@ -116,7 +116,7 @@ impl fmt::Display for Step {
     }
 }
 
-pub(super) fn numbers(slots: &[(u16, u16)]) -> impl Iterator<Item = u16> {
+pub(super) fn expand_ranges(slots: &[(u16, u16)]) -> impl Iterator<Item = u16> {
     slots.iter().flat_map(|(first, last)| *first..=*last)
 }
 
@@ -159,7 +159,7 @@ fn plan_shards(plan: &mut Plan, status: &Status, probes: &Probes) {
         let name = &shard.name;
         let is_loading = |node: &&Node| probes.get(&node.address).is_some_and(|it| it.loading);
         let detached = shard.members.iter().find(|node| {
-            !node.is_live() && runs(node, probes) && !is_replaced(node, status, probes)
+            !node.is_live() && may_be_running(node, probes) && !is_replaced(node, status, probes)
         });
         let is_cluster = !shard.slots.is_empty() || shard.members.iter().any(|node| node.met);
         plan.in_flux |= detached.is_some();
@@ -183,7 +183,7 @@ fn plan_shards(plan: &mut Plan, status: &Status, probes: &Probes) {
             plan.in_flux = true;
         }
     }
-    let owned: usize = status.shards.iter().map(|shard| numbers(&shard.slots).count()).sum();
+    let owned: usize = status.shards.iter().map(|shard| expand_ranges(&shard.slots).count()).sum();
     if lost.is_empty() && (1..usize::from(Slot::COUNT)).contains(&owned) {
         let missing = usize::from(Slot::COUNT) - owned;
         plan.blocked.push(format!(
@@ -199,7 +199,7 @@ fn plan_shards(plan: &mut Plan, status: &Status, probes: &Probes) {
 }
 
 /// Whether the process at this node's address may be this node.
-fn runs(node: &Node, probes: &Probes) -> bool {
+fn may_be_running(node: &Node, probes: &Probes) -> bool {
     let probe = probes.get(&node.address);
     probe.is_some_and(|probe| probe.id.as_ref().is_none_or(|id| *id == node.id))
 }
@@ -208,7 +208,7 @@ fn runs(node: &Node, probes: &Probes) -> bool {
 pub(super) fn is_lost(shard: &Shard, probes: &Probes) -> bool {
     !shard.slots.is_empty()
         && shard.all_failed()
-        && !shard.members.iter().any(|node| runs(node, probes))
+        && !shard.members.iter().any(|node| may_be_running(node, probes))
 }
 
 /// Whether another node has this one's address, which means that its data directory is gone.
@@ -276,7 +276,7 @@ pub(super) fn recreations(
 ) -> Vec<Result<Step, String>> {
     // An interrupted recovery leaves a dead shard without slots, and slots without an owner.
     let mut owned = vec![false; usize::from(Slot::COUNT)];
-    let all_slots = status.shards.iter().flat_map(|shard| numbers(&shard.slots));
+    let all_slots = status.shards.iter().flat_map(|shard| expand_ranges(&shard.slots));
     all_slots.for_each(|slot| owned[usize::from(slot)] = true);
     let mut unowned = to_ranges((0..Slot::COUNT).filter(|slot| !owned[usize::from(*slot)]));
     let slots_of = |shard: &&Shard| match shard.slots.is_empty() {
@@ -286,34 +286,35 @@ pub(super) fn recreations(
     let slots: Vec<Ranges> = lost.iter().map(slots_of).collect();
 
     // The new members of each shard, the master first.
-    let mut teams = vec![Vec::new(); lost.len()];
+    let mut member_lists = vec![Vec::new(); lost.len()];
     let mut spares = spares(status, probes, lost);
-    let needy = || (0..lost.len()).filter(|index| !slots[*index].is_empty());
-    for index in needy() {
+    let with_slots = || (0..lost.len()).filter(|index| !slots[*index].is_empty());
+    for index in with_slots() {
         for member in &lost[index].members {
-            teams[index].extend(spares.extract_if(.., |spare| spare.address == member.address));
+            member_lists[index]
+                .extend(spares.extract_if(.., |spare| spare.address == member.address));
         }
     }
     for spare in spares {
-        if let Some(index) = needy().min_by_key(|index| teams[*index].len()) {
-            teams[index].push(spare);
+        if let Some(index) = with_slots().min_by_key(|index| member_lists[*index].len()) {
+            member_lists[index].push(spare);
         }
     }
-    let all = lost.iter().zip(slots).zip(teams);
-    all.map(|((shard, slots), team)| recreation(status, shard, slots, team)).collect()
+    let all = lost.iter().zip(slots).zip(member_lists);
+    all.map(|((shard, slots), new_members)| recreation(status, shard, slots, new_members)).collect()
 }
 
 fn recreation(
     status: &Status,
     shard: &Shard,
     slots: Ranges,
-    team: Vec<Target>,
+    new_members: Vec<Target>,
 ) -> Result<Step, String> {
-    let count = numbers(&slots).count();
+    let count = expand_ranges(&slots).count();
     let (importers, slots) = split_imported(status, &slots);
-    let mut team = team.into_iter().filter(|_| !slots.is_empty());
-    let mut heirs = match team.next() {
-        Some(node) => vec![Heir { node, slots: slots.clone() }],
+    let mut new_members = new_members.into_iter().filter(|_| !slots.is_empty());
+    let mut heirs = match new_members.next() {
+        Some(node) => vec![SlotAssignment { node, slots: slots.clone() }],
         None => spread(status, &slots),
     };
     let except = if importers.is_empty() { "" } else { ", except those that had been migrated" };
@@ -331,28 +332,29 @@ fn recreation(
     }
     let forget = shard.members.iter().rev().map(Target::from).collect();
     let shard = shard.name.clone();
-    let action = Action::Recreate(Recreation { shard, heirs, replicas: team.collect(), forget });
+    let action =
+        Action::Recreate(Recreation { shard, heirs, replicas: new_members.collect(), forget });
     Ok(Step { action, loses })
 }
 
 /// Slots that were leaving key by key go to their targets, which have some of the keys. Also returns the other slots.
-fn split_imported(status: &Status, slots: &[(u16, u16)]) -> (Vec<Heir>, Ranges) {
-    let (mut heirs, mut rest) = (Vec::new(), numbers(slots).collect::<Vec<_>>());
+fn split_imported(status: &Status, slots: &[(u16, u16)]) -> (Vec<SlotAssignment>, Ranges) {
+    let (mut heirs, mut rest) = (Vec::new(), expand_ranges(slots).collect::<Vec<_>>());
     for shard in status.shards.iter().filter(|shard| shard.serves()) {
         let slots = to_ranges(rest.extract_if(.., |slot| shard.importing.contains(slot)));
         let master = shard.members.first().filter(|_| !slots.is_empty());
-        heirs.extend(master.map(|master| Heir { node: master.into(), slots }));
+        heirs.extend(master.map(|master| SlotAssignment { node: master.into(), slots }));
     }
     (heirs, to_ranges(rest.into_iter()))
 }
 
 /// Splits slots evenly across the serving masters.
-fn spread(status: &Status, slots: &[(u16, u16)]) -> Vec<Heir> {
+fn spread(status: &Status, slots: &[(u16, u16)]) -> Vec<SlotAssignment> {
     let serving = status.shards.iter().filter(|shard| shard.serves() && !shard.slots.is_empty());
     let masters: Vec<&Node> = serving.filter_map(|shard| shard.members.first()).collect();
-    let slots: Vec<u16> = numbers(slots).collect();
+    let slots: Vec<u16> = expand_ranges(slots).collect();
     let parts = slots.chunks(slots.len().div_ceil(masters.len().max(1)).max(1));
-    let heir = |(node, part): (&Node, &[u16])| Heir {
+    let heir = |(node, part): (&Node, &[u16])| SlotAssignment {
         node: node.into(),
         slots: to_ranges(part.iter().copied()),
     };

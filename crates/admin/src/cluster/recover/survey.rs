@@ -25,7 +25,7 @@ pub(super) type Ranges = Vec<(u16, u16)>;
 
 /// The reply to `SLOTWARD TOPOLOGY`.
 #[derive(Debug, Clone, Default, Deserialize)]
-pub(super) struct Stored {
+pub(super) struct StoredTopology {
     pub(super) version: u64,
     /// Whether the node's topology is newer than its sentinels'.
     pub(super) ahead: bool,
@@ -96,7 +96,7 @@ impl Node {
     /// The address that this command connects to.
     pub(super) fn endpoint(&self, access: &Access) -> String {
         match (self.tls_port, host_port::split(&self.address)) {
-            (Some(port @ 1..), Some((host, _))) if access.speaks_tls() => format!("{host}:{port}"),
+            (Some(port @ 1..), Some((host, _))) if access.uses_tls() => format!("{host}:{port}"),
             _ => self.address.clone(),
         }
     }
@@ -149,7 +149,7 @@ pub(crate) struct Unreachable {
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     /// The nodes that have a topology, with their addresses.
-    pub(super) stored: Vec<(String, Stored)>,
+    pub(super) stored: Vec<(String, StoredTopology)>,
     pub(super) unreachable: Vec<Unreachable>,
     pub(super) status: Option<Status>,
     /// Probe results by address. Unreachable addresses are absent.
@@ -170,20 +170,20 @@ impl Survey {
     /// Collects only the stored topologies.
     fn discover(access: &Access) -> Survey {
         let mut survey = Survey::default();
-        let mut next = access.named().to_vec();
+        let mut next = access.seeds().to_vec();
         let mut seen: BTreeSet<String> = next.iter().cloned().collect();
         let mut ids = BTreeSet::new();
         while !next.is_empty() {
-            let answers = in_parallel(&next, |address| stored(access, address));
-            for (address, answer) in std::mem::take(&mut next).into_iter().zip(answers) {
-                let answer = answer.and_then(|stored| {
+            let replies = in_parallel(&next, |address| stored(access, address));
+            for (address, reply) in std::mem::take(&mut next).into_iter().zip(replies) {
+                let reply = reply.and_then(|stored| {
                     // The address may have gone to a node of another cluster.
                     let related = stored.nodes.iter().any(|node| ids.contains(&node.id));
-                    let named = access.named().contains(&address);
+                    let named = access.seeds().contains(&address);
                     ensure!(related || named, "{address} is not a node of this cluster any more");
                     Ok(stored)
                 });
-                match answer {
+                match reply {
                     Ok(stored) => {
                         ids.extend(stored.nodes.iter().map(|node| node.id.clone()));
                         let endpoints = stored.nodes.iter().map(|node| node.endpoint(access));
@@ -209,14 +209,15 @@ impl Survey {
     }
 
     /// Whether this topology is newer than the sentinels'. That shows before the node reports `ahead`.
-    pub(super) fn is_newer(&self, stored: &Stored) -> bool {
+    pub(super) fn is_newer(&self, stored: &StoredTopology) -> bool {
         self.status.as_ref().is_some_and(|status| stored.version > status.version)
     }
 
     /// The node with the newest topology, the first on a tie. Versions from a group that restarted
     /// empty do not count.
-    pub(super) fn newest(&self) -> Option<&(String, Stored)> {
-        let rank = |stored: &Stored| (stored.ahead || self.is_newer(stored), stored.version);
+    pub(super) fn newest(&self) -> Option<&(String, StoredTopology)> {
+        let rank =
+            |stored: &StoredTopology| (stored.ahead || self.is_newer(stored), stored.version);
         self.stored.iter().rev().max_by_key(|(_, stored)| rank(stored))
     }
 
@@ -235,10 +236,13 @@ pub(crate) fn addresses(access: &Access) -> Vec<String> {
 }
 
 /// Runs `query` for all addresses concurrently, so that their timeouts do not add up.
-pub(crate) fn in_parallel<T: Send>(addresses: &[String], ask: impl Fn(&str) -> T + Sync) -> Vec<T> {
+pub(crate) fn in_parallel<T: Send>(
+    addresses: &[String],
+    query: impl Fn(&str) -> T + Sync,
+) -> Vec<T> {
     let batch = |batch: &[String]| {
         thread::scope(|scope| {
-            let threads: Vec<_> = batch.iter().map(|one| scope.spawn(|| ask(one))).collect();
+            let threads: Vec<_> = batch.iter().map(|one| scope.spawn(|| query(one))).collect();
             threads.into_iter().map(|one| one.join().expect("no panic")).collect::<Vec<_>>()
         })
     };
@@ -247,7 +251,7 @@ pub(crate) fn in_parallel<T: Send>(addresses: &[String], ask: impl Fn(&str) -> T
 
 /// Connects for commands that may take long, but gives up early on a frozen node.
 pub(crate) fn connect(access: &Access, address: &str) -> Result<Client, ClientError> {
-    match access.connect_for(address, PROBE_TIMEOUT)?.call(&["PING"]) {
+    match access.connect_with_timeout(address, PROBE_TIMEOUT)?.call(&["PING"]) {
         Ok(_) | Err(ClientError::Refused(..)) => access.connect(address),
         Err(error) => Err(error),
     }
@@ -265,11 +269,11 @@ pub(crate) fn call(client: &mut Client, words: &[&str]) -> anyhow::Result<Value>
 }
 
 /// The topology that a node has accepted from its sentinels.
-pub(super) fn stored(access: &Access, address: &str) -> anyhow::Result<Stored> {
+pub(super) fn stored(access: &Access, address: &str) -> anyhow::Result<StoredTopology> {
     let mut client = connect(access, address)?;
     let reply = call(&mut client, &["SLOTWARD", "TOPOLOGY"])?;
     let json = reply.as_bytes().with_context(|| format!("{address} has no topology"))?;
-    let stored: Stored = serde_json::from_slice(json)
+    let stored: StoredTopology = serde_json::from_slice(json)
         .with_context(|| format!("the topology of {address} cannot be read"))?;
     if !stored.quorum
         && stored.nodes.len() <= 1
@@ -286,13 +290,13 @@ pub(super) fn status<'a>(
     access: &Access,
     addresses: impl IntoIterator<Item = &'a String>,
 ) -> anyhow::Result<Status> {
-    let ask = |address: &str| {
+    let query = |address: &str| {
         let json = connect(access, address)?.text(&["SLOTWARD", "STATUS"])?;
         serde_json::from_str(&json).context("the status cannot be read")
     };
     let mut outcome = Err(anyhow!("no node was queried"));
     for address in addresses {
-        outcome = ask(address);
+        outcome = query(address);
         if outcome.is_ok() {
             break;
         }
@@ -308,29 +312,29 @@ pub(super) fn probes(access: &Access, status: &Status) -> BTreeMap<String, Probe
         return BTreeMap::new();
     }
     let mut endpoints: BTreeMap<String, String> =
-        access.named().iter().map(|address| (address.clone(), address.clone())).collect();
+        access.seeds().iter().map(|address| (address.clone(), address.clone())).collect();
     let nodes = members.into_iter().chain(&status.unassigned);
     endpoints.extend(nodes.map(|node| (node.address.clone(), node.endpoint(access))));
     let (addresses, endpoints): (Vec<_>, Vec<_>) = endpoints.into_iter().unzip();
-    let answers = in_parallel(&endpoints, |endpoint| match probe(access, endpoint) {
+    let replies = in_parallel(&endpoints, |endpoint| match probe(access, endpoint) {
         Ok(probe) => Some(probe),
         Err(ClientError::Refused(_, text)) => {
             Some(Probe { loading: text.starts_with("LOADING"), ..Probe::default() })
         }
         Err(_) => None,
     });
-    addresses.into_iter().zip(answers).filter_map(|(at, probe)| Some((at, probe?))).collect()
+    addresses.into_iter().zip(replies).filter_map(|(at, probe)| Some((at, probe?))).collect()
 }
 
 fn probe(access: &Access, address: &str) -> Result<Probe, ClientError> {
-    let mut client = access.connect_for(address, PROBE_TIMEOUT)?;
+    let mut client = access.connect_with_timeout(address, PROBE_TIMEOUT)?;
     let loading = field(&client.text(&["INFO", "persistence"])?, "loading") == Some("1");
     if loading {
         return Ok(Probe { loading, ..Probe::default() });
     }
     let has_keys = client.text(&["INFO", "keyspace"])?.contains("keys=");
     let lines = cluster_nodes::parse(&client.text(&["CLUSTER", "NODES"])?);
-    let me = lines.iter().find(|line| line.is("myself"));
+    let me = lines.iter().find(|line| line.has_flag("myself"));
     Ok(Probe {
         id: me.map(|me| me.id.clone()),
         loading,

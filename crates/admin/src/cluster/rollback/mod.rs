@@ -17,9 +17,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 use slotward_resp::info::field;
 
+use super::print_line;
 use super::recover::note;
 use super::recover::survey::{self, Unreachable, call};
-use super::say;
 use crate::access::Access;
 use crate::client::Client;
 use replay::Format;
@@ -47,7 +47,7 @@ pub(crate) struct Rollback {
 
 /// An entry of `SLOTWARD ROLLBACK LIST`, and the node that has it.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Listed {
+struct RollbackFile {
     #[serde(default)]
     node: String,
     name: String,
@@ -59,14 +59,14 @@ struct Listed {
 /// The files of all nodes, oldest first.
 #[derive(Debug, Default, Serialize)]
 struct Listing {
-    files: Vec<Listed>,
+    files: Vec<RollbackFile>,
     unreachable: Vec<Unreachable>,
 }
 
 /// Lists, replays or deletes.
 pub(crate) fn rollback(access: &Access, options: &Rollback) -> anyhow::Result<()> {
     ensure!(
-        access.is_told(),
+        access.has_seeds(),
         "no cluster specified: pass one of its nodes with --cluster HOST:PORT"
     );
     if let Some(name) = &options.replay {
@@ -74,11 +74,11 @@ pub(crate) fn rollback(access: &Access, options: &Rollback) -> anyhow::Result<()
     }
     let listing = Listing::take(access)?;
     if let Some(name) = &options.delete {
-        let Listed { node, name, .. } = listing.find(name)?;
+        let RollbackFile { node, name, .. } = listing.find(name)?;
         if !options.dry_run {
             call(&mut access.connect(node)?, &["SLOTWARD", "ROLLBACK", "DELETE", name])?;
         }
-        return say(&match (options.json, options.dry_run) {
+        return print_line(&match (options.json, options.dry_run) {
             (true, _) => {
                 json!({"node": node, "name": name, "deleted": !options.dry_run}).to_string()
             }
@@ -87,23 +87,23 @@ pub(crate) fn rollback(access: &Access, options: &Rollback) -> anyhow::Result<()
         });
     }
     if options.json {
-        return say(&serde_json::to_string(&listing)?);
+        return print_line(&serde_json::to_string(&listing)?);
     }
     listing.unreachable.iter().for_each(|node| note(&format!("Warning: {}", node.error)));
-    say(&listing.table())
+    print_line(&listing.table())
 }
 
 impl Listing {
     fn take(access: &Access) -> anyhow::Result<Listing> {
         let addresses = survey::addresses(access);
-        let answers = survey::in_parallel(&addresses, |address| list(access, address));
+        let replies = survey::in_parallel(&addresses, |address| list(access, address));
         let (mut listing, mut runs) = (Listing::default(), BTreeSet::new());
-        for (address, answer) in addresses.into_iter().zip(answers) {
-            match answer {
+        for (address, reply) in addresses.into_iter().zip(replies) {
+            match reply {
                 // Deduplicate by run ID: a seed address may differ from the announced one.
                 Ok((run, files)) => {
                     if runs.insert(run) {
-                        let at_node = |file| Listed { node: address.clone(), ..file };
+                        let at_node = |file| RollbackFile { node: address.clone(), ..file };
                         listing.files.extend(files.into_iter().map(at_node));
                     }
                 }
@@ -122,9 +122,9 @@ impl Listing {
         errors.join("; ")
     }
 
-    fn find(&self, name: &str) -> anyhow::Result<&Listed> {
-        let full_name = |file: &Listed| format!("{}/{}", file.node, file.name);
-        let is_named = |file: &&Listed| file.name == name || full_name(file) == name;
+    fn find(&self, name: &str) -> anyhow::Result<&RollbackFile> {
+        let full_name = |file: &RollbackFile| format!("{}/{}", file.node, file.name);
+        let is_named = |file: &&RollbackFile| file.name == name || full_name(file) == name;
         match self.files.iter().filter(is_named).collect::<Vec<_>>()[..] {
             [file] => Ok(file),
             [] if self.unreachable.is_empty() => bail!("there is no rollback file '{name}'"),
@@ -143,7 +143,7 @@ impl Listing {
         table
             .load_style(presets::NOTHING)
             .set_header(["NODE", "NAME", "BYTES", "CREATED", "REASON"]);
-        for Listed { node, name, bytes, created_ms, reason } in &self.files {
+        for RollbackFile { node, name, bytes, created_ms, reason } in &self.files {
             let created = Timestamp::from_millisecond(*created_ms).unwrap_or_default();
             table.add_row([node, name, &bytes.to_string(), &format!("{created:.0}"), reason]);
         }
@@ -152,7 +152,7 @@ impl Listing {
 }
 
 /// A node's run id and files.
-fn list(access: &Access, address: &str) -> anyhow::Result<(String, Vec<Listed>)> {
+fn list(access: &Access, address: &str) -> anyhow::Result<(String, Vec<RollbackFile>)> {
     let mut client = survey::connect(access, address)?;
     let reply = call(&mut client, &["SLOTWARD", "ROLLBACK", "LIST"])?;
     let files = serde_json::from_slice(reply.as_bytes().unwrap_or_default())
@@ -174,7 +174,7 @@ fn replay_file(access: &Access, name: &str, options: &Rollback) -> anyhow::Resul
     let open = || -> anyhow::Result<Box<dyn Read>> {
         Ok(match &remote {
             None => Box::new(File::open(name).with_context(|| format!("cannot open {name}"))?),
-            Some(Listed { node, name, .. }) => {
+            Some(RollbackFile { node, name, .. }) => {
                 let (client, name) = (access.connect(node)?, name.clone());
                 Box::new(Download { client, name, offset: 0, chunk: Cursor::default() })
             }
@@ -187,7 +187,7 @@ fn replay_file(access: &Access, name: &str, options: &Rollback) -> anyhow::Resul
         let mut router = Router::new(destination(access, remote.as_ref())?)?;
         summary = replay::replay(format, open()?, &mut router, options.replace)?;
     }
-    say(&match options.json {
+    print_line(&match options.json {
         true => serde_json::to_string(&summary)?,
         false => summary.describe(format, options.dry_run),
     })?;
@@ -196,14 +196,14 @@ fn replay_file(access: &Access, name: &str, options: &Rollback) -> anyhow::Resul
 }
 
 /// Sentinels may manage several plain groups: a node's file goes to that node's group.
-fn destination(access: &Access, file: Option<&Listed>) -> anyhow::Result<Access> {
-    let Some(Listed { node, .. }) = file else { return Ok(access.clone()) };
-    let own = access.through(vec![node.clone()]);
-    if !own.seen_topology()?.is_cluster {
+fn destination(access: &Access, file: Option<&RollbackFile>) -> anyhow::Result<Access> {
+    let Some(RollbackFile { node, .. }) = file else { return Ok(access.clone()) };
+    let own = access.with_seeds(vec![node.clone()]);
+    if !own.partial_topology()?.is_cluster {
         return Ok(own);
     }
     ensure!(
-        access.seen_topology()?.is_cluster,
+        access.partial_topology()?.is_cluster,
         "{node} is a cluster node, but --cluster does not point to a cluster"
     );
     Ok(access.clone())

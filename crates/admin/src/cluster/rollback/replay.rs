@@ -10,7 +10,7 @@ use slotward_rdb::{Entry, Event, ReadLimits, Reader, dump};
 use slotward_replication::{SLOT_MOVE_MARK, StreamLimits, StreamParser};
 use slotward_types::ReplOffset;
 
-use super::router::{Refusal, Request, Router};
+use super::router::{ErrorReply, Request, Router};
 
 const LIMITS: StreamLimits =
     StreamLimits { unit_bytes_max: 1 << 30, databases: u16::MAX, annotated: true };
@@ -63,7 +63,7 @@ impl Summary {
         }
     }
 
-    fn record(&mut self, format: Format, request: &Request, refusal: Refusal) {
+    fn record(&mut self, format: Format, request: &Request, refusal: ErrorReply) {
         match refusal {
             None => self.applied += 1,
             Some(text) if format == Format::Rdb && text.starts_with("BUSYKEY") => {

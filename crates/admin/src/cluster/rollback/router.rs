@@ -15,7 +15,7 @@ use crate::client::{Client, ClientError};
 const REPLY_TIMEOUT: Duration = Duration::from_secs(120);
 /// Maximum time for redirects and retries of one request, for example during a failover.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A command or a transaction.
 pub(super) struct Request {
@@ -69,7 +69,7 @@ impl Request {
 }
 
 /// The first error reply to a request, if there is one.
-pub(super) type Refusal = Option<String>;
+pub(super) type ErrorReply = Option<String>;
 
 struct Connection {
     client: Client,
@@ -86,7 +86,7 @@ impl Connection {
         Ok(())
     }
 
-    fn send(&mut self, request: &Request, asking: bool) -> Result<Refusal, ClientError> {
+    fn send(&mut self, request: &Request, asking: bool) -> Result<ErrorReply, ClientError> {
         self.select(request.db)?;
         if asking {
             self.client.call(&["ASKING"])?;
@@ -106,7 +106,7 @@ impl Connection {
         Ok(first)
     }
 
-    fn receive(&mut self) -> Result<Refusal, ClientError> {
+    fn receive(&mut self) -> Result<ErrorReply, ClientError> {
         match self.client.receive() {
             Ok(Value::Array(replies)) => Ok(replies.into_iter().find_map(|reply| match reply {
                 // The prefix keeps it from being retried: the rest of the transaction has run.
@@ -147,14 +147,14 @@ impl Router {
 
     fn connection(&mut self, address: &str) -> Result<&mut Connection, ClientError> {
         if !self.connections.contains_key(address) {
-            let client = self.access.connect_for(address, REPLY_TIMEOUT)?;
+            let client = self.access.connect_with_timeout(address, REPLY_TIMEOUT)?;
             self.connections.insert(address.to_owned(), Connection { client, db: Some(0) });
         }
         Ok(self.connections.get_mut(address).expect("inserted above"))
     }
 
     /// Sends one request and waits for its outcome. Retries only if it definitely did not run.
-    pub(super) fn send(&mut self, request: &Request) -> anyhow::Result<Refusal> {
+    pub(super) fn send(&mut self, request: &Request) -> anyhow::Result<ErrorReply> {
         let deadline = Instant::now() + RETRY_TIMEOUT;
         let (mut address, mut asking) = (self.owners[request.slot].clone(), false);
         let mut redirects = 0;
@@ -166,7 +166,7 @@ impl Router {
                 Err(error @ ClientError::Unreachable(..)) => format!("TRYAGAIN {error}"),
                 Err(error) => bail!("{} may or may not have run: {error}", request.label),
             };
-            if !is_retried(&text) {
+            if !is_retryable(&text) {
                 return Ok(Some(text));
             }
             ensure!(Instant::now() < deadline, "timed out sending {}: {text}", request.label);
@@ -179,7 +179,7 @@ impl Router {
                     }
                 }
                 _ => {
-                    thread::sleep(PAUSE);
+                    thread::sleep(RETRY_DELAY);
                     // The old map stays if there is no new one yet.
                     let _ = self.refresh();
                     (address, asking, redirects) = (self.owners[request.slot].clone(), false, 0);
@@ -189,7 +189,7 @@ impl Router {
     }
 
     /// Pipelines single commands of one database whose order does not matter.
-    pub(super) fn send_all(&mut self, requests: &[Request]) -> anyhow::Result<Vec<Refusal>> {
+    pub(super) fn send_all(&mut self, requests: &[Request]) -> anyhow::Result<Vec<ErrorReply>> {
         let mut by_master: BTreeMap<String, Vec<usize>> = BTreeMap::new();
         for (index, request) in requests.iter().enumerate() {
             by_master.entry(self.owners[request.slot].clone()).or_default().push(index);
@@ -207,7 +207,7 @@ impl Router {
             }
         }
         for (request, refusal) in requests.iter().zip(&mut refusals) {
-            if refusal.as_deref().is_some_and(is_retried) {
+            if refusal.as_deref().is_some_and(is_retryable) {
                 *refusal = self.send(request)?;
             }
         }
@@ -216,7 +216,7 @@ impl Router {
 }
 
 /// Whether an error reply means that the request did not run, and may run elsewhere or later.
-fn is_retried(text: &str) -> bool {
+fn is_retryable(text: &str) -> bool {
     let code = text.split(' ').next().unwrap_or_default();
     matches!(
         code,

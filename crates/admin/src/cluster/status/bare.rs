@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Builds a status document in the sentinels' format from the nodes' own state.
 pub(super) fn document(access: &Access) -> anyhow::Result<Value> {
-    let mut topology = access.seen_topology()?;
+    let mut topology = access.partial_topology()?;
     if topology.is_cluster {
         // The topology leaves out replicas that have failed.
         let lines = access.nodes()?;
@@ -53,13 +53,13 @@ pub(super) fn document(access: &Access) -> anyhow::Result<Value> {
 }
 
 fn member(access: &Access, address: &str) -> Value {
-    let told = access.connect_for(address, TIMEOUT).and_then(|mut node| {
+    let reply = access.connect_with_timeout(address, TIMEOUT).and_then(|mut node| {
         Ok((
             node.text(&["INFO", "replication"])?,
             node.text(&["CLUSTER", "MYID"]).unwrap_or_default(),
         ))
     });
-    let Ok((info, id)) = told else {
+    let Ok((info, id)) = reply else {
         return json!({
             "id": "", "address": address, "role": "", "state": "failed", "link": null, "offset": null,
             "serving": false, "lease_ms_left": 0, "promotable": false,

@@ -1,7 +1,7 @@
 //! `slotward cluster status`: the cluster's state as reported by its sentinels and nodes.
 
 mod bare;
-mod figures;
+mod node_stats;
 mod report;
 mod source;
 mod table;
@@ -19,7 +19,7 @@ pub(crate) use report::{NodeReport, SentinelReport};
 pub(crate) use report::{Report, ShardReport, TakeoverReport};
 pub(crate) use source::{SentinelOptions, Source, sentinel_addresses};
 
-use super::{PATIENCE, say};
+use super::{CALL_TIMEOUT, print_line};
 use crate::access::Access;
 
 /// The options of `status`.
@@ -50,20 +50,20 @@ pub(crate) fn status(access: &Access, options: &Status) -> anyhow::Result<()> {
             let _ = write!(std::io::stdout(), "\x1b[2J\x1b[H");
         }
         if let Err(error) = print(&source, options) {
-            say(&format!("{error:#}"))?;
+            print_line(&format!("{error:#}"))?;
         }
         thread::sleep(pause);
     }
 }
 
 fn print(source: &Source, options: &Status) -> anyhow::Result<()> {
-    let mut document = source.whole_document(PATIENCE)?;
+    let mut document = source.document_with_stats(CALL_TIMEOUT)?;
     let report = Report::deserialize(&document).context("the status cannot be read")?;
     if options.json {
         document["problems"] = report.problems().into();
-        return say(&document.to_string());
+        return print_line(&document.to_string());
     }
-    say(&table::render(&report, options.wide, now()))
+    print_line(&table::render(&report, options.wide, now()))
 }
 
 fn now() -> u64 {
@@ -73,7 +73,7 @@ fn now() -> u64 {
 
 /// The status as a table.
 pub(crate) fn table(source: &Source) -> anyhow::Result<String> {
-    let document = source.whole_document(PATIENCE)?;
+    let document = source.document_with_stats(CALL_TIMEOUT)?;
     let report = serde_json::from_value(document).context("the status cannot be read")?;
     Ok(table::render(&report, false, now()))
 }

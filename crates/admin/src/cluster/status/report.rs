@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use slotward_types::host_port;
 
-use super::figures::Figures;
+use super::node_stats::NodeStats;
 
 /// A sentinel's status document, defined in `status.rs` of the sentinel crate. Unused fields are
 /// ignored.
@@ -136,7 +136,7 @@ pub(crate) struct NodeReport {
     pub(crate) ahead: Option<bool>,
     /// Statistics queried from the node itself.
     #[serde(flatten)]
-    pub(crate) figures: Figures,
+    pub(crate) figures: NodeStats,
 }
 
 fn yes() -> bool {
@@ -246,26 +246,26 @@ impl Report {
 
     /// Lists the shards and nodes that are not settled yet, with their states.
     pub(crate) fn unsettled(&self) -> Vec<String> {
-        let mut whom = Vec::new();
+        let mut pending = Vec::new();
         if self.sentinels_silent {
-            whom.push("the sentinels (none answers)".to_owned());
+            pending.push("the sentinels (none answers)".to_owned());
         }
         for shard in self.shards.iter().filter(|shard| shard.state != "ok") {
-            whom.push(format!("{} ({})", shard.name, shard.state));
+            pending.push(format!("{} ({})", shard.name, shard.state));
         }
         for node in self.shards.iter().flat_map(|shard| &shard.members) {
-            let how = match (node.state.as_str(), node.link.as_deref()) {
+            let reason = match (node.state.as_str(), node.link.as_deref()) {
                 ("online", _) if node.role == "master" && node.promotable => continue,
                 ("online", Some("up")) if node.promotable => continue,
                 ("online", Some("up")) => "it does not have all data yet".to_owned(),
                 ("online", link) => format!("link {}", link.unwrap_or("unknown")),
                 (state, _) => state.to_owned(),
             };
-            whom.push(format!("{} ({how})", node.address));
+            pending.push(format!("{} ({reason})", node.address));
         }
         let unassigned = self.unassigned.iter().filter(|node| node.met);
-        whom.extend(unassigned.map(|node| format!("{} (it is in no shard)", node.address)));
-        whom
+        pending.extend(unassigned.map(|node| format!("{} (it is in no shard)", node.address)));
+        pending
     }
 }
 

@@ -11,19 +11,19 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::report::Report;
-use super::{bare, figures};
+use super::{bare, node_stats};
 use crate::access::{Access, HEADING};
 use crate::client::{Client, ClientError, any_bytes};
-use crate::cluster::PATIENCE;
+use crate::cluster::CALL_TIMEOUT;
 
 /// Timeout for node statistics, so that a hung node delays the output only briefly.
-const FIGURES_PATIENCE: Duration = Duration::from_secs(1);
+const STATS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Time to wait for further replies once one has shards.
 const GRACE: Duration = Duration::from_secs(1);
 
 /// Default addresses: the processes that `slotward cluster up` starts.
-const DEFAULT: [&str; 4] =
+const DEFAULT_ADDRESSES: [&str; 4] =
     ["127.0.0.1:26379", "127.0.0.1:26380", "127.0.0.1:26381", "127.0.0.1:7000"];
 
 /// Options for querying sentinels directly instead of the nodes.
@@ -46,21 +46,22 @@ pub(crate) struct SentinelOptions {
 
 impl SentinelOptions {
     /// The addresses from `--sentinels`.
-    pub(crate) fn named(&self) -> &[String] {
+    pub(crate) fn addresses(&self) -> &[String] {
         &self.sentinels
     }
 
     /// Returns the source selected by `--sentinels`, `--cluster` or the defaults.
     pub(crate) fn source(&self, access: &Access) -> Source {
-        let named = [&self.sentinels[..], access.named()].into_iter().find(|all| !all.is_empty());
-        let addresses = named.map_or_else(|| DEFAULT.map(str::to_owned).to_vec(), <[_]>::to_vec);
+        let named = [&self.sentinels[..], access.seeds()].into_iter().find(|all| !all.is_empty());
+        let addresses =
+            named.map_or_else(|| DEFAULT_ADDRESSES.map(str::to_owned).to_vec(), <[_]>::to_vec);
         let password = self.sentinel_pass.clone();
         Source { access: access.clone(), sentinel_password: password, addresses }
     }
 
     /// Connects to a sentinel.
     pub(crate) fn connect(&self, access: &Access, address: &str) -> anyhow::Result<Client> {
-        let mut client = crate::client::connect(address, PATIENCE)?;
+        let mut client = crate::client::connect(address, CALL_TIMEOUT)?;
         if matches!(client.call(&["PING"]), Err(error) if is_refusal(&error, &["NOAUTH"])) {
             self.source(access).log_in(&mut client)?;
         }
@@ -69,7 +70,7 @@ impl SentinelOptions {
 
     /// Like `source`, but falls back to `nodes` if no sentinel is given.
     pub(crate) fn source_or(&self, access: &Access, nodes: Vec<String>) -> Source {
-        self.source(&access.through(nodes))
+        self.source(&access.with_seeds(nodes))
     }
 }
 
@@ -84,7 +85,7 @@ pub(crate) struct Source {
 }
 
 /// The status as one node or sentinel returned it.
-struct Answer {
+struct StatusReply {
     address: String,
     document: Value,
     report: Report,
@@ -100,22 +101,22 @@ impl Source {
     ///
     /// # Errors
     /// Fails if none does, listing each error.
-    pub(crate) fn report(&self, patience: Duration) -> anyhow::Result<Report> {
-        serde_json::from_value(self.document(patience)?).context("the status cannot be read")
+    pub(crate) fn report(&self, timeout: Duration) -> anyhow::Result<Report> {
+        serde_json::from_value(self.document(timeout)?).context("the status cannot be read")
     }
 
     /// Lists what is pending before every shard serves and could survive a master failure.
     pub(crate) fn unsettled(&self) -> Vec<String> {
-        match self.report(PATIENCE) {
+        match self.report(CALL_TIMEOUT) {
             Ok(report) => report.unsettled(),
             Err(error) => vec![format!("{error:#}")],
         }
     }
 
     /// Returns the status document with every node's statistics.
-    pub(super) fn whole_document(&self, patience: Duration) -> anyhow::Result<Value> {
-        let mut document = self.newest_document(patience)?;
-        figures::add(&mut document, &self.access, FIGURES_PATIENCE);
+    pub(super) fn document_with_stats(&self, timeout: Duration) -> anyhow::Result<Value> {
+        let mut document = self.newest_document(timeout)?;
+        node_stats::add(&mut document, &self.access, STATS_TIMEOUT);
         Ok(document)
     }
 
@@ -138,7 +139,7 @@ impl Source {
     }
 
     fn newest_document(&self, timeout: Duration) -> anyhow::Result<Value> {
-        let Answer { address, mut document, report } = self.newest(timeout)?;
+        let StatusReply { address, mut document, report } = self.newest(timeout)?;
         if !report.shards.is_empty() {
             return Ok(document);
         }
@@ -151,9 +152,9 @@ impl Source {
             return Ok(other.document);
         }
         let registered = report.unassigned.iter().filter(|node| node.state == "online").take(1);
-        let registered = registered.map(|node| node.endpoint(self.access.speaks_tls()));
-        let ask = |node| bare::document(&self.access.through(vec![node])).ok();
-        let of_node = [address].into_iter().chain(registered).find_map(ask);
+        let registered = registered.map(|node| node.endpoint(self.access.uses_tls()));
+        let query = |node| bare::document(&self.access.with_seeds(vec![node])).ok();
+        let of_node = [address].into_iter().chain(registered).find_map(query);
         if let Some(of_node) = of_node.filter(|it| it["slots_assigned"] != 0) {
             bare::add_shards(&mut document, of_node);
         }
@@ -162,58 +163,58 @@ impl Source {
 
     /// The sentinels that the node at this address is configured with.
     fn sentinels_of(&self, node: &str, timeout: Duration) -> Option<Vec<String>> {
-        let mut client = self.access.connect_for(node, timeout).ok()?;
+        let mut client = self.access.connect_with_timeout(node, timeout).ok()?;
         let reply = client.call(&["CONFIG", "GET", "sentinels"]).ok()?;
         Some(sentinel_addresses(reply.as_array()?.get(1)?.as_str()?).collect())
     }
 
     /// Queries all addresses concurrently. Among equally new replies, the first address wins.
-    fn newest(&self, timeout: Duration) -> anyhow::Result<Answer> {
+    fn newest(&self, timeout: Duration) -> anyhow::Result<StatusReply> {
         let (sender, receiver) = mpsc::channel();
         for (index, address) in self.addresses.iter().cloned().enumerate() {
             let (source, sender) = (self.at(&[]), sender.clone());
-            let ask = move || {
-                let answer = source.ask(&address, timeout).and_then(|document| {
+            let query = move || {
+                let reply = source.query(&address, timeout).and_then(|document| {
                     let report = Report::deserialize(&document);
                     let report = report.context("the status cannot be read")?;
-                    Ok(Answer { address, document, report })
+                    Ok(StatusReply { address, document, report })
                 });
                 // The receiver is gone if this reply is late.
-                let _ = sender.send((index, answer));
+                let _ = sender.send((index, reply));
             };
             thread::Builder::new()
-                .spawn(ask)
+                .spawn(query)
                 .context("cannot spawn a thread to query the status")?;
         }
         drop(sender);
         let (mut results, mut deadline) = (Vec::new(), None::<Instant>);
         // Each thread ends by its own timeouts.
-        while let Some((index, answer)) = match deadline {
+        while let Some((index, reply)) = match deadline {
             Some(at) => receiver.recv_timeout(at.saturating_duration_since(Instant::now())).ok(),
             None => receiver.recv().ok(),
         } {
-            if answer.as_ref().is_ok_and(|answer| !answer.report.shards.is_empty()) {
+            if reply.as_ref().is_ok_and(|reply| !reply.report.shards.is_empty()) {
                 deadline.get_or_insert_with(|| Instant::now() + GRACE);
             }
-            results.push((index, answer));
+            results.push((index, reply));
         }
         results.sort_by_key(|(index, _)| *index);
-        let errors = results.iter().filter_map(|(_, answer)| answer.as_ref().err());
+        let errors = results.iter().filter_map(|(_, reply)| reply.as_ref().err());
         let failures: Vec<String> = errors.map(|error| format!("{error:#}")).collect();
-        let answers = results.into_iter().rev().filter_map(|(_, answer)| answer.ok());
-        answers.max_by_key(|answer| answer.report.recency()).ok_or_else(|| no_answer(&failures))
+        let replies = results.into_iter().rev().filter_map(|(_, reply)| reply.ok());
+        replies.max_by_key(|reply| reply.report.recency()).ok_or_else(|| no_status_error(&failures))
     }
 
     /// Returns the raw status document from the first address that replies.
-    fn document(&self, patience: Duration) -> anyhow::Result<Value> {
+    fn document(&self, timeout: Duration) -> anyhow::Result<Value> {
         let mut failures = Vec::new();
         for address in &self.addresses {
-            match self.ask(address, patience) {
+            match self.query(address, timeout) {
                 Ok(document) => return Ok(document),
                 Err(error) => failures.push(format!("{error:#}")),
             }
         }
-        Err(no_answer(&failures))
+        Err(no_status_error(&failures))
     }
 
     /// The addresses to query, in order.
@@ -225,37 +226,37 @@ impl Source {
     pub(crate) fn text(
         &self,
         address: &str,
-        patience: Duration,
+        timeout: Duration,
         at_sentinel: &[&str],
         at_node: &[&str],
     ) -> Result<String, ClientError> {
-        let mut client = crate::client::connect(address, patience)?;
-        let mut answer = client.text(at_sentinel);
-        if matches!(&answer, Err(error) if is_refusal(error, &["NOAUTH"])) {
+        let mut client = crate::client::connect(address, timeout)?;
+        let mut reply = client.text(at_sentinel);
+        if matches!(&reply, Err(error) if is_refusal(error, &["NOAUTH"])) {
             self.log_in(&mut client)?;
-            answer = client.text(at_sentinel);
+            reply = client.text(at_sentinel);
         }
-        if matches!(&answer, Err(error) if is_refusal(error, &["ERR unknown command"])) {
+        if matches!(&reply, Err(error) if is_refusal(error, &["ERR unknown command"])) {
             self.access.log_in(&mut client)?;
-            answer = client.text(at_node);
+            reply = client.text(at_node);
         }
-        answer
+        reply
     }
 
     /// Fetches the status from a sentinel or a node.
-    fn ask(&self, address: &str, patience: Duration) -> anyhow::Result<Value> {
-        let question = (["SENTINEL", "SLOTWARD-STATUS"], ["SLOTWARD", "STATUS"]);
-        let answer = self.text(address, patience, &question.0, &question.1);
+    fn query(&self, address: &str, timeout: Duration) -> anyhow::Result<Value> {
+        let commands = (["SENTINEL", "SLOTWARD-STATUS"], ["SLOTWARD", "STATUS"]);
+        let reply = self.text(address, timeout, &commands.0, &commands.1);
         // Non-Slotward servers, standalone nodes, and nodes whose sentinels are down.
         let alone = ["ERR unknown", "ERR this node has no sentinels", "NOQUORUM"];
-        if let Err(error) = &answer
+        if let Err(error) = &reply
             && is_refusal(error, &alone)
         {
-            let mut document = bare::document(&self.access.through(vec![address.to_owned()]))?;
+            let mut document = bare::document(&self.access.with_seeds(vec![address.to_owned()]))?;
             document["sentinels_silent"] = is_refusal(error, &["NOQUORUM"]).into();
             return Ok(document);
         }
-        serde_json::from_str(&answer?)
+        serde_json::from_str(&reply?)
             .with_context(|| format!("{address} returned an invalid status"))
     }
 
@@ -264,14 +265,14 @@ impl Source {
         if let Some(password) = &self.sentinel_password {
             return client.call(&["AUTH", password]).map(drop);
         }
-        match (self.access.log_in(client), self.access.identity()) {
+        match (self.access.log_in(client), self.access.credentials()) {
             (Err(_), (Some(_), Some(password))) => client.call(&["AUTH", password]).map(drop),
             (outcome, _) => outcome,
         }
     }
 }
 
-fn no_answer(failures: &[String]) -> anyhow::Error {
+fn no_status_error(failures: &[String]) -> anyhow::Error {
     let failures = failures.join("; ");
     anyhow!("cannot read the cluster's state: {failures}. Specify a node with --cluster HOST:PORT")
 }
@@ -284,7 +285,7 @@ pub(crate) fn sentinel_addresses(setting: &str) -> impl Iterator<Item = String> 
 }
 
 /// Whether this is an error reply with one of these prefixes.
-fn is_refusal(error: &ClientError, beginnings: &[&str]) -> bool {
+fn is_refusal(error: &ClientError, prefixes: &[&str]) -> bool {
     let ClientError::Refused(_, text) = error else { return false };
-    beginnings.iter().any(|beginning| text.starts_with(beginning))
+    prefixes.iter().any(|prefix| text.starts_with(prefix))
 }

@@ -2,7 +2,7 @@
 
 use comfy_table::{CellAlignment, Table, presets};
 
-use super::figures::Figures;
+use super::node_stats::NodeStats;
 use super::report::{MoveReport, NodeReport, Report, ShardReport, TakeoverReport};
 
 /// A column: its title, whether it is numeric, and whether it needs `--wide`.
@@ -38,18 +38,18 @@ pub(super) fn render(report: &Report, wide: bool, now: u64) -> String {
     table.set_header(select(COLUMNS.iter().map(|column| column.0.to_owned()).collect()));
     for shard in &report.shards {
         for (index, node) in shard.members.iter().enumerate() {
-            let about_shard = match index {
-                0 => [named(shard), slot_ranges(&shard.slots), shard.epoch.to_string()],
+            let shard_cells = match index {
+                0 => [shard_label(shard), slot_ranges(&shard.slots), shard.epoch.to_string()],
                 _ => Default::default(),
             };
             table.add_row(select(
-                [about_shard.to_vec(), about_node(node, &node.role, now)].concat(),
+                [shard_cells.to_vec(), node_cells(node, &node.role, now)].concat(),
             ));
         }
     }
     for node in &report.unassigned {
-        let about_shard = ["-".to_owned(), String::new(), String::new()];
-        table.add_row(select([about_shard.to_vec(), about_node(node, "unassigned", now)].concat()));
+        let shard_cells = ["-".to_owned(), String::new(), String::new()];
+        table.add_row(select([shard_cells.to_vec(), node_cells(node, "unassigned", now)].concat()));
     }
     for (position, index) in (0..COLUMNS.len()).filter(shown).enumerate() {
         if COLUMNS[index].1
@@ -68,7 +68,7 @@ pub(super) fn render(report: &Report, wide: bool, now: u64) -> String {
 fn notes(report: &Report, now: u64) -> Vec<String> {
     let mut lines = Vec::new();
     for node in report.nodes() {
-        let Figures { link_error, silent, open_slots, .. } = &node.figures;
+        let NodeStats { link_error, silent, open_slots, .. } = &node.figures;
         if let Some(why) = link_error {
             lines.push(format!("{}: the link to its master is down: {why}", node.address));
         }
@@ -114,14 +114,14 @@ fn last_failover(shard: &ShardReport) -> Option<String> {
 }
 
 /// The shard's name, with its state unless that is `ok`.
-fn named(shard: &ShardReport) -> String {
+fn shard_label(shard: &ShardReport) -> String {
     match shard.state.as_str() {
         "ok" => shard.name.clone(),
         state => format!("{} ({state})", shard.name),
     }
 }
 
-fn about_node(node: &NodeReport, role: &str, now: u64) -> Vec<String> {
+fn node_cells(node: &NodeReport, role: &str, now: u64) -> Vec<String> {
     let number = |number: Option<u64>| number.map_or_else(String::new, |n| n.to_string());
     let state = match (role, node.state.as_str(), node.link.as_deref()) {
         ("replica", "online", Some(link)) => format!("link {link}"),

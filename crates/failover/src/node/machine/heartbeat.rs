@@ -3,7 +3,7 @@
 use slotward_topology::Features;
 use slotward_types::{Epoch, Millis};
 
-use super::{Acting, NodeMachine};
+use super::{NodeMachine, RoleState};
 use crate::message::{Heartbeat, History, LeasePing, LinkState, ToSentinel};
 use crate::node::{DataPlane, NodeEffect};
 
@@ -12,7 +12,7 @@ const SENT_MAX: usize = 256;
 
 impl NodeMachine {
     /// Triggers a heartbeat on a new master's first write, so that the sentinels can timestamp it.
-    pub(super) fn notice_first_write(&mut self, now: Millis, data: DataPlane) {
+    pub(super) fn detect_first_write(&mut self, now: Millis, data: DataPlane) {
         if self
             .first_write
             .take_if(|first| data.written > first.written || now >= first.until)
@@ -22,13 +22,18 @@ impl NodeMachine {
         }
     }
 
-    pub(super) fn beat(&mut self, now: Millis, data: DataPlane, effects: &mut Vec<NodeEffect>) {
+    pub(super) fn send_heartbeat(
+        &mut self,
+        now: Millis,
+        data: DataPlane,
+        effects: &mut Vec<NodeEffect>,
+    ) {
         if now < self.beat_at && !self.beat_now {
             return;
         }
         self.beat_now = false;
         self.beat_at = now + self.timing.heartbeat;
-        if let Acting::Master(master) = &self.acting {
+        if let RoleState::Master(master) = &self.acting {
             effects.push(NodeEffect::PingReplicas(LeasePing {
                 from: self.member(),
                 epoch: master.epoch,
@@ -48,9 +53,9 @@ impl NodeMachine {
     }
 
     fn heartbeat(&self, now: Millis, data: DataPlane) -> Heartbeat {
-        let link = match (&self.acting, &self.loss) {
-            (Acting::Replica { link, .. }, _) => *link,
-            (Acting::Halted { .. }, Some(loss)) if loss.gone => LinkState::Gone,
+        let link = match (&self.acting, &self.lost_link) {
+            (RoleState::Replica { link, .. }, _) => *link,
+            (RoleState::Halted { .. }, Some(loss)) if loss.gone => LinkState::Gone,
             _ => LinkState::None,
         };
         let shard = self.shard().map(|shard| shard.id);

@@ -3,7 +3,7 @@
 use slotward_topology::{NodeKind, Released};
 use slotward_types::Millis;
 
-use super::{Acting, NodeMachine};
+use super::{NodeMachine, RoleState};
 use crate::node::NodeEffect;
 
 impl NodeMachine {
@@ -15,7 +15,7 @@ impl NodeMachine {
 
     /// Whether another node must register first: the group is being taken over again, and this
     /// node's state is from a removed shard. The first node to register becomes master.
-    pub(super) fn comes_back_too_early(&self) -> bool {
+    pub(super) fn must_defer_registration(&self) -> bool {
         let (NodeKind::Plain { group }, Some(topology)) =
             (&self.config.registration.kind, &self.topology)
         else {
@@ -38,7 +38,7 @@ impl NodeMachine {
         }
         // The I/O layer replies to the commands executed under the lease before giving it up.
         self.announced = None;
-        self.acting = Acting::Released;
+        self.acting = RoleState::Released;
         effects.push(NodeEffect::Release(released));
     }
 }
@@ -47,7 +47,7 @@ impl NodeMachine {
 mod tests {
     use std::sync::Arc;
 
-    use slotward_topology::{ForClients, FormerMaster, Member, ShardId, Topology};
+    use slotward_topology::{ClientEndpoints, FormerMaster, Member, ShardId, Topology};
     use slotward_types::{Epoch, Incarnation, NodeId, ReplId, ReplOffset};
 
     use super::*;
@@ -79,7 +79,7 @@ mod tests {
             kind: NodeKind::Plain { group: NAME.to_owned() },
             zone: String::new(),
             priority: 100,
-            for_clients: ForClients::default(),
+            for_clients: ClientEndpoints::default(),
         }
     }
 
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_master_that_serves_goes_on_without_a_pause() {
+    fn serving_master_continues_without_a_pause() {
         let mut case = Case::new(2);
         assert!(case.0.serving().is_some());
         let released = case.release(2);
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_learns_of_its_promotion_and_the_release_at_once_keeps_its_promises() {
+    fn node_promoted_and_released_at_once_keeps_its_promises() {
         let mut case = Case::new(1);
         let ping =
             LeasePing { from: run(1), epoch: Epoch(1), sent: Millis(1), lease: Millis(1000) };
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_was_away_is_not_the_first_to_register() {
+    fn returning_node_does_not_register_first() {
         for (shard, registers) in [(None, true), (Some(ShardId(1)), false)] {
             let mut topology = Topology { version: 7, ..Topology::default() };
             topology.unmanaged.claimed.insert(NAME.to_owned());

@@ -10,7 +10,7 @@ use crate::plant::{Plant, planted};
 
 impl NodeMachine {
     /// Rule 1: whether the current state is durable.
-    pub(super) fn is_kept(&self) -> bool {
+    pub(super) fn is_durable(&self) -> bool {
         self.durable == self.wanted || planted(Plant::EpochNotDurable)
     }
 
@@ -49,7 +49,7 @@ impl NodeMachine {
     }
 
     /// Whether `state` is new and must be persisted.
-    pub(super) fn has_to_keep(&self, state: NodeState) -> bool {
+    pub(super) fn must_persist(&self, state: NodeState) -> bool {
         let withdrawn = planted(Plant::ConsentWithdrawn)
             && self.wanted.shard == state.shard
             && self.wanted.epoch > state.epoch;
@@ -66,7 +66,7 @@ impl NodeMachine {
         let Some(shard) = topology.shard_of(self.me()) else { return };
         let others = shard.replicas().filter(|&node| node != ack.from.node);
         let others = others.filter_map(|node| topology.nodes.get(&node)).map(|node| node.member());
-        effects.extend(others.map(|from| NodeEffect::AnswerMaster(LeaseAck { from, ..ack })));
+        effects.extend(others.map(|from| NodeEffect::ReplyToMaster(LeaseAck { from, ..ack })));
     }
 }
 

@@ -3,7 +3,7 @@
 use slotward_topology::ShardId;
 use slotward_types::{Epoch, Millis};
 
-use super::{Acting, NodeMachine};
+use super::{NodeMachine, RoleState};
 use crate::entry::Entry;
 use crate::message::{FailoverMode, FailoverRequest, ToSentinel};
 use crate::node::{NodeEffect, ProposalId};
@@ -16,12 +16,12 @@ const STEP_BACK_WAIT: Millis = Millis(1000);
 pub(super) struct Stopping {
     pub(super) began: Millis,
     /// The last request sent to the sentinels, and its time.
-    pub(super) asked: Option<(Before, Millis)>,
+    pub(super) last_request: Option<(StopPrecondition, Millis)>,
 }
 
 /// The step that must complete before the node can stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Before {
+pub(super) enum StopPrecondition {
     /// Nothing.
     Nothing,
     /// Promotion of a successor. The node is a master, or has just consented to the handover.
@@ -35,11 +35,11 @@ impl NodeMachine {
     /// in-sync set. The process may exit after that, or on timeout.
     pub(super) fn stop(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
         let Some(stopping) = self.stopping.filter(|_| !self.stopped) else { return };
-        let patience = Millis(self.timing.heartbeat.0 * 5);
-        let before = self.before_stop(now, stopping);
-        let asked = |(what, at)| what == before && now.since(at) < patience;
-        let ask = match before {
-            Before::Nothing => {
+        let retry_interval = Millis(self.timing.heartbeat.0 * 5);
+        let precondition = self.stop_precondition(now, stopping);
+        let is_recent = |(what, at)| what == precondition && now.since(at) < retry_interval;
+        let effect = match precondition {
+            StopPrecondition::Nothing => {
                 // Stop announcing leases. The data plane gives up its current lease as part of
                 // stopping.
                 self.announced = None;
@@ -47,45 +47,49 @@ impl NodeMachine {
                 effects.push(NodeEffect::Stop);
                 return;
             }
-            _ if stopping.asked.is_some_and(asked) => return,
-            Before::HandOver(shard, epoch) => {
+            _ if stopping.last_request.is_some_and(is_recent) => return,
+            StopPrecondition::HandOver(shard, epoch) => {
                 let mode = FailoverMode::HandOver;
                 let request = FailoverRequest { shard, epoch, to: None, mode };
                 NodeEffect::Broadcast(ToSentinel::Failover(request))
             }
-            Before::StepBack => {
+            StopPrecondition::StepBack => {
                 let id = ProposalId(self.next_id());
                 NodeEffect::Propose(id, Entry::StepBack { node: self.member() })
             }
         };
-        self.stopping = Some(Stopping { asked: Some((before, now)), ..stopping });
-        effects.push(ask);
+        self.stopping = Some(Stopping { last_request: Some((precondition, now)), ..stopping });
+        effects.push(effect);
     }
 
-    fn before_stop(&self, now: Millis, stopping: Stopping) -> Before {
+    fn stop_precondition(&self, now: Millis, stopping: Stopping) -> StopPrecondition {
         let waited = now.since(stopping.began);
         let Some((topology, shard)) = self.topology.as_ref().zip(self.shard()) else {
-            return Before::Nothing;
+            return StopPrecondition::Nothing;
         };
         if shard.master != self.member() {
             let listed = shard.in_sync.members.contains(&self.member());
             let reachable = !self.sentinels.is_empty() && waited < STEP_BACK_WAIT;
-            return if listed && reachable { Before::StepBack } else { Before::Nothing };
+            return if listed && reachable {
+                StopPrecondition::StepBack
+            } else {
+                StopPrecondition::Nothing
+            };
         }
         let successor = match &self.acting {
             // A promotion requires a majority of sentinels.
-            Acting::Master(master) => {
+            RoleState::Master(master) => {
                 self.sentinels.len() >= self.majority()
                     && master.has_successor(now, topology, shard)
             }
             // Has consented, and waits for the log to name the successor.
-            Acting::Halted { .. } => true,
-            Acting::Replica { .. } | Acting::Unassigned | Acting::Released => false,
+            RoleState::Halted { .. } => true,
+            RoleState::Replica { .. } | RoleState::Unassigned | RoleState::Released => false,
         };
         if successor && waited < self.config.stop_wait {
-            Before::HandOver(shard.id, shard.epoch)
+            StopPrecondition::HandOver(shard.id, shard.epoch)
         } else {
-            Before::Nothing
+            StopPrecondition::Nothing
         }
     }
 }

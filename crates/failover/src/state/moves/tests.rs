@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use slotward_topology::{ForClients, NodeKind, ShardId};
+use slotward_topology::{ClientEndpoints, NodeKind, ShardId};
 use slotward_types::{Incarnation, NodeId};
 
 use super::*;
@@ -38,7 +38,7 @@ impl Log {
                 kind: NodeKind::Cluster,
                 zone: String::new(),
                 priority: 100,
-                for_clients: ForClients::default(),
+                for_clients: ClientEndpoints::default(),
             }));
             log.ok(Entry::Meet { by: run(1).node, host: "127.0.0.1".to_owned(), port: 7001 });
             let port = 7000 + u16::from(number);
@@ -118,7 +118,10 @@ fn a_commit_changes_the_owner() {
     log.ok(log.commit(2, B, A));
     assert_eq!(log.0.moves.arrived_at(MoveId(1), B), Some(&ranges(15, 19)));
     assert_eq!(log.0.moves.arrived_at(MoveId(2), A), Some(&ranges(10, 14)));
-    log.ok(Entry::DelSlots { node: run(2), slots: ranges(0, 199).common(&log.0.shards[&B].slots) });
+    log.ok(Entry::DelSlots {
+        node: run(2),
+        slots: ranges(0, 199).intersection(&log.0.shards[&B].slots),
+    });
     assert_eq!(log.0.moves.arrived_at(MoveId(1), B), None, "given up altogether");
 }
 
@@ -134,7 +137,7 @@ fn an_emptied_master_follows_with_its_replicas() {
 }
 
 #[test]
-fn what_cannot_begin() {
+fn invalid_moves_are_rejected() {
     let mut log = Log::new();
     log.ok(log.begin(ranges(10, 19), A, B));
     let (a, b) = (log.epoch(A), log.epoch(B));

@@ -133,7 +133,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_decimal_is_the_double_that_its_text_is(
+        fn to_f64_matches_parsing_the_text(
             text in "-?(0|[1-9][0-9]{0,7})\\.[0-9]{1,9}",
         ) {
             if let Some(decimal) = Decimal::parse(text.as_bytes()) {

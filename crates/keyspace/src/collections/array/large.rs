@@ -29,7 +29,7 @@ impl Clone for Large {
     }
 }
 
-fn place_of(index: u64) -> (u64, u16) {
+fn split_index(index: u64) -> (u64, u16) {
     (index / SLICE_SIZE, (index % SLICE_SIZE) as u16)
 }
 
@@ -53,13 +53,13 @@ impl Large {
     }
 
     pub(super) fn get(&self, index: u64) -> Option<ArrayElement<'_>> {
-        let (number, offset) = place_of(index);
+        let (number, offset) = split_index(index);
         self.slices.get(&number)?.get(offset)
     }
 
     /// Sets the element at `index` and returns the previous one.
     pub(super) fn set(&mut self, index: u64, word: Word) -> Option<Word> {
-        let (number, offset) = place_of(index);
+        let (number, offset) = split_index(index);
         self.bytes += word.heap_bytes();
         let Some(slice) = self.slices.get_mut(&number) else {
             self.slices.insert(number, Slice::One(offset, word));
@@ -78,7 +78,7 @@ impl Large {
 
     /// Removes and returns the element at `index`.
     pub(super) fn remove(&mut self, index: u64) -> Option<Word> {
-        let (number, offset) = place_of(index);
+        let (number, offset) = split_index(index);
         let slice = self.slices.get_mut(&number)?;
         let word = if slice.count() > 1 {
             let before = slice.own_bytes();
@@ -97,7 +97,7 @@ impl Large {
 
     /// Removes the elements in `low..=high` and returns their count.
     pub(super) fn remove_range(&mut self, low: u64, high: u64) -> u64 {
-        let ((first, low_offset), (last, high_offset)) = (place_of(low), place_of(high));
+        let ((first, low_offset), (last, high_offset)) = (split_index(low), split_index(high));
         let (mut removed, mut text_bytes) = (0, 0);
         let mut next = first;
         while let Some((&number, _)) = self.slices.range(next..=last).next() {
@@ -131,7 +131,7 @@ impl Large {
         descending: bool,
         visit: &mut dyn FnMut(u64, ArrayElement<'s>) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
-        let ((first, low_offset), (last, high_offset)) = (place_of(low), place_of(high));
+        let ((first, low_offset), (last, high_offset)) = (split_index(low), split_index(high));
         let mut slices = self.slices.range(first..=last);
         let mut one = |(number, slice): (&u64, &'s Slice)| {
             let from = if *number == first { low_offset } else { 0 };
@@ -146,7 +146,7 @@ impl Large {
 
     /// Recomputes the expected memory usage from scratch.
     #[cfg(test)]
-    pub(super) fn bytes_counted(&self) -> usize {
+    pub(super) fn recount_bytes(&self) -> usize {
         let of = |slice: &Slice| slice.own_bytes() + slice.text_bytes();
         size_of::<Large>()
             + self.slices.len() * SLICE_BYTES

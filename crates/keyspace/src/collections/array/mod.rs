@@ -29,15 +29,15 @@ const SMALL_BYTES_MAX: usize = 1024;
 /// A sparse array. See the module.
 #[derive(Debug, Clone)]
 pub struct Array {
-    form: Form,
+    repr: Repr,
     /// Index of the last append, or `NO_CURSOR`.
     cursor: u64,
 }
 
-const NOWHERE: u64 = u64::MAX;
+const NO_CURSOR: u64 = u64::MAX;
 
 #[derive(Debug, Clone)]
-enum Form {
+enum Repr {
     /// Index/element pairs in ascending index order. An index is bit-cast to `i64` for packing.
     Small(Pack),
     Large(Box<Large>),
@@ -77,14 +77,14 @@ impl Array {
 
     /// An empty array.
     pub fn new() -> Array {
-        Array { form: Form::Small(Pack::new()), cursor: NOWHERE }
+        Array { repr: Repr::Small(Pack::new()), cursor: NO_CURSOR }
     }
 
     /// Number of occupied indexes.
     pub fn count(&self) -> u64 {
-        match &self.form {
-            Form::Small(pack) => pack.len() as u64 / 2,
-            Form::Large(large) => large.count(),
+        match &self.repr {
+            Repr::Small(pack) => pack.len() as u64 / 2,
+            Repr::Large(large) => large.count(),
         }
     }
 
@@ -95,21 +95,21 @@ impl Array {
 
     /// The highest occupied index plus one.
     pub fn len(&self) -> u64 {
-        let last = match &self.form {
-            Form::Small(pack) => Places(pack).last().map(|(index, _)| index),
-            Form::Large(large) => large.last(),
+        let last = match &self.repr {
+            Repr::Small(pack) => PackedPairs(pack).last().map(|(index, _)| index),
+            Repr::Large(large) => large.last(),
         };
         last.map_or(0, |index| index + 1)
     }
 
     /// The element at an index.
     pub fn get(&self, index: u64) -> Option<ArrayElement<'_>> {
-        match &self.form {
-            Form::Small(pack) => {
-                let at = Places(pack).find(index).ok()?;
+        match &self.repr {
+            Repr::Small(pack) => {
+                let at = PackedPairs(pack).find(index).ok()?;
                 Some(pack.read(pack.skip(at)).0.into())
             }
-            Form::Large(large) => large.get(index),
+            Repr::Large(large) => large.get(index),
         }
     }
 
@@ -120,17 +120,17 @@ impl Array {
     pub fn set(&mut self, index: u64, text: &[u8]) -> bool {
         assert!(index <= Array::INDEX_MAX, "array index {index} out of range");
         assert!(text.len() <= Array::ELEMENT_BYTES_MAX, "element too large: {} bytes", text.len());
-        if let Form::Small(pack) = &mut self.form {
+        if let Repr::Small(pack) = &mut self.repr {
             let pair = [Item::Int(index as i64), Item::of(text)];
-            let place = Places(pack).find(index);
-            let count = pack.len() / 2 + usize::from(place.is_err());
+            let position = PackedPairs(pack).find(index);
+            let count = pack.len() / 2 + usize::from(position.is_err());
             let bytes = pack.end() + codec::encoded_len(pair[0]) + codec::encoded_len(pair[1]);
             if count <= SMALL_COUNT_MAX && bytes <= SMALL_BYTES_MAX {
-                match place {
+                match position {
                     Ok(at) => pack.replace(pack.skip(at), pair[1]),
                     Err(at) => pack.insert(at, &pair),
                 }
-                return place.is_err();
+                return position.is_err();
             }
         }
         self.large().set(index, Word::new(text)).is_none()
@@ -138,30 +138,31 @@ impl Array {
 
     /// Removes the element at `index`. Returns whether it existed.
     pub fn remove(&mut self, index: u64) -> bool {
-        match &mut self.form {
-            Form::Small(pack) => {
-                let place = Places(pack).find(index);
-                if let Ok(at) = place {
+        match &mut self.repr {
+            Repr::Small(pack) => {
+                let position = PackedPairs(pack).find(index);
+                if let Ok(at) = position {
                     pack.remove(at, 2);
                 }
-                place.is_ok()
+                position.is_ok()
             }
-            Form::Large(large) => large.remove(index).is_some(),
+            Repr::Large(large) => large.remove(index).is_some(),
         }
     }
 
     /// Removes the elements in `low..=high` and returns their count.
     pub fn remove_range(&mut self, low: u64, high: u64) -> u64 {
         assert!(low <= high, "invalid range from {low} to {high}");
-        match &mut self.form {
-            Form::Small(pack) => {
-                let begin = Places(pack).find(low).unwrap_or_else(|at| at);
-                let found = Places(pack).starting_at(begin).take_while(|(index, _)| *index <= high);
+        match &mut self.repr {
+            Repr::Small(pack) => {
+                let begin = PackedPairs(pack).find(low).unwrap_or_else(|at| at);
+                let found =
+                    PackedPairs(pack).starting_at(begin).take_while(|(index, _)| *index <= high);
                 let count = found.count();
                 pack.remove(begin, 2 * count);
                 count as u64
             }
-            Form::Large(large) => large.remove_range(low, high),
+            Repr::Large(large) => large.remove_range(low, high),
         }
     }
 
@@ -174,10 +175,11 @@ impl Array {
         visit: &mut dyn FnMut(u64, ArrayElement<'s>) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         let (low, high, descending) = (from.min(to), from.max(to), from > to);
-        match &self.form {
-            Form::Small(pack) => {
-                let begin = Places(pack).find(low).unwrap_or_else(|at| at);
-                let found = Places(pack).starting_at(begin).take_while(|(index, _)| *index <= high);
+        match &self.repr {
+            Repr::Small(pack) => {
+                let begin = PackedPairs(pack).find(low).unwrap_or_else(|at| at);
+                let found =
+                    PackedPairs(pack).starting_at(begin).take_while(|(index, _)| *index <= high);
                 let mut one = |(index, item): (u64, Item<'s>)| visit(index, item.into());
                 if descending {
                     let found: Vec<_> = found.collect();
@@ -187,7 +189,7 @@ impl Array {
                     found.try_for_each(&mut one)
                 }
             }
-            Form::Large(large) => large.visit(low, high, descending, visit),
+            Repr::Large(large) => large.visit(low, high, descending, visit),
         }
     }
 
@@ -203,7 +205,7 @@ impl Array {
 
     /// Index of the last append, if any.
     pub fn cursor(&self) -> Option<u64> {
-        (self.cursor != NOWHERE).then_some(self.cursor)
+        (self.cursor != NO_CURSOR).then_some(self.cursor)
     }
 
     /// Sets the index of the last append.
@@ -212,7 +214,7 @@ impl Array {
     /// If `cursor` exceeds [`Array::INDEX_MAX`].
     pub fn set_cursor(&mut self, cursor: Option<u64>) {
         assert!(cursor.is_none_or(|at| at <= Array::INDEX_MAX), "cursor {cursor:?} out of range");
-        self.cursor = cursor.unwrap_or(NOWHERE);
+        self.cursor = cursor.unwrap_or(NO_CURSOR);
     }
 
     /// Index of the next append; `None` if it would exceed the maximum.
@@ -232,8 +234,8 @@ impl Array {
         let next = self.cursor().map(|at| at + 1);
         // A partly filled ring is just a shorter array and needs no change. One that has wrapped
         // around must be unrolled before it can grow.
-        let is_rolled = next.is_some_and(|next| next < len);
-        if size >= len && (size == len || !is_rolled) {
+        let has_wrapped = next.is_some_and(|next| next < len);
+        if size >= len && (size == len || !has_wrapped) {
             return;
         }
         let mut at = self.cursor().map_or(len - 1, |at| at % len);
@@ -263,32 +265,32 @@ impl Array {
 
     /// Heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
-        match &self.form {
-            Form::Small(pack) => pack.allocated(),
-            Form::Large(large) => large.heap_bytes(),
+        match &self.repr {
+            Repr::Small(pack) => pack.allocated(),
+            Repr::Large(large) => large.heap_bytes(),
         }
     }
 
     /// Computes layout statistics by scanning every slice.
     pub fn layout(&self) -> ArrayLayout {
         let mut layout = ArrayLayout { slice_size: SLICE_SIZE, ..ArrayLayout::default() };
-        let (mut places, mut dense, mut sparse) = (0, 0, 0);
-        match &self.form {
+        let (mut cells, mut dense, mut sparse) = (0, 0, 0);
+        match &self.repr {
             // Report a small array as the equivalent sparse slices.
-            Form::Small(pack) => {
+            Repr::Small(pack) => {
                 let mut before = None;
-                for (index, _) in Places(pack).starting_at(pack.start()) {
+                for (index, _) in PackedPairs(pack).starting_at(pack.start()) {
                     layout.sparse_slices += u64::from(before != Some(index / SLICE_SIZE));
                     before = Some(index / SLICE_SIZE);
                     sparse += 1;
                 }
             }
-            Form::Large(large) => {
+            Repr::Large(large) => {
                 for slice in large.slices() {
                     match slice.window() {
                         Some(size) => {
                             layout.dense_slices += 1;
-                            places += size;
+                            cells += size;
                             dense += slice.count();
                         }
                         None => {
@@ -301,32 +303,32 @@ impl Array {
         }
         let per = |sum: usize, count: f64| if count == 0.0 { 0.0 } else { sum as f64 / count };
         layout.slices = layout.dense_slices + layout.sparse_slices;
-        layout.dense_size = per(places, layout.dense_slices as f64);
-        layout.dense_fill = per(dense, places as f64);
+        layout.dense_size = per(cells, layout.dense_slices as f64);
+        layout.dense_fill = per(dense, cells as f64);
         layout.sparse_size = per(sparse, layout.sparse_slices as f64);
         layout
     }
 
     /// Converts to the large encoding if necessary and returns it.
     fn large(&mut self) -> &mut Large {
-        if let Form::Small(pack) = &self.form {
+        if let Repr::Small(pack) = &self.repr {
             let mut large = Large::default();
-            for (index, item) in Places(pack).starting_at(pack.start()) {
+            for (index, item) in PackedPairs(pack).starting_at(pack.start()) {
                 large.set(index, item.with_bytes(Word::new));
             }
-            self.form = Form::Large(Box::new(large));
+            self.repr = Repr::Large(Box::new(large));
         }
-        match &mut self.form {
-            Form::Large(large) => large,
-            Form::Small(_) => unreachable!("converted above"),
+        match &mut self.repr {
+            Repr::Large(large) => large,
+            Repr::Small(_) => unreachable!("converted above"),
         }
     }
 }
 
 /// Indexes and elements in a packed sequence.
-struct Places<'a>(&'a Pack);
+struct PackedPairs<'a>(&'a Pack);
 
-impl<'a> Places<'a> {
+impl<'a> PackedPairs<'a> {
     /// Returns the offset of `index`, or `Err` with its insertion point.
     fn find(&self, index: u64) -> Result<usize, usize> {
         let (pack, end) = (self.0, self.0.end());
@@ -348,7 +350,7 @@ impl<'a> Places<'a> {
             if at >= pack.end() {
                 return None;
             }
-            let (index, value_at) = Places(pack).index_at(at);
+            let (index, value_at) = PackedPairs(pack).index_at(at);
             let (item, next) = pack.read(value_at);
             at = next;
             Some((index, item))

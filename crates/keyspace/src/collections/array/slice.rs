@@ -42,7 +42,7 @@ pub(super) struct Sparse {
 pub(super) struct Dense {
     base: u16,
     count: u16,
-    places: Vec<Option<Word>>,
+    cells: Vec<Option<Word>>,
 }
 
 // The memory footprint of large arrays depends on this.
@@ -61,7 +61,7 @@ impl Slice {
     /// Number of cells, if the slice is dense.
     pub(super) fn window(&self) -> Option<usize> {
         match self {
-            Slice::Dense(dense) => Some(dense.places.len()),
+            Slice::Dense(dense) => Some(dense.cells.len()),
             _ => None,
         }
     }
@@ -92,7 +92,7 @@ impl Slice {
             }
             Slice::Dense(dense) => {
                 let at = offset.checked_sub(dense.base)?;
-                dense.places.get(usize::from(at))?.as_ref().map(Word::element)
+                dense.cells.get(usize::from(at))?.as_ref().map(Word::element)
             }
         }
     }
@@ -105,9 +105,9 @@ impl Slice {
             return Some(std::mem::replace(old, word));
         }
         if let Slice::Dense(dense) = self
-            && let Some(place) = dense.place_mut(offset)
+            && let Some(cell) = dense.cell_mut(offset)
         {
-            let old = place.replace(word);
+            let old = cell.replace(word);
             dense.count += u16::from(old.is_none());
             return old;
         }
@@ -117,7 +117,7 @@ impl Slice {
                 Err(at) => sparse.insert(at, offset, word),
             }
             if is_dense(self.span(), self.count()) {
-                self.spread();
+                self.make_dense();
             }
             return None;
         }
@@ -127,15 +127,15 @@ impl Slice {
         let is_window = matches!(self, Slice::Dense(_));
         let factor = if is_window { SPARSE_BEYOND } else { DENSE_FROM };
         if span > factor * (self.count() + 1) {
-            self.list();
+            self.make_sparse();
             return self.set(offset, word);
         }
         if !is_window {
-            self.spread();
+            self.make_dense();
         }
         let Slice::Dense(dense) = self else { unreachable!("converted to dense above") };
-        dense.reach(offset);
-        *dense.place_mut(offset).expect("the window covers the offset") = Some(word);
+        dense.extend_to(offset);
+        *dense.cell_mut(offset).expect("the window covers the offset") = Some(word);
         dense.count += 1;
         None
     }
@@ -156,18 +156,18 @@ impl Slice {
                 let at = sparse.offsets.binary_search(&offset).ok()?;
                 sparse.offsets.remove(at);
                 let word = sparse.words.remove(at);
-                give_back(&mut sparse.offsets);
-                give_back(&mut sparse.words);
+                shrink_excess(&mut sparse.offsets);
+                shrink_excess(&mut sparse.words);
                 word
             }
             Slice::Dense(dense) => {
-                let word = dense.place_mut(offset)?.take()?;
+                let word = dense.cell_mut(offset)?.take()?;
                 dense.count -= 1;
                 dense.trim();
                 word
             }
         };
-        self.settle();
+        self.reencode();
         Some(word)
     }
 
@@ -196,13 +196,13 @@ impl Slice {
                 if sparse.offsets.is_empty() {
                     return None;
                 }
-                give_back(&mut sparse.offsets);
-                give_back(&mut sparse.words);
+                shrink_excess(&mut sparse.offsets);
+                shrink_excess(&mut sparse.words);
             }
             Slice::Dense(dense) => {
-                let (begin, end) = dense.places_between(low, high);
-                for place in &mut dense.places[begin..end] {
-                    if let Some(word) = place.take() {
+                let (begin, end) = dense.cell_range(low, high);
+                for cell in &mut dense.cells[begin..end] {
+                    if let Some(word) = cell.take() {
                         dense.count -= 1;
                         removed(word);
                     }
@@ -213,7 +213,7 @@ impl Slice {
                 dense.trim();
             }
         }
-        self.settle();
+        self.reencode();
         Some(self)
     }
 
@@ -242,16 +242,16 @@ impl Slice {
                 }
             }
             Slice::Dense(dense) => {
-                let (begin, end) = dense.places_between(low, high);
-                let mut places = dense.places[begin..end].iter().enumerate();
-                let mut one = |(at, place): (usize, &'s Option<Word>)| match place {
+                let (begin, end) = dense.cell_range(low, high);
+                let mut cells = dense.cells[begin..end].iter().enumerate();
+                let mut one = |(at, cell): (usize, &'s Option<Word>)| match cell {
                     Some(word) => visit(dense.base + (begin + at) as u16, word.element()),
                     None => ControlFlow::Continue(()),
                 };
                 if descending {
-                    places.rev().try_for_each(one)
+                    cells.rev().try_for_each(one)
                 } else {
-                    places.try_for_each(&mut one)
+                    cells.try_for_each(&mut one)
                 }
             }
         }
@@ -264,7 +264,7 @@ impl Slice {
             Slice::Sparse(sparse) => {
                 size_of::<Sparse>() + sparse.offsets.capacity() * 2 + sparse.words.capacity() * 8
             }
-            Slice::Dense(dense) => size_of::<Dense>() + dense.places.capacity() * 8,
+            Slice::Dense(dense) => size_of::<Dense>() + dense.cells.capacity() * 8,
         }
     }
 
@@ -273,23 +273,23 @@ impl Slice {
         match self {
             Slice::One(_, word) => word.heap_bytes(),
             Slice::Sparse(sparse) => sparse.words.iter().map(Word::heap_bytes).sum(),
-            Slice::Dense(dense) => dense.places.iter().flatten().map(Word::heap_bytes).sum(),
+            Slice::Dense(dense) => dense.cells.iter().flatten().map(Word::heap_bytes).sum(),
         }
     }
 
     /// Switches to the appropriate encoding after a removal.
-    fn settle(&mut self) {
+    fn reencode(&mut self) {
         match self {
             Slice::One(..) => {}
-            Slice::Sparse(sparse) if sparse.words.len() == 1 => self.gather(),
+            Slice::Sparse(sparse) if sparse.words.len() == 1 => self.make_sparse_or_single(),
             Slice::Sparse(_) => {
                 if is_dense(self.span(), self.count()) {
-                    self.spread();
+                    self.make_dense();
                 }
             }
             Slice::Dense(_) => {
                 if self.count() == 1 || self.span() > SPARSE_BEYOND * self.count() {
-                    self.gather();
+                    self.make_sparse_or_single();
                 }
             }
         }
@@ -309,7 +309,7 @@ impl Slice {
             Slice::Sparse(sparse) => (sparse.offsets, sparse.words),
             Slice::Dense(dense) => {
                 let base = dense.base;
-                let found = dense.places.into_iter().enumerate();
+                let found = dense.cells.into_iter().enumerate();
                 let taken = found.filter_map(|(at, word)| Some((base + at as u16, word?)));
                 taken.unzip()
             }
@@ -317,14 +317,14 @@ impl Slice {
     }
 
     /// Converts to the sparse encoding.
-    fn list(&mut self) {
+    fn make_sparse(&mut self) {
         let (offsets, words) = self.take();
         *self = Slice::Sparse(Box::new(Sparse { offsets, words }));
     }
 
     /// Converts to the sparse or single-element encoding.
-    fn gather(&mut self) {
-        self.list();
+    fn make_sparse_or_single(&mut self) {
+        self.make_sparse();
         if let Slice::Sparse(sparse) = self
             && sparse.words.len() == 1
         {
@@ -334,15 +334,15 @@ impl Slice {
     }
 
     /// Converts to the dense encoding.
-    fn spread(&mut self) {
+    fn make_dense(&mut self) {
         let (offsets, words) = self.take();
         let (first, last) = (offsets[0], offsets[offsets.len() - 1]);
-        let mut places = Vec::new();
-        places.resize_with(usize::from(last - first) + 1, || None);
+        let mut cells = Vec::new();
+        cells.resize_with(usize::from(last - first) + 1, || None);
         for (offset, word) in offsets.iter().zip(words) {
-            places[usize::from(offset - first)] = Some(word);
+            cells[usize::from(offset - first)] = Some(word);
         }
-        *self = Slice::Dense(Box::new(Dense { base: first, count: offsets.len() as u16, places }));
+        *self = Slice::Dense(Box::new(Dense { base: first, count: offsets.len() as u16, cells }));
     }
 }
 
@@ -359,7 +359,7 @@ fn reserve<T>(items: &mut Vec<T>, more: usize) {
 }
 
 /// Shrinks the vector if less than half of its capacity is used.
-fn give_back<T>(items: &mut Vec<T>) {
+fn shrink_excess<T>(items: &mut Vec<T>) {
     if items.capacity() > 8 && items.len() < items.capacity() / 2 {
         items.shrink_to(items.len() + items.len() / 4);
     }
@@ -378,31 +378,31 @@ impl Dense {
     /// The offset one past the window's end.
     fn end(&self) -> u16 {
         // A slice covers 4096 offsets.
-        self.base + self.places.len() as u16
+        self.base + self.cells.len() as u16
     }
 
-    fn place_mut(&mut self, offset: u16) -> Option<&mut Option<Word>> {
-        self.places.get_mut(usize::from(offset.checked_sub(self.base)?))
+    fn cell_mut(&mut self, offset: u16) -> Option<&mut Option<Word>> {
+        self.cells.get_mut(usize::from(offset.checked_sub(self.base)?))
     }
 
     /// Returns the half-open range of cells for the offsets `low..=high`.
-    fn places_between(&self, low: u16, high: u16) -> (usize, usize) {
-        let begin = usize::from(low.saturating_sub(self.base)).min(self.places.len());
-        let end = usize::from((high + 1).saturating_sub(self.base)).min(self.places.len());
+    fn cell_range(&self, low: u16, high: u16) -> (usize, usize) {
+        let begin = usize::from(low.saturating_sub(self.base)).min(self.cells.len());
+        let end = usize::from((high + 1).saturating_sub(self.base)).min(self.cells.len());
         (begin, end.max(begin))
     }
 
     /// Extends the window to cover `offset`, which is outside it.
-    fn reach(&mut self, offset: u16) {
+    fn extend_to(&mut self, offset: u16) {
         if offset < self.base {
             let more = usize::from(self.base - offset);
-            reserve(&mut self.places, more);
-            self.places.splice(..0, std::iter::repeat_with(|| None).take(more));
+            reserve(&mut self.cells, more);
+            self.cells.splice(..0, std::iter::repeat_with(|| None).take(more));
             self.base = offset;
         } else {
             let more = usize::from(offset + 1 - self.end());
-            reserve(&mut self.places, more);
-            self.places.resize_with(self.places.len() + more, || None);
+            reserve(&mut self.cells, more);
+            self.cells.resize_with(self.cells.len() + more, || None);
         }
     }
 
@@ -411,14 +411,14 @@ impl Dense {
         if self.count == 0 {
             return;
         }
-        while let Some(None) = self.places.last() {
-            self.places.pop();
+        while let Some(None) = self.cells.last() {
+            self.cells.pop();
         }
-        let empty = self.places.iter().take_while(|place| place.is_none()).count();
+        let empty = self.cells.iter().take_while(|cell| cell.is_none()).count();
         if empty > 0 {
-            self.places.drain(..empty);
+            self.cells.drain(..empty);
             self.base += empty as u16;
         }
-        give_back(&mut self.places);
+        shrink_excess(&mut self.cells);
     }
 }

@@ -127,8 +127,8 @@ fn check(array: &Array, model: &Model, low: u64, high: u64) {
         let found = array.get(index).map(ArrayElement::to_vec);
         assert_eq!(found, model.get(&index).cloned());
     }
-    if let Form::Large(large) = &array.form {
-        assert_eq!(large.heap_bytes(), large.bytes_counted(), "the memory it says it takes");
+    if let Repr::Large(large) = &array.repr {
+        assert_eq!(large.heap_bytes(), large.recount_bytes(), "the memory it says it takes");
     }
     let layout = array.layout();
     let per_slice: std::collections::BTreeSet<u64> =
@@ -138,7 +138,7 @@ fn check(array: &Array, model: &Model, low: u64, high: u64) {
 
 proptest! {
     #[test]
-    fn it_is_a_sorted_map(
+    fn behaves_like_a_sorted_map(
         steps in prop::collection::vec(step(), 1..60),
         bounds in (index(), index()),
     ) {
@@ -154,7 +154,7 @@ proptest! {
     }
 
     #[test]
-    fn a_slice_changes_its_form_and_nothing_else(
+    fn slice_reencoding_preserves_contents(
         offsets in prop::collection::vec((0u64..SLICE_SIZE, any::<bool>()), 1..400),
         near in 1u64..SLICE_SIZE,
     ) {
@@ -191,7 +191,7 @@ fn numbers_and_short_texts_take_little_memory() {
 }
 
 #[test]
-fn memory_is_given_back() {
+fn memory_is_released() {
     let mut array = filled(0..100_000, |_| "a text that needs memory of its own".to_owned());
     assert_eq!(array.remove_range(10, 99_989), 99_980);
     assert_eq!(array.count(), 20);
@@ -203,7 +203,7 @@ fn memory_is_given_back() {
 }
 
 #[test]
-fn a_visit_stops_when_it_is_told_to() {
+fn visit_stops_on_break() {
     for array in [filled(0..5, |i| i.to_string()), filled(0..5000, |i| i.to_string())] {
         for (from, to, want) in [(1, 4, [1, 2]), (4, 1, [4, 3])] {
             let mut seen = Vec::new();
@@ -217,7 +217,7 @@ fn a_visit_stops_when_it_is_told_to() {
 }
 
 #[test]
-fn the_cursor_ends_behind_the_highest_index() {
+fn cursor_stops_at_the_maximum_index() {
     let mut array = Array::new();
     for (why, cursor, next, newest) in [
         ("nothing was appended", None, Some(0), None),

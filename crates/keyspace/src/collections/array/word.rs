@@ -19,7 +19,7 @@ use std::ptr::NonNull;
 
 use super::super::blob::Blob;
 use super::super::item::Item;
-use super::super::one_of::Part;
+use super::super::one_of::Taggable;
 use super::element::{ArrayElement, Decimal};
 
 const TAG: u64 = 0b11;
@@ -55,25 +55,25 @@ impl Word {
         if let Item::Int(number) = Item::of(text) {
             let shift = i64::BITS - INT_BITS;
             if number << shift >> shift == number {
-                return Word::of_bits((number as u64) << 2 | TAG_INT);
+                return Word::from_bits((number as u64) << 2 | TAG_INT);
             }
         }
         if let Some(decimal) = Decimal::parse(text) {
             let digits = (decimal.digits() as u64) << (SCALE_BITS + 2);
-            return Word::of_bits(digits | u64::from(decimal.places() - 1) << 2 | TAG_DECIMAL);
+            return Word::from_bits(digits | u64::from(decimal.places() - 1) << 2 | TAG_DECIMAL);
         }
         if text.len() <= INLINE_MAX {
             let mut bytes = [0; 8];
             bytes[TAG_BYTE] = (text.len() as u8) << 2 | TAG_TEXT as u8;
             bytes[TEXT_BYTE..TEXT_BYTE + text.len()].copy_from_slice(text);
-            return Word::of_bits(u64::from_ne_bytes(bytes));
+            return Word::from_bits(u64::from_ne_bytes(bytes));
         }
         let bits = Blob::copy_of(text).into_word();
         assert!(bits.addr().get() as u64 & TAG == 0, "blob pointer must have clear tag bits");
         Word { bits, owns: PhantomData }
     }
 
-    fn of_bits(bits: u64) -> Word {
+    fn from_bits(bits: u64) -> Word {
         let bits = NonZeroUsize::new(bits as usize).expect("no element is zero");
         Word { bits: NonNull::without_provenance(bits), owns: PhantomData }
     }
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_word_keeps_in_itself() {
+    fn small_values_are_stored_inline() {
         for (why, text, want) in [
             ("zero", "0", "int"),
             ("the largest integer of 62 bits", "2305843009213693951", "int"),
@@ -184,7 +184,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_reads_back(text in prop_oneof![
+        fn any_string_round_trips(text in prop_oneof![
             "-?[0-9]{0,20}".prop_map(String::into_bytes),
             "-?[0-9]{0,10}\\.[0-9]{0,17}".prop_map(String::into_bytes),
             prop::collection::vec(any::<u8>(), 0..40),

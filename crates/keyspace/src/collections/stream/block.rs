@@ -21,7 +21,7 @@ const SAME_FIELDS: i64 = 2;
 
 /// A block's header.
 #[derive(Debug, Clone, Copy)]
-struct Head {
+struct BlockHeader {
     live: u64,
     deleted: u64,
     fields: usize,
@@ -34,16 +34,16 @@ fn int(bytes: &[u8], at: usize) -> (i64, usize) {
     (item.as_int().expect("this element of a block is a number"), next)
 }
 
-fn head(pack: &Pack) -> Head {
-    let bytes = pack.stored();
+fn head(pack: &Pack) -> BlockHeader {
+    let bytes = pack.raw_bytes();
     let (live, at) = int(bytes, pack.start());
     let (deleted, at) = int(bytes, at);
     let (fields, fields_at) = int(bytes, at);
-    Head { live: live as u64, deleted: deleted as u64, fields: fields as usize, fields_at }
+    BlockHeader { live: live as u64, deleted: deleted as u64, fields: fields as usize, fields_at }
 }
 
 /// Offset of the first entry.
-fn entries_at(pack: &Pack, head: &Head) -> usize {
+fn entries_at(pack: &Pack, head: &BlockHeader) -> usize {
     // One more for the zero that ends the common fields.
     (0..=head.fields).fold(head.fields_at, |at, _| pack.skip(at))
 }
@@ -83,13 +83,13 @@ pub(super) fn append(
         && fields.iter().step_by(2).all(|field| {
             let (common, next) = pack.read(at);
             at = next;
-            Needle::new(field).is(common)
+            Needle::new(field).matches(common)
         });
     let (live, more) = (Item::Int(head.live as i64), Item::Int(head.live as i64 + 1));
     pack.replace(pack.start(), more);
-    let place = pack.end();
+    let offset = pack.end();
     let pushed = push(pack, if same { SAME_FIELDS } else { 0 }, first, id, fields);
-    (codec::encoded_len(more) - codec::encoded_len(live) + pushed, place)
+    (codec::encoded_len(more) - codec::encoded_len(live) + pushed, offset)
 }
 
 fn push(pack: &mut Pack, flags: i64, first: StreamId, id: StreamId, fields: &[&[u8]]) -> usize {
@@ -142,7 +142,7 @@ impl<'a> StreamEntry<'a> {
     }
 
     /// The entry's offset in the block, for [`remove`].
-    pub(super) fn place(&self) -> usize {
+    pub(super) fn offset(&self) -> usize {
         self.at
     }
 
@@ -169,7 +169,7 @@ impl std::fmt::Debug for StreamEntry<'_> {
 pub(super) struct Cursor<'a> {
     bytes: &'a [u8],
     first: StreamId,
-    head: Head,
+    head: BlockHeader,
     /// Start and end offsets of the remaining entries.
     front: usize,
     end: usize,
@@ -179,7 +179,7 @@ impl<'a> Cursor<'a> {
     pub(super) fn new(first: StreamId, pack: &'a Pack) -> Cursor<'a> {
         let head = head(pack);
         Cursor {
-            bytes: pack.stored(),
+            bytes: pack.raw_bytes(),
             first,
             head,
             front: entries_at(pack, &head),
@@ -223,16 +223,16 @@ impl<'a> Cursor<'a> {
 
     /// Iterates over the remaining entries in reverse. `last` is the last entry's offset, if known.
     pub(super) fn backwards(self, last: Option<usize>) -> CursorBack<'a> {
-        CursorBack { cursor: self, last, places: None }
+        CursorBack { cursor: self, last, offsets: None }
     }
 
     /// Offsets of the remaining live entries.
-    fn places(mut self) -> Vec<u32> {
-        let mut places = Vec::with_capacity((self.head.live as usize).min(256));
+    fn offsets(mut self) -> Vec<u32> {
+        let mut offsets = Vec::with_capacity((self.head.live as usize).min(256));
         while let Some(entry) = self.next() {
-            places.push(entry.at as u32);
+            offsets.push(entry.at as u32);
         }
-        places
+        offsets
     }
 }
 
@@ -244,21 +244,21 @@ pub(super) struct CursorBack<'a> {
     /// Offset of the last entry, if known.
     last: Option<usize>,
     /// Offsets of the remaining entries, collected lazily.
-    places: Option<Vec<u32>>,
+    offsets: Option<Vec<u32>>,
 }
 
 impl<'a> CursorBack<'a> {
     /// Returns the last remaining entry.
     pub(super) fn next(&mut self) -> Option<StreamEntry<'a>> {
-        let at = match (&mut self.places, self.last) {
-            (Some(places), _) => places.pop()? as usize,
-            (None, None) => self.places.insert(self.cursor.places()).pop()? as usize,
+        let at = match (&mut self.offsets, self.last) {
+            (Some(offsets), _) => offsets.pop()? as usize,
+            (None, None) => self.offsets.insert(self.cursor.offsets()).pop()? as usize,
             (None, Some(last)) => {
-                let known = self.cursor.read(last);
+                let entry = self.cursor.read(last);
                 // The remaining entries are the ones before it.
                 self.cursor.end = last;
                 self.last = None;
-                return Some(known);
+                return Some(entry);
             }
         };
         Some(self.cursor.read(at))
@@ -281,15 +281,15 @@ pub(super) fn find(first: StreamId, pack: &Pack, id: StreamId) -> Option<usize> 
 }
 
 /// Marks the live entries at `offsets` (ascending) as deleted.
-pub(super) fn remove(pack: &mut Pack, places: &[usize]) {
+pub(super) fn remove(pack: &mut Pack, offsets: &[usize]) {
     let before = head(pack);
-    for &at in places {
-        let (flags, _) = int(pack.stored(), at);
+    for &at in offsets {
+        let (flags, _) = int(pack.raw_bytes(), at);
         debug_assert_eq!(flags & DELETED, 0, "an entry is removed once");
         // All flags fit in one byte, so no offset shifts.
         pack.replace(at, Item::Int(flags | DELETED));
     }
-    let count = places.len() as u64;
+    let count = offsets.len() as u64;
     pack.replace(pack.start(), Item::Int((before.live - count) as i64));
     let deleted_at = pack.skip(pack.start());
     pack.replace(deleted_at, Item::Int((before.deleted + count) as i64));
@@ -332,16 +332,16 @@ pub(super) fn check(first: StreamId, pack: &Pack) -> Result<StreamId, InvalidPac
         let (seq, next) = number(next)?;
         let ms = first.ms.checked_add(ms.cast_unsigned());
         let id = StreamId::new(ms.ok_or(InvalidPack)?, first.seq.wrapping_add(seq as u64));
-        let (own, pieces_want, next) = if flags & SAME_FIELDS != 0 {
+        let (own, expected_lp_count, next) = if flags & SAME_FIELDS != 0 {
             (fields, fields.checked_add(3), next)
         } else {
             let (pairs, next) = count_at(next)?;
             let own = pairs.checked_mul(2).ok_or(InvalidPack)?;
             (own, own.checked_add(4), next)
         };
-        let (pieces, next) = count_at(skip(own, next)?)?;
+        let (lp_count, next) = count_at(skip(own, next)?)?;
         let in_order = if last.is_none() { id >= first } else { Some(id) > last };
-        if !(0..=3).contains(&flags) || Some(pieces) != pieces_want || !in_order {
+        if !(0..=3).contains(&flags) || Some(lp_count) != expected_lp_count || !in_order {
             return Err(InvalidPack);
         }
         *(if flags & DELETED != 0 { &mut deleted_found } else { &mut live_found }) += 1;

@@ -9,7 +9,7 @@ use super::id::StreamId;
 /// Estimated memory per pending entry in the group and consumer PELs, including overhead.
 const PENDING_BYTES: usize = 96;
 /// Estimated memory per entry in the redelivery queue, if that exists.
-const TURN_BYTES: usize = 40;
+const QUEUE_ENTRY_BYTES: usize = 40;
 /// Estimated memory per consumer, excluding its name.
 const CONSUMER_BYTES: usize = 160;
 
@@ -19,7 +19,7 @@ enum Owner {
     /// The consumer at this index.
     Consumer(u32),
     /// Released by `XNACK`, for any consumer to claim in FIFO order.
-    Nobody {
+    Released {
         /// Release sequence number within the group.
         order: u32,
     },
@@ -40,14 +40,14 @@ impl Pending {
     fn consumer(&self) -> Option<u32> {
         match self.owner {
             Owner::Consumer(number) => Some(number),
-            Owner::Nobody { .. } => None,
+            Owner::Released { .. } => None,
         }
     }
 
     /// Sort key in the redelivery queue: released entries first, then the least recently delivered.
-    fn turn(&self, id: StreamId) -> DeliveryOrder {
+    fn redelivery_key(&self, id: StreamId) -> DeliveryOrder {
         match self.owner {
-            Owner::Nobody { order } => (i64::MIN, order, id),
+            Owner::Released { order } => (i64::MIN, order, id),
             Owner::Consumer(_) => (self.delivered_at.0, 0, id),
         }
     }
@@ -96,7 +96,7 @@ pub struct StreamGroup {
     pub entries_read: Option<u64>,
     pending: BTreeMap<StreamId, Pending>,
     /// Pending entries in redelivery order, built on first use.
-    turns: Option<BTreeSet<DeliveryOrder>>,
+    redelivery_queue: Option<BTreeSet<DeliveryOrder>>,
     released: u32,
     /// Indexed by `Owner::Consumer`; `None` marks a free index.
     consumers: Vec<Option<StreamConsumer>>,
@@ -113,26 +113,26 @@ impl StreamGroup {
 
     /// The consumers, by name.
     pub fn consumers(&self) -> impl ExactSizeIterator<Item = &StreamConsumer> {
-        self.names.values().map(|number| self.numbered(*number))
+        self.names.values().map(|number| self.consumer_at(*number))
     }
 
-    fn numbered(&self, number: u32) -> &StreamConsumer {
+    fn consumer_at(&self, number: u32) -> &StreamConsumer {
         self.consumers[number as usize].as_ref().expect("consumer index is valid")
     }
 
-    fn numbered_mut(&mut self, number: u32) -> &mut StreamConsumer {
+    fn consumer_at_mut(&mut self, number: u32) -> &mut StreamConsumer {
         self.consumers[number as usize].as_mut().expect("consumer index is valid")
     }
 
     /// Looks up a consumer by name.
     pub fn consumer(&self, name: &[u8]) -> Option<&StreamConsumer> {
-        self.names.get(name).map(|number| self.numbered(*number))
+        self.names.get(name).map(|number| self.consumer_at(*number))
     }
 
     /// Looks up a consumer by name, mutably.
     pub fn consumer_mut(&mut self, name: &[u8]) -> Option<&mut StreamConsumer> {
         let number = *self.names.get(name)?;
-        Some(self.numbered_mut(number))
+        Some(self.consumer_at_mut(number))
     }
 
     /// Adds a consumer. Returns `false` if it already exists.
@@ -165,8 +165,8 @@ impl StreamGroup {
         for id in &consumer.pending {
             let pending =
                 self.pending.remove(id).expect("consumer PEL is a subset of the group PEL");
-            if let Some(turns) = &mut self.turns {
-                turns.remove(&pending.turn(*id));
+            if let Some(redelivery_queue) = &mut self.redelivery_queue {
+                redelivery_queue.remove(&pending.redelivery_key(*id));
             }
         }
         Some(consumer.pending.len())
@@ -192,28 +192,32 @@ impl StreamGroup {
 
     /// The consumer that owns a pending entry.
     pub fn owner(&self, pending: &Pending) -> Option<&StreamConsumer> {
-        pending.consumer().map(|number| self.numbered(number))
+        pending.consumer().map(|number| self.consumer_at(number))
     }
 
     /// The pending entries that were released or last delivered at or before `until`: released
     /// entries first, then the least recently delivered.
-    pub fn due(&mut self, until: UnixMillis) -> impl Iterator<Item = StreamId> + '_ {
+    pub fn claimable(&mut self, until: UnixMillis) -> impl Iterator<Item = StreamId> + '_ {
         let pending = &self.pending;
-        let turns = self
-            .turns
-            .get_or_insert_with(|| pending.iter().map(|(id, pending)| pending.turn(*id)).collect());
-        turns.iter().take_while(move |(at, ..)| *at <= until.0).map(|(.., id)| *id)
+        let redelivery_queue = self.redelivery_queue.get_or_insert_with(|| {
+            pending.iter().map(|(id, pending)| pending.redelivery_key(*id)).collect()
+        });
+        redelivery_queue.iter().take_while(move |(at, ..)| *at <= until.0).map(|(.., id)| *id)
     }
 
     /// Inserts or replaces a pending entry and returns the previous one.
     fn put(&mut self, id: StreamId, new: Pending) -> Option<Pending> {
         let old = self.pending.insert(id, new);
-        if let Some(turns) = &mut self.turns {
+        if let Some(redelivery_queue) = &mut self.redelivery_queue {
             if let Some(old) = old {
-                turns.remove(&old.turn(id));
+                redelivery_queue.remove(&old.redelivery_key(id));
             }
-            turns.insert(new.turn(id));
-            assert_eq!(turns.len(), self.pending.len(), "redelivery queue matches the PEL");
+            redelivery_queue.insert(new.redelivery_key(id));
+            assert_eq!(
+                redelivery_queue.len(),
+                self.pending.len(),
+                "redelivery queue matches the PEL"
+            );
         }
         old
     }
@@ -232,31 +236,31 @@ impl StreamGroup {
             return;
         }
         if let Some(old) = old {
-            self.numbered_mut(old).pending.remove(&id);
+            self.consumer_at_mut(old).pending.remove(&id);
         }
-        self.numbered_mut(number).pending.insert(id);
+        self.consumer_at_mut(number).pending.insert(id);
     }
 
     /// Releases an entry for any consumer to claim, queued after earlier releases.
     pub fn release(&mut self, id: StreamId, at: UnixMillis, deliveries: u64) {
         // Saturation only loses the release order.
         self.released = self.released.saturating_add(1);
-        let owner = Owner::Nobody { order: self.released };
+        let owner = Owner::Released { order: self.released };
         let new = Pending { owner, delivered_at: at, deliveries };
         let old = self.put(id, new).and_then(|old| old.consumer());
         if let Some(old) = old {
-            self.numbered_mut(old).pending.remove(&id);
+            self.consumer_at_mut(old).pending.remove(&id);
         }
     }
 
     /// Removes a pending entry. Returns whether it existed.
     pub fn acknowledge(&mut self, id: StreamId) -> bool {
         let Some(pending) = self.pending.remove(&id) else { return false };
-        if let Some(turns) = &mut self.turns {
-            turns.remove(&pending.turn(id));
+        if let Some(redelivery_queue) = &mut self.redelivery_queue {
+            redelivery_queue.remove(&pending.redelivery_key(id));
         }
         if let Some(number) = pending.consumer() {
-            self.numbered_mut(number).pending.remove(&id);
+            self.consumer_at_mut(number).pending.remove(&id);
         }
         true
     }
@@ -264,7 +268,10 @@ impl StreamGroup {
     /// Estimated heap usage in bytes.
     pub(super) fn heap_bytes(&self) -> usize {
         self.pending.len() * PENDING_BYTES
-            + self.turns.as_ref().map_or(0, |turns| turns.len() * TURN_BYTES)
+            + self
+                .redelivery_queue
+                .as_ref()
+                .map_or(0, |redelivery_queue| redelivery_queue.len() * QUEUE_ENTRY_BYTES)
             + self.consumers.len() * CONSUMER_BYTES
             + 2 * self.name_bytes
     }

@@ -12,21 +12,21 @@ use slotward_types::UnixMillis;
 use super::id::StreamId;
 
 /// Estimated memory per IID, excluding two copies of its bytes.
-const NAME_BYTES: usize = 120;
+const IID_BYTES: usize = 120;
 /// Estimated memory per producer, excluding its name and IIDs.
 const PRODUCER_BYTES: usize = 120;
 /// Number of producers checked for expired IIDs on each insert.
-const SWEPT: usize = 2;
+const SWEEP_BATCH: usize = 2;
 
 /// A stream's tracked IIDs, by producer.
 #[derive(Debug, Clone)]
 pub struct Idempotency {
     duration_s: u32,
-    names_max: usize,
+    iids_max: usize,
     producers: BTreeMap<Box<[u8]>, Producer>,
     /// The last producer swept.
-    swept: Box<[u8]>,
-    names: usize,
+    sweep_cursor: Box<[u8]>,
+    iids: usize,
     bytes: usize,
     added: u64,
     duplicates: u64,
@@ -34,7 +34,7 @@ pub struct Idempotency {
 
 #[derive(Debug, Clone, Default)]
 struct Producer {
-    by_name: BTreeMap<Box<[u8]>, StreamId>,
+    by_iid: BTreeMap<Box<[u8]>, StreamId>,
     /// IIDs with their timestamps, in arrival order.
     order: VecDeque<(UnixMillis, Box<[u8]>)>,
 }
@@ -43,10 +43,10 @@ impl Default for Idempotency {
     fn default() -> Self {
         Idempotency {
             duration_s: 100,
-            names_max: 100,
+            iids_max: 100,
             producers: BTreeMap::new(),
-            swept: Box::default(),
-            names: 0,
+            sweep_cursor: Box::default(),
+            iids: 0,
             bytes: 0,
             added: 0,
             duplicates: 0,
@@ -58,7 +58,7 @@ impl Idempotency {
     /// Maximum IID retention time in seconds.
     pub const DURATION_S_MAX: u32 = 86_400;
     /// Upper bound on the per-producer IID limit.
-    pub const NAMES_MAX: usize = 10_000;
+    pub const IIDS_MAX: usize = 10_000;
 
     /// IID retention time in seconds.
     pub fn duration_s(&self) -> u32 {
@@ -66,8 +66,8 @@ impl Idempotency {
     }
 
     /// Maximum number of IIDs tracked per producer.
-    pub fn names_max(&self) -> usize {
-        self.names_max
+    pub fn iids_max(&self) -> usize {
+        self.iids_max
     }
 
     /// Number of tracked producers.
@@ -76,8 +76,8 @@ impl Idempotency {
     }
 
     /// Number of tracked IIDs.
-    pub fn names(&self) -> usize {
-        self.names
+    pub fn iids(&self) -> usize {
+        self.iids
     }
 
     /// Total number of IIDs ever recorded.
@@ -91,22 +91,22 @@ impl Idempotency {
     }
 
     /// Sets the retention time and per-producer limit, and clears all IIDs.
-    pub fn configure(&mut self, duration_s: Option<u32>, names_max: Option<usize>) {
+    pub fn configure(&mut self, duration_s: Option<u32>, iids_max: Option<usize>) {
         self.duration_s = duration_s.unwrap_or(self.duration_s);
-        self.names_max = names_max.unwrap_or(self.names_max);
+        self.iids_max = iids_max.unwrap_or(self.iids_max);
         assert!((1..=Self::DURATION_S_MAX).contains(&self.duration_s), "duration out of range");
-        assert!((1..=Self::NAMES_MAX).contains(&self.names_max), "IID limit out of range");
+        assert!((1..=Self::IIDS_MAX).contains(&self.iids_max), "IID limit out of range");
         self.producers.clear();
-        (self.names, self.bytes) = (0, 0);
+        (self.iids, self.bytes) = (0, 0);
     }
 
     /// Returns the entry that `producer` added with this IID, unless the IID has expired.
-    pub fn find(&self, producer: &[u8], name: &[u8], now: UnixMillis) -> Option<StreamId> {
+    pub fn find(&self, producer: &[u8], iid: &[u8], now: UnixMillis) -> Option<StreamId> {
         let producer = self.producers.get(producer)?;
-        let id = *producer.by_name.get(name)?;
+        let id = *producer.by_iid.get(iid)?;
         // The per-producer limit keeps this linear search short.
-        let (at, _) = producer.order.iter().rev().find(|(_, other)| **other == *name)?;
-        (*at >= self.oldest(now)).then_some(id)
+        let (at, _) = producer.order.iter().rev().find(|(_, other)| **other == *iid)?;
+        (*at >= self.cutoff(now)).then_some(id)
     }
 
     /// Counts an entry skipped as a duplicate.
@@ -114,53 +114,53 @@ impl Idempotency {
         self.duplicates += 1;
     }
 
-    fn oldest(&self, now: UnixMillis) -> UnixMillis {
+    fn cutoff(&self, now: UnixMillis) -> UnixMillis {
         UnixMillis(now.0.saturating_sub(i64::from(self.duration_s) * 1000))
     }
 
     /// Records that `producer` added entry `id` with this IID, replacing any previous mapping.
-    pub fn record(&mut self, producer: &[u8], name: &[u8], id: StreamId, now: UnixMillis) {
-        if let Some(known) = self.producers.get_mut(producer)
-            && known.by_name.remove(name).is_some()
+    pub fn record(&mut self, producer: &[u8], iid: &[u8], id: StreamId, now: UnixMillis) {
+        if let Some(state) = self.producers.get_mut(producer)
+            && state.by_iid.remove(iid).is_some()
         {
-            known.order.retain(|(_, other)| **other != *name);
-            self.names -= 1;
-            self.bytes -= NAME_BYTES + 2 * name.len();
+            state.order.retain(|(_, other)| **other != *iid);
+            self.iids -= 1;
+            self.bytes -= IID_BYTES + 2 * iid.len();
         }
-        self.forget(producer, now, self.names_max - 1);
-        let known = self.producers.entry(producer.into()).or_insert_with(|| {
+        self.evict(producer, now, self.iids_max - 1);
+        let state = self.producers.entry(producer.into()).or_insert_with(|| {
             self.bytes += PRODUCER_BYTES + producer.len();
             Producer::default()
         });
-        let old = known.by_name.insert(name.into(), id);
+        let old = state.by_iid.insert(iid.into(), id);
         assert!(old.is_none(), "an IID maps to one entry");
-        known.order.push_back((now, name.into()));
-        self.names += 1;
-        self.bytes += NAME_BYTES + 2 * name.len();
+        state.order.push_back((now, iid.into()));
+        self.iids += 1;
+        self.bytes += IID_BYTES + 2 * iid.len();
         self.added += 1;
-        for _ in 0..SWEPT {
-            let after = (Bound::Excluded(&*self.swept), Bound::Unbounded);
+        for _ in 0..SWEEP_BATCH {
+            let after = (Bound::Excluded(&*self.sweep_cursor), Bound::Unbounded);
             let next = self.producers.range::<[u8], _>(after).next();
-            self.swept = next.map_or_else(Box::default, |(producer, _)| producer.clone());
-            let swept = std::mem::take(&mut self.swept);
-            self.forget(&swept, now, self.names_max);
-            self.swept = swept;
+            self.sweep_cursor = next.map_or_else(Box::default, |(producer, _)| producer.clone());
+            let sweep_cursor = std::mem::take(&mut self.sweep_cursor);
+            self.evict(&sweep_cursor, now, self.iids_max);
+            self.sweep_cursor = sweep_cursor;
         }
     }
 
     /// Evicts a producer's IIDs that are expired or exceed `iids_max`. Removes the producer if none
     /// remain.
-    fn forget(&mut self, producer: &[u8], now: UnixMillis, names_max: usize) {
-        let oldest = self.oldest(now);
-        let Some(known) = self.producers.get_mut(producer) else { return };
-        while let Some((at, name)) = known.order.front() {
-            if *at >= oldest && known.order.len() <= names_max {
+    fn evict(&mut self, producer: &[u8], now: UnixMillis, iids_max: usize) {
+        let cutoff = self.cutoff(now);
+        let Some(state) = self.producers.get_mut(producer) else { return };
+        while let Some((at, iid)) = state.order.front() {
+            if *at >= cutoff && state.order.len() <= iids_max {
                 return;
             }
-            self.names -= 1;
-            self.bytes -= NAME_BYTES + 2 * name.len();
-            known.by_name.remove(name).expect("every queued IID is indexed");
-            known.order.pop_front();
+            self.iids -= 1;
+            self.bytes -= IID_BYTES + 2 * iid.len();
+            state.by_iid.remove(iid).expect("every queued IID is indexed");
+            state.order.pop_front();
         }
         self.bytes -= PRODUCER_BYTES + producer.len();
         self.producers.remove(producer);
@@ -181,36 +181,36 @@ mod tests {
     }
 
     #[test]
-    fn names_are_kept_for_a_time_and_so_many() {
+    fn iids_are_bounded_by_age_and_count() {
         let mut kept = Idempotency::default();
         kept.configure(Some(10), Some(2));
         kept.record(b"p", b"a", id(1), UnixMillis(0));
         kept.record(b"p", b"b", id(2), UnixMillis(5_000));
         kept.record(b"q", b"a", id(3), UnixMillis(5_000));
-        for (why, producer, name, now, want) in [
+        for (why, producer, iid, now, want) in [
             ("known", b"p", b"a", 10_000, Some(1)),
             ("too old", b"p", b"a", 10_001, None),
             ("of another", b"q", b"a", 10_001, Some(3)),
             ("unknown", b"q", b"b", 5_000, None),
         ] {
-            assert_eq!(kept.find(producer, name, UnixMillis(now)), want.map(id), "{why}");
+            assert_eq!(kept.find(producer, iid, UnixMillis(now)), want.map(id), "{why}");
         }
         kept.record(b"p", b"c", id(4), UnixMillis(6_000));
         assert_eq!(kept.find(b"p", b"a", UnixMillis(6_000)), None, "the third takes its place");
-        assert_eq!((kept.producers(), kept.names(), kept.added()), (2, 3, 4));
+        assert_eq!((kept.producers(), kept.iids(), kept.added()), (2, 3, 4));
         // An evicted IID can be reused.
         kept.record(b"p", b"a", id(5), UnixMillis(30_000));
         assert_eq!(kept.find(b"p", b"a", UnixMillis(30_000)), Some(id(5)));
-        assert_eq!((kept.producers(), kept.names()), (1, 1), "others are forgotten by and by");
+        assert_eq!((kept.producers(), kept.iids()), (1, 1), "others are forgotten by and by");
         kept.record(b"p", b"a", id(6), UnixMillis(30_000));
         assert_eq!(kept.find(b"p", b"a", UnixMillis(30_000)), Some(id(6)));
-        assert_eq!(kept.names(), 1, "the later one has the name");
+        assert_eq!(kept.iids(), 1, "the later one has the name");
         kept.configure(None, Some(5));
-        assert_eq!((kept.names(), kept.bytes, kept.duration_s()), (0, 0, 10));
+        assert_eq!((kept.iids(), kept.bytes, kept.duration_s()), (0, 0, 10));
     }
 
     #[test]
-    fn producers_that_are_never_heard_of_again_are_forgotten() {
+    fn idle_producers_are_evicted() {
         let mut kept = Idempotency::default();
         for number in 0..1000u64 {
             let producer = format!("p{number}");
@@ -218,11 +218,11 @@ mod tests {
         }
         assert_eq!(kept.producers(), 1000);
         for number in 0..1100u64 {
-            let name = number.to_be_bytes();
-            kept.record(b"one", &name, id(number + 2000), UnixMillis(1_000_000));
+            let iid = number.to_be_bytes();
+            kept.record(b"one", &iid, id(number + 2000), UnixMillis(1_000_000));
         }
-        assert_eq!((kept.producers(), kept.names()), (1, 100));
-        let one = PRODUCER_BYTES + 3 + 100 * (NAME_BYTES + 16);
+        assert_eq!((kept.producers(), kept.iids()), (1, 100));
+        let one = PRODUCER_BYTES + 3 + 100 * (IID_BYTES + 16);
         assert_eq!(kept.bytes, one, "what is forgotten counts no more");
     }
 }

@@ -82,13 +82,13 @@ impl StreamLog {
 
     /// The length reported to clients and written to files. Exceeds the actual length if the stream
     /// was loaded with an inflated count.
-    pub fn told_len(&self) -> u64 {
+    pub fn reported_len(&self) -> u64 {
         self.length + self.miscounted
     }
 
     /// Sets the reported length to the loaded count. An empty stream always reports 0.
-    pub fn set_told_len(&mut self, told: u64) {
-        self.miscounted = if self.length == 0 { 0 } else { told.saturating_sub(self.length) };
+    pub fn set_reported_len(&mut self, reported: u64) {
+        self.miscounted = if self.length == 0 { 0 } else { reported.saturating_sub(self.length) };
     }
 
     /// Whether the stream has no entries.
@@ -216,7 +216,7 @@ impl StreamLog {
         self.length -= 1;
         self.max_deleted_id = self.max_deleted_id.max(id);
         if id == self.first_id {
-            self.find_first();
+            self.refresh_first_id();
         }
         true
     }
@@ -227,7 +227,7 @@ impl StreamLog {
         self.block_bytes -= pack.allocated();
     }
 
-    fn find_first(&mut self) {
+    fn refresh_first_id(&mut self) {
         if self.length == 0 {
             self.miscounted = 0;
         }
@@ -240,9 +240,9 @@ impl StreamLog {
     pub(super) fn trim(
         &mut self,
         trim: &Trim,
-        mut may_go: Option<&mut dyn FnMut(StreamId) -> bool>,
+        mut may_remove: Option<&mut dyn FnMut(StreamId) -> bool>,
     ) -> u64 {
-        if trim.approximate && may_go.is_some() {
+        if trim.approximate && may_remove.is_some() {
             // As in Redis 8.2: approximate trimming only drops whole blocks, which reference checks
             // prevent.
             return 0;
@@ -262,22 +262,22 @@ impl StreamLog {
             if !whole && trim.approximate {
                 break;
             }
-            let went = match &mut may_go {
+            let trimmed = match &mut may_remove {
                 None if whole => {
                     self.drop_block(first);
                     self.length -= live;
                     live
                 }
                 None => self.trim_block(first, trim.to, &mut |_| true),
-                Some(may_go) => {
-                    let went = self.trim_block(first, trim.to, may_go);
-                    if whole && went == live {
+                Some(may_remove) => {
+                    let trimmed = self.trim_block(first, trim.to, may_remove);
+                    if whole && trimmed == live {
                         self.drop_block(first);
                     }
-                    went
+                    trimmed
                 }
             };
-            removed += went;
+            removed += trimmed;
             if !whole {
                 break;
             }
@@ -285,7 +285,7 @@ impl StreamLog {
             from = next;
         }
         if removed > 0 {
-            self.find_first();
+            self.refresh_first_id();
         }
         removed
     }
@@ -295,35 +295,35 @@ impl StreamLog {
         &mut self,
         first: StreamId,
         to: TrimTo,
-        may_go: &mut dyn FnMut(StreamId) -> bool,
+        may_remove: &mut dyn FnMut(StreamId) -> bool,
     ) -> u64 {
         let mut left = self.length;
         let pack = self.blocks.get_mut(&first).expect("the block exists");
-        let mut places = Vec::new();
+        let mut offsets = Vec::new();
         let mut cursor = block::Cursor::new(first, pack);
         while let Some(entry) = cursor.next() {
-            let ends = match to {
+            let is_done = match to {
                 TrimTo::Id(min) => entry.id >= min,
                 TrimTo::Length(max) => left <= max,
             };
-            if ends {
+            if is_done {
                 break;
             }
-            if may_go(entry.id) {
-                places.push(entry.place());
+            if may_remove(entry.id) {
+                offsets.push(entry.offset());
                 left -= 1;
             }
         }
-        let went = places.len() as u64;
+        let trimmed = offsets.len() as u64;
         // As in Redis, a block left with only tombstones is kept and counts as partly filled.
-        if went > 0 {
+        if trimmed > 0 {
             self.block_bytes -= pack.allocated();
-            block::remove(pack, &places);
+            block::remove(pack, &offsets);
             self.block_bytes += pack.allocated();
             self.tail = None;
         }
-        self.length -= went;
-        went
+        self.length -= trimmed;
+        trimmed
     }
 
     /// The entries in `start..=end`.
@@ -359,10 +359,10 @@ impl StreamLog {
             self.max_deleted_id == StreamId::MIN || self.max_deleted_id < self.first_id;
         match id.cmp(&self.first_id) {
             std::cmp::Ordering::Less if whole_from_first => {
-                Some(self.entries_added.saturating_sub(self.told_len()))
+                Some(self.entries_added.saturating_sub(self.reported_len()))
             }
             std::cmp::Ordering::Equal if whole_from_first => {
-                Some(self.entries_added.saturating_sub(self.told_len()) + 1)
+                Some(self.entries_added.saturating_sub(self.reported_len()) + 1)
             }
             _ => None,
         }
@@ -403,7 +403,7 @@ impl StreamLog {
         self.blocks.insert(first, pack);
         self.tail = None;
         if live > 0 && self.length == live {
-            self.find_first();
+            self.refresh_first_id();
         }
         Ok(())
     }

@@ -121,7 +121,7 @@ impl Stream {
     pub fn remove(&mut self, id: StreamId, references: References) -> bool {
         match references {
             References::Keep => {}
-            References::Remove => forget(&mut self.groups, &mut self.group_bytes, id),
+            References::Remove => remove_from_pels(&mut self.groups, &mut self.group_bytes, id),
             References::Respect if self.is_referenced(id) => return false,
             References::Respect => {}
         }
@@ -136,7 +136,7 @@ impl Stream {
             References::Remove => log.trim(
                 trim,
                 Some(&mut |id| {
-                    forget(groups, group_bytes, id);
+                    remove_from_pels(groups, group_bytes, id);
                     true
                 }),
             ),
@@ -147,13 +147,13 @@ impl Stream {
     /// Trims entries that no group refers to. Returns their number and the id of the last one.
     pub fn trim_acknowledged(&mut self, trim: &Trim) -> (u64, StreamId) {
         let mut last = StreamId::MIN;
-        let mut may_go = |id| {
+        let mut may_remove = |id| {
             let refers = |group: &StreamGroup| group.last_id < id || group.pending(id).is_some();
             let is_free = !self.groups.values().any(refers);
             last = if is_free { id } else { last };
             is_free
         };
-        (self.log.trim(trim, Some(&mut may_go)), last)
+        (self.log.trim(trim, Some(&mut may_remove)), last)
     }
 
     /// Number of entries not yet delivered to the group, if known.
@@ -174,7 +174,7 @@ impl Stream {
     }
 
     /// Approximate number of allocations.
-    pub(crate) fn parts(&self) -> usize {
+    pub(crate) fn allocation_count(&self) -> usize {
         let pending = self.groups.values().map(StreamGroup::pending_count).sum::<usize>();
         self.log.block_count() + pending
     }
@@ -186,7 +186,11 @@ impl Stream {
     }
 }
 
-fn forget(groups: &mut BTreeMap<Box<[u8]>, StreamGroup>, group_bytes: &mut usize, id: StreamId) {
+fn remove_from_pels(
+    groups: &mut BTreeMap<Box<[u8]>, StreamGroup>,
+    group_bytes: &mut usize,
+    id: StreamId,
+) {
     for group in groups.values_mut() {
         let before = group.heap_bytes();
         group.acknowledge(id);

@@ -43,7 +43,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-fn shown(entry: StreamEntry<'_>) -> (StreamId, Fields) {
+fn owned_entry(entry: StreamEntry<'_>) -> (StreamId, Fields) {
     let fields = entry.iter().flat_map(|(field, value)| [field.to_vec(), value.to_vec()]);
     (entry.id, fields.collect())
 }
@@ -51,8 +51,8 @@ fn shown(entry: StreamEntry<'_>) -> (StreamId, Fields) {
 fn check(log: &StreamLog, model: &BTreeMap<StreamId, Fields>) {
     let (all, end) = (StreamId::MIN, StreamId::MAX);
     let want: Vec<_> = model.iter().map(|(id, fields)| (*id, fields.clone())).collect();
-    assert_eq!(log.range(all, end).map(shown).collect::<Vec<_>>(), want);
-    let mut back: Vec<_> = log.range_back(all, end).map(shown).collect();
+    assert_eq!(log.range(all, end).map(owned_entry).collect::<Vec<_>>(), want);
+    let mut back: Vec<_> = log.range_back(all, end).map(owned_entry).collect();
     back.reverse();
     assert_eq!(back, want);
     assert_eq!(log.len(), model.len() as u64);
@@ -142,7 +142,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_blocks_are_judged_without_a_panic(
+    fn corrupt_blocks_never_panic(
         at in any::<prop::sample::Index>(),
         byte: u8,
         values in prop::collection::vec("[a-z0-9]{0,4}", 1..5),
@@ -160,7 +160,7 @@ proptest! {
         let mut copy = StreamLog::default();
         if copy.push_block(first, &bytes).is_ok() {
             // A block that passes validation must be usable.
-            let ids: Vec<_> = copy.range(StreamId::MIN, StreamId::MAX).map(|e| shown(e).0).collect();
+            let ids: Vec<_> = copy.range(StreamId::MIN, StreamId::MAX).map(|e| owned_entry(e).0).collect();
             prop_assert_eq!(ids.len() as u64, copy.len());
             prop_assert_eq!(copy.range_back(StreamId::MIN, StreamId::MAX).count(), ids.len());
             ids.iter().for_each(|id| assert!(copy.remove(*id)));
@@ -189,7 +189,7 @@ fn approximate_trims_stop_at_blocks_and_limits() {
 }
 
 #[test]
-fn references_decide_what_goes() {
+fn reference_policy_controls_deletion() {
     let filled = || {
         let mut stream = Stream::new();
         for seq in 1..=4 {

@@ -16,7 +16,7 @@ widened! {
     /// Dot product of int8 codes; exact for up to 2^16 dimensions.
     pub(super) fn dot_codes(a: &[i8], b: &[i8]) -> i32 = dot_codes_plain;
     /// Hamming distance.
-    pub(super) fn bits_apart(a: &[u64], b: &[u64]) -> u32 = bits_apart_plain;
+    pub(super) fn hamming(a: &[u64], b: &[u64]) -> u32 = hamming_plain;
 }
 
 #[inline(always)]
@@ -48,7 +48,7 @@ fn dot_codes_plain(a: &[i8], b: &[i8]) -> i32 {
 }
 
 #[inline(always)]
-fn bits_apart_plain(a: &[u64], b: &[u64]) -> u32 {
+fn hamming_plain(a: &[u64], b: &[u64]) -> u32 {
     a.iter().zip(b).map(|(a, b)| (a ^ b).count_ones()).sum()
 }
 
@@ -65,7 +65,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn wide_and_narrow_registers_agree_to_the_bit(
+        fn simd_and_portable_results_are_bit_identical(
             pairs in prop::collection::vec((-1f32..1.0, -1f32..1.0), 0..200),
         ) {
             let (a, b): (Vec<f32>, Vec<f32>) = pairs.into_iter().unzip();
@@ -82,7 +82,7 @@ mod tests {
         #[test]
         fn differing_bits_are_counted(pairs: Vec<(u64, u64)>) {
             let (a, b): (Vec<u64>, Vec<u64>) = pairs.into_iter().unzip();
-            prop_assert_eq!(bits_apart(&a, &b), bits_apart_plain(&a, &b));
+            prop_assert_eq!(hamming(&a, &b), hamming_plain(&a, &b));
         }
     }
 }

@@ -6,11 +6,11 @@ use slotward_hnsw::{self as hnsw, Links, LinksMut, Neighbour, Target, Walk};
 use slotward_types::prefetch;
 
 use super::VectorSet;
-use super::code::RowRef;
+use super::quantization::RowRef;
 
 /// Divisor for the beam width in the upper layers. A greedy descent is not enough: with many
 /// clusters it ends in the wrong one, and layer 0 links rarely leave a cluster.
-const SEARCH_NARROWING: usize = 12;
+const UPPER_LAYER_EF_DIVISOR: usize = 12;
 
 impl VectorSet {
     /// Number of layers whose links are stored in rows instead of lists: 1 (layer 0) or 0.
@@ -56,7 +56,7 @@ impl VectorSet {
     }
 
     /// Distance between two nodes.
-    pub(super) fn between(&self, a: u32, b: u32) -> f32 {
+    pub(super) fn node_distance(&self, a: u32, b: u32) -> f32 {
         self.vectors.row(a).distance(self.vectors.row(b), self.shape.dim)
     }
 
@@ -98,7 +98,7 @@ impl VectorSet {
         let mut walk = Walk::new(self, &query, entry);
         for layer in (1..=self.level_at(entry)).rev() {
             walk.restart(&starts);
-            starts = walk.search_layer(layer, keep / SEARCH_NARROWING + 1, |_| true);
+            starts = walk.search_layer(layer, keep / UPPER_LAYER_EF_DIVISOR + 1, |_| true);
         }
         // All but the first count as candidates.
         starts.truncate(candidates.saturating_add(1));
@@ -166,17 +166,17 @@ impl VectorSet {
             hnsw::disconnect(self, node, layer, distance);
         }
         if self.entry == Some(node) {
-            self.entry = self.highest_but(node);
+            self.entry = self.entry_point_excluding(node);
         }
     }
 
     /// Updates the neighbours' links after a node's index has changed. Its rows have already moved.
-    pub(super) fn renumber(&mut self, was: u32, is: u32) {
-        for layer in 0..=self.level_at(is) {
-            for index in 0..self.links_at(is, layer).len() {
-                let other = self.links_at(is, layer)[index];
-                let link = self.links_mut(other, layer).iter_mut().find(|link| **link == was);
-                *link.expect("links go both ways") = is;
+    pub(super) fn renumber(&mut self, old_index: u32, new_index: u32) {
+        for layer in 0..=self.level_at(new_index) {
+            for index in 0..self.links_at(new_index, layer).len() {
+                let other = self.links_at(new_index, layer)[index];
+                let link = self.links_mut(other, layer).iter_mut().find(|link| **link == old_index);
+                *link.expect("links go both ways") = new_index;
             }
         }
     }
@@ -224,7 +224,7 @@ impl LinksMut for VectorSet {
 }
 
 fn distance(set: &VectorSet, a: u32, b: u32) -> f64 {
-    set.between(a, b).into()
+    set.node_distance(a, b).into()
 }
 
 struct Query<'q> {

@@ -2,7 +2,7 @@
 
 use slotward_hnsw::LinksMut;
 
-use super::code::Row;
+use super::quantization::Row;
 use super::{LEVEL_MAX, Projection, VectorSet, VectorShape};
 use crate::hash::collection_seed;
 use crate::table::mix;
@@ -123,7 +123,7 @@ impl VectorSetLoader {
                     }
                     set.add_one_way(number, other, layer);
                     seen.push(other);
-                    let word = link_word(seed, number.min(other), number.max(other), layer);
+                    let word = link_hash(seed, number.min(other), number.max(other), layer);
                     sum = if number < other {
                         sum.wrapping_add(word)
                     } else {
@@ -140,13 +140,13 @@ impl VectorSetLoader {
             return Err(InvalidVectors);
         }
         set.added = set.added.max(set.len() as u64);
-        set.entry = set.highest_but(u32::MAX);
+        set.entry = set.entry_point_excluding(u32::MAX);
         Ok(self.set)
     }
 }
 
 /// Seeded hash of a link.
-fn link_word(seed: u64, low: u32, high: u32, layer: usize) -> u128 {
+fn link_hash(seed: u64, low: u32, high: u32, layer: usize) -> u128 {
     let pair = u64::from(low) << 32 | u64::from(high);
     let first = mix(seed ^ mix(pair) ^ layer as u64);
     let second = mix(seed.rotate_left(32) ^ mix(first ^ pair));

@@ -7,11 +7,11 @@
 //! **Invariants:** indexes are contiguous; links are bidirectional; the same sequence of operations
 //! gives the same set and graph on every machine, even across a save and reload.
 
-mod code;
 mod distance;
 mod graph;
 mod load;
 mod projection;
+mod quantization;
 #[cfg(test)]
 mod tests;
 
@@ -22,12 +22,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use slotward_hnsw::Rows;
 
-pub use code::Quantization;
 pub use load::{InvalidVectors, StoredVector, VectorSetLoader};
 pub use projection::Projection;
+pub use quantization::Quantization;
 
 use crate::table::mix;
-use code::{Row, Vectors};
+use quantization::{Row, Vectors};
 
 /// Maximum vector dimension. Keeps int8 dot products within 32 bits.
 pub const DIM_MAX: usize = 1 << 16;
@@ -258,7 +258,7 @@ impl VectorSet {
 
     /// Cosine distance between two elements, from 0 (same direction) to 2.
     pub fn distance(&self, a: u32, b: u32) -> f32 {
-        self.between(a, b)
+        self.node_distance(a, b)
     }
 
     /// The element names in a range, in lexicographic order.
@@ -287,18 +287,18 @@ impl VectorSet {
     /// On a dimension mismatch.
     pub fn query(&self, vector: &[f32]) -> VectorQuery {
         let (unit, _) = if vector.len() == self.input_dim() {
-            unit_of(&self.projected(vector))
+            normalize(&self.projected(vector))
         } else {
             assert_eq!(vector.len(), self.shape.dim, "query dimension mismatch");
-            unit_of(vector)
+            normalize(vector)
         };
-        VectorQuery(Row::of(&unit, self.shape.quantization))
+        VectorQuery(Row::quantize(&unit, self.shape.quantization))
     }
 
     /// Builds a query from an element's vector.
     pub fn query_of(&self, element: u32) -> VectorQuery {
-        let (unit, _) = unit_of(&self.vectors.row(element).decode(self.shape.dim));
-        VectorQuery(Row::of(&unit, self.shape.quantization))
+        let (unit, _) = normalize(&self.vectors.row(element).decode(self.shape.dim));
+        VectorQuery(Row::quantize(&unit, self.shape.quantization))
     }
 
     /// The nearest elements that are accepted, at most `count`, with their distances, nearest first.
@@ -330,10 +330,10 @@ impl VectorSet {
     /// On a dimension mismatch.
     pub fn insert(&mut self, name: &[u8], vector: &[f32], effort: usize) -> bool {
         assert_eq!(vector.len(), self.input_dim(), "vector dimension mismatch");
-        let (unit, norm) = unit_of(&self.projected(vector));
+        let (unit, norm) = normalize(&self.projected(vector));
         let old = self.find(name).map(|node| self.take(node));
         let is_new = old.is_none();
-        let row = Row::of(&unit, self.shape.quantization);
+        let row = Row::quantize(&unit, self.shape.quantization);
         let level = level_of(name, self.len());
         let attributes = old.and_then(|node| node.attributes);
         let node = self.push(name, attributes, norm, row, level);
@@ -427,7 +427,7 @@ impl VectorSet {
     }
 
     /// The first node on the highest level, excluding `node`.
-    fn highest_but(&self, node: u32) -> Option<u32> {
+    fn entry_point_excluding(&self, node: u32) -> Option<u32> {
         let others = (0..self.len() as u32).filter(|other| *other != node);
         others.max_by_key(|other| (self.level_at(*other), std::cmp::Reverse(*other)))
     }
@@ -440,7 +440,7 @@ impl std::fmt::Debug for VectorSet {
 }
 
 /// Returns the unit vector and the L2 norm. A zero vector is returned unchanged, with norm 1.
-fn unit_of(vector: &[f32]) -> (Vec<f32>, f32) {
+fn normalize(vector: &[f32]) -> (Vec<f32>, f32) {
     let squares = vector.iter().map(|x| f64::from(*x) * f64::from(*x));
     // Round to `f32` first, so that normalizing and rescaling use the same factor.
     let norm = squares.sum::<f64>().sqrt() as f32;

@@ -6,9 +6,9 @@ use super::*;
 use proptest::prelude::*;
 
 /// A seeded pseudo-random number generator.
-struct Noise(u64);
+struct TestRng(u64);
 
-impl Noise {
+impl TestRng {
     fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         mix(self.0)
@@ -32,7 +32,7 @@ fn shape(dim: usize, quantization: Quantization, links_max: usize) -> VectorShap
 
 fn set_of(count: usize, shape: VectorShape, seed: u64) -> VectorSet {
     let mut set = VectorSet::new(shape, None);
-    let mut noise = Noise(seed);
+    let mut noise = TestRng(seed);
     for number in 0..count {
         let vector = noise.vector(shape.dim);
         assert!(set.insert(format!("e{number}").as_bytes(), &vector, 100));
@@ -42,7 +42,7 @@ fn set_of(count: usize, shape: VectorShape, seed: u64) -> VectorSet {
 
 /// Mean recall@10 over many queries.
 fn recall(set: &VectorSet, effort: usize, seed: u64) -> f64 {
-    let mut noise = Noise(seed);
+    let mut noise = TestRng(seed);
     let (mut found, mut all) = (0, 0);
     for _ in 0..50 {
         let query = set.query(&noise.vector(set.input_dim()));
@@ -77,11 +77,11 @@ fn check(set: &VectorSet) {
     }
     assert_eq!(set.names.len(), set.len());
     assert_eq!((set.attributed, set.node_bytes), (attributed, node_bytes));
-    assert_eq!(set.entry, set.highest_but(u32::MAX));
+    assert_eq!(set.entry, set.entry_point_excluding(u32::MAX));
 }
 
 /// Serializes and reloads the set.
-fn copied(set: &VectorSet) -> VectorSet {
+fn reloaded(set: &VectorSet) -> VectorSet {
     let mut loader = VectorSetLoader::new(set.shape(), set.projection().cloned()).unwrap();
     for element in 0..set.len() as u32 {
         loader.push(stored(set, element)).unwrap();
@@ -103,15 +103,15 @@ fn stored(set: &VectorSet, element: u32) -> StoredVector {
 }
 
 /// Name, code and links by layer.
-type Shown = (Vec<u8>, Vec<u8>, Vec<Vec<u64>>);
+type NodeDump = (Vec<u8>, Vec<u8>, Vec<Vec<u64>>);
 
-fn graph(set: &VectorSet) -> Vec<Shown> {
+fn graph(set: &VectorSet) -> Vec<NodeDump> {
     let of = |element| stored(set, element);
     (0..set.len() as u32).map(of).map(|s| (s.name, s.code, s.layers)).collect()
 }
 
 #[test]
-fn the_graph_finds_nearly_all_that_a_look_at_everything_finds() {
+fn recall_is_close_to_brute_force() {
     for (quantization, least) in
         [(Quantization::None, 0.95), (Quantization::Int8, 0.95), (Quantization::Binary, 0.9)]
     {
@@ -123,7 +123,7 @@ fn the_graph_finds_nearly_all_that_a_look_at_everything_finds() {
 }
 
 #[test]
-fn few_links_find_a_lot_too() {
+fn recall_holds_with_few_links() {
     let set = set_of(1000, shape(8, Quantization::Int8, 4), 3);
     check(&set);
     let found = recall(&set, 100, 4);
@@ -131,9 +131,9 @@ fn few_links_find_a_lot_too() {
 }
 
 #[test]
-fn what_is_left_after_many_removals_is_found() {
+fn recall_holds_after_many_removals() {
     let mut set = set_of(2000, shape(16, Quantization::Int8, 16), 5);
-    let mut noise = Noise(6);
+    let mut noise = TestRng(6);
     for _ in 0..1500 {
         let victim = (noise.next() % set.len() as u64) as u32;
         let name = set.name(victim).to_vec();
@@ -153,10 +153,10 @@ fn what_is_left_after_many_removals_is_found() {
 }
 
 #[test]
-fn crowds_do_not_cut_each_other_off() {
+fn clusters_stay_connected() {
     // Tight, distant clusters: links within a cluster must not evict all links between clusters.
     let mut set = VectorSet::new(shape(16, Quantization::None, 8), None);
-    let mut noise = Noise(9);
+    let mut noise = TestRng(9);
     let centres: Vec<Vec<f32>> = (0..10).map(|_| noise.vector(16)).collect();
     for number in 0..1000 {
         let centre = &centres[number / 100];
@@ -189,7 +189,7 @@ fn equal_vectors_are_all_found() {
 #[test]
 fn only_accepted_elements_are_found() {
     let set = set_of(500, shape(8, Quantization::Int8, 8), 10);
-    let query = set.query(&Noise(11).vector(8));
+    let query = set.query(&TestRng(11).vector(8));
     let is_wanted = |node: u32| node.is_multiple_of(50);
     let exact = set.search(&query, 5, VectorSearch::All, is_wanted);
     let all = VectorSearch::Graph { effort: 20, candidates: usize::MAX };
@@ -204,7 +204,7 @@ fn only_accepted_elements_are_found() {
 }
 
 #[test]
-fn vectors_come_back() {
+fn vectors_round_trip() {
     let vector = [1.0, -2.0, 3.0];
     for (quantization, want, tolerance) in [
         (Quantization::None, [1.0, -2.0, 3.0], 1e-6),
@@ -223,12 +223,12 @@ fn vectors_come_back() {
 }
 
 #[test]
-fn projections_keep_what_is_near_near() {
+fn projection_preserves_neighbours() {
     let projection = Projection::new(64, 32).unwrap();
     assert_eq!(Projection::new(64, 32), Some(projection.clone()));
     assert_eq!(Projection::from_bytes(64, 32, &projection.to_bytes()), Some(projection.clone()));
     let mut set = VectorSet::new(shape(32, Quantization::None, 16), Some(projection));
-    let mut noise = Noise(12);
+    let mut noise = TestRng(12);
     let vectors: Vec<Vec<f32>> = (0..100).map(|_| noise.vector(64)).collect();
     for (number, vector) in vectors.iter().enumerate() {
         set.insert(format!("{number}").as_bytes(), vector, 50);
@@ -247,7 +247,7 @@ fn projections_keep_what_is_near_near() {
 }
 
 #[test]
-fn names_have_an_order() {
+fn names_are_sorted() {
     let mut set = VectorSet::new(shape(2, Quantization::Int8, 4), None);
     for name in ["b", "a", "c", "aa", ""] {
         set.insert(name.as_bytes(), &[1.0, 1.0], 10);
@@ -267,14 +267,14 @@ fn names_have_an_order() {
 }
 
 #[test]
-fn room_that_is_not_used_takes_little() {
+fn unused_link_capacity_takes_little_memory() {
     let set = set_of(50, shape(4, Quantization::Int8, LINKS_MAX), 14);
     check(&set);
     assert!(set.heap_bytes() < 50 * 1000, "{}", set.heap_bytes());
 }
 
 #[test]
-fn numbers_from_outside_may_be_any() {
+fn loader_accepts_arbitrary_ids() {
     let set = set_of(3, shape(4, Quantization::Int8, 4), 15);
     for (why, id) in [("from nothing", 0), ("up to the end", u64::MAX - 2)] {
         let mut loader = VectorSetLoader::new(set.shape(), None).unwrap();
@@ -292,7 +292,7 @@ fn numbers_from_outside_may_be_any() {
 }
 
 #[test]
-fn what_is_damaged_is_refused() {
+fn corrupt_input_is_rejected() {
     let set = set_of(20, shape(4, Quantization::Int8, 4), 13);
     let good: Vec<StoredVector> = (0..20).map(|element| stored(&set, element)).collect();
     type Damage = fn(&mut Vec<StoredVector>);
@@ -336,21 +336,21 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
     #[test]
-    fn any_operations_keep_it_whole_and_a_copy_goes_the_same_way(
+    fn operations_preserve_invariants_and_are_deterministic(
         seed: u64,
         quantization in prop::sample::select(
             vec![Quantization::None, Quantization::Int8, Quantization::Binary]),
         links_max in prop::sample::select(vec![4usize, 4, ROW_LINKS_MAX + 1]),
         steps in prop::collection::vec((0u8..8, 0u8..60), 1..160),
     ) {
-        let mut noise = Noise(seed);
+        let mut noise = TestRng(seed);
         let mut set = VectorSet::new(shape(4, quantization, links_max), None);
         let mut other = set.clone();
         let mut names = std::collections::BTreeMap::new();
         for (index, (step, name)) in steps.into_iter().enumerate() {
             if index % 40 == 39 {
                 // The reloaded set behaves like the original.
-                other = copied(&other);
+                other = reloaded(&other);
                 prop_assert_eq!(graph(&set), graph(&other));
             }
             let name = format!("n{name}");
@@ -393,7 +393,7 @@ proptest! {
 
 #[test]
 fn the_right_one_of_many_clusters_is_found() {
-    let mut noise = Noise(1);
+    let mut noise = TestRng(1);
     let centres: Vec<Vec<f32>> = (0..200).map(|_| noise.vector(64)).collect();
     let mut point = |number: usize| -> Vec<f32> {
         centres[number % centres.len()].iter().map(|x| 1.5 * x + noise.number()).collect()

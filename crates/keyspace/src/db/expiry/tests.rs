@@ -149,7 +149,7 @@ fn apply(world: &mut World, model: &mut Model, step: &Step) {
         }
         Step::Reload => {
             let mut loaded = World::new();
-            (loaded.keyspace, loaded.now) = (world.keyspace.new_alike(), world.now);
+            (loaded.keyspace, loaded.now) = (world.keyspace.new_staging(), world.now);
             for ((db, name), end) in std::mem::take(model) {
                 set(&loaded, model, db, name, end);
             }
@@ -193,7 +193,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(if cfg!(miri) { 2 } else { 64 }))]
 
     #[test]
-    fn nothing_is_forgotten(steps in prop::collection::vec(step(), 1..250)) {
+    fn every_expired_key_is_removed(steps in prop::collection::vec(step(), 1..250)) {
         let (mut world, mut model) = (World::new(), Model::new());
         world.now = UnixMillis(1_800_000_000_000);
         for (at, step) in steps.iter().enumerate() {
@@ -210,7 +210,7 @@ proptest! {
 }
 
 #[test]
-fn a_replica_that_is_promoted_knows_what_is_due() {
+fn promoted_replica_finds_expired_keys() {
     let (mut world, mut model) = (World::new(), Model::new());
     world.policy = ExpiryPolicy::Ignore;
     for key in 0..5000 {
@@ -228,7 +228,7 @@ fn a_replica_that_is_promoted_knows_what_is_due() {
 }
 
 #[test]
-fn many_fields_end_a_few_at_a_time() {
+fn fields_expire_in_batches() {
     let mut world = World::new();
     let ends = world.now;
     world.with_in(DbIndex(0), "{a}h", |db, key| {
@@ -245,7 +245,7 @@ fn many_fields_end_a_few_at_a_time() {
     while world.keyspace.is_due(slot, world.now) {
         world.with_in(DbIndex(0), "{a}h", |db, _| {
             let removed = db.expire_due(slot, 64);
-            assert_eq!(removed, left.min(FIELDS_AT_ONCE));
+            assert_eq!(removed, left.min(FIELD_EXPIRY_BATCH));
             left -= removed;
             let expired = db.take_expired_fields();
             assert_eq!((expired[0].fields.len(), expired[0].emptied), (removed, left == 0));

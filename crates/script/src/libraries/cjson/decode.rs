@@ -3,18 +3,19 @@
 use std::ffi::c_int;
 
 use super::{GUARD, SETTINGS, Settings};
-use crate::libraries::stack::{Buffer, Room, Stack, Turns, parse_number};
+use crate::libraries::stack::{Buffer, InlineStorage, Stack, YieldBudget, parse_number};
 
 pub(super) fn decode(stack: Stack<'_>) -> c_int {
     if stack.top() != 1 {
         stack.raise_argument(1, format_args!("expected 1 argument"));
     }
-    let settings: Settings = stack.kept(SETTINGS);
+    let settings: Settings = stack.userdata(SETTINGS);
     let input = stack.check_bytes(1);
     if let [0, _, ..] | [_, 0, ..] = input {
         stack.raise(format_args!("JSON parser does not support UTF-16 or UTF-32"));
     }
-    let (mut text, mut levels) = (Room::<u8, 256>::new(), Room::<Level, 32>::new());
+    let (mut text, mut levels) =
+        (InlineStorage::<u8, 256>::new(), InlineStorage::<Level, 32>::new());
     let mut reader = Reader {
         stack,
         settings,
@@ -24,7 +25,7 @@ pub(super) fn decode(stack: Stack<'_>) -> c_int {
         text: Buffer::new(stack, &mut text),
         levels: Buffer::new(stack, &mut levels),
         list_metatable: push_list_metatable(stack, settings),
-        turns: Turns::default(),
+        budget: YieldBudget::default(),
     };
     reader.document();
     1
@@ -54,7 +55,7 @@ enum Token {
     Colon,
     Comma,
     End,
-    Wrong(&'static str),
+    Invalid(&'static str),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -80,7 +81,7 @@ impl Token {
             Self::Colon => "T_COLON",
             Self::Comma => "T_COMMA",
             Self::End => "T_END",
-            Self::Wrong(what) => what,
+            Self::Invalid(message) => message,
         }
     }
 }
@@ -106,7 +107,7 @@ struct Reader<'a> {
     levels: Buffer<'a, Level>,
     /// Stack index of the array metatable, if enabled.
     list_metatable: Option<c_int>,
-    turns: Turns,
+    budget: YieldBudget,
 }
 
 impl Reader<'_> {
@@ -135,7 +136,7 @@ impl Reader<'_> {
     fn open(&mut self, level: Level) -> bool {
         let depth = self.levels.len() as c_int + 1;
         // Stack slots for the key, the value, errors and buffers.
-        if depth > self.settings.decode_depth_max || !self.stack.has_room(6) {
+        if depth > self.settings.decode_depth_max || !self.stack.try_reserve(6) {
             self.stack.raise(format_args!(
                 "Found too many nested data structures ({depth}) at character {}",
                 self.position
@@ -153,7 +154,7 @@ impl Reader<'_> {
     /// Stores the top value in its parent, unless it is a newly opened table. Returns the first
     /// token of the next value, or `None` if no table is open.
     fn advance(&mut self, mut opened: bool) -> Option<Token> {
-        self.turns.spend(self.stack, 1);
+        self.budget.spend(self.stack, 1);
         while let Some(level) = self.levels.last_mut() {
             let (end, expected) = match level {
                 Level::List { index } => {
@@ -219,7 +220,7 @@ impl Reader<'_> {
             b'-' | b'0'..=b'9' => return self.number(),
             b't' | b'f' | b'n' | b'N' | b'i' | b'I' | b'+' => return self.word(),
             0 => return Token::End,
-            _ => return self.wrong("invalid token"),
+            _ => return self.invalid("invalid token"),
         };
         self.position += 1;
         token
@@ -230,9 +231,9 @@ impl Reader<'_> {
         self.input.get(self.position + distance).copied().unwrap_or(0)
     }
 
-    fn wrong(&mut self, what: &'static str) -> Token {
+    fn invalid(&mut self, message: &'static str) -> Token {
         self.token_start = self.position;
-        Token::Wrong(what)
+        Token::Invalid(message)
     }
 
     fn word(&mut self) -> Token {
@@ -249,7 +250,7 @@ impl Reader<'_> {
         } else if self.settings.decode_invalid_numbers && is_invalid_number(rest) {
             return self.any_number();
         } else {
-            return self.wrong("invalid token");
+            return self.invalid("invalid token");
         };
         self.position += len;
         Token::Scalar(scalar)
@@ -258,7 +259,7 @@ impl Reader<'_> {
     fn number(&mut self) -> Token {
         let rest = &self.input[self.position..];
         if !self.settings.decode_invalid_numbers && is_invalid_number(rest) {
-            return self.wrong("invalid number");
+            return self.invalid("invalid number");
         }
         let Some((number, len)) = plain_number(rest) else { return self.any_number() };
         self.stack.push_number(number);
@@ -269,7 +270,7 @@ impl Reader<'_> {
     fn any_number(&mut self) -> Token {
         let (number, len) = parse_number(&self.input[self.position..]);
         if len == 0 {
-            return self.wrong("invalid number");
+            return self.invalid("invalid number");
         }
         self.stack.push_number(number);
         self.position += len;
@@ -295,10 +296,10 @@ impl Reader<'_> {
                     break;
                 }
                 b'\\' => self.text.extend(&rest[..len]),
-                _ => return self.wrong("unexpected end of string"),
+                _ => return self.invalid("unexpected end of string"),
             }
-            if let Err(what) = self.escape() {
-                return self.wrong(what);
+            if let Err(message) = self.escape() {
+                return self.invalid(message);
             }
         }
         self.position += 1;
@@ -328,8 +329,8 @@ impl Reader<'_> {
             0xd800..0xe000 => ([unit, self.unit(6)?], 12),
             _ => ([unit, 0], 6),
         };
-        let letter = char::decode_utf16(units).next()?.ok()?;
-        self.text.extend(letter.encode_utf8(&mut [0; 4]).as_bytes());
+        let character = char::decode_utf16(units).next()?.ok()?;
+        self.text.extend(character.encode_utf8(&mut [0; 4]).as_bytes());
         self.position += len;
         Some(())
     }

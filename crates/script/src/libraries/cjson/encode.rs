@@ -3,20 +3,23 @@
 use std::ffi::c_int;
 
 use super::{IS_LIST, InvalidNumbers, PRECISION, SETTINGS, Settings};
-use crate::libraries::stack::{Buffer, Kind, NUMBER_BYTES_MAX, Room, Stack, Turns, format_number};
+use crate::libraries::stack::{
+    Buffer, InlineStorage, Kind, NUMBER_BYTES_MAX, Stack, YieldBudget, format_number,
+};
 
 pub(super) fn encode(stack: Stack<'_>) -> c_int {
-    let settings = stack.kept(SETTINGS);
+    let settings = stack.userdata(SETTINGS);
     if stack.top() != 1 {
         stack.raise_argument(1, format_args!("expected 1 argument"));
     }
-    let (mut text, mut levels) = (Room::<u8, 1024>::new(), Room::<Level, 32>::new());
+    let (mut text, mut levels) =
+        (InlineStorage::<u8, 1024>::new(), InlineStorage::<Level, 32>::new());
     let mut writer = Writer {
         stack,
         settings,
         text: Buffer::new(stack, &mut text),
         levels: Buffer::new(stack, &mut levels),
-        turns: Turns::default(),
+        budget: YieldBudget::default(),
     };
     stack.push_copy(1);
     writer.value();
@@ -37,7 +40,7 @@ struct Writer<'a> {
     text: Buffer<'a, u8>,
     /// The open tables. An explicit stack avoids recursion to a script-controlled depth.
     levels: Buffer<'a, Level>,
-    turns: Turns,
+    budget: YieldBudget,
 }
 
 impl Writer<'_> {
@@ -57,7 +60,7 @@ impl Writer<'_> {
         match stack.kind(-1) {
             Kind::String => string(stack.bytes(-1), &mut self.text),
             Kind::Number => number(stack, -1, self.settings, &mut self.text),
-            Kind::Boolean if stack.truth(-1) => self.text.extend(b"true"),
+            Kind::Boolean if stack.is_truthy(-1) => self.text.extend(b"true"),
             Kind::Boolean => self.text.extend(b"false"),
             Kind::Nil => self.text.extend(b"null"),
             Kind::LightUserdata if stack.is_null(-1) => self.text.extend(b"null"),
@@ -65,7 +68,7 @@ impl Writer<'_> {
                 self.open();
                 return true;
             }
-            _ => refuse(stack, -1, "type not supported"),
+            _ => raise_cannot_serialise(stack, -1, "type not supported"),
         }
         false
     }
@@ -73,7 +76,7 @@ impl Writer<'_> {
     fn open(&mut self) {
         let depth = self.levels.len() as c_int + 1;
         // Stack slots for the key, the value, errors and buffers.
-        if depth > self.settings.encode_depth_max || !self.stack.has_room(6) {
+        if depth > self.settings.encode_depth_max || !self.stack.try_reserve(6) {
             self.stack.raise(format_args!("Cannot serialise, excessive nesting ({depth})"));
         }
         let level = match self.list_len() {
@@ -92,7 +95,7 @@ impl Writer<'_> {
     /// Pushes the next value after writing its separator and key. Returns false when done.
     fn advance(&mut self, mut opened: bool) -> bool {
         let stack = self.stack;
-        self.turns.spend(stack, 1);
+        self.budget.spend(stack, 1);
         while let Some(level) = self.levels.last_mut() {
             if !opened {
                 stack.pop(1);
@@ -149,7 +152,7 @@ impl Writer<'_> {
             && i64::from(highest) > count * i64::from(sparse_ratio)
             && highest > sparse_safe;
         if sparse && !sparse_convert {
-            refuse(stack, -1, "excessively sparse array");
+            raise_cannot_serialise(stack, -1, "excessively sparse array");
         }
         (!sparse).then_some(highest)
     }
@@ -162,7 +165,7 @@ fn is_marked(stack: Stack<'_>) -> bool {
     }
     // May run a metamethod. Reentrancy is safe, since no state is shared between calls.
     stack.get_field(-1, IS_LIST);
-    let marked = stack.truth(-1);
+    let marked = stack.is_truthy(-1);
     stack.pop(2);
     marked
 }
@@ -176,12 +179,12 @@ fn key(stack: Stack<'_>, settings: Settings, text: &mut Buffer<'_, u8>) {
             number(stack, -2, settings, text);
             text.push(b'"');
         }
-        _ => refuse(stack, -2, "table key must be a number or string"),
+        _ => raise_cannot_serialise(stack, -2, "table key must be a number or string"),
     }
     text.push(b':');
 }
 
-fn refuse(stack: Stack<'_>, index: c_int, reason: &str) -> ! {
+fn raise_cannot_serialise(stack: Stack<'_>, index: c_int, reason: &str) -> ! {
     let what = stack.type_name(index);
     stack.raise(format_args!("Cannot serialise {what}: {reason}"))
 }
@@ -190,7 +193,9 @@ fn number(stack: Stack<'_>, index: c_int, settings: Settings, text: &mut Buffer<
     let number = stack.number(index);
     if !number.is_finite() {
         match settings.encode_invalid_numbers {
-            InvalidNumbers::Refuse => refuse(stack, index, "must not be NaN or Inf"),
+            InvalidNumbers::Refuse => {
+                raise_cannot_serialise(stack, index, "must not be NaN or Inf")
+            }
             InvalidNumbers::Null => return text.extend(b"null"),
             InvalidNumbers::Write if number.is_nan() => return text.extend(b"nan"),
             InvalidNumbers::Write => {}

@@ -5,7 +5,7 @@ mod encode;
 
 use std::ffi::{CStr, c_int};
 
-use super::stack::{self, Entry, Kept, Kind, Stack, function};
+use super::stack::{self, Entry, Kind, Stack, UserdataHandle, function};
 
 const FUNCTIONS: &[Entry] = &[
     (c"encode", function(encode::encode)),
@@ -81,10 +81,10 @@ const DEFAULTS: Settings = Settings {
 };
 
 /// Upvalue index of the settings.
-const SETTINGS: c_int = stack::kept_by_function(1);
+const SETTINGS: c_int = stack::upvalue_index(1);
 
 /// Upvalue index of the guard: the metatable of the array metatable.
-const GUARD: c_int = stack::kept_by_function(2);
+const GUARD: c_int = stack::upvalue_index(2);
 
 /// The metatable field that marks a table as an array.
 const IS_LIST: &CStr = c"__is_cjson_array";
@@ -93,7 +93,7 @@ const IS_LIST: &CStr = c"__is_cjson_array";
 const SHARED_SETTINGS: &CStr = c"cjson settings";
 
 /// The settings of the `cjson` instance shared by an interpreter's scripts.
-pub struct SharedSettings(Kept<Settings>);
+pub struct SharedSettings(UserdataHandle<Settings>);
 
 impl SharedSettings {
     /// Looks up the settings in an interpreter that has the libraries loaded.
@@ -101,12 +101,13 @@ impl SharedSettings {
     /// # Errors
     /// If Lua is out of memory.
     pub fn of(lua: &mlua::Lua) -> mlua::Result<Self> {
-        Kept::find(lua, |stack| stack.get_field(stack::REGISTRY, SHARED_SETTINGS)).map(Self)
+        UserdataHandle::find(lua, |stack| stack.get_field(stack::REGISTRY, SHARED_SETTINGS))
+            .map(Self)
     }
 
     /// Restores the defaults, so that settings do not leak between scripts. Cheap; call it between
     /// any two scripts.
-    pub fn forget(&self) {
+    pub fn reset(&self) {
         self.0.set(DEFAULTS);
     }
 }
@@ -115,7 +116,7 @@ impl SharedSettings {
 pub(super) fn push_shared_library(stack: Stack<'_>) {
     push_library(stack);
     stack.get_field(-1, c"encode");
-    stack.push_kept_by(-1, 1);
+    stack.push_upvalue(-1, 1);
     stack.set_field(stack::REGISTRY, SHARED_SETTINGS);
     stack.pop(1);
 }
@@ -127,7 +128,7 @@ fn new(stack: Stack<'_>) -> c_int {
 
 fn push_library(stack: Stack<'_>) {
     stack.push_table();
-    stack.push_kept(DEFAULTS);
+    stack.push_userdata(DEFAULTS);
     push_guard(stack);
     for (name, function) in FUNCTIONS {
         stack.push_copy(-2);
@@ -164,39 +165,39 @@ fn settings_for(stack: Stack<'_>, count: c_int) -> Settings {
         stack.raise_argument(count + 1, format_args!("found too many arguments"));
     }
     stack.set_top(count);
-    stack.kept(SETTINGS)
+    stack.userdata(SETTINGS)
 }
 
 fn encode_sparse_array(stack: Stack<'_>) -> c_int {
     let mut settings = settings_for(stack, 3);
     // Apply one at a time: arguments before an invalid one still take effect.
     set_switch(stack, 1, &mut settings.sparse_convert);
-    stack.set_kept(SETTINGS, settings);
+    stack.set_userdata(SETTINGS, settings);
     set_integer(stack, 2, &mut settings.sparse_ratio, 0, c_int::MAX);
-    stack.set_kept(SETTINGS, settings);
+    stack.set_userdata(SETTINGS, settings);
     set_integer(stack, 3, &mut settings.sparse_safe, 0, c_int::MAX);
-    stack.set_kept(SETTINGS, settings);
+    stack.set_userdata(SETTINGS, settings);
     3
 }
 
 fn depth(stack: Stack<'_>, which: fn(&mut Settings) -> &mut c_int) -> c_int {
     let mut settings = settings_for(stack, 1);
     set_integer(stack, 1, which(&mut settings), 1, c_int::MAX);
-    stack.set_kept(SETTINGS, settings);
+    stack.set_userdata(SETTINGS, settings);
     1
 }
 
 fn encode_number_precision(stack: Stack<'_>) -> c_int {
     let mut settings = settings_for(stack, 1);
     set_integer(stack, 1, &mut settings.precision, 1, PRECISION);
-    stack.set_kept(SETTINGS, settings);
+    stack.set_userdata(SETTINGS, settings);
     1
 }
 
 fn switch(stack: Stack<'_>, which: fn(&mut Settings) -> &mut bool) -> c_int {
     let mut settings = settings_for(stack, 1);
     set_switch(stack, 1, which(&mut settings));
-    stack.set_kept(SETTINGS, settings);
+    stack.set_userdata(SETTINGS, settings);
     1
 }
 
@@ -204,7 +205,9 @@ fn encode_invalid_numbers(stack: Stack<'_>) -> c_int {
     let mut settings = settings_for(stack, 1);
     match stack.kind(1) {
         Kind::Nil => {}
-        Kind::Boolean if stack.truth(1) => settings.encode_invalid_numbers = InvalidNumbers::Write,
+        Kind::Boolean if stack.is_truthy(1) => {
+            settings.encode_invalid_numbers = InvalidNumbers::Write
+        }
         Kind::Boolean => settings.encode_invalid_numbers = InvalidNumbers::Refuse,
         _ => {
             settings.encode_invalid_numbers = match stack.check_text(1) {
@@ -219,7 +222,7 @@ fn encode_invalid_numbers(stack: Stack<'_>) -> c_int {
         InvalidNumbers::Null => stack.push_bytes(b"null"),
         other => stack.push_boolean(other == InvalidNumbers::Write),
     }
-    stack.set_kept(SETTINGS, settings);
+    stack.set_userdata(SETTINGS, settings);
     1
 }
 
@@ -240,7 +243,7 @@ fn set_integer(stack: Stack<'_>, argument: c_int, setting: &mut c_int, min: c_in
 fn set_switch(stack: Stack<'_>, argument: c_int, setting: &mut bool) {
     match stack.kind(argument) {
         Kind::Nil => {}
-        Kind::Boolean => *setting = stack.truth(argument),
+        Kind::Boolean => *setting = stack.is_truthy(argument),
         _ => {
             *setting = match stack.check_text(argument) {
                 b"off" => false,

@@ -56,8 +56,8 @@ impl Host {
 
 #[derive(Debug, Clone)]
 enum Body {
-    Ask(Ask),
-    Answer(Answer),
+    Ask(PaxosRequest),
+    Answer(PaxosReply),
 }
 
 #[derive(Debug, Clone)]
@@ -106,7 +106,7 @@ impl World {
         self.wire.push(message);
     }
 
-    fn send_all(&mut self, from: usize, ask: &Ask) {
+    fn send_all(&mut self, from: usize, ask: &PaxosRequest) {
         for to in (0..self.hosts.len()).filter(|to| *to != from) {
             self.send(from, to, Body::Ask(ask.clone()));
         }
@@ -139,13 +139,13 @@ impl World {
         let Some(formation) = host.running.as_mut() else { return };
         match message.body {
             Body::Ask(ask) => {
-                let answer = formation.answer(ask);
+                let answer = formation.on_request(ask);
                 if self.persist(message.to) {
                     self.send(message.to, message.from_host, Body::Answer(answer));
                 }
             }
             Body::Answer(answer) => {
-                let next = formation.on_answer(super::super::raft_id(&message.from), answer);
+                let next = formation.on_reply(super::super::raft_id(&message.from), answer);
                 if self.persist(message.to)
                     && let Some(ask) = next
                 {
@@ -291,38 +291,38 @@ fn a_latecomer_learns_of_the_group_and_takes_part_in_no_other() {
     let [mut at_a, mut at_b, mut at_c] =
         [ida, idb, idc].map(|id| Formation::new(id, Ledger::default()));
     let prepare = at_a.begin(2, wish(7, &[(ida, &a), (idb, &b)])).unwrap();
-    let accept = at_a.on_answer(idb, at_b.answer(prepare)).unwrap();
-    let decided = at_a.on_answer(idb, at_b.answer(accept)).unwrap();
+    let accept = at_a.on_reply(idb, at_b.on_request(prepare)).unwrap();
+    let decided = at_a.on_reply(idb, at_b.on_request(accept)).unwrap();
     assert_eq!(at_a.group(), Some(GroupId(7)));
     assert_eq!(at_b.group(), None, "it has accepted, and not heard yet that this was decisive");
     // The proposer crashes before announcing the decision. A third sentinel retries with the
     // acceptor.
     let prepare = at_c.begin(2, wish(8, &[(idb, &b), (idc, &c)])).unwrap();
-    let accept = at_c.on_answer(idb, at_b.answer(prepare)).unwrap();
-    at_c.on_answer(idb, at_b.answer(accept));
+    let accept = at_c.on_reply(idb, at_b.on_request(prepare)).unwrap();
+    at_c.on_reply(idb, at_b.on_request(accept));
     assert_eq!(at_c.group(), Some(GroupId(7)), "not a group of its own");
     assert_eq!(at_c.plan(), None, "it is not among the first members: it has to join");
-    assert!(!at_c.belong(GroupId(9), None), "one group for life");
-    assert!(matches!(at_b.answer(decided), Answer::Formed(GroupId(7), Some(_))));
+    assert!(!at_c.bind_to_group(GroupId(9), None), "one group for life");
+    assert!(matches!(at_b.on_request(decided), PaxosReply::Formed(GroupId(7), Some(_))));
     assert!(at_b.begin(2, wish(10, &[(idb, &b)])).is_none());
 }
 
 #[test]
-fn a_strangers_nonsense_is_no_plan() {
+fn invalid_plans_are_rejected() {
     let a = member(0, 0);
     let id = super::super::raft_id(&a);
     let plan = |members: &[(RaftId, Member)]| Plan {
         group: GroupId(1),
         members: members.iter().cloned().collect(),
     };
-    assert!(plan(&[(id, a.clone())]).is_sound());
-    assert!(!plan(&[]).is_sound(), "nobody");
-    assert!(!plan(&[(id + 1, a.clone())]).is_sound(), "another's number");
+    assert!(plan(&[(id, a.clone())]).is_valid());
+    assert!(!plan(&[]).is_valid(), "nobody");
+    assert!(!plan(&[(id + 1, a.clone())]).is_valid(), "another's number");
     let bad = Member { id: "x".into(), ..a.clone() };
-    assert!(!Ask::Decided(plan(&[(id, bad.clone())])).is_sound(), "no id");
-    assert!(!Answer::Formed(GroupId(1), Some(plan(&[(id, bad)]))).is_sound());
+    assert!(!PaxosRequest::Decided(plan(&[(id, bad.clone())])).is_valid(), "no id");
+    assert!(!PaxosReply::Formed(GroupId(1), Some(plan(&[(id, bad)]))).is_valid());
     // A plan with a different group name is ignored without a panic.
     let mut formation = Formation::new(id, Ledger::default());
-    formation.on_answer(5, Answer::Formed(GroupId(2), Some(plan(&[(id, a)]))));
+    formation.on_reply(5, PaxosReply::Formed(GroupId(2), Some(plan(&[(id, a)]))));
     assert_eq!((formation.group(), formation.plan()), (Some(GroupId(2)), None));
 }

@@ -52,7 +52,7 @@ fn a_write_torn_at_any_byte_costs_only_what_was_not_synced() {
 }
 
 #[test]
-fn damage_to_what_was_synced_stops_the_start() {
+fn corruption_of_synced_data_fails_startup() {
     let dir = TempDir::new();
     let (mut wal, _) = Wal::open(dir.path()).unwrap();
     for index in 1..4 {
@@ -76,7 +76,7 @@ fn damage_to_what_was_synced_stops_the_start() {
 }
 
 #[test]
-fn purged_segments_go_and_leave_the_vote_behind() {
+fn deleting_purged_segments_keeps_the_vote() {
     let dir = TempDir::new();
     let (mut wal, _) = Wal::open(dir.path()).unwrap();
     let vote = Record { kind: Kind::Vote, index: 0, payload: b"v".to_vec() };
@@ -99,7 +99,7 @@ fn purged_segments_go_and_leave_the_vote_behind() {
 }
 
 #[test]
-fn a_segment_without_a_whole_header_is_begun_again() {
+fn a_segment_with_a_partial_header_is_recreated() {
     let dir = TempDir::new();
     let (mut wal, _) = Wal::open(dir.path()).unwrap();
     let vote = Record { kind: Kind::Vote, index: 0, payload: b"v".to_vec() };
@@ -177,7 +177,7 @@ fn a_log_cut_anywhere_gives_the_whole_records_before_the_cut() {
 }
 
 #[test]
-fn a_byte_flipped_in_the_tail_costs_the_tail_and_anywhere_before_it_the_start() {
+fn a_flipped_byte_truncates_the_tail_or_fails_startup() {
     let dir = TempDir::new();
     let (whole, synced, all) = log_with_a_tail(&dir);
     for byte in SEGMENT_HEADER_BYTES..whole.len() {
@@ -204,7 +204,7 @@ fn a_byte_flipped_in_the_tail_costs_the_tail_and_anywhere_before_it_the_start() 
 }
 
 #[test]
-fn after_a_stop_in_order_damage_to_the_last_entry_is_noticed_too() {
+fn a_corrupt_last_entry_is_detected_after_a_clean_shutdown() {
     let dir = TempDir::new();
     let (mut wal, _) = Wal::open(dir.path()).unwrap();
     wal.append(&[Record { kind: Kind::Vote, index: 0, payload: b"v".to_vec() }]).unwrap();

@@ -23,13 +23,13 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::changes;
-use super::emptied::Emptied;
+use super::emptied::EmptyShardTracker;
 use super::orders::{self, DataPlaneControl, Order};
 use super::orphans::Orphans;
-use super::own_place;
+use super::replacement;
 use super::state_file::StateFile;
 use super::streams::{self, Sentinel, Stream};
-use super::{ClusterChange, NotChanged, SentinelGroup, release, topology_file};
+use super::{ClusterChange, ClusterChangeError, SentinelGroup, release, topology_file};
 use crate::node::Node;
 use crate::platform::clock;
 
@@ -37,15 +37,15 @@ use crate::platform::clock;
 /// reconnect wait.
 const TICK: Duration = Duration::from_millis(10);
 /// Maximum time that a client waits for its committed change to reach this node.
-const LEARN_WAIT: Duration = Duration::from_secs(2);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(2);
 /// The total time and the interval for retrying a change that was requested too early.
-const ASK_AGAIN_FOR: Duration = Duration::from_secs(5);
-const ASK_AGAIN_AFTER: Duration = Duration::from_millis(50);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout for a client's proposal. Generous, because a busy group is slow and an unknown outcome
 /// is worse than a delay.
-const CLIENT_PATIENCE: Duration = Duration::from_secs(5);
+const CLIENT_PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval between checks for orphaned masters.
-const ORPHANS_EVERY: Millis = Millis(1000);
+const ORPHAN_CHECK_INTERVAL: Millis = Millis(1000);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(20);
 const NO_MAJORITY: &str = "NOQUORUM a majority of sentinels is unreachable, so no failover is \
     possible: start them, or run slotward cluster recover";
@@ -62,7 +62,7 @@ pub(super) enum Input {
     /// The stream closed.
     StreamClosed(SentinelId),
     /// A client's change request, with the client's identity.
-    Change(ClusterChange, String, oneshot::Sender<Result<String, NotChanged>>),
+    Change(ClusterChange, String, oneshot::Sender<Result<String, ClusterChangeError>>),
     /// Requests the cluster status from the sentinels.
     Status(oneshot::Sender<Option<String>>),
     /// Requests the last topology that the node accepted.
@@ -78,7 +78,7 @@ pub(super) enum Input {
     /// Proposes an entry without waiting. The outcome shows in the topology.
     Propose(Entry),
     /// Republishes the slot map to the data plane.
-    PublishAgain,
+    Republish,
     /// The outcome of a change. The client gets its reply once this node has that topology version.
     Settled(Waiter),
     /// The settings changed, and possibly this node's registration with the given sentinel group.
@@ -103,12 +103,12 @@ pub(super) struct Waiter {
     until: Instant,
     /// Whether to flush the node's data after it has left its shard.
     then_empty: bool,
-    answer: Result<String, NotChanged>,
-    to: oneshot::Sender<Result<String, NotChanged>>,
+    reply: Result<String, ClusterChangeError>,
+    to: oneshot::Sender<Result<String, ClusterChangeError>>,
 }
 
 /// The agent's startup parameters.
-pub(super) struct Parts {
+pub(super) struct AgentParams {
     pub(super) node: Arc<Node>,
     pub(super) file: StateFile,
     pub(super) topology_path: PathBuf,
@@ -135,7 +135,7 @@ struct Agent {
     data_plane: Rc<DataPlaneControl>,
     waiters: Vec<Waiter>,
     stopping: Vec<oneshot::Sender<()>>,
-    emptied: Emptied,
+    emptied: EmptyShardTracker,
     orphans: Orphans,
     /// The time of the last check for orphaned masters.
     orphans_at: Millis,
@@ -155,8 +155,8 @@ struct Agent {
 }
 
 /// Runs the node's side of the control plane until shutdown. Must be called inside a `LocalSet`.
-pub(super) async fn run(parts: Parts) {
-    let Parts {
+pub(super) async fn run(params: AgentParams) {
+    let AgentParams {
         node,
         file,
         topology_path,
@@ -165,16 +165,16 @@ pub(super) async fn run(parts: Parts) {
         sentinels,
         health,
         inbox: (to_self, mut inbox),
-    } = parts;
+    } = params;
     let me = file.member();
     let data_plane = DataPlaneControl::new(Arc::clone(&node), me);
-    let (orders, to_carry_out) = mpsc::unbounded_channel();
-    let (disk, to_write) = mpsc::unbounded_channel();
-    tokio::task::spawn_local(orders::run(Rc::clone(&data_plane), to_carry_out, to_self.clone()));
+    let (orders, order_rx) = mpsc::unbounded_channel();
+    let (disk, state_rx) = mpsc::unbounded_channel();
+    tokio::task::spawn_local(orders::run(Rc::clone(&data_plane), order_rx, to_self.clone()));
     let file = Arc::new(file);
-    tokio::task::spawn_local(write_states(Arc::clone(&file), to_write, to_self.clone()));
-    let (accepted, to_keep) = watch::channel(config.last_topology.clone().unwrap_or_default());
-    tokio::task::spawn_local(topology_file::keep(topology_path.clone(), to_keep));
+    tokio::task::spawn_local(write_states(Arc::clone(&file), state_rx, to_self.clone()));
+    let (accepted, topology_rx) = watch::channel(config.last_topology.clone().unwrap_or_default());
+    tokio::task::spawn_local(topology_file::run_writer(topology_path.clone(), topology_rx));
     let mut agent = Agent {
         file,
         topology_path,
@@ -196,7 +196,7 @@ pub(super) async fn run(parts: Parts) {
         waiters: Vec::new(),
         stopping: Vec::new(),
         orphans: Orphans::default(),
-        emptied: Emptied::default(),
+        emptied: EmptyShardTracker::default(),
         orphans_at: Millis(0),
         effects: Vec::new(),
         is_released: false,
@@ -260,48 +260,48 @@ impl Agent {
             [] => self.machine.idle_until().since(clock::boot_now()),
             _ => Millis(0),
         };
-        let orphans = last + Duration::from_millis(ORPHANS_EVERY.0);
+        let orphans = last + Duration::from_millis(ORPHAN_CHECK_INTERVAL.0);
         (Instant::now() + Duration::from_millis(idle.0)).clamp(last + TICK, orphans)
     }
 
     fn on_tick(&mut self) {
         self.step(NodeEvent::Tick);
         let now = clock::boot_now();
-        if now.since(self.orphans_at) >= ORPHANS_EVERY {
+        if now.since(self.orphans_at) >= ORPHAN_CHECK_INTERVAL {
             self.orphans_at = now;
-            self.adopt(now);
+            self.reassign_if_needed(now);
             self.report_ahead();
-            self.tend_rollbacks();
+            self.maintain_rollbacks();
         }
     }
 
     /// Reassigns this node if needed: replaces its former identity after its directory was lost or,
     /// if selected, replicates an orphaned master or the master that took its slots.
-    fn adopt(&mut self, now: Millis) {
+    fn reassign_if_needed(&mut self, now: Millis) {
         let settings = &self.node.live.load().settings;
         let Some(topology) = self.machine.topology() else { return };
         if settings.cluster_enabled
             && let Some(step) =
-                own_place::next_step(self.myself.member.node, topology, &self.health.load())
+                replacement::next_step(self.myself.member.node, topology, &self.health.load())
             && (topology.shard_of(self.myself.member.node).is_some()
                 || !changes::has_keys(&self.node))
         {
             tracing::info!(?step, "replacing the previous node at this address");
-            let (to, _answer) = oneshot::channel();
+            let (to, _reply) = oneshot::channel();
             return self.on_change(step, String::new(), to);
         }
         if !settings.cluster_enabled || !settings.cluster_allow_replica_migration {
             return;
         }
         let (me, barrier) = (self.myself.member.node, settings.cluster_migration_barrier as usize);
-        let seen = (&**topology, &**self.health.load());
-        let heir = || self.emptied.whom_to_follow(now, me, topology);
-        let heir = || heir().filter(|_| self.node.open_slots.is_empty());
-        let orphan = self.orphans.whom_to_follow(now, me, seen, barrier);
-        if let Some(master) = orphan.or_else(heir) {
+        let view = (&**topology, &**self.health.load());
+        let new_owner = || self.emptied.migration_target(now, me, topology);
+        let new_owner = || new_owner().filter(|_| self.node.open_slots.is_empty());
+        let orphan = self.orphans.migration_target(now, me, view, barrier);
+        if let Some(master) = orphan.or_else(new_owner) {
             tracing::info!(%master, "migrating to a master that is orphaned or took this node's slots");
             // If this is rejected, the next check retries if still needed.
-            let (to, _answer) = oneshot::channel();
+            let (to, _reply) = oneshot::channel();
             self.on_change(ClusterChange::Replicate(master), String::new(), to);
         }
     }
@@ -328,9 +328,11 @@ impl Agent {
             }
             Input::Change(change, by, to) => self.on_change(change, by, to),
             Input::Propose(entry) => {
-                let sentinels = self.by_reach();
+                let sentinels = self.sentinels_connected_first();
                 tokio::task::spawn_local(async move {
-                    drop(streams::propose(&sentinels, (&entry, ""), streams::PATIENCE).await);
+                    drop(
+                        streams::propose(&sentinels, (&entry, ""), streams::REQUEST_TIMEOUT).await,
+                    );
                 });
             }
             Input::Announce(sentinel_group, published) => {
@@ -342,19 +344,19 @@ impl Agent {
             Input::Superseded(by) => self.on_superseded(by),
             Input::Status(to) => self.describe_status(to),
             Input::History { since_ms, count, to } => {
-                let sentinels = self.by_reach();
+                let sentinels = self.sentinels_connected_first();
                 tokio::task::spawn_local(async move {
                     drop(to.send(streams::history(&sentinels, since_ms, count).await));
                 });
             }
-            Input::PublishAgain => self.data_plane.publish_again(),
+            Input::Republish => self.data_plane.republish(),
             Input::Settled(waiter) => {
                 self.waiters.push(waiter);
-                self.answer_waiters();
+                self.reply_to_waiters();
             }
             Input::Stop(done) => {
                 self.stopping.push(done);
-                self.step(NodeEvent::StopWished);
+                self.step(NodeEvent::StopRequested);
             }
             Input::StopCancelled => {
                 self.stopping.clear();
@@ -387,21 +389,21 @@ impl Agent {
             self.node.moves.replica_slots.on_sentinel(clock::boot_now());
         }
         if let NodeEvent::FromSentinel(_, ToNode::Health(health)) = &event {
-            let before = self.health.swap(self.as_seen_here(health));
+            let before = self.health.swap(self.adjusted_health(health));
             let has_lost = |health: &Health| {
                 self.machine.topology().is_some_and(|known| known.has_lost_shard(health))
             };
             if has_lost(&before) != has_lost(health) {
-                self.data_plane.publish_again();
+                self.data_plane.republish();
             }
         }
         if let NodeEvent::FromSentinel(id, ToNode::Ack(ack)) = &event
             && let Some(stream) = self.streams.get_mut(id)
         {
-            stream.on_answer(ack.seq);
+            stream.on_ack(ack.seq);
         }
         if let NodeEvent::HistoryEnded { epoch, end } = event {
-            self.tell_left_behind(epoch, end);
+            self.log_discarded_writes(epoch, end);
         }
         self.step(event);
     }
@@ -409,7 +411,7 @@ impl Agent {
     /// Releases the node at an operator's request. Allowed only if no sentinel is reachable.
     fn release(&mut self, released: Released) -> Result<(), String> {
         if let Some(open) = self.streams.values().next() {
-            return Err(release::ask_sentinel(&open.address));
+            return Err(release::sentinel_reachable_error(&open.address));
         }
         self.perform(NodeEffect::Release(released));
         Ok(())
@@ -438,7 +440,7 @@ impl Agent {
         for sentinel in &sentinels {
             let (sentinel, inbox) = (sentinel.clone(), self.to_self.clone());
             self.stream_tasks.entry(Arc::clone(sentinel.name())).or_insert_with(|| {
-                tokio::task::spawn_local(sentinel.keep_stream(me, inbox)).abort_handle()
+                tokio::task::spawn_local(sentinel.maintain_stream(me, inbox)).abort_handle()
             });
         }
         self.sentinels = sentinels;
@@ -463,7 +465,7 @@ impl Agent {
         }
         self.effects = effects;
         // Must follow the orders caused by a newer topology.
-        self.answer_waiters();
+        self.reply_to_waiters();
     }
 
     fn perform(&mut self, effect: NodeEffect) {
@@ -474,12 +476,12 @@ impl Agent {
             }
             NodeEffect::Broadcast(message) => {
                 for stream in self.streams.values_mut() {
-                    stream.say(message.clone());
+                    stream.send(message.clone());
                 }
             }
             NodeEffect::Send(id, message) => {
                 if let Some(stream) = self.streams.get_mut(&id) {
-                    stream.say(message);
+                    stream.send(message);
                 }
             }
             NodeEffect::Propose(id, entry) if self.blames_replica(&entry) => {
@@ -517,7 +519,7 @@ impl Agent {
             NodeEffect::Await { epoch, members } => self.node.in_sync.set_awaited(epoch, members),
             NodeEffect::Publish(topology) => self.publish(topology),
             NodeEffect::PingReplicas(ping) => self.node.replication.ping_replicas(&ping),
-            NodeEffect::AnswerMaster(ack) => self.node.replication.answer_master(&ack),
+            NodeEffect::ReplyToMaster(ack) => self.node.replication.send_lease_ack(&ack),
             NodeEffect::ProbeMaster { epoch, host, port } => self.probe(epoch, host, port),
             NodeEffect::Stop => {
                 match self.machine.role() {
@@ -535,7 +537,7 @@ impl Agent {
     }
 
     /// Logs the writes discarded after this node was deposed as master of `epoch`.
-    fn tell_left_behind(&self, epoch: Epoch, end: ReplOffset) {
+    fn log_discarded_writes(&self, epoch: Epoch, end: ReplOffset) {
         let me = self.machine.member();
         let shard = self.machine.topology().and_then(|topology| topology.shard_of(me.node));
         let mine = |takeover: &&Takeover| takeover.from == me && takeover.epoch > epoch;
@@ -562,23 +564,23 @@ impl Agent {
             // Outside cluster mode, these are replicated with the data.
             let of_data = matches!(kind, CommonKind::Functions | CommonKind::Indexes);
             let is_common = !of_data || self.node.is_cluster();
-            if is_common && self.data_plane.lacks(kind, &topology) {
-                self.order(Order::TakeCommon(kind, topology.common(kind).clone()));
+            if is_common && self.data_plane.update_version(kind, &topology) {
+                self.order(Order::ApplyCommon(kind, topology.common(kind).clone()));
             }
         }
-        self.name_log(&topology);
+        self.update_log_context(&topology);
         let previous = self.accepted.send_replace(Arc::clone(&topology));
         self.keep_for_rollback(previous);
         let me = self.myself.member;
         self.was_registered |= topology.nodes.get(&me.node).is_some_and(|node| node.member() == me);
-        self.emptied.look(clock::boot_now(), self.myself.member.node, &topology);
+        self.emptied.on_topology(clock::boot_now(), self.myself.member.node, &topology);
         let shown = orders::with_myself(topology.clone(), &self.myself);
         self.data_plane.publish(&shown);
-        self.node.moves.tell(MoveEvent::Topology(topology));
+        self.node.moves.notify(MoveEvent::Topology(topology));
     }
 
     /// Adds this node's address, shard and epoch to the log context.
-    fn name_log(&self, topology: &Topology) {
+    fn update_log_context(&self, topology: &Topology) {
         let me = self.myself.member.node;
         let shard = topology.shard_of(me);
         slotward_system::set_log_context(LogContext {
@@ -588,7 +590,7 @@ impl Agent {
         });
     }
 
-    fn answer_waiters(&mut self) {
+    fn reply_to_waiters(&mut self) {
         if self.waiters.is_empty() {
             return;
         }
@@ -598,12 +600,12 @@ impl Agent {
         let due =
             |waiter: &mut Waiter| (waiter.version <= known && is_complete) || waiter.until <= now;
         for waiter in self.waiters.extract_if(.., due).collect::<Vec<_>>() {
-            let Waiter { then_empty, answer, to, .. } = waiter;
-            if then_empty && answer.is_ok() {
-                self.order(Order::Empty { answer, to });
+            let Waiter { then_empty, reply, to, .. } = waiter;
+            if then_empty && reply.is_ok() {
+                self.order(Order::Empty { reply, to });
             } else {
                 // The client may have disconnected.
-                drop(to.send(answer));
+                drop(to.send(reply));
             }
         }
     }
@@ -618,23 +620,23 @@ impl Agent {
     }
 
     fn propose(&self, id: ProposalId, entry: Entry) {
-        let (sentinels, inbox) = (self.by_reach(), self.to_self.clone());
+        let (sentinels, inbox) = (self.sentinels_connected_first(), self.to_self.clone());
         tokio::task::spawn_local(async move {
-            let outcome = match streams::propose(&sentinels, (&entry, ""), streams::PATIENCE).await
-            {
-                Some((outcome, _)) => outcome,
-                None => {
-                    // No sentinel accepted the proposal. The state machine retries if needed.
-                    tokio::time::sleep(Duration::from_millis(100)).await;
-                    Outcome::Unknown
-                }
-            };
+            let outcome =
+                match streams::propose(&sentinels, (&entry, ""), streams::REQUEST_TIMEOUT).await {
+                    Some((outcome, _)) => outcome,
+                    None => {
+                        // No sentinel accepted the proposal. The state machine retries if needed.
+                        tokio::time::sleep(Duration::from_millis(100)).await;
+                        Outcome::Unknown
+                    }
+                };
             if let Outcome::Rejected(rejected) = &outcome {
                 tracing::debug!("refused: {rejected}");
             }
             if let (Entry::Register(own), Outcome::Rejected(Rejected::StaleIncarnation)) =
                 (&entry, &outcome)
-                && let Some(topology) = sentinels[0].topology(streams::PATIENCE).await
+                && let Some(topology) = sentinels[0].topology(streams::REQUEST_TIMEOUT).await
                 && let Some(later) = topology
                     .nodes
                     .get(&own.member.node)
@@ -647,7 +649,7 @@ impl Agent {
     }
 
     /// Returns the sentinels, connected ones first.
-    fn by_reach(&self) -> Vec<Sentinel> {
+    fn sentinels_connected_first(&self) -> Vec<Sentinel> {
         let open = |sentinel: &Sentinel| {
             self.streams.values().any(|stream| stream.address == *sentinel.name())
         };
@@ -673,7 +675,7 @@ impl Agent {
         &mut self,
         change: ClusterChange,
         by: String,
-        to: oneshot::Sender<Result<String, NotChanged>>,
+        to: oneshot::Sender<Result<String, ClusterChangeError>>,
     ) {
         let view = changes::ChangeContext {
             node: &self.node,
@@ -684,21 +686,22 @@ impl Agent {
         };
         match changes::plan(&view, change) {
             Err(refusal) => drop(to.send(Err(refusal.into()))),
-            Ok(changes::Plan::Failover(_)) if !self.hears_majority() => {
+            Ok(changes::Plan::Failover(_)) if !self.has_sentinel_quorum() => {
                 drop(to.send(Err(NO_MAJORITY.into())))
             }
             Ok(changes::Plan::Failover(mode)) => {
-                self.step(NodeEvent::FailoverWished(mode));
+                self.step(NodeEvent::FailoverRequested(mode));
                 drop(to.send(Ok("OK".to_owned())));
             }
-            Ok(changes::Plan::Done(answer)) => drop(to.send(Ok(answer))),
-            Ok(changes::Plan::Propose { entry, answer, then_empty }) => {
-                let (sentinels, inbox) = (self.by_reach(), self.to_self.clone());
+            Ok(changes::Plan::Done(reply)) => drop(to.send(Ok(reply))),
+            Ok(changes::Plan::Propose { entry, reply, then_empty }) => {
+                let (sentinels, inbox) = (self.sentinels_connected_first(), self.to_self.clone());
                 let me = self.myself.member.node;
                 tokio::task::spawn_local(async move {
-                    let (version, answer) = ask(&sentinels, me, (&entry, &by), answer).await;
-                    let until = Instant::now() + LEARN_WAIT;
-                    let waiter = Waiter { version, until, then_empty, answer, to };
+                    let (version, reply) =
+                        propose_with_retry(&sentinels, me, (&entry, &by), reply).await;
+                    let until = Instant::now() + PROPAGATION_TIMEOUT;
+                    let waiter = Waiter { version, until, then_empty, reply, to };
                     drop(inbox.send(Input::Settled(waiter)));
                 });
             }
@@ -709,30 +712,32 @@ impl Agent {
 /// Proposes an entry for a client, and returns the topology version to wait for and the reply.
 /// Retries while there is no leader or a new node has not registered yet, because tools that create
 /// a cluster treat the first error as final.
-pub(super) async fn ask(
+pub(super) async fn propose_with_retry(
     sentinels: &[Sentinel],
     me: NodeId,
     (entry, by): (&Entry, &str),
-    answer: String,
-) -> (u64, Result<String, NotChanged>) {
-    let patience = Instant::now() + ASK_AGAIN_FOR;
+    reply: String,
+) -> (u64, Result<String, ClusterChangeError>) {
+    let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
-        let refusal: NotChanged = match streams::propose(sentinels, (entry, by), CLIENT_PATIENCE)
-            .await
-        {
-            None => "ERR no sentinel is accepting changes; nothing was changed".into(),
-            Some((Outcome::Applied, version)) => return (version, Ok(answer)),
-            Some((Outcome::Rejected(rejected), _)) if is_early(&rejected, me) => rejected.into(),
-            Some((Outcome::Rejected(rejected), _)) => return (0, Err(rejected.into())),
-            Some((Outcome::Unknown, _)) => {
-                let text = "ERR the sentinels did not answer in time; the change may still come";
-                return (0, Err(text.into()));
-            }
-        };
-        if Instant::now() >= patience {
+        let refusal: ClusterChangeError =
+            match streams::propose(sentinels, (entry, by), CLIENT_PROPOSAL_TIMEOUT).await {
+                None => "ERR no sentinel is accepting changes; nothing was changed".into(),
+                Some((Outcome::Applied, version)) => return (version, Ok(reply)),
+                Some((Outcome::Rejected(rejected), _)) if is_early(&rejected, me) => {
+                    rejected.into()
+                }
+                Some((Outcome::Rejected(rejected), _)) => return (0, Err(rejected.into())),
+                Some((Outcome::Unknown, _)) => {
+                    let text =
+                        "ERR the sentinels did not answer in time; the change may still come";
+                    return (0, Err(text.into()));
+                }
+            };
+        if Instant::now() >= deadline {
             return (0, Err(refusal));
         }
-        tokio::time::sleep(ASK_AGAIN_AFTER).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 

@@ -25,7 +25,7 @@ pub(super) struct ChangeContext<'a> {
 #[derive(Debug)]
 pub(super) enum Plan {
     /// Propose `entry` and send `reply` once it is applied. `then_empty` also flushes the data.
-    Propose { entry: Box<Entry>, answer: String, then_empty: bool },
+    Propose { entry: Box<Entry>, reply: String, then_empty: bool },
     /// Request a failover.
     Failover(FailoverMode),
     /// There is nothing to do.
@@ -33,7 +33,7 @@ pub(super) enum Plan {
 }
 
 fn propose(entry: Entry) -> Result<Plan, String> {
-    Ok(Plan::Propose { entry: Box::new(entry), answer: "OK".to_owned(), then_empty: false })
+    Ok(Plan::Propose { entry: Box::new(entry), reply: "OK".to_owned(), then_empty: false })
 }
 
 /// Translates a change into an entry, or rejects it based on local state.
@@ -45,12 +45,12 @@ pub(super) fn plan(view: &ChangeContext<'_>, change: ClusterChange) -> Result<Pl
             let host = known.unwrap_or(host);
             propose(Entry::Meet { by: node.node, host, port })
         }
-        ClusterChange::AddSlots(slots) => add_slots(view, set(slots)),
-        ClusterChange::DelSlots(slots) => del_slots(view, set(slots)),
+        ClusterChange::AddSlots(slots) => add_slots(view, to_ranges(slots)),
+        ClusterChange::DelSlots(slots) => del_slots(view, to_ranges(slots)),
         ClusterChange::OpenSlot { slot, open } => open_slot(view, slot, open),
         ClusterChange::FlushSlots => flush_slots(view),
         ClusterChange::GiveSlots { slots, to } => {
-            propose(Entry::GiveSlots { by: node, slots: set(slots), to })
+            propose(Entry::GiveSlots { by: node, slots: to_ranges(slots), to })
         }
         ClusterChange::MoveSlots { slots, to } => move_slots(view, slots, to),
         ClusterChange::CancelMove(id) => propose(Entry::CancelMove { id }),
@@ -76,7 +76,7 @@ pub(super) fn plan(view: &ChangeContext<'_>, change: ClusterChange) -> Result<Pl
     }
 }
 
-fn set(slots: Vec<Slot>) -> SlotRanges {
+fn to_ranges(slots: Vec<Slot>) -> SlotRanges {
     slots.into_iter().collect()
 }
 
@@ -180,7 +180,7 @@ fn reset(view: &ChangeContext<'_>) -> Result<Plan, String> {
         );
     }
     let entry = Box::new(Entry::Reset { node: view.me });
-    Ok(Plan::Propose { entry, answer: "OK".to_owned(), then_empty: true })
+    Ok(Plan::Propose { entry, reply: "OK".to_owned(), then_empty: true })
 }
 
 fn move_slots(view: &ChangeContext<'_>, slots: SlotRanges, to: NodeId) -> Result<Plan, String> {
@@ -208,11 +208,11 @@ fn bump_epoch(view: &ChangeContext<'_>) -> Result<Plan, String> {
     if alone && topology.shard_of(view.me.node).is_some_and(|shard| has_highest(&shard)) {
         return Ok(Plan::Done(format!("STILL {highest}")));
     }
-    let answer = format!("BUMPED {}", highest.next());
+    let reply = format!("BUMPED {}", highest.next());
     // A replica has the epoch of its master.
     let node = topology.shard_of(view.me.node).map_or(view.me, |shard| shard.master);
     let entry = Box::new(Entry::BumpEpoch { node });
-    Ok(Plan::Propose { entry, answer, then_empty: false })
+    Ok(Plan::Propose { entry, reply, then_empty: false })
 }
 
 fn failover(view: &ChangeContext<'_>, force: bool) -> Result<Plan, String> {
@@ -233,7 +233,7 @@ fn failover(view: &ChangeContext<'_>, force: bool) -> Result<Plan, String> {
 }
 
 /// Flushes the data of a node that has left its shard.
-pub(super) async fn empty(node: &Node) {
+pub(super) async fn flush_data(node: &Node) {
     let flush = || {
         let detached = node.keyspace.flush(DbSet::All);
         node.tracking.flush();

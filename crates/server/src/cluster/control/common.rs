@@ -6,7 +6,7 @@ use slotward_topology::CommonKind;
 
 use super::ClusterChange;
 use crate::node::Node;
-use crate::node::cluster_change::Attempts;
+use crate::node::cluster_change::ConflictRetry;
 
 /// Updates cluster-wide state on behalf of `by`. `edit` returns the base version and the new
 /// payload, and is called again after a conflict.
@@ -20,7 +20,7 @@ pub(crate) async fn change_common<T>(
     edit: impl Fn() -> Result<(u64, Vec<u8>, T), CmdError>,
 ) -> Result<T, CmdError> {
     let control = node.control.get().expect("cluster-wide state requires a control plane");
-    let attempts = Attempts::begin();
+    let attempts = ConflictRetry::begin();
     loop {
         let (version, payload, done) = edit()?;
         match control
@@ -28,7 +28,7 @@ pub(crate) async fn change_common<T>(
             .await
         {
             Ok(_) => return Ok(done),
-            Err(refusal) if attempts.again(&refusal).await => {}
+            Err(refusal) if attempts.should_retry(&refusal).await => {}
             Err(refusal) => return Err(CmdError::Other(refusal.text.into())),
         }
     }

@@ -18,24 +18,24 @@ use super::{SentinelGroup, changes, release};
 use crate::node::Node;
 
 /// Timeout for querying all sentinels in parallel. The requester waits for two seconds.
-const PATIENCE: Duration = Duration::from_millis(900);
+const QUERY_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// Checks with the sentinels that this node may join. Returns whether the group is new to their
 /// log.
 ///
 /// # Errors
 /// Returns the error reply if the node refuses.
-pub(super) async fn to_join(
+pub(super) async fn check_join(
     node: &Arc<Node>,
     sentinel_group: &SentinelGroup,
 ) -> Result<bool, String> {
-    let topology = ask_all(node, sentinel_group).await?;
+    let topology = fetch_topology(node, sentinel_group).await?;
     let name = &sentinel_group.name;
     if topology.unmanaged.released.contains_key(name) {
         return Err(format!("ERR the sentinels have released {name}"));
     }
     let shard = topology.plain_group(name);
-    match release::followed(node).filter(|_| node.replication.is_following()) {
+    match release::configured_master(node).filter(|_| node.replication.is_following()) {
         Some((host, port)) => {
             let is_member = shard.is_some_and(|shard| is_member(&topology, shard, &host, port));
             if is_member || shares_group(node, sentinel_group, &host, port).await {
@@ -52,22 +52,25 @@ pub(super) async fn to_join(
 
 /// Fetches the sentinels' newest topology. A majority must reply, because a managed node serves
 /// nothing until they grant it a lease.
-async fn ask_all(node: &Arc<Node>, sentinel_group: &SentinelGroup) -> Result<Topology, String> {
+async fn fetch_topology(
+    node: &Arc<Node>,
+    sentinel_group: &SentinelGroup,
+) -> Result<Topology, String> {
     let connector = node.security.connector(&node.live.load().settings);
-    let mut asked = JoinSet::new();
+    let mut requests = JoinSet::new();
     for at in &sentinel_group.sentinels {
         let sentinel =
             Sentinel::new(at, connector.clone()).map_err(|error| format!("ERR {error:#}"))?;
-        asked.spawn(async move { sentinel.topology(PATIENCE).await });
+        requests.spawn(async move { sentinel.topology(QUERY_TIMEOUT).await });
     }
-    let answers: Vec<Topology> = asked.join_all().await.into_iter().flatten().collect();
-    let (answered, all) = (answers.len(), sentinel_group.sentinels.len());
+    let replies: Vec<Topology> = requests.join_all().await.into_iter().flatten().collect();
+    let (answered, all) = (replies.len(), sentinel_group.sentinels.len());
     if answered <= all / 2 {
         return Err(format!(
             "ERR only {answered} of {all} sentinels are reachable from this node on their gRPC ports"
         ));
     }
-    let newest = answers.into_iter().max_by_key(|topology| topology.version);
+    let newest = replies.into_iter().max_by_key(|topology| topology.version);
     Ok(newest.expect("a majority replied"))
 }
 
@@ -84,13 +87,13 @@ async fn shares_group(
     host: &str,
     port: u16,
 ) -> bool {
-    let asking = async {
+    let request = async {
         let secured = node.live.load().settings.tls_replication;
         let stream = node.connect(secured, host, port).await?;
-        node.log_in(stream).await?.ask_text(&["SLOTWARD", "GROUP"]).await
+        node.log_in(stream).await?.request_text(&["SLOTWARD", "GROUP"]).await
     };
-    let said = timeout(PATIENCE, asking).await;
-    said.is_ok_and(|said| said.is_ok_and(|said| said == group_line(sentinel_group)))
+    let reply = timeout(QUERY_TIMEOUT, request).await;
+    reply.is_ok_and(|reply| reply.is_ok_and(|reply| reply == group_line(sentinel_group)))
 }
 
 /// The reply to `SLOTWARD GROUP`.

@@ -5,48 +5,55 @@ use slotward_topology::{Shard, ShardId, SlotRanges, Topology};
 use slotward_types::{Millis, NodeId};
 
 /// Minimum time without slots before migrating: the operator may be about to remove the node.
-const EMPTY_FOR: Millis = Millis(1000);
+const EMPTY_GRACE: Millis = Millis(1000);
 
 /// Tracks whether this node's shard has lost all its slots.
 #[derive(Debug, Default)]
-pub(super) struct Emptied {
+pub(super) struct EmptyShardTracker {
     /// The shard's last non-empty slot set.
-    had: Option<(ShardId, SlotRanges)>,
+    last_slots: Option<(ShardId, SlotRanges)>,
     since: Option<Millis>,
 }
 
-impl Emptied {
+impl EmptyShardTracker {
     /// Must be called for every new topology.
-    pub(super) fn look(&mut self, now: Millis, me: NodeId, topology: &Topology) {
+    pub(super) fn on_topology(&mut self, now: Millis, me: NodeId, topology: &Topology) {
         match topology.shard_of(me) {
             Some(shard) if !shard.slots.is_empty() => {
-                *self = Emptied { had: Some((shard.id, shard.slots.clone())), since: None };
+                *self = EmptyShardTracker {
+                    last_slots: Some((shard.id, shard.slots.clone())),
+                    since: None,
+                };
             }
-            Some(shard) if self.taker(shard, topology).is_some() => {
+            Some(shard) if self.new_owner(shard, topology).is_some() => {
                 self.since.get_or_insert(now);
             }
             // Forget slots that became unassigned: any shard may take them later.
-            _ => *self = Emptied::default(),
+            _ => *self = EmptyShardTracker::default(),
         }
     }
 
     /// Returns the master that `me` should replicate, if `me` is a master that lost its slots.
-    pub(super) fn whom_to_follow(
+    pub(super) fn migration_target(
         &self,
         now: Millis,
         me: NodeId,
         topology: &Topology,
     ) -> Option<NodeId> {
-        let is_long = self.since.is_some_and(|since| now.since(since) >= EMPTY_FOR);
-        let shard = topology.shard_of(me).filter(|shard| is_long && shard.master.node == me)?;
-        let gets_some = topology.moves.running.values().any(|begun| begun.target == shard.id);
-        self.taker(shard, topology).filter(|_| !gets_some)
+        let grace_elapsed = self.since.is_some_and(|since| now.since(since) >= EMPTY_GRACE);
+        let shard =
+            topology.shard_of(me).filter(|shard| grace_elapsed && shard.master.node == me)?;
+        let is_importing = topology.moves.running.values().any(|begun| begun.target == shard.id);
+        self.new_owner(shard, topology).filter(|_| !is_importing)
     }
 
     /// The master that now owns the shard's former slots.
-    fn taker(&self, shard: &Shard, topology: &Topology) -> Option<NodeId> {
-        let (_, had) = self.had.as_ref().filter(|(id, _)| *id == shard.id)?;
-        had.slots().find_map(|slot| topology.owner_of(slot)).map(|taker| taker.master.node)
+    fn new_owner(&self, shard: &Shard, topology: &Topology) -> Option<NodeId> {
+        let (_, last_slots) = self.last_slots.as_ref().filter(|(id, _)| *id == shard.id)?;
+        last_slots
+            .slots()
+            .find_map(|slot| topology.owner_of(slot))
+            .map(|new_owner| new_owner.master.node)
     }
 }
 
@@ -77,18 +84,18 @@ mod tests {
         after.shards.get_mut(&ShardId(2)).unwrap().slots.extend(&taken);
         change(&mut after);
         let follows = |me: u8, at| {
-            let mut emptied = Emptied::default();
-            emptied.look(Millis(1), id(me), &before);
-            emptied.look(Millis(5000), id(me), &after);
-            emptied.look(Millis(5500), id(me), &after);
-            Some((me, emptied.whom_to_follow(Millis(at), id(me), &after)?.as_bytes()[0]))
+            let mut emptied = EmptyShardTracker::default();
+            emptied.on_topology(Millis(1), id(me), &before);
+            emptied.on_topology(Millis(5000), id(me), &after);
+            emptied.on_topology(Millis(5500), id(me), &after);
+            Some((me, emptied.migration_target(Millis(at), id(me), &after)?.as_bytes()[0]))
         };
         let early = (1..=3).filter_map(|me| follows(me, 5900)).map(|(me, _)| me).collect();
         (early, (1..=3).filter_map(|me| follows(me, 6000)).collect())
     }
 
     #[test]
-    fn a_master_follows_who_has_its_last_slots() {
+    fn emptied_master_replicates_the_new_owner() {
         let nothing = |_: &mut Topology| {};
         assert_eq!(follow(ranges(8, 9), nothing), (vec![], vec![(1, 2)]));
         assert_eq!(follow(ranges(9, 9), nothing).1, [(1, 2)], "one is nobody's");

@@ -18,7 +18,7 @@ const STATE: (&str, &str) = ("slotward-node-", ".state");
 const LOCK: (&str, &str) = ("slotward-node-", ".lock");
 /// The other per-port files, such as the sentinel group, embedded sentinel, local topology and
 /// cluster-wide state.
-const KEPT: [(&str, &str); 9] = [
+const PER_PORT_FILES: [(&str, &str); 9] = [
     ("slotward-last-backup-", ""),
     ("slotward-keys-", ""),
     ("slotward-password-", ""),
@@ -30,14 +30,14 @@ const KEPT: [(&str, &str); 9] = [
     ("slotward-users-", ".acl"),
 ];
 
-type Kind = (&'static str, &'static str);
+type FilePattern = (&'static str, &'static str);
 
-fn name((before, after): Kind, port: u16) -> String {
+fn name((before, after): FilePattern, port: u16) -> String {
     format!("{before}{port}{after}")
 }
 
 /// Returns the ports that have a file of this kind.
-fn ports(dir: &Path, (before, after): Kind) -> std::io::Result<Vec<u16>> {
+fn ports(dir: &Path, (before, after): FilePattern) -> std::io::Result<Vec<u16>> {
     let mut ports = Vec::new();
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
@@ -49,19 +49,19 @@ fn ports(dir: &Path, (before, after): Kind) -> std::io::Result<Vec<u16>> {
 }
 
 /// Renames the node's files if its port changed, and restricts their permissions.
-pub(super) fn follow_port(dir: &Path, settings: &Settings) -> std::io::Result<()> {
+pub(super) fn rename_for_port(dir: &Path, settings: &Settings) -> std::io::Result<()> {
     // Version 0.2 created them with the umask.
-    for kind in KEPT {
+    for kind in PER_PORT_FILES {
         for port in ports(dir, kind).unwrap_or_default() {
             slotward_system::make_private(&dir.join(name(kind, port)));
         }
     }
     let port = settings.own_port();
-    if !dir.join(name(STATE, port)).exists() && !take_over(dir, settings)? {
+    if !dir.join(name(STATE, port)).exists() && !adopt_identity(dir, settings)? {
         return Ok(());
     }
     let states = ports(dir, STATE)?;
-    for kind in KEPT {
+    for kind in PER_PORT_FILES {
         let own = dir.join(name(kind, port));
         if own.exists() {
             continue;
@@ -77,7 +77,7 @@ pub(super) fn follow_port(dir: &Path, settings: &Settings) -> std::io::Result<()
 
 /// Adopts the identity of the directory's only stopped node, if compatible. Returns false if this
 /// is a new node.
-fn take_over(dir: &Path, settings: &Settings) -> std::io::Result<bool> {
+fn adopt_identity(dir: &Path, settings: &Settings) -> std::io::Result<bool> {
     let port = settings.own_port();
     let mut free = Vec::new();
     for other in ports(dir, STATE)? {
@@ -90,7 +90,7 @@ fn take_over(dir: &Path, settings: &Settings) -> std::io::Result<bool> {
     match &free[..] {
         [] => Ok(false),
         [(other, _locked)]
-            if is_of_this_kind(dir, *other, settings) && !has_other_data(dir, settings)? =>
+            if has_same_mode(dir, *other, settings) && !has_other_data(dir, settings)? =>
         {
             fs::rename(dir.join(name(STATE, *other)), dir.join(name(STATE, port)))?;
             fs::remove_file(dir.join(name(LOCK, *other)))?;
@@ -110,7 +110,7 @@ fn take_over(dir: &Path, settings: &Settings) -> std::io::Result<bool> {
 
 /// Whether that node had the same cluster mode. A server started in another mode to inspect the
 /// data must not adopt its identity.
-fn is_of_this_kind(dir: &Path, other: u16, settings: &Settings) -> bool {
+fn has_same_mode(dir: &Path, other: u16, settings: &Settings) -> bool {
     match SentinelGroup::read(dir, other) {
         Ok(Some(sentinel_group)) => sentinel_group.is_cluster() == settings.cluster_enabled,
         Ok(None) => settings.cluster_enabled || !settings.sentinels.is_empty(),
@@ -155,7 +155,7 @@ mod tests {
             let mut config = Config::new();
             config.resolve("cluster-enabled", cluster).unwrap();
             config.resolve("port", &port.to_string()).unwrap();
-            follow_port(&self.0, config.settings()).unwrap();
+            rename_for_port(&self.0, config.settings()).unwrap();
             let names = fs::read_dir(&self.0).unwrap();
             let mut names: Vec<String> =
                 names.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
@@ -182,7 +182,7 @@ mod tests {
     ];
 
     #[test]
-    fn a_node_with_another_port_keeps_all_that_it_had() {
+    fn port_change_keeps_all_files() {
         let folder = Folder::new("moved", &WHOLE);
         let moved = [
             "dump.rdb",
@@ -198,13 +198,13 @@ mod tests {
     }
 
     #[test]
-    fn a_move_that_was_cut_short_is_ended() {
+    fn interrupted_rename_is_completed() {
         let folder = Folder::new("cut", &["slotward-node-7005.state", "slotward-sentinels-7000"]);
         assert_eq!(folder.start(7005), ["slotward-node-7005.state", "slotward-sentinels-7005"]);
     }
 
     #[test]
-    fn nobody_becomes_somebody_else() {
+    fn another_nodes_identity_is_not_adopted() {
         for (why, more, port) in [
             ("two nodes could be meant", "slotward-node-7001.state", 7005),
             ("it has a state of its own", "slotward-node-7005.state", 7005),

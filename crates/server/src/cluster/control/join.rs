@@ -31,26 +31,28 @@ use super::agent::{self, Input};
 use super::local::LocalAuthority;
 use super::sentinel_group::SentinelGroup;
 use super::streams::Sentinel;
-use super::{Authority, ClusterChange, ControlHandle, DIR, GONE, announced_host, registration};
+use super::{
+    Authority, ClusterChange, ControlHandle, DIR, NODE_STOPPING, announced_host, registration,
+};
 use crate::execution::script;
 use crate::node::Node;
 use crate::platform::clock;
 use crate::services::pause::Paused;
 
 /// Maximum time to retry a node that is itself joining a group.
-const BUSY_PATIENCE: Duration = Duration::from_secs(10);
+const BUSY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time that an incoming request waits for the group lock.
-const LOCK_PATIENCE: Duration = Duration::from_millis(200);
-const CONNECT_PATIENCE: Duration = Duration::from_secs(2);
-const FOUND_PATIENCE: Duration = Duration::from_secs(10);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(200);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum time that commands are paused while the node changes its authority.
-const HOLD: Millis = Millis(3000);
+const PAUSE_MAX: Millis = Millis(3000);
 /// The reply of a node that meets itself.
 const MYSELF: &str = "MYSELF";
 const BUSY: &str = "TRYAGAIN this node is joining others";
 
 /// The configuration of an embedded sentinel.
-pub struct SentinelSeat {
+pub struct EmbeddedSentinelConfig {
     /// The directory for its log.
     pub dir: PathBuf,
     /// The announced host of the node and the sentinel.
@@ -62,13 +64,13 @@ pub struct SentinelSeat {
     /// Other members of the group. If empty, it bootstraps a new group.
     pub seeds: Vec<SentinelAddress>,
     /// Called with the group's name and the voters' addresses, initially and on every change.
-    pub on_group: HearOfGroup,
+    pub on_group: GroupCallback,
     /// The node's certificates and keys.
     pub connector: slotward_auth::Connector,
 }
 
 /// A handle to a running embedded sentinel.
-pub struct HostedSentinel {
+pub struct EmbeddedSentinel {
     /// Gives the sentinel a possible peer address, as `host:port`.
     pub introduce: Box<dyn Fn(&str) + Send>,
     /// Stops the sentinel.
@@ -76,15 +78,16 @@ pub struct HostedSentinel {
 }
 
 /// A callback that receives a group's name and its voters' addresses.
-pub type HearOfGroup = Box<dyn Fn(&str, &[String]) + Send>;
+pub type GroupCallback = Box<dyn Fn(&str, &[String]) + Send>;
 /// Starts an embedded sentinel, and blocks until it is running.
-pub type HostSentinel =
-    Arc<dyn Fn(&Settings, SentinelSeat) -> anyhow::Result<HostedSentinel> + Send + Sync>;
+pub type SentinelLauncher = Arc<
+    dyn Fn(&Settings, EmbeddedSentinelConfig) -> anyhow::Result<EmbeddedSentinel> + Send + Sync,
+>;
 
 /// Manages this node's embedded sentinel, if any.
 pub(crate) struct Hosting {
-    host: Option<HostSentinel>,
-    running: Mutex<Option<HostedSentinel>>,
+    host: Option<SentinelLauncher>,
+    running: Mutex<Option<EmbeddedSentinel>>,
     /// Reserves the sentinel's port until it starts, so that no outgoing connection takes it.
     port: Mutex<Option<Socket>>,
     /// The group's name and voters.
@@ -93,19 +96,19 @@ pub(crate) struct Hosting {
 
 impl Hosting {
     /// Creates the manager. `host` starts the sentinel when needed.
-    pub(crate) fn new(host: Option<HostSentinel>) -> Hosting {
+    pub(crate) fn new(host: Option<SentinelLauncher>) -> Hosting {
         let voters = watch::Sender::new(None);
         Hosting { host, running: Mutex::default(), port: Mutex::default(), voters }
     }
 
     /// Reserves a port for a future sentinel.
-    pub(super) fn keep_port(&self, port: u16) {
-        let kept = Socket::new(Domain::IPV4, Type::STREAM, None).and_then(|socket| {
+    pub(super) fn reserve_port(&self, port: u16) {
+        let result = Socket::new(Domain::IPV4, Type::STREAM, None).and_then(|socket| {
             socket.set_reuse_address(true)?;
             socket.bind(&SocketAddr::from((Ipv4Addr::UNSPECIFIED, port)).into())?;
             Ok(socket)
         });
-        match kept {
+        match result {
             Ok(socket) => *self.port.lock() = Some(socket),
             Err(error) => tracing::warn!("cannot reserve cluster bus port {port}: {error}"),
         }
@@ -143,93 +146,93 @@ pub(crate) async fn meet(
     port: u16,
     cport: Option<u16>,
 ) -> Result<String, String> {
-    let control = node.control.get().ok_or(GONE)?;
+    let control = node.control.get().ok_or(NODE_STOPPING)?;
     let is_known = {
         let map = node.slot_map.load();
         !control.is_local() && super::changes::known_host(map.topology(), &host, port).is_some()
     };
     let meeting = ClusterChange::Meet { host: host.clone(), port, cport };
     // This fails if the sentinels cannot reach each other. Fall back to the full handshake.
-    if is_known && let Ok(answer) = control.change(meeting).await {
-        return Ok(answer);
+    if is_known && let Ok(reply) = control.change(meeting).await {
+        return Ok(reply);
     }
-    let patience = Instant::now() + BUSY_PATIENCE;
+    let deadline = Instant::now() + BUSY_TIMEOUT;
     loop {
         match join_with(node, (&host, port, cport)).await {
-            Ok(Joined::Together) => break,
-            Ok(Joined::Alone | Joined::Again) => return Ok("OK".to_owned()),
-            Err(Apart::Refused(text)) if text == BUSY && Instant::now() < patience => {
+            Ok(JoinOutcome::SameGroup) => break,
+            Ok(JoinOutcome::Myself | JoinOutcome::Rejoined) => return Ok("OK".to_owned()),
+            Err(JoinError::Refused(text)) if text == BUSY && Instant::now() < deadline => {
                 // Jitter, so that two nodes waiting for each other do not retry simultaneously.
                 let own = node.slot_map.load().me().map_or(0, |me| me.as_bytes()[0]);
                 sleep(Duration::from_millis(20 + u64::from(own))).await;
             }
             // Its sentinels may still be waiting for it to register.
-            Err(Apart::Unreachable(_)) if !control.is_local() => break,
-            Err(Apart::Refused(text)) => return Err(text),
-            Err(Apart::Unreachable(why)) => {
+            Err(JoinError::Unreachable(_)) if !control.is_local() => break,
+            Err(JoinError::Refused(text)) => return Err(text),
+            Err(JoinError::Unreachable(why)) => {
                 return Err(format!("ERR cannot meet {host}:{port}: {why}"));
             }
         }
     }
-    let met = control.change(ClusterChange::Meet { host, port, cport }).await;
-    met.map_err(|refused| refused.text)
+    let result = control.change(ClusterChange::Meet { host, port, cport }).await;
+    result.map_err(|refused| refused.text)
 }
 
 /// The outcome of the handshake.
-enum Joined {
+enum JoinOutcome {
     /// Both belong to one group.
-    Together,
+    SameGroup,
     /// The address was this node's own.
-    Alone,
+    Myself,
     /// Both were already in one cluster, and their sentinels are reconnecting.
-    Again,
+    Rejoined,
 }
 
 /// A failed handshake.
-enum Apart {
+enum JoinError {
     Unreachable(std::io::Error),
     /// The error reply.
     Refused(String),
 }
 
-impl From<std::io::Error> for Apart {
-    fn from(error: std::io::Error) -> Apart {
-        Apart::Unreachable(error)
+impl From<std::io::Error> for JoinError {
+    fn from(error: std::io::Error) -> JoinError {
+        JoinError::Unreachable(error)
     }
 }
 
-impl From<String> for Apart {
-    fn from(text: String) -> Apart {
-        Apart::Refused(text)
+impl From<String> for JoinError {
+    fn from(text: String) -> JoinError {
+        JoinError::Refused(text)
     }
 }
 
 async fn join_with(
     node: &Arc<Node>,
     (host, port, cport): (&str, u16, Option<u16>),
-) -> Result<Joined, Apart> {
+) -> Result<JoinOutcome, JoinError> {
     let mut own_group = node.sentinel_group.lock().await;
     let secured = node.live.load().settings.tls_cluster;
-    let connecting = timeout(CONNECT_PATIENCE, node.connect(secured, host, port));
+    let connecting = timeout(CONNECT_TIMEOUT, node.connect(secured, host, port));
     let stream = connecting.await.map_err(std::io::Error::from)??;
-    let refused = |error: std::io::Error| Apart::Refused(error.to_string());
+    let refused = |error: std::io::Error| JoinError::Refused(error.to_string());
     let ip = stream.addresses()?.1.ip().to_string();
     let mut other = node.log_in(stream).await.map_err(refused)?;
-    let me = node.slot_map.load().me().ok_or_else(|| GONE.to_owned())?.to_string();
+    let me = node.slot_map.load().me().ok_or_else(|| NODE_STOPPING.to_owned())?.to_string();
     let mut words = vec!["SLOTWARD".to_owned(), "MEET".to_owned(), me, ip];
-    words.extend(own_group.iter().flat_map(SentinelGroup::to_words));
-    let answer = other.ask_text(&words).await.map_err(refused)?;
-    if answer == MYSELF {
-        return Ok(Joined::Alone);
+    words.extend(own_group.iter().flat_map(SentinelGroup::to_args));
+    let reply = other.request_text(&words).await.map_err(refused)?;
+    if reply == MYSELF {
+        return Ok(JoinOutcome::Myself);
     }
     if own_group.is_none() {
-        let words: Vec<String> = answer.split(' ').map(str::to_owned).collect();
-        join(node, &mut own_group, SentinelGroup::from_words(&words)?).await?;
-        return Ok(Joined::Together);
+        let words: Vec<String> = reply.split(' ').map(str::to_owned).collect();
+        join(node, &mut own_group, SentinelGroup::from_args(&words)?).await?;
+        return Ok(JoinOutcome::SameGroup);
     }
     // Either node's address may have changed, so the sentinels must find their leader first.
-    let answer = other.ask_text(&["SLOTWARD", "BUS"]).await.unwrap_or_default();
-    let (id, bus) = answer.split_once(' ').unwrap_or_default();
+    let reply = other.request_text(&["SLOTWARD", "BUS"]).await.unwrap_or_default();
+    let (id, bus) = reply.split_once(' ').unwrap_or_default();
     if let Some(bus) = cport.or_else(|| bus.parse().ok()).or_else(|| port.checked_add(10_000)) {
         node.hosting.introduce(host, bus);
     }
@@ -237,8 +240,8 @@ async fn join_with(
     let known = id.parse().ok().and_then(|id: NodeId| map.topology().nodes.get(&id));
     // A node that has not reached its sentinels since startup has no topology. The peer reported
     // the same group, which cannot be joined without them, so it was already a member.
-    let is_again = map.topology().version == 0 || known.is_some_and(|known| known.met);
-    Ok(if is_again { Joined::Again } else { Joined::Together })
+    let was_member = map.topology().version == 0 || known.is_some_and(|known| known.met);
+    Ok(if was_member { JoinOutcome::Rejoined } else { JoinOutcome::SameGroup })
 }
 
 /// Returns the node's id and its embedded sentinel's announced port.
@@ -256,7 +259,7 @@ pub(crate) fn bus(node: &Node) -> String {
 ///
 /// # Errors
 /// Returns the error reply.
-pub(crate) async fn met(
+pub(crate) async fn on_meet(
     node: &Arc<Node>,
     by: NodeId,
     own_ip: &str,
@@ -269,7 +272,7 @@ pub(crate) async fn met(
         return Err("ERR This instance has cluster support disabled".to_owned());
     }
     let mut own_group =
-        timeout(LOCK_PATIENCE, node.sentinel_group.lock()).await.map_err(|_| BUSY.to_owned())?;
+        timeout(LOCK_TIMEOUT, node.sentinel_group.lock()).await.map_err(|_| BUSY.to_owned())?;
     match (&*own_group, theirs) {
         (Some(mine), Some(theirs)) if mine.group != theirs.group => {
             return Err(
@@ -278,22 +281,22 @@ pub(crate) async fn met(
         }
         (Some(_), _) => {}
         (None, Some(theirs)) => join(node, &mut own_group, theirs).await?,
-        (None, None) => found(node, &mut own_group, own_ip).await?,
+        (None, None) => bootstrap_group(node, &mut own_group, own_ip).await?,
     }
-    Ok(own_group.iter().flat_map(SentinelGroup::to_words).collect::<Vec<_>>().join(" "))
+    Ok(own_group.iter().flat_map(SentinelGroup::to_args).collect::<Vec<_>>().join(" "))
 }
 
 /// Bootstraps a group with this node's sentinel as its first member, and joins it.
-async fn found(
+async fn bootstrap_group(
     node: &Arc<Node>,
     own_group: &mut Option<SentinelGroup>,
     own_ip: &str,
 ) -> Result<(), String> {
     let settings = node.live.load().settings.clone();
-    let way = SentinelAddress { host: own_ip.to_owned(), port: 1, grpc_port: 1 };
+    let peer = SentinelAddress { host: own_ip.to_owned(), port: 1, grpc_port: 1 };
     let mut voters = node.hosting.voters.subscribe();
-    host_sentinel(node, announced_host(&settings, "", &[way]), Vec::new()).await?;
-    let formed = timeout(FOUND_PATIENCE, voters.wait_for(Option::is_some)).await;
+    host_sentinel(node, announced_host(&settings, "", &[peer]), Vec::new()).await?;
+    let formed = timeout(BOOTSTRAP_TIMEOUT, voters.wait_for(Option::is_some)).await;
     let (group, voters) = formed
         .ok()
         .and_then(|known| known.ok()?.clone())
@@ -310,7 +313,7 @@ async fn join(
     let connector = node.security.connector(&node.live.load().settings);
     let mut refusal = None;
     for sentinel in &theirs.sentinels {
-        refusal = connector.refusal(&sentinel.host, sentinel.grpc_port).await;
+        refusal = connector.auth_error(&sentinel.host, sentinel.grpc_port).await;
         if refusal.is_none() {
             break;
         }
@@ -319,7 +322,7 @@ async fn join(
         return Err(format!("ERR the new node cannot join the sentinels: {refusal}"));
     }
     enter(node, own_group, theirs.clone()).await?;
-    if theirs.lives_in_nodes() {
+    if theirs.is_embedded() {
         let host = announced_host(&node.live.load().settings, "", &theirs.sentinels);
         host_sentinel(node, host, theirs.sentinels).await?;
     }
@@ -329,7 +332,7 @@ async fn join(
 /// Restarts the embedded sentinel of a node that already belongs to a group.
 pub(super) fn resume(node: &Arc<Node>, sentinel_group: &SentinelGroup) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
-    if settings.cluster_enabled && sentinel_group.lives_in_nodes() {
+    if settings.cluster_enabled && sentinel_group.is_embedded() {
         let host = announced_host(&settings, "", &sentinel_group.sentinels);
         start_sentinel(node, host, sentinel_group.sentinels.clone())?;
     }
@@ -360,7 +363,7 @@ fn start_sentinel(
     let start = node.hosting.host.as_ref().context("this build has no embedded sentinel")?;
     let port = settings.own_port();
     let voters = node.hosting.voters.clone();
-    let seat = SentinelSeat {
+    let config = EmbeddedSentinelConfig {
         dir: Path::new(DIR).join(format!("slotward-sentinel-{port}")),
         host,
         port,
@@ -374,7 +377,7 @@ fn start_sentinel(
         }),
     };
     drop(node.hosting.port.lock().take());
-    *running = Some(start(&settings, seat)?);
+    *running = Some(start(&settings, config)?);
     let following = Arc::clone(node);
     node.spawn_on(0, move |_| follow_voters(following));
     Ok(())
@@ -393,10 +396,10 @@ async fn follow_voters(node: Arc<Node>) {
         if next == *known {
             continue;
         }
-        if let Err(error) = next.keep(&node).await {
+        if let Err(error) = next.persist(&node).await {
             tracing::error!("cannot save the sentinel list: {error}");
         }
-        super::say(&node, Input::Sentinels(next.sentinels.clone()));
+        super::send_to_agent(&node, Input::Sentinels(next.sentinels.clone()));
         *own_group = Some(next);
     }
 }
@@ -406,59 +409,61 @@ async fn follow_voters(node: Arc<Node>) {
 async fn enter(
     node: &Arc<Node>,
     own_group: &mut Option<SentinelGroup>,
-    circle: SentinelGroup,
+    sentinel_group: SentinelGroup,
 ) -> Result<(), String> {
-    let control = node.control.get().ok_or(GONE)?;
+    let control = node.control.get().ok_or(NODE_STOPPING)?;
     let authority = control.authority.load_full();
     let Authority::Local(local) = &*authority else {
         return Err("ERR this node is already managed by sentinels".to_owned());
     };
-    local.stand_still(true);
-    let entered = carry_over(node, control, local, &circle).await;
-    local.stand_still(entered.is_ok());
+    local.set_frozen(true);
+    let entered = transfer_authority(node, control, local, &sentinel_group).await;
+    local.set_frozen(entered.is_ok());
     entered?;
-    tracing::info!(group = %circle.group, "joined a cluster with sentinels");
-    *own_group = Some(circle);
+    tracing::info!(group = %sentinel_group.group, "joined a cluster with sentinels");
+    *own_group = Some(sentinel_group);
     Ok(())
 }
 
-async fn carry_over(
+async fn transfer_authority(
     node: &Arc<Node>,
     control: &ControlHandle,
     local: &LocalAuthority,
-    circle: &SentinelGroup,
+    sentinel_group: &SentinelGroup,
 ) -> Result<(), String> {
     let settings = node.live.load().settings.clone();
-    let registration = registration(&settings, local.member(), Some(circle));
+    let registration = registration(&settings, local.member(), Some(sentinel_group));
     let connector = node.security.connector(&settings);
-    let sentinels = circle.sentinels.iter().map(|at| Sentinel::new(at, connector.clone()));
+    let sentinels = sentinel_group.sentinels.iter().map(|at| Sentinel::new(at, connector.clone()));
     let sentinels = sentinels.collect::<anyhow::Result<Vec<_>>>();
     let sentinels = sentinels.map_err(|error| format!("ERR {error:#}"))?;
     let (me, id) = (registration.member, registration.member.node);
-    let ask = async |entry| agent::ask(&sentinels, id, (&entry, ""), String::new()).await.1;
-    ask(Entry::Register(registration.clone())).await.map_err(|refusal| refusal.text)?;
+    let propose = async |entry| {
+        agent::propose_with_retry(&sentinels, id, (&entry, ""), String::new()).await.1
+    };
+    propose(Entry::Register(registration.clone())).await.map_err(|refusal| refusal.text)?;
     let (epoch, slots) = local.owned();
     if epoch > Epoch(0) {
         // If the epoch is already in use, the group assigns another.
-        let _epoch = ask(Entry::SetConfigEpoch { node: me, epoch }).await;
+        let _epoch = propose(Entry::SetConfigEpoch { node: me, epoch }).await;
     }
     if !slots.is_empty() {
-        ask(Entry::AddSlots { node: me, slots }).await.map_err(|refusal| refusal.text)?;
+        propose(Entry::AddSlots { node: me, slots }).await.map_err(|refusal| refusal.text)?;
     }
     if let Some(payload) = script::stored_functions(node) {
         // If the cluster already has functions, they take precedence.
         let kind = CommonKind::Functions;
-        let _theirs = ask(Entry::SetCommon { kind, version: 0, payload }).await;
+        let _theirs = propose(Entry::SetCommon { kind, version: 0, payload }).await;
     }
-    let kept = circle.keep(node).await;
-    kept.map_err(|error| format!("ERR cannot save the sentinel list: {error}"))?;
+    let result = sentinel_group.persist(node).await;
+    result.map_err(|error| format!("ERR cannot save the sentinel list: {error}"))?;
     // Pause clients instead of returning errors.
-    let until = clock::boot_now() + HOLD;
+    let until = clock::boot_now() + PAUSE_MAX;
     node.barrier.run(|| node.pause.hold(Paused::Everything, until)).await;
     node.replication.manage(node).await;
-    let file = local.leave().ok_or(GONE)?;
+    let file = local.leave().ok_or(NODE_STOPPING)?;
     let health = control.health.clone();
-    let inbox = super::connect(node, &circle.sentinels, file, registration, health);
+    let inbox = super::connect(node, &sentinel_group.sentinels, file, registration, health);
     let inbox = inbox.map_err(|error| format!("ERR cannot connect to the sentinels: {error:#}"))?;
     control.authority.store(Arc::new(Authority::Sentinels(inbox)));
     Ok(())

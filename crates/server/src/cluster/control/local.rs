@@ -12,7 +12,7 @@ use slotward_topology::{Member, Phase, SlotMap, SlotRanges, Topology};
 use slotward_types::Epoch;
 
 use super::state_file::StateFile;
-use super::{ClusterChange, NotChanged, changes};
+use super::{ClusterChange, ClusterChangeError, changes};
 use crate::cluster::open_slots;
 use crate::execution;
 use crate::node::Node;
@@ -26,7 +26,7 @@ pub(super) struct LocalAuthority {
     /// Held for its file lock until sentinels take over.
     file: Mutex<Option<StateFile>>,
     /// Whether changes are refused because sentinels are about to take over.
-    still: AtomicBool,
+    frozen: AtomicBool,
 }
 
 impl LocalAuthority {
@@ -51,16 +51,16 @@ impl LocalAuthority {
             topology: Mutex::new(topology),
             path,
             file: Mutex::new(Some(file)),
-            still: AtomicBool::new(false),
+            frozen: AtomicBool::new(false),
         };
-        authority.decide(node, &Entry::Register(registration)).context("cannot register")?;
+        authority.commit(node, &Entry::Register(registration)).context("cannot register")?;
         authority.resume(node).context("cannot resume after the restart")?;
         authority.publish(node);
         Ok(authority)
     }
 
     /// After a restart, promotes the shard's only member in a new epoch.
-    fn resume(&self, node: &Node) -> Result<(), Refused> {
+    fn resume(&self, node: &Node) -> Result<(), CommitError> {
         let mut entries = Vec::new();
         if let Some(shard) = self.topology.lock().shard_of(self.me.node)
             && shard.master != self.me
@@ -75,11 +75,11 @@ impl LocalAuthority {
                 cut: None,
             });
         }
-        entries.iter().try_for_each(|entry| self.decide(node, entry))
+        entries.iter().try_for_each(|entry| self.commit(node, entry))
     }
 
     /// Applies an entry: on disk first, then to the node.
-    fn decide(&self, node: &Node, entry: &Entry) -> Result<(), Refused> {
+    fn commit(&self, node: &Node, entry: &Entry) -> Result<(), CommitError> {
         let mut topology = self.topology.lock();
         let mut next = topology.clone();
         let index = next.version + 1;
@@ -122,14 +122,14 @@ impl LocalAuthority {
 
     /// Updates the node's registration.
     pub(super) fn announce(&self, node: &Node, registration: Registration) {
-        if let Err(error) = self.decide(node, &Entry::Register(registration)) {
+        if let Err(error) = self.commit(node, &Entry::Register(registration)) {
             tracing::warn!("cannot update this node's registration: {error}");
         }
     }
 
     /// Sets whether changes are refused.
-    pub(super) fn stand_still(&self, still: bool) {
-        self.still.store(still, Ordering::SeqCst);
+    pub(super) fn set_frozen(&self, frozen: bool) {
+        self.frozen.store(frozen, Ordering::SeqCst);
     }
 
     /// Gives up local authority. The first call returns the node's state file.
@@ -149,8 +149,8 @@ impl LocalAuthority {
         &self,
         node: &Node,
         change: ClusterChange,
-    ) -> Result<String, NotChanged> {
-        if self.still.load(Ordering::SeqCst) {
+    ) -> Result<String, ClusterChangeError> {
+        if self.frozen.load(Ordering::SeqCst) {
             return Err("TRYAGAIN this node is joining others".into());
         }
         if let ClusterChange::Replicate(master) = change {
@@ -165,14 +165,14 @@ impl LocalAuthority {
             features: slotward_topology::Features::NONE,
         };
         match changes::plan(&view, change)? {
-            changes::Plan::Done(answer) => Ok(answer),
+            changes::Plan::Done(reply) => Ok(reply),
             changes::Plan::Failover(_) => Err("ERR there is no node to fail over to".into()),
-            changes::Plan::Propose { entry, answer, then_empty } => {
-                self.decide(node, &entry)?;
+            changes::Plan::Propose { entry, reply, then_empty } => {
+                self.commit(node, &entry)?;
                 if then_empty {
-                    changes::empty(node).await;
+                    changes::flush_data(node).await;
                 }
-                Ok(answer)
+                Ok(reply)
             }
         }
     }
@@ -180,18 +180,18 @@ impl LocalAuthority {
 
 /// A failure to apply an entry.
 #[derive(Debug, thiserror::Error)]
-enum Refused {
+enum CommitError {
     #[error(transparent)]
     Rejected(#[from] Rejected),
     #[error("ERR cannot write the cluster's state: {0}")]
     Disk(#[from] std::io::Error),
 }
 
-impl From<Refused> for NotChanged {
-    fn from(refused: Refused) -> NotChanged {
+impl From<CommitError> for ClusterChangeError {
+    fn from(refused: CommitError) -> ClusterChangeError {
         match refused {
-            Refused::Rejected(rejected) => rejected.into(),
-            Refused::Disk(_) => refused.to_string().into(),
+            CommitError::Rejected(rejected) => rejected.into(),
+            CommitError::Disk(_) => refused.to_string().into(),
         }
     }
 }

@@ -16,8 +16,8 @@ mod join;
 mod local;
 mod orders;
 mod orphans;
-mod own_place;
 mod release;
+mod replacement;
 mod sentinel_group;
 mod state_file;
 mod streams;
@@ -35,25 +35,25 @@ use anyhow::Context;
 use arc_swap::ArcSwap;
 use slotward_config::{SentinelAddress, Settings};
 use slotward_failover::{Entry, NodeConfig, NodeState, Registration};
-use slotward_topology::{ForClients, Health, Member, NodeKind, Topology};
+use slotward_topology::{ClientEndpoints, Health, Member, NodeKind, Topology};
 use slotward_types::{Epoch, Millis, NodeId};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::node::Node;
-pub(crate) use crate::node::cluster_change::{ClusterChange, NotChanged};
+pub(crate) use crate::node::cluster_change::{ClusterChange, ClusterChangeError};
 use crate::platform::clock;
 use crate::services::clients::Client;
 use crate::services::pause::Paused;
-use agent::{Input, Parts};
+use agent::{AgentParams, Input};
 pub(crate) use changes::has_keys_in;
 pub(crate) use common::change_common;
 pub(crate) use consent::group_line;
-pub use join::{HearOfGroup, HostSentinel, HostedSentinel, SentinelSeat};
-pub(crate) use join::{Hosting, bus, meet, met};
+pub use join::{EmbeddedSentinel, EmbeddedSentinelConfig, GroupCallback, SentinelLauncher};
+pub(crate) use join::{Hosting, bus, meet, on_meet};
 use local::LocalAuthority;
 use orders::DataPlaneControl;
-pub(crate) use release::{has_note, is_released, leave, on_master, recall};
-pub(crate) use sentinel_group::{Meeting, SentinelGroup};
+pub(crate) use release::{has_release_marker, is_released, leave, on_master, restore_released};
+pub(crate) use sentinel_group::{SentinelGroup, SentinelHellos};
 use state_file::StateFile;
 use streams::Sentinel;
 pub(crate) use versions::HasVersion;
@@ -61,7 +61,7 @@ pub(crate) use versions::HasVersion;
 /// Maximum lag at which a replica is proposed for the in-sync set.
 const LAG_BYTES_MAX: u64 = 1 << 20;
 /// Maximum time that a graceful shutdown waits for a successor.
-const STOP_WAIT: Duration = Duration::from_secs(5);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A handle for requesting cluster changes.
 #[derive(Debug)]
@@ -77,12 +77,12 @@ enum Authority {
     Sentinels(mpsc::UnboundedSender<Input>),
     Local(Box<LocalAuthority>),
     /// The node was released: it is a plain server.
-    Nobody,
+    Unmanaged,
 }
 
-const GONE: &str = "ERR the node is stopping";
+const NODE_STOPPING: &str = "ERR the node is stopping";
 /// Maximum time that data commands are paused at startup, until the sentinels assign a role.
-const FIRST_WORD: Millis = Millis(1000);
+const STARTUP_PAUSE_MAX: Millis = Millis(1000);
 
 impl ControlHandle {
     fn is_local(&self) -> bool {
@@ -90,7 +90,7 @@ impl ControlHandle {
     }
 
     /// Sends to the agent, if there is one.
-    fn say(&self, input: Input) {
+    fn send_to_agent(&self, input: Input) {
         if let Authority::Sentinels(inbox) = &**self.authority.load() {
             // An error means that the agent has exited.
             drop(inbox.send(input));
@@ -98,7 +98,7 @@ impl ControlHandle {
     }
 
     /// Requests a change. Returns the simple string reply.
-    pub(crate) async fn change(&self, change: ClusterChange) -> Result<String, NotChanged> {
+    pub(crate) async fn change(&self, change: ClusterChange) -> Result<String, ClusterChangeError> {
         self.change_by(String::new(), change).await
     }
 
@@ -107,17 +107,21 @@ impl ControlHandle {
         &self,
         client: &Client,
         change: ClusterChange,
-    ) -> Result<String, NotChanged> {
-        self.change_by(client.who(), change).await
+    ) -> Result<String, ClusterChangeError> {
+        self.change_by(client.user_and_address(), change).await
     }
 
-    async fn change_by(&self, by: String, change: ClusterChange) -> Result<String, NotChanged> {
+    async fn change_by(
+        &self,
+        by: String,
+        change: ClusterChange,
+    ) -> Result<String, ClusterChangeError> {
         match &*self.authority.load_full() {
             Authority::Local(local) => {
-                let node = self.node.upgrade().ok_or(GONE)?;
+                let node = self.node.upgrade().ok_or(NODE_STOPPING)?;
                 local.change(&node, change).await
             }
-            Authority::Nobody => Err("ERR This instance has cluster support disabled".into()),
+            Authority::Unmanaged => Err("ERR This instance has cluster support disabled".into()),
             Authority::Sentinels(inbox) => {
                 let awaited = match change {
                     ClusterChange::SetCommon { kind, version, .. } => {
@@ -125,13 +129,13 @@ impl ControlHandle {
                     }
                     _ => None,
                 };
-                let (to, answer) = oneshot::channel();
-                inbox.send(Input::Change(change, by, to)).map_err(|_| GONE)?;
-                let answer = answer.await.map_err(|_| GONE)??;
+                let (to, reply) = oneshot::channel();
+                inbox.send(Input::Change(change, by, to)).map_err(|_| NODE_STOPPING)?;
+                let reply = reply.await.map_err(|_| NODE_STOPPING)??;
                 if let Some((awaited, node)) = awaited.zip(self.node.upgrade()) {
-                    awaited.everywhere(&node).await;
+                    awaited.wait_for_all_nodes(&node).await;
                 }
-                Ok(answer)
+                Ok(reply)
             }
         }
     }
@@ -139,17 +143,17 @@ impl ControlHandle {
 
 /// Proposes an entry to the sentinels. The outcome shows in the topology.
 pub(crate) fn propose(node: &Node, entry: Entry) {
-    say(node, Input::Propose(entry));
+    send_to_agent(node, Input::Propose(entry));
 }
 
 /// Recomputes the slots served by this node.
-pub(crate) fn publish_again(node: &Node) {
-    say(node, Input::PublishAgain);
+pub(crate) fn republish(node: &Node) {
+    send_to_agent(node, Input::Republish);
 }
 
-fn say(node: &Node, input: Input) {
+fn send_to_agent(node: &Node, input: Input) {
     if let Some(control) = node.control.get() {
-        control.say(input);
+        control.send_to_agent(input);
     }
 }
 
@@ -161,9 +165,9 @@ pub(crate) fn shares_functions(node: &Node) -> bool {
 
 /// Whether sentinels manage the node. If so, they also keep the cluster-wide users.
 pub(crate) fn has_sentinels(node: &Node) -> bool {
-    let decide =
+    let is_managed =
         |control: &ControlHandle| matches!(**control.authority.load(), Authority::Sentinels(_));
-    node.control.get().is_some_and(decide)
+    node.control.get().is_some_and(is_managed)
 }
 
 /// Returns the sentinels' view of all nodes, as JSON.
@@ -171,13 +175,13 @@ pub(crate) fn has_sentinels(node: &Node) -> bool {
 /// # Errors
 /// Returns the error reply.
 pub(crate) async fn status(node: &Node) -> Result<String, String> {
-    let (to, answer) = oneshot::channel();
+    let (to, reply) = oneshot::channel();
     if !has_sentinels(node) {
         return Err("ERR this node has no sentinels".to_owned());
     }
-    say(node, Input::Status(to));
-    let told = answer.await.map_err(|_| GONE)?;
-    told.ok_or_else(|| "NOQUORUM none of this node's sentinels answers".to_owned())
+    send_to_agent(node, Input::Status(to));
+    let document = reply.await.map_err(|_| NODE_STOPPING)?;
+    document.ok_or_else(|| "NOQUORUM none of this node's sentinels answers".to_owned())
 }
 
 /// Returns the last `count` cluster events since `since_ms`, as a JSON array.
@@ -185,20 +189,20 @@ pub(crate) async fn status(node: &Node) -> Result<String, String> {
 /// # Errors
 /// Returns the error reply.
 pub(crate) async fn history(node: &Node, since_ms: u64, count: u64) -> Result<String, String> {
-    let (to, answer) = oneshot::channel();
+    let (to, reply) = oneshot::channel();
     if !has_sentinels(node) {
         return Err("ERR this node has no sentinels, which keep the history".to_owned());
     }
-    say(node, Input::History { since_ms, count, to });
-    let told = answer.await.map_err(|_| GONE)?;
-    told.ok_or_else(|| "NOQUORUM none of this node's sentinels returned the history".to_owned())
+    send_to_agent(node, Input::History { since_ms, count, to });
+    let document = reply.await.map_err(|_| NODE_STOPPING)?;
+    document.ok_or_else(|| "NOQUORUM none of this node's sentinels returned the history".to_owned())
 }
 
 /// The last topology that the node accepted, as a JSON document for `slotward cluster recover`.
 pub(crate) async fn last_topology(node: &Node) -> Option<String> {
-    let (to, answer) = oneshot::channel();
-    say(node, Input::LastTopology(to));
-    answer.await.ok().flatten()
+    let (to, reply) = oneshot::channel();
+    send_to_agent(node, Input::LastTopology(to));
+    reply.await.ok().flatten()
 }
 
 /// Requests that the sentinels rebuild their group from the node's last topology.
@@ -206,9 +210,9 @@ pub(crate) async fn last_topology(node: &Node) -> Option<String> {
 /// # Errors
 /// Returns the error reply.
 pub(crate) async fn rebuild(node: &Node) -> Result<(), String> {
-    let (to, answer) = oneshot::channel();
-    say(node, Input::Rebuild(to));
-    answer.await.map_err(|_| "ERR this node has no sentinels")?
+    let (to, reply) = oneshot::channel();
+    send_to_agent(node, Input::Rebuild(to));
+    reply.await.map_err(|_| "ERR this node has no sentinels")?
 }
 
 /// Returns the health of all nodes, using local state for whether this master is serving.
@@ -232,8 +236,8 @@ const DIR: &str = ".";
 /// Returns the node's sentinel group at startup: the configured one, or the one saved by an earlier
 /// incarnation.
 pub(crate) fn sentinel_group(settings: &Settings) -> anyhow::Result<Option<SentinelGroup>> {
-    folder::follow_port(Path::new(DIR), settings).context("cannot scan the data directory")?;
-    match SentinelGroup::by_settings(settings) {
+    folder::rename_for_port(Path::new(DIR), settings).context("cannot scan the data directory")?;
+    match SentinelGroup::from_settings(settings) {
         None => SentinelGroup::read(Path::new(DIR), settings.own_port()),
         named => Ok(named.filter(|_| !is_released(settings))),
     }
@@ -265,12 +269,12 @@ fn begin(node: &Arc<Node>, sentinel_group: Option<&SentinelGroup>) -> anyhow::Re
             let path = dir.join(format!("slotward-topology-{port}.bin"));
             let local = Box::new(LocalAuthority::start(node, file, path, registration)?);
             if let Some(port) = settings.bus_port().filter(|_| settings.cluster_enabled) {
-                node.hosting.keep_port(port);
+                node.hosting.reserve_port(port);
             }
             Authority::Local(local)
         }
         Some(sentinel_group) => {
-            node.pause.hold(Paused::Everything, clock::boot_now() + FIRST_WORD);
+            node.pause.hold(Paused::Everything, clock::boot_now() + STARTUP_PAUSE_MAX);
             let sentinels = &sentinel_group.sentinels;
             Authority::Sentinels(connect(node, sentinels, file, registration, health.clone())?)
         }
@@ -297,7 +301,7 @@ pub(crate) async fn join_sentinels(
     rejoins: bool,
 ) -> Result<(), String> {
     let settings = node.live.load().settings.clone();
-    let was_released = has_note(&settings);
+    let was_released = has_release_marker(&settings);
     if !settings.sentinels.is_empty() && !was_released {
         return Ok(());
     }
@@ -318,7 +322,7 @@ pub(crate) async fn join_sentinels(
     } else if rejoins && node.role.load().is_master() && changes::has_keys(node) {
         return Err("ERR this node is a master with its own data".to_owned());
     } else {
-        let is_new = consent::to_join(node, &sentinel_group).await?;
+        let is_new = consent::check_join(node, &sentinel_group).await?;
         if was_released || is_new {
             // Its promises belong to a shard that no longer exists.
             let file = random_node_id()
@@ -327,10 +331,10 @@ pub(crate) async fn join_sentinels(
             forgotten.map_err(|error| format!("ERR cannot forget the former group: {error:#}"))?;
         }
     }
-    let kept = sentinel_group.keep(node).await;
-    kept.map_err(|error| format!("ERR cannot save the sentinel list: {error}"))?;
+    let saved = sentinel_group.persist(node).await;
+    saved.map_err(|error| format!("ERR cannot save the sentinel list: {error}"))?;
     if has_sentinels(node) {
-        say(node, Input::Sentinels(sentinel_group.sentinels.clone()));
+        send_to_agent(node, Input::Sentinels(sentinel_group.sentinels.clone()));
     } else {
         tracing::info!(group = %sentinel_group.group, "now managed by the sentinel group");
         node.replication.manage(node).await;
@@ -349,18 +353,18 @@ pub(crate) async fn join_sentinels(
 
 /// Updates the node's registration from its settings. If it changes, waits until the change is
 /// visible locally, so that the client can read it back.
-pub(crate) fn on_settings(node: &Arc<Node>, changes_it: bool) {
+pub(crate) fn on_settings(node: &Arc<Node>, affects_registration: bool) {
     /// Longer than a busy agent needs.
-    const PATIENCE: Duration = Duration::from_millis(50);
+    const PUBLISH_TIMEOUT: Duration = Duration::from_millis(50);
     if node.control.get().is_none() {
         return;
     }
     let (published, is_published) = std::sync::mpsc::channel();
     if let Ok(own_group) = node.sentinel_group.try_lock() {
         announce(node, own_group.as_ref(), published);
-        if changes_it {
+        if affects_registration {
             // The sender is dropped when it is done.
-            let _dropped = is_published.recv_timeout(PATIENCE);
+            let _dropped = is_published.recv_timeout(PUBLISH_TIMEOUT);
         }
         return;
     }
@@ -377,11 +381,13 @@ fn announce(
 ) {
     let (Some(control), live) = (node.control.get(), node.live.load()) else { return };
     match &**control.authority.load() {
-        Authority::Sentinels(_) => control.say(Input::Announce(sentinel_group.cloned(), published)),
+        Authority::Sentinels(_) => {
+            control.send_to_agent(Input::Announce(sentinel_group.cloned(), published))
+        }
         Authority::Local(local) => {
             local.announce(node, registration(&live.settings, local.member(), None));
         }
-        Authority::Nobody => {}
+        Authority::Unmanaged => {}
     }
 }
 
@@ -389,14 +395,14 @@ fn announce(
 /// in-sync set. Returns once execution has stopped and the process may exit.
 pub(crate) async fn stop(node: &Node) {
     let (done, stopped) = oneshot::channel();
-    say(node, Input::Stop(done));
+    send_to_agent(node, Input::Stop(done));
     // An error means that no agent is running, so there is nothing to wait for.
     let _ended = stopped.await;
 }
 
 /// Cancels [`stop`]. A completed handover is not reverted.
 pub(crate) fn cancel_stop(node: &Node) {
-    say(node, Input::StopCancelled);
+    send_to_agent(node, Input::StopCancelled);
 }
 
 /// Starts the thread that talks to the sentinels.
@@ -422,7 +428,7 @@ fn connect(
     node.role.set_role(true, Epoch(0));
     DataPlaneControl::new(Arc::clone(node), file.member()).publish(&alone);
     // Epochs of another shard are meaningless in this one.
-    let kept = node.replication.history().filter(|(shard, _)| Some(*shard) == file.state().shard);
+    let saved = node.replication.history().filter(|(shard, _)| Some(*shard) == file.state().shard);
     let topology_path = topology_file::path(node.live.load().settings.own_port());
     let is_own = |topology: &Topology| {
         topology.shard_of(file.member().node).map(|shard| shard.id) == file.state().shard
@@ -435,9 +441,9 @@ fn connect(
         registration,
         sentinels: u32::try_from(sentinels.len())?,
         state: file.state(),
-        history_epoch: kept.map_or(Epoch(0), |(_, epoch)| epoch),
+        history_epoch: saved.map_or(Epoch(0), |(_, epoch)| epoch),
         lag_bytes_max: LAG_BYTES_MAX,
-        stop_wait: Millis(STOP_WAIT.as_millis() as u64),
+        stop_wait: Millis(HANDOVER_TIMEOUT.as_millis() as u64),
         followers: if node.is_cluster() { 0 } else { node.replication.replicas.all().len() },
     };
     let connector = node.security.connector(&node.live.load().settings);
@@ -451,7 +457,7 @@ fn connect(
     };
     let node = Arc::clone(node);
     let inbox = (to_agent.clone(), inbox);
-    let parts = Parts { node, file, topology_path, config, myself, sentinels, health, inbox };
+    let parts = AgentParams { node, file, topology_path, config, myself, sentinels, health, inbox };
     std::thread::Builder::new()
         .name("control".to_owned())
         .spawn(move || {
@@ -490,18 +496,18 @@ fn registration(
     };
     let priority = if settings.cluster_replica_no_failover { 0 } else { settings.replica_priority };
     let zone = settings.zone.clone();
-    let (announced, ways) =
+    let (announced, sentinels) =
         sentinel_group.map_or(("", &[][..]), |known| (known.host.as_str(), &known.sentinels[..]));
     Registration {
         member,
-        host: announced_host(settings, announced, ways),
+        host: announced_host(settings, announced, sentinels),
         port,
         cport,
         tls_port,
         kind,
         zone,
         priority,
-        for_clients: ForClients {
+        for_clients: ClientEndpoints {
             hostname: settings.cluster_announce_hostname.clone(),
             ipv4: settings.cluster_announce_client_ipv4.clone(),
             ipv6: settings.cluster_announce_client_ipv6.clone(),
@@ -514,10 +520,10 @@ fn registration(
 
 /// The host to announce. In order of preference: the configured one, the one known to the
 /// sentinels, the bind address, or the local address used to reach a sentinel.
-fn announced_host(settings: &Settings, announced: &str, ways: &[SentinelAddress]) -> String {
-    let said =
+fn announced_host(settings: &Settings, announced: &str, sentinels: &[SentinelAddress]) -> String {
+    let configured =
         [&settings.cluster_announce_ip, &settings.replica_announce_ip, &settings.announce_ip];
-    if let Some(host) = said.into_iter().find(|host| !host.is_empty()) {
+    if let Some(host) = configured.into_iter().find(|host| !host.is_empty()) {
         return host.clone();
     }
     if !announced.is_empty() {
@@ -528,14 +534,14 @@ fn announced_host(settings: &Settings, announced: &str, ways: &[SentinelAddress]
     if let Some(host) = concrete.into_iter().next() {
         return host.to_owned();
     }
-    let way_to = |address: &SentinelAddress| {
+    let local_ip_for = |address: &SentinelAddress| {
         let any = if address.host.contains(':') { "[::]:0" } else { "0.0.0.0:0" };
         // No packet is sent: the kernel only selects the source address.
         let socket = UdpSocket::bind(any).ok()?;
         socket.connect((address.host.as_str(), address.grpc_port)).ok()?;
         Some(socket.local_addr().ok()?.ip().to_string())
     };
-    ways.iter().find_map(way_to).unwrap_or_else(|| "127.0.0.1".to_owned())
+    sentinels.iter().find_map(local_ip_for).unwrap_or_else(|| "127.0.0.1".to_owned())
 }
 
 fn random_node_id() -> anyhow::Result<NodeId> {

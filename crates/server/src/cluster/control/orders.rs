@@ -11,7 +11,7 @@ use slotward_types::{Epoch, Millis};
 use tokio::sync::{mpsc, oneshot};
 
 use super::agent::Input;
-use super::{NotChanged, changes, release};
+use super::{ClusterChangeError, changes, release};
 use crate::cluster::control;
 use crate::cluster::open_slots;
 use crate::execution::{self, blocking};
@@ -24,7 +24,7 @@ use crate::services::pause::Paused;
 use crate::{commands::settings, execution::script};
 
 /// Maximum time that commands are paused during a master change.
-const HOLD: Millis = Millis(1000);
+const PAUSE_MAX: Millis = Millis(1000);
 /// The time that a node keeps redirecting clients after a handover.
 const LINGER: Duration = Duration::from_millis(50);
 
@@ -48,11 +48,11 @@ pub(super) enum Order {
     /// written.
     Stop(Vec<oneshot::Sender<()>>),
     /// Applies new cluster-wide state.
-    TakeCommon(CommonKind, Common),
+    ApplyCommon(CommonKind, Common),
     /// Flushes the data after the node has left its shard, then replies to the client.
     Empty {
-        answer: Result<String, NotChanged>,
-        to: oneshot::Sender<Result<String, NotChanged>>,
+        reply: Result<String, ClusterChangeError>,
+        to: oneshot::Sender<Result<String, ClusterChangeError>>,
     },
 }
 
@@ -90,7 +90,7 @@ impl DataPlaneControl {
                 let word = role.load();
                 if word.is_master() && word.epoch() == epoch {
                     role.set_lease(until);
-                    self.node.pause.let_go();
+                    self.node.pause.release_hold();
                 }
             }
         }
@@ -98,16 +98,17 @@ impl DataPlaneControl {
 
     /// Records the topology's version of `kind`, and returns whether it changed. If so, the caller
     /// must order it applied.
-    pub(super) fn lacks(&self, kind: CommonKind, topology: &Topology) -> bool {
+    pub(super) fn update_version(&self, kind: CommonKind, topology: &Topology) -> bool {
         let version = topology.common(kind).version;
         self.common[kind as usize].replace(version) != version
     }
 
     /// Whether all ordered cluster-wide state is in effect.
     pub(super) fn is_complete(&self) -> bool {
-        let is_in_force =
-            |kind| super::versions::in_force(&self.node, kind) == self.common[kind as usize].get();
-        CommonKind::ALL.into_iter().all(is_in_force)
+        let is_applied = |kind| {
+            super::versions::applied_version(&self.node, kind) == self.common[kind as usize].get()
+        };
+        CommonKind::ALL.into_iter().all(is_applied)
     }
 
     /// Publishes the slot map. The node serves its slots only once it has become master in the
@@ -127,7 +128,7 @@ impl DataPlaneControl {
         execution::on_slots(&self.node);
     }
 
-    pub(super) fn publish_again(&self) {
+    pub(super) fn republish(&self) {
         let topology = Arc::clone(self.node.slot_map.load().topology());
         self.publish(&topology);
     }
@@ -139,20 +140,20 @@ impl DataPlaneControl {
         self.node.role.set_role(master, epoch);
         blocking::on_role(&self.node);
         self.node.in_sync.tick();
-        self.publish_again();
+        self.republish();
         self.set_lease(self.lease.get());
     }
 
-    async fn carry_out(&self, order: Order) -> Option<NodeEvent> {
+    async fn execute(&self, order: Order) -> Option<NodeEvent> {
         let (node, replication) = (&self.node, &self.node.replication);
         match order {
             Order::Follow { epoch, master, host, port } => {
                 let before = node.role.load();
                 self.set_role(false, epoch);
                 node.moves.step_down().await;
-                let order = FollowOrder { epoch, master, us: self.me, host, port };
+                let order = FollowOrder { epoch, master, identity: self.me, host, port };
                 let end = replication.follow(node, order).await;
-                node.pause.let_go();
+                node.pause.release_hold();
                 if before.is_master() && before.epoch() > Epoch(0) {
                     return Some(NodeEvent::HistoryEnded { epoch: before.epoch(), end });
                 }
@@ -160,9 +161,9 @@ impl DataPlaneControl {
             Order::BecomeMaster { epoch } => {
                 replication.become_master(node, self.me, epoch).await;
                 // The sentinels' next acknowledgements grant the lease, which ends this pause.
-                node.pause.hold(Paused::Everything, clock::boot_now() + HOLD);
+                node.pause.hold(Paused::Everything, clock::boot_now() + PAUSE_MAX);
                 self.set_role(true, epoch);
-                node.moves.tell(MoveEvent::BecameMaster(epoch));
+                node.moves.notify(MoveEvent::BecameMaster(epoch));
             }
             Order::Detach => {
                 node.moves.step_down().await;
@@ -172,33 +173,35 @@ impl DataPlaneControl {
                     // The node serves no slots, so split brain is impossible.
                     node.role.set_lease(Millis(u64::MAX));
                 }
-                node.pause.let_go();
+                node.pause.release_hold();
             }
-            Order::TakeCommon(CommonKind::Functions, common) => {
-                script::take_functions(node, common).await;
+            Order::ApplyCommon(CommonKind::Functions, common) => {
+                script::install_cluster_functions(node, common).await;
             }
-            Order::TakeCommon(CommonKind::Users, common) => acl::take_over(node, common).await,
-            Order::TakeCommon(CommonKind::Settings, common) => {
-                settings::shared::take_over(node, common).await;
+            Order::ApplyCommon(CommonKind::Users, common) => {
+                acl::apply_cluster_users(node, common).await
             }
-            Order::TakeCommon(CommonKind::Indexes, Common { version, payload }) => {
-                node.barrier.run(|| node.search.take_common(version, &payload)).await;
+            Order::ApplyCommon(CommonKind::Settings, common) => {
+                settings::shared::apply_from_cluster(node, common).await;
             }
-            Order::TakeCommon(CommonKind::AuthKeys, common) => node.adopt_keys(&common),
-            Order::Empty { answer, to } => {
-                let answer = self.empty().await.and(answer);
+            Order::ApplyCommon(CommonKind::Indexes, Common { version, payload }) => {
+                node.barrier.run(|| node.search.apply_cluster_definitions(version, &payload)).await;
+            }
+            Order::ApplyCommon(CommonKind::AuthKeys, common) => node.adopt_keys(&common),
+            Order::Empty { reply, to } => {
+                let reply = self.flush_data().await.and(reply);
                 // The client may have disconnected.
-                drop(to.send(answer));
+                drop(to.send(reply));
             }
             Order::Halt(id) => {
-                self.hand_in().await;
+                self.drain_and_release_lease().await;
                 replication.halt(node).await;
                 return Some(NodeEvent::Halted(id));
             }
             Order::Release(released) => self.release(released).await,
             Order::Stop(done) => {
                 if node.role.load().is_master() {
-                    self.hand_in().await;
+                    self.drain_and_release_lease().await;
                 } else {
                     // Allow time to redirect paused and late clients.
                     tokio::time::sleep(LINGER).await;
@@ -215,28 +218,28 @@ impl DataPlaneControl {
 
     /// Flushes the data of a node that has left its shard. A master's keys have no other copy, so
     /// they go to a rollback file first.
-    async fn empty(&self) -> Result<(), NotChanged> {
+    async fn flush_data(&self) -> Result<(), ClusterChangeError> {
         let node = &self.node;
         if self.was_master.get() && changes::has_keys(node) {
             let saved = rollback::save_slots(node, &slotward_types::Slot::all().collect()).await;
             saved.map_err(|error| format!("ERR {error:#}"))?;
         }
-        changes::empty(node).await;
+        changes::flush_data(node).await;
         Ok(())
     }
 
     async fn release(&self, released: Released) {
         if self.node.role.load().is_master() {
-            self.hand_in().await;
+            self.drain_and_release_lease().await;
         }
-        release::go_on_alone(&self.node, self.me.node, released).await;
+        release::become_unmanaged(&self.node, self.me.node, released).await;
     }
 
     /// Stops executing data commands, sends pending replies and gives up the lease. Clients are
     /// paused rather than refused: most master changes take a fraction of the maximum pause.
-    async fn hand_in(&self) {
+    async fn drain_and_release_lease(&self) {
         let node = &self.node;
-        let until = clock::boot_now() + HOLD;
+        let until = clock::boot_now() + PAUSE_MAX;
         // Commands waiting on a paused slot must not execute when its move is abandoned.
         node.pause.hold(Paused::Everything, until);
         node.moves.step_down().await;
@@ -263,7 +266,7 @@ pub(super) async fn run(
     while let Some(order) = orders.recv().await {
         tracing::debug!(?order, "executing order");
         let is_last = matches!(order, Order::Release(_));
-        let event = data_plane.carry_out(order).await.map(Input::Event);
+        let event = data_plane.execute(order).await.map(Input::Event);
         let input = if is_last { Some(Input::Released) } else { event };
         if input.is_some_and(|input| inbox.send(input).is_err()) {
             return;

@@ -9,7 +9,7 @@ use slotward_topology::{Health, Liveness, Shard, ShardId, Topology};
 use slotward_types::{Millis, NodeId};
 
 /// Minimum time without replicas before a migration: they may only be restarting.
-const ORPHANED_FOR: Millis = Millis(5000);
+const ORPHAN_GRACE: Millis = Millis(5000);
 
 /// Masters without replicas.
 #[derive(Debug, Default)]
@@ -21,20 +21,20 @@ impl Orphans {
     /// Returns the orphaned master that `me` should replicate, if `me` is selected. Candidates come
     /// from the masters with the most replicas, which keep at least `barrier`. A different zone
     /// from the orphan's is preferred, then the lowest id.
-    pub(super) fn whom_to_follow(
+    pub(super) fn migration_target(
         &mut self,
         now: Millis,
         me: NodeId,
         (topology, health): (&Topology, &Health),
         barrier: usize,
     ) -> Option<NodeId> {
-        let answers = |node: &NodeId| health.of(*node).liveness == Liveness::Online;
-        let replicas = |shard: &Shard| shard.replicas().filter(answers).count();
+        let is_online = |node: &NodeId| health.of(*node).liveness == Liveness::Online;
+        let replicas = |shard: &Shard| shard.replicas().filter(is_online).count();
         let is_orphan = |shard: &&Shard| {
             // A master that never had replicas is not orphaned.
             !shard.slots.is_empty()
                 && shard.members.len() > 1
-                && answers(&shard.master.node)
+                && is_online(&shard.master.node)
                 && replicas(shard) == 0
         };
         let orphans: Vec<&Shard> = topology.shards.values().filter(is_orphan).collect();
@@ -43,24 +43,24 @@ impl Orphans {
             self.since.entry(shard.id).or_insert(now);
         }
         let orphan =
-            orphans.iter().find(|shard| now.since(self.since[&shard.id]) >= ORPHANED_FOR)?;
+            orphans.iter().find(|shard| now.since(self.since[&shard.id]) >= ORPHAN_GRACE)?;
         let most = topology.shards.values().map(replicas).max()?;
         if most < 2 || most <= barrier {
             return None;
         }
-        let richest = topology.shards.values().filter(|shard| replicas(shard) == most);
+        let donors = topology.shards.values().filter(|shard| replicas(shard) == most);
         let zone = |node: &NodeId| topology.nodes.get(node).map_or("", |node| &node.zone);
-        let (home, replicas) = (zone(&orphan.master.node), richest.flat_map(Shard::replicas));
-        let is_near = |node: &NodeId| !home.is_empty() && zone(node) == home;
-        let goes = replicas.filter(answers).min_by_key(|node| (is_near(node), *node))?;
-        (goes == me).then_some(orphan.master.node)
+        let (orphan_zone, replicas) = (zone(&orphan.master.node), donors.flat_map(Shard::replicas));
+        let is_same_zone = |node: &NodeId| !orphan_zone.is_empty() && zone(node) == orphan_zone;
+        let selected = replicas.filter(is_online).min_by_key(|node| (is_same_zone(node), *node))?;
+        (selected == me).then_some(orphan.master.node)
     }
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use slotward_topology::{
-        ForClients, InSyncSet, Member, Node, NodeHealth, NodeKind, Phase, SlotRanges,
+        ClientEndpoints, InSyncSet, Member, Node, NodeHealth, NodeKind, Phase, SlotRanges,
     };
     use slotward_types::{Epoch, Incarnation};
 
@@ -103,19 +103,19 @@ pub(super) mod tests {
         let topology = Topology { shards: shards.collect(), nodes, ..Topology::default() };
         let lost = NodeHealth { liveness: Liveness::Failed, ..NodeHealth::default() };
         let health = Health(failed.iter().map(|node| (id(*node), lost)).collect());
-        let goes = |me: u8| {
+        let selected = |me: u8| {
             let mut orphans = Orphans::default();
             let mut at =
-                |ms| orphans.whom_to_follow(Millis(ms), id(me), (&topology, &health), barrier);
+                |ms| orphans.migration_target(Millis(ms), id(me), (&topology, &health), barrier);
             assert_eq!(at(1000), None, "not at once");
             assert_eq!(at(5999), None);
             at(6000).map(|to| (me, to.as_bytes()[0]))
         };
-        (1..20).filter_map(goes).collect()
+        (1..20).filter_map(selected).collect()
     }
 
     #[test]
-    fn one_replica_goes_to_who_has_none_left() {
+    fn one_replica_migrates_to_an_orphaned_master() {
         let shards: &[&[u8]] = &[&[1, 2], &[3, 4, 5], &[6, 7, 8]];
         for (why, failed, barrier, want) in [
             ("all have one", &[][..], 1, vec![]),
@@ -132,7 +132,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn who_goes_stands_in_another_zone_if_somebody_does() {
+    fn migration_prefers_another_zone() {
         let node = |number: u8, zone: &str| Node {
             id: id(number),
             incarnation: Incarnation(1),
@@ -144,7 +144,7 @@ pub(super) mod tests {
             met: true,
             zone: zone.to_owned(),
             priority: 100,
-            for_clients: ForClients::default(),
+            for_clients: ClientEndpoints::default(),
             config_epoch: Epoch(0),
         };
         for (zones, want) in [("ababab", 4), ("aaaaaa", 4), ("abbabb", 5), ("      ", 4)] {

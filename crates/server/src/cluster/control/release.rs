@@ -26,25 +26,25 @@ use crate::node::Node;
 const FIRST_LINE: &str = "released";
 
 /// Whether the sentinel file is a release marker.
-pub(super) fn is_note(text: &str) -> bool {
+pub(super) fn is_release_marker(text: &str) -> bool {
     text.lines().next() == Some(FIRST_LINE)
 }
 
 /// The persisted state of a released node.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Note {
+struct ReleaseMarker {
     replicaof: Option<String>,
     sentinels: Vec<String>,
 }
 
-impl Note {
-    fn read(dir: &Path, port: u16) -> Option<Note> {
+impl ReleaseMarker {
+    fn read(dir: &Path, port: u16) -> Option<ReleaseMarker> {
         let text = std::fs::read_to_string(sentinel_group::path(dir, port)).ok()?;
         let lines = |name: &str| -> Vec<String> {
             text.lines().filter_map(|line| line.strip_prefix(name)).map(str::to_owned).collect()
         };
         let replicaof = lines("replicaof ").pop();
-        is_note(&text).then(|| Note { replicaof, sentinels: lines("sentinel ") })
+        is_release_marker(&text).then(|| ReleaseMarker { replicaof, sentinels: lines("sentinel ") })
     }
 
     fn write(&self, dir: &Path, port: u16) -> std::io::Result<()> {
@@ -57,30 +57,33 @@ impl Note {
     }
 }
 
-fn named(settings: &Settings) -> Vec<String> {
+fn configured_sentinels(settings: &Settings) -> Vec<String> {
     settings.sentinels.iter().map(ToString::to_string).collect()
 }
 
 /// Whether the node was released from its configured or discovered sentinels.
 pub(crate) fn is_released(settings: &Settings) -> bool {
-    let note = Note::read(Path::new(DIR), settings.own_port());
-    note.is_some_and(|note| note.sentinels == named(settings))
+    let marker = ReleaseMarker::read(Path::new(DIR), settings.own_port());
+    marker.is_some_and(|marker| marker.sentinels == configured_sentinels(settings))
 }
 
 /// Whether a release marker exists, from this or an earlier incarnation.
-pub(crate) fn has_note(settings: &Settings) -> bool {
-    Note::read(Path::new(DIR), settings.own_port()).is_some()
+pub(crate) fn has_release_marker(settings: &Settings) -> bool {
+    ReleaseMarker::read(Path::new(DIR), settings.own_port()).is_some()
 }
 
 /// Restores a released node's master at startup, unless the settings specify one.
 ///
 /// # Errors
 /// If the configuration rejects the value.
-pub(crate) fn recall(config: &mut Config) -> Result<(), String> {
+pub(crate) fn restore_released(config: &mut Config) -> Result<(), String> {
     let settings = config.settings();
-    let note = Note::read(Path::new(DIR), settings.own_port());
-    let Some(note) = note.filter(|note| note.sentinels == named(settings)) else { return Ok(()) };
-    let master = note.replicaof.filter(|_| settings.replicaof.is_none());
+    let marker = ReleaseMarker::read(Path::new(DIR), settings.own_port());
+    let Some(marker) = marker.filter(|marker| marker.sentinels == configured_sentinels(settings))
+    else {
+        return Ok(());
+    };
+    let master = marker.replicaof.filter(|_| settings.replicaof.is_none());
     let mut resolve =
         |name: &str, value: &str| config.resolve(name, value).map_err(|error| error.to_string());
     resolve("sentinels", "")?;
@@ -96,38 +99,41 @@ pub(crate) fn recall(config: &mut Config) -> Result<(), String> {
 /// Persists a `REPLICAOF` change if the node was released.
 pub(crate) fn on_master(node: &Node, master: &str) {
     let port = node.live.load().settings.own_port();
-    let Some(note) = Note::read(Path::new(DIR), port) else { return };
+    let Some(marker) = ReleaseMarker::read(Path::new(DIR), port) else { return };
     let replicaof = Some(master.to_owned()).filter(|master| !master.is_empty());
-    let next = Note { replicaof, ..note };
+    let next = ReleaseMarker { replicaof, ..marker };
     if let Err(error) = next.write(Path::new(DIR), port) {
         tracing::error!("cannot save this node's master: {error}");
     }
 }
 
 /// An unmanaged node's master, from `REPLICAOF` or the settings.
-pub(super) fn followed(node: &Node) -> Option<(String, u16)> {
+pub(super) fn configured_master(node: &Node) -> Option<(String, u16)> {
     let master = node.config.lock().settings().replicaof.clone();
     master.map(|master| (master.host, master.port))
 }
 
 /// The control plane's final action: converts the node to a plain server. No command may be
 /// executing.
-pub(super) async fn go_on_alone(node: &Arc<Node>, me: NodeId, released: Released) {
+pub(super) async fn become_unmanaged(node: &Arc<Node>, me: NodeId, released: Released) {
     let settings = node.live.load().settings.clone();
     let master = match released.master {
         Some(FormerMaster { member, .. }) if member.node == me => None,
         Some(master) => Some((master.host.clone(), master.port_for(settings.tls_replication))),
         // The group was claimed but never taken over, so the node keeps its role.
-        None => followed(node),
+        None => configured_master(node),
     };
     let replicaof = master.as_ref().map(|(host, port)| format!("{host} {port}"));
     match &replicaof {
         Some(master) => tracing::warn!("released by its sentinels: a plain replica of {master}"),
         None => tracing::warn!("released by its sentinels: a plain master"),
     }
-    let (port, note) = (settings.own_port(), Note { replicaof, sentinels: named(&settings) });
+    let (port, marker) = (
+        settings.own_port(),
+        ReleaseMarker { replicaof, sentinels: configured_sentinels(&settings) },
+    );
     // Persist first: a restarted replica must not come up as a second master.
-    let written = tokio::task::spawn_blocking(move || note.write(Path::new(DIR), port)).await;
+    let written = tokio::task::spawn_blocking(move || marker.write(Path::new(DIR), port)).await;
     if let Err(error) = written.map_err(std::io::Error::other).flatten() {
         tracing::error!("cannot save the release marker: {error}");
     }
@@ -139,16 +145,16 @@ pub(super) async fn go_on_alone(node: &Arc<Node>, me: NodeId, released: Released
     node.slot_map.store(Arc::new(SlotMap::new(Arc::new(Topology::default()), None)));
     node.replication.release(node, master).await;
     if let Some(control) = node.control.get() {
-        control.authority.store(Arc::new(Authority::Nobody));
+        control.authority.store(Arc::new(Authority::Unmanaged));
     }
     *node.sentinel_group.lock().await = None;
     crate::execution::blocking::on_role(node);
     node.in_sync.tick();
-    node.pause.let_go();
+    node.pause.release_hold();
 }
 
 /// The error for a local release while a sentinel is reachable.
-pub(super) fn ask_sentinel(name: &str) -> String {
+pub(super) fn sentinel_reachable_error(name: &str) -> String {
     format!("ERR a sentinel of this node is reachable ({name}): send SENTINEL REMOVE to it")
 }
 
@@ -165,16 +171,16 @@ pub(crate) async fn leave(node: &Node, master: Option<(String, u16)>) -> Result<
     let (Some(control), Some(me)) = (node.control.get(), me) else {
         return Err("ERR this node is not managed by sentinels".to_owned());
     };
-    let (host, port, whose) = match master {
+    let (host, port, master_id) = match master {
         Some((host, port)) => (host, port, NodeId::from_bytes([0; 20])),
         None => (String::new(), 0, me),
     };
-    let member = slotward_topology::Member { node: whose, incarnation: Default::default() };
+    let member = slotward_topology::Member { node: master_id, incarnation: Default::default() };
     let former = FormerMaster { member, host, port, tls_port: 0 };
     let released = Released { epoch: Default::default(), master: Some(former) };
-    let (to, answer) = oneshot::channel();
-    control.say(Input::Release(released, to));
-    answer.await.map_err(|_| super::GONE.to_owned())?
+    let (to, reply) = oneshot::channel();
+    control.send_to_agent(Input::Release(released, to));
+    reply.await.map_err(|_| super::NODE_STOPPING.to_owned())?
 }
 
 #[cfg(test)]
@@ -183,19 +189,22 @@ mod tests {
     use crate::cluster::control::SentinelGroup;
 
     #[test]
-    fn a_released_node_attends_to_nobody_and_knows_whom_it_followed() {
+    fn released_node_has_no_sentinels_and_keeps_its_master() {
         let dir = std::env::temp_dir().join(format!("slotward-released-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
-        assert_eq!(Note::read(&dir, 7), None);
+        assert_eq!(ReleaseMarker::read(&dir, 7), None);
         let replicaof = Some("redis-1 6379".to_owned());
-        for note in [Note::default(), Note { replicaof, sentinels: vec!["s:1".to_owned()] }] {
-            note.write(&dir, 7).unwrap();
-            assert_eq!(Note::read(&dir, 7), Some(note));
+        for marker in [
+            ReleaseMarker::default(),
+            ReleaseMarker { replicaof, sentinels: vec!["s:1".to_owned()] },
+        ] {
+            marker.write(&dir, 7).unwrap();
+            assert_eq!(ReleaseMarker::read(&dir, 7), Some(marker));
             assert_eq!(SentinelGroup::read(&dir, 7).unwrap(), None);
         }
         std::fs::write(sentinel_group::path(&dir, 7), "group 0a\nname m\nhost\nsentinel s:1\n")
             .unwrap();
-        assert_eq!(Note::read(&dir, 7), None, "it has sentinels");
+        assert_eq!(ReleaseMarker::read(&dir, 7), None, "it has sentinels");
         std::fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -56,7 +56,7 @@ impl SentinelGroup {
     pub(super) fn of_cluster(group: String, sentinels: &[String]) -> Result<SentinelGroup, String> {
         let mut words = vec![group, CLUSTER.to_owned(), String::new()];
         words.extend_from_slice(sentinels);
-        SentinelGroup::from_words(&words)
+        SentinelGroup::from_args(&words)
     }
 
     /// Whether the group manages cluster nodes.
@@ -66,12 +66,12 @@ impl SentinelGroup {
     }
 
     /// Whether each cluster node runs an embedded sentinel.
-    pub(super) fn lives_in_nodes(&self) -> bool {
+    pub(super) fn is_embedded(&self) -> bool {
         self.group != BY_SETTINGS
     }
 
     /// The inverse of [`SentinelGroup::from_args`].
-    pub(super) fn to_words(&self) -> Vec<String> {
+    pub(super) fn to_args(&self) -> Vec<String> {
         let mut words = vec![self.group.clone(), self.name.clone(), self.host.clone()];
         words.extend(self.sentinels.iter().map(SentinelAddress::to_string));
         words
@@ -81,7 +81,7 @@ impl SentinelGroup {
     ///
     /// # Errors
     /// Returns the error reply.
-    pub(crate) fn from_words(words: &[String]) -> Result<SentinelGroup, String> {
+    pub(crate) fn from_args(words: &[String]) -> Result<SentinelGroup, String> {
         let [group, name, host, sentinels @ ..] = words else {
             return Err("ERR wrong number of arguments".to_owned());
         };
@@ -104,7 +104,7 @@ impl SentinelGroup {
     }
 
     /// The statically configured group, if any.
-    pub(super) fn by_settings(settings: &Settings) -> Option<SentinelGroup> {
+    pub(super) fn from_settings(settings: &Settings) -> Option<SentinelGroup> {
         (!settings.sentinels.is_empty()).then(|| SentinelGroup {
             group: BY_SETTINGS.to_owned(),
             name: settings.shard_name.clone(),
@@ -126,7 +126,7 @@ impl SentinelGroup {
                 return Err(error).with_context(|| format!("cannot read {}", path.display()));
             }
         };
-        if release::is_note(&text) {
+        if release::is_release_marker(&text) {
             return Ok(None);
         }
         let value = |name: &str| {
@@ -137,11 +137,11 @@ impl SentinelGroup {
         words.extend(text.lines().filter_map(|l| l.strip_prefix("sentinel ")).map(str::to_owned));
         let damaged =
             |why| anyhow::anyhow!("{} is damaged ({why}): restore it or remove it", path.display());
-        SentinelGroup::from_words(&words).map(Some).map_err(damaged)
+        SentinelGroup::from_args(&words).map(Some).map_err(damaged)
     }
 
     /// Persists this as the group of `node`.
-    pub(super) async fn keep(&self, node: &Node) -> std::io::Result<()> {
+    pub(super) async fn persist(&self, node: &Node) -> std::io::Result<()> {
         let (writing, port) = (self.clone(), node.live.load().settings.own_port());
         let written = tokio::task::spawn_blocking(move || writing.write(Path::new(DIR), port));
         written.await.map_err(std::io::Error::other).flatten()
@@ -162,20 +162,22 @@ pub(super) fn path(dir: &Path, port: u16) -> PathBuf {
 
 /// The latest hello from each sentinel, used for peer discovery.
 #[derive(Debug, Default)]
-pub(crate) struct Meeting(Mutex<Vec<(String, Instant)>>);
+pub(crate) struct SentinelHellos(Mutex<Vec<(String, Instant)>>);
 
-impl Meeting {
+impl SentinelHellos {
     /// Stores a hello, replacing the sender's previous one, and returns the other sentinels' recent
     /// hellos.
     ///
     /// # Errors
     /// Returns the error reply.
     pub(crate) fn hello(&self, text: &str) -> Result<Vec<String>, String> {
-        let speaker = speaker(text).filter(|_| text.len() <= HELLO_BYTES_MAX);
-        let Some(speaker) = speaker else { return Err("ERR not a sentinel's hello".to_owned()) };
+        let sender_id = sender_id(text).filter(|_| text.len() <= HELLO_BYTES_MAX);
+        let Some(sender_id) = sender_id else {
+            return Err("ERR not a sentinel's hello".to_owned());
+        };
         let mut hellos = self.0.lock();
         hellos.retain(|(other, at)| {
-            at.elapsed() < HELLO_AGE_MAX && self::speaker(other) != Some(speaker)
+            at.elapsed() < HELLO_AGE_MAX && self::sender_id(other) != Some(sender_id)
         });
         if hellos.len() >= HELLOS_MAX {
             hellos.remove(0);
@@ -187,7 +189,7 @@ impl Meeting {
 }
 
 /// The id in a hello: `host,port,id,…`.
-fn speaker(text: &str) -> Option<&str> {
+fn sender_id(text: &str) -> Option<&str> {
     let mut fields = text.split(',').skip(2);
     let id = fields.next()?;
     (id.len() == 40 && fields.count() >= 5).then_some(id)
@@ -202,13 +204,13 @@ mod tests {
     }
 
     #[test]
-    fn whom_a_node_attends_to_is_remembered() {
+    fn sentinel_group_is_persisted() {
         let dir = std::env::temp_dir().join(format!("slotward-group-{}", std::process::id()));
         std::fs::create_dir_all(&dir).unwrap();
         assert_eq!(SentinelGroup::read(&dir, 7).unwrap(), None);
         for host in ["redis-master", ""] {
             let text = format!("0a|mymaster|{host}|s1:26379|[::1]:5@9");
-            let sentinel_group = SentinelGroup::from_words(&words(&text)).unwrap();
+            let sentinel_group = SentinelGroup::from_args(&words(&text)).unwrap();
             sentinel_group.write(&dir, 7).unwrap();
             assert_eq!(SentinelGroup::read(&dir, 7).unwrap(), Some(sentinel_group));
         }
@@ -219,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_refused() {
+    fn invalid_arguments_are_rejected() {
         for (why, text) in [
             ("no sentinel", "0a|m|"),
             ("no group", "|m||s:1"),
@@ -227,15 +229,15 @@ mod tests {
             ("a line break", "0a|m\nx||s:1"),
             ("a space in the host", "0a|m|a b|s:1"),
         ] {
-            assert!(SentinelGroup::from_words(&words(text)).is_err(), "{why}");
+            assert!(SentinelGroup::from_args(&words(text)).is_err(), "{why}");
         }
         let many = format!("0a|m|{}", "|s:1".repeat(SENTINELS_MAX + 1));
-        assert!(SentinelGroup::from_words(&words(&many)).is_err(), "too many");
+        assert!(SentinelGroup::from_args(&words(&many)).is_err(), "too many");
     }
 
     #[test]
-    fn sentinels_that_meet_hear_of_each_other() {
-        let meeting = Meeting::default();
+    fn hello_returns_the_other_sentinels() {
+        let meeting = SentinelHellos::default();
         let hello = |id: usize, port| format!("10.0.0.1,{port},{id:040},0,m,h,1,0,10.0.0.1:5,-");
         assert_eq!(meeting.hello(&hello(1, 26379)).unwrap(), [""; 0]);
         assert_eq!(meeting.hello(&hello(2, 26380)).unwrap(), [hello(1, 26379)]);

@@ -17,7 +17,7 @@ use crate::platform::clock;
 
 /// The number of possible incarnations per millisecond. Keeps incarnations below 2^53, for JSON
 /// parsers.
-const RUNS_PER_MS: u64 = 1024;
+const INCARNATIONS_PER_MS: u64 = 1024;
 
 /// A node's identity and durable promise.
 #[derive(Debug)]
@@ -51,9 +51,9 @@ impl StateFile {
         };
         // Use the clock as well as the file, so that a copy of the directory does not repeat an
         // incarnation.
-        let random = u64::from_le_bytes(slotward_system::random_bytes()?) % RUNS_PER_MS;
-        let next =
-            (clock::unix_now().0.unsigned_abs() * RUNS_PER_MS).max(incarnation.0.saturating_add(1));
+        let random = u64::from_le_bytes(slotward_system::random_bytes()?) % INCARNATIONS_PER_MS;
+        let next = (clock::unix_now().0.unsigned_abs() * INCARNATIONS_PER_MS)
+            .max(incarnation.0.saturating_add(1));
         let member = Member { node: id, incarnation: Incarnation(next.saturating_add(random)) };
         let written = Mutex::new((state, member.incarnation));
         let file = StateFile { path, member, state, written, _lock: lock };
@@ -73,12 +73,12 @@ impl StateFile {
 
     /// Persists the promise.
     pub(super) fn write(&self, state: NodeState) -> std::io::Result<()> {
-        self.change(|(kept, _)| *kept = state)
+        self.change(|(stored, _)| *stored = state)
     }
 
     /// Ensures that the next incarnation exceeds this one, regardless of the clock.
     pub(super) fn raise_past(&self, incarnation: Incarnation) -> std::io::Result<()> {
-        self.change(|(_, kept)| *kept = incarnation.max(*kept))
+        self.change(|(_, stored)| *stored = incarnation.max(*stored))
     }
 
     fn change(&self, change: impl FnOnce(&mut (NodeState, Incarnation))) -> std::io::Result<()> {
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_remembers_itself_and_each_run_has_a_higher_number() {
+    fn id_persists_and_incarnation_increases() {
         let folder = Folder::new("state");
         let first = StateFile::open(&folder.0, 7000, id(1)).unwrap();
         assert_eq!(first.member().node, id(1));
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_ends_the_start() {
+    fn corrupt_file_fails_startup() {
         let folder = Folder::new("damaged");
         fs::write(folder.0.join("slotward-node-7000.state"), "id 12\n").unwrap();
         let error = StateFile::open(&folder.0, 7000, id(1)).unwrap_err();

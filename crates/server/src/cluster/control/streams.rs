@@ -23,7 +23,7 @@ use super::agent::Input;
 
 /// Capacity of each sentinel's send queue. Excess messages are dropped, which is equivalent to late
 /// delivery.
-const OUTBOX: usize = 256;
+const OUTBOX_CAPACITY: usize = 256;
 /// Timeout for opening a stream. Allows for five intercontinental round trips, as needed with TLS.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 /// The HTTP/2 keepalive interval and timeout.
@@ -37,14 +37,14 @@ const DUPLICATE_AFTER: Duration = Duration::from_secs(3);
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(20);
 const TOPOLOGY_BYTES_MAX: usize = 64 << 20;
 /// Default timeout for requests to a sentinel.
-pub(super) const PATIENCE: Duration = Duration::from_millis(1500);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_millis(1500);
 
 const LARGE_BYTES: usize = 16 << 10;
 /// A proposal's timeout grows by one second per this many bytes.
 const BYTES_PER_SECOND: usize = 64 << 10;
 /// Maximum number of unacknowledged heartbeats tracked.
 const SENT_MAX: usize = 64;
-const ANSWERS: usize = 8;
+const RTT_SAMPLES: usize = 8;
 
 const CLOSED: &str = "it closed the connection. If this persists, check masterauth, cluster-secret, tls-cluster and \
                       its protected-mode; its log has the cause";
@@ -56,37 +56,37 @@ pub(super) struct Stream {
     outbox: mpsc::Sender<NodeMessage>,
     sent: VecDeque<(u64, Instant)>,
     /// Recent round-trip times. The minimum estimates network latency; the others include queueing.
-    took: VecDeque<Duration>,
+    round_trips: VecDeque<Duration>,
 }
 
 impl Stream {
     pub(super) fn new(address: Arc<str>, outbox: mpsc::Sender<NodeMessage>) -> Stream {
-        Stream { address, outbox, sent: VecDeque::new(), took: VecDeque::new() }
+        Stream { address, outbox, sent: VecDeque::new(), round_trips: VecDeque::new() }
     }
 
     /// Queues a message for the sentinel, or drops it if the queue is full.
-    pub(super) fn say(&mut self, message: ToSentinel) {
+    pub(super) fn send(&mut self, message: ToSentinel) {
         if let ToSentinel::Heartbeat(beat) = &message {
             self.sent.push_back((beat.seq, Instant::now()));
             if self.sent.len() > SENT_MAX {
                 self.sent.pop_front();
             }
         }
-        let round_trip = self.took.iter().min().copied().unwrap_or_default();
+        let round_trip = self.round_trips.iter().min().copied().unwrap_or_default();
         let round_trip_ms = round_trip.as_millis() as u32;
-        let message = NodeMessage { round_trip_ms, ..(&FromNode::Says(message)).into() };
+        let message = NodeMessage { round_trip_ms, ..(&FromNode::Protocol(message)).into() };
         if self.outbox.try_send(message).is_err() {
             tracing::debug!("send queue for sentinel {} is full", self.address);
         }
     }
 
     /// Records the acknowledgement of heartbeat `seq`.
-    pub(super) fn on_answer(&mut self, seq: u64) {
+    pub(super) fn on_ack(&mut self, seq: u64) {
         let Some(index) = self.sent.iter().position(|(sent, _)| *sent == seq) else { return };
         let (_, at) = self.sent.drain(..=index).next_back().expect("the range is not empty");
-        self.took.push_back(at.elapsed());
-        if self.took.len() > ANSWERS {
-            self.took.pop_front();
+        self.round_trips.push_back(at.elapsed());
+        if self.round_trips.len() > RTT_SAMPLES {
+            self.round_trips.pop_front();
         }
     }
 }
@@ -128,12 +128,12 @@ impl Sentinel {
     }
 
     /// Maintains a stream to the sentinel until `inbox` is closed.
-    pub(super) async fn keep_stream(self, member: Member, inbox: mpsc::UnboundedSender<Input>) {
+    pub(super) async fn maintain_stream(self, member: Member, inbox: mpsc::UnboundedSender<Input>) {
         let mut pause = RETRY.0;
-        let mut said = BTreeSet::new();
+        let mut logged_errors = BTreeSet::new();
         let mut refused_since = None;
         while !inbox.is_closed() {
-            let ended = self.converse(member, &inbox).await;
+            let ended = self.run_stream(member, &inbox).await;
             let is_refused =
                 ended.as_ref().is_err_and(|status| status.code() == tonic::Code::AlreadyExists);
             refused_since = is_refused.then(|| refused_since.unwrap_or_else(Instant::now));
@@ -144,14 +144,14 @@ impl Sentinel {
                 Ok(()) => {
                     tracing::info!("the stream to sentinel {} ended", self.name);
                     pause = RETRY.0;
-                    said.clear();
+                    logged_errors.clear();
                 }
                 Err(status) => {
                     let why = match status.code() {
                         tonic::Code::Unknown | tonic::Code::Cancelled => CLOSED,
                         _ => status.message(),
                     };
-                    if said.insert(why.to_owned()) {
+                    if logged_errors.insert(why.to_owned()) {
                         tracing::warn!("sentinel {} does not answer: {why}", self.name);
                     }
                 }
@@ -162,12 +162,12 @@ impl Sentinel {
     }
 
     /// Runs one stream until it closes. Returns an error if it could not be opened.
-    async fn converse(
+    async fn run_stream(
         &self,
         member: Member,
         inbox: &mpsc::UnboundedSender<Input>,
     ) -> Result<(), tonic::Status> {
-        let (outbox, outgoing) = mpsc::channel::<NodeMessage>(OUTBOX);
+        let (outbox, outgoing) = mpsc::channel::<NodeMessage>(OUTBOX_CAPACITY);
         outbox.try_send((&FromNode::Open(member)).into()).expect("the outbox is empty");
         let mut client = ControlClient::new(self.channel.clone());
         let opening =
@@ -181,10 +181,10 @@ impl Sentinel {
             return Err(tonic::Status::internal("the sentinel did not identify itself"));
         };
         tracing::info!("connected to sentinel {}", self.name);
-        let mut is_heard =
+        let mut inbox_open =
             inbox.send(Input::StreamOpened(id, Arc::clone(&self.name), outbox)).is_ok();
         let mut topology = Arc::default();
-        while is_heard && let Ok(Some(message)) = incoming.message().await {
+        while inbox_open && let Ok(Some(message)) = incoming.message().await {
             let message = match FromSentinel::try_from(message) {
                 Ok(message) => message,
                 Err(error) => {
@@ -193,8 +193,8 @@ impl Sentinel {
                 }
             };
             // If a patch does not apply, reconnect to get the full topology.
-            let Some(said) = message.said(&mut topology) else { break };
-            is_heard = inbox.send(Input::Event(NodeEvent::FromSentinel(id, said))).is_ok();
+            let Some(said) = message.resolve(&mut topology) else { break };
+            inbox_open = inbox.send(Input::Event(NodeEvent::FromSentinel(id, said))).is_ok();
         }
         // The inbox closes only at shutdown.
         let _closed = inbox.send(Input::StreamClosed(id));
@@ -202,28 +202,28 @@ impl Sentinel {
     }
 
     /// Fetches this sentinel's topology; `None` on error or timeout.
-    pub(super) async fn topology(&self, patience: Duration) -> Option<Topology> {
+    pub(super) async fn topology(&self, timeout: Duration) -> Option<Topology> {
         let client = ControlClient::new(self.channel.clone());
         let mut client = client.max_decoding_message_size(TOPOLOGY_BYTES_MAX);
-        let asked = client.get_topology(GetTopologyRequest {});
-        let reply = tokio::time::timeout(patience, asked).await.ok()?.ok()?;
+        let request = client.get_topology(GetTopologyRequest {});
+        let reply = tokio::time::timeout(timeout, request).await.ok()?.ok()?;
         reply.into_inner().topology?.try_into().ok()
     }
 
     /// Fetches this sentinel's status document; `None` on error or timeout.
-    async fn status(&self, patience: Duration) -> Option<String> {
+    async fn status(&self, timeout: Duration) -> Option<String> {
         let client = ControlClient::new(self.channel.clone());
         let mut client = client.max_decoding_message_size(TOPOLOGY_BYTES_MAX);
-        let asked = client.get_status(GetStatusRequest {});
-        Some(tokio::time::timeout(patience, asked).await.ok()?.ok()?.into_inner().json)
+        let request = client.get_status(GetStatusRequest {});
+        Some(tokio::time::timeout(timeout, request).await.ok()?.ok()?.into_inner().json)
     }
 
     /// Fetches this sentinel's cluster history; `None` on error or timeout.
-    async fn history(&self, since_ms: u64, count: u64, patience: Duration) -> Option<String> {
+    async fn history(&self, since_ms: u64, count: u64, timeout: Duration) -> Option<String> {
         let client = ControlClient::new(self.channel.clone());
         let mut client = client.max_decoding_message_size(TOPOLOGY_BYTES_MAX);
-        let asked = client.get_history(GetHistoryRequest { since_ms, count });
-        Some(tokio::time::timeout(patience, asked).await.ok()?.ok()?.into_inner().json)
+        let request = client.get_history(GetHistoryRequest { since_ms, count });
+        Some(tokio::time::timeout(timeout, request).await.ok()?.ok()?.into_inner().json)
     }
 
     /// Proposes an entry through this sentinel on behalf of `by`. `None` guarantees that it had no
@@ -231,7 +231,7 @@ impl Sentinel {
     async fn propose(
         &self,
         (entry, by): (&Entry, &str),
-        patience: Duration,
+        timeout: Duration,
     ) -> Option<(Outcome, u64)> {
         use slotward_proto::control::propose_reply::Outcome as Reply;
         let bytes = match entry {
@@ -239,16 +239,16 @@ impl Sentinel {
             _ => 0,
         };
         let channel = if bytes > LARGE_BYTES { &self.large } else { &self.channel };
-        let patience = patience + Duration::from_secs((bytes / BYTES_PER_SECOND) as u64);
+        let timeout = timeout + Duration::from_secs((bytes / BYTES_PER_SECOND) as u64);
         let mut client = ControlClient::new(channel.clone());
         let request = ProposeRequest {
             entry: Some(entry.into()),
-            timeout_ms: patience.as_millis() as u32,
+            timeout_ms: timeout.as_millis() as u32,
             forwarded: false,
             by: by.to_owned(),
         };
-        let patience = patience + Duration::from_millis(500);
-        match tokio::time::timeout(patience, client.propose(request)).await {
+        let timeout = timeout + Duration::from_millis(500);
+        match tokio::time::timeout(timeout, client.propose(request)).await {
             Ok(Ok(reply)) => {
                 let reply = reply.into_inner();
                 let version = match reply.outcome {
@@ -295,7 +295,7 @@ pub(super) struct Status {
 pub(super) async fn status(sentinels: &[Sentinel]) -> Option<Status> {
     let mut newest: Option<Status> = None;
     for sentinel in sentinels {
-        let Some(json) = sentinel.status(PATIENCE).await else { continue };
+        let Some(json) = sentinel.status(REQUEST_TIMEOUT).await else { continue };
         let Ok(document) = serde_json::from_str::<serde_json::Value>(&json) else { continue };
         let has_quorum = document["quorum"].as_bool().unwrap_or(!document["leader"].is_null());
         let status =
@@ -315,12 +315,12 @@ pub(super) async fn status(sentinels: &[Sentinel]) -> Option<Status> {
 pub(super) async fn rebuild(sentinels: &[Sentinel], topology: &Topology) -> Result<(), String> {
     for sentinel in sentinels {
         // Only one sentinel may receive the request, so skip unresponsive ones first.
-        if sentinel.status(PATIENCE).await.is_none() {
+        if sentinel.status(REQUEST_TIMEOUT).await.is_none() {
             continue;
         }
         let mut client = ControlClient::new(sentinel.large.clone());
-        let asked = client.rebuild(RebuildRequest { topology: Some(topology.into()) });
-        return match tokio::time::timeout(REBUILD_TIMEOUT, asked).await {
+        let request = client.rebuild(RebuildRequest { topology: Some(topology.into()) });
+        return match tokio::time::timeout(REBUILD_TIMEOUT, request).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => Err(format!(
                 "ERR the sentinel {} is too old to rebuild its group: upgrade it",
@@ -338,7 +338,7 @@ pub(super) async fn rebuild(sentinels: &[Sentinel], topology: &Topology) -> Resu
 /// Returns the cluster history from the first sentinel that replies.
 pub(super) async fn history(sentinels: &[Sentinel], since_ms: u64, count: u64) -> Option<String> {
     for sentinel in sentinels {
-        if let Some(json) = sentinel.history(since_ms, count, PATIENCE).await {
+        if let Some(json) = sentinel.history(since_ms, count, REQUEST_TIMEOUT).await {
             return Some(json);
         }
     }
@@ -350,10 +350,10 @@ pub(super) async fn history(sentinels: &[Sentinel], since_ms: u64, count: u64) -
 pub(super) async fn propose(
     sentinels: &[Sentinel],
     entry: (&Entry, &str),
-    patience: Duration,
+    timeout: Duration,
 ) -> Option<(Outcome, u64)> {
     for sentinel in sentinels {
-        if let Some(outcome) = sentinel.propose(entry, patience).await {
+        if let Some(outcome) = sentinel.propose(entry, timeout).await {
             return Some(outcome);
         }
     }
@@ -365,17 +365,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_fastest_answer_tells_how_far_a_sentinel_is() {
+    fn round_trip_is_the_fastest_sample() {
         let (outbox, _inbox) = mpsc::channel(1);
         let mut stream = Stream::new("s:1".into(), outbox);
         let ago = |ms| Instant::now() - Duration::from_millis(ms);
         stream.sent = [(1, ago(900)), (2, ago(400)), (3, ago(300)), (4, ago(100))].into();
-        stream.on_answer(1);
-        stream.on_answer(3);
-        stream.on_answer(2);
-        let took = stream.took.iter().min().unwrap().as_millis();
-        assert!((300..400).contains(&took), "{took}");
-        assert_eq!(stream.took.len(), 2, "an answer that was overtaken says nothing");
+        stream.on_ack(1);
+        stream.on_ack(3);
+        stream.on_ack(2);
+        let round_trips = stream.round_trips.iter().min().unwrap().as_millis();
+        assert!((300..400).contains(&round_trips), "{round_trips}");
+        assert_eq!(stream.round_trips.len(), 2, "an answer that was overtaken says nothing");
         assert_eq!(stream.sent.len(), 1, "the last is still under way");
     }
 }

@@ -13,7 +13,7 @@ use super::local::LocalAuthority;
 use super::state_file::StateFile;
 use super::{ClusterChange, Member, registration};
 use crate::execution::call::CommandTable;
-use crate::node::{Node, Origin};
+use crate::node::{Node, NodeParams};
 
 fn config(settings: &[(&str, &str)]) -> Config {
     let mut config = Config::new();
@@ -24,7 +24,7 @@ fn config(settings: &[(&str, &str)]) -> Config {
 }
 
 fn node() -> Arc<Node> {
-    Node::new(Origin {
+    Node::new(NodeParams {
         config: config(&[("cluster-enabled", "yes")]),
         config_file: String::new(),
         workers: 1,
@@ -101,7 +101,7 @@ fn a_cluster_of_one_serves_at_once_and_after_a_restart() {
 }
 
 #[test]
-fn what_a_node_says_of_itself() {
+fn registration_reflects_settings() {
     let host = |settings: &[(&str, &str)]| {
         let registration = registration(config(settings).settings(), me(), None);
         (registration.host, registration.port, registration.cport)
@@ -142,7 +142,7 @@ fn what_a_node_says_of_itself() {
 }
 
 #[test]
-fn what_needs_no_sentinel_to_be_refused() {
+fn invalid_changes_are_rejected_locally() {
     let node = node();
     let view = ChangeContext {
         node: &node,

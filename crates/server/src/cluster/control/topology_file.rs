@@ -44,7 +44,7 @@ fn write(path: &Path, topology: &Topology) -> io::Result<()> {
 }
 
 /// Writes each new topology, and retries failed writes.
-pub(super) async fn keep(path: PathBuf, mut topologies: watch::Receiver<Arc<Topology>>) {
+pub(super) async fn run_writer(path: PathBuf, mut topologies: watch::Receiver<Arc<Topology>>) {
     while topologies.changed().await.is_ok() {
         let (path, topology) = (path.clone(), Arc::clone(&topologies.borrow_and_update()));
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || write(&path, &topology)).await {

@@ -12,20 +12,20 @@ use slotward_resp::{Args, OwnedArgs};
 use slotward_topology::{CommonKind, Liveness, SlotRanges};
 
 use super::health;
-use crate::cluster::questions::{Answer, Question, ask_nodes};
+use crate::cluster::fan_out::{ShardQuery, ShardReply, query_nodes};
 use crate::execution::call::NodeCall;
 use crate::node::Node;
 
 /// Maximum time that a reply waits for the other nodes.
-const PATIENCE: Duration = Duration::from_secs(1);
+const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval at which a queried node polls its version.
-const LOOK: Duration = Duration::from_millis(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The kinds of state that data commands depend on, with their names in the query.
 const AWAITED: [(CommonKind, &str); 2] =
     [(CommonKind::Functions, "functions"), (CommonKind::Indexes, "indexes")];
 
 /// The version in effect on this node.
-pub(super) fn in_force(node: &Node, kind: CommonKind) -> u64 {
+pub(super) fn applied_version(node: &Node, kind: CommonKind) -> u64 {
     match kind {
         CommonKind::Functions => node.scripts.cluster_version(),
         CommonKind::Users => node.acl.version(),
@@ -43,21 +43,21 @@ pub(crate) struct HasVersion {
 
 impl HasVersion {
     /// Waits until all online nodes have replied or timed out.
-    pub(super) async fn everywhere(&self, node: &Node) {
+    pub(super) async fn wait_for_all_nodes(&self, node: &Node) {
         let Some((_, name)) = AWAITED.iter().find(|(kind, _)| *kind == self.kind) else { return };
         let version = self.version.to_string();
         let words: OwnedArgs = [name.as_bytes(), version.as_bytes()].into_iter().collect();
         let health = health(node);
-        let is_heard = |id| health.of(id).liveness == Liveness::Online;
-        let deadline = Instant::now() + PATIENCE;
-        for answer in ask_nodes(node, is_heard, (Self::KIND, words.as_args()), deadline) {
+        let is_online = |id| health.of(id).liveness == Liveness::Online;
+        let deadline = Instant::now() + PROPAGATION_TIMEOUT;
+        for reply in query_nodes(node, is_online, (Self::KIND, words.as_args()), deadline) {
             // The change is committed regardless of the result.
-            let _unanswered = answer.await;
+            let _result = reply.await;
         }
     }
 }
 
-impl Question for HasVersion {
+impl ShardQuery for HasVersion {
     const KIND: &'static str = "version";
     type Part = ();
 
@@ -70,15 +70,19 @@ impl Question for HasVersion {
         Ok(HasVersion { kind: *kind, version })
     }
 
-    async fn look(&self, call: &mut NodeCall<'_>, _: &SlotRanges) -> Result<Answer<()>, CmdError> {
-        let deadline = Instant::now() + PATIENCE;
-        while in_force(call.node, self.kind) < self.version {
+    async fn run_local(
+        &self,
+        call: &mut NodeCall<'_>,
+        _: &SlotRanges,
+    ) -> Result<ShardReply<()>, CmdError> {
+        let deadline = Instant::now() + PROPAGATION_TIMEOUT;
+        while applied_version(call.node, self.kind) < self.version {
             if call.held.is_some() || Instant::now() > deadline {
                 return Err(CmdError::text("TRYAGAIN This node does not have that version yet"));
             }
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Ok(Answer { slots: SlotRanges::new(), parts: Vec::new() })
+        Ok(ShardReply { slots: SlotRanges::new(), parts: Vec::new() })
     }
 
     fn encode(_: &[()]) -> Vec<u8> {

@@ -9,20 +9,20 @@ use slotward_resp::OwnedArgs;
 use slotward_topology::SlotRanges;
 use slotward_types::Slot;
 
-use super::BREATH;
+use super::YIELD_PAUSE;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::persistence::rollback;
 use crate::{cluster::control, platform::clock};
 
 /// The polling interval while waiting for a lease.
-const LEASE_PAUSE: Duration = Duration::from_millis(10);
+const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The retry interval for writing a rollback file.
 const ROLLBACK_RETRY: Duration = Duration::from_secs(5);
 /// Keys deleted per acquisition of a slot's lock.
 const KEYS_PER_LOCK: usize = 64;
 /// Batches deleted between two yields.
-const REMOVALS_PER_BREATH: usize = 32;
+const BATCHES_PER_YIELD: usize = 32;
 
 /// Background task that clears departed slots one at a time, concurrently with other moves.
 pub(super) async fn run(worker: Rc<Worker>) {
@@ -30,12 +30,12 @@ pub(super) async fn run(worker: Rc<Worker>) {
     let mut removals = 0;
     loop {
         moves.leave.notified().await;
-        let stranded = moves.strangers.lock().stranded.clone();
+        let stranded = moves.unserved.lock().stranded.clone();
         if !stranded.is_empty() {
             match rollback::save_slots(&worker.node, &stranded).await {
                 Ok(()) => {
-                    let mut unserved = moves.strangers.lock();
-                    let saved = unserved.stranded.common(&stranded);
+                    let mut unserved = moves.unserved.lock();
+                    let saved = unserved.stranded.intersection(&stranded);
                     unserved.stranded.remove(&saved);
                     unserved.leaving.extend(&saved);
                 }
@@ -46,23 +46,23 @@ pub(super) async fn run(worker: Rc<Worker>) {
                 }
             }
         }
-        let first = || moves.strangers.lock().leaving.slots().next();
+        let first = || moves.unserved.lock().leaving.slots().next();
         while let Some(slot) = first() {
             // The slot may return in the meantime, with new data.
-            let has_left = || moves.strangers.lock().leaving.contains(slot);
+            let has_left = || moves.unserved.lock().leaving.contains(slot);
             for db in (0..worker.node.keyspace.databases()).map(DbIndex) {
-                while remove_some(&worker, db, slot, has_left).await {
+                while remove_batch(&worker, db, slot, has_left).await {
                     removals += 1;
-                    if removals % REMOVALS_PER_BREATH == 0 {
+                    if removals % BATCHES_PER_YIELD == 0 {
                         worker.node.replication.wake();
-                        tokio::time::sleep(BREATH).await;
+                        tokio::time::sleep(YIELD_PAUSE).await;
                     }
                 }
             }
-            moves.strangers.lock().leaving.remove(&SlotRanges::from_iter([slot]));
+            moves.unserved.lock().leaving.remove(&SlotRanges::from_iter([slot]));
         }
         worker.node.replication.wake();
-        control::publish_again(&worker.node);
+        control::republish(&worker.node);
     }
 }
 
@@ -79,20 +79,25 @@ pub(super) async fn clear(worker: &Worker, slots: &SlotRanges) {
     for db in (0..keyspace.databases()).map(DbIndex) {
         let used: Vec<Slot> = keyspace.used_slots(db).collect();
         for slot in used.into_iter().filter(|slot| slots.contains(*slot)) {
-            while remove_some(worker, db, slot, || true).await {}
+            while remove_batch(worker, db, slot, || true).await {}
         }
     }
     worker.node.replication.wake();
 }
 
 /// Deletes a batch of a slot's keys. Returns false if the slot is empty or must not be cleared.
-async fn remove_some(worker: &Worker, db: DbIndex, slot: Slot, may: impl Fn() -> bool) -> bool {
+async fn remove_batch(
+    worker: &Worker,
+    db: DbIndex,
+    slot: Slot,
+    may_remove: impl Fn() -> bool,
+) -> bool {
     let node = &worker.node;
     if !may_append(node).await {
         return false;
     }
     let (_inside, guard) = worker.lock(slot).await;
-    if node.served.contains(slot) || node.open_slots.is_open(slot) || !may() {
+    if node.served.contains(slot) || node.open_slots.is_open(slot) || !may_remove() {
         return false;
     }
     let (mut locked, live) = (Locked::from(guard), node.live.load());
@@ -112,7 +117,7 @@ async fn remove_some(worker: &Worker, db: DbIndex, slot: Slot, may: impl Fn() ->
         view.remove(&node.keyspace.key(name));
     }
     let command: OwnedArgs = names.iter().map(Vec::as_slice).collect();
-    node.replication.tell_time(now);
+    node.replication.append_timestamp(now);
     node.replication.append(Some(slot), &[(db, command.as_args())]);
     node.moves.note_removal(slot);
     node.tracking.flush();
@@ -123,12 +128,12 @@ async fn remove_some(worker: &Worker, db: DbIndex, slot: Slot, may: impl Fn() ->
 pub(super) async fn may_append(node: &Node) -> bool {
     loop {
         let word = node.role.load();
-        if !word.is_master() || node.moves.steps_down.load(Ordering::SeqCst) {
+        if !word.is_master() || node.moves.stepping_down.load(Ordering::SeqCst) {
             return false;
         }
         if node.role.holds_lease(word) {
             return true;
         }
-        tokio::time::sleep(LEASE_PAUSE).await;
+        tokio::time::sleep(LEASE_POLL_INTERVAL).await;
     }
 }

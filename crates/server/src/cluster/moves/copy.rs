@@ -17,7 +17,7 @@ use tokio::sync::mpsc;
 
 use super::reports::Progress;
 use crate::node::Node;
-use crate::platform::threads::{Courtesy, stand_back};
+use crate::platform::threads::{Yielder, lower_priority};
 
 /// Target size of one snapshot part.
 const PART_BYTES: usize = 256 << 10;
@@ -32,7 +32,7 @@ const ELEMENTS_MAX: usize = 512;
 const ELEMENT_BYTES_MAX: usize = 64 << 10;
 
 /// A copy in progress.
-pub(super) struct Copy {
+pub(super) struct SlotCopy {
     /// The snapshot's parts. An empty part marks the end.
     pub(super) parts: mpsc::Receiver<Vec<u8>>,
     /// The writes after the snapshot.
@@ -44,7 +44,7 @@ pub(super) async fn begin(
     node: &Arc<Node>,
     slots: Arc<[Slot]>,
     progress: Arc<Progress>,
-) -> io::Result<Copy> {
+) -> io::Result<SlotCopy> {
     let sink = Arc::new(Sink {
         slots: slots.clone(),
         out: Mutex::default(),
@@ -54,32 +54,32 @@ pub(super) async fn begin(
     let participant = node.barrier.participant();
     let begin = || (node.keyspace.begin_snapshot(sink.clone()), node.replication.read_frames());
     let (id, changes) = node.barrier.run(begin).await;
-    let (parts, taken) = mpsc::channel(PARTS_AHEAD);
+    let (parts, receiver) = mpsc::channel(PARTS_AHEAD);
     let walking = node.clone();
     let walk = move || {
-        stand_back();
+        lower_priority();
         let (keyspace, mut cursor) = (walking.keyspace, WalkCursor::within(slots));
-        let (mut walked, mut courtesy) = (WalkStep::Part, Courtesy::new());
+        let (mut walked, mut yielder) = (WalkStep::More, Yielder::new());
         // The receiver may have been dropped.
-        let mut hand_on = |part: Vec<u8>| parts.blocking_send(part).is_ok();
-        let mut goes_on = true;
-        while goes_on && walked != WalkStep::All {
+        let mut send_part = |part: Vec<u8>| parts.blocking_send(part).is_ok();
+        let mut is_open = true;
+        while is_open && walked != WalkStep::Done {
             walked = {
                 let _inside = participant.enter();
                 keyspace.walk_snapshot(id, &mut cursor, WALK_ENTRIES)
             };
-            goes_on =
-                sink.hand_on(if walked == WalkStep::All { 1 } else { PART_BYTES }, &mut hand_on);
-            courtesy.after_walk(walked);
+            is_open = sink
+                .send_part(if walked == WalkStep::Done { 1 } else { PART_BYTES }, &mut send_part);
+            yielder.after_walk(walked);
         }
         keyspace.end_snapshot(id);
-        if goes_on {
-            hand_on(Vec::new());
+        if is_open {
+            send_part(Vec::new());
         }
     };
     let thread = std::thread::Builder::new().name("slots".to_owned()).spawn(walk);
     thread.inspect_err(|_| node.keyspace.end_snapshot(id))?;
-    Ok(Copy { parts: taken, changes })
+    Ok(SlotCopy { parts: receiver, changes })
 }
 
 /// Receives entries from the scan, and from writers that are about to modify them.
@@ -115,16 +115,16 @@ impl SnapshotSink for Sink {
 impl Sink {
     /// Sends the buffered commands if there are at least `bytes_min` bytes. Returns false if the
     /// receiver is gone.
-    fn hand_on(&self, bytes_min: usize, hand_on: &mut impl FnMut(Vec<u8>) -> bool) -> bool {
+    fn send_part(&self, bytes_min: usize, send_part: &mut impl FnMut(Vec<u8>) -> bool) -> bool {
         for entry in std::mem::take(&mut *self.large.lock()) {
-            if !self.out.lock().large(&entry, hand_on) {
+            if !self.out.lock().large(&entry, send_part) {
                 return false;
             }
         }
         let mut out = self.out.lock();
         let part = if out.bytes.len() >= bytes_min { out.take() } else { Vec::new() };
         drop(out);
-        part.is_empty() || hand_on(part)
+        part.is_empty() || send_part(part)
     }
 }
 
@@ -189,68 +189,82 @@ impl Commands {
     }
 
     /// Splits a large value into multiple commands. Returns false if the receiver is gone.
-    fn large(&mut self, entry: &LargeEntry, hand_on: &mut impl FnMut(Vec<u8>) -> bool) -> bool {
+    fn large(&mut self, entry: &LargeEntry, send_part: &mut impl FnMut(Vec<u8>) -> bool) -> bool {
         let (db, key) = (entry.db, entry.key.as_slice());
-        let mut pieces = Pieces { commands: self, hand_on, db, key, taken: true };
+        let mut writer = LargeValueWriter { commands: self, send_part, db, key, is_open: true };
         match &entry.value {
-            Frozen::Set(set) => pieces.put(b"SADD", set.iter().map(|member| [member.to_vec()])),
+            Frozen::Set(set) => {
+                writer.write_elements(b"SADD", set.iter().map(|member| [member.to_vec()]))
+            }
             Frozen::ZSet(zset) => {
                 let pairs = zset.iter();
                 let pairs = pairs
                     .map(|(member, score)| [format_double(score).into_bytes(), member.to_vec()]);
-                pieces.put(b"ZADD", pairs);
+                writer.write_elements(b"ZADD", pairs);
             }
             Frozen::Hash(hash) => {
                 let pairs = hash.iter().map(|(field, value, _)| [field.to_vec(), value.to_vec()]);
-                pieces.put(b"HSET", pairs);
-                let ends = hash.iter().filter_map(|(field, _, end)| Some((field, end?)));
-                for (field, end) in ends {
-                    let end = end.0.to_string();
-                    pieces.one(&[b"HPEXPIREAT", key, end.as_bytes(), b"FIELDS", b"1", field]);
+                writer.write_elements(b"HSET", pairs);
+                let expiries =
+                    hash.iter().filter_map(|(field, _, expires_at)| Some((field, expires_at?)));
+                for (field, expires_at) in expiries {
+                    let expires_at = expires_at.0.to_string();
+                    writer.write_command(&[
+                        b"HPEXPIREAT",
+                        key,
+                        expires_at.as_bytes(),
+                        b"FIELDS",
+                        b"1",
+                        field,
+                    ]);
                 }
             }
             Frozen::Copy(Value::List(list)) => {
-                pieces.put(b"RPUSH", list.iter().map(|item| [item.to_vec()]));
+                writer.write_elements(b"RPUSH", list.iter().map(|item| [item.to_vec()]));
             }
             Frozen::Copy(value) => match value.as_ref() {
                 ValueRef::String(text) => text.with_bytes(|text| {
                     for piece in text.chunks(ELEMENT_BYTES_MAX) {
-                        pieces.one(&[b"APPEND", key, piece]);
+                        writer.write_command(&[b"APPEND", key, piece]);
                     }
                 }),
                 value => {
-                    pieces.commands.select(db);
-                    pieces.commands.value(key, &value);
+                    writer.commands.select(db);
+                    writer.commands.value(key, &value);
                 }
             },
         }
-        let taken = pieces.taken;
+        let is_open = writer.is_open;
         self.select(db);
         self.expire(key, entry.expires_at);
-        taken
+        is_open
     }
 }
 
 /// Writes one large value as multiple commands.
-struct Pieces<'c, H> {
+struct LargeValueWriter<'c, H> {
     commands: &'c mut Commands,
-    hand_on: &'c mut H,
+    send_part: &'c mut H,
     db: DbIndex,
     key: &'c [u8],
-    taken: bool,
+    is_open: bool,
 }
 
-impl<H: FnMut(Vec<u8>) -> bool> Pieces<'_, H> {
-    fn one(&mut self, words: &[&[u8]]) {
+impl<H: FnMut(Vec<u8>) -> bool> LargeValueWriter<'_, H> {
+    fn write_command(&mut self, words: &[&[u8]]) {
         self.commands.select(self.db);
         self.commands.command(words);
-        if self.taken && self.commands.bytes.len() >= PART_BYTES {
-            self.taken = (self.hand_on)(self.commands.take());
+        if self.is_open && self.commands.bytes.len() >= PART_BYTES {
+            self.is_open = (self.send_part)(self.commands.take());
         }
     }
 
     /// Writes the elements in batches, one command per batch.
-    fn put<const N: usize>(&mut self, name: &[u8], elements: impl Iterator<Item = [Vec<u8>; N]>) {
+    fn write_elements<const N: usize>(
+        &mut self,
+        name: &[u8],
+        elements: impl Iterator<Item = [Vec<u8>; N]>,
+    ) {
         let (mut words, mut bytes) = (Vec::new(), 0);
         let mut elements = elements.peekable();
         while let Some(element) = elements.next() {
@@ -260,7 +274,7 @@ impl<H: FnMut(Vec<u8>) -> bool> Pieces<'_, H> {
             if is_full || elements.peek().is_none() {
                 let key = self.key;
                 let all = [name, key].into_iter().chain(words.iter().map(Vec::as_slice));
-                self.one(&all.collect::<Vec<_>>());
+                self.write_command(&all.collect::<Vec<_>>());
                 (words, bytes) = (Vec::new(), 0);
             }
         }

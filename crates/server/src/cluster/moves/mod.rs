@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use slotward_failover::{
-    Entry, MoveConfig, MoveData, MoveEffect, MoveEvent, MoveMachine, MoveRecord, Piece, StageKey,
+    Entry, MoveConfig, MoveEffect, MoveEvent, MoveMachine, MoveOffsets, MoveRecord, Piece, StageKey,
 };
 use slotward_keyspace::{DbIndex, Keyspace, Locked};
 use slotward_replication::{StreamLimits, StreamParser, Unit, Units};
@@ -35,8 +35,8 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::cluster::control;
-use crate::execution::apply::{Applier, GROUP, Simple, Unapplied, slot_of_unit};
-use crate::execution::locking::{self, Gate};
+use crate::execution::apply::{Applier, ApplyError, GROUP, SingleKeyCommand, slot_of_unit};
+use crate::execution::locking::{self, MultiSlotGuard};
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::persistence::rollback;
@@ -45,15 +45,15 @@ use crate::services::fencing::Fencing;
 use crate::services::replica_slots::ReplicaSlots;
 pub(crate) use reports::{Report, Reports};
 use source::{Job, OutgoingCopy};
-pub(crate) use target::{Answer, Source, serve};
+pub(crate) use target::{Source, StageAck, serve};
 
 /// The tick interval while a move is in progress.
 const TICK: Duration = Duration::from_millis(10);
 /// The pause between batches of background work, so that clients get CPU time on hosts with few
 /// cores.
-const BREATH: Duration = Duration::from_millis(1);
+const YIELD_PAUSE: Duration = Duration::from_millis(1);
 /// Timeout for the source to lock all slots for the final handoff.
-const LOCKS_PATIENCE: Duration = Duration::from_millis(500);
+const LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A message to the slot move task.
 pub(crate) enum Event {
@@ -62,7 +62,7 @@ pub(crate) enum Event {
     /// The node is no longer master. The sender is notified once all slot locks are released.
     SteppedDown(oneshot::Sender<()>),
     /// A source connected. Progress reports for it go to `acks`.
-    Opened { key: StageKey, attempt: u32, from: Member, answers: mpsc::UnboundedSender<Answer> },
+    Opened { key: StageKey, attempt: u32, from: Member, acks: mpsc::UnboundedSender<StageAck> },
     /// A source sent a piece with these commands. `done` is notified once it is processed.
     Piece {
         key: StageKey,
@@ -75,7 +75,7 @@ pub(crate) enum Event {
 
 /// Slots that have data but must not be served, or not yet.
 #[derive(Debug, Default)]
-struct Strangers {
+struct UnservedSlots {
     /// Copies staged by incoming moves.
     staged: BTreeMap<MoveId, SlotRanges>,
     /// Slots that moved away and are being cleared.
@@ -88,11 +88,11 @@ struct Strangers {
 #[derive(Default)]
 pub(crate) struct Moves {
     inbox: OnceLock<mpsc::UnboundedSender<Event>>,
-    strangers: Mutex<Strangers>,
+    unserved: Mutex<UnservedSlots>,
     /// Wakes the task that clears slots.
     leave: Notify,
     /// Aborts long-running work because the node is stepping down.
-    steps_down: AtomicBool,
+    stepping_down: AtomicBool,
     /// The number of database flushes.
     flushes: AtomicU64,
     /// The log offset covered by the last snapshot that a move requested in this epoch.
@@ -123,14 +123,14 @@ impl Moves {
     }
 
     /// Sends an event to the state machine.
-    pub(crate) fn tell(&self, event: MoveEvent) {
+    pub(crate) fn notify(&self, event: MoveEvent) {
         self.send(Event::Machine(event));
     }
 
     /// Aborts all moves because the node is stepping down. Returns once no slots are paused and
     /// nothing is being sent.
     pub(crate) async fn step_down(&self) {
-        self.steps_down.store(true, Ordering::SeqCst);
+        self.stepping_down.store(true, Ordering::SeqCst);
         let (done, is_done) = oneshot::channel();
         self.send(Event::SteppedDown(done));
         // There is no reply if the task was never started.
@@ -149,10 +149,10 @@ impl Moves {
 
     /// The slots that this shard must not serve, regardless of ownership.
     pub(crate) fn closed(&self, topology: &Topology, shard: Option<ShardId>) -> SlotRanges {
-        let strangers = self.strangers.lock();
-        let mut closed = strangers.leaving.clone();
-        closed.extend(&strangers.stranded);
-        for (id, slots) in &strangers.staged {
+        let unserved = self.unserved.lock();
+        let mut closed = unserved.leaving.clone();
+        closed.extend(&unserved.stranded);
+        for (id, slots) in &unserved.staged {
             if shard.is_none_or(|shard| topology.moves.arrived_at(*id, shard).is_none()) {
                 closed.extend(slots);
             }
@@ -162,14 +162,14 @@ impl Moves {
 
     /// Whether the slot's data must be hidden from clients.
     pub(crate) fn hides(&self, slot: Slot) -> bool {
-        let strangers = self.strangers.lock();
-        strangers.leaving.contains(slot)
-            || strangers.stranded.contains(slot)
-            || strangers.staged.values().any(|slots| slots.contains(slot))
+        let unserved = self.unserved.lock();
+        unserved.leaving.contains(slot)
+            || unserved.stranded.contains(slot)
+            || unserved.staged.values().any(|slots| slots.contains(slot))
     }
 
     /// The first slot at or after `from` with visible keys in `db`.
-    pub(crate) fn next_shown_slot(
+    pub(crate) fn next_visible_slot(
         &self,
         keyspace: &Keyspace,
         db: DbIndex,
@@ -186,21 +186,21 @@ impl Moves {
 
 /// Slots locked until the move is committed or cancelled. Also holds the multi-slot lock, so that
 /// no barrier action finds them locked.
-struct Paused {
+struct PausedSlots {
     _slots: Locked<'static>,
-    _gate: Gate,
+    _multi_slot: MultiSlotGuard,
 }
 
-struct Shell {
+struct MoveDriver {
     worker: Rc<Worker>,
     node: Arc<Node>,
     me: Member,
     machine: MoveMachine,
     topology: Arc<Topology>,
     outgoing: BTreeMap<MoveId, OutgoingCopy>,
-    paused: BTreeMap<MoveId, Paused>,
+    paused: BTreeMap<MoveId, PausedSlots>,
     /// The reply channels of connected sources.
-    answers: BTreeMap<(MoveId, u32), mpsc::UnboundedSender<Answer>>,
+    acks: BTreeMap<(MoveId, u32), mpsc::UnboundedSender<StageAck>>,
     staged: BTreeMap<StageKey, SlotRanges>,
     /// The last observed flush count.
     flushes: u64,
@@ -222,7 +222,7 @@ async fn run(worker: Rc<Worker>, me: Member, mut events: mpsc::UnboundedReceiver
         retry: Millis(200),
         attempts_max: 5,
     };
-    let mut shell = Shell {
+    let mut driver = MoveDriver {
         machine: MoveMachine::new(config),
         worker,
         node: node.clone(),
@@ -230,18 +230,18 @@ async fn run(worker: Rc<Worker>, me: Member, mut events: mpsc::UnboundedReceiver
         topology: Arc::default(),
         outgoing: BTreeMap::new(),
         paused: BTreeMap::new(),
-        answers: BTreeMap::new(),
+        acks: BTreeMap::new(),
         staged: BTreeMap::new(),
         flushes: 0,
         torn: BTreeSet::new(),
         commands: Vec::new(),
         was_busy: false,
     };
-    tokio::task::spawn_local(clear::run(shell.worker.clone()));
+    tokio::task::spawn_local(clear::run(driver.worker.clone()));
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        let event = if shell.was_busy {
+        let event = if driver.was_busy {
             tokio::select! {
                 biased;
                 event = events.recv() => event,
@@ -252,7 +252,7 @@ async fn run(worker: Rc<Worker>, me: Member, mut events: mpsc::UnboundedReceiver
             events.recv().await
         };
         match event {
-            Some(event) => shell.on(event).await,
+            Some(event) => driver.on_event(event).await,
             None => return,
         }
     }
@@ -262,9 +262,9 @@ fn tick() -> Event {
     Event::Machine(MoveEvent::Tick)
 }
 
-impl Shell {
-    async fn on(&mut self, event: Event) {
-        self.look_for_flushes();
+impl MoveDriver {
+    async fn on_event(&mut self, event: Event) {
+        self.check_flushes();
         match event {
             Event::Machine(event) => self.step(event).await,
             Event::SteppedDown(done) => {
@@ -272,9 +272,9 @@ impl Shell {
                 // The receiver may have been dropped.
                 let _gone = done.send(());
             }
-            Event::Opened { key, attempt, from, answers } => {
-                self.answers.retain(|_, answers| !answers.is_closed());
-                self.answers.insert((key.id, attempt), answers);
+            Event::Opened { key, attempt, from, acks } => {
+                self.acks.retain(|_, acks| !acks.is_closed());
+                self.acks.insert((key.id, attempt), acks);
                 self.step(MoveEvent::StreamOpened { key, attempt, from }).await;
             }
             Event::Piece { key, attempt, piece, commands, done } => {
@@ -287,18 +287,18 @@ impl Shell {
         let is_busy = !self.machine.is_idle();
         if is_busy != std::mem::replace(&mut self.was_busy, is_busy) {
             // The machine waits for acknowledgements.
-            self.node.in_sync.hurry(is_busy);
+            self.node.in_sync.request_prompt_acks(is_busy);
         }
     }
 
     /// Invalidates staged copies after a flush. A flush after this check counts as following the
     /// slots' arrival: if the machine now proposes the commit, the source has already paused.
-    fn look_for_flushes(&mut self) {
+    fn check_flushes(&mut self) {
         let flushes = self.node.moves.flushes.load(Ordering::SeqCst);
         if flushes != std::mem::replace(&mut self.flushes, flushes) {
             self.torn = self.staged.keys().map(|key| key.id).collect();
             // This closes the sources' connections.
-            self.answers.clear();
+            self.acks.clear();
         }
     }
 
@@ -308,15 +308,15 @@ impl Shell {
             match &event {
                 MoveEvent::Topology(topology) => self.on_topology(topology),
                 MoveEvent::BecameMaster(_) => {
-                    self.forget_epoch();
-                    self.node.moves.steps_down.store(false, Ordering::SeqCst);
+                    self.reset_epoch_state();
+                    self.node.moves.stepping_down.store(false, Ordering::SeqCst);
                 }
-                MoveEvent::NotMaster => self.forget_epoch(),
+                MoveEvent::NotMaster => self.reset_epoch_state(),
                 _ => {}
             }
             let end = self.node.replication.offset();
             let (saved, synced) = flush::on_disk(&self.node, end);
-            let data = MoveData { end, held: self.node.in_sync.status(end).0, saved, synced };
+            let data = MoveOffsets { end, held: self.node.in_sync.status(end).0, saved, synced };
             let mut effects = Vec::new();
             self.machine.step(clock::boot_now(), data, event, &mut effects);
             for effect in effects {
@@ -327,20 +327,20 @@ impl Shell {
 
     /// Resets the per-epoch staged and leaving slots. Another master may have imported the same
     /// slots since.
-    fn forget_epoch(&mut self) {
+    fn reset_epoch_state(&mut self) {
         self.staged.clear();
         self.torn.clear();
         *self.node.moves.removed.lock() = SlotRanges::full();
         self.node.moves.saved.store(0, Ordering::Release);
-        *self.node.moves.strangers.lock() = Strangers::default();
-        control::publish_again(&self.node);
+        *self.node.moves.unserved.lock() = UnservedSlots::default();
+        control::republish(&self.node);
     }
 
     fn on_topology(&mut self, topology: &Arc<Topology>) {
         if topology.version > self.topology.version {
             let now = clock::unix_now();
             let reports_max = self.node.live.load().settings.cluster_slot_migration_log_max_len;
-            self.node.moves.reports.follow(
+            self.node.moves.reports.on_topology(
                 now,
                 reports_max,
                 self.me.node,
@@ -378,7 +378,7 @@ impl Shell {
                     if !is_on_disk {
                         tracing::error!("slot move {id}: its copy cannot be written to disk");
                     }
-                    node.moves.tell(if is_on_disk {
+                    node.moves.notify(if is_on_disk {
                         MoveEvent::Tick
                     } else {
                         MoveEvent::StageFailed(id)
@@ -389,12 +389,12 @@ impl Shell {
                 return Some(MoveEvent::Tick);
             }
             MoveEffect::RefuseStream { id, attempt } => {
-                self.answers.remove(&(id, attempt));
+                self.acks.remove(&(id, attempt));
             }
-            MoveEffect::TellStaged { id, attempt, to: _, upto, held } => {
-                if let Some(answers) = self.answers.get(&(id, attempt)) {
+            MoveEffect::ReportStaged { id, attempt, to: _, upto, held } => {
+                if let Some(acks) = self.acks.get(&(id, attempt)) {
                     // The source may have disconnected.
-                    let _gone = answers.send(Answer { upto, held });
+                    let _gone = acks.send(StageAck { upto, held });
                 }
             }
         }
@@ -404,7 +404,7 @@ impl Shell {
     /// Locks the slots. On timeout, no locks are held and no final offset was sent.
     async fn pause(&mut self, id: MoveId, slots: &SlotRanges) -> Option<MoveEvent> {
         let taking = locking::lock_outside(&self.node, slots.slots());
-        let Ok((gate, locked)) = timeout(LOCKS_PATIENCE, taking).await else {
+        let Ok((multi_slot, locked)) = timeout(LOCK_TIMEOUT, taking).await else {
             let attempt = self.outgoing.get(&id)?.attempt;
             tracing::warn!("slot move {id}: a command holds one of the slots for too long");
             return Some(MoveEvent::StreamDown { id, attempt });
@@ -414,7 +414,7 @@ impl Shell {
         if let Some(outgoing) = self.outgoing.get(&id) {
             outgoing.end_at(end);
         }
-        self.paused.insert(id, Paused { _slots: locked, _gate: gate });
+        self.paused.insert(id, PausedSlots { _slots: locked, _multi_slot: multi_slot });
         Some(MoveEvent::Paused { id, end })
     }
 
@@ -433,7 +433,7 @@ impl Shell {
                     return Some(MoveEvent::StageFailed(key.id));
                 }
                 if let Piece::Part(..) = piece {
-                    tokio::time::sleep(BREATH).await;
+                    tokio::time::sleep(YIELD_PAUSE).await;
                 }
             }
             MoveRecord::Install { key, slots: _ } => self.settled(key),
@@ -448,7 +448,7 @@ impl Shell {
                 self.settled(key);
             }
             MoveRecord::Leave { slots } => {
-                self.node.moves.strangers.lock().leaving.extend(&slots);
+                self.node.moves.unserved.lock().leaving.extend(&slots);
                 self.node.moves.leave.notify_one();
             }
         }
@@ -458,7 +458,7 @@ impl Shell {
     /// Schedules the keys of these slots to be saved to a rollback file and then deleted.
     fn discard(&self, slots: &SlotRanges) {
         let stranded = clear::with_keys(&self.node, slots);
-        self.node.moves.strangers.lock().stranded.extend(&stranded);
+        self.node.moves.unserved.lock().stranded.extend(&stranded);
         self.node.moves.leave.notify_one();
     }
 
@@ -474,7 +474,7 @@ impl Shell {
     /// file first.
     async fn begin(&mut self, key: StageKey, slots: SlotRanges) -> Option<MoveEvent> {
         let mut stranded = clear::with_keys(&self.node, &slots);
-        stranded.remove(&stranded.common(&self.node.moves.strangers.lock().leaving));
+        stranded.remove(&stranded.intersection(&self.node.moves.unserved.lock().leaving));
         if !stranded.is_empty()
             && !self.staged.contains_key(&key)
             && let Err(error) = rollback::save_slots(&self.node, &stranded).await
@@ -484,7 +484,7 @@ impl Shell {
             return Some(MoveEvent::StageFailed(key.id));
         }
         {
-            let mut unserved = self.node.moves.strangers.lock();
+            let mut unserved = self.node.moves.unserved.lock();
             unserved.leaving.remove(&slots);
             unserved.stranded.remove(&slots);
             unserved.staged.insert(key.id, slots.clone());
@@ -497,8 +497,8 @@ impl Shell {
 
     fn settled(&mut self, key: StageKey) {
         self.staged.remove(&key);
-        self.node.moves.strangers.lock().staged.remove(&key.id);
-        control::publish_again(&self.node);
+        self.node.moves.unserved.lock().staged.remove(&key.id);
+        control::republish(&self.node);
     }
 
     /// Executes commands of the source, and appends them to our log.
@@ -519,14 +519,14 @@ impl Shell {
                         execute_unit(&mut applier, &units.get(at)).await?;
                         1
                     }
-                    ref together => {
-                        let ((slot, db), which) = (together[0].place(), at..at + together.len());
+                    ref batch => {
+                        let ((slot, db), which) = (batch[0].slot_and_db(), at..at + batch.len());
                         let append = || {
-                            node.replication.tell_time(clock::unix_now());
+                            node.replication.append_timestamp(clock::unix_now());
                             node.replication.append_encoded(Some(slot), db, units.bytes(which));
                         };
-                        applier.apply_in_slot(together, append).await;
-                        together.len()
+                        applier.apply_in_slot(batch, append).await;
+                        batch.len()
                     }
                 };
                 // Incomplete slots must not be served.
@@ -542,26 +542,33 @@ impl Shell {
 
 /// The consecutive commands starting at `from` that target the same slot, as nearly all of a copy's
 /// do.
-fn in_one_slot<'u>(node: &Node, units: &Units<'u>, from: usize) -> SmallVec<[Simple<'u>; GROUP]> {
+fn in_one_slot<'u>(
+    node: &Node,
+    units: &Units<'u>,
+    from: usize,
+) -> SmallVec<[SingleKeyCommand<'u>; GROUP]> {
     let simple = |unit: Unit<'u>| match unit.len() {
-        1 => unit.commands().next().and_then(|(db, argv)| Simple::of(node, DbIndex(db), argv)),
+        1 => unit
+            .commands()
+            .next()
+            .and_then(|(db, argv)| SingleKeyCommand::of(node, DbIndex(db), argv)),
         _ => None,
     };
     let mut place = None;
     let simple = units.iter().skip(from).map_while(simple);
-    simple.take_while(|one| *place.get_or_insert(one.place()) == one.place()).collect()
+    simple.take_while(|one| *place.get_or_insert(one.slot_and_db()) == one.slot_and_db()).collect()
 }
 
 /// Executes one command, or one transaction.
-async fn execute_unit(applier: &mut Applier<'_>, unit: &Unit<'_>) -> Result<(), Unapplied> {
+async fn execute_unit(applier: &mut Applier<'_>, unit: &Unit<'_>) -> Result<(), ApplyError> {
     let commands: SmallVec<[(DbIndex, Args<'_>); 4]> =
         unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();
     if !commands.is_empty() {
         let node = &applier.worker().node;
-        Unapplied::check(node, &commands)?;
+        ApplyError::check(node, &commands)?;
         let slot = slot_of_unit(node, &commands);
         let append = || {
-            node.replication.tell_time(clock::unix_now());
+            node.replication.append_timestamp(clock::unix_now());
             node.replication.append(slot, &commands);
         };
         applier.apply(&commands, append).await;

@@ -20,13 +20,13 @@ pub(crate) struct Report {
     /// The target's master.
     pub(crate) target: NodeId,
     /// Whether this shard is the source.
-    pub(crate) leaves: bool,
+    pub(crate) is_outgoing: bool,
     /// When this node learned of it.
     pub(crate) began: UnixMillis,
     /// When it learned of its end.
     pub(crate) ended: Option<UnixMillis>,
     /// Whether the move was committed.
-    pub(crate) has_arrived: bool,
+    pub(crate) is_committed: bool,
     /// The progress of the latest copy. Tracked only on the source's master.
     pub(crate) progress: Arc<Progress>,
 }
@@ -68,7 +68,7 @@ impl Reports {
     }
 
     /// Updates the reports from a newer topology, keeping the newest `reports_max`.
-    pub(super) fn follow(
+    pub(super) fn on_topology(
         &self,
         now: UnixMillis,
         reports_max: usize,
@@ -84,7 +84,7 @@ impl Reports {
             report.ended = Some(now);
             let target = before.moves.running.get(&report.id).map(|begun| begun.target);
             let arrived = |target| topology.moves.arrived_at(report.id, target).is_some();
-            report.has_arrived = target.is_some_and(arrived);
+            report.is_committed = target.is_some_and(arrived);
         }
         let Some(mine) = topology.shard_of(me).map(|shard| shard.id) else { return };
         let new = |id: &MoveId| !before.moves.running.contains_key(id);
@@ -94,23 +94,23 @@ impl Reports {
             if let (Some(source), Some(target)) = (source, target)
                 && (begun.source == mine || begun.target == mine)
             {
-                let (slots, leaves) = (begun.slots.clone(), begun.source == mine);
-                let (began, ended, has_arrived, progress) = (now, None, false, Arc::default());
+                let (slots, is_outgoing) = (begun.slots.clone(), begun.source == mine);
+                let (began, ended, is_committed, progress) = (now, None, false, Arc::default());
                 let report = Report {
                     id,
                     slots,
                     source,
                     target,
-                    leaves,
+                    is_outgoing,
                     began,
                     ended,
-                    has_arrived,
+                    is_committed,
                     progress,
                 };
                 reports.push_back(report);
             }
         }
-        let more = reports.len().saturating_sub(reports_max);
-        reports.drain(..more);
+        let excess = reports.len().saturating_sub(reports_max);
+        reports.drain(..excess);
     }
 }

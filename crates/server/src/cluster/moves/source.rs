@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
-use slotward_commands::{Flags, Found};
+use slotward_commands::{CommandLookup, Flags};
 use slotward_failover::{MoveEvent, StageKey};
 use slotward_keyspace::{Db, DbIndex, Locked};
 use slotward_replication::{Frame, StreamLimits, StreamParser, Target};
@@ -27,11 +27,11 @@ use crate::platform::stream::Stream;
 /// Maximum log bytes scanned per batch.
 const CHUNK_BYTES: usize = 256 << 10;
 /// Timeout for connecting and writing to the target.
-const PATIENCE: Duration = Duration::from_secs(5);
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum sleep before the rate limit is read again.
-const PACE_WAIT_MAX: Duration = Duration::from_millis(50);
+const THROTTLE_SLEEP_MAX: Duration = Duration::from_millis(50);
 /// Maximum size of a reply from the target.
-const ANSWER_BYTES_MAX: usize = 4096;
+const REPLY_BYTES_MAX: usize = 4096;
 
 /// The slots to send and their destination.
 pub(super) struct Job {
@@ -65,7 +65,7 @@ impl OutgoingCopy {
             };
             let Err(error) = ended;
             tracing::warn!("slot move {id}, attempt {attempt}: {error:#}");
-            worker.node.moves.tell(MoveEvent::StreamDown { id, attempt });
+            worker.node.moves.notify(MoveEvent::StreamDown { id, attempt });
         });
         OutgoingCopy { attempt, end, _alive: alive }
     }
@@ -105,45 +105,46 @@ async fn send_slots(
     let mut copy = copy::begin(node, slots.clone(), progress).await?;
     let at = copy.changes.position();
     let (id, attempt) = (job.key.id, job.attempt);
-    let goes_on = || node.moves.tell(MoveEvent::CopyGoesOn { id, attempt });
-    let mut pace = Pace { sent: 0.0, since: Instant::now() };
+    let report_progress = || node.moves.notify(MoveEvent::CopyProgress { id, attempt });
+    let mut throttle = Throttle { sent: 0.0, since: Instant::now() };
     for number in 0u32.. {
         let part = copy.parts.recv().await.context("the copy ended early")?;
         let is_last = part.is_empty();
         let at = if is_last { at.to_string() } else { String::new() };
-        link.say(&[b"PART", number.to_string().as_bytes(), at.as_bytes(), &part]).await?;
+        link.send(&[b"PART", number.to_string().as_bytes(), at.as_bytes(), &part]).await?;
         if is_last {
             break;
         }
-        pace.sent += part.len() as f64;
-        while let Some(wait) = pace.wait(node) {
-            goes_on();
+        throttle.sent += part.len() as f64;
+        while let Some(wait) = throttle.wait(node) {
+            report_progress();
             tokio::time::sleep(wait).await;
         }
-        goes_on();
+        report_progress();
     }
-    let mut chosen = Chosen { node, slots, commands: Commands::default(), overtaken: None };
+    let mut filter =
+        SlotFilter { node, slots, commands: Commands::default(), cross_slot_command: None };
     let mut sent_to = at;
     let mut is_over = false;
     loop {
-        link.read_answers(node, job)?;
+        link.read_replies(node, job)?;
         // Do not await between here and updating `sent_to`: see `OutgoingCopy::end_at`.
         let limit = *ends.borrow_and_update();
         let upto =
-            copy.changes.read(CHUNK_BYTES, limit, |frame, bytes| chosen.take(frame, bytes))?;
-        if let Some(command) = chosen.overtaken.take() {
+            copy.changes.read(CHUNK_BYTES, limit, |frame, bytes| filter.take(frame, bytes))?;
+        if let Some(command) = filter.cross_slot_command.take() {
             bail!("{command} also affects other slots: restarting the copy");
         }
         if upto > sent_to {
             let (from, to) = (sent_to.to_string(), upto.to_string());
             sent_to = upto;
-            let commands = chosen.commands.take();
-            link.say(&[b"ENTRIES", from.as_bytes(), to.as_bytes(), &commands]).await?;
+            let commands = filter.commands.take();
+            link.send(&[b"ENTRIES", from.as_bytes(), to.as_bytes(), &commands]).await?;
             continue;
         }
         if limit == Some(sent_to) && !is_over {
             is_over = true;
-            link.say(&[b"FINAL", sent_to.to_string().as_bytes()]).await?;
+            link.send(&[b"FINAL", sent_to.to_string().as_bytes()]).await?;
         }
         let more = std::future::poll_fn(|context| copy.changes.poll_ready(context));
         tokio::select! {
@@ -155,13 +156,13 @@ async fn send_slots(
 }
 
 /// Limits a copy to the configured rate.
-struct Pace {
+struct Throttle {
     /// Bytes sent in excess of the rate's allowance.
     sent: f64,
     since: Instant,
 }
 
-impl Pace {
+impl Throttle {
     /// Returns the time to sleep before checking again, or `None` if sending may continue. The rate
     /// may change in between.
     fn wait(&mut self, node: &Node) -> Option<Duration> {
@@ -170,20 +171,20 @@ impl Pace {
         let allowed =
             rate * now.duration_since(std::mem::replace(&mut self.since, now)).as_secs_f64();
         self.sent = if rate == 0.0 { 0.0 } else { (self.sent - allowed).max(0.0) };
-        (self.sent > 0.0).then(|| PACE_WAIT_MAX.min(Duration::from_secs_f64(self.sent / rate)))
+        (self.sent > 0.0).then(|| THROTTLE_SLEEP_MAX.min(Duration::from_secs_f64(self.sent / rate)))
     }
 }
 
 /// Filters the log for writes to the moving slots.
-struct Chosen<'n> {
+struct SlotFilter<'n> {
     node: &'n Arc<Node>,
     slots: Arc<[Slot]>,
     commands: Commands,
     /// A command that affects both moving and other slots.
-    overtaken: Option<String>,
+    cross_slot_command: Option<String>,
 }
 
-impl Chosen<'_> {
+impl SlotFilter<'_> {
     fn has(&self, slot: Slot) -> bool {
         self.slots.binary_search(&slot).is_ok()
     }
@@ -192,7 +193,7 @@ impl Chosen<'_> {
         match frame.target {
             Target::Slot(slot) if self.has(slot) => self.keep(frame, bytes),
             Target::Slot(_) => {}
-            Target::Barrier => self.look_into(frame, bytes),
+            Target::Barrier => self.inspect(frame, bytes),
         }
     }
 
@@ -201,7 +202,7 @@ impl Chosen<'_> {
     }
 
     /// Inspects a frame that is not limited to one slot, command by command.
-    fn look_into(&mut self, frame: &Frame, bytes: &[u8]) {
+    fn inspect(&mut self, frame: &Frame, bytes: &[u8]) {
         let databases = self.node.keyspace.databases();
         let limits = StreamLimits { unit_bytes_max: usize::MAX, databases, annotated: false };
         let mut parser = StreamParser::new(frame.start, frame.db, limits);
@@ -210,9 +211,9 @@ impl Chosen<'_> {
         let (mut ours, mut others, mut indexes) = (0, 0, Vec::new());
         while let Ok(Some(unit)) = parser.next_unit() {
             for (_, argv) in unit.commands() {
-                let Found::Command(id) = table.find_logged(argv) else { continue };
+                let CommandLookup::Command(id) = table.find_logged(argv) else { continue };
                 if table.info(id).flags.has(Flags::WHOLE_DATABASES) {
-                    self.overtaken = Some(table.registry().full_name(id).to_owned());
+                    self.cross_slot_command = Some(table.registry().full_name(id).to_owned());
                     return;
                 }
                 indexes.clear();
@@ -227,7 +228,7 @@ impl Chosen<'_> {
         match (ours, others) {
             (0, _) => {}
             (_, 0) => self.keep(frame, bytes),
-            _ => self.overtaken = Some("a transaction".to_owned()),
+            _ => self.cross_slot_command = Some("a transaction".to_owned()),
         }
     }
 }
@@ -235,7 +236,7 @@ impl Chosen<'_> {
 /// The connection to the target's master.
 struct TargetConnection {
     stream: Stream,
-    answers: Vec<u8>,
+    replies: Vec<u8>,
 }
 
 impl TargetConnection {
@@ -244,7 +245,7 @@ impl TargetConnection {
         let map = node.slot_map.load_full();
         let to = map.topology().nodes.get(&job.to.node).context("the target is not known")?;
         let (host, port) = (&to.host, to.port_for(secured));
-        let stream = timeout(PATIENCE, node.connect_member(secured, host, port)).await??;
+        let stream = timeout(IO_TIMEOUT, node.connect_member(secured, host, port)).await??;
         let mut target = node.log_in(stream).await?;
         let words = [
             "SLOTWARD".to_owned(),
@@ -255,39 +256,39 @@ impl TargetConnection {
             job.from.node.to_string(),
             job.from.incarnation.0.to_string(),
         ];
-        target.ask_text(&words).await?;
-        let (stream, answers) = target.into_parts();
-        Ok(TargetConnection { stream, answers })
+        target.request_text(&words).await?;
+        let (stream, replies) = target.into_parts();
+        Ok(TargetConnection { stream, replies })
     }
 
-    async fn say(&self, words: &[&[u8]]) -> anyhow::Result<()> {
+    async fn send(&self, words: &[&[u8]]) -> anyhow::Result<()> {
         let mut command =
             Vec::with_capacity(64 + words.iter().map(|word| word.len()).sum::<usize>());
         encode_command(&mut command, words.iter().copied());
-        timeout(PATIENCE, self.stream.write_all(&command)).await??;
+        timeout(IO_TIMEOUT, self.stream.write_all(&command)).await??;
         Ok(())
     }
 
     /// Passes the target's progress reports to the state machine. Each line is `<offset> <0 or 1>`.
-    fn read_answers(&mut self, node: &Node, job: &Job) -> anyhow::Result<()> {
+    fn read_replies(&mut self, node: &Node, job: &Job) -> anyhow::Result<()> {
         let mut bytes = [0; 1024];
         loop {
             match self.stream.try_read(&mut bytes) {
                 Ok(0) => bail!("the target closed the connection"),
-                Ok(count) => self.answers.extend_from_slice(&bytes[..count]),
+                Ok(count) => self.replies.extend_from_slice(&bytes[..count]),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 Err(error) => return Err(error.into()),
             }
         }
-        while let Some(end) = memchr::memchr(b'\n', &self.answers) {
-            let line: Vec<u8> = self.answers.drain(..=end).collect();
+        while let Some(end) = memchr::memchr(b'\n', &self.replies) {
+            let line: Vec<u8> = self.replies.drain(..=end).collect();
             let line = std::str::from_utf8(&line)?.trim();
             let (upto, held) = line.split_once(' ').context("invalid reply from the target")?;
             let (upto, held) = (ReplOffset(upto.parse()?), held == "1");
             let (id, attempt) = (job.key.id, job.attempt);
-            node.moves.tell(MoveEvent::Staged { id, attempt, upto, held });
+            node.moves.notify(MoveEvent::Staged { id, attempt, upto, held });
         }
-        ensure!(self.answers.len() <= ANSWER_BYTES_MAX, "the target's reply is too long");
+        ensure!(self.replies.len() <= REPLY_BYTES_MAX, "the target's reply is too long");
         Ok(())
     }
 }

@@ -31,7 +31,7 @@ pub(crate) struct Source {
 
 /// A progress report to the source.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Answer {
+pub(crate) struct StageAck {
     /// The staged offset in the source's log.
     pub(crate) upto: ReplOffset,
     /// Whether all promotable replicas hold the snapshot.
@@ -40,18 +40,18 @@ pub(crate) struct Answer {
 
 /// Serves the source's master until its connection ends, or is refused.
 pub(crate) async fn serve(detached: Rc<DetachedConnection>, source: Source) {
-    let (answers, to_say) = mpsc::unbounded_channel();
+    let (acks, pending_acks) = mpsc::unbounded_channel();
     let Source { key, attempt, from } = source;
-    detached.worker.node.moves.send(Event::Opened { key, attempt, from, answers });
-    if let Err(error) = converse(&detached, source, to_say).await {
+    detached.worker.node.moves.send(Event::Opened { key, attempt, from, acks });
+    if let Err(error) = receive_pieces(&detached, source, pending_acks).await {
         tracing::debug!("slot move {}, attempt {attempt}: {error:#}", key.id);
     }
 }
 
-async fn converse(
+async fn receive_pieces(
     detached: &DetachedConnection,
     Source { key, attempt, .. }: Source,
-    mut to_say: mpsc::UnboundedReceiver<Answer>,
+    mut pending_acks: mpsc::UnboundedReceiver<StageAck>,
 ) -> anyhow::Result<()> {
     let (node, stream) = (&detached.worker.node, &detached.stream);
     let mut buffer = detached.unread.clone();
@@ -63,8 +63,8 @@ async fn converse(
             is_done.await?;
         }
         tokio::select! {
-            answer = to_say.recv() => {
-                let Answer { upto, held } = answer.context("refused")?;
+            ack = pending_acks.recv() => {
+                let StageAck { upto, held } = ack.context("refused")?;
                 stream.write_all(format!("{upto} {}\n", u8::from(held)).as_bytes()).await?;
             }
             ready = stream.readable() => {

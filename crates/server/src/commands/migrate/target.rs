@@ -64,17 +64,18 @@ impl Target {
     ) -> Result<Vec<Value>, CmdError> {
         // Cached sockets belong to the runtimes of the workers.
         let cache = Some(&node.cached_sockets).filter(|_| !self.blocks);
-        let mut cached = cache.and_then(|cache| cache.take(Purpose::Keys, &self.host, self.port));
+        let mut cached =
+            cache.and_then(|cache| cache.take(Purpose::Migrate, &self.host, self.port));
         loop {
             let was_cached = cached.is_some();
             let mut client = match cached.take() {
                 Some(stream) => RespClient::new(stream, self.timeout),
                 None => self.connect(node).await?,
             };
-            match timeout(self.timeout, client.exchange(request, replies)).await {
+            match timeout(self.timeout, client.pipeline(request, replies)).await {
                 Ok(Ok(replies)) => {
                     if let Some(cache) = cache {
-                        cache.keep(Purpose::Keys, &self.host, self.port, client.into_parts().0);
+                        cache.keep(Purpose::Migrate, &self.host, self.port, client.into_parts().0);
                     }
                     return Ok(replies);
                 }
@@ -89,7 +90,7 @@ impl Target {
     }
 
     async fn connect(&self, node: &Node) -> Result<RespClient<Wire>, CmdError> {
-        let tls = node.security.of_cluster(&node.live.load().settings);
+        let tls = node.security.cluster_tls(&node.live.load().settings);
         let address = (self.host.as_str(), self.port);
         RespClient::connect(tls.as_deref(), address, self.timeout, self.timeout)
             .await
@@ -106,7 +107,7 @@ impl Target {
             .flat_map(|node| [node.port_for(false), node.port_for(true)]);
         let source =
             map.me().filter(|_| call.node.is_cluster() && ports.any(|port| port == self.port))?;
-        Some(Token { source, epoch: call.word.epoch(), attempt: call.node.moves.fencing.attempt() })
+        Some(Token { source, epoch: call.role.epoch(), attempt: call.node.moves.fencing.attempt() })
     }
 
     fn request(

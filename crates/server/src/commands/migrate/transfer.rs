@@ -20,7 +20,7 @@ use crate::execution::call::{CommandResult, NodeCall};
 use crate::platform::clock;
 
 /// Maximum number of attempts without the slot's lock.
-const TRIES: usize = 3;
+const UNLOCKED_ATTEMPTS: usize = 3;
 /// Maximum wait for the target under a slot's lock, during which the node cannot change its role.
 const LOCKED_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -73,14 +73,14 @@ pub(super) async fn run(
         sent?;
     } else {
         let mut linked = Vec::new();
-        for _ in 0..TRIES {
+        for _ in 0..UNLOCKED_ATTEMPTS {
             keys = transfer.send_unlocked(call, keys, &mut linked).await?;
         }
         transfer.target.timeout = transfer.target.timeout.min(LOCKED_TIMEOUT);
         let worker = call.worker;
         for key in keys.into_iter().chain(linked) {
             let (inside, guard) = worker.lock(slot_of(&key.name)).await;
-            let _stay = worker.node.barrier.stay();
+            let _stay = worker.node.barrier.long_guard();
             drop(inside);
             transfer.send_locked(call, &mut Locked::from(guard), vec![key]).await?;
         }
@@ -186,7 +186,7 @@ impl Transfer<'_> {
         // only one.
         let deletes_copy = key.was_sent
             && key.in_flight.as_ref().is_some_and(InFlight::is_exclusive)
-            && node.role.load() == call.word
+            && node.role.load() == call.role
             && (is_moving || node.served.contains(found.slot));
         if !self.options.copies {
             key.in_flight.get_or_insert_with(|| InFlight::new(node, db, &key.name));
@@ -198,7 +198,7 @@ impl Transfer<'_> {
 /// Deletes a key that the target has stored.
 fn remove(call: &mut NodeCall<'_>, locked: &mut Locked<'static>, moved: Pending) -> CommandResult {
     let (node, db) = (call.node, call.conn.db);
-    if node.role.load() != call.word {
+    if node.role.load() != call.role {
         return Err(CmdError::text("UNBLOCKED this node's role changed while the keys were sent"));
     }
     let key = node.keyspace.key(&moved.name);
@@ -210,7 +210,7 @@ fn remove(call: &mut NodeCall<'_>, locked: &mut Locked<'static>, moved: Pending)
         if let Some(effects) = &mut call.conn.propagated {
             effects.push((db, command));
         } else {
-            node.replication.tell_time(now);
+            node.replication.append_timestamp(now);
             call.conn.last_write =
                 node.replication.append(Some(key.slot), &[(db, command.as_args())]);
         }

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The rejected setting and the reason.
-pub(crate) type Refused = (&'static str, &'static str);
+pub(crate) type RejectedSetting = (&'static str, &'static str);
 
 /// A side effect: the setting named in errors, a test for whether it changed, and the function that
 /// applies it.
@@ -70,13 +70,13 @@ const EFFECTS: &[Effect] = &[
         "port",
         |old, new| old.port != new.port,
         |node, new| {
-            listen_again(node, new).map_err(|_| "Unable to listen on this port. Check server logs.")
+            rebind(node, new).map_err(|_| "Unable to listen on this port. Check server logs.")
         },
     ),
     (
         "bind",
         |old, new| old.bind != new.bind && old.port == new.port,
-        |node, new| listen_again(node, new).map_err(|_| "Failed to bind to specified addresses."),
+        |node, new| rebind(node, new).map_err(|_| "Failed to bind to specified addresses."),
     ),
     (
         "http-port",
@@ -127,7 +127,7 @@ pub(crate) fn change(
     if node.live.load().settings.maxmemory > 0 {
         // Enforce a lower limit promptly, but only after this command has freed its own
         // allocations.
-        tokio::task::spawn_local(eviction::make_room_soon(worker.clone()));
+        tokio::task::spawn_local(eviction::enforce_maxmemory_soon(worker.clone()));
     }
     aof::on_settings(node);
     control::on_settings(node, rows.iter().any(|row| row.own));
@@ -138,7 +138,7 @@ pub(crate) fn change(
 ///
 /// # Errors
 /// If one fails. All of them are then rolled back.
-fn apply(node: &Arc<Node>, old: &Settings, new: &Settings) -> Result<(), Refused> {
+fn apply(node: &Arc<Node>, old: &Settings, new: &Settings) -> Result<(), RejectedSetting> {
     for (at, (name, differs, change)) in EFFECTS.iter().enumerate() {
         if !differs(old, new) {
             continue;
@@ -159,19 +159,19 @@ fn apply(node: &Arc<Node>, old: &Settings, new: &Settings) -> Result<(), Refused
 
 /// Rebinds to the configured addresses. The old listeners are closed first, because the addresses
 /// may overlap.
-fn listen_again(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
+fn rebind(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
     node.listening.close();
     let listeners = listen::open_tcp(settings).inspect_err(|error| tracing::warn!("{error:#}"))?;
     listen::serve(node, listeners)
 }
 
 /// The process's original `oom_score_adj`.
-static SCORE_BEFORE: AtomicI32 = AtomicI32::new(i32::MIN);
+static ORIGINAL_OOM_SCORE: AtomicI32 = AtomicI32::new(i32::MIN);
 
 /// Sets the process's priority for the kernel's OOM killer.
 pub(crate) fn set_oom_score(settings: &Settings, is_master: bool) -> std::io::Result<()> {
     const PATH: &str = "/proc/self/oom_score_adj";
-    let before = SCORE_BEFORE.load(Ordering::Relaxed);
+    let before = ORIGINAL_OOM_SCORE.load(Ordering::Relaxed);
     let is_ours = settings.oom_score_adj != "no";
     if !is_ours && before == i32::MIN {
         return Ok(());
@@ -180,7 +180,7 @@ pub(crate) fn set_oom_score(settings: &Settings, is_master: bool) -> std::io::Re
         i32::MIN => fs::read_to_string(PATH)?.trim().parse().unwrap_or(0),
         known => known,
     };
-    SCORE_BEFORE.store(if is_ours { base } else { i32::MIN }, Ordering::Relaxed);
+    ORIGINAL_OOM_SCORE.store(if is_ours { base } else { i32::MIN }, Ordering::Relaxed);
     let wanted = settings.oom_score_adj_values.0[usize::from(!is_master)];
     let score = match settings.oom_score_adj {
         "no" => base,

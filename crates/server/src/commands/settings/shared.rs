@@ -20,7 +20,7 @@ use crate::node::Node;
 use crate::services::clients::Client;
 
 /// Returns the version and contents of the shared settings in this node's topology.
-pub(crate) fn known(node: &Node) -> (u64, SharedSettings) {
+pub(crate) fn current(node: &Node) -> (u64, SharedSettings) {
     let map = node.slot_map.load();
     let common = map.topology().common(CommonKind::Settings);
     (common.version, SharedSettings::parse(&String::from_utf8_lossy(&common.payload)))
@@ -41,8 +41,8 @@ pub(crate) async fn change(
             "ERR This node has no sentinels: CONFIG SET changes its settings",
         ));
     }
-    change_common(node, client.who(), CommonKind::Settings, || {
-        let (version, mut shared) = known(node);
+    change_common(node, client.user_and_address(), CommonKind::Settings, || {
+        let (version, mut shared) = current(node);
         edit(&mut shared)?;
         // Validate locally: a value that is invalid here is probably invalid everywhere.
         let (_, problems) = node.config.lock().clone().share(&shared);
@@ -59,7 +59,7 @@ pub(crate) async fn change(
 pub(crate) fn update_secrets(node: &Node, client: &Arc<Client>, pairs: &[(&str, &str)]) {
     for (name, value) in pairs {
         let Some(row) = slotward_config::find(name).filter(|row| row.secret) else { continue };
-        if !known(node).1.iter().any(|(shared, old)| shared == row.name && old != *value) {
+        if !current(node).1.iter().any(|(shared, old)| shared == row.name && old != *value) {
             continue;
         }
         let (client, value) = (Arc::clone(client), (*value).to_owned());
@@ -77,14 +77,14 @@ pub(crate) fn update_secrets(node: &Node, client: &Arc<Client>, pairs: &[(&str, 
 }
 
 /// Applies the shared settings, overriding the node's own.
-pub(crate) async fn take_over(node: &Arc<Node>, common: Common) {
+pub(crate) async fn apply_from_cluster(node: &Arc<Node>, common: Common) {
     let (sender, receiver) = oneshot::channel();
     node.spawn_on_applier(move |worker| async move {
         let path = path(&worker.node.live.load().settings);
         if let Err(error) = slotward_system::replace_private(&path, &common.payload) {
             tracing::error!(%error, "the cluster's settings cannot be saved for the next start");
         }
-        put_in_force(&worker, &SharedSettings::parse(&String::from_utf8_lossy(&common.payload)));
+        apply_shared(&worker, &SharedSettings::parse(&String::from_utf8_lossy(&common.payload)));
         worker.node.settings_version.store(common.version, Ordering::Release);
         // The receiver is dropped at shutdown.
         let _unwanted = sender.send(());
@@ -92,7 +92,7 @@ pub(crate) async fn take_over(node: &Arc<Node>, common: Common) {
     let _ended = receiver.await;
 }
 
-fn put_in_force(worker: &Rc<Worker>, shared: &SharedSettings) {
+fn apply_shared(worker: &Rc<Worker>, shared: &SharedSettings) {
     let done = super::change(worker, |config| {
         let (changed, problems) = config.share(shared);
         problems.iter().for_each(|problem| tracing::error!("invalid shared setting: {problem}"));
@@ -110,7 +110,7 @@ fn path(settings: &Settings) -> PathBuf {
 
 /// Deletes a released node's cached shared settings, once its configuration file has been
 /// rewritten.
-pub(crate) fn forget_kept(node: &Node) {
+pub(crate) fn remove_cached(node: &Node) {
     if !control::has_sentinels(node) {
         // The file exists only if there have been shared settings.
         let _missing = fs::remove_file(path(&node.live.load().settings));
@@ -118,7 +118,7 @@ pub(crate) fn forget_kept(node: &Node) {
 }
 
 /// Loads the cached shared settings at startup.
-pub(crate) fn recall(config: &mut Config) {
+pub(crate) fn load_cached(config: &mut Config) {
     let Ok(text) = fs::read_to_string(path(config.settings())) else { return };
     let (_, problems) = config.share(&SharedSettings::parse(&text));
     problems.iter().for_each(|problem| tracing::error!("invalid shared setting: {problem}"));

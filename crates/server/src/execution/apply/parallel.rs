@@ -12,7 +12,7 @@ use slotward_resp::{Args, Span};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use super::{Applier, GROUP, Simple, Unapplied};
+use super::{Applier, ApplyError, GROUP, SingleKeyCommand};
 use crate::execution::worker::Worker;
 
 /// Commands for each thread: a fraction of a millisecond.
@@ -28,7 +28,7 @@ struct Lane {
 }
 
 impl Lane {
-    fn take(&mut self, db: DbIndex, argv: Args<'_>) {
+    fn push(&mut self, db: DbIndex, argv: Args<'_>) {
         for arg in argv.iter() {
             self.spans.push(Span { start: self.bytes.len() as u32, len: arg.len() as u32 });
             self.bytes.extend_from_slice(arg);
@@ -43,19 +43,21 @@ impl Lane {
     }
 
     /// Applies all commands. Returns the buffers and the first failure.
-    async fn apply(mut self, worker: &Rc<Worker>) -> (Lane, Result<(), Unapplied>) {
+    async fn apply(mut self, worker: &Rc<Worker>) -> (Lane, Result<(), ApplyError>) {
         let mut applier = Applier::new(worker);
         let mut at = 0;
         while at < self.commands.len() {
-            let group: SmallVec<[Simple<'_>; GROUP]> = (at..self.commands.len().min(at + GROUP))
-                .map(|at| {
-                    let (db, argv) = self.command(at);
-                    Simple::of(&worker.node, db, argv).expect("only single-key commands are queued")
-                })
-                .collect();
+            let group: SmallVec<[SingleKeyCommand<'_>; GROUP]> =
+                (at..self.commands.len().min(at + GROUP))
+                    .map(|at| {
+                        let (db, argv) = self.command(at);
+                        SingleKeyCommand::of(&worker.node, db, argv)
+                            .expect("only single-key commands are queued")
+                    })
+                    .collect();
             let done = {
                 let _inside = worker.participant.enter();
-                applier.apply_simple(&group)
+                applier.apply_single_key(&group)
             };
             at += done;
             if done < group.len() {
@@ -76,7 +78,7 @@ pub(crate) struct ParallelApplier<'w> {
     worker: &'w Rc<Worker>,
     /// The first lane is the coordinator's.
     lanes: Vec<Lane>,
-    taken: usize,
+    queued: usize,
     /// Whether a queued command stores a whole value (`RESTORE`), which may introduce the first
     /// cross-slot compaction rule.
     has_restore: bool,
@@ -86,31 +88,31 @@ impl<'w> ParallelApplier<'w> {
     /// Creates an empty applier.
     pub(crate) fn new(worker: &'w Rc<Worker>) -> ParallelApplier<'w> {
         let lanes = (0..=worker.node.worker_count()).map(|_| Lane::default()).collect();
-        ParallelApplier { worker, lanes, taken: 0, has_restore: false }
+        ParallelApplier { worker, lanes, queued: 0, has_restore: false }
     }
 
     /// Whether the batch is full.
     pub(crate) fn is_full(&self) -> bool {
-        self.taken >= self.lanes.len() * LANE_COMMANDS
+        self.queued >= self.lanes.len() * LANE_COMMANDS
     }
 
     /// Queues the unit if it is one single-key command. Starts no new batch while a barrier action
     /// is pending.
-    pub(crate) fn take(&mut self, commands: &[(DbIndex, Args<'_>)]) -> bool {
+    pub(crate) fn try_queue(&mut self, commands: &[(DbIndex, Args<'_>)]) -> bool {
         let node = &self.worker.node;
         let [(db, argv)] = commands else { return false };
-        let Some(command) = Simple::of(node, *db, *argv) else { return false };
+        let Some(command) = SingleKeyCommand::of(node, *db, *argv) else { return false };
         let row = node.commands.registry().command(command.id);
         if command.may_need_more(node) || (self.has_restore && row.flags.has(Flags::FOLLOWS_RULES))
         {
             return false;
         }
-        if self.taken == 0 && node.barrier.is_wanted() {
+        if self.queued == 0 && node.barrier.has_pending_action() {
             return false;
         }
-        let lane = command.place().0.index() % self.lanes.len();
-        self.lanes[lane].take(*db, *argv);
-        self.taken += 1;
+        let lane = command.slot_and_db().0.index() % self.lanes.len();
+        self.lanes[lane].push(*db, *argv);
+        self.queued += 1;
         self.has_restore |= row.group == Group::Generic && row.flags.has(Flags::DENYOOM);
         true
     }
@@ -119,15 +121,15 @@ impl<'w> ParallelApplier<'w> {
     ///
     /// # Errors
     /// A command that failed. All others were applied.
-    pub(crate) async fn finish(&mut self, after: impl FnOnce()) -> Result<(), Unapplied> {
+    pub(crate) async fn finish(&mut self, after: impl FnOnce()) -> Result<(), ApplyError> {
         self.has_restore = false;
-        if std::mem::take(&mut self.taken) == 0 {
+        if std::mem::take(&mut self.queued) == 0 {
             return Ok(());
         }
         let node = &self.worker.node;
         let _stay = {
             let _inside = self.worker.participant.enter();
-            node.barrier.stay()
+            node.barrier.long_guard()
         };
         let mut others = Vec::new();
         for (at, lane) in self.lanes.iter_mut().enumerate().skip(1) {

@@ -11,7 +11,7 @@ use slotward_types::glob_match;
 use super::functions::{Functions, Library};
 use super::machines::Interpreter;
 use super::registry::BUSY_SCRIPT;
-use super::{Calls, What};
+use super::{ScriptInvocation, ScriptSource};
 use crate::cluster::control::{self, ClusterChange};
 use crate::commands::{container, help, row};
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
@@ -37,22 +37,22 @@ const FUNCTION_ARGS: &[Arg] = &[
 const FLUSH_ARGS: &[Arg] =
     &[Arg::one_of("flush-type", &[Arg::word("async", "ASYNC"), Arg::word("sync", "SYNC")])
         .optional()];
-const RUNS: Flags =
+const EVAL_FLAGS: Flags =
     Flags::NOSCRIPT.and(Flags::SKIP_MONITOR).and(Flags::NO_MANDATORY_KEYS).and(Flags::STALE);
 const ALL_NODES: &[&str] = &["request_policy:all_nodes", "response_policy:all_succeeded"];
 const ALL_SHARDS: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
 const ONE_SUCCEEDS: &[&str] = &["request_policy:all_shards", "response_policy:one_succeeded"];
 
 /// A command that runs a script.
-const fn runs(
+const fn eval_command(
     name: &'static str,
-    what: What,
+    source: ScriptSource,
     read_only: bool,
     since: &'static str,
     summary: &'static str,
     args: &'static [Arg],
 ) -> NodeCommand {
-    let flags = RUNS.and(if read_only { Flags::READ } else { Flags::MAY_REPLICATE });
+    let flags = EVAL_FLAGS.and(if read_only { Flags::READ } else { Flags::MAY_REPLICATE });
     const READ: &[Keys] = &[Keys::counted(2, Access::READ)];
     const CHANGED: &[Keys] = &[Keys::counted(2, Access::READ_UPDATE)];
     let keys = if read_only { READ } else { CHANGED };
@@ -63,7 +63,7 @@ const fn runs(
             complexity: "depends on the script",
             ..row(name, -3, flags, Group::Scripting, since, summary)
         },
-        Handler::Script(Calls { what, read_only }),
+        Handler::Script(ScriptInvocation { source, read_only }),
     )
 }
 
@@ -79,28 +79,42 @@ const fn script(
 
 /// The scripting commands.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
-    runs("eval", What::Text, false, "2.6.0", "Runs a Lua script.", SCRIPT_ARGS),
-    runs("eval_ro", What::Text, true, "7.0.0", "Runs a Lua script in read-only mode.", SCRIPT_ARGS),
-    runs(
+    eval_command("eval", ScriptSource::Text, false, "2.6.0", "Runs a Lua script.", SCRIPT_ARGS),
+    eval_command(
+        "eval_ro",
+        ScriptSource::Text,
+        true,
+        "7.0.0",
+        "Runs a Lua script in read-only mode.",
+        SCRIPT_ARGS,
+    ),
+    eval_command(
         "evalsha",
-        What::Digest,
+        ScriptSource::Digest,
         false,
         "2.6.0",
         "Runs a cached Lua script by its SHA1.",
         SHA_ARGS,
     ),
-    runs(
+    eval_command(
         "evalsha_ro",
-        What::Digest,
+        ScriptSource::Digest,
         true,
         "7.0.0",
         "Runs a cached Lua script by its SHA1 in read-only mode.",
         SHA_ARGS,
     ),
-    runs("fcall", What::Function, false, "7.0.0", "Calls a function.", FUNCTION_ARGS),
-    runs(
+    eval_command(
+        "fcall",
+        ScriptSource::Function,
+        false,
+        "7.0.0",
+        "Calls a function.",
+        FUNCTION_ARGS,
+    ),
+    eval_command(
         "fcall_ro",
-        What::Function,
+        ScriptSource::Function,
         true,
         "7.0.0",
         "Calls a function in read-only mode.",
@@ -311,9 +325,9 @@ fn with_interpreter<R>(
     work: impl FnOnce(&mut Interpreter, &mut NodeCall<'_>) -> Result<R, String>,
 ) -> Result<R, CmdError> {
     let worker = call.worker;
-    let mut interpreter = worker.machines.take(worker, true).expect("there is no limit");
+    let mut interpreter = worker.interpreters.take(worker, true).expect("there is no limit");
     let outcome = work(&mut interpreter, call);
-    worker.machines.give_back(call.node, interpreter);
+    worker.interpreters.release(call.node, interpreter);
     outcome.map_err(other)
 }
 
@@ -348,7 +362,7 @@ fn script_flush(call: &mut NodeCall<'_>) -> CommandResult {
     }
     call.node.scripts.flush();
     for worker in 0..call.node.worker_count() {
-        call.node.spawn_on(worker, |worker| async move { worker.machines.tidy(&worker.node) });
+        call.node.spawn_on(worker, |worker| async move { worker.interpreters.tidy(&worker.node) });
     }
     call.reply.ok();
     Ok(())
@@ -395,9 +409,9 @@ fn store(call: &mut NodeCall<'_>, functions: Functions) -> CommandResult {
         ));
     }
     let payload = dump_functions(functions.texts(), true);
-    let version = functions.of_cluster;
+    let version = functions.cluster_version;
     let kind = CommonKind::Functions;
-    call.conn.wished = Some(Box::new(ClusterChange::SetCommon { kind, version, payload }));
+    call.conn.cluster_change = Some(Box::new(ClusterChange::SetCommon { kind, version, payload }));
     Ok(())
 }
 
@@ -411,7 +425,7 @@ fn function_load(call: &mut NodeCall<'_>) -> CommandResult {
         replace = true;
     }
     // A replica applies its master's load without a timeout.
-    let limited = call.word.is_master();
+    let limited = call.role.is_master();
     let known = call.node.scripts.functions.load_full();
     if control::shares_functions(call.node)
         && let Ok((name, _)) = slotward_script::library_name(&call.argv[last])
@@ -513,7 +527,7 @@ fn function_dump(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-fn wrong_form(call: &NodeCall<'_>) -> CmdError {
+fn usage_error(call: &NodeCall<'_>) -> CmdError {
     let word = call.text(1);
     other(format!(
         "ERR unknown subcommand or wrong number of arguments for '{word}'. Try FUNCTION HELP."
@@ -532,7 +546,7 @@ fn function_restore(call: &mut NodeCall<'_>) -> CommandResult {
             ));
         }
         _ => {
-            return Err(wrong_form(call));
+            return Err(usage_error(call));
         }
     };
     let limits = ReadLimits { string_bytes_max: call.live.settings.proto_max_bulk_len };
@@ -554,9 +568,9 @@ fn function_restore(call: &mut NodeCall<'_>) -> CommandResult {
             return Ok(());
         }
     }
-    let how = (replace, call.word.is_master());
+    let options = (replace, call.role.is_master());
     let functions =
-        with_interpreter(call, |interpreter, _| known.with_all(interpreter, &texts, how))?;
+        with_interpreter(call, |interpreter, _| known.with_all(interpreter, &texts, options))?;
     store(call, functions)?;
     call.reply.ok();
     Ok(())
@@ -564,7 +578,7 @@ fn function_restore(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn function_flush(call: &mut NodeCall<'_>) -> CommandResult {
     if call.argv.len() > 3 {
-        return Err(wrong_form(call));
+        return Err(usage_error(call));
     }
     if !is_flush(call) {
         return Err(CmdError::text("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));

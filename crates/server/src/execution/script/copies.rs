@@ -11,41 +11,41 @@ use slotward_rdb::ReadLimits;
 use slotward_resp::{Args, Reply};
 use slotward_types::{Slot, UnixMillis};
 
-use super::host::{Caller, Need, Stop};
+use super::host::{ScriptHost, ScriptWait, Stop};
 use crate::execution::call::{CommandInfo, CommandResult, Exec, Handler};
 use crate::execution::data_command::DataHandler;
 use crate::execution::execute::ExecutionContext;
 
-const ABOUT_ALL: &str = "ERR This command needs more than the keys that it names, but the \
+const NEEDS_SYNC_DEBUG: &str = "ERR This command needs more than the keys that it names, but the \
     debugger works on copies of keys: use SCRIPT DEBUG SYNC";
 
 /// The private keyspace of one debugged script.
-pub(super) struct Copies {
+pub(super) struct DebugSandbox {
     keyspace: Keyspace,
-    known: HashSet<(DbIndex, Box<[u8]>)>,
+    copied: HashSet<(DbIndex, Box<[u8]>)>,
     fieldsets: Fieldsets,
 }
 
 /// The slot of a key to be copied is locked.
-struct IsTaken;
+struct SlotLocked;
 
-struct Parcel {
+struct DumpedKey {
     key: Box<[u8]>,
     dump: Vec<u8>,
     expires_at: Option<UnixMillis>,
 }
 
-impl Parcel {
-    fn of(entry: &EntryRef<'_>) -> Parcel {
+impl DumpedKey {
+    fn of(entry: &EntryRef<'_>) -> DumpedKey {
         let dump = slotward_rdb::dump(&entry.value, true);
-        Parcel { key: entry.key.into(), dump, expires_at: entry.expires_at }
+        DumpedKey { key: entry.key.into(), dump, expires_at: entry.expires_at }
     }
 }
 
-impl Copies {
-    pub(super) fn new(databases: u16, seed: u64) -> Copies {
+impl DebugSandbox {
+    pub(super) fn new(databases: u16, seed: u64) -> DebugSandbox {
         let keyspace = Keyspace::new(databases, seed);
-        Copies { keyspace, known: HashSet::new(), fieldsets: Fieldsets::default() }
+        DebugSandbox { keyspace, copied: HashSet::new(), fieldsets: Fieldsets::default() }
     }
 
     fn run(
@@ -54,7 +54,7 @@ impl Copies {
         (id, run): (CommandId, DataHandler),
         argv: Args<'_>,
         reply: &mut Reply,
-    ) -> Result<CommandResult, IsTaken> {
+    ) -> Result<CommandResult, SlotLocked> {
         let data = &context.admission.live.data;
         let (db, start) = (context.conn.db, reply.len());
         let mut indexes = Vec::new();
@@ -92,80 +92,80 @@ impl Copies {
             take_removals(&mut call.db, false);
             drop(call);
             drop(locked);
-            if !effects.needs_more() {
+            if !effects.needs_more_slots() {
                 return Ok(outcome);
             }
             // Only the handler knows which keys it needs, so copy whole slots.
             reply.truncate(start);
-            for slot in effects.take_needs() {
+            for slot in effects.take_needed_slots() {
                 self.copy_slot(context, slot)?;
                 slots.push(slot);
             }
         }
     }
 
-    fn copy_key(&mut self, context: &ExecutionContext<'_>, key: &[u8]) -> Result<(), IsTaken> {
+    fn copy_key(&mut self, context: &ExecutionContext<'_>, key: &[u8]) -> Result<(), SlotLocked> {
         let db = context.conn.db;
-        if self.known.contains(&(db, key.into())) {
+        if self.copied.contains(&(db, key.into())) {
             return Ok(());
         }
         let found = context.node.keyspace.key(key);
-        let parcel = look(context, found.slot, |data| {
+        let dumped = read_slot(context, found.slot, |data| {
             let expires_at = data.expires_at(&found)?;
             let dump = slotward_rdb::dump(&data.peek(&found)?, true);
-            Some(Parcel { key: key.into(), dump, expires_at })
+            Some(DumpedKey { key: key.into(), dump, expires_at })
         })?;
-        self.known.insert((db, key.into()));
-        parcel.into_iter().for_each(|parcel| self.insert(context, &parcel));
+        self.copied.insert((db, key.into()));
+        dumped.into_iter().for_each(|dumped| self.insert(context, &dumped));
         Ok(())
     }
 
-    fn copy_slot(&mut self, context: &ExecutionContext<'_>, slot: Slot) -> Result<(), IsTaken> {
-        let mut parcels = Vec::new();
-        look(context, slot, |data| {
+    fn copy_slot(&mut self, context: &ExecutionContext<'_>, slot: Slot) -> Result<(), SlotLocked> {
+        let mut dumped_keys = Vec::new();
+        read_slot(context, slot, |data| {
             let mut cursor = 0;
             loop {
-                cursor =
-                    data.scan_slot(slot, cursor, &mut |entry| parcels.push(Parcel::of(&entry)));
+                cursor = data
+                    .scan_slot(slot, cursor, &mut |entry| dumped_keys.push(DumpedKey::of(&entry)));
                 if cursor == 0 {
                     return;
                 }
             }
         })?;
-        for parcel in parcels {
-            if self.known.insert((context.conn.db, parcel.key.clone())) {
-                self.insert(context, &parcel);
+        for dumped in dumped_keys {
+            if self.copied.insert((context.conn.db, dumped.key.clone())) {
+                self.insert(context, &dumped);
             }
         }
         Ok(())
     }
 
-    fn insert(&mut self, context: &ExecutionContext<'_>, parcel: &Parcel) {
+    fn insert(&mut self, context: &ExecutionContext<'_>, dumped: &DumpedKey) {
         let limits = &context.admission.live.data.limits;
         // The value is already in memory, so no size limit applies.
         let any = ReadLimits::NONE;
         let value =
-            slotward_rdb::restore(&parcel.dump, limits, any).expect("a fresh dump can be restored");
-        let key = self.keyspace.key(&parcel.key);
+            slotward_rdb::restore(&dumped.dump, limits, any).expect("a fresh dump can be restored");
+        let key = self.keyspace.key(&dumped.key);
         let mut locked = Locked::from(self.keyspace.lock_blocking(key.slot));
         let (db, now, policy) = (context.conn.db, context.admission.now, ExpiryPolicy::Ignore);
         let mut data = Db::new(&self.keyspace, &mut locked, db, now, policy, limits);
-        data.insert(&key, value, parcel.expires_at);
+        data.insert(&key, value, dumped.expires_at);
     }
 }
 
 /// Runs a closure on a slot's live data.
-fn look<R>(
+fn read_slot<R>(
     context: &ExecutionContext<'_>,
     slot: Slot,
-    look: impl FnOnce(&mut Db<'_>) -> R,
-) -> Result<R, IsTaken> {
+    read_slot: impl FnOnce(&mut Db<'_>) -> R,
+) -> Result<R, SlotLocked> {
     let keyspace = context.node.keyspace;
     let _inside = context.worker.participant.enter();
-    let mut locked = Locked::from(keyspace.try_lock(slot).ok_or(IsTaken)?);
+    let mut locked = Locked::from(keyspace.try_lock(slot).ok_or(SlotLocked)?);
     let (now, policy) = (context.admission.now, ExpiryPolicy::Hide);
     let limits = &context.admission.live.data.limits;
-    Ok(look(&mut Db::new(keyspace, &mut locked, context.conn.db, now, policy, limits)))
+    Ok(read_slot(&mut Db::new(keyspace, &mut locked, context.conn.db, now, policy, limits)))
 }
 
 fn lock<'k>(keyspace: &'k Keyspace, slots: &mut Vec<Slot>) -> Locked<'k> {
@@ -176,23 +176,23 @@ fn lock<'k>(keyspace: &'k Keyspace, slots: &mut Vec<Slot>) -> Locked<'k> {
     locked
 }
 
-impl Caller<'_, '_> {
+impl ScriptHost<'_, '_> {
     /// Runs a command in the sandbox. Returns `false` if it touches no data and can run normally.
-    pub(super) fn run_on_copies(
+    pub(super) fn run_in_sandbox(
         &mut self,
         id: CommandId,
         info: &CommandInfo,
         argv: Args<'_>,
         reply: &mut Reply,
     ) -> Result<bool, Stop> {
-        let Caller { context, session } = self;
-        let copies = session.copies.as_mut().expect("checked by the caller");
+        let ScriptHost { context, session } = self;
+        let copies = session.sandbox.as_mut().expect("checked by the caller");
         let start = reply.len();
-        let is_about_data = [Flags::READ, Flags::WRITE, Flags::MAY_REPLICATE];
+        let data_flags = [Flags::READ, Flags::WRITE, Flags::MAY_REPLICATE];
         match info.exec {
             Exec::Data(run) => {
                 let Ok(outcome) = copies.run(context, (id, run), argv, reply) else {
-                    session.need = Some(Need::Moment);
+                    session.need = Some(ScriptWait::Retry);
                     return Err(Stop::Waits);
                 };
                 if let Err(error) = outcome {
@@ -202,11 +202,11 @@ impl Caller<'_, '_> {
                 Ok(true)
             }
             Exec::Node(Handler::Immediate(_))
-                if !is_about_data.iter().any(|flag| info.flags.has(*flag)) =>
+                if !data_flags.iter().any(|flag| info.flags.has(*flag)) =>
             {
                 Ok(false)
             }
-            _ => Err(ABOUT_ALL.into()),
+            _ => Err(NEEDS_SYNC_DEBUG.into()),
         }
     }
 }

@@ -14,12 +14,12 @@ use slotward_commands::{CmdError, CommandId};
 use slotward_resp::{Args, CommandDecoder, Decoded, Limits, OwnedArgs, Protocol};
 use slotward_script::Step;
 
-use super::copies::Copies;
-use super::host::Held;
+use super::copies::DebugSandbox;
+use super::host::ScriptLocks;
 use super::machines::Interpreter;
-use super::running::{Running, go_on, note_busy};
+use super::running::{RunningScript, check_busy, run_to_completion};
 use super::start::hold;
-use super::{Before, Calls, What};
+use super::{ParkReason, ScriptInvocation, ScriptSource};
 use crate::execution::admission::Admission;
 use crate::execution::batch::Batch;
 use crate::execution::call::{CommandResult, NodeCall};
@@ -33,21 +33,21 @@ const INPUT_BYTES_MAX: usize = 1 << 20;
 const LIMITS: Limits =
     Limits { bulk_bytes_max: INPUT_BYTES_MAX, args_max: 1024, inline_bytes_max: 64 << 10 };
 /// Interval between checks whether a stopped script must abort.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const ABORT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A connection's debugging state.
 pub(crate) enum Debug {
     /// The next script is to be debugged, optionally in a sandbox.
     Next { on_copies: bool },
     /// A session is in progress.
-    Open(Box<Console>),
+    Open(Box<DebugSession>),
 }
 
 /// A debugged script's interpreter and optional sandbox.
-type Debugged = (Box<Interpreter>, Option<Box<Copies>>);
+type Debugged = (Box<Interpreter>, Option<Box<DebugSandbox>>);
 
 /// A debugging session.
-pub(crate) struct Console {
+pub(crate) struct DebugSession {
     detached: Rc<DetachedConnection>,
     input: Vec<u8>,
     /// The interpreter and sandbox, until the script starts.
@@ -55,13 +55,13 @@ pub(crate) struct Console {
     /// The time the script last resumed.
     since: Instant,
     /// Debugger output between the last stop and the end of the script.
-    last_words: Vec<Vec<u8>>,
+    final_log: Vec<Vec<u8>>,
 }
 
 /// The script to debug, and its client's state.
-struct Order {
+struct DebugRequest {
     id: CommandId,
-    calls: Calls,
+    calls: ScriptInvocation,
     argv: OwnedArgs,
     on_copies: bool,
     db: slotward_keyspace::DbIndex,
@@ -85,25 +85,27 @@ pub(super) fn script_debug(call: &mut NodeCall<'_>) -> CommandResult {
 
 impl ExecutionContext<'_> {
     /// Hands the connection to a debugging session, if the client requested one.
-    pub(super) fn begin_to_debug(
+    pub(super) fn start_debugging(
         &mut self,
         id: CommandId,
-        calls: Calls,
+        calls: ScriptInvocation,
         argv: Args<'_>,
     ) -> Option<Flow> {
         let Some(Debug::Next { on_copies }) = self.conn.debug else { return None };
-        match calls.what {
-            What::Function => return None,
-            What::Digest => {
+        match calls.source {
+            ScriptSource::Function => return None,
+            ScriptSource::Digest => {
                 let text = "ERR Please use EVAL instead of EVALSHA for debugging";
                 return Some(self.reject(id, text));
             }
-            What::Text => {}
+            ScriptSource::Text => {}
         }
         let Conn { db, protocol, .. } = *self.conn;
         let account = self.conn.account.clone();
-        let order = Order { id, calls, argv: argv.into(), on_copies, db, protocol, account };
-        self.conn.takeover = Some(Box::new(move |detached| Box::pin(converse(detached, order))));
+        let request =
+            DebugRequest { id, calls, argv: argv.into(), on_copies, db, protocol, account };
+        self.conn.takeover =
+            Some(Box::new(move |detached| Box::pin(run_session(detached, request))));
         Some(Flow::Next)
     }
 
@@ -111,66 +113,67 @@ impl ExecutionContext<'_> {
     pub(super) fn take_interpreter(&mut self, in_transaction: bool) -> Option<Debugged> {
         match &mut self.conn.debug {
             Some(Debug::Open(console)) => console.debugged.take(),
-            _ => Some((self.worker.machines.take(self.worker, in_transaction)?, None)),
+            _ => Some((self.worker.interpreters.take(self.worker, in_transaction)?, None)),
         }
     }
 
     /// Saves the remaining debugger output of a finished script.
-    pub(super) fn hear_last_words(&mut self, interpreter: &mut Interpreter) {
+    pub(super) fn save_final_log(&mut self, interpreter: &mut Interpreter) {
         if let Some(Debug::Open(console)) = &mut self.conn.debug
             && interpreter.machine.is_debugged()
         {
-            console.last_words = interpreter.machine.take_log();
+            console.final_log = interpreter.machine.take_log();
         }
     }
 }
 
-async fn converse(detached: Rc<DetachedConnection>, order: Order) {
+async fn run_session(detached: Rc<DetachedConnection>, request: DebugRequest) {
     let worker = &detached.worker.clone();
     let waker = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
-    let mut conn = Conn::new(detached.client.clone(), order.account.clone(), waker);
+    let mut conn = Conn::new(detached.client.clone(), request.account.clone(), waker);
     let mut scratch = worker.lend();
-    conn.db = order.db;
-    conn.set_protocol(order.protocol, &mut scratch.reply);
+    conn.db = request.db;
+    conn.set_protocol(request.protocol, &mut scratch.reply);
     let mut batch = Batch::new(worker, &mut conn, &mut scratch, Admission::new(&worker.node));
-    batch.conn.debug = Some(Debug::Open(Box::new(Console {
+    batch.conn.debug = Some(Debug::Open(Box::new(DebugSession {
         input: detached.unread.clone(),
         detached: detached.clone(),
         debugged: None,
         since: Instant::now(),
-        last_words: Vec::new(),
+        final_log: Vec::new(),
     })));
-    run(&mut batch, &order).await;
+    run(&mut batch, &request).await;
     let mut log = match batch.conn.debug.take() {
-        Some(Debug::Open(console)) => console.last_words,
+        Some(Debug::Open(console)) => console.final_log,
         _ => Vec::new(),
     };
     log.push(b"<endsession>".to_vec());
-    let mut last = shown(&log);
+    let mut last = encode_log(&log);
     last.extend_from_slice(batch.scratch.reply.as_bytes());
     // If that fails, the client is gone.
     let _gone = detached.stream.write_all(&last).await;
 }
 
 /// Runs the script to completion.
-async fn run(batch: &mut Batch<'_>, order: &Order) {
+async fn run(batch: &mut Batch<'_>, request: &DebugRequest) {
     let worker = batch.worker;
-    let argv = order.argv.as_args();
+    let argv = request.argv.as_args();
     let node = &worker.node;
-    let info = *node.commands.info(order.id);
+    let info = *node.commands.info(request.id);
     let mut indexes = Vec::new();
     // With an invalid key count, the script fails to start.
-    let _ = node.commands.registry().keys_of(order.id, argv, &mut indexes);
+    let _ = node.commands.registry().keys_of(request.id, argv, &mut indexes);
     let mut slots: Vec<_> =
         indexes.iter().map(|index| slotward_types::slot_of(&argv[*index])).collect();
     slots.sort_unstable();
     slots.dedup();
-    let mut alone = false;
+    let mut exclusive = false;
     loop {
-        let held = match order.on_copies {
-            true => (None, Held::nothing()),
+        let held = match request.on_copies {
+            true => (None, ScriptLocks::nothing()),
             false => {
-                let (inside, held) = hold(worker, if alone { &[] } else { &slots }, alone).await;
+                let (inside, held) =
+                    hold(worker, if exclusive { &[] } else { &slots }, exclusive).await;
                 (Some(inside), held)
             }
         };
@@ -179,67 +182,67 @@ async fn run(batch: &mut Batch<'_>, order: &Order) {
         }
         let (inside, mut held) = (held.0, Some(held.1));
         if let Some(Debug::Open(console)) = &mut batch.conn.debug {
-            let Ok(debugged) = debugged(worker, order) else {
+            let Ok(debugged) = debugged(worker, request) else {
                 batch.scratch.reply.error("ERR not enough memory to debug a script");
                 return;
             };
             console.debugged = Some(debugged);
         }
-        let script = (order.id, &info, order.calls);
+        let script = (request.id, &info, request.calls);
         let flow = batch.context().begin_script(script, &slots, argv, &mut held);
         drop(inside);
         match flow {
             Flow::Next => return,
-            Flow::Wait(Wait::Script(Before::Begun)) => break,
-            Flow::Wait(Wait::Script(Before::Gate)) => alone = true,
+            Flow::Wait(Wait::Script(ParkReason::Suspended)) => break,
+            Flow::Wait(Wait::Script(ParkReason::MultiSlotLock)) => exclusive = true,
             Flow::Wait(Wait::Pause(writes)) => node.pause.wait(writes).await,
             Flow::Wait(_) | Flow::Outdated => {}
         }
     }
     let mut running = batch.conn.running.take().expect("the script is suspended");
-    talk(batch, &mut running).await;
-    drop(go_on(batch, running, argv).await);
+    prompt(batch, &mut running).await;
+    drop(run_to_completion(batch, running, argv).await);
 }
 
 /// Creates an interpreter that stops at the first line. Fails if that exceeds
 /// `script-memory-limit`.
-fn debugged(worker: &Worker, order: &Order) -> anyhow::Result<Debugged> {
+fn debugged(worker: &Worker, request: &DebugRequest) -> anyhow::Result<Debugged> {
     let mut interpreter = Interpreter::new(worker);
-    let begun = interpreter.machine.debug(&order.argv.as_args()[1]);
+    let begun = interpreter.machine.debug(&request.argv.as_args()[1]);
     begun.map_err(|error| anyhow::anyhow!("{error}"))?;
-    let copies = order.on_copies.then(|| {
+    let copies = request.on_copies.then(|| {
         let seed = worker.random.borrow_mut().next_u64();
-        Box::new(Copies::new(worker.node.keyspace.databases(), seed))
+        Box::new(DebugSandbox::new(worker.node.keyspace.databases(), seed))
     });
     Ok((interpreter, copies))
 }
 
 /// Sends a stopped script's output and waits for the next debugger command.
-pub(super) async fn talk(batch: &mut Batch<'_>, running: &mut Running) {
+pub(super) async fn prompt(batch: &mut Batch<'_>, running: &mut RunningScript) {
     let Some(Debug::Open(mut console)) = batch.conn.debug.take() else {
         unreachable!("only debugged scripts stop")
     };
     let log = running.interpreter.machine.take_log();
     // A failure means that the client disconnected, which the next read detects.
-    let _gone = console.detached.stream.write_all(&shown(&log)).await;
-    let order = loop {
+    let _gone = console.detached.stream.write_all(&encode_log(&log)).await;
+    let request = loop {
         tokio::select! {
-            order = console.next_command() => break order,
-            () = tokio::time::sleep(LOOK_EVERY) => {
-                if running.session.is_doomed(&batch.context()) {
+            request = console.next_command() => break request,
+            () = tokio::time::sleep(ABORT_CHECK_INTERVAL) => {
+                if running.session.must_abort(&batch.context()) {
                     break None;
                 }
-                running.session.ticket.iter().for_each(|ticket| note_busy(batch, ticket));
+                running.session.ticket.iter().for_each(|ticket| check_busy(batch, ticket));
             }
         }
     };
-    running.interpreter.machine.say(order);
+    running.interpreter.machine.set_debug_command(request);
     console.since = Instant::now();
     batch.conn.debug = Some(Debug::Open(console));
 }
 
 /// Stops a debugged script that has run for `busy-reply-threshold` since it resumed.
-pub(super) fn interrupt(batch: &mut Batch<'_>, running: &mut Running, step: Step) {
+pub(super) fn interrupt(batch: &mut Batch<'_>, running: &mut RunningScript, step: Step) {
     let threshold = Duration::from_millis(batch.admission.live.settings.busy_reply_threshold);
     if let Some(Debug::Open(console)) = &batch.conn.debug
         && step == Step::Paused
@@ -250,7 +253,7 @@ pub(super) fn interrupt(batch: &mut Batch<'_>, running: &mut Running, step: Step
     }
 }
 
-impl Console {
+impl DebugSession {
     /// The next debugger command; `None` on disconnect or protocol error.
     async fn next_command(&mut self) -> Option<OwnedArgs> {
         loop {
@@ -258,10 +261,10 @@ impl Console {
             let decoded = CommandDecoder::default().decode(&mut self.input, 0, &mut spans, &LIMITS);
             match decoded.ok()? {
                 Decoded::Command { end } => {
-                    let said = OwnedArgs::from(Args::new(&self.input, &spans));
+                    let command = OwnedArgs::from(Args::new(&self.input, &spans));
                     self.input.drain(..end);
                     if !spans.is_empty() {
-                        return Some(said);
+                        return Some(command);
                     }
                 }
                 Decoded::Incomplete { .. } if self.input.len() > INPUT_BYTES_MAX => return None,
@@ -281,7 +284,7 @@ impl Console {
 }
 
 /// Lines as the client expects them: an array of simple strings.
-fn shown(log: &[Vec<u8>]) -> Vec<u8> {
+fn encode_log(log: &[Vec<u8>]) -> Vec<u8> {
     let mut text = format!("*{}\r\n", log.len()).into_bytes();
     for line in log {
         text.push(b'+');

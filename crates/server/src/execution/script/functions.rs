@@ -12,7 +12,8 @@ use immutable_chunkmap::map::Map;
 use slotward_rdb::{ReadLimits, dump_functions, restore_functions};
 use slotward_resp::{Args, Reply};
 use slotward_script::{
-    Called, Ending, Host, LoadedFunction, Machine, ScriptFlags, Spread, Step, Tick, library_name,
+    CallOutcome, Host, LoadedFunction, Machine, PropagationTargets, ScriptFlags, ScriptOutcome,
+    Step, Tick, library_name,
 };
 use slotward_topology::Common;
 
@@ -38,7 +39,7 @@ pub(crate) struct Functions {
     /// Cumulative number of libraries removed in earlier versions.
     removals: u64,
     /// The cluster's function version this set is based on; 0 if the cluster never had functions.
-    pub(super) of_cluster: u64,
+    pub(super) cluster_version: u64,
     pub(super) libraries: SharedMap<Arc<str>, Arc<Library>>,
     /// By name in lower case.
     by_name: SharedMap<Arc<[u8]>, (Arc<Library>, usize)>,
@@ -63,14 +64,14 @@ pub(super) struct Function {
 }
 
 /// Identifies a function loaded in an interpreter.
-pub(super) struct FunctionPlace {
+pub(super) struct FunctionRef {
     pub(super) library: u64,
     pub(super) name: Vec<u8>,
     pub(super) flags: ScriptFlags,
 }
 
 /// Returns a unique library ID.
-fn next_number() -> u64 {
+fn next_library_id() -> u64 {
     static LAST: AtomicU64 = AtomicU64::new(0);
     LAST.fetch_add(1, Ordering::Relaxed) + 1
 }
@@ -84,7 +85,7 @@ impl Functions {
     /// A copy with all libraries removed.
     pub(super) fn emptied(&self) -> Functions {
         let removals = self.removals + self.libraries.len() as u64;
-        Functions { of_cluster: self.of_cluster, removals, ..Functions::none() }
+        Functions { cluster_version: self.cluster_version, removals, ..Functions::none() }
     }
 
     /// Whether this library was deleted from the cluster.
@@ -93,7 +94,7 @@ impl Functions {
     }
 
     /// Records which libraries were deleted relative to `before`.
-    fn after(mut self, before: &Functions) -> Functions {
+    fn with_deletions_since(mut self, before: &Functions) -> Functions {
         let names = before.libraries.into_iter().map(|(name, _)| name);
         let known = before.deleted.iter().chain(names);
         let gone = known.filter(|name| self.libraries.get(*name).is_none());
@@ -184,13 +185,17 @@ struct Loader {
 }
 
 impl Host for Loader {
-    fn call(&mut self, _: Args<'_>, reply: &mut Reply) -> Called {
+    fn call(&mut self, _: Args<'_>, reply: &mut Reply) -> CallOutcome {
         reply.error("ERR A library cannot call commands while it is loading");
-        Called::Replied
+        CallOutcome::Replied
     }
 
     fn tick(&mut self) -> Tick {
-        if self.until.is_some_and(|until| Instant::now() > until) { Tick::Die } else { Tick::GoOn }
+        if self.until.is_some_and(|until| Instant::now() > until) {
+            Tick::Kill
+        } else {
+            Tick::Continue
+        }
     }
 
     fn reply(&mut self) -> &mut Reply {
@@ -205,9 +210,9 @@ impl Host for Loader {
         None
     }
 
-    fn spread(&mut self, _: Spread) {}
+    fn set_propagation(&mut self, _: PropagationTargets) {}
 
-    fn processor_seconds(&mut self) -> f64 {
+    fn cpu_seconds(&mut self) -> f64 {
         0.0
     }
 }
@@ -219,9 +224,9 @@ fn load(machine: &mut Machine, code: &[u8], limited: bool) -> Result<Vec<LoadedF
     let step = machine.load(code, &mut loader);
     assert!(step == Step::Done, "a library is loaded without a pause");
     let functions = machine.loaded();
-    match machine.ending() {
-        Ending::Replied => Ok(functions),
-        Ending::Failed { text, .. } => {
+    match machine.take_outcome() {
+        ScriptOutcome::Replied => Ok(functions),
+        ScriptOutcome::Failed { text, .. } => {
             machine.release_functions(&functions);
             // The hook's own error message refers to scripts.
             Err(if limited && loader.until.is_some_and(|until| Instant::now() > until) {
@@ -246,7 +251,7 @@ impl Interpreter {
             description: function.description.clone(),
             flags: function.flags,
         });
-        let id = next_number();
+        let id = next_library_id();
         let library = Library {
             id,
             name: name.into(),
@@ -254,13 +259,13 @@ impl Interpreter {
             code_at,
             functions: functions.collect(),
         };
-        self.machine.keep_library(id, loaded);
+        self.machine.insert_library(id, loaded);
         Ok(library)
     }
 
     /// Unloads deleted libraries once they are a significant fraction of those loaded, to amortize
     /// the scan.
-    fn follow(&mut self, functions: &Functions) {
+    fn prune_libraries(&mut self, functions: &Functions) {
         let gone = functions.removals.abs_diff(self.removals_seen);
         if gone > self.machine.library_count() as u64 / 16 {
             let known = functions.libraries.into_iter().map(|(_, library)| library.id);
@@ -277,28 +282,24 @@ impl ExecutionContext<'_> {
         &self,
         interpreter: &mut Interpreter,
         name: &[u8],
-    ) -> Result<FunctionPlace, String> {
+    ) -> Result<FunctionRef, String> {
         let functions = self.node.scripts.functions.load();
         let found = functions
             .by_name
             .get(name)
             .or_else(|| functions.by_name.get(name.to_ascii_lowercase().as_slice()));
         let (library, index) = found.ok_or("ERR Function not found")?;
-        interpreter.follow(&functions);
+        interpreter.prune_libraries(&functions);
         if !interpreter.machine.has_library(library.id) {
             // Loading succeeded before, but may be nondeterministic.
             let loaded = load(&mut interpreter.machine, &library.text[library.code_at..], false)?;
-            interpreter.machine.keep_library(library.id, loaded);
+            interpreter.machine.insert_library(library.id, loaded);
         }
         let function = &library.functions[*index];
         if !interpreter.machine.has_function(library.id, &function.name) {
             return Err("ERR Function not found".into());
         }
-        Ok(FunctionPlace {
-            library: library.id,
-            name: function.name.clone(),
-            flags: function.flags,
-        })
+        Ok(FunctionRef { library: library.id, name: function.name.clone(), flags: function.flags })
     }
 }
 
@@ -311,10 +312,10 @@ pub(crate) fn reload_functions(
 ) -> Result<(), String> {
     let scripts = &worker.node.scripts;
     let known = if flush { Functions::none() } else { Functions::clone(&scripts.functions.load()) };
-    let mut interpreter = worker.machines.take(worker, true).expect("there is no limit");
+    let mut interpreter = worker.interpreters.take(worker, true).expect("there is no limit");
     let functions = known.with_all(&mut interpreter, texts, (merge, false));
-    worker.machines.give_back(&worker.node, interpreter);
-    scripts.take_loaded(Arc::new(functions?));
+    worker.interpreters.release(&worker.node, interpreter);
+    scripts.install_loaded(Arc::new(functions?));
     Ok(())
 }
 
@@ -325,21 +326,21 @@ pub(crate) fn stored_functions(node: &Node) -> Option<Vec<u8>> {
 }
 
 /// Replaces the node's functions with the cluster's.
-pub(crate) async fn take_functions(node: &Arc<Node>, functions: Common) {
+pub(crate) async fn install_cluster_functions(node: &Arc<Node>, functions: Common) {
     let (sender, receiver) = oneshot::channel();
     node.spawn_on_applier(move |worker| async move {
         let scripts = &worker.node.scripts;
         match restore_functions(&functions.payload, ReadLimits::default()) {
             Ok(texts) => {
-                let taken = Functions::of_the_cluster(&worker, &texts);
-                let taken = Functions { of_cluster: functions.version, ..taken };
+                let taken = Functions::from_cluster(&worker, &texts);
+                let taken = Functions { cluster_version: functions.version, ..taken };
                 let before = scripts.functions.load_full();
-                scripts.functions.store(Arc::new(taken.after(&before)));
+                scripts.functions.store(Arc::new(taken.with_deletions_since(&before)));
             }
             Err(error) => tracing::error!(%error, "the cluster's functions cannot be read"),
         }
         // The receiver is gone if the process is shutting down.
-        let _unwanted = sender.send(());
+        let _sent = sender.send(());
     });
     let _ended = receiver.await;
 }
@@ -349,18 +350,18 @@ impl Functions {
     ///
     /// # Errors
     /// If any library fails to load, since the data set would be incomplete.
-    pub(crate) fn of_data_set(worker: &Worker, texts: &[Vec<u8>]) -> Result<Functions, String> {
-        let mut interpreter = worker.machines.take(worker, true).expect("there is no limit");
+    pub(crate) fn from_rdb(worker: &Worker, texts: &[Vec<u8>]) -> Result<Functions, String> {
+        let mut interpreter = worker.interpreters.take(worker, true).expect("there is no limit");
         let functions = Functions::none().with_all(&mut interpreter, texts, (false, false));
-        worker.machines.give_back(&worker.node, interpreter);
+        worker.interpreters.release(&worker.node, interpreter);
         functions
     }
 
     /// Loads the cluster's libraries. One that fails is logged and skipped; the sentinels still
     /// store it.
-    fn of_the_cluster(worker: &Worker, texts: &[Vec<u8>]) -> Functions {
+    fn from_cluster(worker: &Worker, texts: &[Vec<u8>]) -> Functions {
         let mut functions = Functions::none();
-        let mut interpreter = worker.machines.take(worker, true).expect("there is no limit");
+        let mut interpreter = worker.interpreters.take(worker, true).expect("there is no limit");
         for text in texts {
             let library = interpreter.new_library(text, false);
             match library.and_then(|library| functions.with(library, false)) {
@@ -368,7 +369,7 @@ impl Functions {
                 Err(error) => tracing::error!(%error, "a library of the cluster cannot be loaded"),
             }
         }
-        worker.machines.give_back(&worker.node, interpreter);
+        worker.interpreters.release(&worker.node, interpreter);
         functions
     }
 }

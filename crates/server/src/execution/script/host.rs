@@ -4,21 +4,21 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use slotward_commands::{Access, CommandId, Flags, Found, KeyShape};
+use slotward_commands::{Access, CommandId, CommandLookup, Flags, KeyShape};
 use slotward_keyspace::{Db, ExpiryPolicy, Key, Locked};
 use slotward_resp::{Args, Reply};
-use slotward_script::{Called, Host, ScriptFlags, Spread, Tick};
+use slotward_script::{CallOutcome, Host, PropagationTargets, ScriptFlags, Tick};
 use slotward_types::Slot;
 
-use super::copies::Copies;
-use super::registry::{Holds, Ticket};
+use super::copies::DebugSandbox;
+use super::registry::{HeldLocks, ScriptHandle};
 use crate::execution::admission::OUT_OF_MEMORY;
 use crate::execution::call::{CommandInfo, Exec};
 use crate::execution::data_command::DataCall;
 use crate::execution::execute::ExecutionContext;
-use crate::execution::locking::Gate;
+use crate::execution::locking::MultiSlotGuard;
 use crate::node::Node;
-use crate::platform::barrier::Stay;
+use crate::platform::barrier::LongBarrierGuard;
 use crate::platform::clock::{self, Ticks};
 use crate::services::tracking::Pending;
 
@@ -26,7 +26,7 @@ use crate::services::tracking::Pending;
 pub(super) const SLICE_MICROS: f64 = 100.0;
 
 /// Number of slices a script may run without yielding while a barrier action is pending.
-const HURRY: u64 = 100;
+const BARRIER_GRACE_SLICES: u64 = 100;
 
 const KILLED: &str = "ERR Script killed by user with SCRIPT KILL...";
 const NOT_LOCAL: &str = "ERR Script attempted to access a non local key in a cluster node";
@@ -34,47 +34,47 @@ const CROSS_SLOT: &str = "ERR Script attempted to access keys that do not hash t
 
 /// The resource a suspended script waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Need {
+pub(super) enum ScriptWait {
     /// This slot.
     Slot(Slot),
     /// All slots.
     All,
     /// The exclusive multi-slot lock. The wait is bounded, since the script already holds a slot.
-    Gate,
+    MultiSlotLock,
     /// A short delay before retrying.
-    Moment,
+    Retry,
 }
 
 /// A script's locks. Drop order matters: slots first, the barrier last.
-pub(crate) struct Held {
+pub(crate) struct ScriptLocks {
     pub(super) locked: Locked<'static>,
-    pub(super) gate: Gate,
-    pub(super) stay: Option<Stay>,
+    pub(super) multi_slot: MultiSlotGuard,
+    pub(super) stay: Option<LongBarrierGuard>,
 }
 
-impl Held {
+impl ScriptLocks {
     /// No locks.
-    pub(super) fn nothing() -> Held {
-        Held { locked: Locked::new(), gate: Gate::None, stay: None }
+    pub(super) fn nothing() -> ScriptLocks {
+        ScriptLocks { locked: Locked::new(), multi_slot: MultiSlotGuard::None, stay: None }
     }
 }
 
 /// The locks and state of a running script.
 pub(super) struct Session {
-    pub(super) held: Held,
-    pub(super) need: Option<Need>,
+    pub(super) held: ScriptLocks,
+    pub(super) need: Option<ScriptWait>,
     /// Acquiring the multi-slot lock timed out.
-    pub(super) gate_refused: bool,
+    pub(super) multi_slot_refused: bool,
     pub(super) flags: Option<ScriptFlags>,
     pub(super) read_only: bool,
     /// `maxmemory` was exceeded when the script started.
     pub(super) is_out_of_memory: bool,
     pub(super) has_written: bool,
     /// Propagation is currently disabled.
-    pub(super) is_silent: bool,
+    pub(super) skips_propagation: bool,
     pub(super) slice_from: Ticks,
     pub(super) slice_ticks: u64,
-    pub(super) ticket: Option<Arc<Ticket>>,
+    pub(super) ticket: Option<Arc<ScriptHandle>>,
     /// Pending tracking invalidations, saved while suspended.
     pub(super) pending: Option<Box<Pending>>,
     /// During a manual slot migration, the keys known to be on this node.
@@ -82,28 +82,28 @@ pub(super) struct Session {
     /// Scratch buffer for key indexes.
     pub(super) indexes: Vec<usize>,
     /// The debug sandbox, used instead of the real data.
-    pub(super) copies: Option<Box<Copies>>,
+    pub(super) sandbox: Option<Box<DebugSandbox>>,
 }
 
 impl Session {
     /// Creates the state of a script that starts at `now`.
-    pub(super) fn new(held: Held, now: Ticks) -> Session {
+    pub(super) fn new(held: ScriptLocks, now: Ticks) -> Session {
         Session {
             held,
             need: None,
-            gate_refused: false,
+            multi_slot_refused: false,
             flags: None,
             read_only: false,
             is_out_of_memory: false,
             has_written: false,
-            is_silent: false,
+            skips_propagation: false,
             slice_from: now,
             slice_ticks: (SLICE_MICROS * clock::ticks_per_micro()) as u64,
             ticket: None,
             pending: None,
             only_keys: None,
             indexes: Vec::new(),
-            copies: None,
+            sandbox: None,
         }
     }
 
@@ -114,15 +114,15 @@ impl Session {
         // While a barrier action is pending, let short scripts finish without suspending. Otherwise
         // the action could starve.
         ticks >= self.slice_ticks
-            && (ticks >= self.slice_ticks * HURRY
+            && (ticks >= self.slice_ticks * BARRIER_GRACE_SLICES
                 || self.ticket.is_some()
-                || !node.barrier.is_wanted())
+                || !node.barrier.has_pending_action())
     }
 
     /// Whether the script must abort.
-    pub(super) fn is_doomed(&self, context: &ExecutionContext<'_>) -> bool {
+    pub(super) fn must_abort(&self, context: &ExecutionContext<'_>) -> bool {
         self.is_killed()
-            || context.node.role.load() != context.admission.word
+            || context.node.role.load() != context.admission.role
             || context.node.shutdown.has_begun()
     }
 
@@ -131,10 +131,11 @@ impl Session {
     }
 
     /// Publishes the locks that the script holds.
-    pub(super) fn show(&self) {
+    pub(super) fn publish_locks(&self) {
         if let Some(ticket) = &self.ticket {
-            let several = !matches!(self.held.gate, Gate::None);
-            *ticket.holds.lock() = Holds { slots: self.held.locked.slots().collect(), several };
+            let several = !matches!(self.held.multi_slot, MultiSlotGuard::None);
+            *ticket.holds.lock() =
+                HeldLocks { slots: self.held.locked.slots().collect(), multi_slot: several };
         }
     }
 }
@@ -154,19 +155,19 @@ impl From<&'static str> for Stop {
 }
 
 /// Handles a script's calls during one turn of its connection.
-pub(super) struct Caller<'a, 't> {
+pub(super) struct ScriptHost<'a, 't> {
     pub(super) context: &'a mut ExecutionContext<'t>,
     pub(super) session: &'a mut Session,
 }
 
-impl Host for Caller<'_, '_> {
+impl Host for ScriptHost<'_, '_> {
     #[inline]
-    fn call(&mut self, argv: Args<'_>, reply: &mut Reply) -> Called {
+    fn call(&mut self, argv: Args<'_>, reply: &mut Reply) -> CallOutcome {
         let node = self.context.node;
         let (id, text) = match node.commands.find(argv) {
-            Found::Command(id) => match self.run(id, argv, reply) {
-                Ok(()) => return Called::Replied,
-                Err(Stop::Waits) => return Called::Waits,
+            CommandLookup::Command(id) => match self.run(id, argv, reply) {
+                Ok(()) => return CallOutcome::Replied,
+                Err(Stop::Waits) => return CallOutcome::WouldBlock,
                 Err(Stop::Refused(text)) => (Some(id), text),
             },
             _ => (None, "ERR Unknown Redis command called from script".into()),
@@ -177,15 +178,15 @@ impl Host for Caller<'_, '_> {
         }
         stats.on_error(&text);
         reply.error(&text);
-        Called::Replied
+        CallOutcome::Replied
     }
 
     fn tick(&mut self) -> Tick {
-        let Caller { context, session } = self;
-        if session.is_doomed(context) {
-            return Tick::Die;
+        let ScriptHost { context, session } = self;
+        if session.must_abort(context) {
+            return Tick::Kill;
         }
-        if session.is_slice_over(Ticks::now(), context.node) { Tick::Pause } else { Tick::GoOn }
+        if session.is_slice_over(Ticks::now(), context.node) { Tick::Pause } else { Tick::Continue }
     }
 
     fn reply(&mut self) -> &mut Reply {
@@ -198,36 +199,36 @@ impl Host for Caller<'_, '_> {
 
     fn allows(&mut self, argv: Args<'_>) -> Option<bool> {
         match self.context.node.commands.find(argv) {
-            Found::Command(id) => Some(self.context.allows(id, argv)),
+            CommandLookup::Command(id) => Some(self.context.allows(id, argv)),
             _ => None,
         }
     }
 
-    fn spread(&mut self, to: Spread) {
+    fn set_propagation(&mut self, to: PropagationTargets) {
         // Replicas and the AOF share one log.
-        self.session.is_silent = !to.replicas;
+        self.session.skips_propagation = !to.replicas;
     }
 
-    fn processor_seconds(&mut self) -> f64 {
+    fn cpu_seconds(&mut self) -> f64 {
         let used = clock::cpu_seconds();
         used.user + used.system
     }
 }
 
-impl Caller<'_, '_> {
+impl ScriptHost<'_, '_> {
     #[inline]
     fn run(&mut self, id: CommandId, argv: Args<'_>, reply: &mut Reply) -> Result<(), Stop> {
         let info = *self.context.node.commands.info(id);
         self.admit(&info, argv)?;
-        if let Some(text) = self.context.refusal_in_script(id, argv) {
+        if let Some(text) = self.context.denial_in_script(id, argv) {
             return Err(Stop::Refused(text.into()));
         }
-        if self.session.copies.is_some() && self.run_on_copies(id, &info, argv, reply)? {
+        if self.session.sandbox.is_some() && self.run_in_sandbox(id, &info, argv, reply)? {
             return Ok(());
         }
         let key = self.hold_keys(id, &info, argv)?;
-        let Caller { context, session } = self;
-        let kept = context.conn.propagated.as_ref().map_or(0, Vec::len);
+        let ScriptHost { context, session } = self;
+        let propagated_len = context.conn.propagated.as_ref().map_or(0, Vec::len);
         let start = reply.len();
         let mut inner = ExecutionContext {
             node: context.node,
@@ -243,8 +244,8 @@ impl Caller<'_, '_> {
             let actor = inner.conn.client.id;
             let data = DataCall { id, flags: info.flags, run, argv, key, slot: None, actor };
             let outcome = inner.call_and_propagate(&data, &mut session.held.locked);
-            if inner.effects.needs_more() {
-                let more = inner.effects.take_needs();
+            if inner.effects.needs_more_slots() {
+                let more = inner.effects.take_needed_slots();
                 reply.truncate(start);
                 more.into_iter().try_for_each(|slot| self.hold(slot, info.flags))?;
                 return self.run(id, argv, reply);
@@ -253,10 +254,10 @@ impl Caller<'_, '_> {
         } else {
             inner.run_queued(id, argv, &mut session.held.locked);
         }
-        if session.is_silent
+        if session.skips_propagation
             && let Some(propagated) = &mut context.conn.propagated
         {
-            propagated.truncate(kept);
+            propagated.truncate(propagated_len);
         }
         Ok(())
     }
@@ -264,9 +265,9 @@ impl Caller<'_, '_> {
     /// Admission checks for a command called from a script.
     #[inline]
     fn admit(&mut self, info: &CommandInfo, argv: Args<'_>) -> Result<(), Stop> {
-        let Caller { context, session } = self;
+        let ScriptHost { context, session } = self;
         let flags = info.flags;
-        if !info.arity.admits(argv.len()) || matches!(info.exec, Exec::Container) {
+        if !info.arity.accepts(argv.len()) || matches!(info.exec, Exec::Container) {
             return Err("ERR Wrong number of args calling Redis command from script".into());
         }
         if (flags.has(Flags::NOSCRIPT) && !context.node.scripts.allows_all.load(Ordering::Relaxed))
@@ -319,7 +320,7 @@ impl Caller<'_, '_> {
         if self.session.only_keys.is_some() {
             self.check_open_slot(id, argv)?;
         }
-        if info.exec.is_about_more_than_keys() && !names_keys(node, id) {
+        if info.exec.needs_whole_keyspace() && !names_keys(node, id) {
             return self.hold_all().map(|()| None);
         }
         match info.shape {
@@ -350,7 +351,7 @@ impl Caller<'_, '_> {
     /// While a slot moves key by key, an undeclared key that is absent here may be on the other node.
     #[cold]
     fn check_open_slot(&mut self, id: CommandId, argv: Args<'_>) -> Result<(), Stop> {
-        let Caller { context, session } = self;
+        let ScriptHost { context, session } = self;
         let (node, view, known) =
             (context.node, context.admission, session.only_keys.get_or_insert_default());
         let (locked, limits) = (&mut session.held.locked, &view.live.data.limits);
@@ -371,12 +372,12 @@ impl Caller<'_, '_> {
 
     #[inline]
     fn hold(&mut self, slot: Slot, flags: Flags) -> Result<(), Stop> {
-        if self.session.held.locked.holds(slot) { Ok(()) } else { self.take(slot, flags) }
+        if self.session.held.locked.holds(slot) { Ok(()) } else { self.acquire_slot(slot, flags) }
     }
 
     #[cold]
-    fn take(&mut self, slot: Slot, flags: Flags) -> Result<(), Stop> {
-        let Caller { context, session } = self;
+    fn acquire_slot(&mut self, slot: Slot, flags: Flags) -> Result<(), Stop> {
+        let ScriptHost { context, session } = self;
         if session.is_killed() {
             return Err(KILLED.into());
         }
@@ -391,16 +392,16 @@ impl Caller<'_, '_> {
         // that may use undeclared keys already holds it; this is the fallback if that analysis was
         // wrong.
         let is_second = session.held.locked.slots().next().is_some();
-        if (is_second || !is_cluster) && !session.held.gate.is_alone() {
+        if (is_second || !is_cluster) && !session.held.multi_slot.is_exclusive() {
             let may_cross =
                 !is_cluster || session.flags.is_none_or(|flags| flags.has(ScriptFlags::CROSS_SLOT));
-            if !may_cross || session.gate_refused {
+            if !may_cross || session.multi_slot_refused {
                 return Err(CROSS_SLOT.into());
             }
-            match Gate::try_alone(&context.node.barrier) {
-                Some(gate) => session.held.gate = gate,
+            match MultiSlotGuard::try_exclusive(&context.node.barrier) {
+                Some(multi_slot) => session.held.multi_slot = multi_slot,
                 None => {
-                    session.need = Some(Need::Gate);
+                    session.need = Some(ScriptWait::MultiSlotLock);
                     return Err(Stop::Waits);
                 }
             }
@@ -411,30 +412,30 @@ impl Caller<'_, '_> {
                 Ok(())
             }
             None => {
-                session.need = Some(Need::Slot(slot));
+                session.need = Some(ScriptWait::Slot(slot));
                 Err(Stop::Waits)
             }
         }
     }
 
     fn hold_all(&mut self) -> Result<(), Stop> {
-        let Caller { context, session } = self;
+        let ScriptHost { context, session } = self;
         if session.held.locked.slots().count() == usize::from(Slot::COUNT) {
             return Ok(());
         }
-        if !session.held.gate.is_alone() {
-            if session.gate_refused {
+        if !session.held.multi_slot.is_exclusive() {
+            if session.multi_slot_refused {
                 return Err(CROSS_SLOT.into());
             }
-            match Gate::try_alone(&context.node.barrier) {
-                Some(gate) => session.held.gate = gate,
+            match MultiSlotGuard::try_exclusive(&context.node.barrier) {
+                Some(multi_slot) => session.held.multi_slot = multi_slot,
                 None => {
-                    session.need = Some(Need::Gate);
+                    session.need = Some(ScriptWait::MultiSlotLock);
                     return Err(Stop::Waits);
                 }
             }
         }
-        session.need = Some(Need::All);
+        session.need = Some(ScriptWait::All);
         Err(Stop::Waits)
     }
 }

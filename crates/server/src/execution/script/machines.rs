@@ -12,13 +12,13 @@ use crate::execution::worker::Worker;
 use crate::node::Node;
 
 /// Maximum suspended scripts per worker. Further scripts wait to start.
-const MACHINES_MAX: usize = 16;
+const INTERPRETERS_MAX: usize = 16;
 /// Size of the cache that finds `EVAL` scripts by source, without computing their SHA1.
-const TEXTS: usize = 128;
+const SOURCE_CACHE_SIZE: usize = 128;
 
 /// A worker's pool of Lua interpreters.
 #[derive(Default)]
-pub(crate) struct Machines {
+pub(crate) struct InterpreterPool {
     #[allow(clippy::vec_box)] // Boxed, so that lending moves a pointer.
     free: RefCell<Vec<Box<Interpreter>>>,
     lent: Cell<usize>,
@@ -38,11 +38,11 @@ pub(super) struct Interpreter {
     memory: usize,
 }
 
-impl Machines {
+impl InterpreterPool {
     /// Takes an interpreter. Returns `None` if too many are in use, unless the caller holds locks
     /// that their scripts may be waiting for.
-    pub(super) fn take(&self, worker: &Worker, holds: bool) -> Option<Box<Interpreter>> {
-        if self.lent.get() >= MACHINES_MAX && !holds {
+    pub(super) fn take(&self, worker: &Worker, holds_locks: bool) -> Option<Box<Interpreter>> {
+        if self.lent.get() >= INTERPRETERS_MAX && !holds_locks {
             return None;
         }
         self.lent.set(self.lent.get() + 1);
@@ -51,20 +51,20 @@ impl Machines {
         let flushes = worker.node.scripts.flushes();
         if interpreter.flushes != flushes {
             interpreter.flushes = flushes;
-            interpreter.machine.tidy();
+            interpreter.machine.collect_garbage();
         }
         Some(interpreter)
     }
 
     /// Returns an interpreter to the pool. A debugging interpreter is not pooled and is dropped.
-    pub(super) fn give_back(&self, node: &Node, mut interpreter: Box<Interpreter>) {
+    pub(super) fn release(&self, node: &Node, mut interpreter: Box<Interpreter>) {
         if interpreter.machine.is_debugged() {
             return;
         }
         interpreter.machine.trim();
         interpreter.count_memory(node);
         self.free.borrow_mut().push(interpreter);
-        if self.lent.replace(self.lent.get() - 1) >= MACHINES_MAX {
+        if self.lent.replace(self.lent.get() - 1) >= INTERPRETERS_MAX {
             self.returned.notify_waiters();
         }
     }
@@ -73,38 +73,38 @@ impl Machines {
     pub(crate) fn tidy(&self, node: &Node) {
         for interpreter in self.free.borrow_mut().iter_mut() {
             interpreter.flushes = node.scripts.flushes();
-            interpreter.machine.tidy();
+            interpreter.machine.collect_garbage();
             interpreter.count_memory(node);
         }
     }
 
     /// Waits until an interpreter is available.
     pub(super) async fn wait(&self) {
-        while self.lent.get() >= MACHINES_MAX {
+        while self.lent.get() >= INTERPRETERS_MAX {
             self.returned.notified().await;
         }
     }
 
     /// Looks up a recently run script by its source.
-    pub(super) fn recall<R>(
+    pub(super) fn get_cached<R>(
         &self,
         text: &[u8],
         found: impl FnOnce(&Arc<Script>) -> R,
     ) -> Option<R> {
         let texts = self.texts.borrow();
-        let script = texts.get(self.place(text))?.as_ref()?;
-        (script.text() == text && !script.is_gone()).then(|| found(script))
+        let script = texts.get(self.cache_index(text))?.as_ref()?;
+        (script.text() == text && !script.is_removed()).then(|| found(script))
     }
 
     /// Caches a script by its source.
-    pub(super) fn remember(&self, script: &Arc<Script>) {
+    pub(super) fn cache(&self, script: &Arc<Script>) {
         let mut texts = self.texts.borrow_mut();
-        texts.resize(TEXTS, None);
-        texts[self.place(script.text())] = Some(script.clone());
+        texts.resize(SOURCE_CACHE_SIZE, None);
+        texts[self.cache_index(script.text())] = Some(script.clone());
     }
 
-    fn place(&self, text: &[u8]) -> usize {
-        self.hasher.hash_one(text) as usize % TEXTS
+    fn cache_index(&self, text: &[u8]) -> usize {
+        self.hasher.hash_one(text) as usize % SOURCE_CACHE_SIZE
     }
 }
 

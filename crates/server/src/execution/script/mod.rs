@@ -34,23 +34,25 @@ mod thread;
 
 pub(crate) use commands::COMMANDS;
 pub(crate) use debug::Debug;
-pub(crate) use functions::{Functions, reload_functions, stored_functions, take_functions};
-pub(crate) use machines::Machines;
+pub(crate) use functions::{
+    Functions, install_cluster_functions, reload_functions, stored_functions,
+};
+pub(crate) use machines::InterpreterPool;
 pub(crate) use registry::Scripts;
-pub(crate) use replay::{is_script, keep_texts, replay};
-pub(crate) use running::Running;
-pub(crate) use start::{Before, flags_of, hold, locked, or_busy, run_parked, run_queued};
+pub(crate) use replay::{cache_scripts, is_script, replay};
+pub(crate) use running::RunningScript;
+pub(crate) use start::{ParkReason, flags_of, hold, locked, or_busy, run_parked, run_queued};
 
 /// The kind of script invocation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Calls {
-    what: What,
+pub(crate) struct ScriptInvocation {
+    source: ScriptSource,
     /// Writes are not allowed.
     read_only: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum What {
+enum ScriptSource {
     /// Source passed as an argument.
     Text,
     /// A cached script, by SHA1.

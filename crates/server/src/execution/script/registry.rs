@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
 use slotward_commands::{Flags, KeyShape, Registry};
 use slotward_resp::OwnedArgs;
-use slotward_script::{KeyPlaces, Script, Sha};
+use slotward_script::{KeyPositions, Script, Sha};
 use slotward_types::Slot;
 use tokio::sync::Notify;
 
@@ -30,7 +30,7 @@ const UNKILLABLE: &str = "UNKILLABLE Sorry the script already executed write com
 /// Scripts and functions of a node.
 #[derive(Default)]
 pub(crate) struct Scripts {
-    known: RwLock<Known>,
+    cache: RwLock<ScriptCache>,
     evicted: AtomicU64,
     /// Number of times the script cache was flushed.
     flushes: AtomicU64,
@@ -38,7 +38,7 @@ pub(crate) struct Scripts {
     pub(crate) allows_all: AtomicBool,
     /// The functions. Commands that change them run one at a time.
     pub(crate) functions: ArcSwap<Functions>,
-    running: Mutex<Vec<Arc<Ticket>>>,
+    running: Mutex<Vec<Arc<ScriptHandle>>>,
     /// Number of running scripts past `busy-reply-threshold`.
     busy: AtomicUsize,
     changed: Notify,
@@ -47,7 +47,7 @@ pub(crate) struct Scripts {
 }
 
 #[derive(Default)]
-struct Known {
+struct ScriptCache {
     /// Scripts added by `SCRIPT LOAD`.
     loaded: BTreeMap<Sha, Arc<Script>>,
     /// Scripts added only by `EVAL`: at most [`EVALUATED_MAX`].
@@ -55,7 +55,7 @@ struct Known {
     bytes: usize,
 }
 
-impl Known {
+impl ScriptCache {
     fn get(&self, sha: &Sha) -> Option<&Arc<Script>> {
         self.loaded.get(sha).or_else(|| self.evaluated.get(sha))
     }
@@ -64,55 +64,60 @@ impl Known {
 impl Scripts {
     /// The installed version of the cluster's functions; 0 if the cluster never had any.
     pub(crate) fn cluster_version(&self) -> u64 {
-        self.functions.load().of_cluster
+        self.functions.load().cluster_version
     }
 
     /// Installs functions loaded from an RDB, unless the cluster manages them.
-    pub(crate) fn take_loaded(&self, functions: Arc<Functions>) {
-        self.functions.rcu(|known| if known.of_cluster == 0 { &functions } else { known }.clone());
+    pub(crate) fn install_loaded(&self, functions: Arc<Functions>) {
+        self.functions
+            .rcu(|cache| if cache.cluster_version == 0 { &functions } else { cache }.clone());
     }
 
     /// Looks up a script by SHA1.
     pub(crate) fn get(&self, sha: &Sha) -> Option<Arc<Script>> {
-        self.known.read().get(sha).cloned()
+        self.cache.read().get(sha).cloned()
     }
 
     /// Caches a valid script, either permanently or subject to LRU eviction.
-    pub(crate) fn keep(&self, script: &Arc<Script>, for_good: bool) {
-        let mut known = self.known.write();
+    pub(crate) fn insert(&self, script: &Arc<Script>, permanent: bool) {
+        let mut cache = self.cache.write();
         let sha = *script.sha();
-        if known.loaded.contains_key(&sha) {
+        if cache.loaded.contains_key(&sha) {
             return;
         }
-        if let Some(evaluated) = known.evaluated.remove(&sha) {
-            let kind = if for_good { &mut known.loaded } else { &mut known.evaluated };
+        if let Some(evaluated) = cache.evaluated.remove(&sha) {
+            let kind = if permanent { &mut cache.loaded } else { &mut cache.evaluated };
             kind.insert(sha, evaluated);
             return;
         }
-        known.bytes += script.text().len();
-        if for_good {
-            known.loaded.insert(sha, script.clone());
+        cache.bytes += script.text().len();
+        if permanent {
+            cache.loaded.insert(sha, script.clone());
             return;
         }
-        while known.evaluated.len() >= EVALUATED_MAX {
-            self.forget_oldest(&mut known);
+        while cache.evaluated.len() >= EVALUATED_MAX {
+            self.evict_lru(&mut cache);
         }
-        known.evaluated.insert(sha, script.clone());
+        cache.evaluated.insert(sha, script.clone());
     }
 
-    fn forget_oldest(&self, known: &mut Known) {
-        let oldest = known.evaluated.values().min_by_key(|script| script.last_use());
+    fn evict_lru(&self, cache: &mut ScriptCache) {
+        let oldest = cache.evaluated.values().min_by_key(|script| script.last_use());
         let sha = *oldest.expect("the cache is not empty").sha();
-        let script = known.evaluated.remove(&sha).expect("it was found");
-        script.forget();
-        known.bytes -= script.text().len();
+        let script = cache.evaluated.remove(&sha).expect("it was found");
+        script.mark_removed();
+        cache.bytes -= script.text().len();
         self.evicted.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Clears the script cache.
     pub(crate) fn flush(&self) {
-        let known = std::mem::take(&mut *self.known.write());
-        known.loaded.values().chain(known.evaluated.values()).for_each(|script| script.forget());
+        let cache = std::mem::take(&mut *self.cache.write());
+        cache
+            .loaded
+            .values()
+            .chain(cache.evaluated.values())
+            .for_each(|script| script.mark_removed());
         self.flushes.fetch_add(1, Ordering::Release);
     }
 
@@ -124,21 +129,21 @@ impl Scripts {
 
     /// Returns the number of cached scripts, their size in bytes, and the eviction count.
     pub(crate) fn counts(&self) -> (usize, usize, u64) {
-        let known = self.known.read();
+        let cache = self.cache.read();
         (
-            known.loaded.len() + known.evaluated.len(),
-            known.bytes,
+            cache.loaded.len() + cache.evaluated.len(),
+            cache.bytes,
             self.evicted.load(Ordering::Relaxed),
         )
     }
 
     /// Registers a long-running script.
-    pub(super) fn enter(&self, ticket: Arc<Ticket>) {
+    pub(super) fn enter(&self, ticket: Arc<ScriptHandle>) {
         self.running.lock().push(ticket);
     }
 
     /// Unregisters a finished script.
-    pub(super) fn leave(&self, ticket: &Arc<Ticket>) {
+    pub(super) fn leave(&self, ticket: &Arc<ScriptHandle>) {
         self.running.lock().retain(|other| !Arc::ptr_eq(other, ticket));
         if ticket.busy.load(Ordering::Relaxed) {
             self.busy.fetch_sub(1, Ordering::Relaxed);
@@ -146,7 +151,7 @@ impl Scripts {
     }
 
     /// Marks a script as past the threshold. Commands waiting for its locks get `BUSY`.
-    pub(super) fn on_busy(&self, ticket: &Ticket) {
+    pub(super) fn on_busy(&self, ticket: &ScriptHandle) {
         if !ticket.busy.swap(true, Ordering::Relaxed) {
             self.busy.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(
@@ -178,7 +183,7 @@ impl Scripts {
             let mut changed = std::pin::pin!(self.changed.notified());
             changed.as_mut().enable();
             if self.busy.load(Ordering::Relaxed) > 0
-                && let Some(ticket) = self.running.lock().iter().find(|other| other.holds_up(slots))
+                && let Some(ticket) = self.running.lock().iter().find(|other| other.blocks(slots))
             {
                 return ticket.refusal();
             }
@@ -192,36 +197,37 @@ impl Scripts {
     /// When there is none.
     pub(crate) fn kill(&self, function: bool) -> Result<(), &'static str> {
         let running = self.running.lock();
-        let mut alike = running.iter().filter(|ticket| ticket.is_function == function).peekable();
-        if alike.peek().is_none() {
+        let mut matching =
+            running.iter().filter(|ticket| ticket.is_function == function).peekable();
+        if matching.peek().is_none() {
             return Err(running.first().map_or(NOT_BUSY, |other| other.refusal()));
         }
-        let mut alike: Vec<&Arc<Ticket>> = alike.collect();
-        alike.sort_by_key(|ticket| ticket.since);
-        let killed = alike.iter().find(|ticket| ticket.decide(KILLED)).ok_or(UNKILLABLE)?;
+        let mut matching: Vec<&Arc<ScriptHandle>> = matching.collect();
+        matching.sort_by_key(|ticket| ticket.since);
+        let killed = matching.iter().find(|ticket| ticket.decide(KILLED)).ok_or(UNKILLABLE)?;
         killed.woken.notify_one();
         Ok(())
     }
 
     /// The function, or else the script, that has run longest.
-    pub(crate) fn longest(&self) -> Option<Arc<Ticket>> {
+    pub(crate) fn longest(&self) -> Option<Arc<ScriptHandle>> {
         let running = self.running.lock();
         running.iter().min_by_key(|ticket| (!ticket.is_function, ticket.since)).cloned()
     }
 }
 
 /// Shared state of a long-running script.
-pub(crate) struct Ticket {
+pub(crate) struct ScriptHandle {
     /// Its digest, or the function's name.
     pub(super) name: String,
     /// The command that runs it.
     pub(super) command: OwnedArgs,
     pub(super) is_function: bool,
     pub(super) since: Instant,
-    pub(super) holds: Mutex<Holds>,
+    pub(super) holds: Mutex<HeldLocks>,
     busy: AtomicBool,
     /// It has written, or was killed: whichever came first.
-    fate: AtomicU8,
+    kill_state: AtomicU8,
     woken: Notify,
 }
 
@@ -230,28 +236,28 @@ const KILLED: u8 = 2;
 
 /// The locks a script holds.
 #[derive(Default)]
-pub(super) struct Holds {
+pub(super) struct HeldLocks {
     pub(super) slots: Vec<Slot>,
     /// Whether it holds the multi-slot lock.
-    pub(super) several: bool,
+    pub(super) multi_slot: bool,
 }
 
-impl Ticket {
+impl ScriptHandle {
     pub(super) fn new(name: String, command: OwnedArgs, is_function: bool, since: Instant) -> Self {
-        Ticket {
+        ScriptHandle {
             name,
             command,
             is_function,
             since,
             holds: Mutex::default(),
             busy: AtomicBool::new(false),
-            fate: AtomicU8::new(0),
+            kill_state: AtomicU8::new(0),
             woken: Notify::new(),
         }
     }
 
-    fn decide(&self, fate: u8) -> bool {
-        self.fate.compare_exchange(0, fate, Ordering::AcqRel, Ordering::Acquire).is_ok()
+    fn decide(&self, kill_state: u8) -> bool {
+        self.kill_state.compare_exchange(0, kill_state, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
     /// Call before the first write. Returns `false` if the script was already killed.
@@ -260,7 +266,7 @@ impl Ticket {
     }
 
     pub(super) fn is_killed(&self) -> bool {
-        self.fate.load(Ordering::Acquire) == KILLED
+        self.kill_state.load(Ordering::Acquire) == KILLED
     }
 
     /// Completes when the script is killed.
@@ -270,11 +276,11 @@ impl Ticket {
         }
     }
 
-    fn holds_up(&self, slots: Option<&[Slot]>) -> bool {
+    fn blocks(&self, slots: Option<&[Slot]>) -> bool {
         let holds = self.holds.lock();
         self.busy.load(Ordering::Relaxed)
             && slots.is_none_or(|slots| {
-                (holds.several && slots.len() > 1)
+                (holds.multi_slot && slots.len() > 1)
                     || slots.iter().any(|slot| holds.slots.contains(slot))
             })
     }
@@ -294,7 +300,7 @@ impl Ticket {
 }
 
 /// A command's key positions, for the analysis that a script uses only declared keys.
-pub(super) fn key_places(registry: &Registry, name: &[u8]) -> Option<KeyPlaces> {
+pub(super) fn key_positions(registry: &Registry, name: &[u8]) -> Option<KeyPositions> {
     let id = registry.by_name(name)?;
     let flags = registry.flags(id);
     if flags.has(Flags::TOUCHES_ARBITRARY_KEYS) || !registry.subcommands(id).is_empty() {
@@ -302,14 +308,14 @@ pub(super) fn key_places(registry: &Registry, name: &[u8]) -> Option<KeyPlaces> 
     }
     match registry.key_shape(id) {
         // Whole-keyspace commands need more than the declared keys' slots.
-        KeyShape::None if flags.is_of_data() => None,
-        KeyShape::None => Some(KeyPlaces::None),
+        KeyShape::None if flags.accesses_data() => None,
+        KeyShape::None => Some(KeyPositions::None),
         KeyShape::One(at) => {
             let at = usize::from(at);
-            Some(KeyPlaces::Range { first: at, last: at as isize, step: 1 })
+            Some(KeyPositions::Range { first: at, last: at as isize, step: 1 })
         }
         KeyShape::Range { first, last, step } => {
-            Some(KeyPlaces::Range { first: first.into(), last: last.into(), step: step.into() })
+            Some(KeyPositions::Range { first: first.into(), last: last.into(), step: step.into() })
         }
         KeyShape::Dynamic => None,
     }

@@ -3,13 +3,13 @@
 use std::rc::Rc;
 use std::task::Waker;
 
-use slotward_commands::Found;
+use slotward_commands::CommandLookup;
 use slotward_keyspace::DbIndex;
 use slotward_resp::Args;
 
 use super::start::{add_script, hold, is_missing, run_queued};
 use crate::execution::admission::Admission;
-use crate::execution::apply::Unapplied;
+use crate::execution::apply::ApplyError;
 use crate::execution::batch::Batch;
 use crate::execution::call::Exec;
 use crate::execution::conn::Conn;
@@ -21,25 +21,25 @@ use crate::services::clients::Client;
 /// Whether the command runs a script.
 pub(crate) fn is_script(node: &Node, argv: Args<'_>) -> bool {
     match node.commands.find_logged(argv) {
-        Found::Command(id) => matches!(node.commands.info(id).exec, Exec::Script(_)),
+        CommandLookup::Command(id) => matches!(node.commands.info(id).exec, Exec::Script(_)),
         _ => false,
     }
 }
 
 /// Caches the scripts in an old Redis RDB.
-pub(crate) fn keep_texts(worker: &Worker, texts: &[Vec<u8>]) {
+pub(crate) fn cache_scripts(worker: &Worker, texts: &[Vec<u8>]) {
     if texts.is_empty() {
         return;
     }
-    let mut interpreter = worker.machines.take(worker, true).expect("there is no limit");
+    let mut interpreter = worker.interpreters.take(worker, true).expect("there is no limit");
     for text in texts {
-        let kept = add_script(&worker.node, &mut interpreter, text, true, clock::unix_now());
-        if let Err(error) = kept {
+        let added = add_script(&worker.node, &mut interpreter, text, true, clock::unix_now());
+        if let Err(error) = added {
             // Any later call to it fails with its own error.
             tracing::warn!("cannot cache a script from the RDB: {error}");
         }
     }
-    worker.machines.give_back(&worker.node, interpreter);
+    worker.interpreters.release(&worker.node, interpreter);
 }
 
 /// Replays a script without propagating its effects. Script errors are tolerated, since the
@@ -52,17 +52,17 @@ pub(crate) async fn replay(
     db: DbIndex,
     argv: Args<'_>,
     after: impl FnOnce(),
-) -> Result<(), Unapplied> {
+) -> Result<(), ApplyError> {
     let node = worker.node.clone();
-    let Found::Command(id) = node.commands.find_logged(argv) else { return Ok(()) };
+    let CommandLookup::Command(id) = node.commands.find_logged(argv) else { return Ok(()) };
     let Exec::Script(calls) = node.commands.info(id).exec else { return Ok(()) };
     let account = Some(node.acl.node());
-    let mut conn = Conn::new(Client::of_the_master(), account, Waker::noop().clone());
+    let mut conn = Conn::new(Client::for_master(), account, Waker::noop().clone());
     (conn.db, conn.propagated) = (db, Some(Vec::new()));
     // Its source was in a part of the log that this node does not have.
     let is_missing = is_missing(&node, calls, argv);
     let mut lent = worker.lend();
-    let mut batch = Batch::new(worker, &mut conn, &mut lent, Admission::of_log(&node));
+    let mut batch = Batch::new(worker, &mut conn, &mut lent, Admission::for_replay(&node));
     let (inside, held) = hold(worker, &[], true).await;
     let (mut inside, mut held) = (Some(inside), Some(held));
     run_queued(&mut batch, id, calls, argv, &mut held, &mut inside).await;
@@ -73,7 +73,7 @@ pub(crate) async fn replay(
         let text = String::from_utf8_lossy(lent.reply.as_bytes());
         let text = text.trim_start_matches('-').trim_end();
         if is_missing {
-            outcome = Err(Unapplied::midway(&node, argv, text));
+            outcome = Err(ApplyError::midway(&node, argv, text));
         } else {
             tracing::warn!("a script in the log failed: {text}");
         }

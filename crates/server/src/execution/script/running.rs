@@ -6,90 +6,91 @@ use std::time::{Duration, Instant};
 use slotward_commands::{CmdError, CommandId};
 use slotward_keyspace::DbIndex;
 use slotward_resp::{Args, OwnedArgs};
-use slotward_script::{Ending, Step};
+use slotward_script::{ScriptOutcome, Step};
 use slotward_types::Slot;
 
 use super::debug;
-use super::host::{Caller, Held, Need, SLICE_MICROS, Session};
+use super::host::{SLICE_MICROS, ScriptHost, ScriptLocks, ScriptWait, Session};
 use super::machines::Interpreter;
-use super::registry::Ticket;
-use super::thread::{AT_HOME, Thread};
+use super::registry::ScriptHandle;
+use super::thread::{OFFLOAD_AFTER, ScriptThread};
 use crate::execution::batch::Batch;
 use crate::execution::call::CommandResult;
 use crate::execution::conn::Replies;
 use crate::execution::execute::ExecutionContext;
-use crate::execution::locking::Gate;
+use crate::execution::locking::MultiSlotGuard;
 use crate::platform::clock::Ticks;
 use crate::services::tracking;
 
 /// Attempts to take the multi-slot lock while holding a slot. Bounded, because its holder may be
 /// waiting for that slot.
-const GATE_TRIES: u32 = 20;
+const MULTI_SLOT_ATTEMPTS: u32 = 20;
 
 /// A script in progress.
-pub(crate) struct Running {
+pub(crate) struct RunningScript {
     pub(super) interpreter: Box<Interpreter>,
     pub(super) session: Session,
     pub(super) id: CommandId,
     pub(super) is_function: bool,
     /// The connection state to restore.
-    pub(super) kept: Kept,
+    pub(super) saved: SavedConnState,
     pub(super) started: Ticks,
     /// Start index of its reply.
     pub(super) start: usize,
 }
 
 /// Connection state that a script overrides while it runs.
-pub(super) struct Kept {
+pub(super) struct SavedConnState {
     db: DbIndex,
     replies: Replies,
     /// It is part of a transaction, which propagates its effects.
     in_transaction: bool,
 }
 
-impl Kept {
-    pub(super) fn begin(context: &mut ExecutionContext<'_>) -> Kept {
+impl SavedConnState {
+    pub(super) fn begin(context: &mut ExecutionContext<'_>) -> SavedConnState {
         let conn = &mut *context.conn;
-        let kept = Kept {
+        let saved = SavedConnState {
             db: conn.db,
             replies: std::mem::replace(&mut conn.replies, Replies::On),
             in_transaction: conn.propagated.is_some(),
         };
         conn.propagated.get_or_insert_default();
         context.effects.set_scripted(true);
-        kept
+        saved
     }
 }
 
-impl Running {
+impl RunningScript {
     /// Runs until the script finishes or is suspended again.
     fn resume(&mut self, context: &mut ExecutionContext<'_>) -> Step {
         self.session.slice_from = Ticks::now();
         *context.last = self.session.slice_from;
-        tracking::go_on(self.session.pending.take());
-        let mut caller = Caller { context, session: &mut self.session };
+        tracking::restore_pending(self.session.pending.take());
+        let mut caller = ScriptHost { context, session: &mut self.session };
         let step = self.interpreter.machine.resume(&mut caller);
         if step != Step::Done {
-            self.session.pending = context.node.tracking.stand_still();
+            self.session.pending = context.node.tracking.take_pending();
         }
         step
     }
 
     /// Registers the script as long-running, on its first suspension.
-    pub(super) fn enter(mut self, context: &ExecutionContext<'_>, argv: Args<'_>) -> Running {
-        if self.session.copies.is_none() {
-            self.session.held.stay.get_or_insert_with(|| context.node.barrier.stay());
+    pub(super) fn enter(mut self, context: &ExecutionContext<'_>, argv: Args<'_>) -> RunningScript {
+        if self.session.sandbox.is_none() {
+            self.session.held.stay.get_or_insert_with(|| context.node.barrier.long_guard());
         }
         let name = String::from_utf8_lossy(self.interpreter.machine.name()).into_owned();
         let since = Instant::now() - Duration::from_micros(SLICE_MICROS as u64);
-        let ticket = Arc::new(Ticket::new(name, OwnedArgs::from(argv), self.is_function, since));
+        let ticket =
+            Arc::new(ScriptHandle::new(name, OwnedArgs::from(argv), self.is_function, since));
         if self.session.has_written {
             ticket.may_write();
         }
         context.node.scripts.enter(ticket.clone());
         self.session.ticket = Some(ticket);
-        self.session.pending = context.node.tracking.stand_still();
-        self.session.show();
+        self.session.pending = context.node.tracking.take_pending();
+        self.session.publish_locks();
         self
     }
 }
@@ -97,25 +98,25 @@ impl Running {
 impl ExecutionContext<'_> {
     /// Finishes a script: appends its effects, replies, and serves clients blocked on its keys.
     /// Returns its locks.
-    pub(super) fn end_script(&mut self, running: Running, argv: Args<'_>) -> Held {
-        let Running { mut interpreter, mut session, id, kept, started, start, .. } = running;
-        let ending = interpreter.machine.ending();
-        self.conn.db = kept.db;
+    pub(super) fn end_script(&mut self, running: RunningScript, argv: Args<'_>) -> ScriptLocks {
+        let RunningScript { mut interpreter, mut session, id, saved, started, start, .. } = running;
+        let ending = interpreter.machine.take_outcome();
+        self.conn.db = saved.db;
         self.effects.set_scripted(false);
         self.conn.script_micros = None;
-        if !kept.in_transaction {
+        if !saved.in_transaction {
             self.append_script(&session);
         }
         let outcome = match ending {
-            Ending::Replied => Ok(()),
-            Ending::Failed { text, counted } => self.fail_script(id, start, text, counted),
+            ScriptOutcome::Replied => Ok(()),
+            ScriptOutcome::Failed { text, counted } => self.fail_script(id, start, text, counted),
         };
         *self.last = started;
-        if kept.in_transaction {
+        if saved.in_transaction {
             self.settle(id, start, outcome, argv);
-            self.conn.replies = kept.replies;
+            self.conn.replies = saved.replies;
         } else {
-            self.conn.replies = kept.replies;
+            self.conn.replies = saved.replies;
             self.settle(id, start, outcome, argv);
             if self.node.keyspace.has_ready()
                 && let Err(missing) = self.serve_waiting(&mut session.held.locked)
@@ -126,11 +127,11 @@ impl ExecutionContext<'_> {
         self.node.tracking.flush();
         if let Some(ticket) = session.ticket.take() {
             let ms = ticket.running_for().as_millis() as u64;
-            self.node.observe.note_latency(&self.admission.live.settings, "script", ms);
+            self.node.observe.record_latency(&self.admission.live.settings, "script", ms);
             self.node.scripts.leave(&ticket);
         }
-        self.hear_last_words(&mut interpreter);
-        self.worker.machines.give_back(self.node, interpreter);
+        self.save_final_log(&mut interpreter);
+        self.worker.interpreters.release(self.node, interpreter);
         session.held
     }
 
@@ -143,7 +144,7 @@ impl ExecutionContext<'_> {
             propagated.iter().map(|(db, args)| (*db, args.as_args())).collect();
         let mut slots = session.held.locked.slots();
         let only = slots.next().filter(|_| slots.next().is_none());
-        self.node.replication.tell_time(self.admission.now);
+        self.node.replication.append_timestamp(self.admission.now);
         self.conn.last_write = self.node.replication.append(only, &commands);
     }
 
@@ -166,21 +167,21 @@ impl ExecutionContext<'_> {
 }
 
 /// Drives a suspended script to completion.
-pub(crate) async fn go_on(
+pub(crate) async fn run_to_completion(
     batch: &mut Batch<'_>,
-    mut running: Box<Running>,
+    mut running: Box<RunningScript>,
     argv: Args<'_>,
-) -> Held {
-    let (mut step, mut thread) = (Step::Waits, None::<Thread>);
+) -> ScriptLocks {
+    let (mut step, mut thread) = (Step::Blocked, None::<ScriptThread>);
     loop {
         wait(batch, &mut running.session).await;
         step = match &mut thread {
             Some(thread)
-                if step == Step::Paused && !running.session.is_doomed(&batch.context()) =>
+                if step == Step::Paused && !running.session.must_abort(&batch.context()) =>
             {
                 (running.interpreter, step) = thread.run(running.interpreter).await;
                 if step == Step::Done {
-                    tracking::go_on(running.session.pending.take());
+                    tracking::restore_pending(running.session.pending.take());
                 }
                 step
             }
@@ -189,20 +190,20 @@ pub(crate) async fn go_on(
         if step == Step::Done {
             return batch.context().end_script(*running, argv);
         }
-        running.session.show();
+        running.session.publish_locks();
         match step {
-            Step::Stopped => debug::talk(batch, &mut running).await,
+            Step::Stopped => debug::prompt(batch, &mut running).await,
             _ => debug::interrupt(batch, &mut running, step),
         }
         let ticket = running.session.ticket.as_ref().expect("a suspended script is registered");
-        if step == Step::Paused && thread.is_none() && ticket.running_for() >= AT_HOME {
-            thread = Thread::new(ticket.clone());
+        if step == Step::Paused && thread.is_none() && ticket.running_for() >= OFFLOAD_AFTER {
+            thread = ScriptThread::new(ticket.clone());
         }
     }
 }
 
 /// Marks the script as busy once it exceeds `busy-reply-threshold`.
-pub(super) fn note_busy(batch: &Batch<'_>, ticket: &Arc<Ticket>) {
+pub(super) fn check_busy(batch: &Batch<'_>, ticket: &Arc<ScriptHandle>) {
     let threshold = Duration::from_millis(batch.admission.live.settings.busy_reply_threshold);
     if !threshold.is_zero() && ticket.running_for() >= threshold {
         batch.worker.node.scripts.on_busy(ticket);
@@ -214,11 +215,11 @@ async fn wait(batch: &mut Batch<'_>, session: &mut Session) {
     let worker = batch.worker;
     let node = &worker.node;
     let ticket = session.ticket.clone().expect("a suspended script is registered");
-    note_busy(batch, &ticket);
+    check_busy(batch, &ticket);
     match session.need.take() {
         None => tokio::task::yield_now().await,
-        Some(Need::Moment) => tokio::time::sleep(Duration::from_millis(1)).await,
-        Some(Need::Slot(slot)) => {
+        Some(ScriptWait::Retry) => tokio::time::sleep(Duration::from_millis(1)).await,
+        Some(ScriptWait::Slot(slot)) => {
             tokio::select! {
                 biased;
                 (_inside, guard) = worker.lock(slot) => session.held.locked.insert_free(guard),
@@ -226,7 +227,7 @@ async fn wait(batch: &mut Batch<'_>, session: &mut Session) {
                 () = ticket.killed() => {}
             }
         }
-        Some(Need::All) => {
+        Some(ScriptWait::All) => {
             for slot in Slot::all() {
                 if !session.held.locked.holds(slot) {
                     let (_inside, guard) = worker.lock(slot).await;
@@ -234,15 +235,15 @@ async fn wait(batch: &mut Batch<'_>, session: &mut Session) {
                 }
             }
         }
-        Some(Need::Gate) => {
-            for _ in 0..GATE_TRIES {
-                if let Some(gate) = Gate::try_alone(&node.barrier) {
-                    session.held.gate = gate;
+        Some(ScriptWait::MultiSlotLock) => {
+            for _ in 0..MULTI_SLOT_ATTEMPTS {
+                if let Some(multi_slot) = MultiSlotGuard::try_exclusive(&node.barrier) {
+                    session.held.multi_slot = multi_slot;
                     return;
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            session.gate_refused = true;
+            session.multi_slot_refused = true;
         }
     }
 }

@@ -4,13 +4,13 @@ use std::sync::atomic::Ordering;
 
 use slotward_commands::CmdError;
 
-use super::load::load_again;
+use super::load::reload_aof;
 use super::rewrite;
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// `BGREWRITEAOF`
 pub(crate) fn bgrewriteaof(call: &mut NodeCall<'_>) -> CommandResult {
-    if !rewrite::ask(call.node) {
+    if !rewrite::request(call.node) {
         return Err(CmdError::text(
             "ERR Background append only file rewriting already in progress",
         ));
@@ -21,7 +21,7 @@ pub(crate) fn bgrewriteaof(call: &mut NodeCall<'_>) -> CommandResult {
 
 /// `DEBUG LOADAOF`: drops the data set and reloads it from the AOF.
 pub(crate) async fn debug_load(call: &mut NodeCall<'_>) -> CommandResult {
-    load_again(call.node).await.map_err(|error| {
+    reload_aof(call.node).await.map_err(|error| {
         CmdError::Other(format!("ERR Error trying to load the AOF files: {error:#}").into())
     })?;
     call.reply.ok();

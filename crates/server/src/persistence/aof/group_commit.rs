@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 use super::Aof;
 
 /// The writer waits for the fsync duration divided by this, up to `WAIT_MAX`.
-const SHARE: u32 = 2;
-const PATIENCE_MAX: Duration = Duration::from_millis(3);
+const WAIT_DIVISOR: u32 = 2;
+const WAIT_MAX: Duration = Duration::from_millis(3);
 /// After this many consecutive timeouts, the writer waits only occasionally.
 const MISSES_MAX: u32 = 3;
-const TRY_AGAIN: u32 = 64;
+const PROBE_INTERVAL: u32 = 64;
 
 /// Tracks how many clients to wait for before the next fsync.
 #[derive(Debug, Default)]
@@ -37,10 +37,10 @@ impl GroupCommit {
     pub(super) fn on_end(&mut self, aof: &Aof) {
         let served = self.before[1] - self.before[0];
         let took = self.begun.take().map_or(Duration::ZERO, |begun| begun.elapsed());
-        let is_worth_it = self.misses < MISSES_MAX || self.misses.is_multiple_of(TRY_AGAIN);
+        let is_worth_it = self.misses < MISSES_MAX || self.misses.is_multiple_of(PROBE_INTERVAL);
         if served > 1 && is_worth_it {
-            let patience = (took / SHARE).min(PATIENCE_MAX);
-            self.expected = Some((Instant::now() + patience, aof.arrivals() + served));
+            let wait = (took / WAIT_DIVISOR).min(WAIT_MAX);
+            self.expected = Some((Instant::now() + wait, aof.arrivals() + served));
         } else {
             self.misses = self.misses.wrapping_add(u32::from(!is_worth_it));
         }
@@ -49,7 +49,7 @@ impl GroupCommit {
     /// Waits for the expected clients, if any.
     pub(super) fn gather(&mut self, aof: &Aof) {
         let Some((until, count)) = self.expected.take() else { return };
-        aof.call_at(count);
+        aof.wake_writer_at(count);
         while aof.arrivals() < count {
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() {

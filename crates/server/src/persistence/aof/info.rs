@@ -7,7 +7,7 @@ use crate::node::Node;
 
 /// Sizes and counts.
 #[derive(Debug, Default)]
-pub(super) struct Numbers {
+pub(super) struct AofStats {
     /// Size of the open increment.
     pub(super) increment_bytes: AtomicU64,
     /// Bytes of the base and of earlier increments.
@@ -18,7 +18,7 @@ pub(super) struct Numbers {
     pub(super) delayed_syncs: AtomicU64,
 }
 
-impl Numbers {
+impl AofStats {
     /// Returns the AOF's current size and its size after the last rewrite.
     pub(super) fn sizes(&self) -> (u64, u64) {
         let load = |number: &AtomicU64| number.load(Ordering::Relaxed);
@@ -40,7 +40,7 @@ fn seconds(value: Option<u64>) -> String {
 
 /// Redis starts its initial AOF after a running snapshot completes; we write both concurrently.
 /// Clients wait for it by polling until the in-progress and scheduled fields are both 0.
-fn begins_beside_a_snapshot(node: &Node) -> bool {
+fn is_starting_during_snapshot(node: &Node) -> bool {
     node.aof.phase() == Phase::Starting && node.saves.state().running.is_some()
 }
 
@@ -52,7 +52,7 @@ const FIELDS: &[Field] = &[
     ("aof_enabled", |node| flag(node.aof.phase() != Phase::Off)),
     ("aof_rewrite_in_progress", |node| flag(node.aof.is_rewriting())),
     ("aof_rewrite_scheduled", |node| {
-        flag(node.aof.rewrites.lock().is_scheduled() || begins_beside_a_snapshot(node))
+        flag(node.aof.rewrites.lock().is_scheduled() || is_starting_during_snapshot(node))
     }),
     ("aof_last_rewrite_time_sec", |node| seconds(node.aof.rewrites.lock().last_seconds)),
     ("aof_current_rewrite_time_sec", |node| seconds(node.aof.rewrites.lock().running_seconds())),
@@ -66,17 +66,15 @@ const FIELDS: &[Field] = &[
 
 /// Fields reported only while the AOF is enabled.
 const FIELDS_ON: &[Field] = &[
-    ("aof_current_size", |node| node.aof.numbers.sizes().0.to_string()),
-    ("aof_base_size", |node| node.aof.numbers.sizes().1.to_string()),
+    ("aof_current_size", |node| node.aof.stats.sizes().0.to_string()),
+    ("aof_base_size", |node| node.aof.stats.sizes().1.to_string()),
     ("aof_pending_rewrite", |node| flag(node.aof.rewrites.lock().is_scheduled())),
     ("aof_buffer_length", |node| {
         let written = node.aof.written.load(Ordering::Relaxed);
         node.replication.offset().0.saturating_sub(written).to_string()
     }),
     ("aof_pending_bio_fsync", |node| flag(node.aof.unsynced_since.load(Ordering::Relaxed) > 0)),
-    ("aof_delayed_fsync", |node| {
-        node.aof.numbers.delayed_syncs.load(Ordering::Relaxed).to_string()
-    }),
+    ("aof_delayed_fsync", |node| node.aof.stats.delayed_syncs.load(Ordering::Relaxed).to_string()),
 ];
 
 /// The current fields and values.

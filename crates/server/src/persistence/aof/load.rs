@@ -12,7 +12,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use slotward_config::Settings;
 use slotward_keyspace::DbIndex;
 use slotward_persistence::Disk;
-use slotward_persistence::aof::{CommandFile, Journal, begins_as_rdb};
+use slotward_persistence::aof::{CommandFile, Journal, has_rdb_magic};
 use slotward_topology::ShardId;
 
 use slotward_replication::StreamError;
@@ -22,20 +22,20 @@ use slotward_types::Epoch;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use super::position::{Tracker, epoch_of};
-use super::{Phase, folder, names, open_journal, rewrite, system_text};
-use crate::execution::apply::{Applier, ParallelApplier, Unapplied};
+use super::position::{PositionTracker, epoch_of};
+use super::{Phase, folder, names, open_journal, os_error_text, rewrite};
+use crate::execution::apply::{Applier, ApplyError, ParallelApplier};
 use crate::execution::script::{self, Functions};
 use crate::execution::worker::Worker;
 use crate::node::Node;
-use crate::persistence::load::Due;
+use crate::persistence::load::ExpiredKeyPolicy;
 use crate::persistence::loading::{self, CurrentLoad};
 use crate::persistence::snapshot;
 use crate::platform::random::random_id;
 
 /// Timeout and poll interval for `DEBUG LOADAOF` while it waits for the initial base.
-const COMPLETE_PATIENCE: Duration = Duration::from_secs(60);
-const COMPLETE_PAUSE: Duration = Duration::from_millis(10);
+const BASE_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const BASE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Loads the persisted data and resumes the AOF.
 ///
@@ -46,13 +46,13 @@ pub(crate) async fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     // Reject writes until the AOF is open, even if there is nothing to load.
     node.loading.begin(0);
     let mut journal = open_journal(&settings)?;
-    take_over(&settings, &mut journal)?;
+    migrate_legacy_file(&settings, &mut journal)?;
     if journal.manifest().is_empty() {
         // The AOF was just enabled: load the existing snapshot so that its data is not lost.
         loading::load_snapshot(node).await?;
         tracing::info!("Creating AOF base file on server start");
         node.aof.set_phase(Phase::Starting);
-        let begun = rewrite::begin(node, rewrite::Kind::Anew);
+        let begun = rewrite::begin(node, rewrite::RewriteKind::Restart);
         let succeeded = begun.expect("nothing else runs yet").await?;
         ensure!(succeeded, "Fatal error: cannot create the AOF, see above");
         return Ok(());
@@ -60,34 +60,36 @@ pub(crate) async fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     let tracker = load(node, &journal, &settings).await?;
     if let Some(stream) = tracker.position() {
         let is_replica = node.role.load().is_managed() || settings.replicaof.is_some();
-        node.replication.came_back(stream, !is_replica);
+        node.replication.restore_position(stream, !is_replica);
     }
     let new_id = random_id();
-    let reader = node.barrier.run(|| node.replication.read_on(new_id).0).await;
-    let resumed =
-        node.aof.ask(node, move |writer| writer.resume(journal, reader, tracker.counts())).await?;
-    resumed.map_err(|error| anyhow!("Can't open the append-only file: {}", system_text(&error)))
+    let reader = node.barrier.run(|| node.replication.attach_reader(new_id).0).await;
+    let resumed = node
+        .aof
+        .call_writer(node, move |writer| writer.resume(journal, reader, tracker.counts()))
+        .await?;
+    resumed.map_err(|error| anyhow!("Can't open the append-only file: {}", os_error_text(&error)))
 }
 
 /// Migrates a pre-7 Redis single-file AOF.
-fn take_over(settings: &Settings, journal: &mut Journal) -> anyhow::Result<()> {
+fn migrate_legacy_file(settings: &Settings, journal: &mut Journal) -> anyhow::Result<()> {
     let names = names(settings);
     let dir = Path::new(&settings.dir);
-    let old = dir.join(names.old_style());
-    let moved = dir.join(&settings.appenddirname).join(names.old_style());
-    if !journal.manifest().takes_over(&names, old.is_file(), moved.is_file()) {
+    let old = dir.join(names.legacy_file());
+    let moved = dir.join(&settings.appenddirname).join(names.legacy_file());
+    if !journal.manifest().should_adopt_legacy_file(&names, old.is_file(), moved.is_file()) {
         return Ok(());
     }
-    journal.take_over()?;
+    journal.adopt_legacy_file()?;
     fs::rename(&old, &moved).with_context(|| {
-        let (file, dir) = (names.old_style(), &settings.appenddirname);
+        let (file, dir) = (names.legacy_file(), &settings.appenddirname);
         format!("Error trying to move the old AOF file {file} into dir {dir}")
     })?;
-    folder(settings).sync_names()?;
-    Folder::new(dir).sync_names()?;
+    folder(settings).sync_dir()?;
+    Folder::new(dir).sync_dir()?;
     tracing::info!(
         "Successfully migrated an old-style AOF file ({}) into the AOF directory ({}).",
-        names.old_style(),
+        names.legacy_file(),
         settings.appenddirname
     );
     Ok(())
@@ -96,23 +98,24 @@ fn take_over(settings: &Settings, journal: &mut Journal) -> anyhow::Result<()> {
 /// Waits until the AOF matches the data set. After a full sync it holds the old data until the new
 /// base is complete.
 async fn until_complete(node: &Arc<Node>) -> anyhow::Result<()> {
-    let until = Instant::now() + COMPLETE_PATIENCE;
+    let until = Instant::now() + BASE_WAIT_TIMEOUT;
     loop {
         let at = node.replication.offset();
         let phase = node.aof.phase();
         // The writer may learn only now that the data set was replaced.
         if phase == Phase::Off
-            || (phase == Phase::On && node.aof.ask(node, move |writer| writer.flush(at)).await?)
+            || (phase == Phase::On
+                && node.aof.call_writer(node, move |writer| writer.flush(at)).await?)
         {
             return Ok(());
         }
         ensure!(Instant::now() < until, "the AOF is not complete yet");
-        tokio::time::sleep(COMPLETE_PAUSE).await;
+        tokio::time::sleep(BASE_POLL_INTERVAL).await;
     }
 }
 
 /// `DEBUG LOADAOF`: drops the data set and reloads it from the AOF.
-pub(crate) async fn load_again(node: &Arc<Node>) -> anyhow::Result<()> {
+pub(crate) async fn reload_aof(node: &Arc<Node>) -> anyhow::Result<()> {
     until_complete(node).await?;
     let settings = node.live.load().settings.clone();
     // Nothing is executed for clients from here on.
@@ -125,14 +128,14 @@ pub(crate) async fn load_again(node: &Arc<Node>) -> anyhow::Result<()> {
         .await;
     let loaded = async {
         if node.aof.phase() == Phase::On {
-            let is_there = node.aof.ask(node, move |writer| writer.flush(at)).await?;
-            ensure!(is_there, "the AOF cannot be written");
+            let is_flushed = node.aof.call_writer(node, move |writer| writer.flush(at)).await?;
+            ensure!(is_flushed, "the AOF cannot be written");
         }
         let journal = open_journal(&settings)?;
-        let empty = node.keyspace.new_alike();
+        let empty = node.keyspace.new_staging();
         let replace = || {
             let old = node.keyspace.replace(&empty);
-            node.scripts.take_loaded(Arc::new(Functions::none()));
+            node.scripts.install_loaded(Arc::new(Functions::none()));
             node.search.clear();
             node.tracking.flush();
             old
@@ -148,13 +151,17 @@ pub(crate) async fn load_again(node: &Arc<Node>) -> anyhow::Result<()> {
 
 /// Loads the AOF's files in order. Returns their end position in the replication stream, if
 /// recorded.
-async fn load(node: &Arc<Node>, journal: &Journal, settings: &Settings) -> anyhow::Result<Tracker> {
+async fn load(
+    node: &Arc<Node>,
+    journal: &Journal,
+    settings: &Settings,
+) -> anyhow::Result<PositionTracker> {
     let begun = Instant::now();
     let disk = folder(settings);
     let mut files = Vec::new();
     for part in journal.manifest().parts() {
         let len = disk.open(&part.name).and_then(|file| file.len()).map_err(|error| {
-            let (name, text) = (&part.name, system_text(&error));
+            let (name, text) = (&part.name, os_error_text(&error));
             anyhow!("Unable to obtain the AOF file {name} length. stat: {text}")
         })?;
         files.push((part.clone(), len));
@@ -164,11 +171,11 @@ async fn load(node: &Arc<Node>, journal: &Journal, settings: &Settings) -> anyho
         node,
         settings,
         disk,
-        now: node.loading.begin(total),
+        current_load: node.loading.begin(total),
         bytes_before: 0,
         has_base: journal.manifest().base.is_some(),
     };
-    let mut position = Tracker::default();
+    let mut position = PositionTracker::default();
     for (index, (part, len)) in files.iter().enumerate() {
         // Trailing empty files do not count.
         let is_last = files[index + 1..].iter().all(|(_, len)| *len == 0);
@@ -177,10 +184,10 @@ async fn load(node: &Arc<Node>, journal: &Journal, settings: &Settings) -> anyho
     }
     let base = files.first().filter(|_| loader.has_base).map_or(0, |(_, len)| *len);
     let last = if files.len() > usize::from(loader.has_base) { files.last() } else { None };
-    let numbers = &node.aof.numbers;
+    let numbers = &node.aof.stats;
     numbers.base_bytes.store(base, Ordering::Relaxed);
     numbers.other_bytes.store(total - last.map_or(0, |(_, len)| *len), Ordering::Relaxed);
-    node.saves.on_kept(node.stats.changes());
+    node.saves.mark_saved(node.stats.changes());
     tracing::info!("DB loaded from append only file: {:.3} seconds", begun.elapsed().as_secs_f64());
     Ok(position)
 }
@@ -196,8 +203,8 @@ pub(crate) async fn load_read_only(
         aof_load_corrupt_tail_max_size: 0,
         ..Settings::clone(&node.live.load().settings)
     };
-    let (disk, now) = (Folder::new(folder), node.loading.begin(0));
-    let loader = Loader { node, settings, disk, now, bytes_before: 0, has_base: false };
+    let (disk, current_load) = (Folder::new(folder), node.loading.begin(0));
+    let loader = Loader { node, settings, disk, current_load, bytes_before: 0, has_base: false };
     for name in names {
         loader.load(name, false, false).await?;
     }
@@ -208,56 +215,69 @@ struct Loader<'n> {
     node: &'n Arc<Node>,
     settings: &'n Settings,
     disk: Folder,
-    now: Arc<CurrentLoad>,
+    current_load: Arc<CurrentLoad>,
     /// Total size of the files already loaded.
     bytes_before: u64,
     has_base: bool,
 }
 
 impl Loader<'_> {
-    async fn load(&self, name: &str, is_first: bool, is_last: bool) -> anyhow::Result<Tracker> {
+    async fn load(
+        &self,
+        name: &str,
+        is_first: bool,
+        is_last: bool,
+    ) -> anyhow::Result<PositionTracker> {
         let begun = Instant::now();
         let mut source = self.disk.open(name)?;
         let mut from = 0;
-        if begins_as_rdb(&mut *source)? {
+        if has_rdb_magic(&mut *source)? {
             tracing::info!("Reading RDB base file on AOF loading...");
             // Keep expired keys: later commands may refer to them.
-            let loaded = loading::load_rdb(self.node, source, Due::Keep, &self.now).await;
+            let loaded =
+                loading::load_rdb(self.node, source, ExpiredKeyPolicy::Keep, &self.current_load)
+                    .await;
             let loaded = loaded.map_err(|error| {
                 let advice = error.advice();
                 anyhow!(
                     "Error reading the RDB base file {name}, AOF loading aborted: {error}.{advice}"
                 )
             })?;
-            if self.now.counts.has_skipped_modules() {
+            if self.current_load.counts.has_skipped_modules() {
                 let folder = Path::new(&self.settings.dir).join(&self.settings.appenddirname);
                 loading::keep_original(&folder, name)?;
             }
-            self.node.replication.set_history(snapshot::history_of(&loaded.about.more));
+            self.node.replication.set_history(snapshot::history_of(&loaded.metadata.aux));
             source = loaded.file;
             from = source.stream_position()? - loaded.rest.len() as u64;
         }
-        let damage = Damage {
+        let tail_limit = CorruptTailLimit {
             file_bytes: source.len()?,
             tail_bytes_max: if is_last { self.settings.aof_load_corrupt_tail_max_size } else { 0 },
         };
         let file = CommandFile::new(source, from, self.node.keyspace.databases())?;
         let (sender, receiver) = oneshot::channel();
-        let (now, before, known) = (self.now.clone(), self.bytes_before, name.to_owned());
+        let (current_load, before, known) =
+            (self.current_load.clone(), self.bytes_before, name.to_owned());
         self.node.spawn_on_applier(move |worker| async move {
             // The receiver is gone if the process is shutting down.
-            let _unwanted = sender.send(replay(worker, file, &known, damage, &now, before).await);
+            let _sent =
+                sender.send(replay(worker, file, &known, tail_limit, &current_load, before).await);
         });
-        let end = self.now.reported(receiver).await.context("the node is shutting down")??;
+        let end = self
+            .current_load
+            .with_progress_log(receiver)
+            .await
+            .context("the node is shutting down")??;
         if end.history.is_some() {
             self.node.replication.set_history(end.history);
         }
         if let Some(at) = end.damaged_at {
             tracing::warn!("!!! Warning: the end of the AOF file {name} is damaged!!!");
-            self.cut(name, at)?;
+            self.truncate(name, at)?;
             tracing::warn!("AOF {name} loaded anyway because of aof-load-corrupt-tail-max-size");
         } else if let Some(at) = end.torn_at {
-            self.cut_torn(name, at, is_last)?;
+            self.truncate_torn(name, at, is_last)?;
         }
         let kind = if is_first && self.has_base { "base" } else { "incr" };
         let seconds = begun.elapsed().as_secs_f64();
@@ -266,7 +286,7 @@ impl Loader<'_> {
     }
 
     /// Handles a torn tail, caused by a crash or a full disk.
-    fn cut_torn(&self, name: &str, at: u64, is_last: bool) -> anyhow::Result<()> {
+    fn truncate_torn(&self, name: &str, at: u64, is_last: bool) -> anyhow::Result<()> {
         let appenddir = &self.settings.appenddirname;
         if !self.settings.aof_load_truncated {
             bail!(
@@ -278,27 +298,27 @@ impl Loader<'_> {
         }
         ensure!(is_last, "Fatal error: the truncated file {name} is not the last file");
         tracing::warn!("!!! Warning: short read while loading the AOF file {name}!!!");
-        self.cut(name, at)?;
+        self.truncate(name, at)?;
         tracing::warn!("AOF {name} loaded anyway because aof-load-truncated is enabled");
         Ok(())
     }
 
-    fn cut(&self, name: &str, at: u64) -> anyhow::Result<()> {
+    fn truncate(&self, name: &str, at: u64) -> anyhow::Result<()> {
         tracing::warn!("!!! Truncating the AOF {name} at offset {at} !!!");
         let mut file = self.disk.append(name)?;
-        file.cut(at)?;
+        file.truncate(at)?;
         Ok(file.sync()?)
     }
 }
 
 /// The limit on discarding a corrupt tail.
 #[derive(Debug, Clone, Copy)]
-struct Damage {
+struct CorruptTailLimit {
     file_bytes: u64,
     tail_bytes_max: u64,
 }
 
-impl Damage {
+impl CorruptTailLimit {
     fn bytes_from(self, offset: u64) -> u64 {
         self.file_bytes.saturating_sub(offset)
     }
@@ -319,19 +339,23 @@ impl Damage {
 }
 
 /// The result of replaying a file.
-struct End {
+struct ReplayOutcome {
     /// The offset of a corrupt tail that may be discarded.
     damaged_at: Option<u64>,
     /// The offset of a torn tail.
     torn_at: Option<u64>,
     /// The replication position after the last complete command.
-    position: Tracker,
+    position: PositionTracker,
     /// The newest epoch of a managed shard in it.
     history: Option<(ShardId, Epoch)>,
 }
 
 /// Refuses a file with a command that this version does not have.
-fn all_known(node: &Node, commands: &[(DbIndex, Args<'_>)], name: &str) -> anyhow::Result<()> {
+fn check_commands_known(
+    node: &Node,
+    commands: &[(DbIndex, Args<'_>)],
+    name: &str,
+) -> anyhow::Result<()> {
     let unknown = commands.iter().find(|(_, args)| !node.commands.knows(*args));
     let Some((_, args)) = unknown else { return Ok(()) };
     let command = String::from_utf8_lossy(&args[0]);
@@ -343,13 +367,13 @@ async fn replay(
     worker: Rc<Worker>,
     mut file: CommandFile,
     name: &str,
-    damage: Damage,
-    now: &CurrentLoad,
+    tail_limit: CorruptTailLimit,
+    current_load: &CurrentLoad,
     bytes_before: u64,
-) -> anyhow::Result<End> {
-    let (mut position, mut history) = (Tracker::default(), None);
+) -> anyhow::Result<ReplayOutcome> {
+    let (mut position, mut history) = (PositionTracker::default(), None);
     let mut parallel = ParallelApplier::new(&worker);
-    while file.read_on()? {
+    while file.read_chunk()? {
         let mut applier = Applier::new(&worker);
         loop {
             let at = file.parser().offset();
@@ -359,31 +383,36 @@ async fn replay(
                 Err(StreamError::BadDatabase(db)) if db.parse::<u16>().is_ok() => {
                     bail!("The append only file {name} uses database {db}: raise `databases`")
                 }
-                Err(_) if damage.may_begin_at(at.0) => {
+                Err(_) if tail_limit.may_begin_at(at.0) => {
                     let finished = parallel.finish(|| ()).await;
                     finished
                         .with_context(|| format!("Error reading the append only file {name}"))?;
-                    return Ok(End { damaged_at: Some(at.0), torn_at: None, position, history });
+                    return Ok(ReplayOutcome {
+                        damaged_at: Some(at.0),
+                        torn_at: None,
+                        position,
+                        history,
+                    });
                 }
-                Err(error) => bail!("{}", damage.explain(name, &error, at.0)),
+                Err(error) => bail!("{}", tail_limit.explain(name, &error, at.0)),
             };
             let Some(unit) = unit else { break };
             position.on_unit(&unit);
             history = epoch_of(unit.bytes()).or(history);
             let commands: SmallVec<[(DbIndex, Args<'_>); 4]> =
                 unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();
-            all_known(&worker.node, &commands, name)?;
-            let failed = |error: Unapplied| {
+            check_commands_known(&worker.node, &commands, name)?;
+            let failed = |error: ApplyError| {
                 anyhow!("Error reading the append only file {name}, near offset {at}: {error}")
             };
-            let is_taken = parallel.take(&commands);
+            let is_taken = parallel.try_queue(&commands);
             if !is_taken || parallel.is_full() {
                 parallel.finish(|| ()).await.map_err(failed)?;
             }
             if is_taken || commands.is_empty() {
                 continue;
             }
-            Unapplied::check(&worker.node, &commands).map_err(failed)?;
+            ApplyError::check(&worker.node, &commands).map_err(failed)?;
             if !commands.iter().any(|(_, args)| script::is_script(&worker.node, *args)) {
                 applier.apply(&commands, || ()).await;
                 applier.outcome().map_err(failed)?;
@@ -403,8 +432,8 @@ async fn replay(
         let finished = parallel.finish(|| ()).await;
         finished.with_context(|| format!("Error reading the append only file {name}"))?;
         let read = bytes_before + file.parser().offset().0;
-        now.counts.bytes.store(read, Ordering::Relaxed);
+        current_load.counts.bytes.store(read, Ordering::Relaxed);
         tokio::task::yield_now().await;
     }
-    Ok(End { damaged_at: None, torn_at: file.torn_at(), position, history })
+    Ok(ReplayOutcome { damaged_at: None, torn_at: file.torn_at(), position, history })
 }

@@ -32,10 +32,10 @@ use slotward_types::{Millis, ReplOffset};
 use tokio::sync::{Notify, oneshot};
 
 use crate::node::Node;
-use crate::node::shutdown::Wish;
+use crate::node::shutdown::ShutdownOptions;
 use crate::persistence::snapshot;
 use crate::platform::clock;
-use crate::services::gates::Gates;
+use crate::services::held_replies::HeldReplies;
 
 pub(crate) use commands::{bgrewriteaof, debug_flush_sleep, debug_load};
 pub(crate) use info::fields;
@@ -50,7 +50,7 @@ const LAG_BYTES_MAX: u64 = 64 << 20;
 /// Under `everysec`, replies are held once an fsync takes this long, which bounds data loss.
 const SYNC_MS_MAX: u64 = 2000;
 /// Release offset that holds no replies.
-const ALL: u64 = u64::MAX;
+const RELEASE_ALL: u64 = u64::MAX;
 
 /// The state of the AOF.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,11 +64,11 @@ pub(crate) enum Phase {
 }
 
 /// A task that runs on the writer thread, between reads of the log.
-type Order = Box<dyn FnOnce(&mut Writer) + Send>;
+type WriterTask = Box<dyn FnOnce(&mut Writer) + Send>;
 
 /// Handle to the writer thread.
-struct Desk {
-    orders: Mutex<Vec<Order>>,
+struct WriterHandle {
+    tasks: Mutex<Vec<WriterTask>>,
     thread: Mutex<Option<std::thread::JoinHandle<()>>>,
     waker: std::task::Waker,
 }
@@ -86,14 +86,14 @@ pub(crate) struct Aof {
     unsynced_since: AtomicU64,
     has_failed: AtomicBool,
     refusal: Mutex<&'static str>,
-    gates: Arc<Gates>,
+    held_replies: Arc<HeldReplies>,
     /// Total number of waits for the disk, and the count at which to wake the writer.
     arrivals: AtomicU64,
-    called_at: AtomicU64,
+    wake_at: AtomicU64,
     /// Notified after an fsync, or when the AOF is closed.
     synced: Notify,
-    desk: OnceLock<Desk>,
-    numbers: info::Numbers,
+    writer_handle: OnceLock<WriterHandle>,
+    stats: info::AofStats,
     rewrites: Mutex<rewrite::Rewrites>,
     /// `DEBUG AOF-FLUSH-SLEEP`: microseconds before each write.
     flush_sleep_us: AtomicU64,
@@ -101,21 +101,21 @@ pub(crate) struct Aof {
 
 impl Aof {
     /// Creates a disabled AOF. Progress wakes the given held replies.
-    pub(crate) fn new(gates: Arc<Gates>) -> Aof {
+    pub(crate) fn new(held_replies: Arc<HeldReplies>) -> Aof {
         Aof {
             phase: AtomicU8::new(Phase::Off as u8),
-            released: AtomicU64::new(ALL),
+            released: AtomicU64::new(RELEASE_ALL),
             written: AtomicU64::new(0),
             durable: AtomicU64::new(0),
             unsynced_since: AtomicU64::new(0),
             has_failed: AtomicBool::new(false),
             refusal: Mutex::new(""),
-            gates,
+            held_replies,
             arrivals: AtomicU64::new(0),
-            called_at: AtomicU64::new(0),
+            wake_at: AtomicU64::new(0),
             synced: Notify::new(),
-            desk: OnceLock::new(),
-            numbers: info::Numbers::default(),
+            writer_handle: OnceLock::new(),
+            stats: info::AofStats::default(),
             rewrites: Mutex::default(),
             flush_sleep_us: AtomicU64::new(0),
         }
@@ -164,7 +164,7 @@ impl Aof {
     fn fail(&self, error: &std::io::Error) {
         *self.refusal.lock() = refusal_text(error);
         self.has_failed.store(true, Ordering::SeqCst);
-        self.gates.open();
+        self.held_replies.wake_all();
     }
 
     fn recover(&self) {
@@ -174,38 +174,38 @@ impl Aof {
     }
 
     /// Queues a task for the writer thread, starting the thread if needed.
-    fn order(&self, node: &Arc<Node>, order: impl FnOnce(&mut Writer) + Send + 'static) {
-        let desk = self.desk.get_or_init(|| Desk::start(node));
-        desk.orders.lock().push(Box::new(order));
-        desk.waker.wake_by_ref();
+    fn submit(&self, node: &Arc<Node>, task: impl FnOnce(&mut Writer) + Send + 'static) {
+        let writer_handle = self.writer_handle.get_or_init(|| WriterHandle::start(node));
+        writer_handle.tasks.lock().push(Box::new(task));
+        writer_handle.waker.wake_by_ref();
     }
 
     /// Runs a task on the writer thread and awaits its result. Fails if the thread has exited.
-    async fn ask<R: Send + 'static>(
+    async fn call_writer<R: Send + 'static>(
         &self,
         node: &Arc<Node>,
-        question: impl FnOnce(&mut Writer) -> R + Send + 'static,
+        task: impl FnOnce(&mut Writer) -> R + Send + 'static,
     ) -> anyhow::Result<R> {
         let (sender, receiver) = oneshot::channel();
-        self.order(node, move |writer| {
+        self.submit(node, move |writer| {
             // The caller may have stopped waiting.
-            let _unwanted = sender.send(question(writer));
+            let _sent = sender.send(task(writer));
         });
         receiver.await.map_err(|_| anyhow::anyhow!("the AOF writer thread has exited"))
     }
 
     /// Whether fsyncs are suspended during a rewrite (`no-appendfsync-on-rewrite`).
-    fn is_held_off(&self, settings: &Settings) -> bool {
+    fn is_fsync_suspended(&self, settings: &Settings) -> bool {
         settings.no_appendfsync_on_rewrite && self.is_rewriting()
     }
 
     /// Holds replies while the disk cannot keep up. Called a few times a second.
-    fn watch(&self, node: &Node) {
+    fn apply_backpressure(&self, node: &Node) {
         if self.phase() != Phase::On || self.has_failed.load(Ordering::Relaxed) {
             return;
         }
         let settings = node.live.load().settings.clone();
-        let policy = SyncPolicy::from_word(settings.appendfsync);
+        let policy = SyncPolicy::from_setting(settings.appendfsync);
         if policy == SyncPolicy::Always {
             return;
         }
@@ -215,27 +215,27 @@ impl Aof {
         let is_stuck = policy == SyncPolicy::EverySecond
             && since > 0
             && waited > 1000 + SYNC_MS_MAX
-            && !self.is_held_off(&settings);
+            && !self.is_fsync_suspended(&settings);
         if is_stuck {
-            if self.released.load(Ordering::Relaxed) == ALL {
+            if self.released.load(Ordering::Relaxed) == RELEASE_ALL {
                 tracing::warn!(
                     "Asynchronous AOF fsync is taking too long (disk is busy?). Writes wait for it."
                 );
-                self.numbers.delayed_syncs.fetch_add(1, Ordering::Relaxed);
+                self.stats.delayed_syncs.fetch_add(1, Ordering::Relaxed);
             }
             self.release_to(self.durable.load(Ordering::Relaxed));
         } else if node.replication.offset().0.saturating_sub(written) > LAG_BYTES_MAX {
             self.release_to(written);
         } else {
-            self.release_to(ALL);
+            self.release_to(RELEASE_ALL);
         }
     }
 }
 
-impl Desk {
-    fn start(node: &Arc<Node>) -> Desk {
+impl WriterHandle {
+    fn start(node: &Arc<Node>) -> WriterHandle {
         let (thread, waker) = writer::start(node);
-        Desk { orders: Mutex::default(), thread: Mutex::new(thread), waker }
+        WriterHandle { tasks: Mutex::default(), thread: Mutex::new(thread), waker }
     }
 }
 
@@ -244,7 +244,7 @@ impl Desk {
 pub(crate) async fn flush(node: &Arc<Node>) -> bool {
     let at = node.replication.offset();
     node.aof.phase() == Phase::On
-        && node.aof.ask(node, move |writer| writer.flush(at)).await.unwrap_or(false)
+        && node.aof.call_writer(node, move |writer| writer.flush(at)).await.unwrap_or(false)
 }
 
 /// The data's shard and epoch, if sentinels manage the node. Only then does the AOF track its
@@ -266,16 +266,16 @@ fn names(settings: &Settings) -> FileNames {
 ///
 /// # Errors
 /// When the disk fails.
-pub(crate) fn remove_remains(settings: &Settings) -> std::io::Result<()> {
+pub(crate) fn remove_temp_files(settings: &Settings) -> std::io::Result<()> {
     let folder = folder(settings);
-    match snapshot::remove_remains(&folder, settings.port) {
+    match snapshot::remove_temp_files(&folder, settings.port) {
         // No AOF has been created yet.
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
         removed => removed?,
     }
     let names = names(settings);
-    let mut remains = folder.names()?.into_iter().filter(|name| names.is_temporary(name));
-    remains.try_for_each(|name| folder.remove(&name))
+    let mut leftovers = folder.names()?.into_iter().filter(|name| names.is_temporary(name));
+    leftovers.try_for_each(|name| folder.remove(&name))
 }
 
 /// Opens the AOF's manifest, creating the directory if needed.
@@ -288,24 +288,24 @@ fn open_journal(settings: &Settings) -> anyhow::Result<Journal> {
 }
 
 /// Whether shutdown is allowed. It is refused while the data may exist only in memory.
-pub(crate) fn may_end(node: &Node, wish: Wish) -> bool {
+pub(crate) fn may_shut_down(node: &Node, request: ShutdownOptions) -> bool {
     if node.aof.phase() != Phase::Starting || node.replication.is_following() {
         return true;
     }
-    if wish.force {
+    if request.force {
         tracing::warn!("Writing initial AOF. Exit anyway.");
     } else {
         tracing::warn!("Writing initial AOF, can't exit.");
     }
-    wish.force
+    request.force
 }
 
 /// Flushes and closes the AOF, and joins the writer thread.
 pub(crate) fn finish(node: &Arc<Node>) {
-    let Some(desk) = node.aof.desk.get() else { return };
+    let Some(writer_handle) = node.aof.writer_handle.get() else { return };
     let at = node.replication.offset();
-    node.aof.order(node, move |writer| writer.end(at));
-    if let Some(thread) = desk.thread.lock().take()
+    node.aof.submit(node, move |writer| writer.end(at));
+    if let Some(thread) = writer_handle.thread.lock().take()
         && thread.join().is_err()
     {
         tracing::error!("the AOF writer thread panicked");
@@ -315,16 +315,16 @@ pub(crate) fn finish(node: &Arc<Node>) {
 /// Applies changed settings.
 pub(crate) fn on_settings(node: &Arc<Node>) {
     let settings = node.live.load().settings.clone();
-    let always = SyncPolicy::from_word(settings.appendfsync) == SyncPolicy::Always;
-    if always && node.aof.phase() == Phase::On && !node.aof.is_held_off(&settings) {
+    let always = SyncPolicy::from_setting(settings.appendfsync) == SyncPolicy::Always;
+    if always && node.aof.phase() == Phase::On && !node.aof.is_fsync_suspended(&settings) {
         // The new policy applies to every reply after this change.
         node.aof.release_to(node.aof.durable.load(Ordering::SeqCst));
     }
     match (settings.appendonly, node.aof.phase()) {
-        (true, Phase::Off) => rewrite::begin_log(node),
-        (false, Phase::Starting | Phase::On) => rewrite::end_log(node),
+        (true, Phase::Off) => rewrite::enable(node),
+        (false, Phase::Starting | Phase::On) => rewrite::disable(node),
         // The fsync policy or the retention of old files may have changed.
-        _ if node.aof.desk.get().is_some() => rewrite::collect(node),
+        _ if node.aof.writer_handle.get().is_some() => rewrite::collect(node),
         _ => {}
     }
 }
@@ -333,7 +333,7 @@ pub(crate) fn on_settings(node: &Arc<Node>) {
 /// errors.
 fn refusal_text(error: &std::io::Error) -> &'static str {
     static KNOWN: Mutex<Vec<&'static str>> = Mutex::new(Vec::new());
-    let text = format!("MISCONF Errors writing to the AOF file: {}", system_text(error));
+    let text = format!("MISCONF Errors writing to the AOF file: {}", os_error_text(error));
     let mut known = KNOWN.lock();
     match known.iter().find(|other| **other == text) {
         Some(known) => known,
@@ -346,7 +346,7 @@ fn refusal_text(error: &std::io::Error) -> &'static str {
 }
 
 /// The OS error message without the error number.
-fn system_text(error: &std::io::Error) -> String {
+fn os_error_text(error: &std::io::Error) -> String {
     let text = error.to_string();
     text.split(" (os error").next().unwrap_or_default().to_owned()
 }

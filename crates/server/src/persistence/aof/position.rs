@@ -36,13 +36,13 @@ fn parse_mark(mark: &[u8], db: u16) -> Option<StreamAux> {
 
 /// Tracks the stream position while a file is read.
 #[derive(Debug, Default, Clone, Copy)]
-pub(super) struct Tracker {
+pub(super) struct PositionTracker {
     position: Option<StreamAux>,
     /// Whether commands advance it.
     counts: bool,
 }
 
-impl Tracker {
+impl PositionTracker {
     /// Processes the next unit of the file.
     pub(super) fn on_unit(&mut self, unit: &Unit<'_>) {
         let bytes = unit.bytes();
@@ -53,7 +53,7 @@ impl Tracker {
             || bytes.starts_with(PREFIX.as_bytes())
             || bytes.starts_with(EPOCH.as_bytes())
         {
-            *self = Tracker { position: position_of(bytes), counts: false };
+            *self = PositionTracker { position: position_of(bytes), counts: false };
         } else if let Some(position) = self.position.as_mut().filter(|_| !bytes.starts_with(b"#")) {
             position.offset.0 = position.offset.0.saturating_add(bytes.len() as u64);
             position.db = Some(unit.db);
@@ -72,7 +72,7 @@ impl Tracker {
 
     /// Combines this with the next file's tracker. A file left by a failed rewrite holds only its
     /// header, which is older than the end of the previous file.
-    pub(super) fn then(self, next: Tracker) -> Tracker {
+    pub(super) fn then(self, next: PositionTracker) -> PositionTracker {
         let is_older =
             self.position.zip(next.position).is_some_and(|(own, next)| next.offset < own.offset);
         if is_older && self.counts { self } else { next }
@@ -111,7 +111,7 @@ mod tests {
     use slotward_types::ReplId;
 
     #[test]
-    fn a_position_reads_back() {
+    fn position_round_trips() {
         for db in [None, Some(3)] {
             let point = StreamPoint { id: ReplId::from_bytes([7; 20]), offset: ReplOffset(99), db };
             let read = position_of(line_of(&point).as_bytes()).expect("it is one");

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use slotward_types::ReplOffset;
 
 use super::Aof;
-use crate::execution::conn::End;
+use crate::execution::conn::CloseReason;
 use crate::execution::worker::Worker;
 use crate::node::Node;
 
@@ -22,8 +22,8 @@ impl Aof {
     }
 
     /// Sets the arrival count at which to wake the writer.
-    pub(super) fn call_at(&self, arrivals: u64) {
-        self.called_at.store(arrivals, Ordering::SeqCst);
+    pub(super) fn wake_writer_at(&self, arrivals: u64) {
+        self.wake_at.store(arrivals, Ordering::SeqCst);
     }
 
     /// Waits until the replies produced so far may be sent.
@@ -35,19 +35,21 @@ impl Aof {
         &self,
         worker: &Worker,
         last_write: ReplOffset,
-    ) -> Result<(), End> {
+    ) -> Result<(), CloseReason> {
         let node = &worker.node;
         let reply_offset = node.replication.offset().0;
         if self.verdict(node, reply_offset, last_write.0).is_none() {
             self.on_arrival();
         }
-        node.gates.pass(&worker.held, || self.verdict(node, reply_offset, last_write.0)).await
+        node.held_replies
+            .wait_for(&worker.held, || self.verdict(node, reply_offset, last_write.0))
+            .await
     }
 
     fn on_arrival(&self) {
         let arrivals = self.arrivals.fetch_add(1, Ordering::SeqCst) + 1;
-        if arrivals == self.called_at.load(Ordering::SeqCst)
-            && let Some(desk) = self.desk.get()
+        if arrivals == self.wake_at.load(Ordering::SeqCst)
+            && let Some(desk) = self.writer_handle.get()
         {
             desk.waker.wake_by_ref();
         }
@@ -56,13 +58,18 @@ impl Aof {
     /// Releases replies that depend on the log up to `offset`.
     pub(super) fn release_to(&self, offset: u64) {
         if self.released.swap(offset, Ordering::SeqCst) != offset {
-            self.gates.open();
+            self.held_replies.wake_all();
         }
     }
 
     /// Whether replies that depend on the log up to `reply_offset` may be sent; `None` if
     /// undecided. `written` is the end offset of the connection's last write.
-    fn verdict(&self, node: &Node, reply_offset: u64, written: u64) -> Option<Result<(), End>> {
+    fn verdict(
+        &self,
+        node: &Node,
+        reply_offset: u64,
+        written: u64,
+    ) -> Option<Result<(), CloseReason>> {
         if self.released.load(Ordering::SeqCst) >= reply_offset {
             return Some(Ok(()));
         }
@@ -75,6 +82,6 @@ impl Aof {
         }
         // No reply is correct for a write of unknown durability.
         let is_known = written <= self.durable.load(Ordering::SeqCst);
-        Some(if is_known { Ok(()) } else { Err(End::Dropped) })
+        Some(if is_known { Ok(()) } else { Err(CloseReason::Dropped) })
     }
 }

@@ -9,26 +9,26 @@ use std::time::Instant;
 
 use slotward_config::Settings;
 use slotward_persistence::Disk;
-use slotward_persistence::aof::{BaseFormat, GrowthLimits, Part, Retries, Retry};
+use slotward_persistence::aof::{AofPart, BaseFormat, GrowthLimits, Retry, RewriteBackoff};
 use slotward_types::Millis;
 use tokio::sync::oneshot;
 
 use super::{Aof, Phase, commands_base, folder};
 use crate::node::Node;
-use crate::persistence::snapshot::{Progress, Target, begin_save};
+use crate::persistence::snapshot::{Progress, SaveTarget, begin_save};
 use crate::platform::clock;
 use crate::platform::random::random_id;
 
 /// Initial and maximum retry delay after failing to start the AOF.
-const AGAIN_MS: (u64, u64) = (1000, 60_000);
+const RETRY_DELAY_MS: (u64, u64) = (1000, 60_000);
 
 /// The effect of a rewrite on the AOF.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum RewriteKind {
     /// The AOF continues in a new increment.
     Continue,
     /// The AOF starts from this snapshot, because it was missing or unreliable.
-    Anew,
+    Restart,
     /// The AOF is off: only a base is written.
     BaseOnly,
 }
@@ -40,10 +40,10 @@ pub(super) struct Rewrites {
     /// A rewrite was requested but could not start immediately.
     is_scheduled: bool,
     /// The AOF must be restarted from scratch.
-    wants_anew: bool,
-    anew_at: Millis,
-    anew_delay_ms: u64,
-    retries: Retries,
+    needs_restart: bool,
+    restart_at: Millis,
+    restart_delay_ms: u64,
+    retries: RewriteBackoff,
     /// Number of rewrites started.
     pub(super) count: u64,
     /// Whether the last rewrite failed.
@@ -66,7 +66,7 @@ impl Rewrites {
 
     /// Whether a rewrite is waiting to start.
     pub(super) fn is_scheduled(&self) -> bool {
-        self.is_scheduled || (self.wants_anew && self.running.is_none())
+        self.is_scheduled || (self.needs_restart && self.running.is_none())
     }
 
     /// Number of consecutive failures.
@@ -75,13 +75,13 @@ impl Rewrites {
     }
 
     /// The kind of rewrite due now, if any.
-    fn due(&mut self, aof: &Aof, settings: &Settings) -> Option<Kind> {
+    fn due(&mut self, aof: &Aof, settings: &Settings) -> Option<RewriteKind> {
         if self.running.is_some() {
             return None;
         }
         let now = clock::boot_now();
-        if self.wants_anew && settings.appendonly {
-            return (now >= self.anew_at).then_some(Kind::Anew);
+        if self.needs_restart && settings.appendonly {
+            return (now >= self.restart_at).then_some(RewriteKind::Restart);
         }
         if std::mem::take(&mut self.is_scheduled) {
             return Some(kind_in(aof.phase()));
@@ -90,15 +90,15 @@ impl Rewrites {
             percentage: settings.auto_aof_rewrite_percentage,
             bytes_min: settings.auto_aof_rewrite_min_size,
         };
-        let (bytes, before) = aof.numbers.sizes();
+        let (bytes, before) = aof.stats.sizes();
         if aof.phase() != Phase::On || !limits.are_exceeded(bytes, before) {
             return None;
         }
-        match self.retries.ask(now) {
+        match self.retries.check(now) {
             Retry::Allowed => {
                 let growth = bytes.saturating_sub(before) * 100 / before.max(1);
                 tracing::info!("Starting automatic rewriting of AOF on {growth}% growth");
-                Some(Kind::Continue)
+                Some(RewriteKind::Continue)
             }
             Retry::TooEarly => None,
             Retry::Delayed { minutes } => {
@@ -112,11 +112,11 @@ impl Rewrites {
     }
 }
 
-fn kind_in(phase: Phase) -> Kind {
+fn kind_in(phase: Phase) -> RewriteKind {
     match phase {
-        Phase::On => Kind::Continue,
-        Phase::Starting => Kind::Anew,
-        Phase::Off => Kind::BaseOnly,
+        Phase::On => RewriteKind::Continue,
+        Phase::Starting => RewriteKind::Restart,
+        Phase::Off => RewriteKind::BaseOnly,
     }
 }
 
@@ -127,18 +127,18 @@ impl Aof {
     }
 
     /// Schedules a restart of the AOF from scratch.
-    pub(super) fn want_anew(&self) {
-        self.rewrites.lock().wants_anew = true;
+    pub(super) fn schedule_restart(&self) {
+        self.rewrites.lock().needs_restart = true;
     }
 }
 
 /// Updates backpressure and starts any due rewrite. Called a few times a second.
 pub(crate) fn tick(node: &Arc<Node>) {
     let aof = &node.aof;
-    if aof.desk.get().is_none() {
+    if aof.writer_handle.get().is_none() {
         return;
     }
-    aof.watch(node);
+    aof.apply_backpressure(node);
     let settings = node.live.load().settings.clone();
     let due = aof.rewrites.lock().due(aof, &settings);
     if let Some(kind) = due {
@@ -147,27 +147,27 @@ pub(crate) fn tick(node: &Arc<Node>) {
 }
 
 /// Starts a requested rewrite. Returns `false` if one is in progress.
-pub(super) fn ask(node: &Arc<Node>) -> bool {
+pub(super) fn request(node: &Arc<Node>) -> bool {
     let kind = kind_in(node.aof.phase());
-    node.aof.rewrites.lock().retries = Retries::default();
+    node.aof.rewrites.lock().retries = RewriteBackoff::default();
     begin(node, kind).is_some()
 }
 
 /// Handles `appendonly` changing to `yes`.
-pub(super) fn begin_log(node: &Arc<Node>) {
+pub(super) fn enable(node: &Arc<Node>) {
     node.aof.set_phase(Phase::Starting);
-    if begin(node, Kind::Anew).is_none() {
+    if begin(node, RewriteKind::Restart).is_none() {
         tracing::info!(
             "AOF was enabled but there is already a rewrite in the background: it begins after that"
         );
-        node.aof.want_anew();
+        node.aof.schedule_restart();
     }
 }
 
 /// Handles `appendonly` changing to `no`.
-pub(super) fn end_log(node: &Arc<Node>) {
+pub(super) fn disable(node: &Arc<Node>) {
     let mut rewrites = node.aof.rewrites.lock();
-    rewrites.wants_anew = false;
+    rewrites.needs_restart = false;
     rewrites.is_scheduled = false;
     if let Some(running) = &rewrites.running {
         tracing::info!("Killing running AOF rewrite child: the AOF was turned off");
@@ -176,11 +176,11 @@ pub(super) fn end_log(node: &Arc<Node>) {
     drop(rewrites);
     node.aof.set_phase(Phase::Off);
     let at = node.replication.offset();
-    node.aof.order(node, move |writer| writer.end_log(at));
+    node.aof.submit(node, move |writer| writer.disable(at));
 }
 
 /// Starts a rewrite and returns a receiver for its success, or `None` if one is in progress.
-pub(super) fn begin(node: &Arc<Node>, kind: Kind) -> Option<oneshot::Receiver<bool>> {
+pub(super) fn begin(node: &Arc<Node>, kind: RewriteKind) -> Option<oneshot::Receiver<bool>> {
     let progress = Arc::<Progress>::default();
     {
         let mut rewrites = node.aof.rewrites.lock();
@@ -189,13 +189,13 @@ pub(super) fn begin(node: &Arc<Node>, kind: Kind) -> Option<oneshot::Receiver<bo
         }
         rewrites.running = Some(Running { since: Instant::now(), progress: progress.clone() });
         rewrites.is_scheduled = false;
-        rewrites.wants_anew &= kind != Kind::Anew;
+        rewrites.needs_restart &= kind != RewriteKind::Restart;
         rewrites.count += 1;
     }
-    let (tell, ended) = oneshot::channel();
-    let node_there = node.clone();
+    let (result_tx, ended) = oneshot::channel();
+    let task_node = node.clone();
     node.spawn_on_applier(move |_| async move {
-        let node = node_there;
+        let node = task_node;
         let outcome = rewrite(&node, kind, progress).await;
         if let Err(error) = &outcome {
             tracing::warn!("Background AOF rewrite terminated with error: {error:#}");
@@ -204,36 +204,40 @@ pub(super) fn begin(node: &Arc<Node>, kind: Kind) -> Option<oneshot::Receiver<bo
         }
         on_end(&node, kind, outcome.is_ok());
         // Most callers drop the receiver.
-        let _unwanted = tell.send(outcome.is_ok());
+        let _sent = result_tx.send(outcome.is_ok());
     });
     Some(ended)
 }
 
-fn on_end(node: &Arc<Node>, kind: Kind, succeeded: bool) {
+fn on_end(node: &Arc<Node>, kind: RewriteKind, succeeded: bool) {
     let is_wanted = node.live.load().settings.appendonly;
     let mut rewrites = node.aof.rewrites.lock();
     let running = rewrites.running.take();
     rewrites.last_seconds = running.map(|running| running.since.elapsed().as_secs());
     rewrites.has_failed = !succeeded;
     rewrites.retries.on_end(succeeded);
-    if kind != Kind::Anew {
+    if kind != RewriteKind::Restart {
         return;
     }
     if succeeded {
-        rewrites.anew_delay_ms = 0;
+        rewrites.restart_delay_ms = 0;
     } else if is_wanted {
-        let delay = (rewrites.anew_delay_ms * 2).clamp(AGAIN_MS.0, AGAIN_MS.1);
-        rewrites.anew_delay_ms = delay;
-        rewrites.anew_at = Millis(clock::boot_now().0 + delay);
-        rewrites.wants_anew = true;
+        let delay = (rewrites.restart_delay_ms * 2).clamp(RETRY_DELAY_MS.0, RETRY_DELAY_MS.1);
+        rewrites.restart_delay_ms = delay;
+        rewrites.restart_at = Millis(clock::boot_now().0 + delay);
+        rewrites.needs_restart = true;
     }
 }
 
-async fn rewrite(node: &Arc<Node>, kind: Kind, progress: Arc<Progress>) -> anyhow::Result<()> {
+async fn rewrite(
+    node: &Arc<Node>,
+    kind: RewriteKind,
+    progress: Arc<Progress>,
+) -> anyhow::Result<()> {
     let aof = &node.aof;
     let outcome = write_and_install(node, kind, progress).await;
-    if outcome.is_err() && kind == Kind::Anew {
-        aof.ask(node, |writer| writer.abandon()).await?;
+    if outcome.is_err() && kind == RewriteKind::Restart {
+        aof.call_writer(node, |writer| writer.abandon()).await?;
     }
     remove(node, outcome?).await
 }
@@ -241,23 +245,24 @@ async fn rewrite(node: &Arc<Node>, kind: Kind, progress: Arc<Progress>) -> anyho
 /// Writes and installs a base. Returns the obsolete files.
 async fn write_and_install(
     node: &Arc<Node>,
-    kind: Kind,
+    kind: RewriteKind,
     progress: Arc<Progress>,
-) -> anyhow::Result<Vec<Part>> {
+) -> anyhow::Result<Vec<AofPart>> {
     let aof = &node.aof;
     let settings = node.live.load().settings.clone();
     let format = if settings.aof_use_rdb_preamble { BaseFormat::Rdb } else { BaseFormat::Commands };
-    let base =
-        aof.ask(node, move |w| w.journal().map(|journal| journal.next_base(format))).await??;
+    let base = aof
+        .call_writer(node, move |w| w.journal().map(|journal| journal.next_base(format)))
+        .await??;
     let disk: Arc<dyn Disk> = Arc::new(folder(&settings));
     let name = match format {
         BaseFormat::Rdb => base.name.clone(),
         BaseFormat::Commands => format!("temp-{}.rdb", base.name),
     };
-    let target = Target { disk: disk.clone(), name: name.clone(), is_log_base: true, progress };
+    let target = SaveTarget { disk: disk.clone(), name: name.clone(), is_log_base: true, progress };
     let new_id = random_id();
-    let (tell, switched) = oneshot::channel();
-    let saving = begin_save(node, target, || switch(node, kind, new_id, tell)).await?;
+    let (result_tx, switched) = oneshot::channel();
+    let saving = begin_save(node, target, || switch(node, kind, new_id, result_tx)).await?;
     let from = switched.await??;
     tracing::info!("Background append only file rewriting started");
     let mut bytes = saving.running.finish().await?;
@@ -266,43 +271,42 @@ async fn write_and_install(
         let written = move || commands_base::write(&disk, &name, &base, &live);
         bytes = tokio::task::spawn_blocking(written).await??;
     }
-    aof.ask(node, move |writer| writer.install(base, bytes, from)).await?
+    aof.call_writer(node, move |writer| writer.install(base, bytes, from)).await?
 }
 
 /// Switches the AOF to a new file at the current offset. Runs inside the worker barrier.
 fn switch(
     node: &Arc<Node>,
-    kind: Kind,
+    kind: RewriteKind,
     new_id: slotward_types::ReplId,
-    tell: oneshot::Sender<anyhow::Result<Option<u64>>>,
+    result_tx: oneshot::Sender<anyhow::Result<Option<u64>>>,
 ) {
     let history = super::managed_history(node);
     // A dropped receiver means that the snapshot failed, which is reported elsewhere.
     match kind {
-        Kind::Continue => {
+        RewriteKind::Continue => {
             let point = node.replication.mark_end();
-            node.aof.order(node, move |writer| {
-                let _unwanted = tell.send(writer.begin_increment(&point, history).map(Some));
+            node.aof.submit(node, move |writer| {
+                let _sent = result_tx.send(writer.begin_increment(&point, history).map(Some));
             });
         }
-        Kind::Anew => {
-            let (reader, point) = node.replication.read_on(new_id);
-            node.aof.order(node, move |writer| {
-                let _unwanted =
-                    tell.send(writer.begin_anew(reader, &point, history).map(|()| None));
+        RewriteKind::Restart => {
+            let (reader, point) = node.replication.attach_reader(new_id);
+            node.aof.submit(node, move |writer| {
+                let _sent = result_tx.send(writer.restart(reader, &point, history).map(|()| None));
             });
         }
-        Kind::BaseOnly => _ = tell.send(Ok(None)),
+        RewriteKind::BaseOnly => _ = result_tx.send(Ok(None)),
     }
 }
 
 /// Removes obsolete AOF files, then drops them from the manifest.
-async fn remove(node: &Arc<Node>, parts: Vec<Part>) -> anyhow::Result<()> {
+async fn remove(node: &Arc<Node>, parts: Vec<AofPart>) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
     if parts.is_empty() || settings.aof_disable_auto_gc {
         return Ok(());
     }
-    let parts = tokio::task::spawn_blocking(move || -> io::Result<Vec<Part>> {
+    let parts = tokio::task::spawn_blocking(move || -> io::Result<Vec<AofPart>> {
         let disk = folder(&settings);
         for part in &parts {
             tracing::info!("Removing the history file {} in the background", part.name);
@@ -314,16 +318,19 @@ async fn remove(node: &Arc<Node>, parts: Vec<Part>) -> anyhow::Result<()> {
         Ok(parts)
     })
     .await??;
-    node.aof.ask(node, move |w| w.journal()?.forget(&parts).map_err(Into::into)).await?
+    node.aof.call_writer(node, move |w| w.journal()?.forget(&parts).map_err(Into::into)).await?
 }
 
 /// Removes obsolete files, in case `aof-disable-auto-gc` was turned off.
 pub(super) fn collect(node: &Arc<Node>) {
-    let there = node.clone();
+    let task_node = node.clone();
     node.spawn_on_applier(move |_| async move {
-        let parts = there.aof.ask(&there, |w| w.journal().map(|j| j.removable().to_vec())).await;
+        let parts = task_node
+            .aof
+            .call_writer(&task_node, |w| w.journal().map(|j| j.removable().to_vec()))
+            .await;
         if let Ok(Ok(parts)) = parts
-            && let Err(error) = remove(&there, parts).await
+            && let Err(error) = remove(&task_node, parts).await
         {
             tracing::warn!("cannot remove old files of the AOF: {error:#}");
         }

@@ -7,7 +7,7 @@ use slotward_persistence::aof::CommandFile;
 use slotward_replication::Unit;
 use slotward_types::ReplOffset;
 
-use super::position::Tracker;
+use super::position::PositionTracker;
 use super::{folder, open_journal};
 use crate::node::Node;
 
@@ -17,7 +17,7 @@ pub(crate) fn read_tail(
     node: &Node,
     from: ReplOffset,
     end: ReplOffset,
-    mut take: impl FnMut(&Unit<'_>) -> io::Result<()>,
+    mut visit: impl FnMut(&Unit<'_>) -> io::Result<()>,
 ) -> anyhow::Result<bool> {
     let settings = node.live.load().settings.clone();
     let (disk, mut has_begun) = (folder(&settings), false);
@@ -25,13 +25,13 @@ pub(crate) fn read_tail(
         // A rewrite may have removed it.
         let Ok(source) = disk.open(&part.name) else { return Ok(false) };
         let mut file = CommandFile::new(source, 0, node.keyspace.databases())?;
-        let mut tracker = Tracker::default();
-        while file.read_on()? {
+        let mut tracker = PositionTracker::default();
+        while file.read_chunk()? {
             while let Some(unit) = file.parser().next_unit()? {
                 tracker.on_unit(&unit);
                 match tracker.position().map(|position| position.offset) {
                     Some(offset) if offset <= from => has_begun = true,
-                    Some(offset) if has_begun && offset <= end => take(&unit)?,
+                    Some(offset) if has_begun && offset <= end => visit(&unit)?,
                     _ if unit.commands().next().is_none() => {}
                     None if !has_begun => {}
                     _ => return Ok(false),

@@ -8,7 +8,7 @@ use std::thread::{JoinHandle, Thread};
 use std::time::Duration;
 
 use slotward_config::Settings;
-use slotward_persistence::aof::{Journal, Part, SyncPolicy};
+use slotward_persistence::aof::{AofPart, Journal, SyncPolicy};
 use slotward_replication::{LogReader, StreamPoint};
 use slotward_resp::encode_command;
 use slotward_topology::ShardId;
@@ -16,22 +16,22 @@ use slotward_types::{Epoch, Millis, ReplId, ReplOffset, UnixMillis};
 
 use super::group_commit::GroupCommit;
 use super::position::{NO_MARK, epoch_line, line_of, mark_line};
-use super::{ALL, LAG_BYTES_MAX, Phase, managed_history, open_journal, system_text};
+use super::{LAG_BYTES_MAX, Phase, RELEASE_ALL, managed_history, open_journal, os_error_text};
 use crate::node::Node;
 use crate::platform::clock;
-use crate::platform::threads::keep_to;
+use crate::platform::threads::pin_to_cpus;
 
 /// Interval between writes when no reply waits for them. A wakeup per command would cost more than
 /// the writes.
-const PACE: Duration = Duration::from_millis(2);
+const WRITE_INTERVAL: Duration = Duration::from_millis(2);
 /// Delay before retrying a failed write.
-const RETRY: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Interval between fsyncs under `everysec`.
 const SYNC_PERIOD_MS: u64 = 1000;
 /// Minimum interval between logged write errors.
-const COMPLAINT_PERIOD_MS: u64 = 30_000;
+const ERROR_LOG_INTERVAL_MS: u64 = 30_000;
 /// Buffer capacity retained after a write.
-const BUFFER_BYTES_KEPT: usize = 1 << 20;
+const RETAINED_CAPACITY: usize = 1 << 20;
 
 /// The writer thread's state.
 pub(super) struct Writer {
@@ -52,25 +52,25 @@ pub(super) struct Writer {
     /// that is current.
     counts: bool,
     marked: Option<(ReplId, ReplOffset)>,
-    stamps: Stamps,
-    complained_at: Option<Millis>,
+    stamps: Timestamps,
+    error_logged_at: Option<Millis>,
     waker: Waker,
     has_ended: bool,
 }
 
 /// Timestamp annotations (`aof-timestamp-enabled`).
 #[derive(Default)]
-struct Stamps {
+struct Timestamps {
     /// The last time the writer had caught up with the log. Unread commands are newer.
-    looked_at: Option<UnixMillis>,
+    caught_up_at: Option<UnixMillis>,
     /// The last second that was written.
     last: i64,
 }
 
-impl Stamps {
+impl Timestamps {
     /// The annotation to write before the next commands; empty if none is due.
     fn line(&mut self, now: UnixMillis) -> String {
-        let second = self.looked_at.unwrap_or(now).0 / 1000;
+        let second = self.caught_up_at.unwrap_or(now).0 / 1000;
         if second <= self.last {
             return String::new();
         }
@@ -92,7 +92,7 @@ impl Wake for Unpark {
 pub(super) fn start(node: &Arc<Node>) -> (Option<JoinHandle<()>>, Waker) {
     let node = node.clone();
     let thread = std::thread::Builder::new().name("aof".into()).spawn(move || {
-        keep_to(&node.live.load().settings.bio_cpulist);
+        pin_to_cpus(&node.live.load().settings.bio_cpulist);
         let waker = Waker::from(Arc::new(Unpark(std::thread::current())));
         Writer {
             node,
@@ -107,8 +107,8 @@ pub(super) fn start(node: &Arc<Node>) -> (Option<JoinHandle<()>>, Waker) {
             history: None,
             counts: false,
             marked: None,
-            stamps: Stamps::default(),
-            complained_at: None,
+            stamps: Timestamps::default(),
+            error_logged_at: None,
             waker,
             has_ended: false,
         }
@@ -148,9 +148,9 @@ impl Writer {
             // before any later bytes are read.
             let now = clock::unix_now();
             let end = self.node.replication.offset();
-            let desk = self.node.aof.desk.get();
-            let orders = desk.map(|desk| std::mem::take(&mut *desk.orders.lock()));
-            orders.into_iter().flatten().for_each(|order| order(&mut self));
+            let handle = self.node.aof.writer_handle.get();
+            let tasks = handle.map(|handle| std::mem::take(&mut *handle.tasks.lock()));
+            tasks.into_iter().flatten().for_each(|task| task(&mut self));
             if self.has_ended {
                 return;
             }
@@ -159,12 +159,12 @@ impl Writer {
             self.sync_if_due(&settings);
             // The settings may have changed during the I/O.
             self.publish(&self.node.live.load().settings);
-            self.rest(has_written, &settings);
+            self.park(has_written, &settings);
         }
     }
 
     fn policy(settings: &Settings) -> SyncPolicy {
-        SyncPolicy::from_word(settings.appendfsync)
+        SyncPolicy::from_setting(settings.appendfsync)
     }
 
     // --- writing
@@ -174,9 +174,9 @@ impl Writer {
         if self.pending.is_empty() && !self.read_to(end, now, settings) {
             return false;
         }
-        let nap = self.node.aof.flush_sleep_us.load(Ordering::Relaxed);
-        if nap > 0 {
-            std::thread::sleep(Duration::from_micros(nap));
+        let sleep_us = self.node.aof.flush_sleep_us.load(Ordering::Relaxed);
+        if sleep_us > 0 {
+            std::thread::sleep(Duration::from_micros(sleep_us));
         }
         let journal =
             self.journal.as_mut().expect("the journal is open while a reader is attached");
@@ -186,9 +186,9 @@ impl Writer {
             return false;
         }
         let ms = clock::boot_now().since(begun).0;
-        self.node.observe.note_latency(settings, "aof-write", ms);
+        self.node.observe.record_latency(settings, "aof-write", ms);
         self.pending.clear();
-        self.pending.shrink_to(BUFFER_BYTES_KEPT);
+        self.pending.shrink_to(RETAINED_CAPACITY);
         let aof = &self.node.aof;
         aof.written.store(self.pending_end.0, Ordering::Release);
         if !std::mem::replace(&mut self.has_unsynced, true) {
@@ -204,35 +204,35 @@ impl Writer {
     fn read_to(&mut self, end: ReplOffset, now: UnixMillis, settings: &Settings) -> bool {
         let Some(reader) = &mut self.reader else { return false };
         let from = reader.position();
-        let room = usize::try_from(end.0.saturating_sub(from.0)).unwrap_or(usize::MAX);
-        if settings.aof_timestamp_enabled && room > 0 {
+        let unread = usize::try_from(end.0.saturating_sub(from.0)).unwrap_or(usize::MAX);
+        if settings.aof_timestamp_enabled && unread > 0 {
             self.pending.extend_from_slice(self.stamps.line(now).as_bytes());
         }
         // Load these before the bytes: if the data set is replaced in between, the read fails.
         let (history, (id, _)) = (managed_history(&self.node), self.node.replication.data_plane());
-        let is_new_epoch = room > 0 && history != self.history;
+        let is_new_epoch = unread > 0 && history != self.history;
         if is_new_epoch {
             (self.history, self.marked) = (history, None);
             self.pending.extend(history.map(epoch_line).unwrap_or_default().bytes());
         }
-        if room > 0 && history.is_none() && std::mem::take(&mut self.counts) {
+        if unread > 0 && history.is_none() && std::mem::take(&mut self.counts) {
             self.pending.extend(NO_MARK.bytes());
         }
         let start = self.pending.len();
-        if reader.read(room, &mut self.pending).is_err() {
+        if reader.read(unread, &mut self.pending).is_err() {
             tracing::info!("the data set was replaced: restarting the AOF");
-            self.leave();
+            self.detach();
             self.node.aof.set_phase(Phase::Starting);
             return false;
         }
-        self.stamps.looked_at = settings.aof_timestamp_enabled.then_some(now);
+        self.stamps.caught_up_at = settings.aof_timestamp_enabled.then_some(now);
         self.pending_end = reader.position();
-        let id = Some(id).filter(|_| history.is_some() && room > 0);
+        let id = Some(id).filter(|_| history.is_some() && unread > 0);
         self.drop_signals(start, from, id);
         if let Some(id) = id {
             self.mark(start, (id, from), is_new_epoch);
         }
-        room > 0
+        unread > 0
     }
 
     /// Removes control commands. With an `id`, a position annotation follows each gap.
@@ -270,13 +270,13 @@ impl Writer {
 
     fn count_bytes(&self) {
         let bytes = self.journal.as_ref().map_or(0, Journal::increment_bytes);
-        self.node.aof.numbers.increment_bytes.store(bytes, Ordering::Relaxed);
+        self.node.aof.stats.increment_bytes.store(bytes, Ordering::Relaxed);
     }
 
     // --- syncing
 
     fn sync_if_due(&mut self, settings: &Settings) {
-        if !self.has_unsynced || self.node.aof.is_held_off(settings) {
+        if !self.has_unsynced || self.node.aof.is_fsync_suspended(settings) {
             return;
         }
         let since = clock::boot_now().since(self.last_sync).0;
@@ -304,7 +304,7 @@ impl Writer {
             // This fsync delays the next write, but not clients.
             _ => "aof-write-pending-fsync",
         };
-        self.node.observe.note_latency(settings, event, self.last_sync.since(begun).0);
+        self.node.observe.record_latency(settings, event, self.last_sync.since(begun).0);
         match synced {
             Ok(()) => {
                 self.on_synced();
@@ -338,10 +338,10 @@ impl Writer {
         let always = Self::policy(settings) == SyncPolicy::Always;
         // After a failure, replies to earlier writes are held until those are durable.
         let counts = aof.phase() == Phase::On || aof.refusal().is_some();
-        if always && counts && !self.node.aof.is_held_off(settings) {
+        if always && counts && !self.node.aof.is_fsync_suspended(settings) {
             aof.release_to(aof.durable.load(Ordering::Relaxed));
         } else if self.lag_bytes() <= LAG_BYTES_MAX {
-            aof.release_to(ALL);
+            aof.release_to(RELEASE_ALL);
         }
     }
 
@@ -353,13 +353,13 @@ impl Writer {
 
     fn on_error(&mut self, error: &io::Error) {
         let now = clock::boot_now();
-        if self.complained_at.is_none_or(|at| now.since(at).0 > COMPLAINT_PERIOD_MS) {
-            self.complained_at = Some(now);
+        if self.error_logged_at.is_none_or(|at| now.since(at).0 > ERROR_LOG_INTERVAL_MS) {
+            self.error_logged_at = Some(now);
             tracing::error!(
                 event = "disk-failed",
                 advice = "free space on this disk; writes are accepted again within a second",
                 "Error writing to the AOF file: {}",
-                system_text(error)
+                os_error_text(error)
             );
         }
         self.node.aof.fail(error);
@@ -372,31 +372,31 @@ impl Writer {
         // A master refuses writes, but a replica's stream continues and cannot be retained
         // indefinitely.
         if is_broken || self.lag_bytes() > LAG_BYTES_MAX {
-            self.leave();
+            self.detach();
         }
     }
 
     /// Detaches from the log and schedules a restart, whose snapshot covers the missed writes.
-    fn leave(&mut self) {
+    fn detach(&mut self) {
         self.reader = None;
         self.pending = Vec::new();
         self.has_unsynced = false;
         self.node.aof.unsynced_since.store(0, Ordering::Relaxed);
-        self.node.aof.want_anew();
+        self.node.aof.schedule_restart();
     }
 
     // --- idling
 
-    fn rest(&mut self, has_written: bool, settings: &Settings) {
+    fn park(&mut self, has_written: bool, settings: &Settings) {
         let policy = Self::policy(settings);
         if has_written {
             if policy != SyncPolicy::Always || self.is_provisional() {
-                std::thread::park_timeout(PACE);
+                std::thread::park_timeout(WRITE_INTERVAL);
             }
             return;
         }
         if !self.pending.is_empty() {
-            std::thread::park_timeout(RETRY);
+            std::thread::park_timeout(RETRY_DELAY);
             return;
         }
         if let Some(reader) = &self.reader
@@ -404,16 +404,16 @@ impl Writer {
         {
             return;
         }
-        let mut longest = None;
+        let mut timeout_ms = None;
         if self.has_unsynced && policy != SyncPolicy::Never {
             let since = clock::boot_now().since(self.last_sync).0;
-            longest = Some(SYNC_PERIOD_MS.saturating_sub(since).max(1));
+            timeout_ms = Some(SYNC_PERIOD_MS.saturating_sub(since).max(1));
         }
         if settings.aof_timestamp_enabled && self.reader.is_some() {
             let next = 1000 - clock::unix_now().0.rem_euclid(1000) as u64;
-            longest = Some(longest.map_or(next, |longest| longest.min(next)));
+            timeout_ms = Some(timeout_ms.map_or(next, |timeout_ms| timeout_ms.min(next)));
         }
-        match longest {
+        match timeout_ms {
             Some(millis) => std::thread::park_timeout(Duration::from_millis(millis)),
             None => std::thread::park(),
         }
@@ -447,32 +447,32 @@ impl Writer {
     }
 
     fn follow(&mut self, reader: LogReader) {
-        reader.insist();
+        reader.exempt_from_lag_limit();
         let aof = &self.node.aof;
         aof.written.store(reader.position().0, Ordering::Release);
         self.pending_end = reader.position();
         self.pending.clear();
         self.has_unsynced = false;
         self.reader = Some(reader);
-        self.stamps = Stamps::default();
+        self.stamps = Timestamps::default();
     }
 
     /// Marks the AOF as complete.
     fn on_complete(&mut self) {
         self.on_synced();
         self.node.aof.set_phase(Phase::On);
-        self.complained_at = None;
+        self.error_logged_at = None;
         self.node.aof.recover();
     }
 
     /// Starts a new AOF whose base is the snapshot that has just begun.
-    pub(super) fn begin_anew(
+    pub(super) fn restart(
         &mut self,
         reader: LogReader,
         point: &StreamPoint,
         history: Option<(ShardId, Epoch)>,
     ) -> anyhow::Result<()> {
-        self.journal()?.begin_anew(&head(point, history))?;
+        self.journal()?.begin_provisional(&head(point, history))?;
         self.on_head(point, history);
         self.follow(reader);
         self.node.aof.set_phase(Phase::Starting);
@@ -486,15 +486,15 @@ impl Writer {
         point: &StreamPoint,
         history: Option<(ShardId, Epoch)>,
     ) -> anyhow::Result<u64> {
-        let is_there = self.write_all_to(point.offset);
-        anyhow::ensure!(is_there, "the AOF cannot be written");
+        let is_written = self.write_all_to(point.offset);
+        anyhow::ensure!(is_written, "the AOF cannot be written");
         let journal =
             self.journal.as_mut().expect("the journal is open while a reader is attached");
         let bytes_before = journal.increment_bytes();
         match journal.begin_increment(&head(point, history)) {
             Ok(number) => {
                 self.on_head(point, history);
-                self.node.aof.numbers.other_bytes.fetch_add(bytes_before, Ordering::Relaxed);
+                self.node.aof.stats.other_bytes.fetch_add(bytes_before, Ordering::Relaxed);
                 self.stamps.last = 0;
                 self.on_synced();
                 self.count_bytes();
@@ -512,18 +512,18 @@ impl Writer {
     /// Installs a complete base. Returns the obsolete files.
     pub(super) fn install(
         &mut self,
-        base: Part,
+        base: AofPart,
         bytes: u64,
         from: Option<u64>,
-    ) -> anyhow::Result<Vec<Part>> {
+    ) -> anyhow::Result<Vec<AofPart>> {
         let journal = self.journal()?;
         let was_provisional = journal.is_provisional();
         journal.install_base(base, from)?;
         let removable = journal.removable().to_vec();
         let total = bytes + journal.increment_bytes();
-        let numbers = &self.node.aof.numbers;
-        numbers.other_bytes.store(bytes, Ordering::Relaxed);
-        numbers.base_bytes.store(total, Ordering::Relaxed);
+        let stats = &self.node.aof.stats;
+        stats.other_bytes.store(bytes, Ordering::Relaxed);
+        stats.base_bytes.store(total, Ordering::Relaxed);
         if was_provisional {
             self.on_complete();
         }
@@ -534,13 +534,13 @@ impl Writer {
     pub(super) fn abandon(&mut self) {
         if self.is_provisional() {
             tracing::info!("Removing the temp incr aof file in the background");
-            self.leave();
+            self.detach();
             self.close();
         }
     }
 
     /// Flushes up to this offset and closes the AOF, for `appendonly no`.
-    pub(super) fn end_log(&mut self, at: ReplOffset) {
+    pub(super) fn disable(&mut self, at: ReplOffset) {
         self.flush(at);
         self.reader = None;
         self.pending = Vec::new();
@@ -548,7 +548,7 @@ impl Writer {
         self.close();
         let aof = &self.node.aof;
         aof.recover();
-        aof.release_to(ALL);
+        aof.release_to(RELEASE_ALL);
         aof.synced.notify_waiters();
     }
 
@@ -564,8 +564,8 @@ impl Writer {
     fn write_all_to(&mut self, at: ReplOffset) -> bool {
         let settings = self.node.live.load().settings.clone();
         while self.write_to(at, clock::unix_now(), &settings) {}
-        let is_there = self.reader.as_ref().is_some_and(|reader| reader.position() >= at);
-        is_there && self.pending.is_empty()
+        let is_written = self.reader.as_ref().is_some_and(|reader| reader.position() >= at);
+        is_written && self.pending.is_empty()
     }
 
     /// Writes the log up to `at` and fsyncs it.

@@ -16,7 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use slotward_config::Settings;
 use slotward_keyspace::{DbIndex, EntryRef, SnapshotId, SnapshotSink, WalkCursor, WalkStep};
-use slotward_rdb::{Dialect, Form, LargeEntry, Preamble, Section, StreamAux, Writer};
+use slotward_rdb::{Dialect, LargeEntry, Preamble, RdbOptions, Section, StreamAux, Writer};
 use slotward_replication::StreamPoint;
 use slotward_topology::ShardId;
 use slotward_types::{Epoch, Slot, slot_of};
@@ -24,10 +24,10 @@ use slotward_types::{Epoch, Slot, slot_of};
 use crate::node::Node;
 use crate::platform::barrier::Participant;
 use crate::platform::clock;
-use crate::platform::threads::Courtesy;
+use crate::platform::threads::Yielder;
 pub(crate) use crate::services::pressure::Pressure;
 pub(crate) use save::{
-    SaveError, Saving, Target, begin_save, begin_save_of, remove_remains, temporary_name,
+    SaveError, SaveTarget, Saving, begin_save, begin_save_of, remove_temp_files, temporary_name,
 };
 
 /// Target size of an output chunk.
@@ -38,11 +38,11 @@ const WALK_ENTRIES: usize = 128;
 const WALK_ENTRIES_SLOWLY: usize = 8;
 /// Number of side buffers for entries encoded ahead of the walk; a writer takes the first unlocked
 /// one. Other snapshots' threads add a lot of data, and may be preempted while holding one.
-const PLACES_AHEAD: usize = 4;
+const SIDE_BUFFERS: usize = 4;
 /// Size at which a side buffer is rotated, since growing it stalls a writer.
-const PLACE_BYTES: usize = 64 << 10;
+const SIDE_BUFFER_BYTES: usize = 64 << 10;
 /// Maximum single sleep of a delayed walk. Bounds the cancellation latency.
-const NAP: Duration = Duration::from_millis(20);
+const SLEEP_MAX: Duration = Duration::from_millis(20);
 
 /// Progress counters of a snapshot.
 #[derive(Debug, Default)]
@@ -63,7 +63,7 @@ impl Progress {
     }
 
     /// The fraction done, from 0 to 1.
-    pub(crate) fn share(&self) -> f64 {
+    pub(crate) fn fraction_done(&self) -> f64 {
         let total = self.keys_total.load(Ordering::Relaxed).max(1);
         (self.keys.load(Ordering::Relaxed) as f64 / total as f64).min(1.0)
     }
@@ -75,19 +75,19 @@ impl Progress {
 }
 
 /// The slow part of snapshot setup, done before entering the barrier.
-pub(crate) struct Prepared {
+pub(crate) struct PreparedSnapshot {
     node: Arc<Node>,
     participant: Participant,
     preamble: Preamble,
-    form: Form,
+    form: RdbOptions,
     progress: Arc<Progress>,
     /// The slots to include, ascending; `None` for all.
     slots: Option<Arc<[Slot]>>,
 }
 
-impl Prepared {
+impl PreparedSnapshot {
     /// Prepares a snapshot with the current settings.
-    pub(crate) fn new(node: &Arc<Node>, progress: Arc<Progress>) -> Prepared {
+    pub(crate) fn new(node: &Arc<Node>, progress: Arc<Progress>) -> PreparedSnapshot {
         let live = node.live.load();
         let settings = &live.settings;
         let preamble = Preamble {
@@ -97,14 +97,14 @@ impl Prepared {
 
             ..Preamble::default()
         };
-        let form = Form {
+        let form = RdbOptions {
             compress: settings.rdbcompression,
             checksum: settings.rdbchecksum,
             dialect: dialect(settings),
-            ..Form::default()
+            ..RdbOptions::default()
         };
         let participant = node.barrier.participant();
-        Prepared { node: node.clone(), participant, preamble, form, progress, slots: None }
+        PreparedSnapshot { node: node.clone(), participant, preamble, form, progress, slots: None }
     }
 
     /// Sets the RDB dialect used for hashes with field TTLs.
@@ -114,7 +114,7 @@ impl Prepared {
 
     /// Marks the snapshot as an AOF base.
     pub(crate) fn set_log_base(&mut self) {
-        self.preamble.is_log_base = true;
+        self.preamble.is_aof_base = true;
     }
 
     /// Returns a complete RDB with no keys, optionally with functions. Call inside a barrier
@@ -133,12 +133,13 @@ impl Prepared {
         let keyspace = self.node.keyspace;
         self.preamble.stream =
             point.map(|point| StreamAux { id: point.id, offset: point.offset, db: point.db });
-        self.preamble.more = self.node.replication.history().map(history_aux).into_iter().collect();
-        self.form.field_ttls = keyspace.has_ending_fields();
+        self.preamble.extra_aux =
+            self.node.replication.history().map(history_aux).into_iter().collect();
+        self.form.field_ttls = keyspace.has_expiring_fields();
         let keys = (0..keyspace.databases()).map(|db| keyspace.dbsize(DbIndex(db))).sum();
         let progress = self.progress;
         progress.keys_total.store(keys, Ordering::Relaxed);
-        let section = || Section::new(Form { compress: false, ..self.form });
+        let section = || Section::new(RdbOptions { compress: false, ..self.form });
         let mut writer = Writer::new(&self.preamble, self.form);
         self.node.scripts.functions.load().texts().for_each(|text| writer.function(text));
         self.node.search.save(&mut writer);
@@ -166,8 +167,8 @@ fn history_aux((shard, epoch): (ShardId, Epoch)) -> (&'static str, String) {
 }
 
 /// Parses the shard and epoch from the auxiliary fields.
-pub(crate) fn history_of(more: &BTreeMap<String, String>) -> Option<(ShardId, Epoch)> {
-    let (shard, epoch) = more.get(HISTORY)?.split_once(' ')?;
+pub(crate) fn history_of(aux: &BTreeMap<String, String>) -> Option<(ShardId, Epoch)> {
+    let (shard, epoch) = aux.get(HISTORY)?.split_once(' ')?;
     Some((ShardId(shard.parse().ok()?), Epoch(epoch.parse().ok()?)))
 }
 
@@ -183,7 +184,7 @@ struct Sink {
     walked: Mutex<Section>,
     /// Side buffers for entries encoded ahead of the walk. Uncompressed, since the volume can be
     /// high.
-    ahead: [Mutex<Section>; PLACES_AHEAD],
+    ahead: [Mutex<Section>; SIDE_BUFFERS],
     /// Full side buffers awaiting output.
     full: Mutex<Vec<Section>>,
     /// Large values, frozen on delivery so that the walk can encode them without a slot lock.
@@ -199,7 +200,7 @@ impl SnapshotSink for Sink {
     fn group(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
         let mut walked = self.walked.lock();
         for entry in entries {
-            if !self.put_off(db, &entry) {
+            if !self.skip_or_defer(db, &entry) {
                 walked.entry(db, &entry);
             }
         }
@@ -210,12 +211,12 @@ impl SnapshotSink for Sink {
         let mut ahead = free.unwrap_or_else(|| self.ahead[0].lock());
         let before = ahead.len();
         for entry in entries {
-            if !self.put_off(db, &entry) {
+            if !self.skip_or_defer(db, &entry) {
                 ahead.entry(db, &entry);
             }
         }
         let more = (ahead.len() - before) as u64;
-        if ahead.len() >= PLACE_BYTES {
+        if ahead.len() >= SIDE_BUFFER_BYTES {
             self.full.lock().push(ahead.take());
         }
         self.progress.ahead_bytes.fetch_add(more, Ordering::Relaxed);
@@ -225,14 +226,14 @@ impl SnapshotSink for Sink {
 
 impl Drop for Sink {
     fn drop(&mut self) {
-        let (places, full) = (self.ahead.iter_mut().map(Mutex::get_mut), self.full.get_mut());
-        self.pressure.take(places.chain(full).map(|section| section.len() as u64).sum());
+        let (buffers, full) = (self.ahead.iter_mut().map(Mutex::get_mut), self.full.get_mut());
+        self.pressure.take(buffers.chain(full).map(|section| section.len() as u64).sum());
     }
 }
 
 impl Sink {
     /// Returns `true` if the entry is filtered out, or is large and was frozen for later.
-    fn put_off(&self, db: DbIndex, entry: &EntryRef<'_>) -> bool {
+    fn skip_or_defer(&self, db: DbIndex, entry: &EntryRef<'_>) -> bool {
         if self
             .slots
             .as_ref()
@@ -260,7 +261,7 @@ impl Sink {
 
     /// Queues the remaining side buffers for output. Call after deliveries have stopped.
     fn end_ahead(&self) {
-        let rest = self.ahead.iter().map(|place| place.lock().take());
+        let rest = self.ahead.iter().map(|buffer| buffer.lock().take());
         self.full.lock().extend(rest);
     }
 }
@@ -280,17 +281,14 @@ impl Snapshot {
     ///
     /// # Errors
     /// If `emit` fails or the snapshot is cancelled.
-    pub(crate) fn walk(
-        self,
-        mut hand_on: impl FnMut(Vec<u8>) -> io::Result<()>,
-    ) -> io::Result<u64> {
+    pub(crate) fn walk(self, mut emit: impl FnMut(Vec<u8>) -> io::Result<()>) -> io::Result<u64> {
         let mut cursor =
             self.sink.slots.clone().map_or_else(WalkCursor::default, WalkCursor::within);
-        let mut courtesy = Courtesy::new();
+        let mut yielder = Yielder::new();
         let mut bytes = 0;
-        let mut hand_on = |chunk: Vec<u8>| {
+        let mut emit = |chunk: Vec<u8>| {
             bytes += chunk.len() as u64;
-            hand_on(chunk)
+            emit(chunk)
         };
         loop {
             let delay_us = self.node.live.load().settings.rdb_key_save_delay;
@@ -301,53 +299,53 @@ impl Snapshot {
             };
             let large = std::mem::take(&mut *self.sink.large.lock());
             for entry in large {
-                self.sink.writer.lock().large(&entry, &mut hand_on)?;
+                self.sink.writer.lock().large(&entry, &mut emit)?;
             }
-            self.hand_on_chunks(&mut courtesy, &mut hand_on)?;
-            courtesy.after_walk(walked);
+            self.emit_chunks(&mut yielder, &mut emit)?;
+            yielder.after_walk(walked);
             let keys = self.sink.writer.lock().entries();
             let more = keys - self.progress.keys.swap(keys, Ordering::Relaxed);
             if delay_us > 0 {
-                self.dawdle(Duration::from_micros(delay_us as u64 * more));
+                self.sleep_save_delay(Duration::from_micros(delay_us as u64 * more));
             }
             if self.progress.is_stopped() {
                 return Err(io::Error::other("the snapshot was cancelled"));
             }
-            if walked == WalkStep::All {
+            if walked == WalkStep::Done {
                 break;
             }
         }
         // From here on nothing is delivered.
         self.node.keyspace.end_snapshot(self.id);
         self.sink.end_ahead();
-        self.hand_on_chunks(&mut courtesy, &mut hand_on)?;
+        self.emit_chunks(&mut yielder, &mut emit)?;
         self.progress.keys.store(self.sink.writer.lock().entries(), Ordering::Relaxed);
         let last = self.sink.writer.lock().finish();
-        hand_on(last)?;
+        emit(last)?;
         Ok(bytes)
     }
 
-    fn hand_on_chunks(
+    fn emit_chunks(
         &self,
-        courtesy: &mut Courtesy,
-        hand_on: &mut dyn FnMut(Vec<u8>) -> io::Result<()>,
+        yielder: &mut Yielder,
+        emit: &mut dyn FnMut(Vec<u8>) -> io::Result<()>,
     ) -> io::Result<()> {
         while let Some(chunk) = self.sink.next_chunk() {
-            hand_on(chunk)?;
-            courtesy.give_way();
+            emit(chunk)?;
+            yielder.maybe_yield();
         }
         Ok(())
     }
 
     /// Sleeps for `rdb-key-save-delay`. Interruptible, since there is no child process to kill.
-    fn dawdle(&self, mut left: Duration) {
+    fn sleep_save_delay(&self, mut left: Duration) {
         let is_wanted = || {
             self.node.live.load().settings.rdb_key_save_delay > 0 && !self.node.shutdown.has_begun()
         };
         while !left.is_zero() && !self.progress.is_stopped() && is_wanted() {
-            let nap = left.min(NAP);
-            std::thread::sleep(nap);
-            left -= nap;
+            let step = left.min(SLEEP_MAX);
+            std::thread::sleep(step);
+            left -= step;
         }
     }
 }

@@ -7,19 +7,19 @@ use std::sync::{Arc, mpsc};
 use slotward_persistence::{Disk, Replacement};
 use tokio::sync::oneshot;
 
-use super::{Prepared, Progress, Snapshot};
+use super::{PreparedSnapshot, Progress, Snapshot};
 use crate::node::Node;
-use crate::platform::threads::{Courtesy, keep_to, stand_back};
+use crate::platform::threads::{Yielder, lower_priority, pin_to_cpus};
 
 /// Chunks queued for the disk before the walk blocks.
 const CHUNKS_AHEAD: usize = 8;
 /// Bytes between incremental fsyncs, which keep the final one short.
 const SYNC_BYTES: usize = 32 << 20;
 /// Bytes per write call. Small, because the kernel may not preempt a write.
-const PIECE_BYTES: usize = 64 << 10;
+const WRITE_BYTES: usize = 64 << 10;
 
 /// The destination of a snapshot.
-pub(crate) struct Target {
+pub(crate) struct SaveTarget {
     /// The directory.
     pub(crate) disk: Arc<dyn Disk>,
     /// The file name. An existing file stays until the new one is complete and durable.
@@ -45,16 +45,16 @@ pub(crate) struct Saving<T> {
     /// The return value of `at_start`.
     pub(crate) at_start: T,
     /// The handle for awaiting the result.
-    pub(crate) running: Running,
+    pub(crate) running: SaveHandle,
 }
 
 /// Handle to a running save. Dropping it cancels the save.
-pub(crate) struct Running {
+pub(crate) struct SaveHandle {
     progress: Arc<Progress>,
     outcome: oneshot::Receiver<Result<u64, SaveError>>,
 }
 
-impl Running {
+impl SaveHandle {
     /// Waits for completion and returns the number of bytes written.
     pub(crate) async fn finish(mut self) -> Result<u64, SaveError> {
         let gone = || SaveError::Io(io::Error::other("the snapshot thread exited"));
@@ -62,7 +62,7 @@ impl Running {
     }
 }
 
-impl Drop for Running {
+impl Drop for SaveHandle {
     fn drop(&mut self) {
         self.progress.stop();
     }
@@ -72,7 +72,7 @@ impl Drop for Running {
 /// e.g. to record an offset or rotate the AOF. It must be quick.
 pub(crate) async fn begin_save<T>(
     node: &Arc<Node>,
-    target: Target,
+    target: SaveTarget,
     at_start: impl FnOnce() -> T,
 ) -> Result<Saving<T>, SaveError> {
     begin_save_of(node, target, None, at_start).await
@@ -81,12 +81,13 @@ pub(crate) async fn begin_save<T>(
 /// Like [`begin_save`], optionally limited to `slots` (ascending).
 pub(crate) async fn begin_save_of<T>(
     node: &Arc<Node>,
-    target: Target,
+    target: SaveTarget,
     slots: Option<Arc<[slotward_types::Slot]>>,
     at_start: impl FnOnce() -> T,
 ) -> Result<Saving<T>, SaveError> {
     let is_partial = slots.is_some();
-    let mut prepared = Prepared { slots, ..Prepared::new(node, target.progress.clone()) };
+    let mut prepared =
+        PreparedSnapshot { slots, ..PreparedSnapshot::new(node, target.progress.clone()) };
     if target.is_log_base {
         prepared.set_log_base();
     }
@@ -101,25 +102,25 @@ pub(crate) async fn begin_save_of<T>(
         .await;
     let temporary = temporary_name(node.live.load().settings.port);
     let progress = target.progress.clone();
-    let (tell, outcome) = oneshot::channel();
+    let (result_tx, outcome) = oneshot::channel();
     let stopping = progress.clone();
     let settings = &node.live.load().settings;
-    let processors =
+    let cpus =
         if target.is_log_base { &settings.aof_rewrite_cpulist } else { &settings.bgsave_cpulist }
             .clone();
     std::thread::Builder::new().name("snapshot".into()).spawn(move || {
         // The disk thread inherits this priority and affinity.
-        stand_back();
-        keep_to(&processors);
+        lower_priority();
+        pin_to_cpus(&cpus);
         let written =
             write(snapshot, &target, &temporary).map_err(|error| match stopping.is_stopped() {
                 true => SaveError::Stopped,
                 false => SaveError::Io(error),
             });
         // The receiver is gone if the save was cancelled.
-        let _unwanted = tell.send(written);
+        let _sent = result_tx.send(written);
     })?;
-    Ok(Saving { at_start, running: Running { progress, outcome } })
+    Ok(Saving { at_start, running: SaveHandle { progress, outcome } })
 }
 
 /// The prefix of this node's temporary files.
@@ -134,7 +135,7 @@ pub(crate) fn temporary_name(port: u16) -> String {
 }
 
 /// Removes temporary files left by an earlier run of this node.
-pub(crate) fn remove_remains(disk: &dyn Disk, port: u16) -> io::Result<()> {
+pub(crate) fn remove_temp_files(disk: &dyn Disk, port: u16) -> io::Result<()> {
     let prefix = temporary_prefix(port);
     for name in disk.names()?.iter().filter(|name| name.starts_with(&prefix)) {
         disk.remove(name)?;
@@ -143,7 +144,7 @@ pub(crate) fn remove_remains(disk: &dyn Disk, port: u16) -> io::Result<()> {
 }
 
 /// Walks on this thread while another one writes.
-fn write(snapshot: Snapshot, target: &Target, temporary: &str) -> io::Result<u64> {
+fn write(snapshot: Snapshot, target: &SaveTarget, temporary: &str) -> io::Result<u64> {
     let file = Replacement::begin(target.disk.clone(), temporary)?;
     let (chunks, received) = mpsc::sync_channel(CHUNKS_AHEAD);
     let writer = std::thread::Builder::new()
@@ -166,11 +167,11 @@ fn write_chunks(
     mut file: Replacement,
     chunks: &mpsc::Receiver<Vec<u8>>,
 ) -> io::Result<Replacement> {
-    let (mut unsynced, mut courtesy) = (0, Courtesy::new());
+    let (mut unsynced, mut yielder) = (0, Yielder::new());
     for chunk in chunks {
-        for piece in chunk.chunks(PIECE_BYTES) {
+        for piece in chunk.chunks(WRITE_BYTES) {
             file.write_all(piece)?;
-            courtesy.give_way();
+            yielder.maybe_yield();
         }
         unsynced += chunk.len();
         if unsynced >= SYNC_BYTES {

@@ -10,53 +10,55 @@ use slotward_search::{AggregateRequest, Aggregation, Locator, Row, Settings};
 use slotward_topology::SlotRanges;
 
 use super::super::SearchIndex;
-use super::super::execution::{Looking, Spent, catch_up, refusal, rest};
+use super::super::execution::{
+    QueryTimings, RunningQuery, catch_up, command_error, yield_to_clients,
+};
 use super::collect::collect;
-use super::lines::{self, Fields, Line, Lines, fields_of, loads_all};
+use super::fan_out::{self, IndexRequest, PartialResult};
+use super::lines::{self, Fields, ReplyRow, ReplyRows, fields_of, loads_all};
 use super::profile::{self, Profile, Profiler};
-use super::questions::{self, Asked, Part};
-use super::settings::{check_time, client_defaults, defaults};
+use super::settings::{check_timeout, client_defaults, defaults};
 use super::warnings::Warnings;
 use super::{cursors, find};
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// Rows processed per time slice.
-const ROWS_AT_ONCE: u32 = 256;
+const ROWS_PER_SLICE: u32 = 256;
 
 /// A running aggregation. It is evaluated lazily, so a cursor can suspend it.
 pub(super) struct Pipeline {
     /// `None` once all documents have been read.
-    looking: Option<Looking>,
+    running: Option<RunningQuery>,
     /// `None` once all rows have been produced.
     steps: Option<Aggregation>,
-    lines: Lines,
+    lines: ReplyRows,
     /// The row count before `LIMIT`, if known.
     total: Option<u64>,
     pub(super) warnings: Warnings,
-    spent: Spent,
+    timings: QueryTimings,
 }
 
 impl Pipeline {
     /// Creates a pipeline whose steps already have all their input.
-    pub(super) fn new(steps: Option<Aggregation>, lines: Lines) -> Pipeline {
-        let (warnings, spent) = Default::default();
-        Pipeline { looking: None, steps, lines, total: None, warnings, spent }
+    pub(super) fn new(steps: Option<Aggregation>, lines: ReplyRows) -> Pipeline {
+        let (warnings, timings) = Default::default();
+        Pipeline { running: None, steps, lines, total: None, warnings, timings }
     }
 
     /// Whether there are no more rows.
-    pub(super) fn is_over(&self) -> bool {
+    pub(super) fn is_exhausted(&self) -> bool {
         self.steps.is_none() && self.lines.len() == 0
     }
 
     /// Writes a reply with these rows and the total row count.
-    pub(super) fn reply(&self, reply: &mut Reply, lines: &[Line], total: u64) {
+    pub(super) fn reply(&self, reply: &mut Reply, lines: &[ReplyRow], total: u64) {
         lines::reply(reply, lines, total, self.warnings, self.lines.form);
     }
 
     /// Returns all rows. On timeout, they are computed from the documents found so far.
-    pub(super) async fn all(&mut self, call: &mut NodeCall<'_>) -> Result<Vec<Line>, CmdError> {
-        self.look(call, usize::MAX).await?;
-        self.looking = None;
+    pub(super) async fn all(&mut self, call: &mut NodeCall<'_>) -> Result<Vec<ReplyRow>, CmdError> {
+        self.fill(call, usize::MAX).await?;
+        self.running = None;
         self.next(call, usize::MAX).await
     }
 
@@ -66,15 +68,15 @@ impl Pipeline {
         &mut self,
         call: &mut NodeCall<'_>,
         count: usize,
-    ) -> Result<Vec<Line>, CmdError> {
-        self.look(call, count).await?;
+    ) -> Result<Vec<ReplyRow>, CmdError> {
+        self.fill(call, count).await?;
         // Produce one extra row to detect whether more follow.
-        while let (None, Some(steps)) = (&self.looking, &mut self.steps)
+        while let (None, Some(steps)) = (&self.running, &mut self.steps)
             && self.lines.len() <= count
         {
             let mut rows = Vec::new();
-            if steps.finish(ROWS_AT_ONCE, &mut rows).map_err(refusal)? {
-                rest(call).await;
+            if steps.finish(ROWS_PER_SLICE, &mut rows).map_err(command_error)? {
+                yield_to_clients(call).await;
             } else {
                 self.total = self.total.or(steps.total());
                 self.steps = None;
@@ -86,24 +88,24 @@ impl Pipeline {
 
     /// Feeds documents through the steps until more than `count` rows are ready or the query times
     /// out.
-    async fn look(&mut self, call: &mut NodeCall<'_>, count: usize) -> CommandResult {
-        let Some(mut looking) = self.looking.take() else { return Ok(()) };
+    async fn fill(&mut self, call: &mut NodeCall<'_>, count: usize) -> CommandResult {
+        let Some(mut running) = self.running.take() else { return Ok(()) };
         let mut steps = self.steps.take().expect("the steps outlive the query");
-        looking.begin_time();
-        while looking.can_go_on() && steps.wants_more() && self.lines.len() <= count {
-            (looking, steps) = collect(call, looking, steps).await?;
+        running.restart_timeout();
+        while running.can_continue() && steps.wants_more() && self.lines.len() <= count {
+            (running, steps) = collect(call, running, steps).await?;
             self.lines.add(call, steps.ready().collect()).await?;
         }
-        (self.warnings, self.spent) = (looking.warnings(), looking.spent);
-        let has_more = looking.timed_out || looking.can_go_on() && steps.wants_more();
-        (self.looking, self.steps) = (has_more.then_some(looking), Some(steps));
+        (self.warnings, self.timings) = (running.warnings(), running.spent);
+        let has_more = running.timed_out || running.can_continue() && steps.wants_more();
+        (self.running, self.steps) = (has_more.then_some(running), Some(steps));
         Ok(())
     }
 }
 
-/// One master's partial result of `FT.AGGREGATE`: see [`Aggregation::into_part`].
+/// One master's partial result of `FT.AGGREGATE`: see [`Aggregation::into_shard`].
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Share {
+pub(super) struct PartialAggregate {
     /// The row count before truncation.
     pub(super) total: u64,
     /// Rows encoded by [`Row::write`].
@@ -125,7 +127,7 @@ fn parse(
 ) -> Result<AggregateRequest, CmdError> {
     let words: Vec<&[u8]> = words.iter().collect();
     let (search, definition) = (&call.node.search, index.definition());
-    AggregateRequest::parse(&words, &definition, settings, search.seed()).map_err(refusal)
+    AggregateRequest::parse(&words, &definition, settings, search.seed()).map_err(command_error)
 }
 
 /// Starts the query that feeds an aggregation.
@@ -134,9 +136,9 @@ async fn begin(
     index: &Arc<SearchIndex>,
     request: &AggregateRequest,
     slots: Option<&SlotRanges>,
-) -> Looking {
+) -> RunningQuery {
     catch_up(call, index).await;
-    let run = index.look(|content| {
+    let run = index.read(|content| {
         let mut run = request.run(&content.index);
         if let Some(keys) = &request.options.in_keys {
             run.only(keys.iter().filter_map(|key| content.number(key)));
@@ -148,45 +150,51 @@ async fn begin(
     // Cursors are for large results, and a shard computes its part in one go, so by default only
     // memory limits it.
     let is_whole_cursor = slots.is_some() && request.cursor.is_some();
-    let usual = if is_whole_cursor { 0 } else { call.live.settings.search_timeout };
-    let how = (request.options.dialect, request.options.timeout_ms.unwrap_or(usual));
-    Looking::new(index.clone(), run, &names, how, slots)
+    let default_timeout = if is_whole_cursor { 0 } else { call.live.settings.search_timeout };
+    let query_options =
+        (request.options.dialect, request.options.timeout_ms.unwrap_or(default_timeout));
+    RunningQuery::new(index.clone(), run, &names, query_options, slots)
 }
 
-impl Part for Share {
+impl PartialResult for PartialAggregate {
     const KIND: &'static str = "steps";
 
     /// Runs the shard-local steps over this node's documents in the requested slots.
-    async fn find(call: &mut NodeCall<'_>, asked: Asked<'_>) -> Result<Share, CmdError> {
-        let share = make_share(call, asked).await;
-        Ok(share
-            .unwrap_or_else(|error| Share { error: Some(error.to_string()), ..Share::default() }))
+    async fn find(
+        call: &mut NodeCall<'_>,
+        request: IndexRequest<'_>,
+    ) -> Result<PartialAggregate, CmdError> {
+        let partial = aggregate_locally(call, request).await;
+        Ok(partial.unwrap_or_else(|error| PartialAggregate {
+            error: Some(error.to_string()),
+            ..PartialAggregate::default()
+        }))
     }
 }
 
-async fn make_share(
+async fn aggregate_locally(
     call: &mut NodeCall<'_>,
-    Asked { index, words, slots, is_profiled }: Asked<'_>,
-) -> Result<Share, CmdError> {
-    let (mut share, begun) = (Share::default(), Instant::now());
+    IndexRequest { index, words, slots, is_profiled }: IndexRequest<'_>,
+) -> Result<PartialAggregate, CmdError> {
+    let (mut partial, begun) = (PartialAggregate::default(), Instant::now());
     let request = parse(call, index, words, &defaults(call))?;
     let profiler = is_profiled.then(|| Profiler::new(begun, &request.query, &request.options));
-    let mut looking = begin(call, index, &request, slots).await;
+    let mut running = begin(call, index, &request, slots).await;
     let (loads_all, dialect) = (loads_all(&request), request.options.dialect);
-    let mut steps = request.aggregation.into_part();
+    let mut steps = request.aggregation.into_shard();
     // Split the reply size limit evenly among the masters.
     let masters = call.node.slot_map.load().topology().shards.len().max(1);
     let (bytes_max, mut field_bytes) = (call.live.data.string_bytes_max / masters, 0);
     let mut has_rows = true;
     while has_rows {
         let mut rows = Vec::new();
-        if looking.can_go_on() && steps.wants_more() {
-            (looking, steps) = collect(call, looking, steps).await?;
+        if running.can_continue() && steps.wants_more() {
+            (running, steps) = collect(call, running, steps).await?;
             rows.extend(steps.ready());
         } else {
-            has_rows = steps.finish(ROWS_AT_ONCE, &mut rows).map_err(refusal)?;
+            has_rows = steps.finish(ROWS_PER_SLICE, &mut rows).map_err(command_error)?;
             if has_rows {
-                rest(call).await;
+                yield_to_clients(call).await;
             }
         }
         for row in rows {
@@ -195,21 +203,21 @@ async fn make_share(
                 let Some(fields) = fields_of(call, index, locator, dialect).await else { continue };
                 let each = fields.iter().map(|(name, text)| name.len() + text.len() + 8);
                 field_bytes += each.sum::<usize>();
-                share.fields.push(fields);
+                partial.fields.push(fields);
             }
-            row.write(&mut share.rows);
-            if share.rows.len() + field_bytes > bytes_max {
+            row.write(&mut partial.rows);
+            if partial.rows.len() + field_bytes > bytes_max {
                 return Err(CmdError::ReplyTooLong);
             }
         }
     }
-    share.total = steps.total().unwrap_or_default();
-    share.warnings = looking.warnings();
+    partial.total = steps.total().unwrap_or_default();
+    partial.warnings = running.warnings();
     if let Some(profiler) = profiler {
-        let done = (looking.spent, share.warnings);
-        share.profile = Some(profiler.finish(call, index, slots, done).await?);
+        let done = (running.spent, partial.warnings);
+        partial.profile = Some(profiler.finish(call, index, slots, done).await?);
     }
-    Ok(share)
+    Ok(partial)
 }
 
 /// `FT.AGGREGATE name query …`
@@ -232,26 +240,28 @@ pub(super) async fn run(
     if cursor.is_some() && is_profiled {
         return Err(CmdError::text("FT.PROFILE does not support cursor"));
     }
-    index.note_dialect(request.options.dialect);
-    let lines = Lines::new(&request, &index, call.live.data.string_bytes_max);
+    index.record_dialect(request.options.dialect);
+    let lines = ReplyRows::new(&request, &index, call.live.data.string_bytes_max);
     let (mut profiles, mut profiler) = (Vec::new(), None);
     let mut pipeline = if call.live.settings.cluster_enabled {
-        let mut shares = questions::ask::<Share>(call, &index, words, is_profiled).await?;
-        profiles.extend(shares.iter_mut().filter_map(|share| share.profile.take()));
-        merge(call, request, lines, shares).await?
+        let mut partials =
+            fan_out::query_shards::<PartialAggregate>(call, &index, words, is_profiled).await?;
+        profiles.extend(partials.iter_mut().filter_map(|partial| partial.profile.take()));
+        merge(call, request, lines, partials).await?
     } else {
         profiler = is_profiled.then(|| Profiler::new(begun, &request.query, &request.options));
-        let looking = Some(begin(call, &index, &request, None).await);
-        Pipeline { looking, ..Pipeline::new(Some(request.aggregation.nearest_first()), lines) }
+        let running = Some(begin(call, &index, &request, None).await);
+        Pipeline { running, ..Pipeline::new(Some(request.aggregation.nearest_first()), lines) }
     };
     if let Some(options) = cursor {
         return cursors::open(call, &index, pipeline, options).await;
     }
     let lines = pipeline.all(call).await?;
-    check_time(call, pipeline.warnings.timed_out && !is_profiled)?;
+    check_timeout(call, pipeline.warnings.timed_out && !is_profiled)?;
     if let Some(profiler) = profiler {
-        profiles
-            .push(profiler.finish(call, &index, None, (pipeline.spent, pipeline.warnings)).await?);
+        profiles.push(
+            profiler.finish(call, &index, None, (pipeline.timings, pipeline.warnings)).await?,
+        );
     }
     let total = pipeline.total.unwrap_or(lines.len() as u64);
     let profiles = (&profiles[..], begun, "Steps");
@@ -263,31 +273,31 @@ pub(super) async fn run(
 async fn merge(
     call: &mut NodeCall<'_>,
     request: AggregateRequest,
-    mut lines: Lines,
-    shares: Vec<Share>,
+    mut lines: ReplyRows,
+    partials: Vec<PartialAggregate>,
 ) -> Result<Pipeline, CmdError> {
-    const STRANGE: &str = "ERR Another node replied in an unknown format";
+    const UNKNOWN_FORMAT: &str = "ERR Another node replied in an unknown format";
     let (loads_all, mut warnings, mut total) = (loads_all(&request), Warnings::default(), 0);
-    let mut steps = request.aggregation.into_whole();
-    for share in shares {
-        if let Some(text) = share.error {
+    let mut steps = request.aggregation.into_coordinator();
+    for partial in partials {
+        if let Some(text) = partial.error {
             return Err(CmdError::Other(text.into()));
         }
-        warnings.add(share.warnings);
-        total += share.total;
-        let (mut input, mut fields) = (&share.rows[..], share.fields.into_iter());
+        warnings.add(partial.warnings);
+        total += partial.total;
+        let (mut input, mut fields) = (&partial.rows[..], partial.fields.into_iter());
         for number in 1u32.. {
             if input.is_empty() {
                 break;
             }
-            let mut row = Row::read(&mut input).ok_or(CmdError::text(STRANGE))?;
+            let mut row = Row::read(&mut input).ok_or(CmdError::text(UNKNOWN_FORMAT))?;
             if loads_all {
-                row.locator = Some(Locator(lines.found.len() as u64));
-                lines.found.push(fields.next().ok_or(CmdError::text(STRANGE))?);
+                row.locator = Some(Locator(lines.preloaded.len() as u64));
+                lines.preloaded.push(fields.next().ok_or(CmdError::text(UNKNOWN_FORMAT))?);
             }
-            steps.merge([row]).map_err(refusal)?;
-            if number % ROWS_AT_ONCE == 0 {
-                rest(call).await;
+            steps.merge([row]).map_err(command_error)?;
+            if number % ROWS_PER_SLICE == 0 {
+                yield_to_clients(call).await;
             }
         }
     }

@@ -8,12 +8,12 @@ use slotward_commands::CmdError;
 use slotward_search::{Aggregation, Batch, Hits, SearchError};
 
 use super::super::Search;
-use super::super::execution::{Looking, refusal};
+use super::super::execution::{RunningQuery, command_error};
 use crate::execution::call::NodeCall;
 use crate::platform::barrier::Participant;
 
 /// Queries that run longer move to a query thread. For shorter ones, the handoff would dominate.
-const LONG: Duration = Duration::from_micros(250);
+const OFFLOAD_THRESHOLD: Duration = Duration::from_micros(250);
 /// Consecutive failed slot locks before a query thread returns the query to its worker. Most locks
 /// are released quickly.
 const TRIES_MAX: u32 = 16;
@@ -42,34 +42,35 @@ impl Collector for Aggregation {
 /// A query and its collector: the state sent to a query thread.
 struct Collection<C> {
     search: Arc<Search>,
-    looking: Looking,
+    running: RunningQuery,
     batch: Batch,
     collector: C,
     /// Whether to fetch more matches.
-    goes_on: Result<bool, SearchError>,
+    should_continue: Result<bool, SearchError>,
     /// Consecutive time slices that ended at a locked slot.
     tries: u32,
 }
 
 impl<C: Collector> Collection<C> {
     /// Passes the batch to the collector.
-    fn hand_over(&mut self) {
+    fn flush_batch(&mut self) {
         let wants_more = self.collector.take(&mut self.batch);
-        self.goes_on = wants_more.map(|wants_more| wants_more && self.looking.can_go_on());
+        self.should_continue =
+            wants_more.map(|wants_more| wants_more && self.running.can_continue());
     }
 
-    fn goes_on(&self) -> bool {
-        matches!(self.goes_on, Ok(true))
+    fn should_continue(&self) -> bool {
+        matches!(self.should_continue, Ok(true))
     }
 
     /// Runs one time slice on a query thread. Returns whether to continue there.
-    fn stretch(&mut self, participant: &Participant) -> bool {
-        let was_free = self.looking.try_step(&self.search, participant, &mut self.batch);
+    fn run_slice(&mut self, participant: &Participant) -> bool {
+        let was_free = self.running.try_step(&self.search, participant, &mut self.batch);
         self.tries = if was_free { 0 } else { self.tries + 1 };
-        if !self.looking.is_loading() {
-            self.hand_over();
+        if !self.running.is_loading() {
+            self.flush_batch();
         }
-        self.goes_on() && self.tries < TRIES_MAX
+        self.should_continue() && self.tries < TRIES_MAX
     }
 }
 
@@ -90,8 +91,8 @@ impl Pace {
     fn is_long(&mut self, now: Instant, progress: f64) -> bool {
         let (at, before) = std::mem::replace(&mut self.last, (now, progress));
         let left = || (now - at).as_secs_f64() * (1.0 - progress) / (progress - before);
-        now - self.begun >= LONG
-            || 0.0 < before && before < progress && left() >= LONG.as_secs_f64()
+        now - self.begun >= OFFLOAD_THRESHOLD
+            || 0.0 < before && before < progress && left() >= OFFLOAD_THRESHOLD.as_secs_f64()
     }
 }
 
@@ -102,27 +103,28 @@ impl Pace {
 /// or script stays on the worker, since it blocks other clients anyway.
 pub(super) async fn collect<C: Collector>(
     call: &mut NodeCall<'_>,
-    looking: Looking,
+    running: RunningQuery,
     collector: C,
-) -> Result<(Looking, C), CmdError> {
+) -> Result<(RunningQuery, C), CmdError> {
     let (search, batch) = (call.node.search.clone(), Batch::default());
-    let mut all = Collection { search, looking, batch, collector, goes_on: Ok(true), tries: 0 };
+    let mut all =
+        Collection { search, running, batch, collector, should_continue: Ok(true), tries: 0 };
     let mut pace = Pace::new(Instant::now());
     // Let the collector indicate up front whether it needs rows at all.
-    all.hand_over();
-    while all.goes_on() {
-        all.looking.step(call, &mut all.batch).await;
-        all.hand_over();
-        if all.goes_on()
+    all.flush_batch();
+    while all.should_continue() {
+        all.running.step(call, &mut all.batch).await;
+        all.flush_batch();
+        if all.should_continue()
             && call.held.is_none()
-            && pace.is_long(Instant::now(), all.looking.progress())
+            && pace.is_long(Instant::now(), all.running.progress())
         {
             let (threads, barrier) = (&call.node.search.query_threads, &call.node.barrier);
-            all = threads.run(barrier, all, Collection::stretch).await;
+            all = threads.run(barrier, all, Collection::run_slice).await;
         }
     }
-    all.goes_on.map_err(refusal)?;
-    Ok((all.looking, all.collector))
+    all.should_continue.map_err(command_error)?;
+    Ok((all.running, all.collector))
 }
 
 #[cfg(test)]
@@ -131,10 +133,10 @@ mod tests {
 
     /// Returns the time slice after which a query counts as long. Each slice is its microseconds
     /// and the progress at its end.
-    fn long_after(stretches: &[(u64, f64)]) -> Option<usize> {
+    fn long_after(slices: &[(u64, f64)]) -> Option<usize> {
         let mut now = Instant::now();
         let mut pace = Pace::new(now);
-        stretches.iter().position(|&(micros, progress)| {
+        slices.iter().position(|&(micros, progress)| {
             now += Duration::from_micros(micros);
             pace.is_long(now, progress)
         })

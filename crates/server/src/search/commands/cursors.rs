@@ -10,11 +10,11 @@ use slotward_search::CursorOptions;
 use super::super::SearchIndex;
 use super::aggregate::Pipeline;
 use super::find;
-use super::settings::check_time;
+use super::settings::check_timeout;
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// Default number of rows per read.
-const ROWS: usize = 1000;
+const DEFAULT_PAGE_ROWS: usize = 1000;
 /// Default and maximum idle timeout of a cursor.
 const IDLE_MAX: Duration = Duration::from_secs(300);
 /// Maximum number of open cursors per index.
@@ -22,14 +22,14 @@ const CURSORS_MAX: usize = 128;
 
 /// A node's idle cursors. A cursor is taken out while it is being read.
 #[derive(Default)]
-pub(crate) struct Cursors(Mutex<Kept>);
+pub(crate) struct Cursors(Mutex<CursorTable>);
 
 #[derive(Default)]
-struct Kept {
+struct CursorTable {
     cursors: BTreeMap<u64, Cursor>,
     /// The last cursor ID. IDs need not be unguessable: a client that may read the cursor may also
     /// query its index.
-    last: u64,
+    last_id: u64,
 }
 
 struct Cursor {
@@ -43,28 +43,28 @@ struct Cursor {
 impl Cursors {
     /// Removes cursors past their idle timeout, since they pin old documents in their indexes.
     /// Returns the number removed.
-    pub(crate) fn tidy(&self) -> usize {
-        let is_over = |_: &u64, cursor: &mut Cursor| cursor.read_at.elapsed() >= cursor.idle_max;
-        let over: Vec<_> = self.0.lock().cursors.extract_if(.., is_over).collect();
-        over.len()
+    pub(crate) fn remove_expired(&self) -> usize {
+        let is_expired = |_: &u64, cursor: &mut Cursor| cursor.read_at.elapsed() >= cursor.idle_max;
+        let expired: Vec<_> = self.0.lock().cursors.extract_if(.., is_expired).collect();
+        expired.len()
     }
 
     /// Removes an index's cursors, each of which keeps it alive.
     pub(crate) fn take_all(&self, index: &[u8]) -> impl Send + use<> {
-        let is_its = |_: &u64, cursor: &mut Cursor| *cursor.index == *index;
-        self.0.lock().cursors.extract_if(.., is_its).collect::<Vec<_>>()
+        let is_for_index = |_: &u64, cursor: &mut Cursor| *cursor.index == *index;
+        self.0.lock().cursors.extract_if(.., is_for_index).collect::<Vec<_>>()
     }
 
     /// Returns the total number of cursors and the number for this index.
     pub(super) fn count(&self, index: &[u8]) -> (usize, usize) {
-        self.tidy();
-        let kept = self.0.lock();
-        let own = kept.cursors.values().filter(|cursor| *cursor.index == *index);
-        (kept.cursors.len(), own.count())
+        self.remove_expired();
+        let table = self.0.lock();
+        let own = table.cursors.values().filter(|cursor| *cursor.index == *index);
+        (table.cursors.len(), own.count())
     }
 
     /// Stores the rest of a result as a cursor and returns its ID.
-    pub(super) fn keep(
+    pub(super) fn insert(
         &self,
         index: &SearchIndex,
         pipeline: Pipeline,
@@ -76,14 +76,14 @@ impl Cursors {
         let cursor = Cursor {
             index: index.name.clone(),
             pipeline,
-            count: options.count.unwrap_or(ROWS),
+            count: options.count.unwrap_or(DEFAULT_PAGE_ROWS),
             idle_max: options.max_idle_ms.map_or(IDLE_MAX, Duration::from_millis).min(IDLE_MAX),
             read_at: Instant::now(),
         };
-        let mut kept = self.0.lock();
-        kept.last += 1;
-        let number = kept.last;
-        kept.cursors.insert(number, cursor);
+        let mut table = self.0.lock();
+        table.last_id += 1;
+        let number = table.last_id;
+        table.cursors.insert(number, cursor);
         Ok(number)
     }
 
@@ -101,9 +101,10 @@ pub(super) async fn open(
     mut pipeline: Pipeline,
     options: CursorOptions,
 ) -> CommandResult {
-    let goes_on = reply_rows(call, &mut pipeline, options.count.unwrap_or(ROWS)).await?;
+    let has_more =
+        reply_rows(call, &mut pipeline, options.count.unwrap_or(DEFAULT_PAGE_ROWS)).await?;
     let number =
-        if goes_on { call.node.search.cursors.keep(index, pipeline, options)? } else { 0 };
+        if has_more { call.node.search.cursors.insert(index, pipeline, options)? } else { 0 };
     call.reply.unsigned(number);
     Ok(())
 }
@@ -116,10 +117,10 @@ async fn reply_rows(
     count: usize,
 ) -> Result<bool, CmdError> {
     let lines = from.next(call, count).await?;
-    check_time(call, from.warnings.timed_out)?;
+    check_timeout(call, from.warnings.timed_out)?;
     call.reply.array(2);
     from.reply(call.reply, &lines, lines.len() as u64);
-    Ok(lines.len() == count || !from.is_over())
+    Ok(lines.len() == count || !from.is_exhausted())
 }
 
 /// `FT.CURSOR READ|DEL|GC name number [COUNT rows]`
@@ -128,7 +129,7 @@ pub(super) async fn cursor(call: &mut NodeCall<'_>) -> CommandResult {
     let number = call.int(3).ok().and_then(|number| u64::try_from(number).ok());
     let number = number.ok_or(CmdError::text("Bad cursor ID"))?;
     if call.is_word(1, "GC") {
-        call.reply.unsigned(call.node.search.cursors.tidy() as u64);
+        call.reply.unsigned(call.node.search.cursors.remove_expired() as u64);
         return Ok(());
     }
     let is_read = call.is_word(1, "READ");
@@ -149,9 +150,9 @@ pub(super) async fn cursor(call: &mut NodeCall<'_>) -> CommandResult {
         call.reply.ok();
         return Ok(());
     }
-    let goes_on = reply_rows(call, &mut cursor.pipeline, count.unwrap_or(cursor.count)).await?;
-    call.reply.unsigned(if goes_on { number } else { 0 });
-    if goes_on {
+    let has_more = reply_rows(call, &mut cursor.pipeline, count.unwrap_or(cursor.count)).await?;
+    call.reply.unsigned(if has_more { number } else { 0 });
+    if has_more {
         let cursor = Cursor { read_at: Instant::now(), ..cursor };
         search.cursors.0.lock().cursors.insert(number, cursor);
     }

@@ -13,11 +13,11 @@ use slotward_search::{Definition, Field, KeyType, SearchError};
 use slotward_topology::CommonKind;
 
 use super::super::copied::with_dot;
-use super::super::execution::refusal;
+use super::super::execution::command_error;
 use super::super::stored::Change;
 use super::documents::Deleted;
-use super::questions;
-use super::{check_database, check_may_change, check_rights, find, no_index};
+use super::fan_out;
+use super::{check_database, check_may_change, check_may_read, find, no_index};
 use crate::cluster::control::{self, ClusterChange, change_common};
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::node::Node;
@@ -42,7 +42,7 @@ pub(super) fn change(call: &mut NodeCall<'_>, change: &Change<'_>) -> CommandRes
     }
     let search = &call.node.search;
     if !control::shares_functions(call.node) {
-        search.change(change).map_err(refusal)?;
+        search.change(change).map_err(command_error)?;
         call.effects.changed(1);
         return Ok(());
     }
@@ -51,9 +51,9 @@ pub(super) fn change(call: &mut NodeCall<'_>, change: &Change<'_>) -> CommandRes
             "ERR The indexes of a cluster cannot be changed inside a transaction",
         ));
     }
-    let (version, payload) = search.changed(change);
+    let (version, payload) = search.payload_with_change(change);
     let kind = CommonKind::Indexes;
-    call.conn.wished = Some(Box::new(ClusterChange::SetCommon { kind, version, payload }));
+    call.conn.cluster_change = Some(Box::new(ClusterChange::SetCommon { kind, version, payload }));
     Ok(())
 }
 
@@ -73,9 +73,9 @@ pub(super) fn create(call: &mut NodeCall<'_>, if_absent: bool) -> CommandResult 
         }
         return Err(CmdError::text("Index already exists"));
     }
-    let definition = Definition::parse(&words).map_err(refusal)?;
-    check_paths(&definition, &definition.fields).map_err(refusal)?;
-    check_rights(call, &definition.prefixes)?;
+    let definition = Definition::parse(&words).map_err(command_error)?;
+    check_paths(&definition, &definition.fields).map_err(command_error)?;
+    check_may_read(call, &definition.prefixes)?;
     if definition.temporary_seconds.is_some() && control::shares_functions(call.node) {
         return Err(CmdError::text("ERR The indexes of a cluster cannot be TEMPORARY"));
     }
@@ -115,13 +115,13 @@ pub(super) fn alter(call: &mut NodeCall<'_>, if_absent: bool) -> CommandResult {
         return Err(CmdError::text("Unknown action passed to ALTER SCHEMA"));
     }
     let words = words(&argv.from(at + 2));
-    let is_known = |name: &&&[u8]| index.look(|one| one.index.definition().field(name).is_some());
-    let is_there = if_absent && words.first().iter().any(is_known);
-    if !is_there {
+    let is_known = |name: &&&[u8]| index.read(|one| one.index.definition().field(name).is_some());
+    let exists = if_absent && words.first().iter().any(is_known);
+    if !exists {
         let mut new = Definition::clone(&index.definition());
         let known = new.fields.len();
-        new.extend(&words).map_err(refusal)?;
-        check_paths(&new, &new.fields[known..]).map_err(refusal)?;
+        new.extend(&words).map_err(command_error)?;
+        check_paths(&new, &new.fields[known..]).map_err(command_error)?;
         change(call, &Change::Alter { name: &index.name, words: &words, scans: !skips })?;
     }
     call.reply.ok();
@@ -142,7 +142,7 @@ pub(super) async fn drop_with_documents(call: &mut NodeCall<'_>) -> CommandResul
 }
 
 /// `FT._DROPIFX name [KEEPDOCS]`
-pub(super) async fn drop_with_documents_if_there(call: &mut NodeCall<'_>) -> CommandResult {
+pub(super) async fn drop_with_documents_if_exists(call: &mut NodeCall<'_>) -> CommandResult {
     if call.node.search.find(call.arg(1)).is_some() {
         return drop_with_documents(call).await;
     }
@@ -170,7 +170,7 @@ async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandR
         ));
     }
     if with_documents {
-        questions::ask::<Deleted>(call, &index, call.argv.from(2), false).await?;
+        fan_out::query_shards::<Deleted>(call, &index, call.argv.from(2), false).await?;
     }
     let (node, removal) = (call.node.clone(), Change::Remove(&index.name));
     // The name may now belong to an index with different prefixes.
@@ -181,15 +181,15 @@ async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandR
         _ => Ok(()),
     };
     if control::shares_functions(&node) {
-        change_common(&node, call.conn.client.who(), CommonKind::Indexes, || {
-            let (version, payload) = node.search.changed(&removal);
+        change_common(&node, call.conn.client.user_and_address(), CommonKind::Indexes, || {
+            let (version, payload) = node.search.payload_with_change(&removal);
             check_same().map(|()| (version, payload, ()))
         })
         .await?;
         call.reply.ok();
         return Ok(());
     }
-    let remove = || check_same().and_then(|()| node.search.change(&removal).map_err(refusal));
+    let remove = || check_same().and_then(|()| node.search.change(&removal).map_err(command_error));
     match call.held.is_some() {
         true => remove()?,
         false => node.barrier.run(remove).await?,
@@ -202,7 +202,7 @@ async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandR
 }
 
 /// `FT._DROPINDEXIFX name`
-pub(super) fn drop_if_there(call: &mut NodeCall<'_>) -> CommandResult {
+pub(super) fn drop_if_exists(call: &mut NodeCall<'_>) -> CommandResult {
     let argv = call.argv;
     if call.node.search.has(&argv[1]) {
         change(call, &Change::Remove(&argv[1]))?;
@@ -252,25 +252,25 @@ pub(super) fn list_aliases(call: &mut NodeCall<'_>) -> CommandResult {
 
 /// The action to take if an alias already exists.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum WhenInUse {
+pub(super) enum OnConflict {
     Refuse,
-    Leave,
+    Ignore,
     Replace,
 }
 
 /// `FT.ALIASADD alias name`
-pub(super) fn add_alias(call: &mut NodeCall<'_>, taken: WhenInUse) -> CommandResult {
+pub(super) fn add_alias(call: &mut NodeCall<'_>, on_conflict: OnConflict) -> CommandResult {
     let argv = call.argv;
     let (alias, name) = (&argv[1], &argv[2]);
     let search = &call.node.search;
-    if taken == WhenInUse::Leave && search.find(alias).is_some() {
+    if on_conflict == OnConflict::Ignore && search.find(alias).is_some() {
         call.reply.ok();
         return Ok(());
     }
     if !search.has(name) {
         return Err(CmdError::text("Unknown index name (or name is an alias itself)"));
     }
-    if search.find(alias).is_some() && (taken != WhenInUse::Replace || search.has(alias)) {
+    if search.find(alias).is_some() && (on_conflict != OnConflict::Replace || search.has(alias)) {
         return Err(CmdError::text("Alias already exists"));
     }
     change(call, &Change::Alias { alias, name })?;
@@ -279,12 +279,12 @@ pub(super) fn add_alias(call: &mut NodeCall<'_>, taken: WhenInUse) -> CommandRes
 }
 
 /// `FT.ALIASDEL alias`
-pub(super) fn remove_alias(call: &mut NodeCall<'_>, if_there: bool) -> CommandResult {
+pub(super) fn remove_alias(call: &mut NodeCall<'_>, if_exists: bool) -> CommandResult {
     let argv = call.argv;
     let search = &call.node.search;
     if search.find(&argv[1]).is_some() && !search.has(&argv[1]) {
         change(call, &Change::Unalias(&argv[1]))?;
-    } else if !if_there {
+    } else if !if_exists {
         return Err(CmdError::text("Alias does not exist"));
     }
     call.reply.ok();

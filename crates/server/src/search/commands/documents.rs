@@ -11,10 +11,10 @@ use slotward_search::{AddRequest, Definition, KeyType};
 use slotward_types::slot_of;
 
 use super::super::copied::Sources;
-use super::super::execution::{catch_up, refusal};
+use super::super::execution::{catch_up, command_error};
+use super::fan_out::{IndexRequest, PartialResult};
 use super::find;
-use super::questions::{Asked, Part};
-use crate::cluster::questions::is_served;
+use crate::cluster::fan_out::is_served;
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// Documents deleted between yields.
@@ -30,12 +30,12 @@ pub(super) async fn add(call: &mut NodeCall<'_>) -> CommandResult {
         return Err(CmdError::text("FT.ADD writes hashes, but this index covers JSON documents"));
     }
     let (key, words) = (&argv[2], argv.from(3).iter().collect::<Vec<_>>());
-    let request = AddRequest::parse(&words, &definition).map_err(refusal)?;
+    let request = AddRequest::parse(&words, &definition).map_err(command_error)?;
     if request.has_condition() && !call.requires(DB, Indirect::Read(key)) {
         return Err(CmdError::text("NOPERM No permissions to access a key"));
     }
     call.in_slot(slot_of(key), DB, |view, call| {
-        check_place(call, key)?;
+        check_ownership(call, key)?;
         if !may_write(view, key, &definition, &request)? {
             call.reply.simple("NOADD");
             return Ok(());
@@ -78,23 +78,23 @@ fn may_write(
     if !request.replaces {
         return Err(CmdError::text("Document already exists"));
     }
-    request.allows(definition, &document).map_err(refusal)
+    request.allows(definition, &document).map_err(command_error)
 }
 
 /// Acknowledges that a node has deleted its documents of an index.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Deleted;
 
-impl Part for Deleted {
+impl PartialResult for Deleted {
     const KIND: &'static str = "drop-documents";
 
     /// Deletes the documents in the slots that are served here.
     async fn find(
         call: &mut NodeCall<'_>,
-        Asked { index, .. }: Asked<'_>,
+        IndexRequest { index, .. }: IndexRequest<'_>,
     ) -> Result<Deleted, CmdError> {
         catch_up(call, index).await;
-        let keys: Vec<Box<[u8]>> = index.look(|content| content.keys().map(Box::from).collect());
+        let keys: Vec<Box<[u8]>> = index.read(|content| content.keys().map(Box::from).collect());
         for (number, key) in keys.iter().enumerate() {
             if is_served(call.node, slot_of(key)) || !call.node.is_cluster() {
                 delete(call, key, Some(index.definition().key_type)).await?;
@@ -123,7 +123,7 @@ async fn delete(
     only: Option<KeyType>,
 ) -> Result<bool, CmdError> {
     call.in_slot(slot_of(key), DB, |view, call| {
-        check_place(call, key)?;
+        check_ownership(call, key)?;
         // Another client may have replaced the document since the index listed it.
         let found = view.key(key);
         let is_document = matches!(
@@ -143,8 +143,8 @@ async fn delete(
 }
 
 /// Rechecks role and slot ownership, which may have changed while waiting for the slot lock.
-fn check_place(call: &NodeCall<'_>, key: &[u8]) -> CommandResult {
-    if call.node.role.load() != call.word {
+fn check_ownership(call: &NodeCall<'_>, key: &[u8]) -> CommandResult {
+    if call.node.role.load() != call.role {
         return Err(CmdError::text("UNBLOCKED this node is not the master any more"));
     }
     if call.node.is_cluster() && !is_served(call.node, slot_of(key)) {
@@ -172,9 +172,9 @@ fn record(
     // Propagate expirations first: the old key's deletion must not follow the new write.
     call.propagate_expired(view);
     match &mut call.conn.propagated {
-        Some(kept) => kept.extend(done.iter().map(|(.., command)| (DB, command.clone()))),
+        Some(buffered) => buffered.extend(done.iter().map(|(.., command)| (DB, command.clone()))),
         None => {
-            call.node.replication.tell_time(call.now);
+            call.node.replication.append_timestamp(call.now);
             let commands: Vec<_> =
                 done.iter().map(|(.., command)| (DB, command.as_args())).collect();
             call.conn.last_write = call.node.replication.append(Some(slot_of(key)), &commands);

@@ -12,13 +12,13 @@ use slotward_search::{
 use slotward_topology::SlotRanges;
 
 use super::super::SearchIndex;
-use super::super::execution::{read, refusal};
-use super::super::shown::{content, source_of, value_at};
+use super::super::execution::{command_error, read};
+use super::super::projection::{content, source_of, value_at};
 use super::aggregate::Pipeline;
-use super::lines::{self, Line, Lines};
-use super::questions::{self, Asked, Part};
+use super::fan_out::{self, IndexRequest, PartialResult};
+use super::lines::{self, ReplyRow, ReplyRows};
 use super::search::{self, Hit};
-use super::settings::{check_time, defaults};
+use super::settings::{check_timeout, defaults};
 use super::warnings::Warnings;
 use super::{find, profile, wire};
 use crate::execution::call::{CommandResult, NodeCall};
@@ -28,7 +28,7 @@ const SEARCHES: [&str; 2] = ["SEARCH", "VSIM"];
 
 /// The candidates from the text search and the vector search.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Both {
+pub(super) struct HybridHits {
     #[serde(with = "wire::candidates")]
     pub(super) found: [Vec<Candidate>; 2],
     pub(super) warnings: [Warnings; 2],
@@ -41,25 +41,25 @@ fn parse(
 ) -> Result<HybridRequest, CmdError> {
     let words: Vec<&[u8]> = words.iter().collect();
     HybridRequest::parse(&words, definition, &defaults(call), call.node.search.seed())
-        .map_err(refusal)
+        .map_err(command_error)
 }
 
 /// `FT.HYBRID name SEARCH query VSIM @field $vector …`
 pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
     let (begun, index, words) = (Instant::now(), find(call, call.arg(1))?, call.argv.from(2));
     let mut request = parse(call, &index.definition(), words)?;
-    let mut both = Both::default();
+    let mut both = HybridHits::default();
     if call.live.settings.cluster_enabled {
-        for share in questions::ask::<Both>(call, &index, words, false).await? {
-            for (at, found) in share.found.into_iter().enumerate() {
+        for partial in fan_out::query_shards::<HybridHits>(call, &index, words, false).await? {
+            for (at, found) in partial.found.into_iter().enumerate() {
                 both.found[at].extend(found);
-                both.warnings[at].add(share.warnings[at]);
+                both.warnings[at].add(partial.warnings[at]);
             }
         }
     } else {
-        both = look(call, &index, &request, None).await?;
+        both = hybrid_search_local(call, &index, &request, None).await?;
     }
-    check_time(call, both.warnings.iter().any(|one| one.timed_out))?;
+    check_timeout(call, both.warnings.iter().any(|one| one.timed_out))?;
     request.keep_best(&mut both.found);
     let mut warnings = Vec::new();
     for (name, own) in SEARCHES.iter().zip(both.warnings) {
@@ -70,16 +70,16 @@ pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
     }
     let fused = request.fuse(both.found);
     let (total, width) = (fused.len(), request.steps.aggregation.sources().len());
-    let mut lines = Lines::new(&request.steps, &index, call.live.data.string_bytes_max);
+    let mut lines = ReplyRows::new(&request.steps, &index, call.live.data.string_bytes_max);
     let mut batch = Batch::default();
-    for (place, candidate) in fused.into_iter().enumerate() {
-        batch.rows.push((Locator(place as u64), candidate.score));
+    for (position, candidate) in fused.into_iter().enumerate() {
+        batch.rows.push((Locator(position as u64), candidate.score));
         batch
             .values
             .extend(candidate.values.into_iter().chain(std::iter::repeat(Value::Null)).take(width));
-        lines.found.push(candidate.fields);
+        lines.preloaded.push(candidate.fields);
     }
-    request.steps.aggregation.add(&mut batch).map_err(refusal)?;
+    request.steps.aggregation.add(&mut batch).map_err(command_error)?;
     let mut pipeline = Pipeline::new(Some(request.steps.aggregation), lines);
     let lines = pipeline.next(call, request.rows_max).await?;
     call.reply.map(4);
@@ -92,28 +92,28 @@ pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-impl Part for Both {
+impl PartialResult for HybridHits {
     const KIND: &'static str = "hybrid";
 
     async fn find(
         call: &mut NodeCall<'_>,
-        Asked { index, words, slots, .. }: Asked<'_>,
-    ) -> Result<Both, CmdError> {
+        IndexRequest { index, words, slots, .. }: IndexRequest<'_>,
+    ) -> Result<HybridHits, CmdError> {
         let request = parse(call, &index.definition(), words)?;
-        look(call, index, &request, slots).await
+        hybrid_search_local(call, index, &request, slots).await
     }
 }
 
-async fn look(
+async fn hybrid_search_local(
     call: &mut NodeCall<'_>,
     index: &Arc<SearchIndex>,
     request: &HybridRequest,
     slots: Option<&SlotRanges>,
-) -> Result<Both, CmdError> {
-    let (definition, mut both) = (index.definition(), Both::default());
+) -> Result<HybridHits, CmdError> {
+    let (definition, mut both) = (index.definition(), HybridHits::default());
     let mut bytes_left = call.live.data.string_bytes_max;
     for (at, search) in [&request.text, &request.vector].into_iter().enumerate() {
-        let found = search::look(call, index, (&definition, search), slots, None).await?;
+        let found = search::search_local(call, index, (&definition, search), slots, None).await?;
         both.warnings[at] = found.warnings;
         for hit in found.hits {
             // The document may have been deleted meanwhile.
@@ -156,7 +156,7 @@ async fn load(
     .await?;
     // Only the vector search has a sort value: the distance.
     let score =
-        sort.and_then(|distance| distance.number()).map_or(score, |far| request.nearness(far));
+        sort.and_then(|distance| distance.number()).map_or(score, |far| request.similarity(far));
     Some(Candidate { key, score, values, fields })
 }
 
@@ -169,19 +169,19 @@ fn reply_cursors(
     warnings: &[String],
 ) -> CommandResult {
     let [key, score]: [Arc<[u8]>; 2] = [b"__key"[..].into(), b"__score"[..].into()];
-    let line = |one: Candidate| Line {
+    let line = |one: Candidate| ReplyRow {
         values: vec![(key.clone(), Value::text(one.key)), (score.clone(), one.score.into())],
-        ..Line::default()
+        ..ReplyRow::default()
     };
     let mut numbers = Vec::new();
     for found in found {
-        let mut lines = Lines::new(&request.steps, index, call.live.data.string_bytes_max);
+        let mut lines = ReplyRows::new(&request.steps, index, call.live.data.string_bytes_max);
         found.into_iter().try_for_each(|one| lines.push(line(one)))?;
         let (cursors, pipeline) = (&call.node.search.cursors, Pipeline::new(None, lines));
-        numbers.push(if pipeline.is_over() {
+        numbers.push(if pipeline.is_exhausted() {
             0
         } else {
-            cursors.keep(index, pipeline, options)?
+            cursors.insert(index, pipeline, options)?
         });
     }
     call.reply.map(3);
@@ -193,7 +193,7 @@ fn reply_cursors(
     Ok(())
 }
 
-fn reply_results(reply: &mut Reply, lines: &[Line]) {
+fn reply_results(reply: &mut Reply, lines: &[ReplyRow]) {
     reply.bulk(b"results");
     reply.array(lines.len());
     for line in lines {

@@ -6,13 +6,13 @@ use slotward_resp::{Protocol, Reply};
 use slotward_search::{Definition, Dialect, Field, FieldKind, KeyType, VectorAlgorithm};
 
 use super::super::execution::catch_up;
-use super::figures::{Figures, SIZES, Unfit};
-use super::{find, questions};
+use super::index_stats::{IndexStats, IndexingFailures, SIZES};
+use super::{fan_out, find};
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// The fields of Redis's garbage collector statistics. Slotward has no collector: indexes are swept
 /// incrementally.
-const COLLECTOR: [&str; 7] = [
+const GC_STATS: [&str; 7] = [
     "bytes_collected",
     "total_ms_run",
     "total_cycles",
@@ -77,13 +77,13 @@ fn list<T: AsRef<[u8]>>(reply: &mut Reply, items: &[T]) {
 pub(super) async fn info(call: &mut NodeCall<'_>) -> CommandResult {
     let index = find(call, call.arg(1))?;
     // A transaction or a script cannot wait for other nodes.
-    let figures = if call.live.settings.cluster_enabled && call.held.is_none() {
-        Figures::sum(questions::ask(call, &index, call.argv.from(2), false).await?)
+    let stats = if call.live.settings.cluster_enabled && call.held.is_none() {
+        IndexStats::sum(fan_out::query_shards(call, &index, call.argv.from(2), false).await?)
     } else {
         catch_up(call, &index).await;
-        Figures::of(call.node, &index)
+        IndexStats::of(call.node, &index)
     };
-    let Figures { documents, records, share, .. } = figures;
+    let IndexStats { documents, records, share, .. } = stats;
     let (cursors, definition) = (call.node.search.cursors.count(&index.name), &*index.definition());
     let mut reply = Map::new(call.reply);
     reply.text("index_name", &index.name);
@@ -95,21 +95,21 @@ pub(super) async fn info(call: &mut NodeCall<'_>) -> CommandResult {
     });
     reply.number("num_docs", documents);
     reply.number("max_doc_id", documents);
-    reply.number("num_terms", figures.terms);
+    reply.number("num_terms", stats.terms);
     reply.number("num_records", records);
-    write_sizes(&mut reply, &figures);
+    write_sizes(&mut reply, &stats);
     let per = |count: u64, of: u64| count as f64 / of.max(1) as f64;
     reply.double("records_per_doc_avg", per(records, documents));
-    reply.double("bytes_per_record_avg", per(figures.bytes[0] as u64, records));
+    reply.double("bytes_per_record_avg", per(stats.bytes[0] as u64, records));
     reply.double("offsets_per_term_avg", 0.0);
     reply.double("offset_bits_per_record_avg", 0.0);
-    reply.number("hash_indexing_failures", figures.failures.count);
-    reply.double("total_indexing_time", figures.indexing_micros as f64 / 1000.0);
+    reply.number("hash_indexing_failures", stats.failures.count);
+    reply.double("total_indexing_time", stats.indexing_micros as f64 / 1000.0);
     reply.number("indexing", u64::from(share < 1.0));
     reply.double("percent_indexed", share);
     reply.number("number_of_uses", index.uses.load(Ordering::Relaxed));
     reply.number("cleaning", 0);
-    reply.map("gc_stats", |map| COLLECTOR.iter().for_each(|name| map.double(name, 0.0)));
+    reply.map("gc_stats", |map| GC_STATS.iter().for_each(|name| map.double(name, 0.0)));
     reply.map("cursor_stats", |map| {
         map.number("global_idle", cursors.0 as u64);
         map.number("global_total", cursors.0 as u64);
@@ -122,17 +122,17 @@ pub(super) async fn info(call: &mut NodeCall<'_>) -> CommandResult {
     }
     reply.map("dialect_stats", |map| {
         for (number, dialect) in (1..).zip((1..).map_while(Dialect::new)) {
-            map.number(&format!("dialect_{number}"), index.was_asked_in(dialect).into());
+            map.number(&format!("dialect_{number}"), index.has_used_dialect(dialect).into());
         }
     });
-    reply.map("Index Errors", |map| write_failures(map, &figures.failures));
+    reply.map("Index Errors", |map| write_failures(map, &stats.failures));
     reply.put("field statistics", |reply| {
         reply.array(definition.fields.len());
         for (number, field) in definition.fields.iter().enumerate() {
             map(reply, |map| {
                 map.text("identifier", &field.source);
                 map.text("attribute", &field.name);
-                let failures = &figures.field_failures.get(number).cloned().unwrap_or_default();
+                let failures = &stats.field_failures.get(number).cloned().unwrap_or_default();
                 map.map("Index Errors", |map| write_failures(map, failures));
             });
         }
@@ -237,17 +237,17 @@ fn flags(field: &Field) -> Vec<&'static str> {
     names.into_iter().filter(|(is_set, _)| *is_set).map(|(_, name)| name).collect()
 }
 
-fn write_sizes(map: &mut Map<'_>, figures: &Figures) {
-    for (name, bytes) in SIZES.into_iter().zip(figures.bytes) {
+fn write_sizes(map: &mut Map<'_>, stats: &IndexStats) {
+    for (name, bytes) in SIZES.into_iter().zip(stats.bytes) {
         map.double(name, bytes as f64 / f64::from(1 << 20));
         if name == "vector_index_sz_mb" {
             // Blocks are not counted. Each term has at least one.
-            map.number("total_inverted_index_blocks", figures.terms);
+            map.number("total_inverted_index_blocks", stats.terms);
         }
     }
 }
 
-fn write_failures(map: &mut Map<'_>, failures: &Unfit) {
+fn write_failures(map: &mut Map<'_>, failures: &IndexingFailures) {
     let (key, error) =
         failures.last.as_ref().map_or((&b"N/A"[..], "N/A"), |(key, error)| (key, error));
     map.number("indexing failures", failures.count);

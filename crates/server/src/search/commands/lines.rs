@@ -11,26 +11,26 @@ use slotward_search::{
 
 use super::super::SearchIndex;
 use super::super::execution::read;
-use super::super::shown::{content, reply_expanded};
+use super::super::projection::{content, reply_expanded};
 use super::search::format_name;
 use super::warnings::Warnings;
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// A row of the reply.
 #[derive(Debug, Default)]
-pub(super) struct Line {
-    pub(super) values: Named,
+pub(super) struct ReplyRow {
+    pub(super) values: NamedValues,
     pub(super) score: f64,
     /// The sort key, if requested.
     pub(super) sort_key: Option<Vec<u8>>,
 }
 
 /// Names and values.
-type Named = Vec<(Arc<[u8]>, Value)>;
+type NamedValues = Vec<(Arc<[u8]>, Value)>;
 
 /// Reply format options.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Form {
+pub(super) struct RowFormat {
     /// `FORMAT EXPAND`
     is_expanded: bool,
     with_scores: bool,
@@ -52,7 +52,7 @@ pub(super) async fn fields_of(
     locator: Locator,
     dialect: Dialect,
 ) -> Option<Fields> {
-    let key: Box<[u8]> = index.look(|content| content.key(locator).map(Box::from))?;
+    let key: Box<[u8]> = index.read(|content| content.key(locator).map(Box::from))?;
     read(call, &key, |view| {
         let found = view.key(&key);
         let fields = content(&view.peek(&found)?, &index.definition(), dialect).into_iter();
@@ -62,39 +62,39 @@ pub(super) async fn fields_of(
 }
 
 /// The reply rows produced so far.
-pub(super) struct Lines {
+pub(super) struct ReplyRows {
     names: Vec<Arc<[u8]>>,
     index: Arc<SearchIndex>,
     /// Per name: the condition for including its value.
     presences: Vec<Presence>,
-    pub(super) form: Form,
+    pub(super) form: RowFormat,
     /// The sort column, if the reply includes sort keys.
     sorted_by: Option<usize>,
     /// `LOAD *`: rows have all fields of their documents.
     loads_all: bool,
     /// Fields already loaded by other nodes, indexed by row locator.
-    pub(super) found: Vec<Fields>,
+    pub(super) preloaded: Vec<Fields>,
     dialect: Dialect,
-    lines: VecDeque<Line>,
+    lines: VecDeque<ReplyRow>,
     bytes: usize,
     bytes_max: usize,
 }
 
-impl Lines {
+impl ReplyRows {
     pub(super) fn new(
         request: &AggregateRequest,
         index: &Arc<SearchIndex>,
         bytes_max: usize,
-    ) -> Lines {
+    ) -> ReplyRows {
         let RequestOptions { is_expanded, with_scores, with_sort_keys, .. } = request.options;
-        Lines {
+        ReplyRows {
             names: request.aggregation.names().iter().map(|name| Arc::from(&**name)).collect(),
             index: index.clone(),
             presences: request.aggregation.presences(),
-            form: Form { is_expanded, with_scores, with_sort_keys },
+            form: RowFormat { is_expanded, with_scores, with_sort_keys },
             sorted_by: request.aggregation.sorted_by().filter(|_| with_sort_keys),
             loads_all: loads_all(request),
-            found: Vec::new(),
+            preloaded: Vec::new(),
             dialect: request.options.dialect,
             lines: VecDeque::new(),
             bytes: 0,
@@ -108,14 +108,14 @@ impl Lines {
     }
 
     /// Removes and returns up to `count` rows.
-    pub(super) fn take(&mut self, count: usize) -> Vec<Line> {
-        let taken: Vec<Line> = self.lines.drain(..count.min(self.lines.len())).collect();
+    pub(super) fn take(&mut self, count: usize) -> Vec<ReplyRow> {
+        let taken: Vec<ReplyRow> = self.lines.drain(..count.min(self.lines.len())).collect();
         self.bytes -= taken.iter().map(bytes_of).sum::<usize>();
         taken
     }
 
     /// Appends a finished row.
-    pub(super) fn push(&mut self, line: Line) -> CommandResult {
+    pub(super) fn push(&mut self, line: ReplyRow) -> CommandResult {
         self.bytes += bytes_of(&line);
         self.lines.push_back(line);
         if self.bytes > self.bytes_max { Err(CmdError::ReplyTooLong) } else { Ok(()) }
@@ -124,14 +124,14 @@ impl Lines {
     /// Appends rows produced by the pipeline.
     pub(super) async fn add(&mut self, call: &mut NodeCall<'_>, rows: Vec<Row>) -> CommandResult {
         for row in rows {
-            let mut fields = Named::new();
+            let mut fields = NamedValues::new();
             if self.loads_all {
                 // The document may have been deleted meanwhile.
                 let Some(all) = self.all_fields(call, &row).await else { continue };
                 fields = all;
             }
-            let sort_key = self.sorted_by.and_then(|place| row.values[place].plain().sort_key());
-            let mut line = Named::new();
+            let sort_key = self.sorted_by.and_then(|column| row.values[column].plain().sort_key());
+            let mut line = NamedValues::new();
             for ((name, presence), value) in self.names.iter().zip(&self.presences).zip(row.values)
             {
                 let own = fields.iter().position(|(field, _)| field == name);
@@ -145,15 +145,15 @@ impl Lines {
                 }
             }
             line.append(&mut fields);
-            self.push(Line { values: line, score: row.score, sort_key })?;
+            self.push(ReplyRow { values: line, score: row.score, sort_key })?;
         }
         Ok(())
     }
 
-    async fn all_fields(&mut self, call: &mut NodeCall<'_>, row: &Row) -> Option<Named> {
+    async fn all_fields(&mut self, call: &mut NodeCall<'_>, row: &Row) -> Option<NamedValues> {
         let locator = row.locator?;
-        let found = self.found.get_mut(locator.0 as usize).map(std::mem::take);
-        let fields = match found {
+        let preloaded = self.preloaded.get_mut(locator.0 as usize).map(std::mem::take);
+        let fields = match preloaded {
             Some(fields) => fields,
             None => fields_of(call, &self.index, locator, self.dialect).await?,
         };
@@ -166,18 +166,18 @@ impl Lines {
 }
 
 /// The approximate memory size of a row.
-fn bytes_of(line: &Line) -> usize {
+fn bytes_of(line: &ReplyRow) -> usize {
     let values = line.values.iter().map(|(name, value)| name.len() + value.heap_bytes() + 48);
-    size_of::<Line>() + line.sort_key.as_ref().map_or(0, Vec::len) + values.sum::<usize>()
+    size_of::<ReplyRow>() + line.sort_key.as_ref().map_or(0, Vec::len) + values.sum::<usize>()
 }
 
 /// Writes an aggregation reply with these rows and the total row count.
 pub(super) fn reply(
     reply: &mut Reply,
-    lines: &[Line],
+    lines: &[ReplyRow],
     total: u64,
     warnings: Warnings,
-    Form { is_expanded, with_scores, with_sort_keys }: Form,
+    RowFormat { is_expanded, with_scores, with_sort_keys }: RowFormat,
 ) {
     let is_map = reply.protocol() != Protocol::Resp2;
     let parts = 1 + usize::from(with_scores) + usize::from(with_sort_keys);

@@ -6,13 +6,13 @@ mod cursors;
 mod definitions;
 mod dictionaries;
 mod documents;
-mod figures;
+pub(crate) mod fan_out;
 mod hybrid;
+mod index_stats;
 mod info;
+mod inspect;
 mod lines;
-mod look;
 mod profile;
-pub(crate) mod questions;
 mod search;
 mod settings;
 mod spelling;
@@ -153,11 +153,11 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             &[INDEX, Arg::word("keep-docs", "KEEPDOCS").optional()],
             "Like FT.DROP, but succeeds if the index does not exist.",
         ),
-        Handler::Async(|call| Box::pin(definitions::drop_with_documents_if_there(call))),
+        Handler::Async(|call| Box::pin(definitions::drop_with_documents_if_exists(call))),
     ),
     NodeCommand::new(
         command("ft._dropindexifx", -2, Flags::WRITE, &[INDEX], "Removes an index if it exists."),
-        Handler::Exclusive(definitions::drop_if_there),
+        Handler::Exclusive(definitions::drop_if_exists),
     ),
     NodeCommand::new(
         command("ft._list", -1, Flags::READ, &[], "Lists the indexes."),
@@ -171,7 +171,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             &[Arg::string("alias"), INDEX],
             "Creates an alias for an index.",
         ),
-        Handler::Exclusive(|call| definitions::add_alias(call, definitions::WhenInUse::Refuse)),
+        Handler::Exclusive(|call| definitions::add_alias(call, definitions::OnConflict::Refuse)),
     ),
     NodeCommand::new(
         command(
@@ -181,7 +181,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             &[Arg::string("alias"), INDEX],
             "Creates an alias unless the name is in use.",
         ),
-        Handler::Exclusive(|call| definitions::add_alias(call, definitions::WhenInUse::Leave)),
+        Handler::Exclusive(|call| definitions::add_alias(call, definitions::OnConflict::Ignore)),
     ),
     NodeCommand::new(
         command(
@@ -191,7 +191,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             &[Arg::string("alias"), INDEX],
             "Creates an alias, or points it to a different index.",
         ),
-        Handler::Exclusive(|call| definitions::add_alias(call, definitions::WhenInUse::Replace)),
+        Handler::Exclusive(|call| definitions::add_alias(call, definitions::OnConflict::Replace)),
     ),
     NodeCommand::new(
         command("ft.aliasdel", 2, Flags::WRITE, &[Arg::string("alias")], "Removes an alias."),
@@ -333,7 +333,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     ),
     NodeCommand::new(
         query("ft.explain", -3, &[INDEX, QUERY, OPTIONS], "Shows how a query is parsed."),
-        Handler::Immediate(|call| look::explain(call, false)),
+        Handler::Immediate(|call| inspect::explain(call, false)),
     ),
     NodeCommand::new(
         query(
@@ -342,7 +342,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             &[INDEX, QUERY, OPTIONS],
             "Shows how a query is parsed, as an array of lines.",
         ),
-        Handler::Immediate(|call| look::explain(call, true)),
+        Handler::Immediate(|call| inspect::explain(call, true)),
     ),
     NodeCommand::new(
         query(
@@ -369,7 +369,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             &[INDEX, Arg::string("key").multiple()],
             "Returns indexed documents by key.",
         ),
-        Handler::Async(|call| Box::pin(look::documents(call))),
+        Handler::Async(|call| Box::pin(inspect::documents(call))),
     ),
     NodeCommand::new(
         Command {
@@ -382,7 +382,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 "Returns an indexed document by key.",
             )
         },
-        Handler::Async(|call| Box::pin(look::document(call))),
+        Handler::Async(|call| Box::pin(inspect::document(call))),
     ),
     NodeCommand::new(
         Command {
@@ -405,7 +405,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     ),
     NodeCommand::new(
         query("ft.tagvals", 3, &[INDEX, Arg::string("field")], "Lists the tags of a field."),
-        Handler::Async(|call| Box::pin(look::tag_values(call))),
+        Handler::Async(|call| Box::pin(inspect::tag_values(call))),
     ),
     NodeCommand::new(
         command(
@@ -429,7 +429,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 /// Looks up an index, checking that the user may read all keys that it covers.
 fn find(call: &NodeCall<'_>, name: &[u8]) -> Result<Arc<SearchIndex>, CmdError> {
     let index = call.node.search.find(name).ok_or_else(|| no_index(name))?;
-    check_rights(call, &index.definition().prefixes)?;
+    check_may_read(call, &index.definition().prefixes)?;
     index.uses.fetch_add(1, Ordering::Relaxed);
     index.used_at.store(clock::boot_now().0, Ordering::Relaxed);
     Ok(index)
@@ -449,7 +449,7 @@ fn check_may_change(call: &NodeCall<'_>, name: &[u8]) -> Result<(), CmdError> {
     Err(CmdError::text("NOPERM User does not have the required permissions to change the index"))
 }
 
-fn check_rights(call: &NodeCall<'_>, prefixes: &[Box<[u8]>]) -> Result<(), CmdError> {
+fn check_may_read(call: &NodeCall<'_>, prefixes: &[Box<[u8]>]) -> Result<(), CmdError> {
     if prefixes.iter().all(|prefix| call.requires(DbIndex(0), Indirect::ReadPrefix(prefix))) {
         return Ok(());
     }

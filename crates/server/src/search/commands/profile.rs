@@ -13,7 +13,7 @@ use slotward_search::{Hits, Query, RequestOptions, Run};
 use slotward_topology::SlotRanges;
 
 use super::super::SearchIndex;
-use super::super::execution::{Looking, Spent, rest};
+use super::super::execution::{QueryTimings, RunningQuery, yield_to_clients};
 use super::collect::collect;
 use super::warnings::Warnings;
 use super::{aggregate, find, search};
@@ -24,15 +24,15 @@ use crate::execution::call::{CommandResult, NodeCall};
 pub(super) struct Profile {
     total: Duration,
     parsing: Duration,
-    spent: Spent,
+    spent: QueryTimings,
     warnings: Warnings,
     /// The subqueries, in pre-order.
-    parts: Vec<Measured>,
+    parts: Vec<SubqueryProfile>,
 }
 
 /// The profile of a subquery run on its own.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-struct Measured {
+struct SubqueryProfile {
     depth: usize,
     kind: String,
     term: Option<String>,
@@ -61,18 +61,18 @@ impl Profiler {
         call: &mut NodeCall<'_>,
         index: &Arc<SearchIndex>,
         slots: Option<&SlotRanges>,
-        (spent, warnings): (Spent, Warnings),
+        (spent, warnings): (QueryTimings, Warnings),
     ) -> Result<Profile, CmdError> {
         let (total, parsing) = (self.begun.elapsed(), self.parsing);
         let mut profile = Profile { total, parsing, spent, warnings, parts: Vec::new() };
         let timeout = self.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
-        let how = (self.options.dialect, timeout);
+        let query_options = (self.options.dialect, timeout);
         for part in self.query.parts() {
-            let run = index.look(|content| Run::new(&content.index, part.query(), &[], None));
-            let looking = Looking::new(index.clone(), run, &[], how, slots);
-            let (looking, hits) = collect(call, looking, Hits::by_score(0, 0)).await?;
-            let (kind, time, documents) = (part.kind.to_owned(), looking.spent.index, hits.total());
-            profile.parts.push(Measured {
+            let run = index.read(|content| Run::new(&content.index, part.query(), &[], None));
+            let running = RunningQuery::new(index.clone(), run, &[], query_options, slots);
+            let (running, hits) = collect(call, running, Hits::by_score(0, 0)).await?;
+            let (kind, time, documents) = (part.kind.to_owned(), running.spent.index, hits.total());
+            profile.parts.push(SubqueryProfile {
                 depth: part.depth,
                 kind,
                 term: part.term,
@@ -83,7 +83,7 @@ impl Profiler {
                 profile.warnings.timed_out = true;
                 break;
             }
-            rest(call).await;
+            yield_to_clients(call).await;
         }
         Ok(profile)
     }
@@ -95,18 +95,18 @@ impl Profiler {
 pub(super) fn reply(
     reply: &mut Reply,
     (profiles, begun, last_stage): (&[Profile], Instant, &str),
-    answer: impl FnOnce(&mut Reply),
+    write_result: impl FnOnce(&mut Reply),
 ) {
     if profiles.is_empty() {
-        return answer(reply);
+        return write_result(reply);
     }
     if reply.protocol() == Protocol::Resp2 {
         reply.array(2);
-        answer(reply);
+        write_result(reply);
     } else {
         reply.map(2);
         reply.bulk(b"Results");
-        answer(reply);
+        write_result(reply);
         reply.bulk(b"Profile");
     }
     reply.map(2);
@@ -123,7 +123,7 @@ pub(super) fn reply(
 
 impl Profile {
     fn reply(&self, reply: &mut Reply, last_stage: &str) {
-        let Spent { index, loads, documents, loaded } = self.spent;
+        let QueryTimings { index, loads, documents, loaded } = self.spent;
         reply.map(6);
         reply_time(reply, "Total profile time", self.total);
         reply_time(reply, "Parsing time", self.parsing);
@@ -152,7 +152,7 @@ impl Profile {
 }
 
 /// Writes the first subquery; the rest are its descendants.
-fn reply_part(reply: &mut Reply, parts: &[Measured]) {
+fn reply_part(reply: &mut Reply, parts: &[SubqueryProfile]) {
     let Some((part, inner)) = parts.split_first() else { return reply.map(0) };
     reply.map(3 + usize::from(part.term.is_some()) + usize::from(!inner.is_empty()));
     reply_text(reply, "Type", &part.kind);

@@ -9,24 +9,26 @@ use slotward_commands::CmdError;
 use slotward_keyspace::ValueRef;
 use slotward_resp::{Args, Protocol, Reply};
 use slotward_search::{
-    Batch, Definition, Dialect, KeyType, Locator, Marker, Row, SearchRequest, Value,
+    Batch, Definition, Dialect, Highlighter, KeyType, Locator, Row, SearchRequest, Value,
 };
 use slotward_topology::SlotRanges;
 
 use super::super::SearchIndex;
-use super::super::execution::{Looking, Spent, catch_up, prepare_loads, read, refusal};
-use super::super::shown::{Shown, content, field_at, reply_expanded};
+use super::super::execution::{
+    QueryTimings, RunningQuery, catch_up, command_error, prepare_loads, read,
+};
+use super::super::projection::{ReplyField, content, field_at, reply_expanded};
 use super::collect::collect;
+use super::fan_out::{self, IndexRequest, PartialResult};
 use super::profile::{self, Profile, Profiler};
-use super::questions::{self, Asked, Part};
-use super::settings::{check_time, client_defaults, defaults};
+use super::settings::{check_timeout, client_defaults, defaults};
 use super::warnings::Warnings;
 use super::{find, wire};
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// The result of a search.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Found {
+pub(super) struct SearchHits {
     /// The total number of matches.
     pub(super) total: u64,
     pub(super) hits: Vec<Hit>,
@@ -48,7 +50,7 @@ pub(super) struct Hit {
     pub(super) distance: Option<f64>,
     /// `EXPLAINSCORE`: one line per score component, indented by one space per level.
     pub(super) explanation: Option<Vec<u8>>,
-    pub(super) fields: Vec<Shown>,
+    pub(super) fields: Vec<ReplyField>,
 }
 
 impl Hit {
@@ -77,52 +79,55 @@ pub(super) async fn run(
     let arguments: Vec<&[u8]> = words.iter().collect();
     let settings = client_defaults(call);
     let definition = index.definition();
-    let request = SearchRequest::parse(&arguments, &definition, &settings).map_err(refusal)?;
-    index.note_dialect(request.options.dialect);
+    let request =
+        SearchRequest::parse(&arguments, &definition, &settings).map_err(command_error)?;
+    index.record_dialect(request.options.dialect);
     let found = if call.live.settings.cluster_enabled {
-        merge(&request, questions::ask(call, &index, words, is_profiled).await?)
+        merge(&request, fan_out::query_shards(call, &index, words, is_profiled).await?)
     } else {
-        look(call, &index, (&definition, &request), None, is_profiled.then_some(begun)).await?
+        search_local(call, &index, (&definition, &request), None, is_profiled.then_some(begun))
+            .await?
     };
-    check_time(call, found.warnings.timed_out && !is_profiled)?;
+    check_timeout(call, found.warnings.timed_out && !is_profiled)?;
     let profiles = (&found.profiles[..], begun, "Sorter");
     profile::reply(call.reply, profiles, |out| reply(out, &request, &found));
     Ok(())
 }
 
-impl Part for Found {
+impl PartialResult for SearchHits {
     const KIND: &'static str = "search";
 
     /// Returns every local hit that could be in the final page.
     async fn find(
         call: &mut NodeCall<'_>,
-        Asked { index, words, slots, is_profiled }: Asked<'_>,
-    ) -> Result<Found, CmdError> {
+        IndexRequest { index, words, slots, is_profiled }: IndexRequest<'_>,
+    ) -> Result<SearchHits, CmdError> {
         let profiled_since = is_profiled.then(Instant::now);
         let words: Vec<&[u8]> = words.iter().collect();
         let (settings, definition) = (defaults(call), index.definition());
-        let mut request = SearchRequest::parse(&words, &definition, &settings).map_err(refusal)?;
+        let mut request =
+            SearchRequest::parse(&words, &definition, &settings).map_err(command_error)?;
         match request.query.nearest_count() {
             _ if request.count == 0 => {}
             // The merge selects the globally nearest.
             Some(nearest) => (request.offset, request.count) = (0, nearest),
             None => request.count += std::mem::take(&mut request.offset),
         }
-        look(call, index, (&definition, &request), slots, profiled_since).await
+        search_local(call, index, (&definition, &request), slots, profiled_since).await
     }
 }
 
 /// Merges the partial results of all masters.
-fn merge(request: &SearchRequest, shares: Vec<Found>) -> Found {
-    let mut found = Found::default();
+fn merge(request: &SearchRequest, partials: Vec<SearchHits>) -> SearchHits {
+    let mut found = SearchHits::default();
     let mut all = Vec::new();
-    for share in shares {
-        found.total += share.total;
-        found.warnings.add(share.warnings);
-        found.profiles.extend(share.profiles);
-        all.extend(share.hits);
+    for partial in partials {
+        found.total += partial.total;
+        found.warnings.add(partial.warnings);
+        found.profiles.extend(partial.profiles);
+        all.extend(partial.hits);
     }
-    found.total = found.total.min(request.enough().unwrap_or(u64::MAX));
+    found.total = found.total.min(request.early_stop_count().unwrap_or(u64::MAX));
     if let Some(count) = request.query.nearest_count() {
         // Each master returned its own `count` nearest.
         let distance = |hit: &Hit| hit.distance.unwrap_or(f64::MAX);
@@ -133,8 +138,8 @@ fn merge(request: &SearchRequest, shares: Vec<Found>) -> Found {
     let mut all: Vec<Option<Hit>> = all.into_iter().map(Some).collect();
     // Sort again by the values that the masters sorted by.
     let (mut hits, mut batch) = (request.hits(), Batch::default());
-    for (place, hit) in all.iter().flatten().enumerate() {
-        batch.rows.push((Locator(place as u64), hit.score));
+    for (position, hit) in all.iter().flatten().enumerate() {
+        batch.rows.push((Locator(position as u64), hit.score));
         batch.values.extend(hit.sort.clone());
     }
     hits.add(&mut batch);
@@ -144,17 +149,18 @@ fn merge(request: &SearchRequest, shares: Vec<Found>) -> Found {
 }
 
 /// Finds documents on this node.
-pub(super) async fn look(
+pub(super) async fn search_local(
     call: &mut NodeCall<'_>,
     index: &Arc<SearchIndex>,
     (definition, request): (&Definition, &SearchRequest),
     slots: Option<&SlotRanges>,
     profiled_since: Option<Instant>,
-) -> Result<Found, CmdError> {
+) -> Result<SearchHits, CmdError> {
     let profiler = profiled_since.map(|at| Profiler::new(at, &request.query, &request.options));
     catch_up(call, index).await;
-    let marker = index.look(|content| request.marker(&content.index)).map_err(refusal)?;
-    let run = index.look(|content| {
+    let marker =
+        index.read(|content| request.highlighter(&content.index)).map_err(command_error)?;
+    let run = index.read(|content| {
         let mut run = request.run(&content.index);
         if let Some(keys) = &request.options.in_keys {
             run.only(keys.iter().filter_map(|key| content.number(key)));
@@ -162,10 +168,11 @@ pub(super) async fn look(
         run
     });
     let timeout = request.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
-    let how = (request.options.dialect, timeout);
-    let looking = Looking::new(index.clone(), run, &request.columns(), how, slots);
-    let (looking, hits) = collect(call, looking, request.hits()).await?;
-    let mut found = Found { total: hits.total(), warnings: looking.warnings(), ..Found::default() };
+    let query_options = (request.options.dialect, timeout);
+    let running = RunningQuery::new(index.clone(), run, &request.columns(), query_options, slots);
+    let (running, hits) = collect(call, running, request.hits()).await?;
+    let mut found =
+        SearchHits { total: hits.total(), warnings: running.warnings(), ..SearchHits::default() };
     let rows = hits.finish();
     let sorted_at = Instant::now();
     found.hits = load(call, index, (definition, request), rows, marker, &mut found.total).await?;
@@ -173,11 +180,11 @@ pub(super) async fn look(
         explain(call, index, request, &mut found).await?;
     }
     if let Some(profiler) = profiler {
-        let spent = Spent {
+        let spent = QueryTimings {
             documents: found.total,
-            loads: looking.spent.loads + sorted_at.elapsed(),
-            loaded: looking.spent.loaded + found.hits.len() as u64,
-            ..looking.spent
+            loads: running.spent.loads + sorted_at.elapsed(),
+            loaded: running.spent.loaded + found.hits.len() as u64,
+            ..running.spent
         };
         found.profiles.push(profiler.finish(call, index, slots, (spent, found.warnings)).await?);
     }
@@ -190,14 +197,14 @@ async fn load(
     index: &SearchIndex,
     (definition, request): (&Definition, &SearchRequest),
     rows: Vec<Row>,
-    marker: Option<Marker>,
+    marker: Option<Highlighter>,
     total: &mut u64,
 ) -> Result<Vec<Hit>, CmdError> {
     let (mut hits, mut bytes) = (Vec::new(), 0);
     let mut keys = keys_of(index, &rows);
     for (number, row) in rows.into_iter().enumerate() {
         prepare_loads(call, &keys[number..], number).await;
-        let Some(mut hit) = describe(call, definition, request, row, keys[number].take()).await
+        let Some(mut hit) = load_hit(call, definition, request, row, keys[number].take()).await
         else {
             *total -= 1;
             continue;
@@ -221,9 +228,9 @@ async fn explain(
     call: &mut NodeCall<'_>,
     index: &Arc<SearchIndex>,
     request: &SearchRequest,
-    found: &mut Found,
+    found: &mut SearchHits,
 ) -> CommandResult {
-    let run = index.look(|content| {
+    let run = index.read(|content| {
         let mut run = request.run(&content.index);
         run.only(found.hits.iter().filter_map(|hit| content.number(&hit.key)));
         run.explain_scores();
@@ -231,19 +238,19 @@ async fn explain(
     });
     let width = run.columns().len();
     let timeout = request.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
-    let mut looking =
-        Looking::new(index.clone(), run, &[], (request.options.dialect, timeout), None);
+    let mut running =
+        RunningQuery::new(index.clone(), run, &[], (request.options.dialect, timeout), None);
     let (mut texts, mut bytes_left) = (BTreeMap::new(), call.live.data.string_bytes_max);
-    while looking.can_go_on() {
+    while running.can_continue() {
         let mut batch = Batch::default();
-        looking.step(call, &mut batch).await;
+        running.step(call, &mut batch).await;
         for ((locator, _), values) in batch.rows.iter().zip(batch.values.chunks(width)) {
             let text = values[width - 1].bytes().into_owned();
             bytes_left = bytes_left.checked_sub(text.len()).ok_or(CmdError::ReplyTooLong)?;
-            texts.extend(index.look(|content| Some((content.key(*locator)?.to_vec(), text))));
+            texts.extend(index.read(|content| Some((content.key(*locator)?.to_vec(), text))));
         }
     }
-    found.warnings.timed_out |= looking.timed_out;
+    found.warnings.timed_out |= running.timed_out;
     found.hits.iter_mut().for_each(|hit| hit.explanation = texts.remove(&*hit.key));
     Ok(())
 }
@@ -251,11 +258,11 @@ async fn explain(
 /// The key of each row; `None` for a deleted document.
 fn keys_of(index: &SearchIndex, rows: &[Row]) -> Vec<Option<Box<[u8]>>> {
     let locators = rows.iter().map(|row| row.locator.expect("search rows have locators"));
-    index.look(|content| locators.map(|locator| content.key(locator).map(Box::from)).collect())
+    index.read(|content| locators.map(|locator| content.key(locator).map(Box::from)).collect())
 }
 
 /// Loads a document's part of the reply. `None` if it was deleted.
-async fn describe(
+async fn load_hit(
     call: &mut NodeCall<'_>,
     definition: &Definition,
     request: &SearchRequest,
@@ -274,8 +281,8 @@ async fn describe(
         Some((fields(&key, &document, (definition, request), &row), payload))
     })
     .await?;
-    let is_near = request.query.nearest_count().is_some();
-    let distance = row.values.last().filter(|_| is_near).and_then(Value::number);
+    let is_knn = request.query.nearest_count().is_some();
+    let distance = row.values.last().filter(|_| is_knn).and_then(Value::number);
     Some(Hit { key, score: row.score, sort, payload, distance, explanation: None, fields })
 }
 
@@ -285,7 +292,7 @@ fn fields(
     document: &ValueRef<'_>,
     (definition, request): (&Definition, &SearchRequest),
     row: &Row,
-) -> Vec<Shown> {
+) -> Vec<ReplyField> {
     if request.options.no_content {
         return Vec::new();
     }
@@ -302,7 +309,7 @@ fn fields(
         _ => value.bytes().into_owned(),
     };
     if let Some(returned) = &request.returned {
-        let field = |one: &slotward_search::Returned| {
+        let field = |one: &slotward_search::ReturnField| {
             let text = match own.get(&*one.source) {
                 Some(value) => (!value.is_null()).then(|| text_of(value)),
                 None => field_at(key, document, &one.source, dialect),
@@ -311,7 +318,7 @@ fn fields(
         };
         return returned.iter().filter_map(field).collect();
     }
-    let mut fields: Vec<Shown> = Vec::new();
+    let mut fields: Vec<ReplyField> = Vec::new();
     for (name, value) in columns.iter().zip(&row.values) {
         if !value.is_null() && !fields.iter().any(|(known, _)| known == name) {
             let shows_matches = definition.key_type == KeyType::Json && dialect >= Dialect::Three;
@@ -332,7 +339,7 @@ fn fields(
     fields
 }
 
-fn reply(reply: &mut Reply, request: &SearchRequest, found: &Found) {
+fn reply(reply: &mut Reply, request: &SearchRequest, found: &SearchHits) {
     let options = &request.options;
     if reply.protocol() == Protocol::Resp2 {
         let each = 1

@@ -94,7 +94,7 @@ pub(super) fn client_defaults(call: &NodeCall<'_>) -> Settings {
 }
 
 /// Fails a timed-out query if `search-on-timeout` forbids partial results.
-pub(super) fn check_time(call: &NodeCall<'_>, timed_out: bool) -> CommandResult {
+pub(super) fn check_timeout(call: &NodeCall<'_>, timed_out: bool) -> CommandResult {
     let fails = timed_out && call.live.settings.search_on_timeout == "fail";
     if fails { Err(CmdError::text(TIMED_OUT)) } else { Ok(()) }
 }

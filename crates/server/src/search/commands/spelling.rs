@@ -6,9 +6,9 @@ use slotward_resp::{Args, Protocol, Reply};
 use slotward_search::{Misspelled, SpellCheck};
 
 use super::super::SearchIndex;
-use super::super::execution::{catch_up, refusal, rest};
+use super::super::execution::{catch_up, command_error, yield_to_clients};
+use super::fan_out::{self, IndexRequest, PartialResult};
 use super::find;
-use super::questions::{self, Asked, Part};
 use super::settings::defaults;
 use crate::execution::call::{CommandResult, NodeCall};
 
@@ -17,7 +17,7 @@ const STEPS: u32 = 4096;
 
 /// One node's spellcheck result.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Checked {
+pub(super) struct SpellCheckResult {
     /// The node's document count.
     documents: u64,
     /// Number, word and suggestions of each [`Misspelled`].
@@ -33,41 +33,41 @@ fn parse(
 ) -> Result<SpellCheck, CmdError> {
     let (words, settings): (Vec<&[u8]>, _) = (words.iter().collect(), defaults(call));
     let parse = |all: &_| SpellCheck::parse(&words, &index.definition(), all, &settings);
-    call.node.search.with_dictionaries(parse).map_err(refusal)
+    call.node.search.with_dictionaries(parse).map_err(command_error)
 }
 
 /// `FT.SPELLCHECK name query [DISTANCE n] [TERMS INCLUDE|EXCLUDE dictionary]`
 pub(super) async fn check_spelling(call: &mut NodeCall<'_>) -> CommandResult {
     let (index, words) = (find(call, call.arg(1))?, call.argv.from(2));
     let check = parse(call, &index, words)?;
-    index.note_dialect(check.dialect);
-    let shares = questions::ask::<Checked>(call, &index, words, false).await?;
-    let documents = shares.iter().map(|share| share.documents).sum();
+    index.record_dialect(check.dialect);
+    let partials = fan_out::query_shards::<SpellCheckResult>(call, &index, words, false).await?;
+    let documents = partials.iter().map(|share| share.documents).sum();
     let word = |(number, word, suggestions)| Misspelled { number, word, suggestions };
-    let share = |one: Checked| (one.documents, one.words.into_iter().map(word).collect());
-    let found = Misspelled::of_all(shares.into_iter().map(share).collect());
+    let share = |one: SpellCheckResult| (one.documents, one.words.into_iter().map(word).collect());
+    let found = Misspelled::merge_shards(partials.into_iter().map(share).collect());
     reply(call.reply, found, check.counts_documents.then_some(documents));
     Ok(())
 }
 
-impl Part for Checked {
+impl PartialResult for SpellCheckResult {
     const KIND: &'static str = "spelling";
 
     /// Checks against this node's terms.
     async fn find(
         call: &mut NodeCall<'_>,
-        Asked { index, words, .. }: Asked<'_>,
-    ) -> Result<Checked, CmdError> {
+        IndexRequest { index, words, .. }: IndexRequest<'_>,
+    ) -> Result<SpellCheckResult, CmdError> {
         catch_up(call, index).await;
         let (mut check, search) = (parse(call, index, words)?, call.node.search.clone());
         while search
-            .with_dictionaries(|all| index.look(|content| check.step(&content.index, all, STEPS)))
+            .with_dictionaries(|all| index.read(|content| check.step(&content.index, all, STEPS)))
         {
-            rest(call).await;
+            yield_to_clients(call).await;
         }
         let words = check.finish().into_iter().map(|one| (one.number, one.word, one.suggestions));
-        let documents = index.look(|content| content.index.len() as u64);
-        Ok(Checked { documents, words: words.collect() })
+        let documents = index.read(|content| content.index.len() as u64);
+        Ok(SpellCheckResult { documents, words: words.collect() })
     }
 }
 
@@ -93,8 +93,8 @@ fn reply(reply: &mut Reply, found: Vec<Misspelled>, documents: Option<u64>) {
         }
         reply.bulk(misspelled.word.as_bytes());
         reply.array(misspelled.suggestions.len());
-        for (part, word) in misspelled.suggestions {
-            let score = documents.map_or(part, |all| (part * all as f64).round());
+        for (fraction, word) in misspelled.suggestions {
+            let score = documents.map_or(fraction, |all| (fraction * all as f64).round());
             if is_map {
                 reply.map(1);
                 reply.bulk(&word);

@@ -39,7 +39,7 @@ pub(crate) fn write_summary(node: &Node, out: &mut String) {
 
     title(out, "memory");
     let bytes_of = |index: &Arc<SearchIndex>| {
-        index.look(|content| content.index.sizes().total() + content.key_bytes())
+        index.read(|content| content.index.sizes().total() + content.key_bytes())
     };
     let bytes: usize = indexes.iter().map(bytes_of).sum();
     let micros = indexes.iter().map(|index| index.indexing_micros.load(Ordering::Relaxed));
@@ -54,7 +54,7 @@ pub(crate) fn write_summary(node: &Node, out: &mut String) {
 
     title(out, "dialect_statistics");
     for (number, dialect) in (1..).zip((1..).map_while(Dialect::new)) {
-        let is_used = indexes.iter().any(|index| index.was_asked_in(dialect));
+        let is_used = indexes.iter().any(|index| index.has_used_dialect(dialect));
         line(out, &format!("dialect_{number}"), u8::from(is_used));
     }
 

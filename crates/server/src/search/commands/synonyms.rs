@@ -2,14 +2,14 @@
 
 use slotward_commands::CmdError;
 
-use super::super::feed::Fed;
+use super::super::feed::IndexProgress;
 use super::super::stored::Change;
 use super::definitions::change;
 use super::{find, no_index};
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// Maximum time slices spent indexing pending documents before a `SKIPINITIALSCAN` update.
-const STRETCHES_MAX: usize = 20;
+const SLICES_MAX: usize = 20;
 
 /// `FT.SYNUPDATE name group [SKIPINITIALSCAN] word…`
 pub(super) fn update(call: &mut NodeCall<'_>) -> CommandResult {
@@ -25,8 +25,8 @@ pub(super) fn update(call: &mut NodeCall<'_>) -> CommandResult {
         // Index earlier writes without the new synonyms. This blocks all clients, so the rest of a
         // long queue is treated as written later.
         let search = &call.node.search;
-        for _ in 0..STRETCHES_MAX {
-            if search.feed(call.held.as_deref_mut(), search.now()) != Fed::More {
+        for _ in 0..SLICES_MAX {
+            if search.feed(call.held.as_deref_mut(), search.watermark()) != IndexProgress::More {
                 break;
             }
         }

@@ -19,20 +19,20 @@ pub(super) mod bytes {
 pub(super) mod sort {
     use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-    use super::{Value, received, sent};
+    use super::{Value, from_wire, to_wire};
 
     #[allow(clippy::ref_option, reason = "serde passes the field")]
     pub(crate) fn serialize<S: Serializer>(
         sort: &Option<Value>,
         out: S,
     ) -> Result<S::Ok, S::Error> {
-        sort.as_ref().map(sent).serialize(out)
+        sort.as_ref().map(to_wire).serialize(out)
     }
 
     pub(crate) fn deserialize<'b, D: Deserializer<'b>>(
         input: D,
     ) -> Result<Option<Value>, D::Error> {
-        Ok(Option::deserialize(input)?.map(received))
+        Ok(Option::deserialize(input)?.map(from_wire))
     }
 }
 
@@ -42,13 +42,16 @@ pub(super) mod candidates {
     use slotward_search::Candidate;
 
     use super::super::lines::Fields;
-    use super::{Sent, received, sent};
+    use super::{WireValue, from_wire, to_wire};
 
-    type Found = [Vec<Candidate>; 2];
+    type CandidateLists = [Vec<Candidate>; 2];
 
-    pub(crate) fn serialize<S: Serializer>(found: &Found, out: S) -> Result<S::Ok, S::Error> {
+    pub(crate) fn serialize<S: Serializer>(
+        found: &CandidateLists,
+        out: S,
+    ) -> Result<S::Ok, S::Error> {
         let all = found.each_ref().map(|found| {
-            let values = |one: &Candidate| one.values.iter().map(sent).collect::<Vec<_>>();
+            let values = |one: &Candidate| one.values.iter().map(to_wire).collect::<Vec<_>>();
             found
                 .iter()
                 .map(|one| (&one.key, one.score, values(one), &one.fields))
@@ -57,9 +60,11 @@ pub(super) mod candidates {
         all.serialize(out)
     }
 
-    pub(crate) fn deserialize<'b, D: Deserializer<'b>>(input: D) -> Result<Found, D::Error> {
-        let candidate = |(key, score, values, fields): (Box<[u8]>, f64, Vec<Sent>, Fields)| {
-            Candidate { key, score, values: values.into_iter().map(received).collect(), fields }
+    pub(crate) fn deserialize<'b, D: Deserializer<'b>>(
+        input: D,
+    ) -> Result<CandidateLists, D::Error> {
+        let candidate = |(key, score, values, fields): (Box<[u8]>, f64, Vec<WireValue>, Fields)| {
+            Candidate { key, score, values: values.into_iter().map(from_wire).collect(), fields }
         };
         let all = <[Vec<_>; 2]>::deserialize(input)?;
         Ok(all.map(|found| found.into_iter().map(candidate).collect()))
@@ -67,9 +72,9 @@ pub(super) mod candidates {
 }
 
 /// The wire form of a value: null, number or string.
-type Sent = Option<Result<f64, Vec<u8>>>;
+type WireValue = Option<Result<f64, Vec<u8>>>;
 
-fn sent(value: &Value) -> Sent {
+fn to_wire(value: &Value) -> WireValue {
     match value {
         Value::Null => None,
         Value::Number(number) => Some(Ok(*number)),
@@ -79,8 +84,8 @@ fn sent(value: &Value) -> Sent {
     }
 }
 
-fn received(sent: Sent) -> Value {
-    match sent {
+fn from_wire(value: WireValue) -> Value {
+    match value {
         None => Value::Null,
         Some(Ok(number)) => Value::Number(number),
         Some(Err(text)) => Value::text(text),

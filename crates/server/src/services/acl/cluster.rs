@@ -16,8 +16,8 @@ use slotward_topology::{Common, CommonKind};
 use tokio::sync::oneshot;
 
 use super::draft::Draft;
-use super::execution::settle_subscriptions;
-use super::files::{kept_at, read_kept};
+use super::execution::disconnect_denied_subscribers;
+use super::files::{cache_path, parse_cluster_users};
 use super::requirepass::password_rules;
 use crate::cluster::control::{self, change_common};
 use crate::execution::call::NodeCall;
@@ -25,21 +25,21 @@ use crate::node::Node;
 
 /// Whether a user change can complete synchronously: there are no sentinels or subscribers to wait
 /// for.
-pub(super) fn is_ours_alone(node: &Node) -> bool {
+pub(super) fn can_change_synchronously(node: &Node) -> bool {
     !control::has_sentinels(node) && !node.pubsub.has_subscribers()
 }
 
 /// Changes the users of this node alone.
-pub(super) fn change_own<T>(
+pub(super) fn change_local<T>(
     node: &Node,
-    asker: u64,
+    requester: u64,
     edit: impl Fn(&mut Draft<'_>) -> Result<T, CmdError>,
 ) -> Result<T, CmdError> {
-    let _alone = node.acl.changing.lock();
+    let _guard = node.acl.changing.lock();
     let mut draft = node.acl.draft();
     let done = edit(&mut draft)?;
     let changes = draft.into_changes();
-    node.acl.put_in_force(node.commands.registry(), &node.clients, asker, changes);
+    node.acl.apply_changes(node.commands.registry(), &node.clients, requester, changes);
     Ok(done)
 }
 
@@ -53,19 +53,19 @@ pub(super) async fn change<T>(
     edit: impl Fn(&mut Draft<'_>) -> Result<T, CmdError>,
 ) -> Result<T, CmdError> {
     let client = &call.conn.client;
-    change_for(call.node, (client.id, client.who()), call.held.is_some(), edit).await
+    change_for(call.node, (client.id, client.user_and_address()), call.held.is_some(), edit).await
 }
 
 /// Like [`change`], for a given client ID (0 for none). The client may be inside the barrier.
 async fn change_for<T>(
     node: &Arc<Node>,
-    (asker, by): (u64, String),
+    (requester, by): (u64, String),
     is_held: bool,
     edit: impl Fn(&mut Draft<'_>) -> Result<T, CmdError>,
 ) -> Result<T, CmdError> {
     if !control::has_sentinels(node) {
-        let done = change_own(node, asker, edit)?;
-        settle_subscriptions(node, !is_held).await;
+        let done = change_local(node, requester, edit)?;
+        disconnect_denied_subscribers(node, !is_held).await;
         return Ok(done);
     }
     if is_held {
@@ -74,7 +74,7 @@ async fn change_for<T>(
         ));
     }
     change_common(node, by, CommonKind::Users, || {
-        let _alone = node.acl.changing.lock();
+        let _guard = node.acl.changing.lock();
         let mut draft = node.acl.draft();
         let done = edit(&mut draft)?;
         if draft.get(DEFAULT).is_some_and(|user| {
@@ -82,7 +82,7 @@ async fn change_for<T>(
         }) {
             node.acl.drop_pending(&node.live.load().settings);
         }
-        node.acl.asker.store(asker, Ordering::Relaxed);
+        node.acl.requester.store(requester, Ordering::Relaxed);
         Ok((node.acl.version(), draft.text(), done))
     })
     .await
@@ -105,14 +105,14 @@ pub(crate) async fn share_password(node: Arc<Node>) {
 /// for an operator who has lost every password but can start a node. Retries until the sentinels,
 /// if any, accept it.
 pub(crate) async fn recover(node: Arc<Node>) {
-    const AGAIN: Duration = Duration::from_millis(500);
+    const RETRY_INTERVAL: Duration = Duration::from_millis(500);
     let settings = node.live.load().settings.clone();
     let registry = node.commands.registry();
     let password = [b">", settings.recovery_password.as_slice()].concat();
     let rules: [&[u8]; 6] = [b"on", &password, b"~*", b"&*", b"alldbs", b"+@all"];
     let admit = |users: &mut Draft<'_>| {
         let user = users.get(DEFAULT).expect("there is always a default user");
-        let user = user.changed(registry, super::defaults(&settings), rules);
+        let user = user.with_rules(registry, super::defaults(&settings), rules);
         let user = user.map_err(|error| CmdError::Other(error.to_string().into()))?;
         users.insert(DEFAULT, user);
         Ok(())
@@ -121,7 +121,7 @@ pub(crate) async fn recover(node: Arc<Node>) {
         change_for(&node, (0, "the setting recovery-password".to_owned()), false, admit).await
     {
         tracing::warn!(%error, "the recovery password is not valid yet");
-        tokio::time::sleep(AGAIN).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
     tracing::warn!(
         "the default user may log in with the recovery password: set a new one, then remove 'recovery-password' \
@@ -130,26 +130,28 @@ pub(crate) async fn recover(node: Arc<Node>) {
 }
 
 /// Replaces the node's users with the cluster's.
-pub(crate) async fn take_over(node: &Arc<Node>, shared: Common) {
+pub(crate) async fn apply_cluster_users(node: &Arc<Node>, shared: Common) {
     let (sender, receiver) = oneshot::channel();
     node.spawn_on_applier(move |worker| async move {
         let node = &worker.node;
         let settings = node.live.load().settings.clone();
-        let mut users = read_kept(node.commands.registry(), &settings, &shared.payload);
-        if let Err(error) = slotward_system::replace_private(&kept_at(&settings), &shared.payload) {
+        let mut users = parse_cluster_users(node.commands.registry(), &settings, &shared.payload);
+        if let Err(error) =
+            slotward_system::replace_private(&cache_path(&settings), &shared.payload)
+        {
             tracing::error!(%error, "cannot save the cluster's users to disk");
         }
         {
-            let _alone = node.acl.changing.lock();
+            let _guard = node.acl.changing.lock();
             node.acl.merge_pending(node.commands.registry(), &settings, &mut users);
             let mut draft = node.acl.draft();
             draft.replace_all(users);
             let changes = draft.into_changes();
-            let asker = node.acl.asker.swap(0, Ordering::Relaxed);
-            node.acl.put_in_force(node.commands.registry(), &node.clients, asker, changes);
+            let requester = node.acl.requester.swap(0, Ordering::Relaxed);
+            node.acl.apply_changes(node.commands.registry(), &node.clients, requester, changes);
             node.acl.version.store(shared.version, Ordering::Release);
         }
-        settle_subscriptions(node, true).await;
+        disconnect_denied_subscribers(node, true).await;
         // The receiver is dropped at shutdown.
         let _unwanted = sender.send(());
     });
@@ -157,9 +159,9 @@ pub(crate) async fn take_over(node: &Arc<Node>, shared: Common) {
 }
 
 /// Deletes the cached cluster users of a released node, once its own files hold its users.
-pub(crate) fn forget_kept(node: &Node) {
+pub(crate) fn remove_cached_users(node: &Node) {
     if !control::has_sentinels(node) {
         // The file exists only if the node ever received cluster users.
-        let _missing = fs::remove_file(kept_at(&node.live.load().settings));
+        let _missing = fs::remove_file(cache_path(&node.live.load().settings));
     }
 }

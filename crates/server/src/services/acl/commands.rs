@@ -1,17 +1,19 @@
 //! The `ACL` commands.
 
-use slotward_acl::{Asked, LogEntry, Permissions, User, valid_name};
-use slotward_commands::{Arg, CATEGORIES, CmdError, Command, Found, Group, Secrets, category};
+use slotward_acl::{AclRequest, LogEntry, Permissions, User, valid_name};
+use slotward_commands::{
+    Arg, CATEGORIES, CmdError, Command, CommandLookup, Group, Secrets, category,
+};
 use slotward_resp::Reply;
 use slotward_types::UnixMillis;
 
-use super::cluster::{change, change_own, is_ours_alone};
+use super::cluster::{can_change_synchronously, change, change_local};
 use super::draft::Draft;
 use super::{defaults, execution, files};
 use crate::commands::{ADMIN, ANYTIME, NODE, container, row};
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
 
-const fn of(
+const fn subcommand(
     name: &'static str,
     arity: i16,
     flags: slotward_commands::Flags,
@@ -29,7 +31,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
     container("acl", Group::Server, "6.0.0", "Manages users and their permissions."),
     &[
         NodeCommand::new(
-            of(
+            subcommand(
                 "cat",
                 -2,
                 NODE,
@@ -40,7 +42,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(cat),
         ),
         NodeCommand::new(
-            of("deluser", -3, ADMIN, "6.0.0", "Removes users.", &[USER.multiple()])
+            subcommand("deluser", -3, ADMIN, "6.0.0", "Removes users.", &[USER.multiple()])
                 .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
                 .audited(),
             Handler::Async(deluser),
@@ -48,7 +50,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
         NodeCommand::new(
             Command {
                 secrets: Secrets::From(4),
-                ..of(
+                ..subcommand(
                     "dryrun",
                     -4,
                     ADMIN,
@@ -60,7 +62,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(dryrun),
         ),
         NodeCommand::new(
-            of(
+            subcommand(
                 "genpass",
                 -2,
                 NODE,
@@ -71,7 +73,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(genpass),
         ),
         NodeCommand::new(
-            of(
+            subcommand(
                 "getuser",
                 3,
                 ADMIN,
@@ -82,7 +84,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(getuser),
         ),
         NodeCommand::new(
-            of(
+            subcommand(
                 "list",
                 2,
                 ADMIN,
@@ -93,11 +95,12 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(list),
         ),
         NodeCommand::new(
-            of("load", 2, ADMIN, "6.0.0", "Reloads users from the ACL file.", &[]).audited(),
+            subcommand("load", 2, ADMIN, "6.0.0", "Reloads users from the ACL file.", &[])
+                .audited(),
             Handler::Async(load),
         ),
         NodeCommand::new(
-            of(
+            subcommand(
                 "log",
                 -2,
                 ADMIN,
@@ -109,14 +112,14 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(log),
         ),
         NodeCommand::new(
-            of("save", 2, ADMIN, "6.0.0", "Writes the users to the ACL file.", &[])
+            subcommand("save", 2, ADMIN, "6.0.0", "Writes the users to the ACL file.", &[])
                 .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
             Handler::Immediate(save),
         ),
         NodeCommand::new(
             Command {
                 secrets: Secrets::Rules(2),
-                ..of(
+                ..subcommand(
                     "setuser",
                     -3,
                     ADMIN,
@@ -127,14 +130,14 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                 .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
                 .audited()
             },
-            Handler::ImmediateOrAsync(setuser_at_once, setuser),
+            Handler::ImmediateOrAsync(setuser_immediate, setuser),
         ),
         NodeCommand::new(
-            of("users", 2, ADMIN, "6.0.0", "Lists all usernames.", &[]),
+            subcommand("users", 2, ADMIN, "6.0.0", "Lists all usernames.", &[]),
             Handler::Immediate(users),
         ),
         NodeCommand::new(
-            of("whoami", 2, NODE, "6.0.0", "Returns the connection's username.", &[]),
+            subcommand("whoami", 2, NODE, "6.0.0", "Returns the connection's username.", &[]),
             Handler::Immediate(whoami),
         ),
         NodeCommand::new(
@@ -148,7 +151,7 @@ fn other(text: impl Into<String>) -> CmdError {
     CmdError::Other(text.into().into())
 }
 
-fn wrong_form(call: &NodeCall<'_>) -> CmdError {
+fn usage_error(call: &NodeCall<'_>) -> CmdError {
     other(format!(
         "ERR unknown subcommand or wrong number of arguments for '{}'. Try ACL HELP.",
         call.text(1)
@@ -170,7 +173,7 @@ fn cat(call: &mut NodeCall<'_>) -> CommandResult {
             call.reply.array(ids.len());
             ids.iter().for_each(|id| call.reply.bulk(registry.full_name(*id).as_bytes()));
         }
-        _ => return Err(wrong_form(call)),
+        _ => return Err(usage_error(call)),
     }
     Ok(())
 }
@@ -185,15 +188,15 @@ fn edit_user(call: &NodeCall<'_>, users: &mut Draft<'_>) -> CommandResult {
     let user = users.get(name).unwrap_or_else(|| User::new(registry, defaults));
     let words = call.argv.from(3);
     let user = user
-        .changed(registry, defaults, words.iter())
+        .with_rules(registry, defaults, words.iter())
         .map_err(|error| other(format!("ERR {error}")))?;
     users.insert(name, user);
     Ok(())
 }
 
-fn setuser_at_once(call: &mut NodeCall<'_>) -> Option<CommandResult> {
-    is_ours_alone(call.node).then(|| {
-        change_own(call.node, call.conn.client.id, |users| edit_user(call, users))?;
+fn setuser_immediate(call: &mut NodeCall<'_>) -> Option<CommandResult> {
+    can_change_synchronously(call.node).then(|| {
+        change_local(call.node, call.conn.client.id, |users| edit_user(call, users))?;
         call.reply.ok();
         Ok(())
     })
@@ -208,7 +211,7 @@ fn setuser<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 }
 
 /// Closes the connection after its reply if its user was deleted.
-fn leave_if_gone(call: &mut NodeCall<'_>) {
+fn close_if_user_deleted(call: &mut NodeCall<'_>) {
     if call.conn.account.as_ref().is_some_and(|account| !call.node.acl.has(account)) {
         call.conn.closing = true;
     }
@@ -223,7 +226,7 @@ fn deluser<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let removed =
             change(call, |users| Ok(names.iter().filter(|name| users.remove(name)).count()))
                 .await?;
-        leave_if_gone(call);
+        close_if_user_deleted(call);
         call.reply.integer(removed as i64);
         Ok(())
     })
@@ -249,7 +252,7 @@ fn load<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             Ok(())
         })
         .await?;
-        leave_if_gone(call);
+        close_if_user_deleted(call);
         call.reply.ok();
         Ok(())
     })
@@ -266,7 +269,7 @@ fn save(call: &mut NodeCall<'_>) -> CommandResult {
              information",
         )
     })?;
-    super::forget_kept(call.node);
+    super::remove_cached_users(call.node);
     call.reply.ok();
     Ok(())
 }
@@ -308,8 +311,8 @@ fn getuser(call: &mut NodeCall<'_>) -> CommandResult {
     user.passwords().iter().for_each(|hash| reply.bulk(hash.to_string().as_bytes()));
     write_permissions(reply, user.permissions());
     reply.bulk(b"selectors");
-    reply.array(user.more_permissions().len());
-    for permissions in user.more_permissions() {
+    reply.array(user.selectors().len());
+    for permissions in user.selectors() {
         reply.map(fields(permissions));
         write_permissions(reply, permissions);
     }
@@ -346,17 +349,19 @@ fn dryrun(call: &mut NodeCall<'_>) -> CommandResult {
         .ok_or_else(|| other(format!("ERR User '{}' not found", call.text(2))))?;
     let registry = call.node.commands.registry();
     let argv = call.argv.from(3);
-    let Found::Command(id) = registry.find(argv) else {
+    let CommandLookup::Command(id) = registry.find(argv) else {
         return Err(other(format!("ERR Command '{}' not found", call.text(3))));
     };
-    if !registry.command(id).arity.admits(argv.len()) {
-        return Err(registry.arity_text(id));
+    if !registry.command(id).arity.accepts(argv.len()) {
+        return Err(registry.arity_error(id));
     }
     let databases = call.node.keyspace.databases();
-    let asked = Asked { registry, id, argv, db: call.conn.db.0, databases };
-    match account.user.load().check(&asked) {
+    let request = AclRequest { registry, id, argv, db: call.conn.db.0, databases };
+    match account.user.load().check(&request) {
         Ok(()) => call.reply.ok(),
-        Err(denied) => call.reply.bulk(execution::text(&account, denied, &asked, true).as_bytes()),
+        Err(denied) => {
+            call.reply.bulk(execution::text(&account, denied, &request, true).as_bytes())
+        }
     }
     Ok(())
 }
@@ -368,7 +373,7 @@ fn genpass(call: &mut NodeCall<'_>) -> CommandResult {
     let bits = match call.argv.len() {
         2 => PASSWORD_BITS,
         3 => call.int(2)?,
-        _ => return Err(wrong_form(call)),
+        _ => return Err(usage_error(call)),
     };
     if !(1..=PASSWORD_BITS_MAX).contains(&bits) {
         return Err(other(format!(
@@ -396,7 +401,7 @@ fn log(call: &mut NodeCall<'_>) -> CommandResult {
             return Ok(());
         }
         3 => call.int(2)?,
-        _ => return Err(wrong_form(call)),
+        _ => return Err(usage_error(call)),
     };
     let log = call.node.acl.log.lock();
     let entries = log.entries().take(usize::try_from(count).unwrap_or(0));

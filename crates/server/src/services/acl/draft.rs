@@ -42,11 +42,11 @@ impl Draft<'_> {
 
     /// Removes a user and returns whether it existed. The default user cannot be removed.
     pub(super) fn remove(&mut self, name: &[u8]) -> bool {
-        let is_there = match self.changes.get(name) {
+        let exists = match self.changes.get(name) {
             Some(changed) => changed.is_some(),
             None => self.accounts.contains_key(name),
         };
-        if !is_there || name == DEFAULT {
+        if !exists || name == DEFAULT {
             return false;
         }
         self.changes.insert(name.into(), None);

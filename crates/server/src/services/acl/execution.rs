@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use slotward_acl::{Asked, Context, Denied, Event, User};
-use slotward_commands::{CmdError, CommandId, Flags, Found, Indirect, Registry};
+use slotward_acl::{AclRequest, Context, Denied, Event, User};
+use slotward_commands::{CmdError, CommandId, CommandLookup, Flags, Indirect, Registry};
 use slotward_keyspace::DbIndex;
 use slotward_resp::Args;
 use slotward_types::UnixMillis;
 
-use super::{Account, REASONS, Rights};
+use super::{Account, CachedPermissions, REASONS};
 use crate::execution::call::NodeCall;
 use crate::execution::conn::Conn;
 use crate::execution::execute::ExecutionContext;
@@ -17,7 +17,7 @@ use crate::node::Node;
 use crate::services::clients::Client;
 
 /// An ACL denial to be logged.
-pub(super) struct Refusal<'a> {
+pub(super) struct AclDenial<'a> {
     pub(super) node: &'a Node,
     pub(super) client: &'a Client,
     pub(super) now: UnixMillis,
@@ -27,9 +27,9 @@ pub(super) struct Refusal<'a> {
     pub(super) user: &'a [u8],
 }
 
-impl Refusal<'_> {
+impl AclDenial<'_> {
     /// Counts the denial and adds it to the ACL log. `last` is the client's last command.
-    pub(super) fn enter(&self, last: CommandId) {
+    pub(super) fn record(&self, last: CommandId) {
         let acl = &self.node.acl;
         let at = REASONS
             .iter()
@@ -39,45 +39,50 @@ impl Refusal<'_> {
         let event = Event {
             reason: self.reason,
             context: self.context,
-            object: shortened(self.object),
-            user: shortened(self.user),
+            object: truncated(self.object),
+            user: truncated(self.user),
         };
         let client = self.client.describe(self.now, self.node.commands.registry().full_name(last));
         let entries_max = self.node.live.load().settings.acllog_max_len;
         let entries_max = usize::try_from(entries_max).unwrap_or(usize::MAX);
-        acl.log.lock().enter(self.now, event, client, entries_max);
+        acl.log.lock().record(self.now, event, client, entries_max);
     }
 }
 
 /// Truncates untrusted input before it is stored.
-fn shortened(bytes: &[u8]) -> Box<[u8]> {
-    const KEPT_MAX: usize = 1024;
-    bytes[..bytes.len().min(KEPT_MAX)].into()
+fn truncated(bytes: &[u8]) -> Box<[u8]> {
+    const LOGGED_BYTES_MAX: usize = 1024;
+    bytes[..bytes.len().min(LOGGED_BYTES_MAX)].into()
 }
 
 /// Returns the reason's name and the denied object.
-fn reason_of(denied: Denied, asked: &Asked<'_>) -> (&'static str, Vec<u8>) {
+fn reason_of(denied: Denied, acl_request: &AclRequest<'_>) -> (&'static str, Vec<u8>) {
     match denied {
-        Denied::Command => ("command", asked.registry.full_name(asked.id).into()),
-        Denied::Key(index) => ("key", asked.argv[index].into()),
-        Denied::Channel(index) => ("channel", asked.argv[index].into()),
+        Denied::Command => ("command", acl_request.registry.full_name(acl_request.id).into()),
+        Denied::Key(index) => ("key", acl_request.argv[index].into()),
+        Denied::Channel(index) => ("channel", acl_request.argv[index].into()),
         Denied::Database(number) => ("database", number.to_string().into()),
     }
 }
 
 /// Builds the error message. `verbose` names the denied object; use it only for clients that may
 /// inspect users anyway.
-pub(super) fn text(account: &Account, denied: Denied, asked: &Asked<'_>, names: bool) -> String {
+pub(super) fn text(
+    account: &Account,
+    denied: Denied,
+    acl_request: &AclRequest<'_>,
+    verbose: bool,
+) -> String {
     let user = account.shown_name();
-    let (reason, object) = reason_of(denied, asked);
+    let (reason, object) = reason_of(denied, acl_request);
     let object = String::from_utf8_lossy(&object);
     match denied {
         Denied::Command => format!("User {user} has no permissions to run the '{object}' command"),
-        Denied::Database(_) if names => {
+        Denied::Database(_) if verbose => {
             format!("User {user} has no permissions to access database {object}")
         }
         Denied::Database(_) => "No permissions to access database".to_owned(),
-        _ if names => format!("User {user} has no permissions to access the '{object}' {reason}"),
+        _ if verbose => format!("User {user} has no permissions to access the '{object}' {reason}"),
         _ => format!("No permissions to access a {reason}"),
     }
 }
@@ -93,11 +98,11 @@ enum Recipient {
 
 impl Recipient {
     #[cold]
-    fn text(self, account: &Account, denied: Denied, asked: &Asked<'_>) -> String {
+    fn text(self, account: &Account, denied: Denied, acl_request: &AclRequest<'_>) -> String {
         match self {
-            Recipient::Client => format!("NOPERM {}", text(account, denied, asked, false)),
+            Recipient::Client => format!("NOPERM {}", text(account, denied, acl_request, false)),
             Recipient::Script => {
-                format!("ERR ACL failure in script: {}", text(account, denied, asked, false))
+                format!("ERR ACL failure in script: {}", text(account, denied, acl_request, false))
             }
             Recipient::Exec => format!(
                 "NOPERM ACLs rules changed between the moment the transaction was accumulated and the \
@@ -116,8 +121,8 @@ impl Recipient {
 }
 
 impl ExecutionContext<'_> {
-    fn asked<'a>(&'a self, id: CommandId, argv: Args<'a>) -> Asked<'a> {
-        Asked {
+    fn acl_request<'a>(&'a self, id: CommandId, argv: Args<'a>) -> AclRequest<'a> {
+        AclRequest {
             registry: self.node.commands.registry(),
             id,
             argv,
@@ -128,10 +133,10 @@ impl ExecutionContext<'_> {
 
     /// Checks a restricted user's command. If it is denied, replies with an error and returns true.
     #[inline(never)]
-    pub(crate) fn is_refused(&mut self, id: CommandId, flags: Flags, argv: Args<'_>) -> bool {
+    pub(crate) fn reject_if_denied(&mut self, id: CommandId, flags: Flags, argv: Args<'_>) -> bool {
         if self.conn.account.is_none() {
             // The default user may have lost its password since the connection began.
-            self.conn.become_user(self.node.acl.newcomer());
+            self.conn.become_user(self.node.acl.implicit_account());
         }
         if self.conn.account.is_none() {
             if !flags.has(Flags::NO_AUTH) {
@@ -141,7 +146,7 @@ impl ExecutionContext<'_> {
         }
         let in_multi = self.conn.transaction.is_some();
         let context = if in_multi { Context::Multi } else { Context::TopLevel };
-        match self.refusal(id, argv, context, id, Recipient::Client) {
+        match self.denial(id, argv, context, id, Recipient::Client) {
             None => false,
             Some(text) => {
                 self.conn.last_command = id.0;
@@ -153,7 +158,7 @@ impl ExecutionContext<'_> {
 
     /// Returns the error if the connection's user may not run a command. `last` is logged as the
     /// client's last command.
-    fn refusal(
+    fn denial(
         &mut self,
         id: CommandId,
         argv: Args<'_>,
@@ -161,37 +166,37 @@ impl ExecutionContext<'_> {
         last: CommandId,
         recipient: Recipient,
     ) -> Option<String> {
-        let asked = Asked {
+        let acl_request = AclRequest {
             registry: self.node.commands.registry(),
             id,
             argv,
             db: self.conn.db.0,
             databases: self.node.keyspace.databases(),
         };
-        let user = self.conn.rights(asked.registry)?;
-        match user.check(&asked) {
-            Ok(()) => user.denied_option(&asked).map(|option| {
+        let user = self.conn.current_permissions(acl_request.registry)?;
+        match user.check(&acl_request) {
+            Ok(()) => user.denied_option(&acl_request).map(|option| {
                 format!("ERR {option} option of SORT denied due to insufficient ACL permissions.")
             }),
             Err(denied) => {
                 let account = self.conn.account.as_ref()?;
-                self.enter(account, denied, &asked, context, last);
-                Some(recipient.text(account, denied, &asked))
+                self.record_denial(account, denied, &acl_request, context, last);
+                Some(recipient.text(account, denied, &acl_request))
             }
         }
     }
 
     #[cold]
-    fn enter(
+    fn record_denial(
         &self,
         account: &Account,
         denied: Denied,
-        asked: &Asked<'_>,
+        acl_request: &AclRequest<'_>,
         context: Context,
         last: CommandId,
     ) {
-        let (reason, object) = reason_of(denied, asked);
-        let refusal = Refusal {
+        let (reason, object) = reason_of(denied, acl_request);
+        let denial = AclDenial {
             node: self.node,
             client: &self.conn.client,
             now: self.admission.now,
@@ -200,17 +205,17 @@ impl ExecutionContext<'_> {
             object: &object,
             user: &account.name,
         };
-        refusal.enter(last);
+        denial.record(last);
     }
 
     /// Rechecks a queued command at `EXEC`. If it is denied, replies with an error and returns
     /// true.
-    pub(crate) fn is_refused_by_now(&mut self, id: CommandId, argv: Args<'_>) -> bool {
+    pub(crate) fn reject_queued_if_denied(&mut self, id: CommandId, argv: Args<'_>) -> bool {
         if self.conn.is_unlimited() {
             return false;
         }
         let last = CommandId(self.conn.last_command);
-        let Some(text) = self.refusal(id, argv, Context::Multi, last, Recipient::Exec) else {
+        let Some(text) = self.denial(id, argv, Context::Multi, last, Recipient::Exec) else {
             return false;
         };
         self.worker.stats.command(id.index()).rejected.add(1);
@@ -221,22 +226,22 @@ impl ExecutionContext<'_> {
 
     /// Returns the error if the connection's script may not run a command.
     #[inline]
-    pub(crate) fn refusal_in_script(&mut self, id: CommandId, argv: Args<'_>) -> Option<String> {
+    pub(crate) fn denial_in_script(&mut self, id: CommandId, argv: Args<'_>) -> Option<String> {
         if self.conn.is_unlimited() {
             return None;
         }
         let last = CommandId(self.conn.last_command);
-        self.refusal(id, argv, Context::Script, last, Recipient::Script)
+        self.denial(id, argv, Context::Script, last, Recipient::Script)
     }
 
     /// Whether the connection's user may run a command (`redis.acl_check_cmd`).
     pub(crate) fn allows(&self, id: CommandId, argv: Args<'_>) -> bool {
         let account = self.conn.account.as_ref();
-        account.is_none_or(|account| account.user.load().check(&self.asked(id, argv)).is_ok())
+        account.is_none_or(|account| account.user.load().check(&self.acl_request(id, argv)).is_ok())
     }
 
     /// Returns the error if a blocked client's command is no longer permitted.
-    pub(crate) fn refusal_of_waiting(
+    pub(crate) fn denial_for_blocked(
         &self,
         client: &Client,
         db: u16,
@@ -246,10 +251,10 @@ impl ExecutionContext<'_> {
         if account.unlimited.load(Ordering::Relaxed) {
             return None;
         }
-        let asked = Asked { db, ..self.asked(id, argv) };
-        let denied = account.user.load().check(&asked).err()?;
-        let (reason, object) = reason_of(denied, &asked);
-        let refusal = Refusal {
+        let acl_request = AclRequest { db, ..self.acl_request(id, argv) };
+        let denied = account.user.load().check(&acl_request).err()?;
+        let (reason, object) = reason_of(denied, &acl_request);
+        let denial = AclDenial {
             node: self.node,
             client,
             now: self.admission.now,
@@ -258,25 +263,26 @@ impl ExecutionContext<'_> {
             object: &object,
             user: &account.name,
         };
-        refusal.enter(id);
-        Some(Recipient::Client.text(&account, denied, &asked))
+        denial.record(id);
+        Some(Recipient::Client.text(&account, denied, &acl_request))
     }
 }
 
 /// Disconnects clients subscribed to channels that their user may no longer access.
-pub(super) async fn settle_subscriptions(node: &Arc<Node>, may_wait: bool) {
+pub(super) async fn disconnect_denied_subscribers(node: &Arc<Node>, may_wait: bool) {
     if !node.pubsub.has_subscribers() {
         return;
     }
     for worker in 0..node.worker_count() {
         node.spawn_on(worker, |worker| async move {
             let node = &worker.node;
-            let forbidden = worker.local.borrow().listening_to(|client, name, is_pattern| {
-                let account = client.account.load();
-                let user = account.as_ref().map(|account| account.user.load());
-                user.is_some_and(|user| !user.may_hear(name, is_pattern))
-            });
-            forbidden.iter().for_each(|client| node.clients.end(client));
+            let forbidden =
+                worker.local.borrow().matching_subscribers(|client, name, is_pattern| {
+                    let account = client.account.load();
+                    let user = account.as_ref().map(|account| account.user.load());
+                    user.is_some_and(|user| !user.may_subscribe(name, is_pattern))
+                });
+            forbidden.iter().for_each(|client| node.clients.disconnect(client));
         });
     }
     if may_wait {
@@ -285,12 +291,17 @@ pub(super) async fn settle_subscriptions(node: &Arc<Node>, may_wait: bool) {
 }
 
 /// Authenticates a username and password. Failures go to the ACL log.
-pub(crate) fn admit(call: &NodeCall<'_>, name: &[u8], password: &[u8]) -> Option<Arc<Account>> {
+pub(crate) fn authenticate_user(
+    call: &NodeCall<'_>,
+    name: &[u8],
+    password: &[u8],
+) -> Option<Arc<Account>> {
     let acl = &call.node.acl;
-    let account = acl.account(name).filter(|account| account.user.load().admits(password));
+    let account =
+        acl.account(name).filter(|account| account.user.load().accepts_password(password));
     if account.is_none() {
         let in_multi = call.conn.transaction.is_some();
-        let refusal = Refusal {
+        let denial = AclDenial {
             node: call.node,
             client: &call.conn.client,
             now: call.now,
@@ -299,7 +310,7 @@ pub(crate) fn admit(call: &NodeCall<'_>, name: &[u8], password: &[u8]) -> Option
             object: &call.argv[0],
             user: name,
         };
-        refusal.enter(CommandId(call.conn.last_command));
+        denial.record(CommandId(call.conn.last_command));
     }
     account
 }
@@ -317,9 +328,10 @@ impl Account {
             return true;
         }
         let registry = node.commands.registry();
-        let Found::Command(id) = registry.find(argv) else { return false };
-        let asked = Asked { registry, id, argv, db: db.0, databases: node.keyspace.databases() };
-        self.user.load().allows_indirect(&asked, access)
+        let CommandLookup::Command(id) = registry.find(argv) else { return false };
+        let acl_request =
+            AclRequest { registry, id, argv, db: db.0, databases: node.keyspace.databases() };
+        self.user.load().allows_indirect(&acl_request, access)
     }
 }
 
@@ -342,7 +354,7 @@ impl NodeCall<'_> {
             Indirect::Read(key) | Indirect::Write(key) => key.to_vec(),
             Indirect::ReadPrefix(prefix) | Indirect::WritePrefix(prefix) => [prefix, b"*"].concat(),
         };
-        let refusal = Refusal {
+        let denial = AclDenial {
             node: self.node,
             client: &self.conn.client,
             now: self.now,
@@ -351,13 +363,13 @@ impl NodeCall<'_> {
             object: &object,
             user: &account.name,
         };
-        refusal.enter(CommandId(self.conn.last_command));
+        denial.record(CommandId(self.conn.last_command));
         false
     }
 
     /// Inter-node requests can reach any key, so only `masteruser` and users with access to all
     /// keys may send them.
-    pub(crate) fn check_member_rights(&self) -> Result<(), CmdError> {
+    pub(crate) fn check_member_permissions(&self) -> Result<(), CmdError> {
         let is_member = self
             .conn
             .account
@@ -386,13 +398,13 @@ impl Conn {
 
     /// Whether this command needs a full ACL check, because the cached fast path does not allow it.
     #[inline]
-    pub(crate) fn is_to_be_checked(&self, id: CommandId, argv: Args<'_>) -> bool {
+    pub(crate) fn needs_acl_check(&self, id: CommandId, argv: Args<'_>) -> bool {
         let Some(account) = &self.account else { return true };
         if account.unlimited.load(Ordering::Relaxed) {
             return false;
         }
-        let is_current = account.version.load(Ordering::Acquire) == self.rights.version;
-        let known = self.rights.known.as_ref().filter(|_| is_current);
+        let is_current = account.version.load(Ordering::Acquire) == self.permissions.version;
+        let known = self.permissions.grants.as_ref().filter(|_| is_current);
         let shortcuts = known.and_then(|grants| grants.shortcuts.get());
         !shortcuts.is_some_and(|shortcuts| shortcuts.allow(id, argv))
     }
@@ -401,19 +413,19 @@ impl Conn {
     pub(crate) fn become_user(&mut self, account: Option<Arc<Account>>) {
         self.client.account.store(account.clone());
         self.account = account;
-        self.rights = Rights::default();
+        self.permissions = CachedPermissions::default();
     }
 
     /// The user's current permissions, refreshing the cache if stale.
     #[inline]
-    fn rights(&mut self, registry: &Registry) -> Option<&User> {
+    fn current_permissions(&mut self, registry: &Registry) -> Option<&User> {
         let account = self.account.as_ref()?;
         let version = account.version.load(Ordering::Acquire);
-        if self.rights.version != version {
+        if self.permissions.version != version {
             let grants = account.user.load_full();
-            grants.shortcuts.get_or_init(|| grants.user.shortcuts(registry));
-            self.rights = Rights { version, known: Some(grants) };
+            grants.shortcuts.get_or_init(|| grants.user.fast_path(registry));
+            self.permissions = CachedPermissions { version, grants: Some(grants) };
         }
-        self.rights.known.as_ref().map(|grants| &grants.user)
+        self.permissions.grants.as_ref().map(|grants| &grants.user)
     }
 }

@@ -33,7 +33,7 @@ pub(super) fn plain_default(registry: &Registry, settings: &Settings) -> User {
 ///
 /// # Errors
 /// If a rule is invalid or the file cannot be read.
-pub(super) fn at_the_start(registry: &Registry, settings: &Settings) -> anyhow::Result<Users> {
+pub(super) fn load_initial(registry: &Registry, settings: &Settings) -> anyhow::Result<Users> {
     let lines: Vec<_> = settings.user.bytes().collect();
     if !settings.aclfile.is_empty() {
         anyhow::ensure!(
@@ -92,7 +92,7 @@ pub(crate) fn lines(
     }
     let defaults = defaults(settings);
     let included: Vec<_> = included.bytes().collect();
-    let (users, changed) = acl.users().beside(registry, defaults, split(&included));
+    let (users, changed) = acl.users().without_included(registry, defaults, split(&included));
     let plain = plain_default(registry, settings);
     if users.iter().len() == 1 && users.get(DEFAULT) == Some(&plain) {
         return (Vec::new(), changed);
@@ -113,20 +113,20 @@ fn split(lines: &[Vec<Vec<u8>>]) -> impl Iterator<Item = (&[u8], impl Iterator<I
 }
 
 /// The path of the node's cached copy of the cluster's users.
-pub(super) fn kept_at(settings: &Settings) -> PathBuf {
+pub(super) fn cache_path(settings: &Settings) -> PathBuf {
     format!("slotward-users-{}.acl", settings.own_port()).into()
 }
 
 /// Loads the cluster users cached by an earlier run, if any.
-pub(super) fn kept(registry: &Registry, settings: &Settings) -> Option<Users> {
-    let text = fs::read(kept_at(settings)).ok()?;
-    Some(read_kept(registry, settings, &text))
+pub(super) fn load_cached(registry: &Registry, settings: &Settings) -> Option<Users> {
+    let text = fs::read(cache_path(settings)).ok()?;
+    Some(parse_cluster_users(registry, settings, &text))
 }
 
 /// Parses the cluster's users, which another version may have written.
-pub(super) fn read_kept(registry: &Registry, settings: &Settings, text: &[u8]) -> Users {
+pub(super) fn parse_cluster_users(registry: &Registry, settings: &Settings, text: &[u8]) -> Users {
     let default = plain_default(registry, settings);
-    let (users, unknown) = Users::of_another_version(registry, default, text);
+    let (users, unknown) = Users::parse_lenient(registry, default, text);
     if unknown > 0 {
         tracing::warn!("the cluster's users have {unknown} rules that this version does not know");
     }

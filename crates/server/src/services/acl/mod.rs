@@ -11,8 +11,8 @@ mod commands;
 mod draft;
 mod execution;
 mod files;
+mod http_login;
 mod requirepass;
-mod strangers;
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -21,18 +21,18 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
-use slotward_acl::{DEFAULT, Defaults, Log, Shortcuts, User, Users};
+use slotward_acl::{AclFastPath, DEFAULT, Defaults, Log, User, Users};
 use slotward_commands::Registry;
 use slotward_config::Settings;
 
 use crate::services::clients::{Client, Clients};
 
-pub(crate) use cluster::{forget_kept, recover, share_password, take_over};
+pub(crate) use cluster::{apply_cluster_users, recover, remove_cached_users, share_password};
 pub(crate) use commands::COMMANDS;
 use draft::Changes;
-pub(crate) use execution::admit;
+pub(crate) use execution::authenticate_user;
 pub(crate) use files::lines;
-pub(crate) use strangers::Stranger;
+pub(crate) use http_login::HttpLogin;
 
 /// Denial reasons, as named in `ACL LOG` and `INFO`.
 const REASONS: [&str; 5] = ["auth", "command", "key", "channel", "database"];
@@ -54,7 +54,7 @@ pub(crate) struct Account {
 #[derive(Debug)]
 struct Grants {
     user: User,
-    shortcuts: OnceLock<Shortcuts>,
+    shortcuts: OnceLock<AclFastPath>,
 }
 
 impl From<User> for Grants {
@@ -98,16 +98,16 @@ impl Account {
     /// Whether this user is enabled and needs no password.
     fn is_open(&self) -> bool {
         let user = self.user.load();
-        user.is_enabled() && user.takes_any_password()
+        user.is_enabled() && user.is_nopass()
     }
 }
 
 /// A connection's cached permissions. Checking the version is cheaper than reloading them for every
 /// command.
 #[derive(Debug, Default)]
-pub(crate) struct Rights {
+pub(crate) struct CachedPermissions {
     version: u64,
-    known: Option<Arc<Grants>>,
+    grants: Option<Arc<Grants>>,
 }
 
 /// A node's users and ACL log.
@@ -125,7 +125,7 @@ pub(crate) struct Acl {
     /// See [`Acl::version`].
     version: AtomicU64,
     /// ID of the client that requested the pending cluster-wide change.
-    asker: AtomicU64,
+    requester: AtomicU64,
     pending: Mutex<Option<requirepass::Pending>>,
 }
 
@@ -136,14 +136,14 @@ impl Acl {
         settings: &Settings,
         has_sentinels: bool,
     ) -> anyhow::Result<Acl> {
-        let kept = has_sentinels.then(|| files::kept(registry, settings)).flatten();
-        let pending = kept.as_ref().and_then(|_| requirepass::Pending::read(settings));
-        let users = match kept {
+        let cached = has_sentinels.then(|| files::load_cached(registry, settings)).flatten();
+        let pending = cached.as_ref().and_then(|_| requirepass::Pending::read(settings));
+        let users = match cached {
             Some(mut users) => {
                 pending.iter().for_each(|pending| pending.apply(registry, &mut users));
                 users
             }
-            None => files::at_the_start(registry, settings)?,
+            None => files::load_initial(registry, settings)?,
         };
         let accounts: BTreeMap<Box<[u8]>, Arc<Account>> = users
             .into_iter()
@@ -157,19 +157,19 @@ impl Acl {
             denied: Default::default(),
             changing: Mutex::default(),
             version: AtomicU64::new(0),
-            asker: AtomicU64::new(0),
+            requester: AtomicU64::new(0),
             pending: Mutex::new(pending),
         })
     }
 
     /// The account of a connection that has not authenticated: the default user, if it needs no
     /// password.
-    pub(crate) fn newcomer(&self) -> Option<Arc<Account>> {
+    pub(crate) fn implicit_account(&self) -> Option<Arc<Account>> {
         self.default.is_open().then(|| self.default.clone())
     }
 
     /// The user named by the client certificate, if `tls-auth-clients-user` enables this.
-    pub(crate) fn certified(
+    pub(crate) fn account_for_certificate(
         &self,
         settings: &Settings,
         name: Option<&str>,
@@ -185,7 +185,7 @@ impl Acl {
 
     /// Whether the default user needs no password.
     pub(crate) fn is_open(&self) -> bool {
-        self.default.user.load().takes_any_password()
+        self.default.user.load().is_nopass()
     }
 
     fn account(&self, name: &[u8]) -> Option<Arc<Account>> {
@@ -193,7 +193,7 @@ impl Acl {
     }
 
     /// Whether there is such a user.
-    pub(crate) fn knows(&self, name: &[u8]) -> bool {
+    pub(crate) fn has_user(&self, name: &[u8]) -> bool {
         self.accounts.read().contains_key(name)
     }
 
@@ -231,13 +231,20 @@ impl Acl {
 
     /// Whether this password gives a client full access as the default user.
     pub(crate) fn grants_everything(&self, password: &[u8]) -> bool {
-        self.default.unlimited.load(Ordering::Relaxed) && self.default.user.load().admits(password)
+        self.default.unlimited.load(Ordering::Relaxed)
+            && self.default.user.load().accepts_password(password)
     }
 
     /// Updates, creates and deletes users, and disconnects the clients of deleted ones. The caller
     /// holds `changing`.
-    fn put_in_force(&self, registry: &Registry, clients: &Clients, asker: u64, changes: Changes) {
-        let mut gone: BTreeMap<Box<[u8]>, Arc<Account>> = BTreeMap::new();
+    fn apply_changes(
+        &self,
+        registry: &Registry,
+        clients: &Clients,
+        requester: u64,
+        changes: Changes,
+    ) {
+        let mut deleted: BTreeMap<Box<[u8]>, Arc<Account>> = BTreeMap::new();
         let mut accounts = self.accounts.write();
         for (name, change) in changes {
             match (accounts.get(&name), change) {
@@ -252,26 +259,28 @@ impl Acl {
                 }
                 (_, None) => {
                     let account = accounts.remove(&name);
-                    gone.extend(account.map(|account| (name, account)));
+                    deleted.extend(account.map(|account| (name, account)));
                 }
             }
         }
         drop(accounts);
-        if gone.is_empty() {
+        if deleted.is_empty() {
             return;
         }
-        for account in gone.values() {
+        for account in deleted.values() {
             // Revoke the permissions of in-flight commands too.
             account.change(User::new(registry, Defaults::default()));
         }
-        let of_gone = |client: &Client| {
+        let has_deleted_user = |client: &Client| {
             let account = client.account.load();
             let account = account.as_ref();
-            account.is_some_and(|of| gone.get(&of.name).is_some_and(|gone| Arc::ptr_eq(of, gone)))
+            account.is_some_and(|of| {
+                deleted.get(&of.name).is_some_and(|deleted| Arc::ptr_eq(of, deleted))
+            })
         };
         for client in clients.all() {
-            if client.id != asker && of_gone(&client) {
-                clients.end(&client);
+            if client.id != requester && has_deleted_user(&client) {
+                clients.disconnect(&client);
             }
         }
     }
@@ -285,23 +294,23 @@ mod tests {
     use slotward_types::UnixMillis;
 
     #[test]
-    fn connections_of_a_user_that_is_gone_end_but_for_the_one_that_asks() {
+    fn deleting_a_user_disconnects_its_clients_except_the_caller() {
         let registry = Registry::new(std::iter::empty());
         let config = Config::new();
         let acl = Acl::new(&registry, config.settings(), false).unwrap();
         let clients = Clients::default();
         let new = Changes::from([(b"ann".as_slice().into(), Some(User::unlimited(&registry)))]);
-        acl.put_in_force(&registry, &clients, 0, new);
+        acl.apply_changes(&registry, &clients, 0, new);
         let ann = acl.account(b"ann").unwrap();
         let connect = || {
-            let client = clients.enter(-1, Peer::Named("".into()), UnixMillis(0), 0);
+            let client = clients.register(-1, Peer::Named("".into()), UnixMillis(0), 0);
             client.account.store(Some(ann.clone()));
             client
         };
-        let (asker, other) = (connect(), connect());
-        let gone = Changes::from([(b"ann".as_slice().into(), None)]);
-        acl.put_in_force(&registry, &clients, asker.id, gone);
-        assert!(other.is_killed() && !asker.is_killed());
-        assert!(!acl.knows(b"ann") && !ann.unlimited.load(Ordering::Relaxed));
+        let (requester, other) = (connect(), connect());
+        let deleted = Changes::from([(b"ann".as_slice().into(), None)]);
+        acl.apply_changes(&registry, &clients, requester.id, deleted);
+        assert!(other.is_killed() && !requester.is_killed());
+        assert!(!acl.has_user(b"ann") && !ann.unlimited.load(Ordering::Relaxed));
     }
 }

@@ -49,7 +49,7 @@ impl Pending {
     pub(super) fn apply(&self, registry: &Registry, users: &mut Users) {
         let rules = self.rules.split(' ').map(str::as_bytes);
         if let Some(Ok(user)) =
-            users.get(DEFAULT).map(|user| user.changed(registry, Defaults::default(), rules))
+            users.get(DEFAULT).map(|user| user.with_rules(registry, Defaults::default(), rules))
         {
             users.insert(DEFAULT, user);
         }
@@ -64,10 +64,12 @@ impl Acl {
         settings: &Settings,
         has_sentinels: bool,
     ) {
-        let _alone = self.changing.lock();
+        let _guard = self.changing.lock();
         let old = User::clone(&self.default.user.load());
         let new = files::with_password(registry, old.clone(), settings);
-        if has_sentinels && new != old && (self.version() > 0 || files::kept_at(settings).exists())
+        if has_sentinels
+            && new != old
+            && (self.version() > 0 || files::cache_path(settings).exists())
         {
             let (mut pending, rules) = (self.pending.lock(), password_rules(&new));
             let mut replaced = pending.take().map(|before| before.replaced).unwrap_or_default();

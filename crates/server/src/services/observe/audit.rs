@@ -14,14 +14,14 @@ pub(crate) struct Audit(Mutex<AuditLimit>);
 
 impl Audit {
     /// Logs a command, subject to the rate limit.
-    pub(crate) fn note(
+    pub(crate) fn record(
         &self,
         registry: &Registry,
         (id, argv): (CommandId, Args<'_>),
         client: &Client,
         error: Option<&str>,
     ) {
-        if !self.0.lock().admits(id, clock::unix_now()) {
+        if !self.0.lock().should_log(id, clock::unix_now()) {
             return;
         }
         let account = client.account.load();
@@ -39,7 +39,7 @@ impl Audit {
 
     /// Logs the counts of suppressed lines. Call periodically.
     pub(crate) fn tick(&self, registry: &Registry, now: UnixMillis) {
-        for (id, count) in self.0.lock().take_left_out(now) {
+        for (id, count) in self.0.lock().take_suppressed(now) {
             let command = registry.full_name(id).replace('|', " ");
             tracing::info!(command, count, "audit: more of the same within a minute, left out");
         }

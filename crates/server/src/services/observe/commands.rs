@@ -4,8 +4,8 @@ use slotward_commands::{Arg, CmdError, Command, Flags, Group, parse_integer};
 use slotward_resp::Reply;
 use slotward_types::{Millis, Slot};
 
-use super::hot_keys::{Metric, Session, Wish};
-use super::{Cost, latency, processor};
+use super::hot_keys::{HotKeysConfig, Metric, Session};
+use super::{Cost, latency, process_cpu_time};
 use crate::commands::{ADMIN, ANYTIME, container, help, row};
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
 use crate::platform::clock;
@@ -409,12 +409,12 @@ struct Options<'c, 'a> {
 
 impl Options<'_, '_> {
     /// The number after an option, if it is in the range.
-    fn number(&mut self, low: i64, high: i64, otherwise: &'static str) -> Result<i64, CmdError> {
+    fn number(&mut self, low: i64, high: i64, error: &'static str) -> Result<i64, CmdError> {
         let number = self.call.argv.get(self.at).ok_or(CmdError::Syntax)?;
         self.at += 1;
         parse_integer(number)
             .filter(|number| (low..=high).contains(number))
-            .ok_or(CmdError::text(otherwise))
+            .ok_or(CmdError::text(error))
     }
 
     /// Parses the requested metrics. Unknown ones are ignored, for compatibility with newer
@@ -464,43 +464,45 @@ impl Options<'_, '_> {
     }
 }
 
-fn hotkeys_wish(call: &NodeCall<'_>) -> Result<Wish, CmdError> {
+fn parse_hotkeys_config(call: &NodeCall<'_>) -> Result<HotKeysConfig, CmdError> {
     let mut options = Options { call, at: 2 };
     let mut metrics = None;
-    let mut wish =
-        Wish { metrics: [false; 2], count: 10, duration: None, sample: 1, slots: vec![] };
+    let mut config =
+        HotKeysConfig { metrics: [false; 2], count: 10, duration: None, sample: 1, slots: vec![] };
     while let Some(option) = call.argv.get(options.at) {
         options.at += 1;
         match option.to_ascii_uppercase().as_slice() {
             b"METRICS" if metrics.is_none() => metrics = Some(options.metrics()?),
             b"COUNT" => {
-                wish.count = options.number(1, 64, "ERR COUNT must be between 1 and 64")? as usize;
+                config.count =
+                    options.number(1, 64, "ERR COUNT must be between 1 and 64")? as usize;
             }
             b"DURATION" => {
                 let most = i64::from(u32::MAX);
                 let seconds = options.number(0, most, "ERR DURATION must be non-negative")? as u64;
-                wish.duration = (seconds > 0).then_some(Millis(seconds * 1000));
+                config.duration = (seconds > 0).then_some(Millis(seconds * 1000));
             }
             b"SAMPLE" => {
                 let most = i64::from(i32::MAX);
-                wish.sample = options.number(1, most, "ERR SAMPLE ratio must be positive")? as u64;
+                config.sample =
+                    options.number(1, most, "ERR SAMPLE ratio must be positive")? as u64;
             }
-            b"SLOTS" if wish.slots.is_empty() => wish.slots = options.slots()?,
+            b"SLOTS" if config.slots.is_empty() => config.slots = options.slots()?,
             _ => return Err(CmdError::Syntax),
         }
     }
-    wish.metrics = metrics.ok_or(CmdError::text("ERR METRICS parameter is required"))?;
-    Ok(wish)
+    config.metrics = metrics.ok_or(CmdError::text("ERR METRICS parameter is required"))?;
+    Ok(config)
 }
 
 fn hotkeys_start(call: &mut NodeCall<'_>) -> CommandResult {
-    let wish = hotkeys_wish(call)?;
+    let config = parse_hotkeys_config(call)?;
     let observe = &call.node.observe;
     let mut session = observe.hot_keys.lock();
     if session.as_ref().is_some_and(|session| session.until.is_none()) {
         return Err(CmdError::text("ERR hotkey tracking session already in progress"));
     }
-    *session = Some(Session::new(wish, call.now, processor()));
+    *session = Some(Session::new(config, call.now, process_cpu_time()));
     observe.watchers.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     call.reply.ok();
     Ok(())
@@ -558,14 +560,14 @@ fn hotkeys_get(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn fields_of(session: &Session, now_ms: i64) -> Vec<(&'static str, Field<'_>)> {
     use Field::{Keys, Number, Slots};
-    let [cpu, net] = session.wish.metrics;
+    let [cpu, net] = session.config.metrics;
     let micros = clock::ticks_to_micros;
     let sums = session.sums;
-    let has_slots = !session.wish.slots.is_empty();
-    let is_sampled = session.wish.sample > 1;
+    let has_slots = !session.config.slots.is_empty();
+    let is_sampled = session.config.sample > 1;
     let used = match session.until {
-        Some(_) => session.processor,
-        None => std::array::from_fn(|at| processor()[at] - session.processor[at]),
+        Some(_) => session.cpu_time,
+        None => std::array::from_fn(|at| process_cpu_time()[at] - session.cpu_time[at]),
     };
     let ms = |seconds: f64| Number((seconds.max(0.0) * 1000.0) as u64);
     let duration_ms = session.until.map_or(now_ms, |until| until.0) - session.since.0;
@@ -573,8 +575,8 @@ fn fields_of(session: &Session, now_ms: i64) -> Vec<(&'static str, Field<'_>)> {
     let in_micros = |keys: Vec<_>| keys.into_iter().map(|(key, sum)| (key, micros(sum))).collect();
     [
         (true, "tracking-active", Number(session.until.is_none().into())),
-        (true, "sample-ratio", Number(session.wish.sample)),
-        (true, "selected-slots", Slots(&session.wish.slots)),
+        (true, "sample-ratio", Number(session.config.sample)),
+        (true, "selected-slots", Slots(&session.config.slots)),
         (
             has_slots && is_sampled,
             "sampled-commands-selected-slots-us",
@@ -593,8 +595,8 @@ fn fields_of(session: &Session, now_ms: i64) -> Vec<(&'static str, Field<'_>)> {
         (true, "collection-duration-ms", Number(duration_ms.max(0) as u64)),
         (cpu, "total-cpu-time-user-ms", ms(used[0])),
         (cpu, "total-cpu-time-sys-ms", ms(used[1])),
-        (net, "total-net-bytes", Number(sums.sampled[1] * session.wish.sample)),
-        (cpu, "by-cpu-time-us", Keys(in_micros(ranked(Metric::Processor)))),
+        (net, "total-net-bytes", Number(sums.sampled[1] * session.config.sample)),
+        (cpu, "by-cpu-time-us", Keys(in_micros(ranked(Metric::Cpu)))),
         (net, "by-net-bytes", Keys(ranked(Metric::Network))),
     ]
     .into_iter()
@@ -647,7 +649,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_are_told_as_ranges() {
+    fn slots_are_reported_as_ranges() {
         let slots = |numbers: &[u64]| -> Vec<Slot> {
             numbers.iter().map(|number| Slot::new(*number).unwrap()).collect()
         };

@@ -6,7 +6,7 @@ use slotward_resp::Args;
 use slotward_types::slot_of;
 
 use super::counts_slots;
-use super::logs::{Room, Sender};
+use super::logs::{LogLimits, Sender};
 use super::slot_costs::Costs;
 use crate::execution::execute::ExecutionContext;
 use crate::platform::clock;
@@ -15,14 +15,20 @@ use crate::services::clients::mark;
 impl ExecutionContext<'_> {
     /// Records an executed command that crossed a threshold or is being monitored.
     #[cold]
-    pub(crate) fn attend(&mut self, id: CommandId, ticks: u64, reply_bytes: usize, argv: Args<'_>) {
+    pub(crate) fn observe_command(
+        &mut self,
+        id: CommandId,
+        ticks: u64,
+        reply_bytes: usize,
+        argv: Args<'_>,
+    ) {
         let node = self.node;
         // The command may have changed the settings itself.
         let live = node.live.load();
         let info = node.commands.info(id);
         let micros = clock::ticks_to_micros(ticks);
         let event = if info.flags.has(Flags::FAST) { "fast-command" } else { "command" };
-        node.observe.note_latency(&live.settings, event, micros / 1000);
+        node.observe.record_latency(&live.settings, event, micros / 1000);
         if !info.flags.has(Flags::SKIP_SLOWLOG) {
             let costs = [micros, argv.bytes_total() as u64, reply_bytes as u64];
             self.log(&live.settings, id, costs, argv);
@@ -37,10 +43,10 @@ impl ExecutionContext<'_> {
         // A script was sent to monitors before it ran, and a blocked command when it blocked.
         let has_waited = self.conn.mailbox.client().id != self.conn.client.id;
         if !has_waited && !info.flags.has(Flags::SKIP_MONITOR) {
-            self.show(id, argv);
+            self.feed_monitors(id, argv);
         }
         if !self.effects.is_scripted() {
-            self.note_keys(id, [ticks, (argv.bytes_total() + reply_bytes) as u64], argv);
+            self.record_hot_keys(id, [ticks, (argv.bytes_total() + reply_bytes) as u64], argv);
         }
     }
 
@@ -51,26 +57,26 @@ impl ExecutionContext<'_> {
             (settings.commandlog_request_larger_than, settings.commandlog_large_request_max_len),
             (settings.commandlog_reply_larger_than, settings.commandlog_large_reply_max_len),
         ];
-        for (index, (least, entries)) in limits.into_iter().enumerate() {
-            if u64::try_from(least).is_ok_and(|least| costs[index] >= least) {
+        for (index, (threshold, entries)) in limits.into_iter().enumerate() {
+            if u64::try_from(threshold).is_ok_and(|threshold| costs[index] >= threshold) {
                 let client = &self.conn.client;
                 let name = client.names.lock().name.clone();
                 let at_s = clock::unix_now().0 / 1000;
                 let sender = Sender { at_s, address: client.address(), name: &name };
-                let args = self.node.commands.registry().command(id).secrets.shown(argv);
-                let room = Room {
+                let args = self.node.commands.registry().command(id).secrets.redacted(argv);
+                let log_limits = LogLimits {
                     entries,
                     args: settings.slowlog_entry_max_argc,
                     arg_bytes: settings.slowlog_entry_max_string_len,
                 };
-                self.node.observe.logs[index].enter(room, costs[index], args, sender);
+                self.node.observe.logs[index].record(log_limits, costs[index], args, sender);
             }
         }
     }
 
     /// Sends a command to `MONITOR` clients. Admin commands are omitted.
     #[cold]
-    pub(crate) fn show(&mut self, id: CommandId, argv: Args<'_>) {
+    pub(crate) fn feed_monitors(&mut self, id: CommandId, argv: Args<'_>) {
         let row = self.node.commands.registry().command(id);
         if self.node.commands.info(id).flags.has(Flags::ADMIN) {
             return;
@@ -84,7 +90,7 @@ impl ExecutionContext<'_> {
             }
             false => format!("{} {}", self.conn.db.0, client.address()),
         };
-        self.node.observe.monitors.show(&self.node.pubsub, &from, row.secrets.shown(argv));
+        self.node.observe.monitors.broadcast(&self.node.pubsub, &from, row.secrets.redacted(argv));
         // Apply backpressure to a client that produces lines faster than monitors read them.
         self.conn.published = true;
     }
@@ -107,13 +113,13 @@ impl ExecutionContext<'_> {
     }
 
     /// Records a command's keys if hot key tracking is active.
-    fn note_keys(&self, id: CommandId, cost: [u64; 2], argv: Args<'_>) {
+    fn record_hot_keys(&self, id: CommandId, cost: [u64; 2], argv: Args<'_>) {
         let mut hot_keys = self.node.observe.hot_keys.lock();
         let Some(session) = hot_keys.as_mut().filter(|session| session.until.is_none()) else {
             return;
         };
         let keys = self.keys(id, argv).into_iter();
         let keys = keys.map(|index| (&argv[index], slot_of(&argv[index])));
-        session.note(cost, keys);
+        session.record(cost, keys);
     }
 }

@@ -8,12 +8,12 @@ use crate::platform::clock;
 use crate::services::stats::Counter;
 
 /// Log2 of the number of sub-buckets per power of two.
-const PARTS_LOG2: u32 = 4;
-const PARTS: usize = 1 << PARTS_LOG2;
+const SUB_BUCKETS_LOG2: u32 = 4;
+const SUB_BUCKETS: usize = 1 << SUB_BUCKETS_LOG2;
 /// Log2 of the tick range; durations outside it are clamped.
 const LOWEST_LOG2: u32 = 6;
 const HIGHEST_LOG2: u32 = 46;
-const BUCKETS: usize = (HIGHEST_LOG2 - LOWEST_LOG2) as usize * PARTS;
+const BUCKETS: usize = (HIGHEST_LOG2 - LOWEST_LOG2) as usize * SUB_BUCKETS;
 
 /// The durations of one command's executions on one worker, which alone writes it.
 #[derive(Debug, Default)]
@@ -44,8 +44,8 @@ impl Histogram {
 fn bucket_of(ticks: u64) -> usize {
     let ticks = ticks.clamp(1 << LOWEST_LOG2, (1 << HIGHEST_LOG2) - 1);
     let log2 = ticks.ilog2();
-    let part = (ticks >> (log2 - PARTS_LOG2)) as usize & (PARTS - 1);
-    (log2 - LOWEST_LOG2) as usize * PARTS + part
+    let part = (ticks >> (log2 - SUB_BUCKETS_LOG2)) as usize & (SUB_BUCKETS - 1);
+    (log2 - LOWEST_LOG2) as usize * SUB_BUCKETS + part
 }
 
 /// Merged histograms.
@@ -66,7 +66,7 @@ impl Durations {
     }
 
     /// Subtracts an earlier snapshot.
-    pub(crate) fn less(&mut self, base: &Durations) {
+    pub(crate) fn subtract(&mut self, base: &Durations) {
         self.0.iter_mut().zip(&base.0).for_each(|(sum, base)| *sum -= base);
     }
 
@@ -79,22 +79,22 @@ impl Durations {
     fn filled(&self) -> impl Iterator<Item = (f64, u64)> {
         let per_micro = clock::ticks_per_micro();
         self.0.iter().enumerate().filter(|(_, count)| **count > 0).map(move |(index, count)| {
-            let log2 = LOWEST_LOG2 + (index / PARTS) as u32;
-            let part = (1u64 << (log2 - PARTS_LOG2)) as f64;
-            let end = (PARTS + index % PARTS + 1) as f64 * part;
+            let log2 = LOWEST_LOG2 + (index / SUB_BUCKETS) as u32;
+            let part = (1u64 << (log2 - SUB_BUCKETS_LOG2)) as f64;
+            let end = (SUB_BUCKETS + index % SUB_BUCKETS + 1) as f64 * part;
             (end / per_micro, *count)
         })
     }
 
     /// Returns the given latency percentile in microseconds.
     pub(crate) fn percentile(&self, percent: f64) -> f64 {
-        let wanted = ((percent / 100.0 * self.count() as f64).ceil() as u64).max(1);
+        let rank = ((percent / 100.0 * self.count() as f64).ceil() as u64).max(1);
         let mut seen = 0;
         let mut last = 0.0;
         for (micros, count) in self.filled() {
             seen += count;
             last = micros;
-            if seen >= wanted {
+            if seen >= rank {
                 break;
             }
         }
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_recorded_is_told() {
+    fn recorded_durations_are_reported() {
         let histogram = Histogram::default();
         let ticks = |micros: f64| (micros * clock::ticks_per_micro()) as u64;
         (0..99).for_each(|_| histogram.record(ticks(10.0)));
@@ -153,7 +153,7 @@ mod tests {
             assert!((0.999..1.07).contains(&(got / want)), "{percent} %: {got}, not {want}");
         }
         assert_eq!(durations.steps(), [(16, 99), (8454, 100)]);
-        durations.less(&durations.clone());
+        durations.subtract(&durations.clone());
         assert_eq!(durations.count(), 0);
     }
 }

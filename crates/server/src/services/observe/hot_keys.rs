@@ -15,24 +15,24 @@ const WIDTH: usize = 1 << 13;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Metric {
     /// Time, in CPU ticks.
-    Processor,
+    Cpu,
     /// Bytes of requests and replies.
     Network,
 }
 
 /// The top keys by total.
 #[derive(Debug)]
-struct Top {
+struct TopKeys {
     count: usize,
     /// `ROWS` times `WIDTH`.
     sketch: Vec<u64>,
     /// The keys with the highest counts, in no order.
-    kept: Vec<(Box<[u8]>, u64)>,
+    entries: Vec<(Box<[u8]>, u64)>,
 }
 
-impl Top {
-    fn new(count: usize) -> Top {
-        Top { count, sketch: vec![0; ROWS * WIDTH], kept: Vec::with_capacity(count) }
+impl TopKeys {
+    fn new(count: usize) -> TopKeys {
+        TopKeys { count, sketch: vec![0; ROWS * WIDTH], entries: Vec::with_capacity(count) }
     }
 
     fn add(&mut self, key: &[u8], hash: u64, amount: u64) {
@@ -44,15 +44,15 @@ impl Top {
             *counter += amount;
             sum = sum.min(*counter);
         }
-        if let Some((_, known)) = self.kept.iter_mut().find(|(known, _)| **known == *key) {
+        if let Some((_, known)) = self.entries.iter_mut().find(|(known, _)| **known == *key) {
             *known = sum;
             return;
         }
-        if self.kept.len() < self.count {
-            self.kept.push((key.into(), sum));
+        if self.entries.len() < self.count {
+            self.entries.push((key.into(), sum));
             return;
         }
-        let least = self.kept.iter_mut().min_by_key(|(_, known)| *known);
+        let least = self.entries.iter_mut().min_by_key(|(_, known)| *known);
         if let Some(least) = least.filter(|(_, known)| *known < sum) {
             *least = (key.into(), sum);
         }
@@ -60,7 +60,7 @@ impl Top {
 
     /// Highest first.
     fn ranked(&self) -> Vec<(&[u8], u64)> {
-        let mut ranked: Vec<_> = self.kept.iter().map(|(key, sum)| (&**key, *sum)).collect();
+        let mut ranked: Vec<_> = self.entries.iter().map(|(key, sum)| (&**key, *sum)).collect();
         ranked.sort_by_key(|(key, sum)| (std::cmp::Reverse(*sum), *key));
         ranked
     }
@@ -68,7 +68,7 @@ impl Top {
 
 /// The options of `HOTKEYS START`.
 #[derive(Debug, Clone)]
-pub(crate) struct Wish {
+pub(crate) struct HotKeysConfig {
     /// The enabled metrics, by [`Metric`].
     pub(crate) metrics: [bool; 2],
     /// The number of keys to report.
@@ -96,30 +96,30 @@ pub(crate) struct Sums {
 #[derive(Debug)]
 pub(crate) struct Session {
     /// The session's options.
-    pub(crate) wish: Wish,
+    pub(crate) config: HotKeysConfig,
     /// When it began.
     pub(crate) since: UnixMillis,
     /// When it ended, if it has.
     pub(crate) until: Option<UnixMillis>,
     /// User and system CPU seconds of the process: the baseline while running, the amount used once
     /// stopped.
-    pub(crate) processor: [f64; 2],
+    pub(crate) cpu_time: [f64; 2],
     /// Totals of the executed commands.
     pub(crate) sums: Sums,
-    tops: [Option<Top>; 2],
+    tops: [Option<TopKeys>; 2],
     hasher: RandomState,
     seen: u64,
 }
 
 impl Session {
     /// Starts a session.
-    pub(crate) fn new(wish: Wish, now: UnixMillis, processor: [f64; 2]) -> Session {
-        let tops = wish.metrics.map(|wanted| wanted.then(|| Top::new(wish.count)));
+    pub(crate) fn new(config: HotKeysConfig, now: UnixMillis, cpu_time: [f64; 2]) -> Session {
+        let tops = config.metrics.map(|wanted| wanted.then(|| TopKeys::new(config.count)));
         Session {
-            wish,
+            config,
             since: now,
             until: None,
-            processor,
+            cpu_time,
             sums: Sums::default(),
             tops,
             hasher: RandomState::new(),
@@ -130,26 +130,26 @@ impl Session {
     /// Whether the session has stopped or reached its duration.
     pub(crate) fn is_over(&self, now: UnixMillis) -> bool {
         self.until.is_some()
-            || self.wish.duration.is_some_and(|most| now.0 - self.since.0 >= most.0 as i64)
+            || self.config.duration.is_some_and(|most| now.0 - self.since.0 >= most.0 as i64)
     }
 
     /// Stops the session and keeps its results.
-    pub(crate) fn stop(&mut self, now: UnixMillis, processor: [f64; 2]) {
+    pub(crate) fn stop(&mut self, now: UnixMillis, cpu_time: [f64; 2]) {
         if self.until.is_none() {
-            let end = self.wish.duration.map_or(now.0, |most| self.since.0 + most.0 as i64);
+            let end = self.config.duration.map_or(now.0, |most| self.since.0 + most.0 as i64);
             self.until = Some(UnixMillis(end.min(now.0)));
-            self.processor = std::array::from_fn(|at| processor[at] - self.processor[at]);
+            self.cpu_time = std::array::from_fn(|at| cpu_time[at] - self.cpu_time[at]);
         }
     }
 
     /// Records a command's cost against its keys.
-    pub(crate) fn note<'k>(
+    pub(crate) fn record<'k>(
         &mut self,
         cost: [u64; 2],
         keys: impl Iterator<Item = (&'k [u8], Slot)>,
     ) {
         add(&mut self.sums.all, cost);
-        let wanted = &self.wish.slots;
+        let wanted = &self.config.slots;
         let mut keys = keys
             .filter(|(_, slot)| wanted.is_empty() || wanted.binary_search(slot).is_ok())
             .peekable();
@@ -158,7 +158,7 @@ impl Session {
         }
         add(&mut self.sums.selected, cost);
         self.seen += 1;
-        if !self.seen.is_multiple_of(self.wish.sample) {
+        if !self.seen.is_multiple_of(self.config.sample) {
             return;
         }
         add(&mut self.sums.sampled, cost);
@@ -167,7 +167,7 @@ impl Session {
             for (top, amount) in self.tops.iter_mut().zip(cost) {
                 if let Some(top) = top {
                     // Scale by the sampling ratio.
-                    top.add(key, hash, amount * self.wish.sample);
+                    top.add(key, hash, amount * self.config.sample);
                 }
             }
         }
@@ -175,7 +175,7 @@ impl Session {
 
     /// The top keys for a metric, if it is enabled.
     pub(crate) fn ranked(&self, metric: Metric) -> Option<Vec<(&[u8], u64)>> {
-        self.tops[metric as usize].as_ref().map(Top::ranked)
+        self.tops[metric as usize].as_ref().map(TopKeys::ranked)
     }
 }
 
@@ -188,13 +188,19 @@ mod tests {
     use super::*;
     use slotward_types::slot_of;
 
-    fn wish() -> Wish {
-        Wish { metrics: [true, false], count: 3, duration: None, sample: 1, slots: Vec::new() }
+    fn config() -> HotKeysConfig {
+        HotKeysConfig {
+            metrics: [true, false],
+            count: 3,
+            duration: None,
+            sample: 1,
+            slots: Vec::new(),
+        }
     }
 
     #[test]
     fn the_hottest_keys_are_found_among_many() {
-        let mut session = Session::new(wish(), UnixMillis(0), [0.0; 2]);
+        let mut session = Session::new(config(), UnixMillis(0), [0.0; 2]);
         for round in 0..20_000u32 {
             let key = match round % 10 {
                 0..3 => "first".to_owned(),
@@ -202,9 +208,9 @@ mod tests {
                 5 => "third".to_owned(),
                 _ => format!("key:{round}"),
             };
-            session.note([10, 1], [(key.as_bytes(), slot_of(key.as_bytes()))].into_iter());
+            session.record([10, 1], [(key.as_bytes(), slot_of(key.as_bytes()))].into_iter());
         }
-        let ranked = session.ranked(Metric::Processor).unwrap();
+        let ranked = session.ranked(Metric::Cpu).unwrap();
         let names: Vec<_> = ranked.iter().map(|(key, _)| String::from_utf8_lossy(key)).collect();
         assert_eq!(names, ["first", "second", "third"]);
         assert!((60_000..66_000).contains(&ranked[0].1), "{ranked:?}");
@@ -215,18 +221,19 @@ mod tests {
     #[test]
     fn slots_samples_and_durations_limit_what_is_seen() {
         let (a, b) = (slot_of(b"a"), slot_of(b"b"));
-        let wish = Wish { sample: 2, slots: vec![a], duration: Some(Millis(50)), ..wish() };
-        let mut session = Session::new(wish, UnixMillis(100), [1.0, 1.0]);
+        let config =
+            HotKeysConfig { sample: 2, slots: vec![a], duration: Some(Millis(50)), ..config() };
+        let mut session = Session::new(config, UnixMillis(100), [1.0, 1.0]);
         for _ in 0..10 {
-            session.note([1, 1], [(&b"a"[..], a)].into_iter());
-            session.note([1, 1], [(&b"b"[..], b)].into_iter());
-            session.note([1, 1], std::iter::empty());
+            session.record([1, 1], [(&b"a"[..], a)].into_iter());
+            session.record([1, 1], [(&b"b"[..], b)].into_iter());
+            session.record([1, 1], std::iter::empty());
         }
         let Sums { all, selected, sampled } = session.sums;
         assert_eq!((all[0], selected[0], sampled[0]), (30, 10, 5));
-        assert_eq!(session.ranked(Metric::Processor).unwrap(), [(&b"a"[..], 10)]);
+        assert_eq!(session.ranked(Metric::Cpu).unwrap(), [(&b"a"[..], 10)]);
         assert!(!session.is_over(UnixMillis(149)) && session.is_over(UnixMillis(150)));
         session.stop(UnixMillis(500), [3.0, 1.5]);
-        assert_eq!((session.until, session.processor), (Some(UnixMillis(150)), [2.0, 0.5]));
+        assert_eq!((session.until, session.cpu_time), (Some(UnixMillis(150)), [2.0, 0.5]));
     }
 }

@@ -35,7 +35,7 @@ pub(crate) struct Latency(Mutex<BTreeMap<&'static str, Series>>);
 
 impl Latency {
     /// Records a spike. Only the longest in each second is kept.
-    pub(crate) fn note(&self, event: &'static str, sample: Sample) {
+    pub(crate) fn record(&self, event: &'static str, sample: Sample) {
         let mut events = self.0.lock();
         let series = events.entry(event).or_default();
         series.max_ms = series.max_ms.max(sample.ms);
@@ -212,18 +212,18 @@ mod tests {
     fn latency() -> Latency {
         let latency = Latency::default();
         for (at_s, ms) in [(10, 100), (10, 300), (11, 200), (75, 500)] {
-            latency.note("command", Sample { at_s, ms });
+            latency.record("command", Sample { at_s, ms });
         }
         latency
     }
 
     #[test]
-    fn of_a_second_the_longest_is_kept() {
+    fn the_longest_spike_per_second_is_kept() {
         let latency = latency();
         let series = latency.series(b"COMMAND").unwrap();
         let samples: Vec<u64> = series.samples.iter().map(|sample| sample.ms).collect();
         assert_eq!((samples, series.max_ms), (vec![300, 200, 500], 500));
-        (100..400).for_each(|at_s| latency.note("command", Sample { at_s, ms: 1 }));
+        (100..400).for_each(|at_s| latency.record("command", Sample { at_s, ms: 1 }));
         assert_eq!(latency.series(b"command").unwrap().samples.len(), SAMPLES_MAX);
         assert_eq!(latency.reset(&[b"expire-cycle"]), 0);
         assert_eq!(latency.reset(&[]), 1);

@@ -7,7 +7,7 @@ use slotward_resp::Reply;
 
 /// Size limits of a log. A slow command is often a huge one.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Room {
+pub(crate) struct LogLimits {
     /// Maximum number of entries.
     pub(crate) entries: u64,
     /// Maximum arguments per entry.
@@ -64,70 +64,70 @@ pub(crate) struct Sender<'a> {
 /// The log of one kind of cost.
 #[derive(Debug, Default)]
 pub(crate) struct CommandLog {
-    kept: Mutex<Kept>,
+    state: Mutex<LogState>,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct LogState {
     next_id: u64,
     entries: VecDeque<Entry>,
 }
 
 impl CommandLog {
     /// Adds a command, dropping the oldest entries beyond the limit.
-    pub(crate) fn enter<'a>(
+    pub(crate) fn record<'a>(
         &self,
-        room: Room,
+        limits: LogLimits,
         cost: u64,
         args: impl Iterator<Item = &'a [u8]>,
         sender: Sender<'_>,
     ) {
-        let mut kept = self.kept.lock();
-        let id = kept.next_id;
-        kept.next_id += 1;
-        kept.entries.push_front(Entry {
+        let mut state = self.state.lock();
+        let id = state.next_id;
+        state.next_id += 1;
+        state.entries.push_front(Entry {
             id,
             at_s: sender.at_s,
             cost,
-            args: shortened(args, room),
+            args: truncate_args(args, limits),
             address: sender.address.to_owned(),
             name: sender.name.to_owned(),
         });
-        kept.entries.truncate(usize::try_from(room.entries).unwrap_or(usize::MAX));
+        state.entries.truncate(usize::try_from(limits.entries).unwrap_or(usize::MAX));
     }
 
     /// The number of entries.
     pub(crate) fn len(&self) -> usize {
-        self.kept.lock().entries.len()
+        self.state.lock().entries.len()
     }
 
     /// The ID and cost of the newest entry.
     pub(crate) fn last(&self) -> Option<(u64, u64)> {
-        self.kept.lock().entries.front().map(|entry| (entry.id, entry.cost))
+        self.state.lock().entries.front().map(|entry| (entry.id, entry.cost))
     }
 
     /// Returns the newest ID, and the cost and command name of the costliest entry from `id` on.
     /// Arguments are omitted because they are client data.
     pub(crate) fn slowest_since(&self, id: u64) -> Option<(u64, u64, String)> {
-        let kept = self.kept.lock();
-        let newest = kept.entries.front().filter(|entry| entry.id >= id)?.id;
-        let new = kept.entries.iter().take_while(|entry| entry.id >= id);
-        let most = new.max_by_key(|entry| entry.cost)?;
-        let name = most.args.first().map(|name| String::from_utf8_lossy(name).to_lowercase());
-        Some((newest, most.cost, name.unwrap_or_default()))
+        let state = self.state.lock();
+        let newest = state.entries.front().filter(|entry| entry.id >= id)?.id;
+        let new = state.entries.iter().take_while(|entry| entry.id >= id);
+        let slowest = new.max_by_key(|entry| entry.cost)?;
+        let name = slowest.args.first().map(|name| String::from_utf8_lossy(name).to_lowercase());
+        Some((newest, slowest.cost, name.unwrap_or_default()))
     }
 
     /// Clears the entries. IDs are not reused.
     pub(crate) fn reset(&self) {
-        self.kept.lock().entries.clear();
+        self.state.lock().entries.clear();
     }
 
     /// Writes the newest `count` entries.
     pub(crate) fn write(&self, count: usize, reply: &mut Reply) {
-        let kept = self.kept.lock();
-        let count = count.min(kept.entries.len());
+        let state = self.state.lock();
+        let count = count.min(state.entries.len());
         reply.array(count);
-        for entry in kept.entries.iter().take(count) {
+        for entry in state.entries.iter().take(count) {
             reply.array(6);
             reply.integer(entry.id as i64);
             reply.integer(entry.at_s);
@@ -140,9 +140,9 @@ impl CommandLog {
     }
 }
 
-fn shortened<'a>(args: impl Iterator<Item = &'a [u8]>, room: Room) -> Vec<Vec<u8>> {
+fn truncate_args<'a>(args: impl Iterator<Item = &'a [u8]>, limits: LogLimits) -> Vec<Vec<u8>> {
     let shorten = |arg: &[u8]| {
-        let Some((start, more)) = arg.split_at_checked(room.arg_bytes) else {
+        let Some((start, more)) = arg.split_at_checked(limits.arg_bytes) else {
             return arg.to_vec();
         };
         if more.is_empty() {
@@ -151,10 +151,10 @@ fn shortened<'a>(args: impl Iterator<Item = &'a [u8]>, room: Room) -> Vec<Vec<u8
         [start, format!("... ({} more bytes)", more.len()).as_bytes()].concat()
     };
     let mut args = args.fuse();
-    let mut kept: Vec<_> = args.by_ref().take(room.args).map(shorten).collect();
+    let mut kept: Vec<_> = args.by_ref().take(limits.args).map(shorten).collect();
     let more = args.count();
     if more > 0 {
-        kept[room.args - 1] = format!("... ({} more arguments)", more + 1).into_bytes();
+        kept[limits.args - 1] = format!("... ({} more arguments)", more + 1).into_bytes();
     }
     kept
 }
@@ -169,15 +169,15 @@ mod tests {
         let long = b"x".repeat(1000);
         let sender = Sender { at_s: 1, address: "a:1", name: "" };
         for count in [100; 10] {
-            log.enter(
-                Room { entries: 4, args: 32, arg_bytes: 128 },
+            log.record(
+                LogLimits { entries: 4, args: 32, arg_bytes: 128 },
                 20_000,
                 std::iter::repeat_n(&long[..], count),
                 sender,
             );
         }
         assert_eq!(log.len(), 4);
-        let kept = log.kept.lock();
+        let kept = log.state.lock();
         assert_eq!(kept.entries[0].id, 9, "newest first");
         assert_eq!(kept.entries[0].args.len(), 32);
         assert_eq!(kept.entries[0].args[31], b"... (69 more arguments)");

@@ -66,7 +66,7 @@ pub(crate) enum Storm {
 
 impl Storm {
     /// The latency event for one cycle, named as in Redis.
-    fn piece(self) -> &'static str {
+    fn cycle_event(self) -> &'static str {
         match self {
             Storm::Eviction => "eviction-cycle",
             Storm::Expiry => "expire-cycle",
@@ -84,7 +84,7 @@ impl Storm {
 
 /// Thresholds at which a command is considered for logging.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Attention {
+pub(crate) struct LogThresholds {
     /// Duration in ticks.
     pub(crate) ticks: u64,
     /// Reply size.
@@ -93,16 +93,16 @@ pub(crate) struct Attention {
     input_bytes: usize,
 }
 
-impl Attention {
+impl LogThresholds {
     /// Derives the thresholds from the settings.
-    pub(crate) fn of(settings: &Settings) -> Attention {
+    pub(crate) fn of(settings: &Settings) -> LogThresholds {
         let latency = settings.latency_monitor_threshold.saturating_mul(1000);
         let slow = u64::try_from(settings.slowlog_log_slower_than).ok();
         let micros = slow.into_iter().chain((latency > 0).then_some(latency)).min();
         let per_micro = clock::ticks_per_micro();
         let ticks = micros.map_or(u64::MAX, |micros| (micros as f64 * per_micro) as u64);
         let bytes = |limit: i64| usize::try_from(limit).unwrap_or(usize::MAX);
-        Attention {
+        LogThresholds {
             ticks: if counts_slots(settings) { 0 } else { ticks },
             reply_bytes: bytes(settings.commandlog_reply_larger_than),
             input_bytes: bytes(settings.commandlog_request_larger_than),
@@ -110,8 +110,8 @@ impl Attention {
     }
 
     /// Adjusts the thresholds for a batch of `bytes`: every command of a large batch is inspected.
-    pub(crate) fn to_input(self, bytes: usize) -> Attention {
-        if bytes >= self.input_bytes { Attention { ticks: 0, ..self } } else { self }
+    pub(crate) fn for_input(self, bytes: usize) -> LogThresholds {
+        if bytes >= self.input_bytes { LogThresholds { ticks: 0, ..self } } else { self }
     }
 }
 
@@ -123,10 +123,10 @@ fn counts_slots(settings: &Settings) -> bool {
 impl Observe {
     /// The thresholds in effect, given the configured ones.
     #[inline]
-    pub(crate) fn attention(&self, usual: Attention) -> Attention {
+    pub(crate) fn thresholds(&self, configured: LogThresholds) -> LogThresholds {
         match self.has_watchers() {
-            false => usual,
-            true => Attention { ticks: 0, ..usual },
+            false => configured,
+            true => LogThresholds { ticks: 0, ..configured },
         }
     }
 
@@ -137,17 +137,17 @@ impl Observe {
     }
 
     /// Records a latency sample if it reaches the threshold.
-    pub(crate) fn note_latency(&self, settings: &Settings, event: &'static str, ms: u64) {
+    pub(crate) fn record_latency(&self, settings: &Settings, event: &'static str, ms: u64) {
         let threshold = settings.latency_monitor_threshold;
         if threshold > 0 && ms >= threshold {
-            self.latency.note(event, Sample { at_s: clock::unix_now().0 / 1000, ms });
+            self.latency.record(event, Sample { at_s: clock::unix_now().0 / 1000, ms });
         }
     }
 
     /// Records a background cycle that occupied a worker for `took`. It counts both on its own and
     /// towards the current second's total, because in a storm each cycle is short.
-    pub(crate) fn note_piece(&self, settings: &Settings, storm: Storm, took: Duration) {
-        self.note_latency(settings, storm.piece(), took.as_millis() as u64);
+    pub(crate) fn record_cycle(&self, settings: &Settings, storm: Storm, took: Duration) {
+        self.record_latency(settings, storm.cycle_event(), took.as_millis() as u64);
         self.storms[storm as usize].fetch_add(took.as_micros() as u64, Ordering::Relaxed);
     }
 
@@ -155,20 +155,20 @@ impl Observe {
     pub(crate) fn end_second(&self, settings: &Settings) {
         for storm in [Storm::Eviction, Storm::Expiry] {
             let micros = self.storms[storm as usize].swap(0, Ordering::Relaxed);
-            self.note_latency(settings, storm.name(), micros / 1000);
+            self.record_latency(settings, storm.name(), micros / 1000);
         }
     }
 
     /// Puts a connection in `MONITOR` mode.
     fn monitor(&self, client: &Client) {
-        if self.monitors.enter(client) {
+        if self.monitors.add(client) {
             self.watchers.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Takes a closed or reset connection out of `MONITOR` mode.
-    pub(crate) fn forget(&self, client: &Client) {
-        if client.is(mark::MONITOR) && self.monitors.leave(client) {
+    pub(crate) fn remove_monitor(&self, client: &Client) {
+        if client.is(mark::MONITOR) && self.monitors.remove(client) {
             self.watchers.fetch_sub(1, Ordering::Relaxed);
         }
     }
@@ -185,14 +185,14 @@ impl Observe {
 
     fn stop_session(&self, session: &mut Session, now: UnixMillis) {
         if session.until.is_none() {
-            session.stop(now, processor());
+            session.stop(now, process_cpu_time());
             self.watchers.fetch_sub(1, Ordering::Relaxed);
         }
     }
 }
 
 /// User and system CPU time of the process, in seconds.
-fn processor() -> [f64; 2] {
+fn process_cpu_time() -> [f64; 2] {
     let used = clock::cpu_seconds();
     [used.user, used.system]
 }
@@ -204,16 +204,16 @@ mod tests {
     use crate::services::clients::Clients;
 
     #[test]
-    fn every_command_is_looked_at_while_somebody_watches() {
-        let (observe, usual) =
-            (Observe::default(), Attention { ticks: 9, reply_bytes: 8, input_bytes: 7 });
-        let client = Clients::default().enter(-1, Peer::Named("".into()), UnixMillis(0), 0);
-        assert_eq!(observe.attention(usual).ticks, 9);
+    fn every_command_is_inspected_while_monitored() {
+        let (observe, configured) =
+            (Observe::default(), LogThresholds { ticks: 9, reply_bytes: 8, input_bytes: 7 });
+        let client = Clients::default().register(-1, Peer::Named("".into()), UnixMillis(0), 0);
+        assert_eq!(observe.thresholds(configured).ticks, 9);
         observe.monitor(&client);
         observe.monitor(&client);
-        assert_eq!(observe.attention(usual).ticks, 0);
-        observe.forget(&client);
-        assert_eq!(observe.attention(usual).ticks, 9, "it was counted once");
-        assert_eq!(usual.to_input(7).ticks, 0, "who sends much is looked at");
+        assert_eq!(observe.thresholds(configured).ticks, 0);
+        observe.remove_monitor(&client);
+        assert_eq!(observe.thresholds(configured).ticks, 9, "it was counted once");
+        assert_eq!(configured.for_input(7).ticks, 0, "who sends much is looked at");
     }
 }

@@ -8,7 +8,7 @@ use parking_lot::RwLock;
 
 use crate::platform::clock;
 use crate::services::clients::{Client, mark};
-use crate::services::pubsub::{Parcel, PubSub};
+use crate::services::pubsub::{Delivery, PubSub};
 
 /// The monitoring clients: their IDs and workers.
 #[derive(Debug, Default)]
@@ -16,7 +16,7 @@ pub(crate) struct Monitors(RwLock<Vec<(u64, u16)>>);
 
 impl Monitors {
     /// Adds a monitor. Returns false if the client already is one.
-    pub(super) fn enter(&self, client: &Client) -> bool {
+    pub(super) fn add(&self, client: &Client) -> bool {
         let mut watching = self.0.write();
         if watching.iter().any(|(id, _)| *id == client.id) {
             return false;
@@ -27,7 +27,7 @@ impl Monitors {
     }
 
     /// Removes a monitor. Returns false if the client was not one.
-    pub(super) fn leave(&self, client: &Client) -> bool {
+    pub(super) fn remove(&self, client: &Client) -> bool {
         let mut watching = self.0.write();
         let before = watching.len();
         watching.retain(|(id, _)| *id != client.id);
@@ -36,7 +36,7 @@ impl Monitors {
     }
 
     /// Sends a command to all monitors. Returns whether there are any.
-    pub(super) fn show<'a>(
+    pub(super) fn broadcast<'a>(
         &self,
         pubsub: &PubSub,
         from: &str,
@@ -48,8 +48,8 @@ impl Monitors {
         }
         let body: Arc<[u8]> = line(clock::unix_micros(), from, args).into();
         for (client, worker) in watching.iter() {
-            let parcel = Parcel::Line { client: *client, body: Arc::clone(&body) };
-            pubsub.post(usize::from(*worker)).put(parcel);
+            let delivery = Delivery::MonitorLine { client: *client, body: Arc::clone(&body) };
+            pubsub.push_queue(usize::from(*worker)).put(delivery);
         }
         true
     }

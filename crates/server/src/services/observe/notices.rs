@@ -11,7 +11,7 @@ use super::Observe;
 use super::logs::Cost;
 
 /// Minimum interval between repeats of a notice.
-const AGAIN_S: i64 = 60;
+const REPEAT_INTERVAL_S: i64 = 60;
 /// A replica that lags by more than this is not promoted.
 const LAG_BYTES_MAX: u64 = 1 << 20;
 
@@ -48,10 +48,10 @@ const REFUSALS: [Refusal; 4] = [
 
 /// Rate-limiting state of the notices.
 #[derive(Debug, Default)]
-pub(crate) struct Notices(Mutex<Said>);
+pub(crate) struct Notices(Mutex<NoticeState>);
 
 #[derive(Debug, Default)]
-struct Said {
+struct NoticeState {
     /// Error counts at the last notice, by error code.
     refused: BTreeMap<&'static str, u64>,
     /// The ID of the first unreported slow log entry.
@@ -60,11 +60,11 @@ struct Said {
     at_s: BTreeMap<String, i64>,
 }
 
-impl Said {
+impl NoticeState {
     /// Whether this event may be logged again.
     fn is_due(&mut self, event: &str, now_s: i64) -> bool {
         // A clock that was set back must not suppress notices indefinitely.
-        let is_fresh = |at: &i64| (0..AGAIN_S).contains(&(now_s - at));
+        let is_fresh = |at: &i64| (0..REPEAT_INTERVAL_S).contains(&(now_s - at));
         if self.at_s.get(event).is_some_and(is_fresh) {
             return false;
         }
@@ -82,25 +82,25 @@ impl Observe {
         errors: &BTreeMap<String, u64>,
         lagging: impl Iterator<Item = (String, u64)>,
     ) {
-        let mut said = self.notices.0.lock();
+        let mut state = self.notices.0.lock();
         for Refusal { kind, why, advice } in &REFUSALS {
             let count = errors.get(*kind).copied().unwrap_or(0);
-            let known = said.refused.get(kind).copied().unwrap_or(0);
-            if count > known && said.is_due(kind, now_s) {
-                said.refused.insert(kind, count);
+            let known = state.refused.get(kind).copied().unwrap_or(0);
+            if count > known && state.is_due(kind, now_s) {
+                state.refused.insert(kind, count);
                 let count = count - known;
                 tracing::warn!(event = "refused", error = kind, count, advice, "{why}");
             } else if count < known {
                 // The statistics were reset.
-                said.refused.insert(kind, count);
+                state.refused.insert(kind, count);
             }
         }
         let slow = &self.logs[Cost::Time as usize];
-        if let Some((id, micros, command)) = slow.slowest_since(said.slow_id)
-            && said.is_due("slow-command", now_s)
+        if let Some((id, micros, command)) = slow.slowest_since(state.slow_id)
+            && state.is_due("slow-command", now_s)
         {
-            let count = id + 1 - said.slow_id;
-            said.slow_id = id + 1;
+            let count = id + 1 - state.slow_id;
+            state.slow_id = id + 1;
             let advice = "SLOWLOG GET shows the most recent ones; read large keys incrementally: SCAN, HSCAN, LRANGE";
             tracing::warn!(
                 event = "slow-command",
@@ -112,7 +112,7 @@ impl Observe {
             );
         }
         for (replica, behind_bytes) in lagging.filter(|(_, bytes)| *bytes > LAG_BYTES_MAX) {
-            if said.is_due(&format!("replica-lags {replica}"), now_s) {
+            if state.is_due(&format!("replica-lags {replica}"), now_s) {
                 let advice =
                     "it cannot be promoted until it catches up: check its disk, CPU and network";
                 let event = "replica-lags";
@@ -127,10 +127,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_is_said_once_a_minute() {
-        let mut said = Said::default();
-        let due: Vec<bool> = [0, 59, 60, 10, 11].map(|now| said.is_due("OOM", now)).into();
+    fn a_notice_is_logged_once_a_minute() {
+        let mut state = NoticeState::default();
+        let due: Vec<bool> = [0, 59, 60, 10, 11].map(|now| state.is_due("OOM", now)).into();
         assert_eq!(due, [true, false, true, true, false], "also when the clock was set back");
-        assert!(said.is_due("MISCONF", 11), "each for itself");
+        assert!(state.is_due("MISCONF", 11), "each for itself");
     }
 }

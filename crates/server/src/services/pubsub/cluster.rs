@@ -25,11 +25,11 @@ use crate::platform::clock;
 use crate::platform::stream::Stream;
 
 /// Send buffer limit per node when `cluster-link-sendbuf-limit` is 0.
-const WAITING_BYTES_MAX: u64 = 64 << 20;
+const SEND_BUFFER_BYTES_MAX: u64 = 64 << 20;
 /// Timeout for connecting and writing.
-const PATIENCE: Duration = Duration::from_secs(5);
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay between connection attempts.
-const RETRY: Duration = Duration::from_millis(500);
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 
 impl Links {
     /// Fans a message out to all nodes that may have subscribers: the whole cluster, or the shard.
@@ -64,13 +64,13 @@ impl Links {
             peer
         });
         let limit = match node.live.load().settings.cluster_link_sendbuf_limit {
-            0 => WAITING_BYTES_MAX,
+            0 => SEND_BUFFER_BYTES_MAX,
             bytes => bytes,
         };
-        let mut waiting = peer.waiting.lock();
+        let mut waiting = peer.send_buffer.lock();
         if (waiting.len() + command.len()) as u64 > limit {
             self.refused.fetch_add(1, Ordering::Relaxed);
-            self.drop_some(1);
+            self.count_dropped(1);
             return;
         }
         count(&self.sent, command.len());
@@ -85,7 +85,7 @@ impl Links {
 async fn run(worker: Rc<Worker>, id: NodeId, peer: Arc<Peer>) {
     let node = worker.node.clone();
     loop {
-        if peer.waiting.lock().is_empty() {
+        if peer.send_buffer.lock().is_empty() {
             peer.arrived.notified().await;
         }
         let Some((host, port)) = address(&node, id) else {
@@ -93,16 +93,16 @@ async fn run(worker: Rc<Worker>, id: NodeId, peer: Arc<Peer>) {
             node.pubsub.links.peers.lock().remove(&id);
             return;
         };
-        let ended = converse(&node, &host, port, &peer).await;
+        let ended = run_connection(&node, &host, port, &peer).await;
         peer.since_ms.store(0, Ordering::Relaxed);
         if let Err(error) = ended {
             tracing::debug!(%error, node = %id, "pub/sub link failed");
             // Drop the backlog, which would be stale when the node returns.
-            let lost = std::mem::take(&mut *peer.waiting.lock());
+            let lost = std::mem::take(&mut *peer.send_buffer.lock());
             if !lost.is_empty() {
-                node.pubsub.links.drop_some(1);
+                node.pubsub.links.count_dropped(1);
             }
-            tokio::time::sleep(RETRY).await;
+            tokio::time::sleep(RECONNECT_DELAY).await;
         }
     }
 }
@@ -113,16 +113,16 @@ fn address(node: &Node, id: NodeId) -> Option<(String, u16)> {
     map.topology().nodes.get(&id).map(|other| (other.host.clone(), other.port_for(secured)))
 }
 
-async fn converse(node: &Node, host: &str, port: u16, peer: &Peer) -> io::Result<()> {
+async fn run_connection(node: &Node, host: &str, port: u16, peer: &Peer) -> io::Result<()> {
     let secured = node.live.load().settings.tls_cluster;
-    let stream = timeout(PATIENCE, node.connect_member(secured, host, port)).await??;
+    let stream = timeout(IO_TIMEOUT, node.connect_member(secured, host, port)).await??;
     let mut client = node.log_in(stream).await?;
     client.send(&["CLIENT", "REPLY", "OFF"]).await?;
     let (stream, _) = client.into_parts();
     peer.since_ms.store(clock::unix_now().0, Ordering::Relaxed);
     let mut sending = Vec::new();
     loop {
-        std::mem::swap(&mut sending, &mut *peer.waiting.lock());
+        std::mem::swap(&mut sending, &mut *peer.send_buffer.lock());
         if sending.is_empty() {
             tokio::select! {
                 () = peer.arrived.notified() => {}
@@ -130,7 +130,7 @@ async fn converse(node: &Node, host: &str, port: u16, peer: &Peer) -> io::Result
             }
             continue;
         }
-        timeout(PATIENCE, stream.write_all(&sending)).await??;
+        timeout(IO_TIMEOUT, stream.write_all(&sending)).await??;
         sending = Vec::new();
     }
 }

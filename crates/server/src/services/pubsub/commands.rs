@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use slotward_commands::{
-    Access, Arg, Begin, Channels, CmdError, Command, Find, Flags, Group, Keys, Reach,
+    Access, AccessScope, Arg, Begin, Channels, CmdError, Command, Find, Flags, Group, Keys,
 };
 use slotward_keyspace::DbIndex;
 use slotward_resp::{OwnedArgs, encoded_len};
@@ -16,7 +16,7 @@ use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
 const SUBSCRIBES: Flags =
     ANYTIME.and(Flags::PUBSUB).and(Flags::NOSCRIPT).and(Flags::WHILE_SUBSCRIBED);
 const PUBLISHES: Flags = ANYTIME.and(Flags::PUBSUB).and(Flags::FAST).and(Flags::MAY_REPLICATE);
-const ASKS: Flags = ANYTIME.and(Flags::PUBSUB);
+const INSPECTS: Flags = ANYTIME.and(Flags::PUBSUB);
 
 const CHANNELS: &[Arg] = &[Arg::string("channel").multiple()];
 const CHANNELS_OR_NONE: &[Arg] = &[Arg::string("channel").optional().multiple()];
@@ -48,7 +48,7 @@ const fn of(
 pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
-            reach: Reach::channels(Channels::From(1)),
+            scope: AccessScope::channels(Channels::From(1)),
             ..of(
                 "subscribe",
                 -2,
@@ -75,7 +75,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     ),
     NodeCommand::new(
         Command {
-            reach: Reach::channels(Channels::Patterns(1)),
+            scope: AccessScope::channels(Channels::Patterns(1)),
             ..of(
                 "psubscribe",
                 -2,
@@ -103,7 +103,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             keys: &[shard_channels(-1)],
-            reach: Reach::channels(Channels::From(1)),
+            scope: AccessScope::channels(Channels::From(1)),
             ..of(
                 "ssubscribe",
                 -2,
@@ -133,7 +133,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     ),
     NodeCommand::new(
         Command {
-            reach: Reach::channels(Channels::At(1)),
+            scope: AccessScope::channels(Channels::At(1)),
             ..of(
                 "publish",
                 3,
@@ -149,7 +149,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             keys: &[shard_channels(0)],
-            reach: Reach::channels(Channels::At(1)),
+            scope: AccessScope::channels(Channels::At(1)),
             ..of(
                 "spublish",
                 3,
@@ -169,7 +169,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 of(
                     "channels",
                     -2,
-                    ASKS,
+                    INSPECTS,
                     "2.8.0",
                     "Lists the channels that have subscribers.",
                     "O(N) in the number of channels",
@@ -181,7 +181,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 of(
                     "numpat",
                     2,
-                    ASKS,
+                    INSPECTS,
                     "2.8.0",
                     "Counts the patterns that have subscribers.",
                     "O(1)",
@@ -193,7 +193,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 of(
                     "numsub",
                     -2,
-                    ASKS,
+                    INSPECTS,
                     "2.8.0",
                     "Counts the subscribers of each given channel.",
                     "O(N) in the number of channels",
@@ -205,7 +205,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 of(
                     "shardchannels",
                     -2,
-                    ASKS,
+                    INSPECTS,
                     "7.0.0",
                     "Lists the shard channels that have subscribers.",
                     "O(N) in the number of shard channels",
@@ -217,7 +217,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 of(
                     "shardnumsub",
                     -2,
-                    ASKS,
+                    INSPECTS,
                     "7.0.0",
                     "Counts the subscribers of each given shard channel.",
                     "O(N) in the number of shard channels",
@@ -230,7 +230,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                     categories: &["-pubsub"],
                     ..row("help", 2, ANYTIME, Group::PubSub, "6.2.0", "Lists the subcommands.")
                 },
-                Handler::Immediate(helps),
+                Handler::Immediate(pubsub_help),
             ),
         ],
     ),
@@ -252,7 +252,7 @@ fn confirm(call: &mut NodeCall<'_>, word: &[u8], scope: Scope, name: Option<&[u8
     call.reply.integer(count as i64);
 }
 
-fn begin(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
+fn add_subscriptions(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     let argv = call.argv;
     for name in argv.from(1).iter() {
         call.conn.subscribe(call.worker, scope, name);
@@ -261,7 +261,7 @@ fn begin(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     Ok(())
 }
 
-fn end(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
+fn remove_subscriptions(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     let argv = call.argv;
     let mut names: Vec<Arc<[u8]>> = argv.from(1).iter().map(Arc::from).collect();
     if argv.len() == 1 {
@@ -278,27 +278,27 @@ fn end(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
 }
 
 fn subscribe(call: &mut NodeCall<'_>) -> CommandResult {
-    begin(call, Scope::Channel)
+    add_subscriptions(call, Scope::Channel)
 }
 
 fn unsubscribe(call: &mut NodeCall<'_>) -> CommandResult {
-    end(call, Scope::Channel)
+    remove_subscriptions(call, Scope::Channel)
 }
 
 fn psubscribe(call: &mut NodeCall<'_>) -> CommandResult {
-    begin(call, Scope::Pattern)
+    add_subscriptions(call, Scope::Pattern)
 }
 
 fn punsubscribe(call: &mut NodeCall<'_>) -> CommandResult {
-    end(call, Scope::Pattern)
+    remove_subscriptions(call, Scope::Pattern)
 }
 
 fn ssubscribe(call: &mut NodeCall<'_>) -> CommandResult {
-    begin(call, Scope::Shard)
+    add_subscriptions(call, Scope::Shard)
 }
 
 fn sunsubscribe(call: &mut NodeCall<'_>) -> CommandResult {
-    end(call, Scope::Shard)
+    remove_subscriptions(call, Scope::Shard)
 }
 
 fn send(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
@@ -314,7 +314,7 @@ fn send(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
         if is_cluster {
             node.pubsub.links.send(node, scope, channel, text);
         } else if node.replication.wants_writes() {
-            let own = node.commands.by_own_name(argv);
+            let own = node.commands.with_original_name(argv);
             log(conn, node, db, own.unwrap_or_else(|| argv.into()));
         }
     });
@@ -328,8 +328,8 @@ fn log(
     db: DbIndex,
     command: OwnedArgs,
 ) {
-    if let Some(kept) = &mut conn.propagated {
-        kept.push((db, command));
+    if let Some(buffered) = &mut conn.propagated {
+        buffered.push((db, command));
         return;
     }
     let command = command.as_args();
@@ -357,7 +357,7 @@ pub(crate) fn relay(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
 
 fn list(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     if call.argv.len() > 3 {
-        return Err(wrong_form(call));
+        return Err(usage_error(call));
     }
     let pattern = call.argv.get(2);
     let mut names = Vec::new();
@@ -371,7 +371,7 @@ fn list(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     Ok(())
 }
 
-fn wrong_form(call: &NodeCall<'_>) -> CmdError {
+fn usage_error(call: &NodeCall<'_>) -> CmdError {
     CmdError::Other(
         format!(
             "ERR unknown subcommand or wrong number of arguments for '{}'. Try PUBSUB HELP.",
@@ -412,7 +412,7 @@ fn numpat(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-fn helps(call: &mut NodeCall<'_>) -> CommandResult {
+fn pubsub_help(call: &mut NodeCall<'_>) -> CommandResult {
     help(
         call,
         "PUBSUB",

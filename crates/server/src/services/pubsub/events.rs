@@ -2,15 +2,15 @@
 
 use slotward_commands::{EventClass, Removal};
 use slotward_config::Settings;
-use slotward_keyspace::{DbIndex, Noted, Notes};
+use slotward_keyspace::{DbEvent, DbEvents, DbIndex};
 
 use super::{PubSub, Scope};
 
 /// The enabled event classes; none unless keyspace or keyevent channels are enabled.
 pub(crate) fn classes(settings: &Settings) -> EventClass {
-    let wanted = settings.notify_keyspace_events;
+    let enabled = settings.notify_keyspace_events;
     let letters: String =
-        EventClass::letters().filter(|letter| wanted.has(*letter as u8)).collect();
+        EventClass::letters().filter(|letter| enabled.has(*letter as u8)).collect();
     let classes = EventClass::from_letters(&letters).expect("the letters come from EventClass");
     if classes.intersects(EventClass::KEYSPACE.and(EventClass::KEYEVENT)) {
         classes
@@ -24,12 +24,12 @@ impl PubSub {
     /// events are ordered like the writes.
     pub(crate) fn notify(
         &self,
-        wanted: EventClass,
+        enabled: EventClass,
         (class, name): (EventClass, &str),
         db: DbIndex,
         key: &[u8],
     ) {
-        if !wanted.intersects(class) || !self.has_subscribers() {
+        if !enabled.intersects(class) || !self.has_subscribers() {
             return;
         }
         let publish = |kind: &str, of: &[u8], text: &[u8]| {
@@ -38,36 +38,36 @@ impl PubSub {
             channel.extend_from_slice(of);
             self.publish(Scope::Channel, &channel, text, || ());
         };
-        if wanted.intersects(EventClass::KEYSPACE) {
+        if enabled.intersects(EventClass::KEYSPACE) {
             publish("keyspace", key, name.as_bytes());
         }
-        if wanted.intersects(EventClass::KEYEVENT) {
+        if enabled.intersects(EventClass::KEYEVENT) {
             publish("keyevent", name.as_bytes(), key);
         }
     }
 
     /// Publishes the events for an expired key or expired fields.
-    pub(crate) fn notify_removal(&self, wanted: EventClass, removal: &Removal) {
+    pub(crate) fn notify_removal(&self, enabled: EventClass, removal: &Removal) {
         for event in removal.events() {
-            self.notify(wanted, *event, removal.db, removal.key());
+            self.notify(enabled, *event, removal.db, removal.key());
         }
     }
 
     /// Publishes the events recorded by a database view. Misses are included only if `reads` is
     /// set.
-    pub(crate) fn notify_notes(&self, wanted: EventClass, notes: Notes, reads: bool) {
+    pub(crate) fn notify_notes(&self, enabled: EventClass, notes: DbEvents, reads: bool) {
         let mut last_missed: Option<Box<[u8]>> = None;
         for (noted, db, key) in notes {
             let event = match noted {
-                Noted::Missed if !reads || last_missed.as_ref() == Some(&key) => continue,
-                Noted::Missed => (EventClass::KEY_MISS, "keymiss"),
-                Noted::Added => (EventClass::NEW, "new"),
-                Noted::Overwritten => (EventClass::OVERWRITTEN, "overwritten"),
-                Noted::Retyped => (EventClass::TYPE_CHANGED, "type_changed"),
+                DbEvent::Missed if !reads || last_missed.as_ref() == Some(&key) => continue,
+                DbEvent::Missed => (EventClass::KEY_MISS, "keymiss"),
+                DbEvent::Added => (EventClass::NEW, "new"),
+                DbEvent::Overwritten => (EventClass::OVERWRITTEN, "overwritten"),
+                DbEvent::Retyped => (EventClass::TYPE_CHANGED, "type_changed"),
             };
-            self.notify(wanted, event, db, &key);
+            self.notify(enabled, event, db, &key);
             // Repeated lookups by one command count as one miss.
-            last_missed = (noted == Noted::Missed).then_some(key);
+            last_missed = (noted == DbEvent::Missed).then_some(key);
         }
     }
 }

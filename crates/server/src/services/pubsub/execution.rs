@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use slotward_resp::Protocol;
 use slotward_types::slot_of;
 
-use super::post::Receiver;
+use super::push_queue::Receiver;
 use super::{Scope, message};
 use crate::execution::conn::Conn;
 use crate::execution::worker::Worker;
@@ -20,36 +20,36 @@ const PUTS_PER_TURN: usize = 1024;
 impl Worker {
     fn receiver(&self) -> Receiver<'_> {
         let limit = self.node.live.load().settings.client_output_buffer_limit.pubsub;
-        Receiver { index: self.index, post: &self.post, local: &self.local, limit }
+        Receiver { index: self.index, push_queue: &self.post, local: &self.local, limit }
     }
 }
 
 /// Makes about `puts_max` deliveries. Returns whether the queue is drained.
-fn hand_on_some(worker: &Worker, puts_max: usize) -> bool {
-    if !worker.post.has_some(&worker.local) {
+fn deliver_some(worker: &Worker, puts_max: usize) -> bool {
+    if !worker.post.has_undelivered(&worker.local) {
         return true;
     }
-    let handed_on = worker.receiver().hand_on_some(puts_max);
+    let delivered = worker.receiver().deliver_some(puts_max);
     let node = &worker.node;
     let limit = node.live.load().client_memory_max;
-    client_eviction::note_mail(&node.clients, &node.stats, limit, handed_on.put_bytes);
-    if handed_on.slots_changed {
+    client_eviction::add_mailbox_bytes(&node.clients, &node.stats, limit, delivered.put_bytes);
+    if delivered.slots_changed {
         leave_lost_slots(worker);
     }
-    handed_on.is_all
+    delivered.is_drained
 }
 
 /// Delivers everything queued so far, so that a connection sees all messages published before this
 /// call.
-pub(crate) fn hand_on(worker: &Worker) {
-    hand_on_some(worker, usize::MAX);
+pub(crate) fn deliver_pending(worker: &Worker) {
+    deliver_some(worker, usize::MAX);
 }
 
 /// The worker's delivery loop.
 pub(crate) async fn run(worker: Rc<Worker>) {
     loop {
         worker.post.arrived().await;
-        while !hand_on_some(&worker, PUTS_PER_TURN) {
+        while !deliver_some(&worker, PUTS_PER_TURN) {
             tokio::task::yield_now().await;
         }
     }
@@ -71,7 +71,7 @@ fn leave_lost_slots(worker: &Worker) {
             let mut none_left = false;
             for mailbox in left.values() {
                 none_left = by_worker.remove(worker.index);
-                mailbox.forget(Scope::Shard, &name);
+                mailbox.remove_subscription(Scope::Shard, &name);
                 let body = message::shard_channel_gone(&name, mailbox.subscribed(Scope::Shard));
                 mailbox.put(&body, &receiver.limit);
             }
@@ -91,7 +91,7 @@ impl Conn {
         }
         let name: Arc<[u8]> = name.into();
         worker.node.pubsub.subscribe(&worker.receiver(), scope, &name, &self.mailbox);
-        self.mailbox.remember(scope, name);
+        self.mailbox.add_subscription(scope, name);
         self.listening = true;
     }
 
@@ -99,7 +99,7 @@ impl Conn {
     pub(super) fn unsubscribe(&mut self, worker: &Worker, scope: Scope, name: &[u8]) {
         if self.mailbox.has_subscribed(scope, name) {
             worker.node.pubsub.unsubscribe(&worker.receiver(), scope, name, self.client.id);
-            self.mailbox.forget(scope, name);
+            self.mailbox.remove_subscription(scope, name);
         }
     }
 
@@ -115,7 +115,7 @@ impl Conn {
     /// Whether only subscription commands are allowed: a RESP2 client cannot distinguish other
     /// replies from messages.
     #[cold]
-    pub(crate) fn is_confined(&self) -> bool {
+    pub(crate) fn is_in_subscriber_mode(&self) -> bool {
         self.protocol == Protocol::Resp2 && self.client.is(mark::SUBSCRIBED)
     }
 }

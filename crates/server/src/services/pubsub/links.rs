@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 /// The link to one node.
 #[derive(Debug, Default)]
 pub(super) struct Peer {
-    pub(super) waiting: Mutex<Vec<u8>>,
+    pub(super) send_buffer: Mutex<Vec<u8>>,
     pub(super) arrived: Notify,
     /// Connection time in Unix milliseconds; 0 if disconnected.
     pub(super) since_ms: AtomicI64,
@@ -48,16 +48,16 @@ impl Links {
     }
 
     /// The connected links.
-    pub(crate) fn shown(&self) -> Vec<BusLink> {
+    pub(crate) fn connected(&self) -> Vec<BusLink> {
         let peers = self.peers.lock();
         let link = |(node, peer): (&NodeId, &Arc<Peer>)| {
             let since_ms = peer.since_ms.load(Ordering::Relaxed);
-            let waiting = peer.waiting.lock();
+            let send_buffer = peer.send_buffer.lock();
             (since_ms != 0).then(|| BusLink {
                 node: *node,
                 since: UnixMillis(since_ms),
-                buffer_bytes: waiting.capacity() as u64,
-                waiting_bytes: waiting.len() as u64,
+                buffer_bytes: send_buffer.capacity() as u64,
+                waiting_bytes: send_buffer.len() as u64,
             })
         };
         peers.iter().filter_map(link).collect()
@@ -70,11 +70,11 @@ impl Links {
 
     /// Total capacity of the send buffers.
     pub(crate) fn waiting_bytes(&self) -> usize {
-        self.peers.lock().values().map(|peer| peer.waiting.lock().capacity()).sum()
+        self.peers.lock().values().map(|peer| peer.send_buffer.lock().capacity()).sum()
     }
 
     /// Counts dropped messages, and warns the first time.
-    pub(super) fn drop_some(&self, count: u64) {
+    pub(super) fn count_dropped(&self, count: u64) {
         let before = self.dropped.fetch_add(count, Ordering::Relaxed);
         if before == 0 {
             tracing::warn!("messages for other nodes of the cluster are dropped: see INFO stats");

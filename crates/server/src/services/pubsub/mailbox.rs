@@ -21,14 +21,14 @@ use crate::platform::clock;
 use crate::services::clients::{Client, mark};
 
 /// Memory overhead of a queued message, excluding its shared body.
-const OVERHEAD: usize = size_of::<Piece>();
+const OVERHEAD: usize = size_of::<QueuedMessage>();
 
-struct Piece {
+struct QueuedMessage {
     head: u8,
     body: Body,
 }
 
-impl Piece {
+impl QueuedMessage {
     fn len(&self) -> usize {
         1 + self.body.len()
     }
@@ -36,7 +36,7 @@ impl Piece {
 
 #[derive(Default)]
 struct Queue {
-    pieces: VecDeque<Piece>,
+    messages: VecDeque<QueuedMessage>,
     /// Bytes of the first message already written.
     written: usize,
     bytes: usize,
@@ -53,7 +53,7 @@ pub(crate) struct Mailbox {
     has_mail: Cell<bool>,
     closed: Cell<bool>,
     /// When the queue first exceeded the soft limit.
-    over_since: Cell<Option<Millis>>,
+    soft_limit_since: Cell<Option<Millis>>,
     /// The connection's subscriptions. Boxed, since most connections have none.
     subscriptions: RefCell<Option<Box<Subscriptions>>>,
 }
@@ -67,7 +67,7 @@ impl Mailbox {
             queue: RefCell::default(),
             has_mail: Cell::new(false),
             closed: Cell::new(false),
-            over_since: Cell::new(None),
+            soft_limit_since: Cell::new(None),
             subscriptions: RefCell::default(),
         }
     }
@@ -102,24 +102,24 @@ impl Mailbox {
     }
 
     /// Records a subscription.
-    pub(super) fn remember(&self, scope: Scope, name: Arc<[u8]>) {
+    pub(super) fn add_subscription(&self, scope: Scope, name: Arc<[u8]>) {
         self.subscriptions.borrow_mut().get_or_insert_default()[scope.index()].insert(name);
-        self.show(scope);
+        self.publish_count(scope);
     }
 
     /// Removes a subscription.
-    pub(super) fn forget(&self, scope: Scope, name: &[u8]) {
+    pub(super) fn remove_subscription(&self, scope: Scope, name: &[u8]) {
         if let Some(all) = self.subscriptions.borrow_mut().as_deref_mut() {
             all[scope.index()].remove(name);
         }
-        self.show(scope);
+        self.publish_count(scope);
         if Scope::ALL.iter().all(|scope| self.subscribed(*scope) == 0) {
             self.subscriptions.take();
         }
     }
 
     /// Publishes the subscription count to other threads.
-    fn show(&self, scope: Scope) {
+    fn publish_count(&self, scope: Scope) {
         let count = u32::try_from(self.subscribed(scope)).unwrap_or(u32::MAX);
         self.client.subscriptions[scope.index()].store(count, Ordering::Relaxed);
         let any = Scope::ALL.iter().any(|scope| self.subscribed(*scope) > 0);
@@ -141,27 +141,27 @@ impl Mailbox {
 
     /// Queues a message, or disconnects the client if that exceeds its limit.
     pub(crate) fn put(&self, body: &Body, limit: &BufferLimit) {
-        self.put_piece(head(self.protocol()), body, limit);
+        self.enqueue(head(self.protocol()), body, limit);
     }
 
     /// Like [`Mailbox::put`] for a simple string, which is the same in RESP2 and RESP3.
     pub(super) fn put_line(&self, body: &Body, limit: &BufferLimit) {
-        self.put_piece(b'+', body, limit);
+        self.enqueue(b'+', body, limit);
     }
 
-    fn put_piece(&self, head: u8, body: &Body, limit: &BufferLimit) {
+    fn enqueue(&self, head: u8, body: &Body, limit: &BufferLimit) {
         if self.closed.get() {
             return;
         }
         let mut queue = self.queue.borrow_mut();
-        let piece = Piece { head, body: Arc::clone(body) };
-        queue.bytes += piece.len() + OVERHEAD;
-        queue.pieces.push_back(piece);
+        let message = QueuedMessage { head, body: Arc::clone(body) };
+        queue.bytes += message.len() + OVERHEAD;
+        queue.messages.push_back(message);
         self.client.mail_bytes.store(queue.bytes as u64, Ordering::Relaxed);
         if self.exceeds(queue.bytes as u64, limit) {
             *queue = Queue::default();
             drop(queue);
-            self.give_up();
+            self.disconnect();
             return;
         }
         if !self.has_mail.replace(true) {
@@ -174,25 +174,25 @@ impl Mailbox {
             return true;
         }
         if limit.soft_bytes == 0 || bytes <= limit.soft_bytes {
-            self.over_since.set(None);
+            self.soft_limit_since.set(None);
             return false;
         }
         let now = clock::boot_now();
-        let since = self.over_since.get().unwrap_or(now);
-        self.over_since.set(Some(since));
+        let since = self.soft_limit_since.get().unwrap_or(now);
+        self.soft_limit_since.set(Some(since));
         now.since(since).0 > limit.soft_seconds.saturating_mul(1000)
     }
 
     /// Enforces the soft limit even if no new message arrives.
-    pub(crate) fn check(&self, limit: &BufferLimit) {
+    pub(crate) fn enforce_soft_limit(&self, limit: &BufferLimit) {
         let bytes = self.queue.borrow().bytes as u64;
         if !self.closed.get() && self.exceeds(bytes, limit) {
             *self.queue.borrow_mut() = Queue::default();
-            self.give_up();
+            self.disconnect();
         }
     }
 
-    fn give_up(&self) {
+    fn disconnect(&self) {
         tracing::warn!(client = self.client.id, "closing a subscriber: output limit");
         self.closed.set(true);
         self.client.mail_bytes.store(0, Ordering::Relaxed);
@@ -207,11 +207,11 @@ impl Mailbox {
     pub(crate) fn copy_to(&self, out: &mut Vec<u8>, bytes_max: usize) {
         let queue = self.queue.borrow();
         let mut skip = queue.written;
-        for piece in &queue.pieces {
+        for message in &queue.messages {
             if skip == 0 {
-                out.push(piece.head);
+                out.push(message.head);
             }
-            out.extend_from_slice(&piece.body[skip.saturating_sub(1)..]);
+            out.extend_from_slice(&message.body[skip.saturating_sub(1)..]);
             skip = 0;
             if out.len() >= bytes_max {
                 break;
@@ -223,21 +223,21 @@ impl Mailbox {
     pub(crate) fn advance(&self, bytes: usize) {
         let mut queue = self.queue.borrow_mut();
         queue.written += bytes;
-        while let Some(first) = queue.pieces.front() {
+        while let Some(first) = queue.messages.front() {
             let len = first.len();
             if queue.written < len {
                 break;
             }
             queue.written -= len;
             queue.bytes -= len + OVERHEAD;
-            queue.pieces.pop_front();
+            queue.messages.pop_front();
         }
-        if queue.pieces.is_empty() {
+        if queue.messages.is_empty() {
             *queue = Queue::default();
             self.has_mail.set(false);
         }
-        if self.over_since.get().is_some() && queue.bytes == 0 {
-            self.over_since.set(None);
+        if self.soft_limit_since.get().is_some() && queue.bytes == 0 {
+            self.soft_limit_since.set(None);
         }
         self.client.mail_bytes.store(queue.bytes as u64, Ordering::Relaxed);
     }
@@ -264,7 +264,7 @@ mod tests {
     const NO_LIMIT: BufferLimit = BufferLimit { hard_bytes: 0, soft_bytes: 0, soft_seconds: 0 };
 
     fn mailbox() -> Mailbox {
-        Mailbox::new(Client::of_the_master(), Waker::noop().clone())
+        Mailbox::new(Client::for_master(), Waker::noop().clone())
     }
 
     fn body(text: &str) -> Body {
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_comes_in_order_and_in_any_portions() {
+    fn partial_writes_preserve_message_order() {
         let texts = ["3 first", "3 second, longer", "", "3 last"];
         let whole: String = texts.iter().map(|text| format!("*{text}")).collect();
         for portion in 1..whole.len() + 1 {
@@ -292,7 +292,7 @@ mod tests {
     }
 
     #[test]
-    fn too_much_ends_the_client() {
+    fn the_hard_limit_disconnects_the_client() {
         let mailbox = mailbox();
         let limit = BufferLimit { hard_bytes: 200, ..NO_LIMIT };
         let text = body(&"x".repeat(90));
@@ -306,14 +306,14 @@ mod tests {
     }
 
     #[test]
-    fn the_soft_limit_gives_time() {
+    fn the_soft_limit_has_a_grace_period() {
         let mailbox = mailbox();
         let soft = |soft_seconds| BufferLimit { hard_bytes: 0, soft_bytes: 50, soft_seconds };
         mailbox.put(&body(&"x".repeat(90)), &soft(3600));
-        mailbox.check(&soft(3600));
+        mailbox.enforce_soft_limit(&soft(3600));
         assert!(!mailbox.client.is_killed());
-        mailbox.over_since.set(Some(Millis(0)));
-        mailbox.check(&soft(0));
+        mailbox.soft_limit_since.set(Some(Millis(0)));
+        mailbox.enforce_soft_limit(&soft(0));
         assert!(mailbox.client.is_killed());
     }
 }

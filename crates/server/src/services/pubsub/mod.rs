@@ -18,7 +18,7 @@ mod execution;
 mod links;
 mod mailbox;
 mod message;
-mod post;
+mod push_queue;
 
 use std::collections::HashMap;
 use std::rc::Rc;
@@ -32,11 +32,11 @@ use smallvec::SmallVec;
 
 pub(crate) use commands::{COMMANDS, relay};
 pub(crate) use events::classes;
-pub(crate) use execution::{hand_on, run};
+pub(crate) use execution::{deliver_pending, run};
 pub(crate) use links::Links;
 pub(crate) use mailbox::Mailbox;
 pub(crate) use message::Scope;
-pub(crate) use post::{Keys, Local, Parcel, Post, Receiver};
+pub(crate) use push_queue::{Delivery, Keys, LocalSubscribers, PushQueue, Receiver};
 
 /// Announces every topology change with its version and highest epoch. Clients fetch the topology
 /// itself with `CLUSTER SLOTS` or `CLUSTER SHARDS`.
@@ -96,13 +96,13 @@ impl Shard {
 /// All subscriptions of a node.
 #[derive(Debug)]
 pub(crate) struct PubSub {
-    posts: Box<[Arc<Post>]>,
+    push_queues: Box<[Arc<PushQueue>]>,
     shards: Box<[Mutex<Shard>]>,
     patterns: RwLock<Names>,
     /// Total number of subscriptions. Usually 0, which lets publishers skip the lookup.
     subscriptions: AtomicUsize,
     /// The last topology version announced on [`TOPOLOGY_CHANNEL`].
-    topology_told: AtomicU64,
+    announced_topology: AtomicU64,
     /// Links to the cluster's other nodes.
     pub(crate) links: Links,
 }
@@ -111,18 +111,18 @@ impl PubSub {
     /// For a node with this many workers.
     pub(crate) fn new(workers: usize) -> PubSub {
         PubSub {
-            posts: (0..workers).map(|_| Arc::default()).collect(),
+            push_queues: (0..workers).map(|_| Arc::default()).collect(),
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
             patterns: RwLock::default(),
             subscriptions: AtomicUsize::new(0),
-            topology_told: AtomicU64::new(0),
+            announced_topology: AtomicU64::new(0),
             links: Links::default(),
         }
     }
 
     /// A worker's push queue.
-    pub(crate) fn post(&self, worker: usize) -> &Arc<Post> {
-        &self.posts[worker]
+    pub(crate) fn push_queue(&self, worker: usize) -> &Arc<PushQueue> {
+        &self.push_queues[worker]
     }
 
     fn shard(&self, name: &[u8]) -> &Mutex<Shard> {
@@ -172,7 +172,7 @@ impl PubSub {
         let body = message::message(pattern, scope, channel, text);
         for (worker, _) in &by_worker.0 {
             let (name, body) = (Arc::clone(name), Arc::clone(&body));
-            self.posts[usize::from(*worker)].put(Parcel::Message { scope, name, body });
+            self.push_queues[usize::from(*worker)].put(Delivery::Message { scope, name, body });
         }
         by_worker.total()
     }
@@ -185,9 +185,9 @@ impl PubSub {
 
     /// Waits until the workers' queues are no longer congested. This applies backpressure to fast
     /// publishers.
-    pub(crate) async fn relief(&self) {
-        for post in self.posts.iter().filter(|post| post.is_congested()) {
-            post.relief().await;
+    pub(crate) async fn wait_for_capacity(&self) {
+        for push_queue in self.push_queues.iter().filter(|push_queue| push_queue.is_congested()) {
+            push_queue.wait_for_capacity().await;
         }
     }
 
@@ -198,7 +198,7 @@ impl PubSub {
         worker: &Receiver<'_>,
         scope: Scope,
         name: &[u8],
-        change: impl FnOnce(&mut Names, &mut Local),
+        change: impl FnOnce(&mut Names, &mut LocalSubscribers),
     ) {
         let (mut shard, mut patterns);
         let names = if scope == Scope::Pattern {
@@ -209,7 +209,7 @@ impl PubSub {
             shard.names(scope)
         };
         let mut local = worker.local.borrow_mut();
-        worker.hand_on_before(&mut local);
+        worker.deliver_all(&mut local);
         change(names, &mut local);
     }
 
@@ -242,14 +242,14 @@ impl PubSub {
     }
 
     /// Visits each subscribed name in this scope, with its subscriber count.
-    fn each(&self, scope: Scope, mut see: impl FnMut(&Arc<[u8]>, usize)) {
+    fn each(&self, scope: Scope, mut visit: impl FnMut(&Arc<[u8]>, usize)) {
         if scope == Scope::Pattern {
             let patterns = self.patterns.read();
-            return patterns.iter().for_each(|(name, by_worker)| see(name, by_worker.total()));
+            return patterns.iter().for_each(|(name, by_worker)| visit(name, by_worker.total()));
         }
         for shard in &self.shards {
             let mut shard = shard.lock();
-            shard.names(scope).iter().for_each(|(name, by_worker)| see(name, by_worker.total()));
+            shard.names(scope).iter().for_each(|(name, by_worker)| visit(name, by_worker.total()));
         }
     }
 
@@ -270,10 +270,10 @@ impl PubSub {
     /// To be called after a change of the slots served here, or of the topology.
     pub(crate) fn on_slots(&self, map: &SlotMap) {
         if self.has_subscribers() {
-            self.posts.iter().for_each(|post| post.put(Parcel::SlotsChanged));
+            self.push_queues.iter().for_each(|push_queue| push_queue.put(Delivery::SlotsChanged));
         }
         let version = map.version();
-        if self.topology_told.swap(version, Ordering::SeqCst) != version {
+        if self.announced_topology.swap(version, Ordering::SeqCst) != version {
             let text = format!("{version} {}", map.topology().current_epoch());
             self.publish(Scope::Channel, TOPOLOGY_CHANNEL, text.as_bytes(), || ());
         }
@@ -296,31 +296,32 @@ mod tests {
     }
 
     /// A minimal worker for tests without a node.
-    struct Alone {
-        post: Arc<Post>,
-        local: std::cell::RefCell<Local>,
+    struct TestWorker {
+        push_queue: Arc<PushQueue>,
+        local: std::cell::RefCell<LocalSubscribers>,
     }
 
-    impl Alone {
+    impl TestWorker {
         fn receiver(&self) -> Receiver<'_> {
             let limit = BufferLimit { hard_bytes: 0, soft_bytes: 0, soft_seconds: 0 };
-            Receiver { index: 0, post: &self.post, local: &self.local, limit }
+            Receiver { index: 0, push_queue: &self.push_queue, local: &self.local, limit }
         }
     }
 
     #[test]
-    fn a_subscriber_hears_what_is_published_from_then_on() {
+    fn a_subscriber_receives_only_later_messages() {
         let pubsub = PubSub::new(1);
-        let alone = Alone { post: Arc::clone(pubsub.post(0)), local: Default::default() };
-        let client = crate::services::clients::Client::of_the_master();
+        let alone =
+            TestWorker { push_queue: Arc::clone(pubsub.push_queue(0)), local: Default::default() };
+        let client = crate::services::clients::Client::for_master();
         let mailbox = Rc::new(Mailbox::new(client, std::task::Waker::noop().clone()));
         let name: Arc<[u8]> = b"news".as_slice().into();
         assert_eq!(pubsub.publish(Scope::Channel, b"news", b"old", || ()), 0);
         pubsub.subscribe(&alone.receiver(), Scope::Channel, &name, &mailbox);
         assert_eq!(pubsub.publish(Scope::Channel, b"news", b"fresh", || ()), 1);
         assert!(!mailbox.has_mail(), "it is on its way");
-        let handed_on = alone.receiver().hand_on_some(usize::MAX);
-        assert!(handed_on.is_all && handed_on.put_bytes > 0);
+        let handed_on = alone.receiver().deliver_some(usize::MAX);
+        assert!(handed_on.is_drained && handed_on.put_bytes > 0);
         let mut out = Vec::new();
         mailbox.move_to(&mut out);
         let text = String::from_utf8(out).unwrap();
@@ -331,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_hears_what_nobody_has_subscribed_to() {
+    fn a_message_without_subscribers_is_not_delivered() {
         let pubsub = PubSub::new(1);
         let mut logged = false;
         assert_eq!(pubsub.publish(Scope::Channel, b"c", b"text", || logged = true), 0);

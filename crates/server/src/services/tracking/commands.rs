@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use slotward_commands::CmdError;
 
-use super::{Caching, Choice};
+use super::{Caching, OptMode};
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::execution::conn::Conn;
 use crate::node::Node;
@@ -14,11 +14,11 @@ use crate::services::clients::mark;
 /// All client flags related to tracking.
 const MARKS: u32 = mark::TRACKING | mark::BROADCAST | mark::NO_LOOP | mark::REDIRECT_BROKEN;
 
-const OTHER_MODE: CmdError = CmdError::text(
+const BCAST_SWITCH_ERROR: CmdError = CmdError::text(
     "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then \
      re-enabling it with a different mode.",
 );
-const OTHER_CHOICE: CmdError = CmdError::text(
+const OPT_MODE_SWITCH_ERROR: CmdError = CmdError::text(
     "ERR You can't switch OPTIN/OPTOUT mode before disabling tracking for this client, and then \
      re-enabling it with a different mode.",
 );
@@ -71,10 +71,10 @@ impl Options {
         Ok(options)
     }
 
-    fn choice(&self) -> Option<Choice> {
+    fn opt_mode(&self) -> Option<OptMode> {
         match (self.opt_in, self.opt_out) {
-            (true, _) => Some(Choice::In),
-            (_, true) => Some(Choice::Out),
+            (true, _) => Some(OptMode::In),
+            (_, true) => Some(OptMode::Out),
             _ => None,
         }
     }
@@ -87,19 +87,19 @@ impl Options {
         }
         let before = conn.tracked.as_deref();
         if before.is_some() && conn.client.is(mark::BROADCAST) != self.broadcast {
-            return Err(OTHER_MODE);
+            return Err(BCAST_SWITCH_ERROR);
         }
-        if self.broadcast && self.choice().is_some() {
+        if self.broadcast && self.opt_mode().is_some() {
             return Err(CmdError::text("ERR OPTIN and OPTOUT are not compatible with BCAST"));
         }
         if self.opt_in && self.opt_out {
             return Err(CmdError::text("ERR You can't specify both OPTIN mode and OPTOUT mode"));
         }
-        let chosen = before.and_then(|before| before.choice);
-        if let (Some(was), Some(is)) = (chosen, self.choice())
+        let chosen = before.and_then(|before| before.opt_mode);
+        if let (Some(was), Some(is)) = (chosen, self.opt_mode())
             && was != is
         {
-            return Err(OTHER_CHOICE);
+            return Err(OPT_MODE_SWITCH_ERROR);
         }
         self.check_prefixes(before.map(|before| &before.prefixes))
     }
@@ -148,9 +148,9 @@ impl Conn {
         if self.tracked.is_none() {
             node.tracking.clients.fetch_add(1, Ordering::SeqCst);
         }
-        let choice = options.choice();
+        let opt_mode = options.opt_mode();
         let tracked = self.tracked.get_or_insert_default();
-        tracked.choice = choice;
+        tracked.opt_mode = opt_mode;
         let client = &self.client;
         client.redirect.store(options.redirect, Ordering::Relaxed);
         client.mark(MARKS, false);
@@ -179,28 +179,28 @@ impl Conn {
         if node.tracking.clients.fetch_sub(1, Ordering::SeqCst) == 1 {
             // No tracking clients remain.
             let slots = node.tracking.table.slots();
-            slots.into_iter().for_each(|slot| node.tracking.forget_slot(slot));
+            slots.into_iter().for_each(|slot| node.tracking.invalidate_slot(slot));
         }
     }
 }
 
 /// `CLIENT CACHING`.
 pub(crate) fn caching(call: &mut NodeCall<'_>) -> CommandResult {
-    let choice = call.conn.tracked.as_deref().and_then(|tracked| tracked.choice);
-    let Some(choice) = choice else {
+    let opt_mode = call.conn.tracked.as_deref().and_then(|tracked| tracked.opt_mode);
+    let Some(opt_mode) = opt_mode else {
         return Err(CmdError::text(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN \
              or OPTOUT mode enabled",
         ));
     };
     if call.is_word(2, "YES") {
-        if choice != Choice::In {
+        if opt_mode != OptMode::In {
             return Err(CmdError::text(
                 "ERR CLIENT CACHING YES is only valid when tracking is enabled in OPTIN mode.",
             ));
         }
     } else if call.is_word(2, "NO") {
-        if choice != Choice::Out {
+        if opt_mode != OptMode::Out {
             return Err(CmdError::text(
                 "ERR CLIENT CACHING NO is only valid when tracking is enabled in OPTOUT mode.",
             ));
@@ -209,7 +209,7 @@ pub(crate) fn caching(call: &mut NodeCall<'_>) -> CommandResult {
         return Err(CmdError::Syntax);
     }
     if let Some(tracked) = &mut call.conn.tracked {
-        tracked.caching = Caching::Said;
+        tracked.caching = Caching::JustSet;
     }
     call.reply.ok();
     Ok(())
@@ -225,16 +225,16 @@ pub(crate) fn getredir(call: &mut NodeCall<'_>) -> CommandResult {
 pub(crate) fn trackinginfo(call: &mut NodeCall<'_>) -> CommandResult {
     let client = &call.conn.client;
     let tracked = call.conn.tracked.as_deref();
-    let said = tracked.is_some_and(|tracked| tracked.caching != Caching::Unsaid);
-    let chosen = |choice| tracked.is_some_and(|tracked| tracked.choice == Some(choice));
+    let has_override = tracked.is_some_and(|tracked| tracked.caching != Caching::Unset);
+    let chosen = |opt_mode| tracked.is_some_and(|tracked| tracked.opt_mode == Some(opt_mode));
     let flags: Vec<&str> = [
         (tracked.is_none(), "off"),
         (tracked.is_some(), "on"),
         (client.is(mark::BROADCAST), "bcast"),
-        (chosen(Choice::In), "optin"),
-        (chosen(Choice::In) && said, "caching-yes"),
-        (chosen(Choice::Out), "optout"),
-        (chosen(Choice::Out) && said, "caching-no"),
+        (chosen(OptMode::In), "optin"),
+        (chosen(OptMode::In) && has_override, "caching-yes"),
+        (chosen(OptMode::Out), "optout"),
+        (chosen(OptMode::Out) && has_override, "caching-no"),
         (client.is(mark::NO_LOOP), "noloop"),
         (client.is(mark::REDIRECT_BROKEN), "broken_redirect"),
     ]

@@ -11,10 +11,10 @@ use crate::services::clients::mark;
 impl ExecutionContext<'_> {
     /// Adds the keys read by a command to the tracking table. Their slots must be locked.
     #[cold]
-    pub(crate) fn remember_read(&mut self, data: &DataCall<'_>) {
+    pub(crate) fn track_read(&mut self, data: &DataCall<'_>) {
         let Some(tracked) = &self.conn.tracked else { return };
         let client = &self.conn.client;
-        if !tracked.remembers() || client.is(mark::BROADCAST) {
+        if !tracked.tracks_reads() || client.is(mark::BROADCAST) {
             return;
         }
         let mut indexes = Vec::new();
@@ -25,15 +25,15 @@ impl ExecutionContext<'_> {
         for index in indexes {
             let key = &data.argv[index];
             let slot = slot_of(key);
-            tracking.remember(slot, key, client);
+            tracking.track_key(slot, key, client);
             fence(Ordering::SeqCst);
             if !self.node.may_read(slot) {
-                tracking.forget_slot(slot);
+                tracking.invalidate_slot(slot);
             }
         }
-        let most = self.admission.live.settings.tracking_table_max_keys;
-        if most > 0 && tracking.table.keys() as u64 > most {
-            tracking.limit(most);
+        let keys_max = self.admission.live.settings.tracking_table_max_keys;
+        if keys_max > 0 && tracking.table.keys() as u64 > keys_max {
+            tracking.limit(keys_max);
         }
     }
 }

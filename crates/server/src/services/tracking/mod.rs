@@ -25,7 +25,7 @@ use slotward_keyspace::{Keyspace, Listener};
 use slotward_types::Slot;
 
 use crate::services::clients::{Client, Clients, mark};
-use crate::services::pubsub::{Keys, Parcel, PubSub};
+use crate::services::pubsub::{Delivery, Keys, PubSub};
 pub(crate) use commands::{caching, getredir, tracking, trackinginfo};
 use table::{Readers, Table};
 
@@ -33,7 +33,7 @@ use table::{Readers, Table};
 #[derive(Debug, Default)]
 pub(crate) struct Tracked {
     /// `OPTIN` or `OPTOUT`, if set.
-    choice: Option<Choice>,
+    opt_mode: Option<OptMode>,
     /// The state of the `CLIENT CACHING` override.
     caching: Caching,
     /// The `BCAST` prefixes.
@@ -41,7 +41,7 @@ pub(crate) struct Tracked {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Choice {
+enum OptMode {
     In,
     Out,
 }
@@ -49,11 +49,11 @@ enum Choice {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Caching {
     #[default]
-    Unsaid,
+    Unset,
     /// Set by the current command.
-    Said,
+    JustSet,
     /// Applies to the current command.
-    Holds,
+    Active,
 }
 
 impl Tracked {
@@ -61,9 +61,9 @@ impl Tracked {
     /// began a transaction.
     pub(crate) fn after_command(&mut self, in_transaction: bool) {
         self.caching = match self.caching {
-            Caching::Said => Caching::Holds,
-            Caching::Holds if in_transaction => Caching::Holds,
-            _ => Caching::Unsaid,
+            Caching::JustSet => Caching::Active,
+            Caching::Active if in_transaction => Caching::Active,
+            _ => Caching::Unset,
         };
     }
 
@@ -72,11 +72,11 @@ impl Tracked {
         self.prefixes.iter().map(|prefix| 2 * (prefix.len() as u64 + 64)).sum()
     }
 
-    fn remembers(&self) -> bool {
-        match self.choice {
+    fn tracks_reads(&self) -> bool {
+        match self.opt_mode {
             None => true,
-            Some(Choice::In) => self.caching != Caching::Unsaid,
-            Some(Choice::Out) => self.caching == Caching::Unsaid,
+            Some(OptMode::In) => self.caching != Caching::Unset,
+            Some(OptMode::Out) => self.caching == Caching::Unset,
         }
     }
 }
@@ -209,7 +209,7 @@ impl Tracking {
 
 impl Tracking {
     /// Tracks a key that a client has read. The key's slot must be locked.
-    fn remember(&self, slot: Slot, key: &[u8], client: &Client) {
+    fn track_key(&self, slot: Slot, key: &[u8], client: &Client) {
         self.table.add(
             slot,
             key,
@@ -221,7 +221,7 @@ impl Tracking {
 
     /// Takes this thread's pending invalidations while its operation is suspended and others run.
     /// See [`restore_pending`].
-    pub(crate) fn stand_still(&self) -> Option<Box<Pending>> {
+    pub(crate) fn take_pending(&self) -> Option<Box<Pending>> {
         self.is_used().then(|| Box::new(PENDING.take()))
     }
 
@@ -241,25 +241,25 @@ impl Tracking {
             let keys: Keys = Some(Arc::new([key]));
             for client in readers.iter().filter_map(|reader| self.connections.get(*reader)) {
                 // A client that switched to `BCAST` must not be notified twice.
-                let spared =
+                let skip =
                     client.is(mark::BROADCAST) || (client.is(mark::NO_LOOP) && client.id == actor);
-                if !spared {
-                    self.tell(&client, keys.clone());
+                if !skip {
+                    self.send_invalidation(&client, keys.clone());
                 }
             }
         }
         for (prefix, keys) in &pending.broadcast {
-            self.tell_all_under(prefix, keys);
+            self.broadcast_prefix(prefix, keys);
         }
         if pending.everything {
-            self.connections.all().iter().for_each(|client| self.tell(client, None));
+            self.connections.all().iter().for_each(|client| self.send_invalidation(client, None));
         }
         for slot in pending.slots {
             self.table.close_if_empty(slot, || self.keyspace.listen(slot, false));
         }
     }
 
-    fn tell_all_under(&self, prefix: &[u8], keys: &BTreeMap<Box<[u8]>, u64>) {
+    fn broadcast_prefix(&self, prefix: &[u8], keys: &BTreeMap<Box<[u8]>, u64>) {
         let all: Keys = Some(keys.keys().cloned().collect());
         let clients = self.prefixes.read().get(prefix).cloned().unwrap_or_default();
         for client in clients.into_iter().filter_map(|client| self.connections.get(client)) {
@@ -269,39 +269,39 @@ impl Tracking {
                 keys_of_others = Some(others.map(|(key, _)| key.clone()).collect());
             }
             if keys_of_others.as_ref().is_some_and(|keys| !keys.is_empty()) {
-                self.tell(&client, keys_of_others);
+                self.send_invalidation(&client, keys_of_others);
             }
         }
     }
 
     /// Sends an invalidation to a client or its redirect target.
-    fn tell(&self, client: &Arc<Client>, keys: Keys) {
+    fn send_invalidation(&self, client: &Arc<Client>, keys: Keys) {
         if !client.is(mark::TRACKING) {
             return;
         }
         let redirect = client.redirect.load(Ordering::Relaxed);
         let redirected = redirect != 0;
-        let hears =
+        let recipient =
             if redirected { self.connections.get(redirect) } else { Some(Arc::clone(client)) };
-        let (worker, parcel) = match hears {
-            Some(hears) => {
-                (hears.worker, Parcel::Invalidated { client: hears.id, redirected, keys })
+        let (worker, delivery) = match recipient {
+            Some(recipient) => {
+                (recipient.worker, Delivery::Invalidated { client: recipient.id, redirected, keys })
             }
             None => {
                 client.mark(mark::REDIRECT_BROKEN, true);
-                (client.worker, Parcel::RedirectBroken { client: client.id, redirect })
+                (client.worker, Delivery::RedirectBroken { client: client.id, redirect })
             }
         };
-        self.pubsub.post(usize::from(worker)).put(parcel);
+        self.pubsub.push_queue(usize::from(worker)).put(delivery);
     }
 
     /// Evicts keys until at most `keys_max` remain (0 means unlimited), and sends invalidations to
     /// their readers.
-    pub(crate) fn limit(&self, most: u64) {
-        if most == 0 {
+    pub(crate) fn limit(&self, keys_max: u64) {
+        if keys_max == 0 {
             return;
         }
-        while self.table.keys() as u64 > most
+        while self.table.keys() as u64 > keys_max
             && let Some((slot, key, readers)) = self.table.take_any()
         {
             PENDING.with_borrow_mut(|pending| {
@@ -323,12 +323,12 @@ impl Tracking {
         }
         for slot in self.table.slots() {
             if !may_read(slot) {
-                self.forget_slot(slot);
+                self.invalidate_slot(slot);
             }
         }
     }
 
-    fn forget_slot(&self, slot: Slot) {
+    fn invalidate_slot(&self, slot: Slot) {
         let keys = self.table.take_slot(slot);
         PENDING.with_borrow_mut(|pending| {
             pending.slots.insert(slot);
@@ -339,7 +339,7 @@ impl Tracking {
 }
 
 /// Restores pending invalidations when the operation resumes.
-pub(crate) fn go_on(pending: Option<Box<Pending>>) {
+pub(crate) fn restore_pending(pending: Option<Box<Pending>>) {
     if let Some(pending) = pending {
         PENDING.set(*pending);
     }
@@ -358,35 +358,35 @@ mod tests {
     use slotward_types::{UnixMillis, slot_of};
 
     #[test]
-    fn who_has_read_a_key_is_told_once_when_it_changes() {
+    fn a_reader_gets_one_invalidation_per_key() {
         let keyspace: &'static Keyspace = Box::leak(Box::new(Keyspace::new(1, 7)));
         let (connections, pubsub) = (Arc::<Clients>::default(), Arc::new(PubSub::new(1)));
         let tracking = Tracking::new(keyspace, connections.clone(), pubsub.clone());
-        let reader = connections.enter(-1, Peer::Named("".into()), UnixMillis(0), 0);
+        let reader = connections.register(-1, Peer::Named("".into()), UnixMillis(0), 0);
         reader.mark(mark::TRACKING, true);
         tracking.clients.fetch_add(1, Ordering::Relaxed);
         let slot = slot_of(b"key");
-        tracking.remember(slot, b"key", &reader);
+        tracking.track_key(slot, b"key", &reader);
         assert_eq!((tracking.keys(), tracking.items()), (1, 1));
         tracking.changed(slot, b"other", 0);
         tracking.flush();
-        assert!(!pubsub.post(0).has_parcels(), "it has not read that one");
+        assert!(!pubsub.push_queue(0).has_queued(), "it has not read that one");
         tracking.changed(slot, b"key", 0);
-        assert!(!pubsub.post(0).has_parcels(), "the operation is not over");
+        assert!(!pubsub.push_queue(0).has_queued(), "the operation is not over");
         tracking.flush();
-        assert!(pubsub.post(0).has_parcels());
+        assert!(pubsub.push_queue(0).has_queued());
         assert_eq!(tracking.keys(), 0, "it reads the key again before it is told again");
     }
 
     #[test]
-    fn keys_beyond_the_limit_and_of_lost_slots_are_forgotten() {
+    fn keys_beyond_the_limit_and_of_lost_slots_are_invalidated() {
         let keyspace: &'static Keyspace = Box::leak(Box::new(Keyspace::new(1, 7)));
         let (connections, pubsub) = (Arc::<Clients>::default(), Arc::new(PubSub::new(1)));
         let tracking = Tracking::new(keyspace, connections.clone(), pubsub);
-        let reader = connections.enter(-1, Peer::Named("".into()), UnixMillis(0), 0);
+        let reader = connections.register(-1, Peer::Named("".into()), UnixMillis(0), 0);
         tracking.clients.fetch_add(1, Ordering::Relaxed);
         for key in [b"a", b"b", b"c"] {
-            tracking.remember(slot_of(key), key, &reader);
+            tracking.track_key(slot_of(key), key, &reader);
         }
         tracking.limit(0);
         assert_eq!(tracking.keys(), 3, "there is no limit");

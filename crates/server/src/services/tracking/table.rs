@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 /// Number of lock shards.
 const SHARDS: usize = 64;
 /// Reader count per key at which disconnected clients are pruned.
-const READERS_MANY: usize = 32;
+const PRUNE_THRESHOLD: usize = 32;
 
 /// IDs of the clients that have read a key.
 pub(super) type Readers = SmallVec<[u64; 2]>;
@@ -25,7 +25,7 @@ pub(super) struct Table {
     keys: AtomicUsize,
     items: AtomicUsize,
     /// The next shard to evict a key from.
-    hand: AtomicUsize,
+    eviction_cursor: AtomicUsize,
 }
 
 impl Default for Table {
@@ -34,7 +34,7 @@ impl Default for Table {
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
             keys: AtomicUsize::new(0),
             items: AtomicUsize::new(0),
-            hand: AtomicUsize::new(0),
+            eviction_cursor: AtomicUsize::new(0),
         }
     }
 }
@@ -52,7 +52,7 @@ impl Table {
         self.items.load(Ordering::Relaxed)
     }
 
-    fn fewer(&self, keys: usize, items: usize) {
+    fn subtract_counts(&self, keys: usize, items: usize) {
         self.keys.fetch_sub(keys, Ordering::Relaxed);
         self.items.fetch_sub(items, Ordering::Relaxed);
     }
@@ -77,10 +77,10 @@ impl Table {
                 return;
             }
             // Prune only at powers of two, to amortize the cost.
-            if readers.len() >= READERS_MANY && readers.len().is_power_of_two() {
+            if readers.len() >= PRUNE_THRESHOLD && readers.len().is_power_of_two() {
                 let before = readers.len();
                 readers.retain(|reader| exists(*reader));
-                self.fewer(0, before - readers.len());
+                self.subtract_counts(0, before - readers.len());
             }
             readers.push(reader);
         } else {
@@ -98,14 +98,14 @@ impl Table {
         if keys.is_empty() {
             shard.remove(&slot);
         }
-        self.fewer(1, readers.len());
+        self.subtract_counts(1, readers.len());
         Some(readers)
     }
 
     /// Removes an arbitrary key.
     pub(super) fn take_any(&self) -> Option<(Slot, Box<[u8]>, Readers)> {
         for _ in 0..SHARDS {
-            let at = self.hand.fetch_add(1, Ordering::Relaxed) % SHARDS;
+            let at = self.eviction_cursor.fetch_add(1, Ordering::Relaxed) % SHARDS;
             let mut shard = self.shards[at].lock();
             let Some((slot, keys)) = shard.iter_mut().next() else { continue };
             let slot = *slot;
@@ -114,7 +114,7 @@ impl Table {
             if keys.is_empty() {
                 shard.remove(&slot);
             }
-            self.fewer(1, readers.len());
+            self.subtract_counts(1, readers.len());
             return Some((slot, key, readers));
         }
         None
@@ -123,7 +123,7 @@ impl Table {
     /// Removes all keys of a slot.
     pub(super) fn take_slot(&self, slot: Slot) -> Vec<(Box<[u8]>, Readers)> {
         let keys = self.shard(slot).lock().remove(&slot).unwrap_or_default();
-        self.fewer(keys.len(), keys.values().map(SmallVec::len).sum());
+        self.subtract_counts(keys.len(), keys.values().map(SmallVec::len).sum());
         keys.into_iter().collect()
     }
 
@@ -149,7 +149,7 @@ impl Table {
             let shard = std::mem::take(&mut *shard.lock());
             let keys = shard.values().map(HashMap::len).sum();
             let items = shard.values().flat_map(HashMap::values).map(SmallVec::len).sum();
-            self.fewer(keys, items);
+            self.subtract_counts(keys, items);
         }
     }
 }
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_goes_with_all_its_readers() {
+    fn a_key_is_removed_with_all_its_readers() {
         let table = Table::default();
         let slot = Slot::new(7).expect("a slot");
         assert!(add(&table, slot, "a", 1), "the first of the slot");
@@ -186,12 +186,12 @@ mod tests {
     }
 
     #[test]
-    fn readers_that_are_gone_do_not_pile_up() {
+    fn disconnected_readers_are_pruned() {
         let table = Table::default();
         for reader in 0..1000 {
             add(&table, Slot::ZERO, "a", reader % 90);
         }
-        assert!(table.items() <= 2 * READERS_MANY, "{} readers", table.items());
+        assert!(table.items() <= 2 * PRUNE_THRESHOLD, "{} readers", table.items());
         for reader in 100..200 {
             add(&table, Slot::ZERO, "a", reader);
         }

@@ -11,10 +11,10 @@ use rusty_s3::{Credentials, UrlStyle};
 use crate::backup::store::StoreOptions;
 
 /// The AWS default region. Most other stores ignore the region.
-const REGION: &str = "us-east-1";
+const DEFAULT_REGION: &str = "us-east-1";
 pub(super) const WEB_IDENTITY: &str = "AWS_WEB_IDENTITY_TOKEN_FILE";
 /// Profile settings that point to another credential source.
-const KEYS_ELSEWHERE: [&str; 8] = [
+const CREDENTIAL_SOURCE_SETTINGS: [&str; 8] = [
     "role_arn",
     "source_profile",
     "credential_source",
@@ -40,11 +40,11 @@ pub(super) struct S3Access {
     /// Path-style or virtual-hosted addressing, if configured.
     pub(super) style: Option<UrlStyle>,
     /// A CA bundle to trust instead of the public roots.
-    pub(super) authorities: Option<PathBuf>,
+    pub(super) ca_bundle: Option<PathBuf>,
 }
 
 /// The process environment, injected so that tests can supply their own.
-pub(super) struct Surroundings<'s> {
+pub(super) struct Environment<'s> {
     /// Reads an environment variable.
     pub(super) variable: &'s dyn Fn(&str) -> Option<String>,
     /// Reads a file.
@@ -56,19 +56,19 @@ impl S3Access {
     pub(super) fn find(options: &StoreOptions) -> anyhow::Result<S3Access> {
         let variable = |name: &str| std::env::var(name).ok();
         let file = |path: &Path| std::fs::read(path);
-        S3Access::find_in(options, &Surroundings { variable: &variable, file: &file })
+        S3Access::find_in(options, &Environment { variable: &variable, file: &file })
     }
 
     pub(super) fn find_in(
         options: &StoreOptions,
-        surroundings: &Surroundings<'_>,
+        environment: &Environment<'_>,
     ) -> anyhow::Result<S3Access> {
-        let profile = Profile::find(surroundings)?;
-        let told = |names: &[&str]| names.iter().find_map(|name| surroundings.get(name));
-        let ignores = told(&["AWS_IGNORE_CONFIGURED_ENDPOINT_URLS"])
+        let profile = Profile::find(environment)?;
+        let first_var = |names: &[&str]| names.iter().find_map(|name| environment.get(name));
+        let ignores = first_var(&["AWS_IGNORE_CONFIGURED_ENDPOINT_URLS"])
             .is_some_and(|value| value.eq_ignore_ascii_case("true"));
         let configured = || {
-            told(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])
+            first_var(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])
                 .or_else(|| profile.service("endpoint_url"))
                 .or_else(|| profile.get("endpoint_url"))
         };
@@ -79,30 +79,30 @@ impl S3Access {
         };
         let region = options.s3_region.clone().filter(|region| !region.is_empty());
         let region = region
-            .or_else(|| told(&["AWS_REGION", "AWS_DEFAULT_REGION"]))
+            .or_else(|| first_var(&["AWS_REGION", "AWS_DEFAULT_REGION"]))
             .or_else(|| profile.get("region"));
         let style = match profile.service("addressing_style").as_deref() {
             Some("path") => Some(UrlStyle::Path),
             Some("virtual") => Some(UrlStyle::VirtualHost),
             _ => None,
         };
-        let authorities = told(&["AWS_CA_BUNDLE"]).or_else(|| profile.get("ca_bundle"));
+        let ca_bundle = first_var(&["AWS_CA_BUNDLE"]).or_else(|| profile.get("ca_bundle"));
         Ok(S3Access {
             endpoint,
-            region: region.unwrap_or_else(|| REGION.to_owned()),
-            keys: keys(surroundings, &profile)?,
-            key_source: KEYS_ELSEWHERE
+            region: region.unwrap_or_else(|| DEFAULT_REGION.to_owned()),
+            keys: keys(environment, &profile)?,
+            key_source: CREDENTIAL_SOURCE_SETTINGS
                 .into_iter()
                 .find(|name| profile.get(name).is_some())
-                .or_else(|| told(&[WEB_IDENTITY]).map(|_| WEB_IDENTITY)),
+                .or_else(|| first_var(&[WEB_IDENTITY]).map(|_| WEB_IDENTITY)),
             style,
-            authorities: authorities.map(PathBuf::from),
+            ca_bundle: ca_bundle.map(PathBuf::from),
             profile,
         })
     }
 }
 
-impl Surroundings<'_> {
+impl Environment<'_> {
     /// Returns a non-empty variable, trimmed because secrets read from a file often end with a
     /// newline.
     fn get(&self, name: &str) -> Option<String> {
@@ -121,8 +121,8 @@ impl Surroundings<'_> {
 }
 
 /// Returns the credentials from the environment, or else from the profile.
-fn keys(surroundings: &Surroundings<'_>, profile: &Profile) -> anyhow::Result<Option<Credentials>> {
-    let get = |name| surroundings.get(name);
+fn keys(environment: &Environment<'_>, profile: &Profile) -> anyhow::Result<Option<Credentials>> {
+    let get = |name| environment.get(name);
     let token = get("AWS_SESSION_TOKEN").or_else(|| get("AWS_SECURITY_TOKEN"));
     match (get("AWS_ACCESS_KEY_ID"), get("AWS_SECRET_ACCESS_KEY")) {
         (Some(key), Some(secret)) => return Ok(Some(credentials(key, secret, token))),
@@ -164,36 +164,36 @@ pub(super) struct Profile {
 }
 
 impl Profile {
-    fn find(surroundings: &Surroundings<'_>) -> anyhow::Result<Profile> {
-        let get = |name| surroundings.get(name);
-        let wished = get("AWS_PROFILE").or_else(|| get("AWS_DEFAULT_PROFILE"));
+    fn find(environment: &Environment<'_>) -> anyhow::Result<Profile> {
+        let get = |name| environment.get(name);
+        let requested = get("AWS_PROFILE").or_else(|| get("AWS_DEFAULT_PROFILE"));
         let home = get("HOME").map(|home| PathBuf::from(home).join(".aws"));
-        let place = |variable, name: &str| {
+        let path_of = |variable, name: &str| {
             get(variable).map(PathBuf::from).or_else(|| home.as_ref().map(|home| home.join(name)))
         };
         let read = |path: Option<&PathBuf>| {
-            path.map_or_else(|| Ok(Sections::new()), |path| surroundings.sections(path))
+            path.map_or_else(|| Ok(Sections::new()), |path| environment.sections(path))
         };
-        let config_path = place("AWS_CONFIG_FILE", "config");
-        let keys_path = place("AWS_SHARED_CREDENTIALS_FILE", "credentials");
+        let config_path = path_of("AWS_CONFIG_FILE", "config");
+        let keys_path = path_of("AWS_SHARED_CREDENTIALS_FILE", "credentials");
         let (mut config, mut keys) = (read(config_path.as_ref())?, read(keys_path.as_ref())?);
-        let name = wished.clone().unwrap_or_else(|| "default".to_owned());
+        let name = requested.clone().unwrap_or_else(|| "default".to_owned());
         let plain = (name == "default").then(|| config.remove("default")).flatten();
         let configured = config.remove(&format!("profile {name}")).or(plain);
-        let kept = keys.remove(&name);
-        if wished.is_some() {
+        let stored = keys.remove(&name);
+        if requested.is_some() {
             let show = |path: Option<PathBuf>| {
                 path.map_or_else(|| "~/.aws".to_owned(), |path| path.display().to_string())
             };
             ensure!(
-                configured.is_some() || kept.is_some(),
+                configured.is_some() || stored.is_some(),
                 "there is no profile '{name}' in {} or {}",
                 show(config_path),
                 show(keys_path)
             );
         }
         let mut settings = configured.unwrap_or_default();
-        settings.extend(kept.unwrap_or_default());
+        settings.extend(stored.unwrap_or_default());
         let services = settings.get("services").map(|name| format!("services {name}"));
         let services = services.and_then(|name| config.remove(&name)).unwrap_or_default();
         let source_keys = settings.get("source_profile").and_then(|source| {
@@ -226,7 +226,7 @@ impl Profile {
 /// `s3.region`.
 fn sections(text: &str) -> Sections {
     let mut found = Sections::new();
-    let (mut section, mut above) = (String::new(), String::new());
+    let (mut section, mut parent) = (String::new(), String::new());
     for line in text.trim_start_matches('\u{feff}').lines() {
         let is_indented = line.starts_with([' ', '\t']);
         let line = line.trim();
@@ -236,7 +236,7 @@ fn sections(text: &str) -> Sections {
         if let Some(name) = line.strip_prefix('[').and_then(|line| line.split(']').next()) {
             let words: Vec<&str> = name.split(['"', '\'', ' ', '\t']).collect();
             section = words.into_iter().filter(|w| !w.is_empty()).collect::<Vec<_>>().join(" ");
-            above.clear();
+            parent.clear();
             found.entry(section.clone()).or_default();
             continue;
         }
@@ -244,10 +244,10 @@ fn sections(text: &str) -> Sections {
         let comment = [" #", " ;", "\t#", "\t;"].iter().filter_map(|mark| value.find(mark)).min();
         let value = value[..comment.unwrap_or(value.len())].trim().to_owned();
         let mut name = name.trim().to_lowercase();
-        if is_indented && !above.is_empty() {
-            name = format!("{above}.{name}");
+        if is_indented && !parent.is_empty() {
+            name = format!("{parent}.{name}");
         } else {
-            above = if value.is_empty() { name.clone() } else { String::new() };
+            parent = if value.is_empty() { name.clone() } else { String::new() };
         }
         found.entry(section.clone()).or_default().insert(name, value);
     }
@@ -276,7 +276,7 @@ mod tests {
             Some("/home/u/.aws/credentials" | "/keys") => Ok(KEYS.into()),
             _ => Err(io::ErrorKind::NotFound.into()),
         };
-        let access = S3Access::find_in(options, &Surroundings { variable: &variable, file: &file });
+        let access = S3Access::find_in(options, &Environment { variable: &variable, file: &file });
         let S3Access { endpoint, region, keys, .. } = access.map_err(|e| format!("{e:#}"))?;
         let keys = keys.map_or_else(
             || "none".to_owned(),
@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn a_store_is_found_as_other_tools_find_it() {
+    fn configuration_resolves_like_aws_tools() {
         let no_options = StoreOptions::default;
         let keys = [("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "s\n")];
         let no_files = [("HOME", "/nowhere")];

@@ -9,7 +9,7 @@ use rusty_s3::Method;
 use super::session::{Request, Session};
 
 /// Maximum number of attempts per read.
-const TRIES: u32 = 5;
+const ATTEMPTS_MAX: u32 = 5;
 
 /// A download in progress.
 pub(super) struct Download {
@@ -39,7 +39,7 @@ fn connect(
     let what = format!("cannot read {key}");
     let request = Request { from, ..Request::new(&what, Method::Get, Some(key)) };
     let response = match session.open(&request) {
-        Err(refused) if refused.refusal.is_absence() => return Ok(None),
+        Err(refused) if refused.refusal.is_not_found() => return Ok(None),
         opened => opened?,
     };
     ensure!(
@@ -57,7 +57,7 @@ impl Read for Download {
                     self.at += read as u64;
                     return Ok(read);
                 }
-                Err(error) if tries == TRIES => return Err(error),
+                Err(error) if tries == ATTEMPTS_MAX => return Err(error),
                 Err(_) => {
                     let body = connect(&self.session, &self.key, self.at);
                     self.body = body.map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;

@@ -2,9 +2,9 @@
 //! and others.
 
 mod access;
-mod answer;
 mod credentials;
 mod download;
+mod response;
 mod session;
 mod upload;
 
@@ -16,12 +16,12 @@ use anyhow::{Context, ensure};
 use jiff::Timestamp;
 use rusty_s3::Method;
 
-use super::{Kept, Store, StoreOptions, Upload};
+use super::{Store, StoreOptions, StoredObject, Upload};
 use access::S3Access;
-use answer::{Listed, Listing, Next};
 use credentials::CredentialCache;
 pub(super) use credentials::MetadataService;
 use download::Download;
+use response::{ListCursor, ListedObject, Listing};
 use session::{Request, Session};
 use upload::S3Upload;
 
@@ -57,15 +57,15 @@ impl S3Store {
 }
 
 /// Lists all objects with this prefix.
-fn list(session: &Session, prefix: &str) -> anyhow::Result<Vec<Listed>> {
+fn list(session: &Session, prefix: &str) -> anyhow::Result<Vec<ListedObject>> {
     let what = "cannot list the store";
     let mut found = Vec::new();
     let mut next = None;
     loop {
         let mut query = vec![("encoding-type", "url"), ("list-type", "2"), ("prefix", prefix)];
         match &next {
-            Some(Next::Token(token)) => query.push(("continuation-token", token)),
-            Some(Next::Marker(marker)) => query.push(("marker", marker)),
+            Some(ListCursor::Token(token)) => query.push(("continuation-token", token)),
+            Some(ListCursor::Marker(marker)) => query.push(("marker", marker)),
             None => {}
         }
         query.sort_unstable();
@@ -93,17 +93,17 @@ impl Store for S3Store {
         Ok(download.map(|download| Box::new(download) as Box<dyn Read + Send>))
     }
 
-    fn list(&self, prefix: &str) -> anyhow::Result<Vec<Kept>> {
+    fn list(&self, prefix: &str) -> anyhow::Result<Vec<StoredObject>> {
         let age = |written: Option<String>| {
             let written = written?.parse::<Timestamp>().ok()?;
             Duration::try_from(Timestamp::now().duration_since(written)).ok()
         };
-        let kept = |object: Listed| {
+        let to_stored = |object: ListedObject| {
             let name = object.key.strip_prefix(&self.prefix)?.to_owned();
-            Some(Kept { name, bytes: object.size, age: age(object.last_modified) })
+            Some(StoredObject { name, bytes: object.size, age: age(object.last_modified) })
         };
         let listed = list(&self.session, &self.key(prefix))?;
-        let mut found: Vec<Kept> = listed.into_iter().filter_map(kept).collect();
+        let mut found: Vec<StoredObject> = listed.into_iter().filter_map(to_stored).collect();
         found.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(found)
     }
@@ -111,7 +111,7 @@ impl Store for S3Store {
     fn remove(&self, name: &str) -> anyhow::Result<()> {
         let (key, what) = (self.key(name), format!("cannot remove {name}"));
         match self.session.call(&Request::new(&what, Method::Delete, Some(&key))) {
-            Err(refused) if !refused.refusal.is_absence() => Err(refused.into()),
+            Err(refused) if !refused.refusal.is_not_found() => Err(refused.into()),
             _ => Ok(()),
         }
     }

@@ -21,25 +21,25 @@ use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, Body};
 
 use super::access::S3Access;
-use super::answer::Refusal;
 use super::credentials::CredentialCache;
+use super::response::S3Error;
 use crate::stop;
 
 /// Validity of a presigned URL, in seconds.
-const SIGNED_FOR_S: u64 = 3600;
+const SIGNATURE_TTL_S: u64 = 3600;
 /// Maximum number of attempts if the store has never responded, or during shutdown.
-const TRIES_AT_FIRST: u32 = 5;
+const FAIL_FAST_ATTEMPTS: u32 = 5;
 /// Maximum number of attempts once the store has responded: it may be busy for a minute.
-const TRIES: u32 = 10;
+const ATTEMPTS_MAX: u32 = 10;
 /// Initial retry delay. It doubles up to `BACKOFF_MAX`.
-const PAUSE: Duration = Duration::from_millis(200);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const BACKOFF_MIN: Duration = Duration::from_millis(200);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// Read and write timeout, after which the connection counts as broken.
-const SILENCE: Duration = Duration::from_secs(60);
+const IO_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of redirects and credential renewals per request.
-const MOVES: u32 = 3;
+const REDIRECTS_MAX: u32 = 3;
 /// Maximum size of a response that is not an object.
-const ANSWER_BYTES_MAX: u64 = 64 << 20;
+const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 
 /// A request.
 #[derive(Debug, Clone, Copy)]
@@ -69,13 +69,13 @@ pub(super) struct Session {
     credentials: CredentialCache,
     name: String,
     /// The bucket's current location, updated by redirects.
-    place: Mutex<Place>,
+    location: Mutex<BucketLocation>,
     agent: Agent,
-    has_answered: AtomicBool,
+    has_responded: AtomicBool,
 }
 
 #[derive(Debug, Clone)]
-struct Place {
+struct BucketLocation {
     endpoint: Option<String>,
     region: String,
     bucket: Bucket,
@@ -88,13 +88,13 @@ fn is_label(name: &str) -> bool {
     !name.is_empty() && name.len() <= 63 && name.chars().all(is_plain)
 }
 
-impl Place {
+impl BucketLocation {
     fn new(
         access: &S3Access,
         name: &str,
         endpoint: Option<String>,
         region: String,
-    ) -> anyhow::Result<Place> {
+    ) -> anyhow::Result<BucketLocation> {
         let url = endpoint.clone().unwrap_or_else(|| {
             let more = if region.starts_with("cn-") { ".cn" } else { "" };
             format!("https://s3.{region}.amazonaws.com{more}")
@@ -112,13 +112,13 @@ impl Place {
         let parsed = url.parse().with_context(|| format!("'{url}' is not a valid endpoint URL"))?;
         let bucket = Bucket::new(parsed, style, name.to_owned(), region.clone())
             .with_context(|| format!("invalid bucket '{name}' at {url}"))?;
-        Ok(Place { endpoint, region, bucket })
+        Ok(BucketLocation { endpoint, region, bucket })
     }
 
     /// Returns the endpoint and region that an error redirects to: the bucket's region, or another
     /// port or scheme on the same host. Never downgrades from TLS to plaintext or follows to
     /// another host.
-    fn after(&self, refusal: &Refusal) -> Option<(Option<String>, String)> {
+    fn redirect_target(&self, refusal: &S3Error) -> Option<(Option<String>, String)> {
         let region = refusal.region.clone().unwrap_or_else(|| self.region.clone());
         let url = self.bucket.base_url();
         let mut endpoint = self.endpoint.clone();
@@ -126,10 +126,10 @@ impl Place {
             // An explicit AWS endpoint serves a single region.
             *named = named.replace(&self.region, &region);
         }
-        if let Some(place) =
-            refusal.place.as_deref().filter(|_| (300..400).contains(&refusal.status))
+        if let Some(location) =
+            refusal.location.as_deref().filter(|_| (300..400).contains(&refusal.status))
         {
-            let (scheme, rest) = place.split_once("://").unwrap_or((url.scheme(), place));
+            let (scheme, rest) = location.split_once("://").unwrap_or((url.scheme(), location));
             let authority = rest.split(['/', '?']).next().unwrap_or_default();
             let host = host_port::host(authority);
             let is_safe = scheme == "https" || scheme == url.scheme();
@@ -151,27 +151,31 @@ impl Session {
         credentials: CredentialCache,
         name: &str,
     ) -> anyhow::Result<Session> {
-        let place = Place::new(&access, name, access.endpoint.clone(), access.region.clone())?;
+        let location =
+            BucketLocation::new(&access, name, access.endpoint.clone(), access.region.clone())?;
         let agent = agent(&access)?;
         credentials.get(&agent)?;
-        let (name, place) = (name.to_owned(), Mutex::new(place));
+        let (name, location) = (name.to_owned(), Mutex::new(location));
         Ok(Session {
             access,
             credentials,
             name,
-            place,
+            location,
             agent,
-            has_answered: AtomicBool::new(false),
+            has_responded: AtomicBool::new(false),
         })
     }
 
     /// Sends a request with a short response. Returns the response head and body text.
-    pub(super) fn call(&self, request: &Request<'_>) -> Result<(Response<()>, String), Refused> {
-        self.persist(request, |response| {
+    pub(super) fn call(
+        &self,
+        request: &Request<'_>,
+    ) -> Result<(Response<()>, String), RequestError> {
+        self.send_with_retries(request, |response| {
             let (head, body) = response.into_parts();
-            let text = body.into_with_config().limit(ANSWER_BYTES_MAX).read_to_string();
-            let text = text.map_err(|error| Refusal::of_connection(&error))?;
-            match Refusal::in_success(&head.headers, &text) {
+            let text = body.into_with_config().limit(RESPONSE_BYTES_MAX).read_to_string();
+            let text = text.map_err(|error| S3Error::of_connection(&error))?;
+            match S3Error::in_success(&head.headers, &text) {
                 Some(refusal) => Err(refusal),
                 None => Ok((Response::from_parts(head, ()), text)),
             }
@@ -179,41 +183,46 @@ impl Session {
     }
 
     /// Sends a request whose response body is an object.
-    pub(super) fn open(&self, request: &Request<'_>) -> Result<Response<Body>, Refused> {
-        self.persist(request, Ok)
+    pub(super) fn open(&self, request: &Request<'_>) -> Result<Response<Body>, RequestError> {
+        self.send_with_retries(request, Ok)
     }
 
     /// Sends a request once and ignores the result.
-    pub(super) fn mention(&self, request: &Request<'_>) {
-        let _unheard = self.send(request, None);
+    pub(super) fn send_best_effort(&self, request: &Request<'_>) {
+        let _ignored = self.send(request, None);
     }
 
-    fn persist<T>(
+    fn send_with_retries<T>(
         &self,
         request: &Request<'_>,
-        take: impl Fn(Response<Body>) -> Result<T, Refusal>,
-    ) -> Result<T, Refused> {
+        take: impl Fn(Response<Body>) -> Result<T, S3Error>,
+    ) -> Result<T, RequestError> {
         let checksum =
             (request.method == Method::Put).then(|| BASE64.encode(Md5::digest(request.body)));
-        let (mut pause, mut tries, mut moves) = (PAUSE, 0, 0);
+        let (mut pause, mut tries, mut redirects) = (BACKOFF_MIN, 0, 0);
         loop {
             let outcome = self.send(request, checksum.as_deref()).and_then(&take);
             let mut refusal = match outcome {
                 Ok(taken) => return Ok(taken),
                 Err(refusal) => refusal,
             };
-            if moves < MOVES && (self.follow(&refusal) || self.has_new_keys(&refusal)) {
-                moves += 1;
+            if redirects < REDIRECTS_MAX && (self.follow(&refusal) || self.has_new_keys(&refusal)) {
+                redirects += 1;
                 continue;
             }
             tries += 1;
-            let is_patient = self.has_answered.load(Ordering::Relaxed) && !stop::is_asked();
-            if !refusal.is_passing() || tries >= if is_patient { TRIES } else { TRIES_AT_FIRST } {
+            let retries_fully = self.has_responded.load(Ordering::Relaxed) && !stop::is_requested();
+            if !refusal.is_transient()
+                || tries >= if retries_fully { ATTEMPTS_MAX } else { FAIL_FAST_ATTEMPTS }
+            {
                 self.advise(&mut refusal);
-                return Err(Refused { what: request.what.to_owned(), refusal: Box::new(refusal) });
+                return Err(RequestError {
+                    what: request.what.to_owned(),
+                    refusal: Box::new(refusal),
+                });
             }
-            wait(refusal.wait.unwrap_or(pause));
-            pause = (pause * 2).min(PAUSE_MAX);
+            wait(refusal.retry_after.unwrap_or(pause));
+            pause = (pause * 2).min(BACKOFF_MAX);
         }
     }
 
@@ -222,11 +231,11 @@ impl Session {
         &self,
         request: &Request<'_>,
         checksum: Option<&str>,
-    ) -> Result<Response<Body>, Refusal> {
+    ) -> Result<Response<Body>, S3Error> {
         let keys = self
             .credentials
             .get(&self.agent)
-            .map_err(|error| Refusal { text: format!("{error:#}"), ..Refusal::default() })?;
+            .map_err(|error| S3Error { text: format!("{error:#}"), ..S3Error::default() })?;
         let address = self.address(request, keys.as_ref());
         let sent = match request.method {
             Method::Put => {
@@ -243,29 +252,29 @@ impl Session {
             }
             _ => self.agent.get(&address).call(),
         };
-        let response = sent.map_err(|error| Refusal::of_connection(&error))?;
+        let response = sent.map_err(|error| S3Error::of_connection(&error))?;
         let status = response.status();
         if status.is_success() {
-            self.has_answered.store(true, Ordering::Relaxed);
+            self.has_responded.store(true, Ordering::Relaxed);
             return Ok(response);
         }
         let (head, body) = response.into_parts();
-        let text = body.into_with_config().limit(ANSWER_BYTES_MAX).read_to_string();
-        let refusal = Refusal::read(status.as_u16(), &head.headers, &text.unwrap_or_default());
+        let text = body.into_with_config().limit(RESPONSE_BYTES_MAX).read_to_string();
+        let refusal = S3Error::read(status.as_u16(), &head.headers, &text.unwrap_or_default());
         if !refusal.code.is_empty() {
             // An S3 error code proves that the endpoint is a store, even if a busy one.
-            self.has_answered.store(true, Ordering::Relaxed);
+            self.has_responded.store(true, Ordering::Relaxed);
         }
         Err(refusal)
     }
 
     /// Reloads the credentials if the store rejected them. Returns whether they changed recently.
-    fn has_new_keys(&self, refusal: &Refusal) -> bool {
+    fn has_new_keys(&self, refusal: &S3Error) -> bool {
         matches!(refusal.status, 400 | 401 | 403) && self.credentials.renew(&self.agent)
     }
 
     fn address(&self, request: &Request<'_>, keys: Option<&Credentials>) -> String {
-        let Place { bucket, region, .. } = &*self.place.lock();
+        let BucketLocation { bucket, region, .. } = &*self.location.lock();
         let mut url = match request.key {
             Some(key) => bucket.object_url(key),
             None => bucket.base_url().clone(),
@@ -280,22 +289,33 @@ impl Session {
         let (key, secret, token) = (Credentials::key(keys), keys.secret(), keys.token());
         let headers = std::iter::empty::<(&str, &str)>();
         let (now, method) = (Timestamp::now(), request.method);
-        signing::sign(&now, method, url, key, secret, token, region, SIGNED_FOR_S, query, headers)
-            .into()
+        signing::sign(
+            &now,
+            method,
+            url,
+            key,
+            secret,
+            token,
+            region,
+            SIGNATURE_TTL_S,
+            query,
+            headers,
+        )
+        .into()
     }
 
     /// Follows a redirect. Returns `false` if the location is unchanged.
-    fn follow(&self, refusal: &Refusal) -> bool {
-        let mut place = self.place.lock();
-        let Some((endpoint, region)) = place.after(refusal) else { return false };
-        match Place::new(&self.access, &self.name, endpoint, region) {
-            Ok(new) => *place = new,
+    fn follow(&self, refusal: &S3Error) -> bool {
+        let mut location = self.location.lock();
+        let Some((endpoint, region)) = location.redirect_target(refusal) else { return false };
+        match BucketLocation::new(&self.access, &self.name, endpoint, region) {
+            Ok(new) => *location = new,
             Err(_) => return false,
         }
         true
     }
 
-    fn advise(&self, refusal: &mut Refusal) {
+    fn advise(&self, refusal: &mut S3Error) {
         if matches!(refusal.status, 401 | 403)
             && matches!(self.credentials.get(&self.agent), Ok(None))
         {
@@ -303,8 +323,8 @@ impl Session {
                 "no keys were given: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, use a \
                  profile, or pass --s3-credentials for a container or instance role",
             );
-        } else if let (300..400, Some(place)) = (refusal.status, refusal.place.clone()) {
-            refusal.advise(&format!("redirected to {place}: pass it as --s3-endpoint"));
+        } else if let (300..400, Some(location)) = (refusal.status, refusal.location.clone()) {
+            refusal.advise(&format!("redirected to {location}: pass it as --s3-endpoint"));
         }
     }
 }
@@ -312,18 +332,18 @@ impl Session {
 /// A request that failed permanently.
 #[derive(Debug, thiserror::Error)]
 #[error("{what}: {refusal}")]
-pub(super) struct Refused {
+pub(super) struct RequestError {
     what: String,
     /// The cause.
-    pub(super) refusal: Box<Refusal>,
+    pub(super) refusal: Box<S3Error>,
 }
 
 /// Sleeps with jitter, returning early if shutdown is requested meanwhile.
 pub(super) fn wait(pause: Duration) {
     // Jitter keeps clients that failed together from retrying together.
     let spread = pause.mul_f64(f64::from(Timestamp::now().subsec_nanosecond()) / 4e9);
-    let (end, was_asked) = (Instant::now() + pause + spread, stop::is_asked());
-    while Instant::now() < end && stop::is_asked() == was_asked {
+    let (end, was_asked) = (Instant::now() + pause + spread, stop::is_requested());
+    while Instant::now() < end && stop::is_requested() == was_asked {
         thread::sleep(Duration::from_millis(50).min(end.saturating_duration_since(Instant::now())));
     }
 }
@@ -333,7 +353,7 @@ pub(super) fn wait(pause: Duration) {
 fn agent(access: &S3Access) -> anyhow::Result<Agent> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);
-    if let Some(path) = &access.authorities {
+    if let Some(path) = &access.ca_bundle {
         let pem = std::fs::read(path).context("cannot read the file that AWS_CA_BUNDLE names")?;
         let certificates = parse_pem(&pem)
             .filter_map(|item| match item {
@@ -351,8 +371,8 @@ fn agent(access: &S3Access) -> anyhow::Result<Agent> {
         // A signature counts for one host only.
         .max_redirects(0)
         .timeout_connect(Some(Duration::from_secs(10)))
-        .timeout_per_read(Some(SILENCE))
-        .timeout_per_write(Some(SILENCE));
+        .timeout_per_read(Some(IO_TIMEOUT))
+        .timeout_per_write(Some(IO_TIMEOUT));
     Ok(config.build().new_agent())
 }
 
@@ -365,13 +385,17 @@ mod tests {
         S3Access { endpoint, region, ..S3Access::default() }
     }
 
-    fn place(name: &str, endpoint: Option<&str>, region: &str) -> anyhow::Result<Place> {
+    fn location(
+        name: &str,
+        endpoint: Option<&str>,
+        region: &str,
+    ) -> anyhow::Result<BucketLocation> {
         let access = access(endpoint, region);
-        Place::new(&access, name, access.endpoint.clone(), access.region.clone())
+        BucketLocation::new(&access, name, access.endpoint.clone(), access.region.clone())
     }
 
     #[test]
-    fn the_name_of_a_bucket_stands_where_certificates_fit() {
+    fn addressing_style_matches_certificates() {
         for (name, endpoint, region, want) in [
             ("prod", None, "eu-west-1", "https://prod.s3.eu-west-1.amazonaws.com/"),
             ("my.prod", None, "eu-west-1", "https://s3.eu-west-1.amazonaws.com/my.prod/"),
@@ -379,23 +403,23 @@ mod tests {
             ("prod", None, "cn-north-1", "https://prod.s3.cn-north-1.amazonaws.com.cn/"),
             ("prod", Some("http://minio:9000"), "x", "http://minio:9000/prod/"),
         ] {
-            assert_eq!(place(name, endpoint, region).unwrap().bucket.base_url().as_str(), want);
+            assert_eq!(location(name, endpoint, region).unwrap().bucket.base_url().as_str(), want);
         }
-        let error = place("prod", Some("minio:9000"), "x").unwrap_err().to_string();
+        let error = location("prod", Some("minio:9000"), "x").unwrap_err().to_string();
         assert!(error.contains("does not begin with http"), "{error}");
     }
 
     #[test]
-    fn a_store_may_send_us_to_another_region_but_to_no_stranger() {
+    fn redirects_may_change_region_but_not_host() {
         let sent = |endpoint, region: Option<&str>, to: Option<&str>| {
-            let place = place("prod", endpoint, "us-east-1").unwrap();
-            let refusal = Refusal {
+            let location = location("prod", endpoint, "us-east-1").unwrap();
+            let refusal = S3Error {
                 status: 301,
                 region: region.map(str::to_owned),
-                place: to.map(str::to_owned),
-                ..Refusal::default()
+                location: to.map(str::to_owned),
+                ..S3Error::default()
             };
-            place.after(&refusal).map(|(endpoint, region)| {
+            location.redirect_target(&refusal).map(|(endpoint, region)| {
                 format!("{} {region}", endpoint.as_deref().unwrap_or("-"))
             })
         };

@@ -7,34 +7,34 @@ use std::time::Duration;
 use anyhow::Context;
 use rusty_s3::Method;
 
-use super::answer::{Begun, Listed};
 use super::list;
+use super::response::{CreatedUpload, ListedObject};
 use super::session::{Request, Session, wait};
 use crate::backup::store::Upload;
 
 /// Minimum part size. Large files use larger parts.
-const PART_BYTES: u64 = 8 << 20;
+const PART_BYTES_MIN: u64 = 8 << 20;
 /// Number of equal-sized parts, out of the 10,000 allowed. Some stores require all parts but the
 /// last to have the same size.
-const PARTS_ALIKE: u64 = 9_000;
+const EQUAL_PARTS: u64 = 9_000;
 /// Size factor for further parts, if a file is much larger than expected. Works only on stores that
 /// allow unequal parts.
-const LATER_PARTS: u64 = 32;
+const OVERFLOW_PART_FACTOR: u64 = 32;
 const PART_BYTES_MAX: u64 = 128 << 20;
 
 /// Delays between checks for the object: the store may still be assembling it.
-const LOOKS: [Duration; 4] =
+const CHECK_DELAYS: [Duration; 4] =
     [Duration::ZERO, Duration::from_secs(1), Duration::from_secs(3), Duration::from_secs(9)];
 
 /// Returns the size of part `number` for a file of the expected size.
 fn part_bytes(bytes_expected: u64, number: u64) -> u64 {
-    let wanted = bytes_expected.div_ceil(PARTS_ALIKE).next_multiple_of(1 << 20);
-    let bytes = wanted.clamp(PART_BYTES, PART_BYTES_MAX);
-    if number <= PARTS_ALIKE { bytes } else { bytes * LATER_PARTS }
+    let wanted = bytes_expected.div_ceil(EQUAL_PARTS).next_multiple_of(1 << 20);
+    let bytes = wanted.clamp(PART_BYTES_MIN, PART_BYTES_MAX);
+    if number <= EQUAL_PARTS { bytes } else { bytes * OVERFLOW_PART_FACTOR }
 }
 
 // Stores accept parts of up to 5 GiB.
-const _: () = assert!(PART_BYTES_MAX * LATER_PARTS <= 5 << 30);
+const _: () = assert!(PART_BYTES_MAX * OVERFLOW_PART_FACTOR <= 5 << 30);
 
 /// An upload in progress.
 pub(super) struct S3Upload {
@@ -64,13 +64,13 @@ impl S3Upload {
     fn begin(&self) -> anyhow::Result<String> {
         let begin = Request { query: &[("uploads", "")], ..self.request(Method::Post) };
         let (_, text) = self.session.call(&begin)?;
-        let begun = quick_xml::de::from_str::<Begun>(&text);
+        let begun = quick_xml::de::from_str::<CreatedUpload>(&text);
         Ok(begun
             .with_context(|| format!("{}: the store returned no upload ID", self.what))?
             .upload_id)
     }
 
-    fn room(&self) -> usize {
+    fn remaining_capacity(&self) -> usize {
         let size = part_bytes(self.bytes_expected, self.etags.len() as u64 + 1);
         usize::try_from(size).unwrap_or(usize::MAX).saturating_sub(self.part.len())
     }
@@ -94,18 +94,19 @@ impl S3Upload {
 
     /// Completes the multipart upload. If the response is lost, the retry fails with "no such
     /// upload"; the object's existence then decides the outcome.
-    fn join(&self, id: &str) -> anyhow::Result<()> {
-        let body = joined(&self.etags);
+    fn complete(&self, id: &str) -> anyhow::Result<()> {
+        let body = completion_body(&self.etags);
         let query = [("uploadId", id)];
-        let join = Request { query: &query, body: body.as_bytes(), ..self.request(Method::Post) };
-        let Err(refused) = self.session.call(&join) else { return Ok(()) };
-        if !refused.refusal.is_absence() {
+        let complete =
+            Request { query: &query, body: body.as_bytes(), ..self.request(Method::Post) };
+        let Err(refused) = self.session.call(&complete) else { return Ok(()) };
+        if !refused.refusal.is_not_found() {
             return Err(refused.into());
         }
-        let is_it = |object: &Listed| object.key == self.key && object.size == self.bytes;
-        for pause in LOOKS {
+        let is_match = |object: &ListedObject| object.key == self.key && object.size == self.bytes;
+        for pause in CHECK_DELAYS {
             wait(pause);
-            if list(&self.session, &self.key)?.iter().any(is_it) {
+            if list(&self.session, &self.key)?.iter().any(is_match) {
                 return Ok(());
             }
         }
@@ -114,7 +115,7 @@ impl S3Upload {
 }
 
 /// Builds the `CompleteMultipartUpload` request body.
-fn joined(etags: &[String]) -> String {
+fn completion_body(etags: &[String]) -> String {
     let part = |(index, etag): (usize, &String)| {
         let etag = quick_xml::escape::escape(etag.as_str());
         format!("<Part><PartNumber>{}</PartNumber><ETag>{etag}</ETag></Part>", index + 1)
@@ -125,10 +126,10 @@ fn joined(etags: &[String]) -> String {
 
 impl Write for S3Upload {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.room() == 0 {
+        if self.remaining_capacity() == 0 {
             self.send_part().map_err(io::Error::other)?;
         }
-        let taken = self.room().min(bytes.len());
+        let taken = self.remaining_capacity().min(bytes.len());
         self.part.extend_from_slice(&bytes[..taken]);
         self.bytes += taken as u64;
         Ok(taken)
@@ -150,7 +151,7 @@ impl Upload for S3Upload {
             self.send_part()?;
         }
         let id = self.id.clone().expect("there are parts");
-        self.join(&id)?;
+        self.complete(&id)?;
         self.id = None;
         Ok(())
     }
@@ -161,7 +162,8 @@ impl Drop for S3Upload {
         if let Some(id) = self.id.take() {
             // If the abort fails, cleanup is left to the bucket's lifecycle rules.
             let query = [("uploadId", id.as_str())];
-            self.session.mention(&Request { query: &query, ..self.request(Method::Delete) });
+            self.session
+                .send_best_effort(&Request { query: &query, ..self.request(Method::Delete) });
         }
     }
 }
@@ -171,11 +173,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_alike_and_suffice() {
+    fn parts_are_equal_and_cover_the_file() {
         for expected in [0, 1 << 20, 70 << 30, 1 << 40] {
             let first = part_bytes(expected, 1);
-            assert!((2..=PARTS_ALIKE).all(|number| part_bytes(expected, number) == first));
-            assert!(first * PARTS_ALIKE >= expected, "{expected} bytes do not fit");
+            assert!((2..=EQUAL_PARTS).all(|number| part_bytes(expected, number) == first));
+            assert!(first * EQUAL_PARTS >= expected, "{expected} bytes do not fit");
             assert!(part_bytes(expected, 10_000) > first, "one that is longer than expected");
         }
         assert_eq!(part_bytes(0, 1), 8 << 20);
@@ -186,6 +188,6 @@ mod tests {
         let etags = ["\"a\"".to_owned(), "b<".to_owned()];
         let want = "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>&quot;a&quot;</ETag></Part>\
             <Part><PartNumber>2</PartNumber><ETag>b&lt;</ETag></Part></CompleteMultipartUpload>";
-        assert_eq!(joined(&etags), want);
+        assert_eq!(completion_body(&etags), want);
     }
 }

@@ -47,7 +47,7 @@ fn one_hot_slot_moves_alone() {
 }
 
 #[test]
-fn who_leaves_gives_even_what_is_too_heavy() {
+fn draining_moves_even_oversized_slots() {
     let mut loads = [1.0; SLOTS];
     loads[7] = 1e9;
     let mut owners = [owner("a", 0.0, 0..8), owner("b", 1.0, 8..9), owner("c", 1.0, 9..16384)];
@@ -65,7 +65,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
-    fn slots_are_shared_out_by_weight(
+    fn slots_are_balanced_by_weight(
         cuts in proptest::collection::vec(0..Slot::COUNT, 1..12),
         weights in proptest::collection::vec(0..4u8, 13),
     ) {
@@ -117,9 +117,9 @@ fn slots_are_taken_in_proportion_or_by_name() {
         ["49 slots go from h:1 to h:3: 5412-5460", "51 slots go from h:2 to h:3: 10872-10922"]
     );
     assert!(take(&owners[..1], "h:3", 5462).is_err());
-    let steps = take_these(&owners, "h:1", &[5460, 5461, 5462]).unwrap();
+    let steps = take_slots(&owners, "h:1", &[5460, 5461, 5462]).unwrap();
     assert_eq!(moved(&steps), ["2 slots go from h:2 to h:1: 5461-5462"]);
-    assert!(take_these(&owners[..1], "h:1", &[5461]).is_err());
+    assert!(take_slots(&owners[..1], "h:1", &[5461]).is_err());
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Plans for fixed surveys.
 
-use super::super::survey::Stored;
+use super::super::survey::StoredTopology;
 use super::*;
 
 /// A node at `ID:1`: connected if it has an offset, else failed.
@@ -23,8 +23,8 @@ fn shard(slots: (u16, u16), members: Vec<Node>) -> Shard {
     Shard { name: master.clone(), state, slots: vec![slots], master, members, ..Shard::default() }
 }
 
-fn stored(address: &str, version: u64, ahead: bool, quorum: bool) -> (String, Stored) {
-    (address.to_owned(), Stored { version, ahead, quorum, nodes: Vec::new() })
+fn stored(address: &str, version: u64, ahead: bool, quorum: bool) -> (String, StoredTopology) {
+    (address.to_owned(), StoredTopology { version, ahead, quorum, nodes: Vec::new() })
 }
 
 /// Two healthy shards, and one with these members and the slots 0 to 99.
@@ -42,7 +42,7 @@ fn lost() -> Survey {
     survey(vec![node("a", None), node("b", None)])
 }
 
-fn answers(survey: &mut Survey, address: &str, id: &str, empty: bool) {
+fn add_probe(survey: &mut Survey, address: &str, id: &str, empty: bool) {
     let probe = Probe { id: Some(id.to_owned()), loading: false, empty, alone: true };
     survey.probes.insert(address.to_owned(), probe);
 }
@@ -108,7 +108,7 @@ fn the_newest_connected_copy_is_promoted() {
 #[test]
 fn a_member_that_runs_or_loads_is_not_given_up() {
     let mut running = lost();
-    answers(&mut running, "b:1", "b", false);
+    add_probe(&mut running, "b:1", "b", false);
     let mut loading = survey(vec![node("a", None), node("b", Some(1))]);
     loading.probes.insert("a:1".to_owned(), Probe { loading: true, ..Probe::default() });
     let suspected = survey(vec![Node { state: "suspected".to_owned(), ..node("a", None) }]);
@@ -121,10 +121,10 @@ fn a_member_that_runs_or_loads_is_not_given_up() {
 #[test]
 fn a_lost_shard_goes_to_the_spare_at_its_masters_address() {
     let mut survey = lost();
-    answers(&mut survey, "0:1", "elsewhere", true);
-    answers(&mut survey, "a:1", "new-a", true);
-    answers(&mut survey, "b:1", "has-keys", false);
-    answers(&mut survey, "z:1", "new-z", true);
+    add_probe(&mut survey, "0:1", "elsewhere", true);
+    add_probe(&mut survey, "a:1", "new-a", true);
+    add_probe(&mut survey, "b:1", "has-keys", false);
+    add_probe(&mut survey, "z:1", "new-z", true);
     let found = only_recreation(&survey);
     assert_eq!(heirs(&found), [("new-a", vec![(0, 99)])]);
     assert_eq!(ids(&found.replicas), ["elsewhere"]);
@@ -158,7 +158,7 @@ fn a_node_that_hangs_is_not_promoted() {
 #[test]
 fn a_slot_that_was_half_moved_goes_to_its_target() {
     let mut survey = lost();
-    answers(&mut survey, "a:1", "new", true);
+    add_probe(&mut survey, "a:1", "new", true);
     survey.status.as_mut().unwrap().shards[2].importing = vec![0, 150];
     assert_eq!(heirs(&only_recreation(&survey)), [("new", vec![(1, 99)]), ("y", vec![(0, 0)])]);
 }

@@ -31,7 +31,8 @@ impl Agent {
     /// Handles `SLOTWARD TOPOLOGY`.
     pub(super) fn describe_topology(&self, to: oneshot::Sender<Option<String>>) {
         let Some(topology) = self.last_topology() else { return drop(to.send(None)) };
-        let (sentinels, is_ahead) = (self.by_reach(), self.machine.is_ahead(clock::boot_now()));
+        let (sentinels, is_ahead) =
+            (self.sentinels_connected_first(), self.machine.is_ahead(clock::boot_now()));
         tokio::task::spawn_local(async move {
             let status = streams::status(&sentinels).await;
             let quorum = status.is_some_and(|status| status.has_quorum);
@@ -48,7 +49,8 @@ impl Agent {
     /// Handles `SLOTWARD STATUS`. Sentinels that lost their log cannot report the loss, so the node
     /// adds that flag.
     pub(super) fn describe_status(&self, to: oneshot::Sender<Option<String>>) {
-        let (sentinels, is_ahead) = (self.by_reach(), self.machine.is_ahead(clock::boot_now()));
+        let (sentinels, is_ahead) =
+            (self.sentinels_connected_first(), self.machine.is_ahead(clock::boot_now()));
         tokio::task::spawn_local(async move {
             let document = streams::status(&sentinels).await.map(|status| {
                 let mut document = status.document;
@@ -62,15 +64,15 @@ impl Agent {
     }
 
     /// Whether streams are open to a majority of sentinels.
-    pub(super) fn hears_majority(&self) -> bool {
+    pub(super) fn has_sentinel_quorum(&self) -> bool {
         self.streams.len() > self.sentinels.len() / 2
     }
 
     /// Adjusts a sentinel's health report. Without a quorum, a suspected master is never declared
     /// failed or replaced, so it is marked as not serving.
-    pub(super) fn as_seen_here(&self, health: &Arc<Health>) -> Arc<Health> {
+    pub(super) fn adjusted_health(&self, health: &Arc<Health>) -> Arc<Health> {
         let mut health = Arc::clone(health);
-        if !self.hears_majority() {
+        if !self.has_sentinel_quorum() {
             let nodes = Arc::make_mut(&mut health).0.values_mut();
             nodes.for_each(|node| node.waiting |= node.liveness == Liveness::Suspected);
         }
@@ -92,7 +94,8 @@ impl Agent {
                 };
                 Sentinel::new(&address, self.node.security.connector(&settings)).ok()
             });
-        let sentinels: Vec<Sentinel> = own.into_iter().chain(self.by_reach()).collect();
+        let sentinels: Vec<Sentinel> =
+            own.into_iter().chain(self.sentinels_connected_first()).collect();
         tokio::task::spawn_local(async move {
             drop(to.send(streams::rebuild(&sentinels, &topology).await));
         });
@@ -144,7 +147,7 @@ impl Agent {
     }
 
     /// Prunes old rollback files, and reports new ones to the cluster history.
-    pub(super) fn tend_rollbacks(&self) {
+    pub(super) fn maintain_rollbacks(&self) {
         let node = Arc::clone(&self.node);
         if node.rollbacks.count() > 0 {
             let node = Arc::clone(&node);
@@ -164,13 +167,15 @@ impl Agent {
             .map(|(at, text)| ClusterEvent {
                 at_ms: at.0.unsigned_abs(),
                 shard: shard.map(|shard| shard.name.clone()),
-                ..ClusterEvent::new(EventKind::Rollback, format!("{address}: {text}")).at(&address)
+                ..ClusterEvent::new(EventKind::Rollback, format!("{address}: {text}"))
+                    .with_address(&address)
             })
             .collect();
         let entry = Entry::history(serde_json::to_vec(&events).expect("an event is plain data"));
-        let sentinels = self.by_reach();
+        let sentinels = self.sentinels_connected_first();
         tokio::task::spawn_local(async move {
-            if streams::propose(&sentinels, (&entry, ""), streams::PATIENCE).await.is_none() {
+            if streams::propose(&sentinels, (&entry, ""), streams::REQUEST_TIMEOUT).await.is_none()
+            {
                 node.rollbacks.report(reports);
             }
         });

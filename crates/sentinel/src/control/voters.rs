@@ -1,0 +1,109 @@
+//! Selects five, three or one of the embedded sentinels as voters. The others are learners, and
+//! replace unreachable voters.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use super::{Control, SentinelView};
+use crate::raft::{Group, RaftId};
+use crate::report::RateLimitedLog;
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Time after which an unreachable voter is replaced. Longer than a restart takes.
+const VOTER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Maintains the voter set for the sentinel's lifetime. Acts only on the leader.
+pub(crate) async fn assign(group: Group, control: Control) {
+    let mut log = RateLimitedLog::new(Duration::from_secs(30));
+    let mut nodes = 0;
+    loop {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let Some(view) = control.view().await else { return };
+        let nodes_before = std::mem::replace(&mut nodes, view.topology.nodes.len());
+        if !view.group.leading {
+            continue;
+        }
+        if nodes < nodes_before {
+            // A node was removed. Remove its sentinel too, if it has stopped.
+            control.remove_unreachable().await;
+            continue;
+        }
+        let voters = voters(&view, group.raft_id());
+        if voters != view.group.voters
+            && let Err(error) = group.choose_voters(voters).await
+        {
+            log.info(|| format!("cannot change the voters: {error}"));
+        }
+    }
+}
+
+/// Selects the voters: reachable current voters first, then other reachable members.
+fn voters(view: &SentinelView, me: RaftId) -> BTreeSet<RaftId> {
+    let is_reachable = |id: &RaftId| {
+        *id == me || view.silence.get(id).is_none_or(|(silent, _)| *silent < VOTER_TIMEOUT)
+    };
+    let mut members: Vec<RaftId> = view.group.members.keys().copied().collect();
+    members.sort_by_key(|id| (*id != me, !is_reachable(id), !view.group.voters.contains(id), *id));
+    let voter_count = match members.len() {
+        0..=2 => 1,
+        3..=4 => 3,
+        _ => 5,
+    };
+    members.truncate(voter_count);
+    members.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::raft::{Member, Status};
+
+    #[test]
+    fn voters_are_capped_and_replaced_when_unreachable() {
+        let cases = [
+            ("alone", 1, &[1][..], &[][..], &[1][..]),
+            ("of two one votes", 2, &[1], &[], &[1]),
+            ("with the third there are three", 3, &[1], &[], &[1, 2, 3]),
+            ("a fourth listens", 4, &[1, 2, 3], &[], &[1, 2, 3]),
+            ("a silent one is replaced", 4, &[1, 2, 3], &[3], &[1, 2, 4]),
+            ("not where nobody can", 3, &[1, 2, 3], &[3], &[1, 2, 3]),
+            ("five of many", 9, &[1, 2, 4], &[2], &[1, 3, 4, 5, 6]),
+            (
+                "nobody loses the vote for the order's sake",
+                9,
+                &[1, 6, 7, 8, 9],
+                &[],
+                &[1, 6, 7, 8, 9],
+            ),
+        ];
+        for (why, members, voters, silent, want) in cases {
+            let member = |id: u64| {
+                let member = Member { id: String::new(), resp: String::new(), grpc: String::new() };
+                (id, member)
+            };
+            let status = Status {
+                leader: Some(1),
+                leading: true,
+                term: 1,
+                members: (1..=members).map(member).collect(),
+                voters: voters.iter().copied().collect(),
+            };
+            let silence = |id: &u64| (*id, (VOTER_TIMEOUT, true));
+            let view = SentinelView {
+                topology: std::sync::Arc::default(),
+                nodes: BTreeMap::new(),
+                health: slotward_topology::Health::default(),
+                group: status,
+                name: None,
+                silence: silent.iter().map(silence).collect(),
+                history: std::sync::Arc::default(),
+                uncommitted_events: Vec::new(),
+                features: slotward_topology::Features::ALL,
+                authentication: "open",
+            };
+            assert_eq!(super::voters(&view, 1), want.iter().copied().collect(), "{why}");
+        }
+    }
+}

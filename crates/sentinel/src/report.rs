@@ -1,0 +1,77 @@
+//! Rate-limited logging and fatal error reporting.
+
+use std::time::{Duration, Instant};
+
+use tokio::sync::watch;
+
+/// Receives a component's fatal error, which stops the sentinel. Shared by clones.
+#[derive(Debug, Clone)]
+pub(crate) struct Failure(watch::Sender<Option<String>>);
+
+impl Failure {
+    /// Creates one with no error reported.
+    pub(crate) fn new() -> Self {
+        Failure(watch::Sender::new(None))
+    }
+
+    /// Reports a fatal error. The first one is kept.
+    pub(crate) fn report(&self, why: String) {
+        tracing::error!("{why}");
+        self.0.send_if_modified(|first| {
+            let is_first = first.is_none();
+            first.get_or_insert(why);
+            is_first
+        });
+    }
+
+    /// Whether anything has failed.
+    pub(crate) fn is_reported(&self) -> bool {
+        self.0.borrow().is_some()
+    }
+
+    /// Waits for the first error.
+    pub(crate) async fn reported(&self) -> String {
+        let mut reports = self.0.subscribe();
+        let why = match reports.wait_for(Option::is_some).await {
+            Ok(why) => why.clone(),
+            Err(_) => None,
+        };
+        why.expect("the sender is held by self")
+    }
+}
+
+/// Logs a message immediately, then at most once per interval.
+#[derive(Debug)]
+pub(crate) struct RateLimitedLog {
+    interval: Duration,
+    last: Option<Instant>,
+}
+
+impl RateLimitedLog {
+    /// Allows one message per `interval`.
+    pub(crate) fn new(interval: Duration) -> Self {
+        RateLimitedLog { interval, last: None }
+    }
+
+    /// Logs at info level, unless rate-limited.
+    pub(crate) fn info(&mut self, message: impl FnOnce() -> String) {
+        if self.due() {
+            tracing::info!("{}", message());
+        }
+    }
+
+    /// Logs a warning, unless rate-limited.
+    pub(crate) fn warn(&mut self, message: impl FnOnce() -> String) {
+        if self.due() {
+            tracing::warn!("{}", message());
+        }
+    }
+
+    fn due(&mut self) -> bool {
+        let due = self.last.is_none_or(|last| last.elapsed() >= self.interval);
+        if due {
+            self.last = Some(Instant::now());
+        }
+        due
+    }
+}

@@ -1,0 +1,35 @@
+//! HTTP authentication, with the same users, permissions and ACL log as client connections.
+
+use slotward_http::{AccessDenied, Request};
+
+use crate::node::Node;
+use crate::services::acl::HttpLogin;
+
+/// Checks that the request's user may run `INFO`.
+pub(super) fn admit(node: &Node, request: &Request) -> Result<(), AccessDenied> {
+    let live = node.live.load();
+    let settings = &live.settings;
+    let account = match &request.credentials {
+        Some(credentials) => {
+            let user =
+                if credentials.user.is_empty() { slotward_acl::DEFAULT } else { &credentials.user };
+            let login = HttpLogin { from: request.peer, user, password: &credentials.password };
+            let account = node.acl.log_in(&login, settings);
+            account.ok_or(AccessDenied::Unauthenticated(
+                "wrong name or password, or the user is disabled",
+            ))?
+        }
+        None => {
+            let certified =
+                node.acl.account_for_certificate(settings, request.cert_name.as_deref());
+            let known = certified.or_else(|| node.acl.implicit_account());
+            known.ok_or(AccessDenied::Unauthenticated(
+                "log in as a user with permission to run INFO",
+            ))?
+        }
+    };
+    if account.may_run(node.commands.registry(), "info") {
+        return Ok(());
+    }
+    Err(AccessDenied::Forbidden("this user may not run INFO"))
+}

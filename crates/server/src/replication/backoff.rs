@@ -1,0 +1,73 @@
+//! Exponential backoff for reconnecting to the master.
+
+use std::time::Duration;
+
+/// Initial and maximum delay after a link failure.
+const DISCONNECT_DELAY: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+/// Initial and maximum delay after rejecting the master's data. Each retry costs the master a full
+/// sync and may fail the same way.
+const REFUSAL_DELAY: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(3600));
+
+/// The next delay for each kind of failure.
+#[derive(Debug)]
+pub(super) struct ReconnectBackoff {
+    after_disconnect: Duration,
+    after_refusal: Duration,
+}
+
+impl Default for ReconnectBackoff {
+    fn default() -> Self {
+        ReconnectBackoff { after_disconnect: DISCONNECT_DELAY.0, after_refusal: REFUSAL_DELAY.0 }
+    }
+}
+
+impl ReconnectBackoff {
+    /// The delay after a link failure. `was_up` is whether it reached streaming; `took` is the
+    /// attempt's duration.
+    pub(super) fn after_disconnect(&mut self, was_up: bool, took: Duration) -> Duration {
+        if was_up || took > DISCONNECT_DELAY.1 {
+            self.after_disconnect = DISCONNECT_DELAY.0;
+        }
+        doubled(&mut self.after_disconnect, DISCONNECT_DELAY.1)
+    }
+
+    /// The delay after rejecting the master's data, given the link's uptime.
+    pub(super) fn after_refusal(&mut self, up_for: Duration) -> Duration {
+        if up_for > self.after_refusal {
+            self.after_refusal = REFUSAL_DELAY.0;
+        }
+        doubled(&mut self.after_refusal, REFUSAL_DELAY.1)
+    }
+}
+
+/// Returns the current delay and doubles it, up to `longest`.
+fn doubled(pause: &mut Duration, longest: Duration) -> Duration {
+    let now = *pause;
+    *pause = (now * 2).min(longest);
+    now
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn refusals_back_off_exponentially() {
+        let mut pace = ReconnectBackoff::default();
+        let pauses: Vec<u64> = (0..12).map(|_| pace.after_refusal(SECOND).as_secs()).collect();
+        assert_eq!(pauses, [5, 10, 20, 40, 80, 160, 320, 640, 1280, 2560, 3600, 3600]);
+        assert_eq!(pace.after_refusal(4000 * SECOND), REFUSAL_DELAY.0, "it was well for long");
+    }
+
+    #[test]
+    fn disconnects_are_retried_quickly() {
+        let mut pace = ReconnectBackoff::default();
+        for _ in 0..9 {
+            assert!(pace.after_disconnect(false, Duration::ZERO) <= SECOND);
+        }
+        assert_eq!(pace.after_disconnect(false, Duration::ZERO), SECOND);
+        assert_eq!(pace.after_disconnect(true, Duration::ZERO), DISCONNECT_DELAY.0);
+    }
+}

@@ -1,0 +1,192 @@
+//! Search fan-out in a cluster: each master computes a partial result, and the coordinator merges
+//! them.
+
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use slotward_commands::CmdError;
+use slotward_resp::{Args, OwnedArgs};
+use slotward_topology::SlotRanges;
+
+use super::super::SearchIndex;
+use super::aggregate::PartialAggregate;
+use super::documents::Deleted;
+use super::hybrid::HybridHits;
+use super::index_stats::IndexStats;
+use super::inspect::Tags;
+use super::search::SearchHits;
+use super::spelling::SpellCheckResult;
+use crate::cluster::fan_out::{self, ShardQuery, ShardReply, query_all, served_subset};
+use crate::execution::call::{CommandResult, NodeCall};
+
+/// One master's partial result of an index command.
+pub(super) trait PartialResult: Serialize + DeserializeOwned {
+    /// The request type in `SLOTWARD ASK`.
+    const KIND: &'static str;
+
+    /// Computes the partial result on this node.
+    async fn find(call: &mut NodeCall<'_>, request: IndexRequest<'_>) -> Result<Self, CmdError>;
+}
+
+/// The request to one master.
+pub(super) struct IndexRequest<'a> {
+    pub(super) index: &'a Arc<SearchIndex>,
+    /// The command's arguments after the index name.
+    pub(super) words: Args<'a>,
+    /// The slots to search. `None` outside cluster mode, where no filtering is needed.
+    pub(super) slots: Option<&'a SlotRanges>,
+    pub(super) is_profiled: bool,
+}
+
+/// Returns the partial results of all masters, or of this node alone outside cluster mode.
+pub(super) async fn query_shards<P: PartialResult>(
+    call: &mut NodeCall<'_>,
+    index: &SearchIndex,
+    words: Args<'_>,
+    is_profiled: bool,
+) -> Result<Vec<P>, CmdError> {
+    let version = call.node.search.cluster_version().to_string();
+    let mut mode = if is_profiled { PROFILED } else { b"plain" }.to_vec();
+    // Version 0.2 profiles only if the argument has no scope suffix.
+    if !(is_profiled && call.conn.is_unlimited()) {
+        mode.extend(scope(index));
+    }
+    let head: [&[u8]; HEADER_ARGS] = [version.as_bytes(), &index.name, &mode];
+    let query = IndexQuery(head.into_iter().chain(words.iter()).collect(), PhantomData);
+    query_all(call, &query, query.0.as_args()).await
+}
+
+/// The prefixes for which the user's permissions were checked. The index may be replaced while a
+/// request waits.
+fn scope(index: &SearchIndex) -> Vec<u8> {
+    postcard::to_extend(&index.definition().prefixes, vec![SCOPE]).expect("plain data")
+}
+
+/// Handles `SLOTWARD ASK` if it is an index request.
+pub(crate) async fn handle_request(call: &mut NodeCall<'_>) -> Option<CommandResult> {
+    macro_rules! one_of {
+        ($($part:ty),*) => {$(
+            if call.arg(2) == <$part>::KIND.as_bytes() {
+                return Some(fan_out::reply::<IndexQuery<$part>>(call).await);
+            }
+        )*};
+    }
+    one_of!(SearchHits, PartialAggregate, HybridHits, Tags, SpellCheckResult, IndexStats, Deleted);
+    None
+}
+
+/// An encoded request: definitions version, index name, profiling mode with [`scope`], then the
+/// command's arguments.
+struct IndexQuery<P>(OwnedArgs, PhantomData<P>);
+
+const HEADER_ARGS: usize = 3;
+const SCOPE: u8 = b':';
+const PROFILED: &[u8] = b"profiled";
+
+impl<P: PartialResult> ShardQuery for IndexQuery<P> {
+    const KIND: &'static str = P::KIND;
+    type Part = P;
+
+    fn parse(words: Args<'_>) -> Result<Self, CmdError> {
+        if words.len() < HEADER_ARGS {
+            Err(CmdError::Syntax)
+        } else {
+            Ok(Self(words.into(), PhantomData))
+        }
+    }
+
+    async fn run_local(
+        &self,
+        call: &mut NodeCall<'_>,
+        slots: &SlotRanges,
+    ) -> Result<ShardReply<P>, CmdError> {
+        let nothing = || ShardReply { slots: SlotRanges::new(), parts: Vec::new() };
+        let (words, node) = (self.0.as_args(), call.node.clone());
+        let version = slotward_commands::parse_integer(&words[0]).ok_or(CmdError::Syntax)?;
+        // If this node's definitions are older than the coordinator's, the coordinator retries.
+        let is_current = node.search.cluster_version() >= version as u64;
+        let Some(index) = node.search.find(&words[1]).filter(|_| is_current) else {
+            return Ok(nothing());
+        };
+        if words[2]
+            .iter()
+            .position(|byte| *byte == SCOPE)
+            .is_some_and(|at| words[2][at..] != scope(&index))
+        {
+            return Err(super::no_index(&words[1]));
+        }
+        let served = served_subset(&node, slots);
+        let request = IndexRequest {
+            index: &index,
+            words: words.from(HEADER_ARGS),
+            slots: node.is_cluster().then_some(&served),
+            is_profiled: words[2].starts_with(PROFILED),
+        };
+        let part = P::find(call, request).await?;
+        // Counts are not per slot, so every slot must have been served throughout.
+        if served_subset(&node, &served) != served {
+            return Ok(nothing());
+        }
+        Ok(ShardReply { slots: served, parts: vec![part] })
+    }
+
+    fn encode(parts: &[P]) -> Vec<u8> {
+        postcard::to_allocvec(parts).expect("plain data")
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Vec<P>> {
+        postcard::from_bytes(bytes).ok()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use slotward_search::{Candidate, Value};
+
+    use super::super::search::Hit;
+    use super::super::warnings::Warnings;
+    use super::*;
+
+    fn assert_round_trips<P: PartialResult + PartialEq + std::fmt::Debug>(part: P) {
+        let bytes = IndexQuery::encode(std::slice::from_ref(&part));
+        assert_eq!(IndexQuery::<P>::decode(&bytes[..bytes.len() - 1]), None);
+        assert_eq!(IndexQuery::decode(&bytes), Some(vec![part]));
+    }
+
+    #[test]
+    fn partial_results_round_trip() {
+        let hit = Hit {
+            key: b"k"[..].into(),
+            score: 0.5,
+            sort: Some(Value::text("s")),
+            payload: None,
+            distance: Some(0.25),
+            explanation: Some(b"a\n b".to_vec()),
+            fields: vec![(b"a"[..].into(), b"b".to_vec())],
+        };
+        let warnings = Warnings { is_truncated: true, ..Warnings::default() };
+        assert_round_trips(SearchHits {
+            total: 7,
+            hits: vec![hit],
+            warnings,
+            profiles: Vec::new(),
+        });
+        let fields = vec![(b"a".to_vec(), b"b".to_vec())];
+        assert_round_trips(PartialAggregate {
+            total: 2,
+            rows: vec![0, 200, 7],
+            fields: vec![fields.clone()],
+            warnings,
+            profile: None,
+            error: Some("why".to_owned()),
+        });
+        let values = vec![Value::Null, Value::Number(1.5), Value::text("t")];
+        let candidate = Candidate { key: b"k"[..].into(), score: 2.0, values, fields };
+        assert_round_trips(HybridHits {
+            found: [vec![candidate], Vec::new()],
+            warnings: [warnings; 2],
+        });
+    }
+}

@@ -1,0 +1,332 @@
+//! A worker's queue of messages for its subscribers.
+//!
+//! Any thread may enqueue; the worker delivers to its connections' mailboxes. The queue is FIFO, so
+//! all subscribers of a channel see its messages in publication order.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use parking_lot::Mutex;
+use slotward_config::BufferLimit;
+use slotward_resp::Protocol;
+use tokio::sync::Notify;
+
+use super::mailbox::Mailbox;
+use super::message::{Body, Scope, invalidated, redirect_broken};
+use crate::services::clients::{Client, mark};
+
+/// Queued bytes per worker above which publishers get backpressure.
+const CONGESTED_BYTES: u64 = 32 << 20;
+
+/// Invalidated keys, shared by all recipients; `None` means all keys.
+pub(crate) type Keys = Option<Arc<[Box<[u8]>]>>;
+
+/// An item for the connections of one worker.
+#[derive(Debug, Clone)]
+pub(crate) enum Delivery {
+    /// A message for all subscribers of a channel or pattern.
+    Message {
+        /// The kind of subscription.
+        scope: Scope,
+        /// The channel or pattern.
+        name: Arc<[u8]>,
+        /// The encoded message.
+        body: Body,
+    },
+    /// An invalidation for a tracking client or its redirect target.
+    Invalidated {
+        /// The client.
+        client: u64,
+        /// Whether the client is a redirect target.
+        redirected: bool,
+        /// The invalidated keys.
+        keys: Keys,
+    },
+    /// Notifies a client that its redirect target has disconnected.
+    RedirectBroken {
+        /// The client.
+        client: u64,
+        /// The ID of the redirect target.
+        redirect: u64,
+    },
+    /// A line for a `MONITOR` client.
+    MonitorLine {
+        /// The client.
+        client: u64,
+        /// The encoded line.
+        body: Body,
+    },
+    /// Slot ownership has changed.
+    SlotsChanged,
+}
+
+impl Delivery {
+    fn bytes(&self) -> u64 {
+        let content = match self {
+            Delivery::Message { body, .. } | Delivery::MonitorLine { body, .. } => body.len(),
+            Delivery::Invalidated { keys, .. } => {
+                keys.iter().flat_map(|keys| keys.iter()).map(|key| key.len() + 16).sum()
+            }
+            Delivery::RedirectBroken { .. } | Delivery::SlotsChanged => 0,
+        };
+        (content + size_of::<Delivery>()) as u64
+    }
+}
+
+/// The queue of deliveries for one worker.
+#[derive(Debug, Default)]
+pub(crate) struct PushQueue {
+    deliveries: Mutex<Vec<Delivery>>,
+    waiting: AtomicBool,
+    bytes: AtomicU64,
+    arrived: Notify,
+    capacity_available: Notify,
+}
+
+impl PushQueue {
+    /// Enqueues a delivery.
+    pub(crate) fn put(&self, delivery: Delivery) {
+        self.bytes.fetch_add(delivery.bytes(), Ordering::Relaxed);
+        let mut deliveries = self.deliveries.lock();
+        deliveries.push(delivery);
+        let first = !self.waiting.swap(true, Ordering::Release);
+        drop(deliveries);
+        if first {
+            self.arrived.notify_one();
+        }
+    }
+
+    /// Whether the backlog is large enough that publishers should wait.
+    pub(super) fn is_congested(&self) -> bool {
+        self.bytes.load(Ordering::Relaxed) > CONGESTED_BYTES
+    }
+
+    /// Waits until the queue is no longer congested.
+    pub(super) async fn wait_for_capacity(&self) {
+        loop {
+            let capacity_available = self.capacity_available.notified();
+            let mut capacity_available = std::pin::pin!(capacity_available);
+            capacity_available.as_mut().enable();
+            if !self.is_congested() {
+                return;
+            }
+            capacity_available.await;
+        }
+    }
+
+    fn take(&self, out: &mut VecDeque<Delivery>) {
+        if !self.waiting.load(Ordering::Acquire) {
+            return;
+        }
+        let mut deliveries = self.deliveries.lock();
+        self.waiting.store(false, Ordering::Relaxed);
+        out.extend(deliveries.drain(..));
+    }
+
+    fn delivered(&self, bytes: u64) {
+        let before = self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        if before > CONGESTED_BYTES && before - bytes <= CONGESTED_BYTES {
+            self.capacity_available.notify_waiters();
+        }
+    }
+}
+
+pub(super) type Subscribers = BTreeMap<u64, Rc<Mailbox>>;
+
+/// The subscribers among a worker's connections.
+#[derive(Default)]
+pub(crate) struct LocalSubscribers {
+    mailboxes: HashMap<u64, Rc<Mailbox>>,
+    /// By [`Scope::index`].
+    subscribers: [HashMap<Arc<[u8]>, Subscribers>; 3],
+    /// Dequeued but not yet delivered.
+    pending: VecDeque<Delivery>,
+}
+
+impl LocalSubscribers {
+    /// Registers a connection.
+    pub(crate) fn open(&mut self, mailbox: &Rc<Mailbox>) {
+        self.mailboxes.insert(mailbox.client().id, Rc::clone(mailbox));
+    }
+
+    /// Unregisters a connection, which must have no subscriptions left.
+    pub(crate) fn close(&mut self, client: u64) {
+        self.mailboxes.remove(&client);
+    }
+
+    pub(super) fn add(&mut self, scope: Scope, name: Arc<[u8]>, mailbox: &Rc<Mailbox>) {
+        let subscribers = self.subscribers[scope.index()].entry(name).or_default();
+        subscribers.insert(mailbox.client().id, Rc::clone(mailbox));
+    }
+
+    pub(super) fn remove(&mut self, scope: Scope, name: &[u8], client: u64) {
+        let names = &mut self.subscribers[scope.index()];
+        if let Some(subscribers) = names.get_mut(name) {
+            subscribers.remove(&client);
+            if subscribers.is_empty() {
+                names.remove(name);
+            }
+        }
+    }
+
+    /// The names that have subscribers.
+    pub(super) fn names(&self, scope: Scope) -> impl Iterator<Item = &Arc<[u8]>> {
+        self.subscribers[scope.index()].keys()
+    }
+
+    /// Removes and returns all subscribers of a name.
+    pub(super) fn take(&mut self, scope: Scope, name: &[u8]) -> Subscribers {
+        self.subscribers[scope.index()].remove(name).unwrap_or_default()
+    }
+
+    /// Delivers an item to its recipients' mailboxes and returns their number.
+    fn deliver(&self, delivery: &Delivery, limit: &BufferLimit) -> usize {
+        match delivery {
+            Delivery::Message { scope, name, body } => {
+                let Some(subscribers) = self.subscribers[scope.index()].get(name) else { return 0 };
+                subscribers.values().for_each(|mailbox| mailbox.put(body, limit));
+                subscribers.len()
+            }
+            Delivery::Invalidated { client, redirected, keys } => {
+                let Some(mailbox) = self.mailboxes.get(client) else { return 0 };
+                let protocol = mailbox.protocol();
+                // A RESP2 client receives invalidations only as a subscribed redirect target.
+                let can_receive = protocol == Protocol::Resp3
+                    || (*redirected && mailbox.client().is(mark::SUBSCRIBED));
+                if can_receive {
+                    mailbox.put(&invalidated(protocol, keys.as_deref()), limit);
+                }
+                1
+            }
+            Delivery::RedirectBroken { client, redirect } => {
+                if let Some(mailbox) = self.mailboxes.get(client)
+                    && mailbox.protocol() == Protocol::Resp3
+                {
+                    mailbox.put(&redirect_broken(*redirect), limit);
+                }
+                1
+            }
+            Delivery::MonitorLine { client, body } => {
+                if let Some(mailbox) = self.mailboxes.get(client) {
+                    mailbox.put_line(body, limit);
+                }
+                1
+            }
+            Delivery::SlotsChanged => 1,
+        }
+    }
+
+    /// Returns the clients with a subscription that matches `predicate(client, name, is_pattern)`.
+    pub(crate) fn matching_subscribers(
+        &self,
+        predicate: impl Fn(&Client, &[u8], bool) -> bool,
+    ) -> Vec<Arc<Client>> {
+        let mut found = Vec::new();
+        for mailbox in self.mailboxes.values() {
+            let client = mailbox.client();
+            let mut names = Scope::ALL.iter().flat_map(|scope| {
+                mailbox.names(*scope).into_iter().map(|name| (*scope == Scope::Pattern, name))
+            });
+            if names.any(|(is_pattern, name)| predicate(client, &name, is_pattern)) {
+                found.push(Arc::clone(client));
+            }
+        }
+        found
+    }
+
+    /// Disconnects clients that have exceeded the soft output limit for too long.
+    pub(crate) fn enforce_soft_limits(&self, limit: &BufferLimit) {
+        let with_mail = self.mailboxes.values().filter(|mailbox| mailbox.has_mail());
+        with_mail.for_each(|mailbox| mailbox.enforce_soft_limit(limit));
+    }
+}
+
+/// The parts of a worker that delivery needs.
+pub(crate) struct Receiver<'w> {
+    /// The worker's index.
+    pub(crate) index: u16,
+    /// The worker's push queue.
+    pub(crate) push_queue: &'w PushQueue,
+    /// The worker's subscribers.
+    pub(crate) local: &'w RefCell<LocalSubscribers>,
+    /// The output buffer limit per subscriber.
+    pub(crate) limit: BufferLimit,
+}
+
+/// The result of a delivery pass.
+#[derive(Debug)]
+pub(super) struct DeliveryOutcome {
+    /// The queue is empty.
+    pub(super) is_drained: bool,
+    /// Bytes added to mailboxes.
+    pub(super) put_bytes: u64,
+    /// Shard channel subscriptions need rechecking.
+    pub(super) slots_changed: bool,
+}
+
+impl Receiver<'_> {
+    /// Delivers queued items until at least `puts_max` mailbox deliveries are made or the queue is
+    /// empty.
+    pub(super) fn deliver_some(&self, puts_max: usize) -> DeliveryOutcome {
+        let mut local = self.local.borrow_mut();
+        let mut pending = std::mem::take(&mut local.pending);
+        self.push_queue.take(&mut pending);
+        let mut delivered =
+            DeliveryOutcome { is_drained: true, put_bytes: 0, slots_changed: false };
+        let (mut puts, mut bytes) = (0, 0);
+        while puts < puts_max
+            && let Some(delivery) = pending.pop_front()
+        {
+            let receivers = local.deliver(&delivery, &self.limit);
+            puts += receivers;
+            bytes += delivery.bytes();
+            delivered.put_bytes += delivery.bytes() * receivers as u64;
+            delivered.slots_changed |= matches!(delivery, Delivery::SlotsChanged);
+        }
+        self.push_queue.delivered(bytes);
+        delivered.is_drained = pending.is_empty();
+        local.pending = pending;
+        delivered
+    }
+
+    /// Delivers all queued items before a subscription change. A slot change is requeued, to be
+    /// handled afterwards.
+    pub(super) fn deliver_all(&self, local: &mut LocalSubscribers) {
+        let mut pending = std::mem::take(&mut local.pending);
+        self.push_queue.take(&mut pending);
+        let (mut bytes, mut later) = (0, false);
+        for delivery in &pending {
+            local.deliver(delivery, &self.limit);
+            bytes += delivery.bytes();
+            later |= matches!(delivery, Delivery::SlotsChanged);
+        }
+        self.push_queue.delivered(bytes);
+        pending.clear();
+        local.pending = pending;
+        if later {
+            self.push_queue.put(Delivery::SlotsChanged);
+        }
+    }
+}
+
+impl PushQueue {
+    /// Whether any item awaits delivery.
+    #[inline]
+    pub(super) fn has_undelivered(&self, local: &RefCell<LocalSubscribers>) -> bool {
+        self.waiting.load(Ordering::Acquire) || !local.borrow().pending.is_empty()
+    }
+
+    /// Whether any item has not been dequeued yet.
+    #[cfg(test)]
+    pub(crate) fn has_queued(&self) -> bool {
+        self.waiting.load(Ordering::Acquire)
+    }
+
+    /// Waits until an item is enqueued.
+    pub(super) async fn arrived(&self) {
+        self.arrived.notified().await;
+    }
+}
