@@ -176,8 +176,8 @@ def test_slots_move_by_the_map(console, chromium):
         page.get_by_label("Slots", exact=True).fill("0-9")
         page.get_by_role("combobox", name="To").select_option(label="Shard 3")
         page.get_by_role("button", name="Move …").click()
-        page.get_by_role("button", name="Move them").click()
-        page.get_by_text("The slots are being moved.").wait_for()
+        page.get_by_role("button", name="Start move").click()
+        page.get_by_text("Slot move started.").wait_for()
 
     def moved():
         shard = next(shard for shard in console.ask("cluster")["shards"] if shard["id"] == third)
@@ -195,7 +195,7 @@ def test_a_master_dies_and_its_replacement_is_on_the_timeline(console, cluster, 
         page.goto(console.url)
         page.get_by_role("link", name=master["address"]).wait_for()
         os.kill(redis.Redis.from_url(f"redis://{master['address']}").info("server")["process_id"], signal.SIGKILL)
-        page.get_by_text(f"{master['address']} does not answer.").wait_for()
+        page.get_by_text(f"{master['address']} is unreachable.").wait_for()
         page.get_by_role("link", name="Timeline").click()
         page.get_by_role("heading", name=f"{replica['address']} took over").wait_for()
         page.get_by_text("Lost", exact=True).first.wait_for()

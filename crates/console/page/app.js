@@ -1,4 +1,4 @@
-/** The frame of the page: navigation, log-in, what holds for all views. Each view is a module that is loaded when asked for. */
+/** The application shell: navigation, login and shared layout. Each view is a lazily loaded module. */
 
 import { html, nothing, render } from './vendor/lit-html.js';
 import { link, read } from './data/address.js';
@@ -23,7 +23,7 @@ import { logInView } from './views/login.js';
 let current = { name: '', view: null, problem: null };
 let menuOpen = false;
 
-/** Shows what the address says. */
+/** Shows the view that the URL selects. */
 async function show() {
   const { view: asked, params } = read();
   const name = asked in views ? asked : HOME;
@@ -50,14 +50,14 @@ function page() {
   if (session.value?.loginNeeded) return html`${logInView(begin)}${notices()}`;
   const { title } = views[current.name] ?? views[HOME];
   return html`
-    <a class="skip" href="#main" @click=${skip}>To the content</a>
+    <a class="skip" href="#main" @click=${skip}>Skip to content</a>
     <header>
       <button class="quiet icon menu" aria-label="Menu" aria-expanded=${menuOpen} @click=${toggleMenu}>${sign('menu')}</button>
       <a class="name" href=${link(HOME)}><img src="icon.svg" alt="" width="20" height="20"><span>${state.cluster?.name || 'Slotward'}</span></a>
       ${health()}
       <button class="jump-button" title="Go to a view or key" @click=${jump.open}>${sign('search')}<span>Go to a view or key</span><kbd>${jump.key}</kbd></button>
       ${lock()}
-      <button class="quiet icon" aria-label=${`Colours: ${theme()}. Change`} title=${`Colours: ${theme()}`} @click=${nextTheme}>${sign(theme())}</button>
+      <button class="quiet icon" aria-label=${`Theme: ${theme()}. Change`} title=${`Theme: ${theme()}`} @click=${nextTheme}>${sign(theme())}</button>
       ${session.value?.user && (isLoggedIn() || session.value.user !== 'default') ? html`
         <button class="quiet user" title="Log out" @click=${leave}>${session.value.user}</button>` : nothing}
     </header>
@@ -69,7 +69,7 @@ function page() {
         </ul>`)}
     </nav>
     <main id="main" tabindex="-1" class=${`view-${current.name}`}>
-      ${state.problem && state.cluster ? problem(`${state.problem} What you see is older.`) : nothing}
+      ${state.problem && state.cluster ? problem(`${state.problem} The data shown may be stale.`) : nothing}
       <h1 class=${views[current.name]?.silent ? 'unseen' : ''}>${title}</h1>
       ${content(title)}
     </main>
@@ -87,8 +87,8 @@ function health() {
   if (!cluster) return nothing;
   const found = findings(cluster, shardName);
   const bad = found.some((one) => one.level === 'bad') || ['down', 'fail'].includes(cluster.state);
-  let [text, level] = ['All is well', 'good'];
-  if (bad) [text, level] = ['Not all is served', 'bad'];
+  let [text, level] = ['Healthy', 'good'];
+  if (bad) [text, level] = ['Unhealthy', 'bad'];
   else if (found.length) [text, level] = [plural(found.length, 'warning'), 'warn'];
   return html`<a class=${`health dot ${level}-dot`} href=${link(HOME)}>${text}</a>`;
 }
@@ -98,7 +98,7 @@ function lock() {
   const change = () => setReadOnly(!readOnly).catch(complain);
   return html`
     <button class=${readOnly ? 'quiet lock' : 'lock unlocked'} @click=${change}
-      title=${readOnly ? 'Nothing can be changed. Press to allow changes' : 'Changes are allowed. Press to forbid them'}>
+      title=${readOnly ? 'This session is read-only. Click to allow changes' : 'Changes are allowed. Click to switch to read-only'}>
       ${sign(readOnly ? 'locked' : 'open')}<span>${readOnly ? 'Read-only' : 'Changes allowed'}</span></button>`;
 }
 
@@ -130,7 +130,7 @@ async function begin() {
     start();
     await show();
   } catch (error) {
-    render(problem(`The console cannot begin: ${messageOf(error)}`, () => location.reload()), root);
+    render(problem(`The console failed to start: ${messageOf(error)}`, () => location.reload()), root);
   }
 }
 

@@ -1,4 +1,4 @@
-/** What is shown stands in the address after `#`, so that a link shows the same to somebody else: `#keys?pattern=a*`. */
+/** View state is stored in the URL fragment, so that links can be shared: `#keys?pattern=a*`. */
 
 export function read() {
   const [view, query = ''] = location.hash.slice(1).split(/\?(.*)/s);
@@ -14,7 +14,7 @@ export function link(view, params = {}) {
   for (const [name, value] of Object.entries(params)) {
     if (value !== null && value !== undefined && value !== '') words.set(name, String(value));
   }
-  // These say nothing else behind `#`, and are easier to read as they are.
+  // These characters have no special meaning in a fragment and are more readable unescaped.
   const query = String(words).replace(/%(3A|2A|2F|2C|40)/g, decodeURIComponent);
   return `#${view}${query && `?${query}`}`;
 }
@@ -28,7 +28,7 @@ export function go(view, params) {
 }
 
 /**
- * Changes some parameters of the view. A step that one would want to go back from is `kept` in the browser's history.
+ * Updates some of the view's parameters. `kept` adds an entry to the browser history.
  *
  * @param {Record<string, string | number | null | undefined>} changes
  * @param {{kept?: boolean}} [options]

@@ -1,6 +1,6 @@
-/** Requests to the back end. All addresses are relative, so the page works below any path. */
+/** Requests to the back end. All URLs are relative, so the page works under any path prefix. */
 
-/** What went wrong, in words that are meant for the reader. */
+/** An error with a user-facing message. */
 export class Problem extends Error {
   /**
    * @param {string} message
@@ -32,12 +32,12 @@ async function request(path, options) {
     response = await fetch(`api/${path}`, options);
   } catch (error) {
     if (options.signal?.aborted) throw error;
-    throw new Problem('The console does not answer. Is its process still running? It is asked again.', 0);
+    throw new Problem('The console does not answer. Check that its process is running. Reconnecting automatically.', 0);
   }
   if (response.ok) return response;
   const body = await response.json().catch(() => ({}));
   if (response.status === 401 && path !== 'login') onLoginNeeded();
-  throw new Problem(body.error ?? `The console answered with status ${response.status}.`, response.status, body);
+  throw new Problem(body.error ?? `The console returned HTTP status ${response.status}.`, response.status, body);
 }
 
 /** @param {Record<string, unknown>} [query] */
@@ -79,7 +79,7 @@ export async function post(path, body, signal) {
 }
 
 /**
- * Server-sent events, one after the other. Ends when the server ends them or `signal` aborts.
+ * Yields server-sent events until the server ends the stream or `signal` aborts.
  *
  * @param {string} path
  * @param {{query?: Record<string, unknown>, body?: unknown, signal: AbortSignal}} options
@@ -118,7 +118,7 @@ function eventOf(block) {
 }
 
 /**
- * Runs a command and gives its reply; an error reply is thrown.
+ * Runs a command and returns its reply. Throws on an error reply.
  *
  * @param {import('./types.js').Bytes[]} words
  * @param {{node?: string, confirm?: boolean}} [options]

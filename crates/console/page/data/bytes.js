@@ -17,7 +17,7 @@ export function fromArray(array) {
     return new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(array);
   } catch {
     let text = '';
-    // In parts: a call takes only so many arguments.
+    // Convert in chunks: the number of arguments per call is limited.
     for (let at = 0; at < array.length; at += 8192) text += String.fromCharCode(...array.subarray(at, at + 8192));
     return { base64: btoa(text) };
   }
@@ -27,7 +27,7 @@ export function fromArray(array) {
 const escaped = (byte) => `\\x${byte.toString(16).padStart(2, '0')}`;
 
 /**
- * One line to read: what cannot be printed is escaped.
+ * Formats bytes as one line, escaping unprintable characters.
  *
  * @param {Bytes} bytes
  */
@@ -46,7 +46,7 @@ export function toLine(bytes) {
 }
 
 /**
- * As an entry of a map and in the address: text that stands for exactly these bytes.
+ * Encodes bytes losslessly as a string, for map keys and URLs.
  *
  * @param {Bytes} bytes
  */
@@ -80,7 +80,7 @@ export function toArguments(line) {
     if (double !== undefined) found.push(unescape(double));
     else found.push(single === undefined ? /** @type {string} */ (plain) : single.replace(/\\'/g, "'"));
   }
-  if (line.slice(end).trim()) throw new Error('A quotation mark is open, or text follows one without a space.');
+  if (line.slice(end).trim()) throw new Error('Unbalanced quotation marks, or no space after a closing quote.');
   return found;
 }
 
@@ -97,7 +97,7 @@ function unescape(text) {
 }
 
 /**
- * An argument as one would type it.
+ * Quotes an argument for the command line.
  *
  * @param {Bytes} bytes
  */

@@ -1,4 +1,4 @@
-/** The cluster as it is now, and what its nodes did in the last minutes. One place asks; all views look here. */
+/** Current cluster state and recent node metrics, fetched here and shared by all views. */
 
 import { refresh } from '../parts/refresh.js';
 import { events, get, messageOf } from './api.js';
@@ -45,13 +45,13 @@ const byName = new Intl.Collator('en', { numeric: true }).compare;
 const NUMBERED = /^shard-\d+$/;
 
 /**
- * By their names, where they have some: a shard keeps its place and its colour when its slots change.
+ * Sorts shards by name, if they have names, so that position and colour stay stable when slots move.
  *
  * @param {import('./types.js').Shard[]} shards
  */
 const inOrder = (shards) => (shards.every(({ id }) => NUMBERED.test(id)) ? shards.toSorted((left, right) => byName(left.id, right.id)) : shards);
 
-/** Asks at once, for instance after a change. */
+/** Fetches the cluster state immediately, for example after a change. */
 export async function askNow() {
   try {
     const cluster = /** @type {Cluster} */ (await get('cluster'));
@@ -72,9 +72,9 @@ async function ask(signal) {
 }
 
 /**
- * Browsers have six connections to a server, for all tabs together: one that nobody looks at must not keep one for long.
+ * Browsers allow six connections per server across all tabs, so a hidden tab must release its connection.
  *
- * @param {AbortSignal} signal  Ends it at once.
+ * @param {AbortSignal} signal  Aborts immediately.
  */
 function whileSeen(signal) {
   const stop = new AbortController();
@@ -113,7 +113,7 @@ async function listen(signal) {
 export const nodeOf = (id) => state.cluster?.nodes.find((node) => node.id === id);
 
 /**
- * How people call a node: by its address, or the start of its id.
+ * Returns a node's display name: its address, or a prefix of its ID.
  *
  * @param {string?} [id]
  */
@@ -125,7 +125,7 @@ export function shardIndex(id) {
 }
 
 /**
- * "Shard 2": by its name, or else its place in the list.
+ * Returns a display name such as "Shard 2", from the shard's name or else its index.
  *
  * @param {string?} [id]
  */

@@ -1,4 +1,4 @@
-/** What a value may be besides text: JSON, MessagePack, gzip or zlib around one of them. */
+/** Detects and decodes value formats: JSON and MessagePack, optionally compressed with gzip or zlib. */
 
 import { fromArray, toArray } from './bytes.js';
 import { decode as decodeMessagePack } from './msgpack.js';
@@ -6,7 +6,7 @@ import { decode as decodeMessagePack } from './msgpack.js';
 /** @typedef {import('./types.js').Bytes} Bytes */
 /** @typedef {{format: string, text: string, editable: boolean}} Decoded */
 
-/** Bytes of a packed value that are shown: some kilobytes can unpack to gigabytes. */
+/** Limit on decompressed bytes: a few kilobytes can expand to gigabytes. */
 const UNPACKED_MAX = 4 << 20;
 
 /**
@@ -33,7 +33,7 @@ export async function decode(bytes) {
       return { format: 'MessagePack', text: JSON.stringify(value, null, 2), editable: false };
     }
   } catch {
-    // It is something else.
+    // Not MessagePack.
   }
   return { format: 'Hex', text: hex(array), editable: false };
 }
@@ -65,7 +65,7 @@ async function unpack(array, packing) {
 }
 
 /**
- * Numbers beyond 2^53 would change on their way through JSON.parse: such text stays as it is.
+ * Pretty-prints JSON. Text with long numbers is left unchanged: JSON.parse loses precision above 2^53.
  *
  * @param {string} text
  */

@@ -1,4 +1,4 @@
-/** Numbers, sizes and times as people read them. Nothing known is a dash. */
+/** Human-readable numbers, sizes and times. Missing values are shown as a dash. */
 
 const whole = new Intl.NumberFormat('en');
 const brief = new Intl.NumberFormat('en', { notation: 'compact', maximumFractionDigits: 1 });

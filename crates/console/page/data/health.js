@@ -1,4 +1,4 @@
-/** What is wrong with the cluster, and what to do about it. Worst first. */
+/** Cluster health findings with advice, most severe first. */
 
 import { plural, slotCount } from './format.js';
 
@@ -22,30 +22,30 @@ export function findings(cluster, shardName) {
   const add = (level, text, advice) => found.push({ level, text, advice });
 
   for (const shard of cluster.shards.filter((one) => !one.serving)) {
-    add('bad', `${shardName(shard.id)} serves nobody.`, 'It waits for a replica that may take over. Start its nodes again; “slotward cluster doctor” says what holds it back.');
+    add('bad', `${shardName(shard.id)} is down.`, 'It is waiting for a promotable replica. Restart its nodes; “slotward cluster doctor” reports what blocks the failover.');
   }
   const owned = cluster.shards.reduce((sum, shard) => sum + slotCount(shard.slots), 0);
   if (cluster.mode === 'cluster' && owned < SLOTS) {
-    add('bad', `${plural(SLOTS - owned, 'slot')} ${SLOTS - owned === 1 ? 'has' : 'have'} no owner.`, 'Keys in them cannot be read or written. Give them to a shard in the slot map.');
+    add('bad', `${plural(SLOTS - owned, 'slot')} ${SLOTS - owned === 1 ? 'has' : 'have'} no owner.`, 'Their keys cannot be read or written. Assign the slots to a shard in the slot map.');
   }
   const silent = cluster.nodes.filter((node) => !node.reachable);
   if (silent.length) {
-    add('warn', `${named(silent)} ${silent.length === 1 ? 'does' : 'do'} not answer.`, 'Look at the process and its log, and start it again: it catches up by itself.');
+    add('warn', `${named(silent)} ${silent.length === 1 ? 'is' : 'are'} unreachable.`, 'Check the process and its log, then restart it. It resyncs automatically.');
   }
   for (const shard of cluster.shards.filter((one) => one.serving)) {
     const replicas = cluster.nodes.filter((node) => node.shard === shard.id && node.role === 'replica');
     const ready = replicas.some((node) => node.reachable && node.inSync !== false && node.link !== 'down');
     if (!ready && cluster.mode !== 'single') {
-      add('warn', `${shardName(shard.id)} has no replica that could take over.`, 'If its master dies, the shard stops. Start a replica, or wait until one has caught up.');
+      add('warn', `${shardName(shard.id)} has no replica ready for failover.`, 'If its master fails, the shard becomes unavailable. Start a replica, or wait until one has caught up.');
     }
   }
   const deaf = cluster.sentinels.filter((one) => !one.reachable);
   if (deaf.length) {
-    add(deaf.length * 2 >= cluster.sentinels.length ? 'bad' : 'warn', `${plural(deaf.length, 'sentinel')} of ${cluster.sentinels.length} ${deaf.length === 1 ? 'does' : 'do'} not answer.`, 'Failovers need most of them. Start them again.');
+    add(deaf.length * 2 >= cluster.sentinels.length ? 'bad' : 'warn', `${plural(deaf.length, 'sentinel')} of ${cluster.sentinels.length} ${deaf.length === 1 ? 'is' : 'are'} unreachable.`, 'Failover requires a majority of sentinels. Restart those that are down.');
   }
   const full = cluster.nodes.filter((node) => node.maxmemory && (node.memory ?? 0) > node.maxmemory * NEARLY_FULL);
   if (full.length) {
-    add('warn', `${named(full)} ${full.length === 1 ? 'has' : 'have'} nearly used up maxmemory.`, 'Soon writes are refused or keys evicted. Raise maxmemory, or move slots to another shard.');
+    add('warn', `${named(full)} ${full.length === 1 ? 'has' : 'have'} nearly reached maxmemory.`, 'At the limit, writes are rejected or keys are evicted. Raise maxmemory, or move slots to another shard.');
   }
   return found.toSorted((left, right) => Number(right.level === 'bad') - Number(left.level === 'bad'));
 }

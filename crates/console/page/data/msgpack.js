@@ -1,4 +1,4 @@
-/** Reads MessagePack (msgpack.org's specification); throws on anything that is not one whole value. */
+/** MessagePack decoder (see msgpack.org). Throws unless the input is exactly one value. */
 
 const text = new TextDecoder('utf-8', { fatal: true });
 
@@ -9,7 +9,7 @@ export function decode(bytes) {
 
   /** @param {number} length */
   const take = (length) => {
-    if (at + length > bytes.length) throw new RangeError('cut off');
+    if (at + length > bytes.length) throw new RangeError('truncated input');
     at += length;
     return at - length;
   };
@@ -34,13 +34,13 @@ export function decode(bytes) {
     Array.from(bytes.subarray(take(length), at), (byte) => byte.toString(16).padStart(2, '0')).join(' ');
   /** @param {number} length @param {number} depth */
   const array = (length, depth) => {
-    // Each item has at least a byte: a length that lies is not believed.
-    if (length > bytes.length - at) throw new RangeError('cut off');
+    // Each item takes at least one byte, so reject lengths that exceed the remaining input.
+    if (length > bytes.length - at) throw new RangeError('truncated input');
     return Array.from({ length }, () => value(depth + 1));
   };
   /** @param {number} length @param {number} depth */
   const map = (length, depth) => {
-    if (length * 2 > bytes.length - at) throw new RangeError('cut off');
+    if (length * 2 > bytes.length - at) throw new RangeError('truncated input');
     /** @type {[string, unknown][]} */
     const entries = [];
     for (let index = 0; index < length; index += 1) {
@@ -84,7 +84,7 @@ export function decode(bytes) {
   };
 
   const found = value(0);
-  if (at !== bytes.length) throw new RangeError('more follows');
+  if (at !== bytes.length) throw new RangeError('trailing bytes');
   return found;
 }
 

@@ -1,4 +1,4 @@
-/** Reads the cluster's keys page by page, as many as are asked for, and says how far it is. */
+/** Scans the cluster's keys page by page, on demand, and tracks progress. */
 
 import { refresh } from '../parts/refresh.js';
 import { post } from './api.js';
@@ -8,7 +8,7 @@ import { KeyTree } from './tree.js';
 /** @typedef {import('./types.js').KeyRow} KeyRow */
 /** @typedef {{pattern: string, type: string, separator: string, sizes: boolean}} Wanted */
 
-/** More keys than that are no help to anybody, and the browser would grow slow. */
+/** Maximum number of loaded keys. More would slow the browser down. */
 const KEYS_MAX = 200_000;
 
 export class Reading {
@@ -17,14 +17,14 @@ export class Reading {
   running = false;
   /** @type {unknown} */
   problem = null;
-  /** Nodes that did not answer. @type {string[]} */
+  /** Nodes that did not respond. @type {string[]} */
   missing = [];
-  /** Rises with what is known. */
+  /** Incremented for each loaded page. */
   version = 0;
   /** @type {string?} */
   #cursor = '';
   #stop = new AbortController();
-  /** Keys whose type has been asked for. @type {WeakSet<KeyRow>} */
+  /** Keys whose type has been requested. @type {WeakSet<KeyRow>} */
   #asked = new WeakSet();
   #asking = false;
 
@@ -43,7 +43,7 @@ export class Reading {
   }
 
   /**
-   * Reads on until so many more keys are known.
+   * Continues the scan until `more` additional keys are loaded.
    *
    * @param {number} more
    */
@@ -81,7 +81,7 @@ export class Reading {
   }
 
   /**
-   * Asks for type and end of keys that have come onto the screen. While somebody scrolls, one question is under way.
+   * Fetches the type and TTL of visible keys, with at most one request in flight.
    *
    * @param {KeyRow[]} seen
    */

@@ -1,9 +1,9 @@
-/** Keys that were looked at before, newest first. They are forgotten with the browser's tab. */
+/** Recently viewed keys, newest first, kept until the tab is closed. */
 
 const NAME = 'slotward-recent';
 const KEPT = 12;
 
-/** @returns {string[]} Ids, as bytes.js makes them. */
+/** @returns {string[]} IDs as returned by `toId`. */
 export function recent() {
   try {
     return JSON.parse(sessionStorage.getItem(NAME) ?? '[]');
@@ -17,6 +17,6 @@ export function remember(id) {
   try {
     sessionStorage.setItem(NAME, JSON.stringify([id, ...recent().filter((one) => one !== id)].slice(0, KEPT)));
   } catch {
-    // Without storage there are none.
+    // Storage is unavailable; keep no history.
   }
 }

@@ -4,7 +4,7 @@ import { quoted, toLine } from './bytes.js';
 
 /**
  * @param {any} reply
- * @param {{inset?: string, plain?: boolean}} [options]  `plain`: a text alone is shown as it is, lines and all.
+ * @param {{inset?: string, plain?: boolean}} [options]  `plain`: preserve line breaks in a top-level string.
  * @returns {string}
  */
 export function show(reply, { inset = '', plain = false } = {}) {
@@ -21,12 +21,12 @@ export function show(reply, { inset = '', plain = false } = {}) {
   if ('number' in reply) return String(reply.number);
   if ('set' in reply) return list(reply.set, inset, 'empty set');
   if ('map' in reply) return map(reply.map, inset);
-  if ('cut' in reply) return `${show(reply.value, { inset, plain })}\n… the beginning of ${reply.cut} bytes`;
+  if ('cut' in reply) return `${show(reply.value, { inset, plain })}\n… truncated (${reply.cut} bytes in total)`;
   return JSON.stringify(reply);
 }
 
 /**
- * A map as an object, also where an older protocol has it as a list of names and values.
+ * Converts a RESP3 map, or a flat RESP2 array of names and values, to an object.
  *
  * @param {any} reply
  * @returns {Record<string, any>}

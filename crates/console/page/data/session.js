@@ -1,4 +1,4 @@
-/** Who is logged in, and whether changes are allowed. The back end enforces it; the page only shows it. */
+/** The current user and read-only flag. The back end enforces both; the page only displays them. */
 
 import { refresh } from '../parts/refresh.js';
 import { get, post } from './api.js';
@@ -9,7 +9,7 @@ const NAME = 'slotward-logged-in';
 
 export const session = { value: /** @type {Session?} */ (null) };
 
-/** Whether there is something to log out of: `default` may have come in without a password. */
+/** Whether the user logged in explicitly. `default` may not need a password. */
 export function isLoggedIn() {
   try {
     return sessionStorage.getItem(NAME) === 'yes';
@@ -24,7 +24,7 @@ function remember(yes) {
     if (yes) sessionStorage.setItem(NAME, 'yes');
     else sessionStorage.removeItem(NAME);
   } catch {
-    // Then the name tells.
+    // Storage is unavailable; `isLoggedIn` falls back to the user name.
   }
 }
 

@@ -1,4 +1,4 @@
-/** Puts the events of one failover together: from the first silence to the first write of the new master. */
+/** Groups the events of a failover, from the first missed heartbeat to the new master's first write. */
 
 /** @typedef {import('./types.js').HistoryEvent} HistoryEvent */
 
@@ -7,23 +7,23 @@
  * @property {'failover'} is
  * @property {string?} shard
  * @property {number} fromMs
- * @property {HistoryEvent[]} events  From the first to the last.
- * @property {string?} master  Who took over.
- * @property {string?} before  Whom it followed.
- * @property {number?} stoodMs  For how long nobody could write.
+ * @property {HistoryEvent[]} events  In chronological order.
+ * @property {string?} master  The new master.
+ * @property {string?} before  The previous master.
+ * @property {number?} stoodMs  Duration of the write outage.
  * @property {number?} lostBytes
- * @property {boolean} exact  Whether that is all that was lost.
+ * @property {boolean} exact  Whether `lostBytes` is exact rather than a lower bound.
  * @property {boolean} planned
  */
 
 /** @typedef {{is: 'event', fromMs: number, event: HistoryEvent}} Single */
 
 const PARTS = new Set(['silent', 'down', 'revoked', 'requested', 'promoted', 'serving', 'first-write', 'lost']);
-/** Longer apart, events have nothing to do with each other. */
+/** Events further apart than this are treated as unrelated. */
 const APART_MS = 60_000;
 
 /**
- * Newest first. The events come in the order in which they happened; clocks may say something else.
+ * Returns groups newest first. `events` is in order of occurrence, even if the timestamps disagree.
  *
  * @param {HistoryEvent[]} events
  * @param {(node: string) => string | null | undefined} shardOf
@@ -47,7 +47,7 @@ export function stories(events, shardOf) {
     }
     const group = open.get(shard) ?? [];
     const last = group.at(-1);
-    // What the old master tells of its losses when it is back belongs to its end, however late that is.
+    // The old master reports lost writes when it rejoins. That event belongs to the failover, however late it is.
     const later = last && event.atMs - last.atMs > APART_MS && event.kind !== 'lost';
     const next = group.some((one) => one.kind === 'promoted') && ['silent', 'down', 'requested', 'promoted'].includes(event.kind);
     if (later || next) {

@@ -9,14 +9,14 @@ import { toId, toLine } from './bytes.js';
 /** @param {string} name @param {string} path @returns {Folder} */
 const folderOf = (name, path) => ({ name, path, folders: new Map(), keys: [], count: 0, bytes: 0 });
 
-/** A folder with one key only would be a step without a choice: such names stay whole. */
+/** Folders with a single key are flattened. */
 const ALONE = 1;
 
 export class KeyTree {
   #root = folderOf('', '');
   #known = new Set();
 
-  /** @param {string} separator  Without one there are no folders. */
+  /** @param {string} separator  If empty, the tree is flat. */
   constructor(separator) {
     this.separator = separator;
   }
@@ -28,7 +28,7 @@ export class KeyTree {
   /** @param {KeyRow[]} keys */
   add(keys) {
     for (const key of keys) {
-      // While slots move, a key can come twice.
+      // A scan can return a key twice during a slot move.
       const id = toId(key.name);
       if (this.#known.has(id)) continue;
       this.#known.add(id);
@@ -50,7 +50,7 @@ export class KeyTree {
   }
 
   /**
-   * The lines that are to be seen, from top to bottom.
+   * Returns the rows of the expanded tree, from top to bottom.
    *
    * @param {(path: string) => boolean} isOpen  Whether the folder with this path is open.
    * @param {'name' | 'size'} order
@@ -95,5 +95,5 @@ const keysBelow = (folder) => [...folder.keys, ...[...folder.folders.values()].f
 const natural = new Intl.Collator('en', { numeric: true }).compare;
 /** @param {string} left @param {string} right */
 const plain = (left, right) => (left < right ? -1 : Number(left > right));
-/** Comparing as people do takes ten times as long: with more names nobody would wait for it. */
+/** Maximum number of names for natural sorting, which is ten times slower than plain comparison. */
 const NATURAL_MAX = 20_000;

@@ -1,7 +1,7 @@
 /**
- * What the back end answers: docs/operate/console.md says which request gives which.
+ * Response types of the back end (crates/console/src/api).
  *
- * @typedef {string | {base64: string}} Bytes  Text where it is UTF-8.
+ * @typedef {string | {base64: string}} Bytes  A string if the bytes are valid UTF-8.
  * @typedef {{user: string?, readOnly: boolean, loginNeeded: boolean, version: string, product: string}} Session
  *
  * @typedef {object} ClusterNode
@@ -23,7 +23,7 @@
  * @property {string?} [version]
  * @property {number?} [uptimeS]
  *
- * @typedef {{epoch: number, from?: string?, to: string, lost_bytes?: number?, exact?: boolean}} Takeover  Its last ones, without a time.
+ * @typedef {{epoch: number, from?: string?, to: string, lost_bytes?: number?, exact?: boolean}} Takeover  A recent master change, without a timestamp.
  * @typedef {{id: string, epoch?: number?, master?: string?, slots: [number, number][], serving: boolean, takeovers?: Takeover[]}} Shard
  * @typedef {{id: string, address: string, leader?: boolean, reachable: boolean}} Sentinel
  *
@@ -49,7 +49,7 @@
  *
  * @typedef {{calls: number, usec: number, p50?: number?, p99?: number?}} CommandLoad
  *
- * @typedef {object} NodeLoad  What one node did in the last second.
+ * @typedef {object} NodeLoad  One node's metrics for the last second.
  * @property {number} ops
  * @property {number} hits
  * @property {number} misses
@@ -86,8 +86,8 @@
  * @property {string?} [shard]
  * @property {string?} [node]
  * @property {number?} [epoch]
- * @property {number?} [lostBytes]  With `promoted`: at least so much. With `lost`: exactly.
- * @property {number?} [forMs]  For how long it had been so when it was noticed.
+ * @property {number?} [lostBytes]  A lower bound for `promoted`; exact for `lost`.
+ * @property {number?} [forMs]  Duration of the condition before it was detected.
  * @property {string?} [by]
  *
  * @typedef {{summary?: string, syntax?: string, group?: string, writes?: boolean}} CommandHelp

@@ -1,4 +1,4 @@
-/** Something that a view asks the back end for, and asks again when told to. */
+/** A reloadable request to the back end, with loading and error states. */
 
 import { messageOf } from '../data/api.js';
 import { refresh } from './refresh.js';
@@ -13,7 +13,7 @@ export class Asked {
   busy = false;
   #latest = 0;
 
-  /** @param {string} what  It stands where the value will be. @param {() => Promise<T>} ask */
+  /** @param {string} what  Name shown while loading. @param {() => Promise<T>} ask */
   constructor(what, ask) {
     this.what = what;
     this.ask = ask;

@@ -1,4 +1,4 @@
-/** Every change says what it will do before it does: the command itself, and the back end's sentence about it. */
+/** Confirmation dialog for changes. Previews the command and the back end's explanation of it. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { command, messageOf, post } from '../data/api.js';
@@ -12,11 +12,11 @@ import { refresh } from './refresh.js';
 /** @typedef {import('../data/types.js').Explanation} Explanation */
 
 /**
- * @typedef {object} Field  What the reader fills in.
+ * @typedef {object} Field  A form field.
  * @property {string} name
  * @property {string} label
  * @property {string} [value]
- * @property {string} [type]  Of the input; `text` for several lines.
+ * @property {string} [type]  The input type; `text` selects a text area.
  * @property {string} [hint]
  * @property {boolean} [required]
  * @property {[string, string][]} [choices]
@@ -29,21 +29,21 @@ import { refresh } from './refresh.js';
  * @property {Field[]} [fields]
  * @property {(values: Record<string, string>) => Bytes[]} words  The command.
  * @property {string} [node]
- * @property {boolean} [danger]  There is no way back.
- * @property {string} [done]  What is said afterwards.
+ * @property {boolean} [danger]  The change is irreversible.
+ * @property {string} [done]  The success message.
  */
 
 export const readOnlyNote = () => (session.value?.readOnly
-  ? html`<p class="note"><strong>This session is read-only.</strong> Going on allows changes until you lock it again.</p>`
+  ? html`<p class="note"><strong>This session is read-only.</strong> Continuing allows changes until you lock it again.</p>`
   : nothing);
 
-/** The reader agreed to a change, and knew that the session would be opened for it. */
+/** Leaves read-only mode. Call only after the user has confirmed a dialog that shows `readOnlyNote`. */
 export async function allowChanges() {
   if (session.value?.readOnly) await setReadOnly(false);
 }
 
 /**
- * Whether it was done.
+ * Asks for confirmation, then runs the command. Returns whether it succeeded.
  *
  * @param {Change} change
  */
@@ -80,7 +80,7 @@ export async function change({ title, action, fields = [], words, node, danger, 
       ${fields.map((field) => fieldOf(field, values[field.name], set))}
       <div class="preview" aria-live="polite">
         <code>${preview(() => words(values))}</code>
-        ${explained.problem ? html`<p class="bad">${explained.problem}</p>` : html`<p>${explained.said?.what ?? 'Asking what it will do …'}</p>`}
+        ${explained.problem ? html`<p class="bad">${explained.problem}</p>` : html`<p>${explained.said?.what ?? 'Loading preview …'}</p>`}
       </div>
       ${readOnlyNote()}`,
     ready: () => Boolean(explained.said),
@@ -99,7 +99,7 @@ export async function change({ title, action, fields = [], words, node, danger, 
 }
 
 /**
- * What has been typed so far may not be a command yet.
+ * Formats the command. Incomplete input may not parse yet.
  *
  * @param {() => Bytes[]} words
  */
@@ -107,7 +107,7 @@ function preview(words) {
   try {
     const given = words();
     const isAcl = given[0] === 'ACL';
-    // Somebody may be looking over the reader's shoulder.
+    // Mask passwords.
     const line = given.map((word) => (isAcl && typeof word === 'string' && word.startsWith('>') ? '>••••' : quoted(word))).join(' ');
     return line.length > 600 ? `${line.slice(0, 600)} …` : line;
   } catch {

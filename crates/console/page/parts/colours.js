@@ -1,4 +1,4 @@
-/** Colours of shards, nodes and commands in plots and on the map: as different as many can be, equally strong. */
+/** Palette for shards, nodes and commands in charts and the slot map: distinct hues with equal chroma. */
 
 const HUES = [195, 62, 300, 145, 22, 255, 105, 345];
 
@@ -6,7 +6,7 @@ const HUES = [195, 62, 300, 145, 22, 255, 105, 345];
 export function colourOf(index) {
   if (index < 0) return 'oklch(0.6 0 0)';
   const hue = HUES[index] ?? Math.round(index * 137.508) % 360;
-  // Beyond the first eight, lightness tells neighbours apart, too.
+  // After the first eight, vary the lightness too.
   const light = 0.62 - (Math.floor(index / HUES.length) % 3) * 0.08;
   return `oklch(${light} 0.125 ${hue})`;
 }
@@ -15,7 +15,7 @@ export function colourOf(index) {
 let probe;
 
 /**
- * What a variable of base.css is just now, as canvases need it.
+ * Resolves a colour variable of base.css for use on a canvas.
  *
  * @param {string} name
  */
@@ -30,7 +30,7 @@ export function colourNow(name) {
 }
 
 /**
- * Calls when light and dark change, by the reader's setting or by our switch.
+ * Registers a callback for theme changes, from the system setting or the theme button.
  *
  * @param {() => void} call
  */

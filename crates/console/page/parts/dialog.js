@@ -1,4 +1,4 @@
-/** One question at a time, above the page. */
+/** Modal dialogs, one at a time. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { refresh } from './refresh.js';
@@ -7,13 +7,13 @@ import { refresh } from './refresh.js';
  * @typedef {object} Question
  * @property {string} title
  * @property {() => unknown} body
- * @property {string} [action]  What the button does; without it there is only "Close".
+ * @property {string} [action]  Label of the confirm button. If absent, only "Close" is shown.
  * @property {boolean} [danger]
  * @property {() => boolean} [ready]
  * @property {boolean} [wide]
  */
 
-/** The question itself, not a copy: what it says may change while it is open. @type {{question: Question, answer: (yes: boolean) => void}?} */
+/** Held by reference, because the content may change while the dialog is open. @type {{question: Question, answer: (yes: boolean) => void}?} */
 let asked = null;
 
 /**
@@ -33,7 +33,7 @@ function open() {
   const dialog = document.querySelector('dialog.question');
   if (!(dialog instanceof HTMLDialogElement) || dialog.open) return;
   dialog.showModal();
-  // What is dangerous does not happen because somebody pressed Enter once too often.
+  // Focus Cancel for dangerous actions, so that a stray Enter does not confirm them.
   const first = dialog.querySelector(asked?.question.danger ? '.buttons button' : 'input, textarea, select, button.main');
   if (first instanceof HTMLElement) first.focus();
   if (first instanceof HTMLInputElement) first.select();
@@ -47,7 +47,7 @@ function end(yes) {
   refresh();
 }
 
-/** Takes the question back, for its reason is out of sight. */
+/** Cancels the open dialog when the view changes. */
 export const dismiss = () => end(false);
 
 /** @param {SubmitEvent} event */
@@ -58,7 +58,7 @@ function submit(event) {
 
 /** @param {KeyboardEvent} event */
 function keys(event) {
-  // In a text of several lines Enter makes a line.
+  // Ctrl+Enter submits, because Enter inserts a line break in a text area.
   if (event.key === 'Enter' && (event.ctrlKey || event.metaKey) && event.currentTarget instanceof HTMLFormElement) {
     event.currentTarget.requestSubmit();
   }

@@ -1,4 +1,4 @@
-/** Ctrl+K: to a view, a node or a key, without a mouse. */
+/** Ctrl+K: keyboard navigation to a view, node or key. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { go } from '../data/address.js';
@@ -38,14 +38,14 @@ function places() {
     .filter(({ view }) => views[view].title.toLowerCase().includes(wanted))
     .map(({ view, group }) => ({ text: views[view].title, hint: group, sign: views[view].sign, go: () => go(view) }));
   if (!wanted) {
-    const before = recent().map((id) => ({ text: toLine(fromId(id)), hint: 'looked at before', sign: /** @type {const} */ ('keys'), go: () => go('keys', { key: id }) }));
+    const before = recent().map((id) => ({ text: toLine(fromId(id)), hint: 'recent', sign: /** @type {const} */ ('keys'), go: () => go('keys', { key: id }) }));
     return [...before.slice(0, 5), ...found];
   }
   const nodes = (state.cluster?.nodes ?? []).filter((node) => node.address.includes(wanted)).slice(0, 8)
     .map((node) => ({ text: node.address, hint: node.role, sign: /** @type {const} */ ('topology'), go: () => go('node', { id: node.id }) }));
   return [...found, ...nodes,
     { text: `Key ${text}`, hint: 'open', sign: 'keys', go: () => go('keys', { key: toId(text) }) },
-    { text: `Keys with ${text}`, hint: 'search', sign: 'search', go: () => go('keys', { pattern: text }) }];
+    { text: `Keys matching ${text}`, hint: 'search', sign: 'search', go: () => go('keys', { pattern: text }) }];
 }
 
 /** @param {Place} place */
@@ -76,9 +76,9 @@ function view() {
   if (!shown) return nothing;
   return html`
     <dialog class="jump" aria-label="Go to a view, a node or a key" @close=${close}>
-      <input placeholder="A view, a node's address, a key …" aria-label="Where to" role="combobox" aria-expanded="true"
+      <input placeholder="View, node address or key …" aria-label="Go to" role="combobox" aria-expanded="true"
         aria-controls="places" aria-activedescendant=${`place-${at}`} autocomplete="off" spellcheck="false" .value=${text} @input=${input} @keydown=${keys}>
-      <ul id="places" role="listbox" aria-label="Places">
+      <ul id="places" role="listbox" aria-label="Results">
         ${places().map((place, index) => html`
           <li id=${`place-${index}`} role="option" aria-selected=${index === at} @click=${() => choose(place)}>
             ${sign(place.sign)}<span class="one-line">${place.text}</span><small>${place.hint}</small></li>`)}

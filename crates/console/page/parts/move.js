@@ -1,4 +1,4 @@
-/** Changes of the cluster itself: the back end says what will happen, the reader agrees, then it happens. */
+/** Topology changes: fetches the plan, asks for confirmation, then applies it. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { post } from '../data/api.js';
@@ -8,9 +8,9 @@ import { ask } from './dialog.js';
 import { complain, tell } from './notice.js';
 
 /**
- * Whether it was begun.
+ * Returns whether the change was started.
  *
- * @param {Record<string, unknown>} body  What `api/move` takes.
+ * @param {Record<string, unknown>} body  The request body for `api/move`.
  * @param {{title: string, action: string, danger?: boolean, done: string}} texts
  */
 export async function move(body, { title, action, danger, done }) {

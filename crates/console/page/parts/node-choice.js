@@ -1,11 +1,11 @@
-/** Which node a view is about. The choice stands in the address. */
+/** Node selector. The selection is stored in the URL. */
 
 import { html } from '../vendor/lit-html.js';
 import { change, read } from '../data/address.js';
 import { state } from '../data/cluster.js';
 import { typed } from './typed.js';
 
-/** The node of the address, or the first that answers. */
+/** Returns the node named in the URL, or the first reachable node. */
 export function chosenNode() {
   const nodes = state.cluster?.nodes ?? [];
   const asked = read().params.get('id');

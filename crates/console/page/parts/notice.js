@@ -1,4 +1,4 @@
-/** Short messages in the corner: what was done, or why not. */
+/** Toast notifications for results and errors. */
 
 import { html } from '../vendor/lit-html.js';
 import { messageOf } from '../data/api.js';
@@ -23,7 +23,7 @@ export function tell(text) {
 }
 
 /**
- * Stays until it is put away.
+ * Shows an error until it is dismissed.
  *
  * @param {unknown} error
  */
@@ -37,6 +37,6 @@ export const notices = () => html`
     ${shown.map((one) => html`
       <p class=${one.bad ? 'notice bad-notice' : 'notice'}>
         <span>${one.text}</span>
-        <button class="quiet icon small" aria-label="Put away" @click=${() => drop(one)}>${sign('close')}</button>
+        <button class="quiet icon small" aria-label="Dismiss" @click=${() => drop(one)}>${sign('close')}</button>
       </p>`)}
   </div>`;

@@ -1,6 +1,6 @@
 /**
- * `<line-plot>`: lines over time, drawn by uPlot. `lines` names and colours them, `data` has the times in seconds and
- * the values of each line. All plots share one cursor; whoever sets `onpoint` hears where it stands.
+ * `<line-plot>`: a time series chart drawn by uPlot. `lines` holds labels and colours; `data` holds timestamps in
+ * seconds and each line's values. All plots share one cursor, whose position is reported to `onpoint`.
  */
 
 import UPlot from '../vendor/uplot.js';
@@ -22,7 +22,7 @@ class LinePlot extends HTMLElement {
   #ends = [];
   /** @type {(value: number) => string} */
   unit = String;
-  /** Where the scale ends; without it, above the largest value. */
+  /** Upper bound of the y-axis. By default it scales to the data. */
   most = Infinity;
   /** @type {(index: number | null) => void} */
   onpoint = () => {};
@@ -46,7 +46,7 @@ class LinePlot extends HTMLElement {
       && lines.every(({ label, colour }, at) => label === this.#lines[at].label && colour === this.#lines[at].colour);
     if (same) return;
     this.#lines = lines;
-    // The data for these lines has not come yet.
+    // The data for the new lines is set later.
     this.#data = [[]];
     if (this.isConnected) this.#make();
   }

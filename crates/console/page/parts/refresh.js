@@ -1,4 +1,4 @@
-/** Draws the page again soon, once for many changes. */
+/** Schedules a render, coalescing changes into one animation frame. */
 
 let asked = false;
 /** @type {() => void} */

@@ -1,4 +1,4 @@
-/** Small pictures, drawn as lines in a square of 16. */
+/** Outline icons on a 16 by 16 grid. */
 
 import { html } from '../vendor/lit-html.js';
 

@@ -1,6 +1,6 @@
 /**
- * `<slot-map>`: the 16384 slots as a square of 128 by 128. `colours` has one for each slot. Dragging, or the arrows with
- * Shift, chooses slots; `onslot` hears which one is pointed at, `onchosen` which are chosen.
+ * `<slot-map>`: the 16384 slots as a 128 by 128 grid, with one entry of `colours` per slot. Dragging or Shift with the
+ * arrow keys selects a range. `onslot` receives the slot under the cursor and `onchosen` the selection.
  */
 
 import { colourNow, onThemeChange } from './colours.js';
@@ -28,7 +28,7 @@ class SlotMap extends HTMLElement {
     this.replaceChildren(this.#canvas);
     this.tabIndex = 0;
     this.setAttribute('role', 'application');
-    this.setAttribute('aria-label', 'Map of the slots. Arrows move, Shift with arrows chooses; the table has the same in figures');
+    this.setAttribute('aria-label', 'Slot map. Use the arrow keys to move and hold Shift to select. The table lists totals per shard');
     this.addEventListener('pointerdown', this.#down);
     this.addEventListener('pointermove', this.#move);
     this.addEventListener('pointerup', this.#up);
@@ -42,7 +42,7 @@ class SlotMap extends HTMLElement {
     };
   }
 
-  /** Cells are as large as whole points of the screen allow: others would be of unequal size. */
+  /** Rounds the cell size down to whole device pixels, so that all cells are equal. */
   #fit() {
     const cell = Math.max(1, Math.floor((this.clientWidth * devicePixelRatio) / SIDE));
     this.#canvas.width = SIDE * cell;
@@ -157,7 +157,7 @@ function grid(context, cell) {
 }
 
 /**
- * A range of slots as pieces of rows: column, row, width.
+ * Splits a slot range into row segments: column, row, width.
  *
  * @param {[number, number]} range
  */

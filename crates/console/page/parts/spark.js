@@ -1,4 +1,4 @@
-/** A line as small as a word: how a figure went in the last minutes. */
+/** A sparkline of a metric's recent values. */
 
 import { html } from '../vendor/lit-html.js';
 

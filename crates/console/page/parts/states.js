@@ -1,4 +1,4 @@
-/** What stands where there is nothing to show: why, and what to do. */
+/** Empty, error, loading and progress states. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { messageOf } from '../data/api.js';
@@ -23,7 +23,7 @@ export const problem = (error, again) => html`
   </div>`;
 
 /**
- * How far something is. Without a total the bar shows only that it goes on.
+ * A progress bar. Without a total, only the count advances.
  *
  * @param {string} label
  * @param {number} done
@@ -36,18 +36,18 @@ export const progress = (label, done, total) => html`
   </div>`;
 
 /**
- * Which nodes could not be asked: what is shown lacks theirs.
+ * Warns that results are partial because some nodes did not respond.
  *
  * @param {({node: string, error: string} | string)[]} [silent]
  */
 export const missing = (silent) => (silent?.length ? html`
-  <p class="note">Not all nodes answered, so this is not complete: ${silent.map((one) => (typeof one === 'string' ? one : one.error)).join('; ')}</p>` : nothing);
+  <p class="note">Results are incomplete because some nodes did not respond: ${silent.map((one) => (typeof one === 'string' ? one : one.error)).join('; ')}</p>` : nothing);
 
 /** @param {string} what */
-export const loading = (what) => html`<p class="loading" role="status">Asking for ${what} …</p>`;
+export const loading = (what) => html`<p class="loading" role="status">Loading${what} …</p>`;
 
 /**
- * A share as a bar, beside its number.
+ * An inline bar for a fraction from 0 to 1.
  *
  * @param {number} share
  * @param {string} [colour]

@@ -1,4 +1,4 @@
-/** A table that is sorted by its headings and draws only the rows that are in sight. */
+/** A sortable table that renders only the visible rows. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { refresh } from './refresh.js';
@@ -8,13 +8,13 @@ import { refresh } from './refresh.js';
  * @typedef {object} Column
  * @property {string} title
  * @property {(row: Row) => unknown} cell
- * @property {(row: Row) => string | number | null | undefined} [by]  What it is sorted by; without it, it is not.
- * @property {boolean} [number]  Stands at the right, and is sorted from the largest.
- * @property {boolean} [wide]  Takes the room that is left.
- * @property {boolean} [spare]  Left out on narrow screens.
+ * @property {(row: Row) => string | number | null | undefined} [by]  The sort key. If absent, the column is not sortable.
+ * @property {boolean} [number]  Right-aligned, and sorted in descending order first.
+ * @property {boolean} [wide]  Takes the remaining width.
+ * @property {boolean} [spare]  Hidden on narrow screens.
  */
 
-/** All rows have this height, so that one knows which are in sight. */
+/** Rows have a fixed height, so the visible range follows from the scroll position. */
 const rowHeight = () => (matchMedia('(max-width: 760px)').matches ? 36 : 30);
 const BEYOND = 12;
 
@@ -107,7 +107,7 @@ export class Table {
   }
 }
 
-/** Enter on a row does what a click does. */
+/** Treats Enter on a row as a click. */
 const pressed = (/** @type {KeyboardEvent} */ event) => {
   if (event.key !== 'Enter' || event.target !== event.currentTarget) return;
   event.preventDefault();
@@ -119,7 +119,7 @@ const classOf = ({ number, wide, spare }) =>
   [number && 'number', wide && 'rest', spare && 'spare'].filter(Boolean).join(' ') || nothing;
 
 /**
- * What is unknown comes last.
+ * Missing values compare as smallest.
  *
  * @param {string | number | null | undefined} left
  * @param {string | number | null | undefined} right

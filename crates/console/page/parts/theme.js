@@ -1,4 +1,4 @@
-/** Light, dark, or as the reader's system has it. Remembered by the browser. */
+/** Light, dark or system theme, saved in local storage. */
 
 import { refresh } from './refresh.js';
 
@@ -12,7 +12,7 @@ let chosen = 'auto';
 try {
   chosen = ALL.find((one) => one === localStorage.getItem(NAME)) ?? 'auto';
 } catch {
-  // Without storage it holds until the page is closed.
+  // Storage is unavailable; the choice lasts until the page is closed.
 }
 apply();
 

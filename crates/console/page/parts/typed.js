@@ -1,4 +1,4 @@
-/** What a field hears: its new value. The page is drawn again, so that field and state never differ. */
+/** Input handler that passes on the new value, then renders to keep the field and the state in sync. */
 
 import { refresh } from './refresh.js';
 

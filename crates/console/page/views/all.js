@@ -1,4 +1,4 @@
-/** All views: what they are called, and where their module is. */
+/** The view registry: titles, icons and module loaders. */
 
 /** @typedef {import('../app.js').View} View */
 /** @typedef {{title: string, sign: Parameters<typeof import('../parts/signs.js').sign>[0], load: () => Promise<View>, silent?: boolean}} Entry */
@@ -28,6 +28,6 @@ export const views = {
 export const groups = [
   { name: 'Cluster', members: ['topology', 'live', 'timeline', 'slots'] },
   { name: 'Data', members: ['keys', 'search', 'commands', 'messages'] },
-  { name: 'Diagnosis', members: ['memory', 'hot', 'slow', 'profiler', 'clients'] },
+  { name: 'Diagnostics', members: ['memory', 'hot', 'slow', 'profiler', 'clients'] },
   { name: 'Administration', members: ['users', 'settings'] },
 ];

@@ -1,4 +1,4 @@
-/** Who is connected to a node. */
+/** A node's client connections. */
 
 import { html } from '../vendor/lit-html.js';
 import { get } from '../data/api.js';
@@ -9,7 +9,7 @@ import { chosenNode, nodeChoice } from '../parts/node-choice.js';
 import { sign } from '../parts/signs.js';
 import { Table } from '../parts/table.js';
 
-/** @typedef {Record<string, string | number>} Client  As CLIENT LIST names its fields. */
+/** @typedef {Record<string, string | number>} Client  The fields of CLIENT LIST. */
 
 export class Clients {
   #node = '';
@@ -39,16 +39,16 @@ export class Clients {
   async #kill(client) {
     const done = await change({
       title: `Disconnect ${client.name || client.addr}`, action: 'Disconnect', node: this.#node,
-      words: () => ['CLIENT', 'KILL', 'ID', String(client.id)], done: 'The client is disconnected. Most connect again by themselves.',
+      words: () => ['CLIENT', 'KILL', 'ID', String(client.id)], done: 'Client disconnected. Most clients reconnect automatically.',
     });
     if (done) await this.#clients.again();
   }
 
   render() {
-    // The list of nodes may come later than this view.
+    // The node list may load after this view opens.
     if (!this.#node && chosenNode()) this.open();
     return html`
-      <div class="bar-of-tools">${nodeChoice()}<button @click=${this.#clients.again}>${sign('again')}Read again</button>
+      <div class="bar-of-tools">${nodeChoice()}<button @click=${this.#clients.again}>${sign('again')}Refresh</button>
         <span class="muted">${this.#clients.value ? plural(this.#clients.value.length, 'client') : ''}</span></div>
       ${this.#clients.render((clients) => html`<section class="card fill">${this.#table.render(clients)}</section>`)}`;
   }

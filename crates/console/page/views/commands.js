@@ -1,4 +1,4 @@
-/** The command line: completion, help while typing, a node of one's choice, and a question before what is dangerous. */
+/** The command line, with completion, inline help, node selection and confirmation of dangerous commands. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { get, messageOf, post } from '../data/api.js';
@@ -18,7 +18,7 @@ import { typed } from '../parts/typed.js';
 const SUGGESTIONS = 8;
 const KEPT = 200;
 
-/** They stay while the page is open, whatever else is looked at. @type {Entry[]} */
+/** Command output, preserved across view changes. @type {Entry[]} */
 let entries = [];
 /** @type {string[]} */
 const history = [];
@@ -28,9 +28,9 @@ export class Commands {
   #help = {};
   #line = '';
   #node = '';
-  /** The chosen suggestion. */
+  /** Index of the selected suggestion. */
   #at = -1;
-  /** The place in what was typed before. */
+  /** Position in the command history. */
   #back = 0;
   #busy = false;
 
@@ -39,7 +39,7 @@ export class Commands {
       this.#help = help;
       refresh();
     }).catch(() => {
-      // Then there is no completion.
+      // Continue without completion.
     });
   }
 
@@ -63,7 +63,7 @@ export class Commands {
     return Object.keys(this.#help).filter((name) => name.startsWith(start) && name !== start.trimEnd()).toSorted().slice(0, SUGGESTIONS);
   }
 
-  /** What is known of the command that is being typed. */
+  /** Returns help for the command being typed. */
   #current() {
     const words = this.#line.trim().toUpperCase().split(/\s+/);
     for (const name of [words.slice(0, 2).join(' '), words[0]]) {
@@ -123,12 +123,12 @@ export class Commands {
   async #run(line) {
     const words = toArguments(line);
     const said = /** @type {import('../data/types.js').Explanation} */ (await post('explain', { arguments: words }));
-    // Whoever types a write has said what it is to do; only what is dangerous or locked is asked about.
+    // Writes need confirmation only if they are dangerous or the session is read-only.
     const dangerous = said.dangerous && said.writes;
     if (dangerous || (said.writes && session.value?.readOnly)) {
       const agreed = await ask({
-        title: dangerous ? 'This is dangerous' : 'This changes data',
-        action: 'Run it',
+        title: dangerous ? 'Dangerous command' : 'Write command',
+        action: 'Run command',
         danger: dangerous,
         body: () => html`<div class="preview"><code>${line}</code><p>${said.what}</p></div>${readOnlyNote()}`,
       });
@@ -154,8 +154,8 @@ export class Commands {
               <p class="typed"><code>${entry.line}</code><small>${entry.node ? nodeName(entry.node) : nothing}${entry.ms == null ? nothing : html` · ${duration(entry.ms)}`}</small></p>
               <pre class=${entry.bad ? 'bad' : ''}>${entry.text}</pre>
             </div>`) : html`
-            <div class="hints"><p>Replies appear here. Keys are found in the whole cluster: you need not know on which node they are.</p>
-              <p><kbd>Tab</kbd> completes, <kbd>↑</kbd> brings back what you typed, <kbd>Ctrl L</kbd> clears.</p>
+            <div class="hints"><p>Replies appear here. Commands are routed to the node that owns the key.</p>
+              <p><kbd>Tab</kbd> completes, <kbd>↑</kbd> recalls previous commands, <kbd>Ctrl L</kbd> clears.</p>
               <p>${['INFO memory', 'SCAN 0', 'CLUSTER NODES'].map((line) => html`<button class="small" @click=${() => { this.#line = line; refresh(); this.#focus(); }}>${line}</button> `)}</p></div>`}
         </div>
         <form class="prompt" @submit=${this.#submit}>
@@ -172,7 +172,7 @@ export class Commands {
               placeholder="GET user:1" autocomplete="off" autocapitalize="off" spellcheck="false" .value=${this.#line}
               @input=${typed((value) => { this.#line = value; this.#at = -1; })} @keydown=${this.#keys}>
             <select aria-label="Node" @change=${typed((value) => { this.#node = value; })}>
-              <option value="">Where the key is</option>
+              <option value="">Route by key</option>
               ${(state.cluster?.nodes ?? []).map((node) => html`<option value=${node.id}>${node.address} (${node.role})</option>`)}
             </select>
             <button class="main" ?disabled=${this.#busy}>Run</button>

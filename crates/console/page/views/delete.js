@@ -1,4 +1,4 @@
-/** Deletes all keys that match a pattern: first it counts them, then it asks, then it says how far it is. */
+/** Deletes keys by pattern: counts the matches, asks for confirmation, then shows progress. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { events } from '../data/api.js';
@@ -26,14 +26,14 @@ export async function deletePattern(pattern, type, done) {
   };
   const counted = run(true).catch((error) => complain(error));
   const agreed = await ask({
-    title: 'Delete all keys that match',
+    title: 'Delete all matching keys',
     get action() { return now?.done ? `Delete ${plural(now.found, 'key')}` : 'Delete'; },
     danger: true,
     ready: () => Boolean(now?.done && now.found),
     body: () => html`
       <p>Pattern <code>${pattern}</code>${type ? html`, type <code>${type}</code>` : nothing}</p>
-      ${now?.done ? html`<p class="large"><strong>${plural(now.found, 'key')}</strong> will be gone from the whole cluster. There is no way back but a backup.</p>`
-        : html`<p>Nothing is deleted yet. They are being counted: ${plural(now?.found ?? 0, 'key')} so far.</p>${progress('Looked at', now?.scanned ?? 0, now?.total)}`}
+      ${now?.done ? html`<p class="large"><strong>${plural(now.found, 'key')}</strong> will be deleted across the cluster. This cannot be undone.</p>`
+        : html`<p>Nothing has been deleted yet. Counting matches: ${plural(now?.found ?? 0, 'key')} so far.</p>${progress('Scanned', now?.scanned ?? 0, now?.total)}`}
       ${readOnlyNote()}`,
   });
   if (!agreed) {
@@ -54,8 +54,8 @@ export async function deletePattern(pattern, type, done) {
   });
   await ask({
     title: 'Deleting',
-    body: () => html`${progress('Looked at', now?.scanned ?? 0, now?.total)}
-      <p>${plural(now?.deleted ?? 0, 'key')} deleted${ended ? '.' : ' so far. Closing this stops it.'}</p>`,
+    body: () => html`${progress('Scanned', now?.scanned ?? 0, now?.total)}
+      <p>${plural(now?.deleted ?? 0, 'key')} deleted${ended ? '.' : ' so far. Close this dialog to stop.'}</p>`,
   });
   if (!ended) stop.abort();
   tell(`${plural(/** @type {Progress?} */ (now)?.deleted ?? 0, 'key')} deleted.`);

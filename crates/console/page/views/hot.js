@@ -1,4 +1,4 @@
-/** The keys that are asked for most. Masters look for them when told to, for a minute at a time. */
+/** Hot keys. Masters track them on request, for one minute at a time. */
 
 import { html } from '../vendor/lit-html.js';
 import { link } from '../data/address.js';
@@ -45,10 +45,10 @@ export class HotKeys {
   #look = async () => {
     const masters = (state.cluster?.nodes ?? []).filter((node) => node.role === 'master' && node.reachable);
     const agreed = await ask({
-      title: 'Look for hot keys',
-      action: 'Look',
+      title: 'Track hot keys',
+      action: 'Start',
       body: () => html`
-        <div class="preview"><code>${LOOK.join(' ')}</code><p>${plural(masters.length, 'master')} will count for a minute which keys take processor time and network.</p></div>
+        <div class="preview"><code>${LOOK.join(' ')}</code><p>${plural(masters.length, 'master')} will track CPU time and network traffic per key for one minute.</p></div>
         ${readOnlyNote()}`,
     });
     if (!agreed) return;
@@ -64,16 +64,16 @@ export class HotKeys {
   render() {
     return this.#keys.render(({ keys, tracking, missing: silent }) => {
       this.#most = Math.max(1, ...keys.map(({ value }) => value));
-      const look = html`<button class="main" @click=${this.#look}>Look for a minute …</button>`;
+      const look = html`<button class="main" @click=${this.#look}>Track for one minute …</button>`;
       if (!keys.length && tracking === false) {
-        return empty('Nobody looks for hot keys', 'Masters can count for a minute which keys take most of their time. That costs them little.', look);
+        return empty('Hot key tracking is off', 'Track for one minute to find the keys that use the most CPU time. The overhead is low.', look);
       }
       return html`
-        <div class="bar-of-tools"><button @click=${this.#keys.again}>${sign('again')}Read again</button>
-          ${tracking === false ? look : html`<span class="muted">Masters are counting; this is what they have so far.</span>`}</div>
+        <div class="bar-of-tools"><button @click=${this.#keys.again}>${sign('again')}Refresh</button>
+          ${tracking === false ? look : html`<span class="muted">Tracking is in progress. Results are partial.</span>`}</div>
         ${missing(silent)}
         ${keys.length ? html`<section class="card fill">${this.#table.render(keys)}</section>`
-          : empty('No key stands out yet', 'Keys that get much more than their share of the commands appear here while your application works.')}`;
+          : empty('No hot keys yet', 'The busiest keys appear here as your application sends commands.')}`;
     });
   }
 }

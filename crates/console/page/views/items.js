@@ -1,4 +1,4 @@
-/** A value that has parts: fields, elements, members, entries. What can be done with each is a row of `kinds`. */
+/** Viewer and editor for collections. `kinds` defines the columns and commands for each type. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { toArguments, toLine } from '../data/bytes.js';
@@ -18,11 +18,11 @@ import { TextView } from './text.js';
 /**
  * @typedef {object} Kind
  * @property {import('../parts/table.js').Column<Item>[]} columns
- * @property {Field[]} fields  What makes up an item.
- * @property {(item: any) => Record<string, Bytes>} [values]  The fields of one that is there.
+ * @property {Field[]} fields  The form fields of an item.
+ * @property {(item: any) => Record<string, Bytes>} [values]  Returns the field values of an existing item.
  * @property {(key: Bytes, values: Record<string, string>, item?: Item) => Bytes[]} set
  * @property {(key: Bytes, item: any) => Bytes[]} remove
- * @property {(key: Bytes, item: any, seconds: string) => Bytes[]} [expire]  Where parts can end before the whole.
+ * @property {(key: Bytes, item: any, seconds: string) => Bytes[]} [expire]  Only for types with per-item TTLs.
  * @property {string} one
  */
 
@@ -88,7 +88,7 @@ export const kinds = {
 const fields = (pairs) => pairs.map(([name, value]) => html`<span class="pair mono"><b>${toLine(name)}</b> ${toLine(value).slice(0, 200)}</span>`);
 
 /**
- * A button within a row: the row itself does not hear of it.
+ * Wraps a button's handler so that the click does not propagate to the row.
  *
  * @param {() => Promise<void>} call
  */
@@ -137,7 +137,7 @@ export class ItemsView {
     const { kind } = this;
     const values = item && kind.values ? kind.values(item.item) : {};
     const done = await change({
-      title: item ? `Change this ${kind.one}` : `Add ${kind.one === 'element' || kind.one === 'entry' ? 'an' : 'a'} ${kind.one}`,
+      title: item ? `Edit ${kind.one}` : `Add ${kind.one === 'element' || kind.one === 'entry' ? 'an' : 'a'} ${kind.one}`,
       action: item ? 'Save' : 'Add',
       fields: kind.fields.map((field) => ({ ...field, value: typeof values[field.name] === 'string' ? String(values[field.name]) : '' })),
       words: (given) => kind.set(this.key, given, item),
@@ -150,11 +150,11 @@ export class ItemsView {
   async #expire(item) {
     const { expire, one } = this.kind;
     const done = await change({
-      title: `When does this ${one} expire?`,
+      title: `Set ${one} TTL`,
       action: 'Set',
-      fields: [{ name: 'seconds', label: 'Seconds', type: 'number', hint: `Leave it empty to keep the ${one} as long as the key.` }],
+      fields: [{ name: 'seconds', label: 'Seconds', type: 'number', hint: `Leave empty to remove the TTL of this ${one}.` }],
       words: ({ seconds }) => expire?.(this.key, item.item, seconds) ?? [],
-      done: 'The time is set.',
+      done: 'TTL updated.',
     });
     if (done) await this.changed();
   }
@@ -166,7 +166,7 @@ export class ItemsView {
   }
 
   /**
-   * What is text can be changed; what is not is shown decoded.
+   * Opens an editor for editable text items, and a read-only decoded view for others.
    *
    * @param {Item} item
    */
@@ -175,7 +175,7 @@ export class ItemsView {
     if (values && Object.values(values).every((value) => typeof value === 'string')) return this.#set(item);
     const parts = values ?? (Array.isArray(item.item) ? Object.fromEntries((item.item[1] ?? []).map((/** @type {[Bytes, Bytes]} */ [name, value]) => [toLine(name), value])) : { value: item.item });
     const views = Object.entries(parts).map(([name, value]) => ({ name, view: new TextView(/** @type {Bytes} */ (value), null) }));
-    await ask({ title: `This ${this.kind.one}`, wide: true, body: () => views.map(({ name, view }) => html`<h3>${name}</h3>${view.render()}`) });
+    await ask({ title: `View ${this.kind.one}`, wide: true, body: () => views.map(({ name, view }) => html`<h3>${name}</h3>${view.render()}`) });
     return undefined;
   }
 }
@@ -185,7 +185,7 @@ const groups = (all) => html`
   <details class="groups" open>
     <summary>Consumer groups</summary>
     <table>
-      <thead><tr><th scope="col">Group</th><th scope="col" class="number">Consumers</th><th scope="col" class="number">Pending</th><th scope="col" class="number">Behind</th><th scope="col">Last delivered</th></tr></thead>
+      <thead><tr><th scope="col">Group</th><th scope="col" class="number">Consumers</th><th scope="col" class="number">Pending</th><th scope="col" class="number">Lag</th><th scope="col">Last delivered</th></tr></thead>
       <tbody>${all.map(objectOf).map((group) => html`
         <tr><td class="mono">${toLine(group.name)}</td><td class="number">${count(group.consumers)}</td><td class="number">${count(group.pending)}</td>
           <td class="number">${count(group.lag)}</td><td class="mono">${group.lastDeliveredId ?? group['last-delivered-id'] ?? ''}</td></tr>`)}</tbody>

@@ -1,4 +1,4 @@
-/** The keys of the whole cluster: a tree at the left, the chosen key at the right. */
+/** Cluster-wide key browser: a tree on the left, the selected key on the right. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { change, link } from '../data/address.js';
@@ -31,7 +31,7 @@ const SHORT = { 'ReJSON-RL': 'json', 'TSDB-TYPE': 'series', vectorset: 'vector',
 export const typeName = (type) => SHORT[type] ?? type;
 
 /**
- * A word without signs of a pattern is looked for anywhere in a name.
+ * Treats text without glob characters as a substring search.
  *
  * @param {string} text
  */
@@ -40,7 +40,7 @@ export const patternOf = (text) => (text === '' || /[*?[\]\\]/.test(text) ? text
 export class Keys {
   /** @type {Reading?} */
   #reading = null;
-  /** Folders that the reader opened; among what was searched for, those that are closed. @type {Set<string>} */
+  /** Folders toggled from their default state, which is open in search results and closed otherwise. @type {Set<string>} */
   #turned = new Set();
   #typed = '';
   #top = 0;
@@ -74,7 +74,7 @@ export class Keys {
   /** @param {import('../data/reading.js').Wanted} wanted */
   #read(wanted) {
     this.#reading?.stop();
-    // After a change of a key the folders stay as they are.
+    // Keep folders expanded when reloading after an edit.
     if (wanted !== this.#reading?.wanted) this.#turned = new Set();
     this.#reading = new Reading(wanted);
     this.#top = 0;
@@ -108,8 +108,8 @@ export class Keys {
           ${reading.tree.count || reading.running ? this.#tree(reading) : this.#nothing(reading)}
           ${this.#foot(reading)}
         </section>
-        <section class="pane value" aria-label="Chosen key">
-          ${this.#value ? this.#value.render() : empty('No key is chosen', `Choose one at the left to see and change its value, or press ${jump.key} and type its name.`, this.#recent())}
+        <section class="pane value" aria-label="Selected key">
+          ${this.#value ? this.#value.render() : empty('No key selected', `Select a key on the left to view and edit its value, or press ${jump.key} and type its name.`, this.#recent())}
         </section>
       </div>`;
   }
@@ -123,7 +123,7 @@ export class Keys {
     };
     return html`
       <form class="search" role="search" @submit=${submit}>
-        <input type="search" placeholder="Find keys: ann, user:*" aria-label="Find keys by a part of their name or a pattern" autocomplete="off"
+        <input type="search" placeholder="Find keys: ann, user:*" aria-label="Find keys by substring or pattern" autocomplete="off"
           spellcheck="false" .value=${this.#typed} @input=${typed((value) => { this.#typed = value; })}
           @search=${typed((value) => { if (!value) change({ pattern: null }); })}>
         <button class="icon" aria-label="Find">${sign('search')}</button>
@@ -141,16 +141,16 @@ export class Keys {
   #recent() {
     const before = recent();
     return before.length ? html`
-      <h3>Looked at before</h3>
+      <h3>Recently viewed</h3>
       <ul class="recent">${before.map((id) => html`<li><a class="mono one-line" href=${this.#linkTo(id)}>${toLine(fromId(id))}</a></li>`)}</ul>` : nothing;
   }
 
   /** @param {Reading} reading */
   #nothing({ wanted }) {
     if (!wanted.pattern && !wanted.type) {
-      return empty('There are no keys yet', 'As soon as an application writes some, they are here. You can make one yourself.', html`<button class="main" @click=${this.#make}>New key</button>`);
+      return empty('No keys yet', 'Write keys from your application, or create one here.', html`<button class="main" @click=${this.#make}>New key</button>`);
     }
-    return empty('No key matches', html`Names are compared with <code>${wanted.pattern || '*'}</code>, capital letters count.`,
+    return empty('No matching keys', html`The pattern <code>${wanted.pattern || '*'}</code> is case-sensitive.`,
       html`<button @click=${() => change({ pattern: null, type: null })}>Show all keys</button>`);
   }
 
@@ -218,7 +218,7 @@ export class Keys {
     refresh();
   }
 
-  /** Arrows move through the tree, as in a file manager. */
+  /** Arrow key navigation, as in a file manager. */
   #keys = (/** @type {KeyboardEvent} */ event) => {
     const focused = document.activeElement instanceof HTMLElement ? document.activeElement : null;
     const index = focused?.dataset.index === undefined ? -1 : Number(focused.dataset.index);
@@ -241,14 +241,14 @@ export class Keys {
     const { tree, total, scanned, done, running, wanted } = reading;
     const found = plural(tree.count, 'key');
     const footOf = () => {
-      if (done) return `${found}, all there are`;
+      if (done) return `${found} in total`;
       return wanted.pattern || wanted.type ? `${found} so far` : `${found} of ${count(total)}`;
     };
     return html`
       <footer class="foot">
-        ${running ? html`${progress('Looked at', scanned, total)}<button class="small" @click=${() => reading.stop()}>Stop</button>` : html`
+        ${running ? html`${progress('Scanned', scanned, total)}<button class="small" @click=${() => reading.stop()}>Stop</button>` : html`
           <span class="muted">${footOf()}</span>
-          ${done || reading.full ? nothing : html`<button class="small" @click=${() => reading.read(MORE)}>Read more</button>`}`}
+          ${done || reading.full ? nothing : html`<button class="small" @click=${() => reading.read(MORE)}>Load more</button>`}`}
         ${wanted.pattern && !running ? html`<button class="small danger" @click=${() => deletePattern(wanted.pattern, wanted.type, () => this.#changed())}>Delete all that match</button>` : nothing}
       </footer>`;
   }

@@ -1,4 +1,4 @@
-/** What the cluster does now: lines over the last minutes, and the same figures in a table. By node, or by command. */
+/** Live metrics by node or by command, as charts of the last few minutes and as a table. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { change } from '../data/address.js';
@@ -12,7 +12,7 @@ import { empty, problem, swatch } from '../parts/states.js';
 /** @typedef {import('../data/types.js').Sample} Sample */
 /** @typedef {{title: string, most?: number, figuresOnly?: boolean, unit: (value: number) => string, of: (sample: Sample, name: string) => number | null}} Measure */
 
-/** Lines that one can still tell apart. */
+/** Maximum number of lines drawn by default. More are hard to distinguish. */
 const LINES_MAX = 8;
 
 /** @param {(load: import('../data/types.js').NodeLoad) => number | null | undefined} value */
@@ -20,20 +20,20 @@ const ofNode = (value) => (/** @type {Sample} */ sample, /** @type {string} */ i
 
 /** @type {Measure[]} */
 const NODE_MEASURES = [
-  { title: 'Operations a second', unit: short, of: ofNode((load) => load.ops) },
+  { title: 'Ops/s', unit: short, of: ofNode((load) => load.ops) },
   { title: 'Memory', unit: size, of: ofNode((load) => load.memory) },
-  { title: 'Sent a second', unit: size, of: ofNode((load) => load.outBytes) },
-  { title: 'Received a second', unit: size, figuresOnly: true, of: ofNode((load) => load.inBytes) },
-  { title: 'Processor (one core is 100 %)', unit: (value) => `${Math.round(value)} %`, of: ofNode((load) => load.cpu) },
+  { title: 'Network out/s', unit: size, of: ofNode((load) => load.outBytes) },
+  { title: 'Network in/s', unit: size, figuresOnly: true, of: ofNode((load) => load.inBytes) },
+  { title: 'CPU (one core is 100 %)', unit: (value) => `${Math.round(value)} %`, of: ofNode((load) => load.cpu) },
   { title: 'Clients', unit: short, of: ofNode((load) => load.clients) },
-  { title: 'Keys found', most: 100, unit: (value) => `${Math.round(value)} %`, of: ofNode((load) => (load.hits + load.misses ? (load.hits * 100) / (load.hits + load.misses) : null)) },
+  { title: 'Hit rate', most: 100, unit: (value) => `${Math.round(value)} %`, of: ofNode((load) => (load.hits + load.misses ? (load.hits * 100) / (load.hits + load.misses) : null)) },
 ];
 
 /** @param {Sample} sample @param {string} name */
 const loadsOf = (sample, name) => Object.values(sample.nodes).map((load) => load.commands?.[name]).filter((load) => load !== undefined);
 
 /**
- * The worst node counts: a mean of percentiles is none.
+ * Takes the maximum across nodes, because percentiles cannot be averaged.
  *
  * @param {'p50' | 'p99'} which
  * @returns {Measure['of']}
@@ -45,10 +45,10 @@ const worst = (which) => (sample, name) => {
 
 /** @type {Measure[]} */
 const COMMAND_MEASURES = [
-  { title: 'Calls a second', unit: short, of: (sample, name) => loadsOf(sample, name).reduce((sum, load) => sum + load.calls, 0) },
-  { title: 'Slowest of a hundred (p99)', unit: duration, of: worst('p99') },
-  { title: 'Median (p50)', unit: duration, of: worst('p50') },
-  { title: 'Time spent in a second', unit: duration, of: (sample, name) => loadsOf(sample, name).reduce((sum, load) => sum + load.usec, 0) / 1000 },
+  { title: 'Calls/s', unit: short, of: (sample, name) => loadsOf(sample, name).reduce((sum, load) => sum + load.calls, 0) },
+  { title: 'p99 latency', unit: duration, of: worst('p99') },
+  { title: 'p50 latency', unit: duration, of: worst('p50') },
+  { title: 'Execution time/s', unit: duration, of: (sample, name) => loadsOf(sample, name).reduce((sum, load) => sum + load.usec, 0) / 1000 },
 ];
 
 export class Live {
@@ -56,11 +56,11 @@ export class Live {
   #paused = null;
   /** @type {number | null} */
   #at = null;
-  /** Names in the order in which they came, the busiest first: rows do not jump while one reads. @type {string[]} */
+  /** Names in order of first appearance, then by load, so that the row order is stable. @type {string[]} */
   #names = [];
-  /** The lines that are drawn, each with the number of its colour. @type {Map<string, number>} */
+  /** The visible lines and their colour indexes. @type {Map<string, number>} */
   #drawn = new Map();
-  /** Whether the reader chose lines; else the busiest are drawn. */
+  /** Whether the user selected lines. Otherwise the busiest are drawn. */
   #chosen = false;
   #by = 'node';
 
@@ -84,7 +84,7 @@ export class Live {
   render() {
     const samples = this.#paused ?? state.samples;
     if (samples.length < 2) {
-      return state.liveProblem ? problem(state.liveProblem) : empty('The first seconds are being measured', 'Lines appear here as soon as there are two measurements.');
+      return state.liveProblem ? problem(state.liveProblem) : empty('Collecting metrics', 'Charts appear after two samples.');
     }
     const measures = this.#by === 'node' ? NODE_MEASURES : COMMAND_MEASURES;
     this.#learn(samples, measures[0]);
@@ -95,12 +95,12 @@ export class Live {
     const at = this.#at !== null && this.#at < samples.length ? this.#at : samples.length - 1;
     return html`
       <div class="bar-of-tools">
-        <div class="choice" role="group" aria-label="Lines by">
+        <div class="choice" role="group" aria-label="Group by">
           ${['node', 'command'].map((by) => html`
             <button aria-pressed=${by === this.#by} @click=${() => change({ by: by === 'node' ? null : by }, { kept: true })}>By ${by}</button>`)}
         </div>
-        <button @click=${() => { this.#paused = this.#paused ? null : [...state.samples]; refresh(); }}>${this.#paused ? 'Go on' : 'Hold'}</button>
-        <span class="muted">${names.length > drawn.length ? `${drawn.length} of ${names.length} lines: choose others in the table` : nothing}</span>
+        <button @click=${() => { this.#paused = this.#paused ? null : [...state.samples]; refresh(); }}>${this.#paused ? 'Resume' : 'Pause'}</button>
+        <span class="muted">${names.length > drawn.length ? `${drawn.length} of ${names.length} series shown; select others in the table` : nothing}</span>
       </div>
       <div class="plots">
         ${measures.filter((measure) => !measure.figuresOnly).map((measure) => html`
@@ -111,7 +111,7 @@ export class Live {
           </figure>`)}
       </div>
       <section class="card">
-        <div class="table short" role="region" aria-label="The same in figures" tabindex="0">
+        <div class="table short" role="region" aria-label="Chart data" tabindex="0">
           <table>
             <caption>At ${clock(samples[at].atMs)}${this.#at === null ? ', now' : ''}</caption>
             <thead><tr><th scope="col">${this.#by === 'node' ? 'Node' : 'Command'}</th>${measures.map(({ title }) => html`<th scope="col" class="number">${title}</th>`)}</tr></thead>
@@ -131,7 +131,7 @@ export class Live {
   }
 
   /**
-   * Notes who is there.
+   * Adds newly seen nodes or commands.
    *
    * @param {Sample[]} samples
    * @param {Measure} measure

@@ -1,4 +1,4 @@
-/** Log-in as a user of the ACL. */
+/** Login form for ACL users. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { messageOf } from '../data/api.js';
@@ -24,7 +24,7 @@ export function logInView(done) {
       await done();
     } catch (error) {
       const said = messageOf(error);
-      failed = said.includes('WRONGPASS') ? 'The name or the password is wrong, or this user may not log in.' : said;
+      failed = said.includes('WRONGPASS') ? 'Invalid username or password, or the user is disabled.' : said;
       busy = false;
       refresh();
     }
@@ -33,7 +33,7 @@ export function logInView(done) {
     <main class="login">
       <form @submit=${submit}>
         <h1><img src="icon.svg" alt="" width="28" height="28"> Slotward</h1>
-        <p class="muted">Log in as a user of the cluster. What you may do here is what this user may do.</p>
+        <p class="muted">Log in as an ACL user of the cluster. The console uses that user's permissions.</p>
         <label class="field"><span>User</span><input name="user" value="default" autocomplete="username" required></label>
         <label class="field"><span>Password</span><input name="password" type="password" autocomplete="current-password" autofocus></label>
         ${failed ? html`<p class="bad" role="alert">${failed}</p>` : nothing}

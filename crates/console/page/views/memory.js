@@ -1,4 +1,4 @@
-/** What takes the memory: keys by the beginning of their names, a step deeper with each choice. */
+/** Memory usage by key prefix, with drill-down. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { link } from '../data/address.js';
@@ -24,16 +24,16 @@ export class Memory {
 
   /** @type {Table<Group>} */
   #table = new Table('Memory by prefix', [
-    { title: 'Keys that begin with', cell: ({ prefix }) => this.#name(prefix), by: ({ prefix }) => prefix, wide: true },
+    { title: 'Prefix', cell: ({ prefix }) => this.#name(prefix), by: ({ prefix }) => prefix, wide: true },
     { title: 'Memory', cell: ({ bytes }) => html`<span class="measure">${bar(bytes / this.#all)}<span>${size(bytes)}</span></span>`, by: ({ bytes }) => bytes, number: true },
     { title: 'Share', cell: ({ bytes }) => `${((bytes * 100) / this.#all).toFixed(1)} %`, by: ({ bytes }) => bytes, number: true, spare: true },
     { title: 'Keys', cell: ({ keys }) => count(keys), by: ({ keys }) => keys, number: true },
-    { title: 'Each', cell: ({ bytes, keys }) => size(bytes / keys), by: ({ bytes, keys }) => bytes / keys, number: true, spare: true },
+    { title: 'Average', cell: ({ bytes, keys }) => size(bytes / keys), by: ({ bytes, keys }) => bytes / keys, number: true, spare: true },
   ]);
 
   /** @param {string} prefix */
   #name(prefix) {
-    if (prefix === this.#prefix) return html`<span class="muted">${prefix ? `nothing else behind ${prefix}` : 'names without a colon'}</span>`;
+    if (prefix === this.#prefix) return html`<span class="muted">${prefix ? `keys directly under ${prefix}` : 'keys without a prefix'}</span>`;
     return prefix.endsWith(':')
       ? html`<a class="mono" href=${link('memory', { prefix })}>${prefix}</a>`
       : html`<a class="mono" href=${link('keys', { key: toId(prefix) })}>${prefix || '(empty name)'}</a>`;
@@ -85,13 +85,13 @@ export class Memory {
           <a href=${link('memory')}>All keys</a>
           ${parts.map((part, at) => html` › <a class="mono" href=${link('memory', { prefix: `${parts.slice(0, at + 1).join(':')}:` })}>${part}:</a>`)}
         </nav>
-        <span class="muted">${size(this.#all)} ${answer.groups.some((group) => group.sampled) ? 'by samples, ' : ''}in ${plural(answer.groups.reduce((sum, { keys }) => sum + keys, 0), 'key')}</span>
+        <span class="muted">${size(this.#all)} ${answer.groups.some((group) => group.sampled) ? '(estimated) ' : ''}in ${plural(answer.groups.reduce((sum, { keys }) => sum + keys, 0), 'key')}</span>
         ${this.#prefix ? html`<a class="button" href=${link('keys', { pattern: `${this.#prefix}*` })}>Show these keys</a>` : nothing}
-        <button @click=${this.#measure}>${sign('again')}Measure again</button>
+        <button @click=${this.#measure}>${sign('again')}Refresh</button>
       </div>
-      ${answer.cursor ? progress('Looked at', answer.scanned, answer.total) : nothing}
-      ${answer.leftOut ? html`<p class="muted">${plural(answer.leftOut, 'smaller prefix', 'smaller prefixes')} are left out.</p>` : nothing}
+      ${answer.cursor ? progress('Scanned', answer.scanned, answer.total) : nothing}
+      ${answer.leftOut ? html`<p class="muted">${plural(answer.leftOut, 'smaller prefix', 'smaller prefixes')} not shown.</p>` : nothing}
       ${answer.groups.length ? html`<section class="card fill">${this.#table.render(answer.groups)}</section>`
-        : empty('There is nothing to measure', 'As soon as there are keys, this shows which of them take the memory.')}`;
+        : empty('No keys', 'Memory usage by prefix appears here once there are keys.')}`;
   }
 }

@@ -1,4 +1,4 @@
-/** Channels: listen to some, and send. */
+/** Pub/Sub: subscribes to channels and publishes messages. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { command, events } from '../data/api.js';
@@ -28,7 +28,7 @@ export class Messages {
 
   /** @type {Table<Message>} */
   #table = new Table('Messages', [
-    { title: 'When', cell: ({ atMs }) => clockMs(atMs), by: ({ atMs }) => atMs },
+    { title: 'Time', cell: ({ atMs }) => clockMs(atMs), by: ({ atMs }) => atMs },
     { title: 'Channel', cell: ({ channel }) => html`<span class="mono">${toLine(channel)}</span>`, by: ({ channel }) => toLine(channel) },
     { title: 'Message', cell: ({ message }) => html`<code>${toLine(message).slice(0, 500)}</code>`, wide: true },
   ]);
@@ -60,7 +60,7 @@ export class Messages {
     event.preventDefault();
     try {
       const heard = await command(['PUBLISH', this.#channel, this.#text], { confirm: true });
-      tell(heard ? `Sent. ${plural(heard, 'client')} on that node heard it.` : 'Sent.');
+      tell(heard ? `Published. ${plural(heard, 'client')} on that node received it.` : 'Published.');
       this.#text = '';
     } catch (error) {
       complain(error);
@@ -71,18 +71,18 @@ export class Messages {
   render() {
     return html`
       <form class="bar-of-tools" @submit=${this.#listen}>
-        <label class="inline"><span>Listen to</span><input class="mono" required .value=${this.#pattern} ?disabled=${Boolean(this.#running)}
+        <label class="inline"><span>Subscribe to</span><input class="mono" required .value=${this.#pattern} ?disabled=${Boolean(this.#running)}
           @input=${typed((value) => { this.#pattern = value; })}></label>
-        ${this.#running ? html`<button type="button" @click=${() => this.#running?.abort()}>Stop</button>` : html`<button class="main">Listen</button>`}
+        ${this.#running ? html`<button type="button" @click=${() => this.#running?.abort()}>Stop</button>` : html`<button class="main">Subscribe</button>`}
         <span class="muted">a channel, or a pattern such as news.*</span>
       </form>
       ${this.#problem ? problem(this.#problem) : nothing}
       ${this.#messages.length ? html`<section class="card fill">${this.#table.render(this.#messages)}</section>`
-        : empty(this.#running ? 'Listening' : 'Nobody listens yet', this.#running ? 'Messages appear as they are sent. Send one yourself below.' : 'Press Listen to see what is sent on these channels.')}
+        : empty(this.#running ? 'Subscribed' : 'Not subscribed', this.#running ? 'Messages appear as they arrive. You can publish one below.' : 'Press Subscribe to see messages published to these channels.')}
       <form class="bar-of-tools send" @submit=${this.#send}>
-        <label class="inline"><span>Send to</span><input class="mono" required placeholder="news" .value=${this.#channel} @input=${typed((value) => { this.#channel = value; })}></label>
+        <label class="inline"><span>Publish to</span><input class="mono" required placeholder="news" .value=${this.#channel} @input=${typed((value) => { this.#channel = value; })}></label>
         <label class="inline grow"><span>Message</span><input .value=${this.#text} @input=${typed((value) => { this.#text = value; })}></label>
-        <button>Send</button>
+        <button>Publish</button>
       </form>`;
   }
 }

@@ -1,4 +1,4 @@
-/** Makes a key of any of the common types. */
+/** Creates a key of one of the common types. */
 
 import { change as changeAddress } from '../data/address.js';
 import { toArguments, toId } from '../data/bytes.js';
@@ -20,17 +20,17 @@ export async function newKey(done) {
   let name = '';
   const made = await change({
     title: 'New key',
-    action: 'Make it',
+    action: 'Create',
     fields: [
-      { name: 'key', label: 'Name', required: true, hint: 'Parts are separated by colons, such as user:1:name.' },
+      { name: 'key', label: 'Name', required: true, hint: 'Use colons to group keys, as in user:1:name.' },
       { name: 'type', label: 'Type', choices: [['string', 'String'], ['hash', 'Hash'], ['list', 'List'], ['set', 'Set'], ['zset', 'Sorted set'], ['stream', 'Stream'], ['json', 'JSON']] },
-      { name: 'value', label: 'Value', type: 'text', hint: 'Strings and JSON as they are. Others as on the command line: hash “name Ann age 42”, sorted set “10 first 20 second”.' },
+      { name: 'value', label: 'Value', type: 'text', hint: 'Enter strings and JSON verbatim. For other types, use command-line syntax: hash “name Ann age 42”, sorted set “10 first 20 second”.' },
     ],
     words: ({ key, type, value }) => {
       name = key;
       return COMMANDS[type](key, value);
     },
-    done: 'The key is there.',
+    done: 'Key created.',
   });
   if (!made) return;
   done();

@@ -1,4 +1,4 @@
-/** All that one node says about itself. */
+/** A node's full INFO output. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { link } from '../data/address.js';
@@ -25,7 +25,7 @@ export class NodeView {
   #id = '';
   #find = '';
   /** @type {Asked<Section[]>} */
-  #info = new Asked('what the node says', async () => sectionsOf(String(await command(['INFO', 'everything'], { node: this.#id }))));
+  #info = new Asked('node info', async () => sectionsOf(String(await command(['INFO', 'everything'], { node: this.#id }))));
 
   open() {
     const id = chosenNode()?.id ?? '';
@@ -39,7 +39,7 @@ export class NodeView {
     return html`
       <div class="bar-of-tools">${nodeChoice()}
         <label class="inline"><span>Find</span><input type="search" placeholder="memory" .value=${this.#find} @input=${typed((value) => { this.#find = value; })}></label>
-        <button @click=${this.#info.again}>${sign('again')}Read again</button>
+        <button @click=${this.#info.again}>${sign('again')}Refresh</button>
         <a class="button" href=${link('clients', { id: this.#id })}>Clients</a>
         <a class="button" href=${link('settings', { id: this.#id })}>Settings</a>
       </div>

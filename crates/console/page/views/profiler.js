@@ -1,4 +1,4 @@
-/** Each command as a node executes it, for some seconds. It ends by itself: watching costs the node. */
+/** Streams a node's commands with MONITOR. Stops automatically, because monitoring slows the node down. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { events } from '../data/api.js';
@@ -28,7 +28,7 @@ export class Profiler {
 
   /** @type {Table<Seen>} */
   #table = new Table('Commands', [
-    { title: 'When', cell: ({ atMs }) => clockMs(atMs), by: ({ atMs }) => atMs },
+    { title: 'Time', cell: ({ atMs }) => clockMs(atMs), by: ({ atMs }) => atMs },
     { title: 'Command', cell: (one) => html`<code>${one.arguments.map(quoted).join(' ').slice(0, 400)}</code>`, by: (one) => quoted(one.arguments[0] ?? '').toUpperCase(), wide: true },
     { title: 'Client', cell: ({ client }) => client, by: ({ client }) => client, spare: true },
   ]);
@@ -79,17 +79,17 @@ export class Profiler {
     return html`
       <form class="bar-of-tools" @submit=${this.#start}>
         ${nodeChoice()}
-        <label class="inline"><span>Only with</span><input placeholder="a word, such as user:1" .value=${this.#filter} @input=${typed((value) => { this.#filter = value; })}></label>
-        <label class="inline"><span>For</span><select @change=${typed((value) => { this.#seconds = Number(value); })}>
+        <label class="inline"><span>Filter</span><input placeholder="text, such as user:1" .value=${this.#filter} @input=${typed((value) => { this.#filter = value; })}></label>
+        <label class="inline"><span>Duration</span><select @change=${typed((value) => { this.#seconds = Number(value); })}>
           ${[5, 10, 30, 60].map((seconds) => html`<option value=${seconds} .selected=${seconds === this.#seconds}>${seconds} seconds</option>`)}</select></label>
-        ${running ? html`<button type="button" @click=${() => this.#running?.abort()}>Stop</button>` : html`<button class="main">Watch</button>`}
+        ${running ? html`<button type="button" @click=${() => this.#running?.abort()}>Stop</button>` : html`<button class="main">Start</button>`}
       </form>
       ${this.#problem ? problem(this.#problem) : nothing}
       ${running ? progress('Seconds', Math.min(this.#seconds, Math.round((Date.now() - this.#begunMs) / 1000)), this.#seconds) : nothing}
       ${this.#all ? html`
-        <p class="muted">${plural(this.#all, 'command')}${this.#all > this.#seen.length ? `, ${count(this.#seen.length)} of them are shown` : ''}</p>
+        <p class="muted">${plural(this.#all, 'command')}${this.#all > this.#seen.length ? `, ${count(this.#seen.length)} shown` : ''}</p>
         <section class="card fill">${this.#table.render(this.#seen)}</section>`
-        : empty(running ? 'Nothing yet' : 'See what applications ask for', running ? 'Commands appear as the node executes them.'
-          : 'Choose a node and press Watch. It ends by itself, for watching slows a busy node down.')}`;
+        : empty(running ? 'No commands yet' : 'Monitor commands in real time', running ? 'Commands appear as the node executes them.'
+          : 'Select a node and press Start. The profiler stops automatically, because it slows down a busy node.')}`;
   }
 }

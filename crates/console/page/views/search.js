@@ -1,4 +1,4 @@
-/** Finds documents by an index: words, tags, numbers and places, as FT.SEARCH takes them. */
+/** Queries an index with FT.SEARCH: full-text, tag, numeric and geo. */
 
 import { html } from '../vendor/lit-html.js';
 import { change, link } from '../data/address.js';
@@ -24,7 +24,7 @@ const listOf = (reply) => (Array.isArray(reply) ? reply : reply?.set ?? []);
 /** @param {any} reply @param {number} tookMs @returns {Answer} */
 function answerOf(reply, tookMs) {
   if (Array.isArray(reply)) {
-    // The older protocol: the number, then names and fields by turns.
+    // RESP2: the total, then alternating keys and field lists.
     const rows = [];
     for (let at = 1; at < reply.length; at += 2) rows.push({ id: reply[at], fields: Object.entries(objectOf(reply[at + 1])) });
     return { total: reply[0], rows, tookMs };
@@ -40,7 +40,7 @@ export class Search {
   #typed = '';
   /** @type {Asked<string[]>} */
   #indexes = new Asked('indexes', async () => {
-    // It also says whether there is such a command at all.
+    // Fails if the server does not support the command.
     await post('explain', { arguments: ['FT._LIST'] });
     return listOf(await command(['FT._LIST'])).toSorted();
   });
@@ -72,21 +72,21 @@ export class Search {
     if (why && !/unknown command|know no command/i.test(why)) return problem(why, this.#indexes.again);
     if (!indexes && !why) return loading('indexes');
     if (!indexes?.length && why) {
-      return empty('There is no search here', 'These servers have no commands for it.');
+      return empty('Search is not available', 'These servers do not support the FT commands.');
     }
     if (!indexes?.length) {
-      return empty('There is no index', html`An index finds hashes and JSON documents by what is in them. Make one on the command line: <code>${EXAMPLE}</code>`,
-        html`<a class="button" href=${link('commands', { line: EXAMPLE })}>To the command line</a>`);
+      return empty('No indexes', html`An index lets you search hashes and JSON documents by content. Create one on the command line: <code>${EXAMPLE}</code>`,
+        html`<a class="button" href=${link('commands', { line: EXAMPLE })}>Open command line</a>`);
     }
     return html`
       <form class="bar-of-tools" role="search" @submit=${(/** @type {Event} */ event) => { event.preventDefault(); change({ index: this.#index, query: this.#typed }, { kept: true }); }}>
         <label class="inline"><span>Index</span><select @change=${typed((index) => change({ index, query: null }, { kept: true }))}>
           ${indexes.map((name) => html`<option value=${name} .selected=${name === this.#index}>${name}</option>`)}</select></label>
-        <label class="inline grow"><span>Find</span><input type="search" class="mono" placeholder="ann @visits:[10 +inf]" .value=${this.#typed} @input=${typed((value) => { this.#typed = value; })}></label>
-        <button class="main">Find</button>
+        <label class="inline grow"><span>Query</span><input type="search" class="mono" placeholder="ann @visits:[10 +inf]" .value=${this.#typed} @input=${typed((value) => { this.#typed = value; })}></label>
+        <button class="main">Search</button>
       </form>
       ${this.#found.render(({ total, rows, tookMs }) => html`
         <p class="muted">${plural(total, 'document')} in ${duration(Math.round(tookMs))}${total > rows.length ? `, the first ${rows.length} are shown` : ''}</p>
-        ${rows.length ? html`<section class="card fill">${this.#table.render(rows)}</section>` : empty('Nothing matches', 'Words are compared whole; ann* finds all that begin with it.')}`)}`;
+        ${rows.length ? html`<section class="card fill">${this.#table.render(rows)}</section>` : empty('No results', 'Terms match whole words. Use ann* for a prefix search.')}`)}`;
   }
 }

@@ -1,4 +1,4 @@
-/** The settings of a node, and changing them there or for the whole cluster. */
+/** Shows a node's settings and changes them on that node or cluster-wide. */
 
 import { html } from '../vendor/lit-html.js';
 import { change as changeAddress } from '../data/address.js';
@@ -44,10 +44,10 @@ export class Settings {
       title: name, action: 'Set', node: this.#node,
       fields: [
         { name: 'value', label: 'Value', value },
-        ...(shared ? [{ name: 'where', label: 'For', choices: /** @type {[string, string][]} */ ([['node', 'this node, until it restarts'], ['all', 'all nodes, for good']]) }] : []),
+        ...(shared ? [{ name: 'where', label: 'Apply to', choices: /** @type {[string, string][]} */ ([['node', 'this node, until it restarts'], ['all', 'all nodes, permanently']]) }] : []),
       ],
       words: (given) => (given.where === 'all' ? ['SLOTWARD', 'SETTINGS', 'SET', name, given.value] : ['CONFIG', 'SET', name, given.value]),
-      done: `${name} is set.`,
+      done: `${name} updated.`,
     });
     if (done) await this.#settings.again();
   }
@@ -68,7 +68,7 @@ export class Settings {
         <label class="inline"><span>Find</span><input type="search" placeholder="memory" .value=${this.#find} @input=${typed((value) => changeAddress({ find: value }))}></label></div>
       ${this.#settings.render((settings) => {
         const rows = this.#rows(settings);
-        return rows.length ? html`<section class="card fill">${this.#table.render(rows)}</section>` : empty('No setting matches', html`Nothing has <code>${this.#find}</code> in its name or value.`);
+        return rows.length ? html`<section class="card fill">${this.#table.render(rows)}</section>` : empty('No matching settings', html`No setting has <code>${this.#find}</code> in its name or value.`);
       })}`;
   }
 }

@@ -1,4 +1,4 @@
-/** Where the 16384 slots are, how full and how busy they are, and moving them. */
+/** Ownership, size and load of the 16384 slots, and the form for slot moves. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { change, link } from '../data/address.js';
@@ -18,7 +18,7 @@ const WAYS = {
   shard: { title: 'Shards', show: count },
   keys: { title: 'Keys', show: (value) => plural(value, 'key') },
   memory: { title: 'Memory', show: size },
-  load: { title: 'Load', show: (value) => `${short(value)} µs of processor time` },
+  load: { title: 'Load', show: (value) => `${short(value)} µs of CPU time` },
 };
 
 export class Slots {
@@ -64,9 +64,9 @@ export class Slots {
     const { cluster } = state;
     if (!cluster) return nothing;
     if (cluster.mode !== 'cluster') {
-      return empty('There are no slots here', 'A group keeps all keys on one master. A cluster shares them among several, by slots.');
+      return empty('Cluster mode is off', 'A group keeps all keys on one master. Only a cluster shards keys by slot.');
     }
-    // Owners changed: the map is asked for anew.
+    // Reload the map when ownership changes.
     const version = JSON.stringify(cluster.shards.map((shard) => shard.slots));
     if (version !== this.#version) {
       if (this.#version) void this.#ask();
@@ -87,11 +87,11 @@ export class Slots {
             .onchosen=${(/** @type {[number, number] | null} */ chosen) => { this.#chosen = chosen; this.#typed = chosen ? chosen.join('-') : ''; refresh(); }}></slot-map>
           <p class="muted under-map">${this.#about(cluster)}</p>
           ${['memory', 'load'].includes(this.#by) && this.#known?.by === this.#by && this.#known.slots.every((value) => !value) ? html`
-            <p class="note">Nodes measure this only with <code>cluster-slot-stats-enabled</code>. <a href=${link('settings', { find: 'slot-stats' })}>Change that setting</a></p>` : nothing}
+            <p class="note">This metric requires <code>cluster-slot-stats-enabled</code>. <a href=${link('settings', { find: 'slot-stats' })}>Change that setting</a></p>` : nothing}
         </section>
         <section class="card">
           <table>
-            <caption class="unseen">Slots of each shard</caption>
+            <caption class="unseen">Slots per shard</caption>
             <thead><tr><th scope="col">Shard</th><th scope="col" class="number">Slots</th><th scope="col" class="number">Keys</th><th scope="col" class="number">Memory</th></tr></thead>
             <tbody>${cluster.shards.map((shard) => this.#shard(cluster, shard))}</tbody>
           </table>
@@ -104,7 +104,7 @@ export class Slots {
   #about(cluster) {
     const owner = cluster.shards.find((shard) => shard.slots.some(([first, last]) => first <= this.#slot && this.#slot <= last));
     const value = this.#known?.by === this.#by && this.#by !== 'shard' ? `, ${WAYS[this.#by].show(this.#known.slots[this.#slot])}` : '';
-    return `Slot ${this.#slot}: ${owner ? shardName(owner.id) : 'nobody has it'}${value}`;
+    return `Slot ${this.#slot}: ${owner ? shardName(owner.id) : 'unassigned'}${value}`;
   }
 
   /** @param {import('../data/types.js').Cluster} cluster @param {import('../data/types.js').Shard} shard */
@@ -127,7 +127,7 @@ export class Slots {
     const submit = async (event) => {
       event.preventDefault();
       const begun = await move({ slots: this.#typed.replaceAll(/[\s–]+/g, (part) => (part.includes('–') ? '-' : '')), to }, {
-        title: `Move slots to ${shardName(to).toLowerCase()}`, action: 'Move them', done: 'The slots are being moved.',
+        title: `Move slots to ${shardName(to).toLowerCase()}`, action: 'Start move', done: 'Slot move started.',
       });
       if (begun) this.#chosen = null;
       refresh();
@@ -135,7 +135,7 @@ export class Slots {
     return html`
       <form class="move-form" @submit=${submit}>
         <h2>Move slots</h2>
-        <p class="muted">Applications go on reading and writing meanwhile. Choose slots on the map, or type them.</p>
+        <p class="muted">Reads and writes continue during the move. Select slots on the map, or enter ranges.</p>
         <div class="fields">
           <label class="field"><span>Slots</span><input required pattern="[0-9,\\s\\-–]+" placeholder="0-99, 200" autocomplete="off" .value=${this.#typed}
             @input=${typed((value) => { this.#typed = value; })}></label>
@@ -143,15 +143,15 @@ export class Slots {
             ${cluster.shards.map((shard) => html`<option value=${shard.id} .selected=${shard.id === to}>${shardName(shard.id)}</option>`)}</select></label>
           <button class="main">Move …</button>
         </div>
-        <p><button type="button" @click=${() => move({ rebalance: true }, { title: 'Give each shard its share', action: 'Rebalance', done: 'The slots are being moved.' })}>Rebalance …</button>
+        <p><button type="button" @click=${() => move({ rebalance: true }, { title: 'Rebalance slots', action: 'Rebalance', done: 'Slot move started.' })}>Rebalance …</button>
           <span class="muted">gives each shard the same number of slots.</span></p>
       </form>
-      <p class="muted small-text">Which keys fill a slot or a prefix: see <a href=${link('memory')}>Memory</a>.</p>`;
+      <p class="muted small-text">For usage by key prefix, see <a href=${link('memory')}>Memory</a>.</p>`;
   }
 }
 
 /**
- * From the surface's colour to the accent's. Few slots have most of everything: the steps are of a logarithm.
+ * Heat map from the surface colour to the accent colour. The scale is logarithmic because a few slots dominate.
  *
  * @param {number[]} slots
  */

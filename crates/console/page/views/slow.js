@@ -1,4 +1,4 @@
-/** The slow commands of all nodes in one list. */
+/** The merged slow log of all nodes. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { link } from '../data/address.js';
@@ -15,7 +15,7 @@ import { Table } from '../parts/table.js';
 
 /** @typedef {{atMs: number, usec: number, node: string, arguments: import('../data/types.js').Bytes[], client: string, clientName: string}} Entry */
 
-/** How the console calls itself. */
+/** The console's client name. */
 const OURS = 'slotward-console';
 
 export class Slow {
@@ -28,8 +28,8 @@ export class Slow {
 
   /** @type {Table<Entry>} */
   #table = new Table('Slow commands', [
-    { title: 'When', cell: ({ atMs }) => html`<span title=${day(atMs)}>${day(atMs) === 'Today' ? '' : `${day(atMs).split(',')[0]} `}${clock(atMs)}</span>`, by: ({ atMs }) => atMs },
-    { title: 'Took', cell: ({ usec }) => html`<span class="measure">${bar(usec / this.#slowest)}<span>${duration(usec / 1000)}</span></span>`, by: ({ usec }) => usec, number: true },
+    { title: 'Time', cell: ({ atMs }) => html`<span title=${day(atMs)}>${day(atMs) === 'Today' ? '' : `${day(atMs).split(',')[0]} `}${clock(atMs)}</span>`, by: ({ atMs }) => atMs },
+    { title: 'Duration', cell: ({ usec }) => html`<span class="measure">${bar(usec / this.#slowest)}<span>${duration(usec / 1000)}</span></span>`, by: ({ usec }) => usec, number: true },
     { title: 'Command', cell: (entry) => html`<code>${entry.arguments.map(quoted).join(' ').slice(0, 400)}</code>`, by: (entry) => quoted(entry.arguments[0] ?? '').toUpperCase(), wide: true },
     { title: 'Node', cell: ({ node }) => nodeName(node), by: ({ node }) => nodeName(node), spare: true },
     { title: 'Client', cell: ({ client, clientName }) => clientName || client, by: ({ client, clientName }) => clientName || client, spare: true },
@@ -46,19 +46,19 @@ export class Slow {
 
   render() {
     return this.#log.render(({ entries: all, missing: silent }) => {
-      // Looking costs, too, but nobody comes here to learn that.
+      // Hide the console's own commands by default.
       if (this.#others.of !== all) this.#others = { of: all, rows: all.filter((entry) => entry.clientName !== OURS) };
       const entries = this.#ours ? all : this.#others.rows;
       this.#slowest = Math.max(1, ...entries.map(({ usec }) => usec));
       if (!entries.length) {
-        return empty('Nothing was slow', html`Commands that take longer than <code>slowlog-log-slower-than</code> are listed here.`,
+        return empty('No slow commands', html`Commands that take longer than <code>slowlog-log-slower-than</code> are listed here.`,
           html`<a class="button" href=${link('settings', { find: 'slowlog' })}>Change that setting</a>`);
       }
       return html`
-        <div class="bar-of-tools"><span class="muted">${plural(entries.length, 'command')} of all nodes</span>
+        <div class="bar-of-tools"><span class="muted">${plural(entries.length, 'command')} across all nodes</span>
           ${all.length > this.#others.rows.length ? html`
-            <label class="inline"><input type="checkbox" .checked=${this.#ours} @change=${() => { this.#ours = !this.#ours; refresh(); }}>with those of this console</label>` : nothing}
-          <button @click=${this.#log.again}>${sign('again')}Read again</button></div>
+            <label class="inline"><input type="checkbox" .checked=${this.#ours} @change=${() => { this.#ours = !this.#ours; refresh(); }}>Include console commands</label>` : nothing}
+          <button @click=${this.#log.again}>${sign('again')}Refresh</button></div>
         ${missing(silent)}
         <section class="card fill">${this.#table.render(entries)}</section>`;
     });

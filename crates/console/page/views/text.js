@@ -1,4 +1,4 @@
-/** A value that is one piece: decoded for reading, as it stands for changing. */
+/** Viewer and editor for a single value, shown decoded, raw or as hex. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { toArray } from '../data/bytes.js';
@@ -9,7 +9,7 @@ import { typed } from '../parts/typed.js';
 
 /** @typedef {import('../data/types.js').Bytes} Bytes */
 
-/** More is slow to lay out, and nobody reads it. */
+/** Maximum number of characters shown. Longer text is slow to lay out. */
 const SHOWN_MAX = 200_000;
 
 export class TextView {
@@ -19,7 +19,7 @@ export class TextView {
   #how = 'decoded';
   /** @type {string?} */
   #draft = null;
-  /** Set where only the beginning came. */
+  /** The full size if the value was truncated, otherwise 0. */
   #cutBytes = 0;
 
   /** @param {Bytes | {cut: number, value: Bytes}} given @param {((text: string) => Promise<boolean>)?} save */
@@ -40,17 +40,17 @@ export class TextView {
     if (this.#draft !== null) return this.#editor(this.#draft);
     /** @type {['decoded' | 'raw' | 'hex', string][]} */
     const ways = [['decoded', decoded.format], ['hex', 'Hex']];
-    if (typeof this.bytes === 'string' && decoded.text !== this.bytes) ways.splice(1, 0, ['raw', 'As stored']);
+    if (typeof this.bytes === 'string' && decoded.text !== this.bytes) ways.splice(1, 0, ['raw', 'Raw']);
     const text = this.#text(decoded);
     return html`
       <div class="bar-of-tools">
-        <div class="choice" role="group" aria-label="Shown as">
+        <div class="choice" role="group" aria-label="Format">
           ${(decoded.format === 'Hex' ? ways.slice(0, 1) : ways).map(([how, name]) => html`<button aria-pressed=${how === this.#how} @click=${() => { this.#how = how; refresh(); }}>${name}</button>`)}
         </div>
         ${this.save && typeof this.bytes === 'string' ? html`<button @click=${() => { this.#draft = decoded.editable ? decoded.text : String(this.bytes); refresh(); }}>Edit</button>` : nothing}
-        ${this.#cutBytes ? html`<span class="muted">The beginning of ${size(this.#cutBytes)}</span>` : nothing}
+        ${this.#cutBytes ? html`<span class="muted">Truncated; full size ${size(this.#cutBytes)}</span>` : nothing}
       </div>
-      <pre class="text" tabindex="0">${text.slice(0, SHOWN_MAX)}${text.length > SHOWN_MAX ? html`<em> … cut here</em>` : nothing}</pre>`;
+      <pre class="text" tabindex="0">${text.slice(0, SHOWN_MAX)}${text.length > SHOWN_MAX ? html`<em> … truncated</em>` : nothing}</pre>`;
   }
 
   /** @param {import('../data/decode.js').Decoded} decoded */
@@ -63,7 +63,7 @@ export class TextView {
   #editor(draft) {
     const put = () => { this.#draft = null; refresh(); };
     const save = async () => {
-      // JSON was spread over lines for reading; it goes back as compact as it came.
+      // Undo the pretty-printing if the stored JSON was compact.
       const compact = this.#decoded?.format === 'JSON' && !String(this.bytes).includes('\n');
       if (await this.save?.(compact ? packed(draft) : draft)) put();
     };

@@ -1,4 +1,4 @@
-/** What happened to the cluster: failovers step by step, with what they cost, and everything else in a line. */
+/** Cluster history: failovers step by step with downtime and data loss, and other events on one line each. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { change } from '../data/address.js';
@@ -17,8 +17,8 @@ const EVERY_MS = 3000;
 
 /** @type {Record<string, string>} */
 const STEPS = {
-  silent: 'No longer heard', down: 'Held to be down', revoked: 'May no longer serve', requested: 'Asked for', promoted: 'New master chosen',
-  serving: 'Serves', 'first-write': 'First write', lost: 'Losses known', confirmed: 'Goes on', heard: 'Heard again',
+  silent: 'Unreachable', down: 'Marked down', revoked: 'Lease revoked', requested: 'Requested', promoted: 'Promoted',
+  serving: 'Serving', 'first-write': 'First write', lost: 'Loss reported', confirmed: 'Master confirmed', heard: 'Reachable again',
 };
 
 export class Timeline {
@@ -61,14 +61,14 @@ export class Timeline {
     const days = Map.groupBy(shown, (one) => day(one.fromMs));
     return html`
       <div class="bar-of-tools">
-        <div class="choice" role="group" aria-label="What is shown">
-          <button aria-pressed=${!this.#failoversOnly} @click=${() => change({ only: null })}>Everything</button>
+        <div class="choice" role="group" aria-label="Event filter">
+          <button aria-pressed=${!this.#failoversOnly} @click=${() => change({ only: null })}>All events</button>
           <button aria-pressed=${this.#failoversOnly} @click=${() => change({ only: 'failovers' })}>Failovers</button>
         </div>
       </div>
       ${all.some((one) => one.is === 'failover') ? nothing : takeovers()}
-      ${shown.length || state.cluster?.shards.some((shard) => shard.takeovers?.length) ? nothing : empty(this.#failoversOnly ? 'No failover yet' : 'Nothing has happened yet',
-        state.cluster?.mode === 'single' ? 'A single server has no failovers. Those of a group or a cluster are shown here, as sentinels write them down.' : 'When a master dies, this shows who took over, how long nobody could write, and what was lost. Slot moves and nodes that come and go are here, too.')}
+      ${shown.length || state.cluster?.shards.some((shard) => shard.takeovers?.length) ? nothing : empty(this.#failoversOnly ? 'No failovers yet' : 'No events yet',
+        state.cluster?.mode === 'single' ? 'A single server has no failovers. In a group or cluster, this view shows the events that the sentinels record.' : 'Each failover appears here with its new master, write downtime and lost writes. Slot moves and membership changes are also listed.')}
       ${[...days].map(([name, of]) => html`
         <section class="day">
           <h2>${name}</h2>
@@ -77,7 +77,7 @@ export class Timeline {
   }
 }
 
-/** Histories name nodes by address, sometimes by id. @param {string?} [node] */
+/** History events identify nodes by address or by ID. @param {string?} [node] */
 const called = (node) => (node?.includes(':') ? node : nodeName(node));
 
 /** @param {Story} story */
@@ -90,7 +90,7 @@ function failover(story) {
         <h3>${titleOf(story.shard, story.master, story.before)}</h3>
       </header>
       <dl class="cost">
-        <div><dt>${story.planned ? 'Handed over in' : 'Nobody could write for'}</dt><dd>${story.stoodMs === null ? 'not known yet' : duration(story.stoodMs)}</dd></div>
+        <div><dt>${story.planned ? 'Handover time' : 'Write downtime'}</dt><dd>${story.stoodMs === null ? 'not known yet' : duration(story.stoodMs)}</dd></div>
         <div><dt>Lost</dt><dd class=${story.lostBytes ? 'bad' : ''}>${lossOf(story)}</dd></div>
       </dl>
       <ol class="steps-of">
@@ -100,13 +100,13 @@ function failover(story) {
     </li>`;
 }
 
-/** What shards remember of their masters where nobody kept a history: who, but not when. */
+/** Fallback if the history has no failovers: each shard's recent master changes, without timestamps. */
 function takeovers() {
   const known = (state.cluster?.shards ?? []).flatMap((shard) => (shard.takeovers ?? []).map((takeover) => ({ shard, takeover })));
   if (!known.length) return nothing;
   return html`
     <section class="day">
-      <h2>Last changes of master</h2>
+      <h2>Recent master changes</h2>
       <ol class="events">${known.toReversed().map(({ shard, takeover }) => html`
         <li class="failover card">
           <header><h3>${titleOf(shard.id, takeover.to, takeover.from)}</h3></header>
@@ -122,10 +122,10 @@ const titleOf = (shard, master, before) => html`
 
 /** @param {{lostBytes: number?, exact: boolean, planned: boolean}} story */
 function lossOf({ lostBytes, exact, planned }) {
-  if (lostBytes === null) return planned ? 'nothing' : 'known when the old master is back';
+  if (lostBytes === null) return planned ? 'nothing' : 'unknown until the old master rejoins';
   const said = lostBytes ? `${size(lostBytes)} of writes` : 'nothing';
-  // The old master may have had more than anybody knew of.
-  return exact || planned ? said : `${said}, as far as known`;
+  // The old master may have accepted writes that it never reported.
+  return exact || planned ? said : `${said} (unconfirmed)`;
 }
 
 /** @param {HistoryEvent} event */

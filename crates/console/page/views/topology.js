@@ -1,4 +1,4 @@
-/** Shards, their nodes, the sentinels; who is behind, who may take over, and the buttons to change that. */
+/** Shards, nodes and sentinels, with replication lag and failover controls. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { link } from '../data/address.js';
@@ -23,7 +23,7 @@ export class Topology {
     return html`
       ${figures(cluster)}
       ${found.length ? html`
-        <ul class="findings" aria-label="What is wrong">
+        <ul class="findings" aria-label="Problems">
           ${found.map(({ level, text, advice }) => html`<li class=${`finding ${level}-finding`}><strong>${text}</strong> ${advice}</li>`)}
         </ul>` : nothing}
       ${moves(cluster.moves)}
@@ -37,13 +37,13 @@ export class Topology {
               <th scope="col" class="number spare">Keys</th>
               <th scope="col" class="number spare">Ops/s</th>
               <th scope="col" class="number spare">Clients</th>
-              <th scope="col" class="number spare">Up for</th>
+              <th scope="col" class="number spare">Uptime</th>
               <th scope="col"><span class="unseen">Actions</span></th>
             </tr>
           </thead>
           ${groupsOf(cluster).map(({ shard, nodes }) => html`
             <tbody>
-              ${shard ? shardRow(cluster, shard) : html`<tr class="shard"><th scope="rowgroup" colspan="8">In no shard</th></tr>`}
+              ${shard ? shardRow(cluster, shard) : html`<tr class="shard"><th scope="rowgroup" colspan="8">Unassigned nodes</th></tr>`}
               ${nodes.map((node) => nodeRow(cluster, node))}
             </tbody>`)}
         </table>
@@ -76,7 +76,7 @@ function figures(cluster) {
   const limit = cluster.nodes.reduce((all, node) => all + (node.maxmemory ?? 0), 0);
   return html`
     <dl class="figures">
-      <div><dt>Operations a second</dt><dd><b>${short(ops.at(-1) ?? sum(cluster.nodes, 'opsPerSecond'))}</b>${spark(ops)}</dd></div>
+      <div><dt>Operations per second</dt><dd><b>${short(ops.at(-1) ?? sum(cluster.nodes, 'opsPerSecond'))}</b>${spark(ops)}</dd></div>
       <div><dt>Keys</dt><dd><b>${short(sum(masters, 'keys'))}</b><small>in ${plural(Math.max(1, cluster.shards.length), 'shard')}</small></dd></div>
       <div><dt>Memory</dt><dd><b>${size(sum(cluster.nodes, 'memory'))}</b>${limit ? html`<small>of ${size(limit)}</small>` : spark(course((load) => load.memory))}</dd></div>
       <div><dt>Clients</dt><dd><b>${short(sum(cluster.nodes, 'clients'))}</b><small>on ${plural(cluster.nodes.length, 'node')}</small></dd></div>
@@ -92,10 +92,10 @@ function shardRow(cluster, shard) {
         <span class="shard-line">
           ${cluster.mode === 'cluster' ? swatch(colourOf(shardIndex(shard.id))) : nothing}
           <span>${shardName(shard.id)}</span>
-          ${shard.serving ? nothing : html`<span class="tag bad-tag">serves nobody</span>`}
+          ${shard.serving ? nothing : html`<span class="tag bad-tag">down</span>`}
           ${cluster.mode === 'cluster' ? html`
             <a class="plain" href=${link('slots')} title=${slotRanges(shard.slots)}>${owned ? plural(owned, 'slot') : 'no slots'}</a>` : nothing}
-          ${shard.epoch ? html`<span class="muted" title="Rises with each change of master">epoch ${shard.epoch}</span>` : nothing}
+          ${shard.epoch ? html`<span class="muted" title="Increases with each master change">epoch ${shard.epoch}</span>` : nothing}
         </span>
       </th>
     </tr>`;
@@ -123,18 +123,18 @@ function nodeRow(cluster, node) {
 
 /** @param {ClusterNode} node */
 function stateOf(node) {
-  if (!node.reachable) return html`<span class="dot bad-dot">does not answer</span>`;
-  if (node.loading) return html`<span class="dot warn-dot">loads its data</span>`;
+  if (!node.reachable) return html`<span class="dot bad-dot">unreachable</span>`;
+  if (node.loading) return html`<span class="dot warn-dot">loading</span>`;
   if (node.role === 'master') {
-    if (node.leaseLeftMs == null) return html`<span class="dot good-dot">serves</span>`;
+    if (node.leaseLeftMs == null) return html`<span class="dot good-dot">serving</span>`;
     return node.leaseLeftMs > 0
-      ? html`<span class="dot good-dot" title="For so long it may serve; the lease is renewed all the time">serves <span class="muted spare">· lease ${duration(Math.round(node.leaseLeftMs / 100) * 100)}</span></span>`
-      : html`<span class="dot bad-dot">lease has ended</span>`;
+      ? html`<span class="dot good-dot" title="Time left on the lease, which is renewed continuously">serving <span class="muted spare">· lease ${duration(Math.round(node.leaseLeftMs / 100) * 100)}</span></span>`
+      : html`<span class="dot bad-dot">lease expired</span>`;
   }
-  if (node.link === 'down') return html`<span class="dot bad-dot">not connected to its master</span>`;
+  if (node.link === 'down') return html`<span class="dot bad-dot">master link down</span>`;
   const behind = node.lagBytes ? `${size(node.lagBytes)} behind` : 'up to date';
   return node.inSync === false
-    ? html`<span class="dot warn-dot">catches up · ${behind}</span>`
+    ? html`<span class="dot warn-dot">catching up · ${behind}</span>`
     : html`<span class="dot good-dot">${behind}</span>`;
 }
 
@@ -147,7 +147,7 @@ function takeOver(cluster, node) {
       title: `Make ${node.address} the master`,
       action: force ? 'Fail over' : 'Hand over',
       danger: force,
-      done: `${node.address} takes over.`,
+      done: `${node.address} is taking over.`,
     })}>${force ? 'Fail over' : 'Make master'}</button>`;
 }
 
@@ -160,7 +160,7 @@ function sentinels({ sentinels: all }) {
       <ul>
         ${all.map((one) => html`
           <li><span class=${`dot ${one.reachable ? 'good' : 'bad'}-dot`}><span class="mono">${one.address}</span></span>
-            ${one.leader ? html`<span class="tag">leads</span>` : nothing}${one.reachable ? nothing : html`<span class="bad">does not answer</span>`}</li>`)}
+            ${one.leader ? html`<span class="tag">leader</span>` : nothing}${one.reachable ? nothing : html`<span class="bad">unreachable</span>`}</li>`)}
       </ul>
     </section>`;
 }

@@ -1,4 +1,4 @@
-/** One key: what it is, when it expires, its value; and how to change each of them. */
+/** Shows and edits one key: its metadata, TTL and value. */
 
 import { html, nothing } from '../vendor/lit-html.js';
 import { change as changeAddress, go } from '../data/address.js';
@@ -22,11 +22,11 @@ import { TextView } from './text.js';
 
 const PAGE = 200;
 
-/** Longer strings are shown in part. */
+/** Longer strings are truncated. */
 const STRING_MAX = 1 << 20;
 
 /**
- * Strings come in pieces, and a piece may end within a letter.
+ * Joins a string's chunks before decoding, because a chunk may end inside a UTF-8 sequence.
  *
  * @param {Value} value
  * @param {Bytes} key
@@ -62,7 +62,7 @@ export class ValueView {
   #askedMs = 0;
   #reading = false;
 
-  /** @param {string} id @param {Bytes} key @param {() => void} changed  The list of keys is no longer right. */
+  /** @param {string} id @param {Bytes} key @param {() => void} changed  Called when the key list needs reloading. */
   constructor(id, key, changed) {
     this.id = id;
     this.key = key;
@@ -97,7 +97,7 @@ export class ValueView {
   /** @param {string} text @param {boolean} json */
   async #save(text, json) {
     const done = await change({
-      title: 'Save the value',
+      title: 'Save value',
       action: 'Save',
       words: () => (json ? ['JSON.SET', this.key, '$', text] : ['SET', this.key, text, 'KEEPTTL']),
       done: 'Saved.',
@@ -124,14 +124,14 @@ export class ValueView {
   #expire = async () => {
     const left = this.#value?.ttlMs;
     const done = await change({
-      title: 'When does it expire?',
+      title: 'Set TTL',
       action: 'Set',
       fields: [
-        { name: 'amount', label: 'In', type: 'number', value: left ? String(Math.ceil(left / 1000)) : '', hint: 'Leave it empty to keep the key for ever.' },
+        { name: 'amount', label: 'Expires in', type: 'number', value: left ? String(Math.ceil(left / 1000)) : '', hint: 'Leave empty to remove the TTL.' },
         { name: 'unit', label: 'Unit', choices: [['1', 'seconds'], ['60', 'minutes'], ['3600', 'hours'], ['86400', 'days']] },
       ],
       words: ({ amount, unit }) => (amount ? ['EXPIRE', this.key, String(Math.round(Number(amount) * Number(unit)))] : ['PERSIST', this.key]),
-      done: 'The time is set.',
+      done: 'TTL updated.',
     });
     if (done) await this.load();
   };
@@ -140,16 +140,16 @@ export class ValueView {
     let name = '';
     const done = await change({
       title: 'Copy or rename',
-      action: 'Do it',
+      action: 'Apply',
       fields: [
-        { name: 'to', label: 'New name', required: true, value: typeof this.key === 'string' ? this.key : '', hint: 'In a cluster it must be in the same slot: {braces} around a common part see to that.' },
-        { name: 'how', label: 'The old key', choices: [['COPY', 'stays'], ['RENAMENX', 'goes']] },
+        { name: 'to', label: 'New name', required: true, value: typeof this.key === 'string' ? this.key : '', hint: 'In a cluster, both names must hash to the same slot. Use a common {hash tag}.' },
+        { name: 'how', label: 'Operation', choices: [['COPY', 'Copy'], ['RENAMENX', 'Rename']] },
       ],
       words: ({ to, how }) => {
         name = to;
         return [how, this.key, to];
       },
-      done: 'The new key is there.',
+      done: 'Key saved under the new name.',
     });
     if (!done) return;
     this.changed();
@@ -157,7 +157,7 @@ export class ValueView {
   };
 
   #remove = async () => {
-    const done = await change({ title: 'Delete this key', action: 'Delete', danger: true, words: () => ['DEL', this.key], done: 'The key is gone.' });
+    const done = await change({ title: 'Delete this key', action: 'Delete', danger: true, words: () => ['DEL', this.key], done: 'Key deleted.' });
     if (!done) return;
     this.changed();
     changeAddress({ key: null });
@@ -166,9 +166,9 @@ export class ValueView {
   #copyName = async () => {
     try {
       await navigator.clipboard.writeText(toLine(this.key));
-      tell('The name is in the clipboard.');
+      tell('Key name copied.');
     } catch {
-      complain('The browser does not allow this page to copy. Choose the name and copy it yourself.');
+      complain('The browser denied clipboard access. Select the name and copy it manually.');
     }
   };
 
@@ -178,8 +178,8 @@ export class ValueView {
       <header class="key-head">
         <button class="quiet icon back" aria-label="Back to the list" @click=${() => changeAddress({ key: null })}>${sign('back')}</button>
         <h2 class="mono">${toLine(this.key) || '(empty name)'}</h2>
-        <button class="quiet icon" aria-label="Copy the name" title="Copy the name" @click=${this.#copyName}>${sign('copy')}</button>
-        <button class="quiet icon" aria-label="Read again" title="Read again" @click=${this.load}>${sign('again')}</button>
+        <button class="quiet icon" aria-label="Copy key name" title="Copy key name" @click=${this.#copyName}>${sign('copy')}</button>
+        <button class="quiet icon" aria-label="Refresh" title="Refresh" @click=${this.load}>${sign('again')}</button>
         ${value ? html`
           <button class="quiet icon" aria-label="Copy or rename the key" title="Copy or rename" @click=${this.#rename}>${sign('twin')}</button>
           <button class="quiet icon danger" aria-label="Delete the key" title="Delete" @click=${this.#remove}>${sign('remove')}</button>` : nothing}
@@ -189,7 +189,7 @@ export class ValueView {
       ${value && this.#body ? html`
         ${this.#body.render()}
         ${value.cursor && Array.isArray(value.value) ? html`<footer class="foot"><span class="muted">${count(value.value.length)} of ${count(value.length)}</span>
-          <button class="small" ?disabled=${this.#reading} @click=${this.#more}>Read more</button></footer>` : nothing}` : nothing}
+          <button class="small" ?disabled=${this.#reading} @click=${this.#more}>Load more</button></footer>` : nothing}` : nothing}
       ${!value && !this.#problem ? loading('the value') : nothing}`;
   }
 
@@ -202,7 +202,7 @@ export class ValueView {
         <button class="link" @click=${this.#expire}>${left === null ? 'never expires' : `expires in ${duration(left)}`}</button>
         ${value.length == null || value.type === 'string' ? nothing : html`<span>${count(value.length)} entries</span>`}
         ${value.bytes == null ? nothing : html`<span>${size(value.bytes)}</span>`}
-        ${value.encoding ? html`<span title="How it is kept in memory">${value.encoding}</span>` : nothing}
+        ${value.encoding ? html`<span title="Internal encoding">${value.encoding}</span>` : nothing}
         ${value.slot == null ? nothing : html`<span>slot ${value.slot}</span>`}
         ${value.node ? html`<span>on ${nodeName(value.node)}</span>` : nothing}
       </p>`;
