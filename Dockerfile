@@ -1,11 +1,11 @@
 # syntax=docker/dockerfile:1
 
-# One image for nodes, sentinels and operators. It takes the official image's arguments:
-# deploy/docker/docker-entrypoint.sh. Needs BuildKit, Docker's default builder.
+# One image for nodes, sentinels and tools. It accepts the arguments of the official Redis image (see
+# deploy/docker/docker-entrypoint.sh). Requires BuildKit, Docker's default builder.
 
 FROM rust:1.95-slim-bookworm AS build
-# jemalloc is compiled from C; LLVM and Redis's tools are for scripts/ship.sh. Debian keeps only a package's newest
-# version: none is pinned.
+# jemalloc is compiled from C; LLVM and the Redis tools are for scripts/ship.sh. Versions are not pinned, because Debian
+# keeps only the newest.
 # hadolint ignore=DL3008
 RUN apt-get update \
     && apt-get install -y --no-install-recommends build-essential llvm-19 redis-tools \
@@ -14,10 +14,10 @@ WORKDIR /src
 COPY . .
 # `no` builds a slower binary in a third of the time.
 ARG OPTIMISE=yes
-# What `slotward --version` names: the sources come without their history.
+# The commit shown by `slotward --version`. The build context has no Git history.
 ARG BUILD_COMMIT=""
-# The caches stay outside the layer, so the binary is copied out of them. Kernels for Arm have pages of 4, 16 or 64 KiB:
-# the allocator is built for the largest, and serves all.
+# Cache mounts are not part of the layer, so copy the binary out. Arm kernels use 4, 16 or 64 KiB pages; an allocator
+# built for the largest size works with all three.
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \
     if [ "$(uname -m)" = aarch64 ]; then export JEMALLOC_SYS_WITH_LG_PAGE=16; fi \
@@ -26,7 +26,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry \
     && strip --strip-unneeded /usr/local/bin/slotward
 
 FROM debian:bookworm-slim
-# Numbers as in the official Redis image: volumes made with it stay usable.
+# Same UID and GID as the official Redis image, so that its volumes remain usable.
 # hadolint ignore=DL3008
 RUN groupadd -r -g 999 redis && useradd -r -g redis -u 999 redis \
     && apt-get update \
@@ -35,7 +35,7 @@ RUN groupadd -r -g 999 redis && useradd -r -g redis -u 999 redis \
     && mkdir /data && chown redis:redis /data
 COPY --from=build /usr/local/bin/slotward /usr/local/bin/slotward
 COPY deploy/docker/docker-entrypoint.sh deploy/docker/docker-healthcheck.sh /usr/local/bin/
-# Called by these names the binary takes these programs' command lines.
+# Under these names, the binary accepts the corresponding Redis command line.
 RUN ln -s slotward /usr/local/bin/redis-server && ln -s slotward /usr/local/bin/redis-sentinel
 VOLUME /data
 WORKDIR /data

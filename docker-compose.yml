@@ -1,19 +1,19 @@
 # A cluster of six nodes and three sentinels:
 #
-#   docker compose up -d               builds the image, starts all, forms the cluster
+#   docker compose up -d               builds the image, starts the services, forms the cluster
 #   redis-cli -c -p 7000               from this machine
 #   docker compose exec node1 redis-cli -c -h node1 -p 7000       from inside
-#   curl http://127.0.0.1:9121/metrics                            how it is (docs/operate/monitoring.md)
+#   curl http://127.0.0.1:9121/metrics                            metrics (docs/operate/monitoring.md)
 #
-# One master, two replicas and three sentinels, as Redis Sentinel has it, besides or instead:
+# A Redis Sentinel setup with one master, two replicas and three sentinels, with or without the cluster:
 #
 #   docker compose --profile sentinel up -d redis-master redis-replica-1 redis-replica-2 \
 #       sentinel-1 sentinel-2 sentinel-3
 #
-# Everybody announces the name that Docker's DNS gives its container: names stay when addresses
-# change. Who comes through a published port comes from the network's gateway, cannot use these
-# names, and is told 127.0.0.1 instead (announce-to); so a node listens inside on the port that is
-# published. Ports are published on this machine's loopback only, since no password is set.
+# Each process announces its container's DNS name, which is stable when IP addresses change. Clients that use a
+# published port arrive from the network's gateway and cannot resolve these names, so they are given 127.0.0.1
+# (announce-to). A node's internal and published ports must therefore match. Ports are published only on the host's
+# loopback interface, because no password is set.
 #
 # Prometheus, Grafana, dashboards and alerts (docs/operate/monitoring.md):
 #
@@ -21,7 +21,7 @@
 #
 # Backups of the cluster, into a volume: docker compose --profile backup up -d
 #
-# docs/operate/drills.md says what to try.
+# See docs/operate/drills.md for failure drills.
 
 x-service: &service
   # Built once; the other services find it in the cache.
@@ -29,10 +29,10 @@ x-service: &service
   build: &build
     context: .
     args:
-      # `yes` takes three times as long, for a binary that needs less processor time (docs/deploy/docker.md).
+      # `yes` takes three times as long to build, but the binary uses less CPU time (docs/deploy/docker.md).
       OPTIMISE: ${OPTIMISE:-no}
   restart: unless-stopped
-  # A master hands over before it ends.
+  # Leaves time for a master to hand over before it exits.
   stop_grace_period: 20s
   ulimits:
     nofile: 65536
@@ -136,7 +136,7 @@ services:
     ports: ["127.0.0.1:26381:26381"]
     volumes: ["sentinel3:/data"]
 
-  # Forms the cluster once and ends. Run again, it finds nothing to do.
+  # Forms the cluster and exits. Idempotent.
   form:
     image: slotward
     build: *build
@@ -185,7 +185,7 @@ services:
     ports: ["127.0.0.1:6381:6381"]
     volumes: ["redis-replica-2:/data"]
 
-  # The sentinels read one and the same file; the nodes learn of them when they come.
+  # The sentinels share one configuration file. Nodes discover them when they connect.
   sentinel-1:
     <<: *plain-sentinel
     hostname: sentinel-1
@@ -207,7 +207,7 @@ services:
     ports: ["127.0.0.1:26481:26379"]
     volumes: ["sentinel-3:/data", "./deploy/docker/sentinel.conf:/etc/slotward/sentinel.conf:ro"]
 
-  # A new backup every day, and until then all that follows: any second of the last week can be restored (docs/operate/backup.md).
+  # Daily full backups plus continuous backup, for point-in-time recovery over the last week (docs/operate/backup.md).
   backup:
     image: slotward
     build: .
@@ -232,7 +232,7 @@ services:
       - "./deploy/prometheus:/etc/prometheus:ro"
       - "prometheus:/prometheus"
 
-  # Published on this machine's loopback only: everybody there may look, nobody has to log in.
+  # Allows anonymous read access, so it is published only on the host's loopback interface.
   grafana:
     image: grafana/grafana:12.1.1
     profiles: [monitoring]

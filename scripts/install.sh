@@ -8,7 +8,7 @@ say() { echo "install: $*" >&2; }
 
 missing=""
 
-# need COMMAND PACKAGE: notes the package if there is no such command.
+# need COMMAND PACKAGE: queues the package for installation if the command is missing.
 need() {
     command -v "$1" >/dev/null 2>&1 || missing="$missing $2"
 }
@@ -22,7 +22,7 @@ apt_install() {
     say "installing$missing"
     keep_services_off
     apt-get update -qq
-    # shellcheck disable=SC2086  # several words are meant
+    # shellcheck disable=SC2086  # word splitting is intended
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends $missing >/dev/null
     let_services_be
     missing=""
@@ -31,7 +31,7 @@ apt_install() {
 policy=/usr/sbin/policy-rc.d
 policy_is_ours=no
 
-# Debian starts what it installs, unless this script says no.
+# Debian starts services on installation unless policy-rc.d forbids it.
 keep_services_off() {
     [ -e "$policy" ] && return 0
     printf '#!/bin/sh\nexit 101\n' >"$policy"
@@ -73,7 +73,7 @@ need_test() {
     python3 -c 'import ensurepip, venv' >/dev/null 2>&1 || missing="$missing python3-venv"
 }
 
-# venv REQUIREMENTS: puts these into .venv, once per content of the file.
+# venv REQUIREMENTS: installs the requirements into .venv if the file has changed.
 venv() {
     [ -x .venv/bin/python ] || python3 -m venv .venv
     stamp=".venv/$(basename "$1").installed"
@@ -92,7 +92,7 @@ node_modules() {
     fi
 }
 
-# What checks the console's page, as its lock file has it.
+# Installs the console's lint and test tools from its lock file.
 page_modules() {
     if ! cmp -s crates/console/package-lock.json crates/console/node_modules/.installed; then
         say "installing Node packages of crates/console"
@@ -107,13 +107,13 @@ need_page() {
 }
 
 need_ship() {
-    # It has to read what Rust's LLVM writes.
+    # Must be able to read the profile format of Rust's LLVM.
     need llvm-profdata-19 llvm-19
     need redis-benchmark redis-tools
 }
 
 need_far() {
-    # They delay what namespaces send to each other, whatever the kernel can do.
+    # These add latency between network namespaces without kernel support.
     need vde_switch vde-switch
     need wirefilter vde-wirefilter
 }
@@ -129,7 +129,7 @@ need_test_package() {
     need lintian lintian
 }
 
-# Tests compare with this Redis, or without it with the older one in .venv.
+# The reference Redis for tests. Without it, they use the older one in .venv.
 newest_redis() {
     if [ -x .venv/redis/bin/redis-server ] || ! command -v micromamba >/dev/null 2>&1; then return; fi
     say "installing Redis 8.8"
@@ -137,7 +137,7 @@ newest_redis() {
         say "Redis 8.8 is not available: tests compare with 8.2"
 }
 
-# Building it takes minutes, so conda-forge's build comes first.
+# Prefer the conda-forge binary: building from source takes minutes.
 cargo_deny() {
     [ ! -x .venv/deny/bin/cargo-deny ] || return 0
     say "installing cargo-deny"
@@ -149,7 +149,7 @@ cargo_deny() {
 client_suite() {
     suite=target/redis-py
     [ ! -e $suite/installed ] || return 0
-    say "installing the suite of redis-py"
+    say "installing the redis-py test suite"
     python3 -m venv $suite/venv
     $suite/venv/bin/pip download -q --no-deps --no-binary redis -d $suite "$(grep ^redis== tests/requirements.txt)"
     mkdir -p $suite/source

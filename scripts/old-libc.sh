@@ -1,6 +1,6 @@
 #!/bin/sh
-# Prints the flags with which rustc links against the C library of Debian 11, glibc 2.31. A program then runs there and
-# on every newer system. The library is fetched once, into target/old-libc; that needs debootstrap and root.
+# Prints the rustc flags for linking against glibc 2.31 (Debian 11), so that the binary runs there and on newer systems.
+# The library is downloaded once into target/old-libc, which requires debootstrap and root.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -10,7 +10,7 @@ if [ ! -e "$root/.complete" ]; then
     debootstrap --download-only --variant=minbase --include=libc6-dev --cache-dir="$root/packages" bullseye \
         "$root/download" >&2
     for package in libc6 libc6-dev libgcc-s1; do dpkg-deb -x "$root/packages/${package}_"*.deb "$root"; done
-    # Links that begin at / would lead to this machine's libraries.
+    # Absolute symlinks would resolve to the host's libraries.
     find "$root"/lib* "$root/usr" -type l -lname '/*' | while read -r link; do
         ln -sfr "$root$(readlink "$link")" "$link"
     done

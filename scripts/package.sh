@@ -1,10 +1,10 @@
 #!/bin/sh
-# Packs a binary: .deb, .rpm, a tarball, a list of what it is made of, checksums. `make package` packs the one of
-# `make ship`.
+# Packages a binary as .deb, .rpm and tarball, with an SBOM and checksums. `make package` uses the binary from `make
+# ship`.
 #
-#     [VERSION=…] scripts/package.sh [BINARY] [FOLDER]      by default target/slotward-shipped and target/package
+#     [VERSION=…] scripts/package.sh [BINARY] [DIR]      by default target/slotward-shipped and target/package
 #
-# The binary has to run here: its man pages and completions are its own words.
+# The binary must run on this host, because it generates the man pages and completions.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -16,27 +16,27 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 
 version=${VERSION:-$(sed -n 's/^version = "\(.*\)"/\1/p' Cargo.toml | head -n 1)}
-summary="In-memory datastore for clients of Redis, with clusters and sentinels"
-description="Slotward takes the place of Redis, Redis Cluster and Redis Sentinel:
-clients, tools, configuration files and dump files go on working. Nodes and
+summary="Redis-compatible in-memory datastore with clusters and sentinels"
+description="Slotward is a replacement for Redis, Redis Cluster and Redis Sentinel:
+clients, tools, configuration files and dump files keep working. Nodes and
 sentinels are one program, which also forms, changes and backs up clusters."
-# Times in the packages are those of the commit: the same sources make the same files.
+# Use the commit's timestamp for reproducible packages.
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
 export SOURCE_DATE_EPOCH
 case $(od -An -tx1 -j18 -N1 "$binary" | tr -d ' ') in
 3e) machine=x86_64 debian=amd64 ;;
 b7) machine=aarch64 debian=arm64 ;;
-*) echo "$binary is no program for x86-64 or 64-bit Arm" >&2 && exit 1 ;;
+*) echo "$binary is not an x86-64 or AArch64 executable" >&2 && exit 1 ;;
 esac
 name=slotward-$version-$machine-linux
 
-# put MODE FILE PATH: a file of the package, with the folders above it.
+# put MODE FILE PATH: adds a file to the package, creating parent directories.
 put() { install -D -m "$1" "$2" "$tree$3"; }
 
-# What every package has.
+# Files common to all package formats.
 tree=$work/slotward
 put 755 "$binary" /usr/bin/slotward
-# Names of functions for debuggers, beside the packages.
+# Debug symbols are shipped separately.
 objcopy --only-keep-debug --compress-debug-sections "$binary" "$out/$name.debug"
 strip --strip-unneeded "$tree/usr/bin/slotward"
 objcopy --add-gnu-debuglink="$out/$name.debug" "$tree/usr/bin/slotward"
@@ -50,7 +50,7 @@ done
 completion() { "$binary" completions "$1" >"$work/script" && put 644 "$work/script" "$2"; }
 completion bash /usr/share/bash-completion/completions/slotward
 completion fish /usr/share/fish/vendor_completions.d/slotward.fish
-# Debian's zsh reads one of these folders, others read the other.
+# Debian's zsh reads the first directory; other distributions use the second.
 completion zsh /usr/share/zsh/vendor-completions/_slotward
 completion zsh /usr/share/zsh/site-functions/_slotward
 
@@ -65,7 +65,7 @@ gzip -9n "$work/THIRD-PARTY-LICENSES"
 put 644 "$work/THIRD-PARTY-LICENSES.gz" /usr/share/doc/slotward/THIRD-PARTY-LICENSES.gz
 cp "$work/sbom.cdx.json" "$out/$name.cdx.json"
 
-# The names of Redis are a package of their own: Debian's redis-server has files of these names.
+# The redis-* symlinks are a separate package, because they conflict with Debian's redis-server.
 compat=$work/slotward-redis-compat
 mkdir -p "$compat/usr/bin" "$compat/usr/share/man/man1"
 for role in server sentinel; do
@@ -81,7 +81,7 @@ tarball() {
     tar -C "$work" --owner=0 --group=0 --sort=name --mtime="@$SOURCE_DATE_EPOCH" -czf "$out/$name.tar.gz" "$name"
 }
 
-# control NAME LINES: what Debian is told of a package.
+# control NAME LINES: writes the Debian metadata and builds the package.
 control() {
     mkdir -p "$work/$1/DEBIAN"
     {
@@ -97,7 +97,7 @@ control() {
         printf 'License: BSD-3-Clause\n%s\n' "$(sed -n '5,$p' LICENSE | sed 's/^$/./; s/^/ /')"
     } >"$documents/copyright"
     {
-        printf 'slotward (%s) stable; urgency=medium\n\n  * What is new: CHANGELOG.md of this version.\n\n' "$version"
+        printf 'slotward (%s) stable; urgency=medium\n\n  * See CHANGELOG.md for the changes in this version.\n\n' "$version"
         printf ' -- %s  %s\n' "$maintainer" "$(date -Rud "@$SOURCE_DATE_EPOCH")"
     } | gzip -9n >"$documents/changelog.gz"
     (cd "$work/$1" && find usr etc -type f 2>/dev/null | LC_ALL=C sort | xargs md5sum >DEBIAN/md5sums)
@@ -105,7 +105,7 @@ control() {
 }
 
 deb() {
-    # Whoever packs it, as Debian's own tools ask.
+    # The packager, from the same variables that Debian's tools use.
     maintainer="${DEBFULLNAME:-$(git config user.name || id -un)} <${DEBEMAIL:-$(git config user.email || hostname -f)}>"
     mkdir -p "$tree/DEBIAN" "$work/shlibdeps/debian"
     for script in after-install:postinst before-remove:prerm after-remove:postrm; do

@@ -1,9 +1,9 @@
 #!/bin/sh
-# Makes the files of a release from a tag: packages, archive, chart, checksums and notes. It publishes nothing.
+# Builds release artifacts from a tag: packages, archive, chart, checksums and notes. Does not publish them.
 #
-#     scripts/release.sh v0.2.0 [FOLDER]      by default target/release-v0.2.0
+#     scripts/release.sh v0.2.0 [DIR]      by default target/release-v0.2.0
 #
-# Only what the tag has goes in, not the work tree. BINARY names a program that was built from the tag already.
+# Uses the tagged sources, not the work tree. Set BINARY to reuse a binary built from the tag.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -11,20 +11,20 @@ refuse() { echo "release: $*" >&2 && exit 1; }
 
 tag=${1:-}
 version=${tag#v}
-git rev-parse -q --verify "refs/tags/$tag" >/dev/null || refuse "there is no tag '$tag': git tag v0.2.0, for example"
+git rev-parse -q --verify "refs/tags/$tag" >/dev/null || refuse "there is no tag '$tag'; create it first, for example: git tag v0.2.0"
 out=$(realpath -m "${2:-target/release-$tag}")
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 git -c advice.detachedHead=false clone -q --branch "$tag" . "$work"
 
-# says FILE LINE: the tag's file has exactly this line.
+# says FILE LINE: fails unless the tagged file contains exactly this line.
 says() { grep -qxF "$2" "$work/$1" || refuse "$1 of $tag lacks the line '$2'"; }
 says Cargo.toml "version = \"$version\""
 says deploy/helm/slotward/Chart.yaml "version: $version"
 says deploy/helm/slotward/Chart.yaml "appVersion: $version"
 says CHANGELOG.md "## $version"
 [ -f "$work/tests/persistence/releases/$version.tar.gz" ] ||
-    refuse "$tag has no folders for later versions to open: tests/persistence/released.py $version writes them"
+    refuse "$tag has no upgrade test fixtures; create them with tests/persistence/released.py $version"
 
 make -s -C "$work" package BINARY="${BINARY:+$(realpath "$BINARY")}"
 mkdir -p "$out"

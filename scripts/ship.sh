@@ -1,7 +1,7 @@
 #!/bin/sh
-# Builds target/slotward-shipped, the binary for production, which `make bench` measures: optimised as a whole,
-# and for the paths that servers take. For that it is built twice. In between, the first binary serves the
-# commands below, as a master with a log and as its replica, and notes which code they run.
+# Builds target/slotward-shipped, the production binary that `make bench` measures, with link-time and profile-guided
+# optimisation (LTO, PGO). An instrumented build first runs the training workload below, as a master with AOF and as its
+# replica. The second build uses that profile.
 set -eu
 cd "$(dirname "$0")/.."
 
@@ -11,7 +11,7 @@ binary=$folder/$host/release/slotward
 port=${TRAINING_PORT:-7399}
 
 build() {
-    # With --target, so that the flags are not for what only runs while we build.
+    # --target keeps the flags from applying to build scripts and procedural macros.
     RUSTFLAGS="$1" cargo build --profile bench --locked -p slotward --target "$host" --target-dir "$folder"
 }
 
@@ -35,12 +35,12 @@ load() {
     redis-benchmark -p "$port" -q -c 50 -r 100000 "$@" >/dev/null
 }
 
-# 128 numbers of four bytes each, which are letters.
+# Prints a vector of 128 four-byte floats made of printable characters.
 vector() {
     awk -v seed="$1" 'BEGIN { srand(seed); for (i = 0; i < 128; i++) printf "xx%c?", 97 + int(rand() * 26) }'
 }
 
-# What long bitmaps, JSON, time series, sketches and search need. Code that no command runs is made small, not fast.
+# Creates data for large bitmaps, JSON, time series, sketches and search. PGO optimises untrained code for size.
 prepare() {
     {
         cat <<'COMMANDS'
@@ -72,7 +72,7 @@ train() {
     load -n 20000 -P 16 -t lrange_100,lrange_300
     load -n 100000 -P 16 -3 GET key:__rand_int__
     prepare
-    # Words are meant below, but no names of files.
+    # The loops below need word splitting, but not globbing.
     set -f
     while read -r line; do
         # shellcheck disable=SC2086
@@ -176,7 +176,7 @@ FT.AGGREGATE docs * GROUPBY 1 @shelf REDUCE COUNT 0 REDUCE AVG 1 @price
 QUERIES
     # shellcheck disable=SC2016
     load -n 5000 FT.SEARCH vectors '*=>[KNN 10 @v $q]' PARAMS 2 q "$(vector 0)" DIALECT 2
-    # The same bytes as other numbers: each kind has sums of its own.
+    # Index the same bytes as every element type, because each has its own distance functions.
     for kind in FLOAT32:128 FLOAT64:64 FLOAT16:256 BFLOAT16:256 INT8:512 UINT8:512; do
         for metric in L2 COSINE; do
             redis-cli -p "$port" FT.CREATE flat PREFIX 1 vector: SCHEMA v VECTOR FLAT 6 TYPE "${kind%:*}" \
@@ -193,7 +193,7 @@ QUERIES
     until redis-cli -p "$port" info persistence | grep -q aof_rewrite_in_progress:0; do sleep 0.2; done
     redis-cli -p $((port + 1)) shutdown nosave
     end "$port"
-    # It loads what it has written.
+    # Restart to train AOF loading.
     serve "$port" --save '' --appendonly yes
     end "$port"
 }
@@ -206,6 +206,6 @@ train
 trap - EXIT
 "$profdata" merge -o "$folder/merged.profdata" "$folder/profiles"
 rm -rf "$folder/profiles" "$folder"/data-*
-# LINK_FLAGS are those of scripts/old-libc.sh, for packages.
+# For packages, LINK_FLAGS comes from scripts/old-libc.sh.
 build "-Cprofile-use=$folder/merged.profdata ${LINK_FLAGS:-}"
 cp "$binary" target/slotward-shipped

@@ -1,11 +1,11 @@
 #!/bin/sh
-# Starts what the arguments name. They are those of the official Redis image:
+# Container entry point. Accepts the same arguments as the official Redis image:
 #   (none)                                 a node with its defaults
-#   --appendonly yes, /etc/my.conf         a node with options, with a file
+#   --appendonly yes, /etc/my.conf         a node with options or a configuration file
 #   redis-server …, redis-sentinel …       a node, a sentinel
-#   slotward …, redis-cli …, sh            anything else that is in the image
-# Started as root, nodes and sentinels run as the user `redis`, to whom the working folder (/data)
-# is given; --user chooses another, and then nothing is changed.
+#   slotward …, redis-cli …, sh            any other program in the image
+# When started as root, changes the owner of the working directory (/data) to `redis` and runs nodes and sentinels as
+# that user. With --user, ownership is left unchanged.
 set -e
 
 # first arg is an option or a configuration file
@@ -23,7 +23,7 @@ slotward)
 *) serves=no ;;
 esac
 
-# is_told NAME ARGUMENT...: whether an option or a configuration file among the arguments has this setting.
+# is_told NAME ARGUMENT...: succeeds if an option or a configuration file in the arguments sets NAME.
 is_told() {
     option="--$1"
     line="^[[:space:]]*$(echo "$1" | sed 's/-/[-_]/g')"
@@ -38,24 +38,24 @@ is_told() {
     return 1
 }
 
-# Whether nobody listens on port 9121 (23A1). Containers of one pod, or of the machine's own network, share their ports.
+# Succeeds if port 9121 (hex 23A1) is free. Containers in one pod or on the host network share ports.
 is_9121_free() {
     ! cat /proc/net/tcp /proc/net/tcp6 2>/dev/null | grep -qE '^ *[0-9]+: [0-9A-F]+:23A1 [0-9A-F:]+ 0A '
 }
 
 if [ "$serves" = yes ]; then
-    # Only those ports of a container are reached that somebody publishes, and clients never come
-    # from its own loopback: protected mode is off unless it is asked for.
+    # Turn protected mode off by default: only published ports are exposed, and clients do not connect through the
+    # container's loopback interface.
     if [ -z "${SLOTWARD_PROTECTED_MODE+told}" ] && ! is_told protected-mode "$@"; then
         SLOTWARD_PROTECTED_MODE=no
         export SLOTWARD_PROTECTED_MODE
     fi
-    # Metrics and health are where an exporter would have them.
+    # Serve metrics and health checks on redis_exporter's port.
     if [ -z "${SLOTWARD_HTTP_PORT+told}" ] && ! is_told http-port "$@" && is_9121_free; then
         SLOTWARD_HTTP_PORT=9121
         export SLOTWARD_HTTP_PORT
     fi
-    # What a node keeps is for nobody else's eyes, unless the one who runs it said otherwise.
+    # Keep data files private, unless a custom umask is set.
     if [ "$(umask)" = 0022 ]; then
         umask 0077
     fi

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Whether the node or sentinel of this container answers: another name for `slotward health`.
+# Health check for the container's node or sentinel. An alias for `slotward health`.
 # Usage: docker-healthcheck.sh [PID]
 set -eu
 exec slotward health "$@"

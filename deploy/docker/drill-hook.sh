@@ -1,6 +1,6 @@
 #!/bin/sh
-# What `slotward drill --exec deploy/docker/drill-hook.sh` calls: ACTION HOST:PORT. Acts on the
-# service of docker-compose.yml that publishes this port.
+# Hook for `slotward drill --exec deploy/docker/drill-hook.sh`, called with ACTION HOST:PORT. Acts on the
+# docker-compose.yml service that publishes the port.
 set -eu
 cd "$(dirname "$0")/../.."
 action=$1
@@ -16,7 +16,7 @@ case "$port" in
     exit 1 ;;
 esac
 
-# docker network connect gives a container the names that others know it by only if told.
+# `docker network connect` restores the service's DNS name only with --alias.
 network() {
     container=$(docker compose ps -aq "$service")
     name=$(docker inspect -f '{{range $name, $_ := .NetworkSettings.Networks}}{{$name}}{{end}}' \

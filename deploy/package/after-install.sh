@@ -1,6 +1,5 @@
 #!/bin/sh
-# Runs after the files are in place. A .deb calls it with `configure [OLD VERSION]`, an .rpm with the number of versions
-# that are installed now.
+# Post-install script. dpkg passes `configure [OLD VERSION]`; rpm passes the number of installed versions.
 set -e
 
 case "$1" in
@@ -9,7 +8,7 @@ configure) upgrades=${2:+yes} ;;
 *) exit 0 ;;
 esac
 
-# Debian's administrators may forbid packages to touch services (policy-rc.d).
+# Respect Debian's policy-rc.d, which can forbid service actions.
 service() {
     if command -v deb-systemd-invoke >/dev/null; then deb-systemd-invoke "$@"; else systemctl "$@"; fi
 }
@@ -19,7 +18,7 @@ if ! getent passwd slotward >/dev/null; then
 fi
 
 if [ -z "$upgrades" ]; then
-    # Passwords may be written there.
+    # These files may contain passwords.
     chgrp slotward /etc/slotward /etc/slotward/slotward.conf /etc/slotward/sentinel.conf
     chmod 750 /etc/slotward
     chmod 640 /etc/slotward/slotward.conf /etc/slotward/sentinel.conf
@@ -27,8 +26,7 @@ fi
 
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
-    # Nothing is started that does not run. A master hands over before it ends; for that it needs its sentinel, which
-    # comes after it.
+    # Restart only running services. The node goes first, because a master needs its sentinel to hand over.
     if [ -n "$upgrades" ] && [ ! -e /etc/slotward/no-restart ]; then
         for unit in slotward.service slotward-sentinel.service; do
             service try-restart "$unit" || echo "$unit did not start again: see journalctl -u $unit" >&2

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Runs after the files are gone. A .deb calls it with `remove`, `purge` or `upgrade`, an .rpm with the number of versions
-# that are left. Data are never removed.
+# Post-removal script. dpkg passes `remove`, `purge` or `upgrade`; rpm passes the number of remaining versions. Data is
+# never deleted.
 set -e
 
 case "$1" in
@@ -14,6 +14,6 @@ fi
 
 for folder in /var/lib/slotward /var/lib/slotward-sentinel; do
     if [ -d "$folder" ] && ! rmdir "$folder" 2>/dev/null; then
-        echo "$folder is kept, with its data"
+        echo "keeping $folder, which contains data"
     fi
 done

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs before the files go. A .deb calls it with `remove` or `upgrade`, an .rpm with the number of versions that stay.
+# Pre-removal script. dpkg passes `remove` or `upgrade`; rpm passes the number of remaining versions.
 set -e
 
 case "$1" in

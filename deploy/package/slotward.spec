@@ -1,4 +1,4 @@
-# For scripts/package.sh, which puts the files below `stage`.
+# Used by scripts/package.sh, which stages the files in `stage`.
 %global debug_package %{nil}
 %global __os_install_post %{nil}
 %global _build_id_links none

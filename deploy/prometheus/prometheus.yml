@@ -1,4 +1,4 @@
-# For the profile `monitoring` of docker-compose.yml; docs/operate/monitoring.md has it for other places.
+# For the `monitoring` profile of docker-compose.yml. See docs/operate/monitoring.md for other deployments.
 global:
   scrape_interval: 15s
   evaluation_interval: 15s
@@ -10,7 +10,7 @@ scrape_configs:
     static_configs:
       - targets: ["sentinel1:9121", "sentinel2:9121", "sentinel3:9121"]
 
-  # The sentinels know the nodes, those that join later included. Each sentinel tells the same: one may be down.
+  # Discover nodes, including new ones, through the sentinels. All return the same list, so one may be down.
   - job_name: slotward-nodes
     http_sd_configs:
       - url: http://sentinel1:9121/discover-cluster-nodes

@@ -1,10 +1,10 @@
-# `promtool test rules deploy/prometheus/tests.yml`, or `make test-rules`. First a healthy cluster, in which nothing
-# fires; then a story for each alert. Each story asks for all alerts that fire, so that no other one does.
+# Run with `promtool test rules deploy/prometheus/tests.yml` or `make test-rules`. A healthy cluster comes first, then
+# one scenario per alert. The scenarios check the full set of firing alerts, to catch false positives.
 rule_files: [rules.yml]
 evaluation_interval: 15s
 
 tests:
-  - name: a healthy cluster of three masters, two of them seen here, with a replica each is silent
+  - name: a healthy cluster fires no alerts (two of its three shards are modelled)
     interval: 15s
     input_series:
       - {series: 'up{job="slotward-nodes",instance="node1"}', values: '1x1000'}
@@ -18,7 +18,7 @@ tests:
       - {series: 'slotward_shard_replicas{instance="sentinel1",shard="2"}', values: '1x1000'}
       - {series: 'slotward_shard_promotable_replicas{instance="sentinel1",shard="1"}', values: '1x1000'}
       - {series: 'slotward_shard_promotable_replicas{instance="sentinel1",shard="2"}', values: '1x1000'}
-      # A cache without replicas is as it is meant to be.
+      # A cache that intentionally has no replicas.
       - {series: 'slotward_shard_replicas{instance="sentinel1",shard="cache"}', values: '0x1000'}
       - {series: 'slotward_shard_promotable_replicas{instance="sentinel1",shard="cache"}', values: '0x1000'}
       - {series: 'slotward_sentinel_has_leader{instance="sentinel1"}', values: '1x1000'}
@@ -26,7 +26,7 @@ tests:
       - {series: 'slotward_shard_epoch{instance="sentinel1",shard="1"}', values: '7x200 8x800'}
       - {series: 'slotward_failover_lost_bytes_total{instance="sentinel1",shard="1"}', values: '0x1000'}
       - {series: 'redis_cluster_state{instance="node1"}', values: '1x1000'}
-      # One that was cut off for a moment.
+      # A brief loss of connectivity.
       - {series: 'redis_cluster_state{instance="node4"}', values: '1x300 0x10 1x690'}
       - {series: 'redis_master_link_up{job="slotward-nodes",instance="node4",master_host="node1",master_port="7000"}', values: '1x300 0x2 1x700'}
       - {series: 'slotward_replica_staleness_seconds{job="slotward-nodes",instance="node4"}', values: '0.2x1000'}
@@ -34,7 +34,7 @@ tests:
       - {series: 'redis_memory_used_bytes{job="slotward-nodes",instance="node1"}', values: '100x1000'}
       - {series: 'redis_memory_max_bytes{job="slotward-nodes",instance="node1"}', values: '100x1000'}
       - {series: 'redis_instance_info{job="slotward-nodes",instance="node1",maxmemory_policy="allkeys-lru"}', values: '1x1000'}
-      # One without a limit.
+      # A node without a memory limit.
       - {series: 'redis_memory_used_bytes{job="slotward-nodes",instance="node4"}', values: '100x1000'}
       - {series: 'redis_memory_max_bytes{job="slotward-nodes",instance="node4"}', values: '0x1000'}
       - {series: 'redis_instance_info{job="slotward-nodes",instance="node4",maxmemory_policy="noeviction"}', values: '1x1000'}
@@ -71,12 +71,12 @@ tests:
           - {labels: '{alertname="SlotwardNodeDown",instance="node1"}', value: 1}
           - {labels: '{alertname="SlotwardNodeDown",instance="node3"}', value: 1}
 
-  - name: a master is gone, and nobody takes over
+  - name: a master fails and no replica takes over
     interval: 15s
     input_series:
       - {series: 'slotward_shard_serving{instance="sentinel1",shard="1"}', values: '1x4 0x20'}
       - {series: 'slotward_shard_serving{instance="sentinel2",shard="1"}', values: '1x4 0x20'}
-      # One sentinel is cut off: the others know better.
+      # One sentinel is partitioned; the others have the current state.
       - {series: 'slotward_shard_serving{instance="sentinel1",shard="2"}', values: '0x24'}
       - {series: 'slotward_shard_serving{instance="sentinel2",shard="2"}', values: '1x24'}
     promql_expr_test:
@@ -95,7 +95,7 @@ tests:
         eval_time: 10m
         exp_samples: [{labels: '{alertname="SlotwardShardUnprotected",shard="1"}', value: 1}]
 
-  - name: two of three sentinels are gone
+  - name: two of three sentinels are down
     interval: 15s
     input_series:
       - {series: 'slotward_sentinel_has_leader{instance="sentinel1"}', values: '1x4 0x20'}
@@ -104,7 +104,7 @@ tests:
         eval_time: 3m
         exp_samples: [{labels: '{alertname="SlotwardNoLeader"}', value: 1}]
 
-  - name: slots are served by nobody
+  - name: some slots are not served
     interval: 15s
     input_series:
       - {series: 'redis_cluster_state{instance="node1"}', values: '1x4 0x20'}
@@ -114,11 +114,11 @@ tests:
         eval_time: 3m
         exp_samples: [{labels: '{alertname="SlotwardClusterDown"}', value: 1}]
 
-  - name: a failover loses writes, and is forgotten after a while
+  - name: a failover loses writes, and the alert later resolves
     interval: 15s
     input_series:
       - {series: 'slotward_failover_lost_bytes_total{instance="sentinel1",shard="1"}', values: '0x8 4096x200'}
-      # Restarted sentinels begin at 0.
+      # The counter resets when a sentinel restarts.
       - {series: 'slotward_failover_lost_bytes_total{instance="sentinel2",shard="1"}', values: '9000x100 0x108'}
     alert_rule_test:
       - eval_time: 5m
@@ -130,7 +130,7 @@ tests:
               description: docs/operate/monitoring.md#slotwardwriteslost
       - {eval_time: 30m, alertname: SlotwardWritesLost, exp_alerts: []}
 
-  - name: a master changes again and again
+  - name: the master changes repeatedly
     interval: 15s
     input_series:
       - {series: 'slotward_shard_epoch{instance="sentinel1",shard="1"}', values: '1x10 2x10 3x10 4x10 5x40'}
@@ -140,7 +140,7 @@ tests:
         eval_time: 15m
         exp_samples: [{labels: '{alertname="SlotwardFlapping",shard="1"}', value: 1}]
 
-  - name: a replica does not hear its master, and its data grow old
+  - name: a replica loses its master link and becomes stale
     interval: 15s
     input_series:
       - {series: 'redis_master_link_up{job="slotward-nodes",instance="node4",master_host="node1",master_port="7000"}', values: '1x4 0x40'}
@@ -160,7 +160,7 @@ tests:
         eval_time: 5m
         exp_samples: [{labels: '{alertname="SlotwardReplicaLags",instance="node4"}', value: 1}]
 
-  - name: memory is nearly used up where nothing is evicted
+  - name: memory is near the limit with noeviction
     interval: 15s
     input_series:
       - {series: 'redis_memory_used_bytes{job="slotward-nodes",instance="node1"}', values: '95x60'}
@@ -207,10 +207,10 @@ tests:
           - {labels: '{alertname="SlotwardDiskFails",instance="node1"}', value: 1}
           - {labels: '{alertname="SlotwardDiskFails",instance="node2"}', value: 1}
 
-  - name: nobody makes backups any more
+  - name: backups have stopped
     interval: 1h
     input_series:
-      # Every node is told; one was away at the last backup. The time is that of 1970.
+      # Every node records the backup time; one missed the last backup. Test time starts at the Unix epoch.
       - {series: 'slotward_backup_last_success_timestamp_seconds{instance="node1"}', values: '3600x60'}
       - {series: 'slotward_backup_last_success_timestamp_seconds{instance="node2"}', values: '60x60'}
     promql_expr_test:
@@ -219,7 +219,7 @@ tests:
         eval_time: 38h
         exp_samples: [{labels: '{alertname="SlotwardBackupOld"}', value: 1}]
 
-  - name: slots do not arrive
+  - name: a slot move is stuck
     interval: 15s
     input_series:
       - {series: 'slotward_slot_move_age_seconds{instance="node1"}', values: '0+15x300'}
@@ -229,7 +229,7 @@ tests:
         eval_time: 65m
         exp_samples: [{labels: '{alertname="SlotwardSlotMoveStuck"}', value: 1}]
 
-  - name: one command is slow, among others that are not
+  - name: one command is slow while the others are fast
     interval: 15s
     input_series:
       - {series: 'redis_commands_latencies_usec_bucket{instance="node1",cmd="get",le="264"}', values: '0+80x60'}
@@ -243,7 +243,7 @@ tests:
         eval_time: 12m
         exp_samples: [{labels: '{alertname="SlotwardSlow",instance="node1"}', value: 1}]
 
-  - name: a certificate ends in ten days
+  - name: a certificate expires in ten days
     interval: 15s
     input_series:
       - {series: 'slotward_tls_certificate_end_timestamp_seconds{instance="node1"}', values: '864000x30'}

@@ -1,4 +1,4 @@
-//! What `cjson` reads and writes: see [`slotward_fuzz::check_library`].
+//! Fuzzes `cjson` encoding and decoding: see [`slotward_fuzz::check_library`].
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| slotward_fuzz::check_library("cjson", bytes));

@@ -1,4 +1,4 @@
-//! Commands with any arguments: no panic, and a replica that follows holds the same data.
+//! Commands with arbitrary arguments must not panic, and the replica must end up with the same data.
 #![no_main]
 
 use std::cell::RefCell;
@@ -9,7 +9,7 @@ use slotward_commands::testing::{Node, Words};
 
 static WORDS: LazyLock<Words> = LazyLock::new(|| Words::of(|_| true));
 
-/// More than that is slow and finds nothing else.
+/// A higher limit is slower and finds no more bugs.
 const COMMANDS_MAX: usize = 64;
 
 thread_local! {
@@ -27,7 +27,7 @@ fn run([node, replica]: &mut [Node; 2], bytes: &[u8]) {
         if left.as_slice().is_empty() {
             break;
         }
-        // Every choice takes a byte, or two where one would not reach all there is to choose from.
+        // Each choice consumes one byte, or two if one cannot cover all options.
         let command = WORDS.command(&mut |end| {
             let mut choice = u64::from(*left.next().unwrap_or(&0));
             if end > 256 {

@@ -1,5 +1,4 @@
-//! Configuration files, as `redis.conf` and as YAML: settings or an error, no panic; and what `CONFIG REWRITE`
-//! makes of a file sets the same.
+//! Parsing `redis.conf` and YAML files must not panic, and `CONFIG REWRITE` must preserve the settings.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -25,7 +24,7 @@ fuzz_target!(|bytes: &[u8]| {
     let (text, included) = text.split_once('\0').unwrap_or((&text, ""));
     let _yaml = read("a.yaml", text, included);
     if let Ok(config) = read("a.conf", text, included) {
-        // Includes stay where they are, and may come after what is in force.
+        // Includes keep their position, so they may override rewritten settings.
         if included.is_empty() {
             let again = rewrite(text, &config);
             let reread = read("a.conf", &again, included).expect("it was just written");

@@ -1,12 +1,12 @@
-//! JSON documents, paths and payloads: what is read can be written and read again, and a change at the places that a
-//! path finds leaves a sound document.
+//! Fuzzes JSON documents, paths and payloads. Parsed values must round-trip, and editing a path's matches must leave a
+//! valid document.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
 use slotward_json::{Changes, Document, Path, merge_at, parse};
 use slotward_types::{InvalidParts, ReadParts};
 
-/// The parts of a payload: a number is one byte, a string has its length before it.
+/// Payload fields: numbers are one byte and strings are length-prefixed.
 struct Parts<'a>(&'a [u8]);
 
 impl Parts<'_> {
@@ -52,7 +52,7 @@ fuzz_target!(|bytes: &[u8]| {
         }
         return;
     }
-    // A path, a line break, a document.
+    // The input is a path and a document, separated by a newline.
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     let Some((path, text)) = text.split_once('\n') else { return };
     let (path, document) = (Path::parse(path), Document::parse(text));

@@ -1,4 +1,4 @@
-//! What string functions search with patterns: see [`slotward_fuzz::check_library`].
+//! Fuzzes Lua pattern matching: see [`slotward_fuzz::check_library`].
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| slotward_fuzz::check_library("patterns", bytes));

@@ -1,5 +1,4 @@
-//! What a client sends: found alike whether it arrives at once or in pieces, and never more reserved
-//! than has come.
+//! Client input must decode identically whole and in chunks, without reserving more memory than was received.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -9,7 +8,7 @@ type Found = (Vec<Vec<Vec<u8>>>, Option<ProtocolError>);
 
 const LIMITS: Limits = Limits { bulk_bytes_max: 4096, args_max: 64, inline_bytes_max: 1024 };
 
-/// The commands in `bytes`, of which `step` more arrive at a time, and the error that ends them.
+/// Decodes `bytes` in chunks of `step`. Returns the commands and the final error, if any.
 fn commands(bytes: &[u8], step: usize) -> Found {
     let (mut found, mut buffer, mut spans) = (Vec::new(), Vec::new(), Vec::<Span>::new());
     let (mut decoder, mut start) = (CommandDecoder::default(), 0);
@@ -39,7 +38,7 @@ fuzz_target!(|bytes: &[u8]| {
     let whole = commands(bytes, bytes.len().max(1));
     let pieces = commands(bytes, usize::from(*step) % 16 + 1);
     assert_eq!(whole.0, pieces.0);
-    // In pieces an error may show later, never another command.
+    // Chunking may delay an error, but must not change the commands.
     assert!(pieces.1.is_none() || whole.1.is_some());
     let _ = decode_value(bytes);
 });

@@ -1,4 +1,4 @@
-//! Payloads of `RESTORE`: what is taken can be dumped, and is the same value when taken again.
+//! Any payload that `RESTORE` accepts must round-trip through `DUMP`.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -11,7 +11,7 @@ fn read(payload: &[u8]) -> Result<Value, RdbError> {
     restore(payload, &EncodingLimits::default(), read_limits)
 }
 
-/// The body with the version and the checksum that make it a payload: these no fuzzer would find.
+/// Appends the version and checksum, which the fuzzer could not guess.
 fn sealed(version: u16, body: &[u8]) -> Vec<u8> {
     let mut payload = [body, &version.to_le_bytes()].concat();
     payload.extend_from_slice(&crc64(0, &payload).to_le_bytes());

@@ -1,5 +1,5 @@
-//! Random scripts with any arguments, and commands that answer them anything: a valid reply or an
-//! error, and one that is said to keep to its keys touches no others.
+//! Runs random scripts with arbitrary arguments and command replies. Each must return a valid reply or an error. A
+//! script classified as using only its declared keys must not access others.
 #![no_main]
 
 use std::cell::RefCell;
@@ -9,7 +9,7 @@ use libfuzzer_sys::fuzz_target;
 use slotward_resp::{Args, OwnedArgs, Protocol, Reply, decode_value};
 use slotward_script::{Called, Ending, Host, KeyPlaces, Machine, Script, Spread, Step, Tick};
 
-/// What scripts are made of, with what could hide an undeclared key among it.
+/// Script fragments, including constructs that could hide an undeclared key.
 const PARTS: &str = r#"
 redis.call('get', KEYS[1]) ¦ redis.call('get', a) ¦ redis.pcall('set', KEYS[2], b) ¦
 redis.call('get', k) ¦ redis.call('get', KEYS[i]) ¦ redis.call('echo', ARGV[1]) ¦
@@ -41,7 +41,7 @@ fn keys_of(command: &[u8]) -> Option<KeyPlaces> {
 
 struct World {
     reply: Reply,
-    /// What commands reply, if it is RESP.
+    /// The reply to every command, if it is valid RESP.
     answer: Vec<u8>,
     keeps_to_keys: bool,
     code: String,
@@ -88,7 +88,7 @@ thread_local! {
     static MACHINE: RefCell<Machine> = RefCell::new(Machine::new(32 << 20, 1).expect("memory"));
 }
 
-/// Compiles the code, with as many more ends as it lacks.
+/// Compiles the code, appending any missing `end` keywords.
 fn compile(machine: &mut Machine, code: &mut String) -> Option<Arc<Script>> {
     for _ in 0..8 {
         let script = Arc::new(Script::new(code.as_bytes(), &keys_of).ok()?);

@@ -1,5 +1,5 @@
-//! Whatever somebody sends to the TLS port, before and after hands are shaken: an end or more to read, no
-//! panic, and no more kept than a message may have.
+//! Arbitrary bytes on the TLS port, before and after the handshake. The session must close or wait for more input,
+//! without panicking or buffering more than the maximum message size.
 #![no_main]
 
 use std::collections::VecDeque;
@@ -37,7 +37,7 @@ static RULES: LazyLock<Arc<Rules>> = LazyLock::new(|| {
     rules.expect("TLS is wanted")
 });
 
-/// Gives one end what has come for it. False when it has ended.
+/// Feeds received bytes to one endpoint. Returns false if it has closed.
 fn turn(session: &mut Session, incoming: &mut VecDeque<u8>, outgoing: &mut VecDeque<u8>) -> bool {
     let mut send = |bytes: &[u8]| -> io::Result<usize> {
         outgoing.extend(bytes);
@@ -66,7 +66,7 @@ fuzz_target!(|bytes: &[u8]| {
     let Some((how, bytes)) = bytes.split_first() else { return };
     let mut server = Session::server(RULES.server.clone()).expect("a session");
     let (mut up, mut down) = (VecDeque::new(), VecDeque::new());
-    // Some begin as a client should, for so many turns.
+    // Some inputs start with a number of valid handshake rounds.
     if how % 2 == 1 {
         let mut client = Session::client(RULES.client.clone(), "node").expect("a session");
         for _ in 0..how / 2 % 8 {
@@ -78,7 +78,7 @@ fuzz_target!(|bytes: &[u8]| {
         if !turn(&mut server, &mut up, &mut down) {
             break;
         }
-        // Refused or taken, but never a panic.
+        // The input may be accepted or rejected, but must not cause a panic.
         let _ = server.write(b"+PONG\r\n", |bytes| Ok(bytes.len()));
     }
     assert!(down.len() < 64 << 10, "it says little to who says nothing");

@@ -1,4 +1,4 @@
-//! Rules for users: no panic, and what a user is described as makes the same user again.
+//! ACL rules must not cause a panic, and a user's description must parse back to the same user.
 #![no_main]
 
 use std::sync::LazyLock;
@@ -16,7 +16,7 @@ fuzz_target!(|bytes: &[u8]| {
     let mut lines = bytes.split(|byte| *byte == b'\n');
     let mut user = new();
     for rule in lines.next().unwrap_or_default().split(|byte| *byte == b'\t') {
-        // A rule that is refused leaves the user as it was; the next may be better.
+        // A rejected rule leaves the user unchanged, so continue with the next.
         let _refused = user.apply(&REGISTRY, defaults, rule);
     }
     let line = user.line(b"name");
@@ -32,7 +32,7 @@ fuzz_target!(|bytes: &[u8]| {
             assert!(allowed || !user.is_unlimited());
         }
     }
-    // Any text at all.
+    // Arbitrary text.
     let _wrong = Users::parse(&REGISTRY, defaults, new(), bytes, "");
     Users::of_another_version(&REGISTRY, new(), bytes);
 });

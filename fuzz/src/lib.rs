@@ -1,5 +1,5 @@
-//! What scripts hand to `cjson`, `cmsgpack`, `struct` and as patterns: a result or an error, and what
-//! was read can be written and read again. Now and then Lua has no memory left, at any moment.
+//! Fuzzes `cjson`, `cmsgpack`, `struct` and Lua patterns. Every input must produce a result or an error, and decoded
+//! values must round-trip. Some runs hit Lua's memory limit at an arbitrary point.
 
 use mlua::{Function, Lua, StdLib, Table};
 
@@ -66,7 +66,7 @@ thread_local! {
         for (name, table) in slotward_script::library_tables(&lua).expect("libraries") {
             lua.globals().set(name, table).expect("globals can be set");
         }
-        // As the server does with scripts that take too long.
+        // Interrupt long-running scripts, as the server does.
         let often = mlua::HookTriggers::new().every_nth_instruction(1_000_000);
         lua.set_hook(often, |_, _| Err(mlua::Error::runtime("too long"))).expect("it is set");
         let checks = lua.load(CHECKS).eval().expect("the checks compile");
@@ -74,14 +74,13 @@ thread_local! {
     };
 }
 
-/// Hands the input to a library, in the way that `check` names. The first two bytes say how, and how much
-/// memory there is.
+/// Passes the input to the library that `check` selects. The first two bytes choose the mode and the memory limit.
 pub fn check_library(check: &str, bytes: &[u8]) {
     let [choice, room, text @ ..] = bytes else { return };
     LUA.with(|(lua, checks)| {
         let check: Function = checks.get(check).expect("it is among the checks");
         let text = lua.create_string(text).expect("short");
-        // Mostly enough, and otherwise so little that it ends somewhere in the middle.
+        // The limit is usually ample, but sometimes low enough to fail partway through.
         let room = if *room < 200 { 64 << 20 } else { usize::from(*room - 200) * 256 };
         lua.set_memory_limit(lua.used_memory() + room).expect("this Lua has limits");
         let result = check.call::<()>((text, *choice));

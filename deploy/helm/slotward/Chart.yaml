@@ -1,6 +1,6 @@
 apiVersion: v2
 name: slotward
-description: An in-memory datastore for clients of Redis, as a cluster or as a master with replicas, watched by sentinels
+description: A Redis-compatible in-memory datastore, as a cluster or a master with replicas, monitored by sentinels
 type: application
 version: 0.2.0
 appVersion: 0.2.0

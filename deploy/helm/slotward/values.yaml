@@ -1,45 +1,45 @@
-# docs/deploy/kubernetes.md leads through these. values.schema.json refuses what makes no sense.
+# See docs/deploy/kubernetes.md for a guide. values.schema.json validates these values.
 
-# cluster: shards share the keys; clients speak the cluster protocol.
-# group:   one master and its replicas; clients ask the sentinels who is master (mymaster).
+# cluster: keys are sharded; clients use the cluster protocol.
+# group:   one master and its replicas; clients discover the master (mymaster) through the sentinels.
 mode: cluster
-# Shards, in mode cluster.
+# Number of shards in cluster mode.
 masters: 3
-# Replicas of each master. Without any, a restart of a master is an outage of its keys.
+# Number of replicas per master. With 0, a master's keys are unavailable while it restarts.
 replicas: 1
 
 auth:
-  # Off: whoever reaches the pods may do everything.
+  # If false, any client that can reach the pods has full access.
   enabled: true
-  # The Secret with the password of the user `default`. You make it:
+  # An existing Secret with the password of the `default` user. To create one:
   #   kubectl create secret generic slotward --from-literal=password="$(openssl rand -hex 24)"
   secretName: ""
   passwordKey: password
 
 tls:
-  # A Secret with tls.crt, tls.key and ca.crt, as cert-manager makes it. With it, all connections are encrypted. Nodes
-  # take a renewed certificate by themselves.
+  # A Secret with tls.crt, tls.key and ca.crt, as created by cert-manager. If set, all connections use TLS. Nodes reload
+  # renewed certificates automatically.
   secretName: ""
-  # Whether a certificate that a client shows is looked at: no, optional. Nobody has to show one: Kubernetes's probes cannot.
+  # Client certificate verification: no or optional. It cannot be required, because probes have no certificate.
   authClients: "no"
 
-# Settings of the nodes (docs/reference/configuration.md). A change restarts the nodes one by one; for a change without a restart use
-# `slotward cluster config`.
+# Node settings (docs/reference/configuration.md). A change triggers a rolling restart. To change a setting without a
+# restart, use `slotward cluster config`.
 settings:
   appendonly: "yes"
 #  maxmemory-policy: allkeys-lru
 
-# maxmemory in percent of the memory limit below, unless `settings` has a maxmemory. The rest is for buffers, replicas that
-# come, and fragments.
+# maxmemory as a percentage of the memory limit below, unless `settings` sets maxmemory. The rest is headroom for
+# buffers, full syncs and fragmentation.
 maxmemoryPercent: 70
 resources:
   requests: {cpu: 100m, memory: 1Gi}
   limits: {memory: 1Gi}
 
 storage:
-  # Volumes may grow (docs/deploy/kubernetes.md); they stay when the release is deleted.
+  # Volumes can be expanded (docs/deploy/kubernetes.md) and are retained when the release is deleted.
   size: 8Gi
-  # Empty: the cluster's default.
+  # If empty, the default StorageClass is used.
   className: ""
 
 sentinels:
@@ -51,13 +51,13 @@ sentinels:
   storage: {size: 1Gi, className: ""}
 
 # Every pod serves metrics and health over HTTP on this port (setting http-port):
-#   /metrics        for Prometheus, with the names of redis_exporter
-#   /health         the process answers; the liveness probe
-#   /health/ready   its data are there and it is part of its shard; the readiness probe, for which updates wait
+#   /metrics        Prometheus metrics, named as in redis_exporter
+#   /health         liveness probe: the process responds
+#   /health/ready   readiness probe: the node has its data and is part of its shard; rolling updates wait for it
 httpPort: 9121
 
-# A service RELEASE-master that leads to the master, for clients that know neither clusters nor sentinels. HAProxy asks the
-# nodes which of them it is. Only in mode group.
+# A RELEASE-master Service that routes to the current master, for clients without Cluster or Sentinel support. HAProxy
+# finds the master through health checks. Group mode only.
 masterService:
   enabled: false
   replicas: 2
@@ -67,32 +67,32 @@ masterService:
     limits: {memory: 256Mi}
 
 metrics:
-  # Both need Prometheus's operator.
+  # Both require the Prometheus Operator.
   podMonitor: {enabled: false, interval: 15s, labels: {}}
   rules: {enabled: false, labels: {}}
 
 backup:
-  # Empty: no backups. s3://BUCKET/PREFIX, or /backups with a claim below.
+  # s3://BUCKET/PREFIX, or /backups with claimName below. If empty, backups are disabled.
   store: ""
   schedule: "0 3 * * *"
-  # Keep every second until the next backup begins, for `restore.toTime`.
+  # Back up writes continuously until the next backup starts, for point-in-time recovery (`restore.toTime`).
   follow: false
-  # A Secret whose keys are variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL, AWS_REGION.
+  # A Secret with environment variables: AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_ENDPOINT_URL, AWS_REGION.
   secretName: ""
   # A PersistentVolumeClaim that is mounted at /backups.
   claimName: ""
 
 restore:
-  # Fills the empty release once from this store.
+  # Restores from this store once, into an empty release.
   store: ""
-  # As of this second, if the backup followed: 2026-11-21T10:00:00Z
+  # Point in time to restore, such as 2026-11-21T10:00:00Z. Requires a backup made with `follow`.
   toTime: ""
   secretName: ""
   claimName: ""
 
 image:
   repository: slotward
-  # Empty: the chart's appVersion.
+  # Defaults to the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
@@ -101,12 +101,12 @@ nameOverride: ""
 fullnameOverride: ""
 clusterDomain: cluster.local
 
-# How long a pod may take to end: a master hands over, and the last snapshot is written.
+# Shutdown timeout. It must cover the master's handover and the final snapshot.
 terminationGracePeriodSeconds: 300
 podAnnotations: {}
 podLabels: {}
 nodeSelector: {}
 tolerations: []
-# Empty: nodes, and sentinels, prefer different machines and zones.
+# If empty, soft anti-affinity spreads the nodes, and the sentinels, across hosts and zones.
 affinity: {}
 priorityClassName: ""

@@ -1,10 +1,10 @@
-# For those who come from Bitnami's chart `redis`, with the same name of the release: clients find the service
-# RELEASE-redis (ports 6379 and 26379) and the Secret's key redis-password as before. docs/deploy/kubernetes.md says more.
+# Values for migrating from Bitnami's `redis` chart. With the same release name, clients keep using the RELEASE-redis
+# Service (ports 6379 and 26379) and the Secret key redis-password. See docs/deploy/kubernetes.md.
 #
 #   helm install RELEASE deploy/helm/slotward -f deploy/helm/slotward/examples/from-bitnami.yaml \
 #     --set auth.secretName=…
 #
-# The Secret RELEASE-redis goes with Bitnami's release, unless you made it yourself: copy it first.
+# Copy the RELEASE-redis Secret first: uninstalling Bitnami's release deletes it, unless you created it yourself.
 mode: group
 replicas: 3
 nameOverride: redis

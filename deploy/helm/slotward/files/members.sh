@@ -1,9 +1,9 @@
 #!/bin/sh
-# Makes the members of the cluster those that the chart's values name: MASTERS, each with REPLICAS.
-#   members.sh grow      when the pods are there: forms the cluster, or takes in the pods that are new
-#   members.sh shrink    before pods go: takes them out, and their slots go to the others
-# Does only what is missing: whatever interrupts it, run it again.
-# shellcheck disable=SC2086,SC2153  # TLS holds several words, or none; the chart sets NODE
+# Reconciles cluster membership with the chart's values: MASTERS shards with REPLICAS replicas each.
+#   members.sh grow      after pods start: forms the cluster or adds the new pods
+#   members.sh shrink    before pods are deleted: moves their slots away and removes them from the cluster
+# Idempotent: if interrupted, run it again.
+# shellcheck disable=SC2086,SC2153  # TLS holds zero or more arguments; the chart sets NODE
 set -eu
 
 total=$((MASTERS * (1 + REPLICAS)))
@@ -17,14 +17,14 @@ change() {
     slotward cluster "$@" --cluster "$entries" $TLS
 }
 
-# What the first node that is in the cluster says of it.
+# Prints the reply to a CLUSTER subcommand from the first node that is in the cluster.
 ask() {
     for number in $(numbers); do
         answer=$(timeout 5 redis-cli $TLS -h "$(host "$number")" -p 6379 cluster "$1" 2>/dev/null) || continue
         case "$answer" in *cluster_slots_assigned:0* | '') ;; *) echo "$answer" && return ;; esac
     done
 }
-# Its nodes: address, role, and whether it has slots.
+# Lists each node's address, its role and whether it owns slots.
 members() { ask nodes | awk '{ sub(/[@,].*/, "", $2); print $2, ($3 ~ /master/ ? "master" : "replica"), (NF > 8) }'; }
 masters() { members | grep -c ' master 1$' || true; }
 is_member() { members | grep -q "^$1 "; }
@@ -39,7 +39,7 @@ grow() {
         if is_member "$node"; then continue; fi
         if [ "$(masters)" -lt "$MASTERS" ]; then change add --master "$node"; else change add "$node"; fi
     done
-    # Those that went may have been masters only, or replicas only.
+    # Scaling down may have removed only masters or only replicas, so adjust the roles.
     while [ "$(masters)" -gt "$MASTERS" ]; do
         node=$(members | sed -n 's/ master 1$//p' | sort -V | tail -n 1)
         change remove "$node"
@@ -53,9 +53,9 @@ grow() {
 }
 
 shrink() {
-    # If no name were found at all, pods would seem to be gone that still have slots.
+    # Without working DNS, pods that still own slots would appear to be gone.
     if ! getent hosts "kubernetes.default.svc.${DOMAIN#*.svc.}" >/dev/null; then
-        echo "Names cannot be resolved: nobody knows which pods are there." >&2
+        echo "DNS lookup failed: cannot determine which pods exist." >&2
         exit 1
     fi
     last=$total

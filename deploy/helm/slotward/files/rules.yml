@@ -1,7 +1,7 @@
-# Alerts for Slotward. docs/operate/monitoring.md says of each what it means and what to do.
+# Alerting rules for Slotward. docs/operate/monitoring.md has a runbook for each alert.
 #
-# Several clusters under one Prometheus: give each a label `cluster`. Without it, all count as one.
-# `make test-rules` runs tests.yml: a healthy cluster is silent, and each alert has a story.
+# To monitor several clusters with one Prometheus, give each a `cluster` label. Otherwise they are treated as one.
+# `make test-rules` runs tests.yml, which covers a healthy cluster and each alert.
 groups:
   - name: slotward
     rules:
@@ -10,7 +10,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not answer."
+          summary: "{{ $labels.instance }} is unreachable."
           description: "docs/operate/monitoring.md#slotwardnodedown"
 
       - alert: SlotwardShardDown
@@ -18,18 +18,18 @@ groups:
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "No master serves the shard {{ $labels.shard }}."
+          summary: "Shard {{ $labels.shard }} has no serving master."
           description: "docs/operate/monitoring.md#slotwardsharddown"
 
       - alert: SlotwardShardUnprotected
-        # A shard that is meant to have no replicas has none to lose.
+        # Ignore shards that are configured without replicas.
         expr: >-
           max by (cluster, shard) (slotward_shard_promotable_replicas) == 0
           and max by (cluster, shard) (slotward_shard_replicas) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "The shard {{ $labels.shard }} has no replica that could take over."
+          summary: "Shard {{ $labels.shard }} has no promotable replica."
           description: "docs/operate/monitoring.md#slotwardshardunprotected"
 
       - alert: SlotwardNoLeader
@@ -37,7 +37,7 @@ groups:
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "The sentinels have no leader: nobody would replace a lost master."
+          summary: "The sentinels have no leader: failover is unavailable."
           description: "docs/operate/monitoring.md#slotwardnoleader"
 
       - alert: SlotwardClusterDown
@@ -45,7 +45,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "The cluster refuses commands: some slots are served by nobody."
+          summary: "The cluster is rejecting commands: some slots are not served."
           description: "docs/operate/monitoring.md#slotwardclusterdown"
 
       - alert: SlotwardWritesLost
@@ -59,7 +59,7 @@ groups:
         expr: max by (cluster, shard) (changes(slotward_shard_epoch[30m])) > 3
         labels: {severity: warning}
         annotations:
-          summary: "The master of {{ $labels.shard }} has changed {{ $value }} times in half an hour."
+          summary: "The master of {{ $labels.shard }} has changed {{ $value }} times in 30 minutes."
           description: "docs/operate/monitoring.md#slotwardflapping"
 
       - alert: SlotwardReplicaLinkDown
@@ -67,18 +67,18 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The replica {{ $labels.instance }} does not hear its master."
+          summary: "Replica {{ $labels.instance }} is disconnected from its master."
           description: "docs/operate/monitoring.md#slotwardreplicalinkdown"
 
       - alert: SlotwardReplicaLags
-        # One whose link is down has an alert of its own.
+        # SlotwardReplicaLinkDown covers disconnected replicas.
         expr: >-
           slotward_replica_staleness_seconds > 10
           and on (cluster, job, instance) redis_master_link_up == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The data of the replica {{ $labels.instance }} are {{ $value | humanizeDuration }} old."
+          summary: "Replica {{ $labels.instance }} is {{ $value | humanizeDuration }} behind its master."
           description: "docs/operate/monitoring.md#slotwardreplicalags"
 
       - alert: SlotwardMemoryNearLimit
@@ -98,14 +98,14 @@ groups:
           (increase(redis_errors_total{err=~"OOM|MISCONF|NOREPLICAS|CLUSTERDOWN"}[5m])) > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} refuses commands with {{ $labels.err }}."
+          summary: "{{ $labels.instance }} is rejecting commands with {{ $labels.err }}."
           description: "docs/operate/monitoring.md#slotwardwritesrefused"
 
       - alert: SlotwardConnectionsRefused
         expr: increase(redis_rejected_connections_total[5m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} refuses connections."
+          summary: "{{ $labels.instance }} is rejecting connections."
           description: "docs/operate/monitoring.md#slotwardconnectionsrefused"
 
       - alert: SlotwardClientsNearLimit
@@ -113,7 +113,7 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of the clients that it accepts."
+          summary: "{{ $labels.instance }} is at {{ $value | humanizePercentage }} of maxclients."
           description: "docs/operate/monitoring.md#slotwardclientsnearlimit"
 
       - alert: SlotwardDiskFails
@@ -147,7 +147,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "One command in a hundred takes longer than 10 ms on {{ $labels.instance }}."
+          summary: "p99 command latency exceeds 10 ms on {{ $labels.instance }}."
           description: "docs/operate/monitoring.md#slotwardslow"
 
       - alert: SlotwardCertificateEnds
@@ -155,5 +155,5 @@ groups:
           min by (cluster, instance) (slotward_tls_certificate_end_timestamp_seconds) - time() < 1209600
         labels: {severity: warning}
         annotations:
-          summary: "The certificate of {{ $labels.instance }} ends in {{ $value | humanizeDuration }}."
+          summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}."
           description: "docs/operate/monitoring.md#slotwardcertificateends"

@@ -1,4 +1,4 @@
-{{/* The beginning of all names. */}}
+{{/* Prefix of all resource names. */}}
 {{- define "slotward.fullname" -}}
 {{- if .Values.fullnameOverride }}{{ .Values.fullnameOverride | trunc 40 | trimSuffix "-" }}
 {{- else if contains (default .Chart.Name .Values.nameOverride) .Release.Name }}{{ .Release.Name | trunc 40 | trimSuffix "-" }}
@@ -6,7 +6,7 @@
 {{- end }}
 {{- end }}
 
-{{/* What a selector names: it never changes. */}}
+{{/* Selector labels. These must never change. */}}
 {{- define "slotward.selector" -}}
 app.kubernetes.io/name: {{ default .Chart.Name .Values.nameOverride }}
 app.kubernetes.io/instance: {{ .Release.Name }}
@@ -23,7 +23,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
 {{- end }}
 
-{{/* The domain below which every pod has a name that stays when its address changes. */}}
+{{/* The headless Service's domain, which gives each pod a stable DNS name. */}}
 {{- define "slotward.domain" -}}
 {{ include "slotward.fullname" . }}-headless.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
@@ -32,7 +32,7 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- if eq .Values.mode "cluster" }}{{ mul .Values.masters (add 1 .Values.replicas) }}{{ else }}{{ add 1 .Values.replicas }}{{ end }}
 {{- end }}
 
-{{/* The first three sentinels name all others. Were all named, another number of them would restart everything. */}}
+{{/* The first three sentinels are the seeds. Listing all would restart every pod whenever their count changes. */}}
 {{- define "slotward.sentinels" -}}
 {{- $names := list }}
 {{- range $i := until (min 3 (int .Values.sentinels.count) | int) }}
@@ -41,26 +41,26 @@ helm.sh/chart: {{ .Chart.Name }}-{{ .Chart.Version }}
 {{- join " " $names }}
 {{- end }}
 
-{{/* A quantity of Kubernetes in bytes. */}}
+{{/* Converts a Kubernetes quantity to bytes. */}}
 {{- define "slotward.bytes" -}}
 {{- $units := dict "" 1 "k" 1000 "M" 1000000 "G" 1000000000 "T" 1000000000000 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
 {{- $text := toString . }}
 {{- $number := regexFind "^[0-9]+([.][0-9]+)?" $text }}
 {{- $unit := trimPrefix $number $text }}
 {{- if or (not $number) (not (hasKey $units $unit)) }}
-{{- fail (printf "resources.limits.memory: '%s' is no amount of memory such as 4Gi" $text) }}
+{{- fail (printf "resources.limits.memory: '%s' is no amount of memory; use a quantity such as 4Gi" $text) }}
 {{- end }}
 {{- mulf (float64 $number) (get $units $unit) | floor | int64 }}
 {{- end }}
 
-{{/* Lines of a configuration file. */}}
+{{/* Renders settings as configuration file lines. */}}
 {{- define "slotward.settings" -}}
 {{- range $name, $value := . }}
 {{ $name }} {{ if kindIs "bool" $value }}{{ ternary "yes" "no" $value }}{{ else if eq (toString $value) "" }}""{{ else if kindIs "float64" $value }}{{ int64 $value }}{{ else }}{{ $value }}{{ end }}
 {{- end }}
 {{- end }}
 
-{{/* TLS, the same for nodes and sentinels; `port` is taken by it. */}}
+{{/* Port and TLS settings of nodes and sentinels. With TLS, `port` becomes the TLS port. */}}
 {{- define "slotward.ports" -}}
 {{- if .root.Values.tls.secretName }}
 port 0
@@ -78,7 +78,7 @@ port {{ .port }}
 http-port {{ .root.Values.httpPort }}
 {{- end }}
 
-{{/* Passwords come from files: the environment of a process is easy to see. */}}
+{{/* Passwords are read from files, because environment variables leak easily. */}}
 {{- define "slotward.secretEnv" -}}
 {{- if .Values.auth.enabled }}
 - {name: SLOTWARD_REQUIREPASS_FILE, value: /run/auth/password}
@@ -86,7 +86,7 @@ http-port {{ .root.Values.httpPort }}
 {{- end }}
 {{- end }}
 
-{{/* Whole folders: what is mounted by subPath never changes. */}}
+{{/* Mount whole directories: subPath mounts do not receive Secret updates. */}}
 {{- define "slotward.secretMounts" -}}
 {{- if .Values.auth.enabled }}
 - {name: auth, mountPath: /run/auth, readOnly: true}
@@ -109,7 +109,7 @@ http-port {{ .root.Values.httpPort }}
 {{- end }}
 {{- end }}
 
-{{/* How `slotward cluster` and `redis-cli` log in. */}}
+{{/* Credentials for `slotward cluster` and `redis-cli`. */}}
 {{- define "slotward.toolEnv" -}}
 {{- if .Values.auth.enabled }}
 - name: REDISCLI_AUTH
@@ -136,7 +136,7 @@ readOnlyRootFilesystem: true
 capabilities: {drop: [ALL]}
 {{- end }}
 
-{{/* What all pods have in common. */}}
+{{/* Fields common to all pod specs. */}}
 {{- define "slotward.pod" -}}
 # Variables of services would look like settings.
 enableServiceLinks: false
@@ -160,7 +160,7 @@ priorityClassName: {{ . }}
 {{- end }}
 {{- end }}
 
-{{/* Different machines and zones, for pods of one component. */}}
+{{/* Spreads the pods of one component across hosts and zones. */}}
 {{- define "slotward.affinity" -}}
 {{- if .root.Values.affinity }}
 {{- toYaml .root.Values.affinity }}
@@ -179,7 +179,7 @@ podAntiAffinity:
 {{- end }}
 {{- end }}
 
-{{/* Where clients have to speak TLS, the port for health and metrics speaks it, too. */}}
+{{/* With TLS enabled, the health and metrics port uses HTTPS. */}}
 {{- define "slotward.httpScheme" -}}
 {{ ternary "HTTPS" "HTTP" (ne .Values.tls.secretName "") }}
 {{- end }}
@@ -200,19 +200,19 @@ readinessProbe:
   timeoutSeconds: 5
 {{- end }}
 
-{{/* What the schema cannot say. */}}
+{{/* Validation that the schema cannot express. */}}
 {{- define "slotward.check" -}}
 {{- if and .Values.auth.enabled (not .Values.auth.secretName) }}
-{{- fail "\n\nauth.secretName is missing: the Secret with the password. Make one,\n  kubectl create secret generic slotward --from-literal=password=\"$(openssl rand -hex 24)\"\nand set auth.secretName=slotward. For a try without a password: auth.enabled=false." }}
+{{- fail "\n\nauth.secretName is missing: it names the Secret that holds the password. Create one with\n  kubectl create secret generic slotward --from-literal=password=\"$(openssl rand -hex 24)\"\nand set auth.secretName=slotward. To test without a password, set auth.enabled=false." }}
 {{- end }}
 {{- if and (hasPrefix "/" .Values.backup.store) (not .Values.backup.claimName) }}
-{{- fail "\n\nbackup.store is a folder: backup.claimName has to name the PersistentVolumeClaim that is mounted at /backups." }}
+{{- fail "\n\nbackup.store is a directory: backup.claimName has to name the PersistentVolumeClaim that is mounted at /backups." }}
 {{- end }}
 {{- if and (hasPrefix "/" .Values.restore.store) (not .Values.restore.claimName) }}
-{{- fail "\n\nrestore.store is a folder: restore.claimName has to name the PersistentVolumeClaim that is mounted at /backups." }}
+{{- fail "\n\nrestore.store is a directory: restore.claimName has to name the PersistentVolumeClaim that is mounted at /backups." }}
 {{- end }}
 {{- if and .Values.masterService.enabled (ne .Values.mode "group") }}
-{{- fail "\n\nmasterService.enabled: a cluster has many masters, and its clients find them. This is for mode=group." }}
+{{- fail "\n\nmasterService.enabled: a cluster has many masters, which clients discover themselves. This option requires mode=group." }}
 {{- end }}
 {{- range $name := list "port" "tls-port" "http-port" "cluster-enabled" "sentinels" "dir" "requirepass" "masterauth" "announce-ip" "replicaof" }}
 {{- if hasKey $.Values.settings $name }}
@@ -221,7 +221,7 @@ readinessProbe:
 {{- end }}
 {{- end }}
 
-{{/* A pod that runs one of our commands and ends. */}}
+{{/* Pod template for a Job that runs one command. */}}
 {{- define "slotward.tool" -}}
 metadata:
   labels:
@@ -263,7 +263,7 @@ spec:
     {{- include "slotward.secretVolumes" .root | trim | nindent 4 }}
 {{- end }}
 
-{{/* Connections go to the node that says it is the master, and end when it says so no more. */}}
+{{/* Routes connections to the current master, and closes them when it loses that role. */}}
 {{- define "slotward.haproxy" }}
 global
     # Without it, HAProxy reserves memory for as many connections as the machine allows descriptors.

@@ -9,7 +9,7 @@ metadata:
   labels: {{- include "slotward.labels" $ | nindent 4 }}
 spec:
   schedule: {{ .schedule | quote }}
-  # One that follows goes on until the next begins.
+  # A continuous backup (`follow`) runs until the next one replaces it.
   concurrencyPolicy: {{ ternary "Replace" "Forbid" .follow }}
   startingDeadlineSeconds: 3600
   jobTemplate:
@@ -34,7 +34,7 @@ metadata:
   name: {{ $name }}-restore-{{ $spec | sha256sum | trunc 8 }}
   labels: {{- include "slotward.labels" $ | nindent 4 }}
 spec:
-  # It is refused until the nodes serve, and where there are data already.
+  # The restore fails until the nodes are serving, and if they already hold data.
   backoffLimit: 20
   template: {{- $spec | nindent 4 }}
 {{- end }}

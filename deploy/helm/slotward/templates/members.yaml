@@ -12,11 +12,11 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   {{- if eq $what "grow" }}
-  # An ordinary Job, no hook: with --wait, Helm would wait for nodes to be ready, and these for this Job. What it does never
-  # changes, so another one has another name.
+  # A regular Job, not a hook: with --wait, Helm would wait for the nodes, which need this Job to become ready. A Job's
+  # template is immutable, so the name includes its hash.
   name: {{ $name }}-grow-{{ $spec | sha256sum | trunc 8 }}
   {{- else }}
-  # Before pods go, their slots do. Where no pod goes, it ends at once.
+  # Moves slots off the pods that will be deleted. Exits immediately if there are none.
   name: {{ $name }}-shrink
   annotations:
     helm.sh/hook: pre-upgrade,pre-rollback

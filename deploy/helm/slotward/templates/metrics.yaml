@@ -15,11 +15,11 @@ spec:
       interval: {{ .Values.metrics.podMonitor.interval }}
       {{- if .Values.tls.secretName }}
       scheme: https
-      # Prometheus comes by address, and certificates have names.
+      # Prometheus scrapes by IP address, but the certificates contain DNS names.
       tlsConfig: {insecureSkipVerify: true}
       {{- end }}
       relabelings:
-        # The alerts look for jobs of this name, and tell clusters apart by this label.
+        # The alerting rules match this job name and group by the cluster label.
         - {targetLabel: job, replacement: slotward}
         - {targetLabel: cluster, replacement: {{ $name }}}
 {{- end }}

@@ -19,8 +19,8 @@ metadata:
 spec:
   replicas: {{ .count }}
   serviceName: {{ $name }}-headless
-  # All start at once, and a broken update can be taken back. Updates go one by one all the same: the next pod waits until
-  # this one is ready, which a node is when it has its data again. A master hands over before it ends.
+  # Parallel starts all pods at once and allows rolling back a broken update. Updates still replace one pod at a time
+  # and wait for readiness, which requires the node's data to be loaded. A master hands over before it exits.
   podManagementPolicy: Parallel
   updateStrategy: {type: RollingUpdate}
   minReadySeconds: 3
@@ -35,7 +35,7 @@ spec:
         app.kubernetes.io/component: {{ .component }}
         {{- with $.Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
-        # Nothing in this template tells how many nodes there are: another number of them restarts none.
+        # The pod template does not depend on the node count, so scaling restarts no pods.
         checksum/settings: {{ index $config.data .file | sha256sum | trunc 16 | quote }}
         {{- with $.Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
@@ -50,7 +50,7 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            # Replicas stand in other zones than their masters, if pods know theirs (Kubernetes 1.35).
+            # Keeps replicas out of their master's zone, if pods have the zone label (Kubernetes 1.35).
             - name: SLOTWARD_ZONE
               valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
             {{- include "slotward.secretEnv" $ | trim | nindent 12 }}

@@ -1,4 +1,4 @@
-# Names for pods, also while they are not ready: they find each other by them.
+# Stable DNS names for peer discovery, including pods that are not ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -9,8 +9,8 @@ spec:
   publishNotReadyAddresses: true
   selector: {{- include "slotward.selector" . | nindent 4 }}
 ---
-# Where clients begin: any node that is ready at 6379, any sentinel at 26379. A pod without a port of that name is no
-# endpoint of it.
+# Entry point for clients: any ready node on 6379, any sentinel on 26379. Each named port selects only the pods that
+# declare it.
 apiVersion: v1
 kind: Service
 metadata:
