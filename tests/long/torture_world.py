@@ -443,10 +443,14 @@ class World:
         command(operator, "FLUSHALL")
         command(operator, "CONFIG", "SET", "maxmemory", "0")
 
+        # Each worker keeps a latency histogram of 5 KiB for each command that it has run.
+        workers = int(command(operator, "CONFIG", "GET", "io-threads")[1])
+        histograms = workers * len(info(operator, "latencystats")) * (5 << 10)
+
         def given_back():
             memory = info(operator, "memory")
             # The log of the stream and what the allocator keeps for the next client stay.
-            return int(memory["used_memory"]) < self.memory_before + (16 << 20)
+            return int(memory["used_memory"]) < self.memory_before + histograms + (16 << 20)
         harness.eventually(given_back, "memory to be given back")
         clients = info(operator, "clients")
         assert clients["blocked_clients"] == "0", clients

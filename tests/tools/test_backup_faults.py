@@ -97,7 +97,7 @@ def follow(store, _):
     with tempfile.TemporaryDirectory() as folder:
         node = harness.node(folder).start()
         with Following(PLACE, node, "--name", "new", environment=store.environment) as following:
-            eventually(lambda: "writes acknowledged" in following.output or following.process.poll(), "the first backup")
+            eventually(lambda: "writes acknowledged" in following.output or following.process.poll(), "a backup")
             if "writes acknowledged" in following.output:
                 node.call("SET", "key:0", 1)
                 second = following.catch_up()
