@@ -23,7 +23,9 @@ pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
         "memory" => Some("memory-bytes"),
         "load" => Some("cpu-usec"),
         _ => {
-            return Err(ApiError::BadRequest("'by' must be shard, keys, memory or load".to_owned()));
+            return Err(ApiError::BadRequest(
+                "'by' must be shard, keys, memory or load".to_owned(),
+            ));
         }
     };
     let (slots, missing) = match metric {

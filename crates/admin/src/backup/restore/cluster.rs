@@ -139,13 +139,18 @@ impl<'a> Cluster<'a> {
             self.access.topology()?.owners().eq(self.topology.owners()),
             "slots have changed their master meanwhile"
         );
+        self.warn_if_unsaved(definitions);
+        Ok(format!("{keys} keys were restored. {written}"))
+    }
+
+    fn warn_if_unsaved(&mut self, definitions: &Definitions) {
         let has_config = !definitions.users.is_empty() || !definitions.settings.is_empty();
         if has_config && self.masters[0].client.call(&["SLOTWARD", "STATUS"]).is_err() {
             warn(
-                "without sentinels, users and settings survive a restart only after ACL SAVE or CONFIG REWRITE on each node",
+                "without sentinels, users and settings survive a restart only after \
+                 ACL SAVE or CONFIG REWRITE on each node",
             );
         }
-        Ok(format!("{keys} keys were restored. {written}"))
     }
 
     fn drop_keys(

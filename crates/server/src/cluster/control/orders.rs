@@ -175,19 +175,7 @@ impl DataPlaneControl {
                 }
                 node.pause.release_hold();
             }
-            Order::ApplyCommon(CommonKind::Functions, common) => {
-                script::install_cluster_functions(node, common).await;
-            }
-            Order::ApplyCommon(CommonKind::Users, common) => {
-                acl::apply_cluster_users(node, common).await
-            }
-            Order::ApplyCommon(CommonKind::Settings, common) => {
-                settings::shared::apply_from_cluster(node, common).await;
-            }
-            Order::ApplyCommon(CommonKind::Indexes, Common { version, payload }) => {
-                node.barrier.run(|| node.search.apply_cluster_definitions(version, &payload)).await;
-            }
-            Order::ApplyCommon(CommonKind::AuthKeys, common) => node.adopt_keys(&common),
+            Order::ApplyCommon(kind, common) => self.apply_common(kind, common).await,
             Order::Empty { reply, to } => {
                 let reply = self.flush_data().await.and(reply);
                 // The client may have disconnected.
@@ -214,6 +202,21 @@ impl DataPlaneControl {
             }
         }
         None
+    }
+
+    /// Applies state that all nodes share.
+    async fn apply_common(&self, kind: CommonKind, common: Common) {
+        let node = &self.node;
+        match kind {
+            CommonKind::Functions => script::install_cluster_functions(node, common).await,
+            CommonKind::Users => acl::apply_cluster_users(node, common).await,
+            CommonKind::Settings => settings::shared::apply_from_cluster(node, common).await,
+            CommonKind::Indexes => {
+                let Common { version, payload } = common;
+                node.barrier.run(|| node.search.apply_cluster_definitions(version, &payload)).await;
+            }
+            CommonKind::AuthKeys => node.adopt_keys(&common),
+        }
     }
 
     /// Flushes the data of a node that has left its shard. A master's keys have no other copy, so

@@ -373,6 +373,7 @@ async fn replay(
 ) -> anyhow::Result<ReplayOutcome> {
     let (mut position, mut history) = (PositionTracker::default(), None);
     let mut parallel = ParallelApplier::new(&worker);
+    let context = || format!("Error reading the append only file {name}");
     while file.read_chunk()? {
         let mut applier = Applier::new(&worker);
         loop {
@@ -384,15 +385,9 @@ async fn replay(
                     bail!("The append only file {name} uses database {db}: raise `databases`")
                 }
                 Err(_) if tail_limit.may_begin_at(at.0) => {
-                    let finished = parallel.finish(|| ()).await;
-                    finished
-                        .with_context(|| format!("Error reading the append only file {name}"))?;
-                    return Ok(ReplayOutcome {
-                        damaged_at: Some(at.0),
-                        torn_at: None,
-                        position,
-                        history,
-                    });
+                    parallel.finish(|| ()).await.with_context(context)?;
+                    let damaged_at = Some(at.0);
+                    return Ok(ReplayOutcome { damaged_at, torn_at: None, position, history });
                 }
                 Err(error) => bail!("{}", tail_limit.explain(name, &error, at.0)),
             };
@@ -429,8 +424,7 @@ async fn replay(
                 applier.outcome().map_err(failed)?;
             }
         }
-        let finished = parallel.finish(|| ()).await;
-        finished.with_context(|| format!("Error reading the append only file {name}"))?;
+        parallel.finish(|| ()).await.with_context(context)?;
         let read = bytes_before + file.parser().offset().0;
         current_load.counts.bytes.store(read, Ordering::Relaxed);
         tokio::task::yield_now().await;

@@ -1,0 +1,78 @@
+//! A replica's link to its master.
+
+use slotward_types::{Epoch, Millis};
+
+use super::{LostLink, NodeMachine, RoleState};
+use crate::message::LinkState;
+use crate::node::NodeEffect;
+
+impl NodeMachine {
+    pub(super) fn on_link(&mut self, at: Epoch, state: LinkState) {
+        let RoleState::Replica { epoch, link, .. } = &mut self.acting else { return };
+        if at != *epoch {
+            return;
+        }
+        *link = state;
+        self.lost_link = None;
+        if state == LinkState::Up {
+            self.history_epoch = at;
+            self.beat_now = true;
+        }
+    }
+
+    pub(super) fn on_link_down(
+        &mut self,
+        now: Millis,
+        closed: bool,
+        effects: &mut Vec<NodeEffect>,
+    ) {
+        let RoleState::Replica { epoch, link, host, port, .. } = &mut self.acting else { return };
+        let was_up = *link == LinkState::Up;
+        *link = LinkState::Down;
+        if closed && was_up {
+            let (epoch, host, port) = (*epoch, host.clone(), *port);
+            effects.push(NodeEffect::ProbeMaster { epoch, host: host.clone(), port });
+            let lost_link = LostLink {
+                epoch,
+                host,
+                port,
+                closed: now,
+                probed: now,
+                reached: false,
+                gone: false,
+            };
+            self.lost_link = Some(lost_link);
+        }
+    }
+
+    /// Fast path: if the master closed the link and accepts no connection for `reconnect_wait`, its
+    /// process has exited.
+    pub(super) fn probe_lost_link(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
+        let wait = self.timing.reconnect_wait;
+        let Some(lost_link) = self.lost_link.as_mut().filter(|lost_link| !lost_link.gone) else {
+            return;
+        };
+        if lost_link.reached && now.since(lost_link.probed) >= Millis(wait.0 / 2) {
+            lost_link.probed = now;
+            let (epoch, host, port) = (lost_link.epoch, lost_link.host.clone(), lost_link.port);
+            effects.push(NodeEffect::ProbeMaster { epoch, host, port });
+        } else if !lost_link.reached
+            && now.since(lost_link.closed) >= wait
+            && now.since(lost_link.probed) >= Millis(wait.0 / 2)
+        {
+            lost_link.gone = true;
+            if let RoleState::Replica { epoch, link, .. } = &mut self.acting
+                && *epoch == lost_link.epoch
+            {
+                *link = LinkState::Gone;
+            }
+            self.beat_now = true;
+        }
+    }
+
+    pub(super) fn on_master_probed(&mut self, epoch: Epoch, reached: bool) {
+        if let Some(link) = self.lost_link.as_mut().filter(|link| link.epoch == epoch) {
+            link.reached = reached;
+        }
+    }
+}
