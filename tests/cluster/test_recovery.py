@@ -61,7 +61,7 @@ def check_failover(cluster):
     eventually(cluster.promotable, "all replicas to be in sync")
     run("cluster", "failover", first.address, "--cluster", first.address, "--timeout-s", 30)
     expect(first, KEYS)
-    assert "Nothing to recover." in follow("The plan", first)
+    assert "Nothing to recover." in follow("Recovery plan", first)
 
 
 @pytest.fixture
@@ -83,7 +83,7 @@ def groups():
 def small(groups, folder):
     """Two shards of two nodes, with keys."""
     cluster = groups(harness.Cluster(folder, masters=2, options=DURABLE)).start()
-    follow("Forming the cluster again", *cluster.nodes)
+    follow("Recreating the cluster", *cluster.nodes)
     write(cluster.nodes[0], KEYS)
     wait_replicated(cluster)
     return cluster
@@ -120,7 +120,7 @@ def test_a_stale_replica_is_promoted_and_the_lost_writes_are_replayed(form, grou
     replica.start()
     eventually(lambda: members(replica)[replica.address]["connected"], "the replica to reach the sentinels")
     if form == "cluster":
-        plan = follow("The plan", replica, status=1)
+        plan = follow("Recovery plan", replica, status=1)
         assert f"Promote {replica.address}" in plan and "--yes" in plan, plan
         assert members(replica)[replica.address]["role"] == "replica"
     assert f"{replica.address} is the master" in follow("A stale replica", replica)
@@ -200,9 +200,9 @@ def test_sentinels_that_know_less_than_the_nodes_are_rebuilt(way, small):
             shutil.copytree(f"{sentinel.folder}.old", sentinel.folder, dirs_exist_ok=True)
         sentinel.start()
     if way == "create":
-        output = follow("Forming the cluster again", *small.nodes)
+        output = follow("Recreating the cluster", *small.nodes)
     else:
-        output = follow("Lost or restored sentinel folders", small.nodes[0])
+        output = follow("Lost or restored sentinel directories", small.nodes[0])
     assert "group is rebuilt" in output, output
     assert small.owners().keys() == owners.keys()
     check_failover(small)
@@ -219,7 +219,7 @@ def test_a_lost_majority_inside_the_nodes_is_rebuilt(start_node):
     replica.kill()
     master.kill()
     eventually(lambda: not json.loads(survivor.call("SLOTWARD", "TOPOLOGY"))["quorum"], "the loss to show")
-    assert "group is rebuilt" in follow("Sentinels inside the nodes", survivor)
+    assert "group is rebuilt" in follow("Embedded sentinels", survivor)
     expect(survivor, KEYS)
     write(survivor, ["after"])
 
@@ -240,8 +240,8 @@ def test_create_refuses_to_strand_keys(groups, folder, snapshot):
     full, *empty = cluster.nodes
     shutil.copy(snapshot, full.folder)
     cluster.start()
-    assert "keys in slots that it would not own" in follow("Forming the cluster again", full, *empty, status=1)
-    assert "would become a replica" in follow("Forming the cluster again", *empty, full, status=1)
+    assert "keys in slots that it would not own" in follow("Recreating the cluster", full, *empty, status=1)
+    assert "would become a replica" in follow("Recreating the cluster", *empty, full, status=1)
     assert full.call("DBSIZE") == len(KEYS) and report(full)["slots_assigned"] == 0
 
 

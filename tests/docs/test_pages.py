@@ -161,10 +161,10 @@ STORIES = {
         "migration", ("Before you begin", "A dump file"), old_server(),
         "redis-cli -h 10.0.0.1 GET old  # wait for data"),
     "migration by an append-only log": Story(
-        "migration", ("Before you begin", "An append-only log"), old_server("appendonly yes"),
+        "migration", ("Before you begin", "An append-only file"), old_server("appendonly yes"),
         "redis-cli -h 10.0.0.1 GET old  # wait for data"),
     "migration by replication": Story(
-        "migration", ("Before you begin", "One server without downtime", "Is everything there?"), old_server()),
+        "migration", ("Before you begin", "One server without downtime", "Verify the migration"), old_server()),
     "migration with Sentinel": Story("migration", ("A master with replicas and Sentinel",), OLD_GROUP),
     "migration of a cluster": Story("migration", ("A Redis Cluster",), OLD_CLUSTER),
     "migration into a cluster": Story(

@@ -1,6 +1,6 @@
 """`make far`: three sentinels and three nodes, each in a network namespace of its own, and 150 ms from any to any
 other (MS=n: another time). They form a group, elect, fail over, take 500 KB of users, and catch a member up that was
-away meanwhile. Prints how long each takes; docs/operate/sentinel.md has these times."""
+away meanwhile. Prints how long each takes; docs/reference/performance.md has these times."""
 
 import contextlib
 import json

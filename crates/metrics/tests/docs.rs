@@ -9,7 +9,7 @@ const INTRODUCTION: &str = "\
 
 # Metrics
 
-Metrics of nodes and sentinels at `/metrics` ([monitoring.md](monitoring.md)). Names that begin with `redis_` are those
+Metrics of nodes and sentinels at `/metrics` ([Monitoring](../operate/monitoring.md)). Names that begin with `redis_` are those
 of `redis_exporter`. Besides these, every numeric field of `CLUSTER INFO` is a gauge under its own name, such as
 `redis_cluster_slots_fail`.
 

@@ -1,4 +1,4 @@
-//! Enforces the crate dependency table in docs/internals/architecture.md.
+//! Enforces the crate dependency order of docs/internals/crates.md.
 
 use crate::walk::SourceFile;
 

@@ -41,7 +41,7 @@ pub(crate) fn check(files: &[SourceFile], list: &str) -> Vec<String> {
     }
     for import in &found {
         if !listed.contains_key(import.as_str()) {
-            errors.push(format!("{SOURCES}: {import} runs up: see docs/internals/architecture.md"));
+            errors.push(format!("{SOURCES}: {import} runs up: see docs/internals/crates.md"));
         }
     }
     for import in listed.keys().filter(|import| !found.contains(**import)) {
