@@ -58,11 +58,11 @@ fn check(registry: &Registry, user: &User, command: &str) -> Result<(), Denied> 
     let CommandLookup::Command(id) = registry.find(argv) else {
         panic!("{command}: no such command")
     };
-    let asked = AclRequest { registry, id, argv, db: 0, databases: 16 };
+    let request = AclRequest { registry, id, argv, db: 0, databases: 16 };
     let result =
-        user.denied_option(&asked).map_or_else(|| user.check(&asked), |_| Err(Denied::Key(99)));
+        user.denied_option(&request).map_or_else(|| user.check(&request), |_| Err(Denied::Key(99)));
     let sure = user.fast_path(registry).allow(id, argv);
-    assert!(!sure || result.is_ok(), "{command}: held for allowed, but {result:?}");
+    assert!(!sure || result.is_ok(), "{command}: expected to be allowed, got {result:?}");
     result
 }
 
@@ -234,7 +234,7 @@ fn passwords_authenticate() {
     assert!(
         one.accepts_password(b"b") && !one.accepts_password(b"a") && !one.accepts_password(b"")
     );
-    assert!(!user(&registry, ">a").accepts_password(b"a"), "it is off");
+    assert!(!user(&registry, ">a").accepts_password(b"a"), "the user is disabled");
     assert!(user(&registry, "on nopass").accepts_password(b"anything"));
     assert!(!user(&registry, "on nopass resetpass").accepts_password(b""));
 }

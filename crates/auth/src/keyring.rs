@@ -58,9 +58,9 @@ pub struct Announcement {
 
 /// Credentials with their keys, which are derived outside the keyring's lock.
 #[derive(Default)]
-struct Derived(Credentials, OnceLock<Vec<Key>>);
+struct DerivedKeys(Credentials, OnceLock<Vec<Key>>);
 
-impl Derived {
+impl DerivedKeys {
     fn keys(&self) -> &[Key] {
         self.1.get_or_init(|| {
             let mut passwords: Vec<_> =
@@ -73,15 +73,15 @@ impl Derived {
 
     fn update(self: &mut Arc<Self>, credentials: Credentials) {
         if self.0 != credentials {
-            *self = Arc::new(Derived(credentials, OnceLock::new()));
+            *self = Arc::new(DerivedKeys(credentials, OnceLock::new()));
         }
     }
 }
 
 #[derive(Clone, Default)]
 struct State {
-    own: Arc<Derived>,
-    invitation: Arc<Derived>,
+    own: Arc<DerivedKeys>,
+    invitation: Arc<DerivedKeys>,
     group: Arc<GroupKeys>,
     stored_serial: u64,
 }

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use anyhow::Context;
 use clap_complete::Shell;
 
-use crate::start::say;
+use crate::start::print_stdout;
 
 /// The options of `completions`.
 #[derive(Debug, clap::Args)]
@@ -29,7 +29,7 @@ pub(crate) fn completions(mut program: clap::Command, options: &Completions) -> 
     let mut script = Vec::new();
     let name = program.get_name().to_owned();
     clap_complete::generate(options.shell, &mut program, name, &mut script);
-    report(say(String::from_utf8_lossy(&script).trim_end()))
+    report(print_stdout(String::from_utf8_lossy(&script).trim_end()))
 }
 
 /// Writes a page for the program and for each of its commands.

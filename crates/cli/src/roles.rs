@@ -194,7 +194,7 @@ mod tests {
         {
             let line = format!("sentinel down-after-milliseconds m {configured}");
             let config = sentinel(&["sentinel monitor m h 1 2", &line]);
-            let timing = config.timing.expect("it was told");
+            let timing = config.timing.expect("the timing is configured");
             let got = (timing.down_after.0, timing.lease.0, timing.heartbeat.0);
             assert_eq!(got, (down_after, lease, heartbeat), "{configured}");
             assert!(timing.check().is_ok(), "{configured}");

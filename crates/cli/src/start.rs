@@ -39,8 +39,8 @@ pub(crate) fn run(role: Role, arguments: &[OsString]) -> ExitCode {
 
 fn try_run(role: Role, arguments: &[String]) -> anyhow::Result<()> {
     let (role, config, file) = match parse_command_line(arguments).map_err(anyhow::Error::msg)? {
-        CommandLine::Version => return say(&version(role)),
-        CommandLine::Help => return say(&help(role)),
+        CommandLine::Version => return print_stdout(&version(role)),
+        CommandLine::Help => return print_stdout(&help(role)),
         CommandLine::Start { file, stdin, sentinel, directives } => {
             let role = if sentinel { Role::Sentinel } else { role };
             let config = settings(role, file.as_deref(), stdin, &directives)?;
@@ -87,7 +87,7 @@ fn try_run(role: Role, arguments: &[String]) -> anyhow::Result<()> {
     crate::roles::serve(role, config, &file).inspect_err(|error| tracing::error!("{error:#}"))
 }
 
-pub(crate) fn say(text: &str) -> anyhow::Result<()> {
+pub(crate) fn print_stdout(text: &str) -> anyhow::Result<()> {
     // A closed pipe (`| head`) is not an error.
     let _ = writeln!(std::io::stdout(), "{text}");
     Ok(())

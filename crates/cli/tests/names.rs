@@ -21,17 +21,17 @@ fn redis_names_select_the_redis_command_line() {
         ("redis-sentinel", &["--version"], 0, "Slotward sentinel v="),
     ] {
         let output = run_as(name, arguments);
-        let said = [output.stdout, output.stderr].concat();
-        let said = String::from_utf8_lossy(&said);
-        assert_eq!(output.status.code(), Some(code), "{name} {arguments:?}: {said}");
-        assert!(said.contains(wanted), "{name} {arguments:?}: {said}");
+        let printed = [output.stdout, output.stderr].concat();
+        let printed = String::from_utf8_lossy(&printed);
+        assert_eq!(output.status.code(), Some(code), "{name} {arguments:?}: {printed}");
+        assert!(printed.contains(wanted), "{name} {arguments:?}: {printed}");
     }
 }
 
 #[test]
 fn packages_get_man_pages_and_completions_of_every_command() {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("man");
-    std::fs::create_dir_all(&folder).expect("a folder for the pages");
+    std::fs::create_dir_all(&folder).expect("a directory for the pages");
     let written = run_as("slotward", &["man-pages", folder.to_str().expect("a path in UTF-8")]);
     assert!(written.status.success(), "{written:?}");
     for name in ["slotward", "slotward-server", "slotward-cluster-form", "slotward-backup"] {

@@ -180,9 +180,9 @@ mod tests {
 
     /// A mock server that expects `request` and replies with `answer`.
     async fn serve(stream: &mut DuplexStream, request: &str, answer: &str) {
-        let mut heard = vec![0; request.len()];
-        stream.read_exact(&mut heard).await.expect("the request");
-        assert_eq!(String::from_utf8_lossy(&heard), request);
+        let mut received = vec![0; request.len()];
+        stream.read_exact(&mut received).await.expect("the request");
+        assert_eq!(String::from_utf8_lossy(&received), request);
         stream.write_all(answer.as_bytes()).await.expect("the answer");
     }
 
@@ -196,7 +196,7 @@ mod tests {
             let (outcome, ()) = tokio::join!(client.log_in(b"bob", b"x"), serving);
             assert_eq!(outcome.expect("an answer").as_deref(), Some("WRONGPASS no"));
             let outcome = client.log_in(b"bob", b"").await;
-            assert_eq!(outcome.expect("without a password there is nothing to say"), None);
+            assert_eq!(outcome.expect("no request is needed without a password"), None);
         });
     }
 

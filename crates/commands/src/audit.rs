@@ -117,7 +117,7 @@ mod tests {
         assert!(limit.take_suppressed(UnixMillis(59_999)).is_empty(), "the minute is not over");
         let suppressed = 1000 - u64::from(LINES_PER_MINUTE);
         assert_eq!(limit.take_suppressed(UnixMillis(60_000)), [(storm, suppressed)]);
-        assert!(limit.take_suppressed(UnixMillis(200_000)).is_empty(), "it is said once");
+        assert!(limit.take_suppressed(UnixMillis(200_000)).is_empty(), "reported only once");
         assert!(limit.0.is_empty() && limit.should_log(storm, UnixMillis(200_000)));
     }
 

@@ -347,7 +347,7 @@ mod tests {
             ("unsigned below", "u8", -1, 255, 0),
             ("signed above", "i8", 128, -128, 127),
             ("signed below", "i8", -129, 127, -128),
-            ("a bit with sign", "i1", 1, -1, 0),
+            ("one signed bit", "i1", 1, -1, 0),
             ("the widest", "i64", i128::from(i64::MAX) + 1, i64::MIN, i64::MAX),
             ("the widest below", "i64", i128::from(i64::MIN) * 2, 0, i64::MIN),
             ("the widest unsigned", "u63", 1 << 63, 0, i64::MAX),

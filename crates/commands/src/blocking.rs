@@ -119,10 +119,10 @@ mod tests {
             ("a fraction", "0.5", "(nil)"),
             ("less than a millisecond", "1e-9", "(nil)"),
             ("hexadecimal, as strtold reads it", "0x10", "(nil)"),
-            ("rounds up to nothing, which is for ever", "-1e-9", "(nil)"),
+            ("rounds up to zero, which blocks forever", "-1e-9", "(nil)"),
             ("negative", "-1", "(error) ERR timeout is negative"),
             ("a word", "soon", "(error) ERR timeout is not a float or out of range"),
-            ("no number", "nan", "(error) ERR timeout is not a float or out of range"),
+            ("not a number", "nan", "(error) ERR timeout is not a float or out of range"),
             ("no hexadecimal number", "0x+1", "(error) ERR timeout is not a float or out of range"),
             ("infinite", "inf", "(error) ERR timeout is out of range"),
             (

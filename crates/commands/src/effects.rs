@@ -346,7 +346,7 @@ mod tests {
             ("some", "Kg$", "g$K"),
             ("A stands for the common ones", "KEA", "AKE"),
             ("A is found", "g$lshzxetdaE", "AE"),
-            ("misses are apart", "AmE", "AEm"),
+            ("key misses are a separate class", "AmE", "AEm"),
         ] {
             assert_eq!(EventClass::from_letters(letters).unwrap().to_letters(), want, "{why}");
         }
@@ -364,7 +364,7 @@ mod tests {
             assert_eq!(count, Some(usize::from(propagating)), "it is rewritten either way");
         }
         effects.clear();
-        assert!(effects.is_propagating(), "the next call is heard unless that is said again");
+        assert!(effects.is_propagating(), "propagation resumes with the next call");
     }
 
     #[test]

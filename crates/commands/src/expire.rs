@@ -363,7 +363,7 @@ mod tests {
             ("milliseconds", "10", Unit::Millis, 5, true, Some(15)),
             ("zero", "0", Unit::Millis, 5, true, None),
             ("in the past is legal for EXPIRE", "-1", Unit::Seconds, 5, false, Some(-995)),
-            ("seconds too many", "9223372036854776", Unit::Seconds, 0, false, None),
+            ("seconds overflow", "9223372036854776", Unit::Seconds, 0, false, None),
             ("sum too large", "9223372036854775807", Unit::Millis, 1, false, None),
         ] {
             let moment = parse_expiry_time(number.as_bytes(), unit, base, positive, "x");

@@ -301,9 +301,9 @@ fn rename_to(call: &mut Call<'_>, replace: bool) -> Result<bool, CmdError> {
         // The command is retried with the slots of the linked series locked.
         return Ok(false);
     }
-    let odd = call.db.has_encoding_override(&from);
+    let has_override = call.db.has_encoding_override(&from);
     let (value, expires_at) = call.db.take(&from).expect("it existed under the same lock");
-    put(call, &to, value, expires_at, odd);
+    put(call, &to, value, expires_at, has_override);
     call.effects.changed(1);
     call.notify(EventClass::GENERIC, "rename_from", from.bytes);
     call.notify(EventClass::GENERIC, "rename_to", to.bytes);
@@ -316,10 +316,10 @@ fn put(
     key: &Key<'_>,
     value: Value,
     expires_at: Option<UnixMillis>,
-    odd_form: bool,
+    encoding_override: bool,
 ) {
     call.db.insert(key, value, expires_at);
-    if odd_form {
+    if encoding_override {
         call.db.set_encoding_override(key);
     }
 }
@@ -373,7 +373,7 @@ fn copy_to(
     replace: bool,
 ) -> bool {
     let Some(expires_at) = call.db.expires_at(from) else { return false };
-    let odd = call.db.has_encoding_override(from);
+    let has_override = call.db.has_encoding_override(from);
     let Some(mut value) = call.db.value(from).map(|value| value.to_value()) else { return false };
     if let Value::Series(series) = &mut value {
         series.detach();
@@ -382,7 +382,7 @@ fn copy_to(
     if !replace && call.db.exists(to) {
         return false;
     }
-    put(call, to, value, expires_at, odd);
+    put(call, to, value, expires_at, has_override);
     call.effects.changed(1);
     call.notify(EventClass::GENERIC, "copy_to", to.bytes);
     true
@@ -411,11 +411,11 @@ fn move_to(call: &mut Call<'_>, key: &Key<'_>, source_db: DbIndex, target_db: Db
         return false;
     }
     call.db.select(source_db);
-    let odd = call.db.has_encoding_override(key);
+    let has_override = call.db.has_encoding_override(key);
     let Some((value, expires_at)) = call.db.take(key) else { return false };
     call.notify(EventClass::GENERIC, "move_from", key.bytes);
     call.db.select(target_db);
-    put(call, key, value, expires_at, odd);
+    put(call, key, value, expires_at, has_override);
     call.notify(EventClass::GENERIC, "move_to", key.bytes);
     call.effects.changed(1);
     true

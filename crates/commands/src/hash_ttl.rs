@@ -712,24 +712,24 @@ mod tests {
     fn replicas_get_absolute_times_and_deletions() {
         for (why, commands, want) in [
             (
-                "a span becomes a moment, of those that were there",
+                "a TTL becomes an absolute time, for existing fields only",
                 &["HSET h a 1 b 2", "HEXPIRE h 10 FIELDS 2 a x"][..],
                 &["HSET h a 1 b 2", "HPEXPIREAT h 1700000010000 FIELDS 1 a"][..],
             ),
             (
-                "what is over goes",
+                "an expiry in the past deletes",
                 &["HSET h a 1 b 2", "HPEXPIREAT h 1 FIELDS 1 a"],
                 &["HSET h a 1 b 2", "HDEL h a"],
             ),
             (
-                "setting with an end",
+                "setting with a TTL",
                 &["HSETEX h FNX EX 10 FIELDS 1 a 1", "HSETEX h KEEPTTL FIELDS 1 a 2"],
                 &["HSETEX h PXAT 1700000010000 FIELDS 1 a 1", "HSETEX h KEEPTTL FIELDS 1 a 2"],
             ),
             ("setting without one", &["HSETEX h FIELDS 1 a 1"], &["HSET h a 1"]),
-            ("setting what is over", &["HSETEX h PXAT 1 FIELDS 1 a 1"], &[]),
+            ("setting with an expiry in the past", &["HSETEX h PXAT 1 FIELDS 1 a 1"], &[]),
             (
-                "reading with an end",
+                "reading with a TTL",
                 &["HSET h a 1", "HGETEX h PX 5 FIELDS 1 a", "HGETEX h PERSIST FIELDS 1 a"],
                 &["HSET h a 1", "HPEXPIREAT h 1700000000005 FIELDS 1 a", "HPERSIST h FIELDS 1 a"],
             ),

@@ -344,8 +344,8 @@ mod tests {
         for (why, line, want) in [
             ("something is counted", "PFADD h a b c", "1"),
             ("its estimate is stale", "GETRANGE h 15 15", "\\x80"),
-            ("until it is asked for", "PFCOUNT h", "3"),
-            ("then it is kept", "GETRANGE h 8 15", "\\x03\\x00\\x00\\x00\\x00\\x00\\x00\\x00"),
+            ("until it is requested", "PFCOUNT h", "3"),
+            ("then it is cached", "GETRANGE h 8 15", "\\x03\\x00\\x00\\x00\\x00\\x00\\x00\\x00"),
             ("nothing new leaves it", "PFADD h a", "0"),
             ("as it is", "GETRANGE h 15 15", "\\x00"),
             ("something new does not", "PFADD h d", "1"),
@@ -363,9 +363,9 @@ mod tests {
                 &["PFADD h a", "PFCOUNT h", "PFCOUNT h"][..],
                 &["PFADD h a", "PFCOUNT h"][..],
             ),
-            ("nothing new is nothing", &["PFADD h a", "PFADD h a"], &["PFADD h a"]),
+            ("a no-op is not propagated", &["PFADD h a", "PFADD h a"], &["PFADD h a"]),
             (
-                "a count over several keeps nothing",
+                "a multi-key count is not cached",
                 &["PFADD {h}1 a", "PFCOUNT {h}1 {h}2"],
                 &["PFADD {h}1 a"],
             ),

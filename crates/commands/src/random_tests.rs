@@ -29,7 +29,7 @@ fn run_with_replica(words: &Words, seed: u64) -> usize {
 fn replicas_follow_random_commands() {
     let words = Words::of(|_| true);
     let propagated: usize = (0..60).map(|seed| run_with_replica(&words, seed)).sum();
-    assert!(propagated > 60 * 20, "the run was dull: {propagated} commands changed anything");
+    assert!(propagated > 60 * 20, "too few effective writes: {propagated}");
 }
 
 /// No reference server is available for array commands.
@@ -37,5 +37,5 @@ fn replicas_follow_random_commands() {
 fn replicas_follow_random_commands_on_arrays() {
     let words = Words::of(|command| command.group == Group::Array || command.name == "copy");
     let propagated: usize = (0..30).map(|seed| run_with_replica(&words, seed)).sum();
-    assert!(propagated > 30 * 40, "the run was dull: {propagated} commands changed anything");
+    assert!(propagated > 30 * 40, "too few effective writes: {propagated}");
 }

@@ -91,7 +91,7 @@ mod tests {
             ("nothing there", Secrets::From(1), "auth", "auth"),
             ("by word", AUTH, "hello 3 auth a b x", "hello 3 auth (redacted) (redacted) x"),
             ("a word that is a value", AUTH, "x key auth b", "x key (redacted) (redacted)"),
-            ("cut short", AUTH, "hello 3 AUTH a", "hello 3 AUTH (redacted)"),
+            ("truncated", AUTH, "hello 3 AUTH a", "hello 3 AUTH (redacted)"),
             (
                 "by name",
                 Secrets::ValuesOf(2, |name| name == b"pass"),

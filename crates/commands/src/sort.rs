@@ -390,7 +390,7 @@ mod tests {
             ("none", "SORT l ASC", None),
             ("at the end", "SORT l LIMIT 0 1 STORE d", Some(6)),
             ("the word as another option's value", "SORT l BY store GET store", None),
-            ("the last counts", "SORT l STORE a STORE b", Some(5)),
+            ("the last one wins", "SORT l STORE a STORE b", Some(5)),
             ("nothing follows", "SORT l STORE", None),
         ] {
             let args: OwnedArgs = line.split(' ').map(str::as_bytes).collect();

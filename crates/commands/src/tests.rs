@@ -28,8 +28,8 @@ fn rows_are_complete() {
         let is_fine = |b| matches!(b, b'a'..=b'z' | b'0'..=b'9' | b'_' | b'-' | b'.');
         assert!(row.name.bytes().all(is_fine));
         assert!(row.summary.ends_with('.') && row.summary.len() > 10, "{name} has a summary");
-        assert!(row.since.split('.').count() == 3, "{name} says since when");
-        assert!(!row.complexity.is_empty(), "{name} says what it costs");
+        assert!(row.since.split('.').count() == 3, "{name} has a since version");
+        assert!(!row.complexity.is_empty(), "{name} has a complexity");
         assert!(
             row.subcommands.is_empty() == !matches!(row.run, Run::Container),
             "{name} is a container or has a handler"
@@ -61,7 +61,7 @@ fn arguments_fit_the_arity() {
             continue;
         }
         let min = words + row.args.iter().map(Arg::len_min).sum::<usize>();
-        assert_eq!(min, row.arity.min(), "{name} needs as many arguments as its arity says");
+        assert_eq!(min, row.arity.min(), "{name}'s required arguments match its arity");
         let open = row.args.iter().any(has_variable_len);
         assert_eq!(open, matches!(row.arity, Arity::AtLeast(_)), "{name} may take more or not");
         let specs = row.keys.len();
@@ -80,17 +80,17 @@ fn example_scripts_pass_and_replicate() {
 #[test]
 fn propagation_does_not_depend_on_the_clock() {
     for (why, commands, want) in [
-        ("SET alone is itself", &["SET k v"][..], &["SET k v"][..]),
-        ("a span becomes a moment", &["SET k v EX 10"], &["SET k v PXAT 1700000010000"]),
+        ("plain SET propagates verbatim", &["SET k v"][..], &["SET k v"][..]),
+        ("a TTL becomes an absolute time", &["SET k v EX 10"], &["SET k v PXAT 1700000010000"]),
         ("SETEX becomes SET", &["SETEX k 10 v"], &["SET k v PXAT 1700000010000"]),
         ("GET is of no use to a replica", &["SET k v GET KEEPTTL"], &["SET k v KEEPTTL"]),
-        ("a refused SET is nothing", &["SET k v XX"], &[]),
+        ("a rejected SET is not propagated", &["SET k v XX"], &[]),
         (
             "EXPIRE becomes PEXPIREAT",
             &["SET k v", "EXPIRE k 1"],
             &["SET k v", "PEXPIREAT k 1700000001000"],
         ),
-        ("an end in the past removes", &["SET k v", "EXPIRE k -1"], &["SET k v", "DEL k"]),
+        ("an expiry in the past deletes", &["SET k v", "EXPIRE k -1"], &["SET k v", "DEL k"]),
         ("GETEX with nothing changes nothing", &["SET k v", "GETEX k"], &["SET k v"]),
         (
             "GETEX PERSIST",
@@ -100,8 +100,8 @@ fn propagation_does_not_depend_on_the_clock() {
         ("GETDEL removes", &["SET k v", "GETDEL k"], &["SET k v", "DEL k"]),
         ("GETSET is SET", &["GETSET k v"], &["SET k v"]),
         ("a fraction's result", &["INCRBYFLOAT k 1.5"], &["SET k 1.5 KEEPTTL"]),
-        ("DEL of nothing is nothing", &["DEL k"], &[]),
-        ("MSET is itself", &["MSET a 1 b 2"], &["MSET a 1 b 2"]),
+        ("DEL of a missing key is not propagated", &["DEL k"], &[]),
+        ("MSET propagates verbatim", &["MSET a 1 b 2"], &["MSET a 1 b 2"]),
     ] {
         check_stream(why, commands, want);
     }

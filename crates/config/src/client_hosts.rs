@@ -149,9 +149,9 @@ mod tests {
         assert!(!hosts.needs_gateway());
         for (why, peer, want) in [
             ("the machine itself", "127.0.0.1", None),
-            ("the gateway stands before its network", "10.1.0.1", Some("127.0.0.1")),
+            ("the gateway takes precedence over its network", "10.1.0.1", Some("127.0.0.1")),
             ("its network", "10.1.200.3", None),
-            ("everybody else", "192.0.2.1", Some("nat.example")),
+            ("all other clients", "192.0.2.1", Some("nat.example")),
             ("the first bits of IPv6", "fe80::1", Some("v6")),
             ("no rule", "2001:db8::1", None),
             ("IPv4 on an IPv6 socket", "::ffff:192.0.2.1", Some("nat.example")),

@@ -167,8 +167,8 @@ mod tests {
             ("a quote inside a word opens", "x a\"b c\"", Some(vec!["x", "ab c"])),
             ("never closed", "x \"abc", None),
             ("never closed, single", "x 'abc", None),
-            ("text behind a quote", "x \"abc\"d", None),
-            ("bytes that are no text", r#"x "\xff""#, None),
+            ("text after a quote", "x \"abc\"d", None),
+            ("binary data", r#"x "\xff""#, None),
         ] {
             let want = want.map(|w| w.into_iter().map(str::to_owned).collect::<Vec<_>>());
             assert_eq!(split_words(line).ok(), want, "{why}");

@@ -40,7 +40,7 @@ pub struct Sources<'a> {
 /// A fatal configuration error, with its location, line and cause.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LoadError {
-    place: String,
+    location: String,
     line: String,
     cause: String,
 }
@@ -48,7 +48,7 @@ pub struct LoadError {
 impl fmt::Display for LoadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "*** FATAL CONFIG FILE ERROR (Slotward {}) ***", env!("CARGO_PKG_VERSION"))?;
-        writeln!(f, "{}", self.place)?;
+        writeln!(f, "{}", self.location)?;
         if !self.line.is_empty() {
             writeln!(f, ">>> '{}'", self.line)?;
         }
@@ -73,19 +73,19 @@ pub fn load(base: Config, sources: Sources<'_>) -> Result<Config, LoadError> {
         loader.file(path, 0, "Opening the configuration file")?;
     }
     if let Some(bytes) = sources.stdin {
-        let place = "the standard input";
+        let location = "the standard input";
         let text = plain_text(bytes).map_err(|error| LoadError {
-            place: format!("Reading {place}"),
+            location: format!("Reading {location}"),
             line: String::new(),
             cause: error.to_string(),
         })?;
-        loader.text(place, &text, 0)?;
+        loader.text(location, &text, 0)?;
     }
     loader.environment(sources.environment)?;
     loader.command_line(sources.directives)?;
     let config = loader.config;
     config.settings().check().map_err(|(name, cause)| LoadError {
-        place: "Checking the settings against each other".to_owned(),
+        location: "Checking the settings against each other".to_owned(),
         line: offending_line(&config, name),
         cause,
     })?;
@@ -121,9 +121,12 @@ struct Loader<'a> {
 }
 
 impl Loader<'_> {
-    fn file(&mut self, path: &str, depth: usize, place: &str) -> Result<(), LoadError> {
-        let fail =
-            |cause: String| LoadError { place: place.to_owned(), line: path.to_owned(), cause };
+    fn file(&mut self, path: &str, depth: usize, location: &str) -> Result<(), LoadError> {
+        let fail = |cause: String| LoadError {
+            location: location.to_owned(),
+            line: path.to_owned(),
+            cause,
+        };
         if depth > INCLUDE_DEPTH_MAX {
             return Err(fail("includes are nested too deeply".to_owned()));
         }
@@ -144,30 +147,30 @@ impl Loader<'_> {
 
     fn text(&mut self, path: &str, text: &[u8], depth: usize) -> Result<(), LoadError> {
         for Line { number, bytes, words } in lines(text) {
-            let place = format!("Reading the configuration file {path}, at line {number}");
+            let location = format!("Reading the configuration file {path}, at line {number}");
             let line = String::from_utf8_lossy(bytes);
             let words = words.map_err(|error| LoadError {
-                place: place.clone(),
+                location: location.clone(),
                 line: without_secrets(&line, &rough_words(&line)),
                 cause: error.to_string(),
             })?;
-            self.directive(&words, &place, &line, depth)?;
+            self.directive(&words, &location, &line, depth)?;
         }
         Ok(())
     }
 
     fn yaml(&mut self, path: &str, text: &[u8], depth: usize) -> Result<(), LoadError> {
         let fail = |cause| LoadError {
-            place: format!("Reading the configuration file {path}"),
+            location: format!("Reading the configuration file {path}"),
             line: String::new(),
             cause,
         };
         for Directive { line, words, is_null } in yaml::directives(text).map_err(fail)? {
-            let place = format!("Reading the configuration file {path}, at line {line}");
+            let location = format!("Reading the configuration file {path}, at line {line}");
             if is_null {
-                self.reject_null_password(&words, &place)?;
+                self.reject_null_password(&words, &location)?;
             }
-            self.directive(&words, &place, &quote_line(&words), depth)?;
+            self.directive(&words, &location, &quote_line(&words), depth)?;
             self.warn_if_no_password(&words, &format!("line {line} of {path}"));
         }
         Ok(())
@@ -185,25 +188,28 @@ impl Loader<'_> {
             {
                 continue;
             }
-            let place = format!("Reading the environment variable {key}");
+            let location = format!("Reading the environment variable {key}");
             let words = match variable {
                 Variable::Unknown => vec![dashed(key), value.to_owned()],
                 Variable::Value(row) => {
                     [vec![row.name.to_owned()], split_value(row.kind, yes_or_no(row.kind, value))]
                         .concat()
                 }
-                Variable::InFile(row) => vec![row.name.to_owned(), self.secret(value, &place)?],
+                Variable::InFile(row) => vec![row.name.to_owned(), self.secret(value, &location)?],
             };
-            self.directive(&words, &place, &quote_line(&words), 0)?;
+            self.directive(&words, &location, &quote_line(&words), 0)?;
             self.warn_if_no_password(&words, &format!("the environment variable {key}"));
         }
         Ok(())
     }
 
     /// Reads a secret from a file.
-    fn secret(&mut self, path: &str, place: &str) -> Result<String, LoadError> {
-        let fail =
-            |cause: String| LoadError { place: place.to_owned(), line: path.to_owned(), cause };
+    fn secret(&mut self, path: &str, location: &str) -> Result<String, LoadError> {
+        let fail = |cause: String| LoadError {
+            location: location.to_owned(),
+            line: path.to_owned(),
+            cause,
+        };
         let files = (self.read)(path).map_err(fail)?;
         let bytes = files.into_iter().map(|(_, bytes)| bytes).next().unwrap_or_default();
         let secret = secret_in_file(&bytes).map_err(|error| fail(error.to_string()))?;
@@ -219,11 +225,11 @@ impl Loader<'_> {
     }
 
     /// Rejects a null YAML password. An unquoted password that starts with `#` parses as a comment.
-    fn reject_null_password(&self, words: &[String], place: &str) -> Result<(), LoadError> {
+    fn reject_null_password(&self, words: &[String], location: &str) -> Result<(), LoadError> {
         match find(&words[0]).filter(|row| row.opens_when_empty) {
             None => Ok(()),
             Some(row) => Err(LoadError {
-                place: place.to_owned(),
+                location: location.to_owned(),
                 line: format!("{}:", row.name),
                 cause: format!(
                     "the password is missing. Quote a password that begins with #. For no \
@@ -235,12 +241,12 @@ impl Loader<'_> {
     }
 
     /// Warns that authentication is disabled, since an empty password is usually a mistake.
-    fn warn_if_no_password(&mut self, words: &[String], place: &str) {
+    fn warn_if_no_password(&mut self, words: &[String], location: &str) {
         if let [name, value] = words
             && value.is_empty()
             && find(name).is_some_and(|row| row.opens_when_empty)
         {
-            self.config.warn(format!("{name} is empty in {place}: clients need no password"));
+            self.config.warn(format!("{name} is empty in {location}: clients need no password"));
         }
     }
 
@@ -258,13 +264,13 @@ impl Loader<'_> {
     fn directive(
         &mut self,
         words: &[String],
-        place: &str,
+        location: &str,
         line: &str,
         depth: usize,
     ) -> Result<(), LoadError> {
         let [name, values @ ..] = words else { return Ok(()) };
         let fail = |cause: String| LoadError {
-            place: place.to_owned(),
+            location: location.to_owned(),
             line: without_secrets(line, words),
             cause,
         };
@@ -272,7 +278,7 @@ impl Loader<'_> {
             if values.is_empty() {
                 return Err(fail(BadValue::WrongCount.to_string()));
             }
-            return values.iter().try_for_each(|path| self.file(path, depth + 1, place));
+            return values.iter().try_for_each(|path| self.file(path, depth + 1, location));
         }
         if RETIRED.iter().any(|retired| retired.eq_ignore_ascii_case(name)) {
             return Ok(());
@@ -322,7 +328,8 @@ pub(crate) fn has_unicode_space(text: &str) -> bool {
     })
 }
 
-pub(crate) const ODD_BLANK: &str = "it contains a no-break space instead of a regular space";
+pub(crate) const UNICODE_SPACE_HINT: &str =
+    "it contains a no-break space instead of a regular space";
 
 /// The name and separator in a word such as `requirepass=PASSWORD`.
 fn secret_prefix(word: &str) -> Option<&str> {
@@ -334,7 +341,7 @@ fn secret_prefix(word: &str) -> Option<&str> {
 
 fn unknown(name: &str) -> String {
     let hint = match nearest(name) {
-        _ if has_unicode_space(name) => format!("; {ODD_BLANK}"),
+        _ if has_unicode_space(name) => format!("; {UNICODE_SPACE_HINT}"),
         Some(known) => format!("; did you mean '{known}'?"),
         None => String::new(),
     };
@@ -459,10 +466,14 @@ mod tests {
             "{error}"
         );
         let error = check(&files, &[("SLOTWARD_PORT_FILE", "/run/secret")], &[]).unwrap_err();
-        assert!(error.contains("port-file"), "only secrets are: {error}");
+        assert!(error.contains("port-file"), "only secrets can come from files: {error}");
         let files = [("a.conf", "tls-key-file x"), ("/run/secret", "a b\n")];
         let config = check(&files, &[("SLOTWARD_TLS_KEY_FILE", "/run/secret")], &[]).unwrap();
-        assert_eq!(config.settings().tls_key_file, "/run/secret", "a setting of this very name");
+        assert_eq!(
+            config.settings().tls_key_file,
+            "/run/secret",
+            "a setting whose own name ends in -file"
+        );
     }
 
     #[test]

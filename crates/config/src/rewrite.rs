@@ -79,7 +79,7 @@ fn rewrite_filtered(
 ) -> String {
     // Cluster-wide settings do not belong in the node's file.
     let config = &config.local();
-    let included = Included::new(text, config);
+    let included = IncludedSettings::new(text, config);
     let mut written = BTreeSet::new();
     let mut left: BTreeMap<&str, Vec<Vec<String>>> = BTreeMap::new();
     let mut out = String::new();
@@ -141,13 +141,13 @@ enum Placement {
 }
 
 /// The settings of included files, which must not be duplicated in this one.
-struct Included {
+struct IncludedSettings {
     config: Config,
     placements: BTreeMap<&'static str, Placement>,
 }
 
-impl Included {
-    fn new(text: &str, current: &Config) -> Included {
+impl IncludedSettings {
+    fn new(text: &str, current: &Config) -> IncludedSettings {
         let config = reparse(text, current, true);
         let on_disk = reparse(text, current, false);
         let value = |row: &Setting, config: &Config| row.value(config.settings());
@@ -156,7 +156,7 @@ impl Included {
             let stays = value(row, &on_disk) == value(row, current);
             (row.name, if stays { Placement::Unchanged } else { Placement::Last })
         });
-        Included { placements: placements.collect(), config }
+        IncludedSettings { placements: placements.collect(), config }
     }
 
     fn placement(&self, row: &Setting) -> Placement {

@@ -476,7 +476,7 @@ mod tests {
                 "a master's name may contain only letters, digits and .-_",
             ),
             ("unknown", &["frobnicate 1"], "Unrecognized sentinel configuration statement."),
-            ("too few words", &["monitor m h 1"], "wrong number of arguments"),
+            ("too few arguments", &["monitor m h 1"], "wrong number of arguments"),
             (
                 "no time",
                 &["monitor m h 1 1", "down-after-milliseconds m 0"],

@@ -409,7 +409,7 @@ mod tests {
         for row in SETTINGS {
             assert!(row.doc.ends_with('.') && row.doc.len() < 100, "{}: doc line", row.name);
             for name in std::iter::once(&row.name).chain(row.aliases) {
-                assert!(names.insert(*name), "{name} stands in the table twice");
+                assert!(names.insert(*name), "{name} is in the table twice");
                 assert_eq!(*name, name.to_ascii_lowercase());
             }
             // What CONFIG GET prints must be what CONFIG SET and files accept.
@@ -465,7 +465,7 @@ mod tests {
                  can't set protected config",
             ),
             (
-                "no host's name",
+                "invalid host name",
                 &[("timeout", "6"), ("cluster-announce-hostname", "a b")],
                 "ERR CONFIG SET failed (possibly related to argument 'cluster-announce-hostname') - \
                  Hostnames may only contain alphanumeric characters, hyphens or dots",

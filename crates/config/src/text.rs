@@ -115,9 +115,9 @@ mod tests {
             ("UTF-8", &b"\xef\xbb\xbfport 1"[..], Ok(&b"port 1"[..])),
             ("no mark", b"port 1", Ok(b"port 1")),
             ("a password may be short", b"a\0", Ok(b"a\0")),
-            ("UTF-16, little end first", b"\xff\xfep\0o\0", Err(Utf16Error)),
-            ("UTF-16, big end first", b"\xfe\xff\0p\0o", Err(Utf16Error)),
-            ("UTF-16 without a mark", b"p\0o\0r\0t\0", Err(Utf16Error)),
+            ("UTF-16LE", b"\xff\xfep\0o\0", Err(Utf16Error)),
+            ("UTF-16BE", b"\xfe\xff\0p\0o", Err(Utf16Error)),
+            ("UTF-16 without a BOM", b"p\0o\0r\0t\0", Err(Utf16Error)),
         ] {
             assert_eq!(strip_bom(bytes), want, "{why}");
         }

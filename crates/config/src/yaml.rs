@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use saphyr_parser::{Event, Parser, ScalarStyle, Span, StrInput, Tag};
 
-use crate::load::{ODD_BLANK, has_unicode_space, yes_or_no};
+use crate::load::{UNICODE_SPACE_HINT, has_unicode_space, yes_or_no};
 use crate::row::Kind;
 use crate::store::{find, split_value};
 use crate::text::text_of;
@@ -82,8 +82,9 @@ impl<'a> Reader<'a> {
                 // The parser often reports a no-break space only on the following line.
                 let mut before = self.text.lines().enumerate().take(line);
                 let odd = before.find(|(_, line)| has_unicode_space(line));
-                let hint = odd
-                    .map_or_else(String::new, |(at, _)| format!(" (line {}: {ODD_BLANK})", at + 1));
+                let hint = odd.map_or_else(String::new, |(at, _)| {
+                    format!(" (line {}: {UNICODE_SPACE_HINT})", at + 1)
+                });
                 Err(format!("line {line}: {}{hint}", error.info()))
             }
             None => Err("unexpected end of file".to_owned()),

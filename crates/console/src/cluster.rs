@@ -330,7 +330,7 @@ mod tests {
         });
         let found = Cluster::of_status(&document, false).expect("a cluster");
         assert_eq!((found.mode, found.state(), found.nodes.len()), (Mode::Cluster, "ok", 3));
-        assert_eq!(found.shards[0].slots, [ALL_SLOTS], "nonsense is passed over");
+        assert_eq!(found.shards[0].slots, [ALL_SLOTS], "malformed input is skipped");
         assert_eq!(found.node("1").expect("it").lease_ms_left, Some(5));
         assert_eq!((found.nodes[2].shard.as_ref(), found.moves.len()), (None, 1));
         let secured = Cluster::of_status(&document, true).expect("a cluster");

@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 use crate::cluster::Cluster;
 use crate::commands::Commands;
 use crate::link::{Address, Security};
-use crate::live::Live;
+use crate::live::LiveSampler;
 use crate::login_throttle::LoginThrottle;
 use crate::session::{Session, Sessions, token};
 use crate::{api, files, guard};
@@ -66,7 +66,7 @@ pub(crate) struct Shared {
     anonymous: Arc<Session>,
     pub(crate) login_throttle: Mutex<LoginThrottle>,
     pub(crate) streams: Streams,
-    pub(crate) live: Live,
+    pub(crate) live: LiveSampler,
     /// The cached `api/commands` response, which is large and the same for all sessions.
     pub(crate) manual: tokio::sync::Mutex<Option<Arc<str>>>,
 }
@@ -90,7 +90,7 @@ impl Console {
             anonymous: Arc::new(Session::new(None)),
             login_throttle: Mutex::default(),
             streams: Streams::new(STREAMS_MAX),
-            live: Live::default(),
+            live: LiveSampler::default(),
             manual: tokio::sync::Mutex::default(),
         }))
     }

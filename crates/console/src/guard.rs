@@ -79,7 +79,7 @@ mod tests {
         let origin = |origin| ("origin", origin);
         for (why, headers, get, post) in [
             ("a program, or an address that was typed", vec![], true, false),
-            ("the browser says so", vec![site("none")], true, false),
+            ("the browser reports direct navigation", vec![site("none")], true, false),
             ("our page", vec![site("same-origin")], true, true),
             ("another port of this host", vec![site("same-site")], false, false),
             ("another site", vec![site("cross-site")], false, false),
@@ -91,7 +91,7 @@ mod tests {
             ),
             ("our page in an old browser", vec![origin("https://db.example:9121")], true, true),
             ("another port", vec![origin("http://db.example:80")], false, false),
-            ("nobody", vec![origin("null")], false, false),
+            ("a null origin", vec![origin("null")], false, false),
         ] {
             let headers = [&headers[..], &[KIND, HOST]].concat();
             assert_eq!(check(&request(Method::GET, &headers)).is_ok(), get, "GET: {why}");
@@ -103,12 +103,12 @@ mod tests {
 
     #[test]
     fn cookies_are_found_by_their_whole_names() {
-        let told = request(
+        let with_cookie = request(
             Method::GET,
             &[("host", "[::1]:9121"), ("cookie", "a=1; slotward-91=x; slotward-9121=y=z")],
         );
-        let name = cookie_name(&told);
-        assert_eq!((name.as_str(), cookie(&told, &name)), ("slotward-9121", Some("y=z")));
+        let name = cookie_name(&with_cookie);
+        assert_eq!((name.as_str(), cookie(&with_cookie, &name)), ("slotward-9121", Some("y=z")));
         assert_eq!(cookie_name(&request(Method::GET, &[("host", "h")])), "slotward-session");
     }
 }

@@ -84,10 +84,10 @@ fn shown(value: &Value, budget: &mut usize) -> Json {
         Value::Bulk(all) => {
             let kept = all.len().min(*budget);
             *budget -= kept;
-            bytes(cut_text(all, kept))
+            bytes(truncate_utf8(all, kept))
         }
         Value::Null => Json::Null,
-        Value::Boolean(holds) => (*holds).into(),
+        Value::Boolean(flag) => (*flag).into(),
         Value::Array(items) | Value::Push(items) => list(items, budget).into(),
         Value::Set(items) => json!({"set": list(items, budget)}),
         Value::Map(pairs) => {
@@ -104,7 +104,7 @@ fn shown(value: &Value, budget: &mut usize) -> Json {
 }
 
 /// Truncates to at most `count` bytes, at a UTF-8 character boundary.
-fn cut_text(bytes: &[u8], count: usize) -> &[u8] {
+fn truncate_utf8(bytes: &[u8], count: usize) -> &[u8] {
     let is_inside = |at: usize| bytes.get(at).is_some_and(|byte| byte & 0xC0 == 0x80);
     let whole = (count.saturating_sub(3)..=count).rev().find(|at| !is_inside(*at));
     &bytes[..whole.unwrap_or(count)]
@@ -149,8 +149,8 @@ mod tests {
         let shown = reply(&Value::Array(vec![Value::Bulk(long.into_bytes()), Value::Null]));
         assert!(shown["cut"].as_u64() > Some(2 << 20));
         let items = shown["value"].as_array().expect("a list");
-        let kept = items[0].as_str().expect("text that was not cut within a letter").len();
+        let kept = items[0].as_str().expect("truncated at a character boundary").len();
         assert!((SHOWN_BYTES_MAX - 32..=SHOWN_BYTES_MAX).contains(&kept), "{kept}");
-        assert!(items.len() == 1, "there is no room for the next");
+        assert!(items.len() == 1, "the next item exceeds the budget");
     }
 }

@@ -132,8 +132,8 @@ mod tests {
         ] {
             let address = Address::parse(text);
             let shown = address.as_ref().map(ToString::to_string);
-            let told = address.as_ref().map(|it| (it.host.as_str(), it.port));
-            assert_eq!(told, want.map(|(host, port, _)| (host, port)), "{text}");
+            let parsed = address.as_ref().map(|it| (it.host.as_str(), it.port));
+            assert_eq!(parsed, want.map(|(host, port, _)| (host, port)), "{text}");
             assert_eq!(shown.as_deref(), want.map(|(.., shown)| shown));
         }
     }

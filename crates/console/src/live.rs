@@ -37,14 +37,14 @@ const GAUGES: &[(&str, &str)] =
 
 /// The shared sampler.
 #[derive(Debug)]
-pub(crate) struct Live {
+pub(crate) struct LiveSampler {
     last: watch::Sender<Arc<str>>,
     is_running: Mutex<bool>,
 }
 
-impl Default for Live {
-    fn default() -> Live {
-        Live { last: watch::Sender::new("".into()), is_running: Mutex::default() }
+impl Default for LiveSampler {
+    fn default() -> LiveSampler {
+        LiveSampler { last: watch::Sender::new("".into()), is_running: Mutex::default() }
     }
 }
 
@@ -64,7 +64,7 @@ struct Cost {
     usec: u64,
 }
 
-impl Live {
+impl LiveSampler {
     /// Subscribes to future samples. The sampler runs as the first subscriber; the caller checks
     /// the permissions of the others.
     pub(crate) fn watch(&self, client: &UserClient) -> watch::Receiver<Arc<str>> {

@@ -89,7 +89,7 @@ mod tests {
         assert_eq!(waits, [0, 0, 0, 1, 2, 4, 8, 16, 32, 60, 60, 60]);
         assert_eq!(guesses.attempt([10, 0, 0, 2].into(), now), Ok(()), "others do not wait");
         guesses.reset(from);
-        assert_eq!(guesses.attempt(from, now), Ok(()), "nor does who knew it");
+        assert_eq!(guesses.attempt(from, now), Ok(()), "nor does a client that knew the password");
     }
 
     #[test]

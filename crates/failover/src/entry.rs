@@ -114,7 +114,7 @@ pub enum Entry {
         /// The new master, which may be the current one.
         to: Member,
         /// The reason the promotion is safe.
-        basis: Basis,
+        basis: PromotionBasis,
         /// The divergence point known to the leader; `None` if the master is unchanged or there is
         /// no history.
         cut: Option<Cut>,
@@ -234,7 +234,7 @@ impl Entry {
     /// The features that every sentinel must support before this entry is appended.
     pub fn required_features(&self) -> Features {
         match self {
-            Entry::Promote { basis: Basis::Forced, .. } => Features::FORCED_PROMOTION,
+            Entry::Promote { basis: PromotionBasis::Forced, .. } => Features::FORCED_PROMOTION,
             Entry::SetCommon { kind: CommonKind::AuthKeys, .. } => Features::MEMBER_AUTH,
             Entry::PatchCommon { .. } => Features::COMMON_DELTAS,
             Entry::SetOpenSlot { .. } => Features::OPEN_SLOTS,
@@ -307,7 +307,7 @@ impl Registration {
 
 /// The reason a promotion is safe, verified by the leader before proposing it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Basis {
+pub enum PromotionBasis {
     /// A majority of sentinels revoked the epoch and their acknowledgements have expired. The
     /// candidate waits for its own promises to expire.
     RanOut,
@@ -326,16 +326,19 @@ pub enum Basis {
     Forced,
 }
 
-impl Basis {
+impl PromotionBasis {
     /// Whether the in-sync set is reset to just the new master, because no other member is known to
     /// have its data.
     pub fn resets_in_sync_set(self) -> bool {
-        matches!(self, Basis::AllRestarted | Basis::NeverServed | Basis::Forced)
+        matches!(
+            self,
+            PromotionBasis::AllRestarted | PromotionBasis::NeverServed | PromotionBasis::Forced
+        )
     }
     /// Whether the candidate may ignore its promises to the outgoing epoch's master (never older
     /// promises: rule 6).
     pub fn waives_promises(self) -> bool {
-        matches!(self, Basis::Gone | Basis::Consent)
+        matches!(self, PromotionBasis::Gone | PromotionBasis::Consent)
     }
 }
 

@@ -28,18 +28,18 @@
 //!    `ProbeMaster`.
 //! 2. L, with votes of a majority: [`Prepare`] *e+1* to every member.
 //! 3. R: `Halt` and `Persist` the promise, then [`Prepared`] `master_gone` with its history.
-//! 4. L chooses, `Propose` [`Entry::Promote`] with [`Basis::Gone`].
+//! 4. L chooses, `Propose` [`Entry::Promote`] with [`PromotionBasis::Gone`].
 //! 5. Every S applies it: [`ToNode::Topology`] to every node, `+switch-master` to subscribers.
 //! 6. R: `Persist` *e+1* if it had not, `BecomeMaster`, heartbeats in *e+1*, `AcceptWrites` with the
 //!    first acknowledgements; its promise to M is waived. The others `Follow`.
 //!
 //! **Ordinary failover** (M hangs or is partitioned): step 1 starts after `down_after` without a
-//! heartbeat; step 4 requires a majority of votes with `ack_left` 0, and uses [`Basis::RanOut`]; in
+//! heartbeat; step 4 requires a majority of votes with `ack_left` 0, and uses [`PromotionBasis::RanOut`]; in
 //! step 6, R also waits for its own promises to expire.
 //!
 //! **Manual failover**: a [`FailoverRequest`] reaches L. L sends a prepare to M, which refuses
 //! writes, `Halt`s and promises; its reply is the consent and carries its offset. L sends a prepare
-//! with `catch_up` to R, which promises once it has caught up. L commits with [`Basis::Consent`].
+//! with `catch_up` to R, which promises once it has caught up. L commits with [`PromotionBasis::Consent`].
 //! If that fails, M is confirmed in *e+1*. `FORCE` skips M: L instructs the sentinels to revoke and
 //! waits for their acknowledgements to expire.
 //!
@@ -53,7 +53,7 @@
 //! of its history, which makes the record exact.
 //!
 //! **Restarted master**: a stream from a new incarnation triggers a fast failover without the wait.
-//! If the whole in-sync set has restarted, [`Basis::AllRestarted`] applies once all members have
+//! If the whole in-sync set has restarted, [`PromotionBasis::AllRestarted`] applies once all members have
 //! replied.
 //!
 //! # Durability ordering
@@ -76,7 +76,7 @@ mod plant;
 mod sentinel;
 mod state;
 
-pub use entry::{Basis, Change, Entry, Registration, Rejected};
+pub use entry::{Change, Entry, PromotionBasis, Registration, Rejected};
 pub use history::{ClusterEvent, EventKind, SlotTransfer};
 pub use message::{
     Ack, FailoverMode, FailoverRequest, Heartbeat, History, LeaseAck, LeasePing, LinkState,

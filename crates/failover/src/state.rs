@@ -11,7 +11,7 @@ use slotward_topology::{
 };
 use slotward_types::{Epoch, NodeId, ReplOffset};
 
-use crate::entry::{Basis, Change, Entry, Rejected};
+use crate::entry::{Change, Entry, PromotionBasis, Rejected};
 use crate::plant::{Plant, enforced, is_broken, planted};
 
 mod common;
@@ -19,14 +19,14 @@ mod groups;
 mod moves;
 mod slots;
 
-type Applied = Result<Vec<Change>, Rejected>;
+type ApplyResult = Result<Vec<Change>, Rejected>;
 
 /// Applies the log entry at `index`. Rejected and no-op entries do not change the version or the
 /// replicated configuration.
 ///
 /// # Errors
 /// When the entry's condition does not hold.
-pub fn apply(topology: &mut Topology, index: u64, entry: &Entry) -> Applied {
+pub fn apply(topology: &mut Topology, index: u64, entry: &Entry) -> ApplyResult {
     assert!(index > topology.version, "entry {index} applied to version {}", topology.version);
     // A rejected entry counts too, since it is in the log.
     topology.features_used = topology.features_used.union(entry.required_features());
@@ -167,7 +167,7 @@ fn create_shard(
     id
 }
 
-fn meet(topology: &mut Topology, by: NodeId, host: &str, port: u16) -> Applied {
+fn meet(topology: &mut Topology, by: NodeId, host: &str, port: u16) -> ApplyResult {
     let other = topology
         .node_at(host, port)
         .map(|node| node.id)
@@ -190,7 +190,7 @@ fn meet(topology: &mut Topology, by: NodeId, host: &str, port: u16) -> Applied {
     Ok(changes)
 }
 
-fn forget(topology: &mut Topology, by: NodeId, node: NodeId) -> Applied {
+fn forget(topology: &mut Topology, by: NodeId, node: NodeId) -> ApplyResult {
     if by == node {
         return refused("I tried hard but I can't forget myself...");
     }
@@ -232,7 +232,7 @@ fn leave(topology: &mut Topology, id: ShardId, node: NodeId) -> Vec<Change> {
     vec![Change::Members(id)]
 }
 
-fn add_slots(topology: &mut Topology, node: Member, slots: &SlotRanges) -> Applied {
+fn add_slots(topology: &mut Topology, node: Member, slots: &SlotRanges) -> ApplyResult {
     let mastered = mastered_by(topology, node)?;
     let registered = registered_node(topology, node)?;
     if !registered.is_cluster() {
@@ -272,7 +272,7 @@ fn in_use(topology: &Topology, epoch: Epoch, except: NodeId) -> bool {
         || topology.nodes.values().any(|node| node.id != except && node.config_epoch == epoch)
 }
 
-fn del_slots(topology: &mut Topology, node: Member, slots: &SlotRanges) -> Applied {
+fn del_slots(topology: &mut Topology, node: Member, slots: &SlotRanges) -> ApplyResult {
     let missing = |slot: slotward_types::Slot| Err(Rejected::SlotUnassigned(slot.get()));
     let first = slots.slots().next();
     let Some(id) = mastered_by(topology, node)? else {
@@ -286,7 +286,7 @@ fn del_slots(topology: &mut Topology, node: Member, slots: &SlotRanges) -> Appli
     Ok(if first.is_some() { vec![Change::Slots(id)] } else { Vec::new() })
 }
 
-fn set_config_epoch(topology: &mut Topology, node: Member, epoch: Epoch) -> Applied {
+fn set_config_epoch(topology: &mut Topology, node: Member, epoch: Epoch) -> ApplyResult {
     let mastered = mastered_by(topology, node)?;
     let registered = registered_node(topology, node)?;
     let present = match mastered {
@@ -322,7 +322,7 @@ fn raise(topology: &mut Topology, id: ShardId, epoch: Epoch) -> Change {
     Change::Epoch { shard: id, from: shard.master, to: shard.master, epoch }
 }
 
-fn bump_epoch(topology: &mut Topology, node: Member) -> Applied {
+fn bump_epoch(topology: &mut Topology, node: Member) -> ApplyResult {
     let highest = topology.current_epoch();
     let next = highest.next();
     let has_highest = |shard: &&Shard| topology.config_epoch(shard) == highest;
@@ -338,7 +338,7 @@ fn bump_epoch(topology: &mut Topology, node: Member) -> Applied {
     }
 }
 
-fn replicate(topology: &mut Topology, node: Member, master: NodeId) -> Applied {
+fn replicate(topology: &mut Topology, node: Member, master: NodeId) -> ApplyResult {
     let replica = registered_node(topology, node)?;
     let target = topology.nodes.get(&master).ok_or(Rejected::UnknownNode(master))?;
     if node.node == master {
@@ -384,7 +384,7 @@ fn replicate(topology: &mut Topology, node: Member, master: NodeId) -> Applied {
     Ok(changes)
 }
 
-fn reset(topology: &mut Topology, node: Member) -> Applied {
+fn reset(topology: &mut Topology, node: Member) -> ApplyResult {
     // A node that was forgotten has nothing left to reset.
     if !topology.nodes.contains_key(&node.node) {
         return Ok(Vec::new());
@@ -408,7 +408,7 @@ fn reset(topology: &mut Topology, node: Member) -> Applied {
     Ok(changes)
 }
 
-fn serve(topology: &mut Topology, id: ShardId, epoch: Epoch, by: Member) -> Applied {
+fn serve(topology: &mut Topology, id: ShardId, epoch: Epoch, by: Member) -> ApplyResult {
     registered_node(topology, by)?;
     let shard = shard_in(topology, id, epoch)?;
     if shard.master != by {
@@ -428,7 +428,7 @@ fn set_in_sync(
     version: u64,
     by: Member,
     members: &BTreeSet<Member>,
-) -> Applied {
+) -> ApplyResult {
     registered_node(topology, by)?;
     let registered: BTreeSet<Member> = topology.nodes.values().map(Node::member).collect();
     let shard = shard_in(topology, id, epoch)?;
@@ -477,21 +477,25 @@ fn promote(
     id: ShardId,
     epoch: Epoch,
     to: Member,
-    basis: Basis,
+    basis: PromotionBasis,
     cut: Option<Cut>,
-) -> Applied {
+) -> ApplyResult {
     shard_in(topology, id, epoch)?;
     registered_node(topology, to)?;
     let shard = &topology.shards[&id];
     let allowed = match basis {
-        Basis::RanOut | Basis::Gone | Basis::Consent => may_succeed(shard, to),
-        Basis::Confirmed => is_master(shard, to),
-        Basis::AllRestarted => {
+        PromotionBasis::RanOut | PromotionBasis::Gone | PromotionBasis::Consent => {
+            may_succeed(shard, to)
+        }
+        PromotionBasis::Confirmed => is_master(shard, to),
+        PromotionBasis::AllRestarted => {
             shard.members.contains(&to.node)
                 && shard.in_sync.members.iter().all(|member| has_restarted(topology, *member))
         }
-        Basis::NeverServed => shard.phase == Phase::New && shard.members.contains(&to.node),
-        Basis::Forced => shard.members.contains(&to.node),
+        PromotionBasis::NeverServed => {
+            shard.phase == Phase::New && shard.members.contains(&to.node)
+        }
+        PromotionBasis::Forced => shard.members.contains(&to.node),
     };
     if !allowed {
         return Err(Rejected::NotInSync);
@@ -521,7 +525,7 @@ fn promote(
 }
 
 /// Asserts the invariants of a promotion.
-fn check_promotion(before: &Shard, after: &Shard, basis: Basis) {
+fn check_promotion(before: &Shard, after: &Shard, basis: PromotionBasis) {
     let starts_over = basis.resets_in_sync_set();
     let named = before.in_sync.members.contains(&after.master) || starts_over;
     enforced!(3, named || is_broken(4), "{basis:?} of a node outside the in-sync set");
@@ -547,7 +551,7 @@ fn plant_in_set(members: &mut BTreeSet<Member>, from: Member, to: Member) {
 
 /// Removes a replica from the in-sync set. This is safe without the master's consent: the master
 /// keeps requiring every member that it believes to be in the set.
-fn step_back(topology: &mut Topology, node: Member) -> Applied {
+fn step_back(topology: &mut Topology, node: Member) -> ApplyResult {
     registered_node(topology, node)?;
     let shard = topology.shards.values_mut().find(|shard| shard.members.contains(&node.node));
     let Some(shard) = shard else { return Ok(Vec::new()) };
@@ -568,7 +572,7 @@ fn report_end(
     epoch: Epoch,
     by: Member,
     end: ReplOffset,
-) -> Applied {
+) -> ApplyResult {
     let shard = topology.shards.get_mut(&id).ok_or(Rejected::UnknownShard)?;
     let takeover = shard.takeovers.iter_mut().find(|takeover| takeover.epoch == epoch);
     let Some(takeover) = takeover else { return refused("no takeover is recorded for this epoch") };

@@ -96,7 +96,7 @@ mod tests {
     #[tokio::test]
     async fn streams_have_a_limit_and_end_with_their_listeners() {
         let streams = Streams::new(1);
-        let (events, response) = streams.open().expect("there is room");
+        let (events, response) = streams.open().expect("there is capacity");
         let refusal = streams.open().expect_err("there is no more");
         assert_eq!(refusal.status, Status::SERVICE_UNAVAILABLE);
         assert!(events.send("{}").await);

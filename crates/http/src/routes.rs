@@ -173,7 +173,7 @@ mod tests {
             host == "shop.example"
         }
         fn authorize(&self, request: &Request) -> Result<(), AccessDenied> {
-            match request.credentials.as_ref().map(|told| &told.password[..]) {
+            match request.credentials.as_ref().map(|given| &given.password[..]) {
                 Some(b"secret") => Ok(()),
                 Some(b"guest") => Err(AccessDenied::Forbidden("not for guests")),
                 _ => Err(AccessDenied::Unauthenticated("who?")),
@@ -205,14 +205,14 @@ mod tests {
             ("a name that ends alike", request("/metrics", "evillocal.example", good), 421),
             ("no password", request("/metrics", "::1", None), 401),
             ("a wrong one", request("/metrics", "::1", Some(b"x")), 401),
-            ("without the right", request("/metrics", "::1", Some(b"guest")), 403),
+            ("without permission", request("/metrics", "::1", Some(b"guest")), 403),
             ("no such path", request("/metrics/", "::1", good), 404),
             ("another method", Request { method: Method::POST, ..metrics.clone() }, 405),
             ("a page asks for a log-in itself", console("shop.example"), 200),
             ("it takes posts", Request { method: Method::POST, ..console("::1") }, 200),
             ("and no more", Request { method: Method::PUT, ..console("::1") }, 405),
             ("its name counts, too", console("evil.example"), 421),
-            ("a stranger", Request { peer: [10, 0, 0, 9].into(), ..metrics.clone() }, 403),
+            ("a remote client", Request { peer: [10, 0, 0, 9].into(), ..metrics.clone() }, 403),
             ("no host, as old programs do", Request { host: None, ..metrics.clone() }, 200),
         ] {
             let status = match find(&TestSite, &request) {

@@ -261,7 +261,7 @@ mod tests {
             idle.push(TcpStream::connect(address).await.unwrap());
         }
         let request = b"GET / HTTP/1.1\r\nconnection: close\r\n\r\n";
-        assert!(round_trip(address, request).await.ends_with("xxx"), "who comes last is served");
+        assert!(round_trip(address, request).await.ends_with("xxx"), "the newest client is served");
         let mut nothing = [0];
         assert!(matches!(idle[0].read(&mut nothing).await, Ok(0) | Err(_)), "the first is gone");
     }

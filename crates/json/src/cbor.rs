@@ -205,12 +205,12 @@ mod tests {
         for (why, bytes) in [
             ("nothing", &b""[..]),
             ("more than one value", b"\x00\x00"),
-            ("a length that lies", b"\x7b\xff\xff\xff\xff\xff\xff\xff\xff"),
-            ("a count that lies", b"\x9b\xff\xff\xff\xff\xff\xff\xff\xff\x00"),
+            ("a wrong length", b"\x7b\xff\xff\xff\xff\xff\xff\xff\xff"),
+            ("a wrong count", b"\x9b\xff\xff\xff\xff\xff\xff\xff\xff\x00"),
             ("bytes without a tag", b"\x41a"),
-            ("a name that is no text", b"\xa1\x01\x01"),
+            ("a non-string key", b"\xa1\x01\x01"),
             ("an end that is marked", b"\x9f\xff"),
-            ("half a number", b"\xd8\x55\x43\xcd\xcc\xcc"),
+            ("a truncated number", b"\xd8\x55\x43\xcd\xcc\xcc"),
             ("another tag", b"\xc1\x41a"),
             ("too deep", &deep),
         ] {

@@ -67,31 +67,31 @@ impl Changes {
     }
 
     /// Replaces a value with a packed value.
-    pub fn replace(&mut self, document: &Document, place: Location, packed: &[u8]) {
+    pub fn replace(&mut self, document: &Document, location: Location, packed: &[u8]) {
         let begin = self.inserted.len();
         self.extend(packed);
-        self.put(document, place, begin, depth(packed, 0));
+        self.put(document, location, begin, depth(packed, 0));
     }
 
     /// Replaces a value with a number.
-    pub fn replace_number(&mut self, document: &Document, place: Location, number: Number) {
+    pub fn replace_number(&mut self, document: &Document, location: Location, number: Number) {
         let begin = self.inserted.len();
         value::push_number(&mut self.inserted, number);
-        self.put(document, place, begin, 0);
+        self.put(document, location, begin, 0);
     }
 
     /// Replaces a value with a boolean.
-    pub fn replace_bool(&mut self, document: &Document, place: Location, is_true: bool) {
+    pub fn replace_bool(&mut self, document: &Document, location: Location, is_true: bool) {
         let begin = self.inserted.len();
         value::push_bool(&mut self.inserted, is_true);
-        self.put(document, place, begin, 0);
+        self.put(document, location, begin, 0);
     }
 
     /// Replaces a value with a string.
-    pub fn replace_string(&mut self, document: &Document, place: Location, text: &str) {
+    pub fn replace_string(&mut self, document: &Document, location: Location, text: &str) {
         let begin = self.inserted.len();
         value::push_string(&mut self.inserted, text.as_bytes());
-        self.put(document, place, begin, 0);
+        self.put(document, location, begin, 0);
     }
 
     /// Buffers bytes to insert, up to the size limit: a large value may be inserted at many
@@ -104,11 +104,11 @@ impl Changes {
         }
     }
 
-    fn put(&mut self, document: &Document, place: Location, begin: usize, depth: usize) {
+    fn put(&mut self, document: &Document, location: Location, begin: usize, depth: usize) {
         self.patches.push(Patch {
-            container: if place.is_root() { NO_CONTAINER } else { place.parent },
-            at: place.at,
-            remove: document.at(place).size() as u32,
+            container: if location.is_root() { NO_CONTAINER } else { location.parent },
+            at: location.at,
+            remove: document.at(location).size() as u32,
             insert: begin..self.inserted.len(),
             members: 0,
             depth,
@@ -116,13 +116,13 @@ impl Changes {
     }
 
     /// Removes a member from its array or object. The whole document cannot be removed this way.
-    pub fn remove(&mut self, document: &Document, place: Location) {
-        assert!(!place.is_root(), "cannot remove the root");
-        let end = place.at as usize + document.at(place).size();
+    pub fn remove(&mut self, document: &Document, location: Location) {
+        assert!(!location.is_root(), "cannot remove the root");
+        let end = location.at as usize + document.at(location).size();
         self.patches.push(Patch {
-            container: place.parent,
-            at: place.begin,
-            remove: end as u32 - place.begin,
+            container: location.parent,
+            at: location.begin,
+            remove: end as u32 - location.begin,
             insert: 0..0,
             members: -1,
             depth: 0,

@@ -40,22 +40,22 @@ impl Document {
     }
 
     /// The value at a location matched by a path.
-    pub fn at(&self, place: Location) -> Value<'_> {
-        Value { bytes: &self.bytes, at: place.at as usize }
+    pub fn at(&self, location: Location) -> Value<'_> {
+        Value { bytes: &self.bytes, at: location.at as usize }
     }
 
     /// Sorts the locations, dropping duplicates and any nested inside another.
-    pub fn outermost(&self, mut places: Vec<Location>) -> Vec<Location> {
-        places.sort_unstable();
+    pub fn outermost(&self, mut locations: Vec<Location>) -> Vec<Location> {
+        locations.sort_unstable();
         let mut end = 0;
-        places.retain(|place| {
-            let is_outside = place.at as usize >= end;
+        locations.retain(|location| {
+            let is_outside = location.at as usize >= end;
             if is_outside {
-                end = place.at as usize + self.at(*place).size();
+                end = location.at as usize + self.at(*location).size();
             }
             is_outside
         });
-        places
+        locations
     }
 
     /// Serializes to compact JSON.

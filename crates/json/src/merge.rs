@@ -19,26 +19,26 @@ const REWRITTEN_BYTES_MAX: usize = 256;
 /// If the document would exceed a limit. It is left unchanged.
 pub fn merge_at(
     document: &mut Document,
-    mut places: Vec<Location>,
+    mut locations: Vec<Location>,
     patch: Value<'_>,
     text_bytes_max: usize,
 ) -> Result<(), ChangeError> {
-    places.sort_unstable();
-    places.dedup();
+    locations.sort_unstable();
+    locations.dedup();
     let mut changes = Changes::within(text_bytes_max);
-    let mut rest = &places[..];
+    let mut rest = &locations[..];
     while let Some((outer, behind)) = rest.split_first() {
         let value = document.at(*outer);
         let end = outer.at as usize + value.size();
         let (inner, next) =
-            behind.split_at(behind.partition_point(|place| (place.at as usize) < end));
+            behind.split_at(behind.partition_point(|location| (location.at as usize) < end));
         rest = next;
         if inner.is_empty() {
             collect_changes(document, *outer, patch, &mut changes);
             continue;
         }
         let mut part = Document::from_packed(value.packed().to_vec());
-        let inner = inner.iter().map(|place| place.within(*outer)).collect();
+        let inner = inner.iter().map(|location| location.within(*outer)).collect();
         merge_at(&mut part, inner, patch, text_bytes_max)?;
         changes.replace(document, *outer, &merge(Some(part.root()), patch));
     }
@@ -47,23 +47,28 @@ pub fn merge_at(
 
 /// Collects a patch's changes at one location. A small patch leaves an object's other members in
 /// place.
-fn collect_changes(document: &Document, place: Location, patch: Value<'_>, changes: &mut Changes) {
-    let target = document.at(place);
+fn collect_changes(
+    document: &Document,
+    location: Location,
+    patch: Value<'_>,
+    changes: &mut Changes,
+) {
+    let target = document.at(location);
     let (old, new) = match (target.get(), patch.get()) {
         (ValueRef::Object(old), ValueRef::Object(new))
             if target.size() > REWRITTEN_BYTES_MAX && new.len() <= LOOKUPS_MAX =>
         {
             (old, new)
         }
-        _ => return changes.replace(document, place, &merge(Some(target), patch)),
+        _ => return changes.replace(document, location, &merge(Some(target), patch)),
     };
     for change in new {
         let name = change.name.expect("members of objects have names");
-        let member = old.by_name(name).map(|member| Location::of(&member, place.at));
+        let member = old.by_name(name).map(|member| Location::of(&member, location.at));
         match (member, change.value.get()) {
             (None, ValueRef::Null) => {}
             (Some(member), ValueRef::Null) => changes.remove(document, member),
-            (None, _) => changes.add_member(document, place, name, &merge(None, change.value)),
+            (None, _) => changes.add_member(document, location, name, &merge(None, change.value)),
             (Some(member), _) => collect_changes(document, member, change.value, changes),
         }
     }

@@ -180,9 +180,9 @@ fn find(tree: &Tree, route: &[usize], steps: &[(bool, Selector)], found: &mut Ve
     }
 }
 
-fn text_at(document: &Document, place: Location) -> String {
+fn text_at(document: &Document, location: Location) -> String {
     let mut text = Vec::new();
-    crate::write(document.at(place), &crate::Format::default(), 0, &mut text);
+    crate::write(document.at(location), &crate::Format::default(), 0, &mut text);
     String::from_utf8(text).unwrap()
 }
 
@@ -192,7 +192,7 @@ fn change(
     random: &mut Random,
     tree: &mut Tree,
     document: &mut Document,
-    places: &[(Vec<usize>, Location)],
+    locations: &[(Vec<usize>, Location)],
 ) -> String {
     let new = random.tree(2);
     let packed = parse(&new.text()).unwrap();
@@ -201,15 +201,15 @@ fn change(
     let (from, to) = (random.below(4), random.below(8));
     let name = format!("new {}", random.below(usize::MAX));
     // Reverse order keeps the routes valid and changes children before their parents.
-    for (route, place) in places.iter().rev() {
+    for (route, location) in locations.iter().rev() {
         let here = tree.at_mut(route);
         match (kind, here) {
             (0, here) => {
-                changes.replace(document, *place, &packed);
+                changes.replace(document, *location, &packed);
                 *here = new.clone();
             }
-            (1, _) if !place.is_root() => {
-                changes.remove(document, *place);
+            (1, _) if !location.is_root() => {
+                changes.remove(document, *location);
                 let (last, parent) = route.split_last().unwrap();
                 match tree.at_mut(parent) {
                     Tree::Scalar(_) => unreachable!(),
@@ -219,28 +219,28 @@ fn change(
             }
             (2, Tree::Array(members)) => {
                 let index = from.min(members.len());
-                changes.insert(document, *place, index, &[packed.clone(), packed.clone()]);
+                changes.insert(document, *location, index, &[packed.clone(), packed.clone()]);
                 members.splice(index..index, [new.clone(), new.clone()]);
             }
             (3, Tree::Array(members)) => {
                 let (from, to) = (from.min(members.len()), to.min(members.len()));
-                changes.keep(document, *place, from..to.max(from));
+                changes.keep(document, *location, from..to.max(from));
                 members.truncate(to.max(from));
                 members.drain(..from);
             }
             (4, Tree::Object(members)) => {
-                changes.add_member(document, *place, &name, &packed);
+                changes.add_member(document, *location, &name, &packed);
                 members.push((name.clone(), new.clone()));
             }
             (5, here @ Tree::Scalar(_)) => {
-                changes.replace_number(document, *place, Number::Int(from as i64 * 1000));
+                changes.replace_number(document, *location, Number::Int(from as i64 * 1000));
                 *here = Tree::Scalar((from * 1000).to_string());
             }
             _ => {}
         }
     }
     changes.apply(document).unwrap();
-    format!("change {kind} at {places:?}")
+    format!("change {kind} at {locations:?}")
 }
 
 proptest! {
@@ -254,14 +254,14 @@ proptest! {
         for _ in 0..6 {
             prop_assert_eq!(document.to_text(), tree.text().into_bytes());
             let (steps, path) = steps(&mut random);
-            let places = Path::parse(&path).unwrap().find(&document).unwrap();
+            let locations = Path::parse(&path).unwrap().find(&document).unwrap();
             let mut routes = Vec::new();
             find(&tree, &[], &steps, &mut routes);
-            let here: Vec<_> = places.iter().map(|place| text_at(&document, *place)).collect();
+            let here: Vec<_> = locations.iter().map(|location| text_at(&document, *location)).collect();
             let there: Vec<_> = routes.iter().map(|route| tree.at(route).text()).collect();
             prop_assert_eq!(here, there, "{}", path);
 
-            let mut both: Vec<_> = routes.into_iter().zip(places).collect();
+            let mut both: Vec<_> = routes.into_iter().zip(locations).collect();
             both.sort_unstable();
             both.dedup();
             if random.below(2) == 0 {
@@ -355,8 +355,8 @@ fn changes_respect_depth_limit() {
         let put = |document: &mut Document, packed: &[u8]| {
             let mut changes = Changes::default();
             for path in &paths {
-                let place = Path::parse(path).unwrap().find(document).unwrap()[0];
-                changes.replace(document, place, packed);
+                let location = Path::parse(path).unwrap().find(document).unwrap()[0];
+                changes.replace(document, location, packed);
             }
             changes.apply(document)
         };
@@ -379,10 +379,10 @@ fn serialized_size_is_limited() {
         assert!(document.clone().within(len - 1).is_err());
     }
     let mut document = Document::parse("[[false],[1]]").unwrap();
-    let place = Path::parse("$[1]").unwrap().find(&document).unwrap()[0];
+    let location = Path::parse("$[1]").unwrap().find(&document).unwrap()[0];
     for (text_bytes_max, is_short) in [(16, false), (17, true)] {
         let mut changes = Changes::within(text_bytes_max);
-        changes.replace(&document, place, &parse("[false]").unwrap());
+        changes.replace(&document, location, &parse("[false]").unwrap());
         assert_eq!(changes.apply(&mut document).is_ok(), is_short);
     }
     assert_eq!(document.to_text(), b"[[false],[false]]");
@@ -401,9 +401,9 @@ fn patch_is_merged_at_all_locations() {
         (r#"{"x":1}"#, "$", r#"{"x":null,"y":{"z":null}}"#, r#"{"y":{}}"#),
     ] {
         let mut document = Document::parse(target).unwrap();
-        let places = Path::parse(path).unwrap().find(&document).unwrap();
+        let locations = Path::parse(path).unwrap().find(&document).unwrap();
         let patch = Document::parse(patch).unwrap();
-        crate::merge_at(&mut document, places, patch.root(), 1000).unwrap();
+        crate::merge_at(&mut document, locations, patch.root(), 1000).unwrap();
         assert_eq!(String::from_utf8(document.to_text()).unwrap(), want);
     }
 }

@@ -666,7 +666,7 @@ impl Entry {
         if !view.fits_in_place(shape, inline) {
             return Entry::new(view.key(), payload, expires_at, access);
         }
-        // SAFETY: the payload is dropped here and written anew below; in between nothing panics.
+        // SAFETY: the payload is dropped here and rewritten below; in between nothing panics.
         drop(unsafe { self.read_payload() });
         // SAFETY: these are header fields, and the layout they imply is unchanged, as checked
         // above.
@@ -898,11 +898,11 @@ mod tests {
                 let usual =
                     if matches!(new, Payload::Int(_)) { Encoding::Int } else { Encoding::EmbStr };
                 if Entry::overwrite(entry.view(), &new) {
-                    assert_eq!(entry.view().encoding(), usual, "{why}, then set anew in its place");
+                    assert_eq!(entry.view().encoding(), usual, "{why}, then overwritten in place");
                 }
             }
             let entry = entry.with_payload(Payload::string(b"xyz"), None, 0);
-            assert_eq!(entry.view().encoding(), Encoding::EmbStr, "{why}, then set anew");
+            assert_eq!(entry.view().encoding(), Encoding::EmbStr, "{why}, then overwritten");
         }
     }
 

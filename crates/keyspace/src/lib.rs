@@ -40,5 +40,5 @@ pub use snapshot::{SnapshotId, SnapshotSink, WalkCursor, WalkStep};
 pub use value::{
     Encoding, EncodingLimits, EntryRef, Kind, ObjectInfo, Str, StrBuf, Value, ValueRef, WrongType,
 };
-pub use waiting::{ReadyKey, Waiter, Waiting, WakeMask};
+pub use waiting::{ReadyKey, WaitRegistration, Waiter, WakeMask};
 pub use watch::Watch;

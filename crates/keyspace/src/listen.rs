@@ -204,12 +204,12 @@ mod tests {
     #[test]
     fn listener_is_notified_for_subscribed_slots() {
         let keyspace = Keyspace::new(1, 1);
-        let heard = Arc::new(RecordingListener::default());
-        keyspace.set_listener(heard.clone());
-        let take = || std::mem::take(&mut *heard.0.lock());
+        let recorder = Arc::new(RecordingListener::default());
+        keyspace.set_listener(recorder.clone());
+        let take = || std::mem::take(&mut *recorder.0.lock());
         let clear = SetExpiry::Clear;
         set(&keyspace, "a", clear);
-        assert_eq!(take(), [], "nobody listens");
+        assert_eq!(take(), [], "no listener");
         keyspace.listen(keyspace.key(b"a").slot, true);
         set(&keyspace, "a", clear);
         set(&keyspace, "b", clear);
@@ -217,7 +217,7 @@ mod tests {
         set(&keyspace, "a", SetExpiry::At(UnixMillis(5)));
         take();
         with(&keyspace, "a", 9, |db| assert!(!db.exists(&db.key(b"a"))));
-        assert_eq!(take(), [("a".to_owned(), 0)], "time, not the reader, has ended it");
+        assert_eq!(take(), [("a".to_owned(), 0)], "removed by expiry, not by the reader");
         with(&keyspace, "a", 1, |db| {
             db.list_or_new(&db.key(b"a")).expect("a list").push(
                 crate::collections::End::Back,
@@ -225,7 +225,11 @@ mod tests {
                 &EncodingLimits::default(),
             );
         });
-        assert_eq!(take().last(), Some(&("a".to_owned(), 7)), "a loan is heard of at its end");
+        assert_eq!(
+            take().last(),
+            Some(&("a".to_owned(), 7)),
+            "a mutable borrow is reported when it ends"
+        );
         keyspace.listen(keyspace.key(b"a").slot, false);
         set(&keyspace, "a", clear);
         assert_eq!(take(), []);

@@ -168,7 +168,7 @@ impl AwaitedKeys {
 
 /// A waiter's registration on some keys. Dropping it ends the wait.
 #[must_use = "dropping it ends the wait"]
-pub struct Waiting {
+pub struct WaitRegistration {
     watches: Arc<Watches>,
     number: u64,
     db: DbIndex,
@@ -187,11 +187,11 @@ impl Keyspace {
         keys: &[Key<'_>],
         mask: WakeMask,
         waiter: &Waiter,
-    ) -> Waiting {
+    ) -> WaitRegistration {
         assert!(held.belongs_to(self), "slots of another keyspace");
         let number = self.watches.next_number();
         let mut waiting =
-            Waiting { watches: Arc::clone(&self.watches), number, db, keys: Vec::new() };
+            WaitRegistration { watches: Arc::clone(&self.watches), number, db, keys: Vec::new() };
         for key in keys {
             assert!(held.holds(key.slot), "cannot wait on a key: slot {} is not held", key.slot);
             let mut is_new = false;
@@ -257,7 +257,7 @@ impl Keyspace {
         self.watches.inspect(key.slot, |interests| interests.awaited.next(key, after, held))?
     }
 
-    /// Takes a waiter that was served out of the key's queue, before its [`Waiting`] is dropped.
+    /// Takes a waiter that was served out of the key's queue, before its [`WaitRegistration`] is dropped.
     pub fn end_wait(&self, key: &ReadyKey, number: u64) {
         self.watches.end_wait(key.slot, key.db, &key.key, number);
     }
@@ -280,7 +280,7 @@ impl Watches {
     }
 }
 
-impl Drop for Waiting {
+impl Drop for WaitRegistration {
     fn drop(&mut self) {
         for (slot, key) in &self.keys {
             self.watches.end_wait(*slot, self.db, key, self.number);
@@ -288,7 +288,7 @@ impl Drop for Waiting {
     }
 }
 
-impl std::fmt::Debug for Waiting {
+impl std::fmt::Debug for WaitRegistration {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "Waiting({} keys)", self.keys.len())
     }
@@ -317,7 +317,12 @@ mod tests {
         locked
     }
 
-    fn wait(keyspace: &Keyspace, keys: &[&str], mask: WakeMask, name: &'static str) -> Waiting {
+    fn wait(
+        keyspace: &Keyspace,
+        keys: &[&str],
+        mask: WakeMask,
+        name: &'static str,
+    ) -> WaitRegistration {
         let held = hold(keyspace, keys);
         let keys: Vec<Key<'_>> = keys.iter().map(|key| keyspace.key(key.as_bytes())).collect();
         let waiter: Waiter = Arc::new(name);
@@ -354,7 +359,7 @@ mod tests {
         assert!(keyspace.has_ready());
         let ready = keyspace.take_ready(&locked);
         let keys: Vec<&[u8]> = ready.iter().map(|ready| &*ready.key).collect();
-        assert_eq!(keys, [b"b", b"a"], "nobody waits for c");
+        assert_eq!(keys, [b"b", b"a"], "c has no waiters");
         assert!(!keyspace.has_ready() && keyspace.take_ready(&locked).is_empty());
         let list = Some(Kind::List);
         assert_eq!(names(&keyspace, &ready[0], list), ["first", "second"], "in order of arrival");
@@ -389,13 +394,13 @@ mod tests {
         let mut locked = hold(&keyspace, &["k"]);
         push(&keyspace, &mut locked, "k");
         let ready = keyspace.take_ready(&locked);
-        let (number, _) = keyspace.next_waiter(&ready[0], 0, Some(Kind::List)).expect("somebody");
+        let (number, _) = keyspace.next_waiter(&ready[0], 0, Some(Kind::List)).expect("a waiter");
         keyspace.end_wait(&ready[0], number);
         assert_eq!(names(&keyspace, &ready[0], Some(Kind::List)), ["second"]);
         push(&keyspace, &mut locked, "k");
         assert!(keyspace.has_ready());
         drop(second);
-        assert!(!keyspace.has_ready(), "nobody waits for it any more");
+        assert!(!keyspace.has_ready(), "no waiters are left");
         drop(first);
         push(&keyspace, &mut locked, "k");
         assert!(!keyspace.has_ready() && !keyspace.watches.any_in(ready[0].slot));

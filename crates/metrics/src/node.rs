@@ -255,7 +255,7 @@ mod tests {
             assert_eq!(lines(&format!("# Any\r\n{field}\r\n"), name), [want], "{field}");
         }
         assert!(lines("slotward_last_backup_time:0", "backup").is_empty(), "there was none");
-        assert!(lines("maxmemory:inf", "memory_max").is_empty(), "no number");
+        assert!(lines("maxmemory:inf", "memory_max").is_empty(), "not finite");
     }
 
     #[test]

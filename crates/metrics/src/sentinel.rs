@@ -181,6 +181,6 @@ mod tests {
         ] {
             assert!(text.lines().any(|known| known == line), "{line}\n{text}");
         }
-        assert!(!text.contains("config_epoch"), "it was not told");
+        assert!(!text.contains("config_epoch"), "it was not reported");
     }
 }

@@ -284,28 +284,28 @@ fn slot_change(node: Member, slots: &SlotRanges) -> wire::SlotChange {
     wire::SlotChange { node: Some(node.into()), slots: ranges_to_wire(slots) }
 }
 
-fn basis_to_wire(basis: ours::Basis) -> wire::Basis {
+fn basis_to_wire(basis: ours::PromotionBasis) -> wire::Basis {
     match basis {
-        ours::Basis::RanOut => wire::Basis::RanOut,
-        ours::Basis::Gone => wire::Basis::Gone,
-        ours::Basis::Consent => wire::Basis::Consent,
-        ours::Basis::Confirmed => wire::Basis::Confirmed,
-        ours::Basis::AllRestarted => wire::Basis::AllRestarted,
-        ours::Basis::NeverServed => wire::Basis::NeverServed,
-        ours::Basis::Forced => wire::Basis::Forced,
+        ours::PromotionBasis::RanOut => wire::Basis::RanOut,
+        ours::PromotionBasis::Gone => wire::Basis::Gone,
+        ours::PromotionBasis::Consent => wire::Basis::Consent,
+        ours::PromotionBasis::Confirmed => wire::Basis::Confirmed,
+        ours::PromotionBasis::AllRestarted => wire::Basis::AllRestarted,
+        ours::PromotionBasis::NeverServed => wire::Basis::NeverServed,
+        ours::PromotionBasis::Forced => wire::Basis::Forced,
     }
 }
 
-fn basis_from_wire(basis: wire::Basis) -> Result<ours::Basis, InvalidMessage> {
+fn basis_from_wire(basis: wire::Basis) -> Result<ours::PromotionBasis, InvalidMessage> {
     Ok(match basis {
         wire::Basis::Unspecified => return Err(InvalidMessage::Invalid("a promotion's basis")),
-        wire::Basis::RanOut => ours::Basis::RanOut,
-        wire::Basis::Gone => ours::Basis::Gone,
-        wire::Basis::Consent => ours::Basis::Consent,
-        wire::Basis::Confirmed => ours::Basis::Confirmed,
-        wire::Basis::AllRestarted => ours::Basis::AllRestarted,
-        wire::Basis::NeverServed => ours::Basis::NeverServed,
-        wire::Basis::Forced => ours::Basis::Forced,
+        wire::Basis::RanOut => ours::PromotionBasis::RanOut,
+        wire::Basis::Gone => ours::PromotionBasis::Gone,
+        wire::Basis::Consent => ours::PromotionBasis::Consent,
+        wire::Basis::Confirmed => ours::PromotionBasis::Confirmed,
+        wire::Basis::AllRestarted => ours::PromotionBasis::AllRestarted,
+        wire::Basis::NeverServed => ours::PromotionBasis::NeverServed,
+        wire::Basis::Forced => ours::PromotionBasis::Forced,
     })
 }
 

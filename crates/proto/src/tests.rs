@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use prost::Message;
 use slotward_failover::{
-    Ack, Basis, Entry, FailoverMode, FailoverRequest, Heartbeat, History, LinkState, NodeRole,
-    Outcome, PeerMessage, Prepare, Prepared, Registration, Rejected, SentinelId, ToNode,
+    Ack, Entry, FailoverMode, FailoverRequest, Heartbeat, History, LinkState, NodeRole, Outcome,
+    PeerMessage, Prepare, Prepared, PromotionBasis, Registration, Rejected, SentinelId, ToNode,
     ToSentinel, Vote,
 };
 use slotward_topology::{
@@ -153,24 +153,42 @@ fn entries_round_trip() {
             shard: SHARD,
             epoch: EPOCH,
             to: node,
-            basis: Basis::RanOut,
+            basis: PromotionBasis::RanOut,
             cut: Some(CUT),
         },
-        Entry::Promote { shard: SHARD, epoch: EPOCH, to: node, basis: Basis::Gone, cut: None },
-        Entry::Promote { shard: SHARD, epoch: EPOCH, to: node, basis: Basis::Consent, cut: None },
-        Entry::Promote { shard: SHARD, epoch: EPOCH, to: node, basis: Basis::Confirmed, cut: None },
         Entry::Promote {
             shard: SHARD,
             epoch: EPOCH,
             to: node,
-            basis: Basis::AllRestarted,
+            basis: PromotionBasis::Gone,
             cut: None,
         },
         Entry::Promote {
             shard: SHARD,
             epoch: EPOCH,
             to: node,
-            basis: Basis::NeverServed,
+            basis: PromotionBasis::Consent,
+            cut: None,
+        },
+        Entry::Promote {
+            shard: SHARD,
+            epoch: EPOCH,
+            to: node,
+            basis: PromotionBasis::Confirmed,
+            cut: None,
+        },
+        Entry::Promote {
+            shard: SHARD,
+            epoch: EPOCH,
+            to: node,
+            basis: PromotionBasis::AllRestarted,
+            cut: None,
+        },
+        Entry::Promote {
+            shard: SHARD,
+            epoch: EPOCH,
+            to: node,
+            basis: PromotionBasis::NeverServed,
             cut: None,
         },
         Entry::StepBack { node },

@@ -17,7 +17,7 @@ mod tests {
     #[test]
     fn matches_the_standard_check_value() {
         assert_eq!(crc64(0, b"123456789"), 0xe9c6_d914_c4b8_d9ca);
-        assert_eq!(crc64(7, b""), 7, "nothing changes nothing");
+        assert_eq!(crc64(7, b""), 7, "empty input leaves the checksum unchanged");
     }
 
     proptest! {

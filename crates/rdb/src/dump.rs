@@ -169,7 +169,7 @@ mod tests {
             ("no element", b"\x1c\x00\x00"),
             ("another mark for the cursor", b"\x1c\x01\x02\x05\x03\x01a"),
             ("another form", b"\x1c\x01\x00\x05\x04\x01a"),
-            ("a double that is none", b"\x1c\x01\x00\x05\x02\0\0\0\0\0\0\xf0\x7f"),
+            ("an invalid double", b"\x1c\x01\x00\x05\x02\0\0\0\0\0\0\xf0\x7f"),
             ("beyond the last index", b"\x1c\x01\x00\x81\xff\xff\xff\xff\xff\xff\xff\xff\x03\x01a"),
         ] {
             assert!(read(&with_footer(body)).is_err(), "{why}");
@@ -254,9 +254,9 @@ mod tests {
         other_version[3] = 100;
         for (why, payload) in [
             ("nothing", vec![]),
-            ("cut short", good[..good.len() - 1].to_vec()),
+            ("truncated", good[..good.len() - 1].to_vec()),
             ("a byte changed", [&b"\x01"[..], &good[1..]].concat()),
-            ("a version that nobody knows", other_version),
+            ("an unknown version", other_version),
             ("more than a value", with_footer(b"\x00\x01aX")),
             ("less than a value", with_footer(b"\x00\x05a")),
             ("only a kind", with_footer(b"\x00")),

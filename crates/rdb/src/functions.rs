@@ -58,7 +58,7 @@ mod tests {
             crate::dump(&slotward_keyspace::ValueRef::String(slotward_keyspace::Str::Int(1)), true);
         assert!(
             restore_functions(&value, ReadLimits::default()).is_err(),
-            "a value is no function"
+            "a value is not a function"
         );
     }
 }

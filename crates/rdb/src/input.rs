@@ -315,7 +315,7 @@ mod tests {
             ("fourteen bits", b"\x40\x03abc", b"abc"),
             ("thirty-two bits", b"\x80\0\0\0\x03abc", b"abc"),
             ("sixty-four bits", b"\x81\0\0\0\0\0\0\0\x03abc", b"abc"),
-            ("one byte of number", b"\xc0\xff", b"-1"),
+            ("an 8-bit integer", b"\xc0\xff", b"-1"),
             ("two bytes", b"\xc1\x00\x01", b"256"),
             ("four bytes", b"\xc2\x00\x00\x00\x80", b"-2147483648"),
             ("compressed", b"\xc3\x04\x04\x00a\x20\x00", b"aaaa"),
@@ -329,8 +329,8 @@ mod tests {
         for (why, bytes) in [
             ("a terabyte announced", &b"\x81\0\0\x01\0\0\0\0\0abc"[..]),
             ("under the limit, but not there", b"\x80\x30\0\0\0abc"),
-            ("no form of a length", b"\x82abc"),
-            ("no form of a string", b"\xc9abc"),
+            ("invalid length encoding", b"\x82abc"),
+            ("invalid string encoding", b"\xc9abc"),
         ] {
             assert!(input(bytes).string().is_err(), "{why}");
         }

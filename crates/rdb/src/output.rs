@@ -201,11 +201,11 @@ mod tests {
     #[test]
     fn strings_use_the_shortest_encoding() {
         for (why, text, bytes_want) in [
-            ("a byte of number", "-128", 2),
+            ("an 8-bit integer", "-128", 2),
             ("two", "32767", 3),
             ("four", "-2147483648", 5),
             ("too large for a number", "2147483648", 11),
-            ("no number", "007", 4),
+            ("not a canonical integer", "007", 4),
             ("repetitive", "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa", 8),
         ] {
             let mut output = Output::new(true);

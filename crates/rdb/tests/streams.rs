@@ -488,8 +488,8 @@ fn the_lowest_version_that_holds_the_content() {
     for (why, field_ttls, dialect, want) in [
         ("what Redis 7.0 knows", false, Dialect::Redis, &b"REDIS0010"[..]),
         ("for Valkey the same", false, Dialect::Valkey, b"REDIS0010"),
-        ("fields that end, as Redis has them", true, Dialect::Redis, b"REDIS0012"),
-        ("as Valkey has them", true, Dialect::Valkey, b"VALKEY080"),
+        ("fields with TTLs, in Redis's format", true, Dialect::Redis, b"REDIS0012"),
+        ("in Valkey's format", true, Dialect::Valkey, b"VALKEY080"),
     ] {
         let mut hash = Hash::new();
         hash.insert(b"f", b"v", &limits());
@@ -566,7 +566,7 @@ fn reads_redis_8_6_and_8_8_formats() {
         ("a stream with producers", stream(26, b""), 1),
         ("a stream with entries given back", stream(27, b""), 1),
         (
-            "what a module says it does not keep with a key",
+            "module data that is not stored with a key",
             stream(26, b"\xf3\x01kmet\x02\0\0\0\x01k\x01a\0\x01l\x01a"),
             3,
         ),
@@ -592,22 +592,22 @@ fn unsupported_input_gets_a_specific_error() {
         ("a version from the future", b"REDIS0123", "unknown RDB version 123"),
         ("nothing", b"", "is truncated"),
         (
-            "a module's value of old",
+            "a legacy module value",
             b"REDIS0011\x06\x01k\x05",
             "the key \"k\" holds a value of the module",
         ),
         (
-            "no kind of value",
+            "invalid value type",
             b"REDIS0011\x63\x01k",
             "the key \"k\" holds a value of unknown type 99",
         ),
-        ("a younger kind", b"REDIS0017\x22\x01k", "cannot parse unknown RDB version 17"),
-        ("a kind of Valkey's", b"VALKEY081\x17\x01k", "cannot parse unknown RDB version 81"),
-        ("a kind of Redis's in Valkey's", b"VALKEY080\x18\x01k", "of unknown type 24"),
-        ("a younger operation", b"REDIS0017\xf1", "unknown RDB opcode 241"),
+        ("a newer type", b"REDIS0017\x22\x01k", "cannot parse unknown RDB version 17"),
+        ("a Valkey type", b"VALKEY081\x17\x01k", "cannot parse unknown RDB version 81"),
+        ("a Redis type in a Valkey file", b"VALKEY080\x18\x01k", "of unknown type 24"),
+        ("a newer opcode", b"REDIS0017\xf1", "unknown RDB opcode 241"),
         ("all of it compressed", b"VCS\x01\x01\0\x01abc", "whole-stream compression"),
         (
-            "a field that ends before 1970",
+            "a field that expires before 1970",
             b"REDIS0012\x18\x01k\0\0\0\0\0\0\0\x80\x01\x05\x01f\x01v",
             "invalid hash",
         ),
@@ -630,7 +630,7 @@ fn duplicate_member_is_corruption() {
         ("a set", &b"REDIS0004\x02\x01s\x02\x01a\x01a\xff"[..]),
         ("a hash", b"REDIS0004\x04\x01h\x02\x01a\x01b\x01a\x01c\xff"),
         ("a sorted set", b"REDIS0004\x03\x01z\x02\x01a\x011\x01a\x012\xff"),
-        ("a score that is no number", b"REDIS0004\x03\x01z\x01\x01a\xfd\xff"),
+        ("a score that is not a number", b"REDIS0004\x03\x01z\x01\x01a\xfd\xff"),
     ] {
         assert!(read(bytes, 100).is_err(), "{why}");
     }

@@ -6,7 +6,7 @@ use slotward_types::{Millis, NodeId};
 use crate::failover::Step;
 use crate::group::Group;
 use crate::info::Role;
-use crate::monitor::{Common, RequestKind};
+use crate::monitor::{MonitorShared, RequestKind};
 use crate::server::ServerId;
 
 /// Validity period of another sentinel's reply.
@@ -14,7 +14,7 @@ const REPLY_VALIDITY: Millis = Millis(5000);
 
 impl Group {
     /// Updates the SDOWN state of every server and sentinel.
-    pub(crate) fn check_subjectively_down(&mut self, common: &mut Common) {
+    pub(crate) fn check_subjectively_down(&mut self, common: &mut MonitorShared) {
         let now = common.now;
         let ids: Vec<ServerId> = self.servers.keys().copied().collect();
         for id in ids {
@@ -41,7 +41,7 @@ impl Group {
         }
     }
 
-    fn seems_down(&self, common: &Common, id: ServerId) -> bool {
+    fn seems_down(&self, common: &MonitorShared, id: ServerId) -> bool {
         let (now, server) = (common.now, &self.servers[&id]);
         if server.commands.silence(now) > self.settings.down_after {
             return true;
@@ -57,7 +57,7 @@ impl Group {
     }
 
     /// Updates the master's ODOWN state from the other sentinels' replies.
-    pub(crate) fn check_objectively_down(&mut self, common: &mut Common) {
+    pub(crate) fn check_objectively_down(&mut self, common: &mut MonitorShared) {
         let now = common.now;
         let mut down_reports = 0;
         for other in self.others.values_mut() {
@@ -83,7 +83,7 @@ impl Group {
     }
 
     /// Queries the other sentinels about the master's state. A candidate also requests their votes.
-    pub(crate) fn query_peers(&mut self, common: &mut Common) {
+    pub(crate) fn query_peers(&mut self, common: &mut MonitorShared) {
         let now = common.now;
         let is_candidate =
             self.failover.as_ref().is_some_and(|failover| failover.step == Step::Candidate);
@@ -110,7 +110,12 @@ impl Group {
     }
 
     /// Handles another sentinel's reply: the master's down state, its vote and the vote's epoch.
-    pub(crate) fn on_master_down_reply(&mut self, common: &mut Common, id: NodeId, reply: &Value) {
+    pub(crate) fn on_master_down_reply(
+        &mut self,
+        common: &mut MonitorShared,
+        id: NodeId,
+        reply: &Value,
+    ) {
         let Some([down, leader, epoch]) = reply.as_array() else { return };
         let (Some(down), Some(epoch)) = (down.as_integer(), epoch.as_integer()) else { return };
         let Some(other) = self.others.get_mut(&id) else { return };

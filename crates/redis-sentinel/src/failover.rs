@@ -6,7 +6,7 @@ use slotward_types::Millis;
 
 use crate::group::{FailoverRefused, Group};
 use crate::info::{Report, Role};
-use crate::monitor::{Common, Effect};
+use crate::monitor::{Effect, MonitorShared};
 use crate::server::{Reconf, Server, ServerId};
 
 /// Maximum wait for the replicas' offsets before one is selected.
@@ -69,7 +69,7 @@ impl Group {
     }
 
     /// Starts a failover if the master is objectively down.
-    pub(crate) fn begin_if_needed(&mut self, common: &mut Common) {
+    pub(crate) fn begin_if_needed(&mut self, common: &mut MonitorShared) {
         let may_begin = self.failover.is_none() && !self.held;
         if may_begin && self.objectively_down.is_some() && common.now >= self.next_try {
             self.begin(common, false);
@@ -79,7 +79,7 @@ impl Group {
     /// Starts a manual failover.
     pub(crate) fn start_manual_failover(
         &mut self,
-        common: &mut Common,
+        common: &mut MonitorShared,
     ) -> Result<(), FailoverRefused> {
         if self.failover.is_some() || self.held {
             return Err(FailoverRefused::InProgress);
@@ -92,7 +92,7 @@ impl Group {
         Ok(())
     }
 
-    fn begin(&mut self, common: &mut Common, manual: bool) {
+    fn begin(&mut self, common: &mut MonitorShared, manual: bool) {
         let epoch = common.epoch + 1;
         self.next_try = common.now + self.retry_delay(common);
         self.failover = Some(Failover {
@@ -108,7 +108,7 @@ impl Group {
     }
 
     /// Advances by one step if possible. Returns whether it did.
-    pub(crate) fn advance(&mut self, common: &mut Common) -> bool {
+    pub(crate) fn advance(&mut self, common: &mut MonitorShared) -> bool {
         let Some(failover) = &self.failover else { return false };
         let (since, selected) = (failover.since, failover.selected);
         let is_back = !failover.manual && self.servers[&self.master].down_since.is_none();
@@ -132,7 +132,7 @@ impl Group {
         }
     }
 
-    fn go_to(&mut self, common: &mut Common, step: Step, channel: &'static str) -> bool {
+    fn go_to(&mut self, common: &mut MonitorShared, step: Step, channel: &'static str) -> bool {
         if let Some(failover) = &mut self.failover {
             (failover.step, failover.since) = (step, common.now);
         }
@@ -140,17 +140,17 @@ impl Group {
         true
     }
 
-    fn has_timed_out(&self, common: &Common, since: Millis) -> bool {
+    fn has_timed_out(&self, common: &MonitorShared, since: Millis) -> bool {
         common.now.since(since) > self.settings.failover_timeout
     }
 
-    fn abort(&mut self, common: &mut Common, channel: &'static str) -> bool {
+    fn abort(&mut self, common: &mut MonitorShared, channel: &'static str) -> bool {
         self.emit(common, channel, self.master, &[]);
         self.failover = None;
         true
     }
 
-    fn count_votes(&mut self, common: &mut Common, since: Millis) -> bool {
+    fn count_votes(&mut self, common: &mut MonitorShared, since: Millis) -> bool {
         let Some(Failover { epoch, manual, .. }) = self.failover else { return false };
         if self.elected(epoch) != Some(common.me.id) {
             let timeout = common.periods.election.min(self.settings.failover_timeout);
@@ -171,7 +171,7 @@ impl Group {
         self.go_to(common, Step::Select, "+failover-state-select-slave")
     }
 
-    fn select(&mut self, common: &mut Common, since: Millis) -> bool {
+    fn select(&mut self, common: &mut MonitorShared, since: Millis) -> bool {
         let silent = |(_, server): (ServerId, &Server)| {
             let reachable = server.commands.link.is_open() && server.down_since.is_none();
             reachable && server.info_at.is_none_or(|at| at < since)
@@ -194,7 +194,7 @@ impl Group {
     }
 
     /// Returns the eligible replica with the lowest priority number, then the highest offset.
-    fn best_replica(&self, common: &Common) -> Option<ServerId> {
+    fn best_replica(&self, common: &MonitorShared) -> Option<ServerId> {
         let eligible = self.replicas().filter(|(_, server)| self.is_eligible(common, server));
         let rank = |server: &Server| {
             let report = server.report.as_ref();
@@ -204,7 +204,7 @@ impl Group {
         eligible.min_by_key(|(_, server)| rank(server)).map(|(id, _)| id)
     }
 
-    fn is_eligible(&self, common: &Common, server: &Server) -> bool {
+    fn is_eligible(&self, common: &MonitorShared, server: &Server) -> bool {
         let now = common.now;
         let Some(report) = &server.report else { return false };
         let silence = self.servers[&self.master].down_since.map(|at| now.since(at));
@@ -221,7 +221,12 @@ impl Group {
             && report.link_down_seconds * 1000 <= cut_off_max
     }
 
-    fn promote(&mut self, common: &mut Common, since: Millis, selected: Option<ServerId>) -> bool {
+    fn promote(
+        &mut self,
+        common: &mut MonitorShared,
+        since: Millis,
+        selected: Option<ServerId>,
+    ) -> bool {
         let selected = selected.and_then(|id| self.servers.get_mut(&id));
         let Some(server) = selected.filter(|server| server.commands.link.is_open()) else {
             return self.has_timed_out(common, since)
@@ -232,7 +237,12 @@ impl Group {
     }
 
     /// Handles a replica's `INFO` report during a failover.
-    pub(crate) fn on_progress(&mut self, common: &mut Common, id: ServerId, report: &Report) {
+    pub(crate) fn on_progress(
+        &mut self,
+        common: &mut MonitorShared,
+        id: ServerId,
+        report: &Report,
+    ) {
         let Some(failover) = &self.failover else { return };
         match failover.step {
             Step::WaitPromotion if failover.selected == Some(id) && report.role == Role::Master => {
@@ -258,7 +268,7 @@ impl Group {
         }
     }
 
-    fn on_promoted(&mut self, common: &mut Common, id: ServerId) {
+    fn on_promoted(&mut self, common: &mut MonitorShared, id: ServerId) {
         let Some(failover) = &self.failover else { return };
         self.config_epoch = failover.epoch;
         let (from, to) =
@@ -278,7 +288,7 @@ impl Group {
     /// when all are done.
     fn reconfigure_replicas(
         &mut self,
-        common: &mut Common,
+        common: &mut MonitorShared,
         since: Millis,
         selected: Option<ServerId>,
     ) -> bool {

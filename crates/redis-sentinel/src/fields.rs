@@ -5,7 +5,7 @@ use slotward_types::{Millis, NodeId};
 use crate::Address;
 use crate::group::Group;
 use crate::link::CommandLink;
-use crate::monitor::{Common, Monitor};
+use crate::monitor::{Monitor, MonitorShared};
 use crate::server::{Reconf, Server, ServerId};
 
 /// Names and values.
@@ -120,7 +120,13 @@ impl Group {
         ])
     }
 
-    fn server_fields(&self, common: &Common, now: Millis, id: ServerId, name: String) -> Fields {
+    fn server_fields(
+        &self,
+        common: &MonitorShared,
+        now: Millis,
+        id: ServerId,
+        name: String,
+    ) -> Fields {
         let server = &self.servers[&id];
         let run_id = server.report.as_ref().map_or("", |report| &report.run_id);
         let at = self.announced_address(common, id);
@@ -139,7 +145,7 @@ impl Group {
         fields
     }
 
-    fn master_fields(&self, common: &Common, now: Millis) -> Fields {
+    fn master_fields(&self, common: &MonitorShared, now: Millis) -> Fields {
         let mut fields = self.server_fields(common, now, self.master, self.name.clone());
         fields.extend([
             ("config-epoch", self.config_epoch.to_string()),
@@ -152,7 +158,7 @@ impl Group {
         fields
     }
 
-    fn replica_fields(&self, common: &Common, now: Millis, id: ServerId) -> Fields {
+    fn replica_fields(&self, common: &MonitorShared, now: Millis, id: ServerId) -> Fields {
         let at = self.announced_address(common, id);
         let mut fields = self.server_fields(common, now, id, at.to_string());
         let report = self.servers[&id].report.as_ref();
@@ -171,7 +177,7 @@ impl Group {
         fields
     }
 
-    fn sentinel_fields(&self, common: &Common, now: Millis, id: NodeId) -> Option<Fields> {
+    fn sentinel_fields(&self, common: &MonitorShared, now: Millis, id: NodeId) -> Option<Fields> {
         let (other, peer) = (self.others.get(&id)?, common.peers.get(&id)?);
         let flags = joined(&[
             ("s_down", other.down_since.is_some()),

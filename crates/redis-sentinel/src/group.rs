@@ -7,7 +7,7 @@ use slotward_types::{Millis, NodeId};
 
 use crate::failover::{Failover, Step};
 use crate::info::{Report, Role};
-use crate::monitor::{Common, Effect, LinkAddresses, Quorum, RequestKind, is_alive};
+use crate::monitor::{Effect, LinkAddresses, MonitorShared, Quorum, RequestKind, is_alive};
 use crate::peers::GroupPeer;
 use crate::server::{Reconf, Server, ServerId};
 use crate::{Address, PersistedGroup};
@@ -76,7 +76,7 @@ pub(crate) struct Group {
 
 impl Group {
     pub(crate) fn new(
-        common: &mut Common,
+        common: &mut MonitorShared,
         name: &str,
         settings: Settings,
         known: PersistedGroup,
@@ -112,7 +112,7 @@ impl Group {
         group
     }
 
-    pub(crate) fn persistent_state(&self, common: &Common) -> PersistedGroup {
+    pub(crate) fn persistent_state(&self, common: &MonitorShared) -> PersistedGroup {
         let address = |id: &NodeId| Some((*id, common.peers.get(id)?.address.clone()));
         // During a failover, the promoted replica is not yet `self.master`.
         let promoted = self.promoted().unwrap_or(self.master);
@@ -126,7 +126,7 @@ impl Group {
         }
     }
 
-    fn add_replica(&mut self, common: &mut Common, address: Address) {
+    fn add_replica(&mut self, common: &mut MonitorShared, address: Address) {
         if self.servers.len() > REPLICAS_MAX || self.servers.values().any(|s| s.is_at(&address)) {
             return;
         }
@@ -148,7 +148,7 @@ impl Group {
         self.servers.iter().map(|(id, server)| (*id, server)).filter(move |(id, _)| *id != master)
     }
 
-    pub(crate) fn on_tick(&mut self, common: &mut Common) {
+    pub(crate) fn on_tick(&mut self, common: &mut MonitorShared) {
         let ids: Vec<ServerId> = self.servers.keys().copied().collect();
         for id in ids {
             let period = self.info_period(common, id);
@@ -163,7 +163,7 @@ impl Group {
     }
 
     /// Returns a server's `INFO` polling interval, which is shorter while a failover depends on it.
-    fn info_period(&self, common: &Common, id: ServerId) -> Millis {
+    fn info_period(&self, common: &MonitorShared, id: ServerId) -> Millis {
         let usual = common.periods.info;
         let in_failover = self.failover.as_ref().is_some_and(|run| run.step != Step::Candidate);
         if in_failover {
@@ -178,14 +178,19 @@ impl Group {
     }
 
     /// Checks for ODOWN, advances the failover and queries the peers.
-    pub(crate) fn act(&mut self, common: &mut Common) {
+    pub(crate) fn act(&mut self, common: &mut MonitorShared) {
         self.check_objectively_down(common);
         self.begin_if_needed(common);
         while self.advance(common) {}
         self.query_peers(common);
     }
 
-    pub(crate) fn on_opened(&mut self, common: &mut Common, id: ServerId, ends: LinkAddresses) {
+    pub(crate) fn on_opened(
+        &mut self,
+        common: &mut MonitorShared,
+        id: ServerId,
+        ends: LinkAddresses,
+    ) {
         if let Some(server) = self.servers.get_mut(&id) {
             server.on_opened(common, ends);
             server.request_info(common, &self.settings);
@@ -194,7 +199,7 @@ impl Group {
 
     pub(crate) fn on_replied(
         &mut self,
-        common: &mut Common,
+        common: &mut MonitorShared,
         id: ServerId,
         request: &RequestKind,
         reply: &Value,
@@ -229,7 +234,7 @@ impl Group {
     }
 
     /// Handles a server's `INFO` report.
-    fn on_report(&mut self, common: &mut Common, id: ServerId, report: Report) {
+    fn on_report(&mut self, common: &mut MonitorShared, id: ServerId, report: Report) {
         let now = common.now;
         let server = self.servers.get_mut(&id).expect("the server exists");
         server.info_at = Some(now);
@@ -267,7 +272,7 @@ impl Group {
 
     /// Reconfigures a replica that reports the wrong role or master, unless our own failover caused
     /// that or our view may be stale.
-    fn fix_replica_config(&mut self, common: &mut Common, id: ServerId, report: &Report) {
+    fn fix_replica_config(&mut self, common: &mut MonitorShared, id: ServerId, report: &Report) {
         if self.failover.is_some() {
             return self.on_progress(common, id, report);
         }
@@ -308,7 +313,7 @@ impl Group {
     }
 
     /// Switches to a new master. The old one becomes a replica.
-    pub(crate) fn switch_master(&mut self, common: &mut Common, to: &Address) {
+    pub(crate) fn switch_master(&mut self, common: &mut MonitorShared, to: &Address) {
         let now = common.now;
         let (from, old) = (self.announced_address(common, self.master), self.master);
         let known = self.servers.iter().find(|(_, server)| server.is_at(to)).map(|(id, _)| *id);
@@ -329,7 +334,7 @@ impl Group {
     }
 
     /// Forgets the replicas that the master knows or that are gone, and the other sentinels.
-    pub(crate) fn reset(&mut self, common: &mut Common) {
+    pub(crate) fn reset(&mut self, common: &mut MonitorShared) {
         if let Some(promoted) = self.promoted() {
             // Keep a completed promotion: the old master may never return, so the new one could not
             // be rediscovered.
@@ -354,11 +359,11 @@ impl Group {
         self.emit(common, "+reset-master", self.master, &[]);
     }
 
-    pub(crate) fn disconnect_servers(&mut self, common: &mut Common) {
+    pub(crate) fn disconnect_servers(&mut self, common: &mut MonitorShared) {
         self.servers.values_mut().for_each(|server| server.disconnect(common));
     }
 
-    pub(crate) fn quorum(&self, common: &Common) -> Quorum {
+    pub(crate) fn quorum(&self, common: &MonitorShared) -> Quorum {
         let is_usable = |id: &NodeId| {
             let open = common.peers.get(id).is_some_and(|peer| peer.commands.link.is_open());
             open && self.others[id].down_since.is_none()
@@ -373,12 +378,12 @@ impl Group {
 
     /// Returns the master address for clients. During a failover, it changes as soon as the replica
     /// is promoted.
-    pub(crate) fn master_address(&self, common: &Common) -> Address {
+    pub(crate) fn master_address(&self, common: &MonitorShared) -> Address {
         self.announced_address(common, self.promoted().unwrap_or(self.master))
     }
 
     /// Returns the address to announce for a server.
-    pub(crate) fn announced_address(&self, common: &Common, id: ServerId) -> Address {
+    pub(crate) fn announced_address(&self, common: &MonitorShared, id: ServerId) -> Address {
         let server = &self.servers[&id];
         match &server.ip {
             Some(ip) if !common.me.announces_hostnames => Address::new(ip, server.address.port),
@@ -389,7 +394,7 @@ impl Group {
     /// Emits an event about a server.
     pub(crate) fn emit(
         &self,
-        common: &mut Common,
+        common: &mut MonitorShared,
         channel: &'static str,
         about: ServerId,
         more: &[&str],
@@ -406,7 +411,7 @@ impl Group {
     /// Emits an event about another sentinel.
     pub(crate) fn emit_sentinel_event(
         &self,
-        common: &mut Common,
+        common: &mut MonitorShared,
         channel: &'static str,
         id: NodeId,
     ) {
@@ -416,14 +421,14 @@ impl Group {
         self.push_event(common, channel, message, &[]);
     }
 
-    fn with_master_suffix(&self, common: &Common, instance: &str) -> String {
+    fn with_master_suffix(&self, common: &MonitorShared, instance: &str) -> String {
         let master = self.announced_address(common, self.master);
         format!("{instance} @ {} {} {}", self.name, master.host, master.port)
     }
 
     fn push_event(
         &self,
-        common: &mut Common,
+        common: &mut MonitorShared,
         channel: &'static str,
         mut message: String,
         more: &[&str],

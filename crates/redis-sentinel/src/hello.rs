@@ -71,11 +71,11 @@ mod tests {
         assert_eq!(hello.to_string(), text);
         for (why, text) in [
             ("nothing", String::new()),
-            ("a field more", format!("{text},x")),
+            ("an extra field", format!("{text},x")),
             ("no port", text.replacen("26379", "0", 1)),
             ("no id", text.replacen("0a0a", "zz", 1)),
             ("no host", text.replacen("10.0.0.9", "", 1)),
-            ("a host with a line's end", text.replacen("10.0.0.9", "a\nb", 1)),
+            ("a host with a newline", text.replacen("10.0.0.9", "a\nb", 1)),
             ("no epoch", text.replace(",7,", ",-7,")),
         ] {
             assert_eq!(Hello::parse(&text), None, "{why}");

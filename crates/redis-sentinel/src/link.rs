@@ -2,7 +2,7 @@
 
 use slotward_types::Millis;
 
-use crate::monitor::{Common, Destination, Effect, LinkId, RequestKind, Target};
+use crate::monitor::{Destination, Effect, LinkId, MonitorShared, RequestKind, Target};
 
 /// Delay before reconnecting.
 const RECONNECT_AFTER: Millis = Millis(250);
@@ -26,7 +26,7 @@ impl Connection {
     /// Connects if disconnected and the retry delay has passed.
     pub(crate) fn ensure_connected(
         &mut self,
-        common: &mut Common,
+        common: &mut MonitorShared,
         connect: impl FnOnce() -> (Target, Destination),
     ) {
         if self.id.is_none() && common.now >= self.retry_at {
@@ -45,7 +45,7 @@ impl Connection {
     }
 
     /// Closes the connection. The next attempt is not delayed.
-    pub(crate) fn close(&mut self, common: &mut Common) {
+    pub(crate) fn close(&mut self, common: &mut MonitorShared) {
         if let Some(id) = self.id {
             common.disconnect(id);
         }
@@ -95,7 +95,7 @@ impl CommandLink {
 
     /// Closes a connection that has had no reply for half of `down_after`: a new one may take
     /// another route, or fail fast.
-    pub(crate) fn close_if_stalled(&mut self, common: &mut Common, down_after: Millis) {
+    pub(crate) fn close_if_stalled(&mut self, common: &mut MonitorShared, down_after: Millis) {
         let now = common.now;
         let old_enough =
             self.link.open_since.is_some_and(|at| now.since(at) > common.periods.reconnect);
@@ -107,7 +107,7 @@ impl CommandLink {
     }
 
     /// Sends a ping if one is due. `ping` is the command's name on the server.
-    pub(crate) fn ping(&mut self, common: &mut Common, down_after: Millis, ping: &str) {
+    pub(crate) fn ping(&mut self, common: &mut MonitorShared, down_after: Millis, ping: &str) {
         let now = common.now;
         let period = down_after.min(common.periods.ping);
         let waited = self.pinged.is_none_or(|at| now.since(at) >= Millis(period.0 / 2));
@@ -129,7 +129,7 @@ impl CommandLink {
     /// Sends a request. Returns whether it was sent.
     pub(crate) fn send<T: AsRef<str>>(
         &mut self,
-        common: &mut Common,
+        common: &mut MonitorShared,
         request: RequestKind,
         words: &[T],
     ) -> bool {
@@ -154,7 +154,7 @@ impl CommandLink {
         self.pending = 0;
     }
 
-    pub(crate) fn close(&mut self, common: &mut Common) {
+    pub(crate) fn close(&mut self, common: &mut MonitorShared) {
         self.link.close(common);
         self.pending = 0;
     }

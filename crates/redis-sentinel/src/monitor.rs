@@ -192,7 +192,7 @@ pub(crate) enum Target {
 
 /// State shared by all groups.
 #[derive(Debug)]
-pub(crate) struct Common {
+pub(crate) struct MonitorShared {
     pub(crate) now: Millis,
     pub(crate) me: Myself,
     pub(crate) epoch: u64,
@@ -206,7 +206,7 @@ pub(crate) struct Common {
     random: u64,
 }
 
-impl Common {
+impl MonitorShared {
     pub(crate) fn connect(&mut self, target: Target, to: Destination) -> LinkId {
         self.last_link += 1;
         let id = LinkId(self.last_link);
@@ -249,14 +249,14 @@ impl Common {
 #[derive(Debug)]
 pub struct Monitor {
     pub(crate) groups: BTreeMap<String, Group>,
-    pub(crate) common: Common,
+    pub(crate) common: MonitorShared,
     ticked: Millis,
 }
 
 impl Monitor {
     /// Creates a monitor at `epoch`, with no groups. `seed` seeds the jitter.
     pub fn new(now: Millis, me: Myself, epoch: u64, seed: u64) -> Monitor {
-        let common = Common {
+        let common = MonitorShared {
             now,
             me,
             epoch,

@@ -6,7 +6,7 @@ use crate::Address;
 use crate::group::Group;
 use crate::hello::{CHANNEL, Hello};
 use crate::link::CommandLink;
-use crate::monitor::{Common, Destination, Effect, Monitor, RequestKind, Target};
+use crate::monitor::{Destination, Effect, Monitor, MonitorShared, RequestKind, Target};
 
 /// Maximum number of sentinels tracked per group, since any client that may publish can announce
 /// one.
@@ -53,7 +53,7 @@ impl Monitor {
 
 impl Group {
     /// Adds or updates another sentinel.
-    pub(crate) fn meet(&mut self, common: &mut Common, id: NodeId, address: &Address) {
+    pub(crate) fn meet(&mut self, common: &mut MonitorShared, id: NodeId, address: &Address) {
         let now = common.now;
         if !self.others.contains_key(&id) {
             // A new id at a known address means that the sentinel there lost its old id.
@@ -96,7 +96,7 @@ impl Group {
     }
 
     /// Handles another sentinel's hello message.
-    pub(crate) fn on_hello(&mut self, common: &mut Common, hello: &Hello) {
+    pub(crate) fn on_hello(&mut self, common: &mut MonitorShared, hello: &Hello) {
         self.meet(common, hello.id, &hello.address);
         common.raise_epoch(hello.epoch);
         if hello.config_epoch <= self.config_epoch {
@@ -118,7 +118,7 @@ impl Group {
     }
 
     /// Publishes a hello to every server and peer for which one is due.
-    pub(crate) fn send_hello(&mut self, common: &mut Common) {
+    pub(crate) fn send_hello(&mut self, common: &mut MonitorShared) {
         let now = common.now;
         let mut hello = Hello {
             id: common.me.id,
@@ -158,7 +158,7 @@ impl Group {
     }
 
     /// Publishes a hello to all servers and peers immediately.
-    pub(crate) fn force_hello(&mut self, common: &mut Common) {
+    pub(crate) fn force_hello(&mut self, common: &mut MonitorShared) {
         self.servers.values_mut().for_each(|server| server.hello_sent_at = None);
         self.others.values_mut().for_each(|other| other.hello_sent_at = None);
         self.send_hello(common);

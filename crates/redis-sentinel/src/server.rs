@@ -6,7 +6,7 @@ use crate::Address;
 use crate::group::Settings;
 use crate::info::{Report, Role};
 use crate::link::{CommandLink, Connection};
-use crate::monitor::{Common, Destination, LinkAddresses, RequestKind, Target};
+use crate::monitor::{Destination, LinkAddresses, MonitorShared, RequestKind, Target};
 
 /// Identifies a server within its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,7 +97,7 @@ impl Server {
     /// Maintains the connections and sends the periodic requests.
     pub(crate) fn maintain(
         &mut self,
-        common: &mut Common,
+        common: &mut MonitorShared,
         settings: &Settings,
         (group, id): (&str, ServerId),
         info_period: Millis,
@@ -130,7 +130,7 @@ impl Server {
     }
 
     /// Sends `INFO` now.
-    pub(crate) fn request_info(&mut self, common: &mut Common, settings: &Settings) {
+    pub(crate) fn request_info(&mut self, common: &mut MonitorShared, settings: &Settings) {
         if self.commands.send(common, RequestKind::Info, &[settings.command("INFO")]) {
             self.info_requested_at = Some(common.now);
         }
@@ -140,7 +140,7 @@ impl Server {
     /// disconnects its clients so that they discover the new master.
     pub(crate) fn send_replicaof(
         &mut self,
-        common: &mut Common,
+        common: &mut MonitorShared,
         settings: &Settings,
         master: Option<&Address>,
     ) {
@@ -162,14 +162,14 @@ impl Server {
         self.request_info(common, settings);
     }
 
-    pub(crate) fn on_opened(&mut self, common: &Common, addresses: LinkAddresses) {
+    pub(crate) fn on_opened(&mut self, common: &MonitorShared, addresses: LinkAddresses) {
         self.commands.on_open(common.now, addresses.local);
         self.ip = Some(addresses.remote);
         self.info_requested_at = None;
     }
 
     /// Closes both connections. They are reopened without delay.
-    pub(crate) fn disconnect(&mut self, common: &mut Common) {
+    pub(crate) fn disconnect(&mut self, common: &mut MonitorShared) {
         self.commands.close(common);
         self.pubsub.close(common);
     }

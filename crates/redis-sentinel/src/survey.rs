@@ -6,7 +6,7 @@ use slotward_types::{Millis, NodeId};
 use crate::Address;
 use crate::group::Group;
 use crate::info::Role;
-use crate::monitor::{Common, Monitor};
+use crate::monitor::{Monitor, MonitorShared};
 use crate::server::Server;
 
 /// Time without a reply after which the survey ignores a server. `SENTINEL RESET` removes it
@@ -80,7 +80,7 @@ impl Monitor {
 }
 
 impl Group {
-    fn survey(&self, common: &Common, now: Millis) -> Survey {
+    fn survey(&self, common: &MonitorShared, now: Millis) -> Survey {
         let master = &self.servers[&self.master];
         let replicas = self.replicas().map(|(_, server)| server);
         let have_data = replicas.filter(|server| {

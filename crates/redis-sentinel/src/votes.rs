@@ -6,7 +6,7 @@ use slotward_types::{Millis, NodeId};
 
 use crate::Address;
 use crate::group::Group;
-use crate::monitor::{Common, Effect, Monitor};
+use crate::monitor::{Effect, Monitor, MonitorShared};
 
 /// The reply to `SENTINEL IS-MASTER-DOWN-BY-ADDR`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl Monitor {
 
 impl Group {
     /// Votes if `epoch` is newer than both our last vote and the master's config epoch.
-    pub(crate) fn vote_for(&mut self, common: &mut Common, candidate: NodeId, epoch: u64) {
+    pub(crate) fn vote_for(&mut self, common: &mut MonitorShared, candidate: NodeId, epoch: u64) {
         common.raise_epoch(epoch);
         let newest = self.vote.map_or(0, |(_, epoch)| epoch).max(self.config_epoch);
         if epoch <= newest || self.held {
@@ -60,7 +60,7 @@ impl Group {
         }
     }
 
-    pub(crate) fn retry_delay(&self, common: &mut Common) -> Millis {
+    pub(crate) fn retry_delay(&self, common: &mut MonitorShared) -> Millis {
         Millis(self.settings.failover_timeout.0 * 2) + common.jitter(Millis(1000))
     }
 

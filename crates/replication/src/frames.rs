@@ -114,7 +114,7 @@ mod tests {
         assert_eq!(seen, [(0, slot(1), "SET".to_owned())]);
         assert!(first < middle);
         assert_eq!(read(1 << 20, Some(middle)), (middle, vec![(3, slot(2), "SET".to_owned())]));
-        assert_eq!(read(1 << 20, Some(middle)), (middle, vec![]), "the rest is behind the limit");
+        assert_eq!(read(1 << 20, Some(middle)), (middle, vec![]), "the rest is beyond the limit");
         assert_eq!(read(9, None), (end, vec![(3, Target::Barrier, "FLUSHALL".to_owned())]));
     }
 }

@@ -289,11 +289,11 @@ mod tests {
         let fullresync = format!("+FULLRESYNC {ID} 70");
         // Servers other than Valkey reject `REPLCONF version`.
         let lines = ["+PONG", "+OK", "+OK", "-ERR unknown", &fullresync, "", "$120"];
-        let (said, got) =
+        let (requests, got) =
             run_handshake(HandshakeParams { listening_port: 7001, ..Default::default() }, &lines);
-        assert!(said.contains("listening-port\r\n$4\r\n7001"), "{said}");
-        assert!(said.contains("version\r\n$5\r\n9.0.0"), "{said}");
-        assert!(said.ends_with("*3\r\n$5\r\nPSYNC\r\n$1\r\n?\r\n$2\r\n-1\r\n"), "{said}");
+        assert!(requests.contains("listening-port\r\n$4\r\n7001"), "{requests}");
+        assert!(requests.contains("version\r\n$5\r\n9.0.0"), "{requests}");
+        assert!(requests.ends_with("*3\r\n$5\r\nPSYNC\r\n$1\r\n?\r\n$2\r\n-1\r\n"), "{requests}");
         let (id, offset, framing) = (resume().id, ReplOffset(70), Framing::Length(120));
         assert_eq!(got, Ok(Some(SyncGrant::Full { id, offset, framing })));
     }
@@ -317,11 +317,11 @@ mod tests {
         let granted = format!("+CONTINUE {ID}");
         let lines = ["-NOAUTH Authentication required.", "+OK", "+OK", "+OK", "+OK"];
         let lines = [&lines[..], &[greeting.as_str(), &granted]].concat();
-        let (said, got) = run_handshake(params.clone(), &lines);
-        assert!(said.contains("AUTH\r\n$6\r\nsecret"), "{said}");
-        assert!(said.contains("slotward-epoch\r\n$1\r\n5\r\n"), "{said}");
+        let (requests, got) = run_handshake(params.clone(), &lines);
+        assert!(requests.contains("AUTH\r\n$6\r\nsecret"), "{requests}");
+        assert!(requests.contains("slotward-epoch\r\n$1\r\n5\r\n"), "{requests}");
         assert!(
-            said.ends_with(&format!("{ID}\r\n$3\r\n100\r\n")),
+            requests.ends_with(&format!("{ID}\r\n$3\r\n100\r\n")),
             "it names the first byte wanted"
         );
         assert_eq!(got, Ok(Some(SyncGrant::Continue { id: Some(resume().id) })));
@@ -333,8 +333,8 @@ mod tests {
             (&restarted, HandshakeError::OtherMaster(restarted.clone())),
         ] {
             let lines = ["+PONG", "+OK", "+OK", "+OK", "+OK", answer];
-            let (said, got) = run_handshake(params.clone(), &lines);
-            assert!(!said.contains("PSYNC"), "nothing is asked for after {answer}");
+            let (requests, got) = run_handshake(params.clone(), &lines);
+            assert!(!requests.contains("PSYNC"), "no sync is requested after {answer}");
             assert_eq!(got, Err(want));
         }
     }

@@ -41,7 +41,7 @@ impl History {
     /// Whether the position is in this history, which ends at `end`.
     pub fn includes(&self, position: Resume, end: ReplOffset) -> bool {
         // `next == end` is a replica that missed nothing; beyond `end` it holds bytes we never
-        // sent, so its history is not ours whatever its id says.
+        // sent, so its history is not ours regardless of its id.
         let ours = position.id == self.id && position.next <= end;
         let before = self
             .second
@@ -84,7 +84,7 @@ mod tests {
             ("ahead of the master", 2, 201, false),
             ("from before the promotion", 1, 80, true),
             ("exactly at the promotion", 1, 100, true),
-            ("wrote on after the promotion", 1, 101, false),
+            ("kept writing after the promotion", 1, 101, false),
             ("another history", 3, 80, false),
         ] {
             let position = Resume { id: id(id_byte), next: ReplOffset(next) };

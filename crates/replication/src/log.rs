@@ -682,7 +682,7 @@ mod tests {
                 vec![(2, "DEL a"), (2, "SET b 1")],
                 "| MULTI | SELECT 2 | DEL a | SET b 1 | EXEC",
             ),
-            ("nothing is nothing", vec![], ""),
+            ("empty input appends nothing", vec![], ""),
         ] {
             let end = log.append(&batch(&commands));
             assert_eq!(text(&mut reader), want, "{why}");
@@ -699,7 +699,7 @@ mod tests {
         log.append(&batch(&[(5, "SET a 2")]));
         assert_eq!(text(&mut reader), "| SELECT 5 | SET a 2");
         let (_, point) = log.attach_at_end(false);
-        assert_eq!(point.db, Some(5), "a replica's stream is not its own to select in");
+        assert_eq!(point.db, Some(5), "a replica adds no SELECT to its stream");
     }
 
     #[test]
@@ -751,7 +751,7 @@ mod tests {
         for _ in 0..100 {
             log.append(&batch(&[(0, &command)]));
         }
-        assert!(reader.is_lost(), "beyond the limit it is let go");
+        assert!(reader.is_lost(), "beyond the limit the reader is dropped");
         assert_eq!(reader.read(1000, &mut out), Err(crate::reader::ReaderLost));
         let status = log.status();
         assert!(status.memory_bytes < 300_000, "and its bytes with it: {}", status.memory_bytes);
@@ -776,9 +776,9 @@ mod tests {
         log.promote(id(3));
         let mut other = log.attach(Resume { id: id(2), next: end }).unwrap();
         log.append(&batch(&[(0, "SET a 2")]));
-        assert_eq!(text(&mut other), "| SELECT 0 | SET a 2", "a promotion selects anew");
+        assert_eq!(text(&mut other), "| SELECT 0 | SET a 2", "a promotion emits SELECT again");
         let beyond = Resume { id: id(2), next: ReplOffset(end.0 + 1) };
-        assert!(log.attach(beyond).is_none(), "the old master wrote on: another history");
+        assert!(log.attach(beyond).is_none(), "the old master kept writing: the histories diverge");
     }
 
     #[test]
@@ -792,8 +792,8 @@ mod tests {
         let end = log.append(&wide);
         let mut frames = Vec::new();
         log.frames(from, 10, &mut frames);
-        let told: Vec<_> = frames.iter().map(|f| (f.db, f.target)).collect();
-        assert_eq!(told, [(0, Target::Slot(Slot::ZERO)), (1, Target::Barrier)]);
+        let targets: Vec<_> = frames.iter().map(|f| (f.db, f.target)).collect();
+        assert_eq!(targets, [(0, Target::Slot(Slot::ZERO)), (1, Target::Barrier)]);
         assert_eq!(frames[0].start, from);
         assert_eq!(frames[1].start.0 + frames[1].bytes, end.0);
     }
@@ -884,7 +884,7 @@ mod tests {
         assert!(reader.poll_ready(&mut context).is_pending());
         log.append(&batch(&[(0, "SET a 1")]));
         log.append(&batch(&[(0, "SET a 1")]));
-        assert_eq!(flag.0.load(SeqCst), 0, "an append alone wakes nobody");
+        assert_eq!(flag.0.load(SeqCst), 0, "an append alone wakes no reader");
         log.wake();
         log.wake();
         assert_eq!(flag.0.load(SeqCst), 1);

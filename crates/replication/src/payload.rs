@@ -274,20 +274,20 @@ mod tests {
                 push_stamp_frame(&mut bytes, stamp as u64, 1000, ReplOffset(stamp as u64));
             }
             let (mut frames, mut stream, mut stamps) = (LinkDecoder::default(), Vec::new(), Vec::new());
-            let mut asked = Vec::new();
+            let mut ack_requests = Vec::new();
             for piece in bytes.chunks(piece) {
                 frames.feed(piece, |event| match event {
                     LinkEvent::Stream(bytes) => stream.extend_from_slice(bytes),
                     LinkEvent::Stamp { sent, lease: 1000, log_end } if log_end.0 == sent => stamps.push(sent),
                     LinkEvent::Stamp { .. } => panic!("another stamp"),
-                    LinkEvent::AckRequest => asked.push(stream.len()),
+                    LinkEvent::AckRequest => ack_requests.push(stream.len()),
                 }).unwrap();
             }
             let ends = parts.iter().scan(0, |end, part| {
                 *end += part.len();
                 Some(*end)
             });
-            prop_assert_eq!(asked, ends.collect::<Vec<_>>());
+            prop_assert_eq!(ack_requests, ends.collect::<Vec<_>>());
             prop_assert_eq!(stream, parts.concat());
             prop_assert_eq!(stamps, (0..parts.len() as u64).collect::<Vec<_>>());
         }

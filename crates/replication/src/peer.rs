@@ -244,9 +244,9 @@ mod tests {
         ] {
             assert_eq!(replconf(&mut peer, text, None), want, "{text}");
         }
-        let told =
+        let announced =
             (peer.listening_port, peer.ip.as_deref(), peer.supports_eof, peer.supports_psync2);
-        assert_eq!(told, (7001, Some("10.0.0.1"), true, true));
+        assert_eq!(announced, (7001, Some("10.0.0.1"), true, true));
         assert_eq!((peer.rdb_only, peer.rdb_filter), (true, RdbFilter::Functions));
         assert_eq!(RdbFilter::parse(""), Ok(RdbFilter::Nothing));
         assert!(!peer.reads_valkey);
@@ -285,12 +285,12 @@ mod tests {
         let id = "ab".repeat(20);
         let resume = |next| Resume { id: id.parse().unwrap(), next: ReplOffset(next) };
         for (why, id, offset, want) in [
-            ("nothing to go on from", "?", "-1", Ok(None)),
+            ("no history to resume", "?", "-1", Ok(None)),
             ("the first byte", id.as_str(), "1", Ok(Some(resume(0)))),
             ("byte 100 is wanted, 99 are there", id.as_str(), "100", Ok(Some(resume(99)))),
             ("no such byte", id.as_str(), "0", Ok(None)),
-            ("an id of somebody else's making", "xyz", "100", Ok(None)),
-            ("no number", id.as_str(), "x", Err(())),
+            ("an ID in a foreign format", "xyz", "100", Ok(None)),
+            ("not a number", id.as_str(), "x", Err(())),
         ] {
             assert_eq!(
                 parse_psync(id.as_bytes(), offset.as_bytes()).map_err(|_| ()),

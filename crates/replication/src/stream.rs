@@ -415,19 +415,15 @@ mod tests {
         for (why, commands, want) in [
             ("plain commands", vec!["SET a 1", "DEL b"], vec!["0:SET a 1", "0:DEL b"]),
             ("a database", vec!["SELECT 3", "SET a 1"], vec!["", "3:SET a 1"]),
-            (
-                "signs of life have bytes, not effects",
-                vec!["PING", "SET a 1"],
-                vec!["", "0:SET a 1"],
-            ),
+            ("keepalives have bytes, not effects", vec!["PING", "SET a 1"], vec!["", "0:SET a 1"]),
             (
                 "a transaction is one unit, whatever database it selects",
                 vec!["MULTI", "SET a 1", "SELECT 2", "SET b 2", "EXEC", "DEL c"],
                 vec!["0:SET a 1,2:SET b 2", "2:DEL c"],
             ),
-            ("an acknowledgement asked for", vec!["REPLCONF GETACK *"], vec!["ack"]),
+            ("an acknowledgement request", vec!["REPLCONF GETACK *"], vec!["ack"]),
             (
-                "a time told",
+                "a timestamp",
                 vec!["PING 1795255200", "PING", "PING x"],
                 vec!["second 1795255200", "", ""],
             ),

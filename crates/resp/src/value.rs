@@ -198,7 +198,7 @@ mod tests {
         ] {
             assert_eq!(decode_value(input.as_bytes()), Ok(Some((want, input.len()))), "{input:?}");
             let half = &input.as_bytes()[..input.len() - 1];
-            assert_eq!(decode_value(half), Ok(None), "{input:?} cut short");
+            assert_eq!(decode_value(half), Ok(None), "{input:?} truncated");
         }
         assert_eq!(decode_value(b"?x\r\n"), Err(InvalidReply));
         assert_eq!(decode_value("*1\r\n".repeat(100).as_bytes()), Err(InvalidReply), "too deep");

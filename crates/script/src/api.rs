@@ -118,11 +118,11 @@ unsafe fn command(state: *mut lua_State) -> bool {
     unsafe {
         let shared = current();
         if let Err(text) = collect_args(state, shared) {
-            failure::push(state, text);
+            failure::push_error(state, text);
             return true;
         }
         if !has_stack() {
-            failure::push(state, b"C stack overflow");
+            failure::push_error(state, b"C stack overflow");
             return true;
         }
         // Free stack space for the reply.
@@ -234,7 +234,7 @@ unsafe extern "C-unwind" fn error_reply(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
         if !has_single_string_arg(state) {
-            failure::push(state, WRONG_ARGS_ERROR);
+            failure::push_error(state, WRONG_ARGS_ERROR);
             return 1;
         }
         let mut len = 0;
@@ -249,7 +249,7 @@ unsafe extern "C-unwind" fn status_reply(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
         if !has_single_string_arg(state) {
-            failure::push(state, WRONG_ARGS_ERROR);
+            failure::push_error(state, WRONG_ARGS_ERROR);
             return 1;
         }
         ffi::lua_createtable(state, 0, 1);

@@ -15,7 +15,7 @@ use crate::sandbox;
 pub(crate) unsafe fn raise(state: *mut lua_State, text: &[u8]) -> ! {
     // SAFETY: guaranteed by the caller.
     unsafe {
-        push(state, text);
+        push_error(state, text);
         ffi::lua_error(state)
     }
 }
@@ -38,7 +38,7 @@ pub(crate) unsafe fn raise_string(state: *mut lua_State, text: &[u8]) -> ! {
 ///
 /// # Safety
 /// As for [`raise`].
-pub(crate) unsafe fn push(state: *mut lua_State, text: &[u8]) {
+pub(crate) unsafe fn push_error(state: *mut lua_State, text: &[u8]) {
     // SAFETY: guaranteed by the caller.
     unsafe {
         ffi::lua_createtable(state, 0, 4);

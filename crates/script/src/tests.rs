@@ -314,11 +314,7 @@ fn known_escapes_fail() {
             "return loadstring('return [' .. ('='):rep(100000) .. 'x')",
             "$-1",
         ),
-        (
-            "patterns without end",
-            "return ('a'):rep(1e5):find(('a?'):rep(1e5))",
-            "pattern too complex",
-        ),
+        ("runaway patterns", "return ('a'):rep(1e5):find(('a?'):rep(1e5))", "pattern too complex"),
         (
             "coroutines in coroutines",
             "local function f() return coroutine.wrap(f)() end return f()",
@@ -336,8 +332,8 @@ fn known_escapes_fail() {
         ),
         ("nothing, very often", "return #(''):rep(2147483647)", ":0"),
         ("memory", "local t = {} for i = 1, 1e9 do t[i] = {} end", "not enough memory"),
-        ("text that is code too deep", "return loadstring(('('):rep(1e5))", "$-1"),
-        ("values in themselves", "local a = {} a[1] = a return a", "reached lua stack limit"),
+        ("code nested too deeply", "return loadstring(('('):rep(1e5))", "$-1"),
+        ("cyclic values", "local a = {} a[1] = a return a", "reached lua stack limit"),
     ] {
         let got = run(code);
         assert!(got.contains(want), "{why}: {}", &got[got.len().saturating_sub(200)..]);

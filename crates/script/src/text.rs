@@ -229,7 +229,7 @@ mod tests {
             })
         };
         for (why, text, want) in [
-            ("nothing is said", "return 1", Ok(None)),
+            ("no shebang", "return 1", Ok(None)),
             ("no flags", "#!lua\nreturn 1", Ok(Some(""))),
             ("empty flags", "#!lua flags=\nreturn 1", Ok(Some(""))),
             (

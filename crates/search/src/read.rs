@@ -6,7 +6,7 @@ use crate::definition::KeyType;
 use crate::documents::Pin;
 use crate::fields::{NumericField, values_of};
 use crate::index::{Columns, Index};
-use crate::plan::{Cursor, Marks, Prepared, Scoring, Step, WINDOW, Window, marked};
+use crate::plan::{Cursor, Marks, PreparedNode, Scoring, Step, WINDOW, Window, marked};
 use crate::run::{Batch, Column, Threshold};
 use crate::value::Value;
 
@@ -36,7 +36,7 @@ pub(crate) struct Read<'i> {
     pub(crate) only: Option<&'i [u32]>,
     /// Bitset of the partitions to search.
     pub(crate) partitions: Option<&'i [u64]>,
-    pub(crate) prepared: &'i [Prepared],
+    pub(crate) prepared: &'i [PreparedNode],
     pub(crate) payload: Option<&'i [u8]>,
     pub(crate) pin: Option<&'i Pin>,
 }
@@ -250,7 +250,7 @@ impl Read<'_> {
             }),
             Column::Distance(None) => distance(self.nearest, doc),
             Column::Distance(Some(prepared)) => match self.prepared.get(*prepared) {
-                Some(Prepared::Near(near)) => distance(Some(near), doc),
+                Some(PreparedNode::Near(near)) => distance(Some(near), doc),
                 _ => Value::Null,
             },
             Column::Terms => {

@@ -450,12 +450,12 @@ mod tests {
         let me = address("127.0.0.1:26379");
         for (why, quorums, seeds, want) in [
             ("alone", &[][..], &[][..], 1),
-            ("as told", &[2], &[], 2),
+            ("as configured", &[2], &[], 2),
             ("the largest", &[1, 3], &[], 3),
             ("one seed and itself", &[], &["s:1"], 2),
             ("itself among the seeds", &[], &["s:1", "t:1", "127.0.0.1:26379"], 2),
             ("four seeds", &[], &["s:1", "t:1", "u:1", "v:1"], 3),
-            ("told, and seeds that may be old", &[2], &["s:1", "t:1", "u:1", "v:1"], 2),
+            ("configured, with possibly stale seeds", &[2], &["s:1", "t:1", "u:1", "v:1"], 2),
         ] {
             let config = SentinelConfig {
                 monitors: quorums.iter().map(|quorum| monitor(*quorum)).collect(),
@@ -471,13 +471,13 @@ mod tests {
     fn without_peers_the_bind_or_source_address_is_announced() {
         let seeds = vec!["127.0.0.1:1".parse::<SentinelAddress>().unwrap()];
         let config = SentinelConfig { seeds, ..SentinelConfig::default() };
-        assert_eq!(config.check().unwrap().resp(), "127.0.0.1:26379", "the way to the seed");
+        assert_eq!(config.check().unwrap().resp(), "127.0.0.1:26379", "the route to the seed");
         let bind = vec![IpAddr::from([10, 1, 2, 3])];
         let config = SentinelConfig { bind, ..config };
         assert_eq!(config.check().unwrap().grpc(), "10.1.2.3:27379", "the address it listens on");
         let announce = Some("sentinel-1:5@6".parse().unwrap());
         let config = SentinelConfig { announce, ..config };
-        assert_eq!(config.check().unwrap().grpc(), "sentinel-1:6", "as told");
+        assert_eq!(config.check().unwrap().grpc(), "sentinel-1:6", "as configured");
     }
 
     #[test]

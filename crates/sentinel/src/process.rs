@@ -185,7 +185,7 @@ impl Sentinel {
         control.handle.spawn(control::run(context, inbox, topology, applied_queue));
         control.handle.spawn(peers.clone().watch(group.clone(), handle.clone()));
         if config.embedded.is_some() {
-            control.handle.spawn(control::assign_seats(group.clone(), handle.clone()));
+            control.handle.spawn(control::assign_voters(group.clone(), handle.clone()));
         }
         control.handle.spawn(control::forget_unassigned_nodes(handle.clone()));
         let watched = start_watching(&config, id, address.port, &handle, &failure, &resp.handle)?;

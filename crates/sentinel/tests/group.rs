@@ -299,7 +299,7 @@ fn startup_errors_name_the_cause() {
     assert!(error.contains("another process has this port"), "{error}");
     drop(taken);
     let config = SentinelConfig { dir: "/proc/nowhere".into(), ..group.config(0) };
-    let error = Sentinel::start(config).err().expect("no such folder").to_string();
+    let error = Sentinel::start(config).err().expect("no such directory").to_string();
     assert!(error.starts_with("cannot use the directory /proc/nowhere: "), "{error}");
     let first = Sentinel::start(group.config(0)).unwrap();
     let config = SentinelConfig { dir: group.dir(0), ..group.config(1) };
@@ -403,8 +403,8 @@ impl Node {
                 tokio::time::timeout(soon, stream.down.message()).await
             {
                 let message = FromSentinel::try_from(message).expect("it is one");
-                let said = message.resolve(&mut stream.topology).expect("it is news");
-                received.push((index, said));
+                let resolved = message.resolve(&mut stream.topology).expect("it is news");
+                received.push((index, resolved));
             }
         }
         received

@@ -44,7 +44,7 @@ impl Server {
         let config = load(Config::new(), sources).expect("the options are good");
         let thread = std::thread::spawn(|| {
             slotward_server::run(config, "", slotward_server::Host::default(), || ())
-                .expect("the node runs and ends in order");
+                .expect("the node runs and shuts down cleanly");
         });
         let server = Server { path, thread: Some(thread) };
         drop(server.connect());
@@ -70,8 +70,8 @@ impl Drop for Server {
         client.call(&["AUTH", "secret"]);
         client.send(&["SHUTDOWN", "NOSAVE"]);
         let ended = self.thread.take().expect("it is joined once").join();
-        assert!(ended.is_ok() || std::thread::panicking(), "the node ended in disorder");
-        std::fs::remove_dir_all(self.path.parent().expect("it is in a folder")).ok();
+        assert!(ended.is_ok() || std::thread::panicking(), "the node did not shut down cleanly");
+        std::fs::remove_dir_all(self.path.parent().expect("it is in a directory")).ok();
     }
 }
 
@@ -99,7 +99,7 @@ impl Client {
                 return value;
             }
             let mut buffer = [0; 64 << 10];
-            let read = self.stream.read(&mut buffer).expect("the connection holds");
+            let read = self.stream.read(&mut buffer).expect("the connection stays open");
             assert!(read > 0, "the node closed the connection; left: {:?}", self.received);
             self.received.extend_from_slice(&buffer[..read]);
         }
@@ -117,7 +117,7 @@ impl Client {
 
     fn closed_after(&mut self) -> Vec<u8> {
         let mut rest = std::mem::take(&mut self.received);
-        self.stream.read_to_end(&mut rest).expect("the connection ends in order");
+        self.stream.read_to_end(&mut rest).expect("the connection closes cleanly");
         rest
     }
 }

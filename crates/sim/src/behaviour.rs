@@ -1,6 +1,6 @@
 //! Tests of user-visible failover behaviour: that it happens, how fast, and without side effects.
 
-use slotward_failover::{Basis, FailoverMode, FailoverRequest, NodeEvent, SentinelEvent};
+use slotward_failover::{FailoverMode, FailoverRequest, NodeEvent, PromotionBasis, SentinelEvent};
 use slotward_topology::Timing;
 
 use crate::world::{Plan, Proc, World};
@@ -25,7 +25,7 @@ fn time_to_failover(world: &mut World, old: Proc) -> u64 {
     world.now_ms() - began
 }
 
-fn promoted_by(world: &World, basis: Basis) -> bool {
+fn promoted_by(world: &World, basis: PromotionBasis) -> bool {
     world.promotions().iter().any(|&(_, _, used)| used == basis)
 }
 
@@ -46,7 +46,7 @@ fn a_killed_master_is_succeeded_within_a_moment() {
         let (mut world, master) = formed(seed, 3);
         world.kill(master);
         let took = time_to_failover(&mut world, master);
-        assert!(took <= 200 && promoted_by(&world, Basis::Gone), "seed {seed}: {took} ms");
+        assert!(took <= 200 && promoted_by(&world, PromotionBasis::Gone), "seed {seed}: {took} ms");
         assert_converges(&mut world);
     }
 }
@@ -56,7 +56,10 @@ fn a_hanging_master_is_succeeded_after_its_lease() {
     let (mut world, master) = formed(1, 3);
     world.freeze(master);
     let took = time_to_failover(&mut world, master);
-    assert!((1_000..2_800).contains(&took) && promoted_by(&world, Basis::RanOut), "{took} ms");
+    assert!(
+        (1_000..2_800).contains(&took) && promoted_by(&world, PromotionBasis::RanOut),
+        "{took} ms"
+    );
     world.thaw(master);
     assert_converges(&mut world);
 }
@@ -67,7 +70,7 @@ fn strict_fencing_waits_even_for_a_dead_master() {
     let (mut world, master) = formed_as(Plan { timing, ..Plan::one_shard(3, 3) });
     world.kill(master);
     let took = time_to_failover(&mut world, master);
-    assert!(took >= 900 && promoted_by(&world, Basis::RanOut), "{took} ms");
+    assert!(took >= 900 && promoted_by(&world, PromotionBasis::RanOut), "{took} ms");
     assert_converges(&mut world);
 }
 
@@ -77,7 +80,7 @@ fn when_all_restart_the_shard_comes_back() {
     world.nodes().for_each(|node| world.kill(node));
     world.run_for(500);
     assert_converges(&mut world);
-    assert!(promoted_by(&world, Basis::AllRestarted), "{:?}", world.promotions());
+    assert!(promoted_by(&world, PromotionBasis::AllRestarted), "{:?}", world.promotions());
 }
 
 /// A replica outside the in-sync set has more data than the restarted members recovered.
@@ -96,7 +99,7 @@ fn after_a_full_restart_the_node_with_most_data_is_promoted() {
         world.start(node);
     }
     assert!(world.run_until(8_000, |world| world.master(0).is_some()), "{}", world.dump_state());
-    assert!(promoted_by(&world, Basis::AllRestarted), "{:?}", world.promotions());
+    assert!(promoted_by(&world, PromotionBasis::AllRestarted), "{:?}", world.promotions());
     assert!(world.data_len(world.master(0).expect("as awaited")) >= held, "data is lost");
     assert_converges(&mut world);
 }
@@ -109,7 +112,7 @@ fn a_manual_failover_loses_nothing_and_is_quick() {
     world.send_to_node(to, NodeEvent::FailoverRequested(FailoverMode::HandOver));
     let took = time_to_failover(&mut world, master);
     assert!(
-        took < 200 && world.master(0) == Some(to) && promoted_by(&world, Basis::Consent),
+        took < 200 && world.master(0) == Some(to) && promoted_by(&world, PromotionBasis::Consent),
         "{took} ms"
     );
     assert!(world.data_len(to) >= before);
@@ -129,9 +132,9 @@ fn a_forced_failover_needs_no_consent() {
 #[test]
 fn a_sentinel_accepts_a_manual_failover() {
     let (mut world, master) = formed(8, 3);
-    let asked = (world.leader() + 1) % 3;
+    let follower = (world.leader() + 1) % 3;
     let request = request(&world, FailoverMode::HandOver);
-    world.send_to_sentinel(asked, SentinelEvent::FailoverRequested(request));
+    world.send_to_sentinel(follower, SentinelEvent::FailoverRequested(request));
     let took = time_to_failover(&mut world, master);
     assert!(took < 200, "{took} ms");
     world.run_for(500);
@@ -148,7 +151,7 @@ fn a_graceful_stop_hands_over_first() {
     let took = time_to_failover(&mut world, master);
     world.run_for(200);
     assert!(
-        took < 200 && world.stopped(master) && promoted_by(&world, Basis::Consent),
+        took < 200 && world.stopped(master) && promoted_by(&world, PromotionBasis::Consent),
         "{took} ms"
     );
     assert_converges(&mut world);
@@ -192,7 +195,7 @@ fn one_partitioned_sentinel_causes_no_failover() {
     assert_converges(&mut world);
     assert_eq!(world.master(0), Some(master));
     assert!(
-        !promoted_by(&world, Basis::RanOut) && !promoted_by(&world, Basis::Gone),
+        !promoted_by(&world, PromotionBasis::RanOut) && !promoted_by(&world, PromotionBasis::Gone),
         "{:?}",
         world.promotions()
     );
@@ -244,10 +247,10 @@ fn a_takeover_promotes_a_replica_outside_the_in_sync_set() {
         world.kill(master);
         world.thaw(replica);
         world.run_for(5_000);
-        assert_eq!(world.master(0), None, "seed {seed}: promoted without being asked");
+        assert_eq!(world.master(0), None, "seed {seed}: promoted without a request");
         world.send_to_node(replica, NodeEvent::FailoverRequested(FailoverMode::Takeover));
         time_to_failover(&mut world, master);
-        assert!(promoted_by(&world, Basis::Forced), "{:?}", world.promotions());
+        assert!(promoted_by(&world, PromotionBasis::Forced), "{:?}", world.promotions());
         world.heal();
         assert_converges(&mut world);
     }

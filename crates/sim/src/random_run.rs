@@ -1,7 +1,7 @@
 //! One randomized run: a period of faults, then a fault-free period in which the cluster must
 //! converge.
 
-use slotward_failover::{Basis, FailoverMode, NodeEvent};
+use slotward_failover::{FailoverMode, NodeEvent, PromotionBasis};
 use slotward_topology::Timing;
 use slotward_types::Millis;
 
@@ -37,17 +37,17 @@ impl Report {
     }
 
     fn of(world: &World) -> Report {
-        let count = |wanted: Basis| {
+        let count = |wanted: PromotionBasis| {
             world.promotions().iter().filter(|(_, _, basis)| *basis == wanted).count() as u64
         };
         Report {
             events: world.events,
             promotions: [
-                Basis::Gone,
-                Basis::RanOut,
-                Basis::Consent,
-                Basis::Confirmed,
-                Basis::AllRestarted,
+                PromotionBasis::Gone,
+                PromotionBasis::RanOut,
+                PromotionBasis::Consent,
+                PromotionBasis::Confirmed,
+                PromotionBasis::AllRestarted,
             ]
             .map(count),
             replies: world.checker.replies,

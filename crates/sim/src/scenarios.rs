@@ -5,8 +5,8 @@
 //! find quickly are covered in `tests/lives.rs`.
 
 use slotward_failover::{
-    Basis, Entry, FailoverMode, FailoverRequest, NodeEvent, Outcome, Plant, Prepare, SentinelEvent,
-    SentinelId, ToNode, plant,
+    Entry, FailoverMode, FailoverRequest, NodeEvent, Outcome, Plant, Prepare, PromotionBasis,
+    SentinelEvent, SentinelId, ToNode, plant,
 };
 use slotward_topology::{ShardId, Timing};
 use slotward_types::Millis;
@@ -145,7 +145,7 @@ fn prepare(world: &mut World, from: Proc, node: Proc) {
     world.send_to_node(node, NodeEvent::FromSentinel(from, ToNode::Prepare(prepare)));
 }
 
-fn promote(world: &mut World, to: Proc, basis: Basis) -> Outcome {
+fn promote(world: &mut World, to: Proc, basis: PromotionBasis) -> Outcome {
     let topology = world.topology().clone();
     let known = topology.shards.values().next().expect("the shard has formed");
     let to = world.run_of(to);
@@ -200,7 +200,8 @@ fn revoked_and_restarted(world: &mut World) -> ScenarioResult {
     world.run_for(2_000);
     expect(world.master(0).is_none(), "it resumes in a revoked epoch")?;
     heal_and_converge(world)?;
-    let confirmed = world.promotions().iter().any(|(_, _, basis)| *basis == Basis::Confirmed);
+    let confirmed =
+        world.promotions().iter().any(|(_, _, basis)| *basis == PromotionBasis::Confirmed);
     expect(confirmed, "the master is never confirmed")
 }
 
@@ -330,7 +331,7 @@ fn stale_decision(world: &mut World) -> ScenarioResult {
     world.partition(m, replica);
     world.run_until(4_000, |world| !world.in_set(replica));
     world.run_for(300);
-    promote(world, replica, Basis::RanOut);
+    promote(world, replica, PromotionBasis::RanOut);
     world.run_for(1_000);
     heal_and_converge(world)
 }
@@ -493,7 +494,7 @@ fn consent_withdrawn(world: &mut World) -> ScenarioResult {
     prepare(world, leader, to);
     world.run_for(5);
     world.sentinels().for_each(|sentinel| world.cut(sentinel, m));
-    promote(world, to, Basis::Consent);
+    promote(world, to, PromotionBasis::Consent);
     world.run_for(900);
     heal_and_converge(world)
 }

@@ -23,8 +23,8 @@ fn random_faults_cause_no_split_brain_and_converge() {
 /// Covers the planted bugs that have no scripted scenario.
 #[test]
 fn seeds_find_the_other_plants() {
-    let told = |bug: &Plant| SCENARIOS.iter().any(|scenario| scenario.bug == *bug);
-    let others = Plant::ALL.iter().filter(|bug| !told(bug) && bug.rule() != MOVES);
+    let has_scenario = |bug: &Plant| SCENARIOS.iter().any(|scenario| scenario.bug == *bug);
+    let others = Plant::ALL.iter().filter(|bug| !has_scenario(bug) && bug.rule() != MOVES);
     for &bug in others {
         plant(Some(bug));
         let found = (0..2_000).find_map(|seed| simulate_seed(seed).err());

@@ -510,7 +510,7 @@ mod tests {
         let mut bloom = Bloom::new(2, 0.01, None).unwrap();
         assert_eq!(bloom.add(b"a"), Ok(true));
         assert_eq!(bloom.add(b"b"), Ok(true));
-        assert_eq!(bloom.add(b"a"), Ok(false), "what is there needs no room");
+        assert_eq!(bloom.add(b"a"), Ok(false), "an existing item needs no capacity");
         assert_eq!(bloom.add(b"c"), Err(BloomFull::Fixed));
     }
 
@@ -552,7 +552,7 @@ mod tests {
         for (why, at, bytes) in [
             ("more items than its layers have", 0, &1u64.to_le_bytes()[..]),
             ("another number of layers", 8, &[2]),
-            ("an option that is none", 12, &[16]),
+            ("an invalid option", 12, &[16]),
             ("a terabyte", 20, &(1u64 << 40).to_le_bytes()),
             ("more bits than bytes", 28, &(1u64 << 40).to_le_bytes()),
             ("no error", 44, &[0; 8]),

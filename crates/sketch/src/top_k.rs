@@ -383,8 +383,11 @@ mod tests {
             assert!((share - chance).abs() < 0.02, "{probability}: {share} instead of {chance}");
             let single = (0..tries).map(|n| (1.0f64 - probability).powi(n as i32) * f64::from(n));
             let mean = single.sum::<f64>() * probability / chance;
-            let told = failures / f64::from(successes);
-            assert!((told - mean).abs() <= mean * 0.05, "{probability}: {told} instead of {mean}");
+            let observed = failures / f64::from(successes);
+            assert!(
+                (observed - mean).abs() <= mean * 0.05,
+                "{probability}: {observed} instead of {mean}"
+            );
         }
     }
 

@@ -34,7 +34,7 @@ impl Drop for Filled {
         // SAFETY: we own the block until it is freed.
         unsafe {
             let bytes = std::slice::from_raw_parts(self.0.as_ptr(), self.1.bytes());
-            assert!(bytes.iter().all(|byte| *byte == self.2), "somebody else has written here");
+            assert!(bytes.iter().all(|byte| *byte == self.2), "the block was overwritten");
             free(self.0, self.1);
         }
     }

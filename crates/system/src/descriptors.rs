@@ -102,9 +102,9 @@ mod tests {
         assert_eq!(spare.refuse(&listener, b"-ERR full\r\n"), 3);
         assert!(spare.reserved.is_some());
         for mut client in clients {
-            let mut heard = String::new();
-            client.read_to_string(&mut heard).unwrap();
-            assert_eq!(heard, "-ERR full\r\n");
+            let mut received = String::new();
+            client.read_to_string(&mut received).unwrap();
+            assert_eq!(received, "-ERR full\r\n");
         }
     }
 }

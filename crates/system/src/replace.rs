@@ -292,7 +292,7 @@ mod tests {
         );
         let other = create_locked(&temporary, PRIVATE_MODE).unwrap();
         remove_temp_file(&file).unwrap();
-        assert!(temporary.exists(), "somebody is writing it");
+        assert!(temporary.exists(), "it is still being written");
         drop(other);
         remove_temp_file(&file).unwrap();
         assert_eq!(folder.names(), ["kept"]);

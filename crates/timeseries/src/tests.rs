@@ -155,8 +155,8 @@ fn buckets_match_redis() {
     for encoding in [Encoding::Plain, Encoding::Compressed] {
         let series = series(encoding, &pairs(samples));
         for line in table.lines().filter(|line| !line.starts_with('#')) {
-            let (asked, want) = line.split_once(" =").unwrap();
-            let words: Vec<&str> = asked.split(' ').collect();
+            let (request, want) = line.split_once(" =").unwrap();
+            let words: Vec<&str> = request.split(' ').collect();
             let [order, from, to, aggregator, duration, align, stamp, empty] = words[..] else {
                 panic!("{line}")
             };
@@ -179,7 +179,7 @@ fn buckets_match_redis() {
             let got: Vec<String> =
                 query.run(&series, None).map(|s| text((s.time, s.value))).collect();
             let want: Vec<String> = pairs(want).into_iter().map(text).collect();
-            assert_eq!(got, want, "{asked}");
+            assert_eq!(got, want, "{request}");
         }
     }
 }

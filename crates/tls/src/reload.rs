@@ -8,22 +8,22 @@ use slotward_config::Settings;
 use crate::config::Tls;
 
 /// Inode and change time of each file. Copies and swapped links can keep the modification time.
-type Stamps = [Option<(u64, i64, i64)>; 6];
+type FileStamps = [Option<(u64, i64, i64)>; 6];
 
 /// Watches the files that the settings name.
 #[derive(Debug)]
 pub struct Reloader {
     checked_at: Instant,
-    stamps: Stamps,
+    stamps: FileStamps,
 }
 
 impl Reloader {
-    /// To be called before the files are first read.
+    /// Call this before the files are first read.
     pub fn new(settings: &Settings) -> Reloader {
         Reloader { checked_at: Instant::now(), stamps: stamps(settings) }
     }
 
-    /// Reloads them if `tls-auto-reload-interval` has passed and they have changed.
+    /// Reloads the files if `tls-auto-reload-interval` has passed and they have changed.
     pub fn tick(&mut self, tls: &Tls, settings: &Settings) {
         let interval = Duration::from_secs(settings.tls_auto_reload_interval);
         if interval.is_zero() || self.checked_at.elapsed() < interval || tls.configs().is_none() {
@@ -44,7 +44,7 @@ impl Reloader {
     }
 }
 
-fn stamps(settings: &Settings) -> Stamps {
+fn stamps(settings: &Settings) -> FileStamps {
     let files = [
         &settings.tls_cert_file,
         &settings.tls_key_file,

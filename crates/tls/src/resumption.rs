@@ -93,6 +93,6 @@ mod tests {
         for key in 0..4u8 {
             short.put(vec![key], vec![key]);
         }
-        assert_eq!(short.entries().order.len(), 1, "what has ended goes");
+        assert_eq!(short.entries().order.len(), 1, "expired sessions are removed");
     }
 }

@@ -57,17 +57,17 @@ impl Random {
 /// One direction of the transport, with a limited capacity and arbitrary chunk sizes.
 struct Pipe {
     bytes: VecDeque<u8>,
-    room: usize,
+    capacity: usize,
     random: Random,
 }
 
 impl Pipe {
     fn take(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let room = self.room - self.bytes.len();
-        if room == 0 || self.random.below(4) == 0 {
+        let capacity = self.capacity - self.bytes.len();
+        if capacity == 0 || self.random.below(4) == 0 {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let count = bytes.len().min(1 + self.random.below(room));
+        let count = bytes.len().min(1 + self.random.below(capacity));
         self.bytes.extend(&bytes[..count]);
         Ok(count)
     }
@@ -97,15 +97,15 @@ impl End {
     }
 
     fn turn(&mut self, random: &mut Random, incoming: &mut Pipe, outgoing: &mut Pipe) {
-        let mut room = vec![0; 1 + random.below(50_000)];
-        let mut into = ReadBuf::new(&mut room);
+        let mut capacity = vec![0; 1 + random.below(50_000)];
+        let mut into = ReadBuf::new(&mut capacity);
         let read = self.session.read(
             &mut into,
             |bytes| incoming.give(bytes),
             |bytes| outgoing.take(bytes),
         );
         if let Poll::Ready(result) = read {
-            result.expect("the other end keeps to TLS");
+            result.expect("the peer speaks valid TLS");
         }
         self.received.extend_from_slice(into.filled());
         if !self.session.is_established() {
@@ -133,9 +133,9 @@ fn data_arrives_in_order_with_any_chunking() {
         let rules = Tls::new(&folder.settings(&[("tls-protocols", versions)])).unwrap();
         let rules = rules.configs().unwrap();
         let mut random = Random(seed);
-        let line = |room| Pipe { bytes: VecDeque::new(), room, random: Random(seed + 100) };
-        let room = 1 + random.below(100_000);
-        let (mut up, mut down) = (line(room), line(room));
+        let line = |capacity| Pipe { bytes: VecDeque::new(), capacity, random: Random(seed + 100) };
+        let capacity = 1 + random.below(100_000);
+        let (mut up, mut down) = (line(capacity), line(capacity));
         let to_send = |random: &mut Random| {
             let len = random.below(300_000);
             bytes(random, len)
@@ -154,7 +154,7 @@ fn data_arrives_in_order_with_any_chunking() {
             server.turn(&mut random, &mut up, &mut down);
             client.turn(&mut random, &mut down, &mut up);
             turns += 1;
-            assert!(turns < 10_000_000, "seed {seed}, room {room}: it stands still");
+            assert!(turns < 10_000_000, "seed {seed}, capacity {capacity}: no progress");
         }
         assert_eq!(server.session.peer_name().as_deref(), Some("rcgen self signed cert"));
     }
@@ -171,7 +171,7 @@ fn a_failed_reload_keeps_the_configuration() {
         ("no file", ("tls-cert-file", "/nowhere"), "cannot read"),
         ("another's key", ("tls-key-file", key.as_str()), "does not match the certificate"),
         ("no certificate in it", ("tls-ca-cert-file", key.as_str()), "holds no certificate"),
-        ("nobody to trust", ("tls-ca-cert-file", ""), "must be specified"),
+        ("no trusted CA", ("tls-ca-cert-file", ""), "must be specified"),
         ("no such version", ("tls-protocols", "SSLv3"), "unknown version"),
         ("no such cipher", ("tls-ciphers", "RC4"), "names no cipher"),
     ] {

@@ -520,7 +520,7 @@ mod tests {
         assert_eq!(ask("nobody"), Err("ERR Unknown node nobody".to_owned()));
         assert_eq!(ask(&id(2).to_string()), Err("ERR The specified node is not a master".into()));
         assert!(ask(&id(1).to_string()).unwrap().starts_with("*1\r\n$"));
-        assert_eq!(ask(&id(5).to_string()), Ok("*0\r\n".to_owned()), "a master of nothing");
+        assert_eq!(ask(&id(5).to_string()), Ok("*0\r\n".to_owned()), "a master without slots");
     }
 
     #[test]
@@ -531,12 +531,12 @@ mod tests {
             |number: u64, to| Route::Moved { slot: slot(number), to: &topology.nodes[&id(to)] };
         for (why, me, number, replica_reads, want) in [
             ("its master serves", Some(1), 0, false, Route::Serve),
-            ("a replica sends writers away", Some(2), 0, false, moved(0, 1)),
+            ("a replica redirects writes", Some(2), 0, false, moved(0, 1)),
             ("a replica serves readers", Some(2), 0, true, Route::Serve),
             ("of its own shard only", Some(2), 8191, true, moved(8191, 3)),
             ("a node without a shard", Some(5), 8192, false, moved(8192, 1)),
             (
-                "one that was not met knows nobody",
+                "before MEET, a node knows no others",
                 Some(6),
                 0,
                 false,

@@ -459,11 +459,11 @@ impl Topology {
     /// The shard that the node is a member of.
     pub fn shard_of(&self, node: NodeId) -> Option<&Shard> {
         let is_in = |shard: &&Shard| shard.members.contains(&node);
-        let places = self.places.0.get_or_init(|| {
+        let shard_hints = self.places.0.get_or_init(|| {
             let shards = self.shards.values();
             shards.flat_map(|shard| shard.members.iter().map(|node| (*node, shard.id))).collect()
         });
-        let hinted = places.get(&node).and_then(|id| self.shards.get(id)).filter(is_in);
+        let hinted = shard_hints.get(&node).and_then(|id| self.shards.get(id)).filter(is_in);
         hinted.or_else(|| self.shards.values().find(is_in))
     }
 

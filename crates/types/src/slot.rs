@@ -154,7 +154,7 @@ mod tests {
         for (why, key, tag) in [
             ("no brace", "user1000", "user1000"),
             ("a tag", "{user1000}.following", "user1000"),
-            ("an empty tag counts for nothing", "foo{}{bar}", "foo{}{bar}"),
+            ("an empty tag is ignored", "foo{}{bar}", "foo{}{bar}"),
             ("the first closing brace ends it", "foo{{bar}}zap", "{bar"),
             ("only the first tag counts", "foo{bar}{zap}", "bar"),
             ("never closed", "foo{bar", "foo{bar"),

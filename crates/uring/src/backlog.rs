@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use crate::buffers::{COUNT, Filled};
+use crate::buffers::{COUNT, FilledBuffer};
 use crate::queues::Index;
 
 /// Maximum time an unread socket may hold buffers during a shortage.
@@ -14,7 +14,7 @@ const HOLD_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct HeldBuffer {
     socket: Index,
-    buffer: Filled,
+    buffer: FilledBuffer,
     since: Instant,
 }
 
@@ -23,19 +23,19 @@ struct HeldBuffer {
 pub(crate) struct Backlog(VecDeque<HeldBuffer>);
 
 impl Backlog {
-    pub(crate) fn push(&mut self, socket: Index, buffer: Filled) {
+    pub(crate) fn push(&mut self, socket: Index, buffer: FilledBuffer) {
         self.0.push_back(HeldBuffer { socket, buffer, since: Instant::now() });
     }
 
     /// The oldest buffer of a socket.
     #[inline]
-    pub(crate) fn next_of(&mut self, socket: Index) -> Option<Filled> {
+    pub(crate) fn next_of(&mut self, socket: Index) -> Option<FilledBuffer> {
         let at = self.0.iter().position(|held| held.socket == socket)?;
         self.0.remove(at).map(|held| held.buffer)
     }
 
     /// The oldest buffer of all, if it has been kept for too long.
-    pub(crate) fn next_overdue(&mut self) -> Option<(Index, Filled)> {
+    pub(crate) fn next_overdue(&mut self) -> Option<(Index, FilledBuffer)> {
         let held = self.0.pop_front_if(|held| held.since.elapsed() > HOLD_TIMEOUT)?;
         Some((held.socket, held.buffer))
     }

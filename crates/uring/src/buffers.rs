@@ -21,17 +21,17 @@ const ALL_BYTES: usize = LIST_BYTES + COUNT as usize * BYTES;
 const _: () = assert!(COUNT.is_power_of_two());
 
 /// A buffer that the kernel has filled, and does not have back yet.
-pub(crate) struct Filled {
+pub(crate) struct FilledBuffer {
     id: u16,
     len: usize,
 }
 
-impl Filled {
+impl FilledBuffer {
     /// # Safety
     /// `id` and `len` must come from a completion that is processed only once.
-    pub(crate) unsafe fn new(id: u16, len: usize) -> Filled {
+    pub(crate) unsafe fn new(id: u16, len: usize) -> FilledBuffer {
         assert!(id < COUNT && len <= BYTES, "{len} bytes in buffer {id}");
-        Filled { id, len }
+        FilledBuffer { id, len }
     }
 }
 
@@ -62,8 +62,8 @@ impl Buffers {
 
     /// Appends a buffer's data to `into` and returns the buffer to the kernel.
     #[allow(clippy::needless_pass_by_value, reason = "a buffer is given back once")]
-    pub(crate) fn take(&mut self, filled: Filled, into: &mut Vec<u8>) {
-        let Filled { id, len } = filled;
+    pub(crate) fn take(&mut self, filled: FilledBuffer, into: &mut Vec<u8>) {
+        let FilledBuffer { id, len } = filled;
         // SAFETY: within the mapping; the kernel leaves the buffer alone until it is provided again.
         into.extend_from_slice(unsafe { std::slice::from_raw_parts(self.address(id), len) });
         self.provide(id);

@@ -11,8 +11,8 @@ use io_uring::types::{CancelBuilder, Fd};
 use io_uring::{IoUring, cqueue, opcode, squeue};
 
 use crate::backlog::Backlog;
-use crate::buffers::{Buffers, Filled, GROUP};
-use crate::state::{BULK_BYTES, Reading, State, Writing};
+use crate::buffers::{Buffers, FilledBuffer, GROUP};
+use crate::state::{BULK_BYTES, ReadState, State, WriteState};
 
 const SUBMISSIONS: u32 = 256;
 /// Completion queue size. The kernel keeps any overflow in a list, so none is lost.
@@ -153,11 +153,11 @@ impl Queues {
         let state = self.state(index);
         let socket = Fd(state.stream.as_raw_fd());
         if state.is_bulk() || lacks_buffers {
-            state.reading = Reading::Polling;
+            state.reading = ReadState::Polling;
             let poll = opcode::PollAdd::new(socket, libc::POLLIN as u32);
             self.push(index, Request::Readable, poll.build());
         } else {
-            state.reading = Reading::Receiving;
+            state.reading = ReadState::Receiving;
             self.push(index, Request::Receive, opcode::RecvMulti::new(socket, GROUP).build());
         }
     }
@@ -165,7 +165,7 @@ impl Queues {
     /// Starts a poll for writability.
     pub(crate) fn arm_writable(&mut self, index: Index) {
         let state = self.state(index);
-        state.writing = Writing::Polling;
+        state.writing = WriteState::Polling;
         let poll = opcode::PollAdd::new(Fd(state.stream.as_raw_fd()), libc::POLLOUT as u32);
         self.push(index, Request::Writable, poll.build());
     }
@@ -173,7 +173,7 @@ impl Queues {
     /// Cancels a socket's pending receives and polls.
     pub(crate) fn cancel_all(&mut self, index: Index) {
         self.stop_reading(index);
-        if self.state(index).writing == Writing::Polling {
+        if self.state(index).writing == WriteState::Polling {
             self.cancel(index, Request::Writable);
         }
     }
@@ -181,11 +181,11 @@ impl Queues {
     fn stop_reading(&mut self, index: Index) {
         let state = self.state(index);
         let request = match state.reading {
-            Reading::Receiving => Request::Receive,
-            Reading::Polling => Request::Readable,
+            ReadState::Receiving => Request::Receive,
+            ReadState::Polling => Request::Readable,
             _ => return,
         };
-        state.reading = Reading::Cancelling;
+        state.reading = ReadState::Cancelling;
         self.cancel(index, request);
     }
 
@@ -256,7 +256,7 @@ impl Queues {
         let state = self.sockets[index].as_mut().expect("a socket stays while it has a request");
         if let Some(id) = cqueue::buffer_select(completion.flags()) {
             // SAFETY: the buffer comes from this completion, which is processed only once.
-            let buffer = unsafe { Filled::new(id, result.max(0) as usize) };
+            let buffer = unsafe { FilledBuffer::new(id, result.max(0) as usize) };
             match state.received.len() < BULK_BYTES {
                 true => self.buffers.take(buffer, &mut state.received),
                 false => self.backlog.push(index, buffer),
@@ -266,9 +266,9 @@ impl Queues {
             Request::Receive if is_last => state.on_last_receive(result),
             Request::Receive | Request::Cancel => {}
             // Even on an error, which the next read reports.
-            Request::Readable => state.reading = Reading::Ready,
+            Request::Readable => state.reading = ReadState::Ready,
             Request::Writable => {
-                state.writing = Writing::Ready;
+                state.writing = WriteState::Ready;
                 state.is_half_closed |= result > 0 && result & i32::from(libc::POLLRDHUP) != 0;
             }
             Request::Send => {

@@ -12,7 +12,7 @@ use tokio::io::ReadBuf;
 use tokio::task::coop;
 
 use crate::queues::{Index, Queues};
-use crate::state::{Reading, State, Writing};
+use crate::state::{ReadState, State, WriteState};
 
 /// A connected socket that a [`Ring`](crate::Ring) serves.
 pub struct Socket {
@@ -43,12 +43,12 @@ impl Socket {
         self.with(|queues, index| {
             let state = queues.state(index);
             if !state.received.is_empty()
-                || matches!(state.reading, Reading::Ready | Reading::Ended(_))
+                || matches!(state.reading, ReadState::Ready | ReadState::Ended(_))
             {
                 return Poll::Ready(());
             }
             state.waker.clone_from(context.waker());
-            if state.reading == Reading::Drained {
+            if state.reading == ReadState::Drained {
                 queues.arm_read(index);
             }
             Poll::Pending
@@ -94,9 +94,9 @@ impl Socket {
                 return Ok(());
             }
             match state.reading {
-                Reading::Ready => read_directly(state, buffer),
-                Reading::Ended(None) => Ok(()),
-                Reading::Ended(Some(code)) => Err(io::Error::from_raw_os_error(code)),
+                ReadState::Ready => read_directly(state, buffer),
+                ReadState::Ended(None) => Ok(()),
+                ReadState::Ended(Some(code)) => Err(io::Error::from_raw_os_error(code)),
                 _ => Err(io::ErrorKind::WouldBlock.into()),
             }
         })
@@ -135,12 +135,12 @@ impl Socket {
             let state = queues.state(index);
             state.waker.clone_from(context.waker());
             match state.writing {
-                Writing::Ready => return Poll::Ready(()),
-                Writing::Full => match state.poll_half_closed(context) {
+                WriteState::Ready => return Poll::Ready(()),
+                WriteState::Full => match state.poll_half_closed(context) {
                     Some(poll) => return poll,
                     None => queues.arm_writable(index),
                 },
-                Writing::Polling => {}
+                WriteState::Polling => {}
             }
             Poll::Pending
         }));
@@ -174,13 +174,13 @@ fn read_directly(state: &mut State, buffer: &mut ReadBuf<'_>) -> io::Result<()> 
             buffer.advance(len);
             state.note_read(len);
             if 0 < len && len < capacity {
-                state.reading = Reading::Drained;
+                state.reading = ReadState::Drained;
             }
             Ok(())
         }
         Err(error) => {
             if error.kind() == io::ErrorKind::WouldBlock {
-                state.reading = Reading::Drained;
+                state.reading = ReadState::Drained;
             }
             Err(error)
         }

@@ -16,7 +16,7 @@ const SMALL_READS: u8 = 8;
 
 /// The read state of a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Reading {
+pub(crate) enum ReadState {
     /// No data is available, and no request is pending.
     Drained,
     /// Data may be available for a direct read.
@@ -33,7 +33,7 @@ pub(crate) enum Reading {
 
 /// The write state of a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Writing {
+pub(crate) enum WriteState {
     /// Presumed writable.
     Ready,
     /// A write would block, and no poll is pending.
@@ -52,8 +52,8 @@ pub(crate) struct State {
     pub(crate) is_half_closed: bool,
     /// Stays open while it has requests in flight.
     pub(crate) stream: TcpStream,
-    pub(crate) reading: Reading,
-    pub(crate) writing: Writing,
+    pub(crate) reading: ReadState,
+    pub(crate) writing: WriteState,
     /// Received but unread bytes. Any excess is in the backlog.
     pub(crate) received: Vec<u8>,
     /// The result of the last batched write.
@@ -73,8 +73,8 @@ impl State {
             epoll: None,
             is_half_closed: false,
             stream,
-            reading: Reading::Drained,
-            writing: Writing::Ready,
+            reading: ReadState::Drained,
+            writing: WriteState::Ready,
             received: Vec::new(),
             sent: None,
             requests: 0,
@@ -100,10 +100,10 @@ impl State {
     /// Handles the final completion of a multishot receive.
     pub(crate) fn on_last_receive(&mut self, result: i32) {
         self.reading = match -result {
-            0 => Reading::Ended(None),
+            0 => ReadState::Ended(None),
             // The completion queue was full, no buffer was free, or we cancelled it.
-            ..0 | libc::ENOBUFS | libc::ECANCELED | libc::EINTR | libc::EAGAIN => Reading::Ready,
-            error => Reading::Ended(Some(error)),
+            ..0 | libc::ENOBUFS | libc::ECANCELED | libc::EINTR | libc::EAGAIN => ReadState::Ready,
+            error => ReadState::Ended(Some(error)),
         };
     }
 
@@ -120,15 +120,15 @@ impl State {
         }
         Some(self.epoll.as_ref()?.poll_write_ready(context).map(|ready| {
             ready.into_iter().for_each(|mut ready| ready.clear_ready());
-            self.writing = Writing::Ready;
+            self.writing = WriteState::Ready;
         }))
     }
 
     /// Updates the write state from a write's result.
     pub(crate) fn note_write(&mut self, result: &io::Result<usize>) {
         let is_full = result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
-        if is_full && self.writing == Writing::Ready {
-            self.writing = Writing::Full;
+        if is_full && self.writing == WriteState::Ready {
+            self.writing = WriteState::Full;
         }
     }
 }

@@ -9,7 +9,7 @@ use socket2::SockRef;
 use tokio::io::ReadBuf;
 use tokio::task::{spawn_local, yield_now};
 
-use crate::state::Reading;
+use crate::state::ReadState;
 use crate::{Ring, Socket};
 
 fn with_ring(test: impl AsyncFnOnce(Ring)) {
@@ -204,7 +204,7 @@ fn unread_sockets_do_not_starve_others() {
             client.write_all(b"served").unwrap();
             assert_eq!(read(&socket, 100).await, b"served");
             let reading = socket.with(|queues, index| queues.state(index).reading);
-            assert!(pause_ms == 0 || reading == Reading::Receiving, "{reading:?}");
+            assert!(pause_ms == 0 || reading == ReadState::Receiving, "{reading:?}");
         }
         for (socket, _client, sent) in stalled {
             let mut received = Vec::new();

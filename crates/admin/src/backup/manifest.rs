@@ -281,10 +281,10 @@ mod tests {
 
     #[test]
     fn increments_must_be_contiguous() {
-        let stretch = |from, to| LogSegment { from, to, ..LogSegment::default() };
+        let segment = |from, to| LogSegment { from, to, ..LogSegment::default() };
         let next = |from| Increment {
             format: FORMAT,
-            shards: vec![stretch(9, 20), stretch(from, 12)],
+            shards: vec![segment(9, 20), segment(from, 12)],
             ..Increment::default()
         };
         assert!(next(9).check(&[9, 9]).is_ok());

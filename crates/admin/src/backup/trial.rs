@@ -72,7 +72,7 @@ mod tests {
         let key = |kind: &[u8]| [b"REDIS0010", kind, b"\x01k\x01v\xff\0\0\0\0\0\0\0\0"].concat();
         for (why, bytes, want) in [
             ("a string", key(b"\0"), true),
-            ("a type that nobody knows", key(b"\x63"), false),
+            ("an unknown type", key(b"\x63"), false),
             ("a part", b"REDIS0010\0\x01k".to_vec(), false),
         ] {
             let mut trial = SnapshotValidator::begin().unwrap();

@@ -60,7 +60,7 @@ impl FromStr for NodeAddress {
 }
 
 /// The nodes to form into a cluster, masters first.
-pub(crate) struct Forming<'a> {
+pub(crate) struct FormationSpec<'a> {
     pub(crate) access: &'a Access,
     pub(crate) nodes: &'a [NodeAddress],
     /// The status source that reports when the cluster is ready.
@@ -114,10 +114,10 @@ impl fmt::Display for FormPlan {
 /// Delay before showing which nodes are being waited for.
 const REPORT_DELAY: Duration = Duration::from_secs(3);
 
-/// Number of progress steps that [`Forming::run`] reports.
+/// Number of progress steps that [`FormationSpec::run`] reports.
 pub(crate) const STEPS: usize = 4;
 
-impl Forming<'_> {
+impl FormationSpec<'_> {
     /// Runs the remaining steps and waits until every node agrees.
     ///
     /// # Errors
@@ -164,7 +164,7 @@ impl Forming<'_> {
         outcome
     }
 
-    /// Returns the steps that [`Forming::run`] would take now.
+    /// Returns the steps that [`FormationSpec::run`] would take now.
     ///
     /// # Errors
     /// Fails if a node does not reply.
@@ -450,7 +450,7 @@ mod tests {
     #[test]
     fn addresses_are_parsed() {
         let read = |text: &str| {
-            text.parse().map(|place: NodeAddress| (place.host.clone(), place.address()))
+            text.parse().map(|parsed: NodeAddress| (parsed.host.clone(), parsed.address()))
         };
         assert_eq!(read("node1:7000"), Ok(("node1".to_owned(), "node1:7000".to_owned())));
         assert_eq!(read("[::1]:7000"), Ok(("::1".to_owned(), "[::1]:7000".to_owned())));

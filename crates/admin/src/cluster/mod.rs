@@ -244,7 +244,7 @@ fn form_cluster(access: &Access, options: &Form) -> anyhow::Result<()> {
         .sentinels
         .source_or(access, nodes.iter().map(form::NodeAddress::address).collect());
     let masters = usize::from(options.masters);
-    let forming = form::Forming { access, nodes: &nodes, source, masters, deadline };
+    let forming = form::FormationSpec { access, nodes: &nodes, source, masters, deadline };
     if options.dry_run || options.json {
         forming.preflight(options.dry_run)?;
         let missing = forming.missing()?;

@@ -127,9 +127,9 @@ mod tests {
             ("another zone", "a1", &["a2", "b1"], &[1]),
             ("another host", "a1", &["b1", "b2"], &[1]),
             ("the first gives way", "a1,b1,c1", &["a1", "b1", "c1"], &[2, 0, 1]),
-            ("so does who could be anywhere", "c1,a1", &["b1", "a1"], &[1, 0]),
+            ("so does a node that fits anywhere", "c1,a1", &["b1", "a1"], &[1, 0]),
             ("away from other replicas, too", "c1,b1", &["a1,b1", "a1,c1"], &[0, 1]),
-            ("who has no zone", " 1, 2", &[" 1", " 2"], &[1, 0]),
+            ("a node without a zone", " 1, 2", &[" 1", " 2"], &[1, 0]),
         ] {
             let groups = groups.iter().map(|group| domains(group)).collect();
             assert_eq!(place(domains(newcomers), groups), want, "{why}");

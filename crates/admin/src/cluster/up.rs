@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail, ensure};
 use slotward_config::Role;
 
-use super::form::{self, Forming, NodeAddress};
+use super::form::{self, FormationSpec, NodeAddress};
 use super::process::{Instance, wait_until};
 use super::progress::Progress;
 use super::status::{SentinelOptions, Source};
@@ -58,7 +58,7 @@ pub(crate) fn up(access: &Access, options: &Up) -> anyhow::Result<()> {
         .source_or(access, nodes.iter().map(Instance::address).collect());
     let masters = layout.masters.into();
     let addresses: Vec<NodeAddress> = nodes.iter().map(NodeAddress::from).collect();
-    Forming { access, nodes: &addresses, source, masters, deadline }.run(&progress)?;
+    FormationSpec { access, nodes: &addresses, source, masters, deadline }.run(&progress)?;
     progress.finish(&match count {
         0 => "The cluster was already running.".to_owned(),
         count if count == all.len() => "The cluster is up.".to_owned(),
@@ -125,12 +125,12 @@ fn add_lines(options: &mut Vec<String>, lines: &[String]) -> anyhow::Result<()> 
 }
 
 /// Child processes started by this run, by port.
-type Started = BTreeMap<u16, Child>;
+type ChildrenByPort = BTreeMap<u16, Child>;
 
 fn start_if_missing(
     instance: &Instance,
     options: &[String],
-    started: &mut Started,
+    started: &mut ChildrenByPort,
 ) -> anyhow::Result<()> {
     if instance.pid().is_none() && !started.contains_key(&instance.port) {
         // First, so that the given options win.
@@ -146,7 +146,7 @@ fn start_if_missing(
 fn wait_until_up(
     instance: &Instance,
     options: &[String],
-    started: &mut Started,
+    started: &mut ChildrenByPort,
     deadline: Instant,
 ) -> anyhow::Result<()> {
     let (mut ended, mut outcome) = (None, Ok(()));

@@ -80,12 +80,12 @@ mod tests {
         let (a, b, c) = (write(0, Some(10)), write(20, None), write(30, Some(40)));
         for (why, list, reads, want) in [
             ("in order", vec![a, b, c], vec![read(11, 12, 1), read(41, 42, 3)], 0),
-            ("who was not answered may come late", vec![a, c, b], vec![read(41, 42, 2)], 0),
+            ("an unacknowledged write may apply late", vec![a, c, b], vec![read(41, 42, 2)], 0),
             ("a write before one that had ended", vec![c, a], vec![], 1),
             ("a read that missed an acknowledged write", vec![a, b, c], vec![read(41, 42, 2)], 1),
-            ("a read of what was not yet sent", vec![a, b, c], vec![read(11, 12, 2)], 1),
+            ("a read of an unsent write", vec![a, b, c], vec![read(11, 12, 2)], 1),
             ("while it was written", vec![a, b, c], vec![read(5, 6, 0), read(7, 8, 1)], 0),
-            ("read, and taken back", vec![a, b], vec![read(21, 22, 2), read(23, 24, 1)], 1),
+            ("read, then rolled back", vec![a, b], vec![read(21, 22, 2), read(23, 24, 1)], 1),
             ("longer than it ever was", vec![a], vec![read(50, 51, 2)], 1),
         ] {
             assert_eq!(contradictions(&list, &reads), want, "{why}");

@@ -223,6 +223,6 @@ mod tests {
         assert!(route.is_suspect("a:1"));
         route.try_next_node(&CallError::Refused("CLUSTERDOWN".to_owned()));
         route.try_next_node(&CallError::Unreachable);
-        assert_eq!(route.target, "b:1", "a and c have failed, b only had nothing to say");
+        assert_eq!(route.target, "b:1", "a and c have failed, b has not");
     }
 }

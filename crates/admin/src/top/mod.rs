@@ -251,7 +251,7 @@ mod tests {
         view.on_key(&Key::ArrowDown);
         assert_eq!(shown(&mut view, 24), "n1");
         view.on_key(&Key::Char('o'));
-        assert_eq!(shown(&mut view, 24), "n1", "the mark stays with its node");
+        assert_eq!(shown(&mut view, 24), "n1", "the selection follows its node");
         assert_eq!(view.order, ["n2", "n3", "n0", "n1"]);
         assert_eq!(
             shown(&mut view, HEADER_LINES + 1),
@@ -263,7 +263,7 @@ mod tests {
         view.on_key(&Key::Escape);
         assert_eq!(shown(&mut view, 24), "n1");
         view.problems = vec!["n3 is down".to_owned()];
-        assert_eq!(shown(&mut view, 24), "n1", "problems stand above the nodes");
+        assert_eq!(shown(&mut view, 24), "n1", "problems are listed above the nodes");
         assert_eq!(view.draw(rows(), 24).0[1], " ! n3 is down");
         assert!(view.draw(Vec::new(), 24).0.len() >= 2, "no nodes, no panic");
     }

@@ -315,7 +315,7 @@ mod tests {
         assert_eq!((row.hit_ratio, row.keys, row.lag_bytes), (Some(1.0), Some(3), Some(30)));
         let get = &row.commands[0];
         assert_eq!((get.name.as_str(), get.calls_per_second, get.mean_usec), ("get", 1000.0, 5.0));
-        assert_eq!(row.slow[0].command, "GET a\\u{1b}[2Jb", "nothing steers the terminal");
+        assert_eq!(row.slow[0].command, "GET a\\u{1b}[2Jb", "no terminal control characters");
     }
 
     #[test]

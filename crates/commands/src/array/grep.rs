@@ -228,10 +228,10 @@ mod tests {
     fn expressions_are_limited() {
         for (why, text, valid) in [
             ("alternatives", &b"^[A-Za-z]+: (cpu|net)$"[..], true),
-            ("classes of POSIX", b"[[:digit:]]{2,3}", true),
-            ("bytes that are no text", b"\xff", false),
-            ("a reference back", b"(a)\\1", false),
-            ("an open group", b"(a", false),
+            ("POSIX classes", b"[[:digit:]]{2,3}", true),
+            ("binary data", b"\xff", false),
+            ("a backreference", b"(a)\\1", false),
+            ("an unclosed group", b"(a", false),
             ("nothing to repeat", b"*a", false),
             ("repetitions of repetitions", b"((a{100}){100}){100}", false),
             ("deep nesting", &[b'('; 500], false),

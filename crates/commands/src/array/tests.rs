@@ -12,12 +12,12 @@ fn node() -> Node {
 fn writes_are_propagated() {
     for (why, commands, want) in [
         (
-            "writes are themselves",
+            "writes propagate verbatim",
             &["ARSET a 0 x y", "ARMSET a 7 z"][..],
             &["ARSET a 0 x y", "ARMSET a 7 z"][..],
         ),
         ("appends too", &["ARINSERT a x", "ARRING a 3 y"], &["ARINSERT a x", "ARRING a 3 y"]),
-        ("what changes nothing is nothing", &["ARDEL a 1", "ARSEEK a 3", "ARDELRANGE a 0 9"], &[]),
+        ("a no-op is not propagated", &["ARDEL a 1", "ARSEEK a 3", "ARDELRANGE a 0 9"], &[]),
         ("a cursor that stays", &["ARINSERT a x", "ARSEEK a 1"], &["ARINSERT a x"]),
         ("a refused write", &["ARSET a x y", "ARRING a 0 x", "ARMSET a 0 x y z"], &[]),
     ] {
@@ -59,7 +59,7 @@ fn an_array_moves_as_other_values_do() {
     );
     assert_eq!(c, "1");
     node.run("ARSET c 0 changed");
-    assert_eq!(node.run("ARGET b 0"), "first", "a copy is apart");
+    assert_eq!(node.run("ARGET b 0"), "first", "a copy is independent");
     assert_eq!(
         node.run("SORT c"),
         "(error) WRONGTYPE Operation against a key holding the wrong kind of value"

@@ -84,10 +84,10 @@ const HIMPORT: Command = Command {
 
 /// A connection's prepared fieldsets. Only one pointer in size until first used.
 #[derive(Debug, Default)]
-pub struct Fieldsets(Option<Box<Prepared>>);
+pub struct Fieldsets(Option<Box<PreparedFieldset>>);
 
 #[derive(Debug, Default)]
-struct Prepared {
+struct PreparedFieldset {
     sets: BTreeMap<Box<[u8]>, Fields>,
     /// Approximate memory used by all names and fields.
     bytes: usize,
@@ -235,7 +235,7 @@ mod tests {
             ("replaces it", "HIMPORT SET h \"\" 3 4", "OK"),
             ("all of it", "HGET h old", "(nil)"),
             ("the expiry too", "TTL h", "-1"),
-            ("the name is given anew", "HIMPORT PREPARE \"\" x", "OK"),
+            ("the name is redefined", "HIMPORT PREPARE \"\" x", "OK"),
             (
                 "so the old count is wrong",
                 "HIMPORT SET h \"\" 3 4",
@@ -285,10 +285,10 @@ mod tests {
         let mut fieldsets = Fieldsets::default();
         let fields = || -> Fields { [vec![b'f'; BYTES_MAX / 4].into_boxed_slice()].into() };
         assert!((0..3).all(|name: u8| fieldsets.insert(&[name], fields())));
-        assert!(!fieldsets.insert(b"3", fields()), "a fourth has no room");
-        assert!(fieldsets.insert(&[0], fields()), "one in place of another has");
+        assert!(!fieldsets.insert(b"3", fields()), "a fourth exceeds the limit");
+        assert!(fieldsets.insert(&[0], fields()), "a replacement fits");
         assert!(fieldsets.remove(&[1]) && !fieldsets.remove(&[1]));
-        assert!(fieldsets.insert(b"3", fields()), "what was given up counts no more");
+        assert!(fieldsets.insert(b"3", fields()), "discarded fieldsets no longer count");
         assert_eq!(fieldsets.clear(), 3);
         assert_eq!(fieldsets.clear(), 0);
     }

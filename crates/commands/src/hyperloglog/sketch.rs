@@ -4,7 +4,7 @@
 //! byte 0..4   "HYLL"
 //!      4      0 dense, 1 sparse
 //!      5..8   unused
-//!      8..16  the last estimate, little endian; the highest bit says that it is stale
+//!      8..16  the last estimate, little endian; the highest bit marks it as stale
 //!      16..   16384 registers
 //! ```
 //!

@@ -168,12 +168,12 @@ mod tests {
     fn orders() {
         let mut node = Node::new(1, 1_700_000_000_000);
         for (why, how, reply, source, target) in [
-            ("one by one, turned", "LEFT LEFT COUNT 2 OBO", "2 1", "3 4", "2 1 x y"),
-            ("as they lay", "LEFT LEFT COUNT 2 BULK", "1 2", "3 4", "1 2 x y"),
+            ("one by one, reversed", "LEFT LEFT COUNT 2 OBO", "2 1", "3 4", "2 1 x y"),
+            ("in the original order", "LEFT LEFT COUNT 2 BULK", "1 2", "3 4", "1 2 x y"),
             ("to the other end", "LEFT RIGHT COUNT 2 OBO", "1 2", "3 4", "x y 1 2"),
             ("to the other end, in bulk", "LEFT RIGHT COUNT 2 BULK", "1 2", "3 4", "x y 1 2"),
             ("from the back", "RIGHT LEFT COUNT 2 OBO", "3 4", "1 2", "3 4 x y"),
-            ("from the back, turned", "RIGHT RIGHT COUNT 2 OBO", "4 3", "1 2", "x y 4 3"),
+            ("from the back, reversed", "RIGHT RIGHT COUNT 2 OBO", "4 3", "1 2", "x y 4 3"),
             ("from the back, in bulk", "RIGHT RIGHT COUNT 2 BULK", "3 4", "1 2", "x y 3 4"),
             ("more than there are", "LEFT RIGHT COUNT 9 BULK", "1 2 3 4", "", "x y 1 2 3 4"),
             ("exactly all", "LEFT RIGHT EXACTLY 4 BULK", "1 2 3 4", "", "x y 1 2 3 4"),
@@ -220,7 +220,7 @@ mod tests {
         let wrong = "(error) WRONGTYPE Operation against a key holding the wrong kind of value";
         for (why, command, want) in [
             ("no order", "LMOVEM a b LEFT LEFT COUNT 2", syntax),
-            ("no number", "LMOVEM a b LEFT LEFT COUNT BULK", syntax),
+            ("missing count", "LMOVEM a b LEFT LEFT COUNT BULK", syntax),
             ("no such order", "LMOVEM a b LEFT LEFT COUNT 2 UP", syntax),
             ("no such end", "LMOVEM a b LEFT UP", syntax),
             (

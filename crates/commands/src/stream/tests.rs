@@ -10,9 +10,9 @@ const NOW: &str = "1700000000000";
 fn commands_propagate_their_outcome() {
     let added = format!("XADD s {NOW}-0 f a");
     for (why, commands, want) in [
-        ("an id that was given", &["XADD s 5 f a"][..], vec!["XADD s 5 f a".to_owned()]),
-        ("an id that was made", &["XADD s * f a"], vec![added.clone()]),
-        ("half of one", &["XADD s 5-* f a"], vec!["XADD s 5-0 f a".to_owned()]),
+        ("an explicit ID", &["XADD s 5 f a"][..], vec!["XADD s 5 f a".to_owned()]),
+        ("a generated ID", &["XADD s * f a"], vec![added.clone()]),
+        ("a partial ID", &["XADD s 5-* f a"], vec!["XADD s 5-0 f a".to_owned()]),
         ("nothing", &["XADD s NOMKSTREAM * f a", "XTRIM s MAXLEN 1", "XDEL s 1"], vec![]),
         (
             "an exact trim to what an approximate one left",
@@ -34,7 +34,7 @@ fn commands_propagate_their_outcome() {
             ],
         ),
         (
-            "what is not to be acknowledged leaves only the progress",
+            "NOACK propagates only the progress",
             &[
                 "XADD s 5 f a",
                 "XGROUP CREATE s g 0",
@@ -284,8 +284,8 @@ fn xnack_mode_sets_the_delivery_count() {
     let max = i64::MAX;
     for (why, command, released, deliveries) in [
         ("not counted", "XNACK s g SILENT IDS 1 1", "1", "0".to_owned()),
-        ("never below nothing", "XNACK s g SILENT IDS 1 1", "1", "0".to_owned()),
-        ("said outright", "XNACK s g FATAL IDS 1 1 RETRYCOUNT 7", "1", "7".to_owned()),
+        ("never below zero", "XNACK s g SILENT IDS 1 1", "1", "0".to_owned()),
+        ("set explicitly", "XNACK s g FATAL IDS 1 1 RETRYCOUNT 7", "1", "7".to_owned()),
         ("as it was", "XNACK s g FAIL IDS 1 1", "1", "7".to_owned()),
         ("for ever", "XNACK s g FATAL IDS 1 1", "1", max.to_string()),
         ("not pending", "XNACK s g FAIL IDS 1 4", "0", max.to_string()),
@@ -343,7 +343,7 @@ fn replies_have_limits_over_all_streams() {
     assert_eq!(ids(&reply).len(), 5);
     for (why, options, want) in [
         ("none", "MAXCOUNT 0", "(error) ERR MAXCOUNT must be a positive integer"),
-        ("no number", "MAXSIZE x", "(error) ERR MAXSIZE must be a positive integer"),
+        ("not a number", "MAXSIZE x", "(error) ERR MAXSIZE must be a positive integer"),
         (
             "contradiction",
             "COUNT 3 MAXCOUNT 2",
@@ -367,7 +367,7 @@ fn idempotent_xadd_ignores_duplicates() {
         ("the same fields", "XADD s NOMKSTREAM IDMPAUTO ann MAXLEN 9 * f 3", "1700000000000-2"),
         ("other fields", "XADD s IDMPAUTO ann * f3 \"\"", "1700000000000-3"),
         (
-            "an id of one's own",
+            "an explicit ID",
             "XADD s IDMP ann b 1800000000000-0 f 1",
             "(error) ERR IDMP and IDMPAUTO can be used only with an ID that is generated (*)",
         ),

@@ -197,7 +197,7 @@ mod tests {
                 "SET k w IFDEQ 000000000000000g",
                 "(error) ERR must be exactly 16 hexadecimal characters",
             ),
-            ("without what to compare with", "SET k v", "SET k w IFEQ", "(error) ERR syntax error"),
+            ("missing comparison value", "SET k v", "SET k w IFEQ", "(error) ERR syntax error"),
             ("twice", "SET k v", "SET k w IFEQ v IFEQ v", "(error) ERR syntax error"),
             ("with NX before", "SET k v", "SET k w NX IFEQ v", "(error) ERR syntax error"),
             ("with XX after", "SET k v", "SET k w IFEQ v XX", "(error) ERR syntax error"),
@@ -255,7 +255,7 @@ mod tests {
             &["SET k v", "SET k w", "SET k x KEEPTTL", "DEL k"],
         );
         check_stream(
-            "a moment goes as it was said, a span as a moment",
+            "an absolute expiry propagates as is, a TTL as an absolute time",
             &[
                 "SET k v pxat 1700000100000 nx",
                 "SET k v EX 100 XX",

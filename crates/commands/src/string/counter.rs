@@ -379,7 +379,7 @@ mod tests {
                 "INCREX n BYFLOAT 1.7e308",
                 &format!("17{} 0", "0".repeat(307)),
             ),
-            ("a refused one is not made", "", "INCREX n BYINT 5 LBOUND 10", "0 0"),
+            ("a rejected increment creates no key", "", "INCREX n BYINT 5 LBOUND 10", "0 0"),
         ] {
             node.run("DEL n");
             if !old.is_empty() {
@@ -396,7 +396,7 @@ mod tests {
         let mut node = Node::new(1, 1_700_000_000_000);
         let syntax = "(error) ERR syntax error";
         for (why, command, want) in [
-            ("no such word", "INCREX n FOO", syntax),
+            ("unknown option", "INCREX n FOO", syntax),
             ("two increments", "INCREX n BYINT 1 BYFLOAT 1", syntax),
             ("a bound twice", "INCREX n LBOUND 0 LBOUND 1", syntax),
             ("without a bound", "INCREX n LBOUND", syntax),
@@ -423,7 +423,7 @@ mod tests {
                 "INCREX n BYINT 1.5",
                 "(error) ERR Increment is not an integer or out of range",
             ),
-            ("no number", "INCREX n BYFLOAT x", "(error) ERR Increment is not a valid float"),
+            ("not a number", "INCREX n BYFLOAT x", "(error) ERR Increment is not a valid float"),
             (
                 "infinite",
                 "INCREX n BYFLOAT inf",

@@ -112,21 +112,21 @@ mod tests {
             ("fewer than are there", "MSETEX 1 a 1 b 2", syntax),
             ("too many", "MSETEX 2147483648 a 1", numkeys),
             ("negative", "MSETEX -1 a 1", numkeys),
-            ("no number", "MSETEX x a 1", numkeys),
-            ("GET is of SET", "MSETEX 1 a 1 GET", syntax),
-            ("conditions are of SET", "MSETEX 1 a 1 IFEQ x", syntax),
+            ("not a number", "MSETEX x a 1", numkeys),
+            ("GET is only for SET", "MSETEX 1 a 1 GET", syntax),
+            ("conditions are only for SET", "MSETEX 1 a 1 IFEQ x", syntax),
             ("two expiries", "MSETEX 1 a 1 EX 10 PX 10", syntax),
             ("an expiry and none", "MSETEX 1 a 1 KEEPTTL EX 10", syntax),
             (
-                "an expiry of nothing",
+                "a zero expiry",
                 "MSETEX 1 a 1 EX 0",
                 "(error) ERR invalid expire time in 'msetex' command",
             ),
             ("one key twice: the last counts", "MSETEX 2 a 1 a 2", "1"),
             ("so it did", "GET a", "2"),
-            ("a moment that is past", "MSETEX 1 a 3 EXAT 1", "1"),
+            ("an expiry in the past", "MSETEX 1 a 3 EXAT 1", "1"),
             ("is as if it were not there", "GET a", "(nil)"),
-            ("a value may be a word", "MSETEX 1 a NX", "1"),
+            ("a value may be a keyword", "MSETEX 1 a NX", "1"),
         ] {
             assert_eq!(node.run(command), want, "{why}");
         }

@@ -10,7 +10,7 @@ use super::filter::Value;
 /// Returns the first top-level field called `name`, or `None` if it is missing or its type is
 /// unsupported.
 pub(super) fn field<'t>(text: &'t [u8], name: &[u8]) -> Option<Value<'t>> {
-    let mut scan = Scan { text, at: 0 };
+    let mut scan = JsonScanner { text, at: 0 };
     scan.expect(b'{')?;
     loop {
         let found = *scan.string()? == *name;
@@ -25,15 +25,15 @@ pub(super) fn field<'t>(text: &'t [u8], name: &[u8]) -> Option<Value<'t>> {
 }
 
 /// A forward-only scanner. Methods return `None` on malformed input.
-struct Scan<'t> {
+struct JsonScanner<'t> {
     text: &'t [u8],
     at: usize,
 }
 
-impl<'t> Scan<'t> {
+impl<'t> JsonScanner<'t> {
     fn peek(&mut self) -> Option<u8> {
-        let blanks = self.text[self.at..].iter().take_while(|byte| byte.is_ascii_whitespace());
-        self.at += blanks.count();
+        let whitespace = self.text[self.at..].iter().take_while(|byte| byte.is_ascii_whitespace());
+        self.at += whitespace.count();
         self.text.get(self.at).copied()
     }
 
@@ -172,8 +172,8 @@ fn unescaped(text: &[u8]) -> Option<Vec<u8>> {
                     let low = u32::from(code_unit(&mut rest)?);
                     unit = 0x1_0000 + ((unit - 0xd800) << 10) + (low & 0x3ff);
                 }
-                let letter = char::from_u32(unit).unwrap_or(char::REPLACEMENT_CHARACTER);
-                out.extend_from_slice(letter.encode_utf8(&mut [0; 4]).as_bytes());
+                let character = char::from_u32(unit).unwrap_or(char::REPLACEMENT_CHARACTER);
+                out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
             }
             other => out.push(other),
         }
@@ -200,28 +200,28 @@ mod tests {
         for (why, object, want) in [
             ("a number", r#"{"a": 1.5e3}"#, number(1500.0)),
             ("below zero", r#"{"a":-3}"#, number(-3.0)),
-            ("behind others", r#"{ "b" : {"a": 7, "c": ["}", 1]} , "a" : 2 }"#, number(2.0)),
+            ("after other fields", r#"{ "b" : {"a": 7, "c": ["}", 1]} , "a" : 2 }"#, number(2.0)),
             ("the first of two", r#"{"a":1,"a":2}"#, number(1.0)),
-            ("a text", r#"{"a":"x y"}"#, text("x y")),
+            ("a string", r#"{"a":"x y"}"#, text("x y")),
             ("escapes", r#"{"a":"\"\\\u0041\u00e9\ud83d\ude00\n"}"#, text("\"\\Aé😀\n")),
             ("half a pair", r#"{"a":"\ud83d"}"#, text("\u{fffd}")),
             ("an escaped name", r#"{"\u0061":1}"#, number(1.0)),
             ("true", r#"{"a":true}"#, number(1.0)),
             ("false", r#"{"a":false}"#, number(0.0)),
             ("null", r#"{"a":null}"#, Some(Value::Null)),
-            ("cut short behind it", r#"{"a":1"#, number(1.0)),
+            ("truncated after the field", r#"{"a":1"#, number(1.0)),
             ("another case", r#"{"A":1}"#, None),
             ("an object", r#"{"a":{"b":1}}"#, None),
-            ("no object", "[1]", None),
+            ("not an object", "[1]", None),
             ("no JSON", "a", None),
             ("nothing", "", None),
-            ("no number", r#"{"a":1.2.3}"#, None),
+            ("not a number", r#"{"a":1.2.3}"#, None),
             ("no word", r#"{"a":nul}"#, None),
-            ("an open text", r#"{"a":"x"#, None),
-            ("an open escape", r#"{"a":"x\"#, None),
+            ("an unterminated string", r#"{"a":"x"#, None),
+            ("an unterminated escape", r#"{"a":"x\"#, None),
             ("a bad escape", r#"{"a":"\u12"}"#, None),
-            ("a comma that is missing", r#"{"b":1 "a":2}"#, None),
-            ("a value that is missing", r#"{"b":,"a":2}"#, None),
+            ("a missing comma", r#"{"b":1 "a":2}"#, None),
+            ("a missing value", r#"{"b":,"a":2}"#, None),
         ] {
             assert_eq!(field(object.as_bytes(), b"a"), want, "{why}");
         }

@@ -70,7 +70,7 @@ fn invalid_arguments_are_rejected() {
         assert!(node.run(command).starts_with("(error) WRONGTYPE"), "{command}");
     }
     assert!(node.run("GET v").starts_with("(error) WRONGTYPE"));
-    assert_eq!(node.run("EXISTS new"), "0", "what was refused left nothing");
+    assert_eq!(node.run("EXISTS new"), "0", "rejected commands changed nothing");
     assert_eq!(
         (node.run("TYPE v"), node.run("OBJECT ENCODING v")),
         ("vectorset".into(), "raw".into())

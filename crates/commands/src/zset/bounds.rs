@@ -68,8 +68,8 @@ mod tests {
             ("excluded", "(2", bound(2.0, true)),
             ("all below", "-inf", bound(f64::NEG_INFINITY, false)),
             ("all above", "+inf", bound(f64::INFINITY, false)),
-            ("nothing is zero", "(", bound(0.0, true)),
-            ("no number", "x", Err(CmdError::MinMaxNotAFloat)),
+            ("empty means zero", "(", bound(0.0, true)),
+            ("not a number", "x", Err(CmdError::MinMaxNotAFloat)),
             ("not a number", "nan", Err(CmdError::MinMaxNotAFloat)),
         ] {
             assert_eq!(score_bound(text.as_bytes()), want, "{why}");

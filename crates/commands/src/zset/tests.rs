@@ -7,21 +7,21 @@ use crate::testing::{Node, check_stream};
 #[test]
 fn commands_propagate_their_outcome() {
     for (why, commands, want) in [
-        ("ZADD is itself", &["ZADD z NX 1 a"][..], &["ZADD z NX 1 a"][..]),
-        ("a refused one is nothing", &["ZADD z 1 a", "ZADD z GT 0 a"], &["ZADD z 1 a"]),
-        ("the same score is nothing", &["ZADD z 1 a", "ZADD z 1 a"], &["ZADD z 1 a"]),
+        ("ZADD propagates verbatim", &["ZADD z NX 1 a"][..], &["ZADD z NX 1 a"][..]),
+        ("a rejected ZADD is not propagated", &["ZADD z 1 a", "ZADD z GT 0 a"], &["ZADD z 1 a"]),
+        ("an unchanged score is not propagated", &["ZADD z 1 a", "ZADD z 1 a"], &["ZADD z 1 a"]),
         (
             "ZMPOP names its key",
             &["ZADD z 1 a", "ZMPOP 2 {z}x z MAX COUNT 7"],
             &["ZADD z 1 a", "ZPOPMAX z 1"],
         ),
-        ("ZREM of nothing is nothing", &["ZREM z a"], &[]),
+        ("ZREM of a missing member is not propagated", &["ZREM z a"], &[]),
         (
             "an empty result removes",
             &["SET {z}1 x", "ZUNIONSTORE {z}1 1 {z}2"],
             &["SET {z}1 x", "ZUNIONSTORE {z}1 1 {z}2"],
         ),
-        ("an empty result at no key is nothing", &["ZUNIONSTORE {z}1 1 {z}2"], &[]),
+        ("an empty result for a missing key is not propagated", &["ZUNIONSTORE {z}1 1 {z}2"], &[]),
     ] {
         check_stream(why, commands, want);
     }

@@ -204,7 +204,7 @@ mod tests {
         assert_eq!((&all["mode"], &all["state"]), (&json!("group"), &json!("ok")));
         assert_eq!(all["nodes"][1]["lagBytes"], 10);
         assert_eq!(all["nodes"][1]["memory"], 7);
-        assert!(all["nodes"][0].get("memory").is_none(), "what nobody tells is absent");
+        assert!(all["nodes"][0].get("memory").is_none(), "unreported fields are absent");
         let infos = [Ok(Info(master.to_owned())), Err(ApiError::Node("gone".to_owned()))];
         let reported: NodeResults<Info> = cluster.nodes.iter().cloned().zip(infos).collect();
         let silent = &document(&cluster, &reported, &[])["nodes"][1];

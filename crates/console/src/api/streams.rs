@@ -213,7 +213,7 @@ mod tests {
         for wrong in ["OK", "", "x [0 a] \"b\"", "1 [0] "] {
             assert_eq!(parse_monitor_line(wrong), None, "{wrong}");
         }
-        assert_eq!(arguments(r#""a\"#), [b"a"], "cut short");
+        assert_eq!(arguments(r#""a\"#), [b"a"], "truncated");
     }
 
     #[test]

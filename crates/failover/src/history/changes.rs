@@ -269,7 +269,7 @@ mod tests {
     use slotward_types::{Epoch, Incarnation, ReplOffset};
 
     use super::*;
-    use crate::entry::{Basis, Entry, Registration};
+    use crate::entry::{Entry, PromotionBasis, Registration};
     use crate::state::apply;
 
     fn member(number: u8) -> Member {
@@ -337,7 +337,7 @@ mod tests {
                     shard,
                     epoch,
                     to: member(2),
-                    basis: Basis::RanOut,
+                    basis: PromotionBasis::RanOut,
                     cut: Some(cut),
                 },
                 &[

@@ -19,7 +19,7 @@
 //!
 //! A copy is staged in place: its keys enter the data set and the log as ordinary writes, in slots that the shard does
 //! not serve. So replicas, snapshots and the append-only log have them without knowing of moves, and the topology
-//! alone says what is visible. Which copies are staged is known only to the master, for one epoch. A new master
+//! alone determines what is visible. Which copies are staged is known only to the master, for one epoch. A new master
 //! serves the slots that the topology gives its shard, and removes the keys of all others.
 //!
 //! **Invariants:** a paused source serves the slots again only after a cancel; a staged copy

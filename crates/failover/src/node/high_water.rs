@@ -69,15 +69,15 @@ mod tests {
         let (a, b) = (member(1), member(2));
         let mut water = HighWater::default();
         water.set_awaited(Epoch(3), vec![]);
-        assert_eq!(water.mark(), ReplOffset(u64::MAX), "nobody may succeed");
+        assert_eq!(water.mark(), ReplOffset(u64::MAX), "no replica may be promoted");
         water.on_ack(Epoch(3), a, ReplOffset(10));
         water.set_awaited(Epoch(3), vec![a, b]);
-        assert_eq!(water.mark(), ReplOffset(0), "b has said nothing");
+        assert_eq!(water.mark(), ReplOffset(0), "b has not reported");
         water.on_ack(Epoch(3), b, ReplOffset(7));
         water.on_ack(Epoch(3), b, ReplOffset(5));
         assert_eq!(water.mark(), ReplOffset(7), "what was held is held");
         water.on_ack(Epoch(2), b, ReplOffset(20));
-        assert_eq!(water.mark(), ReplOffset(7), "another epoch's words");
+        assert_eq!(water.mark(), ReplOffset(7), "a report from another epoch");
         water.set_awaited(Epoch(4), vec![a]);
         assert_eq!(water.mark(), ReplOffset(0), "a new epoch inherits nothing");
     }

@@ -28,7 +28,7 @@ use crate::message::{
 };
 use crate::plant::enforced;
 use crate::promise_for;
-use stop::Stopping;
+use stop::GracefulStop;
 
 /// Grace period for receiving only stale topologies, as happens while a starting sentinel replays
 /// its log.
@@ -112,8 +112,8 @@ pub struct NodeMachine {
     catching_up: Option<(SentinelId, Prepare, ReplOffset)>,
     seq: u64,
     sent: VecDeque<(u64, Epoch, Millis)>,
-    beat_at: Millis,
-    beat_now: bool,
+    next_heartbeat_at: Millis,
+    heartbeat_due: bool,
     /// Set while waiting for a new master's first write, which sentinels record in the cluster
     /// history.
     first_write: Option<FirstWrite>,
@@ -123,7 +123,7 @@ pub struct NodeMachine {
     registering: Option<ProposalId>,
     /// Whether the topology matches this node's registration.
     is_registered: bool,
-    stopping: Option<Stopping>,
+    stopping: Option<GracefulStop>,
     stopped: bool,
     /// Our final offset as a deposed master, kept until the log has recorded it.
     ended: Option<FinalOffset>,
@@ -176,8 +176,8 @@ impl NodeMachine {
             catching_up: None,
             seq: 0,
             sent: VecDeque::new(),
-            beat_at: now,
-            beat_now: true,
+            next_heartbeat_at: now,
+            heartbeat_due: true,
             first_write: None,
             update_in_sync_now: false,
             register_at: now,
@@ -231,7 +231,7 @@ impl NodeMachine {
         };
         let is_idle = acts
             && self.is_registered
-            && !self.beat_now
+            && !self.heartbeat_due
             && self.first_write.is_none()
             && !self.update_in_sync_now
             && self.persisting.is_none()
@@ -242,8 +242,8 @@ impl NodeMachine {
             && self.ended.is_none();
         match self.announced {
             _ if !is_idle => Millis(0),
-            Some((_, until)) => self.beat_at.min(until),
-            None => self.beat_at,
+            Some((_, until)) => self.next_heartbeat_at.min(until),
+            None => self.next_heartbeat_at,
         }
     }
 
@@ -354,7 +354,7 @@ impl NodeMachine {
             NodeEvent::Announced(registration) => self.config.registration = *registration,
             NodeEvent::SentinelUp(id) => {
                 self.sentinels.insert(id);
-                self.beat_now = true;
+                self.heartbeat_due = true;
             }
             NodeEvent::SentinelDown(id) => {
                 self.sentinels.remove(&id);
@@ -374,7 +374,7 @@ impl NodeMachine {
                     && *halting == Some(id)
                 {
                     *halting = None;
-                    self.beat_now = true;
+                    self.heartbeat_due = true;
                 }
             }
             NodeEvent::HistoryEnded { epoch, end } => {
@@ -402,7 +402,7 @@ impl NodeMachine {
             }
             NodeEvent::FailoverRequested(mode) => self.on_failover_requested(mode, effects),
             NodeEvent::StopRequested => {
-                self.stopping.get_or_insert(Stopping { began: now, last_request: None });
+                self.stopping.get_or_insert(GracefulStop { began: now, last_request: None });
             }
             NodeEvent::StopCancelled => self.stopping = self.stopping.filter(|_| self.stopped),
         }
@@ -630,7 +630,7 @@ impl NodeMachine {
         self.announced = None;
         let id = HaltId(self.next_id());
         self.acting = RoleState::Halted { halting: Some(id) };
-        self.beat_now = true;
+        self.heartbeat_due = true;
         effects.push(NodeEffect::Halt(id));
     }
 
@@ -718,7 +718,7 @@ impl NodeMachine {
             DesiredRole::Unassigned => {
                 if !matches!(self.acting, RoleState::Unassigned) {
                     self.acting = RoleState::Unassigned;
-                    self.beat_now = true;
+                    self.heartbeat_due = true;
                     effects.push(NodeEffect::Detach);
                 }
             }
@@ -745,7 +745,7 @@ impl NodeMachine {
         self.lost_link = None;
         let link = LinkState::Down;
         self.acting = RoleState::Replica { epoch, master, host: host.clone(), port, link };
-        self.beat_now = true;
+        self.heartbeat_due = true;
         effects.push(NodeEffect::Follow { epoch, master, host, port });
     }
 
@@ -758,7 +758,7 @@ impl NodeMachine {
         self.lost_link = None;
         self.history_epoch = epoch;
         self.acting = RoleState::Master(Mastership::new(now, epoch, self.member(), serve_from));
-        self.beat_now = true;
+        self.heartbeat_due = true;
         effects.push(NodeEffect::BecomeMaster { epoch });
     }
 
@@ -805,8 +805,9 @@ impl NodeMachine {
         data: DataPlane,
         effects: &mut Vec<NodeEffect>,
     ) {
-        let due =
-            now >= self.beat_at || self.beat_now || std::mem::take(&mut self.update_in_sync_now);
+        let due = now >= self.next_heartbeat_at
+            || self.heartbeat_due
+            || std::mem::take(&mut self.update_in_sync_now);
         let Some(topology) = self.topology.clone().filter(|_| due) else { return };
         let Some(shard) = topology.shard_of(self.me()) else { return };
         let id = ProposalId(self.next_id());
@@ -855,7 +856,7 @@ impl NodeMachine {
             (None, Some(_)) => self.refuse(effects),
             (Some((epoch, until)), None) => {
                 self.announced = Some((epoch, until));
-                self.beat_now = true;
+                self.heartbeat_due = true;
                 let report_deadline = now + FIRST_WRITE_WAIT;
                 self.first_write =
                     Some(FirstWrite { written: data.written, until: report_deadline });

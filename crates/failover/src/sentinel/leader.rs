@@ -11,7 +11,7 @@ use slotward_types::{Epoch, Millis, NodeId, ReplOffset};
 use super::announce::{instance, publish, publish_master};
 use super::watch::WatchedNode;
 use super::{MasterOffsets, SentinelEffect};
-use crate::entry::{Basis, Entry};
+use crate::entry::{Entry, PromotionBasis};
 use crate::message::{
     FailoverMode, FailoverRequest, History, LinkState, PeerMessage, Prepare, Prepared, SentinelId,
     ToNode, Vote,
@@ -167,7 +167,7 @@ pub(super) struct LeaderState {
 /// A failover's next action.
 enum Decision {
     Wait,
-    Commit(Member, Basis),
+    Commit(Member, PromotionBasis),
     GiveUp,
 }
 
@@ -427,7 +427,7 @@ impl Failover {
         }
         let down = view.is_down(shard);
         let master_reachable = view.is_reachable(now, shard.master);
-        let confirmed = Decision::Commit(shard.master, Basis::Confirmed);
+        let confirmed = Decision::Commit(shard.master, PromotionBasis::Confirmed);
         match self.reason {
             Reason::Confirm if master_reachable && !down => return confirmed,
             Reason::Confirm => return Decision::GiveUp,
@@ -510,9 +510,9 @@ impl Failover {
             let caught_up = ready.history >= consent.history;
             let member = shard.in_sync.members.contains(&ready.from);
             return if caught_up && member {
-                Decision::Commit(ready.from, Basis::Consent)
+                Decision::Commit(ready.from, PromotionBasis::Consent)
             } else {
-                Decision::Commit(shard.master, Basis::Confirmed)
+                Decision::Commit(shard.master, PromotionBasis::Confirmed)
             };
         }
         if now.since(self.began) > HANDOVER_TIMEOUT {
@@ -521,7 +521,7 @@ impl Failover {
             }
             let channel = "-failover-abort-slave-timeout";
             publish_master(effects, channel, view.topology, shard, "");
-            return Decision::Commit(shard.master, Basis::Confirmed);
+            return Decision::Commit(shard.master, PromotionBasis::Confirmed);
         }
         let first = self.prepare_sent_at.is_none();
         if consent.is_some() && self.candidate_since.is_none() {
@@ -566,18 +566,18 @@ impl Failover {
         }
         let best = self.best(view, shard, &candidates);
         if best.from == shard.master || plant_confirms_by_offset(view, shard, &best) {
-            return Decision::Commit(best.from, Basis::Confirmed);
+            return Decision::Commit(best.from, PromotionBasis::Confirmed);
         }
         if shard.phase == Phase::New {
-            return Decision::Commit(best.from, Basis::NeverServed);
+            return Decision::Commit(best.from, PromotionBasis::NeverServed);
         }
         let gone = view.count(shard, |vote| vote.gone) >= view.majority()
             && !view.topology.timing.fencing_strict
             && saw_master_exit(view, &best, self.epoch);
         match (restarted, gone, ran_out) {
-            (true, _, true) => Decision::Commit(best.from, Basis::AllRestarted),
-            (false, true, _) => Decision::Commit(best.from, Basis::Gone),
-            (false, false, true) => Decision::Commit(best.from, Basis::RanOut),
+            (true, _, true) => Decision::Commit(best.from, PromotionBasis::AllRestarted),
+            (false, true, _) => Decision::Commit(best.from, PromotionBasis::Gone),
+            (false, false, true) => Decision::Commit(best.from, PromotionBasis::RanOut),
             _ => Decision::Wait,
         }
     }
@@ -611,7 +611,7 @@ impl Failover {
         {
             return Decision::Wait;
         }
-        Decision::Commit(self.best(view, shard, &candidates).from, Basis::Forced)
+        Decision::Commit(self.best(view, shard, &candidates).from, PromotionBasis::Forced)
     }
 
     /// Whether a restarted in-sync member has all of the set's surviving data: every other member
@@ -735,7 +735,7 @@ impl Failover {
         id: ProposalId,
         view: &LeaderView<'_>,
         shard: &Shard,
-        (to, basis): (Member, Basis),
+        (to, basis): (Member, PromotionBasis),
         effects: &mut Vec<SentinelEffect>,
     ) {
         self.stage = Stage::Proposed { id, at: now };
@@ -750,8 +750,14 @@ impl Failover {
     /// The part of the old master's history that the new one lacks. Exact if the old master has
     /// replied that it halted; otherwise a lower bound from its last heartbeat and the other
     /// replicas' offsets.
-    fn cut(&self, view: &LeaderView<'_>, shard: &Shard, to: Member, basis: Basis) -> Option<Cut> {
-        if to == shard.master || basis == Basis::NeverServed {
+    fn cut(
+        &self,
+        view: &LeaderView<'_>,
+        shard: &Shard,
+        to: Member,
+        basis: PromotionBasis,
+    ) -> Option<Cut> {
+        if to == shard.master || basis == PromotionBasis::NeverServed {
             return None;
         }
         let new = self.replies.get(&to.node).filter(|reply| reply.from == to)?;

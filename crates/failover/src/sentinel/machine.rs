@@ -169,10 +169,10 @@ impl SentinelMachine {
         let shard = self.topology.shard_of(node);
         let master_of = shard.filter(|shard| shard.master.node == node).map(|shard| shard.id);
         let watched = self.nodes.get(&node);
-        let heard = watched.map_or(self.listening, |watched| watched.last_seen);
+        let last_contact = watched.map_or(self.listening, |watched| watched.last_seen);
         Some(NodeStatus {
             heartbeat: watched.and_then(|watched| watched.heartbeat.clone()),
-            silence: now.since(heard),
+            silence: now.since(last_contact),
             connected: watched.is_some_and(|watched| watched.stream.is_some()),
             sdown: watched.is_some_and(|watched| watched.sdown),
             odown: master_of.is_some_and(|shard| self.odown.contains(&shard)),

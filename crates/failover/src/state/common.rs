@@ -2,7 +2,7 @@
 
 use slotward_topology::{COMMON_BYTES_MAX, Common, CommonKind, Topology};
 
-use super::{Applied, refused};
+use super::{ApplyResult, refused};
 use crate::entry::{Change, Rejected};
 
 /// Replaces the middle of the payload, if `version` is current.
@@ -12,7 +12,7 @@ pub(super) fn patch(
     version: u64,
     (prefix, suffix): (u64, u64),
     middle: &[u8],
-) -> Applied {
+) -> ApplyResult {
     let old = topology.common(kind);
     if old.version != version {
         return Err(Rejected::StaleCommon { kind, version: old.version });
@@ -31,7 +31,7 @@ pub(super) fn set(
     kind: CommonKind,
     version: u64,
     payload: &[u8],
-) -> Applied {
+) -> ApplyResult {
     let common = topology.common_mut(kind);
     if common.version != version {
         return Err(Rejected::StaleCommon { kind, version: common.version });

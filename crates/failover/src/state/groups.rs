@@ -14,10 +14,10 @@
 use slotward_topology::{FormerMaster, Member, NodeKind, Released, Topology};
 use slotward_types::{Epoch, NodeId};
 
-use super::{Applied, create_shard, refused};
+use super::{ApplyResult, create_shard, refused};
 use crate::entry::{Change, Registration, Rejected};
 
-pub(super) fn register(topology: &mut Topology, new: &Registration) -> Applied {
+pub(super) fn register(topology: &mut Topology, new: &Registration) -> ApplyResult {
     if let Some(known) = topology.nodes.get(&new.member.node)
         && known.incarnation > new.member.incarnation
     {
@@ -94,7 +94,7 @@ fn join_group(topology: &mut Topology, member: Member, group: String) -> Vec<Cha
 }
 
 /// Claims a group for takeover, clearing any earlier release.
-pub(super) fn claim(topology: &mut Topology, group: &str) -> Applied {
+pub(super) fn claim(topology: &mut Topology, group: &str) -> ApplyResult {
     if group.is_empty() || topology.shards.values().any(|shard| shard.name == group) {
         return refused("the group name is empty or already used by a shard");
     }
@@ -107,7 +107,7 @@ pub(super) fn claim(topology: &mut Topology, group: &str) -> Applied {
 
 /// Releases a group and records its last master. That master continues without a lease, since no
 /// more promotions can happen, and the other nodes replicate it.
-pub(super) fn release(topology: &mut Topology, group: &str, epoch: Epoch) -> Applied {
+pub(super) fn release(topology: &mut Topology, group: &str, epoch: Epoch) -> ApplyResult {
     let named = topology.shards.values().find(|shard| shard.name == group);
     let Some(shard) = named else {
         return if topology.unmanaged.claimed.remove(group) {
@@ -163,7 +163,7 @@ mod tests {
 
     use super::super::apply;
     use super::*;
-    use crate::entry::{Basis, Entry};
+    use crate::entry::{Entry, PromotionBasis};
 
     fn run(number: u8, incarnation: u64) -> Member {
         Member { node: NodeId::from_bytes([number; 20]), incarnation: Incarnation(incarnation) }
@@ -195,7 +195,7 @@ mod tests {
     struct Log(Topology);
 
     impl Log {
-        fn apply(&mut self, entry: &Entry) -> Applied {
+        fn apply(&mut self, entry: &Entry) -> ApplyResult {
             let before = self.0.clone();
             let outcome = apply(&mut self.0, before.version + 1, entry);
             assert!(outcome.is_ok() || self.0 == before, "a refused entry left a trace: {entry:?}");
@@ -214,7 +214,8 @@ mod tests {
         log.apply(&Entry::Serve { shard, epoch: Epoch(1), by }).unwrap();
         let members = BTreeSet::from([by, to]);
         log.apply(&Entry::SetInSync { shard, epoch: Epoch(1), version: 1, by, members }).unwrap();
-        let promote = |epoch| Entry::Promote { shard, epoch, to, basis: Basis::Gone, cut: None };
+        let promote =
+            |epoch| Entry::Promote { shard, epoch, to, basis: PromotionBasis::Gone, cut: None };
         log.apply(&promote(Epoch(1))).unwrap();
         // Proposed before the failover, so its epoch is stale.
         assert_eq!(log.apply(&release(1)), Err(Rejected::StaleEpoch(Epoch(2))));
@@ -228,7 +229,7 @@ mod tests {
             Err(Rejected::UnknownShard),
             "a failover comes late"
         );
-        assert_eq!(log.apply(&release(2)), Ok(Vec::new()), "said to each sentinel");
+        assert_eq!(log.apply(&release(2)), Ok(Vec::new()), "the release is sent to each sentinel");
         for (why, member) in [("who was away", run(3, 1)), ("restarted", run(1, 2))] {
             assert!(log.apply(&register(member)).is_err(), "{why}");
         }
@@ -241,7 +242,7 @@ mod tests {
     #[test]
     fn a_master_that_registers_after_the_claim_was_given_up_is_refused() {
         let mut log = Log(Topology::default());
-        assert!(log.apply(&release(0)).is_err(), "nobody knows it");
+        assert!(log.apply(&release(0)).is_err(), "an unknown group");
         log.apply(&claim()).unwrap();
         assert_eq!(log.apply(&claim()), Ok(Vec::new()));
         log.apply(&release(0)).unwrap();

@@ -3,7 +3,7 @@
 use slotward_topology::{Arrival, MOVES_MAX, Member, Move, MoveId, Phase, SlotRanges, Topology};
 use slotward_types::Epoch;
 
-use super::{Applied, refused, registered_node, shard_in, shard_mut};
+use super::{ApplyResult, refused, registered_node, shard_in, shard_mut};
 use crate::entry::{Change, Rejected};
 use crate::plant::{Plant, planted};
 
@@ -14,7 +14,7 @@ pub(super) fn begin(
     slots: &SlotRanges,
     (source, source_epoch): InEpoch,
     (target, target_epoch): InEpoch,
-) -> Applied {
+) -> ApplyResult {
     let to = shard_in(topology, target, target_epoch)?.master.node;
     let owned = &shard_in(topology, source, source_epoch)?.slots;
     if let Some(slot) = owned.first_missing(slots) {
@@ -59,7 +59,7 @@ pub(super) fn commit(
     source_epoch: Epoch,
     target_epoch: Epoch,
     by: Member,
-) -> Applied {
+) -> ApplyResult {
     registered_node(topology, by)?;
     let id = move_to_commit(topology, id, by);
     let begun = topology.moves.running.get(&id).ok_or(Rejected::UnknownMove(id))?.clone();
@@ -113,7 +113,7 @@ fn move_to_commit(topology: &Topology, id: MoveId, by: Member) -> MoveId {
     id
 }
 
-pub(super) fn cancel(topology: &mut Topology, id: MoveId) -> Applied {
+pub(super) fn cancel(topology: &mut Topology, id: MoveId) -> ApplyResult {
     let cancelled = topology.moves.running.remove(&id);
     cancelled.map_or(Err(Rejected::UnknownMove(id)), |_| Ok(vec![Change::MoveCancelled(id)]))
 }

@@ -3,7 +3,7 @@
 use slotward_topology::{Member, OpenSlot, Phase, SlotRanges, Topology};
 use slotward_types::{NodeId, Slot};
 
-use super::{Applied, mastered_by, moves, refused, registered_node, shard_for, shard_mut};
+use super::{ApplyResult, mastered_by, moves, refused, registered_node, shard_for, shard_mut};
 use crate::entry::{Change, Rejected};
 
 /// Marks a slot as migrating or importing in the shard of `by`, or as stable.
@@ -12,7 +12,7 @@ pub(super) fn set_open(
     by: Member,
     slot: u16,
     open: Option<OpenSlot>,
-) -> Applied {
+) -> ApplyResult {
     let id = mastered_by(topology, by)?.ok_or(Rejected::NotMaster)?;
     let Ok(number) = Slot::new(slot.into()) else { return refused("Invalid or out of range slot") };
     if topology.moves.open.get(&(id, slot)).copied() == open {
@@ -55,7 +55,12 @@ pub(super) fn close_settled(topology: &mut Topology) {
 }
 
 /// Gives slots to a node, from any previous owner.
-pub(super) fn give(topology: &mut Topology, by: Member, slots: &SlotRanges, to: NodeId) -> Applied {
+pub(super) fn give(
+    topology: &mut Topology,
+    by: Member,
+    slots: &SlotRanges,
+    to: NodeId,
+) -> ApplyResult {
     registered_node(topology, by)?;
     let node = topology.nodes.get(&to).ok_or(Rejected::UnknownNode(to))?;
     if !node.is_cluster() {

@@ -42,7 +42,7 @@ impl Log {
         log
     }
 
-    fn apply(&mut self, entry: Entry) -> Applied {
+    fn apply(&mut self, entry: Entry) -> ApplyResult {
         self.1 += 1;
         let before = self.0.clone();
         let outcome = apply(&mut self.0, self.1, &entry);
@@ -53,8 +53,8 @@ impl Log {
     }
 
     fn ok(&mut self, entry: Entry) -> Vec<Change> {
-        let said = format!("{entry:?}");
-        self.apply(entry).unwrap_or_else(|error| panic!("{said}: {error}"))
+        let description = format!("{entry:?}");
+        self.apply(entry).unwrap_or_else(|error| panic!("{description}: {error}"))
     }
 
     fn meet_all(&mut self) {
@@ -173,31 +173,37 @@ fn stale_promotions_are_rejected() {
         Entry::Promote { shard, epoch, to, basis, cut }
     };
     let (mut log, shard) = Log::shard_of_three();
-    let unknown = promote(ShardId(9), Epoch(1), run(2, 1), Basis::RanOut);
+    let unknown = promote(ShardId(9), Epoch(1), run(2, 1), PromotionBasis::RanOut);
     assert_eq!(log.apply(unknown), Err(Rejected::UnknownShard));
     log.ok(registration(3, 2, NodeKind::Cluster));
     for (why, epoch, to, basis, want) in [
-        ("an epoch that has passed", 0, run(2, 1), Basis::RanOut, Rejected::StaleEpoch(Epoch(1))),
-        ("an earlier run", 1, run(3, 1), Basis::RanOut, Rejected::StaleIncarnation),
-        ("a restarted member", 1, run(3, 2), Basis::Gone, Rejected::NotInSync),
-        ("another than the master", 1, run(2, 1), Basis::Confirmed, Rejected::NotInSync),
-        ("somebody has not restarted", 1, run(3, 2), Basis::AllRestarted, Rejected::NotInSync),
-        ("it has served", 1, run(2, 1), Basis::NeverServed, Rejected::NotInSync),
+        ("a stale epoch", 0, run(2, 1), PromotionBasis::RanOut, Rejected::StaleEpoch(Epoch(1))),
+        ("an earlier run", 1, run(3, 1), PromotionBasis::RanOut, Rejected::StaleIncarnation),
+        ("a restarted member", 1, run(3, 2), PromotionBasis::Gone, Rejected::NotInSync),
+        ("not the master", 1, run(2, 1), PromotionBasis::Confirmed, Rejected::NotInSync),
+        (
+            "a member has not restarted",
+            1,
+            run(3, 2),
+            PromotionBasis::AllRestarted,
+            Rejected::NotInSync,
+        ),
+        ("it has served", 1, run(2, 1), PromotionBasis::NeverServed, Rejected::NotInSync),
     ] {
         assert_eq!(log.apply(promote(shard, Epoch(epoch), to, basis)), Err(want), "{why}");
     }
-    log.ok(promote(shard, Epoch(1), run(2, 1), Basis::Gone));
+    log.ok(promote(shard, Epoch(1), run(2, 1), PromotionBasis::Gone));
     let after = &log.0.shards[&shard];
     assert_eq!((after.epoch, after.master, after.waived), (Epoch(2), run(2, 1), true));
     assert!(after.in_sync.members.contains(&run(1, 1)), "the old master stays in the set");
-    let again = promote(shard, Epoch(1), run(1, 1), Basis::Gone);
+    let again = promote(shard, Epoch(1), run(1, 1), PromotionBasis::Gone);
     assert_eq!(log.apply(again), Err(Rejected::StaleEpoch(Epoch(2))), "decided twice");
 }
 
 /// A promotion of `to`, with the cut estimated from the old master's last heartbeat.
 fn promote_with(shard: ShardId, epoch: u64, to: Member, taken: u64, end: u64) -> Entry {
     let cut = Cut { taken: ReplOffset(taken), end: ReplOffset(end), exact: false };
-    Entry::Promote { shard, epoch: Epoch(epoch), to, basis: Basis::Gone, cut: Some(cut) }
+    Entry::Promote { shard, epoch: Epoch(epoch), to, basis: PromotionBasis::Gone, cut: Some(cut) }
 }
 
 #[test]
@@ -209,9 +215,9 @@ fn a_promotion_shows_an_epoch_above_all_others() {
     let promoted = &log.0.shards[&shard];
     assert_eq!((promoted.epoch, log.0.config_epoch(promoted)), (Epoch(2), Epoch(8)));
     log.ok(registration(5, 1, NodeKind::Cluster));
-    let told = |epoch| Entry::SetConfigEpoch { node: run(5, 1), epoch: Epoch(epoch) };
-    assert!(log.apply(told(8)).is_err(), "it is shown for another");
-    log.ok(told(2));
+    let set_epoch = |epoch| Entry::SetConfigEpoch { node: run(5, 1), epoch: Epoch(epoch) };
+    assert!(log.apply(set_epoch(8)).is_err(), "it is shown for another");
+    log.ok(set_epoch(2));
 }
 
 #[test]
@@ -238,7 +244,7 @@ fn takeover_records_data_loss() {
         |epoch, by, end| Entry::ReportEnd { shard, epoch: Epoch(epoch), by, end: ReplOffset(end) };
     log.ok(promote_with(shard, 1, r, 100, 120));
     for (why, entry, want) in [
-        ("somebody else", report(2, r, 130), Rejected::NotMaster),
+        ("another node", report(2, r, 130), Rejected::NotMaster),
         ("another run", report(2, run(1, 2), 130), Rejected::NotMaster),
         (
             "no such shard",
@@ -256,7 +262,7 @@ fn takeover_records_data_loss() {
     assert_eq!((cut(&log).lost_bytes(), cut(&log).exact), (35, true));
     assert_eq!(log.ok(report(2, m, 150)), [], "it is known exactly already");
     // Confirming the same master loses no data.
-    let basis = Basis::Confirmed;
+    let basis = PromotionBasis::Confirmed;
     log.ok(Entry::Promote { shard, epoch: Epoch(2), to: r, basis, cut: None });
     assert_eq!(log.0.shards[&shard].takeovers.len(), 1);
 }
@@ -298,7 +304,7 @@ fn when_all_have_restarted_the_set_starts_over() {
         log.ok(registration(number, 2, NodeKind::Cluster));
     }
     let to = run(3, 2);
-    let basis = Basis::AllRestarted;
+    let basis = PromotionBasis::AllRestarted;
     log.ok(Entry::Promote { shard, epoch: Epoch(1), to, basis, cut: None });
     assert_eq!(log.0.shards[&shard].in_sync.members, BTreeSet::from([to]));
 }
@@ -318,7 +324,7 @@ fn in_sync_change_requires_master_and_current_version() {
         ("a replica", set(1, 2, r, &[m, r]), Rejected::NotMaster),
         ("an old version", set(1, 1, m, &[m]), Rejected::StaleVersion(2)),
         ("an old epoch", set(0, 2, m, &[m]), Rejected::StaleEpoch(Epoch(1))),
-        ("a run that never was", set(1, 2, m, &[m, run(2, 7)]), Rejected::StaleIncarnation),
+        ("an unknown incarnation", set(1, 2, m, &[m, run(2, 7)]), Rejected::StaleIncarnation),
     ] {
         assert_eq!(log.apply(entry), Err(want), "{why}");
     }
@@ -332,8 +338,10 @@ fn in_sync_change_requires_master_and_current_version() {
 #[test]
 fn new_node_replaces_unmet_node_at_same_address() {
     let mut log = Log::new(1);
-    let Entry::Register(mut anew) = registration(9, 1, NodeKind::Cluster) else { panic!() };
-    anew.port = 7001;
-    let changes = log.ok(Entry::Register(anew));
+    let Entry::Register(mut reregistration) = registration(9, 1, NodeKind::Cluster) else {
+        panic!()
+    };
+    reregistration.port = 7001;
+    let changes = log.ok(Entry::Register(reregistration));
     assert_eq!(changes, [Change::NodeForgotten(id(1)), Change::Node(id(9))]);
 }

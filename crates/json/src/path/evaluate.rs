@@ -94,7 +94,7 @@ impl Path<'_> {
         let Some((last, steps)) = self.steps.split_last() else { return Ok(Missing::NoParent) };
         let Select::Name(name) = &last.select else { return Ok(Missing::Element) };
         let found = self.find_from(document, steps)?;
-        let object = found.first().filter(|place| document.at(**place).is_object());
+        let object = found.first().filter(|location| document.at(**location).is_object());
         Ok(object.map_or(Missing::NoParent, |object| Missing::Member(*object, name)))
     }
 }
@@ -118,90 +118,92 @@ impl<'d> Walk<'d> {
         Ok(())
     }
 
-    fn value(&self, place: Location) -> Value<'d> {
-        Value { bytes: self.bytes, at: place.at as usize }
+    fn value(&self, location: Location) -> Value<'d> {
+        Value { bytes: self.bytes, at: location.at as usize }
     }
 
     /// Collects the matches of `steps`. Recurses only downwards in the document.
-    fn follow(&mut self, mut place: Location, mut steps: &[Step<'_>]) -> Result<(), TooCostly> {
+    fn follow(&mut self, mut location: Location, mut steps: &[Step<'_>]) -> Result<(), TooCostly> {
         while let Some((step, rest)) = steps.split_first() {
-            let value = self.value(place);
+            let value = self.value(location);
             let next = match (&step.select, value.members()) {
-                _ if step.is_deep => return self.descend(place, step, rest),
+                _ if step.is_deep => return self.descend(location, step, rest),
                 // A filter tests a container's members, but tests a scalar directly.
-                (Select::Filter(condition), None) => self.holds(condition, value)?.then_some(place),
+                (Select::Filter(condition), None) => {
+                    self.holds(condition, value)?.then_some(location)
+                }
                 (_, None) => None,
-                (Select::Name(name), Some(members)) => self.name(place, members, name)?,
-                (Select::Index(index), Some(members)) => self.index(place, members, *index)?,
-                (_, Some(members)) => return self.select(place, members, step, rest),
+                (Select::Name(name), Some(members)) => self.name(location, members, name)?,
+                (Select::Index(index), Some(members)) => self.index(location, members, *index)?,
+                (_, Some(members)) => return self.select(location, members, step, rest),
             };
             let Some(next) = next else { return Ok(()) };
-            (place, steps) = (next, rest);
+            (location, steps) = (next, rest);
         }
-        self.found.push(place);
+        self.found.push(location);
         Ok(())
     }
 
     /// Recursive descent: applies the step here, then to every descendant.
     fn descend(
         &mut self,
-        place: Location,
+        location: Location,
         step: &Step<'_>,
         rest: &[Step<'_>],
     ) -> Result<(), TooCostly> {
-        let value = self.value(place);
+        let value = self.value(location);
         let Some(members) = value.members() else {
             if let Select::Filter(condition) = &step.select
                 && self.holds(condition, value)?
             {
-                self.follow(place, rest)?;
+                self.follow(location, rest)?;
             }
             return Ok(());
         };
-        self.select(place, members, step, rest)?;
+        self.select(location, members, step, rest)?;
         for member in members {
             self.spend(0)?;
-            self.descend(Location::of(&member, place.at), step, rest)?;
+            self.descend(Location::of(&member, location.at), step, rest)?;
         }
         Ok(())
     }
 
     fn name(
         &mut self,
-        place: Location,
+        location: Location,
         members: Members<'d>,
         name: &str,
     ) -> Result<Option<Location>, TooCostly> {
         let found = members.by_name(name.as_bytes());
         let end = found.map_or(members.end(), |member| member.begin);
         self.spend((end - members.position()) / 16)?;
-        Ok(found.map(|member| Location::of(&member, place.at)))
+        Ok(found.map(|member| Location::of(&member, location.at)))
     }
 
     fn index(
         &mut self,
-        place: Location,
+        location: Location,
         mut members: Members<'d>,
         index: i64,
     ) -> Result<Option<Location>, TooCostly> {
-        if self.value(place).is_object() {
+        if self.value(location).is_object() {
             return Ok(None);
         }
         self.spend((members.end() - members.position()) / 16)?;
         let distance = usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
         // As in Redis, an out-of-range negative index selects the first element.
         let index = if index < 0 { members.len().saturating_sub(distance) } else { distance };
-        Ok(members.nth(index).map(|member| Location::of(&member, place.at)))
+        Ok(members.nth(index).map(|member| Location::of(&member, location.at)))
     }
 
     fn select(
         &mut self,
-        place: Location,
+        location: Location,
         members: Members<'d>,
         step: &Step<'_>,
         rest: &[Step<'_>],
     ) -> Result<(), TooCostly> {
-        let parent = place.at;
+        let parent = location.at;
         match &step.select {
             Select::All => {
                 for member in members {
@@ -218,30 +220,30 @@ impl<'d> Walk<'d> {
                 }
             }
             Select::Name(name) => {
-                if let Some(found) = self.name(place, members, name)? {
+                if let Some(found) = self.name(location, members, name)? {
                     self.follow(found, rest)?;
                 }
             }
             Select::Names(names) => {
                 for name in names {
-                    if let Some(found) = self.name(place, members, name)? {
+                    if let Some(found) = self.name(location, members, name)? {
                         self.follow(found, rest)?;
                     }
                 }
             }
             Select::Index(index) => {
-                if let Some(found) = self.index(place, members, *index)? {
+                if let Some(found) = self.index(location, members, *index)? {
                     self.follow(found, rest)?;
                 }
             }
             Select::Indexes(indexes) => {
                 for index in indexes {
-                    if let Some(found) = self.index(place, members, *index)? {
+                    if let Some(found) = self.index(location, members, *index)? {
                         self.follow(found, rest)?;
                     }
                 }
             }
-            Select::Slice { from, to, step } if !self.value(place).is_object() => {
+            Select::Slice { from, to, step } if !self.value(location).is_object() => {
                 let len = members.len();
                 let (from, to) =
                     (from.map_or(0, |at| bound(at, len)), to.map_or(len, |at| bound(at, len)));
@@ -334,7 +336,7 @@ impl<'d> Walk<'d> {
         let before = self.found.len();
         self.follow(Location { at, ..Location::ROOT }, steps)?;
         let found = match self.found[before..] {
-            [place] => self.value(place).into(),
+            [location] => self.value(location).into(),
             _ => OperandValue::Missing,
         };
         self.found.truncate(before);

@@ -9,11 +9,11 @@ const DOCUMENT: &str = r#"{"a":1,"b":[1,2,{"a":2.5,"s":"foo"},"x",[5,6,7],null,t
 
 fn find(path: &str) -> String {
     let document = Document::parse(DOCUMENT).unwrap();
-    let places = Path::parse(path).unwrap().find(&document).unwrap();
+    let locations = Path::parse(path).unwrap().find(&document).unwrap();
     let mut text = Vec::new();
-    for place in places {
+    for location in locations {
         text.push(if text.is_empty() { b'[' } else { b',' });
-        write(document.at(place), &Format::default(), 0, &mut text);
+        write(document.at(location), &Format::default(), 0, &mut text);
     }
     String::from_utf8(text).unwrap() + "]"
 }

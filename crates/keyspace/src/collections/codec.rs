@@ -330,7 +330,11 @@ mod tests {
             assert_eq!(skip(&bytes, 0), bytes.len(), "length {len}");
             assert_eq!(step_back(&bytes, bytes.len()), 0, "length {len}");
             assert_eq!(checked_end(&bytes, 0), Some(bytes.len()), "length {len}");
-            assert_eq!(checked_end(&bytes[..bytes.len() - 1], 0), None, "cut short, length {len}");
+            assert_eq!(
+                checked_end(&bytes[..bytes.len() - 1], 0),
+                None,
+                "truncated to length {len}"
+            );
         }
     }
 

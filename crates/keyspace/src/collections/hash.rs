@@ -473,7 +473,7 @@ mod tests {
         assert_eq!(hash.next_expiry(), Some(UnixMillis(20)));
         assert!(hash.as_pack().is_none(), "the packed form alone would not be all of it");
         hash.set_value(b"b", b"2", &limits);
-        assert_eq!(hash.field_expiry(b"b"), Some(UnixMillis(20)), "a new value may keep the end");
+        assert_eq!(hash.field_expiry(b"b"), Some(UnixMillis(20)), "a new value may keep the TTL");
         hash.insert(b"b", b"3", &limits);
         assert_eq!(hash.field_expiry(b"b"), None, "or clear it");
         hash.insert(b"d", b"1", &limits);

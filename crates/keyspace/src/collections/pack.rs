@@ -388,7 +388,7 @@ mod tests {
             ("wrong count", 4, 2),
             ("the first element reaches too far", 6, 0xbf),
             ("a wrong back length", 12, 9),
-            ("no end mark", good.len() - 1, 0),
+            ("no terminator", good.len() - 1, 0),
             ("an unknown encoding", 6, 0xf7),
         ] {
             let mut bad = good.clone();

@@ -670,7 +670,7 @@ mod tests {
             ("in order", &["a", "1", "b", "1.5", "c", "inf"][..], true),
             ("the exponent that Redis writes", &["a", "1e+20"], true),
             ("a score is missing", &["a", "1", "b"], false),
-            ("no number", &["a", "x"], false),
+            ("not a number", &["a", "x"], false),
             ("not a number", &["a", "nan"], false),
             ("out of order", &["a", "2", "b", "1"], false),
             ("equal scores out of order", &["b", "1", "a", "1"], false),

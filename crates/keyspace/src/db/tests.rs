@@ -148,7 +148,7 @@ fn an_expired_key_is_treated_by_policy() {
     ] {
         let mut world = World::new();
         world.set("k", "v", at(1_000_000));
-        assert!(world.get("k").is_some(), "not yet: it ends after that millisecond");
+        assert!(world.get("k").is_some(), "not yet: it expires after that millisecond");
         world.now = UnixMillis(1_000_001);
         world.policy = policy;
         world.with("k", |db, key| {
@@ -463,7 +463,7 @@ fn watches_see_changes_of_their_key_only() {
         db.set_mut(key).unwrap().unwrap();
         db.unchanged();
     });
-    assert!(!watch.is_dirty(), "lent, but said to be unchanged");
+    assert!(!watch.is_dirty(), "borrowed mutably, but reported unchanged");
     world.with("s", |db, key| drop(db.set_mut(key)));
     assert!(watch.is_dirty());
 }
@@ -704,7 +704,7 @@ fn removing_a_swapped_in_expired_key_does_not_dirty_watches() {
     world.now = UnixMillis(2_000_000);
     world.keyspace.swap_dbs(DbIndex(0), DbIndex(1), world.now);
     assert_eq!(world.get("k"), None);
-    assert!(!watch.is_dirty(), "it was removed, and nobody had seen it");
+    assert!(!watch.is_dirty(), "it was removed without being observed");
     world.set("k", "v", SetExpiry::Clear);
     assert!(watch.is_dirty());
 }

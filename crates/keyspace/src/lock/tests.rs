@@ -28,7 +28,7 @@ fn slot(number: u64) -> Slot {
 #[test]
 fn trying_a_taken_lock_leaves_it_taken() {
     let keyspace = Keyspace::new(1, 1);
-    let guard = keyspace.try_lock(Slot::ZERO).expect("nobody holds it");
+    let guard = keyspace.try_lock(Slot::ZERO).expect("the slot is unlocked");
     for attempt in 0..3 {
         assert!(keyspace.try_lock(Slot::ZERO).is_none(), "attempt {attempt}: it is held");
     }
@@ -39,7 +39,7 @@ fn trying_a_taken_lock_leaves_it_taken() {
 #[test]
 fn failed_try_lock_marks_the_slot_contended() {
     let keyspace = Keyspace::new(1, 1);
-    let guard = keyspace.try_lock(Slot::ZERO).expect("nobody holds it");
+    let guard = keyspace.try_lock(Slot::ZERO).expect("the slot is unlocked");
     assert!(!keyspace.is_contended(Slot::ZERO));
     assert!(keyspace.try_lock(Slot::ZERO).is_none());
     let answers = (0..100).filter(|_| keyspace.is_contended(Slot::ZERO)).count();
@@ -59,7 +59,7 @@ fn waiters_are_served_in_fifo_order() {
     assert!(keyspace.try_lock(slot(6)).is_some(), "another slot is free");
     drop(held);
     for index in 0..3 {
-        assert!(keyspace.try_lock(slot(5)).is_none(), "nobody overtakes");
+        assert!(keyspace.try_lock(slot(5)).is_none(), "try_lock does not jump the queue");
         for later in index + 1..3 {
             assert!(poll(&mut waits[later], &woken[later]).is_none());
         }

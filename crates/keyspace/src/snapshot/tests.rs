@@ -26,7 +26,7 @@ impl SnapshotSink for CollectingSink {
             let number = match entry.value {
                 ValueRef::String(string) => string.as_int().unwrap() as u64,
                 ValueRef::List(list) => list.len() as u64,
-                other => panic!("nobody put a {other:?}"),
+                other => panic!("unexpected value {other:?}"),
             };
             let twice = self.0.lock().insert((db, entry.key.into()), (number, entry.expires_at));
             assert!(twice.is_none(), "{db:?} {:?} came twice", entry.key);
@@ -213,7 +213,7 @@ impl World {
             self.walk(0, 7);
         }
         let state = self.keyspace.snapshots.state.read();
-        assert!(state.flushed.is_empty(), "nobody needs what was flushed any more");
+        assert!(state.flushed.is_empty(), "the flushed data is no longer needed");
         drop(state);
         let total: u64 = (0..DATABASES).map(|db| self.keyspace.dbsize(DbIndex(db))).sum();
         assert_eq!(total, self.model.len() as u64);

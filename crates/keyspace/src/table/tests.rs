@@ -146,7 +146,7 @@ fn run(steps: &[Step], keys: u16) {
     }
     world.check(&table);
     (0..keys).for_each(|key| world.remove(&mut table, key));
-    assert_eq!(table.heap_bytes(), 0, "an empty table gives everything back");
+    assert_eq!(table.heap_bytes(), 0, "an empty table frees all its memory");
 }
 
 proptest! {

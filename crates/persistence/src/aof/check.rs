@@ -180,7 +180,7 @@ mod tests {
         let len = SET.len() as u64;
         for (why, tail, until, want) in [
             ("nothing", &b""[..], None, Verdict::Intact),
-            ("a torn end", b"*3\r\n$3", None, Verdict::Torn { at: len }),
+            ("a torn tail", b"*3\r\n$3", None, Verdict::Torn { at: len }),
             (
                 "something later",
                 b"#TS:7\r\n*1\r\n$4\r\nPING\r\n",

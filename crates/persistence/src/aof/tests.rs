@@ -182,7 +182,7 @@ fn acknowledged_writes_survive_any_failed_call() {
             if fault != Fault::Halt {
                 run(&mut server, &[Write(1), Write(1)]);
                 let all = server.acknowledged == server.written;
-                assert!(all, "call {call}, {fault:?}: the log does not get well again");
+                assert!(all, "call {call}, {fault:?}: the AOF does not recover");
             }
             crash_and_start(server, seed);
         }

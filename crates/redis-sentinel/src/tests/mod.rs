@@ -46,7 +46,11 @@ fn a_reset_in_the_middle_of_a_failover_keeps_the_new_master() {
     while event_count(&world, "+promoted-slave") == 0 {
         world.run(Millis(1));
     }
-    assert_eq!(event_count(&world, "+failover-end"), 0, "the replicas have not been turned yet");
+    assert_eq!(
+        event_count(&world, "+failover-end"),
+        0,
+        "the replicas have not been reconfigured yet"
+    );
     let now = world.now;
     world.with(0, |monitor| monitor.reset(now, GROUP.as_bytes()));
     world.kill_server(0);
@@ -195,7 +199,7 @@ fn a_held_group_fails_over_only_after_release() {
     );
     hold(&mut world, false);
     world.run(Millis(3000));
-    assert_eq!(event_count(&world, "+promoted-slave"), 1, "nobody has taken it over after all");
+    assert_eq!(event_count(&world, "+promoted-slave"), 1, "there was no second promotion");
 }
 
 #[test]

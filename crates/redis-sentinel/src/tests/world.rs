@@ -191,8 +191,8 @@ impl World {
             }
             Effect::Connect(link, to) => self.send(index, Delivery::Connect(link, to)),
             Effect::Disconnect(link) => drop(self.links.remove(&(index, link))),
-            Effect::Request { link, request: question, words } => {
-                self.send(index, Delivery::Request(link, question, words));
+            Effect::Request { link, request: request_kind, words } => {
+                self.send(index, Delivery::Request(link, request_kind, words));
             }
             Effect::Publish { channel, message, .. } => {
                 self.emitted.push((index, channel, message))
@@ -305,7 +305,7 @@ impl World {
                     Event::Closed(link)
                 }
             }
-            Delivery::Request(link, question, words) => {
+            Delivery::Request(link, request_kind, words) => {
                 let Some(&(place, _)) = self.links.get(&(index, link)) else { return };
                 if self.is_cut(here, place) {
                     return;
@@ -315,11 +315,11 @@ impl World {
                     Endpoint::Sentinel(number) => self.sentinel_reply(number, &words),
                 };
                 if let Some(reply) = reply {
-                    self.send(index, Delivery::Reply(link, question, reply));
+                    self.send(index, Delivery::Reply(link, request_kind, reply));
                 }
                 return;
             }
-            Delivery::Reply(link, question, reply) => Event::Replied(link, question, reply),
+            Delivery::Reply(link, request_kind, reply) => Event::Replied(link, request_kind, reply),
             Delivery::Message(link, text) => Event::HelloReceived(link, text),
             Delivery::Closed(link) => {
                 self.links.remove(&(index, link));
@@ -345,8 +345,8 @@ impl World {
             }
             ["PUBLISH", _, text] => {
                 let place = Endpoint::Server(number);
-                let ears = self.links.iter().filter(|(_, to)| **to == (place, true));
-                for (owner, link) in ears.map(|(link, _)| *link).collect::<Vec<_>>() {
+                let subscribers = self.links.iter().filter(|(_, to)| **to == (place, true));
+                for (owner, link) in subscribers.map(|(link, _)| *link).collect::<Vec<_>>() {
                     if !self.is_cut(Endpoint::Sentinel(owner), place) {
                         self.send(owner, Delivery::Message(link, text.to_owned()));
                     }
@@ -454,10 +454,10 @@ impl World {
     /// Returns the master on which all running sentinels agree, if it has the master role.
     pub(super) fn agreed_master(&self) -> Option<usize> {
         let running = self.sentinels.iter().filter_map(|sentinel| sentinel.monitor.as_ref());
-        let mut told =
+        let mut reported =
             running.map(|monitor| self.server_at(monitor.master_address(GROUP).as_ref()));
-        let first = told.next()??;
-        let agreed = told.all(|other| other == Some(first));
+        let first = reported.next()??;
+        let agreed = reported.all(|other| other == Some(first));
         (agreed && self.servers[first].follows.is_none()).then_some(first)
     }
 

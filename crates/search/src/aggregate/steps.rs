@@ -227,9 +227,9 @@ impl<'d> Steps<'d> {
                 return Err(SearchError::new(text));
             };
             let missing = || format!("Property `{}` not loaded nor in schema", text(name));
-            let place = self.find(name).ok_or_else(|| SearchError::new(missing()))?;
+            let position = self.find(name).ok_or_else(|| SearchError::new(missing()))?;
             let descending = !list.has("ASC") && list.has("DESC");
-            keys.push(SortKey::Value(place, descending));
+            keys.push(SortKey::Value(position, descending));
         }
         let max = arguments.has("MAX").then(|| arguments.number("MAX")).transpose()?;
         let max = max.map(|max| if max == 0 { DEFAULT_SORT_LIMIT } else { max });
@@ -243,10 +243,10 @@ impl<'d> Steps<'d> {
                     "Multiple SORTBY steps are not allowed. Sort multiple fields in a single step";
                 return Err(SearchError::new(text));
             }
-            Some(Arrangement { step_index: place, is_sorted: false }) => {
-                self.steps.insert(place, Step::Sort(sorter));
-                self.arrangement = Some(Arrangement { step_index: place, is_sorted: true });
-                if let Step::Limit { skip, left } = self.steps[place + 1] {
+            Some(Arrangement { step_index: position, is_sorted: false }) => {
+                self.steps.insert(position, Step::Sort(sorter));
+                self.arrangement = Some(Arrangement { step_index: position, is_sorted: true });
+                if let Step::Limit { skip, left } = self.steps[position + 1] {
                     // The later of the two sets the count, unless the limit is 0.
                     self.limit(skip, max.filter(|_| left > 0).unwrap_or(left));
                 }

@@ -16,8 +16,8 @@ fn evaluate(expression: &str) -> Result<Value, SearchError> {
         Value::text(""),
     ];
     let mut resolve = |name: &[u8]| {
-        let place = NAMES.iter().position(|known| *known == name);
-        place.ok_or(SearchError::new("no such property"))
+        let position = NAMES.iter().position(|known| *known == name);
+        position.ok_or(SearchError::new("no such property"))
     };
     Expression::parse(expression.as_bytes(), &mut resolve)?.evaluate(&row)
 }

@@ -100,7 +100,7 @@ fn options_are_parsed() {
     let text = &definition.fields[0];
     assert_eq!((&*text.source, &*text.name), (&b"$.t"[..], &b"t"[..]));
     assert!(text.sortable && text.unnormalized && text.index_missing);
-    let FieldKind::Text(options) = &definition.fields[4].kind else { panic!("w is a text") };
+    let FieldKind::Text(options) = &definition.fields[4].kind else { panic!("w is a text field") };
     assert_eq!(options.bit, 1);
     let FieldKind::Vector(options) = &definition.fields[3].kind else { panic!("v is a vector") };
     assert_eq!((options.bytes(), options.metric), (24, Metric::Cosine));

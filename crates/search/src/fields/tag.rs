@@ -19,7 +19,7 @@ pub(crate) const TAG_BYTES_MAX: usize = 4096;
 #[derive(Debug)]
 pub(crate) struct TagField {
     splitter: TagSplitter,
-    texts: Dictionary,
+    dictionary: Dictionary,
     /// Per dictionary entry: the documents with that tag.
     tagged: ChunkedVec<DocSet>,
     /// Per dictionary entry: the number of documents with that raw value.
@@ -46,7 +46,7 @@ impl TagField {
         let TagOptions { separator, case_sensitive, suffixes } = *options;
         TagField {
             splitter: TagSplitter { separator, case_sensitive, with_empty, lists },
-            texts: Dictionary::new(seed),
+            dictionary: Dictionary::new(seed),
             tagged: ChunkedVec::default(),
             values: ChunkedVec::default(),
             by_doc: ChunkedVec::default(),
@@ -57,7 +57,7 @@ impl TagField {
 
     /// A document's raw value.
     pub(crate) fn get(&self, doc: u32) -> Option<&Arc<[u8]>> {
-        Some(self.texts.shared(self.by_doc.get(doc)?.checked_sub(1)?))
+        Some(self.dictionary.shared(self.by_doc.get(doc)?.checked_sub(1)?))
     }
 
     /// Replaces a document's values.
@@ -91,7 +91,7 @@ impl TagField {
         kept.sort_unstable();
         splitter.each_tag(&old, |tag| {
             if kept.binary_search_by(|other| (**other).cmp(tag)).is_err()
-                && let Some(number) = self.texts.find(tag)
+                && let Some(number) = self.dictionary.find(tag)
             {
                 self.remove_tag(number, doc);
             }
@@ -102,13 +102,13 @@ impl TagField {
 
     /// The documents with a tag, which must be [normalized](TagField::normalize).
     pub(crate) fn docs(&self, tag: &[u8]) -> &DocSet {
-        self.texts.find(tag).map_or(&DocSet::Empty, |number| &self.tagged[number])
+        self.dictionary.find(tag).map_or(&DocSet::Empty, |number| &self.tagged[number])
     }
 
     /// The sorted dictionary. It also holds raw values, which [`is_tag`](TagField::is_tag) filters
     /// out.
     pub(crate) fn tags(&self) -> (&Dictionary, Option<&Trigrams>) {
-        (&self.texts, self.trigrams.as_ref())
+        (&self.dictionary, self.trigrams.as_ref())
     }
 
     /// Whether a dictionary entry is a tag.
@@ -122,7 +122,7 @@ impl TagField {
     }
 
     fn find_or_add(&mut self, text: &[u8]) -> u32 {
-        let (number, _) = self.texts.find_or_add(text, || text.into());
+        let (number, _) = self.dictionary.find_or_add(text, || text.into());
         self.tagged.entry(number, DocSet::default);
         self.values.entry(number, || 0);
         number
@@ -143,14 +143,14 @@ impl TagField {
         if let Some(trigrams) = &mut self.trigrams
             && self.tagged[number].is_empty()
         {
-            trigrams.remove(number, self.texts.text(number));
+            trigrams.remove(number, self.dictionary.text(number));
         }
         self.remove_unused(number);
     }
 
     fn remove_unused(&mut self, number: u32) {
         if self.values[number] == 0 && self.tagged[number].is_empty() {
-            self.texts.remove(number);
+            self.dictionary.remove(number);
         }
     }
 
@@ -166,7 +166,7 @@ impl TagField {
         let trigrams = self.trigrams.as_ref().map_or(0, Trigrams::heap_bytes);
         let columns =
             self.tagged.heap_bytes() + self.values.heap_bytes() + self.by_doc.heap_bytes();
-        self.texts.heap_bytes() + columns + self.doc_sets_bytes + trigrams
+        self.dictionary.heap_bytes() + columns + self.doc_sets_bytes + trigrams
     }
 }
 
@@ -212,7 +212,7 @@ mod tests {
 
     fn tags(field: &TagField) -> Vec<String> {
         let text = |tag: &[u8]| String::from_utf8_lossy(tag).into_owned();
-        let tags = field.texts.from(b"").filter(|(_, number)| field.is_tag(*number));
+        let tags = field.dictionary.from(b"").filter(|(_, number)| field.is_tag(*number));
         tags.map(|(tag, _)| text(tag)).collect()
     }
 
@@ -256,6 +256,6 @@ mod tests {
             set(&mut field, doc, &[]);
         }
         assert_eq!(tags(&field), [""; 0]);
-        assert_eq!((field.texts.len(), field.doc_sets_bytes), (0, 0));
+        assert_eq!((field.dictionary.len(), field.doc_sets_bytes), (0, 0));
     }
 }

@@ -3,7 +3,7 @@
 //! Documents are first analysed in parallel. One thread then assigns IDs to documents and new
 //! terms. Finally the index is written in parallel, with one job per field and one per term range.
 
-use super::{Checked, Index};
+use super::{Index, ValidatedDocument};
 use crate::document::{DocNumber, Document, Locator};
 use crate::text::Analysis;
 
@@ -32,7 +32,8 @@ impl Index {
     ) -> Vec<Option<DocNumber>> {
         let parts = threads.count() * JOBS_PER_THREAD;
         let raws: Vec<_> = documents.iter().map(|(_, document)| self.raw(*document)).collect();
-        let mut read: Vec<Option<(Checked<'_>, Analysis)>> = raws.iter().map(|_| None).collect();
+        let mut read: Vec<Option<(ValidatedDocument<'_>, Analysis)>> =
+            raws.iter().map(|_| None).collect();
         let (index, each) = (&*self, documents.len().div_ceil(parts).max(1));
         let shares = read.chunks_mut(each).zip(raws.chunks(each).zip(documents.chunks(each)));
         let jobs = shares.map(|(read, (raws, documents))| {

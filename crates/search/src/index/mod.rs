@@ -74,7 +74,7 @@ pub(crate) enum Columns {
 }
 
 /// A validated document.
-struct Checked<'d> {
+struct ValidatedDocument<'d> {
     /// In schema order.
     contents: Vec<Content<'d>>,
     score: f32,
@@ -239,21 +239,21 @@ impl Index {
         &self,
         raw: &'d [Raw<'_>],
         document: &impl Document,
-    ) -> Result<Checked<'d>, (usize, SearchError)> {
+    ) -> Result<ValidatedDocument<'d>, (usize, SearchError)> {
         let mut contents = Vec::with_capacity(raw.len());
         for (number, (field, raw)) in self.definition.fields.iter().zip(raw).enumerate() {
             contents.push(read(field, raw).map_err(|error| (number, error))?);
         }
         let language = self.language(document);
         let fingerprint = self.fingerprint(&contents, language);
-        Ok(Checked { contents, score: self.score(document), language, fingerprint })
+        Ok(ValidatedDocument { contents, score: self.score(document), language, fingerprint })
     }
 
     /// Assigns IDs to a document and its new terms.
     fn add_document(
         &mut self,
         locator: Locator,
-        checked: &Checked<'_>,
+        checked: &ValidatedDocument<'_>,
         analysis: &mut Analysis,
     ) -> u32 {
         self.text.add_terms(analysis, &self.definition);
@@ -273,7 +273,7 @@ impl Index {
     }
 
     /// Tokenizes a document's text fields.
-    fn analyse(&self, checked: &Checked<'_>) -> Analysis {
+    fn analyse(&self, checked: &ValidatedDocument<'_>) -> Analysis {
         let mut analysis = Analysis::new(checked.language);
         for (field, content) in self.definition.fields.iter().zip(&checked.contents) {
             let (FieldKind::Text(options), Content::Texts(texts)) = (&field.kind, content) else {

@@ -3,7 +3,7 @@
 use std::slice::Iter;
 
 use super::cursor::{Cursor, Kind as CursorKind, Source};
-use super::prepare::Prepared;
+use super::prepare::PreparedNode;
 use super::score::Idf;
 use crate::definition::Group;
 use crate::fields::TagField;
@@ -16,13 +16,17 @@ use crate::text::{Postings, TermKind};
 pub(crate) struct Builder<'i> {
     index: &'i Index,
     /// Consumed sequentially: query nodes are visited in the order in which they were prepared.
-    prepared: Iter<'i, Prepared>,
+    prepared: Iter<'i, PreparedNode>,
     slop: Option<u32>,
     in_order: bool,
 }
 
 impl<'i> Builder<'i> {
-    pub(crate) fn new(index: &'i Index, query: &Query, prepared: &'i [Prepared]) -> Builder<'i> {
+    pub(crate) fn new(
+        index: &'i Index,
+        query: &Query,
+        prepared: &'i [PreparedNode],
+    ) -> Builder<'i> {
         let (slop, in_order) = (query.slop, query.in_order);
         Builder { index, prepared: prepared.iter(), slop, in_order }
     }
@@ -71,7 +75,7 @@ impl<'i> Builder<'i> {
             Kind::Tag(name, values) => return self.tags(name, values, weight),
             Kind::Missing(name) => self.missing(name),
             Kind::Within(_) => match self.prepared.next() {
-                Some(Prepared::Near(near)) => {
+                Some(PreparedNode::Near(near)) => {
                     Cursor::new(CursorKind::Near(near), near.len() as u64)
                 }
                 _ => panic!("expected a prepared vector range"),
@@ -193,15 +197,15 @@ impl<'i> Builder<'i> {
 
     fn terms(&mut self) -> &'i [std::sync::Arc<[u8]>] {
         match self.prepared.next() {
-            Some(Prepared::Terms(terms)) => terms,
+            Some(PreparedNode::Terms(terms)) => terms,
             _ => panic!("expected a prepared pattern"),
         }
     }
 
     fn docs(&mut self) -> Option<&'i roaring::RoaringBitmap> {
         match self.prepared.next() {
-            Some(Prepared::Docs(docs)) => Some(docs),
-            Some(Prepared::Column) => None,
+            Some(PreparedNode::Docs(docs)) => Some(docs),
+            Some(PreparedNode::Column) => None,
             _ => panic!("expected a prepared range"),
         }
     }

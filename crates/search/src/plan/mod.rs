@@ -12,7 +12,7 @@ mod window;
 
 pub(crate) use build::Builder;
 pub(crate) use cursor::{Cursor, Step};
-pub(crate) use prepare::{Preparation, Prepared, sorted_by_doc};
+pub(crate) use prepare::{Preparation, PreparedNode, sorted_by_doc};
 pub use score::Scorer;
 pub(crate) use score::{Scoring, idf};
 pub(crate) use window::{Marks, WINDOW, Window, marked};

@@ -20,7 +20,7 @@ pub(super) const TAG_CURSORS_MAX: usize = 32;
 
 /// The precomputed result for a query node.
 #[derive(Debug, Clone)]
-pub(crate) enum Prepared {
+pub(crate) enum PreparedNode {
     /// The terms or tags that match a pattern, sorted.
     Terms(Vec<Arc<[u8]>>),
     /// Documents and their distances, sorted by ID.
@@ -35,7 +35,7 @@ pub(crate) enum Prepared {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Preparation {
     tasks: std::collections::VecDeque<Task>,
-    done: Vec<Prepared>,
+    done: Vec<PreparedNode>,
     /// Each distance alias and the index of the task that produces it.
     distances: Vec<(Box<[u8]>, usize)>,
     truncated: bool,
@@ -114,7 +114,7 @@ impl Preparation {
                 return false;
             }
             let Some(prepared) = task.run(index, budget) else { return false };
-            if let Prepared::Terms(terms) = &prepared {
+            if let PreparedNode::Terms(terms) = &prepared {
                 self.truncated |= terms.len() == self.patterns.words_max;
             }
             self.done.push(prepared);
@@ -124,7 +124,7 @@ impl Preparation {
     }
 
     /// The completed results.
-    pub(crate) fn done(&self) -> &[Prepared] {
+    pub(crate) fn done(&self) -> &[PreparedNode] {
         &self.done
     }
 
@@ -156,44 +156,44 @@ fn scan(pattern: &Pattern, limits: PatternLimits) -> Scan {
 
 impl Task {
     /// Advances the task. Returns its result once complete.
-    fn run(&mut self, index: &Index, budget: &mut u32) -> Option<Prepared> {
+    fn run(&mut self, index: &Index, budget: &mut u32) -> Option<PreparedNode> {
         match self {
             Task::Words(scan) => {
                 let (words, trigrams) = index.text.words();
                 let done = scan.run(words, trigrams, |_| true, budget);
-                done.then(|| Prepared::Terms(scan.take_found()))
+                done.then(|| PreparedNode::Terms(scan.take_found()))
             }
             Task::Tags(name, scan) => {
                 let Some(Columns::Tag(field)) = index.columns(name) else {
-                    return Some(Prepared::Terms(Vec::new()));
+                    return Some(PreparedNode::Terms(Vec::new()));
                 };
                 let (tags, trigrams) = field.tags();
                 let done = scan.run(tags, trigrams, |text| field.is_tag(text), budget);
-                done.then(|| Prepared::Terms(scan.take_found()))
+                done.then(|| PreparedNode::Terms(scan.take_found()))
             }
             Task::Within(name, search) => {
                 let Some(Columns::Vector(field)) = index.columns(name) else {
-                    return Some(Prepared::Near(Vec::new()));
+                    return Some(PreparedNode::Near(Vec::new()));
                 };
-                search.run(field, budget).then(|| Prepared::Near(sorted_by_doc(search, field)))
+                search.run(field, budget).then(|| PreparedNode::Near(sorted_by_doc(search, field)))
             }
             Task::Numeric(name, range) => {
                 let Some(Columns::Numeric(field)) = index.columns(name) else {
-                    return Some(Prepared::Column);
+                    return Some(PreparedNode::Column);
                 };
                 Some(collect(field, field.count(range), || field.docs(*range), budget))
             }
             Task::Geo(name, circle) => {
                 let Some(Columns::Geo(field)) = index.columns(name) else {
-                    return Some(Prepared::Column);
+                    return Some(PreparedNode::Column);
                 };
                 let area = (*circle).into();
                 let count = field.count(&area);
                 Some(collect(field.cells(), count, || field.docs_near(&area), budget))
             }
             Task::Shapes(name, search) => match index.columns(name) {
-                Some(Columns::Shape(field)) => search.run(field, budget).map(Prepared::Docs),
-                _ => Some(Prepared::Docs(RoaringBitmap::new())),
+                Some(Columns::Shape(field)) => search.run(field, budget).map(PreparedNode::Docs),
+                _ => Some(PreparedNode::Docs(RoaringBitmap::new())),
             },
             Task::AllTags(name, tags) => {
                 let mut docs = RoaringBitmap::new();
@@ -201,7 +201,7 @@ impl Task {
                     tags.iter().for_each(|tag| field.docs(&field.normalize(tag)).add_to(&mut docs));
                 }
                 *budget = budget.saturating_sub(tags.len() as u32 * 8);
-                Some(Prepared::Docs(docs))
+                Some(PreparedNode::Docs(docs))
             }
         }
     }
@@ -213,12 +213,12 @@ fn collect<I: Iterator<Item = u32>>(
     count: usize,
     docs: impl FnOnce() -> I,
     budget: &mut u32,
-) -> Prepared {
+) -> PreparedNode {
     if count > COLLECTED_MAX.min((field.end() as usize / 64).max(256)) {
-        return Prepared::Column;
+        return PreparedNode::Column;
     }
     *budget = budget.saturating_sub(count as u32);
-    Prepared::Docs(docs().collect())
+    PreparedNode::Docs(docs().collect())
 }
 
 /// A vector search's results, sorted by document ID.

@@ -26,11 +26,11 @@ fn explain(dialect: u64, query: &str) -> String {
 fn queries_parse_as_in_redis() {
     let mut lines = include_str!("explained.txt").lines().skip(1);
     let mut wrong = Vec::new();
-    while let (Some(question), Some(want)) = (lines.next(), lines.next()) {
-        let (dialect, query) = question.split_once(' ').unwrap();
+    while let (Some(input), Some(want)) = (lines.next(), lines.next()) {
+        let (dialect, query) = input.split_once(' ').unwrap();
         let found = explain(dialect.parse().unwrap(), query);
         if found != want.trim() {
-            wrong.push(format!("{question}\n  {found}\n  {}", want.trim()));
+            wrong.push(format!("{input}\n  {found}\n  {}", want.trim()));
         }
     }
     assert!(wrong.is_empty(), "{} differ:\n{}", wrong.len(), wrong.join("\n"));

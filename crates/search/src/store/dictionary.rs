@@ -61,8 +61,11 @@ impl Dictionary {
     }
 
     /// Iterates over strings and IDs, starting at `text`.
-    pub(crate) fn from(&self, text: &[u8]) -> Texts<'_> {
-        Texts { dictionary: self, position: self.order.find(|&other| self.text(other) < text) }
+    pub(crate) fn from(&self, text: &[u8]) -> DictionaryIter<'_> {
+        DictionaryIter {
+            dictionary: self,
+            position: self.order.find(|&other| self.text(other) < text),
+        }
     }
 
     /// Heap usage in bytes.
@@ -72,12 +75,12 @@ impl Dictionary {
 }
 
 /// A sorted iterator over a dictionary's strings and IDs.
-pub(crate) struct Texts<'d> {
+pub(crate) struct DictionaryIter<'d> {
     dictionary: &'d Dictionary,
     position: Position,
 }
 
-impl Texts<'_> {
+impl DictionaryIter<'_> {
     /// Seeks to `text`, which must be greater than all strings returned so far.
     pub(crate) fn skip_to(&mut self, text: &[u8]) {
         let Dictionary { texts, order } = self.dictionary;
@@ -85,7 +88,7 @@ impl Texts<'_> {
     }
 }
 
-impl<'d> Iterator for Texts<'d> {
+impl<'d> Iterator for DictionaryIter<'d> {
     type Item = (&'d [u8], u32);
 
     fn next(&mut self) -> Option<Self::Item> {

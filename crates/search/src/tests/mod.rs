@@ -49,17 +49,18 @@ impl Bench {
 
     /// Sets fields, written `name=value|name=value`. A value that is `-` removes the field.
     pub(crate) fn set(&mut self, key: &str, fields: &str) -> Result<(), SearchError> {
-        let place = self.hashes.iter().position(|(hash, _)| hash.key == key).unwrap_or_else(|| {
-            self.hashes.push((Hash { key: key.to_owned(), ..Hash::default() }, None));
-            self.hashes.len() - 1
-        });
-        let (hash, number) = &mut self.hashes[place];
+        let position =
+            self.hashes.iter().position(|(hash, _)| hash.key == key).unwrap_or_else(|| {
+                self.hashes.push((Hash { key: key.to_owned(), ..Hash::default() }, None));
+                self.hashes.len() - 1
+            });
+        let (hash, number) = &mut self.hashes[position];
         for pair in fields.split('|').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap();
             hash.fields.insert(name.to_owned(), value.to_owned());
             hash.fields.retain(|_, value| value != "-");
         }
-        let result = self.index.put(*number, Locator(place as u64), hash);
+        let result = self.index.put(*number, Locator(position as u64), hash);
         *number = result.as_ref().ok().copied();
         result.map(|_| ())
     }
@@ -118,8 +119,8 @@ impl Bench {
                         let field = String::from_utf8_lossy(fields[number]);
                         let value = hash.fields.get(&*field).map(Value::text);
                         let key = (field == "__key").then(|| Value::text(&hash.key));
-                        let place = row * fields.len() + number;
-                        batch.values[place] = key.or(value).unwrap_or_default();
+                        let position = row * fields.len() + number;
+                        batch.values[position] = key.or(value).unwrap_or_default();
                     }
                 }
             }

@@ -7,14 +7,14 @@ use std::cell::Cell;
 use super::*;
 
 /// Tracks the live allocated bytes per thread.
-struct Counting;
+struct CountingAllocator;
 
 thread_local! {
     static BYTES: Cell<isize> = const { Cell::new(0) };
 }
 
 // SAFETY: every call is forwarded to the system allocator.
-unsafe impl GlobalAlloc for Counting {
+unsafe impl GlobalAlloc for CountingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         BYTES.set(BYTES.get() + layout.size() as isize);
         // SAFETY: the caller upholds the same contract.
@@ -29,7 +29,7 @@ unsafe impl GlobalAlloc for Counting {
 }
 
 #[global_allocator]
-static ALLOCATOR: Counting = Counting;
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 #[test]
 fn sizes_are_exact() {
@@ -62,10 +62,10 @@ fn sizes_are_exact() {
         let before = BYTES.get();
         let index = index(10_000);
         let used = (BYTES.get() - before) as f64;
-        let told = index.sizes().total() as f64;
+        let reported = index.sizes().total() as f64;
         let sizes = index.sizes();
-        assert!((told / used - 1.0).abs() < 0.03, "{schema}: {told} of {used}, {sizes:?}");
+        assert!((reported / used - 1.0).abs() < 0.03, "{schema}: {reported} of {used}, {sizes:?}");
         let each = used / 10_000.0;
-        assert!(each < f64::from(bytes_max), "{schema}: {each} bytes a document, {sizes:?}");
+        assert!(each < f64::from(bytes_max), "{schema}: {each} bytes per document, {sizes:?}");
     }
 }

@@ -91,7 +91,7 @@ fn windows_give_the_same_rows_and_scores() {
     let (bench, _) = filled();
     for (query, is_divided) in QUERIES.iter().flat_map(|query| [(query, false), (query, true)]) {
         let want = all_rows(&bench, begin(&bench, query, &[b"n"], is_divided));
-        assert!(want.rows.len() > 50, "{query} finds little");
+        assert!(want.rows.len() > 50, "{query} has too few matches");
         let is_wanted = |(locator, _): &(Locator, f64)| [1, 4].contains(&locator.partition());
         assert_eq!(want.rows.iter().all(is_wanted), is_divided);
         let (mut run, mut batch) = (begin(&bench, query, &[b"n"], is_divided), Batch::default());

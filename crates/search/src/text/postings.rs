@@ -364,7 +364,7 @@ fn read_short(
     let &[head, frequency, fields, behind] = input.first_chunk()?;
     let is_same = u64::from(head) & SAME_SHAPE != 0;
     let next = select_unpredictable(is_same, frequency, behind);
-    // The lowest bit of the fields says that more follow.
+    // The lowest bit of the fields indicates that more follow.
     let shape = select_unpredictable(is_same, 0, frequency | fields | fields << 7);
     if (head | shape | next) >= 0x80 {
         return None;

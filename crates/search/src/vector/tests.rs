@@ -29,10 +29,10 @@ fn search(
     field: &VectorField,
     wanted: SearchGoal,
     accepted: DocFilter,
-    stretch: u32,
+    slice_budget: u32,
 ) -> Vec<(u32, f64)> {
     let mut search = VectorSearch::new(&vector(1_000_000), wanted, accepted);
-    while !search.run(field, &mut stretch.clone()) {}
+    while !search.run(field, &mut slice_budget.clone()) {}
     search.found(field)
 }
 
@@ -106,13 +106,13 @@ fn vectors_that_are_linked_during_a_search_are_found_once() {
         graph.set(doc, Some(&vector(doc)));
     }
     let wanted = SearchGoal::Nearest { count: 20, candidates: Some(300) };
-    let (mut slow, mut stretches) =
+    let (mut slow, mut time_slices) =
         (VectorSearch::new(&vector(1_000_000), wanted, DocFilter::All), 0);
     while !slow.run(&graph, &mut 10) {
-        stretches += 1;
+        time_slices += 1;
         (0..15).for_each(|_| _ = graph.link());
     }
-    assert!(stretches > 10, "it rests although the graph is empty");
+    assert!(time_slices > 10, "the search yields although the graph is empty");
     assert_eq!(slow.found(&graph), search(&flat, wanted, DocFilter::All, 100));
 }
 
@@ -163,7 +163,7 @@ fn vectors_linked_in_parallel_are_found() {
     }
     let (mut refused, mut round) = (0, 0);
     while graph.unlinked() > 0 {
-        let places: Vec<_> =
+        let placements: Vec<_> =
             graph.unlinked_rows().take(16).filter_map(|row| graph.place(row)).collect();
         // In the meantime, a document is deleted or gets a new vector.
         round += 1;
@@ -172,8 +172,8 @@ fn vectors_linked_in_parallel_are_found() {
             flat.set(round, new.as_deref());
             graph.set(round, new.as_deref());
         }
-        refused += places.iter().filter(|placed| !graph.link_at(placed)).count();
-        assert!(!graph.link_at(&places[0]), "nothing is linked twice");
+        refused += placements.iter().filter(|placed| !graph.link_at(placed)).count();
+        assert!(!graph.link_at(&placements[0]), "nothing is linked twice");
     }
     assert!((15..400).contains(&refused), "{refused}");
     let wanted = SearchGoal::Nearest { count: 20, candidates: None };

@@ -41,7 +41,7 @@ pub(crate) use revocations::Revocations;
 pub use revocations::RevocationsError;
 pub(crate) use service::ControlService;
 pub(crate) use unassigned::forget_unassigned_nodes;
-pub(crate) use voters::assign as assign_seats;
+pub(crate) use voters::assign as assign_voters;
 
 /// Tick interval just after a stream has closed.
 const TICK_FAST: Duration = Duration::from_millis(10);

@@ -129,6 +129,6 @@ mod tests {
             damaged[byte] ^= 4;
             assert!(decode(&damaged).is_err(), "byte {byte}");
         }
-        assert!(decode(&bytes[..bytes.len() - 1]).is_err(), "cut short");
+        assert!(decode(&bytes[..bytes.len() - 1]).is_err(), "truncated");
     }
 }

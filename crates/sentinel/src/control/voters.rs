@@ -68,15 +68,9 @@ mod tests {
             ("with the third there are three", 3, &[1], &[], &[1, 2, 3]),
             ("a fourth listens", 4, &[1, 2, 3], &[], &[1, 2, 3]),
             ("a silent one is replaced", 4, &[1, 2, 3], &[3], &[1, 2, 4]),
-            ("not where nobody can", 3, &[1, 2, 3], &[3], &[1, 2, 3]),
+            ("no replacement is available", 3, &[1, 2, 3], &[3], &[1, 2, 3]),
             ("five of many", 9, &[1, 2, 4], &[2], &[1, 3, 4, 5, 6]),
-            (
-                "nobody loses the vote for the order's sake",
-                9,
-                &[1, 6, 7, 8, 9],
-                &[],
-                &[1, 6, 7, 8, 9],
-            ),
+            ("no voter is demoted just for ordering", 9, &[1, 6, 7, 8, 9], &[], &[1, 6, 7, 8, 9]),
         ];
         for (why, members, voters, silent, want) in cases {
             let member = |id: u64| {

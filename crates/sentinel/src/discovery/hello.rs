@@ -113,7 +113,7 @@ mod tests {
         for (why, text) in [
             ("a hello of Redis's sentinels", of_redis),
             ("nothing", String::new()),
-            ("a field more", format!("{ours},x")),
+            ("an extra field", format!("{ours},x")),
             ("no id", ours.replace(&"0a".repeat(20), "x")),
             ("no port", ours.replacen("26379", "0", 1)),
             ("no gRPC port", ours.replacen("27379", "-", 1)),

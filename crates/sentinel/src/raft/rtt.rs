@@ -94,10 +94,10 @@ impl Group {
         let voters = self.status().voters;
         let rtts = self.inner.network.rtts.of_voters(self.raft_id(), &voters);
         let Some((majority, all)) = rtts else { return };
-        let pace = TimeScale::for_rtts(majority, all, self.inner.election);
-        let before = pace.set();
-        if (before.percent > 100) != (pace.percent > 100) {
-            let (rtt, percent) = (majority.as_millis(), pace.percent);
+        let time_scale = TimeScale::for_rtts(majority, all, self.inner.election);
+        let before = time_scale.set();
+        if (before.percent > 100) != (time_scale.percent > 100) {
+            let (rtt, percent) = (majority.as_millis(), time_scale.percent);
             tracing::info!(
                 "a majority of the sentinels is {rtt} ms away: election timeouts are scaled to {percent} %"
             );
@@ -124,15 +124,19 @@ mod tests {
     fn rtt_is_the_minimum_sample() {
         let distances = RttTracker::default();
         distances.record_rtt(2, ms(900));
-        assert_eq!(distances.to(2), ms(0), "one answer says nothing: it waited for the connection");
+        assert_eq!(
+            distances.to(2),
+            ms(0),
+            "the first sample is ignored: it includes connection setup"
+        );
         for took in [301, 650, 300] {
             distances.record_rtt(2, ms(took));
         }
         assert_eq!(distances.to(2), ms(300));
         (0..SAMPLES_MAX).for_each(|_| distances.record_rtt(2, ms(20)));
-        assert_eq!(distances.to(2), ms(20), "it has come nearer");
+        assert_eq!(distances.to(2), ms(20), "the RTT has fallen");
         (0..SAMPLES_MAX).for_each(|_| distances.record_rtt(2, ms(80)));
-        assert_eq!(distances.to(2), ms(80), "it has gone away");
+        assert_eq!(distances.to(2), ms(80), "the RTT has risen");
     }
 
     #[test]
@@ -147,7 +151,7 @@ mod tests {
             ("both far", &[1, 3, 5], Some((150, 300))),
             ("two of four", &[1, 2, 3, 4, 5], Some((80, 300))),
             ("one never answered", &[1, 2, 9], Some((1, 1))),
-            ("nobody did", &[1, 8, 9], None),
+            ("no peer replied", &[1, 8, 9], None),
             ("a listener asks", &[2, 3, 4], Some((1, 150))),
         ] {
             let voters = voters.iter().copied().collect();

@@ -219,7 +219,7 @@ mod tests {
         ] {
             let scale = TimeScale::for_rtts(ms(majority), ms(majority), ELECTION);
             assert_eq!(scale.percent, percent, "{why}");
-            assert!(scale.rtt_margin >= ms(majority), "{why}: an answer comes in time");
+            assert!(scale.rtt_margin >= ms(majority), "{why}: a reply arrives in time");
         }
     }
 

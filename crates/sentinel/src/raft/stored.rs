@@ -108,7 +108,7 @@ mod tests {
         let unmanaged = postcard::to_stdvec(&(VERSION, &topology.unmanaged)).unwrap();
         let no_history = [&before[..], &unmanaged].concat();
         assert_eq!(decode(&no_history).unwrap(), (topology.clone(), None));
-        assert!(decode(&bytes[..bytes.len() - 1]).is_err(), "cut short");
+        assert!(decode(&bytes[..bytes.len() - 1]).is_err(), "truncated");
         assert!(decode(&[&before[..], &[9, 0]].concat()).is_err(), "a later version");
         let indexes = Common { version: 2, payload: b"x".to_vec() };
         let with_indexes = Topology { auth_keys: indexes.clone(), indexes, ..topology };

@@ -23,9 +23,9 @@ struct Builder;
 impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Builder {
     async fn build(&self) -> Result<(TempDir, LogStore, StateMachine), StorageError<TypeConfig>> {
         let dir = TempDir::new();
-        let log = LogStore::open(dir.path()).expect("an empty folder opens");
+        let log = LogStore::open(dir.path()).expect("an empty directory opens");
         let machine =
-            StateMachine::open(dir.path(), Arc::new(|_| {})).expect("an empty folder opens");
+            StateMachine::open(dir.path(), Arc::new(|_| {})).expect("an empty directory opens");
         Ok((dir, log, machine))
     }
 }

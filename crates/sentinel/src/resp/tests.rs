@@ -402,10 +402,10 @@ fn the_history_is_a_json_array() {
     let mut client = Client::new();
     let event = "[{\"id\":0,\"atMs\":1000,\"kind\":\"silent\",\"text\":\"10.0.0.1:7001 has been silent \
                  for 1200 ms\"}]";
-    let told = format!("${}\n{event}\n", event.len());
+    let event_reply = format!("${}\n{event}\n", event.len());
     for (options, want) in [
-        ("", told.as_str()),
-        (" SINCE 1000 COUNT 5", told.as_str()),
+        ("", event_reply.as_str()),
+        (" SINCE 1000 COUNT 5", event_reply.as_str()),
         (" since 1001", "$2\n[]\n"),
         (" COUNT 0", "$2\n[]\n"),
         (" COUNT", "-ERR value is not an integer or out of range\n"),

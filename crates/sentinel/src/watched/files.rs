@@ -68,13 +68,13 @@ impl Files {
         lines: &SentinelLines,
         kept_out: &BTreeSet<String>,
     ) -> io::Result<()> {
-        let told = |name: &String| {
+        let configured_address = |name: &String| {
             let monitor = lines.monitor(name)?;
             Some((name.clone(), Address::new(&monitor.host, monitor.port)))
         };
         let stored = StateFile {
             memory: memory.clone(),
-            told: memory.groups.keys().filter_map(told).collect(),
+            told: memory.groups.keys().filter_map(configured_address).collect(),
             lines: self.config.is_none().then(|| lines.lines().to_vec()),
             kept_out: kept_out.clone(),
         };

@@ -24,7 +24,7 @@ use crate::platform::clock;
 
 /// A slot's migration state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Open {
+pub(crate) enum OpenSlotState {
     /// Migrating to this node.
     Migrating(NodeId),
     /// Importing from this node.
@@ -34,7 +34,7 @@ pub(crate) enum Open {
 /// The migrating and importing slots.
 #[derive(Debug, Default)]
 pub(crate) struct OpenSlots {
-    open: Mutex<BTreeMap<Slot, (Open, Origin)>>,
+    open: Mutex<BTreeMap<Slot, (OpenSlotState, Origin)>>,
     /// Slots of another shard that the last `DELSLOTS` here has named.
     disowned: Mutex<SlotRanges>,
     /// The last slot that changed its owner while it was migrating.
@@ -76,7 +76,7 @@ enum Origin {
 }
 
 impl OpenSlots {
-    fn get(&self, slot: Slot) -> Option<Open> {
+    fn get(&self, slot: Slot) -> Option<OpenSlotState> {
         self.open.lock().get(&slot).map(|(open, _)| *open)
     }
 
@@ -110,8 +110,8 @@ impl OpenSlots {
         let mut text = String::new();
         for (slot, (open, _)) in self.open.lock().iter() {
             let written = match open {
-                Open::Migrating(to) => write!(text, " [{slot}->-{to}]"),
-                Open::Importing(from) => write!(text, " [{slot}-<-{from}]"),
+                OpenSlotState::Migrating(to) => write!(text, " [{slot}->-{to}]"),
+                OpenSlotState::Importing(from) => write!(text, " [{slot}-<-{from}]"),
             };
             written.expect("writing to a String cannot fail");
         }
@@ -120,7 +120,7 @@ impl OpenSlots {
 }
 
 /// Sets a slot's migration state, or clears it with `None`.
-pub(crate) fn set(node: &Node, slot: Slot, open: Option<Open>) {
+pub(crate) fn set(node: &Node, slot: Slot, open: Option<OpenSlotState>) {
     let mut slots = node.open_slots.open.lock();
     match open {
         Some(open) if slots.get(&slot) == Some(&(open, Origin::Topology)) => None,
@@ -130,7 +130,7 @@ pub(crate) fn set(node: &Node, slot: Slot, open: Option<Open>) {
     // `redis-cli --cluster fix` follows its `DELSLOTS` at the other nodes with a `SETSLOT`.
     node.open_slots.disowned.lock().remove(&SlotRanges::from_iter([slot]));
     let map = node.slot_map.load();
-    let is_migrating = matches!(open, Some(Open::Migrating(_)));
+    let is_migrating = matches!(open, Some(OpenSlotState::Migrating(_)));
     log_slots(node, &map, &slots);
     node.served.put(slot, map.is_mine(slot) && !is_migrating && !is_down(node, &map));
 }
@@ -150,18 +150,18 @@ pub(crate) fn publish(node: &Node, map: &SlotMap) {
         );
     }
     slots.retain(|slot, (open, origin)| {
-        if matches!(open, Open::Migrating(_)) && !is_ours(slot) {
+        if matches!(open, OpenSlotState::Migrating(_)) && !is_ours(slot) {
             *node.open_slots.last_left.lock() = Some(*slot);
             node.moves.note_removal(*slot);
         }
-        *origin == Origin::ThisNode && matches!(open, Open::Migrating(_)) == is_ours(slot)
+        *origin == Origin::ThisNode && matches!(open, OpenSlotState::Migrating(_)) == is_ours(slot)
     });
     if let Some(shard) = shard.filter(|shard| Some(shard.master.node) == map.me()) {
         let master = |id| map.topology().shards.get(&id).map(|other| other.master.node);
         slots.extend(map.topology().moves.open_at(shard.id).filter_map(|(slot, open)| {
             let open = match open {
-                OpenSlot::Migrating(to) => Open::Migrating(master(to)?),
-                OpenSlot::Importing(from) => Open::Importing(master(from)?),
+                OpenSlot::Migrating(to) => OpenSlotState::Migrating(master(to)?),
+                OpenSlot::Importing(from) => OpenSlotState::Importing(master(from)?),
             };
             Some((slot, (open, Origin::Topology)))
         }));
@@ -177,7 +177,7 @@ pub(crate) fn publish(node: &Node, map: &SlotMap) {
 }
 
 /// Records the shard's slots in the replication log, for backups that follow it.
-fn log_slots(node: &Node, map: &SlotMap, open: &BTreeMap<Slot, (Open, Origin)>) {
+fn log_slots(node: &Node, map: &SlotMap, open: &BTreeMap<Slot, (OpenSlotState, Origin)>) {
     let shard = map.me().and_then(|me| map.topology().shard_of(me));
     let owned = shard.map(|shard| shard.slots.clone()).unwrap_or_default();
     let importing = open.keys().copied().filter(|slot| !owned.contains(*slot)).collect();
@@ -269,20 +269,20 @@ impl ExecutionContext<'_> {
         };
         let found = keys.iter().filter(exists).count();
         let is_asking = is_asking || flags.has(Flags::ASKING);
-        if found == 0 && matches!(open, Open::Migrating(_)) && self.conn.awaits_in_sync {
+        if found == 0 && matches!(open, OpenSlotState::Migrating(_)) && self.conn.awaits_in_sync {
             // `ASK` implies that the keys have migrated. A successor that still had them would undo
             // the client's next write.
             self.conn.guard_in_slot(view.role);
             self.conn.depend_on_log(Some(node.replication.end_of(slot)));
         }
         match open {
-            Open::Migrating(to) if found == 0 && !keys.is_empty() => {
+            OpenSlotState::Migrating(to) if found == 0 && !keys.is_empty() => {
                 let map = node.slot_map.load();
                 let target = map.topology().nodes.get(&to).ok_or(CmdError::text(TRY_AGAIN))?;
                 let client = self.conn.client.viewpoint(&view.live.settings);
                 Err(CmdError::Other(Route::ask(slot, target, &client).into()))
             }
-            Open::Importing(_) if !is_asking => self.route(slot, flags),
+            OpenSlotState::Importing(_) if !is_asking => self.route(slot, flags),
             _ if found < keys.len() && keys.len() > 1 => Err(CmdError::text(TRY_AGAIN)),
             _ => Ok(()),
         }

@@ -391,14 +391,14 @@ mod tests {
     fn patterns_of_one_slot() {
         for (why, pattern, want) in [
             ("a tag", "{t}*", Some("t")),
-            ("a tag behind something", "user:{t}:?", Some("t")),
+            ("a tag after a prefix", "user:{t}:?", Some("t")),
             ("no wildcard", "key", Some("key")),
             ("a wildcard before the tag", "*{t}", None),
             ("a wildcard in the tag", "{t?}x", None),
             ("an empty tag and a wildcard", "{}*", None),
             ("an empty tag", "{}x", Some("{}x")),
-            ("no end of a tag", "{tx", Some("{tx")),
-            ("no end of a tag and a wildcard", "{tx*", None),
+            ("an unclosed tag", "{tx", Some("{tx")),
+            ("an unclosed tag and a wildcard", "{tx*", None),
             ("an escape", "\\{t}", None),
         ] {
             let want = want.map(|key| slot_of(key.as_bytes()));
@@ -414,7 +414,7 @@ mod tests {
             ("a tag with a dash", "0-{a-b}-1", Some(("0", 1))),
             ("no fingerprint", "-1-{t}-0", None),
             ("no place", "0-{t}", None),
-            ("a place that is no number", "0-{t}-x", None),
+            ("a non-numeric position", "0-{t}-x", None),
             ("a number", "5", None),
         ] {
             let cursor = ClusterCursor::parse(text.as_bytes());

@@ -11,7 +11,7 @@ use slotward_types::{NodeId, Slot};
 use super::cluster::{needs_cluster, slot, text_error};
 use crate::cluster::control::{ClusterChange, has_keys_in};
 use crate::cluster::moves::flush::confirm_removals;
-use crate::cluster::open_slots::{self, Open};
+use crate::cluster::open_slots::{self, OpenSlotState};
 use crate::execution::call::{HandlerFuture, NodeCall};
 use crate::node::Node;
 use crate::services::clients::Client;
@@ -35,7 +35,7 @@ pub(super) fn setslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 if !node.slot_map.load().is_mine(slot) {
                     return Err(text_error(format!("ERR I'm not the owner of hash slot {slot}")));
                 }
-                Some(Open::Migrating(to))
+                Some(OpenSlotState::Migrating(to))
             }
             ("IMPORTING", 5) => {
                 let from = master_id(call, 4)?;
@@ -45,7 +45,7 @@ pub(super) fn setslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 }
                 become_master(&node, &client).await?;
                 wait_until_cleared(&node, slot).await?;
-                Some(Open::Importing(from))
+                Some(OpenSlotState::Importing(from))
             }
             ("NODE", 5) => {
                 assign_slot(&node, &client, slot, master_id(call, 4)?).await?;
@@ -69,7 +69,7 @@ async fn store_in_topology(
     node: &Node,
     by: &Client,
     slot: Slot,
-    open: Option<Open>,
+    open: Option<OpenSlotState>,
 ) -> Result<(), CmdError> {
     let map = node.slot_map.load_full();
     let topology = map.topology();
@@ -78,8 +78,8 @@ async fn store_in_topology(
         map.me().and_then(|me| topology.shard_of(me).filter(|shard| shard.master.node == me));
     let Some(own) = mastered else { return Ok(()) };
     let open = open.and_then(|open| match open {
-        Open::Migrating(to) => shard_of(to).map(OpenSlot::Migrating),
-        Open::Importing(from) => shard_of(from).map(OpenSlot::Importing),
+        OpenSlotState::Migrating(to) => shard_of(to).map(OpenSlot::Migrating),
+        OpenSlotState::Importing(from) => shard_of(from).map(OpenSlot::Importing),
     });
     if topology.moves.open.get(&(own.id, slot.get())).copied() == open {
         return Ok(());

@@ -20,12 +20,12 @@ use crate::execution::blocking::{self, UnblockReply};
 use crate::execution::conn::{CloseReason, Conn, DetachedConnection, Takeover};
 use crate::execution::in_sync::WriteAcks;
 use crate::execution::output_buffer;
-use crate::execution::prepare::Prepared;
+use crate::execution::prepare::PreparedCommand;
 use crate::execution::worker::{PooledScratch, Worker};
 use crate::execution::writing::{self, deliver_pushes};
 use crate::node::Node;
 use crate::platform::clock;
-use crate::platform::stream::{Accepted, Stream, poll_read_vec};
+use crate::platform::stream::{AcceptedSocket, Stream, poll_read_vec};
 use crate::services::clients::Client;
 
 /// Maximum bytes read in one turn while receiving a large argument.
@@ -61,7 +61,7 @@ impl QueryBuffer {
 /// Serves a connection until it ends.
 pub(crate) async fn serve(
     worker: Rc<Worker>,
-    accepted: Accepted,
+    accepted: AcceptedSocket,
     limiter: Rc<ConnectionLimiter>,
     ring: Option<Ring>,
 ) {
@@ -173,16 +173,16 @@ async fn request_loop(
         }
         let received = match unblocked {
             // Commands pipelined after the blocking one run immediately.
-            Some(_) => Ok(Received::Bytes(worker.lend())),
+            Some(_) => Ok(WakeEvent::Bytes(worker.lend())),
             None => receive(worker, stream, conn, input).await,
         };
         let lent = match received {
-            Ok(Received::Bytes(lent)) => lent,
-            Ok(Received::Push) => match deliver_pushes(worker, stream, conn).await {
+            Ok(WakeEvent::Bytes(lent)) => lent,
+            Ok(WakeEvent::Push) => match deliver_pushes(worker, stream, conn).await {
                 Ok(()) => continue,
                 Err(end) => return end,
             },
-            Ok(Received::End) => return CloseReason::Closed,
+            Ok(WakeEvent::End) => return CloseReason::Closed,
             Err(error) => {
                 tracing::debug!(client = conn.client.id, %error, "a connection broke");
                 return CloseReason::Closed;
@@ -198,7 +198,7 @@ async fn request_loop(
 }
 
 /// The event that woke a connection.
-enum Received {
+enum WakeEvent {
     /// Input, in these buffers or appended to the partial command.
     Bytes(PooledScratch),
     /// A push message is pending.
@@ -213,7 +213,7 @@ async fn receive(
     stream: &mut Stream,
     conn: &mut Conn,
     input: &mut QueryBuffer,
-) -> io::Result<Received> {
+) -> io::Result<WakeEvent> {
     if !input.buffer.is_empty() {
         reserve_input(input);
         input.publish_size(&conn.client);
@@ -248,11 +248,11 @@ async fn receive(
         }
     })
     .await?;
-    let Some((read, lent)) = received else { return Ok(Received::Push) };
+    let Some((read, lent)) = received else { return Ok(WakeEvent::Push) };
     worker.stats.bytes_in.add(read as u64);
     worker.stats.reads.add(1);
     conn.client.bytes_in.add(read as u64);
-    Ok(if read > 0 { Received::Bytes(lent) } else { Received::End })
+    Ok(if read > 0 { WakeEvent::Bytes(lent) } else { WakeEvent::End })
 }
 
 /// Reserves capacity for the announced length, but at most about four times the bytes received,
@@ -357,7 +357,7 @@ fn save_partial_command(
 ) {
     // Rebase the partial command's parsed arguments, which start at `at`.
     let at = left.at as u32;
-    let from = lent.group.last().map_or(0, Prepared::spans_end);
+    let from = lent.group.last().map_or(0, PreparedCommand::spans_end);
     input.spans.extend(
         lent.spans[from..].iter().map(|span| Span { start: span.start - at, len: span.len }),
     );

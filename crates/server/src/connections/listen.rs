@@ -19,7 +19,7 @@ use tokio::runtime::Handle;
 use crate::connections::tls;
 use crate::execution::worker::Job;
 use crate::node::Node;
-use crate::platform::stream::Accepted;
+use crate::platform::stream::AcceptedSocket;
 
 /// Unix socket connections allowed beyond `maxclients`, so that an administrator can still connect.
 const UNIX_EXTRA_CLIENTS: usize = 32;
@@ -269,13 +269,13 @@ async fn accept(node: Arc<Node>, listener: Listener) {
     let result = match listener {
         Listener::Tcp(listener) => {
             accept_from(&node, listener, |socket, peer| {
-                Some(Accepted::Tcp(socket.into(), peer?.try_into().ok()?))
+                Some(AcceptedSocket::Tcp(socket.into(), peer?.try_into().ok()?))
             })
             .await
         }
         Listener::Unix(listener, path) => {
             accept_from(&node, listener, |socket, _| {
-                Some(Accepted::Unix(socket.into(), path.clone()))
+                Some(AcceptedSocket::Unix(socket.into(), path.clone()))
             })
             .await
         }
@@ -293,7 +293,7 @@ static NEXT_WORKER: AtomicUsize = AtomicUsize::new(0);
 async fn accept_from<L: AsFd + AsRawFd>(
     node: &Node,
     listener: L,
-    accepted: impl Fn(OwnedFd, Option<SocketAddrAny>) -> Option<Accepted>,
+    accepted: impl Fn(OwnedFd, Option<SocketAddrAny>) -> Option<AcceptedSocket>,
 ) -> io::Result<()> {
     // SAFETY: the listener owns its descriptor and is owned by the `AsyncFd`, which unregisters it
     // before it drops it.
@@ -341,8 +341,12 @@ pub(crate) fn refuse_all(
 
 /// Returns the connection if it is admitted. Otherwise closes it, after an error reply if
 /// `send_error` is set.
-pub(crate) fn admit(node: &Node, accepted: Accepted, send_error: bool) -> Option<Accepted> {
-    let refuse = |accepted: Accepted, why| {
+pub(crate) fn admit(
+    node: &Node,
+    accepted: AcceptedSocket,
+    send_error: bool,
+) -> Option<AcceptedSocket> {
+    let refuse = |accepted: AcceptedSocket, why| {
         node.stats.connections_refused.fetch_add(1, Ordering::Relaxed);
         if send_error {
             accepted.reject_with(why);
@@ -351,7 +355,7 @@ pub(crate) fn admit(node: &Node, accepted: Accepted, send_error: bool) -> Option
     };
     let live = node.live.load();
     node.stats.connections.fetch_add(1, Ordering::Relaxed);
-    let more = if matches!(accepted, Accepted::Unix(..)) { UNIX_EXTRA_CLIENTS } else { 0 };
+    let more = if matches!(accepted, AcceptedSocket::Unix(..)) { UNIX_EXTRA_CLIENTS } else { 0 };
     if node.clients.count() >= live.settings.maxclients as usize + more {
         return refuse(accepted, MAX_CLIENTS_REPLY);
     }
@@ -362,15 +366,15 @@ pub(crate) fn admit(node: &Node, accepted: Accepted, send_error: bool) -> Option
 }
 
 /// Sends a connection to the next worker.
-pub(crate) fn dispatch(node: &Node, accepted: Accepted) {
+pub(crate) fn dispatch(node: &Node, accepted: AcceptedSocket) {
     node.clients.arriving.fetch_add(1, Ordering::Relaxed);
     node.send(NEXT_WORKER.fetch_add(1, Ordering::Relaxed), Job::Serve(accepted));
 }
 
 /// Protected mode: without a password, only local clients are accepted.
-fn may_connect(node: &Node, settings: &Settings, accepted: &Accepted) -> bool {
+fn may_connect(node: &Node, settings: &Settings, accepted: &AcceptedSocket) -> bool {
     match accepted {
-        Accepted::Tcp(_, peer) if settings.protected_mode && node.acl.is_open() => {
+        AcceptedSocket::Tcp(_, peer) if settings.protected_mode && node.acl.is_open() => {
             peer.ip().to_canonical().is_loopback()
         }
         _ => true,
@@ -390,10 +394,10 @@ mod tests {
                 .unwrap();
         let address = listener.local_addr().unwrap();
         // More than the default tcp-backlog; none is accepted.
-        let crowd: Result<Vec<_>, _> = (0..600)
+        let clients: Result<Vec<_>, _> = (0..600)
             .map(|_| TcpStream::connect_timeout(&address, Duration::from_millis(900)))
             .collect();
-        assert!(crowd.is_ok(), "{crowd:?}");
+        assert!(clients.is_ok(), "{clients:?}");
     }
 
     #[test]

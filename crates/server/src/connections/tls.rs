@@ -19,7 +19,7 @@ use tokio::time::timeout;
 use crate::connections::listen;
 use crate::node::Node;
 use crate::platform::clock;
-use crate::platform::stream::Accepted;
+use crate::platform::stream::AcceptedSocket;
 use crate::services::tls::AcceptRuntime;
 
 /// Timeout for the TLS handshake.
@@ -125,8 +125,8 @@ async fn accept(node: Arc<Node>, listener: tokio::net::TcpListener) {
             }
         };
         // Rejected clients get no error reply, which would require a handshake.
-        let Some(Accepted::Tcp(stream, peer)) =
-            listen::admit(&node, Accepted::Tcp(stream, peer), false)
+        let Some(AcceptedSocket::Tcp(stream, peer)) =
+            listen::admit(&node, AcceptedSocket::Tcp(stream, peer), false)
         else {
             continue;
         };
@@ -151,10 +151,10 @@ async fn handshake(
     node: &Node,
     stream: std::net::TcpStream,
     peer: SocketAddr,
-) -> io::Result<Accepted> {
+) -> io::Result<AcceptedSocket> {
     let rules = node.security.rules.configs().ok_or_else(|| io::Error::other("TLS is off"))?;
     let stream = tokio::net::TcpStream::from_std(stream)?;
     let mut session = Session::server(rules.server.clone()).map_err(io::Error::other)?;
     timeout(HANDSHAKE_TIMEOUT, session.handshake(&stream)).await??;
-    Ok(Accepted::Tls(stream.into_std()?, peer, Box::new(session)))
+    Ok(AcceptedSocket::Tls(stream.into_std()?, peer, Box::new(session)))
 }

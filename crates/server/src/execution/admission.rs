@@ -12,7 +12,7 @@ use slotward_types::{Millis, UnixMillis};
 
 use crate::execution::in_sync::NO_SET;
 use crate::node::Node;
-use crate::node::live::Live;
+use crate::node::live::LiveSettings;
 use crate::node::role::RoleWord;
 use crate::platform::clock;
 use crate::services::observe::LogThresholds;
@@ -24,7 +24,7 @@ pub(crate) struct Admission {
     pub(crate) role: RoleWord,
     /// The settings. Borrowed, because a reference count would make all workers write one cache
     /// line per batch.
-    pub(crate) live: Guard<Arc<Live>>,
+    pub(crate) live: Guard<Arc<LiveSettings>>,
     /// The time.
     pub(crate) now: UnixMillis,
     /// The handling of expired keys.

@@ -21,7 +21,7 @@ use crate::execution::locking::{self, MultiSlotGuard};
 use crate::execution::transaction::follows_cross_slot_rules;
 use crate::execution::worker::{PooledScratch, Worker};
 use crate::node::Node;
-use crate::node::live::Live;
+use crate::node::live::LiveSettings;
 use crate::platform::clock::{self, Ticks};
 use crate::services::clients::Client;
 
@@ -114,7 +114,7 @@ pub(crate) fn slot_of_unit(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> Opt
 /// Applies one received batch of the replication stream.
 pub(crate) struct Applier<'w> {
     worker: &'w Rc<Worker>,
-    live: std::sync::Arc<Live>,
+    live: std::sync::Arc<LiveSettings>,
     lent: PooledScratch,
     now: UnixMillis,
     /// The first command that failed.

@@ -11,7 +11,7 @@ use crate::execution::conn::{CloseReason, Conn};
 use crate::execution::execute::{ExecutionContext, Flow};
 use crate::execution::output_buffer;
 use crate::execution::parked;
-use crate::execution::prepare::{self, GROUP, Prepared};
+use crate::execution::prepare::{self, GROUP, PreparedCommand};
 use crate::execution::worker::{Scratch, Worker, YieldPermit};
 use crate::execution::writing::{self, REPLY_FLUSH_BYTES, WriteTiming};
 use crate::platform::clock::{self, Ticks};
@@ -159,7 +159,7 @@ impl<'b> Batch<'b> {
             match decoder.decode(buffer, *at, spans, limits)? {
                 Decoded::Command { end } => {
                     if spans.len() > from {
-                        group.push(Prepared::at(from, spans.len(), (*at, end)));
+                        group.push(PreparedCommand::at(from, spans.len(), (*at, end)));
                     }
                     *at = end;
                     from = spans.len();

@@ -23,7 +23,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use slotward_commands::{CommandId, Flags, WaitFor};
-use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Locked, ReadyKey, Waiter, Waiting};
+use slotward_keyspace::{
+    Db, DbIndex, ExpiryPolicy, Key, Locked, ReadyKey, WaitRegistration, Waiter,
+};
 use slotward_resp::{Args, OwnedArgs, Protocol, Reply};
 use slotward_types::{ReplOffset, Slot, UnixMillis, slot_of};
 
@@ -92,7 +94,7 @@ pub(crate) struct UnblockReply {
 /// The connection's handle to its blocked command. Dropping it leaves the wait queues.
 pub(crate) struct Blocked {
     wait: Arc<BlockedCommand>,
-    _registration: Option<Waiting>,
+    _registration: Option<WaitRegistration>,
 }
 
 /// A blocked client cannot be served because a slot it needs is locked.

@@ -18,7 +18,7 @@ use crate::execution::renamed::Renamed;
 use crate::execution::script::ScriptInvocation;
 use crate::execution::worker::Worker;
 use crate::node::Node;
-use crate::node::live::Live;
+use crate::node::live::LiveSettings;
 use crate::node::role::RoleWord;
 use crate::services::observe::LogThresholds;
 
@@ -79,7 +79,7 @@ pub(crate) struct NodeCall<'c> {
     /// The worker that the connection belongs to.
     pub(crate) worker: &'c Rc<Worker>,
     /// The current settings.
-    pub(crate) live: &'c Live,
+    pub(crate) live: &'c LiveSettings,
     /// Thresholds above which a command is inspected, e.g. for the slow log.
     pub(crate) attention: &'c Cell<LogThresholds>,
     /// The reply buffer.

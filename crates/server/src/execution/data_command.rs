@@ -8,7 +8,7 @@ use slotward_types::Slot;
 use crate::execution::call::{CommandInfo, CommandResult, Exec};
 use crate::execution::execute::{ExecutionContext, Flow, Wait};
 use crate::execution::locking;
-use crate::execution::prepare::{Prepared, Slots};
+use crate::execution::prepare::{PreparedCommand, Slots};
 use crate::services::fencing;
 use crate::services::pause::Paused;
 
@@ -26,7 +26,7 @@ pub(crate) struct DataCall<'a> {
     pub(crate) argv: Args<'a>,
     /// Its first key.
     pub(crate) key: Option<Key<'a>>,
-    /// Its slot, if all its keys lie in one.
+    /// Its slot, if all its keys hash to the same one.
     pub(crate) slot: Option<Slot>,
     /// The ID of the calling client.
     pub(crate) actor: u64,
@@ -39,7 +39,7 @@ impl ExecutionContext<'_> {
         id: CommandId,
         info: &CommandInfo,
         run: DataHandler,
-        prepared: &Prepared,
+        prepared: &PreparedCommand,
         argv: Args<'_>,
         slots: &[Slot],
     ) -> Flow {
@@ -82,7 +82,7 @@ impl ExecutionContext<'_> {
         &mut self,
         id: CommandId,
         flags: Flags,
-        prepared: &Prepared,
+        prepared: &PreparedCommand,
         refusal: &'static str,
     ) -> Flow {
         // A handover is in progress: wait until the new master is known.
@@ -137,7 +137,7 @@ impl ExecutionContext<'_> {
     /// Resumes a parked data command whose slots are now `locked`.
     pub(crate) fn resume(
         &mut self,
-        prepared: &Prepared,
+        prepared: &PreparedCommand,
         argv: Args<'_>,
         slots: &[Slot],
         locked: &mut Locked<'static>,

@@ -21,10 +21,10 @@ use smallvec::SmallVec;
 use crate::execution::expiry::{self, ReclaimOutcome};
 use crate::execution::worker::Worker;
 use crate::node::Node;
-use crate::node::live::Live;
+use crate::node::live::LiveSettings;
 use crate::platform::clock;
 use crate::services::eviction::{Candidate, Order, Policy, Pool, score, time_limit};
-use crate::services::observe::Storm;
+use crate::services::observe::BackgroundBurst;
 
 /// Consecutive failed attempts after which nothing is considered evictable.
 const MISSES_MAX: u32 = 64;
@@ -46,7 +46,7 @@ type EvictableCounts = SmallVec<[(DbIndex, u64); 4]>;
 /// Evicts keys until memory is below the limit. Returns `false` if it is still above and nothing is
 /// evictable, so commands that allocate are refused. Exceeding the time budget
 /// (`maxmemory-eviction-tenacity`) defers the rest and is not a failure.
-pub(crate) fn enforce_maxmemory(worker: &Worker, live: &Live) -> bool {
+pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> bool {
     let (node, settings) = (&worker.node, &live.settings);
     let policy = Policy::named(settings.maxmemory_policy);
     // Evicting one key too many is cheaper than wrongly refusing a write.
@@ -77,7 +77,7 @@ pub(crate) fn enforce_maxmemory(worker: &Worker, live: &Live) -> bool {
         random: &mut random,
     };
     let can_allocate = evict_until_below_limit(worker, settings, &mut evictor, (begun, time_limit));
-    node.observe.record_cycle(settings, Storm::Eviction, begun.elapsed());
+    node.observe.record_cycle(settings, BackgroundBurst::Eviction, begun.elapsed());
     can_allocate
 }
 
@@ -129,7 +129,7 @@ enum EvictOutcome {
 
 struct Evictor<'a> {
     node: &'a Node,
-    live: &'a Live,
+    live: &'a LiveSettings,
     policy: Policy,
     now: UnixMillis,
     pool: &'a mut Pool,
@@ -301,7 +301,7 @@ impl Evictor<'_> {
 
 fn view<'d>(
     node: &Node,
-    live: &'d Live,
+    live: &'d LiveSettings,
     db: DbIndex,
     now: UnixMillis,
     locked: &'d mut Locked<'static>,

@@ -18,7 +18,7 @@ use crate::execution::admission::{Admission, OUT_OF_MEMORY};
 use crate::execution::call::Exec;
 use crate::execution::conn::Conn;
 use crate::execution::eviction;
-use crate::execution::prepare::{Prepared, slots_of};
+use crate::execution::prepare::{PreparedCommand, slots_of};
 use crate::execution::script;
 use crate::execution::transaction;
 use crate::execution::worker::Worker;
@@ -79,7 +79,12 @@ pub(crate) enum Wait {
 impl ExecutionContext<'_> {
     /// Executes one command as far as possible without waiting.
     #[inline]
-    pub(crate) fn run(&mut self, prepared: &Prepared, argv: Args<'_>, slots: &[Slot]) -> Flow {
+    pub(crate) fn run(
+        &mut self,
+        prepared: &PreparedCommand,
+        argv: Args<'_>,
+        slots: &[Slot],
+    ) -> Flow {
         let CommandLookup::Command(id) = prepared.found() else {
             return self.unknown(prepared.found(), argv);
         };

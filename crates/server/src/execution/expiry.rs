@@ -17,9 +17,9 @@ use smallvec::SmallVec;
 
 use crate::execution::worker::Worker;
 use crate::node::Node;
-use crate::node::live::Live;
+use crate::node::live::LiveSettings;
 use crate::platform::clock;
-use crate::services::observe::Storm;
+use crate::services::observe::BackgroundBurst;
 
 /// Interval between cycles while few keys expire.
 const PERIOD: Duration = Duration::from_millis(100);
@@ -70,7 +70,7 @@ impl ExpiryCursor {
 
 /// Runs active expiry on this worker until shutdown.
 pub(crate) async fn run(worker: Rc<Worker>) {
-    let (mut pause, mut last_cycle, mut debt) = (PERIOD, Instant::now(), Debt::default());
+    let (mut pause, mut last_cycle, mut debt) = (PERIOD, Instant::now(), ExpiryDebt::default());
     loop {
         tokio::time::sleep(pause).await;
         if !is_allowed(&worker.node) {
@@ -114,13 +114,13 @@ fn pause_after(elapsed: Duration, removed: u64, left: u64) -> Duration {
 /// The number of keys a worker should expire before yielding. It grows as clients set TTLs; without
 /// such writes, a backlog is cleared gradually.
 #[derive(Debug, Default)]
-struct Debt {
+struct ExpiryDebt {
     keys: u64,
     /// Volatile plus expired keys at the last update.
     known: u64,
 }
 
-impl Debt {
+impl ExpiryDebt {
     /// Adds this worker's share of the volatile keys written since the last update.
     fn grow(&mut self, node: &Node) {
         let expired = node.stats.shared.expired_keys.load(Ordering::Relaxed);
@@ -135,8 +135,8 @@ impl Debt {
 /// One round of a worker through its share of the slots.
 struct Cycle<'w> {
     worker: &'w Rc<Worker>,
-    live: std::sync::Arc<Live>,
-    debt: &'w mut Debt,
+    live: std::sync::Arc<LiveSettings>,
+    debt: &'w mut ExpiryDebt,
     removed: u64,
     /// Start of the current time slice.
     begun: Instant,
@@ -146,7 +146,7 @@ struct Cycle<'w> {
 }
 
 impl<'w> Cycle<'w> {
-    fn new(worker: &'w Rc<Worker>, debt: &'w mut Debt) -> Cycle<'w> {
+    fn new(worker: &'w Rc<Worker>, debt: &'w mut ExpiryDebt) -> Cycle<'w> {
         let live = worker.node.live.load_full();
         let slice = SLICE_BASE + SLICE_PER_EFFORT * live.settings.active_expire_effort;
         let longest = SLICE_MAX;
@@ -238,7 +238,7 @@ impl<'w> Cycle<'w> {
     fn end_slice(&self) {
         let (took, settings) = (self.begun.elapsed(), &self.live.settings);
         self.worker.stats.expiry_micros.add(took.as_micros() as u64);
-        self.worker.node.observe.record_cycle(settings, Storm::Expiry, took);
+        self.worker.node.observe.record_cycle(settings, BackgroundBurst::Expiry, took);
     }
 }
 
@@ -246,7 +246,7 @@ impl<'w> Cycle<'w> {
 /// `None` if deletion is currently not allowed. The caller is inside the barrier.
 fn expire(
     worker: &Worker,
-    live: &Live,
+    live: &LiveSettings,
     guard: SlotGuard<'static>,
     budget: usize,
     now: UnixMillis,
@@ -282,7 +282,7 @@ pub(crate) enum ReclaimOutcome {
 /// inside the barrier.
 pub(crate) fn reclaim_expired(
     worker: &Worker,
-    live: &Live,
+    live: &LiveSettings,
     time_limit: Option<Duration>,
 ) -> ReclaimOutcome {
     let (node, now) = (&worker.node, clock::unix_now());
@@ -337,8 +337,8 @@ mod tests {
 
     #[test]
     fn cursor_covers_every_slot() {
-        let rota = ExpiryCursor { next: AtomicU16::new(u16::MAX - 5) };
-        let mut seen: Vec<u16> = (0..BLOCKS).flat_map(|_| rota.next_block()).collect();
+        let cursor = ExpiryCursor { next: AtomicU16::new(u16::MAX - 5) };
+        let mut seen: Vec<u16> = (0..BLOCKS).flat_map(|_| cursor.next_block()).collect();
         seen.sort_unstable();
         assert!(seen.into_iter().eq(0..Slot::COUNT));
     }

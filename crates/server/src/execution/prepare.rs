@@ -15,7 +15,7 @@ pub(crate) const GROUP: usize = 16;
 
 /// A parsed and looked-up command. Its arguments remain in the input buffer.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Prepared {
+pub(crate) struct PreparedCommand {
     found: CommandLookup,
     /// Its arguments' spans: from, to.
     spans: (u32, u32),
@@ -44,10 +44,10 @@ pub(super) enum Slots {
     Many(u32, u32),
 }
 
-impl Prepared {
+impl PreparedCommand {
     /// Creates a command from a range of the scratch's spans, before lookup.
-    pub(crate) fn at(from: usize, to: usize, input_range: (usize, usize)) -> Prepared {
-        Prepared {
+    pub(crate) fn at(from: usize, to: usize, input_range: (usize, usize)) -> PreparedCommand {
+        PreparedCommand {
             found: CommandLookup::Unknown,
             spans: (from as u32, to as u32),
             input_range,
@@ -76,7 +76,7 @@ impl Prepared {
     /// Whether it looks up a member in the same collection as `other`. A hash collision only wastes
     /// a prefetch.
     #[inline]
-    fn shares_collection_with(&self, other: &Prepared) -> bool {
+    fn shares_collection_with(&self, other: &PreparedCommand) -> bool {
         match (self.key, other.key) {
             (Some(key), Some(other)) => self.member != 0 && key.hash == other.hash,
             _ => false,
@@ -164,7 +164,7 @@ fn prefetch_members(
     db: DbIndex,
     buffer: &[u8],
     spans: &[Span],
-    commands: &[Prepared],
+    commands: &[PreparedCommand],
 ) {
     let mut members = smallvec::SmallVec::<[&[u8]; GROUP]>::new();
     for prepared in commands {
@@ -181,7 +181,7 @@ fn prepare_many(
     db: DbIndex,
     id: CommandId,
     argv: Args<'_>,
-    prepared: &mut Prepared,
+    prepared: &mut PreparedCommand,
     slots: &mut Vec<Slot>,
     indexes: &mut Vec<usize>,
 ) {
@@ -227,7 +227,7 @@ fn prepare_many(
 }
 
 /// The slots of a prepared command, in ascending order.
-pub(crate) fn slots_of<'a>(prepared: &'a Prepared, slots: &'a [Slot]) -> &'a [Slot] {
+pub(crate) fn slots_of<'a>(prepared: &'a PreparedCommand, slots: &'a [Slot]) -> &'a [Slot] {
     match &prepared.slots {
         Slots::None => &[],
         Slots::One(slot) => std::slice::from_ref(slot),

@@ -16,7 +16,7 @@ use crate::execution::data_command::DataCall;
 use crate::execution::execute::{ExecutionContext, Flow};
 use crate::execution::locking;
 use crate::execution::parked;
-use crate::execution::prepare::{Prepared, slots_of};
+use crate::execution::prepare::{PreparedCommand, slots_of};
 use crate::execution::script;
 use crate::execution::watched::WatchedKeys;
 use crate::node::Node;
@@ -452,7 +452,7 @@ impl ExecutionContext<'_> {
         &mut self,
         id: CommandId,
         info: &CommandInfo,
-        prepared: &Prepared,
+        prepared: &PreparedCommand,
         argv: Args<'_>,
         slots: &[Slot],
     ) -> Flow {

@@ -15,14 +15,14 @@ use slotward_types::{Slot, UnixMillis};
 use tokio::sync::mpsc;
 
 use crate::execution::pending_replies::PendingReplyCount;
-use crate::execution::prepare::Prepared;
+use crate::execution::prepare::PreparedCommand;
 use crate::execution::script::InterpreterPool;
 use crate::execution::write_batch::Staged;
 use crate::execution::writing::RoundEnd;
 use crate::node::Node;
 use crate::platform::barrier::{BarrierGuard, Participant};
 use crate::platform::clock;
-use crate::platform::stream::Accepted;
+use crate::platform::stream::AcceptedSocket;
 use crate::services::eviction;
 use crate::services::held_replies;
 use crate::services::pubsub::{LocalSubscribers, PushQueue};
@@ -40,7 +40,7 @@ const REPLY_POOL_MAX: usize = 64;
 /// Work that is sent to a worker from outside.
 pub(crate) enum Job {
     /// A connection to serve.
-    Serve(Accepted),
+    Serve(AcceptedSocket),
     /// A task to run on the worker's thread.
     Run(Task),
 }
@@ -99,7 +99,7 @@ pub(crate) struct Scratch {
     /// Argument spans of the current group.
     pub(crate) spans: Vec<Span>,
     /// The commands of the current group.
-    pub(crate) group: Vec<Prepared>,
+    pub(crate) group: Vec<PreparedCommand>,
     /// The slots of its multi-key commands.
     pub(crate) slots: Vec<Slot>,
     /// Argument indexes of keys.

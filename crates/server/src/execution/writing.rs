@@ -203,7 +203,7 @@ mod tests {
         };
         runtime.block_on(async {
             for task in [0, 1, 2].map(begin) {
-                task.await.expect("it ends well");
+                task.await.expect("it succeeds");
             }
         });
         let expected = [("executed", 0), ("executed", 1), ("executed", 2)].into_iter().chain([

@@ -149,13 +149,13 @@ mod tests {
             ("whose master is gone", Condition { linked: false, ..REPLICA }, [200, 503, 503]),
             ("that is new", Condition { linked: false, age: None, ..REPLICA }, [503, 503, 503]),
             (
-                "that nobody has placed",
+                "that is not in a shard",
                 Condition { unassigned: true, linked: false, age: None, ..REPLICA },
                 [503, 503, 503],
             ),
         ] {
-            let said = [condition.ready(), condition.master(), condition.replica(None)];
-            assert_eq!(said.map(|verdict| verdict.status.as_u16()), want, "{reason}");
+            let verdicts = [condition.ready(), condition.master(), condition.replica(None)];
+            assert_eq!(verdicts.map(|verdict| verdict.status.as_u16()), want, "{reason}");
         }
     }
 

@@ -33,7 +33,7 @@ struct Http {
 
 /// The lazily started HTTP thread and its accept loops.
 #[derive(Default)]
-struct Serving {
+struct HttpThread {
     thread: Option<Handle>,
     loops: Vec<AbortHandle>,
 }
@@ -45,7 +45,7 @@ struct Serving {
 pub(crate) fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     let console = console(node);
     let site = Arc::new(Http { node: Arc::clone(node), metrics: Metrics::default(), console });
-    let serving = Mutex::new(Serving::default());
+    let serving = Mutex::new(HttpThread::default());
     node.http_port.set_opener(move |settings| open(&site, &mut serving.lock(), settings));
     node.http_port.open(&node.live.load().settings)
 }
@@ -76,7 +76,7 @@ fn console(node: &Node) -> Console {
     })
 }
 
-fn open(site: &Arc<Http>, serving: &mut Serving, settings: &Settings) -> anyhow::Result<()> {
+fn open(site: &Arc<Http>, serving: &mut HttpThread, settings: &Settings) -> anyhow::Result<()> {
     // Close first: the new addresses may overlap the old ones.
     tls::close(&std::mem::take(&mut serving.loops));
     if settings.http_port == 0 {

@@ -15,7 +15,7 @@ use crate::services::pubsub;
 
 /// The current settings and values derived from them.
 #[derive(Debug)]
-pub(crate) struct Live {
+pub(crate) struct LiveSettings {
     /// The settings as configured.
     pub(crate) settings: Arc<Settings>,
     /// Settings for data commands.
@@ -37,11 +37,11 @@ pub(crate) struct Live {
     pub(crate) output: BufferLimit,
 }
 
-impl Live {
+impl LiveSettings {
     /// Derives the values from `settings`.
-    pub(crate) fn new(settings: Arc<Settings>) -> Live {
+    pub(crate) fn new(settings: Arc<Settings>) -> LiveSettings {
         let data = data_settings(&settings);
-        Live {
+        LiveSettings {
             replayed: DataSettings { string_bytes_max: data.stored_bytes_max(), ..data.clone() },
             data,
             limits: Limits {

@@ -25,7 +25,7 @@ use slotward_types::Slot;
 use tokio::runtime::Handle;
 
 use crate::cluster::control::{
-    self, ControlHandle, Hosting, SentinelGroup, SentinelHellos, SentinelLauncher,
+    self, ControlHandle, SentinelGroup, SentinelHellos, SentinelHost, SentinelLauncher,
 };
 use crate::cluster::moves::Moves;
 use crate::cluster::open_slots::OpenSlots;
@@ -35,7 +35,7 @@ use crate::execution::in_sync::InSync;
 use crate::execution::replica_expiry::ReplicaExpiry;
 use crate::execution::script::Scripts;
 use crate::execution::worker::{Inbox, Job, Worker};
-use crate::node::live::{Live, database_count};
+use crate::node::live::{LiveSettings, database_count};
 use crate::node::role::{RoleView, RoleWord, ServedSlots};
 use crate::node::shutdown::Shutdown;
 use crate::persistence::aof::Aof;
@@ -55,7 +55,7 @@ use crate::services::clients::{Client, Clients};
 use crate::services::eviction;
 use crate::services::held_replies::HeldReplies;
 use crate::services::http_port::HttpPort;
-use crate::services::listening::Listening;
+use crate::services::listening::ListenSockets;
 use crate::services::observe::Observe;
 use crate::services::pause::{Pause, Paused};
 use crate::services::pressure::Pressure;
@@ -80,7 +80,7 @@ pub(crate) struct Node {
     /// The file that the settings came from; empty if there was none.
     pub(crate) config_file: String,
     /// An immutable snapshot of the settings for all other readers.
-    pub(crate) live: ArcSwap<Live>,
+    pub(crate) live: ArcSwap<LiveSettings>,
     /// Sets the log level.
     pub(crate) set_log_level: fn(&str),
     /// All commands.
@@ -142,7 +142,7 @@ pub(crate) struct Node {
     /// The sentinels of this node; held while that changes.
     pub(crate) sentinel_group: tokio::sync::Mutex<Option<SentinelGroup>>,
     /// The embedded sentinel.
-    pub(crate) hosting: Hosting,
+    pub(crate) hosting: SentinelHost,
     /// Lets the sentinels monitoring this node discover each other.
     pub(crate) meeting: SentinelHellos,
     /// Shutdown state.
@@ -172,7 +172,7 @@ pub(crate) struct Node {
     /// Peak memory usage.
     pub(crate) memory_peak: Peak,
     /// The client listeners.
-    pub(crate) listening: Listening,
+    pub(crate) listening: ListenSockets,
     /// The HTTP listener for metrics and health checks.
     pub(crate) http_port: HttpPort,
     /// The runtime that accepts connections, once started.
@@ -249,7 +249,7 @@ impl Node {
         Ok(Node::into_shared(Node {
             started_at: Instant::now(),
             run_id: format!("{:016x}{:016x}{:08x}", seed[0], seed[1], seed[2] as u32),
-            live: ArcSwap::from_pointee(Live::new(settings.clone())),
+            live: ArcSwap::from_pointee(LiveSettings::new(settings.clone())),
             config: Mutex::new(params.config),
             config_file: params.config_file,
             keyspace,
@@ -280,7 +280,7 @@ impl Node {
             control: OnceLock::new(),
             sentinel_group: tokio::sync::Mutex::new(params.sentinel_group),
             set_log_level: params.host.set_log_level,
-            hosting: Hosting::new(params.host.sentinel),
+            hosting: SentinelHost::new(params.host.sentinel),
             meeting: SentinelHellos::default(),
             shutdown: Shutdown::default(),
             active_expiry: AtomicBool::new(true),
@@ -297,7 +297,7 @@ impl Node {
             memory_peak: Peak::default(),
             memory_overhead: AtomicI64::new(0),
             memory_measured_at: AtomicU64::new(0),
-            listening: Listening::default(),
+            listening: ListenSockets::default(),
             http_port: HttpPort::default(),
             accept_runtime: OnceLock::new(),
             workers: OnceLock::new(),
@@ -497,7 +497,7 @@ impl Node {
 
     /// Updates the accounting after a connection's memory usage may have changed.
     #[inline]
-    pub(crate) fn update_client_memory(&self, live: &Live, client: &Client) {
+    pub(crate) fn update_client_memory(&self, live: &LiveSettings, client: &Client) {
         client_eviction::update_usage(&self.clients, &self.stats, live.client_memory_max, client);
     }
 
@@ -511,7 +511,7 @@ impl Node {
 
     /// Publishes the settings after a change.
     pub(crate) fn publish_settings(&self, config: &Config) {
-        self.live.store(Arc::new(Live::new(config.settings().clone())));
+        self.live.store(Arc::new(LiveSettings::new(config.settings().clone())));
         self.keyspace.set_access_rule(eviction::access_rule(config.settings()));
         self.measure_memory();
         self.replication.on_settings(config.settings());

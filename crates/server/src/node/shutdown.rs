@@ -166,7 +166,7 @@ mod tests {
     #[test]
     fn a_second_request_is_immediate_and_cannot_be_cancelled() {
         let shutdown = Shutdown::default();
-        assert!(!shutdown.cancel(), "nobody asked");
+        assert!(!shutdown.cancel(), "no shutdown was requested");
         shutdown.request(ShutdownOptions::default());
         assert!(shutdown.cancel() && !shutdown.cancel());
         shutdown.request(ShutdownOptions::default());

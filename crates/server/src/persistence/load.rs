@@ -15,7 +15,7 @@ use slotward_rdb::{
 use slotward_types::{ReplId, ReplOffset, Slot, UnixMillis};
 use smallvec::SmallVec;
 
-use crate::node::live::Live;
+use crate::node::live::LiveSettings;
 use crate::platform::clock;
 use crate::platform::threads::Yielder;
 use crate::search::stored::StoredSearch;
@@ -132,7 +132,7 @@ impl LoadError {
 /// source, and any bytes read past its end.
 pub(crate) fn load<R: Read>(
     source: R,
-    (keyspace, live): (&Keyspace, &Live),
+    (keyspace, live): (&Keyspace, &LiveSettings),
     (expired_policy, threads): (ExpiredKeyPolicy, usize),
     counts: &LoadProgress,
 ) -> Result<(RdbMetadata, R, Vec<u8>), LoadError> {
@@ -178,7 +178,7 @@ type Helper = SyncSender<(DbIndex, RawEntries)>;
 
 struct Loader<'l> {
     keyspace: &'l Keyspace,
-    live: &'l Live,
+    live: &'l LiveSettings,
     limits: ReadLimits,
     drop_expired: AtomicBool,
     now: UnixMillis,

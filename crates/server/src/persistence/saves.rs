@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 
 use crate::node::Node;
 use crate::node::shutdown::ShutdownOptions;
-use crate::persistence::snapshot::{self, Progress, SaveError, SaveTarget, Saving};
+use crate::persistence::snapshot::{self, Progress, SaveError, SaveTarget, StartedSave};
 use crate::platform::clock;
 use crate::services::pause::Paused;
 
@@ -226,7 +226,7 @@ pub(crate) async fn begin_for_client(
     begin(node).await
 }
 
-async fn finish(node: &Node, saving: Saving<u64>) -> Result<(), String> {
+async fn finish(node: &Node, saving: StartedSave<u64>) -> Result<(), String> {
     match saving.running.finish().await {
         Ok(bytes) => {
             node.saves.on_ended(Ok(saving.at_start));
@@ -358,10 +358,10 @@ mod tests {
             [SavePoint { seconds: 3600, changes: 1 }, SavePoint { seconds: 60, changes: 100 }];
         for (why, changes, seconds, want) in [
             ("nothing changed", 0, 10_000, None),
-            ("a little, long ago", 1, 3601, Some(3600)),
-            ("a little, lately", 99, 3600, None),
+            ("few changes, old save", 1, 3601, Some(3600)),
+            ("few changes, recent save", 99, 3600, None),
             ("much, lately", 100, 61, Some(60)),
-            ("much, just now", 1_000_000, 60, None),
+            ("many changes, just saved", 1_000_000, 60, None),
         ] {
             assert_eq!(due(&points, changes, seconds).map(|point| point.seconds), want, "{why}");
         }
@@ -374,7 +374,7 @@ mod tests {
         saves.reserve().unwrap();
         assert!(matches!(saves.reserve(), Err(SaveRefused::Busy)));
         saves.on_ended(Err(&SaveError::Stopped));
-        assert!(!saves.refuses_writes(&settings), "somebody stopped it");
+        assert!(!saves.refuses_writes(&settings), "the save was cancelled");
         saves.reserve().unwrap();
         saves.on_ended(Err(&SaveError::Io(std::io::ErrorKind::StorageFull.into())));
         assert!(saves.refuses_writes(&settings));

@@ -19,14 +19,14 @@ unsafe impl GlobalAlloc for Allocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         match SizeClass::of(layout) {
             Some(class) => slotward_slab::allocate(class).map_or(ptr::null_mut(), NonNull::as_ptr),
-            // SAFETY: as the caller promises.
+            // SAFETY: guaranteed by the caller.
             None => unsafe { Jemalloc.alloc(layout) },
         }
     }
 
     #[inline(never)]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: as the caller promises; what is written has just been allocated.
+        // SAFETY: guaranteed by the caller; only the new allocation is written.
         unsafe {
             if SizeClass::of(layout).is_none() {
                 return Jemalloc.alloc_zeroed(layout);
@@ -41,7 +41,7 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline(never)]
     unsafe fn dealloc(&self, memory: *mut u8, layout: Layout) {
-        // SAFETY: as the caller promises.
+        // SAFETY: guaranteed by the caller.
         unsafe {
             match SizeClass::of(layout) {
                 Some(class) => slotward_slab::free(NonNull::new_unchecked(memory), class),
@@ -52,7 +52,7 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline(never)]
     unsafe fn realloc(&self, memory: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        // SAFETY: the caller promises that the new size fits the alignment, and that the memory has this layout.
+        // SAFETY: the caller guarantees that the new size fits the alignment, and that the memory has this layout.
         unsafe {
             let new = Layout::from_size_align_unchecked(new_size, layout.align());
             match (SizeClass::of(layout), SizeClass::of(new)) {
@@ -91,7 +91,7 @@ mod tests {
                 // SAFETY: as above, and the new size is not zero.
                 let pointer = unsafe { Allocator.realloc(pointer, layout, size + 24) };
                 assert!(pointer.addr().is_multiple_of(align), "{size} bytes grown, {align}");
-                // SAFETY: it has grown.
+                // SAFETY: the reallocated block has at least `size` bytes.
                 let bytes = unsafe { std::slice::from_raw_parts(pointer, size) };
                 assert!(bytes.iter().all(|byte| *byte == size as u8));
                 kept.push((pointer, Layout::from_size_align(size + 24, align).unwrap()));

@@ -317,7 +317,7 @@ mod tests {
                             (first, pair.second.load(Ordering::Relaxed))
                         })
                         .await;
-                    assert_eq!(first, second, "round {round}: somebody was inside");
+                    assert_eq!(first, second, "round {round}: a worker was inside");
                     assert!(first >= last, "counters only grow");
                     last = first;
                 }
@@ -325,7 +325,7 @@ mod tests {
             stop.store(true, Ordering::Relaxed);
             let rounds: Vec<u64> =
                 workers.into_iter().map(|worker| worker.join().expect("no panic")).collect();
-            assert!(rounds.iter().sum::<u64>() > 0, "nobody got on: {rounds:?}");
+            assert!(rounds.iter().sum::<u64>() > 0, "no worker made progress: {rounds:?}");
         });
     }
 
@@ -334,8 +334,8 @@ mod tests {
         let barrier = Arc::new(Barrier::default());
         let participant = barrier.participant();
         let inside = participant.enter();
-        assert_eq!(barrier.attempt(&mut || Some(1)), None, "somebody is inside");
-        assert!(!barrier.raised.load(Ordering::SeqCst), "nobody else is held up meanwhile");
+        assert_eq!(barrier.attempt(&mut || Some(1)), None, "a worker is inside");
+        assert!(!barrier.raised.load(Ordering::SeqCst), "other workers are not blocked meanwhile");
         drop(inside);
         assert_eq!(barrier.attempt(&mut || Some(1)), Some(1));
         assert_eq!(barrier.attempt(&mut || None::<u8>), None, "the action's own refusal");

@@ -43,7 +43,7 @@ impl Ticks {
     #[inline]
     pub(crate) fn now() -> Ticks {
         #[cfg(target_arch = "x86_64")]
-        // SAFETY: every x86-64 processor has the instruction, and it only reads a counter.
+        // SAFETY: every x86-64 CPU has the instruction, and it only reads a counter.
         let ticks = unsafe { core::arch::x86_64::_rdtsc() };
         #[cfg(not(target_arch = "x86_64"))]
         let ticks = origin().1.elapsed().as_nanos() as u64;
@@ -141,8 +141,8 @@ mod tests {
         start();
         assert!(unix_now().0 > 1_600_000_000_000, "later than 2020");
         let (before, after) = (boot_now(), boot_now());
-        assert!(after >= before, "the steady clock does not go back");
+        assert!(after >= before, "the monotonic clock does not go back");
         assert!(ticks_per_micro() > 0.0);
-        assert_eq!(Ticks(5).since(Ticks(9)), 0, "a counter that went back counts as standing");
+        assert_eq!(Ticks(5).since(Ticks(9)), 0, "a counter that went back counts as unchanged");
     }
 }

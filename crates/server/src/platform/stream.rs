@@ -22,7 +22,7 @@ pub(crate) enum Peer {
 
 /// A connected socket, not yet or no longer driven by a runtime: it may move between workers.
 #[derive(Debug)]
-pub(crate) enum Accepted {
+pub(crate) enum AcceptedSocket {
     /// Over TCP, with the peer's address.
     Tcp(std::net::TcpStream, SocketAddr),
     /// Over the Unix socket at this path.
@@ -44,24 +44,26 @@ pub(crate) enum Stream {
     Tls(Box<TlsSocket>),
 }
 
-impl Accepted {
+impl AcceptedSocket {
     /// The remote end.
     pub(crate) fn peer(&self) -> Peer {
         match self {
-            Accepted::Tcp(_, peer) | Accepted::Tls(_, peer, _) => Peer::Tcp(*peer),
-            Accepted::Unix(_, path) => Peer::Named(format!("{path}:0").into()),
+            AcceptedSocket::Tcp(_, peer) | AcceptedSocket::Tls(_, peer, _) => Peer::Tcp(*peer),
+            AcceptedSocket::Unix(_, path) => Peer::Named(format!("{path}:0").into()),
         }
     }
 
     /// Hands the socket to the runtime of the calling thread, or to its ring.
     pub(crate) fn into_stream(self, ring: Option<&Ring>) -> io::Result<Stream> {
         Ok(match self {
-            Accepted::Tcp(stream, _) => match ring {
+            AcceptedSocket::Tcp(stream, _) => match ring {
                 Some(ring) => Stream::Ring(ring.adopt(stream)),
                 None => Stream::Tcp(tokio::net::TcpStream::from_std(stream)?),
             },
-            Accepted::Unix(stream, _) => Stream::Unix(tokio::net::UnixStream::from_std(stream)?),
-            Accepted::Tls(stream, _, session) => {
+            AcceptedSocket::Unix(stream, _) => {
+                Stream::Unix(tokio::net::UnixStream::from_std(stream)?)
+            }
+            AcceptedSocket::Tls(stream, _, session) => {
                 let stream = tokio::net::TcpStream::from_std(stream)?;
                 Stream::Tls(Box::new(TlsSocket::new(stream, *session)))
             }
@@ -72,10 +74,10 @@ impl Accepted {
     pub(crate) fn reject_with(mut self, text: &[u8]) {
         use std::io::Write;
         let result = match &mut self {
-            Accepted::Tcp(stream, _) => stream.write(text),
-            Accepted::Unix(stream, _) => stream.write(text),
+            AcceptedSocket::Tcp(stream, _) => stream.write(text),
+            AcceptedSocket::Unix(stream, _) => stream.write(text),
             // It would have to be encrypted.
-            Accepted::Tls(..) => return,
+            AcceptedSocket::Tls(..) => return,
         };
         if let Err(error) = result {
             tracing::debug!(%error, "cannot send the error to a rejected client");

@@ -61,7 +61,7 @@ fn set_time_slice(slice: Duration) {
     if known == 0 {
         attributes.sched_runtime = slice.as_nanos() as u64;
         // Best effort.
-        // SAFETY: the kernel reads as many bytes as `attributes.size` says, which it has just set itself.
+        // SAFETY: the kernel reads `attributes.size` bytes, a size that it has just set itself.
         unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) };
     }
 }

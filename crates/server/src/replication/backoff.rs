@@ -28,7 +28,7 @@ impl ReconnectBackoff {
         if was_up || took > DISCONNECT_DELAY.1 {
             self.after_disconnect = DISCONNECT_DELAY.0;
         }
-        doubled(&mut self.after_disconnect, DISCONNECT_DELAY.1)
+        next_delay(&mut self.after_disconnect, DISCONNECT_DELAY.1)
     }
 
     /// The delay after rejecting the master's data, given the link's uptime.
@@ -36,15 +36,15 @@ impl ReconnectBackoff {
         if up_for > self.after_refusal {
             self.after_refusal = REFUSAL_DELAY.0;
         }
-        doubled(&mut self.after_refusal, REFUSAL_DELAY.1)
+        next_delay(&mut self.after_refusal, REFUSAL_DELAY.1)
     }
 }
 
 /// Returns the current delay and doubles it, up to `longest`.
-fn doubled(pause: &mut Duration, longest: Duration) -> Duration {
-    let now = *pause;
-    *pause = (now * 2).min(longest);
-    now
+fn next_delay(delay: &mut Duration, longest: Duration) -> Duration {
+    let current = *delay;
+    *delay = (current * 2).min(longest);
+    current
 }
 
 #[cfg(test)]
@@ -55,19 +55,23 @@ mod tests {
 
     #[test]
     fn refusals_back_off_exponentially() {
-        let mut pace = ReconnectBackoff::default();
-        let pauses: Vec<u64> = (0..12).map(|_| pace.after_refusal(SECOND).as_secs()).collect();
-        assert_eq!(pauses, [5, 10, 20, 40, 80, 160, 320, 640, 1280, 2560, 3600, 3600]);
-        assert_eq!(pace.after_refusal(4000 * SECOND), REFUSAL_DELAY.0, "it was well for long");
+        let mut backoff = ReconnectBackoff::default();
+        let delays: Vec<u64> = (0..12).map(|_| backoff.after_refusal(SECOND).as_secs()).collect();
+        assert_eq!(delays, [5, 10, 20, 40, 80, 160, 320, 640, 1280, 2560, 3600, 3600]);
+        assert_eq!(
+            backoff.after_refusal(4000 * SECOND),
+            REFUSAL_DELAY.0,
+            "a long uptime resets the delay"
+        );
     }
 
     #[test]
     fn disconnects_are_retried_quickly() {
-        let mut pace = ReconnectBackoff::default();
+        let mut backoff = ReconnectBackoff::default();
         for _ in 0..9 {
-            assert!(pace.after_disconnect(false, Duration::ZERO) <= SECOND);
+            assert!(backoff.after_disconnect(false, Duration::ZERO) <= SECOND);
         }
-        assert_eq!(pace.after_disconnect(false, Duration::ZERO), SECOND);
-        assert_eq!(pace.after_disconnect(true, Duration::ZERO), DISCONNECT_DELAY.0);
+        assert_eq!(backoff.after_disconnect(false, Duration::ZERO), SECOND);
+        assert_eq!(backoff.after_disconnect(true, Duration::ZERO), DISCONNECT_DELAY.0);
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use slotward_keyspace::Keyspace;
 use tokio::sync::oneshot;
 
-use crate::node::live::Live;
+use crate::node::live::LiveSettings;
 use crate::persistence::load::{self, ExpiredKeyPolicy, LoadError, LoadProgress, RdbMetadata};
 use crate::platform::threads::lowest_priority;
 use crate::search::stored::StoredSearch;
@@ -36,7 +36,7 @@ pub(crate) type LoadReceiver = oneshot::Receiver<Result<LoadedDataSet, LoadError
 /// Starts the loader thread. `next` returns the RDB chunk by chunk, and `None` at the end.
 pub(crate) fn start(
     into: Keyspace,
-    live: Arc<Live>,
+    live: Arc<LiveSettings>,
     next: impl FnMut() -> Option<Vec<u8>> + Send + 'static,
 ) -> io::Result<LoadReceiver> {
     let (result_tx, outcome) = oneshot::channel();
@@ -73,7 +73,11 @@ impl<N: FnMut() -> Option<Vec<u8>>> Read for ChunkReader<N> {
     }
 }
 
-fn load(keyspace: Keyspace, live: &Live, source: impl Read) -> Result<LoadedDataSet, LoadError> {
+fn load(
+    keyspace: Keyspace,
+    live: &LiveSettings,
+    source: impl Read,
+) -> Result<LoadedDataSet, LoadError> {
     let counts = LoadProgress::default();
     // Only the master deletes expired keys.
     let options = (ExpiredKeyPolicy::Keep, THREADS);

@@ -33,7 +33,7 @@ use crate::platform::clock;
 use crate::platform::random::random_id;
 use crate::platform::stream::Stream;
 use crate::replication::bulk::Outbound;
-use crate::replication::snapshot::{Body, Chunk, Started, new_mark};
+use crate::replication::snapshot::{Body, Chunk, StartedSnapshot, new_mark};
 use crate::services::clients::mark;
 
 /// Maximum log bytes copied and written at a time.
@@ -429,7 +429,7 @@ impl Session {
         let started = self.keep_alive_until(started.as_mut()).await?;
         let started = started.map_err(|error| SessionError::Snapshot(error.to_string()))?;
         self.grant(&started.point).await?;
-        let Started { reader, body, .. } = started;
+        let StartedSnapshot { reader, body, .. } = started;
         match body {
             Body::Marked { mark, mut chunks } => {
                 self.write_all(&[b"$EOF:", &mark[..], b"\r\n"].concat()).await?;

@@ -53,7 +53,7 @@ pub(crate) enum Body {
 }
 
 /// A snapshot that has begun.
-pub(crate) struct Started {
+pub(crate) struct StartedSnapshot {
     /// The snapshot's position in the stream.
     pub(crate) point: StreamPoint,
     /// Reads the stream from there.
@@ -65,7 +65,7 @@ pub(crate) struct Started {
 struct WaitingReplica {
     supports_eof: bool,
     reads_valkey: bool,
-    start: oneshot::Sender<Started>,
+    start: oneshot::Sender<StartedSnapshot>,
 }
 
 /// Replicas that wait for the next snapshot.
@@ -85,7 +85,7 @@ impl FullSyncs {
         &self,
         node: &Arc<Node>,
         peer: &Peer,
-    ) -> Result<Started, oneshot::error::RecvError> {
+    ) -> Result<StartedSnapshot, oneshot::error::RecvError> {
         let (start, started) = oneshot::channel();
         let is_first = {
             let mut waiting = self.waiting.lock();
@@ -180,22 +180,22 @@ async fn start_shared_snapshot(node: Arc<Node>) {
     for (waiting, (reader, point)) in waiting.into_iter().zip(readers) {
         let body = sinks.open(waiting.supports_eof);
         // A disconnected replica is detected when its chunk channel closes.
-        let _gone = waiting.start.send(Started { point, reader, body });
+        let _gone = waiting.start.send(StartedSnapshot { point, reader, body });
     }
     let thread = std::thread::Builder::new().name("snapshot".into());
-    let running = Running { node: node.clone(), progress };
+    let running = RunningSnapshot { node: node.clone(), progress };
     if let Err(error) = thread.spawn(move || run(&running, snapshot, sinks)) {
         tracing::error!("cannot start the snapshot thread: {error}");
     }
 }
 
 /// A snapshot that is being made, until this is dropped.
-struct Running {
+struct RunningSnapshot {
     node: Arc<Node>,
     progress: Arc<Progress>,
 }
 
-impl Drop for Running {
+impl Drop for RunningSnapshot {
     fn drop(&mut self) {
         let mut running = self.node.replication.full_syncs.running.lock();
         running.retain(|progress| !Arc::ptr_eq(progress, &self.progress));
@@ -241,7 +241,7 @@ pub(super) fn new_mark() -> [u8; 40] {
 }
 
 /// Generates the snapshot on this thread, for all waiting replicas.
-fn run(running: &Running, snapshot: Snapshot, mut sinks: ReplicaSinks) {
+fn run(running: &RunningSnapshot, snapshot: Snapshot, mut sinks: ReplicaSinks) {
     lower_priority();
     let begun = clock::boot_now();
     let outcome = sinks.serve(&running.node, snapshot);

@@ -178,7 +178,7 @@ impl Streaming<'_> {
         let mut applier = Applier::new(worker);
         // While the replica keeps up, one thread suffices and uses less CPU time.
         let mut parallel = is_behind.then(|| ParallelApplier::new(worker));
-        let mut applied = Applied::default();
+        let mut applied = AppliedBytes::default();
         let mut ack_wanted = false;
         loop {
             let units = self.parser.next_units(GROUP)?;
@@ -293,13 +293,13 @@ fn apply_single_key_units(applier: &mut Applier<'_>, node: &Node, units: &Units<
 
 /// Bytes of the stream that several threads apply.
 #[derive(Default)]
-struct Applied {
+struct AppliedBytes {
     bytes: Vec<u8>,
     db: u16,
     end: ReplOffset,
 }
 
-impl Applied {
+impl AppliedBytes {
     fn add(&mut self, unit: &Unit<'_>) {
         self.bytes.extend_from_slice(unit.bytes());
         self.db = unit.db;

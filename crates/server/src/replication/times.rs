@@ -97,7 +97,7 @@ impl Replication {
         self.append_timestamp(now);
     }
 
-    /// To be called before new slots are served, and before the keys of former ones are removed.
+    /// Call this before new slots are served, and before the keys of former ones are removed.
     pub(crate) fn on_slots(&self, version: u64, owned: &SlotRanges, importing: &SlotRanges) {
         let mut marks = self.times.marks.lock();
         marks.slots = format!("slots {version};{owned};{importing}");

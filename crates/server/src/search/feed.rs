@@ -47,7 +47,7 @@ pub(crate) enum IndexProgress {
 }
 
 /// A key's document, copied for each index that covers it.
-type Copies = Vec<(Arc<SearchIndex>, Option<DocumentCopy>)>;
+type DocumentCopies = Vec<(Arc<SearchIndex>, Option<DocumentCopy>)>;
 
 impl Search {
     /// Indexes keys changed before `until` ([`Search::watermark`]), for one time slice. The caller
@@ -80,7 +80,7 @@ impl Search {
     }
 
     /// Updates each index with its copy of a written key.
-    fn put(&self, key: &[u8], copies: Copies) {
+    fn put(&self, key: &[u8], copies: DocumentCopies) {
         for (index, document) in copies {
             index.change(|content| {
                 if content.put(key, document.as_ref()) {
@@ -99,7 +99,7 @@ impl Search {
     }
 
     /// Copies the key's fields for each covering index. Its slot must be locked.
-    fn copy(&self, key: &[u8], locked: &mut Locked<'static>) -> Copies {
+    fn copy(&self, key: &[u8], locked: &mut Locked<'static>) -> DocumentCopies {
         let indexes = self.catalog.read().covering(key);
         let mut view = self.view(locked);
         let found = view.key(key);

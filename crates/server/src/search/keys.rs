@@ -171,17 +171,17 @@ mod tests {
     #[test]
     fn a_locator_leads_to_its_key_and_to_no_other() {
         let mut keys = Keys::new(3);
-        let places: Vec<Locator> = (0..100u32).map(|n| keys.add(&n.to_le_bytes())).collect();
-        for (number, place) in (0u32..).zip(&places) {
-            keys.set_number(*place, DocNumber(number));
-            assert_eq!(keys.key(*place), Some(&number.to_le_bytes()[..]));
-            assert_eq!(keys.add(&number.to_le_bytes()), *place, "it is there already");
+        let locators: Vec<Locator> = (0..100u32).map(|n| keys.add(&n.to_le_bytes())).collect();
+        for (number, locator) in (0u32..).zip(&locators) {
+            keys.set_number(*locator, DocNumber(number));
+            assert_eq!(keys.key(*locator), Some(&number.to_le_bytes()[..]));
+            assert_eq!(keys.add(&number.to_le_bytes()), *locator, "it is there already");
         }
         assert_eq!(keys.remove(&7u32.to_le_bytes()), Some(DocNumber(7)));
         assert_eq!(keys.remove(&7u32.to_le_bytes()), None);
         let new = keys.add(b"new");
-        assert_eq!(new.0 as u32, places[7].0 as u32, "the place is used again");
-        assert_eq!((keys.key(places[7]), keys.key(new)), (None, Some(&b"new"[..])));
+        assert_eq!(new.0 as u32, locators[7].0 as u32, "the position is reused");
+        assert_eq!((keys.key(locators[7]), keys.key(new)), (None, Some(&b"new"[..])));
         assert_eq!((keys.number(b"new"), keys.iter().count()), (None, 100));
     }
 

@@ -125,7 +125,7 @@ mod tests {
     #[tokio::test]
     async fn without_threads_the_work_comes_back_untouched() {
         let (threads, barrier) = threads(0);
-        assert_eq!(threads.run(&barrier, 7, |_, _| panic!("nobody is to begin it")).await, 7);
+        assert_eq!(threads.run(&barrier, 7, |_, _| panic!("the job must not start")).await, 7);
     }
 
     #[tokio::test]

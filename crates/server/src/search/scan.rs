@@ -34,7 +34,7 @@ pub(super) struct Scan {
 
 /// Documents to index, by index name.
 #[derive(Default)]
-struct Copies {
+struct DocumentsByIndex {
     by_index: BTreeMap<Box<[u8]>, ForIndex>,
     len: usize,
 }
@@ -57,7 +57,7 @@ impl Search {
         loop {
             let wanted = if threads.is_some() { scan.batch_size.max(1) } else { 1 };
             let (mut copies, mut position) =
-                (Copies::default(), self.scanned.load(Ordering::Relaxed));
+                (DocumentsByIndex::default(), self.scanned.load(Ordering::Relaxed));
             let mut progress = IndexProgress::More;
             while progress == IndexProgress::More && copies.len < wanted {
                 progress =
@@ -109,7 +109,7 @@ impl Search {
         held: Option<&mut Locked<'static>>,
         position: &mut u64,
         scan: &mut Scan,
-        copies: &mut Copies,
+        copies: &mut DocumentsByIndex,
     ) -> IndexProgress {
         if *position >= self.scan_until.load(Ordering::Relaxed) {
             return IndexProgress::Done;
@@ -140,7 +140,7 @@ impl Search {
         &self,
         (slot, position, cursor): (Slot, u64, u64),
         locked: &mut Locked<'static>,
-        copies: &mut Copies,
+        copies: &mut DocumentsByIndex,
     ) -> u64 {
         let (db, now, policy) = (DbIndex(0), clock::unix_now(), ExpiryPolicy::Hide);
         let mut view = Db::new(self.keyspace, locked, db, now, policy, &self.limits);

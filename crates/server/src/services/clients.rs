@@ -399,7 +399,7 @@ impl Client {
         }
     }
 
-    /// To be called before the socket is closed.
+    /// Call this before the socket is closed.
     pub(crate) fn forget_socket(&self) {
         self.socket.lock().take();
     }

@@ -96,7 +96,7 @@ mod tests {
             (HeldReplies::new(2), ReplyWaiters::new(1), Cell::new(None));
         runtime.block_on(async {
             let passed = held_replies.wait_for(&held, || news.get());
-            let telling = async {
+            let notifier = async {
                 tokio::task::yield_now().await;
                 held_replies.wake_all();
                 tokio::task::yield_now().await;
@@ -107,7 +107,7 @@ mod tests {
             tokio::select! {
                 verdict = passed => assert_eq!(verdict, 7),
                 () = held_replies.forward_wakeups(&held) => unreachable!("it lasts as long as the worker"),
-                () = telling => unreachable!("it has told"),
+                () = notifier => unreachable!("the notifier does not finish first"),
             }
         });
     }

@@ -5,11 +5,11 @@ use std::sync::OnceLock;
 
 use slotward_config::Settings;
 
-type Open = Box<dyn Fn(&Settings) -> anyhow::Result<()> + Send + Sync>;
+type OpenPortFn = Box<dyn Fn(&Settings) -> anyhow::Result<()> + Send + Sync>;
 
 /// Opens the configured port, replacing the previous one.
 #[derive(Default)]
-pub(crate) struct HttpPort(OnceLock<Open>);
+pub(crate) struct HttpPort(OnceLock<OpenPortFn>);
 
 impl HttpPort {
     /// Registers the callback.

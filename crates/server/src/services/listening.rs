@@ -13,7 +13,7 @@ use socket2::SockRef;
 
 /// The listening sockets.
 #[derive(Debug, Default)]
-pub(crate) struct Listening {
+pub(crate) struct ListenSockets {
     tcp: Mutex<Vec<Arc<TcpListener>>>,
     /// The Unix socket's path, and its device and inode numbers.
     unix: Mutex<Option<(String, (u64, u64))>>,
@@ -23,7 +23,7 @@ fn file_id(path: &str) -> Option<(u64, u64)> {
     fs::metadata(path).ok().map(|file| (file.dev(), file.ino()))
 }
 
-impl Listening {
+impl ListenSockets {
     /// Registers a TCP listener.
     pub(crate) fn register_tcp(&self, socket: &Arc<TcpListener>) {
         self.tcp.lock().push(Arc::clone(socket));

@@ -168,7 +168,7 @@ mod tests {
         pause.end();
         assert_eq!(pause.now(), Paused::Nothing);
         pause.begin(Paused::Writes, Millis(0));
-        assert_eq!(pause.now(), Paused::Nothing, "a pause ends by itself");
+        assert_eq!(pause.now(), Paused::Nothing, "a pause expires");
     }
 
     #[test]
@@ -185,6 +185,6 @@ mod tests {
         assert_eq!((pause.now(), pause.of_data()), (Paused::Writes, Paused::Writes));
         pause.end();
         pause.hold(Paused::Everything, Millis(0));
-        assert_eq!(pause.of_data(), Paused::Nothing, "a hold ends by itself");
+        assert_eq!(pause.of_data(), Paused::Nothing, "a hold expires");
     }
 }

@@ -38,7 +38,7 @@ pub(crate) struct Rollbacks {
     count: AtomicU32,
     /// Pending cluster history events: time and message.
     unreported: Mutex<Vec<(UnixMillis, String)>>,
-    /// The last topology that the node knew in the epoch of its data. It says which writes were part of a slot move.
+    /// The last topology that the node knew in the epoch of its data. It determines which writes were part of a slot move.
     pub(crate) topology: ArcSwapOption<Topology>,
 }
 

@@ -10,12 +10,13 @@ pub(crate) struct Stalls {
 }
 
 impl Stalls {
-    /// Whether a worker has not run its last probe. It reads no acknowledgements of replicas meanwhile.
+    /// Whether a worker has yet to run the watchdog's last probe. It reads no replica
+    /// acknowledgements meanwhile.
     pub(crate) fn is_blocked(&self) -> bool {
         self.is_blocked.load(Ordering::Relaxed)
     }
 
-    /// Whether that has lasted for `worker-timeout-ms`.
+    /// Whether a worker has been blocked for `worker-timeout-ms`.
     pub(crate) fn is_stuck(&self) -> bool {
         self.is_stuck.load(Ordering::Relaxed)
     }

@@ -112,7 +112,7 @@ mod tests {
         set(&keyspace, 1, "a", Some(1000));
         set(&keyspace, 1, "b", Some(3000));
         set(&keyspace, 1, "c", Some(-5));
-        assert_eq!(sample(&keyspace, 1).mean_ms(), 2000, "what is over does not count");
+        assert_eq!(sample(&keyspace, 1).mean_ms(), 2000, "expired keys do not count");
         assert!((TtlSample::expired_percent(&[sample(&keyspace, 1)]) - 100.0 / 3.0).abs() < 1e-9);
         set(&keyspace, 2, "for ever, nearly", Some(i64::MAX - NOW.0));
         assert_eq!(sample(&keyspace, 2).mean_ms(), i128::from(i64::MAX - NOW.0));

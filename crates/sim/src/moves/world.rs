@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use slotward_failover::{
-    Admission, Basis, Entry, MoveConfig, MoveEffect, MoveEvent, MoveRecord, Piece, Plant,
+    Admission, Entry, MoveConfig, MoveEffect, MoveEvent, MoveRecord, Piece, Plant, PromotionBasis,
     Registration, StageKey, apply, planted,
 };
 use slotward_topology::{ClientEndpoints, Member, MoveId, NodeKind, ShardId, SlotRanges, Topology};
@@ -585,7 +585,7 @@ impl World {
             self.nodes[to].following = None;
             self.check_lost_writes(shard, to);
         }
-        let basis = if confirmed { Basis::Confirmed } else { Basis::RanOut };
+        let basis = if confirmed { PromotionBasis::Confirmed } else { PromotionBasis::RanOut };
         let epoch = self.topology.shards[&shard].epoch;
         let entry = Entry::Promote { shard, epoch, to: member, basis, cut: None };
         self.commit(&entry).expect("a member in sync");

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use slotward_failover::{Basis, Entry, NodeEvent, Outcome, ProposalId, SentinelEvent, apply};
+use slotward_failover::{
+    Entry, NodeEvent, Outcome, PromotionBasis, ProposalId, SentinelEvent, apply,
+};
 use slotward_topology::{ShardId, Timing, Topology};
 
 use super::{Event, MS, Proc, Scheduled, World};
@@ -28,7 +30,7 @@ pub(super) struct Group {
     versions: Vec<Arc<Topology>>,
     /// Per sentinel: the number of versions applied.
     applied: Vec<usize>,
-    pub(super) promotions: Vec<(u64, ShardId, Basis)>,
+    pub(super) promotions: Vec<(u64, ShardId, PromotionBasis)>,
 }
 
 impl Group {
@@ -156,8 +158,8 @@ impl World {
         }
     }
 
-    fn on_promoted(&mut self, shard: ShardId, basis: Basis) {
-        if matches!(basis, Basis::AllRestarted | Basis::Forced) {
+    fn on_promoted(&mut self, shard: ShardId, basis: PromotionBasis) {
+        if matches!(basis, PromotionBasis::AllRestarted | PromotionBasis::Forced) {
             // No node that acknowledged writes is left.
             let name = &self.topology().shards[&shard].name;
             let lost = (0..self.plan.shards.len()).find(|&s| World::group_name(s) == *name);

@@ -18,8 +18,8 @@ use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
 use std::sync::Arc;
 
 use slotward_failover::{
-    Basis, NodeEvent, NodeMachine, NodeState, PersistId, Revocations, SentinelEvent, SentinelId,
-    SentinelMachine, ToNode, ToSentinel,
+    NodeEvent, NodeMachine, NodeState, PersistId, PromotionBasis, Revocations, SentinelEvent,
+    SentinelId, SentinelMachine, ToNode, ToSentinel,
 };
 use slotward_topology::{ShardId, Timing, Topology};
 use slotward_types::{Epoch, Incarnation, Millis, NodeId};
@@ -724,7 +724,7 @@ impl World {
     }
 
     /// The promotions so far: time, shard and basis.
-    pub(crate) fn promotions(&self) -> &[(u64, ShardId, Basis)] {
+    pub(crate) fn promotions(&self) -> &[(u64, ShardId, PromotionBasis)] {
         &self.group.promotions
     }
 

@@ -32,7 +32,7 @@ use weigh::Measure;
 
 /// Options shared by these commands.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Common {
+pub(crate) struct ChangeOptions {
     /// Print the plan without executing it
     #[arg(long)]
     dry_run: bool,
@@ -62,7 +62,7 @@ pub(crate) struct BalanceOptions {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Rebalance {
     #[command(flatten)]
-    common: Common,
+    common: ChangeOptions,
     #[command(flatten)]
     sharing: BalanceOptions,
     /// A master's relative weight (default 1); 0 drains all its slots; may be repeated
@@ -77,7 +77,7 @@ pub(crate) struct Rebalance {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Reshard {
     #[command(flatten)]
-    common: Common,
+    common: ChangeOptions,
     /// The target master: HOST:PORT or a node ID prefix
     #[arg(long, value_name = "NODE")]
     to: String,
@@ -101,7 +101,7 @@ pub(crate) struct Reshard {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Add {
     #[command(flatten)]
-    common: Common,
+    common: ChangeOptions,
     #[command(flatten)]
     sharing: BalanceOptions,
     /// Address at which the other nodes reach the new node; it must be running and empty
@@ -119,7 +119,7 @@ pub(crate) struct Add {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Remove {
     #[command(flatten)]
-    common: Common,
+    common: ChangeOptions,
     #[command(flatten)]
     sharing: BalanceOptions,
     /// The node: HOST:PORT or a node ID prefix; a master's slots are first moved to the others
@@ -130,7 +130,7 @@ pub(crate) struct Remove {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Failover {
     #[command(flatten)]
-    common: Common,
+    common: ChangeOptions,
     /// The replica that takes over, or the master that hands over to its best replica
     node: String,
 }
@@ -139,7 +139,7 @@ pub(crate) struct Failover {
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Upgrade {
     #[command(flatten)]
-    common: Common,
+    common: ChangeOptions,
     /// Shell command that restarts a node on the new version; {node}, {host} and {port} are
     /// substituted
     #[arg(long)]
@@ -222,8 +222,8 @@ fn find<'l>(lines: &'l [NodeLine], name: &str) -> anyhow::Result<&'l NodeLine> {
 /// Whether `name` is a full address or ID that is not in the cluster.
 fn is_gone(lines: &[NodeLine], name: &str) -> bool {
     let is_id = name.len() == 40 && name.bytes().all(|byte| byte.is_ascii_hexdigit());
-    let is_whole = is_id || name.parse::<NodeAddress>().is_ok();
-    is_whole && lines.iter().all(|line| line.address != name && line.id != name)
+    let is_full_name = is_id || name.parse::<NodeAddress>().is_ok();
+    is_full_name && lines.iter().all(|line| line.address != name && line.id != name)
 }
 
 fn owners(lines: &[NodeLine]) -> Vec<Owner> {
@@ -258,7 +258,7 @@ impl BalanceOptions {
     }
 }
 
-impl Common {
+impl ChangeOptions {
     /// Prints the plan and executes it.
     fn run(&self, access: &Access, plan: &Plan) -> anyhow::Result<()> {
         if self.json {

@@ -10,7 +10,7 @@ use clap::Args;
 use serde::Serialize;
 use slotward_resp::Value;
 
-use super::Common;
+use super::ChangeOptions;
 use crate::access::Access;
 use crate::client::Client;
 use crate::cluster::print_line;
@@ -24,7 +24,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Config {
     #[command(flatten)]
-    common: Common,
+    common: ChangeOptions,
     /// Cluster-wide settings to set; without any, lists the current ones
     #[arg(value_name = "NAME=VALUE")]
     set: Vec<Pair>,
@@ -134,7 +134,7 @@ pub(crate) fn config(access: &Access, options: &Config) -> anyhow::Result<()> {
 }
 
 /// Waits until every node has this version.
-fn wait_for_all(access: &Access, common: &Common, version: i64) -> anyhow::Result<()> {
+fn wait_for_all(access: &Access, common: &ChangeOptions, version: i64) -> anyhow::Result<()> {
     let topology = access.topology()?;
     let shards = topology.shards.iter();
     let nodes: Vec<&String> =

@@ -364,7 +364,7 @@ mod tests {
             ])])
         };
         assert_eq!(read_hot_keys(&session(1_000_000)), [("hot\\n".to_owned(), 50)]);
-        assert_eq!(read_hot_keys(&session(99_999)), [], "nothing to speak of was measured");
+        assert_eq!(read_hot_keys(&session(99_999)), [], "too little was measured");
         assert_eq!(read_hot_keys(&Value::Null), []);
     }
 

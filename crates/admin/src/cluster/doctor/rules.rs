@@ -583,7 +583,7 @@ pub(super) fn settings() -> impl Iterator<Item = &'static str> {
 
 fn settings_differ(facts: &Facts) -> Vec<RuleHit> {
     let mut differing = Vec::new();
-    let mut odd: BTreeSet<String> = BTreeSet::new();
+    let mut outliers: BTreeSet<String> = BTreeSet::new();
     for name in UNIFORM_SETTINGS {
         let mut values: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (node, reply) in facts.reachable() {
@@ -597,7 +597,8 @@ fn settings_differ(facts: &Facts) -> Vec<RuleHit> {
             let usual =
                 values.iter().find(|(_, nodes)| nodes.len() == most).map(|(value, _)| *value);
             let others = values.iter().filter(|(value, _)| Some(**value) != usual);
-            odd.extend(others.flat_map(|(_, nodes)| nodes.iter().map(|node| (*node).to_owned())));
+            outliers
+                .extend(others.flat_map(|(_, nodes)| nodes.iter().map(|node| (*node).to_owned())));
             let shown: Vec<String> =
                 values.keys().take(3).map(|value| format!("'{value}'")).collect();
             differing.push(format!("{name} ({})", shown.join(", ")));
@@ -606,7 +607,7 @@ fn settings_differ(facts: &Facts) -> Vec<RuleHit> {
     let what = format!("settings differ from the other nodes': {}", differing.join(", "));
     let advice = "Any replica may become master. slotward cluster config NAME=VALUE sets them on all nodes: choose the \
          value that keeps more data, such as the higher maxmemory.";
-    found(Level::Warning, what, odd.into_iter().collect(), advice).into_iter().collect()
+    found(Level::Warning, what, outliers.into_iter().collect(), advice).into_iter().collect()
 }
 
 fn versions_differ(facts: &Facts) -> Vec<RuleHit> {

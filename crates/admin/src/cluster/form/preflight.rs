@@ -6,7 +6,7 @@ use anyhow::bail;
 use slotward_resp::encode_command;
 use slotward_types::Slot;
 
-use super::{Forming, NodeAddress, wait_until};
+use super::{FormationSpec, NodeAddress, wait_until};
 use crate::client::{Client, ClientError};
 use crate::cluster::recover::guard;
 
@@ -18,7 +18,7 @@ const TOPOLOGY_GRACE: Duration = Duration::from_secs(2);
 /// Commands in one pipeline.
 const PIPELINE: usize = 1024;
 
-impl Forming<'_> {
+impl FormationSpec<'_> {
     /// Rejects states in which forming would lose data or hang, and rebuilds a sentinel group that
     /// has lost its state.
     ///

@@ -300,10 +300,10 @@ mod tests {
 
     #[test]
     fn the_newest_topology_wins() {
-        let formed_anew = Report { shards: Vec::new(), ..group(99, &[false; 3]) };
+        let recreated = Report { shards: Vec::new(), ..group(99, &[false; 3]) };
         let cut_off = group(8, &[false, true, true]);
         let order =
-            [Report::default(), formed_anew, group(7, &[false; 3]), cut_off, group(8, &[false; 3])];
+            [Report::default(), recreated, group(7, &[false; 3]), cut_off, group(8, &[false; 3])];
         assert!(order.windows(2).all(|pair| pair[0].recency() < pair[1].recency()));
     }
 }

@@ -18,7 +18,7 @@ impl NodeMachine {
             .take_if(|first| data.written > first.written || now >= first.until)
             .is_some()
         {
-            self.beat_now = true;
+            self.heartbeat_due = true;
         }
     }
 
@@ -28,11 +28,11 @@ impl NodeMachine {
         data: DataPlane,
         effects: &mut Vec<NodeEffect>,
     ) {
-        if now < self.beat_at && !self.beat_now {
+        if now < self.next_heartbeat_at && !self.heartbeat_due {
             return;
         }
-        self.beat_now = false;
-        self.beat_at = now + self.timing.heartbeat;
+        self.heartbeat_due = false;
+        self.next_heartbeat_at = now + self.timing.heartbeat;
         if let RoleState::Master(master) = &self.acting {
             effects.push(NodeEffect::PingReplicas(LeasePing {
                 from: self.member(),

@@ -16,7 +16,7 @@ impl NodeMachine {
         self.lost_link = None;
         if state == LinkState::Up {
             self.history_epoch = at;
-            self.beat_now = true;
+            self.heartbeat_due = true;
         }
     }
 
@@ -66,7 +66,7 @@ impl NodeMachine {
             {
                 *link = LinkState::Gone;
             }
-            self.beat_now = true;
+            self.heartbeat_due = true;
         }
     }
 

@@ -158,7 +158,7 @@ mod tests {
             |effect: &NodeEffect| matches!(effect, NodeEffect::RefuseWrites | NodeEffect::Halt(_));
         assert!(!effects.iter().any(stops), "{effects:?}");
         assert_eq!(effects.last(), Some(&NodeEffect::Release(released)));
-        assert_eq!(case.step(NodeEvent::Tick), [], "it has nothing to say any more");
+        assert_eq!(case.step(NodeEvent::Tick), [], "no further effects");
     }
 
     #[test]

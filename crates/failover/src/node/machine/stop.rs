@@ -13,7 +13,7 @@ const STEP_BACK_WAIT: Millis = Millis(1000);
 
 /// A graceful shutdown in progress.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Stopping {
+pub(super) struct GracefulStop {
     pub(super) began: Millis,
     /// The last request sent to the sentinels, and its time.
     pub(super) last_request: Option<(StopPrecondition, Millis)>,
@@ -58,11 +58,11 @@ impl NodeMachine {
                 NodeEffect::Propose(id, Entry::StepBack { node: self.member() })
             }
         };
-        self.stopping = Some(Stopping { last_request: Some((precondition, now)), ..stopping });
+        self.stopping = Some(GracefulStop { last_request: Some((precondition, now)), ..stopping });
         effects.push(effect);
     }
 
-    fn stop_precondition(&self, now: Millis, stopping: Stopping) -> StopPrecondition {
+    fn stop_precondition(&self, now: Millis, stopping: GracefulStop) -> StopPrecondition {
         let waited = now.since(stopping.began);
         let Some((topology, shard)) = self.topology.as_ref().zip(self.shard()) else {
             return StopPrecondition::Nothing;

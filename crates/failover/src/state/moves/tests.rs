@@ -6,7 +6,7 @@ use slotward_topology::{ClientEndpoints, NodeKind, ShardId};
 use slotward_types::{Incarnation, NodeId};
 
 use super::*;
-use crate::entry::{Basis, Entry, Registration};
+use crate::entry::{Entry, PromotionBasis, Registration};
 use crate::state::apply;
 
 const A: ShardId = ShardId(1);
@@ -59,7 +59,7 @@ impl Log {
         log
     }
 
-    fn apply(&mut self, entry: Entry) -> Applied {
+    fn apply(&mut self, entry: Entry) -> ApplyResult {
         self.1 += 1;
         let before = self.0.clone();
         let outcome = apply(&mut self.0, self.1, &entry);
@@ -70,8 +70,8 @@ impl Log {
     }
 
     fn ok(&mut self, entry: Entry) -> Vec<Change> {
-        let said = format!("{entry:?}");
-        self.apply(entry).unwrap_or_else(|error| panic!("{said}: {error}"))
+        let description = format!("{entry:?}");
+        self.apply(entry).unwrap_or_else(|error| panic!("{description}: {error}"))
     }
 
     fn epoch(&self, shard: ShardId) -> Epoch {
@@ -94,7 +94,7 @@ impl Log {
 
     fn fail_over(&mut self, shard: ShardId, to: u8) -> Vec<Change> {
         let epoch = self.epoch(shard);
-        let basis = Basis::RanOut;
+        let basis = PromotionBasis::RanOut;
         self.ok(Entry::Promote { shard, epoch, to: run(to), basis, cut: None })
     }
 }
@@ -162,7 +162,7 @@ fn invalid_moves_are_rejected() {
         ),
         ("nowhere", begin(ranges(0, 0), A, a, ShardId(9), b), Rejected::UnknownShard),
         (
-            "somebody else's",
+            "another shard's",
             begin(ranges(90, 100), A, a, B, b),
             Rejected::Refused("Slot 100 is not owned by the source shard".into()),
         ),
@@ -240,7 +240,12 @@ fn a_shard_that_received_slots_has_served() {
     log.ok(log.begin(ranges(0, 0), A, C));
     log.ok(log.commit(1, A, C));
     let epoch = log.epoch(C);
-    let promote =
-        Entry::Promote { shard: C, epoch, to: replica, basis: Basis::NeverServed, cut: None };
+    let promote = Entry::Promote {
+        shard: C,
+        epoch,
+        to: replica,
+        basis: PromotionBasis::NeverServed,
+        cut: None,
+    };
     assert_eq!(log.apply(promote), Err(Rejected::NotInSync), "it would lose the slots");
 }

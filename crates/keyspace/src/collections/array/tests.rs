@@ -128,7 +128,7 @@ fn check(array: &Array, model: &Model, low: u64, high: u64) {
         assert_eq!(found, model.get(&index).cloned());
     }
     if let Repr::Large(large) = &array.repr {
-        assert_eq!(large.heap_bytes(), large.recount_bytes(), "the memory it says it takes");
+        assert_eq!(large.heap_bytes(), large.recount_bytes(), "the reported memory usage");
     }
     let layout = array.layout();
     let per_slice: std::collections::BTreeSet<u64> =

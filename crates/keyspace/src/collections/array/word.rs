@@ -164,7 +164,7 @@ mod tests {
             ("the smallest", "-2305843009213693952", "int"),
             ("one less", "-2305843009213693953", "apart"),
             ("a fraction", "0.1", "decimal"),
-            ("zeros at its end", "-12.3400", "decimal"),
+            ("trailing zeros", "-12.3400", "decimal"),
             ("seventeen digits", "1234567.8901234567", "decimal"),
             ("eighteen digits", "12345678.8901234567", "apart"),
             ("all places behind the point", "0.1234567890123456", "decimal"),
@@ -174,7 +174,7 @@ mod tests {
             ("seven bytes", "seven b", "inline"),
             ("eight bytes", "eight by", "apart"),
             ("no digit before the point", ".5", "inline"),
-            ("no digit behind it", "5.", "inline"),
+            ("no digit after it", "5.", "inline"),
             ("a leading zero", "01.5", "inline"),
             ("an exponent", "1.5e3", "inline"),
         ] {

@@ -201,7 +201,7 @@ mod tests {
         // An evicted IID can be reused.
         kept.record(b"p", b"a", id(5), UnixMillis(30_000));
         assert_eq!(kept.find(b"p", b"a", UnixMillis(30_000)), Some(id(5)));
-        assert_eq!((kept.producers(), kept.iids()), (1, 1), "others are forgotten by and by");
+        assert_eq!((kept.producers(), kept.iids()), (1, 1), "others are dropped gradually");
         kept.record(b"p", b"a", id(6), UnixMillis(30_000));
         assert_eq!(kept.find(b"p", b"a", UnixMillis(30_000)), Some(id(6)));
         assert_eq!(kept.iids(), 1, "the later one has the name");
@@ -223,6 +223,6 @@ mod tests {
         }
         assert_eq!((kept.producers(), kept.iids()), (1, 100));
         let one = PRODUCER_BYTES + 3 + 100 * (IID_BYTES + 16);
-        assert_eq!(kept.bytes, one, "what is forgotten counts no more");
+        assert_eq!(kept.bytes, one, "dropped entries no longer count");
     }
 }

@@ -169,7 +169,7 @@ fn clusters_stay_connected() {
         let found = set.search(&set.query(centre), 10, search, |_| true);
         for (element, _) in found {
             let name: usize = std::str::from_utf8(set.name(element)).unwrap().parse().unwrap();
-            assert_eq!(name / 100, number, "the nearest are of the crowd");
+            assert_eq!(name / 100, number, "the nearest are in the dense cluster");
         }
     }
 }
@@ -194,13 +194,13 @@ fn only_accepted_elements_are_found() {
     let exact = set.search(&query, 5, VectorSearch::All, is_wanted);
     let all = VectorSearch::Graph { effort: 20, candidates: usize::MAX };
     assert_eq!(set.search(&query, 5, all, is_wanted), exact);
-    let mut asked = 0;
+    let mut filter_calls = 0;
     let few = VectorSearch::Graph { effort: 20, candidates: 30 };
     set.search(&query, 5, few, |node| {
-        asked += 1;
+        filter_calls += 1;
         is_wanted(node)
     });
-    assert!(asked <= 31, "{asked}");
+    assert!(filter_calls <= 31, "{filter_calls}");
 }
 
 #[test]
@@ -304,7 +304,7 @@ fn corrupt_input_is_rejected() {
         ("no layer", |all| all[3].layers.clear()),
         ("too many layers", |all| all[3].layers.resize(17, Vec::new())),
         ("too many links", |all| all[3].layers[0] = (0..9).map(|id| id * 3).collect()),
-        ("a link to nobody", |all| all[3].layers[0][0] = 1000),
+        ("a dangling link", |all| all[3].layers[0][0] = 1000),
         ("a link to itself", |all| all[3].layers[0][0] = all[3].id),
         ("a link that is there twice", |all| all[3].layers[0][1] = all[3].layers[0][0]),
         ("a link that leads one way", |all| _ = all[3].layers[0].pop()),

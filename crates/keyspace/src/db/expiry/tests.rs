@@ -74,7 +74,10 @@ fn on<R>(
         let result = act(db, key);
         for (db, key) in db.take_expired() {
             let end = model.remove(&(db.0, String::from_utf8(key.into()).unwrap()));
-            assert!(end.flatten().is_some_and(|at| at < world.now.0), "only what is over expires");
+            assert!(
+                end.flatten().is_some_and(|at| at < world.now.0),
+                "only keys past their TTL expire"
+            );
         }
         result
     })
@@ -175,7 +178,7 @@ fn check(world: &World, model: &mut Model) {
     while let [slot, ..] = world.due(world.now.0)[..] {
         expire(world, model, slot, 20);
         looks += 1;
-        assert!(looks < 2000, "it does not come to an end");
+        assert!(looks < 2000, "expiry does not terminate");
     }
     let forgotten = model.iter().find(|(_, end)| end.is_some_and(|at| at < world.now.0));
     assert_eq!(forgotten, None, "at {}", world.now.0);
@@ -185,7 +188,7 @@ fn check(world: &World, model: &mut Model) {
         assert_eq!(world.keyspace.dbsize(DbIndex(db)), keys as u64, "keys of {db}");
         assert_eq!(world.keyspace.volatile_keys(DbIndex(db)), ending as u64);
         let first = world.keyspace.next_volatile_slot(DbIndex(db), Slot::ZERO);
-        assert_eq!(first.is_some(), ending > 0, "slots of {db} with keys that end");
+        assert_eq!(first.is_some(), ending > 0, "slots of {db} with expiring keys");
     }
 }
 

@@ -316,7 +316,7 @@ fn invalid_plans_are_rejected() {
         members: members.iter().cloned().collect(),
     };
     assert!(plan(&[(id, a.clone())]).is_valid());
-    assert!(!plan(&[]).is_valid(), "nobody");
+    assert!(!plan(&[]).is_valid(), "no members");
     assert!(!plan(&[(id + 1, a.clone())]).is_valid(), "another's number");
     let bad = Member { id: "x".into(), ..a.clone() };
     assert!(!PaxosRequest::Decided(plan(&[(id, bad.clone())])).is_valid(), "no id");

@@ -118,7 +118,7 @@ fn a_failed_write_poisons_the_log() {
     wal.file = OpenOptions::new().append(true).open("/dev/full").unwrap();
     assert!(wal.append(&[entry(1, b"a")]).is_err());
     wal.file = OpenOptions::new().append(true).open(segment_path(dir.path(), 1)).unwrap();
-    assert!(wal.append(&[entry(1, b"a")]).is_err(), "nobody retries it");
+    assert!(wal.append(&[entry(1, b"a")]).is_err(), "a failed write is never retried");
     assert!(wal.sync().is_err());
 }
 

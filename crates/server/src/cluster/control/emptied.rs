@@ -98,7 +98,7 @@ mod tests {
     fn emptied_master_replicates_the_new_owner() {
         let nothing = |_: &mut Topology| {};
         assert_eq!(follow(ranges(8, 9), nothing), (vec![], vec![(1, 2)]));
-        assert_eq!(follow(ranges(9, 9), nothing).1, [(1, 2)], "one is nobody's");
+        assert_eq!(follow(ranges(9, 9), nothing).1, [(1, 2)], "one slot is unassigned");
         assert_eq!(follow(SlotRanges::default(), nothing).1, [], "they were given up");
         let refill = |after: &mut Topology| {
             let (source, target) = (ShardId(2), ShardId(1));

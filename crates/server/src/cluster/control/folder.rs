@@ -219,11 +219,7 @@ mod tests {
         lock.try_lock().unwrap();
         assert_eq!(folder.start(7005), WHOLE, "the node runs");
         drop(lock);
-        assert_eq!(
-            folder.start_as("no", 7005),
-            WHOLE,
-            "a server that is no cluster's looks at the data"
-        );
+        assert_eq!(folder.start_as("no", 7005), WHOLE, "a non-cluster server inspects the data");
         fs::rename(folder.0.join("dump.rdb"), folder.0.join("dump-7000.rdb")).unwrap();
         let names = folder.start(7005);
         assert!(

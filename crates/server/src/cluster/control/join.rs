@@ -85,7 +85,7 @@ pub type SentinelLauncher = Arc<
 >;
 
 /// Manages this node's embedded sentinel, if any.
-pub(crate) struct Hosting {
+pub(crate) struct SentinelHost {
     host: Option<SentinelLauncher>,
     running: Mutex<Option<EmbeddedSentinel>>,
     /// Reserves the sentinel's port until it starts, so that no outgoing connection takes it.
@@ -94,11 +94,11 @@ pub(crate) struct Hosting {
     voters: watch::Sender<Option<(String, Vec<String>)>>,
 }
 
-impl Hosting {
+impl SentinelHost {
     /// Creates the manager. `host` starts the sentinel when needed.
-    pub(crate) fn new(host: Option<SentinelLauncher>) -> Hosting {
+    pub(crate) fn new(host: Option<SentinelLauncher>) -> SentinelHost {
         let voters = watch::Sender::new(None);
-        Hosting { host, running: Mutex::default(), port: Mutex::default(), voters }
+        SentinelHost { host, running: Mutex::default(), port: Mutex::default(), voters }
     }
 
     /// Reserves a port for a future sentinel.

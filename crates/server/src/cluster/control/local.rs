@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context;
 use parking_lot::Mutex;
-use slotward_failover::{Basis, Entry, NodeRole, Registration, Rejected, apply};
+use slotward_failover::{Entry, NodeRole, PromotionBasis, Registration, Rejected, apply};
 use slotward_topology::{Member, Phase, SlotMap, SlotRanges, Topology};
 use slotward_types::Epoch;
 
@@ -65,8 +65,11 @@ impl LocalAuthority {
         if let Some(shard) = self.topology.lock().shard_of(self.me.node)
             && shard.master != self.me
         {
-            let basis =
-                if shard.phase == Phase::New { Basis::NeverServed } else { Basis::AllRestarted };
+            let basis = if shard.phase == Phase::New {
+                PromotionBasis::NeverServed
+            } else {
+                PromotionBasis::AllRestarted
+            };
             entries.push(Entry::Promote {
                 shard: shard.id,
                 epoch: shard.epoch,

@@ -49,7 +49,7 @@ pub(crate) use changes::has_keys_in;
 pub(crate) use common::change_common;
 pub(crate) use consent::group_line;
 pub use join::{EmbeddedSentinel, EmbeddedSentinelConfig, GroupCallback, SentinelLauncher};
-pub(crate) use join::{Hosting, bus, meet, on_meet};
+pub(crate) use join::{SentinelHost, bus, meet, on_meet};
 use local::LocalAuthority;
 use orders::DataPlaneControl;
 pub(crate) use release::{has_release_marker, is_released, leave, on_master, restore_released};

@@ -92,7 +92,7 @@ mod tests {
         let (topology, _) = cluster(2, true);
         assert!(next_step(id(4), &topology, &Health::default()).is_none(), "that one is alive");
         let (topology, health) = cluster(1, true);
-        assert!(next_step(id(4), &topology, &health).is_none(), "nobody has taken over yet");
+        assert!(next_step(id(4), &topology, &health).is_none(), "no replica has taken over yet");
         let (topology, mut health) = cluster(2, true);
         health.0.insert(id(1), health.of(id(2)));
         assert!(next_step(id(4), &topology, &health).is_none(), "its master has failed, too");

@@ -193,8 +193,8 @@ impl Sentinel {
                 }
             };
             // If a patch does not apply, reconnect to get the full topology.
-            let Some(said) = message.resolve(&mut topology) else { break };
-            inbox_open = inbox.send(Input::Event(NodeEvent::FromSentinel(id, said))).is_ok();
+            let Some(resolved) = message.resolve(&mut topology) else { break };
+            inbox_open = inbox.send(Input::Event(NodeEvent::FromSentinel(id, resolved))).is_ok();
         }
         // The inbox closes only at shutdown.
         let _closed = inbox.send(Input::StreamClosed(id));
@@ -375,7 +375,7 @@ mod tests {
         stream.on_ack(2);
         let round_trips = stream.round_trips.iter().min().unwrap().as_millis();
         assert!((300..400).contains(&round_trips), "{round_trips}");
-        assert_eq!(stream.round_trips.len(), 2, "an answer that was overtaken says nothing");
-        assert_eq!(stream.sent.len(), 1, "the last is still under way");
+        assert_eq!(stream.round_trips.len(), 2, "an out-of-order reply is ignored");
+        assert_eq!(stream.sent.len(), 1, "the last is still in flight");
     }
 }

@@ -108,7 +108,7 @@ fn registration_reflects_settings() {
     };
     for (why, settings, want) in [
         (
-            "the way to its sentinel",
+            "the route to its sentinel",
             &[("sentinels", "127.0.0.1:26379")][..],
             ("127.0.0.1", 6379, 16379),
         ),
@@ -118,12 +118,12 @@ fn registration_reflects_settings() {
             ("127.0.0.2", 7001, 17001),
         ),
         (
-            "told to everybody",
+            "an announced address",
             &[("announce-ip", "10.1.2.3"), ("announce-port", "9")],
             ("10.1.2.3", 9, 10009),
         ),
         (
-            "told to the cluster first",
+            "the cluster's announced address wins",
             &[
                 ("announce-ip", "10.1.2.3"),
                 ("cluster-announce-ip", "10.9.9.9"),

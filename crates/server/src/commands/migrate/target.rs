@@ -9,7 +9,7 @@ use slotward_tls::Wire;
 use tokio::time::timeout;
 
 use super::Options;
-use super::transfer::Dumped;
+use super::transfer::SerializedKey;
 use crate::execution::call::NodeCall;
 use crate::node::Node;
 use crate::services::cached_sockets::Purpose;
@@ -39,7 +39,7 @@ impl Target {
         &self,
         call: &NodeCall<'_>,
         options: &Options,
-        keys: &[Dumped],
+        keys: &[SerializedKey],
     ) -> Result<Vec<Value>, CmdError> {
         let (node, token) = (&**call.node, self.token(call));
         let request = self.request(node, options, token, keys);
@@ -115,7 +115,7 @@ impl Target {
         node: &Node,
         options: &Options,
         token: Option<Token>,
-        keys: &[Dumped],
+        keys: &[SerializedKey],
     ) -> Vec<u8> {
         let mut out = Vec::new();
         if let Some((user, password)) = &options.login {

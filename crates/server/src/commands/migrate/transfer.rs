@@ -33,7 +33,7 @@ pub(super) struct Pending {
 }
 
 /// A serialized snapshot of a key.
-pub(super) struct Dumped {
+pub(super) struct SerializedKey {
     pub(super) key: Pending,
     pub(super) payload: Vec<u8>,
     /// In milliseconds, 0 if it does not expire. `None` if the key was deleted after it had been sent.
@@ -142,8 +142,8 @@ impl Transfer<'_> {
     async fn send(
         &mut self,
         call: &NodeCall<'_>,
-        all: Vec<Dumped>,
-    ) -> Result<Vec<Dumped>, CmdError> {
+        all: Vec<SerializedKey>,
+    ) -> Result<Vec<SerializedKey>, CmdError> {
         if all.is_empty() {
             return Ok(all);
         }
@@ -165,7 +165,7 @@ impl Transfer<'_> {
         call: &mut NodeCall<'_>,
         locked: &mut Locked<'static>,
         mut key: Pending,
-    ) -> Option<Dumped> {
+    ) -> Option<SerializedKey> {
         let (node, db) = (call.node, call.conn.db);
         let found = node.keyspace.key(&key.name);
         let is_moving = !self.options.copies && node.open_slots.is_open(found.slot);
@@ -191,7 +191,13 @@ impl Transfer<'_> {
         if !self.options.copies {
             key.in_flight.get_or_insert_with(|| InFlight::new(node, db, &key.name));
         }
-        (ttl.is_some() || deletes_copy).then_some(Dumped { key, payload, ttl, linked, watch })
+        (ttl.is_some() || deletes_copy).then_some(SerializedKey {
+            key,
+            payload,
+            ttl,
+            linked,
+            watch,
+        })
     }
 }
 

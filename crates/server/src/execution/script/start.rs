@@ -22,7 +22,7 @@ use crate::execution::conn::CloseReason;
 use crate::execution::eviction;
 use crate::execution::execute::{ExecutionContext, Flow, Wait};
 use crate::execution::locking::{self, MultiSlotGuard};
-use crate::execution::prepare::{Prepared, slots_of};
+use crate::execution::prepare::{PreparedCommand, slots_of};
 use crate::execution::worker::Worker;
 use crate::node::Node;
 use crate::platform::barrier::BarrierGuard;
@@ -432,7 +432,7 @@ pub(crate) async fn run_queued(
 /// retried.
 pub(crate) async fn run_parked(
     batch: &mut Batch<'_>,
-    prepared: &Prepared,
+    prepared: &PreparedCommand,
     argv: Args<'_>,
     slots: &[Slot],
     before: ParkReason,

@@ -8,7 +8,7 @@ use slotward_persistence::{Disk, Replacement};
 use slotward_rdb::{Event, ReadLimits, Reader};
 use slotward_resp::encode_command;
 
-use crate::node::live::Live;
+use crate::node::live::LiveSettings;
 use crate::platform::clock;
 use crate::search::stored::index_commands;
 
@@ -17,7 +17,7 @@ pub(super) fn write(
     disk: &Arc<dyn Disk>,
     snapshot: &str,
     base: &str,
-    live: &Live,
+    live: &LiveSettings,
 ) -> anyhow::Result<u64> {
     let written = transcribe(disk, snapshot, base, live);
     disk.remove(snapshot)?;
@@ -28,7 +28,7 @@ fn transcribe(
     disk: &Arc<dyn Disk>,
     snapshot: &str,
     base: &str,
-    live: &Live,
+    live: &LiveSettings,
 ) -> anyhow::Result<u64> {
     let limits = ReadLimits::NONE;
     let mut reader = Reader::new(disk.open(snapshot)?, &live.data.limits, limits);

@@ -36,7 +36,7 @@ pub(super) enum RewriteKind {
 /// Rewrite state and statistics.
 #[derive(Debug, Default)]
 pub(super) struct Rewrites {
-    running: Option<Running>,
+    running: Option<RunningRewrite>,
     /// A rewrite was requested but could not start immediately.
     is_scheduled: bool,
     /// The AOF must be restarted from scratch.
@@ -53,7 +53,7 @@ pub(super) struct Rewrites {
 }
 
 #[derive(Debug)]
-struct Running {
+struct RunningRewrite {
     since: Instant,
     progress: Arc<Progress>,
 }
@@ -187,7 +187,8 @@ pub(super) fn begin(node: &Arc<Node>, kind: RewriteKind) -> Option<oneshot::Rece
         if rewrites.running.is_some() {
             return None;
         }
-        rewrites.running = Some(Running { since: Instant::now(), progress: progress.clone() });
+        rewrites.running =
+            Some(RunningRewrite { since: Instant::now(), progress: progress.clone() });
         rewrites.is_scheduled = false;
         rewrites.needs_restart &= kind != RewriteKind::Restart;
         rewrites.count += 1;

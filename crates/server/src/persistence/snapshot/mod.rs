@@ -27,7 +27,8 @@ use crate::platform::clock;
 use crate::platform::threads::Yielder;
 pub(crate) use crate::services::pressure::Pressure;
 pub(crate) use save::{
-    SaveError, SaveTarget, Saving, begin_save, begin_save_of, remove_temp_files, temporary_name,
+    SaveError, SaveTarget, StartedSave, begin_save, begin_save_of, remove_temp_files,
+    temporary_name,
 };
 
 /// Target size of an output chunk.

@@ -41,7 +41,7 @@ pub(crate) enum SaveError {
 }
 
 /// A save that has started.
-pub(crate) struct Saving<T> {
+pub(crate) struct StartedSave<T> {
     /// The return value of `at_start`.
     pub(crate) at_start: T,
     /// The handle for awaiting the result.
@@ -74,7 +74,7 @@ pub(crate) async fn begin_save<T>(
     node: &Arc<Node>,
     target: SaveTarget,
     at_start: impl FnOnce() -> T,
-) -> Result<Saving<T>, SaveError> {
+) -> Result<StartedSave<T>, SaveError> {
     begin_save_of(node, target, None, at_start).await
 }
 
@@ -84,7 +84,7 @@ pub(crate) async fn begin_save_of<T>(
     target: SaveTarget,
     slots: Option<Arc<[slotward_types::Slot]>>,
     at_start: impl FnOnce() -> T,
-) -> Result<Saving<T>, SaveError> {
+) -> Result<StartedSave<T>, SaveError> {
     let is_partial = slots.is_some();
     let mut prepared =
         PreparedSnapshot { slots, ..PreparedSnapshot::new(node, target.progress.clone()) };
@@ -120,7 +120,7 @@ pub(crate) async fn begin_save_of<T>(
         // The receiver is gone if the save was cancelled.
         let _sent = result_tx.send(written);
     })?;
-    Ok(Saving { at_start, running: SaveHandle { progress, outcome } })
+    Ok(StartedSave { at_start, running: SaveHandle { progress, outcome } })
 }
 
 /// The prefix of this node's temporary files.

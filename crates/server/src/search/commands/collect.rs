@@ -75,15 +75,15 @@ impl<C: Collector> Collection<C> {
 }
 
 /// Detects long-running queries.
-struct Pace {
+struct LongQueryDetector {
     begun: Instant,
     /// The end of the last time slice, and the progress at that point.
     last: (Instant, f64),
 }
 
-impl Pace {
-    fn new(now: Instant) -> Pace {
-        Pace { begun: now, last: (now, 0.0) }
+impl LongQueryDetector {
+    fn new(now: Instant) -> LongQueryDetector {
+        LongQueryDetector { begun: now, last: (now, 0.0) }
     }
 
     /// Whether the query is long already, or will be at the rate of its last time slice. The first
@@ -109,7 +109,7 @@ pub(super) async fn collect<C: Collector>(
     let (search, batch) = (call.node.search.clone(), Batch::default());
     let mut all =
         Collection { search, running, batch, collector, should_continue: Ok(true), tries: 0 };
-    let mut pace = Pace::new(Instant::now());
+    let mut detector = LongQueryDetector::new(Instant::now());
     // Let the collector indicate up front whether it needs rows at all.
     all.flush_batch();
     while all.should_continue() {
@@ -117,7 +117,7 @@ pub(super) async fn collect<C: Collector>(
         all.flush_batch();
         if all.should_continue()
             && call.held.is_none()
-            && pace.is_long(Instant::now(), all.running.progress())
+            && detector.is_long(Instant::now(), all.running.progress())
         {
             let (threads, barrier) = (&call.node.search.query_threads, &call.node.barrier);
             all = threads.run(barrier, all, Collection::run_slice).await;
@@ -135,10 +135,10 @@ mod tests {
     /// and the progress at its end.
     fn long_after(slices: &[(u64, f64)]) -> Option<usize> {
         let mut now = Instant::now();
-        let mut pace = Pace::new(now);
+        let mut detector = LongQueryDetector::new(now);
         slices.iter().position(|&(micros, progress)| {
             now += Duration::from_micros(micros);
-            pace.is_long(now, progress)
+            detector.is_long(now, progress)
         })
     }
 

@@ -57,7 +57,7 @@ impl Pending {
 }
 
 impl Acl {
-    /// To be called when `requirepass` is set, which is the default user's password.
+    /// Call this when `requirepass` is set, which is the default user's password.
     pub(crate) fn on_requirepass(
         &self,
         registry: &Registry,

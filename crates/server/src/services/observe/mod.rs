@@ -44,7 +44,7 @@ pub(crate) struct Observe {
     /// By [`Cost`].
     logs: [CommandLog; 3],
     latency: Latency,
-    /// Microseconds spent in the current second, by [`Storm`].
+    /// Microseconds spent in the current second, by [`BackgroundBurst`].
     storms: [AtomicU64; 2],
     pub(crate) audit: Audit,
     monitors: Monitors,
@@ -57,27 +57,27 @@ pub(crate) struct Observe {
 
 /// Background work whose many short cycles can saturate a worker.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Storm {
+pub(crate) enum BackgroundBurst {
     /// Key eviction.
     Eviction,
     /// Active expiry.
     Expiry,
 }
 
-impl Storm {
+impl BackgroundBurst {
     /// The latency event for one cycle, named as in Redis.
     fn cycle_event(self) -> &'static str {
         match self {
-            Storm::Eviction => "eviction-cycle",
-            Storm::Expiry => "expire-cycle",
+            BackgroundBurst::Eviction => "eviction-cycle",
+            BackgroundBurst::Expiry => "expire-cycle",
         }
     }
 
     /// The latency event for all cycles within a second.
     fn name(self) -> &'static str {
         match self {
-            Storm::Eviction => "eviction-storm",
-            Storm::Expiry => "expire-storm",
+            BackgroundBurst::Eviction => "eviction-storm",
+            BackgroundBurst::Expiry => "expire-storm",
         }
     }
 }
@@ -146,14 +146,14 @@ impl Observe {
 
     /// Records a background cycle that occupied a worker for `took`. It counts both on its own and
     /// towards the current second's total, because in a storm each cycle is short.
-    pub(crate) fn record_cycle(&self, settings: &Settings, storm: Storm, took: Duration) {
+    pub(crate) fn record_cycle(&self, settings: &Settings, storm: BackgroundBurst, took: Duration) {
         self.record_latency(settings, storm.cycle_event(), took.as_millis() as u64);
         self.storms[storm as usize].fetch_add(took.as_micros() as u64, Ordering::Relaxed);
     }
 
     /// Records and resets the per-second totals.
     pub(crate) fn end_second(&self, settings: &Settings) {
-        for storm in [Storm::Eviction, Storm::Expiry] {
+        for storm in [BackgroundBurst::Eviction, BackgroundBurst::Expiry] {
             let micros = self.storms[storm as usize].swap(0, Ordering::Relaxed);
             self.record_latency(settings, storm.name(), micros / 1000);
         }
@@ -214,6 +214,6 @@ mod tests {
         assert_eq!(observe.thresholds(configured).ticks, 0);
         observe.remove_monitor(&client);
         assert_eq!(observe.thresholds(configured).ticks, 9, "it was counted once");
-        assert_eq!(configured.for_input(7).ticks, 0, "who sends much is looked at");
+        assert_eq!(configured.for_input(7).ticks, 0, "a client with much input is observed");
     }
 }

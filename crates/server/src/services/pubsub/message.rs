@@ -183,7 +183,7 @@ mod tests {
             ),
             ("all keys", three, invalidated(three, None), ">2\r\n$10\r\ninvalidate\r\n_\r\n"),
             (
-                "nobody to redirect to",
+                "no redirect target",
                 three,
                 redirect_broken(7),
                 ">2\r\n$21\r\ntracking-redir-broken\r\n:7\r\n",

@@ -267,7 +267,7 @@ impl PubSub {
         }
     }
 
-    /// To be called after a change of the slots served here, or of the topology.
+    /// Call this after a change of the slots served here, or of the topology.
     pub(crate) fn on_slots(&self, map: &SlotMap) {
         if self.has_subscribers() {
             self.push_queues.iter().for_each(|push_queue| push_queue.put(Delivery::SlotsChanged));
@@ -336,6 +336,6 @@ mod tests {
         let pubsub = PubSub::new(1);
         let mut logged = false;
         assert_eq!(pubsub.publish(Scope::Channel, b"c", b"text", || logged = true), 0);
-        assert!(logged, "it stands in the log all the same");
+        assert!(logged, "it is still written to the log");
     }
 }

@@ -375,7 +375,7 @@ mod tests {
         assert!(!pubsub.push_queue(0).has_queued(), "the operation is not over");
         tracking.flush();
         assert!(pubsub.push_queue(0).has_queued());
-        assert_eq!(tracking.keys(), 0, "it reads the key again before it is told again");
+        assert_eq!(tracking.keys(), 0, "no second invalidation until the key is read again");
     }
 
     #[test]

@@ -56,16 +56,16 @@ impl S3Access {
     pub(super) fn find(options: &StoreOptions) -> anyhow::Result<S3Access> {
         let variable = |name: &str| std::env::var(name).ok();
         let file = |path: &Path| std::fs::read(path);
-        S3Access::find_in(options, &Environment { variable: &variable, file: &file })
+        S3Access::resolve_in(options, &Environment { variable: &variable, file: &file })
     }
 
-    pub(super) fn find_in(
+    pub(super) fn resolve_in(
         options: &StoreOptions,
         environment: &Environment<'_>,
     ) -> anyhow::Result<S3Access> {
         let profile = Profile::find(environment)?;
         let first_var = |names: &[&str]| names.iter().find_map(|name| environment.get(name));
-        let ignores = first_var(&["AWS_IGNORE_CONFIGURED_ENDPOINT_URLS"])
+        let ignore_endpoints = first_var(&["AWS_IGNORE_CONFIGURED_ENDPOINT_URLS"])
             .is_some_and(|value| value.eq_ignore_ascii_case("true"));
         let configured = || {
             first_var(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])
@@ -74,7 +74,7 @@ impl S3Access {
         };
         let endpoint = match options.s3_endpoint.clone().filter(|url| !url.is_empty()) {
             Some(endpoint) => Some(endpoint),
-            None if ignores => None,
+            None if ignore_endpoints => None,
             None => configured(),
         };
         let region = options.s3_region.clone().filter(|region| !region.is_empty());
@@ -276,7 +276,8 @@ mod tests {
             Some("/home/u/.aws/credentials" | "/keys") => Ok(KEYS.into()),
             _ => Err(io::ErrorKind::NotFound.into()),
         };
-        let access = S3Access::find_in(options, &Environment { variable: &variable, file: &file });
+        let access =
+            S3Access::resolve_in(options, &Environment { variable: &variable, file: &file });
         let S3Access { endpoint, region, keys, .. } = access.map_err(|e| format!("{e:#}"))?;
         let keys = keys.map_or_else(
             || "none".to_owned(),
@@ -291,7 +292,7 @@ mod tests {
         let keys = [("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", "s\n")];
         let no_files = [("HOME", "/nowhere")];
         for (why, variables, want) in [
-            ("nothing is told", vec![no_files[0]], "- us-east-1 none"),
+            ("nothing is configured", vec![no_files[0]], "- us-east-1 none"),
             ("the default profile", vec![], "- eu-north-1 da ds -"),
             ("variables come first", keys.to_vec(), "- eu-north-1 a s -"),
             (
@@ -300,7 +301,7 @@ mod tests {
                 "u x da ds -",
             ),
             (
-                "of two names the closer one",
+                "the more specific variable wins",
                 vec![
                     ("AWS_DEFAULT_REGION", "x"),
                     ("AWS_REGION", "y"),
@@ -310,7 +311,7 @@ mod tests {
                 "v y da ds -",
             ),
             (
-                "empty variables say nothing",
+                "empty variables are ignored",
                 vec![("AWS_REGION", ""), ("AWS_ENDPOINT_URL", ""), ("AWS_ACCESS_KEY_ID", "")],
                 "- eu-north-1 da ds -",
             ),
@@ -326,7 +327,7 @@ mod tests {
                 "- auto ra rs=/+ rt",
             ),
             (
-                "another file of keys",
+                "a custom credentials file",
                 vec![("HOME", "/nowhere"), ("AWS_SHARED_CREDENTIALS_FILE", "/keys")],
                 "- us-east-1 da ds -",
             ),
@@ -343,7 +344,7 @@ mod tests {
         for (why, variables, want) in [
             ("half a pair", vec![keys[0]], "AWS_SECRET_ACCESS_KEY is not"),
             ("half a pair in a file", vec![("AWS_PROFILE", "half")], "has only one of"),
-            ("a profile that is nowhere", vec![("AWS_PROFILE", "lost")], "no profile 'lost'"),
+            ("a missing profile", vec![("AWS_PROFILE", "lost")], "no profile 'lost'"),
         ] {
             let error = found(&no_options(), &variables).unwrap_err();
             assert!(error.contains(want), "{why}: {error}");

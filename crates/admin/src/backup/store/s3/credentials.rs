@@ -42,7 +42,7 @@ pub(in crate::backup::store) enum MetadataService {
 }
 
 #[derive(Default)]
-struct Cached {
+struct CachedCredentials {
     keys: Option<Credentials>,
     renew_at: i64,
     changed_at: i64,
@@ -50,7 +50,7 @@ struct Cached {
 
 pub(super) struct CredentialCache {
     options: StoreOptions,
-    cached: Mutex<Cached>,
+    cached: Mutex<CachedCredentials>,
 }
 
 impl CredentialCache {

@@ -241,7 +241,7 @@ mod tests {
         let empty = "<ListBucketResult><IsTruncated>false</IsTruncated><NextContinuationToken/></ListBucketResult>";
         let list = Listing::parse(empty).unwrap();
         assert!(list.contents.is_empty() && list.next().is_none());
-        assert!(Listing::parse("no list").is_err(), "what is no list is not an empty one");
+        assert!(Listing::parse("no list").is_err(), "a non-list response is not an empty listing");
     }
 
     #[test]

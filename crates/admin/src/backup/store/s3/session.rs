@@ -342,8 +342,8 @@ pub(super) struct RequestError {
 pub(super) fn wait(pause: Duration) {
     // Jitter keeps clients that failed together from retrying together.
     let spread = pause.mul_f64(f64::from(Timestamp::now().subsec_nanosecond()) / 4e9);
-    let (end, was_asked) = (Instant::now() + pause + spread, stop::is_requested());
-    while Instant::now() < end && stop::is_requested() == was_asked {
+    let (end, was_stopping) = (Instant::now() + pause + spread, stop::is_requested());
+    while Instant::now() < end && stop::is_requested() == was_stopping {
         thread::sleep(Duration::from_millis(50).min(end.saturating_duration_since(Instant::now())));
     }
 }
@@ -435,7 +435,7 @@ mod tests {
             ),
             ("so do others", clear, Some("a"), None, Some("http://s:9000 a")),
             (
-                "from the clear to TLS",
+                "from plaintext to TLS",
                 clear,
                 None,
                 Some("https://s/prod/x"),

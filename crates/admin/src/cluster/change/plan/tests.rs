@@ -24,7 +24,7 @@ fn a_new_master_gets_its_share_in_whole_ranges() {
         owner("c", 1.0, 10922..16384),
         owner("d", 1.0, []),
     ];
-    assert_eq!(format!("{:.0}", owners[3].load(&[1.0; SLOTS])), "0", "the plan says it so");
+    assert_eq!(format!("{:.0}", owners[3].load(&[1.0; SLOTS])), "0", "as printed in the plan");
     let steps = balance(&mut owners, &[1.0; SLOTS], 0.02).unwrap();
     assert_eq!(
         moved(&steps),
@@ -56,9 +56,9 @@ fn draining_moves_even_oversized_slots() {
     let slots = |step: &Step| matches!(step, Step::Move { from, slots, .. } if from == "a" && !slots.is_empty());
     assert!(steps.iter().any(slots));
     assert!(balance(&mut [owner("a", 0.0, 0..8)], &loads, 0.02).is_err());
-    let mut nobody = owner("b", 1.0, 8..9);
-    nobody.takes = false;
-    assert!(balance(&mut [owner("a", 0.0, 0..8), nobody], &loads, 0.02).is_err());
+    let mut non_receiver = owner("b", 1.0, 8..9);
+    non_receiver.takes = false;
+    assert!(balance(&mut [owner("a", 0.0, 0..8), non_receiver], &loads, 0.02).is_err());
 }
 
 proptest! {
