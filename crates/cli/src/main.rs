@@ -38,6 +38,7 @@ struct Arguments {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run a data node; takes redis-server's arguments: [FILE] [--OPTION VALUE...]... [-]
+    #[allow(rustdoc::broken_intra_doc_links, reason = "help text")]
     #[command(disable_help_flag = true)]
     Server {
         /// A configuration file and options.

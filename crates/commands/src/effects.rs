@@ -200,7 +200,7 @@ impl Removal {
     }
 }
 
-/// Takes the expirations since the last call; `lazy` is [`LazyFree::expire`]. They must be
+/// Takes the expirations since the last call; `lazy` is `LazyFree::expire`. They must be
 /// propagated before the command's own effects.
 #[inline]
 pub fn take_removals(db: &mut Db<'_>, lazy: bool) -> Vec<Removal> {

@@ -135,7 +135,7 @@ impl Candidates {
     }
 }
 
-/// A [`Near`] packed into an order-preserving integer for branchless comparison.
+/// A [`Neighbour`] packed into an order-preserving integer for branchless comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank(u128);
 

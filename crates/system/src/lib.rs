@@ -1,6 +1,6 @@
 //! Operating system utilities shared by nodes, sentinels and tools.
 //!
-//! Provides atomic file replacement ([`replace`], and [`Folder`] for streamed writes), the pid
+//! Provides atomic file replacement ([`replace()`], and [`Folder`] for streamed writes), the pid
 //! file, the open file limit and connection rejection at that limit, randomness, and the log format
 //! and context. Independent of the settings.
 //!

@@ -92,8 +92,8 @@ pub(crate) struct Options {
     #[arg(long, value_name = "MILLISECONDS", default_value_t = 1)]
     pause_ms: u64,
     /// Reply timeout after which a client tries another node
-    #[arg(long, value_name = "MILLISECONDS", default_value_t = 250)]
-    patience_ms: u64,
+    #[arg(long, visible_alias = "patience-ms", value_name = "MILLISECONDS", default_value_t = 250)]
+    timeout_ms: u64,
     /// Alias of --cluster
     #[arg(long, value_name = "HOST:PORT", hide = true)]
     seed: Option<String>,
@@ -156,7 +156,7 @@ fn drill(access: &Access, options: &Options) -> anyhow::Result<bool> {
         sentinels,
         shard_targets,
         load_config: LoadConfig {
-            timeout: Duration::from_millis(options.patience_ms.max(1)),
+            timeout: Duration::from_millis(options.timeout_ms.max(1)),
             pause: Duration::from_millis(options.pause_ms),
             writers: options.writers.into(),
             setup: ConnectionSetup { access, in_sync: options.insync },

@@ -1,7 +1,7 @@
 //! An operation's view of one database, restricted to the slots it has locked.
 //!
 //! All table access goes through this view while the slot is held. The side effects of a write
-//! (snapshot capture, watches, counters, hints) are in [`write`].
+//! (snapshot capture, watches, counters, hints) are in [`mod@write`].
 #![allow(unsafe_code)]
 
 mod expiry;

@@ -1,7 +1,7 @@
 //! The RESP server on port 26379, compatible with Redis Sentinel clients.
 //!
-//! A handler is a synchronous function of the arguments, the session and a [`SentinelView`]. The
-//! connection's task runs any [`FollowUp`] that it requests.
+//! A handler is a synchronous function of the arguments, the session and a `SentinelView`. The
+//! connection's task runs any `FollowUp` that it requests.
 
 mod audit;
 mod clients;

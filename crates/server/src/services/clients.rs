@@ -135,7 +135,7 @@ pub(crate) struct Client {
     pub(crate) output_bytes: AtomicU64,
     /// Bytes of queued push messages.
     pub(crate) mail_bytes: AtomicU64,
-    /// Subscription counts, by [`Scope::index`].
+    /// Subscription counts, by `Scope::index`.
     pub(crate) subscriptions: [AtomicU32; 3],
     /// ID of the client that receives its invalidations; 0 for itself.
     pub(crate) redirect: AtomicU64,

@@ -21,6 +21,7 @@ use s3::S3Store;
 pub(crate) struct StoreOptions {
     /// Endpoint of a non-AWS S3 store: http(s)://HOST[:PORT] [env: AWS_ENDPOINT_URL_S3,
     /// AWS_ENDPOINT_URL, or the profile]
+    #[allow(rustdoc::broken_intra_doc_links, reason = "help text")]
     #[arg(long, value_name = "URL", help_heading = "S3")]
     s3_endpoint: Option<String>,
     /// The region of the bucket [env: AWS_REGION, AWS_DEFAULT_REGION, or the profile]

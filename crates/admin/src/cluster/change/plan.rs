@@ -109,7 +109,7 @@ pub(super) fn take_slots(owners: &[Owner], to: &str, slots: &[u16]) -> anyhow::R
     Ok(steps)
 }
 
-/// Plans adding a replica to `master`, or to the master chosen by [placement](placement).
+/// Plans adding a replica to `master`, or to the master chosen by [placement].
 pub(super) fn add_replica(
     lines: &[NodeLine],
     node: &str,

@@ -10,7 +10,7 @@
 //! commands that it blocks get `BUSY`.
 //!
 //! Locking: a script that provably touches only its declared keys locks exactly their slots.
-//! Otherwise, in standalone mode, it takes [`Barrier::several`] exclusively and locks slots on
+//! Otherwise, in standalone mode, it takes [`Barrier::multi_slot_lock`] exclusively and locks slots on
 //! demand. That cannot deadlock, since holders of a single slot never wait. In a cluster its keys
 //! share one slot; to reach another it may only try the multi-slot lock, because it already holds a
 //! slot.
@@ -18,7 +18,7 @@
 //! **Invariants:** a script's effects are appended to the log atomically, under all its locks; a
 //! started script runs to completion even if its connection closes.
 //!
-//! [`Barrier::several`]: crate::platform::barrier::Barrier::several
+//! [`Barrier::multi_slot_lock`]: crate::platform::barrier::Barrier::multi_slot_lock
 
 mod commands;
 mod copies;
