@@ -5,14 +5,14 @@ use std::path::{Path, PathBuf};
 use std::{env, fs, io};
 
 /// File extensions to serve. Other files, such as licences, are not served.
-const SERVED: &[&str] = &["html", "css", "js", "json", "svg", "png", "webmanifest"];
+const ASSET_EXTENSIONS: &[&str] = &["html", "css", "js", "json", "svg", "png", "webmanifest"];
 
 fn main() -> io::Result<()> {
     let root = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").unwrap_or_default()).join("page");
     println!("cargo::rerun-if-changed=page");
     println!("cargo::rerun-if-changed=build.rs");
     let mut paths = Vec::new();
-    find(&root, &mut paths)?;
+    collect_assets(&root, &mut paths)?;
     paths.sort();
     let mut table = "&[\n".to_owned();
     for path in paths {
@@ -24,14 +24,14 @@ fn main() -> io::Result<()> {
     fs::write(out.join("files.rs"), table)
 }
 
-fn find(folder: &Path, paths: &mut Vec<PathBuf>) -> io::Result<()> {
+fn collect_assets(folder: &Path, paths: &mut Vec<PathBuf>) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
         let extension =
             path.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
         if path.is_dir() {
-            find(&path, paths)?;
-        } else if SERVED.contains(&extension) {
+            collect_assets(&path, paths)?;
+        } else if ASSET_EXTENSIONS.contains(&extension) {
             paths.push(path);
         }
     }

@@ -29,7 +29,7 @@ impl ChannelRules {
 
     /// Whether a channel is allowed. A pattern subscription must equal one of the rules literally,
     /// because the channels it will match are unknown.
-    pub(crate) fn allow(&self, channel: &[u8], is_pattern: bool) -> bool {
+    pub(crate) fn allows(&self, channel: &[u8], is_pattern: bool) -> bool {
         match self {
             ChannelRules::All => true,
             ChannelRules::Some(patterns) => patterns.iter().any(|pattern| match is_pattern {

@@ -28,7 +28,7 @@ impl DatabaseRules {
         Ok(DatabaseRules::Some(numbers))
     }
 
-    fn allow(&self, number: u16) -> bool {
+    fn allows(&self, number: u16) -> bool {
         match self {
             DatabaseRules::All => true,
             DatabaseRules::Some(numbers) => numbers.binary_search(&number).is_ok(),
@@ -36,28 +36,28 @@ impl DatabaseRules {
     }
 
     fn first_denied(&self, mut numbers: impl Iterator<Item = u16>) -> Option<u16> {
-        numbers.find(|number| !self.allow(*number))
+        numbers.find(|number| !self.allows(*number))
     }
 
     /// The first database that a command needs and may not use.
     pub(crate) fn denied(&self, request: &AclRequest<'_>) -> Option<u16> {
-        let named = |index: usize| number(request.argv, index);
-        let own = Some(request.db);
+        let db_at = |index: usize| number(request.argv, index);
+        let selected = Some(request.db);
         match request.registry.command(request.id).scope.databases {
-            Databases::Own if accesses_data(request.registry, request.id) => {
-                self.first_denied(own.into_iter())
+            Databases::Selected if accesses_data(request.registry, request.id) => {
+                self.first_denied(selected.into_iter())
             }
-            Databases::Own => None,
+            Databases::Selected => None,
             Databases::At(positions) => {
-                self.first_denied(positions.iter().filter_map(|at| named(usize::from(*at))))
+                self.first_denied(positions.iter().filter_map(|at| db_at(usize::from(*at))))
             }
-            Databases::OwnAndAt(at) => self.first_denied(own.into_iter().chain(named(at.into()))),
-            Databases::OwnAndAfter(word, from) => {
+            Databases::SelectedAndAt(at) => self.first_denied(selected.into_iter().chain(db_at(at.into()))),
+            Databases::SelectedAndAfter(word, from) => {
                 let words = request.argv.iter().enumerate().skip(from.into());
                 let after = words
                     .filter(|(_, arg)| arg.eq_ignore_ascii_case(word.as_bytes()))
-                    .filter_map(|(at, _)| named(at + 1));
-                self.first_denied(own.into_iter().chain(after))
+                    .filter_map(|(at, _)| db_at(at + 1));
+                self.first_denied(selected.into_iter().chain(after))
             }
             Databases::All => self.first_denied(0..request.databases),
         }

@@ -43,7 +43,7 @@ pub enum RuleError {
 pub enum UsersError {
     /// Unmatched `(`. Holds the start of the selector.
     #[error("Unmatched parenthesis in acl selector starting at '{0}'.")]
-    Parenthesis(String),
+    UnmatchedParenthesis(String),
     /// A rule is invalid.
     #[error("Error in ACL SETUSER modifier '{rule}': {error}")]
     Rule {
@@ -54,7 +54,7 @@ pub enum UsersError {
     },
     /// The name is empty or contains whitespace.
     #[error("Usernames can't contain spaces or null characters")]
-    Name,
+    InvalidName,
     /// Two lines for one user.
     #[error("Duplicate user '{0}' found. A user can only be defined once in config files")]
     Duplicate(String),

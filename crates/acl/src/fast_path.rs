@@ -47,13 +47,13 @@ impl KeyPositions {
     }
 
     #[inline]
-    fn all(self, argv: Args<'_>, allow: impl Fn(&[u8]) -> bool) -> bool {
+    fn all(self, argv: Args<'_>, allows: impl Fn(&[u8]) -> bool) -> bool {
         let after = match usize::try_from(self.last) {
             Ok(last) => last + 1,
             Err(_) => (argv.len() + 1).saturating_sub(self.last.unsigned_abs().into()),
         };
         let mut positions = (usize::from(self.first)..after).step_by(self.step.into());
-        positions.all(|at| argv.get(at).is_some_and(&allow))
+        positions.all(|at| argv.get(at).is_some_and(&allows))
     }
 }
 
@@ -72,11 +72,11 @@ impl AclFastPath {
 
     /// Whether the fast path allows the command. `false` means undecided.
     #[inline]
-    pub fn allow(&self, id: CommandId, argv: Args<'_>) -> bool {
+    pub fn allows(&self, id: CommandId, argv: Args<'_>) -> bool {
         match self.verdicts.get(id.index()) {
             Some(Verdict::Allowed) => true,
             Some(Verdict::OnKeys(positions, needed)) => {
-                positions.all(argv, |key| self.keys.allow(key, *needed))
+                positions.all(argv, |key| self.keys.allows(key, *needed))
             }
             Some(Verdict::Unknown) | None => false,
         }
@@ -85,10 +85,10 @@ impl AclFastPath {
 
 fn verdict(registry: &Registry, permissions: &Permissions, id: CommandId) -> Verdict {
     let command = registry.command(id);
-    let depends = command.scope.channels != Channels::None
+    let needs_full_check = command.scope.channels != Channels::None
         || command.scope.any_key.is_some()
         || permissions.databases != DatabaseRules::All;
-    if depends || !(command.flags.has(Flags::NO_AUTH) || permissions.commands.has(id)) {
+    if needs_full_check || !(command.flags.has(Flags::NO_AUTH) || permissions.commands.has(id)) {
         return Verdict::Unknown;
     }
     match (registry.key_shape(id), command.keys) {

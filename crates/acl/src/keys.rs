@@ -62,7 +62,7 @@ impl KeyRules {
 
     /// Whether `needed` is granted on `key`.
     #[inline]
-    pub(crate) fn allow(&self, key: &[u8], needed: KeyPermissions) -> bool {
+    pub(crate) fn allows(&self, key: &[u8], needed: KeyPermissions) -> bool {
         match self {
             KeyRules::All => true,
             KeyRules::Some(patterns) => patterns
@@ -72,7 +72,7 @@ impl KeyRules {
     }
 
     /// Whether `needed` is granted on every key with this prefix.
-    pub(crate) fn allow_prefix(&self, prefix: &[u8], needed: KeyPermissions) -> bool {
+    pub(crate) fn allows_prefix(&self, prefix: &[u8], needed: KeyPermissions) -> bool {
         match self {
             KeyRules::All => true,
             KeyRules::Some(patterns) => patterns
@@ -82,7 +82,7 @@ impl KeyRules {
     }
 
     /// Whether `needed` is granted on all keys.
-    pub(crate) fn allow_any(&self, needed: KeyPermissions) -> bool {
+    pub(crate) fn allows_all(&self, needed: KeyPermissions) -> bool {
         match self {
             KeyRules::All => true,
             KeyRules::Some(patterns) => patterns

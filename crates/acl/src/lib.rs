@@ -25,10 +25,10 @@ mod users;
 pub use error::{RuleError, UsersError};
 pub use fast_path::AclFastPath;
 pub use log::{Context, Event, Log, LogEntry};
-pub use password::Password;
+pub use password::PasswordHash;
 pub use permissions::Permissions;
 pub use user::{Defaults, User};
-pub use users::{DEFAULT, Users, merge_selector_args, valid_name};
+pub use users::{DEFAULT_USER, Users, merge_selector_args, valid_name};
 
 use slotward_commands::{CommandId, Registry};
 use slotward_resp::Args;

@@ -21,7 +21,7 @@ pub enum Context {
 }
 
 impl Context {
-    /// Its name in the log.
+    /// The context's name in the log.
     pub fn name(self) -> &'static str {
         match self {
             Context::TopLevel => "toplevel",

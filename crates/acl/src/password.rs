@@ -6,16 +6,16 @@ use sha2::{Digest, Sha256};
 
 /// The SHA-256 of a password.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Password([u8; 32]);
+pub struct PasswordHash([u8; 32]);
 
-impl Password {
+impl PasswordHash {
     /// The hash of a password in clear text.
-    pub fn of(clear: &[u8]) -> Password {
-        Password(Sha256::digest(clear).into())
+    pub fn of(cleartext: &[u8]) -> PasswordHash {
+        PasswordHash(Sha256::digest(cleartext).into())
     }
 
     /// Parses a hash from 64 lowercase hexadecimal digits.
-    pub fn from_hex(text: &[u8]) -> Option<Password> {
+    pub fn from_hex(text: &[u8]) -> Option<PasswordHash> {
         let digit = |byte: u8| match byte {
             b'0'..=b'9' => Some(byte - b'0'),
             b'a'..=b'f' => Some(byte - b'a' + 10),
@@ -28,22 +28,22 @@ impl Password {
         for (byte, pair) in hash.iter_mut().zip(text.chunks_exact(2)) {
             *byte = digit(pair[0])? << 4 | digit(pair[1])?;
         }
-        Some(Password(hash))
+        Some(PasswordHash(hash))
     }
 
     /// Compares in constant time, so that timing does not reveal where the hashes differ.
-    pub fn constant_time_eq(&self, other: &Password) -> bool {
+    pub fn constant_time_eq(&self, other: &PasswordHash) -> bool {
         self.0.iter().zip(other.0).fold(0, |sum, (a, b)| sum | (a ^ b)) == 0
     }
 }
 
-impl fmt::Display for Password {
+impl fmt::Display for PasswordHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
     }
 }
 
-impl fmt::Debug for Password {
+impl fmt::Debug for PasswordHash {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Password")
     }

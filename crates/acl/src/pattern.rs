@@ -6,7 +6,7 @@ use slotward_types::glob_match;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Pattern {
     text: Box<[u8]>,
-    form: PatternKind,
+    kind: PatternKind,
     /// Leading bytes of every matching name.
     head: Head,
 }
@@ -40,7 +40,7 @@ impl Head {
     }
 
     #[inline]
-    fn fits(self, first: [u8; Head::BYTES]) -> bool {
+    fn matches(self, first: [u8; Head::BYTES]) -> bool {
         (u64::from_ne_bytes(first) ^ self.bytes) & self.mask == 0
     }
 }
@@ -48,14 +48,14 @@ impl Head {
 impl Pattern {
     pub(crate) fn new(text: &[u8]) -> Pattern {
         let is_special = |byte: &u8| matches!(byte, b'*' | b'?' | b'[' | b'\\');
-        let form = match text.iter().position(is_special) {
+        let kind = match text.iter().position(is_special) {
             None => PatternKind::Literal,
             Some(at) if at + 1 == text.len() && text[at] == b'*' => PatternKind::Prefix,
             Some(_) => PatternKind::Glob,
         };
         let head =
-            Head::of(if form == PatternKind::Prefix { &text[..text.len() - 1] } else { b"" });
-        Pattern { text: text.into(), form, head }
+            Head::of(if kind == PatternKind::Prefix { &text[..text.len() - 1] } else { b"" });
+        Pattern { text: text.into(), kind, head }
     }
 
     /// The original pattern text.
@@ -73,10 +73,10 @@ impl Pattern {
 
     #[inline]
     pub(crate) fn matches(&self, name: &[u8]) -> bool {
-        match self.form {
+        match self.kind {
             PatternKind::Literal => *self.text == *name,
             PatternKind::Prefix => match name.first_chunk() {
-                Some(first) if !self.head.fits(*first) => false,
+                Some(first) if !self.head.matches(*first) => false,
                 Some(_) if self.text.len() <= Head::BYTES + 1 => true,
                 _ => name.starts_with(&self.text[..self.text.len() - 1]),
             },

@@ -51,7 +51,7 @@ impl Permissions {
     }
 
     /// Whether everything is allowed, so checks can be skipped.
-    pub(crate) fn allow_everything(&self, registry: &Registry) -> bool {
+    pub(crate) fn allows_everything(&self, registry: &Registry) -> bool {
         self.keys == KeyRules::All
             && self.channels == ChannelRules::All
             && self.databases == DatabaseRules::All
@@ -62,7 +62,7 @@ impl Permissions {
     pub(crate) fn check(&self, request: &AclRequest<'_>) -> Result<(), Denied> {
         let command = request.registry.command(request.id);
         // Authentication commands are always allowed; otherwise a client could never log in.
-        if !command.flags.has(Flags::NO_AUTH) && !self.commands.allow(request.id, request.argv) {
+        if !command.flags.has(Flags::NO_AUTH) && !self.commands.allows(request.id, request.argv) {
             return Err(Denied::Command);
         }
         if !matches!(self.databases, DatabaseRules::All)
@@ -87,7 +87,7 @@ impl Permissions {
         {
             let index = usize::from(index);
             let needed = KeyPermissions::for_access(registry.access_of(id, keys, argv));
-            let allowed = argv.get(index).is_none_or(|key| self.keys.allow(key, needed));
+            let allowed = argv.get(index).is_none_or(|key| self.keys.allows(key, needed));
             return if allowed { Ok(()) } else { Err(Denied::Key(index)) };
         }
         for keys in registry.command(id).keys {
@@ -99,7 +99,7 @@ impl Permissions {
             // With malformed arguments, only the located keys are checked. The command touches no
             // others.
             keys.locate(argv, &mut |index| {
-                if denied.is_none() && !self.keys.allow(&argv[index], needed) {
+                if denied.is_none() && !self.keys.allows(&argv[index], needed) {
                     denied = Some(index);
                 }
             });
@@ -118,28 +118,28 @@ impl Permissions {
             Channels::From(from) => (from.into()..argc, false),
             Channels::Patterns(from) => (from.into()..argc, true),
         };
-        let denied = positions.find(|at| !self.channels.allow(&request.argv[*at], is_pattern));
+        let denied = positions.find(|at| !self.channels.allows(&request.argv[*at], is_pattern));
         denied.map_or(Ok(()), |index| Err(Denied::Channel(index)))
     }
 
     /// Whether keys that no argument names may be accessed.
-    pub(crate) fn allow_indirect(&self, access: Indirect<'_>) -> bool {
+    pub(crate) fn allows_indirect(&self, access: Indirect<'_>) -> bool {
         match access {
-            Indirect::Read(key) => self.keys.allow(key, KeyPermissions::READ),
-            Indirect::Write(key) => self.keys.allow(key, KeyPermissions::WRITE),
-            Indirect::ReadPrefix(prefix) => self.keys.allow_prefix(prefix, KeyPermissions::READ),
-            Indirect::WritePrefix(prefix) => self.keys.allow_prefix(prefix, KeyPermissions::WRITE),
+            Indirect::Read(key) => self.keys.allows(key, KeyPermissions::READ),
+            Indirect::Write(key) => self.keys.allows(key, KeyPermissions::WRITE),
+            Indirect::ReadPrefix(prefix) => self.keys.allows_prefix(prefix, KeyPermissions::READ),
+            Indirect::WritePrefix(prefix) => self.keys.allows_prefix(prefix, KeyPermissions::WRITE),
         }
     }
 
     /// Whether every key may be read.
-    pub(crate) fn allow_reading_all(&self) -> bool {
-        self.keys.allow_any(KeyPermissions::READ)
+    pub(crate) fn allows_reading_all(&self) -> bool {
+        self.keys.allows_all(KeyPermissions::READ)
     }
 
     /// Whether subscribing to a channel or pattern is allowed.
-    pub(crate) fn allow_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
-        self.channels.allow(channel, is_pattern)
+    pub(crate) fn allows_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
+        self.channels.allows(channel, is_pattern)
     }
 
     /// The command rules as text.
@@ -151,17 +151,17 @@ impl Permissions {
 
     /// The key rules as text.
     pub fn keys(&self) -> Vec<u8> {
-        words(|out| self.keys.describe(out))
+        rules_text(|out| self.keys.describe(out))
     }
 
     /// The channel rules as text.
     pub fn channels(&self) -> Vec<u8> {
-        words(|out| self.channels.describe(out))
+        rules_text(|out| self.channels.describe(out))
     }
 
     /// The database rules as text; empty if all are allowed.
     pub fn databases(&self) -> Vec<u8> {
-        words(|out| self.databases.describe(out))
+        rules_text(|out| self.databases.describe(out))
     }
 
     /// All rules in Redis's order.
@@ -176,7 +176,7 @@ impl Permissions {
     }
 }
 
-fn words(describe: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+fn rules_text(describe: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut out = Vec::new();
     describe(&mut out);
     out.pop();

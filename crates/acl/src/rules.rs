@@ -53,14 +53,14 @@ impl CommandRules {
 
     /// Whether a command is allowed with these arguments.
     #[inline]
-    pub(crate) fn allow(&self, id: CommandId, argv: Args<'_>) -> bool {
-        self.has(id) || (!self.first_args.is_empty() && self.allow_first_arg(id, argv))
+    pub(crate) fn allows(&self, id: CommandId, argv: Args<'_>) -> bool {
+        self.has(id) || (!self.first_args.is_empty() && self.allows_first_arg(id, argv))
     }
 
-    fn allow_first_arg(&self, id: CommandId, argv: Args<'_>) -> bool {
+    fn allows_first_arg(&self, id: CommandId, argv: Args<'_>) -> bool {
         let Some(first) = argv.get(1) else { return false };
         let mut allowed = self.first_args.iter();
-        allowed.any(|(of, word)| *of == id && first.eq_ignore_ascii_case(word.as_bytes()))
+        allowed.any(|(command_id, word)| *command_id == id && first.eq_ignore_ascii_case(word.as_bytes()))
     }
 
     /// Applies a rule. `allow` is true for `+`, and `target` is the text after the sign.
@@ -82,22 +82,22 @@ impl CommandRules {
             }
             Some(name) => {
                 let category = category(name.as_bytes()).ok_or(RuleError::Unknown)?;
-                self.change_category(registry, category, allow);
+                self.set_category(registry, category, allow);
             }
-            None => self.change_named(registry, &text, allow)?,
+            None => self.set_by_name(registry, &text, allow)?,
         }
         self.record(allow, text);
         Ok(())
     }
 
-    fn change_named(
+    fn set_by_name(
         &mut self,
         registry: &Registry,
         name: &str,
         allow: bool,
     ) -> Result<(), RuleError> {
         if let Some(id) = registry.by_name(name.as_bytes()) {
-            self.change(registry, id, allow);
+            self.set_command(registry, id, allow);
             return Ok(());
         }
         // Neither a command nor a subcommand, so this is a first-argument rule, which can only
@@ -113,7 +113,7 @@ impl CommandRules {
         if arg.is_empty() || arg.ends_with(')') {
             return Err(RuleError::Syntax);
         }
-        if !self.first_args.iter().any(|(of, known)| *of == id && **known == *arg) {
+        if !self.first_args.iter().any(|(command_id, known)| *command_id == id && **known == *arg) {
             self.first_args.push((id, arg.into()));
             // Sort so that equality does not depend on rule order.
             self.first_args.sort_unstable();
@@ -122,17 +122,17 @@ impl CommandRules {
     }
 
     /// Allows or denies a command and all its subcommands.
-    fn change(&mut self, registry: &Registry, id: CommandId, allow: bool) {
+    fn set_command(&mut self, registry: &Registry, id: CommandId, allow: bool) {
         self.set(id, allow);
-        self.first_args.retain(|(of, _)| *of != id);
+        self.first_args.retain(|(command_id, _)| *command_id != id);
         registry.subcommands(id).iter().for_each(|id| self.set(*id, allow));
     }
 
-    fn change_category(&mut self, registry: &Registry, category: usize, allow: bool) {
+    fn set_category(&mut self, registry: &Registry, category: usize, allow: bool) {
         registry
             .ids()
             .filter(|id| registry.is_in_category(*id, category))
-            .for_each(|id| self.change(registry, id, allow));
+            .for_each(|id| self.set_command(registry, id, allow));
     }
 
     /// Records a rule, replacing earlier rules for the same target or its subcommands.

@@ -61,7 +61,7 @@ fn check(registry: &Registry, user: &User, command: &str) -> Result<(), Denied> 
     let request = AclRequest { registry, id, argv, db: 0, databases: 16 };
     let result =
         user.denied_option(&request).map_or_else(|| user.check(&request), |_| Err(Denied::Key(99)));
-    let sure = user.fast_path(registry).allow(id, argv);
+    let sure = user.fast_path(registry).allows(id, argv);
     assert!(!sure || result.is_ok(), "{command}: expected to be allowed, got {result:?}");
     result
 }
@@ -155,7 +155,7 @@ fn common_commands_take_the_fast_path() {
             panic!("{command}: no such command")
         };
         let shortcuts = user(&registry, rules).fast_path(&registry);
-        assert_eq!(shortcuts.allow(id, argv), want, "{rules}: {command}");
+        assert_eq!(shortcuts.allows(id, argv), want, "{rules}: {command}");
     }
 }
 

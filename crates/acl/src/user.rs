@@ -3,7 +3,7 @@
 use slotward_commands::Registry;
 
 use crate::channels::ChannelRules;
-use crate::{AclFastPath, AclRequest, Denied, Password, Permissions, RuleError, is_space};
+use crate::{AclFastPath, AclRequest, Denied, PasswordHash, Permissions, RuleError, is_space};
 
 /// Default permissions of new users.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -22,9 +22,9 @@ impl Defaults {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct User {
     enabled: bool,
-    any_password: bool,
-    checks_payloads: bool,
-    passwords: Vec<Password>,
+    nopass: bool,
+    sanitize_payload: bool,
+    passwords: Vec<PasswordHash>,
     /// Never empty. The first is the root selector, changed by rules outside parentheses.
     permissions: Vec<Permissions>,
     /// Whether one of the permissions allows everything.
@@ -36,8 +36,8 @@ impl User {
     pub fn new(registry: &Registry, defaults: Defaults) -> User {
         User {
             enabled: false,
-            any_password: false,
-            checks_payloads: true,
+            nopass: false,
+            sanitize_payload: true,
             passwords: Vec::new(),
             permissions: vec![Permissions::new(registry, defaults)],
             unlimited: false,
@@ -67,10 +67,10 @@ impl User {
             b"" => return Ok(()),
             b"on" => self.enabled = true,
             b"off" => self.enabled = false,
-            b"sanitize-payload" => self.checks_payloads = true,
-            b"skip-sanitize-payload" => self.checks_payloads = false,
-            b"nopass" => self.set_passwords(true),
-            b"resetpass" => self.set_passwords(false),
+            b"sanitize-payload" => self.sanitize_payload = true,
+            b"skip-sanitize-payload" => self.sanitize_payload = false,
+            b"nopass" => self.reset_passwords(true),
+            b"resetpass" => self.reset_passwords(false),
             b"clearselectors" => self.permissions.truncate(1),
             b"reset" => *self = User::new(registry, defaults),
             [b'>' | b'#', ..] => {
@@ -78,7 +78,7 @@ impl User {
                 if !self.passwords.contains(&password) {
                     self.passwords.push(password);
                 }
-                self.any_password = false;
+                self.nopass = false;
             }
             [b'<' | b'!', ..] => {
                 let password = password_of(rule)?;
@@ -92,13 +92,13 @@ impl User {
             _ => self.permissions[0].apply(registry, rule)?,
         }
         self.unlimited =
-            self.permissions.iter().any(|permissions| permissions.allow_everything(registry));
+            self.permissions.iter().any(|permissions| permissions.allows_everything(registry));
         Ok(())
     }
 
-    fn set_passwords(&mut self, any: bool) {
+    fn reset_passwords(&mut self, nopass: bool) {
         self.passwords.clear();
-        self.any_password = any;
+        self.nopass = nopass;
     }
 
     /// Whether it is `on`.
@@ -108,7 +108,7 @@ impl User {
 
     /// Whether it is `nopass`.
     pub fn is_nopass(&self) -> bool {
-        self.any_password
+        self.nopass
     }
 
     /// Whether it may do everything, so that no command has to be checked.
@@ -118,12 +118,12 @@ impl User {
 
     /// Whether the user is enabled and accepts this password.
     pub fn accepts_password(&self, password: &[u8]) -> bool {
-        let given = Password::of(password);
+        let given = PasswordHash::of(password);
         let known = self
             .passwords
             .iter()
             .fold(false, |found, known| found | known.constant_time_eq(&given));
-        self.enabled && (self.any_password || known)
+        self.enabled && (self.nopass || known)
     }
 
     /// Whether a command is allowed with its arguments.
@@ -154,7 +154,7 @@ impl User {
     /// all keys.
     pub fn denied_option(&self, request: &AclRequest<'_>) -> Option<&'static str> {
         let option = request.registry.command(request.id).scope.any_key?(request.argv)?;
-        let allows = |one: &Permissions| one.allow_reading_all() && one.check(request).is_ok();
+        let allows = |selector: &Permissions| selector.allows_reading_all() && selector.check(request).is_ok();
         (!self.permissions.iter().any(allows)).then_some(option)
     }
 
@@ -164,24 +164,24 @@ impl User {
         request: &AclRequest<'_>,
         access: slotward_commands::Indirect<'_>,
     ) -> bool {
-        self.permissions.iter().any(|one| one.allow_indirect(access) && one.check(request).is_ok())
+        self.permissions.iter().any(|selector| selector.allows_indirect(access) && selector.check(request).is_ok())
     }
 
     /// Whether the user may subscribe to a channel or pattern.
     pub fn may_subscribe(&self, channel: &[u8], is_pattern: bool) -> bool {
-        self.permissions.iter().any(|permissions| permissions.allow_channel(channel, is_pattern))
+        self.permissions.iter().any(|permissions| permissions.allows_channel(channel, is_pattern))
     }
 
     /// The user's flags, in the order of its description.
     pub fn flags(&self) -> impl Iterator<Item = &'static str> {
         let enabled = if self.enabled { "on" } else { "off" };
         let payloads =
-            if self.checks_payloads { "sanitize-payload" } else { "skip-sanitize-payload" };
-        [Some(enabled), self.any_password.then_some("nopass"), Some(payloads)].into_iter().flatten()
+            if self.sanitize_payload { "sanitize-payload" } else { "skip-sanitize-payload" };
+        [Some(enabled), self.nopass.then_some("nopass"), Some(payloads)].into_iter().flatten()
     }
 
     /// The hashes of its passwords.
-    pub fn passwords(&self) -> &[Password] {
+    pub fn passwords(&self) -> &[PasswordHash] {
         &self.passwords
     }
 
@@ -216,10 +216,10 @@ impl User {
 }
 
 /// Parses the text after the sign: a password for `>` and `<`, a hash for `#` and `!`.
-fn password_of(rule: &[u8]) -> Result<Password, RuleError> {
+fn password_of(rule: &[u8]) -> Result<PasswordHash, RuleError> {
     match rule {
-        [b'>' | b'<', clear @ ..] => Ok(Password::of(clear)),
-        _ => Password::from_hex(&rule[1..]).ok_or(RuleError::BadHash),
+        [b'>' | b'<', cleartext @ ..] => Ok(PasswordHash::of(cleartext)),
+        _ => PasswordHash::from_hex(&rule[1..]).ok_or(RuleError::BadHash),
     }
 }
 

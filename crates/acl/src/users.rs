@@ -7,7 +7,7 @@ use slotward_commands::Registry;
 use crate::{Defaults, RuleError, User, UsersError, is_space};
 
 /// The user of a connection before it authenticates.
-pub const DEFAULT: &[u8] = b"default";
+pub const DEFAULT_USER: &[u8] = b"default";
 
 /// Users by name. There always is one called `default`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub fn merge_selector_args<'a>(
     }
     match open {
         None => Ok(rules),
-        Some((start, _)) => Err(UsersError::Parenthesis(lossy_string(start))),
+        Some((start, _)) => Err(UsersError::UnmatchedParenthesis(lossy_string(start))),
     }
 }
 
@@ -76,7 +76,7 @@ impl UsersError {
     /// Removes passwords and hashes from the error, for logging.
     #[must_use]
     pub fn redacted(mut self) -> UsersError {
-        if let UsersError::Rule { rule, .. } | UsersError::Parenthesis(rule) = &mut self
+        if let UsersError::Rule { rule, .. } | UsersError::UnmatchedParenthesis(rule) = &mut self
             && let Some(at) = rule.find(['>', '<', '#', '!'])
         {
             rule.replace_range(at + 1.., "(redacted)");
@@ -90,7 +90,7 @@ impl Users {
     ///
     /// # Errors
     /// Returns the error of the first invalid user.
-    pub fn read<'a, W>(
+    pub fn from_rules<'a, W>(
         registry: &Registry,
         defaults: Defaults,
         default: User,
@@ -102,14 +102,14 @@ impl Users {
         let mut found = BTreeMap::new();
         for (name, words) in users {
             if !valid_name(name) {
-                return Err(UsersError::Name);
+                return Err(UsersError::InvalidName);
             }
             let user = User::new(registry, defaults).with_rules(registry, defaults, words)?;
             if found.insert(name.into(), user).is_some() {
                 return Err(UsersError::Duplicate(lossy_string(name)));
             }
         }
-        found.entry(DEFAULT.into()).or_insert(default);
+        found.entry(DEFAULT_USER.into()).or_insert(default);
         Ok(Users(found))
     }
 
@@ -127,8 +127,8 @@ impl Users {
     {
         let (mut others, mut changed) = (self.clone(), Vec::new());
         for (name, words) in included {
-            let there = User::new(registry, defaults).with_rules(registry, defaults, words);
-            if there.ok().as_ref() != self.0.get(name) {
+            let declared = User::new(registry, defaults).with_rules(registry, defaults, words);
+            if declared.ok().as_ref() != self.0.get(name) {
                 changed.push(lossy_string(name));
             }
             others.0.remove(name);
@@ -175,7 +175,7 @@ impl Users {
         if !errors.is_empty() {
             return Err(errors);
         }
-        found.entry(DEFAULT.into()).or_insert(default);
+        found.entry(DEFAULT_USER.into()).or_insert(default);
         Ok(Users(found))
     }
 
@@ -183,7 +183,7 @@ impl Users {
     /// other error is `off`. Also returns the number of skipped rules.
     pub fn parse_lenient(registry: &Registry, default: User, text: &[u8]) -> (Users, usize) {
         let defaults = Defaults::default();
-        let mut users = BTreeMap::from([(DEFAULT.into(), default)]);
+        let mut users = BTreeMap::from([(DEFAULT_USER.into(), default)]);
         let mut skipped = 0;
         for line in text.split(|byte| *byte == b'\n') {
             let mut words = line.split(|byte| *byte == b' ').skip(1);
@@ -216,7 +216,7 @@ impl Users {
 
     /// Removes a user and returns whether it existed. The default user cannot be removed.
     pub fn remove(&mut self, name: &[u8]) -> bool {
-        name != DEFAULT && self.0.remove(name).is_some()
+        name != DEFAULT_USER && self.0.remove(name).is_some()
     }
 
     /// All users, by name.
@@ -246,7 +246,7 @@ impl FromIterator<(Box<[u8]>, User)> for Users {
     /// When the default user is not among them.
     fn from_iter<I: IntoIterator<Item = (Box<[u8]>, User)>>(users: I) -> Users {
         let users: BTreeMap<_, _> = users.into_iter().collect();
-        assert!(users.contains_key(DEFAULT), "there always is a default user");
+        assert!(users.contains_key(DEFAULT_USER), "there always is a default user");
         Users(users)
     }
 }

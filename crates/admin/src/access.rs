@@ -130,7 +130,7 @@ impl Access {
 
     /// Whether connections use TLS.
     pub(crate) fn uses_tls(&self) -> bool {
-        self.tls.is_on()
+        self.tls.is_enabled()
     }
 
     /// The TLS settings for async clients.

@@ -12,7 +12,7 @@ use slotward_tls::Tool;
 use slotward_types::host_port;
 
 /// The process-wide TLS client, if TLS is enabled. Set once from the command-line options.
-static SECURITY: OnceLock<Tool> = OnceLock::new();
+static TLS_CLIENT: OnceLock<Tool> = OnceLock::new();
 
 /// Parses an option that may contain arbitrary bytes, such as a password, using [`text_of`].
 pub(crate) fn any_bytes() -> impl TypedValueParser<Value = String> {
@@ -20,34 +20,34 @@ pub(crate) fn any_bytes() -> impl TypedValueParser<Value = String> {
 }
 
 /// The `--help` heading for these options.
-const TLS: &str = "TLS";
+const TLS_HEADING: &str = "TLS";
 
 /// TLS options, as in `redis-cli`.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub(crate) struct TlsOptions {
     /// Connect to nodes and sentinels over TLS
-    #[arg(long, global = true, help_heading = TLS)]
+    #[arg(long, global = true, help_heading = TLS_HEADING)]
     tls: bool,
     /// File with trusted CA certificates
-    #[arg(long, global = true, value_name = "FILE", help_heading = TLS)]
+    #[arg(long, global = true, value_name = "FILE", help_heading = TLS_HEADING)]
     cacert: Option<String>,
     /// Directory with trusted CA certificates
-    #[arg(long, global = true, value_name = "FOLDER", help_heading = TLS)]
+    #[arg(long, global = true, value_name = "FOLDER", help_heading = TLS_HEADING)]
     cacertdir: Option<String>,
     /// Client certificate
-    #[arg(long, global = true, value_name = "FILE", help_heading = TLS)]
+    #[arg(long, global = true, value_name = "FILE", help_heading = TLS_HEADING)]
     cert: Option<String>,
     /// Private key of the client certificate
-    #[arg(long, global = true, value_name = "FILE", help_heading = TLS)]
+    #[arg(long, global = true, value_name = "FILE", help_heading = TLS_HEADING)]
     key: Option<String>,
     /// Do not verify server certificates
-    #[arg(long, global = true, help_heading = TLS)]
+    #[arg(long, global = true, help_heading = TLS_HEADING)]
     insecure: bool,
 }
 
 impl TlsOptions {
     /// Whether TLS is enabled.
-    pub(crate) fn is_on(&self) -> bool {
+    pub(crate) fn is_enabled(&self) -> bool {
         self.tls
     }
 
@@ -62,7 +62,7 @@ impl TlsOptions {
                 key: &text(&self.key),
                 insecure: self.insecure,
             })?;
-            assert!(SECURITY.set(tool).is_ok(), "TLS options are applied only once");
+            assert!(TLS_CLIENT.set(tool).is_ok(), "TLS options are applied only once");
         }
         Ok(())
     }
@@ -70,28 +70,28 @@ impl TlsOptions {
 
 /// The TLS settings for async clients.
 pub(crate) fn security() -> slotward_console::Security {
-    match SECURITY.get() {
+    match TLS_CLIENT.get() {
         Some(tool) => slotward_console::Security::Tool(tool.clone()),
-        None => slotward_console::Security::Clear,
+        None => slotward_console::Security::Plaintext,
     }
 }
 
 /// Wraps a connection in TLS, if enabled.
 pub(crate) fn wrap_tls(address: &str, stream: TcpStream) -> std::io::Result<Box<dyn Stream>> {
     let host = host_port::host(address);
-    Ok(match SECURITY.get() {
+    Ok(match TLS_CLIENT.get() {
         Some(tool) => Box::new(tool.secure(host, stream)?),
         None => Box::new(stream),
     })
 }
 
 /// Returns the expiry time of the certificate served at this address, in Unix seconds.
-pub(crate) fn served_expiry(address: &str, timeout: Duration) -> Option<u64> {
+pub(crate) fn certificate_expiry(address: &str, timeout: Duration) -> Option<u64> {
     let anonymous =
         || Tool::new(&slotward_tls::ToolOptions { insecure: true, ..Default::default() }).ok();
     let stream = connect_tcp(address, timeout).ok()?;
     stream.set_read_timeout(Some(timeout)).ok()?;
-    SECURITY.get().cloned().or_else(anonymous)?.served_expiry(host_port::host(address), stream)
+    TLS_CLIENT.get().cloned().or_else(anonymous)?.served_expiry(host_port::host(address), stream)
 }
 
 /// Connects. `timeout` also applies to reads and writes.

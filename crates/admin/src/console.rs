@@ -71,9 +71,9 @@ fn serve(access: &Access, options: &Options) -> anyhow::Result<()> {
         seeds,
         security: access.security(),
         sentinel_password: slotward_config::bytes_of(password),
-        open: options.unprotected,
+        allow_remote: options.unprotected,
         login: login(access),
-        page: options.page.clone(),
+        assets_dir: options.page.clone(),
     });
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {

@@ -38,9 +38,9 @@ pub(crate) struct PersistReport {
     /// Nodes that have everything on disk.
     nodes: usize,
     /// Nodes with persistence disabled.
-    without_files: Vec<String>,
+    without_persistence: Vec<String>,
     /// Warnings about nodes whose disk may hold older data.
-    pub(crate) behind: Vec<String>,
+    pub(crate) warnings: Vec<String>,
 }
 
 impl fmt::Display for PersistReport {
@@ -51,13 +51,13 @@ impl fmt::Display for PersistReport {
         if self.nodes > 0 {
             lines.push(format!("The data are on disk at {nodes}."));
         }
-        if !self.without_files.is_empty() {
+        if !self.without_persistence.is_empty() {
             lines.push(format!(
                 "Not on disk, because `save` and `appendonly` are off: {}.",
-                self.without_files.join(", ")
+                self.without_persistence.join(", ")
             ));
         }
-        lines.extend(self.behind.iter().map(|why| format!("Warning: {why}")));
+        lines.extend(self.warnings.iter().map(|why| format!("Warning: {why}")));
         f.write_str(&lines.join("\n"))
     }
 }
@@ -67,46 +67,46 @@ impl fmt::Display for PersistReport {
 /// # Errors
 /// Fails if a master cannot write. A failing replica (which resyncs from its master later) or a
 /// node that rejects the request is only listed in the result.
-pub(crate) fn write(access: &Access, shards: &[Shard]) -> anyhow::Result<PersistReport> {
-    write_until(access, shards, None)
+pub(crate) fn persist(access: &Access, shards: &[Shard]) -> anyhow::Result<PersistReport> {
+    persist_until(access, shards, None)
 }
 
-/// Like `write`, but a node that is still writing at the deadline has failed.
-pub(crate) fn write_until(
+/// Like `persist`, but a node that is still writing at the deadline has failed.
+pub(crate) fn persist_until(
     access: &Access,
     shards: &[Shard],
     deadline: Option<Instant>,
 ) -> anyhow::Result<PersistReport> {
-    let (mut written, mut started) = (PersistReport::default(), Vec::new());
+    let (mut report, mut started) = (PersistReport::default(), Vec::new());
     for shard in shards {
         let mut master = Node::connect(access, &shard.master)?;
         let offset = master.offset()?;
-        let outcome = master.begin(deadline);
-        started.extend(written.record(true, master, outcome)?);
+        let outcome = master.start_save(deadline);
+        started.extend(report.record(true, master, outcome)?);
         for replica in &shard.replicas {
             match Node::connect(access, replica) {
                 Ok(mut replica) => {
                     let outcome =
-                        replica.wait_for_offset(offset).and_then(|()| replica.begin(deadline));
-                    started.extend(written.record(false, replica, outcome)?);
+                        replica.wait_for_offset(offset).and_then(|()| replica.start_save(deadline));
+                    started.extend(report.record(false, replica, outcome)?);
                 }
-                Err(error) => written.behind.push(behind(replica, &error)),
+                Err(error) => report.warnings.push(not_persisted_warning(replica, &error)),
             }
         }
     }
     for (is_master, mut node) in started {
-        let outcome = node.finish(deadline);
-        if let Some((_, node)) = written.record(is_master, node, outcome)? {
+        let outcome = node.wait_for_save(deadline);
+        if let Some((_, node)) = report.record(is_master, node, outcome)? {
             match node.persistence {
-                Persistence::Disabled => written.without_files.push(node.address),
-                Persistence::Aof | Persistence::Snapshot => written.nodes += 1,
+                Persistence::Disabled => report.without_persistence.push(node.address),
+                Persistence::Aof | Persistence::Snapshot => report.nodes += 1,
             }
         }
     }
-    Ok(written)
+    Ok(report)
 }
 
-fn behind(node: &str, error: &anyhow::Error) -> String {
+fn not_persisted_warning(node: &str, error: &anyhow::Error) -> String {
     format!("the data may not be on the disk of {node}: {error:#}")
 }
 
@@ -120,9 +120,9 @@ impl PersistReport {
     ) -> anyhow::Result<Option<(bool, Node)>> {
         let Err(error) = outcome else { return Ok(Some((is_master, node))) };
         let is_refusal = matches!(error.downcast_ref(), Some(ClientError::Refused(..)));
-        let what = behind(&node.address, &error);
+        let what = not_persisted_warning(&node.address, &error);
         ensure!(!is_master || is_refusal, what);
-        self.behind.push(what);
+        self.warnings.push(what);
         Ok(None)
     }
 }
@@ -140,7 +140,7 @@ impl Node {
         Ok(Node { address: address.to_owned(), client, persistence: Persistence::Disabled })
     }
 
-    /// Its replication offset.
+    /// The node's replication offset.
     fn offset(&mut self) -> anyhow::Result<u64> {
         let info = self.client.text(&["INFO", "replication"])?;
         let offset = field(&info, "master_repl_offset").and_then(|text| text.parse().ok());
@@ -160,7 +160,7 @@ impl Node {
 
     /// Starts a save. One already in progress may predate the data, so this retries until a new one
     /// starts.
-    fn begin(&mut self, deadline: Option<Instant>) -> anyhow::Result<()> {
+    fn start_save(&mut self, deadline: Option<Instant>) -> anyhow::Result<()> {
         self.persistence = persistence(&mut self.client)?;
         let command = match self.persistence {
             Persistence::Aof => "BGREWRITEAOF",
@@ -180,7 +180,7 @@ impl Node {
     }
 
     /// Waits for the save to finish.
-    fn finish(&mut self, deadline: Option<Instant>) -> anyhow::Result<()> {
+    fn wait_for_save(&mut self, deadline: Option<Instant>) -> anyhow::Result<()> {
         let (busy, outcome) = match self.persistence {
             Persistence::Aof => {
                 (["aof_rewrite_scheduled", "aof_rewrite_in_progress"], "aof_last_bgrewrite_status")

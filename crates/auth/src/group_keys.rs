@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn the_password_of_a_silent_shard_stays() {
+    fn an_unreachable_shard_keeps_its_password() {
         let keys = enforced();
         let some = Members { cover_all_shards: false, ..members(&keys, None, NEW) };
         assert_eq!(keys.next(&some, 0).passwords, [OLD, NEW]);

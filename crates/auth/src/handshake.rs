@@ -14,7 +14,7 @@ use std::io;
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::key::{BYTES, Key, random};
+use crate::key::{KEY_BYTES, Key, random};
 use crate::keyring::Keyring;
 
 /// Differs from the HTTP/2 preface, which older versions and peers without keys begin with.
@@ -42,14 +42,14 @@ fn client_tags(keys: &[Key], transcript: &[u8]) -> Vec<u8> {
 
 /// Returns the key that the client proved, and the server's tag.
 fn server_tag(keys: &[Key], transcript: &[u8], tags: &[u8]) -> Option<(Key, Vec<u8>)> {
-    let tags = &tags[..tags.len().min(TAGS_MAX * BYTES)];
-    let key = keys.iter().find(|key| key.has_signed(&[b"client", transcript].concat(), tags))?;
+    let tags = &tags[..tags.len().min(TAGS_MAX * KEY_BYTES)];
+    let key = keys.iter().find(|key| key.verify_any(&[b"client", transcript].concat(), tags))?;
     Some((*key, key.sign(&[b"server", transcript].concat())))
 }
 
 fn is_server_tag(keys: &[Key], transcript: &[u8], tag: &[u8]) -> bool {
-    tag.len() == BYTES
-        && keys.iter().any(|key| key.has_signed(&[b"server", transcript].concat(), tag))
+    tag.len() == KEY_BYTES
+        && keys.iter().any(|key| key.verify_any(&[b"server", transcript].concat(), tag))
 }
 
 async fn send(stream: &mut (impl AsyncWrite + Unpin), head: &[u8], body: &[u8]) -> io::Result<()> {
@@ -75,11 +75,11 @@ pub(crate) async fn as_client(
     if receive(stream).await.ok() != Some(MAGIC) {
         return Ok(Outcome::Unsupported);
     }
-    let transcript = [&MAGIC[..], &nonce, &receive::<BYTES>(stream).await?, binding].concat();
+    let transcript = [&MAGIC[..], &nonce, &receive::<KEY_BYTES>(stream).await?, binding].concat();
     let tags = client_tags(keys, &transcript);
-    send(stream, &[(tags.len() / BYTES) as u8], &tags).await?;
+    send(stream, &[(tags.len() / KEY_BYTES) as u8], &tags).await?;
     Ok(match stream.read_u8().await? {
-        PROVED if is_server_tag(keys, &transcript, &receive::<BYTES>(stream).await?) => {
+        PROVED if is_server_tag(keys, &transcript, &receive::<KEY_BYTES>(stream).await?) => {
             Outcome::Mutual
         }
         TOLERATED => Outcome::Tolerated,
@@ -92,17 +92,17 @@ pub(crate) async fn as_server(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     keys: &[Key],
     binding: &[u8],
-    tolerates: bool,
+    allows_keyless: bool,
 ) -> io::Result<Option<Key>> {
     let nonce = random();
-    let transcript = [&MAGIC[..], &receive::<BYTES>(stream).await?, &nonce, binding].concat();
+    let transcript = [&MAGIC[..], &receive::<KEY_BYTES>(stream).await?, &nonce, binding].concat();
     send(stream, &MAGIC, &nonce).await?;
-    let mut tags = vec![0; usize::from(stream.read_u8().await?) * BYTES];
+    let mut tags = vec![0; usize::from(stream.read_u8().await?) * KEY_BYTES];
     stream.read_exact(&mut tags).await?;
     match server_tag(keys, &transcript, &tags) {
         Some((key, tag)) => send(stream, &[PROVED], &tag).await.map(|()| Some(key)),
         None => {
-            send(stream, &[if tolerates { TOLERATED } else { REFUSED }], &[]).await.map(|()| None)
+            send(stream, &[if allows_keyless { TOLERATED } else { REFUSED }], &[]).await.map(|()| None)
         }
     }
 }
@@ -129,14 +129,14 @@ impl Challenge {
     }
 
     /// Whether the reply proves the node's identity.
-    pub fn is_met_by(&self, reply: &[u8]) -> bool {
+    pub fn verify(&self, reply: &[u8]) -> bool {
         is_server_tag(&self.keys, &self.transcript, reply)
     }
 }
 
 /// Returns the response to a [`Challenge`], if a member issued it for this node.
 pub fn answer_challenge(keyring: &Keyring, own_id: &[u8], request: &[u8]) -> Option<Vec<u8>> {
-    let (nonce, tags) = request.split_at_checked(BYTES)?;
+    let (nonce, tags) = request.split_at_checked(KEY_BYTES)?;
     server_tag(&keyring.keys(), &[b"node", nonce, own_id].concat(), tags).map(|(_, tag)| tag)
 }
 
@@ -146,8 +146,8 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_common_key_in_the_same_session_counts() {
-        let [a, b, c] = [1, 2, 3].map(|byte| Key([byte; BYTES]));
-        for (why, keys, binding, tolerates, want) in [
+        let [a, b, c] = [1, 2, 3].map(|byte| Key([byte; KEY_BYTES]));
+        for (why, keys, binding, allows_keyless, want) in [
             ("one key in common", [c, b], b"1", false, (Outcome::Mutual, Some(b))),
             ("none in common", [c, c], b"1", false, (Outcome::Refused, None)),
             ("not enforced yet", [c, c], b"1", true, (Outcome::Tolerated, None)),
@@ -156,7 +156,7 @@ mod tests {
             let (mut near, mut far) = tokio::io::duplex(4096);
             let server = async {
                 assert_eq!(receive(&mut far).await?, MAGIC);
-                as_server(&mut far, &[a, b], b"1", tolerates).await
+                as_server(&mut far, &[a, b], b"1", allows_keyless).await
             };
             assert_eq!(
                 tokio::try_join!(as_client(&mut near, &keys, binding), server).unwrap(),
@@ -172,9 +172,9 @@ mod tests {
         keyring.invite(b"secret");
         let challenge = Challenge::new(&keyring, b"a");
         let reply = answer_challenge(&keyring, b"a", &challenge.request).unwrap();
-        assert!(challenge.is_met_by(&reply));
-        assert!(!challenge.is_met_by(&challenge.request[BYTES..]));
-        assert!(!Challenge::new(&keyring, b"a").is_met_by(&reply));
+        assert!(challenge.verify(&reply));
+        assert!(!challenge.verify(&challenge.request[KEY_BYTES..]));
+        assert!(!Challenge::new(&keyring, b"a").verify(&reply));
         assert_eq!(answer_challenge(&keyring, b"b", &challenge.request), None);
     }
 }

@@ -7,20 +7,20 @@ use ring::rand::SystemRandom;
 use ring::{hmac, pbkdf2};
 
 /// The length of a key, a nonce and a tag.
-pub(crate) const BYTES: usize = 32;
+pub(crate) const KEY_BYTES: usize = 32;
 /// The salt and iteration count are part of the protocol. The salt is fixed, since a new member
 /// knows nothing about its cluster.
 const SALT: &[u8] = b"slotward member authentication 1";
-const ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).expect("it is not zero");
+const ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).expect("the iteration count is nonzero");
 
 /// A secret that members share.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Key(pub [u8; BYTES]);
+pub struct Key(pub [u8; KEY_BYTES]);
 
 impl Key {
     /// Derives a key with PBKDF2, which takes tens of milliseconds.
     pub(crate) fn from_password(password: &[u8]) -> Key {
-        let mut key = [0; BYTES];
+        let mut key = [0; KEY_BYTES];
         pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, ITERATIONS, SALT, password, &mut key);
         Key(key)
     }
@@ -30,9 +30,9 @@ impl Key {
     }
 
     /// Whether one of the concatenated tags is this key's. Each is compared in constant time.
-    pub(crate) fn has_signed(&self, message: &[u8], tags: &[u8]) -> bool {
+    pub(crate) fn verify_any(&self, message: &[u8], tags: &[u8]) -> bool {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &self.0);
-        tags.chunks_exact(BYTES).any(|tag| hmac::verify(&key, message, tag).is_ok())
+        tags.chunks_exact(KEY_BYTES).any(|tag| hmac::verify(&key, message, tag).is_ok())
     }
 
     pub(crate) fn to_hex(self) -> String {
@@ -52,6 +52,6 @@ impl fmt::Debug for Key {
     }
 }
 
-pub(crate) fn random() -> [u8; BYTES] {
+pub(crate) fn random() -> [u8; KEY_BYTES] {
     ring::rand::generate(&SystemRandom::new()).expect("the system RNG is available").expose()
 }

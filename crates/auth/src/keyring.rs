@@ -48,11 +48,11 @@ pub struct Credentials {
 /// The key state that a node reports to its sentinels.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Announcement {
-    /// The serial of the group's keys on its disk.
+    /// The serial of the group's keys on the node's disk.
     pub serial: u64,
     /// As in [`Credentials`].
     pub is_restricted: bool,
-    /// Derived from its passwords.
+    /// The keys derived from the node's passwords.
     pub keys: Vec<Key>,
 }
 
@@ -146,8 +146,8 @@ impl Keyring {
     /// a runtime.
     pub fn maintain(self: &Arc<Self>) {
         let state = self.snapshot();
-        let is_due = state.own.1.get().is_none() || state.stored_serial != state.group.serial;
-        if is_due && !self.path.is_locked() {
+        let needs_store = state.own.1.get().is_none() || state.stored_serial != state.group.serial;
+        if needs_store && !self.path.is_locked() {
             let keyring = Arc::clone(self);
             drop(tokio::task::spawn_blocking(move || keyring.store()));
         }
@@ -200,9 +200,9 @@ impl Keyring {
     pub(crate) fn keys(&self) -> Vec<Key> {
         let State { own, invitation, group, .. } = self.snapshot();
         let configured = own.keys().iter().chain(invitation.keys());
-        let more =
+        let local_only =
             configured.filter(|key| !group.retired.contains(key) && !group.passwords.contains(key));
-        group.cluster.iter().chain(&group.passwords).chain(more).copied().collect()
+        group.cluster.iter().chain(&group.passwords).chain(local_only).copied().collect()
     }
 }
 

@@ -40,7 +40,7 @@ pub struct Listener {
 pub struct Peer {
     key: Option<Key>,
     /// Wakes the connection's task. `None` once the connection is revoked.
-    reader: Mutex<Option<Waker>>,
+    read_waker: Mutex<Option<Waker>>,
 }
 
 impl Listener {
@@ -67,7 +67,7 @@ impl Listener {
             peers.iter().filter(|peer| !members.contains(&peer.as_ptr())).filter_map(Weak::upgrade)
         {
             if peer.key.is_none_or(|key| !keys.contains(&key)) {
-                peer.reader.lock().take().into_iter().for_each(Waker::wake);
+                peer.read_waker.lock().take().into_iter().for_each(Waker::wake);
             }
         }
     }
@@ -139,7 +139,7 @@ impl Listener {
         if let (None, Some(why)) = (key, refusal) {
             return Err(denied(why));
         }
-        let peer = Arc::new(Peer { key, reader: Mutex::new(Some(Waker::noop().clone())) });
+        let peer = Arc::new(Peer { key, read_waker: Mutex::new(Some(Waker::noop().clone())) });
         self.peers.lock().push(Arc::downgrade(&peer));
         Ok(Connection { wire, unread, peer })
     }
@@ -152,13 +152,13 @@ impl Listener {
             );
         }
         let is_refused =
-            keyring.is_in_protected_mode() && !from.is_loopback() && !self.is_known(from).await;
+            keyring.is_in_protected_mode() && !from.is_loopback() && !self.is_known_host(from).await;
         is_refused.then_some(
             "protected mode is on: set masterauth here, or protected-mode no on a trusted network",
         )
     }
 
-    async fn is_known(&self, from: IpAddr) -> bool {
+    async fn is_known_host(&self, from: IpAddr) -> bool {
         let hosts = self.known_hosts.lock().clone();
         let has_address = move |host: String| async move {
             let found = lookup_host((host.trim_matches(['[', ']']), 0)).await;
@@ -178,7 +178,7 @@ impl Listener {
 #[derive(Debug)]
 pub struct Connection {
     wire: Wire,
-    /// The start of the HTTP/2 preface, if that came in place of a handshake.
+    /// The start of the HTTP/2 preface, if received instead of a handshake.
     unread: Vec<u8>,
     peer: Arc<Peer>,
 }
@@ -197,7 +197,7 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        match &mut *self.peer.reader.lock() {
+        match &mut *self.peer.read_waker.lock() {
             Some(waker) => waker.clone_from(context.waker()),
             None => return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into())),
         }

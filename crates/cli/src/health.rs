@@ -48,7 +48,7 @@ pub(crate) fn run(options: &Options) -> ExitCode {
 }
 
 fn check(pid: Option<u32>) -> anyhow::Result<()> {
-    let (role, arguments) = find(pid).context("neither a node nor a sentinel runs here")?;
+    let (role, arguments) = find_process(pid).context("neither a node nor a sentinel runs here")?;
     let settings = settings_of(role, &arguments)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let probing = async { tokio::time::timeout(CHECK_TIMEOUT, probe(&settings)).await };
@@ -57,7 +57,7 @@ fn check(pid: Option<u32>) -> anyhow::Result<()> {
 
 /// Returns the role and arguments of this process, or of the first Slotward process: in a
 /// container, PID 1 may be an init process.
-fn find(pid: Option<u32>) -> Option<(Role, Vec<String>)> {
+fn find_process(pid: Option<u32>) -> Option<(Role, Vec<String>)> {
     let mut pids: Vec<u32> = match pid {
         Some(pid) => vec![pid],
         None => fs::read_dir("/proc")

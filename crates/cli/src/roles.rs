@@ -24,8 +24,8 @@ pub(crate) fn serve(role: Role, config: Config, config_file: &str) -> anyhow::Re
                 "lines that begin with 'sentinel' are for a sentinel: start it with \
                      `slotward sentinel` or with --sentinel"
             );
-            let host = Host { sentinel: Some(Arc::new(host_sentinel)), set_log_level };
-            slotward_server::run(config, config_file, host, || supervisor::ready(supervised))
+            let host = Host { sentinel: Some(Arc::new(start_embedded_sentinel)), set_log_level };
+            slotward_server::run(config, config_file, host, || supervisor::notify_ready(supervised))
         }
         Role::Sentinel => {
             // Script paths may be relative to `dir`.
@@ -33,13 +33,13 @@ pub(crate) fn serve(role: Role, config: Config, config_file: &str) -> anyhow::Re
             std::env::set_current_dir(dir).with_context(|| format!("Can't chdir to '{dir}'"))?;
             let file = (!config_file.is_empty()).then(|| PathBuf::from(config_file));
             let config = SentinelConfig { file, ..sentinel_config(config)? };
-            Ok(slotward_sentinel::run(config, || supervisor::ready(supervised))?)
+            Ok(slotward_sentinel::run(config, || supervisor::notify_ready(supervised))?)
         }
     }
 }
 
 /// Starts a sentinel embedded in a data node with these settings.
-fn host_sentinel(
+fn start_embedded_sentinel(
     settings: &Settings,
     embedded: EmbeddedSentinelConfig,
 ) -> anyhow::Result<EmbeddedSentinel> {
@@ -76,12 +76,12 @@ fn sentinel_config(config: Config) -> anyhow::Result<SentinelConfig> {
     let settings = &Arc::clone(config.settings());
     let peers: Vec<_> = settings.peers.iter().map(address).collect();
     let lines = &settings.sentinel;
-    let seeds = settings.seeds.iter().chain(&lines.known).map(address).collect();
+    let seeds = settings.seeds.iter().chain(&lines.known_sentinels).map(address).collect();
     let tls = Tls::new(settings)?;
     let secured = tls.configs().is_some();
     let servers_tls = settings.tls_replication.then(|| tls.clone());
     let to_adopt = lines.monitors.iter().filter(|monitor| monitor.adopt);
-    let monitors = to_adopt.map(|monitor| Monitor::of(monitor, servers_tls.clone())).collect();
+    let monitors = to_adopt.map(|monitor| Monitor::from_settings(monitor, servers_tls.clone())).collect();
     let down_after = lines.monitors.iter().filter_map(|monitor| monitor.down_after_ms).max();
     let configured =
         down_after.is_some() || TIMING_SETTINGS.iter().any(|name| config.is_explicit(name));
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn down_after_milliseconds_counts_and_shortens_a_lease_that_would_outlast_it() {
+    fn down_after_milliseconds_caps_the_lease() {
         for (configured, down_after, lease, heartbeat) in
             [(5000, 5000, 1000, 100), (550, 550, 500, 100), (110, 110, 100, 25)]
         {

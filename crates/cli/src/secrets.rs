@@ -31,7 +31,7 @@ pub(crate) fn arguments() -> io::Result<Vec<OsString>> {
     if let Some(descriptor) = inherited_descriptor() {
         return read_inherited(&descriptor);
     }
-    if let Some(redacted) = hide(&given) {
+    if let Some(redacted) = redact(&given) {
         let Err(error) = reexec(&given, &redacted);
         // There is nowhere to report a failure to write to stderr.
         let _ = writeln!(io::stderr(), "a password in the arguments stays visible: {error}");
@@ -61,7 +61,7 @@ fn read_inherited(descriptor: &str) -> io::Result<Vec<OsString>> {
     // The kernel named the process after the executable, which may have been invoked by another
     // name.
     let name = Path::new(&arguments[0]).file_name().unwrap_or_default();
-    let _unnamed = fs::write("/proc/self/comm", name.as_bytes());
+    let _best_effort = fs::write("/proc/self/comm", name.as_bytes());
     Ok(arguments)
 }
 
@@ -71,37 +71,37 @@ fn reexec(arguments: &[OsString], redacted: &[OsString]) -> io::Result<Infallibl
     file.write_all(&arguments.join(OsStr::new("\0")).into_vec())?;
     // Make sure that the arguments can be read back through `/proc`.
     fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
-    let mark = format!("{}:{}", std::process::id(), file.as_raw_fd());
+    let locator = format!("{}:{}", std::process::id(), file.as_raw_fd());
     let mut command = Command::new(std::env::current_exe()?);
-    Err(command.arg0(&redacted[0]).args(&redacted[1..]).env(ARGUMENTS_ENV_VAR, mark).exec())
+    Err(command.arg0(&redacted[0]).args(&redacted[1..]).env(ARGUMENTS_ENV_VAR, locator).exec())
 }
 
 /// Returns the redacted arguments, or `None` if there is nothing to hide.
-fn hide(arguments: &[OsString]) -> Option<Vec<OsString>> {
-    let serves = is_server(arguments);
+fn redact(arguments: &[OsString]) -> Option<Vec<OsString>> {
+    let server_mode = is_server(arguments);
     let mut redacted = arguments.to_vec();
     let mut has_secrets = false;
     // The number of following arguments that are secret, and whether the next one is a value even
     // if it looks like an option.
-    let (mut secret, mut is_value) = (0, false);
+    let (mut secrets_left, mut is_value) = (0, false);
     for word in redacted.iter_mut().skip(1) {
         let text = word.to_string_lossy().into_owned();
         let Some(option) = text.strip_prefix("--").filter(|_| !is_value) else {
-            if secret > 0 {
+            if secrets_left > 0 {
                 *word = HIDDEN.into();
                 has_secrets = true;
-                secret -= 1;
+                secrets_left -= 1;
             }
             is_value = false;
             continue;
         };
         let end = option.find(|c: char| c == '=' || c.is_ascii_whitespace());
         let (name, value) = option.split_at(end.unwrap_or(option.len()));
-        let is_secret = match serves {
+        let is_secret = match server_mode {
             true => slotward_config::find(name).is_some_and(|row| row.secret),
             false => ["pass", "password", "sentinel-pass", "new-pass"].contains(&name),
         };
-        secret = match (is_secret, serves) {
+        secrets_left = match (is_secret, server_mode) {
             (false, _) => 0,
             (true, true) => usize::MAX,
             (true, false) => usize::from(value.is_empty()),
@@ -156,7 +156,7 @@ mod tests {
         ] {
             // `_` is a space within an argument.
             let words = line.split(' ').map(|word| OsString::from(word.replace('_', " ")));
-            let redacted = hide(&words.collect::<Vec<_>>()).map(|redacted| {
+            let redacted = redact(&words.collect::<Vec<_>>()).map(|redacted| {
                 let words = redacted.iter().map(|word| word.to_string_lossy().replace(' ', "_"));
                 words.collect::<Vec<_>>().join(" ").replace(HIDDEN, "#")
             });

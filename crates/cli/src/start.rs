@@ -51,12 +51,12 @@ fn try_run(role: Role, arguments: &[String]) -> anyhow::Result<()> {
         }
     };
     if config.settings().daemonize {
-        return detach(role, arguments);
+        return daemonize(role, arguments);
     }
     log::handle_sighup()?;
     // Make the path absolute before the process changes to its data directory.
     let file = fs::canonicalize(&file).map_or(file, |path| path.display().to_string());
-    let config = find_gateway(prepare_folder(role, config)?)?;
+    let config = resolve_gateways(prepare_folder(role, config)?)?;
     let settings = Arc::clone(config.settings());
     log::init(&settings)?;
     // Version 0.2 wrote passwords to it without changing its mode.
@@ -194,7 +194,7 @@ fn prepare_folder(role: Role, mut config: Config) -> anyhow::Result<Config> {
         fs::write(&probe, b"").and_then(|()| fs::remove_file(&probe)).with_context(dir_error)?;
     }
     let text = absolute.to_str().with_context(|| format!("'{dir}' is not a UTF-8 path"))?;
-    config.resolve("dir", text).with_context(dir_error)?;
+    config.force_set("dir", text).with_context(dir_error)?;
     Ok(config)
 }
 
@@ -207,7 +207,7 @@ fn writes_to_dir(settings: &Settings) -> bool {
 }
 
 /// Substitutes this machine's gateway addresses into `announce-to`.
-fn find_gateway(mut config: Config) -> anyhow::Result<Config> {
+fn resolve_gateways(mut config: Config) -> anyhow::Result<Config> {
     let rules = &config.settings().announce_to;
     if !rules.needs_gateway() {
         return Ok(config);
@@ -215,7 +215,7 @@ fn find_gateway(mut config: Config) -> anyhow::Result<Config> {
     // Without this file, no routes are known.
     let routes = fs::read_to_string("/proc/net/route").unwrap_or_default();
     let rules = rules.with_gateways(&gateways(&routes));
-    config.resolve("announce-to", &rules.to_string()).map_err(anyhow::Error::msg)?;
+    config.force_set("announce-to", &rules.to_string()).map_err(anyhow::Error::msg)?;
     Ok(config)
 }
 
@@ -232,7 +232,7 @@ fn gateways(routes: &str) -> Vec<IpAddr> {
 }
 
 /// Daemonises by respawning this program in its own process group, without a terminal.
-fn detach(role: Role, arguments: &[String]) -> anyhow::Result<()> {
+fn daemonize(role: Role, arguments: &[String]) -> anyhow::Result<()> {
     let program = std::env::current_exe().context("finding this program")?;
     Command::new(program)
         .arg(role.name())

@@ -8,7 +8,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 const SOCKET_ENV_VAR: &str = "NOTIFY_SOCKET";
 
 /// Notifies the supervisor of readiness, if the `supervised` setting enables that.
-pub(crate) fn ready(supervised: &str) {
+pub(crate) fn notify_ready(supervised: &str) {
     if !["auto", "systemd"].contains(&supervised) {
         return;
     }

@@ -34,14 +34,14 @@ impl<S: Read + Write + Send> Stream for S {}
 
 /// Connects to the first resolved address that accepts within `timeout`.
 pub fn connect_tcp(address: &str, timeout: Duration) -> std::io::Result<TcpStream> {
-    let mut last = std::io::Error::new(ErrorKind::NotFound, "the name has no address");
+    let mut last_error = std::io::Error::new(ErrorKind::NotFound, "the name has no address");
     for resolved in address.to_socket_addrs()? {
         match TcpStream::connect_timeout(&resolved, timeout) {
             Ok(stream) => return Ok(stream),
-            Err(error) => last = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 /// A connection to a node or a sentinel.
@@ -110,11 +110,11 @@ impl Client {
             }
         };
         // A read timeout shows as "Resource temporarily unavailable".
-        let named = |error: std::io::Error| match error.kind() {
+        let map_timeout = |error: std::io::Error| match error.kind() {
             ErrorKind::WouldBlock => ErrorKind::TimedOut.into(),
             _ => error,
         };
-        match read.map_err(named).map_err(broken)? {
+        match read.map_err(map_timeout).map_err(broken)? {
             0 => Err(broken(ErrorKind::UnexpectedEof.into())),
             count => {
                 self.decoder.buffer_mut().extend_from_slice(&chunk[..count]);

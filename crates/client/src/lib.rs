@@ -124,7 +124,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespClient<S> {
     /// # Errors
     /// On an I/O or protocol error.
     pub async fn read(&mut self) -> io::Result<Value> {
-        next(&mut self.stream, &mut self.decoder).await
+        read_value(&mut self.stream, &mut self.decoder).await
     }
 
     /// Pipelines encoded commands. Replies are read concurrently, so the pipeline may exceed the
@@ -138,7 +138,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespClient<S> {
         let reading = async {
             let mut values = Vec::new();
             while values.len() < count {
-                values.push(next(&mut reader, decoder).await?);
+                values.push(read_value(&mut reader, decoder).await?);
             }
             Ok::<_, io::Error>(values)
         };
@@ -151,7 +151,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> RespClient<S> {
     }
 }
 
-async fn next<R: AsyncRead + Unpin>(
+async fn read_value<R: AsyncRead + Unpin>(
     stream: &mut R,
     decoder: &mut ReplyDecoder,
 ) -> io::Result<Value> {
@@ -178,12 +178,12 @@ mod tests {
         runtime.expect("a runtime").block_on(test)
     }
 
-    /// A mock server that expects `request` and replies with `answer`.
-    async fn serve(stream: &mut DuplexStream, request: &str, answer: &str) {
+    /// A mock server that expects `request` and sends `reply`.
+    async fn serve(stream: &mut DuplexStream, request: &str, reply: &str) {
         let mut received = vec![0; request.len()];
         stream.read_exact(&mut received).await.expect("the request");
         assert_eq!(String::from_utf8_lossy(&received), request);
-        stream.write_all(answer.as_bytes()).await.expect("the answer");
+        stream.write_all(reply.as_bytes()).await.expect("the answer");
     }
 
     #[test]

@@ -35,13 +35,13 @@ pub enum Channels {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Databases {
     /// The selected database, if the command accesses data.
-    Own,
+    Selected,
     /// Only the databases named by these arguments.
     At(&'static [u16]),
     /// The selected database and the one named by this argument.
-    OwnAndAt(u16),
+    SelectedAndAt(u16),
     /// The selected database and the one after this keyword, searched for from an index.
-    OwnAndAfter(&'static str, u16),
+    SelectedAndAfter(&'static str, u16),
     /// All databases.
     All,
 }
@@ -50,7 +50,7 @@ impl AccessScope {
     /// Nothing beyond keys, in the connection's database.
     pub const KEYS: AccessScope = AccessScope {
         channels: Channels::None,
-        databases: Databases::Own,
+        databases: Databases::Selected,
         access: None,
         any_key: None,
     };

@@ -42,7 +42,7 @@ pub enum ArgKind {
 }
 
 impl ArgKind {
-    /// Its name in `COMMAND DOCS`.
+    /// The argument type's name in `COMMAND DOCS`.
     pub const fn name(self) -> &'static str {
         match self {
             ArgKind::String => "string",

@@ -25,7 +25,7 @@ pub struct AuditLimit(BTreeMap<CommandId, RateWindow>);
 
 #[derive(Debug)]
 struct RateWindow {
-    began: UnixMillis,
+    started_at: UnixMillis,
     lines: u32,
     suppressed: u64,
 }
@@ -33,23 +33,23 @@ struct RateWindow {
 impl RateWindow {
     /// The window also ends if the clock goes backwards.
     fn is_over(&self, now: UnixMillis) -> bool {
-        !(0..MINUTE_MS).contains(&(now.0 - self.began.0))
+        !(0..MINUTE_MS).contains(&(now.0 - self.started_at.0))
     }
 }
 
 impl AuditLimit {
     /// Whether to log this execution. Otherwise it is counted as suppressed.
     pub fn should_log(&mut self, id: CommandId, now: UnixMillis) -> bool {
-        let new = RateWindow { began: now, lines: 0, suppressed: 0 };
-        let minute = self.0.entry(id).or_insert(new);
-        if minute.is_over(now) {
-            (minute.began, minute.lines) = (now, 0);
+        let new = RateWindow { started_at: now, lines: 0, suppressed: 0 };
+        let window = self.0.entry(id).or_insert(new);
+        if window.is_over(now) {
+            (window.started_at, window.lines) = (now, 0);
         }
-        let within_limit = minute.lines < LINES_PER_MINUTE;
+        let within_limit = window.lines < LINES_PER_MINUTE;
         if within_limit {
-            minute.lines += 1;
+            window.lines += 1;
         } else {
-            minute.suppressed += 1;
+            window.suppressed += 1;
         }
         within_limit
     }
@@ -57,10 +57,10 @@ impl AuditLimit {
     /// Takes the per-command counts of suppressed lines from finished windows. Call periodically.
     pub fn take_suppressed(&mut self, now: UnixMillis) -> Vec<(CommandId, u64)> {
         let mut suppressed = Vec::new();
-        self.0.retain(|id, minute| {
-            let is_over = minute.is_over(now);
-            if is_over && minute.suppressed > 0 {
-                suppressed.push((*id, minute.suppressed));
+        self.0.retain(|id, window| {
+            let is_over = window.is_over(now);
+            if is_over && window.suppressed > 0 {
+                suppressed.push((*id, window.suppressed));
             }
             !is_over
         });
@@ -91,7 +91,7 @@ pub fn audited_text(registry: &Registry, id: CommandId, argv: Args<'_>) -> Strin
 pub fn audited_error(registry: &Registry, id: CommandId, argv: Args<'_>, error: &str) -> String {
     match (error.split_once('\''), error.rsplit_once('\'')) {
         (Some((before, rest)), Some((_, after)))
-            if rest != after && !registry.command(id).secrets.hidden(argv).is_empty() =>
+            if rest != after && !registry.command(id).secrets.secret_indexes(argv).is_empty() =>
         {
             format!("{before}(redacted){after}")
         }
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_has_the_commands_own_name_and_no_secret() {
+    fn line_uses_canonical_name_and_redacts_secrets() {
         const SET: Command = Command {
             name: "set",
             arity: Arity::AtLeast(4),
@@ -147,7 +147,7 @@ mod tests {
             run: Run::Node,
             ..Command::BLANK
         };
-        let registry = Registry::of([&CONFIG, &USER]);
+        let registry = Registry::from_commands([&CONFIG, &USER]);
         let long = format!("c set dir {}", "x".repeat(500));
         let many = format!("c set {}", "a ".repeat(40).trim_end());
         for (command, line, want) in [

@@ -112,7 +112,7 @@ enum Action {
 struct Op {
     field_type: FieldType,
     /// The first bit.
-    at: usize,
+    bit_offset: usize,
     action: Action,
     overflow: Overflow,
 }
@@ -131,7 +131,7 @@ impl FieldType {
     }
 
     /// Interprets the low bits of `raw` as a value of this type.
-    fn of_bits(self, raw: u64) -> i64 {
+    fn decode(self, raw: u64) -> i64 {
         let unused = 64 - self.bits as u32;
         if self.signed {
             (raw << unused) as i64 >> unused
@@ -149,13 +149,13 @@ impl FieldType {
     }
 
     /// Applies the overflow policy to `exact`. Returns `None` on overflow with `FAIL`.
-    fn fit(self, exact: i128, overflow: Overflow) -> Option<i64> {
+    fn apply_overflow(self, exact: i128, overflow: Overflow) -> Option<i64> {
         let (min, max) = self.range();
         if (min..=max).contains(&exact) {
             return Some(exact as i64);
         }
         match overflow {
-            Overflow::Wrap => Some(self.of_bits(exact as u64)),
+            Overflow::Wrap => Some(self.decode(exact as u64)),
             Overflow::Saturate => Some(exact.clamp(min, max) as i64),
             Overflow::Fail => None,
         }
@@ -163,7 +163,7 @@ impl FieldType {
 
     fn read(self, bytes: &[u8], at: usize) -> i64 {
         let bit = |bit: usize| bytes.get(bit / 8).map_or(0, |byte| byte >> (7 - bit % 8) & 1);
-        self.of_bits((at..at + self.bits).fold(0, |raw, at| raw << 1 | u64::from(bit(at))))
+        self.decode((at..at + self.bits).fold(0, |raw, at| raw << 1 | u64::from(bit(at))))
     }
 
     fn write(self, bytes: &mut [u8], at: usize, value: i64) {
@@ -179,7 +179,7 @@ impl Op {
     /// Applies the operation and returns the reply and whether the value changed. For writes,
     /// `bytes` must be long enough.
     fn apply(&self, bytes: &mut [u8]) -> (Option<i64>, bool) {
-        let old = self.field_type.read(bytes, self.at);
+        let old = self.field_type.read(bytes, self.bit_offset);
         let (exact, returns_old) = match self.action {
             Action::Get => return (Some(old), false),
             // An unsigned field reinterprets a negative value as a `u64`.
@@ -187,14 +187,14 @@ impl Op {
             Action::Set(value) => (i128::from(value), true),
             Action::Add(increment) => (i128::from(old) + i128::from(increment), false),
         };
-        let Some(new) = self.field_type.fit(exact, self.overflow) else { return (None, false) };
-        self.field_type.write(bytes, self.at, new);
+        let Some(new) = self.field_type.apply_overflow(exact, self.overflow) else { return (None, false) };
+        self.field_type.write(bytes, self.bit_offset, new);
         (Some(if returns_old { old } else { new }), new != old)
     }
 
     /// Minimum string length for this write.
     fn bytes_needed(&self) -> usize {
-        (self.at + self.field_type.bits).div_ceil(8)
+        (self.bit_offset + self.field_type.bits).div_ceil(8)
     }
 }
 
@@ -246,7 +246,7 @@ fn parse(call: &Call<'_>) -> Result<Vec<Op>, CmdError> {
             true if is_set => Action::Set(call.int(index + 3)?),
             true => Action::Add(call.int(index + 3)?),
         };
-        ops.push(Op { field_type, at, action, overflow: mode });
+        ops.push(Op { field_type, bit_offset: at, action, overflow: mode });
         index += if is_write { 4 } else { 3 };
     }
     Ok(ops)
@@ -305,7 +305,7 @@ fn bitfield_ro(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn read_all(call: &mut Call<'_>, key: &Key<'_>, ops: &[Op]) -> Result<(), CmdError> {
-    let read = |bytes: &[u8]| ops.iter().map(|op| op.field_type.read(bytes, op.at)).collect();
+    let read = |bytes: &[u8]| ops.iter().map(|op| op.field_type.read(bytes, op.bit_offset)).collect();
     let numbers: Vec<i64> = match call.db.string(key)? {
         Some(value) => value.with_bytes(read),
         None => read(&[]),
@@ -353,9 +353,9 @@ mod tests {
             ("the widest unsigned", "u63", 1 << 63, 0, i64::MAX),
         ] {
             let field_type = FieldType::parse(field_type.as_bytes()).unwrap();
-            assert_eq!(field_type.fit(exact, Overflow::Wrap), Some(wrapped), "{why}");
-            assert_eq!(field_type.fit(exact, Overflow::Saturate), Some(saturated), "{why}");
-            assert_eq!(field_type.fit(exact, Overflow::Fail), None, "{why}");
+            assert_eq!(field_type.apply_overflow(exact, Overflow::Wrap), Some(wrapped), "{why}");
+            assert_eq!(field_type.apply_overflow(exact, Overflow::Saturate), Some(saturated), "{why}");
+            assert_eq!(field_type.apply_overflow(exact, Overflow::Fail), None, "{why}");
         }
     }
 
@@ -369,7 +369,7 @@ mod tests {
             value: i64,
         ) {
             let field_type = FieldType { signed, bits };
-            let value = field_type.of_bits(value as u64);
+            let value = field_type.decode(value as u64);
             let before = bytes.clone();
             field_type.write(&mut bytes, at, value);
             prop_assert_eq!(field_type.read(&bytes, at), value);

@@ -135,10 +135,10 @@ fn setbit(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     let (byte, mask) = (offset / 8, 0x80 >> (offset % 8));
     let found = call.db.string(&key)?;
-    let is_already = found.is_some_and(|value| {
+    let is_unchanged = found.is_some_and(|value| {
         value.with_bytes(|bytes| bytes.get(byte).is_some_and(|b| (b & mask != 0) == on))
     });
-    if is_already {
+    if is_unchanged {
         call.reply.integer(i64::from(on));
         return Ok(());
     }
@@ -188,7 +188,7 @@ impl BitRange {
     }
 }
 
-fn unit(call: &Call<'_>, index: usize) -> Result<bool, CmdError> {
+fn is_bit_unit(call: &Call<'_>, index: usize) -> Result<bool, CmdError> {
     match call.argv.get(index) {
         None => Ok(false),
         Some(word) if word.eq_ignore_ascii_case(b"BIT") => Ok(true),
@@ -200,7 +200,7 @@ fn unit(call: &Call<'_>, index: usize) -> Result<bool, CmdError> {
 fn bitcount(call: &mut Call<'_>) -> Result<(), CmdError> {
     let bounds = match call.argv.len() {
         2 => BitRange { start: 0, end: -1, in_bits: false },
-        4 | 5 => BitRange { start: call.int(2)?, end: call.int(3)?, in_bits: unit(call, 4)? },
+        4 | 5 => BitRange { start: call.int(2)?, end: call.int(3)?, in_bits: is_bit_unit(call, 4)? },
         _ => return Err(CmdError::Syntax),
     };
     let key = call.key(1);
@@ -246,7 +246,7 @@ fn bitpos(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Err(CmdError::Syntax);
     }
     let start = if argc > 3 { call.int(3)? } else { 0 };
-    let in_bits = unit(call, 5)?;
+    let in_bits = is_bit_unit(call, 5)?;
     let end = if argc > 4 { call.int(4)? } else { -1 };
     let bounds = BitRange { start, end, in_bits };
     let key = call.key(1);

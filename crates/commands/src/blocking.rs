@@ -26,9 +26,9 @@ pub struct WaitFor {
     /// Argument indexes of the keys.
     pub keys: Range<usize>,
     /// The value that makes a key ready.
-    pub wanted: WakeMask,
+    pub wake_mask: WakeMask,
     /// The deadline; `None` blocks forever.
-    pub until: Option<UnixMillis>,
+    pub deadline: Option<UnixMillis>,
     /// The command to retry instead of the original, such as `XREAD` with `$` resolved. Its keys
     /// must be at the same indexes.
     pub retry_args: Option<OwnedArgs>,
@@ -38,12 +38,12 @@ pub struct WaitFor {
 
 impl Call<'_> {
     /// Requests a retry once one of the keys holds a value of this kind.
-    pub(crate) fn wait_for(&mut self, keys: Range<usize>, kind: Kind, until: Option<UnixMillis>) {
-        let wanted = WakeMask::of(kind);
+    pub(crate) fn wait_for(&mut self, keys: Range<usize>, kind: Kind, deadline: Option<UnixMillis>) {
+        let wake_mask = WakeMask::of(kind);
         self.effects.wait_for(WaitFor {
             keys,
-            wanted,
-            until,
+            wake_mask,
+            deadline,
             retry_args: None,
             accepts_partial: false,
         });
@@ -89,9 +89,9 @@ impl Call<'_> {
         if millis == 0 {
             return Ok(None);
         }
-        let until = self.now().0.checked_add(millis);
-        until
-            .map(|until| Some(UnixMillis(until)))
+        let deadline = self.now().0.checked_add(millis);
+        deadline
+            .map(|deadline| Some(UnixMillis(deadline)))
             .ok_or(CmdError::text("ERR timeout is out of range"))
     }
 }

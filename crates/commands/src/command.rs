@@ -100,7 +100,7 @@ impl Command {
             .any(|keys| !keys.access.has(Access::RO) && !keys.access.has(Access::NOT_KEY))
     }
 
-    /// Its ACL categories in Redis's order, without `@`.
+    /// The command's ACL categories in Redis's order, without `@`.
     pub fn acl_categories(&self) -> Vec<&'static str> {
         let container = matches!(self.run, Run::Container);
         let flag = |flag, name| self.flags.has(flag).then_some(name);
@@ -119,7 +119,7 @@ impl Command {
         .flatten()
         .chain(self.categories.iter().copied())
         .collect();
-        found.sort_by_key(|name| CATEGORIES.iter().position(|known| known == name));
+        found.sort_by_key(|name| ACL_CATEGORIES.iter().position(|known| known == name));
         found.dedup();
         let is_removed =
             |name: &str| self.categories.iter().any(|other| other.strip_prefix('-') == Some(name));
@@ -129,7 +129,7 @@ impl Command {
 }
 
 /// All ACL categories, in the order Redis lists them.
-pub const CATEGORIES: &[&str] = &[
+pub const ACL_CATEGORIES: &[&str] = &[
     "keyspace",
     "read",
     "write",
@@ -241,7 +241,7 @@ flags! {
     FAST = 12, "fast";
     /// Allowed before authentication.
     NO_AUTH = 13, "no_auth";
-    /// Its key specifications may find no key at all.
+    /// The command's key specifications may find no key at all.
     NO_MANDATORY_KEYS = 15, "no_mandatory_keys";
     /// Allowed while a script has run for too long.
     ALLOW_BUSY = 16, "allow_busy";
@@ -265,7 +265,7 @@ impl Flags {
     /// Changes whole databases at once (`FLUSHALL`, `SWAPDB`). Has no name on the wire.
     pub const WHOLE_DATABASES: Flags = Flags(1 << 25);
     /// May need to lock additional slots if compaction rules cross slots. Has no name on the wire.
-    pub const FOLLOWS_RULES: Flags = Flags(1 << 22);
+    pub const FOLLOWS_COMPACTION_RULES: Flags = Flags(1 << 22);
     /// Each execution is logged with the calling client. Has no name on the wire.
     pub const AUDITED: Flags = Flags(1 << 23);
     /// May be replicated although it is not a write (`PUBLISH`, scripts). Has no name on the wire.
@@ -353,7 +353,7 @@ pub enum Group {
 }
 
 impl Group {
-    /// Its name in `COMMAND DOCS`.
+    /// The group's name in `COMMAND DOCS`.
     pub const fn name(self) -> &'static str {
         match self {
             Group::Generic => "generic",

@@ -39,17 +39,17 @@ impl std::fmt::Display for Digest {
 /// databases. Expired keys and fields are excluded unless `db` ignores expiry.
 pub fn digest_slot(db: &mut Db<'_>, slot: Slot) -> Digest {
     let mut digest = Digest::default();
-    let due_at = (db.policy() != ExpiryPolicy::Ignore).then(|| db.now());
+    let expiry_cutoff = (db.policy() != ExpiryPolicy::Ignore).then(|| db.now());
     let index = db.index().0.to_le_bytes();
     let mut cursor = 0;
     loop {
         cursor = db.scan_slot(slot, cursor, &mut |entry: EntryRef<'_>| {
             let value = match entry.value {
                 // Replicas, and masters that may not write, still store expired fields.
-                ValueRef::Hash(hash) if due_at.is_some_and(|now| hash.has_expired_fields(now)) => {
-                    let mut shown = hash.clone();
-                    due_at.into_iter().for_each(|now| drop(shown.take_expired(now)));
-                    digest_value(ValueRef::Hash(&shown), entry.expires_at)
+                ValueRef::Hash(hash) if expiry_cutoff.is_some_and(|now| hash.has_expired_fields(now)) => {
+                    let mut visible = hash.clone();
+                    expiry_cutoff.into_iter().for_each(|now| drop(visible.take_expired(now)));
+                    digest_value(ValueRef::Hash(&visible), entry.expires_at)
                 }
                 value => digest_value(value, entry.expires_at),
             };
@@ -144,7 +144,7 @@ fn stream_digest(stream: &Stream) -> Digest {
 fn array_digest(array: &Array) -> Digest {
     let cursor = array.cursor().unwrap_or(u64::MAX);
     let mut digest = Digest::of(&[b"array", &cursor.to_le_bytes()]);
-    array.each(|index, element| {
+    array.for_each(|index, element| {
         digest.mix(element.with_bytes(|text| Digest::of(&[&index.to_le_bytes(), text])));
     });
     digest

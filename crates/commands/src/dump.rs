@@ -10,7 +10,7 @@ use crate::command::{Arity, Command, Flags, Run};
 use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::keys::{Access, Keys};
-use crate::settings::deletion;
+use crate::settings::delete_command;
 
 const RESTORE_ARGS: &[Arg] = &[
     Arg::key("key"),
@@ -93,19 +93,19 @@ impl Options {
         let mut options = Options::default();
         let mut index = 4;
         while index < call.argv.len() {
-            let more = index + 1 < call.argv.len();
+            let has_value = index + 1 < call.argv.len();
             if call.is_word(index, "REPLACE") {
                 options.replace = true;
             } else if call.is_word(index, "ABSTTL") {
                 options.is_absolute_ttl = true;
-            } else if call.is_word(index, "IDLETIME") && more && options.frequency.is_none() {
+            } else if call.is_word(index, "IDLETIME") && has_value && options.frequency.is_none() {
                 index += 1;
                 let seconds = u64::try_from(call.int(index)?);
                 options.idle_seconds = Some(
                     seconds
                         .map_err(|_| CmdError::text("ERR Invalid IDLETIME value, must be >= 0"))?,
                 );
-            } else if call.is_word(index, "FREQ") && more && options.idle_seconds.is_none() {
+            } else if call.is_word(index, "FREQ") && has_value && options.idle_seconds.is_none() {
                 index += 1;
                 let frequency = u8::try_from(call.int(index)?);
                 options.frequency = Some(frequency.map_err(|_| {
@@ -151,7 +151,7 @@ fn restore(call: &mut Call<'_>) -> Result<(), CmdError> {
         // The new value has already expired, but the old one must still be deleted.
         if call.db.remove(&key) {
             call.effects.changed(1);
-            call.effects.propagate([deletion(call.settings.lazy_free.server_del), key.bytes]);
+            call.effects.propagate([delete_command(call.settings.lazy_free.server_del), key.bytes]);
             call.notify(EventClass::GENERIC, "del", key.bytes);
         }
         call.reply.ok();

@@ -5,16 +5,16 @@ use slotward_resp::OwnedArgs;
 use slotward_types::Slot;
 
 use crate::blocking::WaitFor;
-use crate::settings::deletion;
+use crate::settings::delete_command;
 
 /// The effects of one call. A call that records none changed nothing.
 #[derive(Debug, Default)]
 pub struct Effects {
-    wanted: EventClass,
+    event_mask: EventClass,
     changes: u64,
     rewritten: Option<Vec<OwnedArgs>>,
     events: Vec<Event>,
-    waits: Option<Box<WaitFor>>,
+    wait: Option<Box<WaitFor>>,
     /// Additional slots that the call needs locked.
     needed_slots: Vec<Slot>,
     /// Rewritten commands have no consumer and need not be recorded.
@@ -30,7 +30,7 @@ pub struct Effects {
 pub struct Event {
     /// The event class, used for filtering.
     pub class: EventClass,
-    /// Its name.
+    /// The event's name.
     pub name: &'static str,
     /// The database of the key.
     pub db: DbIndex,
@@ -39,15 +39,15 @@ pub struct Event {
 }
 
 impl Effects {
-    /// Effects of which only events of the `wanted` classes are kept.
-    pub fn new(wanted: EventClass) -> Effects {
-        Effects { wanted, ..Effects::default() }
+    /// Creates effects that record only the event classes in `event_mask`.
+    pub fn new(event_mask: EventClass) -> Effects {
+        Effects { event_mask, ..Effects::default() }
     }
 
     /// Sets the event classes to record.
     #[inline]
-    pub fn set_wanted(&mut self, wanted: EventClass) {
-        self.wanted = wanted;
+    pub fn set_event_mask(&mut self, event_mask: EventClass) {
+        self.event_mask = event_mask;
     }
 
     /// Resets the effects for the next call.
@@ -56,7 +56,7 @@ impl Effects {
         self.changes = 0;
         self.rewritten = None;
         self.events.clear();
-        self.waits = None;
+        self.wait = None;
         self.needed_slots.clear();
         self.skip_propagation = false;
         self.query_only = false;
@@ -99,7 +99,7 @@ impl Effects {
 
     /// Requests that the client block until the call can be retried; see [`WaitFor`].
     pub fn wait_for(&mut self, condition: WaitFor) {
-        self.waits = Some(Box::new(condition));
+        self.wait = Some(Box::new(condition));
     }
 
     /// Requests a retry with this slot locked as well. The call must not have changed anything yet.
@@ -121,7 +121,7 @@ impl Effects {
     /// Takes the call's blocking request, if any.
     #[inline]
     pub fn take_wait(&mut self) -> Option<Box<WaitFor>> {
-        self.waits.take()
+        self.wait.take()
     }
 
     /// Records `count` changes (Redis's `dirty`). The command is propagated verbatim unless
@@ -148,7 +148,7 @@ impl Effects {
     /// Records a keyspace event. A no-op if its class is disabled.
     #[inline]
     pub fn notify(&mut self, class: EventClass, name: &'static str, db: DbIndex, key: &[u8]) {
-        if self.wanted.intersects(class) {
+        if self.event_mask.intersects(class) {
             self.events.push(Event { class, name, db, key: key.into() });
         }
     }
@@ -174,7 +174,7 @@ impl Effects {
 
 /// The removal of an expired key or of expired hash fields.
 #[derive(Debug, Clone)]
-pub struct Removal {
+pub struct Expiration {
     /// The database.
     pub db: DbIndex,
     /// The command to propagate.
@@ -183,7 +183,7 @@ pub struct Removal {
     fields: usize,
 }
 
-impl Removal {
+impl Expiration {
     /// Number of expired hash fields; 0 if the key itself expired.
     pub fn fields(&self) -> usize {
         self.fields
@@ -191,7 +191,7 @@ impl Removal {
 
     /// The key.
     pub fn key(&self) -> &[u8] {
-        self.command.as_args().get(1).expect("it names the key")
+        self.command.as_args().get(1).expect("the command has a key argument")
     }
 
     /// The keyspace events to emit.
@@ -203,12 +203,12 @@ impl Removal {
 /// Takes the expirations since the last call; `lazy` is `LazyFree::expire`. They must be
 /// propagated before the command's own effects.
 #[inline]
-pub fn take_removals(db: &mut Db<'_>, lazy: bool) -> Vec<Removal> {
-    if db.has_expired() { take_some_removals(db, lazy) } else { Vec::new() }
+pub fn take_expirations(db: &mut Db<'_>, lazy: bool) -> Vec<Expiration> {
+    if db.has_expired() { take_expirations_slow(db, lazy) } else { Vec::new() }
 }
 
 #[cold]
-fn take_some_removals(db: &mut Db<'_>, lazy: bool) -> Vec<Removal> {
+fn take_expirations_slow(db: &mut Db<'_>, lazy: bool) -> Vec<Expiration> {
     const KEY: &[(EventClass, &str)] = &[(EventClass::EXPIRED, "expired")];
     const FIELDS: &[(EventClass, &str)] = &[(EventClass::HASH, "hexpired")];
     const ALL_FIELDS: &[(EventClass, &str)] =
@@ -216,15 +216,15 @@ fn take_some_removals(db: &mut Db<'_>, lazy: bool) -> Vec<Removal> {
     let keys = db.take_expired();
     let fields = db.take_expired_fields();
     let of_key = |(db, key): (DbIndex, Box<[u8]>)| {
-        let command = [deletion(lazy), &key].into_iter().collect();
-        Removal { db, command, events: KEY, fields: 0 }
+        let command = [delete_command(lazy), &key].into_iter().collect();
+        Expiration { db, command, events: KEY, fields: 0 }
     };
     let of_fields = |expired: ExpiredFields| {
         let head = [b"HDEL".as_slice(), &expired.key];
         let fields = expired.fields.iter().map(|field| &**field);
         let command = head.into_iter().chain(fields).collect();
         let events = if expired.emptied { ALL_FIELDS } else { FIELDS };
-        Removal { db: expired.db, command, events, fields: expired.fields.len() }
+        Expiration { db: expired.db, command, events, fields: expired.fields.len() }
     };
     keys.into_iter().map(of_key).chain(fields.into_iter().map(of_fields)).collect()
 }

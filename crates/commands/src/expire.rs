@@ -10,7 +10,7 @@ use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::keys::{Access, Keys};
 use crate::number::parse_integer;
-use crate::settings::deletion;
+use crate::settings::delete_command;
 
 /// The unit of a time argument.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,7 +52,7 @@ const CONDITION: Arg = Arg::one_of(
 const HISTORY: &[(&str, &str)] = &[("7.0.0", "NX, XX, GT and LT.")];
 
 const CHANGED_KEY: &[Keys] = &[Keys::at(1, Access::CHANGE)];
-const PEEKED_KEY: &[Keys] = &[Keys::at(1, Access::READ)];
+const READ_KEY: &[Keys] = &[Keys::at(1, Access::READ)];
 const ONE_KEY: &[Arg] = &[Arg::key("key")];
 
 const fn setter(
@@ -90,7 +90,7 @@ const fn getter(
         name,
         arity: Arity::Exactly(2),
         flags: Flags::READ.and(Flags::FAST),
-        keys: PEEKED_KEY,
+        keys: READ_KEY,
         args: ONE_KEY,
         since,
         summary,
@@ -268,7 +268,7 @@ impl Conditions {
     }
 
     /// A key without a TTL is treated as having an infinite one.
-    pub(crate) fn allow(self, old: Option<UnixMillis>, new: UnixMillis) -> bool {
+    pub(crate) fn allows(self, old: Option<UnixMillis>, new: UnixMillis) -> bool {
         !(self.if_none && old.is_some()
             || self.if_some && old.is_none()
             || self.if_later && old.is_none_or(|old| new <= old)
@@ -286,7 +286,7 @@ fn set_expiry(
     let at = parse_expiry_time(call.arg(2), unit, base, false, name)?;
     let key = call.key(1);
     let changes = match call.db.expires_at(&key) {
-        Some(old) => conditions.allow(old, at),
+        Some(old) => conditions.allows(old, at),
         None => false,
     };
     if changes {
@@ -301,7 +301,7 @@ fn apply_expiry(call: &mut Call<'_>, key: &Key<'_>, at: UnixMillis) {
     // Only a master deletes expired keys. Replicas wait for the propagated deletion.
     if at <= call.now() && matches!(call.db.policy(), ExpiryPolicy::Delete) {
         call.db.remove(key);
-        call.effects.propagate([deletion(call.settings.lazy_free.expire), key.bytes]);
+        call.effects.propagate([delete_command(call.settings.lazy_free.expire), key.bytes]);
         call.notify(EventClass::GENERIC, "del", key.bytes);
         return;
     }
@@ -375,9 +375,9 @@ mod tests {
     fn no_ttl_compares_as_infinite() {
         let later = Conditions { if_later: true, ..Conditions::default() };
         let earlier = Conditions { if_earlier: true, ..Conditions::default() };
-        assert!(!later.allow(None, UnixMillis(5)));
-        assert!(earlier.allow(None, UnixMillis(5)));
-        assert!(!later.allow(Some(UnixMillis(5)), UnixMillis(5)));
-        assert!(!earlier.allow(Some(UnixMillis(5)), UnixMillis(5)));
+        assert!(!later.allows(None, UnixMillis(5)));
+        assert!(earlier.allows(None, UnixMillis(5)));
+        assert!(!later.allows(Some(UnixMillis(5)), UnixMillis(5)));
+        assert!(!earlier.allows(Some(UnixMillis(5)), UnixMillis(5)));
     }
 }

@@ -91,7 +91,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "rename",
         arity: Arity::Exactly(3),
-        flags: Flags::WRITE.and(Flags::FOLLOWS_RULES),
+        flags: Flags::WRITE.and(Flags::FOLLOWS_COMPACTION_RULES),
         keys: &[Keys::at(1, Access::POP), Keys::at(2, Access::OVERWRITE)],
         args: &[Arg::key("key"), Arg::key("newkey").key_spec(1)],
         since: "1.0.0",
@@ -104,7 +104,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command {
         name: "renamenx",
         arity: Arity::Exactly(3),
-        flags: Flags::WRITE.and(Flags::FAST).and(Flags::FOLLOWS_RULES),
+        flags: Flags::WRITE.and(Flags::FAST).and(Flags::FOLLOWS_COMPACTION_RULES),
         keys: &[Keys::at(1, Access::POP), Keys::at(2, Access::OW.and(Access::INSERT))],
         args: &[Arg::key("key"), Arg::key("newkey").key_spec(1)],
         since: "1.0.0",
@@ -118,7 +118,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: Arity::AtLeast(3),
         flags: Flags::WRITE.and(Flags::DENYOOM),
         keys: &[Keys::at(1, Access::READ), Keys::at(2, Access::OVERWRITE)],
-        scope: AccessScope::databases(Databases::OwnAndAfter("DB", 3)),
+        scope: AccessScope::databases(Databases::SelectedAndAfter("DB", 3)),
         args: &[
             Arg::key("source"),
             Arg::key("destination").key_spec(1),
@@ -140,7 +140,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         arity: Arity::Exactly(3),
         flags: Flags::WRITE.and(Flags::FAST),
         keys: &[Keys::at(1, Access::READ_UPDATE)],
-        scope: AccessScope::databases(Databases::OwnAndAt(2)),
+        scope: AccessScope::databases(Databases::SelectedAndAt(2)),
         args: &[Arg::key("key"), Arg::integer("db")],
         since: "1.0.0",
         summary: "Moves a key to another database, unless it exists there.",
@@ -349,7 +349,7 @@ fn copy(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         index += 1;
     }
-    if call.settings.is_cluster_of_one_database() && target_db != DbIndex(0) {
+    if call.settings.is_single_db_cluster() && target_db != DbIndex(0) {
         return Err(CmdError::text(
             "ERR Copying to another database is not allowed in cluster mode",
         ));
@@ -389,7 +389,7 @@ fn copy_to(
 }
 
 fn move_(call: &mut Call<'_>) -> Result<(), CmdError> {
-    if call.settings.is_cluster_of_one_database() {
+    if call.settings.is_single_db_cluster() {
         return Err(CmdError::text("ERR MOVE is not allowed in cluster mode"));
     }
     let source_db = call.db.index();
@@ -445,7 +445,7 @@ fn object_idletime(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.null();
         return Ok(());
     };
-    if call.settings.counts_accesses {
+    if call.settings.is_lfu {
         return Err(CmdError::text(
             "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when \
              switching between policies at runtime LRU and LFU data will take some time to adjust.",
@@ -461,14 +461,14 @@ fn object_freq(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.null();
         return Ok(());
     };
-    if !call.settings.counts_accesses {
+    if !call.settings.is_lfu {
         return Err(CmdError::text(
             "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please \
              note that when switching between policies at runtime LRU and LFU data will take some \
              time to adjust.",
         ));
     }
-    call.reply.integer(info.use_count.into());
+    call.reply.integer(info.lfu_count.into());
     Ok(())
 }
 

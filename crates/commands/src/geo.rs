@@ -87,7 +87,7 @@ const fn row(name: &'static str, arity: Arity, flags: Flags) -> Command {
     Command { name, arity, flags, group: Group::Geo, since: "3.2.0", ..Command::BLANK }
 }
 
-const fn replaced(by: &'static str) -> Option<Deprecated> {
+const fn deprecated_by(by: &'static str) -> Option<Deprecated> {
     Some(Deprecated { since: "6.2.0", replaced_by: by })
 }
 
@@ -162,7 +162,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ],
         summary: "Returns or stores the members within a radius of a point.",
         complexity: SEARCH_COST,
-        deprecated: replaced("`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS`"),
+        deprecated: deprecated_by("`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS`"),
         history: &[("6.2.0", "ANY."), ("7.0.0", "Case-insensitive units.")],
         run: Run::Data(search::georadius),
         script: "> GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania\n2\n\
@@ -187,7 +187,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ],
         summary: "Returns or stores the members within a radius of a member.",
         complexity: SEARCH_COST,
-        deprecated: replaced("`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS` and `FROMMEMBER`"),
+        deprecated: deprecated_by("`GEOSEARCH` and `GEOSEARCHSTORE` with `BYRADIUS` and `FROMMEMBER`"),
         history: &[("6.2.0", "ANY."), ("7.0.0", "Case-insensitive units.")],
         run: Run::Data(search::georadiusbymember),
         script: "> GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania\n2\n\
@@ -212,7 +212,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "3.2.10",
         summary: "Returns the members within a radius of a point.",
         complexity: SEARCH_COST,
-        deprecated: replaced("`GEOSEARCH` with `BYRADIUS`"),
+        deprecated: deprecated_by("`GEOSEARCH` with `BYRADIUS`"),
         history: &[("6.2.0", "ANY.")],
         run: Run::Data(search::georadius_ro),
         script: "> GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania\n2\n\
@@ -236,7 +236,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "3.2.10",
         summary: "Returns the members within a radius of a member.",
         complexity: SEARCH_COST,
-        deprecated: replaced("`GEOSEARCH` with `BYRADIUS` and `FROMMEMBER`"),
+        deprecated: deprecated_by("`GEOSEARCH` with `BYRADIUS` and `FROMMEMBER`"),
         history: &[("6.2.0", "ANY.")],
         run: Run::Data(search::georadiusbymember_ro),
         script: "> GEOADD g 13.361389 38.115556 Palermo 15.087269 37.502669 Catania\n2\n\
@@ -294,7 +294,7 @@ fn point(call: &Call<'_>, index: usize) -> Result<GeoPoint, CmdError> {
 }
 
 /// Parses a distance unit and returns its length in metres.
-fn unit(call: &Call<'_>, index: usize) -> Result<f64, CmdError> {
+fn parse_unit(call: &Call<'_>, index: usize) -> Result<f64, CmdError> {
     match call.arg(index).to_ascii_lowercase().as_slice() {
         b"m" => Ok(1.0),
         b"km" => Ok(1000.0),
@@ -356,7 +356,7 @@ fn geoadd(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
     }
     if added + updated == 0 {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     } else {
         call.effects.changed(added + updated);
         propagate_as_zadd(call, first, &points);
@@ -384,14 +384,14 @@ fn member_points(
 ) -> Result<Vec<Option<GeoPoint>>, CmdError> {
     let key = call.key(1);
     let set = call.db.zset(&key)?;
-    let point = |member: &&[u8]| set.and_then(|set| set.score(member)).map(GeoPoint::of_score);
+    let point = |member: &&[u8]| set.and_then(|set| set.score(member)).map(GeoPoint::from_score);
     Ok(members.iter().map(point).collect())
 }
 
 fn geodist(call: &mut Call<'_>) -> Result<(), CmdError> {
     let metres = match call.argv.len() {
         4 => 1.0,
-        5 => unit(call, 4)?,
+        5 => parse_unit(call, 4)?,
         _ => return Err(CmdError::Syntax),
     };
     let members = [call.arg(2), call.arg(3)];
@@ -429,6 +429,6 @@ fn geopos(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 /// Parses a distance or length. The caller rejects negative values.
-fn length(call: &Call<'_>, index: usize, not_a_number: &'static str) -> Result<f64, CmdError> {
+fn parse_length(call: &Call<'_>, index: usize, not_a_number: &'static str) -> Result<f64, CmdError> {
     parse_double(call.arg(index)).ok_or(CmdError::text(not_a_number))
 }

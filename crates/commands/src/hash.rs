@@ -350,7 +350,7 @@ fn hdel(call: &mut Call<'_>) -> Result<(), CmdError> {
     let removed = call.argv.from(2).iter().filter(|field| hash.remove(field)).count();
     let emptied = hash.is_empty();
     if removed == 0 {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     } else {
         call.effects.changed(removed as u64);
         call.notify(EventClass::HASH, "hdel", key.bytes);
@@ -418,7 +418,7 @@ fn hrandfield(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Ok(());
     }
     let count = call.int(2)?;
-    let sample = Sample::of_count(count)?;
+    let sample = Sample::from_count(count)?;
     let with_values = match call.argv.len() {
         3 => false,
         4 if call.is_word(3, "WITHVALUES") => true,
@@ -433,13 +433,13 @@ fn hrandfield(call: &mut Call<'_>) -> Result<(), CmdError> {
     };
     let pairs = match sample {
         Sample::Distinct(count) => {
-            let own = |(field, value): (Item<'_>, Item<'_>)| (field.to_vec(), value.to_vec());
-            distinct(call.random, hash.len(), count, hash.iter().map(own), |random| {
-                hash.random(random).map(own)
+            let to_owned = |(field, value): (Item<'_>, Item<'_>)| (field.to_vec(), value.to_vec());
+            distinct(call.random, hash.len(), count, hash.iter().map(to_owned), |random| {
+                hash.random(random).map(to_owned)
             })
         }
         Sample::Repeating(count) => {
-            let reply_len = if with_values && !nested(call.reply.protocol()) { 2 } else { 1 };
+            let reply_len = if with_values && !nests_pairs(call.reply.protocol()) { 2 } else { 1 };
             call.reply.array(count * reply_len);
             for _ in 0..count {
                 if let Some(pair) = hash.random(call.random.next_u64()) {
@@ -449,7 +449,7 @@ fn hrandfield(call: &mut Call<'_>) -> Result<(), CmdError> {
             return Ok(());
         }
     };
-    let reply_len = if with_values && !nested(call.reply.protocol()) { 2 } else { 1 };
+    let reply_len = if with_values && !nests_pairs(call.reply.protocol()) { 2 } else { 1 };
     call.reply.array(pairs.len() * reply_len);
     for (field, value) in &pairs {
         reply_pair(call.reply, (Item::Bytes(field), Item::Bytes(value)), with_values);
@@ -458,7 +458,7 @@ fn hrandfield(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 /// Whether pairs are nested arrays, as in RESP3.
-pub(crate) fn nested(protocol: Protocol) -> bool {
+pub(crate) fn nests_pairs(protocol: Protocol) -> bool {
     protocol == Protocol::Resp3
 }
 
@@ -467,7 +467,7 @@ fn reply_pair(
     (field, value): (Item<'_>, Item<'_>),
     with_values: bool,
 ) {
-    if with_values && nested(reply.protocol()) {
+    if with_values && nests_pairs(reply.protocol()) {
         reply.array(2);
     }
     reply_item(reply, field);

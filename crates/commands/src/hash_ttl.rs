@@ -289,7 +289,7 @@ impl<'a> Changes<'a> {
     fn finish(self, call: &mut Call<'_>, key: &Key<'_>, at: UnixMillis) {
         let count = self.expiring.len() + self.removed.len() + self.persisted.len();
         if count == 0 {
-            call.db.unchanged();
+            call.db.mark_unchanged();
             return;
         }
         call.effects.changed(count as u64);
@@ -371,7 +371,7 @@ fn set_expiries(
     for field in fields {
         let code = if !hash.contains(field) {
             -2
-        } else if !conditions.allow(hash.field_expiry(field), at) {
+        } else if !conditions.allows(hash.field_expiry(field), at) {
             0
         } else {
             changes.expire(hash, field, at, is_expired);
@@ -401,8 +401,8 @@ fn hpexpiretime(call: &mut Call<'_>) -> Result<(), CmdError> {
     reply_expiries(call, |at| at)
 }
 
-/// Replies per field with `show(expiry time)`, -1 if it has no TTL, or -2 if it does not exist.
-fn reply_expiries(call: &mut Call<'_>, show: impl Fn(i64) -> i64) -> Result<(), CmdError> {
+/// Replies per field with `convert(expiry time)`, -1 if it has no TTL, or -2 if it does not exist.
+fn reply_expiries(call: &mut Call<'_>, convert: impl Fn(i64) -> i64) -> Result<(), CmdError> {
     let key = call.key(1);
     call.db.hash(&key)?;
     let fields = fields(call, 2, NOT_POSITIVE)?;
@@ -413,7 +413,7 @@ fn reply_expiries(call: &mut Call<'_>, show: impl Fn(i64) -> i64) -> Result<(), 
         let number = match found.map(|hash| hash.field_expiry(field)) {
             None => -2,
             Some(None) => -1,
-            Some(Some(at)) => show(at.0),
+            Some(Some(at)) => convert(at.0),
         };
         call.reply.integer(number);
     }
@@ -550,27 +550,27 @@ struct SetOptions {
     /// Only if all fields exist (true) or none.
     fields_exist: Option<bool>,
     keeps_ttl: bool,
-    at: Option<UnixMillis>,
+    expires_at: Option<UnixMillis>,
     /// Index of the first field.
-    first: usize,
+    first_field: usize,
 }
 
 impl SetOptions {
     fn parse(call: &Call<'_>) -> Result<SetOptions, CmdError> {
-        const ONE_TTL: CmdError = CmdError::text(
+        const CONFLICTING_TTL: CmdError = CmdError::text(
             "ERR Only one of EX, PX, EXAT, PXAT or KEEPTTL arguments can be specified",
         );
         let (mut options, mut index) = (SetOptions::default(), 2);
         while let Some(word) = call.argv.get(index) {
             if let Some(expiry_option) = expiry_option(call, index) {
-                if options.keeps_ttl || options.at.is_some() {
-                    return Err(ONE_TTL);
+                if options.keeps_ttl || options.expires_at.is_some() {
+                    return Err(CONFLICTING_TTL);
                 }
                 index += 1;
-                options.at = Some(option_expiry_time(call, index, expiry_option, "hsetex")?);
+                options.expires_at = Some(option_expiry_time(call, index, expiry_option, "hsetex")?);
             } else {
                 match word.to_ascii_uppercase().as_slice() {
-                    b"KEEPTTL" if options.keeps_ttl || options.at.is_some() => return Err(ONE_TTL),
+                    b"KEEPTTL" if options.keeps_ttl || options.expires_at.is_some() => return Err(CONFLICTING_TTL),
                     b"KEEPTTL" => options.keeps_ttl = true,
                     word @ (b"FNX" | b"FXX") => {
                         if options.fields_exist.replace(word == b"FXX").is_some() {
@@ -585,7 +585,7 @@ impl SetOptions {
                         }
                     }
                     b"FIELDS" => {
-                        options.first = index + 2;
+                        options.first_field = index + 2;
                         options.check_count(call, index + 1)?;
                         return Ok(options);
                     }
@@ -607,7 +607,7 @@ impl SetOptions {
         let count = parse_integer(count).and_then(|count| u64::try_from(count).ok());
         let count = count.filter(|count| *count > 0);
         let count = count.ok_or(CmdError::text("ERR invalid number of fields"))?;
-        let rest = (call.argv.len() - self.first) as u64;
+        let rest = (call.argv.len() - self.first_field) as u64;
         if count.checked_mul(2) == Some(rest) {
             Ok(())
         } else {
@@ -628,7 +628,7 @@ impl SetOptions {
 fn hsetex(call: &mut Call<'_>) -> Result<(), CmdError> {
     let options = SetOptions::parse(call)?;
     let key = call.key(1);
-    let words: Vec<&[u8]> = call.argv.iter().skip(options.first).collect();
+    let words: Vec<&[u8]> = call.argv.iter().skip(options.first_field).collect();
     let (pairs, _) = words.as_chunks::<2>();
     let pairs: Vec<(&[u8], &[u8])> = pairs.iter().map(|[field, value]| (*field, *value)).collect();
     let hash = call.db.hash(&key)?;
@@ -638,7 +638,7 @@ fn hsetex(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let existed = hash.is_some();
     let limits = &call.settings.limits;
-    let is_expired = options.at.is_some_and(|at| is_expired(call, at));
+    let is_expired = options.expires_at.is_some_and(|at| is_expired(call, at));
     if is_expired {
         expire_immediately(call, &key, &pairs, existed)?;
     } else {
@@ -649,14 +649,14 @@ fn hsetex(call: &mut Call<'_>) -> Result<(), CmdError> {
             } else {
                 hash.insert(field, value, limits);
             }
-            if options.at.is_some() {
-                hash.set_field_expiry(field, options.at);
+            if options.expires_at.is_some() {
+                hash.set_field_expiry(field, options.expires_at);
             }
         }
         call.effects.changed(pairs.len() as u64);
         propagate_set(call, &key, &options, &words);
         call.notify(EventClass::HASH, "hset", key.bytes);
-        if options.at.is_some() {
+        if options.expires_at.is_some() {
             call.notify(EventClass::HASH, "hexpire", key.bytes);
         }
     }
@@ -689,7 +689,7 @@ fn propagate_set(call: &mut Call<'_>, key: &Key<'_>, options: &SetOptions, words
     let count = digits.format(words.len() / 2).as_bytes();
     let mut expiry_time = itoa::Buffer::new();
     let mut command: Vec<&[u8]> = Vec::with_capacity(words.len() + 6);
-    match options.at {
+    match options.expires_at {
         Some(at) => {
             let at = expiry_time.format(at.0).as_bytes();
             command.extend([b"HSETEX", key.bytes, b"PXAT", at, b"FIELDS", count]);

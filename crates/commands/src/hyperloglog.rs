@@ -99,15 +99,15 @@ fn with_sketch<R>(
 }
 
 /// A cardinality estimator for commands that count elements without storing them.
-pub(crate) struct Estimate(Box<sketch::Registers>);
+pub(crate) struct Estimator(Box<sketch::Registers>);
 
-impl Default for Estimate {
+impl Default for Estimator {
     fn default() -> Self {
-        Estimate(Box::new([0; sketch::REGISTERS]))
+        Estimator(Box::new([0; sketch::REGISTERS]))
     }
 }
 
-impl Estimate {
+impl Estimator {
     /// Adds an element.
     pub(crate) fn add(&mut self, element: &[u8]) {
         let (index, value) = sketch::register_for(element);
@@ -172,8 +172,8 @@ fn raise_all(
 
 fn pfcount(call: &mut Call<'_>) -> Result<(), CmdError> {
     if call.argv.len() > 2 {
-        let (all, _) = merged(call)?;
-        call.reply.integer(sketch::estimate_registers(&all) as i64);
+        let (registers, _) = merge_sketches(call)?;
+        call.reply.integer(sketch::estimate_registers(&registers) as i64);
         return Ok(());
     }
     let key = call.key(1);
@@ -192,27 +192,27 @@ fn pfcount(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 /// Returns the per-register maximum over all keys, and whether any sketch is dense.
-fn merged(call: &mut Call<'_>) -> Result<(Box<sketch::Registers>, bool), CmdError> {
-    let (mut all, mut dense) = (Box::new([0; sketch::REGISTERS]), false);
+fn merge_sketches(call: &mut Call<'_>) -> Result<(Box<sketch::Registers>, bool), CmdError> {
+    let (mut registers, mut dense) = (Box::new([0; sketch::REGISTERS]), false);
     for index in 1..call.argv.len() {
         let key = call.key(index);
         let merge = |bytes: &[u8]| {
             dense |= sketch::is_dense(bytes);
-            sketch::merge_into(&mut all, bytes)
+            sketch::merge_into(&mut registers, bytes)
         };
         with_sketch(call, &key, merge)?.transpose()?;
     }
-    Ok((all, dense))
+    Ok((registers, dense))
 }
 
 fn pfmerge(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (all, dense) = merged(call)?;
+    let (registers, dense) = merge_sketches(call)?;
     let (key, limit) = (call.key(1), call.settings.hll_sparse_bytes_max);
     let mut new = with_sketch(call, &key, <[u8]>::to_vec)?.unwrap_or_else(sketch::empty);
     if dense {
         sketch::make_dense(&mut new)?;
     }
-    for (index, value) in all.iter().enumerate().filter(|(_, value)| **value > 0) {
+    for (index, value) in registers.iter().enumerate().filter(|(_, value)| **value > 0) {
         sketch::raise(&mut new, index, *value, limit)?;
     }
     sketch::invalidate_estimate(&mut new);
@@ -233,7 +233,7 @@ fn pfdebug(call: &mut Call<'_>) -> Result<(), CmdError> {
             call.reply.simple(if sketch::is_dense(&bytes) { "dense" } else { "sparse" });
         }
         b"DECODE" => {
-            let text = decoded(&bytes)?;
+            let text = format_runs(&bytes)?;
             call.reply.bulk(text.as_bytes());
         }
         b"TODENSE" => {
@@ -264,12 +264,12 @@ fn make_dense(call: &mut Call<'_>, key: &Key<'_>, bytes: &mut Vec<u8>) -> Result
     Ok(converted)
 }
 
-/// The runs of a sparse sketch: `z` and `Z` are short and long ones of zeros, `v` one of a value.
-fn decoded(bytes: &[u8]) -> Result<String, CmdError> {
+/// Formats the runs of a sparse sketch: `z` for ZERO, `Z` for XZERO and `v` for VAL.
+fn format_runs(bytes: &[u8]) -> Result<String, CmdError> {
     if sketch::is_dense(bytes) {
         return Err(CmdError::text("ERR HLL encoding is not sparse"));
     }
-    let runs = sketch::raw_runs(bytes).map(|run| match (run.value, run.long) {
+    let runs = sketch::raw_runs(bytes).map(|run| match (run.value, run.is_xzero) {
         (0, false) => format!("z:{}", run.len),
         (0, true) => format!("Z:{}", run.len),
         (value, _) => format!("v:{value},{}", run.len),

@@ -35,7 +35,7 @@ fn info(registry: &Registry, id: CommandId, reply: &mut Reply) {
     reply.array(10);
     reply.bulk(registry.full_name(id).as_bytes());
     reply.integer(command.arity.as_redis());
-    statuses(registry.flags(id).names(), reply);
+    reply_status_set(registry.flags(id).names(), reply);
     let (first, last, step) = registry.legacy_range(id);
     reply.integer(first);
     reply.integer(last);
@@ -57,7 +57,7 @@ fn info(registry: &Registry, id: CommandId, reply: &mut Reply) {
     subcommands.iter().for_each(|sub_id| info(registry, *sub_id, reply));
 }
 
-fn statuses(names: impl Iterator<Item = &'static str>, reply: &mut Reply) {
+fn reply_status_set(names: impl Iterator<Item = &'static str>, reply: &mut Reply) {
     let names: Vec<&str> = names.collect();
     reply.set(names.len());
     names.iter().for_each(|name| reply.simple(name));
@@ -66,24 +66,24 @@ fn statuses(names: impl Iterator<Item = &'static str>, reply: &mut Reply) {
 fn key_spec(keys: &Keys, reply: &mut Reply) {
     reply.map(3);
     reply.bulk(b"flags");
-    statuses(keys.access.names(), reply);
+    reply_status_set(keys.access.names(), reply);
     reply.bulk(b"begin_search");
     match keys.begin {
         Begin::Index(index) => {
-            spec_of("index", &[("index", i64::from(index))], reply);
+            reply_spec("index", &[("index", i64::from(index))], reply);
         }
         Begin::Keyword { word, from } => {
-            spec_head("keyword", 2, reply);
+            reply_spec_header("keyword", 2, reply);
             reply.bulk(b"keyword");
             reply.bulk(word.as_bytes());
             reply.bulk(b"startfrom");
             reply.integer(i64::from(from));
         }
-        Begin::Unknown | Begin::Computed(..) => spec_of("unknown", &[], reply),
+        Begin::Unknown | Begin::Computed(..) => reply_spec("unknown", &[], reply),
     }
     reply.bulk(b"find_keys");
     match keys.find {
-        Find::Range { last, step, limit } => spec_of(
+        Find::Range { last, step, limit } => reply_spec(
             "range",
             &[
                 ("lastkey", i64::from(last)),
@@ -92,7 +92,7 @@ fn key_spec(keys: &Keys, reply: &mut Reply) {
             ],
             reply,
         ),
-        Find::KeyNum { number, first, step } => spec_of(
+        Find::KeyNum { number, first, step } => reply_spec(
             "keynum",
             &[
                 ("keynumidx", i64::from(number)),
@@ -101,11 +101,11 @@ fn key_spec(keys: &Keys, reply: &mut Reply) {
             ],
             reply,
         ),
-        Find::Unknown => spec_of("unknown", &[], reply),
+        Find::Unknown => reply_spec("unknown", &[], reply),
     }
 }
 
-fn spec_head(kind: &str, pairs: usize, reply: &mut Reply) {
+fn reply_spec_header(kind: &str, pairs: usize, reply: &mut Reply) {
     reply.map(2);
     reply.bulk(b"type");
     reply.bulk(kind.as_bytes());
@@ -113,8 +113,8 @@ fn spec_head(kind: &str, pairs: usize, reply: &mut Reply) {
     reply.map(pairs);
 }
 
-fn spec_of(kind: &str, fields: &[(&str, i64)], reply: &mut Reply) {
-    spec_head(kind, fields.len(), reply);
+fn reply_spec(kind: &str, fields: &[(&str, i64)], reply: &mut Reply) {
+    reply_spec_header(kind, fields.len(), reply);
     for (name, value) in fields {
         reply.bulk(name.as_bytes());
         reply.integer(*value);
@@ -145,17 +145,17 @@ fn docs(registry: &Registry, id: CommandId, reply: &mut Reply) {
         + usize::from(!command.args.is_empty())
         + usize::from(!subcommands.is_empty());
     reply.map(pairs);
-    pair("summary", command.summary, reply);
-    pair("since", command.since, reply);
-    pair("group", command.group.name(), reply);
+    reply_pair("summary", command.summary, reply);
+    reply_pair("since", command.since, reply);
+    reply_pair("group", command.group.name(), reply);
     if !command.complexity.is_empty() {
-        pair("complexity", command.complexity, reply);
+        reply_pair("complexity", command.complexity, reply);
     }
     if let Some(deprecated) = command.deprecated {
         reply.bulk(b"doc_flags");
-        statuses(["deprecated"].into_iter(), reply);
-        pair("deprecated_since", deprecated.since, reply);
-        pair("replaced_by", deprecated.replaced_by, reply);
+        reply_status_set(["deprecated"].into_iter(), reply);
+        reply_pair("deprecated_since", deprecated.since, reply);
+        reply_pair("replaced_by", deprecated.replaced_by, reply);
     }
     if !command.history.is_empty() {
         reply.bulk(b"history");
@@ -180,7 +180,7 @@ fn docs(registry: &Registry, id: CommandId, reply: &mut Reply) {
     }
 }
 
-fn pair(name: &str, text: &str, reply: &mut Reply) {
+fn reply_pair(name: &str, text: &str, reply: &mut Reply) {
     reply.bulk(name.as_bytes());
     reply.bulk(text.as_bytes());
 }
@@ -206,21 +206,21 @@ fn arg_docs(arg: &Arg, reply: &mut Reply) {
         + usize::from(flags.clone().next().is_some())
         + usize::from(is_group);
     reply.map(pairs);
-    pair("name", arg.name, reply);
-    pair("type", arg.kind.name(), reply);
+    reply_pair("name", arg.name, reply);
+    reply_pair("type", arg.kind.name(), reply);
     if has_keys {
         reply.bulk(b"key_spec_index");
         reply.integer(i64::from(arg.key_spec));
     }
     if let Some(token) = arg.token {
-        pair("token", token, reply);
+        reply_pair("token", token, reply);
     }
     if let Some(since) = arg.since {
-        pair("since", since, reply);
+        reply_pair("since", since, reply);
     }
     if flags.clone().next().is_some() {
         reply.bulk(b"flags");
-        statuses(flags, reply);
+        reply_status_set(flags, reply);
     }
     if is_group {
         reply.bulk(b"arguments");
@@ -237,11 +237,11 @@ pub fn command_list(
     filter: Args<'_>,
     reply: &mut Reply,
 ) -> Result<(), CmdError> {
-    type Keep<'a> = Box<dyn Fn(CommandId) -> bool + 'a>;
+    type Predicate<'a> = Box<dyn Fn(CommandId) -> bool + 'a>;
     let is = |index: usize, word: &str| {
         filter.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     };
-    let keep: Keep<'_> = match filter.len() {
+    let keep: Predicate<'_> = match filter.len() {
         0 => Box::new(|_| true),
         3 if is(0, "FILTERBY") && is(1, "MODULE") => Box::new(|_| false),
         3 if is(0, "FILTERBY") && is(1, "ACLCAT") => Box::new(|id| {
@@ -256,9 +256,9 @@ pub fn command_list(
         }
         _ => return Err(CmdError::Syntax),
     };
-    let kept: Vec<CommandId> = registry.ids().filter(|id| keep(*id)).collect();
-    reply.set(kept.len());
-    kept.iter().for_each(|id| reply.bulk(registry.full_name(*id).as_bytes()));
+    let matching: Vec<CommandId> = registry.ids().filter(|id| keep(*id)).collect();
+    reply.set(matching.len());
+    matching.iter().for_each(|id| reply.bulk(registry.full_name(*id).as_bytes()));
     Ok(())
 }
 
@@ -306,7 +306,7 @@ pub fn command_getkeysandflags(
     for (index, access) in keys {
         reply.array(2);
         reply.bulk(&argv[index]);
-        statuses(access.names(), reply);
+        reply_status_set(access.names(), reply);
     }
     Ok(())
 }

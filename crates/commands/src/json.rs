@@ -16,7 +16,7 @@ mod tests;
 
 use slotward_json::{
     ChangeError, Changes, Document, FloatOverflow, Location, NumberError, ParseError, Path,
-    PathError, TooCostly, Value, parse,
+    PathError, BudgetExceeded, Value, parse,
 };
 use slotward_keyspace::{Db, Key};
 use slotward_resp::Args;
@@ -67,7 +67,7 @@ macro_rules! impl_from_verbatim {
     )*};
 }
 
-impl_from_verbatim!(ParseError PathError TooCostly ChangeError NumberError FloatOverflow);
+impl_from_verbatim!(ParseError PathError BudgetExceeded ChangeError NumberError FloatOverflow);
 
 fn utf_8(bytes: &[u8]) -> Result<&str, CmdError> {
     std::str::from_utf8(bytes).map_err(|_| INVALID_UTF_8)
@@ -84,7 +84,7 @@ fn value(bytes: &[u8]) -> Result<Vec<u8>, CmdError> {
 }
 
 /// Like `value`, but prefixes parse errors with `ERR`.
-fn value_or_err(bytes: &[u8]) -> Result<Vec<u8>, CmdError> {
+fn value_with_err_prefix(bytes: &[u8]) -> Result<Vec<u8>, CmdError> {
     let with_prefix = |error: ParseError| CmdError::Other(format!("ERR {error}").into());
     parse(utf_8(bytes)?).map_err(with_prefix)
 }
@@ -95,8 +95,8 @@ fn find<'d>(db: &'d mut Db<'_>, key: &Key<'_>) -> Result<Option<&'d Document>, C
 }
 
 /// The error for a legacy path with no match of the required type.
-fn no_path(path: &str, what: &str) -> CmdError {
-    CmdError::Other(format!("ERR Path '{path}' does not exist{what}").into())
+fn path_not_found(path: &str, suffix: &str) -> CmdError {
+    CmdError::Other(format!("ERR Path '{path}' does not exist{suffix}").into())
 }
 
 /// The error for a legacy path that matches a value of the wrong type.
@@ -133,9 +133,9 @@ fn change(
     event: &'static str,
     change: impl FnOnce(&mut Document) -> Result<(), ChangeError>,
 ) -> Result<(), CmdError> {
-    let document = call.db.json_mut(key)?.expect("it was read before");
+    let document = call.db.json_mut(key)?.expect("the document exists");
     if let Err(error) = change(document) {
-        call.db.unchanged();
+        call.db.mark_unchanged();
         return Err(error.into());
     }
     record_change(call, key, event);
@@ -171,19 +171,19 @@ impl<'a> Target<'a> {
         Ok(Target { key, path, locations })
     }
 
-    /// Calls `one` on each match and collects its results and changes. `None` means a type
+    /// Calls `visit` on each match and collects its results and changes. `None` means a type
     /// mismatch.
-    fn each<T>(
+    fn map_matches<T>(
         &self,
         call: &mut Call<'a>,
-        mut one: impl FnMut(&Document, Location, Value<'_>, &mut Changes) -> Result<Option<T>, CmdError>,
+        mut visit: impl FnMut(&Document, Location, Value<'_>, &mut Changes) -> Result<Option<T>, CmdError>,
     ) -> Result<(Vec<Option<T>>, Changes), CmdError> {
-        let document = find(&mut call.db, &self.key)?.expect("it was found just now");
-        let mut changes = Changes::within(call.settings.string_bytes_max);
+        let document = find(&mut call.db, &self.key)?.expect("the document exists");
+        let mut changes = Changes::with_size_limit(call.settings.string_bytes_max);
         let results = self
             .locations
             .iter()
-            .map(|location| one(document, *location, document.at(*location), &mut changes))
+            .map(|location| visit(document, *location, document.at(*location), &mut changes))
             .collect::<Result<Vec<_>, _>>()?;
         Ok((results, changes))
     }
@@ -194,17 +194,17 @@ impl<'a> Target<'a> {
         call: &mut Call<'a>,
         results: Vec<Option<T>>,
         missing: impl FnOnce(&Path<'_>) -> CmdError,
-        mut one: impl FnMut(&mut Call<'a>, T),
+        mut reply_one: impl FnMut(&mut Call<'a>, T),
     ) -> Result<(), CmdError> {
         if self.path.is_legacy() {
             let last = results.into_iter().flatten().next_back();
-            one(call, last.ok_or_else(|| missing(&self.path))?);
+            reply_one(call, last.ok_or_else(|| missing(&self.path))?);
             return Ok(());
         }
         call.reply.array(results.len());
         for result in results {
             match result {
-                Some(result) => one(call, result),
+                Some(result) => reply_one(call, result),
                 None => call.reply.null(),
             }
         }

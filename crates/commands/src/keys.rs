@@ -155,7 +155,8 @@ impl Keys {
         Keys::range(index, -1, 1, access)
     }
 
-    /// Keys from an index, every `step`th argument; `last` is a distance, or counts from the end.
+    /// Every `step`th argument from `index`. `last` is an offset from the first key, or from the
+    /// end if negative.
     pub const fn range(index: u16, last: i16, step: u16, access: Access) -> Keys {
         Keys { begin: Begin::Index(index), find: Find::Range { last, step, limit: 0 }, access }
     }
@@ -179,7 +180,7 @@ impl Keys {
     }
 
     /// All keys after a keyword, searched for starting at `from`.
-    pub const fn from_after(word: &'static str, from: i16, access: Access) -> Keys {
+    pub const fn all_after(word: &'static str, from: i16, access: Access) -> Keys {
         Keys::part_after(word, from, 0, access)
     }
 
@@ -198,7 +199,7 @@ impl Keys {
         Keys { begin: Begin::Unknown, find: Find::Unknown, access }
     }
 
-    /// Keys that `locate` finds and no client can; see [`Begin::Computed`].
+    /// Keys that `locate` finds and clients cannot determine; see [`Begin::Computed`].
     pub const fn computed(
         locate: fn(Args<'_>, &mut dyn FnMut(usize)) -> bool,
         access: Access,
@@ -229,7 +230,7 @@ impl Keys {
         let argc = argv.len();
         let begin = match self.begin {
             Begin::Index(index) => index as usize,
-            Begin::Keyword { word, from } => match keyword(argv, word, from) {
+            Begin::Keyword { word, from } => match find_keyword(argv, word, from) {
                 Some(at) => at + 1,
                 None => return true,
             },
@@ -275,7 +276,7 @@ impl Keys {
     }
 }
 
-fn keyword(argv: Args<'_>, word: &str, from: i16) -> Option<usize> {
+fn find_keyword(argv: Args<'_>, word: &str, from: i16) -> Option<usize> {
     let is_keyword = |&index: &usize| argv[index].eq_ignore_ascii_case(word.as_bytes());
     if from >= 0 {
         (from as usize..argv.len()).find(is_keyword)

@@ -94,9 +94,9 @@ fn compute_rows(a: &[u8], b: &[u8], mut row_done: impl FnMut(&[u64])) -> Vec<u64
         });
         let mut carry = false;
         for (bits, masks) in row.iter_mut().zip(masks) {
-            let (sum, over) = bits.overflowing_add(*bits & *masks);
-            let (sum, over_too) = sum.overflowing_add(carry.into());
-            carry = over || over_too;
+            let (sum, overflow) = bits.overflowing_add(*bits & *masks);
+            let (sum, carry_overflow) = sum.overflowing_add(carry.into());
+            carry = overflow || carry_overflow;
             *bits = sum | (*bits & !*masks);
         }
         row_done(&row);

@@ -62,9 +62,9 @@ pub use arg::{Arg, ArgKind};
 pub use audit::{AuditLimit, audited_error, audited_text};
 pub use blocking::WaitFor;
 pub use call::{Call, Indirect};
-pub use command::{Arity, CATEGORIES, Command, Deprecated, Flags, Group, Run};
+pub use command::{Arity, ACL_CATEGORIES, Command, Deprecated, Flags, Group, Run};
 pub use digest::{Digest, digest_slot, digest_value};
-pub use effects::{Effects, Event, EventClass, Removal, take_removals};
+pub use effects::{Effects, Event, EventClass, Expiration, take_expirations};
 pub use error::CmdError;
 pub use hash::import::Fieldsets;
 pub use introspect::{
@@ -78,7 +78,7 @@ pub use random::Random;
 pub use registry::{CommandId, CommandLookup, KeyShape, KeysError, Registry, category};
 pub use secrets::Secrets;
 pub use series::search::{SeriesMatch, SeriesQueryKind, SeriesSearch};
-pub use settings::{DataSettings, LazyFree, SketchDefaults, deletion};
+pub use settings::{DataSettings, LazyFree, SketchDefaults, delete_command};
 pub use slotward_sketch::CuckooParams;
 pub use slotward_timeseries::{
     Encoding as SeriesEncoding, Ignore as SeriesIgnore, Policy as SeriesPolicy,

@@ -380,13 +380,13 @@ fn llen(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 /// Resolves a possibly negative position to an index, if it is in bounds.
-fn index_of(position: i64, len: usize) -> Option<usize> {
+fn resolve_index(position: i64, len: usize) -> Option<usize> {
     let index = if position < 0 { position.checked_add(len as i64)? } else { position };
     usize::try_from(index).ok().filter(|index| *index < len)
 }
 
 /// Converts inclusive positions to a half-open index range within `len`. Empty ranges are `(0, 0)`.
-pub(crate) fn range_of(start: i64, stop: i64, len: usize) -> (usize, usize) {
+pub(crate) fn resolve_range(start: i64, stop: i64, len: usize) -> (usize, usize) {
     let end = len as i64;
     let from_end =
         |position: i64| if position < 0 { position.saturating_add(end) } else { position };
@@ -404,7 +404,7 @@ fn lindex(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Ok(());
     };
     let position = parse_integer(&call.argv[2]).ok_or(CmdError::NotAnInteger)?;
-    match index_of(position, list.len()).and_then(|index| list.get(index)) {
+    match resolve_index(position, list.len()).and_then(|index| list.get(index)) {
         Some(item) => reply_item(call.reply, item),
         None => call.reply.null(),
     }
@@ -415,7 +415,7 @@ fn lset(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     let len = call.db.list(&key)?.ok_or(CmdError::NoSuchKey)?.len();
     let (index, element) = (call.int(2)?, call.arg(3));
-    let index = index_of(index, len).ok_or(CmdError::IndexOutOfRange)?;
+    let index = resolve_index(index, len).ok_or(CmdError::IndexOutOfRange)?;
     let list = call.db.list_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
     let replaced = list.set(index, element, &call.settings.limits);
     debug_assert!(replaced, "the index was checked");
@@ -437,8 +437,8 @@ fn linsert(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.integer(0);
         return Ok(());
     };
-    let wanted = Item::of(pivot);
-    let Some(index) = list.iter().position(|item| item == wanted) else {
+    let needle = Item::of(pivot);
+    let Some(index) = list.iter().position(|item| item == needle) else {
         call.reply.integer(-1);
         return Ok(());
     };
@@ -457,7 +457,7 @@ fn lrange(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.array(0);
         return Ok(());
     };
-    let (start, end) = range_of(start, stop, list.len());
+    let (start, end) = resolve_range(start, stop, list.len());
     call.reply.array(end - start);
     for item in list.iter_from(start).take(end - start) {
         reply_item(call.reply, item);
@@ -477,7 +477,7 @@ fn lrem(call: &mut Call<'_>) -> Result<(), CmdError> {
     list.shrink(limits);
     let emptied = list.is_empty();
     if removed == 0 {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     } else {
         call.effects.changed(removed as u64);
         call.notify(EventClass::LIST, "lrem", key.bytes);
@@ -495,7 +495,7 @@ fn ltrim(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Ok(());
     };
     let before = list.len();
-    let (start, end) = range_of(start, stop, before);
+    let (start, end) = resolve_range(start, stop, before);
     list.trim(start, end);
     list.shrink(&call.settings.limits);
     let removed = before - list.len();
@@ -511,12 +511,12 @@ fn ltrim(call: &mut Call<'_>) -> Result<(), CmdError> {
 struct LposOptions {
     rank: i64,
     count: Option<i64>,
-    compared_max: i64,
+    max_len: i64,
 }
 
 impl LposOptions {
     fn parse(call: &Call<'_>) -> Result<LposOptions, CmdError> {
-        let mut search = LposOptions { rank: 1, count: None, compared_max: 0 };
+        let mut search = LposOptions { rank: 1, count: None, max_len: 0 };
         let mut index = 3;
         while index < call.argv.len() {
             if index + 1 == call.argv.len() {
@@ -542,7 +542,7 @@ impl LposOptions {
                 search.count = Some(count);
             } else if call.is_word(index, "MAXLEN") {
                 let len = call.int(index + 1).ok().filter(|len| *len >= 0);
-                search.compared_max = len.ok_or(CmdError::text("ERR MAXLEN can't be negative"))?;
+                search.max_len = len.ok_or(CmdError::text("ERR MAXLEN can't be negative"))?;
             } else {
                 return Err(CmdError::Syntax);
             }
@@ -552,9 +552,9 @@ impl LposOptions {
     }
 
     /// The indexes that match, in the order of the search.
-    fn run(&self, list: &List, wanted: Item<'_>) -> Vec<usize> {
+    fn run(&self, list: &List, needle: Item<'_>) -> Vec<usize> {
         let len = list.len();
-        let compared = match self.compared_max {
+        let compared = match self.max_len {
             0 => len,
             max => len.min(max as usize),
         };
@@ -564,7 +564,7 @@ impl LposOptions {
             Some(count) => count as usize,
         };
         let skipped = self.rank.unsigned_abs() as usize - 1;
-        let is_match = |(_, item): &(usize, Item<'_>)| *item == wanted;
+        let is_match = |(_, item): &(usize, Item<'_>)| *item == needle;
         if self.rank > 0 {
             let items = list.iter().enumerate().take(compared).filter(is_match);
             items.skip(skipped).take(limit).map(|(index, _)| index).collect()
@@ -578,8 +578,8 @@ impl LposOptions {
 
 fn lpos(call: &mut Call<'_>) -> Result<(), CmdError> {
     let search = LposOptions::parse(call)?;
-    let (key, wanted) = (call.key(1), Item::of(call.arg(2)));
-    let found = call.db.list(&key)?.map_or_else(Vec::new, |list| search.run(list, wanted));
+    let (key, needle) = (call.key(1), Item::of(call.arg(2)));
+    let found = call.db.list(&key)?.map_or_else(Vec::new, |list| search.run(list, needle));
     if search.count.is_some() {
         call.reply.array(found.len());
         found.iter().for_each(|index| call.reply.integer(*index as i64));
@@ -592,7 +592,7 @@ fn lpos(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-fn side(call: &Call<'_>, index: usize) -> Result<End, CmdError> {
+fn parse_side(call: &Call<'_>, index: usize) -> Result<End, CmdError> {
     if call.is_word(index, "LEFT") {
         Ok(End::Front)
     } else if call.is_word(index, "RIGHT") {
@@ -603,7 +603,7 @@ fn side(call: &Call<'_>, index: usize) -> Result<End, CmdError> {
 }
 
 fn lmove(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (from, to) = (side(call, 3)?, side(call, 4)?);
+    let (from, to) = (parse_side(call, 3)?, parse_side(call, 4)?);
     move_one(call, from, to)
 }
 
@@ -635,7 +635,7 @@ fn move_one(call: &mut Call<'_>, from: End, to: End) -> Result<(), CmdError> {
 }
 
 /// Parses `numkeys key…` at `index` and returns the index after the keys.
-pub(crate) fn after_keys(call: &Call<'_>, index: usize) -> Result<usize, CmdError> {
+pub(crate) fn parse_numkeys(call: &Call<'_>, index: usize) -> Result<usize, CmdError> {
     let count = call.int(index).ok().filter(|count| *count > 0);
     let count = count.ok_or(CmdError::NumkeysNotPositive)?;
     let end = usize::try_from(count).ok().and_then(|count| (index + 1).checked_add(count));
@@ -644,22 +644,23 @@ pub(crate) fn after_keys(call: &Call<'_>, index: usize) -> Result<usize, CmdErro
 
 fn lmpop(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (keys, end, count) = parse_pop_many(call, 1)?;
-    if !pop_many_of(call, keys, end, count)? {
+    if !pop_first_non_empty(call, keys, end, count)? {
         call.reply.null_array();
     }
     Ok(())
 }
 
-/// `numkeys key… LEFT|RIGHT [COUNT count]` at `index`: the keys, the end, the count.
+/// Parses `numkeys key… LEFT|RIGHT [COUNT count]` at `index`. Returns the key range, the list end
+/// and the count.
 fn parse_pop_many(
     call: &Call<'_>,
     index: usize,
 ) -> Result<(std::ops::Range<usize>, End, usize), CmdError> {
-    let after = after_keys(call, index)?;
+    let after = parse_numkeys(call, index)?;
     if after >= call.argv.len() {
         return Err(CmdError::Syntax);
     }
-    let end = side(call, after)?;
+    let end = parse_side(call, after)?;
     let count = match call.argv.len() - after {
         1 => 1,
         3 if call.is_word(after + 1, "COUNT") => {
@@ -672,7 +673,7 @@ fn parse_pop_many(
 }
 
 /// Pops from the first non-empty list. Returns false if there is none.
-fn pop_many_of(
+fn pop_first_non_empty(
     call: &mut Call<'_>,
     keys: std::ops::Range<usize>,
     end: End,
@@ -709,7 +710,7 @@ mod tests {
             ("extremes", i64::MIN, i64::MAX, 3, (0, 3)),
             ("of nothing", 0, -1, 0, (0, 0)),
         ] {
-            assert_eq!(range_of(start, stop, len), want, "{why}");
+            assert_eq!(resolve_range(start, stop, len), want, "{why}");
         }
     }
 }

@@ -36,12 +36,12 @@ pub fn parse_integer(text: &[u8]) -> Option<i64> {
 pub fn parse_double(text: &[u8]) -> Option<f64> {
     let number: f64 = std::str::from_utf8(text).ok()?.parse().ok()?;
     // Redis rejects overflow and underflow, but accepts an explicit infinity.
-    let is_named = text.iter().any(|byte| matches!(byte, b'i' | b'I'));
-    let has_value = || {
+    let is_explicit_inf = text.iter().any(|byte| matches!(byte, b'i' | b'I'));
+    let has_nonzero_digit = || {
         let mantissa = text.iter().take_while(|byte| !matches!(byte, b'e' | b'E'));
         mantissa.into_iter().any(|byte| (b'1'..=b'9').contains(byte))
     };
-    let out_of_range = number.is_infinite() && !is_named || number == 0.0 && has_value();
+    let out_of_range = number.is_infinite() && !is_explicit_inf || number == 0.0 && has_nonzero_digit();
     (!number.is_nan() && !out_of_range).then_some(number)
 }
 
@@ -64,7 +64,7 @@ impl Decimal {
     /// Parses a decimal number.
     pub fn parse(text: &[u8]) -> Option<Decimal> {
         let float = parse_double(text)?;
-        Some(exact(text).unwrap_or(Decimal::Float(float)))
+        Some(parse_exact(text).unwrap_or(Decimal::Float(float)))
     }
 
     /// The sum, unless it is infinite or not a number.
@@ -96,7 +96,7 @@ impl Decimal {
         }
     }
 
-    /// Whether it is greater than another.
+    /// Whether `self` is greater than `other`.
     pub(crate) fn is_greater_than(self, other: Decimal) -> bool {
         match (self, other) {
             (Decimal::Exact(a), Decimal::Exact(b)) => a > b,
@@ -138,7 +138,7 @@ impl fmt::Display for Decimal {
 }
 
 /// The exact value of a finite decimal text that parses as a double, if it fits.
-fn exact(text: &[u8]) -> Option<Decimal> {
+fn parse_exact(text: &[u8]) -> Option<Decimal> {
     let (negative, text) = match text {
         [b'-', rest @ ..] => (true, rest),
         [b'+', rest @ ..] => (false, rest),
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn doubles_have_a_range() {
+    fn out_of_range_doubles_are_rejected() {
         for (why, text, want) in [
             ("infinite by name", "-inf", Some(f64::NEG_INFINITY)),
             ("infinite by size", "1e400", None),

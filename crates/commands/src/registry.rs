@@ -3,11 +3,11 @@
 use slotward_resp::Args;
 
 use crate::arg::{Arg, ArgKind};
-use crate::command::{CATEGORIES, Command, Flags, Run};
+use crate::command::{ACL_CATEGORIES, Command, Flags, Run};
 use crate::error::CmdError;
 use crate::keys::{Access, Begin, Find, Keys};
 
-/// A command's number in its registry: dense, so that tables of handlers and statistics are arrays.
+/// A command's index in its registry. IDs are dense, so handler and statistics tables are arrays.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CommandId(pub u16);
 
@@ -34,13 +34,13 @@ pub enum CommandLookup {
 pub enum KeyShape {
     /// No keys.
     None,
-    /// One, always at this index.
+    /// A single key at this index.
     One(u16),
     /// From `first` to `last` (negative: from the end), every `step`th argument.
     Range {
-        /// Index of the first.
+        /// Index of the first key.
         first: u16,
-        /// Index of the last; -1 is the last argument.
+        /// Index of the last key; -1 is the last argument.
         last: i16,
         /// Stride between keys.
         step: u16,
@@ -93,15 +93,15 @@ const FOLDED_BYTES_MAX: usize = 16;
 
 /// Lowercases eight ASCII bytes at once (SWAR).
 #[inline]
-fn lower(eight: u64) -> u64 {
+fn lowercase_ascii(bytes: u64) -> u64 {
     const LOW: u64 = 0x0101_0101_0101_0101;
     const HIGH: u64 = 0x8080_8080_8080_8080;
     // Each byte's high bit, without carries between bytes: at least `A`, and beyond `Z`.
-    let seven = eight & !HIGH;
-    let from_a = seven + LOW * (0x80 - b'A' as u64);
-    let beyond_z = seven + LOW * (0x80 - b'Z' as u64 - 1);
-    let capital = from_a & !beyond_z & !eight & HIGH;
-    eight | capital >> 2
+    let low_bits = bytes & !HIGH;
+    let from_a = low_bits + LOW * (0x80 - b'A' as u64);
+    let beyond_z = low_bits + LOW * (0x80 - b'Z' as u64 - 1);
+    let capital = from_a & !beyond_z & !bytes & HIGH;
+    bytes | capital >> 2
 }
 
 impl FoldedName {
@@ -123,7 +123,7 @@ impl FoldedName {
                 },
             },
         };
-        FoldedName { low: lower(low), high: lower(high), len: len.min(255) as u8 }
+        FoldedName { low: lowercase_ascii(low), high: lowercase_ascii(high), len: len.min(255) as u8 }
     }
 
     #[inline]
@@ -140,14 +140,14 @@ impl Registry {
     /// # Panics
     /// If two commands share a name, which is a bug in the table.
     pub fn new(node_rows: impl IntoIterator<Item = &'static Command>) -> Registry {
-        Registry::of(crate::all().chain(node_rows))
+        Registry::from_commands(crate::all().chain(node_rows))
     }
 
     /// Builds a registry of only these commands.
     ///
     /// # Panics
     /// If two share a name.
-    pub fn of(rows: impl IntoIterator<Item = &'static Command>) -> Registry {
+    pub fn from_commands(rows: impl IntoIterator<Item = &'static Command>) -> Registry {
         let mut registry = Registry { rows: Vec::new(), top: Vec::new(), buckets: Vec::new() };
         for command in rows {
             let id = registry.add(command, command.name.into());
@@ -160,7 +160,7 @@ impl Registry {
         }
         registry.buckets = vec![None; (registry.top.len() * 4).next_power_of_two()];
         for at in 0..registry.top.len() {
-            registry.index(registry.top[at]);
+            registry.insert_bucket(registry.top[at]);
         }
         registry
     }
@@ -170,14 +170,14 @@ impl Registry {
         let shape = key_shape(command);
         let categories =
             command.acl_categories().into_iter().filter_map(|name| category(name.as_bytes()));
-        let categories = categories.fold(0, |all, index| all | 1 << index);
+        let categories = categories.fold(0, |all, insert_bucket| all | 1 << insert_bucket);
         self.rows.push(Row { command, full_name, shape, categories, subcommands: Vec::new() });
         id
     }
 
-    fn index(&mut self, id: CommandId) {
+    fn insert_bucket(&mut self, id: CommandId) {
         let name = self.rows[id.index()].command.name.as_bytes();
-        assert!(self.top_level(name).is_none(), "two commands are called {}", self.full_name(id));
+        assert!(self.find_top_level(name).is_none(), "two commands are called {}", self.full_name(id));
         let folded = FoldedName::new(name);
         let mask = self.buckets.len() - 1;
         let mut at = folded.hash() & mask;
@@ -190,7 +190,7 @@ impl Registry {
     /// Looks up the command or subcommand in `argv`.
     #[inline]
     pub fn find(&self, argv: Args<'_>) -> CommandLookup {
-        let Some(id) = argv.get(0).and_then(|name| self.top_level(name)) else {
+        let Some(id) = argv.get(0).and_then(|name| self.find_top_level(name)) else {
             return CommandLookup::Unknown;
         };
         let row = &self.rows[id.index()];
@@ -207,7 +207,7 @@ impl Registry {
     }
 
     #[inline]
-    fn top_level(&self, name: &[u8]) -> Option<CommandId> {
+    fn find_top_level(&self, name: &[u8]) -> Option<CommandId> {
         let folded = FoldedName::new(name);
         let mask = self.buckets.len() - 1;
         let mut at = folded.hash() & mask;
@@ -234,8 +234,8 @@ impl Registry {
     /// Looks up `name` or `container|subcommand`, ignoring case.
     pub fn by_name(&self, name: &[u8]) -> Option<CommandId> {
         match memchr::memchr(b'|', name) {
-            None => self.top_level(name),
-            Some(bar) => self.subcommand(self.top_level(&name[..bar])?, &name[bar + 1..]),
+            None => self.find_top_level(name),
+            Some(bar) => self.subcommand(self.find_top_level(&name[..bar])?, &name[bar + 1..]),
         }
     }
 
@@ -259,8 +259,8 @@ impl Registry {
     /// Returns the argument index of the first member or field that the command looks up, assuming
     /// no option precedes it.
     pub fn member_index(&self, id: CommandId) -> Option<u16> {
-        let in_one_key = matches!(self.key_shape(id), KeyShape::One(_));
-        if in_one_key { first_member(self.command(id).args, &mut 1) } else { None }
+        let is_single_key = matches!(self.key_shape(id), KeyShape::One(_));
+        if is_single_key { first_member(self.command(id).args, &mut 1) } else { None }
     }
 
     /// Returns a command's flags, including derived ones.
@@ -333,8 +333,8 @@ impl Registry {
     ) -> Result<(), KeysError> {
         match self.key_shape(id) {
             KeyShape::None => Ok(()),
-            KeyShape::One(index) if (index as usize) < argv.len() => {
-                out.push(index as usize);
+            KeyShape::One(insert_bucket) if (insert_bucket as usize) < argv.len() => {
+                out.push(insert_bucket as usize);
                 Ok(())
             }
             KeyShape::Range { first, last, step } => {
@@ -356,14 +356,14 @@ impl Registry {
 
     /// Returns the error for an unknown command or subcommand.
     pub fn unknown_command_error(&self, found: CommandLookup, argv: Args<'_>) -> CmdError {
-        let shown = |bytes: &[u8], max: usize| {
+        let truncated = |bytes: &[u8], max: usize| {
             String::from_utf8_lossy(&bytes[..bytes.len().min(max)]).into_owned()
         };
         if let CommandLookup::UnknownSubcommand(container) = found {
             return CmdError::Other(
                 format!(
                     "ERR unknown subcommand '{}'. Try {} HELP.",
-                    argv.get(1).map_or(String::new(), |word| shown(word, 128)),
+                    argv.get(1).map_or(String::new(), |word| truncated(word, 128)),
                     self.command(container).name.to_uppercase(),
                 )
                 .into(),
@@ -376,10 +376,10 @@ impl Registry {
                 break;
             }
             preview.push('\'');
-            preview.push_str(&shown(arg, PREVIEW_BYTES_MAX.saturating_sub(preview.len() - 1)));
+            preview.push_str(&truncated(arg, PREVIEW_BYTES_MAX.saturating_sub(preview.len() - 1)));
             preview.push_str("' ");
         }
-        let name = argv.get(0).map_or(String::new(), |name| shown(name, 128));
+        let name = argv.get(0).map_or(String::new(), |name| truncated(name, 128));
         CmdError::Other(
             format!("ERR unknown command '{name}', with args beginning with: {preview}").into(),
         )
@@ -409,7 +409,7 @@ impl Registry {
 
 /// Returns an ACL category's index in [`CATEGORIES`]. The name is case-insensitive and has no `@`.
 pub fn category(name: &[u8]) -> Option<usize> {
-    CATEGORIES.iter().position(|known| known.as_bytes().eq_ignore_ascii_case(name))
+    ACL_CATEGORIES.iter().position(|known| known.as_bytes().eq_ignore_ascii_case(name))
 }
 
 /// A key specification with fixed positions. A negative `last` counts from the end.
@@ -437,8 +437,8 @@ fn legacy_range(keys: &[Keys]) -> Option<Span> {
     let mut spans = keys.iter().filter_map(Span::of);
     let first = spans.next()?;
     Some(spans.fold(first, |all, next| {
-        let follows = all.last >= 0 && all.last + 1 == next.first as i16;
-        if follows { Span { last: next.last, ..all } } else { all }
+        let is_adjacent = all.last >= 0 && all.last + 1 == next.first as i16;
+        if is_adjacent { Span { last: next.last, ..all } } else { all }
     }))
 }
 
@@ -470,7 +470,7 @@ fn key_shape(command: &Command) -> KeyShape {
     }
     let fixed = keys.iter().all(|keys| Span::of(keys).is_some());
     match legacy_range(keys) {
-        Some(span) if fixed && all_within(span, keys) => {
+        Some(span) if fixed && covers_all_keys(span, keys) => {
             if span.first as i16 == span.last {
                 KeyShape::One(span.first)
             } else {
@@ -482,7 +482,7 @@ fn key_shape(command: &Command) -> KeyShape {
 }
 
 /// Whether `span` covers all keys: a single specification, or merged adjacent ones with step 1.
-fn all_within(span: Span, keys: &[Keys]) -> bool {
+fn covers_all_keys(span: Span, keys: &[Keys]) -> bool {
     let mut spans = keys.iter().filter_map(Span::of);
     keys.len() == 1
         || (spans.clone().all(|part| part.step == 1)
@@ -542,8 +542,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn lower_is_lower_case(bytes in any::<[u8; 8]>()) {
-            let lowered = lower(u64::from_le_bytes(bytes)).to_le_bytes();
+        fn lowercase_ascii_matches_std(bytes in any::<[u8; 8]>()) {
+            let lowered = lowercase_ascii(u64::from_le_bytes(bytes)).to_le_bytes();
             prop_assert_eq!(lowered.as_slice(), bytes.to_ascii_lowercase());
         }
     }

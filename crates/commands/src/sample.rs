@@ -23,7 +23,7 @@ impl Sample {
     ///
     /// # Errors
     /// If the count is negative and its magnitude is too large.
-    pub(crate) fn of_count(count: i64) -> Result<Sample, CmdError> {
+    pub(crate) fn from_count(count: i64) -> Result<Sample, CmdError> {
         match count {
             0.. => Ok(Sample::Distinct(usize::try_from(count).unwrap_or(usize::MAX))),
             i64::MIN => Err(CmdError::CountOutOfRange),
@@ -84,8 +84,8 @@ mod tests {
 
     #[test]
     fn counts_are_bounded() {
-        assert_eq!(Sample::of_count(-5), Ok(Sample::Repeating(5)));
-        assert_eq!(Sample::of_count(i64::MIN), Err(CmdError::CountOutOfRange));
-        assert_eq!(Sample::of_count(i64::MIN + 1), Err(CmdError::ReplyTooLong));
+        assert_eq!(Sample::from_count(-5), Ok(Sample::Repeating(5)));
+        assert_eq!(Sample::from_count(i64::MIN), Err(CmdError::CountOutOfRange));
+        assert_eq!(Sample::from_count(i64::MIN + 1), Err(CmdError::ReplyTooLong));
     }
 }

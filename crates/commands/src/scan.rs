@@ -10,7 +10,7 @@ pub(crate) struct ScanOptions<'a> {
     pattern: Option<&'a [u8]>,
     /// Approximate number of elements visited per call.
     pub(crate) count: usize,
-    /// Only the fields of a hash.
+    /// Return hash fields without their values.
     pub(crate) no_values: bool,
 }
 
@@ -18,7 +18,7 @@ pub(crate) struct ScanOptions<'a> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ScanKind {
     Hash,
-    Others,
+    SetOrZset,
 }
 
 const NOT_A_HASH: CmdError = CmdError::text("ERR NOVALUES option can only be used in HSCAN");
@@ -33,16 +33,16 @@ pub(crate) fn cursor(call: &Call<'_>) -> Result<u64, CmdError> {
 }
 
 impl<'a> ScanOptions<'a> {
-    /// The options from argument 3 on.
+    /// Parses the options, starting at argument 3.
     ///
     /// # Errors
     /// If an option is invalid.
-    pub(crate) fn parse(call: &Call<'a>, of: ScanKind) -> Result<Self, CmdError> {
+    pub(crate) fn parse(call: &Call<'a>, kind: ScanKind) -> Result<Self, CmdError> {
         let mut options = ScanOptions { pattern: None, count: 10, no_values: false };
         let mut index = 3;
         while index < call.argv.len() {
             if call.is_word(index, "NOVALUES") {
-                if of != ScanKind::Hash {
+                if kind != ScanKind::Hash {
                     return Err(NOT_A_HASH);
                 }
                 options.no_values = true;

@@ -5,7 +5,7 @@ use slotward_resp::Args;
 /// The arguments to redact in logs and `MONITOR` output.
 #[derive(Debug, Clone, Copy, Default)]
 pub enum Secrets {
-    /// None is secret.
+    /// No argument is secret.
     #[default]
     None,
     /// All arguments from this index on.
@@ -24,7 +24,7 @@ const REDACTED: &[u8] = b"(redacted)";
 impl Secrets {
     /// Returns the arguments with secrets redacted.
     pub fn redacted<'a>(&self, argv: Args<'a>) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        redact(argv, self.hidden(argv))
+        redact(argv, self.secret_indexes(argv))
     }
 
     /// Like `redacted`, but keeps the username, which the audit log needs.
@@ -32,32 +32,32 @@ impl Secrets {
         &self,
         argv: Args<'a>,
     ) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        let hidden = match *self {
-            Secrets::Rules(name) => Secrets::From(name + 1).hidden(argv),
-            _ => self.hidden(argv),
+        let secret_indexes = match *self {
+            Secrets::Rules(name) => Secrets::From(name + 1).secret_indexes(argv),
+            _ => self.secret_indexes(argv),
         };
-        redact(argv, hidden)
+        redact(argv, secret_indexes)
     }
 
     /// Returns the indexes of the secret arguments.
-    pub(crate) fn hidden(&self, argv: Args<'_>) -> Vec<usize> {
+    pub(crate) fn secret_indexes(&self, argv: Args<'_>) -> Vec<usize> {
         match *self {
             Secrets::None => Vec::new(),
             Secrets::From(first) | Secrets::Rules(first) => (first..argv.len()).collect(),
             Secrets::After(words) => {
-                let mut hidden = Vec::new();
+                let mut secret_indexes = Vec::new();
                 let mut at = 1;
                 while let Some(arg) = argv.get(at) {
                     let count = words
                         .iter()
                         .find(|(word, _)| arg.eq_ignore_ascii_case(word.as_bytes()))
                         .map_or(0, |(_, count)| *count);
-                    hidden.extend((at + 1..argv.len()).take(count));
+                    secret_indexes.extend((at + 1..argv.len()).take(count));
                     // Do not skip ahead: this match may be another option's value, followed by the
                     // real keyword.
                     at += 1;
                 }
-                hidden
+                secret_indexes
             }
             Secrets::ValuesOf(first, is_secret) => (first..argv.len().saturating_sub(1))
                 .step_by(2)
@@ -68,10 +68,10 @@ impl Secrets {
     }
 }
 
-fn redact(argv: Args<'_>, hidden: Vec<usize>) -> impl Iterator<Item = &[u8]> {
+fn redact(argv: Args<'_>, secret_indexes: Vec<usize>) -> impl Iterator<Item = &[u8]> {
     argv.iter().enumerate().map(
         move |(index, arg)| {
-            if hidden.contains(&index) { REDACTED } else { arg }
+            if secret_indexes.contains(&index) { REDACTED } else { arg }
         },
     )
 }
@@ -83,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn secrets_are_not_shown() {
+    fn secrets_are_redacted() {
         const AUTH: Secrets = Secrets::After(&[("AUTH", 2), ("KEY", 1)]);
         for (why, secrets, line, want) in [
             ("no secret", Secrets::None, "get auth", "get auth"),

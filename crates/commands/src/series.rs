@@ -27,14 +27,14 @@ use crate::keys::{Access, Keys};
 use crate::number::parse_integer;
 
 const KEY: Arg = Arg::key("key");
-const READ: Flags = Flags::READ.and(Flags::FOLLOWS_RULES);
-const WRITE: Flags = Flags::WRITE.and(Flags::DENYOOM).and(Flags::FOLLOWS_RULES);
+const READ: Flags = Flags::READ.and(Flags::FOLLOWS_COMPACTION_RULES);
+const WRITE: Flags = Flags::WRITE.and(Flags::DENYOOM).and(Flags::FOLLOWS_COMPACTION_RULES);
 const READ_KEY: &[Keys] = &[Keys::at(1, Access::READ)];
 const PEEK_KEY: &[Keys] = &[Keys::at(1, Access::PEEK)];
 const CHANGE_KEY: &[Keys] = &[Keys::at(1, Access::CHANGE)];
 const ADD_KEY: &[Keys] = &[Keys::at(1, Access::READ_UPDATE)];
 
-const ABSENT: CmdError = CmdError::text("ERR TSDB: the key does not exist");
+const NO_SUCH_KEY: CmdError = CmdError::text("ERR TSDB: the key does not exist");
 const WRONG_TYPE: CmdError =
     CmdError::text("ERR WRONGTYPE Operation against a key holding the wrong kind of value");
 
@@ -49,7 +49,7 @@ const fn series_command(
 }
 
 /// Returns the index of a keyword, searching from `from`.
-fn position(argv: slotward_resp::Args<'_>, from: usize, word: &str) -> Option<usize> {
+fn find_keyword(argv: slotward_resp::Args<'_>, from: usize, word: &str) -> Option<usize> {
     (from..argv.len()).find(|at| argv[*at].eq_ignore_ascii_case(word.as_bytes()))
 }
 

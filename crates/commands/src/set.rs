@@ -15,7 +15,7 @@ use crate::list::reply_item;
 use crate::number::parse_integer;
 use crate::sample::{Sample, distinct};
 use crate::scan::{ScanKind, ScanOptions, cursor, reply_empty_scan, reply_scan_page};
-use crate::settings::deletion;
+use crate::settings::delete_command;
 
 const READ: Flags = Flags::READ;
 const READ_FAST: Flags = Flags::READ.and(Flags::FAST);
@@ -28,7 +28,7 @@ const KEYS: &[Arg] = &[Arg::key("key").multiple()];
 const STORE: &[Arg] = &[Arg::key("destination"), Arg::key("key").key_spec(1).multiple()];
 const KEY_MEMBERS: &[Arg] = &[Arg::key("key"), Arg::string("member").multiple()];
 const PER_MEMBER: &str = "O(N) with the number of members.";
-const ALL_SETS: &str = "O(N) with the number of members of all sets.";
+const ALL_SETS_COMPLEXITY: &str = "O(N) with the number of members of all sets.";
 const OUTPUT_ORDER: &[&str] = &["nondeterministic_output_order"];
 const VARIADIC_HISTORY: &[(&str, &str)] = &[("2.4.0", "Several members.")];
 const STORE_KEYS: &[Keys] = &[Keys::at(1, Access::OVERWRITE), Keys::from(2, Access::READ)];
@@ -155,7 +155,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::from(1, Access::READ)],
         args: KEYS,
         summary: "Computes the union of sets.",
-        complexity: ALL_SETS,
+        complexity: ALL_SETS_COMPLEXITY,
         tips: OUTPUT_ORDER,
         run: Run::Data(sunion),
         script: "> SADD {s}1 1 2\n2\n> SADD {s}2 2 3\n2\n> SUNION {s}1 {s}2\n1) 1\n2) 2\n3) 3\n",
@@ -165,7 +165,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: STORE_KEYS,
         args: STORE,
         summary: "Computes the union of sets and stores it.",
-        complexity: ALL_SETS,
+        complexity: ALL_SETS_COMPLEXITY,
         run: Run::Data(sunionstore),
         script: "> SADD {s}1 1 2\n2\n> SUNIONSTORE {s}2 {s}1 {s}absent\n2\n> SUNIONSTORE {s}2 {s}x\n0\n\
             > EXISTS {s}2\n0\n",
@@ -175,7 +175,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: &[Keys::from(1, Access::READ)],
         args: KEYS,
         summary: "Computes the difference between the first set and the others.",
-        complexity: ALL_SETS,
+        complexity: ALL_SETS_COMPLEXITY,
         tips: OUTPUT_ORDER,
         run: Run::Data(sdiff),
         script: "> SADD {s}1 1 2 3\n3\n> SADD {s}2 2\n1\n> SDIFF {s}1 {s}2\n1) 1\n2) 3\n",
@@ -185,7 +185,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         keys: STORE_KEYS,
         args: STORE,
         summary: "Computes the difference between the first set and the others, and stores it.",
-        complexity: ALL_SETS,
+        complexity: ALL_SETS_COMPLEXITY,
         run: Run::Data(sdiffstore),
         script: "> SADD {s}1 1 2\n2\n> SADD {s}2 2\n1\n> SDIFFSTORE {s}1 {s}1 {s}2\n1\n> SMEMBERS {s}1\n\
             1) 1\n",
@@ -216,7 +216,7 @@ fn sadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     let limits = &call.settings.limits;
     let added = set.insert_all(call.argv.from(2).iter(), limits);
     if added == 0 {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     } else {
         call.effects.changed(added as u64);
         call.notify(EventClass::SET, "sadd", key.bytes);
@@ -234,7 +234,7 @@ fn srem(call: &mut Call<'_>) -> Result<(), CmdError> {
     let removed = call.argv.from(2).iter().filter(|member| set.remove(member)).count();
     let emptied = set.is_empty();
     if removed == 0 {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     } else {
         call.effects.changed(removed as u64);
         call.notify(EventClass::SET, "srem", key.bytes);
@@ -274,7 +274,7 @@ fn smove(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.effects.changed(1);
         call.notify(EventClass::SET, "sadd", target.bytes);
     } else {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     }
     call.reply.integer(1);
     Ok(())
@@ -329,11 +329,11 @@ fn spop(call: &mut Call<'_>) -> Result<(), CmdError> {
     };
     let count = count.min(set.len());
     call.reply.set(count);
-    let all = count == set.len();
-    if all {
+    let pops_all = count == set.len();
+    if pops_all {
         set.iter().for_each(|member| reply_item(call.reply, member));
         call.db.remove(&key);
-        call.effects.propagate([deletion(call.settings.lazy_free.server_del), key.bytes]);
+        call.effects.propagate([delete_command(call.settings.lazy_free.server_del), key.bytes]);
     } else if count > 0 {
         let mut popped: Vec<Vec<u8>> = Vec::with_capacity(count);
         for _ in 0..count {
@@ -343,12 +343,12 @@ fn spop(call: &mut Call<'_>) -> Result<(), CmdError> {
         let command = [b"SREM".as_slice(), key.bytes];
         call.effects.propagate(command.into_iter().chain(popped.iter().map(Vec::as_slice)));
     } else {
-        call.db.unchanged();
+        call.db.mark_unchanged();
         return Ok(());
     }
     call.effects.changed(count as u64);
     call.notify(EventClass::SET, "spop", key.bytes);
-    if all {
+    if pops_all {
         call.notify(EventClass::GENERIC, "del", key.bytes);
     }
     Ok(())
@@ -385,7 +385,7 @@ fn srandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
         3 => {}
         _ => return Err(CmdError::Syntax),
     }
-    let sample = Sample::of_count(call.int(2)?)?;
+    let sample = Sample::from_count(call.int(2)?)?;
     let Some(set) = call.db.set(&key)? else {
         call.reply.array(0);
         return Ok(());
@@ -429,30 +429,30 @@ fn sets_of<'v>(values: &'v [Option<ValueRef<'v>>]) -> Result<Vec<Option<&'v Set>
     values.iter().map(set_of).collect()
 }
 
-/// Calls `found` with each member of the result until it returns false. A union may yield
+/// Calls `visit` with each member of the result until it returns false. A union may yield
 /// duplicates.
-fn combine<'v>(sets: &[Option<&'v Set>], op: SetOp, found: &mut dyn FnMut(Item<'v>) -> bool) {
+fn combine<'v>(sets: &[Option<&'v Set>], op: SetOp, visit: &mut dyn FnMut(Item<'v>) -> bool) {
     let has = |set: &Set, member: Item<'_>| member.with_bytes(|bytes| set.contains(bytes));
     match op {
         SetOp::Union => {
             let mut members = sets.iter().flatten().flat_map(|set| set.iter());
-            members.all(found);
+            members.all(visit);
         }
         SetOp::Inter => {
             let Some(mut sets) = sets.iter().copied().collect::<Option<Vec<_>>>() else { return };
             sets.sort_by_key(|set| set.len());
             let Some((smallest, rest)) = sets.split_first() else { return };
-            let mut shared =
+            let mut intersection =
                 smallest.iter().filter(|member| rest.iter().all(|set| has(set, *member)));
-            shared.all(found);
+            intersection.all(visit);
         }
         SetOp::Diff => {
             let Some((Some(first), rest)) = sets.split_first() else { return };
             let mut rest: Vec<&Set> = rest.iter().copied().flatten().collect();
             // Check the largest set first, as it is the most likely to contain a member.
             rest.sort_by_key(|set| std::cmp::Reverse(set.len()));
-            let mut left = first.iter().filter(|member| !rest.iter().any(|set| has(set, *member)));
-            left.all(found);
+            let mut difference = first.iter().filter(|member| !rest.iter().any(|set| has(set, *member)));
+            difference.all(visit);
         }
     }
 }
@@ -462,7 +462,7 @@ fn keys_of<'a>(call: &Call<'a>, keys: Args<'a>) -> Vec<Key<'a>> {
 }
 
 /// Applies the operation to the keys from argument `first` on, and returns a new set.
-fn combined(call: &mut Call<'_>, first: usize, op: SetOp) -> Result<Set, CmdError> {
+fn compute_set(call: &mut Call<'_>, first: usize, op: SetOp) -> Result<Set, CmdError> {
     let keys = keys_of(call, call.argv.from(first));
     let limits = &call.settings.limits;
     let values = call.db.values(&keys);
@@ -491,7 +491,7 @@ fn reply_combined(call: &mut Call<'_>, op: SetOp) -> Result<(), CmdError> {
 }
 
 fn store(call: &mut Call<'_>, op: SetOp, event: &'static str) -> Result<(), CmdError> {
-    let result = combined(call, 2, op)?;
+    let result = compute_set(call, 2, op)?;
     let target = call.key(1);
     let len = result.len();
     if len > 0 {
@@ -515,7 +515,7 @@ fn sdiff(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn sunion(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let result = combined(call, 1, SetOp::Union)?;
+    let result = compute_set(call, 1, SetOp::Union)?;
     call.reply.set(result.len());
     result.iter().for_each(|member| reply_item(call.reply, member));
     Ok(())
@@ -540,7 +540,7 @@ fn sscan(call: &mut Call<'_>) -> Result<(), CmdError> {
         reply_empty_scan(call);
         return Ok(());
     }
-    let options = ScanOptions::parse(call, ScanKind::Others)?;
+    let options = ScanOptions::parse(call, ScanKind::SetOrZset)?;
     let mut found = Vec::new();
     let mut seen = 0;
     if let Some(set) = call.db.set(&key)? {

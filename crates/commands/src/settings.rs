@@ -22,7 +22,7 @@ pub struct DataSettings {
     /// Whether the node is part of a cluster.
     pub cluster_enabled: bool,
     /// Whether the eviction policy counts accesses (an `…-lfu` policy).
-    pub counts_accesses: bool,
+    pub is_lfu: bool,
     /// The deletions to propagate as `UNLINK`.
     pub lazy_free: LazyFree,
     /// Defaults for new filters.
@@ -35,11 +35,11 @@ pub struct DataSettings {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct SketchDefaults {
     /// False positive rate of a Bloom filter.
-    pub bloom_error: f64,
+    pub bloom_error_rate: f64,
     /// Initial capacity of a Bloom filter.
     pub bloom_capacity: u64,
     /// Expansion factor of a Bloom filter; 0 for non-scaling.
-    pub bloom_growth: u32,
+    pub bloom_expansion: u32,
     /// Cuckoo filter parameters.
     pub cuckoo: CuckooParams,
     /// Number of layers at which a cuckoo filter rejects inserts.
@@ -49,9 +49,9 @@ pub struct SketchDefaults {
 impl Default for SketchDefaults {
     fn default() -> Self {
         SketchDefaults {
-            bloom_error: 0.01,
+            bloom_error_rate: 0.01,
             bloom_capacity: 100,
-            bloom_growth: 2,
+            bloom_expansion: 2,
             cuckoo: CuckooParams { capacity: 1024, bucket_size: 2, moves_max: 20, growth: 1 },
             cuckoo_layers_max: 32,
         }
@@ -73,13 +73,13 @@ pub struct LazyFree {
 }
 
 /// The command that deletes a key.
-pub fn deletion(lazy: bool) -> &'static [u8] {
+pub fn delete_command(lazy: bool) -> &'static [u8] {
     if lazy { b"UNLINK" } else { b"DEL" }
 }
 
 impl DataSettings {
     /// Whether there is only database 0 because the node is part of a cluster.
-    pub fn is_cluster_of_one_database(&self) -> bool {
+    pub fn is_single_db_cluster(&self) -> bool {
         self.cluster_enabled && self.databases == 1
     }
 }
@@ -101,7 +101,7 @@ impl Default for DataSettings {
             notify: EventClass::NONE,
             databases: 16,
             cluster_enabled: false,
-            counts_accesses: false,
+            is_lfu: false,
             lazy_free: LazyFree::default(),
             sketches: SketchDefaults::default(),
             series: SeriesSettings::default(),

@@ -34,7 +34,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             Keys::unknown(Access::READ),
             Keys::computed(store_key, Access::OVERWRITE),
         ],
-        scope: AccessScope::any_key(option_for_any_key),
+        scope: AccessScope::any_key(key_pattern_option),
         args: &[
             Arg::key("key"),
             BY,
@@ -64,7 +64,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         flags: Flags::READ,
         categories: &["-keyspace", "set", "sortedset", "list", "dangerous"],
         keys: &[Keys::at(1, Access::READ), Keys::unknown(Access::READ)],
-        scope: AccessScope::any_key(option_for_any_key),
+        scope: AccessScope::any_key(key_pattern_option),
         args: &[Arg::key("key"), BY, LIMIT, GET, ORDER, ALPHA],
         since: "7.0.0",
         summary: "Returns the elements of a list, set or sorted set in order.",
@@ -96,7 +96,7 @@ fn store_key(argv: Args<'_>, found: &mut dyn FnMut(usize)) -> bool {
 }
 
 /// Returns the option whose pattern derives keys from elements, if any.
-fn option_for_any_key(argv: Args<'_>) -> Option<&'static str> {
+fn key_pattern_option(argv: Args<'_>) -> Option<&'static str> {
     let mut index = 2;
     while let Some(word) = argv.get(index) {
         let pattern = argv.get(index + 1);
@@ -128,24 +128,24 @@ impl<'a> Options<'a> {
         let mut options = Options::default();
         let mut index = 2;
         while index < call.argv.len() {
-            let left = call.argv.len() - index - 1;
+            let remaining = call.argv.len() - index - 1;
             match call.arg(index).to_ascii_uppercase().as_slice() {
                 b"ASC" => options.descending = false,
                 b"DESC" => options.descending = true,
                 b"ALPHA" => options.alpha = true,
-                b"LIMIT" if left >= 2 => {
+                b"LIMIT" if remaining >= 2 => {
                     options.limit = Some((call.int(index + 1)?, call.int(index + 2)?));
                     index += 2;
                 }
-                b"BY" if left >= 1 => {
+                b"BY" if remaining >= 1 => {
                     options.by = call.argv.get(index + 1);
                     index += 1;
                 }
-                b"GET" if left >= 1 => {
+                b"GET" if remaining >= 1 => {
                     options.get.extend(call.argv.get(index + 1));
                     index += 1;
                 }
-                b"STORE" if left >= 1 && may_store => {
+                b"STORE" if remaining >= 1 && may_store => {
                     options.store = Some(index + 1);
                     index += 1;
                 }
@@ -185,7 +185,7 @@ fn sort_by(call: &mut Call<'_>, options: &Options<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     let (mut elements, is_set) = elements(call, &key)?;
     if !options.is_unsorted() {
-        order(call, &key, options, &mut elements)?;
+        sort_elements(call, &key, options, &mut elements)?;
     } else if is_set && (options.store.is_some() || call.effects.is_scripted()) {
         // Sets are unordered, but replicas must store the same list and scripts rely on a
         // deterministic order.
@@ -220,13 +220,13 @@ fn reply(
 ) -> Result<(), CmdError> {
     let start = call.reply.len();
     call.reply.array(elements.len() * options.get.len().max(1));
-    let done = get_each(call, key, &options.get, elements, &mut |call, item| {
+    let result = get_each(call, key, &options.get, elements, &mut |call, item| {
         call.reply.bulk_or_null(item.as_deref());
     });
-    if done.is_err() || call.effects.needs_more_slots() {
+    if result.is_err() || call.effects.needs_more_slots() {
         call.reply.truncate(start);
     }
-    done
+    result
 }
 
 /// Returns the elements and whether the source is a set. A sorted set's are in score order.
@@ -248,7 +248,7 @@ enum Weight {
     Text(Option<Vec<u8>>),
 }
 
-fn order(
+fn sort_elements(
     call: &mut Call<'_>,
     key: &Key<'_>,
     options: &Options<'_>,
@@ -264,7 +264,7 @@ fn order(
             if options.alpha {
                 Weight::Text(text)
             } else {
-                let number = text.map_or(Some(0.0), |text| number_of(&text));
+                let number = text.map_or(Some(0.0), |text| parse_weight(&text));
                 Weight::Number(number.ok_or(CmdError::text(
                     "ERR One or more scores can't be converted into double",
                 ))?)
@@ -286,7 +286,7 @@ fn order(
 
 /// Parses a numeric sort key. As in C, leading whitespace and everything after a NUL are ignored,
 /// and an empty string is zero.
-fn number_of(text: &[u8]) -> Option<f64> {
+fn parse_weight(text: &[u8]) -> Option<f64> {
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default().trim_ascii_start();
     if text.is_empty() { Some(0.0) } else { parse_double(text) }
 }
@@ -320,7 +320,7 @@ fn get_each(
 /// local. In standalone mode, the call requests the slot and is retried.
 fn lookup(
     call: &mut Call<'_>,
-    sorted: &Key<'_>,
+    source_key: &Key<'_>,
     pattern: &[u8],
     element: &[u8],
     option: &str,
@@ -340,7 +340,7 @@ fn lookup(
         call.effects.need_slot(key.slot);
         return Ok(None);
     }
-    if call.settings.cluster_enabled && key.slot != sorted.slot {
+    if call.settings.cluster_enabled && key.slot != source_key.slot {
         return Err(CmdError::Other(
             format!(
                 "ERR {option} option of SORT denied when keys formed by the pattern may be in \

@@ -27,12 +27,12 @@ fn display_name(name: &[u8]) -> std::borrow::Cow<'_, str> {
     String::from_utf8_lossy(name)
 }
 
-fn no_such_group(key: &[u8], group: &[u8], rest: &str) -> CmdError {
+fn no_such_key_or_group(key: &[u8], group: &[u8], suffix: &str) -> CmdError {
     let (key, group) = (display_name(key), display_name(group));
-    CmdError::Other(format!("NOGROUP No such key '{key}' or consumer group '{group}'{rest}").into())
+    CmdError::Other(format!("NOGROUP No such key '{key}' or consumer group '{group}'{suffix}").into())
 }
 
-fn no_group_at(key: &[u8], group: &[u8]) -> CmdError {
+fn group_not_found(key: &[u8], group: &[u8]) -> CmdError {
     let (key, group) = (display_name(key), display_name(group));
     CmdError::Other(format!("NOGROUP No such consumer group '{group}' for key name '{key}'").into())
 }

@@ -21,8 +21,8 @@ use crate::expire::{Unit, parse_expiry_time};
 use crate::keys::{Access, Keys};
 use crate::lcs;
 use crate::number::Decimal;
-use crate::settings::deletion;
-use options::{Condition, Options, OptionsOf};
+use crate::settings::delete_command;
+use options::{Condition, Options, CommandKind};
 
 const READ_FAST: Flags = Flags::READ.and(Flags::FAST);
 const WRITE_OOM: Flags = Flags::WRITE.and(Flags::DENYOOM);
@@ -374,8 +374,8 @@ fn get(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 /// `SET` only overwrites, unless `GET` makes it read the old value.
 fn access_of_set(argv: Args<'_>) -> Access {
-    let returns = argv.from(3).iter().any(|arg| arg.eq_ignore_ascii_case(b"GET"));
-    if returns { Access::READ_UPDATE } else { Access::OVERWRITE }
+    let has_get = argv.from(3).iter().any(|arg| arg.eq_ignore_ascii_case(b"GET"));
+    if has_get { Access::READ_UPDATE } else { Access::OVERWRITE }
 }
 
 fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
@@ -392,9 +392,9 @@ fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 #[cold]
 fn set_with_options(call: &mut Call<'_>, key: &Key<'_>) -> Result<(), CmdError> {
-    let options = Options::parse(call, 3, OptionsOf::Set)?;
+    let options = Options::parse(call, 3, CommandKind::Set)?;
     let expires_at = options.expires_at(call.now(), "set")?;
-    let refused = match options.condition {
+    let condition_failed = match options.condition {
         Condition::Compare(compare) => match call.db.string(key)? {
             Some(value) => !compare.holds(value)?,
             None => !compare.holds_for_missing_key(),
@@ -406,7 +406,7 @@ fn set_with_options(call: &mut Call<'_>, key: &Key<'_>) -> Result<(), CmdError> 
     if options.get {
         reply_value(call, key)?;
     }
-    if refused {
+    if condition_failed {
         if !options.get {
             call.reply.null();
         }
@@ -434,14 +434,14 @@ fn propagate_set(
     expires_at: Option<UnixMillis>,
 ) {
     let set = [b"SET".as_slice(), key.bytes, call.arg(2)];
-    let compared = matches!(options.condition, Condition::Compare(_));
+    let has_comparison = matches!(options.condition, Condition::Compare(_));
     if let Some(at) = expires_at
-        && (compared || options.expiry.is_none_or(|expiry| !expiry.is_exact()))
+        && (has_comparison || options.expiry.is_none_or(|expiry| !expiry.is_pxat()))
     {
         let mut digits = itoa::Buffer::new();
         let pxat = [b"PXAT".as_slice(), digits.format(at.0).as_bytes()];
         call.effects.propagate(set.into_iter().chain(pxat));
-    } else if compared {
+    } else if has_comparison {
         // The condition held here, and an older replica may not support it.
         let kept = options.keep_ttl.then_some(b"KEEPTTL".as_slice());
         call.effects.propagate(set.into_iter().chain(kept));
@@ -469,7 +469,7 @@ fn getdel(call: &mut Call<'_>) -> Result<(), CmdError> {
     if reply_value(call, &key)? {
         call.db.remove(&key);
         call.effects.changed(1);
-        call.effects.propagate([deletion(call.settings.lazy_free.user_del), key.bytes]);
+        call.effects.propagate([delete_command(call.settings.lazy_free.user_del), key.bytes]);
         call.notify(EventClass::GENERIC, "del", key.bytes);
     } else {
         // Only read commands emit this event automatically.
@@ -480,7 +480,7 @@ fn getdel(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn getex(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
-    let options = Options::parse(call, 2, OptionsOf::GetEx)?;
+    let options = Options::parse(call, 2, CommandKind::GetEx)?;
     let start = call.reply.len();
     if !reply_value(call, &key)? {
         call.notify(EventClass::KEY_MISS, "keymiss", key.bytes);
@@ -491,7 +491,7 @@ fn getex(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.effects.changed(1);
         if expiry.is_absolute && at <= call.now() {
             call.db.remove(&key);
-            call.effects.propagate([deletion(call.settings.lazy_free.expire), key.bytes]);
+            call.effects.propagate([delete_command(call.settings.lazy_free.expire), key.bytes]);
             call.notify(EventClass::GENERIC, "del", key.bytes);
         } else {
             call.db.set_expires_at(&key, Some(at));
@@ -590,23 +590,23 @@ fn mget(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, more) = (call.key(1), call.arg(2));
+    let (key, suffix) = (call.key(1), call.arg(2));
     let old = call.db.string(&key)?.map(|value| value.len());
     let old_len = old.unwrap_or(0);
-    check_len(call, old_len, more.len())?;
+    check_len(call, old_len, suffix.len())?;
     match old {
-        Some(_) => call.db.string_edit(&key, |bytes| bytes.extend_from_slice(more))?,
-        None => call.db.set_string(&key, more, SetExpiry::Clear),
+        Some(_) => call.db.string_edit(&key, |bytes| bytes.extend_from_slice(suffix))?,
+        None => call.db.set_string(&key, suffix, SetExpiry::Clear),
     }
     call.effects.changed(1);
     call.notify(EventClass::STRING, "append", key.bytes);
-    call.reply.integer((old_len + more.len()) as i64);
+    call.reply.integer((old_len + suffix.len()) as i64);
     Ok(())
 }
 
-/// Fails if `start + more` exceeds the maximum string size.
-pub(crate) fn check_len(call: &Call<'_>, start: usize, more: usize) -> Result<(), CmdError> {
-    match start.checked_add(more) {
+/// Fails if `start + added` exceeds the maximum string size.
+pub(crate) fn check_len(call: &Call<'_>, start: usize, added: usize) -> Result<(), CmdError> {
+    match start.checked_add(added) {
         Some(len) if len <= call.settings.string_bytes_max => Ok(()),
         _ => Err(CmdError::StringTooLong),
     }
@@ -620,26 +620,26 @@ fn strlen(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn incr(call: &mut Call<'_>) -> Result<(), CmdError> {
-    add(call, 1)
+    add_integer(call, 1)
 }
 
 fn decr(call: &mut Call<'_>) -> Result<(), CmdError> {
-    add(call, -1)
+    add_integer(call, -1)
 }
 
 fn incrby(call: &mut Call<'_>) -> Result<(), CmdError> {
     let increment = call.int(2)?;
-    add(call, increment)
+    add_integer(call, increment)
 }
 
 fn decrby(call: &mut Call<'_>) -> Result<(), CmdError> {
     let decrement = call.int(2)?;
     let increment =
         decrement.checked_neg().ok_or(CmdError::text("ERR decrement would overflow"))?;
-    add(call, increment)
+    add_integer(call, increment)
 }
 
-fn add(call: &mut Call<'_>, increment: i64) -> Result<(), CmdError> {
+fn add_integer(call: &mut Call<'_>, increment: i64) -> Result<(), CmdError> {
     let key = call.key(1);
     let new = call.db.update_integer(&key, |old| {
         let old = old.as_int().ok_or(CmdError::NotAnInteger)?;

@@ -83,18 +83,18 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-fn suggestion_error(why: SuggestionError) -> CmdError {
-    CmdError::Other(why.to_string().into())
+fn suggestion_error(error: SuggestionError) -> CmdError {
+    CmdError::Other(error.to_string().into())
 }
 
 fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, text, options) = (call.key(1), call.arg(2), call.argv.from(4));
     let score =
         parse_double(call.arg(3)).ok_or_else(|| suggestion_error(SuggestionError::Score))? as f32;
-    let (mut increments, mut payload, mut words) = (false, None, options.iter());
+    let (mut is_incr, mut payload, mut words) = (false, None, options.iter());
     while let Some(word) = words.next() {
         if word.eq_ignore_ascii_case(b"INCR") {
-            increments = true;
+            is_incr = true;
         } else if word.eq_ignore_ascii_case(b"PAYLOAD") {
             let missing = "Invalid payload: Expected an argument, but none provided";
             payload = Some(words.next().ok_or(CmdError::text(missing))?);
@@ -105,14 +105,14 @@ fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let put = |suggestions: &mut Suggestions| {
         suggestions
-            .put(text, score, increments, payload)
+            .put(text, score, is_incr, payload)
             .map(|()| suggestions.len())
             .map_err(suggestion_error)
     };
     let len = if let Some(suggestions) = call.db.suggestions_mut(&key)? {
         let len = put(suggestions);
         if len.is_err() || text.is_empty() {
-            call.db.unchanged();
+            call.db.mark_unchanged();
         }
         len?
     } else {
@@ -181,7 +181,7 @@ fn remove(call: &mut Call<'_>) -> Result<(), CmdError> {
             call.db.remove_if_empty(&key);
             call.effects.changed(1);
         }
-        Some(false) => call.db.unchanged(),
+        Some(false) => call.db.mark_unchanged(),
         None => {}
     }
     call.reply.integer((is_removed == Some(true)).into());

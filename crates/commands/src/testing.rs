@@ -14,20 +14,20 @@ use slotward_types::{Slot, UnixMillis};
 use crate::call::Call;
 use crate::command::{Flags, Run};
 use crate::digest::{Digest, digest_slot};
-use crate::effects::{Effects, Event, EventClass, take_removals};
+use crate::effects::{Effects, Event, EventClass, take_expirations};
 use crate::error::CmdError;
 use crate::hash::import::Fieldsets;
 use crate::random::Random;
 use crate::registry::{CommandId, CommandLookup, Registry};
 use crate::settings::DataSettings;
 
-pub use generator::{Below, Words};
+pub use generator::{RandomBelow, CommandGenerator};
 
 /// One node in memory.
 pub struct Node {
     keyspace: Keyspace,
     registry: Registry,
-    /// Its settings.
+    /// The node's settings.
     pub settings: DataSettings,
     /// The simulated clock.
     pub now: UnixMillis,
@@ -43,7 +43,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// A master.
+    /// Creates a master.
     pub fn new(seed: u64, now: i64) -> Node {
         let notify = EventClass::ALL.and(EventClass::KEY_MISS);
         Node {
@@ -89,12 +89,12 @@ impl Node {
         format_reply(&value, 0)
     }
 
-    /// Executes a command with the slots of its keys, and `more`.
+    /// Executes a command with its keys' slots and `extra_slots` locked.
     fn execute(
         &mut self,
         argv: Args<'_>,
         reply: &mut Reply,
-        more: &mut Vec<Slot>,
+        extra_slots: &mut Vec<Slot>,
     ) -> Result<(), CmdError> {
         let found = self.registry.find(argv);
         let CommandLookup::Command(id) = found else {
@@ -105,7 +105,7 @@ impl Node {
             return Err(self.registry.arity_error(id));
         }
         let Run::Data(run) = command.run else { panic!("{} is not a data command", command.name) };
-        let mut locked = lock_keys(&self.keyspace, &self.registry, id, argv, more);
+        let mut locked = lock_keys(&self.keyspace, &self.registry, id, argv, extra_slots);
         let mut effects = Effects::new(self.settings.notify);
         let db = Db::new(
             &self.keyspace,
@@ -118,7 +118,7 @@ impl Node {
         let mut keys = Vec::new();
         let _ = self.registry.keys_of(id, argv, &mut keys);
         let first_key =
-            keys.first().map(|index| self.keyspace.key(argv.get(*index).expect("found")));
+            keys.first().map(|index| self.keyspace.key(argv.get(*index).expect("the key index is in bounds")));
         let mut call = Call {
             argv,
             db,
@@ -131,7 +131,7 @@ impl Node {
             allows: None,
         };
         let result = run(&mut call);
-        let expired: Vec<(DbIndex, OwnedArgs)> = take_removals(&mut call.db, false)
+        let expired: Vec<(DbIndex, OwnedArgs)> = take_expirations(&mut call.db, false)
             .into_iter()
             .map(|removal| (removal.db, removal.command))
             .collect();
@@ -141,15 +141,15 @@ impl Node {
         if effects.needs_more_slots() {
             assert_eq!(effects.changes(), 0, "{argv:?} changed data before it had all its keys");
             reply.truncate(0);
-            more.extend(effects.take_needed_slots());
-            return self.execute(argv, reply, more);
+            extra_slots.extend(effects.take_needed_slots());
+            return self.execute(argv, reply, extra_slots);
         }
         let is_write = command.is_write() || command.flags.has(Flags::MAY_REPLICATE);
-        self.collect(argv, is_write, &expired, &effects, result.is_err());
+        self.record_effects(argv, is_write, &expired, &effects, result.is_err());
         result
     }
 
-    fn collect(
+    fn record_effects(
         &mut self,
         argv: Args<'_>,
         is_write: bool,
@@ -189,7 +189,7 @@ impl Node {
         }
     }
 
-    /// The digest of all keys that are alive at `now`.
+    /// The digest of all keys that have not expired at `now`.
     pub fn digest(&self, now: UnixMillis) -> Digest {
         let mut digest = Digest::default();
         for index in 0..16 {
@@ -230,19 +230,19 @@ impl Node {
     }
 }
 
-/// Locks the slots of the command's keys, and `more`.
+/// Locks the slots of the command's keys, and `extra_slots`.
 fn lock_keys<'k>(
     keyspace: &'k Keyspace,
     registry: &Registry,
     id: CommandId,
     argv: Args<'_>,
-    more: &[Slot],
+    extra_slots: &[Slot],
 ) -> Locked<'k> {
     let mut keys = Vec::new();
     // Malformed key arguments get no locks; the handler must reject them before accessing data.
     let _ = registry.keys_of(id, argv, &mut keys);
     let mut slots: Vec<_> = keys.iter().map(|index| keyspace.key(&argv[*index]).slot).collect();
-    slots.extend_from_slice(more);
+    slots.extend_from_slice(extra_slots);
     slots.sort_unstable();
     slots.dedup();
     let mut locked = Locked::new();
@@ -317,10 +317,10 @@ pub(crate) fn check_script(name: &str, script: &str) -> Result<(), String> {
 }
 
 /// Runs commands and compares what they propagate.
-pub(crate) fn check_stream(why: &str, commands: &[&str], want: &[&str]) {
+pub(crate) fn check_stream(case: &str, commands: &[&str], expected: &[&str]) {
     let mut node = Node::new(7, 1_700_000_000_000);
     for command in commands {
         node.run(command);
     }
-    assert_eq!(node.stream_text(), want, "{why}");
+    assert_eq!(node.stream_text(), expected, "{case}");
 }

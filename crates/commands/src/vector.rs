@@ -30,10 +30,10 @@ fn is_word(argv: Args<'_>, index: usize, word: &str) -> bool {
     argv.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
 }
 
-/// The integer at `index`, if there is one and it is at least `least`.
-fn at_least(argv: Args<'_>, index: usize, least: u64) -> Option<u64> {
+/// Parses the integer at `index`, if it exists and is at least `min`.
+fn int_at_least(argv: Args<'_>, index: usize, min: u64) -> Option<u64> {
     let number = u64::try_from(parse_integer(argv.get(index)?)?).ok()?;
-    (number >= least).then_some(number)
+    (number >= min).then_some(number)
 }
 
 /// Parses `FP32 bytes` or `VALUES n number…` at `index`. Returns the vector and the next index.
@@ -44,7 +44,7 @@ fn parse_vector(argv: Args<'_>, index: usize) -> Result<(Vec<f32>, usize), CmdEr
         (numbers.iter().map(|bytes| f32::from_le_bytes(*bytes)).collect(), index + 2)
     } else if is_word(argv, index, "VALUES") {
         let begin = index + 2;
-        let count = at_least(argv, index + 1, 1).and_then(|count| usize::try_from(count).ok());
+        let count = int_at_least(argv, index + 1, 1).and_then(|count| usize::try_from(count).ok());
         let count = count.filter(|count| *count <= argv.len().saturating_sub(begin));
         let end = begin + count.ok_or(INVALID_VECTOR)?;
         let number = |at| std::str::from_utf8(&argv[at]).ok().and_then(|text| text.parse().ok());
@@ -53,15 +53,15 @@ fn parse_vector(argv: Args<'_>, index: usize) -> Result<(Vec<f32>, usize), CmdEr
         return Err(INVALID_VECTOR);
     };
     // Distances are undefined for a vector with a non-finite norm.
-    let length = vector.iter().map(|x| f64::from(*x) * f64::from(*x)).sum::<f64>().sqrt() as f32;
-    if vector.is_empty() || vector.len() > DIM_MAX || !length.is_finite() {
+    let norm = vector.iter().map(|x| f64::from(*x) * f64::from(*x)).sum::<f64>().sqrt() as f32;
+    if vector.is_empty() || vector.len() > DIM_MAX || !norm.is_finite() {
         return Err(INVALID_VECTOR);
     }
     Ok((vector, end))
 }
 
-fn dimension_mismatch(got: usize, has: usize) -> CmdError {
-    let text = format!("ERR Vector dimension mismatch - got {got} but set has {has}");
+fn dimension_mismatch(got: usize, expected: usize) -> CmdError {
+    let text = format!("ERR Vector dimension mismatch - got {got} but set has {expected}");
     CmdError::Other(text.into())
 }
 

@@ -62,7 +62,7 @@ const REPLACED_BY_REV: &str = "`ZRANGE` with the `REV` argument";
 const RANGE_COMPLEXITY: &str = "O(log(N)+M) with N members of which M are returned.";
 const REMOVE_RANGE_COMPLEXITY: &str = "O(log(N)*M) with N members of which M are removed.";
 
-const fn replaced(by: &'static str) -> Option<Deprecated> {
+const fn deprecated_for(by: &'static str) -> Option<Deprecated> {
     Some(Deprecated { since: "6.2.0", replaced_by: by })
 }
 
@@ -258,7 +258,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "1.2.0",
         summary: "Returns members by rank, counted from the highest score.",
         complexity: RANGE_COMPLEXITY,
-        deprecated: replaced(REPLACED_BY_REV),
+        deprecated: deprecated_for(REPLACED_BY_REV),
         run: Run::Data(range::zrevrange),
         script: "> ZADD z 1 a 2 b\n2\n> ZREVRANGE z 0 0 WITHSCORES\n1) b\n2) 2\n",
         ..zset_command("zrevrange", Arity::AtLeast(4), READ)
@@ -269,7 +269,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "1.0.5",
         summary: "Returns the members in a score range.",
         complexity: RANGE_COMPLEXITY,
-        deprecated: replaced("`ZRANGE` with the `BYSCORE` argument"),
+        deprecated: deprecated_for("`ZRANGE` with the `BYSCORE` argument"),
         history: &[("2.0.0", "`WITHSCORES`.")],
         run: Run::Data(range::zrangebyscore),
         script: "> ZADD z 1 a 2 b 3 c\n3\n> ZRANGEBYSCORE z (1 3\n1) b\n2) c\n\
@@ -284,7 +284,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.2.0",
         summary: "Returns the members in a score range, highest first.",
         complexity: RANGE_COMPLEXITY,
-        deprecated: replaced("`ZRANGE` with the `REV` and `BYSCORE` arguments"),
+        deprecated: deprecated_for("`ZRANGE` with the `REV` and `BYSCORE` arguments"),
         run: Run::Data(range::zrevrangebyscore),
         script: "> ZADD z 1 a 2 b 3 c\n3\n> ZREVRANGEBYSCORE z +inf (1\n1) c\n2) b\n",
         ..zset_command("zrevrangebyscore", Arity::AtLeast(4), READ)
@@ -295,7 +295,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.8.9",
         summary: "Returns the members in a lexicographic range, assuming equal scores.",
         complexity: RANGE_COMPLEXITY,
-        deprecated: replaced("`ZRANGE` with the `BYLEX` argument"),
+        deprecated: deprecated_for("`ZRANGE` with the `BYLEX` argument"),
         run: Run::Data(range::zrangebylex),
         script: "> ZADD z 0 a 0 b 0 c\n3\n> ZRANGEBYLEX z [b +\n1) b\n2) c\n> ZRANGEBYLEX z - (b\n1) a\n",
         ..zset_command("zrangebylex", Arity::AtLeast(4), READ)
@@ -306,7 +306,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         since: "2.8.9",
         summary: "Returns the members in a lexicographic range, in reverse order.",
         complexity: RANGE_COMPLEXITY,
-        deprecated: replaced("`ZRANGE` with the `REV` and `BYLEX` arguments"),
+        deprecated: deprecated_for("`ZRANGE` with the `REV` and `BYLEX` arguments"),
         run: Run::Data(range::zrevrangebylex),
         script: "> ZADD z 0 a 0 b 0 c\n3\n> ZREVRANGEBYLEX z (c -\n1) b\n2) a\n",
         ..zset_command("zrevrangebylex", Arity::AtLeast(4), READ)

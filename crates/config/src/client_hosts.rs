@@ -44,7 +44,7 @@ impl ClientHosts {
     #[must_use]
     pub fn with_gateways(&self, gateways: &[IpAddr]) -> ClientHosts {
         let resolve = |rule: &Rule| match rule.from {
-            Origin::Gateway => gateways.iter().map(|&at| Origin::network_of(at)).collect(),
+            Origin::Gateway => gateways.iter().map(|&at| Origin::single_address(at)).collect(),
             from => vec![from],
         };
         let rules = self.0.iter().flat_map(|rule| {
@@ -55,7 +55,7 @@ impl ClientHosts {
 }
 
 impl Origin {
-    fn network_of(address: IpAddr) -> Origin {
+    fn single_address(address: IpAddr) -> Origin {
         Origin::Network(address, if address.is_ipv4() { 32 } else { 128 })
     }
 
@@ -63,23 +63,23 @@ impl Origin {
         if word == "gateway" {
             return Some(Origin::Gateway);
         }
-        let Some((address, bits)) = word.split_once('/') else {
-            return word.parse().ok().map(Origin::network_of);
+        let Some((address, prefix_len)) = word.split_once('/') else {
+            return word.parse().ok().map(Origin::single_address);
         };
         let address: IpAddr = address.parse().ok()?;
-        let bits: u8 = bits.parse().ok()?;
-        (bits <= if address.is_ipv4() { 32 } else { 128 }).then_some(Origin::Network(address, bits))
+        let prefix_len: u8 = prefix_len.parse().ok()?;
+        (prefix_len <= if address.is_ipv4() { 32 } else { 128 }).then_some(Origin::Network(address, prefix_len))
     }
 
     fn contains(self, peer: IpAddr) -> bool {
         match (self, peer) {
-            (Origin::Network(IpAddr::V4(network), bits), IpAddr::V4(peer)) => {
+            (Origin::Network(IpAddr::V4(network), prefix_len), IpAddr::V4(peer)) => {
                 let differing = u32::from(network) ^ u32::from(peer);
-                differing.leading_zeros() >= bits.into()
+                differing.leading_zeros() >= prefix_len.into()
             }
-            (Origin::Network(IpAddr::V6(network), bits), IpAddr::V6(peer)) => {
+            (Origin::Network(IpAddr::V6(network), prefix_len), IpAddr::V6(peer)) => {
                 let differing = u128::from(network) ^ u128::from(peer);
-                differing.leading_zeros() >= bits.into()
+                differing.leading_zeros() >= prefix_len.into()
             }
             _ => false,
         }
@@ -90,7 +90,7 @@ impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Origin::Gateway => f.write_str("gateway"),
-            Origin::Network(address, bits) => write!(f, "{address}/{bits}"),
+            Origin::Network(address, prefix_len) => write!(f, "{address}/{prefix_len}"),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! The command line of `redis-server`: `[file] [-] [--option value…]…`.
 
-use crate::file::{UnbalancedQuotes, words_of};
+use crate::file::{UnbalancedQuotes, split_raw_words};
 use crate::text::bytes_of;
 
 /// A parsed command line.
@@ -42,18 +42,18 @@ pub fn parse_command_line(arguments: &[String]) -> Result<CommandLine, String> {
     let mut sentinel = false;
     let mut directives: Vec<Vec<String>> = Vec::new();
     // Once an option has its first value, `--` starts the next option.
-    let mut complete = true;
+    let mut option_complete = true;
     for (index, word) in options.iter().enumerate() {
-        let at_an_end = (index == 0 && file.is_none()) || index + 1 == options.len();
-        if word == "-" && complete && at_an_end {
+        let is_first_or_last = (index == 0 && file.is_none()) || index + 1 == options.len();
+        if word == "-" && option_complete && is_first_or_last {
             stdin = true;
             continue;
         }
-        let Some(option) = word.strip_prefix("--").filter(|_| complete) else {
+        let Some(option) = word.strip_prefix("--").filter(|_| option_complete) else {
             match directives.last_mut() {
                 Some(directive) => {
                     directive.push(word.clone());
-                    complete = true;
+                    option_complete = true;
                 }
                 // Like Redis, accept an option without dashes here.
                 None if file.is_some() => directives.push(vec![word.clone()]),
@@ -61,7 +61,7 @@ pub fn parse_command_line(arguments: &[String]) -> Result<CommandLine, String> {
             }
             continue;
         };
-        let words = words_of(&bytes_of(option));
+        let words = split_raw_words(&bytes_of(option));
         let mut words = words.map_err(|error: UnbalancedQuotes| error.to_string())?;
         let next_is_option = options.get(index + 1).is_none_or(|next| next.starts_with("--"));
         match words.first().map(|name| name.to_ascii_lowercase()).as_deref() {
@@ -73,7 +73,7 @@ pub fn parse_command_line(arguments: &[String]) -> Result<CommandLine, String> {
                 directives.push(words);
             }
             Some(_) => {
-                complete = words.len() > 1;
+                option_complete = words.len() > 1;
                 directives.push(words);
             }
         }

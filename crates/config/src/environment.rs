@@ -32,7 +32,7 @@ pub(crate) fn variable(key: &str, value: &str) -> Option<Variable> {
     if key.ends_with(CONFIG_FILE) || TOOL_VARIABLES.contains(&key) || is_service_link(name, value) {
         return None;
     }
-    Some(match (named(name), name.strip_suffix("_FILE").and_then(named)) {
+    Some(match (find_setting(name), name.strip_suffix("_FILE").and_then(find_setting)) {
         (Some(row), _) => Variable::Value(row),
         (None, Some(row)) if row.secret => Variable::InFile(row),
         _ => Variable::Unknown,
@@ -40,16 +40,16 @@ pub(crate) fn variable(key: &str, value: &str) -> Option<Variable> {
 }
 
 /// Converts a variable name to a setting name.
-pub(crate) fn dashed(key: &str) -> String {
+pub(crate) fn setting_name(key: &str) -> String {
     let name = key.trim_start_matches('\u{feff}');
     name.strip_prefix(PREFIX).unwrap_or(name).to_ascii_lowercase().replace('_', "-")
 }
 
 /// Looks up a setting by a name that uses `_` for `-`.
-fn named(name: &str) -> Option<&'static Setting> {
-    let dashed = dashed(name);
-    let exact = SETTINGS.iter().find(|row| row.name.replace('_', "-") == dashed);
-    exact.or_else(|| find(&dashed))
+fn find_setting(name: &str) -> Option<&'static Setting> {
+    let setting_name = setting_name(name);
+    let exact = SETTINGS.iter().find(|row| row.name.replace('_', "-") == setting_name);
+    exact.or_else(|| find(&setting_name))
 }
 
 /// Whether this is a Docker-style link variable, which Kubernetes injects into every container of

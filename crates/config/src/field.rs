@@ -104,7 +104,8 @@ fn parse_integer(kind: Kind, word: &str) -> Result<i64, BadValue> {
     if (low..=high).contains(&number) { Ok(number) } else { Err(BadValue::OutOfRange(low, high)) }
 }
 
-/// A number of bytes: `100`, `5kb` (1024s), `5k` (1000s), and so on, in either case.
+/// Parses a byte size such as `100`, `5kb` (5 × 1024) or `5k` (5 × 1000). Units are
+/// case-insensitive.
 pub(crate) fn parse_memory(word: &str) -> Result<i64, BadValue> {
     let digits = word.find(|c: char| !c.is_ascii_digit() && c != '-').unwrap_or(word.len());
     let (number, unit) = word.split_at(digits);
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn integers_keep_their_range() {
+    fn integers_are_range_checked() {
         let mut port = 1u16;
         let kind = Kind::Int(0, 65_535);
         assert_eq!(port.update(kind, &["7000".into()], true), Ok(()));

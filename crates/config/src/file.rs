@@ -24,7 +24,7 @@ pub(crate) fn lines(text: &[u8]) -> impl Iterator<Item = Line<'_>> {
         .enumerate()
         .map(|(index, line)| (index + 1, line.trim_ascii()))
         .filter(|(_, line)| !line.is_empty() && !line.starts_with(b"#"))
-        .map(|(number, bytes)| Line { number, bytes, words: words_of(bytes) })
+        .map(|(number, bytes)| Line { number, bytes, words: split_raw_words(bytes) })
 }
 
 /// Splits a line into words. `"…"` takes escapes (`\n`, `\t`, `\x41`…), `'…'` only `\'`; a closing
@@ -38,7 +38,7 @@ pub fn split_words(line: &str) -> Result<Vec<String>, UnbalancedQuotes> {
 }
 
 /// Like `split_words`, but accepts arbitrary bytes and converts them with [`text_of`].
-pub(crate) fn words_of(line: &[u8]) -> Result<Vec<String>, UnbalancedQuotes> {
+pub(crate) fn split_raw_words(line: &[u8]) -> Result<Vec<String>, UnbalancedQuotes> {
     Ok(split(line)?.iter().map(|word| text_of(word)).collect())
 }
 
@@ -49,14 +49,14 @@ fn split(mut rest: &[u8]) -> Result<Vec<Vec<u8>>, UnbalancedQuotes> {
         if rest.is_empty() {
             return Ok(words);
         }
-        let (word, tail) = one_word(rest)?;
+        let (word, tail) = next_word(rest)?;
         words.push(word);
         rest = tail;
     }
 }
 
 /// Returns the first argument of `rest` and the remaining input.
-fn one_word(mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), UnbalancedQuotes> {
+fn next_word(mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), UnbalancedQuotes> {
     let mut word = Vec::new();
     while let [byte, tail @ ..] = rest {
         match byte {
@@ -83,7 +83,7 @@ fn quoted<'a>(
     word: &mut Vec<u8>,
 ) -> Result<&'a [u8], UnbalancedQuotes> {
     loop {
-        let (byte, taken) = match rest {
+        let (byte, consumed) = match rest {
             [] => return Err(UnbalancedQuotes),
             [byte, tail @ ..] if *byte == quote => return Ok(tail),
             [b'\\', b'\'', ..] if quote == b'\'' => (b'\'', 2),
@@ -94,7 +94,7 @@ fn quoted<'a>(
             [byte, ..] => (*byte, 1),
         };
         word.push(byte);
-        rest = &rest[taken..];
+        rest = &rest[consumed..];
     }
 }
 
@@ -117,10 +117,10 @@ fn unescape(byte: u8) -> u8 {
 /// Quotes an argument for a config file if necessary.
 pub fn quote_word(word: &str) -> String {
     let plain = |c: char| c.is_ascii_graphic() && !matches!(c, '"' | '\'' | '\\' | '#');
-    if !word.is_empty() && word.chars().all(plain) { word.to_owned() } else { in_quotes(word) }
+    if !word.is_empty() && word.chars().all(plain) { word.to_owned() } else { force_quote(word) }
 }
 
-fn in_quotes(word: &str) -> String {
+fn force_quote(word: &str) -> String {
     let mut quoted = String::from("\"");
     for c in word.chars() {
         match c {
@@ -144,7 +144,7 @@ pub(crate) fn quote_line(words: &[String]) -> String {
     let mut line = words.first().cloned().unwrap_or_default();
     for word in words.iter().skip(1) {
         line.push(' ');
-        line.push_str(&in_quotes(word));
+        line.push_str(&force_quote(word));
     }
     line
 }
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn comments_and_empty_lines_are_left_out() {
+    fn comments_and_empty_lines_are_skipped() {
         let text = "# a comment\n\n  port 7000\r\n\t# another\nsave ''\n";
         let got: Vec<_> = lines(text.as_bytes()).map(|line| (line.number, line.bytes)).collect();
         assert_eq!(got, [(3, &b"port 7000"[..]), (5, b"save ''")]);
@@ -187,7 +187,7 @@ mod tests {
         for (line, want) in
             [(&br#"x "gr\xf6\xdfe""#[..], b"gr\xf6\xdfe"), (b"x gr\xf6\xdfe", b"gr\xf6\xdfe")]
         {
-            let words = words_of(line).unwrap();
+            let words = split_raw_words(line).unwrap();
             assert_eq!(bytes_of(&words[1]), want);
             assert_eq!(quote_word(&words[1]), r#""gr\xf6\xdfe""#, "what any Redis reads");
         }

@@ -48,7 +48,7 @@ pub use sentinel::{Monitor, SentinelLines};
 pub use shared::SharedSettings;
 pub use store::{Config, SetError, find, nearest};
 pub use table::{SETTINGS, Settings};
-pub use text::{Utf16Error, bytes_of, plain_text, strip_bom, text_of};
+pub use text::{Utf16Error, bytes_of, normalize_text, strip_bom, text_of};
 pub use values::{
     BufferLimit, BufferLimits, BytesOrPercent, CpuList, Endpoint, KeyspaceEvents, Lines, OomScores,
     SavePoint, SentinelAddress,

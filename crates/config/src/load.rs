@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use crate::Kind;
-use crate::environment::{CONFIG_FILE, Variable, dashed, variable};
+use crate::environment::{CONFIG_FILE, Variable, setting_name, variable};
 use crate::field::BadValue;
 use crate::file::{Line, lines, quote_line};
 use crate::secrets::secret_in_file;
 use crate::sentinel;
 use crate::store::{Config, find, nearest, split_value};
 use crate::table::RETIRED;
-use crate::text::{bytes_of, plain_text, text_of};
+use crate::text::{bytes_of, normalize_text, text_of};
 use crate::yaml::{self, Directive};
 
 /// Maximum nesting depth of `include`.
@@ -74,7 +74,7 @@ pub fn load(base: Config, sources: Sources<'_>) -> Result<Config, LoadError> {
     }
     if let Some(bytes) = sources.stdin {
         let location = "the standard input";
-        let text = plain_text(bytes).map_err(|error| LoadError {
+        let text = normalize_text(bytes).map_err(|error| LoadError {
             location: format!("Reading {location}"),
             line: String::new(),
             cause: error.to_string(),
@@ -107,7 +107,7 @@ pub(crate) fn reparse(text: &str, config: &Config, only_included: bool) -> Confi
         let words = words.unwrap_or_default();
         let is_include = words.first().is_some_and(|name| name.eq_ignore_ascii_case("include"));
         if is_include || !only_included {
-            let _wrong = loader.directive(&words, "", "", 0);
+            let _ignored = loader.directive(&words, "", "", 0);
         }
     }
     loader.config
@@ -132,10 +132,10 @@ impl Loader<'_> {
         }
         let files = (self.read)(path).map_err(fail)?;
         if depth > 0 {
-            self.config.note_include(path, &files);
+            self.config.cache_include(path, &files);
         }
         for (path, bytes) in files {
-            let text = plain_text(&bytes).map_err(|error| fail(error.to_string()))?;
+            let text = normalize_text(&bytes).map_err(|error| fail(error.to_string()))?;
             if is_yaml(&path) {
                 self.yaml(&path, &text, depth)?;
             } else {
@@ -151,7 +151,7 @@ impl Loader<'_> {
             let line = String::from_utf8_lossy(bytes);
             let words = words.map_err(|error| LoadError {
                 location: location.clone(),
-                line: without_secrets(&line, &rough_words(&line)),
+                line: redact_line(&line, &split_lenient(&line)),
                 cause: error.to_string(),
             })?;
             self.directive(&words, &location, &line, depth)?;
@@ -190,9 +190,9 @@ impl Loader<'_> {
             }
             let location = format!("Reading the environment variable {key}");
             let words = match variable {
-                Variable::Unknown => vec![dashed(key), value.to_owned()],
+                Variable::Unknown => vec![setting_name(key), value.to_owned()],
                 Variable::Value(row) => {
-                    [vec![row.name.to_owned()], split_value(row.kind, yes_or_no(row.kind, value))]
+                    [vec![row.name.to_owned()], split_value(row.kind, normalize_bool(row.kind, value))]
                         .concat()
                 }
                 Variable::InFile(row) => vec![row.name.to_owned(), self.secret(value, &location)?],
@@ -271,7 +271,7 @@ impl Loader<'_> {
         let [name, values @ ..] = words else { return Ok(()) };
         let fail = |cause: String| LoadError {
             location: location.to_owned(),
-            line: without_secrets(line, words),
+            line: redact_line(line, words),
             cause,
         };
         if name.eq_ignore_ascii_case("include") {
@@ -288,7 +288,7 @@ impl Loader<'_> {
                 .warn(format!("the option '{name}' is for a module, and none is loaded here"));
             return Ok(());
         }
-        let Some(row) = find(name) else { return Err(fail(unknown(name))) };
+        let Some(row) = find(name) else { return Err(fail(unknown_option_message(name))) };
         let first = self.seen.insert(row.name);
         // Several arguments may be quoted as one: `--save "60 1"`.
         let split = match values {
@@ -301,7 +301,7 @@ impl Loader<'_> {
 }
 
 /// Sources other than `redis.conf` accept `true` and `false` for `yes` and `no`.
-pub(crate) fn yes_or_no(kind: Kind, value: &str) -> &str {
+pub(crate) fn normalize_bool(kind: Kind, value: &str) -> &str {
     let is_boolean = match kind {
         Kind::Bool => true,
         Kind::Choice(choices) => choices.contains(&"yes") || choices.contains(&"no"),
@@ -339,7 +339,7 @@ fn secret_prefix(word: &str) -> Option<&str> {
     (crate::is_secret(&word[..at]) && prefix != word).then_some(prefix)
 }
 
-fn unknown(name: &str) -> String {
+fn unknown_option_message(name: &str) -> String {
     let hint = match nearest(name) {
         _ if has_unicode_space(name) => format!("; {UNICODE_SPACE_HINT}"),
         Some(known) => format!("; did you mean '{known}'?"),
@@ -354,35 +354,35 @@ fn unknown(name: &str) -> String {
 fn offending_line(config: &Config, name: &str) -> String {
     if let Some(words) = config.settings().sentinel.orphaned_line().filter(|_| name == "sentinel") {
         let words = [&[name.to_owned()][..], words].concat();
-        return without_secrets(&words.join(" "), &words);
+        return redact_line(&words.join(" "), &words);
     }
     let value = find(name).map_or_else(String::new, |row| row.value(config.settings()));
-    without_secrets(&format!("{name} {value}"), &[name.to_owned(), value])
+    redact_line(&format!("{name} {value}"), &[name.to_owned(), value])
 }
 
-/// Splits a line with unbalanced quotes well enough for [`without_secrets`].
-fn rough_words(line: &str) -> Vec<String> {
+/// Splits a line with unbalanced quotes well enough for [`redact_line`].
+fn split_lenient(line: &str) -> Vec<String> {
     line.split_ascii_whitespace().map(|word| word.replace(['"', '\''], "")).collect()
 }
 
 /// Redacts passwords in a line, since errors are logged. `words` are the line's arguments.
-fn without_secrets(line: &str, words: &[String]) -> String {
+fn redact_line(line: &str, words: &[String]) -> String {
     let Some((name, values)) = words.split_first() else { return line.to_owned() };
     if let Some(prefix) = secret_prefix(name) {
         return format!("{prefix}(hidden)");
     }
     // Also redact if the setting's name is misspelled.
     let row = find(name).or_else(|| nearest(name).and_then(find));
-    let shown = match row.filter(|row| row.secret).map(|row| row.name) {
+    let public_len = match row.filter(|row| row.secret).map(|row| row.name) {
         None => return line.to_owned(),
-        Some("sentinel") => sentinel::public_words(values),
+        Some("sentinel") => sentinel::public_arg_count(values),
         Some("user") => {
             values.iter().take_while(|word| !word.starts_with(['>', '<', '#', '!'])).count()
         }
         Some(_) => 0,
     };
-    match shown < values.len() {
-        true => format!("{} (hidden)", words[..=shown].join(" ")),
+    match public_len < values.len() {
+        true => format!("{} (hidden)", words[..=public_len].join(" ")),
         false => line.to_owned(),
     }
 }
@@ -543,8 +543,8 @@ mod tests {
     }
 
     #[test]
-    fn a_line_about_sentinels_is_shown_without_its_password() {
-        for (line, shown) in [
+    fn sentinel_directive_errors_redact_passwords() {
+        for (line, public_len) in [
             ("sentinel auth-pass m hunter2 x", "sentinel auth-pass m (hidden)"),
             ("sentinel auth-pas m hunter2", "sentinel auth-pas m (hidden)"),
             ("sentinel sentinel-pass \"hunter2", "sentinel sentinel-pass (hidden)"),
@@ -558,7 +558,7 @@ mod tests {
             ("requirepass \"hunter2", "requirepass (hidden)"),
         ] {
             let error = check(&[("a.conf", line)], &[], &[]).unwrap_err();
-            assert!(error.contains(&format!(">>> '{shown}'\n")), "{line}: {error}");
+            assert!(error.contains(&format!(">>> '{public_len}'\n")), "{line}: {error}");
         }
     }
 

@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::file::{quote_word, words_of};
+use crate::file::{quote_word, split_raw_words};
 use crate::load::reparse;
 use crate::row::{Kind, Setting};
-use crate::sentinel::same_subject;
+use crate::sentinel::sets_same_item;
 use crate::store::{Config, find};
 use crate::table::SETTINGS;
 use crate::text::bytes_of;
@@ -45,15 +45,15 @@ pub fn rewrite_only(text: &str, config: &Config, names: &[&str]) -> String {
 /// Removes Slotward-specific lines, which Redis Sentinel would reject, from a sentinel's file.
 pub fn for_redis(text: &str) -> String {
     // Slotward's own settings are contiguous at the end of the table.
-    let own = SETTINGS.iter().skip_while(|row| row.name != "sentinels");
-    let own: Vec<&str> = own.map(|row| row.name).filter(|name| *name != "sentinel").collect();
-    let is_own = |line: &&str| {
+    let slotward_only = SETTINGS.iter().skip_while(|row| row.name != "sentinels");
+    let slotward_only: Vec<&str> = slotward_only.map(|row| row.name).filter(|name| *name != "sentinel").collect();
+    let is_slotward_only = |line: &&str| {
         setting_of(line).is_some_and(|(row, words)| {
             let adopts = words.first().is_some_and(|word| word.eq_ignore_ascii_case("adopt"));
-            own.contains(&row.name) || (row.name == "sentinel" && adopts)
+            slotward_only.contains(&row.name) || (row.name == "sentinel" && adopts)
         })
     };
-    text.lines().filter(|line| !is_own(line)).flat_map(|line| [line, "\n"]).collect()
+    text.lines().filter(|line| !is_slotward_only(line)).flat_map(|line| [line, "\n"]).collect()
 }
 
 /// Returns the `user` directives of the included files.
@@ -75,18 +75,18 @@ fn rewrite_filtered(
     text: &str,
     config: &Config,
     is_selected: impl Fn(&Setting) -> bool,
-    is_added: impl Fn(&Setting) -> bool,
+    should_append: impl Fn(&Setting) -> bool,
 ) -> String {
     // Cluster-wide settings do not belong in the node's file.
     let config = &config.local();
     let included = IncludedSettings::new(text, config);
     let mut written = BTreeSet::new();
-    let mut left: BTreeMap<&str, Vec<Vec<String>>> = BTreeMap::new();
+    let mut unwritten: BTreeMap<&str, Vec<Vec<String>>> = BTreeMap::new();
     let mut out = String::new();
     for line in text.trim_start_matches('\u{feff}').lines() {
-        let is_ours =
+        let should_rewrite =
             |row: &Setting| is_selected(row) && included.placement(row) != Placement::Unchanged;
-        let Some((row, words)) = setting_of(line).filter(|(row, _)| is_ours(row)) else {
+        let Some((row, words)) = setting_of(line).filter(|(row, _)| should_rewrite(row)) else {
             out.push_str(line);
             out.push('\n');
             continue;
@@ -96,11 +96,11 @@ fn rewrite_filtered(
         }
         let is_first = written.insert(row.name);
         if row.kind == Kind::Lines {
-            let left =
-                left.entry(row.name).or_insert_with(|| included.lines_not_included(row, config));
-            let replacement = left.iter().position(|line| replaces_line(row, line, &words));
+            let unwritten =
+                unwritten.entry(row.name).or_insert_with(|| included.lines_not_included(row, config));
+            let replacement = unwritten.iter().position(|line| replaces_line(row, line, &words));
             if let Some(replacement) = replacement {
-                write_line(&mut out, row, &left.remove(replacement));
+                write_line(&mut out, row, &unwritten.remove(replacement));
             }
         } else if is_first {
             write_setting(&mut out, row, config);
@@ -108,21 +108,21 @@ fn rewrite_filtered(
     }
     for row in SETTINGS.iter().filter(|row| !written.contains(row.name)) {
         match (row.kind, included.placement(row)) {
-            (_, Placement::Last) if is_selected(row) => write_last(&mut out, row, config),
+            (_, Placement::Last) if is_selected(row) => append_override(&mut out, row, config),
             (_, Placement::Last | Placement::Unchanged) => {}
-            _ if !is_added(row) => {}
+            _ if !should_append(row) => {}
             (Kind::Lines, _) => {
-                drop(left.insert(row.name, included.lines_not_included(row, config)));
+                drop(unwritten.insert(row.name, included.lines_not_included(row, config)));
             }
             _ => {
-                sign(&mut out);
+                ensure_signature(&mut out);
                 write_setting(&mut out, row, config);
             }
         }
     }
     for row in SETTINGS {
-        for line in left.remove(row.name).unwrap_or_default() {
-            sign(&mut out);
+        for line in unwritten.remove(row.name).unwrap_or_default() {
+            ensure_signature(&mut out);
             write_line(&mut out, row, &line);
         }
     }
@@ -153,8 +153,8 @@ impl IncludedSettings {
         let value = |row: &Setting, config: &Config| row.value(config.settings());
         let named = SETTINGS.iter().filter(|row| config.is_explicit(row.name));
         let placements = named.filter(|row| row.kind != Kind::Lines).map(|row| {
-            let stays = value(row, &on_disk) == value(row, current);
-            (row.name, if stays { Placement::Unchanged } else { Placement::Last })
+            let is_unchanged = value(row, &on_disk) == value(row, current);
+            (row.name, if is_unchanged { Placement::Unchanged } else { Placement::Last })
         });
         IncludedSettings { placements: placements.collect(), config }
     }
@@ -176,7 +176,7 @@ impl IncludedSettings {
             None => !included_lines.iter().any(|known| {
                 row.name == "sentinel"
                     && known[0].eq_ignore_ascii_case("monitor")
-                    && same_subject(known, line)
+                    && sets_same_item(known, line)
             }),
         });
         lines
@@ -184,25 +184,25 @@ impl IncludedSettings {
 }
 
 /// Appends a setting so that it overrides the included files.
-fn write_last(out: &mut String, row: &Setting, config: &Config) {
-    sign(out);
+fn append_override(out: &mut String, row: &Setting, config: &Config) {
+    ensure_signature(out);
     let before = out.clone();
     write_setting(out, row, config);
-    let holds = |text: &str| {
+    let takes_effect = |text: &str| {
         row.value(reparse(text, config, false).settings()) == row.value(config.settings())
     };
-    if !holds(out) {
+    if !takes_effect(out) {
         // This setting accumulates across lines, so reset it first.
         *out = format!("{before}{} \"\"\n", row.name);
         write_setting(out, row, config);
     }
-    if !holds(out) {
+    if !takes_effect(out) {
         // Lists that only grow cannot be shortened from here.
         *out = before;
     }
 }
 
-fn sign(out: &mut String) {
+fn ensure_signature(out: &mut String) {
     if !out.lines().any(|line| line == SIGNATURE) {
         out.push_str(SIGNATURE);
         out.push('\n');
@@ -215,7 +215,7 @@ fn setting_of(line: &str) -> Option<(&'static Setting, Vec<String>)> {
     if line.starts_with('#') {
         return None;
     }
-    let mut words = words_of(&bytes_of(line)).ok()?;
+    let mut words = split_raw_words(&bytes_of(line)).ok()?;
     if words.is_empty() {
         return None;
     }
@@ -225,7 +225,7 @@ fn setting_of(line: &str) -> Option<(&'static Setting, Vec<String>)> {
 /// Whether `line` replaces the file's line `old`.
 fn replaces_line(row: &Setting, line: &[String], old: &[String]) -> bool {
     match row.name {
-        "sentinel" => !old.is_empty() && same_subject(line, old),
+        "sentinel" => !old.is_empty() && sets_same_item(line, old),
         _ => line.first() == old.first(),
     }
 }
@@ -242,7 +242,7 @@ fn write_line(out: &mut String, row: &Setting, line: &[String]) {
 fn write_setting(out: &mut String, row: &Setting, config: &Config) {
     let value = row.value(config.settings());
     let value = match row.kind {
-        // Words need no quotes: none of them holds a space.
+        // List items contain no spaces, so they need no quotes.
         Kind::Words if !value.is_empty() => value,
         _ => quote_word(&value),
     };
@@ -326,20 +326,20 @@ mod tests {
     }
 
     #[test]
-    fn a_master_of_an_included_file_is_not_named_twice() {
+    fn included_master_is_not_duplicated() {
         let included = [("masters", "sentinel monitor a h 1 2\nsentinel auth-pass a x\n")];
         let text = "include masters\nsentinel monitor b h 2 2\n";
         let mut config = loaded_with(text, &included);
         let lines = config.settings().sentinel.clone();
-        let lines = lines.with(&["monitor", "a", "elsewhere", "1", "2"]).unwrap();
-        config.set_sentinel(lines.with(&["auth-pass", "a", "y"]).unwrap());
+        let lines = lines.with_line(&["monitor", "a", "elsewhere", "1", "2"]).unwrap();
+        config.set_sentinel(lines.with_line(&["auth-pass", "a", "y"]).unwrap());
         let again = rewrite_only(text, &config, &["sentinel"]);
         assert_eq!(again, format!("{text}# Written by CONFIG REWRITE\nsentinel auth-pass a y\n"));
         assert!(included_masters_changed(text, &config).is_empty());
-        let lines = config.settings().sentinel.with(&["monitor", "a", "h", "1", "3"]).unwrap();
+        let lines = config.settings().sentinel.with_line(&["monitor", "a", "h", "1", "3"]).unwrap();
         config.set_sentinel(lines);
         assert_eq!(included_masters_changed(text, &config), ["a"]);
-        config.set_sentinel(config.settings().sentinel.without("a"));
+        config.set_sentinel(config.settings().sentinel.without_master("a"));
         assert_eq!(included_masters_changed(text, &config), ["a"]);
     }
 
@@ -373,13 +373,13 @@ mod tests {
     }
 
     #[test]
-    fn lines_about_masters_stay_where_they_are() {
+    fn master_directives_keep_their_position() {
         let text = "# so long\nsentinel down-after-milliseconds a 20000\nport 26380\n\
                     sentinel monitor a h 1 2\nsentinel monitor b h 2 2\n";
         let mut config = loaded(text);
         let lines = &config.settings().sentinel;
-        let lines = lines.without("b").with(&["monitor", "a", "g", "1", "2"]).unwrap();
-        let lines = lines.with(&["auth-pass", "a", "x\ny"]).unwrap();
+        let lines = lines.without_master("b").with_line(&["monitor", "a", "g", "1", "2"]).unwrap();
+        let lines = lines.with_line(&["auth-pass", "a", "x\ny"]).unwrap();
         config.set_sentinel(lines);
         assert_eq!(
             rewrite_only(text, &config, &["sentinel"]),

@@ -12,7 +12,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// Its name on the command line and in messages.
+    /// The role's name on the command line and in messages.
     pub fn name(self) -> &'static str {
         match self {
             Role::Server => "server",
@@ -20,7 +20,7 @@ impl Role {
         }
     }
 
-    /// Its default settings.
+    /// The role's default settings.
     pub fn defaults(self) -> Config {
         match self {
             Role::Server => Config::new(),

@@ -33,7 +33,7 @@ pub enum Kind {
 impl Kind {
     /// Whether a single-string value (from `CONFIG SET`, the environment or YAML) is split at
     /// whitespace.
-    pub(crate) const fn splits(self) -> bool {
+    pub(crate) const fn is_multi_word(self) -> bool {
         matches!(self, Kind::Words | Kind::Lines)
     }
 
@@ -79,7 +79,7 @@ pub enum Effect {
 /// The complete definition of one setting.
 #[derive(Debug, Clone, Copy)]
 pub struct Setting {
-    /// Its name.
+    /// The setting's name.
     pub name: &'static str,
     /// Alternative names.
     pub aliases: &'static [&'static str],
@@ -87,9 +87,9 @@ pub struct Setting {
     pub kind: Kind,
     /// The default, in config file syntax.
     pub default: &'static str,
-    /// When it may change.
+    /// When the setting may change.
     pub mutability: Mutability,
-    /// Whether it has any effect.
+    /// Whether the setting has any effect.
     pub effect: Effect,
     /// Whether its value must not appear in logs, listings or the console.
     pub secret: bool,
@@ -106,7 +106,7 @@ pub struct Setting {
 }
 
 impl Setting {
-    /// The value that these settings hold, as `CONFIG GET` prints it.
+    /// Returns this setting's value in `settings`, as `CONFIG GET` prints it.
     pub fn value(&self, settings: &Settings) -> String {
         (self.render)(settings)
     }

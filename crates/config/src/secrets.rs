@@ -18,11 +18,11 @@ pub fn is_secret(name: &str) -> bool {
 /// The file is in UTF-16 or UTF-32.
 pub fn secret_in_file(content: &[u8]) -> Result<&[u8], Utf16Error> {
     let text = strip_bom(content)?;
-    let is_break = |byte: &u8| matches!(byte, b'\r' | b'\n');
+    let is_line_break = |byte: &u8| matches!(byte, b'\r' | b'\n');
     let last = text.trim_ascii_end().len();
-    let end = text[last..].iter().position(is_break).map_or(text.len(), |at| last + at);
+    let end = text[last..].iter().position(is_line_break).map_or(text.len(), |at| last + at);
     let first = end - text[..end].trim_ascii_start().len();
-    Ok(&text[text[..first].iter().rposition(is_break).map_or(0, |at| at + 1)..end])
+    Ok(&text[text[..first].iter().rposition(is_line_break).map_or(0, |at| at + 1)..end])
 }
 
 impl Settings {
@@ -36,7 +36,8 @@ impl Settings {
 
     /// User and password for the other nodes of the cluster. The password is empty if there is none.
     ///
-    /// The user is always named: in that form `AUTH` also succeeds at a node that has no password yet.
+    /// The username is always explicit, because that form of `AUTH` also succeeds on a node without
+    /// a password.
     pub fn member_login(&self) -> (&[u8], &[u8]) {
         match (&self.masteruser[..], &self.masterauth[..]) {
             ([], []) => (b"default", &self.requirepass),

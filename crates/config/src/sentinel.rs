@@ -25,7 +25,7 @@ pub struct Monitor {
     pub user: Vec<u8>,
     /// The password to authenticate with; empty means none.
     pub password: Vec<u8>,
-    /// Milliseconds of silence after which it counts as down.
+    /// Milliseconds without a reply after which the master is considered down.
     pub down_after_ms: Option<u64>,
     /// Milliseconds that a step of a failover may take.
     pub failover_timeout_ms: Option<u64>,
@@ -38,7 +38,7 @@ pub struct Monitor {
     /// The script to run when the master changes.
     pub reconfig_script: String,
     /// Maps uppercase command names to their names on the servers.
-    pub renamed: BTreeMap<String, String>,
+    pub renamed_commands: BTreeMap<String, String>,
     /// Whether to manage the group through the sentinels' Raft log if its servers are Slotward
     /// nodes.
     pub adopt: bool,
@@ -58,7 +58,7 @@ pub struct SentinelLines {
     /// The masters, in the order of the file.
     pub monitors: Vec<Monitor>,
     /// Known sentinels, current or former.
-    pub known: Vec<SentinelAddress>,
+    pub known_sentinels: Vec<SentinelAddress>,
     /// This sentinel's announced host; empty means autodetect.
     pub announce_ip: String,
     /// This sentinel's announced port; 0 means the listening port.
@@ -150,8 +150,8 @@ const MASTER_ROWS: &[Row] = &[
             let known = (id, address.host.clone(), address.port);
             lines.monitor_mut(&words[0])?.sentinels.push(known);
         }
-        if !lines.known.contains(&address) {
-            lines.known.push(address);
+        if !lines.known_sentinels.contains(&address) {
+            lines.known_sentinels.push(address);
         }
         Ok(())
     }),
@@ -176,8 +176,8 @@ const MASTER_ROWS: &[Row] = &[
         Ok(())
     }),
     Row("rename-command", 3..=3, |lines, words| {
-        let (own, theirs) = (words[1].to_ascii_uppercase(), words[2].clone());
-        lines.monitor_mut(&words[0])?.renamed.insert(own, theirs);
+        let (command, alias) = (words[1].to_ascii_uppercase(), words[2].clone());
+        lines.monitor_mut(&words[0])?.renamed_commands.insert(command, alias);
         Ok(())
     }),
     Row("adopt", 2..=2, |lines, words| {
@@ -268,7 +268,7 @@ fn canonical(kind: &str) -> String {
 }
 
 /// Whether two lines configure the same item, so that one replaces the other.
-pub(crate) fn same_subject(one: &[String], other: &[String]) -> bool {
+pub(crate) fn sets_same_item(one: &[String], other: &[String]) -> bool {
     let kind = canonical(&one[0]);
     let words = match kind.as_str() {
         "rename-command" => 3,
@@ -281,8 +281,8 @@ pub(crate) fn same_subject(one: &[String], other: &[String]) -> bool {
 }
 
 /// Returns the number of arguments before any password.
-pub(crate) fn public_words(line: &[String]) -> usize {
-    const BEFORE_PASSWORDS: &[(&str, usize)] = &[("auth-pass", 2), ("sentinel-pass", 1)];
+pub(crate) fn public_arg_count(line: &[String]) -> usize {
+    const PASSWORD_INDEXES: &[(&str, usize)] = &[("auth-pass", 2), ("sentinel-pass", 1)];
     let kind = line.first().map(|word| word.to_ascii_lowercase()).unwrap_or_default();
     let is_known = find(ROWS, &kind).or_else(|| find(MASTER_ROWS, &kind)).is_some();
     // A misspelled directive may also contain a password.
@@ -290,7 +290,7 @@ pub(crate) fn public_words(line: &[String]) -> usize {
     let is_match = |(name, _): &&(&str, usize)| {
         kind.len() < 64 && distance(kind.as_bytes(), name.as_bytes()) <= typos_max
     };
-    BEFORE_PASSWORDS.iter().find(is_match).map_or(line.len(), |(_, words)| *words).min(line.len())
+    PASSWORD_INDEXES.iter().find(is_match).map_or(line.len(), |(_, words)| *words).min(line.len())
 }
 
 impl SentinelLines {
@@ -299,7 +299,7 @@ impl SentinelLines {
         self.lines.is_empty()
     }
 
-    /// The master watched under this name.
+    /// Returns the monitored master with this name.
     pub fn monitor(&self, name: &str) -> Option<&Monitor> {
         self.monitors.iter().find(|monitor| monitor.name == name)
     }
@@ -308,24 +308,24 @@ impl SentinelLines {
     ///
     /// # Errors
     /// If the line is invalid.
-    pub fn with(&self, line: &[&str]) -> Result<SentinelLines, BadValue> {
+    pub fn with_line(&self, line: &[&str]) -> Result<SentinelLines, BadValue> {
         let line: Vec<String> = line.iter().map(|word| (*word).to_owned()).collect();
         let mut lines = self.lines.clone();
-        match lines.iter_mut().find(|known| same_subject(known, &line)) {
-            Some(known) => *known = line,
+        match lines.iter_mut().find(|known_sentinels| sets_same_item(known_sentinels, &line)) {
+            Some(known_sentinels) => *known_sentinels = line,
             None => lines.push(line),
         }
         SentinelLines::from_lines(lines)
     }
 
     /// Returns a copy without this master's lines.
-    pub fn without(&self, name: &str) -> SentinelLines {
-        let is_about = |line: &Vec<String>| {
+    pub fn without_master(&self, name: &str) -> SentinelLines {
+        let belongs_to_master = |line: &Vec<String>| {
             let is_monitor = line[0].eq_ignore_ascii_case("monitor");
-            let about_a_master = is_monitor || find(MASTER_ROWS, &line[0]).is_some();
-            about_a_master && line.get(1).is_some_and(|word| word == name)
+            let is_per_master = is_monitor || find(MASTER_ROWS, &line[0]).is_some();
+            is_per_master && line.get(1).is_some_and(|word| word == name)
         };
-        let lines = self.lines.iter().filter(|line| !is_about(line)).cloned().collect();
+        let lines = self.lines.iter().filter(|line| !belongs_to_master(line)).cloned().collect();
         SentinelLines::from_lines(lines).expect("removing a master keeps the lines valid")
     }
 
@@ -334,10 +334,10 @@ impl SentinelLines {
     /// # Errors
     /// If a line is invalid.
     pub fn from_lines(lines: Vec<Vec<String>>) -> Result<SentinelLines, BadValue> {
-        let mut read = SentinelLines::default();
-        lines.iter().try_for_each(|line| read.apply(line))?;
-        read.lines = lines;
-        Ok(read)
+        let mut parsed = SentinelLines::default();
+        lines.iter().try_for_each(|line| parsed.apply(line))?;
+        parsed.lines = lines;
+        Ok(parsed)
     }
 
     /// The lines, each without the word `sentinel`.
@@ -353,14 +353,14 @@ impl SentinelLines {
     /// Applies a directive, or defers it until its master is declared.
     fn apply(&mut self, words: &[String]) -> Result<(), BadValue> {
         let [kind, rest @ ..] = words else { return Err(BadValue::WrongCount) };
-        let about_master = find(MASTER_ROWS, kind);
-        let Row(_, count, apply) = about_master
+        let master_row = find(MASTER_ROWS, kind);
+        let Row(_, count, apply) = master_row
             .or_else(|| find(ROWS, kind))
             .ok_or_else(|| BadValue::other("Unrecognized sentinel configuration statement."))?;
         if !count.contains(&rest.len()) {
             return Err(BadValue::WrongCount);
         }
-        if about_master.is_some() && self.monitor_mut(&rest[0]).is_err() {
+        if master_row.is_some() && self.monitor_mut(&rest[0]).is_err() {
             self.deferred.push(words.to_vec());
             return Ok(());
         }
@@ -423,11 +423,11 @@ mod tests {
         );
         assert_eq!((monitor.down_after_ms, &monitor.password[..]), (Some(5000), &b"secret"[..]));
         assert_eq!(monitor.reboot_down_after_ms, Some(7), "as Valkey writes it");
-        let again = lines.with(&["master-reboot-down-after-period", "mymaster", "0"]).unwrap();
+        let again = lines.with_line(&["master-reboot-down-after-period", "mymaster", "0"]).unwrap();
         assert_eq!(again.monitors[0].reboot_down_after_ms, None);
         assert_eq!(again.lines().len(), lines.lines().len(), "it is the same under both names");
         assert!(lines.announce_hostnames);
-        assert_eq!(lines.known[0].grpc_port, 27_379);
+        assert_eq!(lines.known_sentinels[0].grpc_port, 27_379);
     }
 
     #[test]
@@ -450,17 +450,17 @@ mod tests {
     #[test]
     fn a_line_replaces_one_for_the_same_item() {
         let lines = read(&["monitor m h 1 1", "auth-pass m x", "monitor n h 2 1"]).unwrap();
-        assert!(read(&["MONITOR m h 1 1"]).unwrap().without("m").is_empty());
-        let lines = lines.with(&["auth-pass", "m", "y z"]).unwrap();
-        let lines = lines.with(&["monitor", "m", "h", "1", "3"]).unwrap();
-        let lines = lines.with(&["rename-command", "m", "ping", "pong"]).unwrap();
+        assert!(read(&["MONITOR m h 1 1"]).unwrap().without_master("m").is_empty());
+        let lines = lines.with_line(&["auth-pass", "m", "y z"]).unwrap();
+        let lines = lines.with_line(&["monitor", "m", "h", "1", "3"]).unwrap();
+        let lines = lines.with_line(&["rename-command", "m", "ping", "pong"]).unwrap();
         let [m, _] = &lines.monitors[..] else { panic!("{lines:?}") };
         assert_eq!(
-            (&m.password[..], m.quorum, m.renamed["PING"].as_str()),
+            (&m.password[..], m.quorum, m.renamed_commands["PING"].as_str()),
             (&b"y z"[..], 3, "pong")
         );
-        assert!(lines.with(&["auth-pass", "m"]).is_err());
-        let left = lines.without("m");
+        assert!(lines.with_line(&["auth-pass", "m"]).is_err());
+        let left = lines.without_master("m");
         assert_eq!(left.render(Kind::Lines), "monitor n h 2 1");
     }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use crate::field::BadValue;
-use crate::file::{quote_word, words_of};
+use crate::file::{quote_word, split_raw_words};
 use crate::row::{Mutability, Setting};
 use crate::store::{SetError, find, refused};
 
@@ -16,7 +16,7 @@ impl SharedSettings {
     /// Parses config lines. Unknown settings, possibly from another version, are preserved.
     pub fn parse(text: &str) -> SharedSettings {
         let pairs = text.lines().filter_map(|line| {
-            let mut words = words_of(line.as_bytes()).ok()?.into_iter();
+            let mut words = split_raw_words(line.as_bytes()).ok()?.into_iter();
             Some((words.next()?, words.collect::<Vec<_>>().join(" ")))
         });
         SharedSettings(pairs.collect())
@@ -107,17 +107,17 @@ mod tests {
         config.set(&[("timeout", "5")], false).unwrap();
         let get = |config: &Config, name: &str| config.get(&[name])[0].1.clone();
         let names = |rows: Vec<&Setting>| rows.iter().map(|row| row.name).collect::<Vec<_>>();
-        let (changed, problems) = config.share(&shared(&[("timeout", "9"), ("maxmemory", "1mb")]));
+        let (changed, problems) = config.apply_shared(&shared(&[("timeout", "9"), ("maxmemory", "1mb")]));
         assert_eq!((names(changed), problems.len()), (vec!["timeout", "maxmemory"], 0));
         assert_eq!(get(&config, "timeout"), "9");
         let error = config.set(&[("timeout", "1")], false).unwrap_err().to_string();
         assert!(error.contains("all nodes of the cluster share it"), "{error}");
         config.set(&[("timeout", "9"), ("hz", "20")], false).expect("nothing changes");
         assert_eq!(get(&config.local(), "timeout"), "5", "what a file is to hold");
-        let (changed, problems) = config.share(&shared(&[("maxmemory", "1mb"), ("hz", "many")]));
+        let (changed, problems) = config.apply_shared(&shared(&[("maxmemory", "1mb"), ("hz", "many")]));
         assert_eq!((names(changed), problems.len()), (vec!["timeout"], 1));
         assert_eq!([get(&config, "timeout"), get(&config, "hz")], ["5", "20"]);
-        config.share(&SharedSettings::default());
+        config.apply_shared(&SharedSettings::default());
         assert_eq!(get(&config, "maxmemory"), "0");
     }
 }

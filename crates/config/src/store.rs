@@ -88,7 +88,7 @@ impl Config {
         find(name).is_some_and(|row| self.explicit.contains(row.name))
     }
 
-    /// The settings that were given a value and have no effect here, for a warning at the start.
+    /// Returns the explicitly configured settings that have no effect, for a startup warning.
     pub fn without_effect(&self) -> impl Iterator<Item = &'static str> {
         SETTINGS
             .iter()
@@ -140,7 +140,7 @@ impl Config {
         let mut changed: Vec<&'static Setting> = Vec::new();
         for (name, value) in pairs {
             let row = find(name).ok_or_else(|| SetError::Unknown((*name).to_owned()))?;
-            let refuse = |why: &str| Err(refused(name, BadValue::other(why)));
+            let refuse = |reason: &str| Err(refused(name, BadValue::other(reason)));
             match row.mutability {
                 // Setting the current value is harmless, so clients can write back what they read.
                 Mutability::AtStart if row.value(&self.settings) == *value => {}
@@ -148,7 +148,7 @@ impl Config {
                 Mutability::Protected if !allow_protected => {
                     return refuse("can't set protected config");
                 }
-                // The node passes a new secret on to the others.
+                // Secrets are exempt: the node propagates a new secret to its peers.
                 _ if !row.secret
                     && self.overridden.contains_key(row.name)
                     && row.value(&self.settings) != *value =>
@@ -169,7 +169,7 @@ impl Config {
             (row.update)(&mut settings, &split_value(row.kind, value), true)
                 .map_err(|cause| refused(name, cause))?;
         }
-        settings.check().map_err(|(name, why)| refused(name, BadValue::Other(why)))?;
+        settings.check().map_err(|(name, reason)| refused(name, BadValue::Other(reason)))?;
         self.settings = Arc::new(settings);
         self.explicit.extend(changed.iter().map(|row| row.name));
         Ok(changed)
@@ -177,13 +177,13 @@ impl Config {
 
     /// Replaces the cluster-wide overrides. Returns the changed settings and the errors for values
     /// that this node cannot apply.
-    pub fn share(&mut self, shared: &SharedSettings) -> (Vec<&'static Setting>, Vec<SetError>) {
+    pub fn apply_shared(&mut self, shared: &SharedSettings) -> (Vec<&'static Setting>, Vec<SetError>) {
         let before = self.settings.clone();
         let mut settings = Settings::clone(&self.local().settings);
         let (mut overridden, mut problems) = (BTreeMap::new(), Vec::new());
         for (name, value) in shared.iter() {
             match shared::sharable(name)
-                .and_then(|row| Ok((row, with(&settings, row, name, value)?)))
+                .and_then(|row| Ok((row, with_value(&settings, row, name, value)?)))
             {
                 Ok((row, changed)) => {
                     overridden.insert(row.name, row.value(&settings));
@@ -207,7 +207,7 @@ impl Config {
     pub fn local(&self) -> Config {
         let mut settings = Settings::clone(&self.settings);
         for (name, value) in &self.overridden {
-            let row = find(name).expect("it was found before");
+            let row = find(name).expect("an overridden setting exists");
             (row.update)(&mut settings, &split_value(row.kind, value), true)
                 .expect("the value was valid before");
         }
@@ -218,8 +218,8 @@ impl Config {
     /// checks.
     ///
     /// # Errors
-    /// When the value is bad.
-    pub fn resolve(&mut self, name: &str, value: &str) -> Result<(), BadValue> {
+    /// If the value is invalid.
+    pub fn force_set(&mut self, name: &str, value: &str) -> Result<(), BadValue> {
         let row = find(name).ok_or_else(|| BadValue::Other(format!("no setting '{name}'")))?;
         let mut settings = Settings::clone(&self.settings);
         (row.update)(&mut settings, &split_value(row.kind, value), true)?;
@@ -238,7 +238,7 @@ impl Config {
     }
 
     /// Caches an include's contents for later rewrites.
-    pub(crate) fn note_include(&mut self, path: &str, files: &Files) {
+    pub(crate) fn cache_include(&mut self, path: &str, files: &Files) {
         Arc::make_mut(&mut self.includes).insert(path.to_owned(), files.clone());
     }
 
@@ -261,11 +261,11 @@ impl Config {
 }
 
 /// Returns a validated copy with one setting changed.
-fn with(settings: &Settings, row: &Setting, name: &str, value: &str) -> Result<Settings, SetError> {
+fn with_value(settings: &Settings, row: &Setting, name: &str, value: &str) -> Result<Settings, SetError> {
     let mut changed = Settings::clone(settings);
     (row.update)(&mut changed, &split_value(row.kind, value), true)
         .map_err(|cause| refused(name, cause))?;
-    changed.check().map_err(|(name, why)| refused(name, BadValue::Other(why)))?;
+    changed.check().map_err(|(name, reason)| refused(name, BadValue::Other(reason)))?;
     Ok(changed)
 }
 
@@ -275,7 +275,7 @@ pub(crate) fn refused(name: &str, cause: BadValue) -> SetError {
 
 /// Converts a single-string value to arguments.
 pub(crate) fn split_value(kind: Kind, text: &str) -> Vec<String> {
-    let words: Vec<String> = match kind.splits() {
+    let words: Vec<String> = match kind.is_multi_word() {
         true => text.split_ascii_whitespace().map(str::to_owned).collect(),
         false => vec![text.to_owned()],
     };
@@ -392,7 +392,7 @@ impl Settings {
     /// Checks the cross-setting constraints.
     pub(crate) fn check(&self) -> Result<(), (&'static str, String)> {
         match CHECKS.iter().find(|(_, _, holds)| !holds(self)) {
-            Some((name, why, _)) => Err((name, (*why).to_owned())),
+            Some((name, reason, _)) => Err((name, (*reason).to_owned())),
             None => Ok(()),
         }
     }
@@ -440,7 +440,7 @@ mod tests {
         let changed = config.set(&[("maxmemory", "100mb"), ("TIMEOUT", "5")], false).unwrap();
         assert_eq!(changed.len(), 2);
         assert_eq!(config.settings().maxmemory, 100 << 20);
-        for (why, pairs, text) in [
+        for (reason, pairs, text) in [
             (
                 "unknown",
                 &[("timeout", "6"), ("nope", "1")][..],
@@ -483,8 +483,8 @@ mod tests {
                  argument(s) must be one of the following: everysec, always, no",
             ),
         ] {
-            assert_eq!(config.set(pairs, false).unwrap_err().to_string(), text, "{why}");
-            assert_eq!(config.settings().timeout, 5, "{why}");
+            assert_eq!(config.set(pairs, false).unwrap_err().to_string(), text, "{reason}");
+            assert_eq!(config.settings().timeout, 5, "{reason}");
         }
         config.set(&[("save", "")], false).unwrap();
         assert_eq!(config.get(&["save"])[0].1, "");

@@ -65,7 +65,7 @@ pub struct Utf16Error;
 ///
 /// # Errors
 /// When the file is in UTF-16.
-pub fn plain_text(bytes: &[u8]) -> Result<Cow<'_, [u8]>, Utf16Error> {
+pub fn normalize_text(bytes: &[u8]) -> Result<Cow<'_, [u8]>, Utf16Error> {
     let text = strip_bom(bytes)?;
     // With CR-only line endings, a file that starts with a comment would parse as one long comment.
     if text.contains(&b'\n') || !text.contains(&b'\r') {
@@ -124,7 +124,7 @@ mod tests {
         for (bytes, want) in
             [(&b"# a\rport 1\r"[..], &b"# a\nport 1\n"[..]), (b"a \"\r\"\r\n", b"a \"\r\"\r\n")]
         {
-            assert_eq!(plain_text(bytes).unwrap(), want);
+            assert_eq!(normalize_text(bytes).unwrap(), want);
         }
     }
 }

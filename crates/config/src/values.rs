@@ -131,11 +131,11 @@ pub enum BytesOrPercent {
 }
 
 impl BytesOrPercent {
-    /// As bytes; `None` is no limit.
-    pub fn of(self, whole: u64) -> Option<u64> {
+    /// Resolves to bytes, taking a percentage of `total`. `None` means no limit.
+    pub fn to_bytes(self, total: u64) -> Option<u64> {
         let bytes = match self {
             BytesOrPercent::Bytes(bytes) => bytes,
-            BytesOrPercent::Percent(percent) => whole / 100 * u64::from(percent),
+            BytesOrPercent::Percent(percent) => total / 100 * u64::from(percent),
         };
         (bytes > 0).then_some(bytes)
     }
@@ -230,8 +230,8 @@ impl SentinelAddress {
     /// # Errors
     /// If the address is malformed.
     pub fn parse(text: &str) -> Result<SentinelAddress, BadValue> {
-        let bad = |why: &str| {
-            BadValue::other(format!("'{text}' is not a valid sentinel address (host:port): {why}"))
+        let bad = |reason: &str| {
+            BadValue::other(format!("'{text}' is not a valid sentinel address (host:port): {reason}"))
         };
         let (address, grpc) = match text.split_once('@') {
             Some((address, grpc)) => (address, Some(grpc)),

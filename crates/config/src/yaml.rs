@@ -9,7 +9,7 @@ use std::rc::Rc;
 
 use saphyr_parser::{Event, Parser, ScalarStyle, Span, StrInput, Tag};
 
-use crate::load::{UNICODE_SPACE_HINT, has_unicode_space, yes_or_no};
+use crate::load::{UNICODE_SPACE_HINT, has_unicode_space, normalize_bool};
 use crate::row::Kind;
 use crate::store::{find, split_value};
 use crate::text::text_of;
@@ -39,16 +39,16 @@ pub(crate) fn directives(text: &[u8]) -> Result<Vec<Directive>, String> {
     }
     // Comments and passwords may contain non-UTF-8 bytes.
     let text = text_of(text);
-    let mut found = DirectiveCollector::default();
+    let mut collector = DirectiveCollector::default();
     match Reader::new(&text).document()? {
         None => {}
         Some(node) => match &*node {
-            Node { value: Value::Mapping(_), .. } => found.walk("", &node)?,
+            Node { value: Value::Mapping(_), .. } => collector.walk("", &node)?,
             Node { value: Value::Scalar { is_null: true, .. }, .. } => {}
             _ => return Err("a mapping of names to values is expected".to_owned()),
         },
     }
-    Ok(found.directives)
+    Ok(collector.directives)
 }
 
 struct Node {
@@ -81,8 +81,8 @@ impl<'a> Reader<'a> {
                 let line = error.marker().line();
                 // The parser often reports a no-break space only on the following line.
                 let mut before = self.text.lines().enumerate().take(line);
-                let odd = before.find(|(_, line)| has_unicode_space(line));
-                let hint = odd.map_or_else(String::new, |(at, _)| {
+                let suspect_line = before.find(|(_, line)| has_unicode_space(line));
+                let hint = suspect_line.map_or_else(String::new, |(at, _)| {
                     format!(" (line {}: {UNICODE_SPACE_HINT})", at + 1)
                 });
                 Err(format!("line {line}: {}{hint}", error.info()))
@@ -91,7 +91,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The one document of the file, if it holds any.
+    /// Parses the file's single document, if any.
     fn document(&mut self) -> Result<Option<Rc<Node>>, String> {
         let mut found = None;
         loop {
@@ -124,8 +124,8 @@ impl<'a> Reader<'a> {
             Event::MappingStart(anchor, tag) => (anchor, tag, self.mapping(depth)?),
             _ => return Err(format!("line {line}: a value is expected")),
         };
-        if tag.as_deref().is_some_and(|tag| !is_plain(tag)) {
-            // It may be a password, so it is not shown.
+        if tag.as_deref().is_some_and(|tag| !is_core_tag(tag)) {
+            // The value may be a password, so the error omits it.
             return Err(format!(
                 "line {line}: a value with a tag is not supported; quote a value that begins with !"
             ));
@@ -179,9 +179,9 @@ fn scalar(text: &str, style: ScalarStyle) -> Value {
 }
 
 /// Whether a tag leaves the value unchanged.
-fn is_plain(tag: &Tag) -> bool {
-    const PLAIN: &[&str] = &["str", "int", "float", "bool", "null", "seq", "map"];
-    (tag.is_yaml_core_schema() && PLAIN.contains(&tag.suffix.as_str()))
+fn is_core_tag(tag: &Tag) -> bool {
+    const CORE_TAGS: &[&str] = &["str", "int", "float", "bool", "null", "seq", "map"];
+    (tag.is_yaml_core_schema() && CORE_TAGS.contains(&tag.suffix.as_str()))
         || (tag.handle.is_empty() && tag.suffix == "!")
 }
 
@@ -189,14 +189,14 @@ fn is_plain(tag: &Tag) -> bool {
 #[derive(Default)]
 struct DirectiveCollector {
     directives: Vec<Directive>,
-    values: usize,
+    value_count: usize,
 }
 
 impl DirectiveCollector {
     fn walk(&mut self, name: &str, node: &Node) -> Result<(), String> {
         let line = node.line;
-        self.values += 1;
-        if self.values > VALUES_MAX {
+        self.value_count += 1;
+        if self.value_count > VALUES_MAX {
             return Err(format!("line {line}: there are too many values"));
         }
         let kind = find(name).map_or(Kind::Text, |row| row.kind);
@@ -210,7 +210,7 @@ impl DirectiveCollector {
             }
             Value::Sequence(items) => self.list(name, kind, line, items)?,
             Value::Scalar { text, is_null } => {
-                self.push(name, line, split_value(kind, yes_or_no(kind, text)), *is_null);
+                self.push(name, line, split_value(kind, normalize_bool(kind, text)), *is_null);
             }
         }
         Ok(())
@@ -228,7 +228,7 @@ impl DirectiveCollector {
             let Value::Scalar { text, .. } = &item.value else {
                 return Err(format!("line {}: '{name}' holds a nested list", item.line));
             };
-            self.values += 1;
+            self.value_count += 1;
             let item_words = split_value(kind, text);
             match kind {
                 Kind::Lines => self.push(name, item.line, item_words, false),
@@ -242,8 +242,8 @@ impl DirectiveCollector {
         Ok(())
     }
 
-    fn push(&mut self, name: &str, line: usize, values: Vec<String>, is_null: bool) {
-        let words = [vec![name.to_owned()], values].concat();
+    fn push(&mut self, name: &str, line: usize, value_count: Vec<String>, is_null: bool) {
+        let words = [vec![name.to_owned()], value_count].concat();
         self.directives.push(Directive { line, words, is_null });
     }
 }
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_the_text_as_typed() {
+    fn scalars_are_kept_verbatim() {
         for typed in [
             "1.50",
             "12e4",

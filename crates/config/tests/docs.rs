@@ -43,7 +43,7 @@ warning at startup lists those that were set.
 ";
 
 #[test]
-fn the_page_is_fresh() {
+fn reference_page_is_up_to_date() {
     let page = page();
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/configuration.md");
     if std::env::var_os("UPDATE").is_some() {
@@ -66,7 +66,7 @@ fn page() -> String {
             "| {} | {} | {} | {} | {} |",
             name(row),
             default.replace('|', "\\|"),
-            change(row.mutability),
+            mutability_label(row.mutability),
             row.kind.describe(),
             row.doc
         )
@@ -81,7 +81,7 @@ fn name(row: &Setting) -> String {
     format!("`{}`{aliases}{mark}", row.name)
 }
 
-fn change(mutability: Mutability) -> &'static str {
+fn mutability_label(mutability: Mutability) -> &'static str {
     match mutability {
         Mutability::Live => "live",
         Mutability::AtStart => "start",

@@ -37,7 +37,7 @@ pub(crate) struct Cluster {
 /// A node.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Node {
-    /// Its ID in the API.
+    /// The node's ID in the API.
     pub(crate) id: String,
     pub(crate) address: Address,
     /// The ID of its shard; `None` if unassigned.
@@ -51,7 +51,7 @@ pub(crate) struct Node {
     pub(crate) in_sync: Option<bool>,
 }
 
-/// Nodes with the same data.
+/// A master and its replicas.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Shard {
     pub(crate) id: String,
@@ -61,7 +61,7 @@ pub(crate) struct Shard {
     /// Inclusive slot ranges.
     pub(crate) slots: Vec<(u16, u16)>,
     pub(crate) serving: bool,
-    /// Its recent failovers, as reported by the sentinels.
+    /// The shard's recent failovers, as reported by the sentinels.
     pub(crate) takeovers: Json,
 }
 
@@ -92,7 +92,7 @@ impl Cluster {
         self.shards.iter().filter_map(|shard| self.node(&shard.master))
     }
 
-    /// The shard that has a slot.
+    /// The shard that owns a slot.
     pub(crate) fn shard_of(&self, slot: u16) -> Option<&Shard> {
         let has = |shard: &&Shard| shard.slots.iter().any(|(a, b)| (*a..=*b).contains(&slot));
         self.shards.iter().find(has)
@@ -113,12 +113,12 @@ impl Cluster {
     }
 
     /// Parses the `SLOTWARD STATUS` document. With `secured`, uses the nodes' TLS ports.
-    pub(crate) fn of_status(document: &Json, secured: bool) -> Option<Cluster> {
+    pub(crate) fn from_status(document: &Json, secured: bool) -> Option<Cluster> {
         let (mut nodes, mut shards) = (Vec::new(), Vec::new());
         for shard in list(&document["shards"]) {
             let id = text(&shard["name"])?;
             let members = list(&shard["members"]);
-            nodes.extend(members.filter_map(|one| Node::of_status(one, Some(&id), secured)));
+            nodes.extend(members.filter_map(|one| Node::from_status(one, Some(&id), secured)));
             shards.push(Shard {
                 epoch: shard["epoch"].as_u64(),
                 master: text(&shard["master"])?,
@@ -128,8 +128,8 @@ impl Cluster {
                 id,
             });
         }
-        let lone = list(&document["unassigned"]);
-        nodes.extend(lone.filter_map(|one| Node::of_status(one, None, secured)));
+        let unassigned = list(&document["unassigned"]);
+        nodes.extend(unassigned.filter_map(|one| Node::from_status(one, None, secured)));
         let is_cluster = shards.iter().any(|shard| !shard.slots.is_empty()) || shards.len() > 1;
         if let ([shard], false) = (&mut shards[..], is_cluster) {
             shard.slots = vec![ALL_SLOTS];
@@ -156,7 +156,7 @@ impl Cluster {
     }
 
     /// Parses `CLUSTER NODES` from the node at `queried`, which may not know its own address.
-    pub(crate) fn of_nodes(lines: &str, queried: &Address) -> Cluster {
+    pub(crate) fn from_cluster_nodes(lines: &str, queried: &Address) -> Cluster {
         let mut lines = cluster_nodes::parse(lines);
         lines.retain(|line| !line.has_flag("noaddr") && !line.has_flag("handshake"));
         let mut shards: Vec<Shard> = lines
@@ -192,7 +192,7 @@ impl Cluster {
     }
 
     /// Parses `INFO replication` of a non-cluster master. Such nodes use their addresses as IDs.
-    pub(crate) fn of_master(info: &Info, queried: &Address) -> Cluster {
+    pub(crate) fn from_master_info(info: &Info, queried: &Address) -> Cluster {
         let id = queried.to_string();
         let replicas = (0..).map_while(|index| info.get(&format!("slave{index}")));
         let replicas = replicas.filter_map(|line| {
@@ -245,7 +245,7 @@ impl Node {
         }
     }
 
-    fn of_status(status: &Json, shard: Option<&str>, secured: bool) -> Option<Node> {
+    fn from_status(status: &Json, shard: Option<&str>, secured: bool) -> Option<Node> {
         let mut address = Address::parse(status["address"].as_str()?)?;
         let tls_port = status["tls_port"].as_u64().and_then(|port| u16::try_from(port).ok());
         if let Some(port @ 1..) = tls_port.filter(|_| secured) {
@@ -293,7 +293,7 @@ mod tests {
                      dd h:7003@17003 slave,fail bb 0 0 2 disconnected\n\
                      ee :0@0 master,noaddr - 0 0 0 disconnected\n\
                      aa :7000@17000 myself,master - 0 0 1 connected 0-8191\n";
-        let found = Cluster::of_nodes(lines, &address("x:7000"));
+        let found = Cluster::from_cluster_nodes(lines, &address("x:7000"));
         let masters: Vec<&str> = found.masters().map(|node| node.id.as_str()).collect();
         assert_eq!((masters, found.nodes.len()), (vec!["aa", "bb"], 4));
         assert_eq!(found.shards[1].slots, [(8192, 16382), (16383, 16383)]);
@@ -306,11 +306,11 @@ mod tests {
     #[test]
     fn a_master_with_replicas() {
         let info = |text: &str| Info(text.to_owned());
-        let alone = Cluster::of_master(&info("role:master\r\n"), &address("h:1"));
+        let alone = Cluster::from_master_info(&info("role:master\r\n"), &address("h:1"));
         assert_eq!((alone.mode, alone.state()), (Mode::Single, "ok"));
         let status = "role:master\r\nslave0:ip=h,port=2,state=online,offset=9,lag=0\r\n\
                     slave1:ip=h,port=0,state=online\r\n";
-        let group = Cluster::of_master(&info(status), &address("h:1"));
+        let group = Cluster::from_master_info(&info(status), &address("h:1"));
         assert_eq!((group.mode, group.nodes.len()), (Mode::Group, 2));
         assert_eq!(group.nodes[1].id, "h:2");
     }
@@ -328,12 +328,12 @@ mod tests {
                 "slots": [[0, 16383], [7, 3], [0, 99999]], "members": [node("1", "master"), node("2", "replica")]}],
             "moves": [{"slots": [[1, 2]], "from": "shard-1", "to": "shard-2"}],
         });
-        let found = Cluster::of_status(&document, false).expect("a cluster");
+        let found = Cluster::from_status(&document, false).expect("a cluster");
         assert_eq!((found.mode, found.state(), found.nodes.len()), (Mode::Cluster, "ok", 3));
         assert_eq!(found.shards[0].slots, [ALL_SLOTS], "malformed input is skipped");
         assert_eq!(found.node("1").expect("it").lease_ms_left, Some(5));
         assert_eq!((found.nodes[2].shard.as_ref(), found.moves.len()), (None, 1));
-        let secured = Cluster::of_status(&document, true).expect("a cluster");
+        let secured = Cluster::from_status(&document, true).expect("a cluster");
         assert_eq!(secured.nodes[0].address, address("h:99"));
     }
 }

@@ -8,11 +8,11 @@ use slotward_resp::Value;
 
 /// The table returned by `COMMAND`. Subcommands are named like `config|get`.
 #[derive(Debug, Default)]
-pub(crate) struct Commands(HashMap<String, Row>);
+pub(crate) struct Commands(HashMap<String, CommandInfo>);
 
 /// A command's metadata.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Row {
+pub(crate) struct CommandInfo {
     reads: bool,
     writes: bool,
     blocks: bool,
@@ -28,16 +28,16 @@ pub(crate) struct Row {
 /// The classification of a command invocation.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Classification {
-    /// Its name in the table.
+    /// The command's name in the table.
     pub(crate) name: String,
     /// Whether it may modify state.
-    pub(crate) changes: bool,
+    pub(crate) may_write: bool,
     /// Whether it leaves the connection's state unchanged.
     pub(crate) keeps_connection_clean: bool,
     /// Whether the servers know it.
     pub(crate) is_known: bool,
-    /// Its metadata; the default for an unknown command.
-    pub(crate) row: Row,
+    /// The command's metadata; the default for an unknown command.
+    pub(crate) info: CommandInfo,
 }
 
 /// Read-only introspection commands. Their flags do not distinguish them from commands that modify
@@ -171,16 +171,16 @@ impl Commands {
         let is_introspection = is_name && INTROSPECTION.contains(&name.as_str());
         let is_data = row.as_ref().is_some_and(|row| row.reads || row.writes);
         Classification {
-            changes: !reads && !is_introspection,
+            may_write: !reads && !is_introspection,
             keeps_connection_clean: is_data && row.as_ref().is_some_and(|row| !row.blocks),
             is_known: row.is_some(),
-            row: row.unwrap_or_default(),
+            info: row.unwrap_or_default(),
             name,
         }
     }
 }
 
-impl Row {
+impl CommandInfo {
     /// The arguments that are keys, as far as the table knows.
     pub(crate) fn keys<'a, T>(&self, arguments: &'a [T]) -> Vec<&'a T> {
         let (first, last, step) = self.keys;
@@ -194,7 +194,7 @@ impl Row {
     }
 }
 
-fn add(entry: &Value, table: &mut HashMap<String, Row>) {
+fn add(entry: &Value, table: &mut HashMap<String, CommandInfo>) {
     let Some([name, _, flags, first, last, step, rest @ ..]) = entry.as_array() else { return };
     let Some(name) = name.as_str() else { return };
     let has = |list: Option<&Value>, word: &str| {
@@ -204,19 +204,19 @@ fn add(entry: &Value, table: &mut HashMap<String, Row>) {
     let flag = |word: &str| has(Some(flags), word);
     let category = |word: &str| has(rest.first(), word);
     let number = |value: &Value| value.as_integer().unwrap_or(0);
-    let inner = rest.get(3).and_then(Value::as_array).unwrap_or_default();
-    let row = Row {
+    let subcommands = rest.get(3).and_then(Value::as_array).unwrap_or_default();
+    let row = CommandInfo {
         reads: flag("readonly"),
         writes: flag("write"),
         blocks: flag("blocking"),
         is_script: category("@scripting"),
         is_dangerous: category("@dangerous"),
-        has_subcommands: !inner.is_empty(),
+        has_subcommands: !subcommands.is_empty(),
         has_movable_keys: flag("movablekeys"),
         keys: (number(first), number(last), number(step)),
     };
     table.insert(name.to_ascii_lowercase(), row);
-    for one in inner {
+    for one in subcommands {
         add(one, table);
     }
 }
@@ -234,14 +234,14 @@ mod tests {
         flags: &[&str],
         keys: [i64; 3],
         categories: &[&str],
-        inner: Vec<Value>,
+        subcommands: Vec<Value>,
     ) -> Value {
         let [first, last, step] = keys.map(Value::Integer);
         let name = Value::Bulk(name.as_bytes().to_vec());
         let nothing = || Value::Array(Vec::new());
         let arity = Value::Integer(-1);
         let (flags, categories) = (words(flags), words(categories));
-        let inner = Value::Array(inner);
+        let subcommands = Value::Array(subcommands);
         Value::Array(vec![
             name,
             arity,
@@ -252,7 +252,7 @@ mod tests {
             categories,
             nothing(),
             nothing(),
-            inner,
+            subcommands,
         ])
     }
 
@@ -289,10 +289,10 @@ mod tests {
             ("config|get", true),
         ] {
             let words: Vec<&str> = command.split(' ').collect();
-            assert_eq!(table.classify(&words).changes, changes, "{command}");
+            assert_eq!(table.classify(&words).may_write, changes, "{command}");
         }
         assert!(
-            Commands::default().classify(&["get", "a"]).changes,
+            Commands::default().classify(&["get", "a"]).may_write,
             "without a table all are unknown"
         );
         assert!(
@@ -304,9 +304,9 @@ mod tests {
     #[test]
     fn key_positions_follow_the_table() {
         let (table, arguments) = (table(), ["mset", "a", "1", "b", "2"]);
-        assert_eq!(table.classify(&arguments).row.keys(&arguments), [&"a", &"b"]);
+        assert_eq!(table.classify(&arguments).info.keys(&arguments), [&"a", &"b"]);
         let arguments = ["blpop", "a", "b", "0"];
-        assert_eq!(table.classify(&arguments).row.keys(&arguments), [&"a", &"b"]);
-        assert!(table.classify(&["get"]).row.keys(&["get"]).is_empty());
+        assert_eq!(table.classify(&arguments).info.keys(&arguments), [&"a", &"b"]);
+        assert!(table.classify(&["get"]).info.keys(&["get"]).is_empty());
     }
 }

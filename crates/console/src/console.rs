@@ -39,11 +39,11 @@ pub struct Options {
     /// The password of sentinels, if they have one.
     pub sentinel_password: Vec<u8>,
     /// Whether remote browsers may access a cluster without a password. If not, only loopback may.
-    pub open: bool,
+    pub allow_remote: bool,
     /// The credentials used for the [login link](Console::login_link).
     pub login: Option<Credentials>,
     /// A directory to serve the assets from, instead of the embedded ones.
-    pub page: Option<PathBuf>,
+    pub assets_dir: Option<PathBuf>,
 }
 
 /// The console of a cluster.
@@ -55,11 +55,11 @@ pub(crate) struct Shared {
     seeds: Mutex<Vec<Address>>,
     pub(crate) security: Security,
     sentinel_password: Vec<u8>,
-    open: bool,
+    allow_remote: bool,
     login_link: Option<(String, Credentials)>,
-    page: Option<PathBuf>,
+    assets_dir: Option<PathBuf>,
     /// Known nodes, starting with the last that replied.
-    known: Mutex<Vec<Address>>,
+    known_nodes: Mutex<Vec<Address>>,
     pub(crate) commands: tokio::sync::Mutex<Option<(Instant, Arc<Commands>)>>,
     pub(crate) sessions: Sessions,
     /// The session shared by unauthenticated users.
@@ -82,9 +82,9 @@ impl Console {
             login_link,
             security: options.security,
             sentinel_password: options.sentinel_password,
-            open: options.open,
-            page: options.page,
-            known: Mutex::default(),
+            allow_remote: options.allow_remote,
+            assets_dir: options.assets_dir,
+            known_nodes: Mutex::default(),
             commands: tokio::sync::Mutex::default(),
             sessions: Sessions::default(),
             anonymous: Arc::new(Session::new(None)),
@@ -108,15 +108,15 @@ impl Console {
     }
 
     /// Handles a request whose path starts with [`PATH`].
-    pub async fn answer(&self, request: &Request) -> Response {
+    pub async fn handle(&self, request: &Request) -> Response {
         let name = request.path.strip_prefix(PATH).unwrap_or_default();
         let response = match name.strip_prefix("api/") {
             Some(name) => api::handle(&self.0, request, name)
                 .await
                 .unwrap_or_else(crate::fault::ApiError::json_response),
-            None => files::serve(name, self.0.page.as_deref()),
+            None => files::serve(name, self.0.assets_dir.as_deref()),
         };
-        let response = response.with_header("content-security-policy", guard::POLICY);
+        let response = response.with_header("content-security-policy", guard::CONTENT_SECURITY_POLICY);
         response.with_header("referrer-policy", "no-referrer")
     }
 
@@ -137,15 +137,15 @@ impl Shared {
 
     /// Whether the peer may access a cluster without a password, as in protected mode.
     pub(crate) fn allows_anonymous(&self, request: &Request) -> bool {
-        self.open || request.peer.is_loopback()
+        self.allow_remote || request.peer.is_loopback()
     }
 
     /// Returns the login link's credentials if the token matches.
     pub(crate) fn redeem_token(&self, token: &str) -> Option<Credentials> {
-        let (known, login) = self.login_link.as_ref()?;
+        let (expected, login) = self.login_link.as_ref()?;
         // Constant-time comparison.
-        let differs = known.bytes().zip(token.bytes()).fold(0, |differs, (a, b)| differs | (a ^ b));
-        (known.len() == token.len() && differs == 0).then(|| login.clone())
+        let differs = expected.bytes().zip(token.bytes()).fold(0, |differs, (a, b)| differs | (a ^ b));
+        (expected.len() == token.len() && differs == 0).then(|| login.clone())
     }
 
     /// The shared anonymous session.
@@ -159,8 +159,8 @@ impl Shared {
     }
 
     /// Recently seen nodes.
-    pub(crate) fn known(&self) -> Vec<Address> {
-        self.known.lock().expect("no holder of this lock panics").clone()
+    pub(crate) fn known_nodes(&self) -> Vec<Address> {
+        self.known_nodes.lock().expect("no holder of this lock panics").clone()
     }
 
     /// Resolves the seeds to data nodes.
@@ -189,7 +189,7 @@ impl Shared {
         let Ok(reply) = link.request(&["SENTINEL", "SLOTWARD-STATUS"]).await else { return itself };
         let document = reply.as_bytes().and_then(|text| serde_json::from_slice::<Json>(text).ok());
         let cluster =
-            document.and_then(|document| Cluster::of_status(&document, self.security.is_on()));
+            document.and_then(|document| Cluster::from_status(&document, self.security.uses_tls()));
         if let Some(cluster) = cluster.filter(|cluster| !cluster.nodes.is_empty()) {
             let online = cluster.nodes.into_iter().filter(|node| node.is_online);
             return online.map(|node| node.address).take(CANDIDATES_MAX).collect();
@@ -209,11 +209,11 @@ impl Shared {
     }
 
     /// Remembers the nodes to try next time.
-    pub(crate) fn remember(&self, first: &Address, cluster: &Cluster) {
+    pub(crate) fn remember_nodes(&self, first: &Address, cluster: &Cluster) {
         let others = cluster.nodes.iter().filter(|node| node.is_online && node.address != *first);
         let others = others.map(|node| node.address.clone()).take(CANDIDATES_MAX);
         let all = [first.clone()].into_iter().chain(others).collect();
-        *self.known.lock().expect("no holder of this lock panics") = all;
+        *self.known_nodes.lock().expect("no holder of this lock panics") = all;
     }
 }
 
@@ -225,17 +225,17 @@ struct Standalone {
 
 impl Site for Standalone {
     fn routes(&self) -> &'static [Route<Standalone>] {
-        fn enter<'a>(_: &'a Standalone, _: &'a Request) -> ResponseFuture<'a> {
+        fn redirect<'a>(_: &'a Standalone, _: &'a Request) -> ResponseFuture<'a> {
             // Relative: a proxy may have put it below a path.
             Box::pin(async { Response::redirect("console/") })
         }
         &[
-            Route { path: "/", access: Access::Console, handler: enter },
-            Route { path: "/console", access: Access::Console, handler: enter },
+            Route { path: "/", access: Access::Console, handler: redirect },
+            Route { path: "/console", access: Access::Console, handler: redirect },
             Route {
                 path: "/console/*",
                 access: Access::Console,
-                handler: |site, request| Box::pin(site.console.answer(request)),
+                handler: |site, request| Box::pin(site.console.handle(request)),
             },
             Route {
                 path: "/health",
@@ -246,7 +246,7 @@ impl Site for Standalone {
     }
 
     fn security(&self) -> slotward_http::Security {
-        slotward_http::Security { tls: None, plain: true }
+        slotward_http::Security { tls: None, allows_plaintext: true }
     }
 
     /// Unauthenticated clients are checked later, per request.

@@ -30,7 +30,7 @@ pub(crate) enum ApiError {
 
 impl ApiError {
     /// Converts a node's error reply.
-    pub(crate) fn of_reply(text: String) -> ApiError {
+    pub(crate) fn from_reply(text: String) -> ApiError {
         match text.split(' ').next() {
             Some("NOAUTH" | "WRONGPASS") => ApiError::Unauthorized(text),
             Some("NOPERM") => ApiError::Forbidden(text),

@@ -8,7 +8,7 @@ use slotward_http::{Response, Status};
 const FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/files.rs"));
 
 /// Content types by file extension. Nothing else is served.
-const TYPES: &[(&str, &str)] = &[
+const CONTENT_TYPES: &[(&str, &str)] = &[
     ("html", "text/html; charset=utf-8"),
     ("css", "text/css; charset=utf-8"),
     ("js", "text/javascript; charset=utf-8"),
@@ -24,16 +24,16 @@ pub(crate) fn serve(name: &str, folder: Option<&Path>) -> Response {
     let name = if name.is_empty() { "index.html" } else { name };
     let not_found = || Response::text(Status::NOT_FOUND, "the console has no such file");
     let extension = name.rsplit_once('.').map_or("", |(_, extension)| extension);
-    let Some((_, kind)) = TYPES.iter().find(|(known, _)| *known == extension) else {
+    let Some((_, content_type)) = CONTENT_TYPES.iter().find(|(known, _)| *known == extension) else {
         return not_found();
     };
     if let Some(folder) = folder {
         let is_inside = name.split('/').all(|part| !part.is_empty() && !part.starts_with('.'));
         let body = is_inside.then(|| std::fs::read(folder.join(name)).ok()).flatten();
-        return body.map_or_else(not_found, |body| Response::ok(kind, body));
+        return body.map_or_else(not_found, |body| Response::ok(content_type, body));
     }
     let file = FILES.iter().find(|(known, _)| *known == name);
-    file.map_or_else(not_found, |(_, body)| Response::ok(kind, *body))
+    file.map_or_else(not_found, |(_, body)| Response::ok(content_type, *body))
 }
 
 #[cfg(test)]

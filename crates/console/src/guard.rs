@@ -9,12 +9,12 @@ use crate::fault::ApiError;
 
 /// The content security policy. Only the page's own resources load, so a script injected through a
 /// key name cannot run.
-pub(crate) const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
+pub(crate) const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
      connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
      require-trusted-types-for 'script'; trusted-types lit-html";
 
 /// Rejects cross-site requests, and `POST` requests of unknown origin.
-pub(crate) fn check(request: &Request) -> Result<(), ApiError> {
+pub(crate) fn check_csrf(request: &Request) -> Result<(), ApiError> {
     let site = request.header("sec-fetch-site");
     let is_post = request.method == Method::POST;
     let from_page = match (site, request.header("origin")) {
@@ -43,7 +43,7 @@ fn is_same_origin(origin: &str, host: Option<&str>) -> bool {
 }
 
 /// Whether the browser uses TLS, directly or to a reverse proxy.
-pub(crate) fn is_secured(request: &Request) -> bool {
+pub(crate) fn is_https(request: &Request) -> bool {
     request.is_tls || request.header("origin").is_some_and(|it| it.starts_with("https://"))
 }
 
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     fn request(method: Method, headers: &[(&'static str, &str)]) -> Request {
-        let mut request = Request::to("/console/api/x", [127, 0, 0, 1].into());
+        let mut request = Request::get("/console/api/x", [127, 0, 0, 1].into());
         request.method = method;
         headers.iter().fold(request, |request, &(name, value)| request.with_header(name, value))
     }
@@ -94,11 +94,11 @@ mod tests {
             ("a null origin", vec![origin("null")], false, false),
         ] {
             let headers = [&headers[..], &[KIND, HOST]].concat();
-            assert_eq!(check(&request(Method::GET, &headers)).is_ok(), get, "GET: {why}");
-            assert_eq!(check(&request(Method::POST, &headers)).is_ok(), post, "POST: {why}");
+            assert_eq!(check_csrf(&request(Method::GET, &headers)).is_ok(), get, "GET: {why}");
+            assert_eq!(check_csrf(&request(Method::POST, &headers)).is_ok(), post, "POST: {why}");
         }
         let form = [site("same-origin"), ("content-type", "text/plain")];
-        assert!(check(&request(Method::POST, &form)).is_err(), "what a form may send");
+        assert!(check_csrf(&request(Method::POST, &form)).is_err(), "what a form may send");
     }
 
     #[test]

@@ -8,7 +8,7 @@ use slotward_resp::Value;
 /// Replies are truncated to this many bytes.
 const SHOWN_BYTES_MAX: usize = 1 << 20;
 /// The limit up to which JavaScript numbers represent integers exactly.
-const EXACT_MAX: u64 = 1 << 53;
+const SAFE_INTEGER_MAX: u64 = 1 << 53;
 
 /// A string if these bytes are UTF-8, else `{"base64": …}`.
 pub(crate) fn bytes(bytes: &[u8]) -> Json {
@@ -73,7 +73,7 @@ fn shown(value: &Value, budget: &mut usize) -> Json {
     match value {
         Value::Simple(text) => text.as_str().into(),
         Value::Error(text) => json!({"error": text}),
-        Value::Integer(number) if number.unsigned_abs() > EXACT_MAX => {
+        Value::Integer(number) if number.unsigned_abs() > SAFE_INTEGER_MAX => {
             json!({"number": number.to_string()})
         }
         Value::Integer(number) => (*number).into(),
@@ -105,9 +105,9 @@ fn shown(value: &Value, budget: &mut usize) -> Json {
 
 /// Truncates to at most `count` bytes, at a UTF-8 character boundary.
 fn truncate_utf8(bytes: &[u8], count: usize) -> &[u8] {
-    let is_inside = |at: usize| bytes.get(at).is_some_and(|byte| byte & 0xC0 == 0x80);
-    let whole = (count.saturating_sub(3)..=count).rev().find(|at| !is_inside(*at));
-    &bytes[..whole.unwrap_or(count)]
+    let is_continuation = |at: usize| bytes.get(at).is_some_and(|byte| byte & 0xC0 == 0x80);
+    let boundary = (count.saturating_sub(3)..=count).rev().find(|at| !is_continuation(*at));
+    &bytes[..boundary.unwrap_or(count)]
 }
 
 #[cfg(test)]

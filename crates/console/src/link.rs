@@ -28,7 +28,7 @@ const REPLY_BYTES_MAX: usize = 16 << 20;
 #[derive(Debug, Clone)]
 pub enum Security {
     /// Plaintext.
-    Clear,
+    Plaintext,
     /// TLS with a node's or sentinel's own configuration.
     Server(Arc<Tls>),
     /// TLS configured by command-line options.
@@ -62,8 +62,8 @@ impl fmt::Display for Address {
 
 impl Security {
     /// Whether connections use TLS.
-    pub(crate) fn is_on(&self) -> bool {
-        !matches!(self, Security::Clear)
+    pub(crate) fn uses_tls(&self) -> bool {
+        !matches!(self, Security::Plaintext)
     }
 
     /// Connects without authenticating.
@@ -71,7 +71,7 @@ impl Security {
         let (host, port) = (&address.host, address.port);
         let connecting = async {
             match self {
-                Security::Clear => slotward_tls::connect(None, host, port).await,
+                Security::Plaintext => slotward_tls::connect(None, host, port).await,
                 Security::Server(tls) => slotward_tls::connect(Some(tls), host, port).await,
                 Security::Tool(tool) => tool.connect(host, port).await,
             }
@@ -92,7 +92,7 @@ impl Security {
         let mut link = self.connect(address).await.map_err(node_error)?;
         let mut words = vec![&b"HELLO"[..], b"3"];
         if let Some(Credentials { user, password }) = user {
-            words.extend([b"AUTH", name(user), password]);
+            words.extend([b"AUTH", user_or_default(user), password]);
         }
         words.extend([&b"SETNAME"[..], b"slotward-console"]);
         match link.request(&words).await.map_err(node_error)? {
@@ -104,7 +104,7 @@ impl Security {
             _ => return Ok(link),
         }
         let Some(Credentials { user, password }) = user else { return Ok(link) };
-        match link.request(&[b"AUTH", name(user), password]).await.map_err(node_error)? {
+        match link.request(&[b"AUTH", user_or_default(user), password]).await.map_err(node_error)? {
             Value::Error(text) if text.contains("without any password") => Ok(link),
             Value::Error(text) => Err(ApiError::Unauthorized(text)),
             _ => Ok(link),
@@ -112,7 +112,7 @@ impl Security {
     }
 }
 
-fn name(user: &[u8]) -> &[u8] {
+fn user_or_default(user: &[u8]) -> &[u8] {
     if user.is_empty() { b"default" } else { user }
 }
 

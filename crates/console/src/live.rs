@@ -67,7 +67,7 @@ struct Cost {
 impl LiveSampler {
     /// Subscribes to future samples. The sampler runs as the first subscriber; the caller checks
     /// the permissions of the others.
-    pub(crate) fn watch(&self, client: &UserClient) -> watch::Receiver<Arc<str>> {
+    pub(crate) fn subscribe(&self, client: &UserClient) -> watch::Receiver<Arc<str>> {
         let mut is_running = self.is_running.lock().expect("no holder of this lock panics");
         let mut samples = self.last.subscribe();
         samples.mark_unchanged();
@@ -79,7 +79,7 @@ impl LiveSampler {
     }
 
     /// Whether no subscribers are left. If so, the sampler must stop.
-    fn is_over(&self) -> bool {
+    fn should_stop(&self) -> bool {
         let mut is_running = self.is_running.lock().expect("no holder of this lock panics");
         *is_running = self.last.receiver_count() > 0;
         !*is_running
@@ -90,24 +90,24 @@ impl LiveSampler {
 struct SamplerGuard {
     client: UserClient,
     /// Whether it stopped normally, in which case another sampler may be running already.
-    is_over: bool,
+    stopped_normally: bool,
 }
 
 impl Drop for SamplerGuard {
     fn drop(&mut self) {
         let live = &self.client.console.live;
-        if !self.is_over {
+        if !self.stopped_normally {
             *live.is_running.lock().expect("no holder of this lock panics") = false;
         }
     }
 }
 
 async fn sample(client: UserClient) {
-    let mut running = SamplerGuard { client: client.clone(), is_over: false };
+    let mut running = SamplerGuard { client: client.clone(), stopped_normally: false };
     let mut before: HashMap<String, Sample> = HashMap::new();
     let mut clock = tokio::time::interval(INTERVAL);
     clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    while !client.console.live.is_over() {
+    while !client.console.live.should_stop() {
         clock.tick().await;
         let cluster = match client.cluster().await {
             Ok(cluster) => cluster,
@@ -130,7 +130,7 @@ async fn sample(client: UserClient) {
         for (node, sample) in result {
             let Ok(sample) = sample else { continue };
             if let Some(before) = before.get(&node.id) {
-                nodes.insert(node.id.clone(), sample.since(before, &node));
+                nodes.insert(node.id.clone(), sample.rates_since(before, &node));
             }
             after.insert(node.id, sample);
         }
@@ -141,7 +141,7 @@ async fn sample(client: UserClient) {
             client.console.live.last.send_replace(event.to_string().into());
         }
     }
-    running.is_over = true;
+    running.stopped_normally = true;
 }
 
 impl Sample {
@@ -164,7 +164,7 @@ impl Sample {
                 // Before Redis 7 there was one section at a time.
                 client.info(node, "all").await?
             }
-            Some(Value::Error(text)) => return Err(ApiError::of_reply(text)),
+            Some(Value::Error(text)) => return Err(ApiError::from_reply(text)),
             result => Info(result.as_ref().and_then(Value::as_str).unwrap_or_default().to_owned()),
         };
         let latencies = result.next().map(|result| histograms(&result)).unwrap_or_default();
@@ -190,7 +190,7 @@ impl Sample {
     }
 
     /// Returns per-second rates since `before`.
-    fn since(&self, before: &Sample, node: &Node) -> Json {
+    fn rates_since(&self, before: &Sample, node: &Node) -> Json {
         let seconds = (self.at - before.at).as_secs_f64().max(0.001);
         let rate = |growth: f64| (growth / seconds * 10.0).round() / 10.0;
         let growth = |name| {
@@ -230,8 +230,8 @@ impl Sample {
                 json!({"calls": rate(cost.calls as f64), "usec": rate(cost.usec as f64)});
             if let (Some(now), Some(then)) = (self.latencies.get(name), before.latencies.get(name))
             {
-                for (field, share) in [("p50", 0.5), ("p99", 0.99)] {
-                    if let Some(usec) = percentile(now, then, share) {
+                for (field, quantile) in [("p50", 0.5), ("p99", 0.99)] {
+                    if let Some(usec) = percentile(now, then, quantile) {
                         shown[field] = usec.into();
                     }
                 }
@@ -268,8 +268,8 @@ pub(crate) fn pairs(value: &Value) -> Vec<(&Value, &Value)> {
     }
 }
 
-/// Returns the latency in microseconds at quantile `share` of the calls between two histograms.
-fn percentile(now: &[(u64, u64)], then: &[(u64, u64)], share: f64) -> Option<u64> {
+/// Returns the latency in microseconds at `quantile` of the calls between two histograms.
+fn percentile(now: &[(u64, u64)], then: &[(u64, u64)], quantile: f64) -> Option<u64> {
     // Empty buckets are omitted, so use the nearest lower one.
     let earlier = |up_to: u64| {
         let below = then.iter().take_while(|(bound, _)| *bound <= up_to);
@@ -277,7 +277,7 @@ fn percentile(now: &[(u64, u64)], then: &[(u64, u64)], share: f64) -> Option<u64
     };
     let grown = |(up_to, count): &(u64, u64)| count.saturating_sub(earlier(*up_to));
     let total = grown(now.last()?);
-    let wanted = (total as f64 * share).ceil() as u64;
+    let wanted = (total as f64 * quantile).ceil() as u64;
     let found = now.iter().find(|bucket| total > 0 && grown(bucket) >= wanted);
     found.map(|(up_to, _)| *up_to)
 }
@@ -307,11 +307,11 @@ mod tests {
         let now = "total_commands_processed:300\r\nused_memory:7\r\ncmdstat_get:calls=30,usec=90\r\n\
                    cmdstat_set:calls=2,usec=4,usec_per_call=2.00\r\ncmdstat_old:calls=0,usec=0\r\n";
         let now = sample(now, begun + Duration::from_secs(2));
-        let cluster = crate::cluster::Cluster::of_master(
+        let cluster = crate::cluster::Cluster::from_master_info(
             &Info::default(),
             &crate::link::Address { host: "h".to_owned(), port: 1 },
         );
-        let shown = now.since(&then, &cluster.nodes[0]);
+        let shown = now.rates_since(&then, &cluster.nodes[0]);
         let want = json!({
             "ops": 100.0, "memory": 7,
             "commands": {"get": {"calls": 10.0, "usec": 20.0}, "set": {"calls": 1.0, "usec": 2.0}},

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 /// Number of failures allowed before throttling starts.
 const FREE_ATTEMPTS: u32 = 3;
 /// Maximum backoff.
-const WAIT_MAX: Duration = Duration::from_secs(60);
+const BACKOFF_MAX: Duration = Duration::from_secs(60);
 /// Idle time after which a sender's failures are forgotten.
 const FAILURE_TTL: Duration = Duration::from_secs(900);
 /// Maximum number of senders tracked. The least recently active one is evicted.
@@ -40,8 +40,8 @@ impl LoginThrottle {
             }
         }
         if self.0.len() >= SENDERS_MAX && !self.0.contains_key(&from) {
-            let quiet = self.0.iter().min_by_key(|(_, record)| record.last).map(|(from, _)| *from);
-            quiet.and_then(|quiet| self.0.remove(&quiet));
+            let oldest = self.0.iter().min_by_key(|(_, record)| record.last).map(|(from, _)| *from);
+            oldest.and_then(|oldest| self.0.remove(&oldest));
         }
         self.0.insert(from, FailureRecord { failures: failures + 1, last: now });
         Ok(())
@@ -57,7 +57,7 @@ impl LoginThrottle {
 fn backoff(failures: u32) -> Duration {
     match failures.checked_sub(FREE_ATTEMPTS) {
         None => Duration::ZERO,
-        Some(beyond) => WAIT_MAX.min(Duration::from_secs(1 << beyond.min(6))),
+        Some(beyond) => BACKOFF_MAX.min(Duration::from_secs(1 << beyond.min(6))),
     }
 }
 
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_wrong_log_in_waits_longer() {
+    fn backoff_grows_with_each_failure() {
         let (mut guesses, mut now) = (LoginThrottle::default(), Instant::now());
         let from = IpAddr::from([10, 0, 0, 1]);
         let mut waits = Vec::new();
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_network_is_one_sender_and_memory_has_a_limit() {
+    fn ipv6_prefix_is_one_sender_and_memory_is_bounded() {
         let (mut guesses, now) = (LoginThrottle::default(), Instant::now());
         for host in 0..4_u16 {
             let from = IpAddr::from([0x2001, 0xdb8, 0, 0, 0, 0, 0, host]);

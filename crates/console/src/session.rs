@@ -13,24 +13,24 @@ use crate::cluster::Cluster;
 use crate::link::{Address, NodeClient};
 
 /// Idle timeout of a session.
-const IDLE_MAX: Duration = Duration::from_secs(30 * 60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// Maximum number of sessions. The least recently used one is evicted.
 const SESSIONS_MAX: usize = 1000;
 /// Size and idle timeout of a session's connection pool.
 const LINKS_MAX: usize = 128;
-const LINK_IDLE_MAX: Duration = Duration::from_secs(20);
+const LINK_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A browser session.
 pub(crate) struct Session {
-    /// Its credentials; `None` for the `default` user without a password.
+    /// The session's credentials; `None` for the `default` user without a password.
     pub(crate) login: Option<Credentials>,
-    may_change: AtomicBool,
-    used: Mutex<Instant>,
+    writable: AtomicBool,
+    last_used: Mutex<Instant>,
     links: Mutex<Vec<(Address, NodeClient, Instant)>>,
     /// The cached topology and its fetch time. The lock coalesces concurrent refreshes.
     pub(crate) cluster: tokio::sync::Mutex<Option<(Instant, Arc<Cluster>)>>,
     /// The cached total key count and its fetch time.
-    pub(crate) size: tokio::sync::Mutex<Option<(Instant, u64)>>,
+    pub(crate) key_count: tokio::sync::Mutex<Option<(Instant, u64)>>,
 }
 
 impl Session {
@@ -38,11 +38,11 @@ impl Session {
     pub(crate) fn new(login: Option<Credentials>) -> Session {
         Session {
             login,
-            may_change: AtomicBool::new(false),
-            used: Mutex::new(Instant::now()),
+            writable: AtomicBool::new(false),
+            last_used: Mutex::new(Instant::now()),
             links: Mutex::default(),
             cluster: tokio::sync::Mutex::default(),
-            size: tokio::sync::Mutex::default(),
+            key_count: tokio::sync::Mutex::default(),
         }
     }
 
@@ -53,24 +53,24 @@ impl Session {
 
     /// Whether the session is read-only.
     pub(crate) fn is_read_only(&self) -> bool {
-        !self.may_change.load(Ordering::Relaxed)
+        !self.writable.load(Ordering::Relaxed)
     }
 
     /// Switches read-only mode on or off.
     pub(crate) fn set_read_only(&self, read_only: bool) {
-        self.may_change.store(!read_only, Ordering::Relaxed);
+        self.writable.store(!read_only, Ordering::Relaxed);
     }
 
     /// Takes a pooled connection to this node.
     pub(crate) fn take_link(&self, to: &Address) -> Option<NodeClient> {
         let mut links = lock(&self.links);
-        links.retain(|(.., since)| since.elapsed() < LINK_IDLE_MAX);
+        links.retain(|(.., since)| since.elapsed() < LINK_IDLE_TIMEOUT);
         let at = links.iter().rposition(|(address, ..)| address == to)?;
         Some(links.swap_remove(at).1)
     }
 
     /// Returns a connection to the pool. Its state must be unchanged.
-    pub(crate) fn keep_link(&self, to: &Address, link: NodeClient) {
+    pub(crate) fn return_link(&self, to: &Address, link: NodeClient) {
         let mut links = lock(&self.links);
         if links.len() >= LINKS_MAX {
             links.remove(0);
@@ -88,9 +88,9 @@ impl Sessions {
     pub(crate) fn begin(&self, session: Arc<Session>) -> io::Result<String> {
         let token = token()?;
         let mut all = lock(&self.0);
-        all.retain(|_, session| lock(&session.used).elapsed() < IDLE_MAX);
+        all.retain(|_, session| lock(&session.last_used).elapsed() < IDLE_TIMEOUT);
         if all.len() >= SESSIONS_MAX {
-            let idle = all.iter().min_by_key(|(_, session)| *lock(&session.used));
+            let idle = all.iter().min_by_key(|(_, session)| *lock(&session.last_used));
             let idle = idle.map(|(token, _)| token.clone());
             idle.and_then(|idle| all.remove(&idle));
         }
@@ -102,13 +102,13 @@ impl Sessions {
     pub(crate) fn get(&self, token: &str, now: Instant) -> Option<Arc<Session>> {
         let mut all = lock(&self.0);
         let session = Arc::clone(all.get(token)?);
-        let mut used = lock(&session.used);
-        if now.saturating_duration_since(*used) >= IDLE_MAX {
+        let mut last_used = lock(&session.last_used);
+        if now.saturating_duration_since(*last_used) >= IDLE_TIMEOUT {
             all.remove(token);
             return None;
         }
-        *used = now;
-        drop(used);
+        *last_used = now;
+        drop(last_used);
         Some(session)
     }
 

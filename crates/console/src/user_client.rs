@@ -19,7 +19,7 @@ use crate::link::{Address, NodeClient, REPLY_TIMEOUT};
 use crate::session::Session;
 
 /// TTL of the cached topology.
-const CLUSTER_AGE_MAX: Duration = Duration::from_secs(1);
+const TOPOLOGY_TTL: Duration = Duration::from_secs(1);
 /// Maximum number of nodes queried concurrently.
 const FAN_OUT_CONCURRENCY: usize = 64;
 /// Per-node timeout in a fan-out.
@@ -38,13 +38,13 @@ pub(crate) type NodeResults<T> = Vec<(Node, Result<T, ApiError>)>;
 impl UserClient {
     /// Connects to the first reachable node and returns its address.
     pub(crate) async fn connect_any(&self) -> Result<Address, ApiError> {
-        let known = self.console.known();
+        let known = self.console.known_nodes();
         if !known.is_empty()
-            && let Ok(address) = self.first(&known).await?
+            && let Ok(address) = self.first_reachable(&known).await?
         {
             return Ok(address);
         }
-        let failures = match self.first(&self.console.seeds().await).await? {
+        let failures = match self.first_reachable(&self.console.seeds().await).await? {
             Ok(address) => return Ok(address),
             Err(failures) => failures.join("; "),
         };
@@ -52,16 +52,16 @@ impl UserClient {
     }
 
     /// Returns the first reachable address, or the errors of all.
-    async fn first(&self, nodes: &[Address]) -> Result<Result<Address, Vec<String>>, ApiError> {
+    async fn first_reachable(&self, nodes: &[Address]) -> Result<Result<Address, Vec<String>>, ApiError> {
         let mut failures = Vec::new();
         for address in nodes {
             match self.link(address).await {
                 Ok(link) => {
-                    self.session.keep_link(address, link);
+                    self.session.return_link(address, link);
                     return Ok(Ok(address.clone()));
                 }
                 Err(ApiError::Node(text)) => failures.push(text),
-                Err(fault) => return Err(fault),
+                Err(error) => return Err(error),
             }
         }
         Ok(Err(failures))
@@ -69,15 +69,15 @@ impl UserClient {
 
     /// Returns the topology, briefly cached.
     pub(crate) async fn cluster(&self) -> Result<Arc<Cluster>, ApiError> {
-        let mut known = self.session.cluster.lock().await;
-        if let Some((_, cluster)) = known.as_ref().filter(|(at, _)| at.elapsed() < CLUSTER_AGE_MAX)
+        let mut cached = self.session.cluster.lock().await;
+        if let Some((_, cluster)) = cached.as_ref().filter(|(at, _)| at.elapsed() < TOPOLOGY_TTL)
         {
             return Ok(Arc::clone(cluster));
         }
         let address = self.connect_any().await?;
         let cluster = Arc::new(self.fetch_topology(&address).await?);
-        self.console.remember(&address, &cluster);
-        *known = Some((Instant::now(), Arc::clone(&cluster)));
+        self.console.remember_nodes(&address, &cluster);
+        *cached = Some((Instant::now(), Arc::clone(&cluster)));
         Ok(cluster)
     }
 
@@ -89,18 +89,18 @@ impl UserClient {
 
     /// Fetches the topology from a node.
     async fn fetch_topology(&self, address: &Address) -> Result<Cluster, ApiError> {
-        let secured = self.console.security.is_on();
+        let secured = self.console.security.uses_tls();
         if let Value::Bulk(text) = self.reply(address, &["SLOTWARD", "STATUS"]).await? {
             let document: Json = serde_json::from_slice(&text).unwrap_or_default();
-            if let Some(cluster) = Cluster::of_status(&document, secured) {
+            if let Some(cluster) = Cluster::from_status(&document, secured) {
                 return Ok(cluster);
             }
         }
         // Non-Slotward servers, standalone nodes, and nodes whose sentinels are down.
         match self.reply(address, &["CLUSTER", "NODES"]).await? {
             Value::Error(text) if text.contains("cluster support disabled") => {}
-            Value::Error(text) => return Err(ApiError::of_reply(text)),
-            reply => return Ok(Cluster::of_nodes(reply.as_str().unwrap_or_default(), address)),
+            Value::Error(text) => return Err(ApiError::from_reply(text)),
+            reply => return Ok(Cluster::from_cluster_nodes(reply.as_str().unwrap_or_default(), address)),
         }
         let info = match self.info_at(address, "replication").await {
             // A user without INFO can still work with the keys of this node.
@@ -111,22 +111,22 @@ impl UserClient {
         if let Some((host, port)) = master.filter(|_| info.get("role") == Some("slave")) {
             let master = Address { host: host.to_owned(), port: port as u16 };
             if let Ok(info) = self.info_at(&master, "replication").await {
-                return Ok(Cluster::of_master(&info, &master));
+                return Ok(Cluster::from_master_info(&info, &master));
             }
         }
-        Ok(Cluster::of_master(&info, address))
+        Ok(Cluster::from_master_info(&info, address))
     }
 
     /// The servers' command table.
     pub(crate) async fn commands(&self) -> Result<Arc<Commands>, ApiError> {
-        let mut known = self.console.commands.lock().await;
-        if let Some((_, table)) = known.as_ref().filter(|(at, _)| at.elapsed().as_secs() < 600) {
+        let mut cached = self.console.commands.lock().await;
+        if let Some((_, table)) = cached.as_ref().filter(|(at, _)| at.elapsed().as_secs() < 600) {
             return Ok(Arc::clone(table));
         }
         let address = self.connect_any().await?;
         let table = Arc::new(Commands::parse(&self.reply(&address, &["COMMAND"]).await?));
         if !table.is_empty() {
-            *known = Some((Instant::now(), Arc::clone(&table)));
+            *cached = Some((Instant::now(), Arc::clone(&table)));
         }
         Ok(table)
     }
@@ -151,8 +151,8 @@ impl UserClient {
         words: &[T],
     ) -> Result<Value, ApiError> {
         let mut link = self.link(address).await?;
-        let reply = link.request(words).await.map_err(|error| of_node(address, error))?;
-        self.session.keep_link(address, link);
+        let reply = link.request(words).await.map_err(|error| node_error(address, error))?;
+        self.session.return_link(address, link);
         Ok(reply)
     }
 
@@ -163,7 +163,7 @@ impl UserClient {
         words: &[T],
     ) -> Result<Value, ApiError> {
         match self.reply(&node.address, words).await? {
-            Value::Error(text) => Err(ApiError::of_reply(text)),
+            Value::Error(text) => Err(ApiError::from_reply(text)),
             reply => Ok(reply),
         }
     }
@@ -181,13 +181,13 @@ impl UserClient {
         let mut link = self.link(address).await?;
         let exchange = timeout(REPLY_TIMEOUT, link.pipeline(&bytes, commands.len())).await;
         let replies = exchange.map_err(std::io::Error::from).flatten();
-        let replies = replies.map_err(|error| of_node(address, error))?;
-        self.session.keep_link(address, link);
+        let replies = replies.map_err(|error| node_error(address, error))?;
+        self.session.return_link(address, link);
         Ok(replies)
     }
 
     /// Pipelines commands to the master that owns `key`.
-    pub(crate) async fn pipeline_at(
+    pub(crate) async fn pipeline_to_owner(
         &self,
         key: &[u8],
         commands: &[Vec<&[u8]>],
@@ -213,7 +213,7 @@ impl UserClient {
     /// Fetches a section of `INFO` by address.
     pub(crate) async fn info_at(&self, address: &Address, section: &str) -> Result<Info, ApiError> {
         match self.reply(address, &["INFO", section]).await? {
-            Value::Error(text) => Err(ApiError::of_reply(text)),
+            Value::Error(text) => Err(ApiError::from_reply(text)),
             reply => Ok(Info(reply.as_str().unwrap_or_default().to_owned())),
         }
     }
@@ -255,6 +255,6 @@ impl Cluster {
     }
 }
 
-fn of_node(address: &Address, error: std::io::Error) -> ApiError {
+fn node_error(address: &Address, error: std::io::Error) -> ApiError {
     ApiError::Node(format!("{address}: {}", ApiError::from(error).text()))
 }

@@ -40,7 +40,7 @@ pub enum Entry {
         /// The slots to assign.
         slots: SlotRanges,
     },
-    /// `CLUSTER DELSLOTS`, `DELSLOTSRANGE`, `FLUSHSLOTS`: the master gives up slots of its own.
+    /// `CLUSTER DELSLOTS`, `DELSLOTSRANGE`, `FLUSHSLOTS`: the master releases slots that it owns.
     DelSlots {
         /// The node that received the command.
         node: Member,
@@ -212,7 +212,7 @@ pub enum Entry {
         by: Member,
         /// The slot's number.
         slot: u16,
-        /// Its state; none for `STABLE`.
+        /// The slot's state; none for `STABLE`.
         open: Option<OpenSlot>,
     },
 }

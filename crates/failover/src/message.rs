@@ -62,11 +62,11 @@ pub struct Heartbeat {
     pub epoch: Epoch,
     /// The highest epoch it has promised or seen.
     pub promised: Epoch,
-    /// Its role.
+    /// The node's role.
     pub role: NodeRole,
-    /// Its replication id.
+    /// The node's replication id.
     pub repl_id: ReplId,
-    /// Its replication position.
+    /// The node's replication position.
     pub history: History,
     /// The end offset of the last data command in its log.
     pub written: ReplOffset,
@@ -76,7 +76,7 @@ pub struct Heartbeat {
     pub lease: Millis,
     /// Whether it accepts writes at this moment.
     pub serving: bool,
-    /// Its topology version.
+    /// The node's topology version.
     pub topology: u64,
     /// The features it supports.
     pub features: Features,
@@ -153,7 +153,7 @@ pub struct Prepared {
     pub shard: ShardId,
     /// The epoch promised.
     pub epoch: Epoch,
-    /// Its replication position, frozen until the epoch begins.
+    /// The node's replication position, frozen until the epoch begins.
     pub history: History,
     /// Whether its replication link closed because the previous epoch's master exited.
     pub master_gone: bool,
@@ -224,7 +224,7 @@ pub struct Vote {
 pub struct LeasePing {
     /// The master.
     pub from: Member,
-    /// Its epoch.
+    /// The master's epoch.
     pub epoch: Epoch,
     /// The send time on the master's clock. Replicas echo it without interpreting it.
     pub sent: Millis,

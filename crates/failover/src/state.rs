@@ -36,7 +36,7 @@ pub fn apply(topology: &mut Topology, index: u64, entry: &Entry) -> ApplyResult 
         Entry::Forget { by, node } => forget(topology, *by, *node),
         Entry::AddSlots { node, slots } => add_slots(topology, *node, slots),
         Entry::DelSlots { node, slots } => del_slots(topology, *node, slots),
-        Entry::GiveSlots { by, slots, to } => slots::give(topology, *by, slots, *to),
+        Entry::GiveSlots { by, slots, to } => slots::reassign(topology, *by, slots, *to),
         Entry::SetConfigEpoch { node, epoch } => set_config_epoch(topology, *node, *epoch),
         Entry::BumpEpoch { node } => bump_epoch(topology, *node),
         Entry::Replicate { node, master } => replicate(topology, *node, *master),
@@ -133,7 +133,7 @@ fn mastered_by(topology: &Topology, member: Member) -> Result<Option<ShardId>, R
 }
 
 /// The shard, if it is still in this epoch.
-fn shard_in(topology: &mut Topology, id: ShardId, epoch: Epoch) -> Result<&mut Shard, Rejected> {
+fn shard_at_epoch(topology: &mut Topology, id: ShardId, epoch: Epoch) -> Result<&mut Shard, Rejected> {
     let shard = topology.shards.get_mut(&id).ok_or(Rejected::UnknownShard)?;
     if shard.epoch == epoch { Ok(shard) } else { Err(Rejected::StaleEpoch(shard.epoch)) }
 }
@@ -247,16 +247,16 @@ fn add_slots(topology: &mut Topology, node: Member, slots: &SlotRanges) -> Apply
         return Ok(Vec::new());
     }
     let mut changes = Vec::new();
-    let id = mastered.unwrap_or_else(|| shard_for(topology, node, &mut changes));
+    let id = mastered.unwrap_or_else(|| create_shard_for(topology, node, &mut changes));
     shard_mut(topology, id).slots.extend(slots);
     changes.push(Change::Slots(id));
     Ok(changes)
 }
 
 /// Creates a shard for an unassigned node.
-fn shard_for(topology: &mut Topology, node: Member, changes: &mut Vec<Change>) -> ShardId {
+fn create_shard_for(topology: &mut Topology, node: Member, changes: &mut Vec<Change>) -> ShardId {
     let requested = topology.nodes[&node.node].config_epoch;
-    let epoch = if requested > Epoch(0) && !in_use(topology, requested, node.node) {
+    let epoch = if requested > Epoch(0) && !epoch_in_use(topology, requested, node.node) {
         requested
     } else {
         topology.current_epoch().next()
@@ -267,7 +267,7 @@ fn shard_for(topology: &mut Topology, node: Member, changes: &mut Vec<Change>) -
 }
 
 /// Whether a shard uses the epoch, or another node is configured with it.
-fn in_use(topology: &Topology, epoch: Epoch, except: NodeId) -> bool {
+fn epoch_in_use(topology: &Topology, epoch: Epoch, except: NodeId) -> bool {
     topology.shards.values().any(|shard| topology.config_epoch(shard) == epoch)
         || topology.nodes.values().any(|node| node.id != except && node.config_epoch == epoch)
 }
@@ -301,11 +301,11 @@ fn set_config_epoch(topology: &mut Topology, node: Member, epoch: Epoch) -> Appl
             "The user can assign a config epoch only when the node does not know any other node.",
         );
     }
-    if in_use(topology, epoch, node.node) || epoch < present {
+    if epoch_in_use(topology, epoch, node.node) || epoch < present {
         return refused("Node config epoch is already non-zero");
     }
     match mastered {
-        Some(id) => Ok(vec![raise(topology, id, epoch)]),
+        Some(id) => Ok(vec![raise_epoch(topology, id, epoch)]),
         None => {
             topology.nodes.get_mut(&node.node).expect("looked up above").config_epoch = epoch;
             Ok(vec![Change::Node(node.node)])
@@ -314,7 +314,7 @@ fn set_config_epoch(topology: &mut Topology, node: Member, epoch: Epoch) -> Appl
 }
 
 /// Raises the shard's epoch without changing its master.
-fn raise(topology: &mut Topology, id: ShardId, epoch: Epoch) -> Change {
+fn raise_epoch(topology: &mut Topology, id: ShardId, epoch: Epoch) -> Change {
     let shard = shard_mut(topology, id);
     assert!(epoch > shard.epoch, "epoch of shard {id} must increase");
     shard.epoch = epoch;
@@ -329,7 +329,7 @@ fn bump_epoch(topology: &mut Topology, node: Member) -> ApplyResult {
     let alone = topology.shards.values().filter(has_highest).count() == 1;
     match mastered_by(topology, node)? {
         Some(id) if alone && has_highest(&&topology.shards[&id]) => Ok(Vec::new()),
-        Some(id) => Ok(vec![raise(topology, id, next)]),
+        Some(id) => Ok(vec![raise_epoch(topology, id, next)]),
         None => {
             topology.nodes.get_mut(&node.node).expect("looked up by mastered_by").config_epoch =
                 next;
@@ -410,7 +410,7 @@ fn reset(topology: &mut Topology, node: Member) -> ApplyResult {
 
 fn serve(topology: &mut Topology, id: ShardId, epoch: Epoch, by: Member) -> ApplyResult {
     registered_node(topology, by)?;
-    let shard = shard_in(topology, id, epoch)?;
+    let shard = shard_at_epoch(topology, id, epoch)?;
     if shard.master != by {
         return Err(Rejected::NotMaster);
     }
@@ -431,7 +431,7 @@ fn set_in_sync(
 ) -> ApplyResult {
     registered_node(topology, by)?;
     let registered: BTreeSet<Member> = topology.nodes.values().map(Node::member).collect();
-    let shard = shard_in(topology, id, epoch)?;
+    let shard = shard_at_epoch(topology, id, epoch)?;
     if shard.master != by {
         return Err(Rejected::NotMaster);
     }
@@ -480,7 +480,7 @@ fn promote(
     basis: PromotionBasis,
     cut: Option<Cut>,
 ) -> ApplyResult {
-    shard_in(topology, id, epoch)?;
+    shard_at_epoch(topology, id, epoch)?;
     registered_node(topology, to)?;
     let shard = &topology.shards[&id];
     let allowed = match basis {
@@ -518,18 +518,18 @@ fn promote(
     plant_in_set(&mut shard.in_sync.members, from, to);
     check_promotion(&before, &topology.shards[&id], basis);
     if from.node != to.node {
-        let shown = topology.current_epoch().next();
-        topology.nodes.get_mut(&to.node).expect("it is registered").config_epoch = shown;
+        let new_epoch = topology.current_epoch().next();
+        topology.nodes.get_mut(&to.node).expect("new master is registered").config_epoch = new_epoch;
     }
     Ok(vec![Change::Epoch { shard: id, from, to, epoch: epoch.next() }])
 }
 
 /// Asserts the invariants of a promotion.
 fn check_promotion(before: &Shard, after: &Shard, basis: PromotionBasis) {
-    let starts_over = basis.resets_in_sync_set();
-    let named = before.in_sync.members.contains(&after.master) || starts_over;
-    enforced!(3, named || is_broken(4), "{basis:?} of a node outside the in-sync set");
-    let kept = after.in_sync.members.is_superset(&before.in_sync.members) || starts_over;
+    let resets_set = basis.resets_in_sync_set();
+    let was_in_sync = before.in_sync.members.contains(&after.master) || resets_set;
+    enforced!(3, was_in_sync || is_broken(4), "{basis:?} of a node outside the in-sync set");
+    let kept = after.in_sync.members.is_superset(&before.in_sync.members) || resets_set;
     enforced!(5, kept || is_broken(3) || is_broken(4), "a promotion takes members out of the set");
     assert_eq!(after.epoch, before.epoch.next(), "rule 7: every promotion begins the next epoch");
 }

@@ -103,9 +103,10 @@ impl<G: LinksMut, D: Fn(&G, u32, u32) -> f64> Layer<'_, G, D> {
 
     /// Drops a link of a full node that is longer than the one to `new`. Returns whether it did.
     ///
-    /// Prefers the farthest neighbour that a nearer one leads to. Spares neighbours with few links.
+    /// Prefers the farthest neighbour that is closer to another neighbour than to this node. Skips
+    /// neighbours with few links.
     fn prune(&mut self, full: Neighbour, new: u32) -> bool {
-        let few = self.graph.capacity(self.index) / 4;
+        let links_min = self.graph.capacity(self.index) / 4;
         let measure = |&node: &u32| Neighbour { distance: self.distance(full.node, node), node };
         let mut links: Vec<Neighbour> = self.links(full.node).iter().map(measure).collect();
         links.sort_unstable_by(|a, b| b.cmp(a));
@@ -114,7 +115,7 @@ impl<G: LinksMut, D: Fn(&G, u32, u32) -> f64> Layer<'_, G, D> {
             if far.distance <= full.distance {
                 break;
             }
-            if self.links(far.node).len() <= few {
+            if self.links(far.node).len() <= links_min {
                 continue;
             }
             victim.get_or_insert(far.node);

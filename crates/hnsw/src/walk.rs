@@ -11,7 +11,7 @@ pub struct Walk<'w, G, T: ?Sized> {
     target: &'w T,
     visited: Visited,
     /// The nodes visited in higher layers. Each layer starts from the best of them.
-    known: Vec<Neighbour>,
+    entry_points: Vec<Neighbour>,
     /// Buffers for the unvisited neighbours of one node, and their distances.
     batch: Vec<u32>,
     distances: Vec<Neighbour>,
@@ -28,7 +28,7 @@ impl<'w, G: Links, T: Target + ?Sized> Walk<'w, G, T> {
             graph,
             target,
             visited: Visited(vec![0; graph.node_count().div_ceil(64)]),
-            known: Vec::with_capacity(256),
+            entry_points: Vec::with_capacity(256),
             batch: Vec::with_capacity(64),
             distances: Vec::with_capacity(64),
             distance_budget: usize::MAX,
@@ -40,10 +40,10 @@ impl<'w, G: Links, T: Target + ?Sized> Walk<'w, G, T> {
 
     /// Forgets the nodes of the higher layers, so that the next layer starts from `starts` alone.
     pub fn restart(&mut self, starts: &[Neighbour]) {
-        for near in self.known.drain(..) {
+        for near in self.entry_points.drain(..) {
             self.visited.0[near.node as usize / 64] = 0;
         }
-        self.known.extend(starts.iter().rev().filter(|near| self.visited.insert(near.node)));
+        self.entry_points.extend(starts.iter().rev().filter(|near| self.visited.insert(near.node)));
     }
 
     /// Returns the `keep` nearest accepted nodes of a layer, nearest first. Search layers top down.
@@ -55,7 +55,7 @@ impl<'w, G: Links, T: Target + ?Sized> Walk<'w, G, T> {
     ) -> Vec<Neighbour> {
         let mut candidates = Candidates::new(keep);
         // The latest are the nearest, so they tighten the bound soonest.
-        for near in self.known.iter().rev() {
+        for near in self.entry_points.iter().rev() {
             if candidates.offer(*near, &mut accept) {
                 self.graph.prefetch_links(near.node, layer);
             }
@@ -65,7 +65,7 @@ impl<'w, G: Links, T: Target + ?Sized> Walk<'w, G, T> {
             self.distance_budget = self.distance_budget.saturating_sub(self.batch.len());
             self.target.distances(&self.batch, &mut self.distances);
             if layer > 0 {
-                self.known.extend_from_slice(&self.distances);
+                self.entry_points.extend_from_slice(&self.distances);
             }
             for near in &self.distances {
                 if self.candidate_budget == 0 {
@@ -81,11 +81,11 @@ impl<'w, G: Links, T: Target + ?Sized> Walk<'w, G, T> {
     }
 }
 
-/// The best results so far, and the frontier of rows to expand.
+/// The best results so far, and the frontier of nodes to expand.
 struct Candidates {
     keep: usize,
     best: BinaryHeap<Rank>,
-    open: BinaryHeap<Reverse<Rank>>,
+    frontier: BinaryHeap<Reverse<Rank>>,
     /// Candidates beyond this bound are pruned.
     bound: Rank,
 }
@@ -93,20 +93,20 @@ struct Candidates {
 impl Candidates {
     fn new(keep: usize) -> Candidates {
         let capacity = keep.min(1024);
-        let (best, open) =
+        let (best, frontier) =
             (BinaryHeap::with_capacity(capacity), BinaryHeap::with_capacity(4 * capacity));
-        Candidates { keep: keep.max(1), best, open, bound: Rank(u128::MAX) }
+        Candidates { keep: keep.max(1), best, frontier, bound: Rank(u128::MAX) }
     }
 
-    /// Returns whether the row was added to the frontier. A rejected row may still lead to accepted
-    /// ones.
+    /// Returns whether the node was added to the frontier. A rejected node may still lead to
+    /// accepted ones.
     #[inline(always)]
     fn offer(&mut self, near: Neighbour, accept: &mut impl FnMut(u32) -> bool) -> bool {
         let rank = Rank::from(near);
         if rank > self.bound {
             return false;
         }
-        self.open.push(Reverse(rank));
+        self.frontier.push(Reverse(rank));
         if !accept(near.node) {
             return true;
         }
@@ -121,10 +121,10 @@ impl Candidates {
         true
     }
 
-    /// Pops the nearest unexpanded row, if it is within the bound.
+    /// Pops the nearest unexpanded node, if it is within the bound.
     #[inline]
     fn next(&mut self) -> Option<u32> {
-        let Reverse(rank) = self.open.pop()?;
+        let Reverse(rank) = self.frontier.pop()?;
         (rank <= self.bound).then(|| Neighbour::from(rank).node)
     }
 
@@ -159,11 +159,11 @@ impl From<Rank> for Neighbour {
     }
 }
 
-/// Bitset of visited rows.
+/// Bitset of visited nodes.
 struct Visited(Vec<u64>);
 
 impl Visited {
-    /// Marks a row. Returns false if it was already marked.
+    /// Marks a node. Returns false if it was already marked.
     #[inline]
     fn insert(&mut self, node: u32) -> bool {
         let (word, bit) = (&mut self.0[node as usize / 64], 1 << (node % 64));
@@ -172,7 +172,7 @@ impl Visited {
         is_new
     }
 
-    /// Marks these rows and replaces `new` with the previously unmarked ones.
+    /// Marks these nodes and replaces `new` with the previously unmarked ones.
     #[inline]
     fn add_new(&mut self, nodes: &[u32], new: &mut Vec<u32>) {
         // Branchless, since the outcome is unpredictable.

@@ -22,7 +22,7 @@ pub struct Streams(Arc<Semaphore>);
 /// The sending half of an event stream.
 #[derive(Debug)]
 pub struct Events {
-    to: mpsc::Sender<Bytes>,
+    sender: mpsc::Sender<Bytes>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -45,11 +45,11 @@ impl Streams {
             let line = "too many streams are open: close another page";
             return Err(Response::text(Status::SERVICE_UNAVAILABLE, line));
         };
-        let (to, from) = mpsc::channel(QUEUE_CAPACITY);
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let mut response = Response::ok("text/event-stream", "");
-        response.stream = Some(Stream(from));
+        response.stream = Some(Stream(receiver));
         // Disable buffering in proxies.
-        Ok((Events { to, _permit: permit }, response.with_header("x-accel-buffering", "no")))
+        Ok((Events { sender, _permit: permit }, response.with_header("x-accel-buffering", "no")))
     }
 }
 
@@ -58,22 +58,22 @@ impl Events {
     /// client has disconnected.
     pub async fn send(&self, line: &str) -> bool {
         debug_assert!(!line.contains('\n'), "a newline would end the event");
-        self.to.send(format!("data: {line}\n\n").into()).await.is_ok()
+        self.sender.send(format!("data: {line}\n\n").into()).await.is_ok()
     }
 
     /// Sends a line without waiting. Returns whether it was queued.
     pub fn try_send(&self, line: &str) -> bool {
-        self.to.try_send(format!("data: {line}\n\n").into()).is_ok()
+        self.sender.try_send(format!("data: {line}\n\n").into()).is_ok()
     }
 
     /// Sends a named event, which a page receives only if it listens for that name.
     pub async fn send_named(&self, name: &str, line: &str) -> bool {
-        self.to.send(format!("event: {name}\ndata: {line}\n\n").into()).await.is_ok()
+        self.sender.send(format!("event: {name}\ndata: {line}\n\n").into()).await.is_ok()
     }
 
     /// Waits until the client disconnects.
     pub async fn closed(&self) {
-        self.to.closed().await;
+        self.sender.closed().await;
     }
 }
 

@@ -54,15 +54,15 @@ pub struct Request {
 }
 
 impl Request {
-    pub(crate) fn new(request: hyper::Request<Incoming>, from: &PeerInfo) -> Request {
+    pub(crate) fn new(request: hyper::Request<Incoming>, peer_info: &PeerInfo) -> Request {
         let (head, body) = request.into_parts();
         let body = Arc::new(Mutex::new(Some(body)));
-        let parsed = Request::from_head((&head.method, &head.uri), head.headers, from);
+        let parsed = Request::from_head((&head.method, &head.uri), head.headers, peer_info);
         Request { body, ..parsed }
     }
 
     /// A request without a body.
-    fn from_head((method, uri): (&Method, &Uri), headers: HeaderMap, from: &PeerInfo) -> Request {
+    fn from_head((method, uri): (&Method, &Uri), headers: HeaderMap, peer_info: &PeerInfo) -> Request {
         let host = uri.host().or_else(|| headers.get(HOST)?.to_str().ok());
         Request {
             method: method.clone(),
@@ -72,19 +72,19 @@ impl Request {
             credentials: headers
                 .get(AUTHORIZATION)
                 .and_then(|value| parse_basic_auth(value.as_bytes())),
-            cert_name: from.cert_name.clone(),
-            peer: from.peer,
-            is_tls: from.is_tls,
+            cert_name: peer_info.cert_name.clone(),
+            peer: peer_info.peer,
+            is_tls: peer_info.is_tls,
             headers,
             body: Arc::default(),
         }
     }
 
     /// Builds a GET request, for handler tests.
-    pub fn to(path: &str, peer: IpAddr) -> Request {
+    pub fn get(path: &str, peer: IpAddr) -> Request {
         let uri = path.parse().unwrap_or_default();
-        let from = PeerInfo { peer, cert_name: None, is_tls: false };
-        Request::from_head((&Method::GET, &uri), HeaderMap::new(), &from)
+        let peer_info = PeerInfo { peer, cert_name: None, is_tls: false };
+        Request::from_head((&Method::GET, &uri), HeaderMap::new(), &peer_info)
     }
 
     /// Adds a header, for tests.
@@ -106,7 +106,7 @@ impl Request {
     /// # Errors
     /// An error response if the body exceeds `bytes_max` or is not received.
     pub async fn body(&self, bytes_max: usize) -> Result<Bytes, Response> {
-        let body = self.body.lock().expect("no holder of this lock panics").take();
+        let body = self.body.lock().expect("the lock is not poisoned").take();
         let Some(body) = body else { return Ok(Bytes::new()) };
         match timeout(BODY_TIMEOUT, Limited::new(body, bytes_max).collect()).await {
             Ok(Ok(all)) => Ok(all.to_bytes()),

@@ -73,14 +73,14 @@ pub trait Site: Sized + Send + Sync + 'static {
 }
 
 /// Dispatches a request to its handler.
-pub(crate) async fn answer<S: Site>(site: &S, request: &Request) -> Response {
-    match find(site, request) {
+pub(crate) async fn dispatch<S: Site>(site: &S, request: &Request) -> Response {
+    match find_route(site, request) {
         Ok(route) => (route.handler)(site, request).await,
         Err(refusal) => refusal,
     }
 }
 
-fn find<S: Site>(site: &S, request: &Request) -> Result<&'static Route<S>, Response> {
+fn find_route<S: Site>(site: &S, request: &Request) -> Result<&'static Route<S>, Response> {
     if !site.allows_peer(request.peer) {
         return Err(Response::text(
             Status::FORBIDDEN,
@@ -94,8 +94,8 @@ fn find<S: Site>(site: &S, request: &Request) -> Result<&'static Route<S>, Respo
         None => route.path == request.path,
     };
     let found = routes.clone().find(matches_path);
-    let takes_posts = found.is_some_and(|route| route.access == Access::Console);
-    let allowed = if takes_posts { "GET, HEAD, POST" } else { "GET, HEAD" };
+    let allows_post = found.is_some_and(|route| route.access == Access::Console);
+    let allowed = if allows_post { "GET, HEAD, POST" } else { "GET, HEAD" };
     if !allowed.split(", ").any(|method| request.method == method) {
         let line = format!("allowed methods: {allowed}");
         return Err(Response::text(Status::METHOD_NOT_ALLOWED, &line).with_header("allow", allowed));
@@ -110,8 +110,8 @@ fn find<S: Site>(site: &S, request: &Request) -> Result<&'static Route<S>, Respo
     }
     // Prevent DNS rebinding: a foreign site can point its own name at this machine to pass the
     // browser's same-origin check, but cannot use one of our names.
-    let is_ours = |host: &str| is_unregistrable(host) || site.allows_host(host);
-    if !request.host.as_deref().is_none_or(is_ours) {
+    let is_allowed = |host: &str| is_unregistrable(host) || site.allows_host(host);
+    if !request.host.as_deref().is_none_or(is_allowed) {
         return Err(Response::text(
             Status::MISDIRECTED_REQUEST,
             "unknown host name: use an IP address, or add the name to http-hosts",
@@ -134,12 +134,12 @@ fn find<S: Site>(site: &S, request: &Request) -> Result<&'static Route<S>, Respo
 /// Whether this is an IP address or a name that cannot be registered in public DNS: a single label,
 /// as containers use, or a name under a domain reserved for private use.
 fn is_unregistrable(host: &str) -> bool {
-    const PRIVATE: &[&str] = &["localhost", "local", "internal", "test", "home.arpa"];
+    const PRIVATE_DOMAINS: &[&str] = &["localhost", "local", "internal", "test", "home.arpa"];
     let host = host.strip_suffix('.').unwrap_or(host);
     host.parse::<IpAddr>().is_ok()
         || !host.contains('.')
-        || PRIVATE.iter().any(|end| {
-            host.strip_suffix(end).is_some_and(|rest| rest.ends_with('.') || rest.is_empty())
+        || PRIVATE_DOMAINS.iter().any(|suffix| {
+            host.strip_suffix(suffix).is_some_and(|rest| rest.ends_with('.') || rest.is_empty())
         })
 }
 
@@ -164,7 +164,7 @@ mod tests {
             ]
         }
         fn security(&self) -> Security {
-            Security { tls: None, plain: true }
+            Security { tls: None, allows_plaintext: true }
         }
         fn allows_peer(&self, peer: IpAddr) -> bool {
             peer.is_loopback()
@@ -186,7 +186,7 @@ mod tests {
             host: Some(host.to_owned()),
             credentials: password
                 .map(|password| Credentials { user: Vec::new(), password: password.to_vec() }),
-            ..Request::to(path, [127, 0, 0, 1].into())
+            ..Request::get(path, [127, 0, 0, 1].into())
         }
     }
 
@@ -215,7 +215,7 @@ mod tests {
             ("a remote client", Request { peer: [10, 0, 0, 9].into(), ..metrics.clone() }, 403),
             ("no host, as old programs do", Request { host: None, ..metrics.clone() }, 200),
         ] {
-            let status = match find(&TestSite, &request) {
+            let status = match find_route(&TestSite, &request) {
                 Ok(_) => 200,
                 Err(refusal) => refusal.status.as_u16(),
             };

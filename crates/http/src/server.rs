@@ -20,7 +20,7 @@ use tokio::task::AbortHandle;
 use tokio::time::timeout;
 
 use crate::request::{PeerInfo, Request};
-use crate::routes::{Site, answer};
+use crate::routes::{Site, dispatch};
 
 /// Maximum concurrent connections per address. Beyond it the oldest is evicted, so idle connections
 /// cannot lock clients out.
@@ -47,7 +47,7 @@ pub struct Security {
     /// The certificates, if TLS is enabled.
     pub tls: Option<Arc<Tls>>,
     /// Whether plaintext connections are also accepted.
-    pub plain: bool,
+    pub allows_plaintext: bool,
 }
 
 /// Accepts and serves connections until the task is cancelled.
@@ -109,7 +109,7 @@ async fn connection<S: Site>(
     peer: SocketAddr,
     is_streaming: Arc<AtomicBool>,
 ) {
-    let mut wire = match timeout(HEAD_TIMEOUT, secure(&site.security(), stream)).await {
+    let mut wire = match timeout(HEAD_TIMEOUT, negotiate_tls(&site.security(), stream)).await {
         Ok(Ok(wire)) => wire,
         Ok(Err(error)) => {
             tracing::debug!(%peer, %error, "HTTP connection setup failed");
@@ -117,16 +117,16 @@ async fn connection<S: Site>(
         }
         Err(_) => return,
     };
-    let sender = PeerInfo {
+    let peer_info = PeerInfo {
         peer: peer.ip().to_canonical(),
         cert_name: wire.peer_name(),
         is_tls: matches!(wire, Wire::Secured(_)),
     };
     let service = service_fn(|request: hyper::Request<Incoming>| {
-        let request = Request::new(request, &sender);
+        let request = Request::new(request, &peer_info);
         let (site, is_streaming) = (Arc::clone(&site), Arc::clone(&is_streaming));
         async move {
-            let response = answer(&*site, &request).await;
+            let response = dispatch(&*site, &request).await;
             is_streaming.store(response.stream.is_some(), Ordering::Relaxed);
             Ok::<_, Infallible>(response.into_hyper())
         }
@@ -169,10 +169,10 @@ async fn drain(wire: &mut Wire) {
 /// First byte of a TLS handshake record. No HTTP method starts with it.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-async fn secure(security: &Security, stream: TcpStream) -> io::Result<Wire> {
+async fn negotiate_tls(security: &Security, stream: TcpStream) -> io::Result<Wire> {
     stream.set_nodelay(true)?;
     let Some(tls) = &security.tls else { return Ok(Wire::Plain(stream)) };
-    if security.plain {
+    if security.allows_plaintext {
         let mut first = [0];
         stream.peek(&mut first).await?;
         if first[0] != TLS_HANDSHAKE {
@@ -200,7 +200,7 @@ mod tests {
             &[Route { path: "/", access: Access::Public, handler: long }]
         }
         fn security(&self) -> Security {
-            Security { tls: None, plain: true }
+            Security { tls: None, allows_plaintext: true }
         }
         fn allows_peer(&self, _: IpAddr) -> bool {
             true

@@ -8,7 +8,7 @@ use crate::payload::push_double;
 use crate::write::write_quoted;
 
 /// Major type of a byte string, which has no JSON equivalent unless tagged.
-const BYTES: u8 = 2;
+const BYTE_STRING: u8 = 2;
 
 /// Converts exactly one CBOR value to JSON text. Returns `None` for any other input.
 pub(crate) fn to_text(bytes: &[u8]) -> Option<Vec<u8>> {
@@ -81,7 +81,7 @@ impl<'a> Reader<'a> {
                 }
                 self.push(b"}");
             }
-            6 => self.numbers(argument)?,
+            6 => self.typed_array(argument)?,
             7 => match (size, argument) {
                 (20, _) => self.push(b"false"),
                 (21, _) => self.push(b"true"),
@@ -97,8 +97,8 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a typed array of fixed-width numbers.
-    fn numbers(&mut self, tag: u64) -> Option<()> {
-        let (BYTES, _, len) = self.head()? else { return None };
+    fn typed_array(&mut self, tag: u64) -> Option<()> {
+        let (BYTE_STRING, _, len) = self.head()? else { return None };
         let bytes = self.take(len)?;
         match tag {
             64 => self.integers::<1>(bytes, |[byte]| byte.into()),
@@ -111,7 +111,7 @@ impl<'a> Reader<'a> {
             79 => self.integers(bytes, |bytes| i64::from_le_bytes(bytes).into()),
             84 => self.floats(bytes, |bytes| f16_to_f32(u16::from_le_bytes(bytes))),
             85 => self.floats(bytes, f32::from_le_bytes),
-            86 => self.each(bytes, |bytes, text| push_double(f64::from_le_bytes(bytes), text)),
+            86 => self.write_array(bytes, |bytes, text| push_double(f64::from_le_bytes(bytes), text)),
             // Redis's private tag for bfloat16.
             0x1_0000 => self.floats(bytes, |[low, high]| f32::from_le_bytes([0, 0, low, high])),
             _ => None,
@@ -119,14 +119,14 @@ impl<'a> Reader<'a> {
     }
 
     fn integers<const N: usize>(&mut self, bytes: &[u8], read: fn([u8; N]) -> i128) -> Option<()> {
-        self.each(bytes, |bytes, text| {
+        self.write_array(bytes, |bytes, text| {
             text.extend_from_slice(itoa::Buffer::new().format(read(bytes)).as_bytes());
         })
     }
 
     /// Writes the shortest digits that round-trip as `f32`, to reproduce the original input.
     fn floats<const N: usize>(&mut self, bytes: &[u8], read: fn([u8; N]) -> f32) -> Option<()> {
-        self.each(bytes, |bytes, text| match read(bytes) {
+        self.write_array(bytes, |bytes, text| match read(bytes) {
             number if number.is_finite() => {
                 text.extend_from_slice(ryu::Buffer::new().format_finite(number).as_bytes());
             }
@@ -134,14 +134,14 @@ impl<'a> Reader<'a> {
         })
     }
 
-    fn each<const N: usize>(
+    fn write_array<const N: usize>(
         &mut self,
         bytes: &[u8],
         write: impl Fn([u8; N], &mut Vec<u8>),
     ) -> Option<()> {
-        let (numbers, []) = bytes.as_chunks::<N>() else { return None };
+        let (typed_array, []) = bytes.as_chunks::<N>() else { return None };
         self.push(b"[");
-        for (index, number) in numbers.iter().enumerate() {
+        for (index, number) in typed_array.iter().enumerate() {
             self.push(if index > 0 { b"," } else { b"" });
             write(*number, &mut self.text);
         }

@@ -22,7 +22,7 @@ pub enum ChangeError {
     /// See [`BYTES_MAX`].
     #[error("ERR the document would be larger than {BYTES_MAX} bytes")]
     TooLarge,
-    /// See [`Changes::within`].
+    /// See [`Changes::with_size_limit`].
     #[error("ERR the text of the document would be longer than {0} bytes")]
     TooLong(usize),
 }
@@ -35,10 +35,10 @@ const NO_CONTAINER: u32 = u32::MAX;
 struct Patch {
     container: u32,
     at: u32,
-    remove: u32,
+    remove_len: u32,
     insert: Range<usize>,
     /// Change in the container's member count.
-    members: i64,
+    count_delta: i64,
     /// Nesting depth of the inserted value.
     depth: usize,
 }
@@ -57,7 +57,7 @@ pub struct Changes {
 
 impl Changes {
     /// Creates a batch that limits the resulting document's serialized size to `text_bytes_max`.
-    pub fn within(text_bytes_max: usize) -> Changes {
+    pub fn with_size_limit(text_bytes_max: usize) -> Changes {
         Changes { text_bytes_max: Some(text_bytes_max), ..Changes::default() }
     }
 
@@ -70,28 +70,28 @@ impl Changes {
     pub fn replace(&mut self, document: &Document, location: Location, packed: &[u8]) {
         let begin = self.inserted.len();
         self.extend(packed);
-        self.put(document, location, begin, depth(packed, 0));
+        self.push_replacement(document, location, begin, depth(packed, 0));
     }
 
     /// Replaces a value with a number.
     pub fn replace_number(&mut self, document: &Document, location: Location, number: Number) {
         let begin = self.inserted.len();
         value::push_number(&mut self.inserted, number);
-        self.put(document, location, begin, 0);
+        self.push_replacement(document, location, begin, 0);
     }
 
     /// Replaces a value with a boolean.
     pub fn replace_bool(&mut self, document: &Document, location: Location, is_true: bool) {
         let begin = self.inserted.len();
         value::push_bool(&mut self.inserted, is_true);
-        self.put(document, location, begin, 0);
+        self.push_replacement(document, location, begin, 0);
     }
 
     /// Replaces a value with a string.
     pub fn replace_string(&mut self, document: &Document, location: Location, text: &str) {
         let begin = self.inserted.len();
         value::push_string(&mut self.inserted, text.as_bytes());
-        self.put(document, location, begin, 0);
+        self.push_replacement(document, location, begin, 0);
     }
 
     /// Buffers bytes to insert, up to the size limit: a large value may be inserted at many
@@ -104,13 +104,13 @@ impl Changes {
         }
     }
 
-    fn put(&mut self, document: &Document, location: Location, begin: usize, depth: usize) {
+    fn push_replacement(&mut self, document: &Document, location: Location, begin: usize, depth: usize) {
         self.patches.push(Patch {
             container: if location.is_root() { NO_CONTAINER } else { location.parent },
             at: location.at,
-            remove: document.at(location).size() as u32,
+            remove_len: document.at(location).size() as u32,
             insert: begin..self.inserted.len(),
-            members: 0,
+            count_delta: 0,
             depth,
         });
     }
@@ -122,16 +122,16 @@ impl Changes {
         self.patches.push(Patch {
             container: location.parent,
             at: location.begin,
-            remove: end as u32 - location.begin,
+            remove_len: end as u32 - location.begin,
             insert: 0..0,
-            members: -1,
+            count_delta: -1,
             depth: 0,
         });
     }
 
     /// Removes one element of an array.
     pub fn remove_element(&mut self, document: &Document, array: Location, index: usize) {
-        let element = members(document, array).nth(index).expect("callers stay within the array");
+        let element = members(document, array).nth(index).expect("the index is in bounds");
         self.remove(document, Location::of(&element, array.at));
     }
 
@@ -164,7 +164,7 @@ impl Changes {
         let at = if index == members.len() {
             members.end()
         } else {
-            members.nth(index).expect("callers stay within the array").begin
+            members.nth(index).expect("the index is in bounds").begin
         };
         let depth = packed.iter().map(|value| depth(value, 0)).max().unwrap_or(0);
         self.insert_at(array, at, begin, packed.len(), depth);
@@ -174,15 +174,15 @@ impl Changes {
         self.patches.push(Patch {
             container: to.at,
             at: at as u32,
-            remove: 0,
+            remove_len: 0,
             insert: begin..self.inserted.len(),
-            members: count as i64,
+            count_delta: count as i64,
             depth,
         });
     }
 
     /// Trims an array to the given range.
-    pub fn keep(&mut self, document: &Document, array: Location, kept: Range<usize>) {
+    pub fn trim(&mut self, document: &Document, array: Location, kept: Range<usize>) {
         let mut rest = members(document, array);
         let (begin, end, count) = (rest.position(), rest.end(), rest.len());
         let mut removed = |from: usize, to: usize, count: usize| {
@@ -190,9 +190,9 @@ impl Changes {
                 self.patches.push(Patch {
                     container: array.at,
                     at: from as u32,
-                    remove: (to - from) as u32,
+                    remove_len: (to - from) as u32,
                     insert: 0..0,
-                    members: -(count as i64),
+                    count_delta: -(count as i64),
                     depth: 0,
                 });
             }
@@ -230,22 +230,22 @@ impl Changes {
             patches => {
                 let mut copy = Vec::with_capacity(bytes_max);
                 let mut rebuild = Rebuild {
-                    from: bytes,
+                    source: bytes,
                     inserted: &self.inserted,
                     patches: patches.iter().peekable(),
-                    to: &mut copy,
+                    out: &mut copy,
                 };
                 rebuild.container(0, 1)?;
                 copy
             }
         };
-        *document = Document::from_packed(copy).within(text_bytes_max)?;
+        *document = Document::from_packed(copy).check_size(text_bytes_max)?;
         Ok(())
     }
 }
 
 fn members(document: &Document, container: Location) -> Members<'_> {
-    document.at(container).members().expect("callers pass an array or object")
+    document.at(container).members().expect("the value is a container")
 }
 
 /// Nesting depth of the value at `at`, including itself.
@@ -259,14 +259,14 @@ pub(crate) fn depth(bytes: &[u8], at: usize) -> usize {
 /// Sorts the patches in document order and drops any inside a range that another removes.
 fn without_covered(mut patches: Vec<Patch>) -> Vec<Patch> {
     // An append to a container sorts before changes in the next container.
-    patches.sort_by_key(|patch| (patch.at, Reverse(patch.container), patch.remove));
+    patches.sort_by_key(|patch| (patch.at, Reverse(patch.container), patch.remove_len));
     let mut covered = 0..0;
     patches.retain(|patch| {
         if covered.contains(&patch.at) || covered.contains(&patch.container) {
             return false;
         }
-        if patch.remove > 0 {
-            covered = patch.at..patch.at + patch.remove;
+        if patch.remove_len > 0 {
+            covered = patch.at..patch.at + patch.remove_len;
         }
         true
     });
@@ -301,8 +301,8 @@ fn ancestors_of(bytes: &[u8], container: usize) -> Vec<Ancestor> {
 
 /// Makes one change in place.
 fn splice(bytes: &mut Vec<u8>, patch: &Patch, insert: &[u8]) -> Result<(), ChangeError> {
-    let (at, remove) = (patch.at as usize, patch.remove as usize);
-    if insert.len() == remove && patch.depth == 0 && patch.members == 0 {
+    let (at, remove) = (patch.at as usize, patch.remove_len as usize);
+    if insert.len() == remove && patch.depth == 0 && patch.count_delta == 0 {
         bytes[at..at + remove].copy_from_slice(insert);
         return Ok(());
     }
@@ -324,7 +324,7 @@ fn splice(bytes: &mut Vec<u8>, patch: &Patch, insert: &[u8]) -> Result<(), Chang
     bytes[at..at + insert.len()].copy_from_slice(insert);
     bytes.truncate(new_len);
 
-    let mut members = patch.members;
+    let mut members = patch.count_delta;
     let mut grown = 0;
     for container in ancestors.iter().rev() {
         let end = container.end - remove + insert.len() + grown;
@@ -340,23 +340,23 @@ fn splice(bytes: &mut Vec<u8>, patch: &Patch, insert: &[u8]) -> Result<(), Chang
 
 /// Copies a document with its changes.
 struct Rebuild<'a, I: Iterator<Item = &'a Patch>> {
-    from: &'a [u8],
+    source: &'a [u8],
     inserted: &'a [u8],
     patches: Peekable<I>,
-    to: &'a mut Vec<u8>,
+    out: &'a mut Vec<u8>,
 }
 
 impl<'a, I: Iterator<Item = &'a Patch>> Rebuild<'a, I> {
     /// Copies the array or object at `at`, which contains at least one patch.
     fn container(&mut self, at: usize, level: usize) -> Result<(), ChangeError> {
-        let source = Value { bytes: self.from, at };
+        let source = Value { bytes: self.source, at };
         let members = source.members().expect("only containers are patched");
         let end = members.end();
         let mut count = members.len() as i64;
         let mut copied = members.position();
-        let begin = value::begin_container(self.to, source.is_object());
-        if value::is_wide(self.from, at) {
-            value::widen(self.to, begin);
+        let begin = value::begin_container(self.out, source.is_object());
+        if value::is_wide(self.source, at) {
+            value::widen(self.out, begin);
         }
         while let Some(patch) = self.patches.peek().copied() {
             let container = patch.container as usize;
@@ -368,20 +368,20 @@ impl<'a, I: Iterator<Item = &'a Patch>> Rebuild<'a, I> {
                 if level + patch.depth > DEPTH_MAX {
                     return Err(ChangeError::TooDeep);
                 }
-                self.to.extend_from_slice(&self.from[copied..patch.at as usize]);
-                self.to.extend_from_slice(&self.inserted[patch.insert.clone()]);
-                copied = (patch.at + patch.remove) as usize;
-                count += patch.members;
+                self.out.extend_from_slice(&self.source[copied..patch.at as usize]);
+                self.out.extend_from_slice(&self.inserted[patch.insert.clone()]);
+                copied = (patch.at + patch.remove_len) as usize;
+                count += patch.count_delta;
                 continue;
             }
             let (child, next) = self.enclosing_child(copied, container, source.is_object());
-            self.to.extend_from_slice(&self.from[copied..child]);
+            self.out.extend_from_slice(&self.source[copied..child]);
             self.container(child, level + 1)?;
             copied = next;
         }
-        self.to.extend_from_slice(&self.from[copied..end]);
-        let end = self.to.len();
-        value::end_container(self.to, begin, end, count as usize);
+        self.out.extend_from_slice(&self.source[copied..end]);
+        let end = self.out.len();
+        value::end_container(self.out, begin, end, count as usize);
         Ok(())
     }
     /// Finds the member enclosing `container`, starting at `next`. Returns the start and end of its
@@ -393,8 +393,8 @@ impl<'a, I: Iterator<Item = &'a Patch>> Rebuild<'a, I> {
         is_object: bool,
     ) -> (usize, usize) {
         loop {
-            let at = if is_object { next + size_at(self.from, next) } else { next };
-            next = at + size_at(self.from, at);
+            let at = if is_object { next + size_at(self.source, next) } else { next };
+            next = at + size_at(self.source, at);
             if container < next {
                 return (at, next);
             }

@@ -6,7 +6,7 @@ use crate::path::Location;
 use crate::value::Value;
 use crate::write::{Format, text_len, text_len_max, write};
 
-/// The value of a key.
+/// A packed JSON document.
 #[derive(Clone)]
 pub struct Document {
     bytes: Vec<u8>,
@@ -28,10 +28,10 @@ impl Document {
     ///
     /// # Errors
     /// If the limit is exceeded.
-    pub fn within(self, text_bytes_max: usize) -> Result<Document, ChangeError> {
-        let is_short = text_len_max(self.bytes.len()) <= text_bytes_max
+    pub fn check_size(self, text_bytes_max: usize) -> Result<Document, ChangeError> {
+        let fits = text_len_max(self.bytes.len()) <= text_bytes_max
             || text_len(self.root(), &mut Vec::new()) <= text_bytes_max;
-        if is_short { Ok(self) } else { Err(ChangeError::TooLong(text_bytes_max)) }
+        if fits { Ok(self) } else { Err(ChangeError::TooLong(text_bytes_max)) }
     }
 
     /// The root value.

@@ -52,7 +52,7 @@ impl FloatKind {
         }
         let mut digits = ryu::Buffer::new();
         let digits = digits.format_finite(rounded as f32);
-        Ok(digits.parse().expect("digits of a number"))
+        Ok(digits.parse().expect("ryu prints a valid float"))
     }
 }
 
@@ -60,7 +60,7 @@ impl FloatKind {
 ///
 /// # Errors
 /// If a number is out of range for the format.
-pub fn with_floats(value: Value<'_>, kind: FloatKind) -> Result<Vec<u8>, FloatOverflow> {
+pub fn round_float_arrays(value: Value<'_>, kind: FloatKind) -> Result<Vec<u8>, FloatOverflow> {
     let mut out = Vec::with_capacity(value.size());
     write_into(value, kind, &mut out)?;
     Ok(out)
@@ -98,7 +98,7 @@ mod tests {
     use crate::Document;
 
     fn floats(text: &str, kind: FloatKind) -> Result<String, FloatOverflow> {
-        let packed = with_floats(Document::parse(text).unwrap().root(), kind)?;
+        let packed = round_float_arrays(Document::parse(text).unwrap().root(), kind)?;
         Ok(String::from_utf8(Document::from_packed(packed).to_text()).unwrap())
     }
 

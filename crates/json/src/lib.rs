@@ -25,11 +25,11 @@ mod write;
 
 pub use change::{ChangeError, Changes};
 pub use document::Document;
-pub use floats::{FloatKind, FloatOverflow, with_floats};
+pub use floats::{FloatKind, FloatOverflow, round_float_arrays};
 pub use merge::{merge, merge_at};
 pub use number::{NumberError, Operation};
 pub use parse::{ParseError, parse};
-pub use path::{Location, Missing, Path, PathError, TooCostly};
+pub use path::{Location, InsertTarget, Path, PathError, BudgetExceeded};
 pub use payload::{TYPE_NAME, VERSION};
 pub use value::{Member, Members, Number, Value, ValueRef};
 pub use write::{Format, write, write_quoted};

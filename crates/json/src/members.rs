@@ -6,20 +6,20 @@ use crate::value::{Member, Members};
 const SORTED_MIN: usize = 16;
 
 /// A lookup index over an object's members.
-pub(crate) struct Index<'a> {
+pub(crate) struct MemberIndex<'a> {
     members: Members<'a>,
     /// Sorted by name; empty for a small object.
     sorted: Vec<Member<'a>>,
 }
 
-impl<'a> Index<'a> {
-    pub(crate) fn of(members: Members<'a>) -> Index<'a> {
+impl<'a> MemberIndex<'a> {
+    pub(crate) fn new(members: Members<'a>) -> MemberIndex<'a> {
         let mut sorted = Vec::new();
         if members.len() >= SORTED_MIN {
             sorted.extend(members);
             sorted.sort_unstable_by_key(|member| member.name);
         }
-        Index { members, sorted }
+        MemberIndex { members, sorted }
     }
 
     pub(crate) fn find(&self, name: &[u8]) -> Option<Member<'a>> {

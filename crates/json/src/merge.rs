@@ -2,7 +2,7 @@
 
 use crate::change::{ChangeError, Changes};
 use crate::document::Document;
-use crate::members::Index;
+use crate::members::MemberIndex;
 use crate::path::Location;
 use crate::value::{self, Value, ValueRef};
 
@@ -13,7 +13,7 @@ const LOOKUPS_MAX: usize = 16;
 const REWRITTEN_BYTES_MAX: usize = 256;
 
 /// Merges a patch into the values at these locations, including nested ones. `text_bytes_max` is as
-/// for [`Changes::within`].
+/// for [`Changes::with_size_limit`].
 ///
 /// # Errors
 /// If the document would exceed a limit. It is left unchanged.
@@ -25,22 +25,22 @@ pub fn merge_at(
 ) -> Result<(), ChangeError> {
     locations.sort_unstable();
     locations.dedup();
-    let mut changes = Changes::within(text_bytes_max);
+    let mut changes = Changes::with_size_limit(text_bytes_max);
     let mut rest = &locations[..];
-    while let Some((outer, behind)) = rest.split_first() {
+    while let Some((outer, tail)) = rest.split_first() {
         let value = document.at(*outer);
         let end = outer.at as usize + value.size();
         let (inner, next) =
-            behind.split_at(behind.partition_point(|location| (location.at as usize) < end));
+            tail.split_at(tail.partition_point(|location| (location.at as usize) < end));
         rest = next;
         if inner.is_empty() {
             collect_changes(document, *outer, patch, &mut changes);
             continue;
         }
-        let mut part = Document::from_packed(value.packed().to_vec());
-        let inner = inner.iter().map(|location| location.within(*outer)).collect();
-        merge_at(&mut part, inner, patch, text_bytes_max)?;
-        changes.replace(document, *outer, &merge(Some(part.root()), patch));
+        let mut subtree = Document::from_packed(value.packed().to_vec());
+        let inner = inner.iter().map(|location| location.relative_to(*outer)).collect();
+        merge_at(&mut subtree, inner, patch, text_bytes_max)?;
+        changes.replace(document, *outer, &merge(Some(subtree.root()), patch));
     }
     changes.apply(document)
 }
@@ -91,7 +91,7 @@ fn merge_into(target: Option<Value<'_>>, patch: Value<'_>, out: &mut Vec<u8>) {
     let mut count = 0;
     let old = target.filter(|target| target.is_object()).and_then(Value::members);
     if let Some(old) = old {
-        let changes = Index::of(changes);
+        let changes = MemberIndex::new(changes);
         for member in old {
             let name = member.name.expect("members of objects have names");
             let change = changes.find(name);
@@ -106,11 +106,11 @@ fn merge_into(target: Option<Value<'_>>, patch: Value<'_>, out: &mut Vec<u8>) {
             }
         }
     }
-    let old = old.map(Index::of);
+    let old = old.map(MemberIndex::new);
     for change in changes {
         let name = change.name.expect("members of objects have names");
-        let is_old = old.as_ref().is_some_and(|old| old.find(name).is_some());
-        if !is_old && !matches!(change.value.get(), ValueRef::Null) {
+        let exists = old.as_ref().is_some_and(|old| old.find(name).is_some());
+        if !exists && !matches!(change.value.get(), ValueRef::Null) {
             count += 1;
             value::push_string(out, name);
             merge_into(None, change.value, out);

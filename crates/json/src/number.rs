@@ -49,8 +49,8 @@ impl Number {
 
     /// Applies an arithmetic operation. Two `i64` operands yield an integer, except for a negative
     /// exponent.
-    pub fn apply(self, operation: Operation, by: Number) -> Result<Number, NumberError> {
-        if let (Number::Int(a), Number::Int(b)) = (self, by) {
+    pub fn apply(self, operation: Operation, operand: Number) -> Result<Number, NumberError> {
+        if let (Number::Int(a), Number::Int(b)) = (self, operand) {
             let result = match operation {
                 Operation::Add => a.checked_add(b),
                 Operation::Multiply => a.checked_mul(b),
@@ -59,7 +59,7 @@ impl Number {
             };
             return result.map(Number::Int).ok_or(NumberError::Overflow);
         }
-        let (a, b) = (self.as_f64(), by.as_f64());
+        let (a, b) = (self.as_f64(), operand.as_f64());
         finite(match operation {
             Operation::Add => a + b,
             Operation::Multiply => a * b,

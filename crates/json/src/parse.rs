@@ -4,7 +4,7 @@
 
 use crate::DEPTH_MAX;
 use crate::value::{self, Number};
-use crate::write::plain_length;
+use crate::write::unescaped_len;
 
 /// A syntax error and its position.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -25,7 +25,7 @@ struct OpenContainer {
     is_wide: bool,
     count: usize,
     /// A 64-bit Bloom filter of the names so far: an unset bit means the name is new.
-    names: u64,
+    name_filter: u64,
     has_duplicates: bool,
 }
 
@@ -147,7 +147,7 @@ impl Parser<'_> {
             is_object,
             is_wide: false,
             count: 0,
-            names: 0,
+            name_filter: 0,
             has_duplicates: false,
         });
         match self.peek() {
@@ -169,8 +169,8 @@ impl Parser<'_> {
     fn end(&mut self) {
         self.at += 1;
         let mut open = self.open.pop().expect("a container is open");
-        let is_unsure = open.is_object && open.count > 64;
-        if open.has_duplicates || is_unsure && has_duplicates(&self.out, open.at) {
+        let is_saturated = open.is_object && open.count > 64;
+        if open.has_duplicates || is_saturated && has_duplicates(&self.out, open.at) {
             open.count = drop_duplicates(&mut self.out, &open);
         }
         let end = self.out.len();
@@ -190,10 +190,10 @@ impl Parser<'_> {
         // Beyond 64 members the filter is saturated, so all names are compared when the object
         // closes.
         if open.count < 64 && !open.has_duplicates {
-            let bit = 1 << rough_hash(value::string_at(&self.out, begin));
+            let bit = 1 << name_hash(value::string_at(&self.out, begin));
             open.has_duplicates =
-                open.names & bit != 0 && is_duplicate_name(&self.out, open, begin);
-            open.names |= bit;
+                open.name_filter & bit != 0 && is_duplicate_name(&self.out, open, begin);
+            open.name_filter |= bit;
         }
         match self.peek() {
             Some(b':') => {
@@ -216,16 +216,16 @@ impl Parser<'_> {
     }
 
     fn widen_all(&mut self) {
-        const MORE: usize = value::WIDE_HEADER - value::NARROW_HEADER;
-        let first = self.open.iter().position(|open| !open.is_wide).expect("one is narrow");
-        let mut shift = MORE * (self.open.len() - first);
+        const HEADER_GROWTH: usize = value::WIDE_HEADER - value::NARROW_HEADER;
+        let first = self.open.iter().position(|open| !open.is_wide).expect("an open container is narrow");
+        let mut shift = HEADER_GROWTH * (self.open.len() - first);
         let mut end = self.out.len();
         self.out.resize(end + shift, 0);
         for open in self.open[first..].iter_mut().rev() {
             let members = open.at + value::NARROW_HEADER;
             self.out.copy_within(members..end, members + shift);
             end = members;
-            shift -= MORE;
+            shift -= HEADER_GROWTH;
             // The header moves with the parent's members.
             value::mark_wide(&mut self.out, open.at);
             open.is_wide = true;
@@ -266,19 +266,19 @@ impl Parser<'_> {
         let is_negative = self.text[begin] == b'-';
         self.at += usize::from(is_negative);
         let starts_with_zero = self.text.get(self.at) == Some(&b'0');
-        let whole = self.at;
+        let digits_start = self.at;
         self.required_digits()?;
-        if starts_with_zero && self.at > whole + 1 {
-            return Err(("invalid number", whole + 2));
+        if starts_with_zero && self.at > digits_start + 1 {
+            return Err(("invalid number", digits_start + 2));
         }
-        let mut is_whole = true;
+        let mut is_integer = true;
         if self.text.get(self.at) == Some(&b'.') {
-            is_whole = false;
+            is_integer = false;
             self.at += 1;
             self.required_digits()?;
         }
         if let Some(b'e' | b'E') = self.text.get(self.at) {
-            is_whole = false;
+            is_integer = false;
             self.at += 1;
             if let Some(b'+' | b'-') = self.text.get(self.at) {
                 self.at += 1;
@@ -286,12 +286,12 @@ impl Parser<'_> {
             self.required_digits()?;
         }
         let text = &self.text[begin..self.at];
-        let integer = is_whole.then(|| integer(text, is_negative)).flatten();
+        let integer = is_integer.then(|| integer(text, is_negative)).flatten();
         let number = match integer {
             Some(integer) => integer,
             None => {
-                let text = std::str::from_utf8(text).expect("digits and signs");
-                let number: f64 = text.parse().expect("the grammar of numbers is a part of Rust's");
+                let text = std::str::from_utf8(text).expect("a number is ASCII");
+                let number: f64 = text.parse().expect("a JSON number parses as f64");
                 if number.is_infinite() {
                     return Err(("number out of range", self.at));
                 }
@@ -305,7 +305,7 @@ impl Parser<'_> {
     /// Parses a string after its opening quote.
     fn string(&mut self) -> Result<(), RawError> {
         let begin = self.at;
-        let len = plain_length(&self.text[begin..]);
+        let len = unescaped_len(&self.text[begin..]);
         self.at += len;
         if self.text.get(self.at) == Some(&b'"') {
             value::push_string(&mut self.out, &self.text[begin..self.at]);
@@ -327,7 +327,7 @@ impl Parser<'_> {
                 }
             }
             let begin = self.at;
-            self.at += plain_length(&self.text[begin..]);
+            self.at += unescaped_len(&self.text[begin..]);
             text.extend_from_slice(&self.text[begin..self.at]);
         }
         self.at += 1;
@@ -346,8 +346,8 @@ impl Parser<'_> {
             b'r' => b'\r',
             b't' => b'\t',
             b'u' => {
-                let scalar = self.scalar()?;
-                text.extend_from_slice(scalar.encode_utf8(&mut [0; 4]).as_bytes());
+                let unicode_escape = self.unicode_escape()?;
+                text.extend_from_slice(unicode_escape.encode_utf8(&mut [0; 4]).as_bytes());
                 return Ok(());
             }
             _ => return Err(("invalid escape", self.at)),
@@ -356,10 +356,10 @@ impl Parser<'_> {
     }
 
     /// Parses the rest of a `\u` escape: four hex digits, or a surrogate pair.
-    fn scalar(&mut self) -> Result<char, RawError> {
-        let first = self.four_digits()?;
-        if let Some(scalar) = char::from_u32(first) {
-            return Ok(scalar);
+    fn unicode_escape(&mut self) -> Result<char, RawError> {
+        let first = self.hex4()?;
+        if let Some(unicode_escape) = char::from_u32(first) {
+            return Ok(unicode_escape);
         }
         if first >= 0xDC00 {
             return Err(("lone leading surrogate in hex escape", self.at));
@@ -371,15 +371,15 @@ impl Parser<'_> {
                 Some(_) => return self.fail("unexpected end of hex escape"),
             }
         }
-        let second = self.four_digits()?;
+        let second = self.hex4()?;
         if !(0xDC00..0xE000).contains(&second) {
             return Err(("lone leading surrogate in hex escape", self.at));
         }
-        let scalar = 0x10000 + ((first - 0xD800) << 10) + (second - 0xDC00);
-        Ok(char::from_u32(scalar).expect("two surrogates"))
+        let unicode_escape = 0x10000 + ((first - 0xD800) << 10) + (second - 0xDC00);
+        Ok(char::from_u32(unicode_escape).expect("a surrogate pair is a valid char"))
     }
 
-    fn four_digits(&mut self) -> Result<u32, RawError> {
+    fn hex4(&mut self) -> Result<u32, RawError> {
         let Some(digits) = self.text.get(self.at..self.at + 4) else {
             return Err((EOF_STRING, self.text.len()));
         };
@@ -408,7 +408,7 @@ fn integer(text: &[u8], is_negative: bool) -> Option<Number> {
 }
 
 /// A cheap hash in `0..64`.
-fn rough_hash(name: &[u8]) -> u32 {
+fn name_hash(name: &[u8]) -> u32 {
     let (first, last) = (name.first().copied(), name.last().copied());
     let ends = u32::from(first.unwrap_or(0)) * 7 + u32::from(last.unwrap_or(0)) * 13;
     (ends + name.len() as u32) % 64
@@ -417,8 +417,8 @@ fn rough_hash(name: &[u8]) -> u32 {
 /// Whether the object's last name, at offset `name`, duplicates an earlier one.
 #[cold]
 fn is_duplicate_name(out: &[u8], open: &OpenContainer, name: usize) -> bool {
-    let wanted = value::string_at(out, name);
-    names(out, open.at, name).any(|(at, _)| value::string_at(out, at) == wanted)
+    let last_name = value::string_at(out, name);
+    names(out, open.at, name).any(|(at, _)| value::string_at(out, at) == last_name)
 }
 
 /// Iterates over the name and value offsets of the object in `at..end`.

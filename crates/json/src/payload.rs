@@ -32,11 +32,11 @@ impl Document {
     }
 
     /// Whether this encoding version is supported.
-    pub fn reads(version: u64) -> bool {
+    pub fn supports_version(version: u64) -> bool {
         matches!(version, 0 | 2..=4)
     }
 
-    /// Deserializes a document in a version that [`Document::reads`] accepts.
+    /// Deserializes a document in a version that [`Document::supports_version`] accepts.
     ///
     /// # Errors
     /// If the payload is not a valid document.

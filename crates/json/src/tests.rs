@@ -224,7 +224,7 @@ fn change(
             }
             (3, Tree::Array(members)) => {
                 let (from, to) = (from.min(members.len()), to.min(members.len()));
-                changes.keep(document, *location, from..to.max(from));
+                changes.trim(document, *location, from..to.max(from));
                 members.truncate(to.max(from));
                 members.drain(..from);
             }
@@ -375,13 +375,13 @@ fn serialized_size_is_limited() {
     for _ in 0..300 {
         let document = Document::parse(&random.tree(4).text()).unwrap();
         let len = document.to_text().len();
-        assert!(document.clone().within(len).is_ok());
-        assert!(document.clone().within(len - 1).is_err());
+        assert!(document.clone().check_size(len).is_ok());
+        assert!(document.clone().check_size(len - 1).is_err());
     }
     let mut document = Document::parse("[[false],[1]]").unwrap();
     let location = Path::parse("$[1]").unwrap().find(&document).unwrap()[0];
     for (text_bytes_max, is_short) in [(16, false), (17, true)] {
-        let mut changes = Changes::within(text_bytes_max);
+        let mut changes = Changes::with_size_limit(text_bytes_max);
         changes.replace(&document, location, &parse("[false]").unwrap());
         assert_eq!(changes.apply(&mut document).is_ok(), is_short);
     }
@@ -417,7 +417,7 @@ fn strict_equality_distinguishes_integers_from_floats() {
         ("18446744073709551615", "18446744073709551615", true),
     ] {
         let [a, b] = [a, b].map(|text| Document::parse(text).unwrap());
-        assert_eq!(a.root().is_same(b.root()), is_same, "{a:?} {b:?}");
+        assert_eq!(a.root().strict_eq(b.root()), is_same, "{a:?} {b:?}");
         assert_eq!(a, b, "by value they are equal");
     }
 }

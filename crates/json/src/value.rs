@@ -98,11 +98,11 @@ pub struct Value<'a> {
 }
 
 fn read_u32(bytes: &[u8], at: usize) -> usize {
-    u32::from_le_bytes(take(bytes, at)) as usize
+    u32::from_le_bytes(read_array(bytes, at)) as usize
 }
 
-fn take<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
-    bytes[at..at + N].try_into().expect("a slice of this length")
+fn read_array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
+    bytes[at..at + N].try_into().expect("the slice has N bytes")
 }
 
 /// Encoded size of the value at `at`, in bytes.
@@ -168,13 +168,13 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// Its members, if it is an array or object.
+    /// The value's members, if it is an array or object.
     #[inline]
     pub fn members(self) -> Option<Members<'a>> {
         (ARRAY..SMALL_INT).contains(&self.bytes[self.at]).then(|| Members::of(self.bytes, self.at))
     }
 
-    /// Whether it is an object.
+    /// Whether the value is an object.
     #[inline]
     pub(crate) fn is_object(self) -> bool {
         self.bytes[self.at] | WIDE == OBJECT | WIDE
@@ -188,20 +188,20 @@ pub(crate) fn string_at(bytes: &[u8], at: usize) -> &[u8] {
     if tag == LONG_STRING {
         return &bytes[at + 5..at + 5 + read_u32(bytes, at + 1)];
     }
-    debug_assert!(tag >= SHORT_STRING, "a string with tag {tag}");
+    debug_assert!(tag >= SHORT_STRING, "expected a string, got tag {tag}");
     &bytes[at + 1..at + 1 + usize::from(tag - SHORT_STRING)]
 }
 
 fn number_at(bytes: &[u8], at: usize) -> Number {
     let next = at + 1;
     match bytes[at] {
-        INT_8 => Number::Int(i8::from_le_bytes(take(bytes, next)).into()),
-        INT_16 => Number::Int(i16::from_le_bytes(take(bytes, next)).into()),
-        INT_32 => Number::Int(i32::from_le_bytes(take(bytes, next)).into()),
-        INT_64 => Number::Int(i64::from_le_bytes(take(bytes, next))),
-        UINT_64 => Number::Uint(u64::from_le_bytes(take(bytes, next))),
-        FLOAT_32 => Number::Float(f32::from_le_bytes(take(bytes, next)).into()),
-        FLOAT_64 => Number::Float(f64::from_le_bytes(take(bytes, next))),
+        INT_8 => Number::Int(i8::from_le_bytes(read_array(bytes, next)).into()),
+        INT_16 => Number::Int(i16::from_le_bytes(read_array(bytes, next)).into()),
+        INT_32 => Number::Int(i32::from_le_bytes(read_array(bytes, next)).into()),
+        INT_64 => Number::Int(i64::from_le_bytes(read_array(bytes, next))),
+        UINT_64 => Number::Uint(u64::from_le_bytes(read_array(bytes, next))),
+        FLOAT_32 => Number::Float(f32::from_le_bytes(read_array(bytes, next)).into()),
+        FLOAT_64 => Number::Float(f64::from_le_bytes(read_array(bytes, next))),
         tag => Number::Int(i64::from(tag - SMALL_INT) + SMALL_INT_MIN),
     }
 }
@@ -400,7 +400,7 @@ pub(crate) fn end_container(out: &mut Vec<u8>, at: usize, end: usize, count: usi
 
 impl Value<'_> {
     /// Strict equality: `1` differs from `1.0`.
-    pub fn is_same(self, other: Value<'_>) -> bool {
+    pub fn strict_eq(self, other: Value<'_>) -> bool {
         let is_float = |number| matches!(number, Number::Float(_));
         are_equal(self, other, &|a, b| is_float(a) == is_float(b) && are_equal_numbers(a, b))
     }
@@ -417,22 +417,22 @@ fn are_equal_numbers(a: Number, b: Number) -> bool {
     number::compare(a, b) == std::cmp::Ordering::Equal
 }
 
-fn are_equal(a: Value<'_>, b: Value<'_>, numbers: &dyn Fn(Number, Number) -> bool) -> bool {
+fn are_equal(a: Value<'_>, b: Value<'_>, numbers_eq: &dyn Fn(Number, Number) -> bool) -> bool {
     match (a.get(), b.get()) {
         (ValueRef::Null, ValueRef::Null) => true,
         (ValueRef::Bool(a), ValueRef::Bool(b)) => a == b,
-        (ValueRef::Number(a), ValueRef::Number(b)) => numbers(a, b),
+        (ValueRef::Number(a), ValueRef::Number(b)) => numbers_eq(a, b),
         (ValueRef::String(a), ValueRef::String(b)) => a == b,
         (ValueRef::Array(a), ValueRef::Array(b)) => {
-            a.len() == b.len() && a.zip(b).all(|(a, b)| are_equal(a.value, b.value, numbers))
+            a.len() == b.len() && a.zip(b).all(|(a, b)| are_equal(a.value, b.value, numbers_eq))
         }
         (ValueRef::Object(a), ValueRef::Object(b)) => {
-            let found = crate::members::Index::of(b);
+            let found = crate::members::MemberIndex::new(b);
             a.len() == b.len()
                 && a.into_iter().all(|member| {
                     let name = member.name.expect("members of objects have names");
                     let other = found.find(name);
-                    other.is_some_and(|other| are_equal(member.value, other.value, numbers))
+                    other.is_some_and(|other| are_equal(member.value, other.value, numbers_eq))
                 })
         }
         _ => false,

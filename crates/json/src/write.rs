@@ -7,7 +7,7 @@ use crate::value::{Members, Number, Value, ValueRef};
 pub struct Format<'a> {
     /// Written before each member, once per nesting level.
     pub indent: &'a [u8],
-    /// After each line.
+    /// Written at the end of each line.
     pub newline: &'a [u8],
     /// Written after the colon that follows a member name.
     pub space: &'a [u8],
@@ -113,11 +113,11 @@ pub fn write_quoted(text: &[u8], out: &mut Vec<u8>) {
     out.push(b'"');
     let mut rest = text;
     loop {
-        let (plain, other) = rest.split_at(plain_length(rest));
+        let (plain, other) = rest.split_at(unescaped_len(rest));
         out.extend_from_slice(plain);
-        let Some((byte, behind)) = other.split_first() else { break };
+        let Some((byte, tail)) = other.split_first() else { break };
         escape(*byte, out);
-        rest = behind;
+        rest = tail;
     }
     out.push(b'"');
 }
@@ -142,7 +142,7 @@ fn escape(byte: u8, out: &mut Vec<u8>) {
 
 /// Length of the prefix that needs no escaping: no quote, backslash or control character.
 #[inline]
-pub(crate) fn plain_length(text: &[u8]) -> usize {
+pub(crate) fn unescaped_len(text: &[u8]) -> usize {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     const HIGHS: u64 = ONES << 7;
     let is_special = |byte: &u8| matches!(byte, b'"' | b'\\' | 0..0x20);
@@ -174,7 +174,7 @@ mod tests {
                 let mut text = [b'a'; 20];
                 text[at] = byte;
                 let is_special = byte < 0x20 || byte == b'"' || byte == b'\\';
-                assert_eq!(plain_length(&text), if is_special { at } else { 20 }, "{byte} at {at}");
+                assert_eq!(unescaped_len(&text), if is_special { at } else { 20 }, "{byte} at {at}");
             }
         }
     }

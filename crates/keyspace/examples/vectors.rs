@@ -39,11 +39,11 @@ fn main() {
         let insertion = started.elapsed() / elements as u32;
         let queries: Vec<VectorQuery> = queries.iter().map(|vector| set.query(vector)).collect();
         let search = |query: &VectorQuery, how| set.search(query, 10, how, |_| true);
-        let graph = VectorSearch::Graph { effort: 100, candidates: usize::MAX };
+        let graph = VectorSearch::Graph { ef: 100, candidates: usize::MAX };
         let started = Instant::now();
         let found: Vec<_> = queries.iter().map(|query| search(query, graph)).collect();
         let time = started.elapsed() / QUERIES as u32;
-        let all: Vec<_> = queries.iter().map(|query| search(query, VectorSearch::All)).collect();
+        let all: Vec<_> = queries.iter().map(|query| search(query, VectorSearch::Exact)).collect();
         let hits: usize = found
             .iter()
             .zip(&all)

@@ -12,11 +12,11 @@ use slotward_types::UnixMillis;
 
 use crate::table::mix;
 
-const MASK: u32 = 0xff_ffff;
+const ACCESS_MASK: u32 = 0xff_ffff;
 /// Initial LFU counter. Nonzero, so that a new entry is not evicted first.
 const LFU_INITIAL_COUNT: u8 = 5;
-const NUMBER_BITS: u32 = 31;
-const NUMBER_MASK: u64 = (1 << NUMBER_BITS) - 1;
+const LFU_PARAM_BITS: u32 = 31;
+const LFU_PARAM_MASK: u64 = (1 << LFU_PARAM_BITS) - 1;
 
 /// Selects the access metadata recorded in an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -45,8 +45,8 @@ impl RuleCell {
             AccessRule::LastUse => 0,
             AccessRule::LastChange => 1,
             AccessRule::Count { log_factor, decay_minutes } => {
-                let number = |number: u32| u64::from(number) & NUMBER_MASK;
-                2 | number(log_factor) << 2 | number(decay_minutes) << (2 + NUMBER_BITS)
+                let number = |number: u32| u64::from(number) & LFU_PARAM_MASK;
+                2 | number(log_factor) << 2 | number(decay_minutes) << (2 + LFU_PARAM_BITS)
             }
         };
         self.0.store(word, Ordering::Relaxed);
@@ -59,8 +59,8 @@ impl RuleCell {
             0 => AccessRule::LastUse,
             1 => AccessRule::LastChange,
             _ => AccessRule::Count {
-                log_factor: (word >> 2 & NUMBER_MASK) as u32,
-                decay_minutes: (word >> (2 + NUMBER_BITS)) as u32,
+                log_factor: (word >> 2 & LFU_PARAM_MASK) as u32,
+                decay_minutes: (word >> (2 + LFU_PARAM_BITS)) as u32,
             },
         }
     }
@@ -88,7 +88,7 @@ impl AccessClock {
 
     #[inline]
     fn seconds(self) -> u32 {
-        self.now.0.div_euclid(1000) as u32 & MASK
+        self.now.0.div_euclid(1000) as u32 & ACCESS_MASK
     }
 
     fn minutes(self) -> u16 {
@@ -101,7 +101,7 @@ impl AccessClock {
 
     /// Returns the access bits of a new entry.
     #[inline]
-    pub(crate) fn fresh(self) -> u32 {
+    pub(crate) fn initial(self) -> u32 {
         match self.rule {
             AccessRule::LastUse | AccessRule::LastChange => self.seconds(),
             AccessRule::Count { .. } => self.pack_lfu(LFU_INITIAL_COUNT),
@@ -110,7 +110,7 @@ impl AccessClock {
 
     /// Returns the access bits after a read.
     #[inline]
-    pub(crate) fn read(self, access: u32) -> u32 {
+    pub(crate) fn after_read(self, access: u32) -> u32 {
         if self.no_touch {
             return access;
         }
@@ -125,10 +125,10 @@ impl AccessClock {
 
     /// Returns the access bits after a write.
     #[inline]
-    pub(crate) fn written(self, access: u32) -> u32 {
+    pub(crate) fn after_write(self, access: u32) -> u32 {
         match self.rule {
             AccessRule::LastUse | AccessRule::LastChange => self.seconds(),
-            AccessRule::Count { .. } => self.read(access),
+            AccessRule::Count { .. } => self.after_read(access),
         }
     }
 
@@ -136,7 +136,7 @@ impl AccessClock {
     pub(crate) fn idle_seconds(self, access: u32) -> u32 {
         match self.rule {
             AccessRule::Count { .. } => 0,
-            _ => self.seconds().wrapping_sub(access) & MASK,
+            _ => self.seconds().wrapping_sub(access) & ACCESS_MASK,
         }
     }
 
@@ -147,8 +147,8 @@ impl AccessClock {
         if decay_minutes == 0 {
             return count;
         }
-        let passed = self.minutes().wrapping_sub((access >> 8) as u16);
-        count.saturating_sub(u8::try_from(u32::from(passed) / decay_minutes).unwrap_or(u8::MAX))
+        let elapsed = self.minutes().wrapping_sub((access >> 8) as u16);
+        count.saturating_sub(u8::try_from(u32::from(elapsed) / decay_minutes).unwrap_or(u8::MAX))
     }
 
     /// Returns the access bits for the given idle time or LFU counter, whichever the current rule
@@ -156,7 +156,7 @@ impl AccessClock {
     pub(crate) fn restored(self, idle_seconds: Option<u32>, count: Option<u8>) -> u32 {
         match self.rule {
             AccessRule::Count { .. } => self.pack_lfu(count.unwrap_or(LFU_INITIAL_COUNT)),
-            _ => self.seconds().wrapping_sub(idle_seconds.unwrap_or(0)) & MASK,
+            _ => self.seconds().wrapping_sub(idle_seconds.unwrap_or(0)) & ACCESS_MASK,
         }
     }
 }
@@ -171,9 +171,9 @@ fn lfu_increment(count: u8, log_factor: u32) -> u8 {
 /// Returns a pseudo-random number. It only affects LFU counters, which are not replicated.
 fn next_random() -> u64 {
     thread_local! {
-        static USES: Cell<u64> = const { Cell::new(0) };
+        static CALLS: Cell<u64> = const { Cell::new(0) };
     }
-    USES.with(|uses| {
+    CALLS.with(|uses| {
         uses.set(uses.get().wrapping_add(1));
         mix(uses.get())
     })
@@ -205,11 +205,11 @@ mod tests {
     #[test]
     fn time_rules_track_access_or_modification() {
         for (rule, idle_after_read) in [(AccessRule::LastUse, 0), (AccessRule::LastChange, 120)] {
-            let access = clock(rule, 0).fresh();
+            let access = clock(rule, 0).initial();
             let later = clock(rule, 2);
             assert_eq!(later.idle_seconds(access), 120);
-            assert_eq!(later.idle_seconds(later.read(access)), idle_after_read, "{rule:?}");
-            assert_eq!(later.idle_seconds(later.written(access)), 0);
+            assert_eq!(later.idle_seconds(later.after_read(access)), idle_after_read, "{rule:?}");
+            assert_eq!(later.idle_seconds(later.after_write(access)), 0);
             assert_eq!(later.idle_seconds(later.restored(Some(77), None)), 77);
         }
     }
@@ -217,11 +217,11 @@ mod tests {
     #[test]
     fn lfu_counter_grows_logarithmically_and_decays() {
         let now = clock(COUNTS, 0);
-        let mut access = now.fresh();
+        let mut access = now.initial();
         assert_eq!(now.count(access), 5);
         let mut after = Vec::new();
         for uses in 1..=1_000_000 {
-            access = now.read(access);
+            access = now.after_read(access);
             if [100, 1000, 100_000, 1_000_000].contains(&uses) {
                 after.push(now.count(access));
             }

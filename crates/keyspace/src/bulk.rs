@@ -10,7 +10,7 @@ use crate::listen::BulkChange;
 use crate::lock::Locked;
 use crate::slots::TableExpiry;
 use crate::table::Table;
-use crate::watch::Exchange;
+use crate::watch::SwapEffect;
 
 /// Tables removed from the keyspace. Dropping them takes time proportional to the data, so do it on
 /// a background thread.
@@ -30,7 +30,7 @@ impl Detached {
         self.tables.is_empty()
     }
 
-    fn keep(&mut self, expiry: TableExpiry) {
+    fn push_expiry(&mut self, expiry: TableExpiry) {
         if expiry.is_some() {
             self.expiry.push(expiry);
         }
@@ -53,15 +53,15 @@ impl Keyspace {
             let mut tables = Vec::new();
             for slot in self.used_slots(db).collect::<Vec<_>>() {
                 let empty = (Table::new(self.slots.seed()), None);
-                let (table, expiry) = self.exchange(db, slot, empty, held);
+                let (table, expiry) = self.replace_table(db, slot, empty, held);
                 tables.extend((!table.is_empty()).then_some((slot, table)));
-                detached.keep(expiry);
+                detached.push_expiry(expiry);
             }
             self.field_expiry.clear_db(db);
             detached.labels.extend(self.series.take_db(db));
             self.counters.reset(db);
-            let content = self.slots.content(db);
-            self.slots.set_content(db, state.new_content());
+            let content = self.slots.content_id(db);
+            self.slots.set_content_id(db, state.new_content_id());
             detached.tables.append(&mut state.retain_flushed(content, tables));
         }
         detached
@@ -76,7 +76,7 @@ impl Keyspace {
     }
 
     /// Replaces a table and its expiry index, and returns the old ones.
-    fn exchange(
+    fn replace_table(
         &self,
         db: DbIndex,
         slot: Slot,
@@ -87,10 +87,10 @@ impl Keyspace {
         // SAFETY: the slot is ours for as long as it is borrowed, or held by the caller.
         let table = unsafe { &mut *self.slots.table_or_new(db, slot) };
         if self.watches.any_in(slot) {
-            self.watches.exchanged(slot, |watched, key, was_stale| {
+            self.watches.tables_exchanged(slot, |watched, key, was_stale| {
                 let changes =
                     (!was_stale && find(table, key).is_some()) || find(&new, key).is_some();
-                let effect = if changes { Exchange::Changed } else { Exchange::Absent };
+                let effect = if changes { SwapEffect::Changed } else { SwapEffect::Absent };
                 (watched == db).then_some(effect)
             });
         }
@@ -120,8 +120,8 @@ impl Keyspace {
     pub fn replace(&self, loaded: &Keyspace) -> Detached {
         assert_eq!(self.slots.seed(), loaded.slots.seed(), "hash seed mismatch");
         assert_eq!(self.databases(), loaded.databases(), "database count mismatch");
-        // Its stamps would mean nothing here.
-        assert!(loaded.snapshots.is_untouched(), "a loaded keyspace that has had snapshots");
+        // Its snapshot stamps would be meaningless in this keyspace.
+        assert!(loaded.snapshots.is_never_used(), "staging keyspace has had snapshots");
         self.watches.listeners.all_changed(BulkChange::Replaced);
         let no_locks = Locked::new();
         let mut detached = Detached::default();
@@ -133,20 +133,20 @@ impl Keyspace {
                     |keyspace: &Keyspace| keyspace.slots.next_used(db, slot.index()) == Some(slot);
                 if used(self) || used(loaded) {
                     let empty = (Table::new(loaded.slots.seed()), None);
-                    let new = loaded.exchange(db, slot, empty, &no_locks);
-                    let (old, expiry) = self.exchange(db, slot, new, &no_locks);
+                    let new = loaded.replace_table(db, slot, empty, &no_locks);
+                    let (old, expiry) = self.replace_table(db, slot, new, &no_locks);
                     tables.extend((!old.is_empty()).then_some((slot, old)));
-                    detached.keep(expiry);
+                    detached.push_expiry(expiry);
                 }
             }
-            self.counters.take_over(&loaded.counters, db);
-            let content = self.slots.content(db);
-            self.slots.set_content(db, state.new_content());
+            self.counters.move_from(&loaded.counters, db);
+            let content = self.slots.content_id(db);
+            self.slots.set_content_id(db, state.new_content_id());
             detached.tables.append(&mut state.retain_flushed(content, tables));
         }
-        self.field_expiry.take_over(&loaded.field_expiry);
-        detached.labels.extend(self.series.take_over(&loaded.series));
-        self.slots.take_over_due(&loaded.slots);
+        self.field_expiry.move_from(&loaded.field_expiry);
+        detached.labels.extend(self.series.move_from(&loaded.series));
+        self.slots.merge_expiry_hints(&loaded.slots);
         detached
     }
 
@@ -173,9 +173,9 @@ impl Keyspace {
         self.field_expiry.swap(a, b);
         self.series.swap(a, b);
         self.counters.swap(a, b);
-        let (content_a, content_b) = (self.slots.content(a), self.slots.content(b));
-        self.slots.set_content(a, content_b);
-        self.slots.set_content(b, content_a);
+        let (content_a, content_b) = (self.slots.content_id(a), self.slots.content_id(b));
+        self.slots.set_content_id(a, content_b);
+        self.slots.set_content_id(b, content_a);
         drop(state);
     }
 
@@ -193,20 +193,20 @@ impl Keyspace {
             (&mut *self.slots.table_or_new(a, slot), &mut *self.slots.table_or_new(b, slot))
         };
         if self.watches.any_in(slot) {
-            self.watches.exchanged(slot, |watched, key, was_stale| {
+            self.watches.tables_exchanged(slot, |watched, key, was_stale| {
                 let (own, other) = match watched {
                     _ if watched == a => (&*table_a, &*table_b),
                     _ if watched == b => (&*table_b, &*table_a),
                     _ => return None,
                 };
                 if !was_stale && find(own, key).is_some() {
-                    return Some(Exchange::Changed);
+                    return Some(SwapEffect::Changed);
                 }
                 let incoming = find(other, key).map(|entry| entry.expires_at());
                 Some(match incoming {
-                    None => Exchange::Absent,
-                    Some(Some(at)) if at <= now => Exchange::Stale,
-                    Some(_) => Exchange::Changed,
+                    None => SwapEffect::Absent,
+                    Some(Some(at)) if at <= now => SwapEffect::Stale,
+                    Some(_) => SwapEffect::Changed,
                 })
             });
         }

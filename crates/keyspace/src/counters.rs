@@ -8,7 +8,7 @@ use crate::keyspace::DbIndex;
 /// Threads share a shard only if there are more threads than shards.
 const SHARDS: usize = 16;
 /// Shards are padded to a multiple of two cache lines, because the CPU fetches lines in pairs.
-const LINE: usize = 16;
+const STRIDE_ALIGN: usize = 16;
 
 /// The per-database counters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -47,7 +47,7 @@ fn shard() -> usize {
 
 impl Counters {
     pub(crate) fn new(databases: u16) -> Self {
-        let stride = (usize::from(databases) * ALL_COUNTERS.len()).next_multiple_of(LINE);
+        let stride = (usize::from(databases) * ALL_COUNTERS.len()).next_multiple_of(STRIDE_ALIGN);
         let numbers = (0..SHARDS * stride).map(|_| AtomicI64::new(0)).collect();
         Self { numbers, databases: AtomicU16::new(0), stride }
     }
@@ -91,7 +91,7 @@ impl Counters {
     }
 
     /// Moves a database's counts from `other`, replacing ours and zeroing theirs.
-    pub(crate) fn take_over(&self, other: &Counters, db: DbIndex) {
+    pub(crate) fn move_from(&self, other: &Counters, db: DbIndex) {
         for counter in ALL_COUNTERS {
             self.add(db, counter, other.sum(db, counter) - self.sum(db, counter));
         }
@@ -113,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_fold_over_threads_and_follow_a_swap() {
+    fn counts_sum_across_threads_and_swap() {
         let counters = Counters::new(7);
         let (a, b) = (DbIndex(0), DbIndex(6));
         std::thread::scope(|scope| {

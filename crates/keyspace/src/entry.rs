@@ -154,7 +154,7 @@ impl<'a> Payload<'a> {
             0
         };
         let expiry = if expires_at.is_some() { SHAPE_EXPIRY } else { 0 };
-        shape::fit(self.kind() | encoding_override | expiry, key_len, self.inline_len())
+        shape::with_length_flags(self.kind() | encoding_override | expiry, key_len, self.inline_len())
     }
 
     fn inline_len(&self) -> usize {
@@ -183,7 +183,7 @@ impl From<Value> for Payload<'static> {
             Value::Sketch(sketch) => Payload::Sketch(sketch),
             Value::Json(document) => Payload::Json(document),
             Value::Series(series) => Payload::Series(series),
-            Value::Suggestions(texts) => Payload::Suggestions(texts),
+            Value::Suggestions(suggestions) => Payload::Suggestions(suggestions),
         }
     }
 }
@@ -427,7 +427,7 @@ impl<'a> EntryView<'a> {
             ValueRef::Sketch(sketch) => size_of::<Sketch>() + sketch.heap_bytes(),
             ValueRef::Json(document) => document.heap_bytes(),
             ValueRef::Series(series) => size_of::<Series>() + series.heap_bytes(),
-            ValueRef::Suggestions(texts) => size_of::<Suggestions>() + texts.heap_bytes(),
+            ValueRef::Suggestions(suggestions) => size_of::<Suggestions>() + suggestions.heap_bytes(),
         }
     }
 }
@@ -440,9 +440,9 @@ unsafe impl Send for Entry {}
 // SAFETY: through a shared reference an entry is only read, and what it owns is `Sync`.
 unsafe impl Sync for Entry {}
 const _: () = {
-    const fn shareable<T: Send + Sync>() {}
-    shareable::<(Vec<u8>, List, Hash, Set, SortedSet, Box<Stream>, Array, Box<VectorSet>)>();
-    shareable::<(Box<Sketch>, Box<Series>, Document, Box<Suggestions>)>();
+    const fn assert_send_sync<T: Send + Sync>() {}
+    assert_send_sync::<(Vec<u8>, List, Hash, Set, SortedSet, Box<Stream>, Array, Box<VectorSet>)>();
+    assert_send_sync::<(Box<Sketch>, Box<Series>, Document, Box<Suggestions>)>();
 };
 
 impl Entry {
@@ -537,7 +537,7 @@ impl Entry {
                 Payload::Sketch(sketch) => view.at::<Box<Sketch>>(offset).write(sketch),
                 Payload::Json(document) => view.at::<Document>(offset).write(document),
                 Payload::Series(series) => view.at::<Box<Series>>(offset).write(series),
-                Payload::Suggestions(texts) => view.at::<Box<Suggestions>>(offset).write(texts),
+                Payload::Suggestions(suggestions) => view.at::<Box<Suggestions>>(offset).write(suggestions),
             }
         }
     }
@@ -624,7 +624,7 @@ impl Entry {
                 let begin = view.key_offset() + view.key_len();
                 let len = bytes.len();
                 if len != view.inline_len()
-                    && !view.fits_in_place(shape::fit(view.shape(), view.key_len(), len), len)
+                    && !view.fits_in_place(shape::with_length_flags(view.shape(), view.key_len(), len), len)
                 {
                     return false;
                 }
@@ -720,7 +720,7 @@ impl Entry {
                 Payload::Sketch(sketch) => Value::Sketch(sketch),
                 Payload::Json(document) => Value::Json(document),
                 Payload::Series(series) => Value::Series(series),
-                Payload::Suggestions(texts) => Value::Suggestions(texts),
+                Payload::Suggestions(suggestions) => Value::Suggestions(suggestions),
             };
             self.free();
             (value, expires_at)
@@ -753,10 +753,10 @@ unsafe impl Thin for Entry {
 
     #[inline]
     fn into_raw(self) -> u64 {
-        let mark = if self.view().shape() & SHAPE_EXPIRY != 0 { VOLATILE } else { 0 };
+        let tag = if self.view().shape() & SHAPE_EXPIRY != 0 { VOLATILE } else { 0 };
         let address = self.0.as_ptr().expose_provenance() as u64;
         std::mem::forget(self);
-        address | mark
+        address | tag
     }
 
     #[inline]
@@ -819,7 +819,7 @@ mod tests {
     }
 
     #[test]
-    fn a_string_of_any_length_is_overwritten_by_one_of_any_other() {
+    fn overwrite_handles_all_length_pairs() {
         let lengths = || (0..=150).step_by(if cfg!(miri) { 37 } else { 1 });
         for end in [None, Some(UnixMillis(5))] {
             for (old, new) in lengths().flat_map(|old| lengths().map(move |new| (old, new))) {

@@ -18,7 +18,7 @@ type HashDeadline = (u16, i64, u16, Box<[u8]>);
 /// One shard of the index, with per-database counts.
 #[derive(Default)]
 struct IndexShard {
-    due: BTreeSet<HashDeadline>,
+    deadlines: BTreeSet<HashDeadline>,
     counts: BTreeMap<u16, usize>,
 }
 
@@ -26,7 +26,7 @@ impl IndexShard {
     /// Returns whether the hash was newly inserted.
     fn insert(&mut self, hash: HashDeadline) -> bool {
         let db = hash.2;
-        let is_new = self.due.insert(hash);
+        let is_new = self.deadlines.insert(hash);
         if is_new {
             *self.counts.entry(db).or_default() += 1;
         }
@@ -35,7 +35,7 @@ impl IndexShard {
 
     /// Returns whether the hash was present.
     fn remove(&mut self, hash: &HashDeadline) -> bool {
-        let was_there = self.due.remove(hash);
+        let was_there = self.deadlines.remove(hash);
         if was_there {
             *self.counts.get_mut(&hash.2).expect("counted on insert") -= 1;
         }
@@ -59,7 +59,7 @@ impl FieldExpiry {
         }
     }
 
-    fn with<R>(&self, slot: Slot, act: impl FnOnce(&mut IndexShard) -> R) -> R {
+    fn with_shard<R>(&self, slot: Slot, act: impl FnOnce(&mut IndexShard) -> R) -> R {
         let shard = &self.shards[slot.index() % SHARDS];
         act(&mut shard.lock().expect("nothing panics while it holds the lock"))
     }
@@ -73,7 +73,7 @@ impl FieldExpiry {
         old: Option<UnixMillis>,
         new: Option<UnixMillis>,
     ) {
-        self.with(slot, |hashes| {
+        self.with_shard(slot, |hashes| {
             if let Some(at) = old {
                 let was_there = hashes.remove(&(slot.get(), at.0, db.0, key.into()));
                 self.count.fetch_sub(usize::from(was_there), Ordering::Relaxed);
@@ -96,11 +96,11 @@ impl FieldExpiry {
         if self.is_empty() {
             return Vec::new();
         }
-        self.with(slot, |hashes| {
+        self.with_shard(slot, |hashes| {
             let mut due = Vec::new();
             let from: HashDeadline = (slot.get(), i64::MIN, 0, Box::default());
             while due.len() < count {
-                let Some(first) = hashes.due.range(&from..).next().cloned() else { break };
+                let Some(first) = hashes.deadlines.range(&from..).next().cloned() else { break };
                 if first.0 != slot.get() || now.0 <= first.1 {
                     break;
                 }
@@ -117,7 +117,7 @@ impl FieldExpiry {
         for shard in &self.shards {
             let mut hashes = shard.lock().expect("nothing panics while it holds the lock");
             if let Some(count) = hashes.counts.remove(&db.0) {
-                hashes.due.retain(|(_, _, other, _)| *other != db.0);
+                hashes.deadlines.retain(|(_, _, other, _)| *other != db.0);
                 self.count.fetch_sub(count, Ordering::Relaxed);
             }
         }
@@ -127,7 +127,7 @@ impl FieldExpiry {
     pub(crate) fn swap(&self, a: DbIndex, b: DbIndex) {
         for shard in &self.shards {
             let mut hashes = shard.lock().expect("nothing panics while it holds the lock");
-            for (slot, at, db, key) in std::mem::take(&mut *hashes).due {
+            for (slot, at, db, key) in std::mem::take(&mut *hashes).deadlines {
                 let db = match DbIndex(db) {
                     db if db == a => b,
                     db if db == b => a,
@@ -139,7 +139,7 @@ impl FieldExpiry {
     }
 
     /// Replaces this index with the contents of `other`.
-    pub(crate) fn take_over(&self, other: &FieldExpiry) {
+    pub(crate) fn move_from(&self, other: &FieldExpiry) {
         for (ours, theirs) in self.shards.iter().zip(&other.shards) {
             let theirs =
                 std::mem::take(&mut *theirs.lock().expect("the other index is not in use"));
@@ -175,9 +175,9 @@ impl FieldExpiry {
         if self.is_empty() {
             return None;
         }
-        self.with(slot, |hashes| {
+        self.with_shard(slot, |hashes| {
             let from: HashDeadline = (slot.get(), i64::MIN, 0, Box::default());
-            let first = hashes.due.range(&from..).next().filter(|first| first.0 == slot.get());
+            let first = hashes.deadlines.range(&from..).next().filter(|first| first.0 == slot.get());
             first.map(|first| UnixMillis(first.1))
         })
     }

@@ -13,7 +13,7 @@ pub struct Key<'a> {
     pub bytes: &'a [u8],
     /// The slot it lives in.
     pub slot: Slot,
-    /// Its hash under the keyspace's seed.
+    /// The key's hash under the keyspace's seed.
     pub hash: u64,
 }
 

@@ -34,9 +34,9 @@ pub enum DbSet {
     One(DbIndex),
 }
 
-/// Maximum number of large values queued for [`Keyspace::take_to_free`]. Further values are freed
+/// Maximum number of large values queued for [`Keyspace::take_lazy_free`]. Further values are freed
 /// synchronously, so the queue stays bounded if it is not drained.
-const TO_FREE_MAX: usize = 256;
+const LAZY_FREE_QUEUE_MAX: usize = 256;
 
 /// All databases of a node, shared by its threads through slot locks.
 pub struct Keyspace {
@@ -48,7 +48,7 @@ pub struct Keyspace {
     pub(crate) access_rule: RuleCell,
     pub(crate) field_expiry: FieldExpiry,
     pub(crate) series: SeriesIndex,
-    to_free: Mutex<Vec<Value>>,
+    lazy_free: Mutex<Vec<Value>>,
 }
 
 impl Keyspace {
@@ -65,7 +65,7 @@ impl Keyspace {
             access_rule: RuleCell::default(),
             field_expiry: FieldExpiry::new(),
             series: SeriesIndex::default(),
-            to_free: Mutex::default(),
+            lazy_free: Mutex::default(),
         }
     }
 
@@ -105,7 +105,7 @@ impl Keyspace {
     #[inline]
     #[allow(unsafe_code)]
     pub fn prefetch_entry(&self, db: DbIndex, key: &Key<'_>) {
-        if !self.lock_byte(key.slot).try_take() {
+        if !self.lock_byte(key.slot).try_acquire() {
             return;
         }
         if let Some(table) = self.slots.table(db, key.slot) {
@@ -119,7 +119,7 @@ impl Keyspace {
     /// is cached. Does nothing if the slot is held.
     #[allow(unsafe_code)]
     pub fn prefetch_members(&self, db: DbIndex, key: &Key<'_>, members: &[&[u8]]) {
-        if !self.lock_byte(key.slot).try_take() {
+        if !self.lock_byte(key.slot).try_acquire() {
             return;
         }
         if let Some(table) = self.slots.table(db, key.slot) {
@@ -130,7 +130,7 @@ impl Keyspace {
                 Some(ValueRef::Set(set)) => set.prefetch(members),
                 Some(ValueRef::ZSet(zset)) => zset.prefetch(members),
                 Some(ValueRef::Sketch(Sketch::Bloom(filter))) => {
-                    filter.bytes_of(members, |byte| prefetch(byte));
+                    filter.for_each_probe(members, |byte| prefetch(byte));
                 }
                 _ => {}
             }
@@ -248,19 +248,19 @@ impl Keyspace {
     }
 
     /// Takes the lazy-free queue: removed large values, to be dropped off the hot path.
-    pub fn take_to_free(&self) -> Vec<Value> {
-        std::mem::take(&mut *self.to_free.lock())
+    pub fn take_lazy_free(&self) -> Vec<Value> {
+        std::mem::take(&mut *self.lazy_free.lock())
     }
 
     /// Length of the lazy-free queue.
-    pub fn to_free_len(&self) -> usize {
-        self.to_free.lock().len()
+    pub fn lazy_free_len(&self) -> usize {
+        self.lazy_free.lock().len()
     }
 
-    pub(crate) fn add_to_free(&self, value: Value) {
-        let mut to_free = self.to_free.lock();
-        if to_free.len() < TO_FREE_MAX {
-            to_free.push(value);
+    pub(crate) fn push_lazy_free(&self, value: Value) {
+        let mut lazy_free = self.lazy_free.lock();
+        if lazy_free.len() < LAZY_FREE_QUEUE_MAX {
+            lazy_free.push(value);
         }
     }
 

@@ -49,7 +49,7 @@ pub(crate) struct Listeners {
     listener: OnceLock<Arc<dyn Listener>>,
     observer: OnceLock<Arc<dyn Observer>>,
     observed: AtomicBool,
-    everywhere: AtomicBool,
+    all_slots: AtomicBool,
     slots: SlotBitmap,
 }
 
@@ -64,7 +64,7 @@ impl Default for SlotBitmap {
 impl Listeners {
     fn is_listening(&self, slot: Slot) -> bool {
         let word = self.slots.0[slot.index() / 64].load(Ordering::Relaxed);
-        word & bit(slot) != 0 || self.everywhere.load(Ordering::Relaxed)
+        word & bit(slot) != 0 || self.all_slots.load(Ordering::Relaxed)
     }
 
     pub(crate) fn changed(&self, slot: Slot, db: DbIndex, key: &[u8], actor: u64) {
@@ -126,8 +126,8 @@ impl Keyspace {
 
     /// Enables or disables notifications for all slots. Guaranteed to cover operations that start
     /// after the next worker barrier, or after their thread has observed this call.
-    pub fn listen_everywhere(&self, on: bool) {
-        let was_on = self.watches.listeners.everywhere.swap(on, Ordering::SeqCst);
+    pub fn listen_all_slots(&self, on: bool) {
+        let was_on = self.watches.listeners.all_slots.swap(on, Ordering::SeqCst);
         update_interest(self.watches.interests(), was_on, on);
     }
 }
@@ -159,7 +159,7 @@ pub enum DbEvent {
     /// A key's value was replaced by another.
     Overwritten,
     /// A key's value was replaced by one of another type.
-    Retyped,
+    TypeChanged,
 }
 
 /// Recorded events with their keys, in order.
@@ -234,7 +234,7 @@ mod tests {
         set(&keyspace, "a", clear);
         assert_eq!(take(), []);
         assert_eq!(keyspace.watches.interests().load(Ordering::Relaxed), 0);
-        keyspace.listen_everywhere(true);
+        keyspace.listen_all_slots(true);
         set(&keyspace, "b", clear);
         assert_eq!(take(), [("b".to_owned(), 7)]);
         drop(keyspace.flush(DbSet::All));
@@ -287,7 +287,7 @@ mod tests {
             db.set_string(&key, b"w", SetExpiry::Clear);
             let kinds: Vec<DbEvent> =
                 db.take_events().into_iter().map(|(noted, ..)| noted).collect();
-            let replaced = [DbEvent::Overwritten, DbEvent::Retyped];
+            let replaced = [DbEvent::Overwritten, DbEvent::TypeChanged];
             assert_eq!(
                 kinds[..4],
                 [DbEvent::Missed, DbEvent::Added, DbEvent::Overwritten, DbEvent::Added]

@@ -25,7 +25,7 @@ const QUEUED: u8 = 2;
 const GRANTED: u8 = 4;
 
 /// Queues are spread over this many mutexes.
-const QUEUES: usize = 64;
+const QUEUE_SHARDS: usize = 64;
 /// Spin iterations before giving up, about the duration of a short command.
 const SPINS: usize = 100;
 
@@ -36,14 +36,14 @@ pub(crate) struct LockByte(AtomicU8);
 impl LockByte {
     /// Takes the lock if it is free.
     #[inline]
-    pub(crate) fn try_take(&self) -> bool {
+    pub(crate) fn try_acquire(&self) -> bool {
         self.0.compare_exchange(0, LOCKED, Ordering::Acquire, Ordering::Relaxed).is_ok()
     }
 
-    fn try_take_spinning(&self) -> bool {
+    fn try_acquire_spinning(&self) -> bool {
         for _ in 0..SPINS {
             match self.0.load(Ordering::Relaxed) {
-                0 if self.try_take() => return true,
+                0 if self.try_acquire() => return true,
                 // Queued waiters have priority.
                 state if state & QUEUED != 0 => return false,
                 _ => std::hint::spin_loop(),
@@ -94,18 +94,18 @@ pub(crate) struct WaitQueues(Box<[Mutex<Queue>]>);
 
 impl WaitQueues {
     pub(crate) fn new() -> Self {
-        Self((0..QUEUES).map(|_| Mutex::default()).collect())
+        Self((0..QUEUE_SHARDS).map(|_| Mutex::default()).collect())
     }
 
-    fn of(&self, slot: Slot) -> &Mutex<Queue> {
-        &self.0[slot.index() % QUEUES]
+    fn shard(&self, slot: Slot) -> &Mutex<Queue> {
+        &self.0[slot.index() % QUEUE_SHARDS]
     }
 
     /// Enqueues a waiter, or acquires the lock and returns `None` if it is free.
     fn enqueue(&self, slot: Slot, lock: &LockByte, waker: &Waker) -> Option<Arc<Waiter>> {
-        let mut queue = self.of(slot).lock();
+        let mut queue = self.shard(slot).lock();
         loop {
-            if lock.try_take() {
+            if lock.try_acquire() {
                 return None;
             }
             // Set the bit while the lock is held, so that the holder sees the queue on unlock.
@@ -125,20 +125,20 @@ impl WaitQueues {
     /// Slow path of unlocking: grants the slot to the first waiter, if any.
     #[cold]
     fn hand_over(&self, slot: Slot, lock: &LockByte) {
-        let mut queue = self.of(slot).lock();
+        let mut queue = self.shard(slot).lock();
         let Some(waiting) = queue.get_mut(&slot) else {
             // The last waiter cancelled after the caller's check.
             lock.0.store(0, Ordering::Release);
             return;
         };
         let waiter = waiting.pop_front().expect("empty queues are removed");
-        let more = if waiting.is_empty() {
+        let queued = if waiting.is_empty() {
             queue.remove(&slot);
             0
         } else {
             QUEUED
         };
-        lock.0.store(LOCKED | GRANTED | more, Ordering::Release);
+        lock.0.store(LOCKED | GRANTED | queued, Ordering::Release);
         waiter.granted.store(true, Ordering::Release);
         let waker = waiter.waker.lock().take();
         drop(queue);
@@ -149,7 +149,7 @@ impl WaitQueues {
 
     /// Leaves the queue. False if the slot has been granted meanwhile.
     fn cancel(&self, slot: Slot, lock: &LockByte, waiter: &Arc<Waiter>) -> bool {
-        let mut queue = self.of(slot).lock();
+        let mut queue = self.shard(slot).lock();
         if waiter.granted.load(Ordering::Acquire) {
             return false;
         }
@@ -168,10 +168,10 @@ impl Keyspace {
     #[inline]
     pub fn try_lock(&self, slot: Slot) -> Option<SlotGuard<'_>> {
         let lock = self.lock_byte(slot);
-        let taken = lock.try_take() || {
+        let taken = lock.try_acquire() || {
             self.snapshots.request_yield(slot);
             self.slots.mark_contended(slot);
-            lock.try_take_spinning()
+            lock.try_acquire_spinning()
         };
         // Construct the guard lazily: dropping it would unlock the slot.
         taken.then(|| SlotGuard { keyspace: self, slot })
@@ -180,7 +180,7 @@ impl Keyspace {
     /// Like `try_lock`, for background work that can retry later. Does not signal contention to the
     /// holder.
     pub(crate) fn try_lock_background(&self, slot: Slot) -> Option<SlotGuard<'_>> {
-        self.lock_byte(slot).try_take_spinning().then(|| SlotGuard { keyspace: self, slot })
+        self.lock_byte(slot).try_acquire_spinning().then(|| SlotGuard { keyspace: self, slot })
     }
 
     /// Whether the slot was contended during the last 64 calls, in which case it should be held as
@@ -230,7 +230,7 @@ impl Keyspace {
         let lock = self.lock_byte(slot);
         for spins in 0u64.. {
             let state = lock.0.load(Ordering::Relaxed);
-            if state == 0 && lock.try_take() {
+            if state == 0 && lock.try_acquire() {
                 return BorrowedSlot { keyspace: self, slot, granted: false };
             }
             let borrowed = state & !GRANTED;
@@ -353,7 +353,7 @@ impl Drop for LockWait<'_> {
 pub struct Locked<'k> {
     /// The lowest slot.
     first: Option<SlotGuard<'k>>,
-    more: Vec<SlotGuard<'k>>,
+    rest: Vec<SlotGuard<'k>>,
 }
 
 impl<'k> Locked<'k> {
@@ -372,10 +372,10 @@ impl<'k> Locked<'k> {
             self.first = Some(guard);
             return;
         };
-        let last = self.more.last().unwrap_or(first);
+        let last = self.rest.last().unwrap_or(first);
         assert!(last.slot < guard.slot, "{guard:?} is not above {last:?}");
         assert!(guard.belongs_to(first.keyspace), "slots of two keyspaces in one operation");
-        self.more.push(guard);
+        self.rest.push(guard);
     }
 
     /// Adds a slot acquired with `try_lock`. Any order is allowed, since `try_lock` cannot
@@ -383,15 +383,15 @@ impl<'k> Locked<'k> {
     ///
     /// # Panics
     /// If the slot belongs to another keyspace.
-    pub fn insert_free(&mut self, guard: SlotGuard<'k>) {
+    pub fn insert_unordered(&mut self, guard: SlotGuard<'k>) {
         let Some(first) = &mut self.first else {
             self.first = Some(guard);
             return;
         };
         assert!(guard.belongs_to(first.keyspace), "slots of two keyspaces in one operation");
         let guard = if guard.slot < first.slot { std::mem::replace(first, guard) } else { guard };
-        let at = self.more.partition_point(|other| other.slot < guard.slot);
-        self.more.insert(at, guard);
+        let at = self.rest.partition_point(|other| other.slot < guard.slot);
+        self.rest.insert(at, guard);
     }
 
     /// Whether the slot is held.
@@ -405,18 +405,18 @@ impl<'k> Locked<'k> {
     pub fn guard(&self, slot: Slot) -> Option<&SlotGuard<'k>> {
         match &self.first {
             Some(first) if first.slot == slot => Some(first),
-            _ => self.guard_among_more(slot),
+            _ => self.guard_in_rest(slot),
         }
     }
 
-    fn guard_among_more(&self, slot: Slot) -> Option<&SlotGuard<'k>> {
-        let index = self.more.binary_search_by_key(&slot, |guard| guard.slot).ok()?;
-        Some(&self.more[index])
+    fn guard_in_rest(&self, slot: Slot) -> Option<&SlotGuard<'k>> {
+        let index = self.rest.binary_search_by_key(&slot, |guard| guard.slot).ok()?;
+        Some(&self.rest[index])
     }
 
     /// The slots that are held, ascending.
     pub fn slots(&self) -> impl Iterator<Item = Slot> {
-        self.first.iter().chain(&self.more).map(|guard| guard.slot)
+        self.first.iter().chain(&self.rest).map(|guard| guard.slot)
     }
 
     #[inline]
@@ -428,7 +428,7 @@ impl<'k> Locked<'k> {
 impl<'k> From<SlotGuard<'k>> for Locked<'k> {
     #[inline]
     fn from(guard: SlotGuard<'k>) -> Self {
-        Self { first: Some(guard), more: Vec::new() }
+        Self { first: Some(guard), rest: Vec::new() }
     }
 }
 

@@ -21,7 +21,7 @@ pub(crate) struct SeriesIndex {
 
 impl SeriesIndex {
     /// Indexes a series stored at `key`.
-    pub(crate) fn added(&self, db: DbIndex, key: &[u8], series: &Series) {
+    pub(crate) fn insert(&self, db: DbIndex, key: &[u8], series: &Series) {
         if !series.labels().is_empty() {
             self.databases.write().entry(db.0).or_default().insert(key, series.labels());
         }
@@ -32,7 +32,7 @@ impl SeriesIndex {
     }
 
     /// Removes the series at `key` from the index.
-    pub(crate) fn removed(&self, db: DbIndex, key: &[u8], labels: &[Label]) {
+    pub(crate) fn remove(&self, db: DbIndex, key: &[u8], labels: &[Label]) {
         if !labels.is_empty()
             && let Some(index) = self.databases.write().get_mut(&db.0)
         {
@@ -58,7 +58,7 @@ impl SeriesIndex {
     }
 
     /// Replaces all indexes with those of `other` and returns the old ones.
-    pub(crate) fn take_over(
+    pub(crate) fn move_from(
         &self,
         other: &SeriesIndex,
     ) -> impl Iterator<Item = LabelIndex> + use<> {

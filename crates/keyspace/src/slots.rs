@@ -15,7 +15,7 @@ use crate::keyspace::DbIndex;
 use crate::lock::LockByte;
 use crate::table::{self, Table};
 
-const WORDS: usize = Slot::COUNT as usize / 64;
+const BITMAP_WORDS: usize = Slot::COUNT as usize / 64;
 
 /// See [`Slots::is_contended`].
 const CONTENTION_WINDOW: u8 = 64;
@@ -54,7 +54,7 @@ struct Database {
     expiry_index: OnceLock<ExpiryIndexes>,
     /// Content ID: identifies the data independently of the database number. Changes on flush and
     /// swap.
-    content: AtomicU32,
+    content_id: AtomicU32,
 }
 
 /// All tables of a keyspace.
@@ -84,11 +84,11 @@ impl Slots {
             expiry_index: UnsafeCell::default(),
         };
         let database = |index| Database {
-            used: [const { AtomicU64::new(0) }; WORDS],
-            volatile: [const { AtomicU64::new(0) }; WORDS],
+            used: [const { AtomicU64::new(0) }; BITMAP_WORDS],
+            volatile: [const { AtomicU64::new(0) }; BITMAP_WORDS],
             tables: OnceLock::new(),
             expiry_index: OnceLock::new(),
-            content: AtomicU32::new(u32::from(index)),
+            content_id: AtomicU32::new(u32::from(index)),
         };
         Self {
             headers: Slot::all().map(|_| header()).collect(),
@@ -185,7 +185,7 @@ impl Slots {
     pub(crate) fn update_prefetch_hint(&self, db: DbIndex, slot: Slot, table: &Table<Entry>) {
         if db.0 == 0 {
             let header = &self.headers[slot.index()];
-            let (groups, homes) = table.hint();
+            let (groups, homes) = table.prefetch_hint();
             header.groups.store(groups.cast_mut(), Ordering::Relaxed);
             header.homes.store(homes, Ordering::Relaxed);
         }
@@ -210,22 +210,22 @@ impl Slots {
 
     /// Records whether the slot has keys. The caller holds the slot.
     pub(crate) fn set_used(&self, db: DbIndex, slot: Slot, used: bool) {
-        mark(&self.database(db).used, slot, used);
+        set_bit(&self.database(db).used, slot, used);
     }
 
     /// The first non-empty slot at or after `from`.
     pub(crate) fn next_used(&self, db: DbIndex, from: usize) -> Option<Slot> {
-        next_marked(&self.database(db).used, from)
+        next_set_bit(&self.database(db).used, from)
     }
 
     /// Records whether the slot has keys with a TTL. The caller holds the slot.
     pub(crate) fn set_volatile(&self, db: DbIndex, slot: Slot, volatile: bool) {
-        mark(&self.database(db).volatile, slot, volatile);
+        set_bit(&self.database(db).volatile, slot, volatile);
     }
 
     /// The first slot at or after `from` that has keys with a TTL.
     pub(crate) fn next_volatile(&self, db: DbIndex, from: usize) -> Option<Slot> {
-        next_marked(&self.database(db).volatile, from)
+        next_set_bit(&self.database(db).volatile, from)
     }
 
     // --- expiry hints
@@ -241,7 +241,7 @@ impl Slots {
     }
 
     /// Sets the hint to the slot's earliest key or field expiry time. The caller holds the slot.
-    pub(crate) fn set_due(&self, slot: Slot, earliest: Option<UnixMillis>) {
+    pub(crate) fn set_expiry_hint(&self, slot: Slot, earliest: Option<UnixMillis>) {
         let earliest = earliest.map_or(0, |at| at.0.max(1) as u64);
         self.due[slot.index()].store(earliest, Ordering::Relaxed);
     }
@@ -266,7 +266,7 @@ impl Slots {
     }
 
     /// Merges in the expiry hints of another keyspace whose keys have moved here.
-    pub(crate) fn take_over_due(&self, other: &Slots) {
+    pub(crate) fn merge_expiry_hints(&self, other: &Slots) {
         for (due, new) in self.due.iter().zip(&other.due) {
             let new = new.swap(0, Ordering::Relaxed);
             if new != 0 {
@@ -278,25 +278,25 @@ impl Slots {
 
     // --- contents
 
-    pub(crate) fn content(&self, db: DbIndex) -> u32 {
-        self.database(db).content.load(Ordering::Relaxed)
+    pub(crate) fn content_id(&self, db: DbIndex) -> u32 {
+        self.database(db).content_id.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn set_content(&self, db: DbIndex, content: u32) {
-        self.database(db).content.store(content, Ordering::Relaxed);
+    pub(crate) fn set_content_id(&self, db: DbIndex, content_id: u32) {
+        self.database(db).content_id.store(content_id, Ordering::Relaxed);
     }
 
     /// The database that currently has this content ID.
-    pub(crate) fn db_of(&self, content: u32) -> Option<DbIndex> {
-        (0..self.databases()).map(DbIndex).find(|db| self.content(*db) == content)
+    pub(crate) fn db_of(&self, content_id: u32) -> Option<DbIndex> {
+        (0..self.databases()).map(DbIndex).find(|db| self.content_id(*db) == content_id)
     }
 }
 
 /// A bit for each slot.
-type SlotBitmap = [AtomicU64; WORDS];
+type SlotBitmap = [AtomicU64; BITMAP_WORDS];
 
-fn mark(marks: &SlotBitmap, slot: Slot, is_marked: bool) {
-    let (word, bit) = (&marks[slot.index() / 64], 1u64 << (slot.index() % 64));
+fn set_bit(bitmap: &SlotBitmap, slot: Slot, is_marked: bool) {
+    let (word, bit) = (&bitmap[slot.index() / 64], 1u64 << (slot.index() % 64));
     if is_marked {
         word.fetch_or(bit, Ordering::Relaxed);
     } else {
@@ -304,10 +304,10 @@ fn mark(marks: &SlotBitmap, slot: Slot, is_marked: bool) {
     }
 }
 
-/// The first marked slot at or after `from`.
-fn next_marked(marks: &SlotBitmap, from: usize) -> Option<Slot> {
+/// The first slot at or after `from` whose bit is set.
+fn next_set_bit(bitmap: &SlotBitmap, from: usize) -> Option<Slot> {
     let mut mask = u64::MAX << (from % 64);
-    for (index, word) in marks.iter().enumerate().skip(from / 64) {
+    for (index, word) in bitmap.iter().enumerate().skip(from / 64) {
         let found = word.load(Ordering::Relaxed) & mask;
         if found != 0 {
             let number = index as u64 * 64 + u64::from(found.trailing_zeros());

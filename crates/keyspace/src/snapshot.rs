@@ -67,7 +67,7 @@ pub enum WalkStep {
 #[derive(Debug, Default, Clone)]
 pub struct WalkCursor {
     /// Index into the snapshot's `contents`.
-    content: usize,
+    content_index: usize,
     /// The next slot's number.
     slot: usize,
     /// The next home in it.
@@ -75,14 +75,14 @@ pub struct WalkCursor {
     /// Number of consecutive steps that yielded the slot.
     yields: u8,
     /// The slots to walk, ascending; `None` for all.
-    only: Option<Arc<[Slot]>>,
+    slot_filter: Option<Arc<[Slot]>>,
 }
 
 impl WalkCursor {
     /// Restricts the walk to `slots`, which must be ascending. The sink may still receive entries
     /// of other slots from writers.
     pub fn within(slots: Arc<[Slot]>) -> WalkCursor {
-        WalkCursor { only: Some(slots), ..WalkCursor::default() }
+        WalkCursor { slot_filter: Some(slots), ..WalkCursor::default() }
     }
 
     fn next_slot(&mut self, after: Slot) {
@@ -90,7 +90,7 @@ impl WalkCursor {
     }
 
     fn next_content(&mut self) {
-        (self.content, self.slot, self.home) = (self.content + 1, 0, 0);
+        (self.content_index, self.slot, self.home) = (self.content_index + 1, 0, 0);
     }
 
     /// Moves to `slot`, the next non-empty one. If it is excluded, moves to the next included slot
@@ -99,9 +99,9 @@ impl WalkCursor {
         if slot.index() > self.slot {
             (self.slot, self.home) = (slot.index(), 0);
         }
-        let Some(only) = &self.only else { return true };
-        let next = only.partition_point(|wanted| *wanted < slot);
-        match only.get(next) {
+        let Some(slot_filter) = &self.slot_filter else { return true };
+        let next = slot_filter.partition_point(|wanted| *wanted < slot);
+        match slot_filter.get(next) {
             Some(wanted) if *wanted == slot => return true,
             Some(wanted) => self.slot = wanted.index(),
             None => self.slot = usize::from(Slot::COUNT),
@@ -182,7 +182,7 @@ impl Snapshots {
     }
 
     /// Whether no snapshot has ever been taken.
-    pub(crate) fn is_untouched(&self) -> bool {
+    pub(crate) fn is_never_used(&self) -> bool {
         self.state.read().last_number == 0
     }
 
@@ -219,7 +219,7 @@ impl State {
             return 0;
         }
         for snapshot in self.running.iter().filter(|snapshot| snapshot.number > stamp) {
-            let numbered = snapshot.contents.iter().find(|(name, _)| *name == content);
+            let numbered = snapshot.contents.iter().find(|(content_id, _)| *content_id == content);
             let Some((_, db)) = numbered else { continue };
             let entries = &mut table.entries(home).map(|entry| entry.entry_ref());
             if walker == Some(snapshot.id) {
@@ -233,7 +233,7 @@ impl State {
         count
     }
 
-    pub(crate) fn new_content(&mut self) -> u32 {
+    pub(crate) fn new_content_id(&mut self) -> u32 {
         self.next_content = self.next_content.checked_add(1).expect("content ID overflow");
         self.next_content - 1
     }
@@ -254,7 +254,7 @@ impl State {
     fn is_needed(&self, content: u32) -> bool {
         self.running
             .iter()
-            .any(|snapshot| snapshot.contents.iter().any(|(name, _)| *name == content))
+            .any(|snapshot| snapshot.contents.iter().any(|(content_id, _)| *content_id == content))
     }
 
     fn snapshot(&self, id: SnapshotId) -> Option<&Snapshot> {
@@ -285,7 +285,7 @@ impl Keyspace {
         state.last_id += 1;
         let (id, number) = (SnapshotId(state.last_id), state.last_number);
         let databases = (0..self.databases()).map(DbIndex);
-        let contents = databases.map(|db| (self.slots.content(db), db)).collect();
+        let contents = databases.map(|db| (self.slots.content_id(db), db)).collect();
         state.running.push(Snapshot { id, number, sink, contents });
         self.snapshots.newest.store(number, Ordering::Release);
         id
@@ -320,18 +320,18 @@ impl Keyspace {
         cursor: &mut WalkCursor,
         budget_entries: usize,
     ) -> WalkStep {
-        let mut left = budget_entries.max(1);
-        while left > 0 {
+        let mut budget = budget_entries.max(1);
+        while budget > 0 {
             let state = self.snapshots.state.read();
             let Some(snapshot) = state.snapshot(id) else { return WalkStep::Done };
-            let Some(&(content, _)) = snapshot.contents.get(cursor.content) else {
+            let Some(&(content, _)) = snapshot.contents.get(cursor.content_index) else {
                 return WalkStep::Done;
             };
             let walked = if let Some(db) = self.slots.db_of(content) {
                 drop(state);
-                self.walk_live(id, (content, db), cursor, left)
+                self.walk_live(id, (content, db), cursor, budget)
             } else if let Some(flushed) = state.flushed.iter().find(|h| h.content == content) {
-                walk_flushed(&state, id, flushed, cursor, left)
+                walk_flushed(&state, id, flushed, cursor, budget)
             } else {
                 // It was empty when it was flushed.
                 cursor.next_content();
@@ -342,7 +342,7 @@ impl Keyspace {
                 return WalkStep::Contended;
             };
             cursor.yields = 0;
-            left = left.saturating_sub(walked);
+            budget = budget.saturating_sub(walked);
         }
         WalkStep::More
     }
@@ -355,13 +355,13 @@ impl Keyspace {
         id: SnapshotId,
         (content, db): (u32, DbIndex),
         cursor: &mut WalkCursor,
-        left: usize,
+        budget: usize,
     ) -> Option<usize> {
         let Some(slot) = self.slots.next_used(db, cursor.slot) else {
             // That check took no lock; a concurrent flush or swap would have changed the content
             // ID.
             let _state = self.snapshots.state.read();
-            if self.slots.content(db) == content {
+            if self.slots.content_id(db) == content {
                 cursor.next_content();
             }
             return Some(0);
@@ -377,7 +377,7 @@ impl Keyspace {
             if must_progress { self.lock_blocking(slot) } else { self.try_lock_background(slot)? };
         // Only try: a writer of `state` may be waiting for this slot.
         let Some(state) = self.snapshots.state.try_read() else { return Some(0) };
-        if self.slots.content(db) != content {
+        if self.slots.content_id(db) != content {
             return Some(0);
         }
         let Some(table) = self.slots.table(db, slot) else { return Some(0) };
@@ -389,7 +389,7 @@ impl Keyspace {
                 && (contended_slot.load(Ordering::Relaxed) == slot.get()
                     || self.lock_byte(slot).has_queue())
         };
-        walk_table(&state, (id, content), (slot, table), cursor, left, should_yield)
+        walk_table(&state, (id, content), (slot, table), cursor, budget, should_yield)
     }
 
     /// Ends a snapshot, finished or not. Its sink gets nothing from then on. May free tables that
@@ -400,9 +400,9 @@ impl Keyspace {
         let newest = state.running.last().map_or(0, |snapshot| snapshot.number);
         self.snapshots.newest.store(newest, Ordering::Release);
         let flushed = std::mem::take(&mut state.flushed);
-        let (wanted, freed): (Vec<_>, Vec<_>) =
+        let (needed, freed): (Vec<_>, Vec<_>) =
             flushed.into_iter().partition(|flushed| state.is_needed(flushed.content));
-        state.flushed = wanted;
+        state.flushed = needed;
         drop(state);
         drop(freed);
     }
@@ -413,7 +413,7 @@ fn walk_flushed(
     id: SnapshotId,
     flushed: &FlushedTables,
     cursor: &mut WalkCursor,
-    left: usize,
+    budget: usize,
 ) -> Option<usize> {
     let mut tables = flushed.tables.lock();
     let next = tables.partition_point(|(slot, _)| slot.index() < cursor.slot);
@@ -424,7 +424,7 @@ fn walk_flushed(
     if !cursor.enter(*slot) {
         return Some(0);
     }
-    walk_table(state, (id, flushed.content), (*slot, table), cursor, left, || false)
+    walk_table(state, (id, flushed.content), (*slot, table), cursor, budget, || false)
 }
 
 /// Delivers a batch of homes starting at the cursor. Stops early on contention.
@@ -433,13 +433,13 @@ fn walk_table(
     (id, content): (SnapshotId, u32),
     (slot, table): (Slot, &mut Table<Entry>),
     cursor: &mut WalkCursor,
-    left: usize,
+    budget: usize,
     should_yield: impl Fn() -> bool,
 ) -> Option<usize> {
     let mut cost = 1;
     (0..PREFETCH_DISTANCE).for_each(|ahead| table.prefetch_entries(cursor.home + ahead));
     for _ in 0..HOMES_PER_LOCK {
-        if cost > left {
+        if cost > budget {
             break;
         }
         if cursor.home >= table.homes() {

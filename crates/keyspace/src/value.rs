@@ -351,7 +351,7 @@ impl ValueRef<'_> {
             ValueRef::Sketch(sketch) => sketch.heap_bytes(),
             ValueRef::Json(document) => document.heap_bytes(),
             ValueRef::Series(series) => series.heap_bytes(),
-            ValueRef::Suggestions(texts) => texts.heap_bytes(),
+            ValueRef::Suggestions(suggestions) => suggestions.heap_bytes(),
         }
     }
 
@@ -369,7 +369,7 @@ impl ValueRef<'_> {
             ValueRef::Sketch(sketch) => Value::Sketch(Box::new(sketch.clone())),
             ValueRef::Json(document) => Value::Json(document.clone()),
             ValueRef::Series(series) => Value::Series(Box::new(series.clone())),
-            ValueRef::Suggestions(texts) => Value::Suggestions(Box::new(texts.clone())),
+            ValueRef::Suggestions(suggestions) => Value::Suggestions(Box::new(suggestions.clone())),
         }
     }
 }
@@ -418,7 +418,7 @@ impl Value {
             Value::Sketch(sketch) => ValueRef::Sketch(sketch),
             Value::Json(document) => ValueRef::Json(document),
             Value::Series(series) => ValueRef::Series(series),
-            Value::Suggestions(texts) => ValueRef::Suggestions(texts),
+            Value::Suggestions(suggestions) => ValueRef::Suggestions(suggestions),
         }
     }
 }
@@ -446,7 +446,7 @@ pub struct ObjectInfo {
     /// Seconds since the last access or modification, depending on the access rule.
     pub idle_seconds: u64,
     /// The LFU counter, if LFU is in effect.
-    pub use_count: u8,
+    pub lfu_count: u8,
     /// Always 1: values are not shared.
     pub refcount: u32,
 }

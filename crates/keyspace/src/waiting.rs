@@ -43,8 +43,8 @@ impl WakeMask {
     /// Any state, including deletion or a type change.
     pub const ANY: WakeMask = WakeMask(u32::MAX);
 
-    const fn covers(self, held: WakeMask) -> bool {
-        self.0 & held.0 != 0
+    const fn covers(self, other: WakeMask) -> bool {
+        self.0 & other.0 != 0
     }
 }
 
@@ -58,7 +58,7 @@ pub struct ReadyKey {
     /// The key.
     pub key: Box<[u8]>,
     /// Sequence number, assigned when the key became ready.
-    at: u64,
+    seq: u64,
 }
 
 /// The waiters of one key.
@@ -84,11 +84,11 @@ impl AwaitedKeys {
     }
 
     /// Marks the key ready if it has waiters. Returns `true` if it became ready.
-    pub(crate) fn changed(&mut self, slot: Slot, db: DbIndex, key: &[u8], at: u64) -> bool {
+    pub(crate) fn mark_ready(&mut self, slot: Slot, db: DbIndex, key: &[u8], seq: u64) -> bool {
         let awaited = self.by_db.get_mut(&db).and_then(|keys| keys.get_mut(key));
         let Some(awaited) = awaited.filter(|awaited| !awaited.ready) else { return false };
         awaited.ready = true;
-        self.ready.push(ReadyKey { slot, db, key: key.into(), at });
+        self.ready.push(ReadyKey { slot, db, key: key.into(), seq });
         true
     }
 
@@ -155,14 +155,14 @@ impl AwaitedKeys {
         taken
     }
 
-    fn next(&self, key: &ReadyKey, after: u64, held: WakeMask) -> Option<(u64, Waiter)> {
+    fn next(&self, key: &ReadyKey, after: u64, current: WakeMask) -> Option<(u64, Waiter)> {
         let awaited = self.by_db.get(&key.db)?.get(&key.key)?;
-        if !WakeMask(awaited.mask).covers(held) {
+        if !WakeMask(awaited.mask).covers(current) {
             return None;
         }
         let rest = awaited.waiters.range((Bound::Excluded(after), Bound::Unbounded));
-        let mut fitting = rest.filter(|(_, (mask, _))| mask.covers(held));
-        fitting.next().map(|(number, (_, waiter))| (*number, Arc::clone(waiter)))
+        let mut matching = rest.filter(|(_, (mask, _))| mask.covers(current));
+        matching.next().map(|(number, (_, waiter))| (*number, Arc::clone(waiter)))
     }
 }
 
@@ -189,7 +189,7 @@ impl Keyspace {
         waiter: &Waiter,
     ) -> WaitRegistration {
         assert!(held.belongs_to(self), "slots of another keyspace");
-        let number = self.watches.next_number();
+        let number = self.watches.next_seq();
         let mut waiting =
             WaitRegistration { watches: Arc::clone(&self.watches), number, db, keys: Vec::new() };
         for key in keys {
@@ -241,20 +241,20 @@ impl Keyspace {
             });
             self.watches.decrement_ready(count);
         }
-        taken.sort_unstable_by_key(|ready| ready.at);
+        taken.sort_unstable_by_key(|ready| ready.seq);
         taken
     }
 
     /// Returns the first waiter after sequence number `after` (0 to start) that wakes for the key's
-    /// current type, `held` (`None` if deleted).
+    /// type, `current` (`None` if deleted).
     pub fn next_waiter(
         &self,
         key: &ReadyKey,
         after: u64,
-        held: Option<Kind>,
+        current: Option<Kind>,
     ) -> Option<(u64, Waiter)> {
-        let held = held.map_or(WakeMask::ABSENT, WakeMask::of);
-        self.watches.inspect(key.slot, |interests| interests.awaited.next(key, after, held))?
+        let current = current.map_or(WakeMask::ABSENT, WakeMask::of);
+        self.watches.inspect(key.slot, |interests| interests.awaited.next(key, after, current))?
     }
 
     /// Takes a waiter that was served out of the key's queue, before its [`WaitRegistration`] is dropped.
@@ -263,8 +263,8 @@ impl Keyspace {
     }
 
     /// Requeues a ready key that could not be served, in its original order.
-    pub fn put_ready_back(&self, key: &ReadyKey) {
-        self.watches.mark_ready(key.slot, key.db, &key.key, key.at);
+    pub fn requeue_ready(&self, key: &ReadyKey) {
+        self.watches.mark_ready(key.slot, key.db, &key.key, key.seq);
     }
 }
 
@@ -364,7 +364,7 @@ mod tests {
         let list = Some(Kind::List);
         assert_eq!(names(&keyspace, &ready[0], list), ["first", "second"], "in order of arrival");
         assert_eq!(names(&keyspace, &ready[1], list), ["first"]);
-        keyspace.put_ready_back(&ready[1]);
+        keyspace.requeue_ready(&ready[1]);
         assert_eq!(keyspace.ready_slots(), [ready[1].slot]);
         assert_eq!(keyspace.take_ready(&locked), ready[1..]);
     }

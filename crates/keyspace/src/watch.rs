@@ -36,7 +36,7 @@ impl Watched {
 
 /// The effect on a watched key when its database is flushed, swapped or replaced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Exchange {
+pub(crate) enum SwapEffect {
     /// It was absent and is absent.
     Absent,
     /// It was absent and is now present but expired.
@@ -64,7 +64,7 @@ pub(crate) struct Watches {
     /// Number of ready keys.
     ready: AtomicUsize,
     /// Sequence counter for watches, waits and ready keys.
-    numbers: AtomicU64,
+    sequence: AtomicU64,
     /// Bitmap of the slots with watches or waiters. Changed only under the slot's shard lock.
     slots: [AtomicU64; SLOT_WORDS],
     shards: Box<[Mutex<Shard>]>,
@@ -76,7 +76,7 @@ impl Watches {
         Self {
             count: AtomicUsize::new(0),
             ready: AtomicUsize::new(0),
-            numbers: AtomicU64::new(0),
+            sequence: AtomicU64::new(0),
             slots: [const { AtomicU64::new(0) }; SLOT_WORDS],
             shards: (0..SHARDS).map(|_| Mutex::default()).collect(),
             listeners: Listeners::default(),
@@ -131,8 +131,8 @@ impl Watches {
     }
 
     /// Returns the next sequence number.
-    pub(crate) fn next_number(&self) -> u64 {
-        self.numbers.fetch_add(1, Ordering::Relaxed) + 1
+    pub(crate) fn next_seq(&self) -> u64 {
+        self.sequence.fetch_add(1, Ordering::Relaxed) + 1
     }
 
     #[inline]
@@ -147,10 +147,10 @@ impl Watches {
     }
 
     /// Marks the key ready if it has waiters. The caller holds the slot.
-    pub(crate) fn mark_ready(&self, slot: Slot, db: DbIndex, key: &[u8], at: u64) {
+    pub(crate) fn mark_ready(&self, slot: Slot, db: DbIndex, key: &[u8], seq: u64) {
         let mut shard = self.shard(slot).lock();
         let Some(interests) = shard.get_mut(&slot) else { return };
-        if interests.awaited.changed(slot, db, key, at) {
+        if interests.awaited.mark_ready(slot, db, key, seq) {
             self.ready.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -160,7 +160,7 @@ impl Watches {
         let watched = Arc::new(Watched {
             db,
             key: key.bytes.into(),
-            number: self.next_number(),
+            number: self.next_seq(),
             dirty: AtomicBool::new(false),
             stale: AtomicBool::new(false),
         });
@@ -217,7 +217,7 @@ impl Watches {
             }
         }
         if !interests.awaited.is_empty()
-            && interests.awaited.changed(slot, db, key, self.next_number())
+            && interests.awaited.mark_ready(slot, db, key, self.next_seq())
         {
             self.ready.fetch_add(1, Ordering::Relaxed);
         }
@@ -226,10 +226,10 @@ impl Watches {
     /// Updates watches and waiters when the slot's tables are exchanged. `classify` returns the
     /// effect on a key, given its database and whether it was stale. The caller holds the slot.
     #[cold]
-    pub(crate) fn exchanged(
+    pub(crate) fn tables_exchanged(
         &self,
         slot: Slot,
-        mut classify: impl FnMut(DbIndex, &[u8], bool) -> Option<Exchange>,
+        mut classify: impl FnMut(DbIndex, &[u8], bool) -> Option<SwapEffect>,
     ) {
         let mut shard = self.shard(slot).lock();
         let Some(interests) = shard.get_mut(&slot) else { return };
@@ -237,17 +237,17 @@ impl Watches {
             let was_stale = watched.stale.load(Ordering::Relaxed);
             match classify(watched.db, &watched.key, was_stale) {
                 None => {}
-                Some(Exchange::Changed) => watched.dirty.store(true, Ordering::Release),
-                Some(effect) => watched.stale.store(effect == Exchange::Stale, Ordering::Relaxed),
+                Some(SwapEffect::Changed) => watched.dirty.store(true, Ordering::Release),
+                Some(effect) => watched.stale.store(effect == SwapEffect::Stale, Ordering::Relaxed),
             }
         }
         let awaited = interests.awaited.keys();
         let awaited =
-            awaited.filter(|(db, key)| classify(*db, key, false) == Some(Exchange::Changed));
+            awaited.filter(|(db, key)| classify(*db, key, false) == Some(SwapEffect::Changed));
         let awaited: Vec<(DbIndex, Box<[u8]>)> =
             awaited.map(|(db, key)| (db, key.into())).collect();
         for (db, key) in awaited {
-            if interests.awaited.changed(slot, db, &key, self.next_number()) {
+            if interests.awaited.mark_ready(slot, db, &key, self.next_seq()) {
                 self.ready.fetch_add(1, Ordering::Relaxed);
             }
         }

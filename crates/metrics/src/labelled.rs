@@ -28,7 +28,7 @@ const SLAVE: &[&str] = &["slave_ip", "slave_port", "slave_state"];
 const LIMIT: &[&str] = &["class", "limit"];
 
 /// The labels of [`INSTANCE_INFO`], which are also the names of the fields that they show.
-pub(crate) const INSTANCE: &[&str] = &[
+pub(crate) const INSTANCE_LABELS: &[&str] = &[
     "role",
     "redis_version",
     "redis_build_id",
@@ -55,8 +55,8 @@ metrics! {
     UP = gauge("redis_up", &[], "Whether the server responds.");
     SCRAPE_ERROR = gauge(
         "redis_exporter_last_scrape_error", &["err"], "Whether the last scrape failed, and why.");
-    START = gauge("redis_start_time_seconds", &[], "Process start time.");
-    INSTANCE_INFO = gauge("redis_instance_info", INSTANCE, "Server information in labels; always 1.");
+    START_TIME = gauge("redis_start_time_seconds", &[], "Process start time.");
+    INSTANCE_INFO = gauge("redis_instance_info", INSTANCE_LABELS, "Server information in labels; always 1.");
     SLAVE_INFO = gauge(
         "redis_slave_info", &["master_host", "master_port", "read_only"],
         "The replica's master in labels; always 1.");
@@ -109,7 +109,7 @@ metrics! {
         "Bytes that a replica has not yet acknowledged.");
     STALENESS = gauge(
         "slotward_replica_staleness_seconds", &[], "Upper bound on the staleness of this replica's data.");
-    BACKUP = gauge(
+    LAST_BACKUP = gauge(
         "slotward_backup_last_success_timestamp_seconds", &[],
         "Completion time of the last successful backup.");
 }

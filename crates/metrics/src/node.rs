@@ -43,22 +43,22 @@ pub fn node(text: &str, now_s: f64) -> Exposition {
     databases(&info, &mut out);
     commands(&info, &mut out);
     errors(&info, &mut out);
-    settings(&info, &mut out);
+    output_buffer_limits(&info, &mut out);
     cluster(&info, &mut out);
     out
 }
 
 fn instance_info(info: &Info<'_>, now_s: f64, out: &mut Exposition) {
-    let labels: Vec<&str> = metrics::INSTANCE.iter().map(|name| info.text(name)).collect();
+    let labels: Vec<&str> = metrics::INSTANCE_LABELS.iter().map(|name| info.text(name)).collect();
     out.add(&metrics::INSTANCE_INFO, &labels, 1.0);
     if let Some(uptime) = info.number("uptime_in_seconds") {
-        out.add(&metrics::START, &[], (now_s - uptime).floor());
+        out.add(&metrics::START_TIME, &[], (now_s - uptime).floor());
     }
     if let Some(version) = info.get("slotward_version") {
         out.add(&metrics::BUILD_INFO, &[version], 1.0);
     }
     if let Some(at) = info.number("slotward_last_backup_time").filter(|at| *at > 0.0) {
-        out.add(&metrics::BACKUP, &[], at);
+        out.add(&metrics::LAST_BACKUP, &[], at);
     }
 }
 
@@ -82,7 +82,7 @@ fn replication(info: &Info<'_>, out: &mut Exposition) {
             out.add(&metrics::STALENESS, &[], ms / 1e3);
         }
     }
-    let end = info.number("master_repl_offset");
+    let master_offset = info.number("master_repl_offset");
     for (index, replica) in info.with_prefix("slave") {
         if index.parse::<u32>().is_err() {
             continue;
@@ -91,9 +91,9 @@ fn replication(info: &Info<'_>, out: &mut Exposition) {
         let number = |name| subfield(replica, name).and_then(number);
         if let Some(offset) = number("offset") {
             out.add(&metrics::CONNECTED_SLAVE_OFFSET, &[ip, port, state], offset);
-            if let Some(end) = end {
+            if let Some(master_offset) = master_offset {
                 let name = format!("{ip}:{port}");
-                out.add(&metrics::REPLICA_LAG, &[&name], (end - offset).max(0.0));
+                out.add(&metrics::REPLICA_LAG, &[&name], (master_offset - offset).max(0.0));
             }
         }
         if let Some(lag) = number("lag").filter(|lag| *lag >= 0.0) {
@@ -165,19 +165,19 @@ fn histogram(command: &str, steps: &str, micros: f64, out: &mut Exposition) {
         .filter_map(|step| step.split_once('='))
         .filter_map(|(bound, count)| Some((bound.parse::<u64>().ok()?, count.parse::<f64>().ok()?)))
         .peekable();
-    let mut reached = 0.0;
+    let mut cumulative = 0.0;
     let mut buckets = Vec::with_capacity(BUCKET_BOUNDS.len() + 1);
     for bound in BUCKET_BOUNDS {
         while let Some((_, count)) = steps.next_if(|(at, _)| at <= bound) {
-            reached = count;
+            cumulative = count;
         }
-        buckets.push((bound.to_string(), reached));
+        buckets.push((bound.to_string(), cumulative));
     }
-    let all = steps.last().map_or(reached, |(_, count)| count);
-    buckets.push(("+Inf".to_owned(), all));
+    let total = steps.last().map_or(cumulative, |(_, count)| count);
+    buckets.push(("+Inf".to_owned(), total));
     let buckets: Vec<(&str, f64)> =
         buckets.iter().map(|(at, count)| (at.as_str(), *count)).collect();
-    out.add_distribution(&metrics::COMMANDS_LATENCIES, command, &buckets, (micros, all));
+    out.add_distribution(&metrics::COMMANDS_LATENCIES, command, &buckets, (micros, total));
 }
 
 fn errors(info: &Info<'_>, out: &mut Exposition) {
@@ -198,7 +198,7 @@ fn errors(info: &Info<'_>, out: &mut Exposition) {
 
 /// Exports the client output buffer limits: repeated groups of class, hard limit, soft limit and
 /// soft seconds.
-fn settings(info: &Info<'_>, out: &mut Exposition) {
+fn output_buffer_limits(info: &Info<'_>, out: &mut Exposition) {
     let words: Vec<&str> = info.text("client_output_buffer_limit").split(' ').collect();
     for class in words.chunks_exact(4) {
         let [name, hard, soft, seconds] = [class[0], class[1], class[2], class[3]];

@@ -92,7 +92,7 @@ impl Exposition {
     pub(crate) fn add_distribution(
         &mut self,
         metric: &Metric,
-        value: &str,
+        label_value: &str,
         parts: &[(&str, f64)],
         (sum, count): (f64, f64),
     ) {
@@ -104,12 +104,12 @@ impl Exposition {
         let samples = self.family(metric);
         for (at, part) in parts {
             let _infallible = write!(samples, "{name}{suffix}");
-            write_labels(samples, [(label, value), (bound, *at)].into_iter());
+            write_labels(samples, [(label, label_value), (bound, *at)].into_iter());
             write_value(samples, *part);
         }
         for (suffix, number) in [("_sum", sum), ("_count", count)] {
             let _infallible = write!(samples, "{name}{suffix}");
-            write_labels(samples, [(label, value)].into_iter());
+            write_labels(samples, [(label, label_value)].into_iter());
             write_value(samples, number);
         }
     }
@@ -128,21 +128,21 @@ impl Exposition {
 }
 
 fn write_labels<'a>(out: &mut String, labels: impl Iterator<Item = (&'a str, &'a str)>) {
-    let mut before = '{';
+    let mut separator = '{';
     for (name, value) in labels {
-        let _infallible = write!(out, "{before}{name}=\"");
-        for letter in value.chars() {
-            match letter {
+        let _infallible = write!(out, "{separator}{name}=\"");
+        for ch in value.chars() {
+            match ch {
                 '\\' => out.push_str("\\\\"),
                 '"' => out.push_str("\\\""),
                 '\n' => out.push_str("\\n"),
-                letter => out.push(letter),
+                ch => out.push(ch),
             }
         }
         out.push('"');
-        before = ',';
+        separator = ',';
     }
-    if before == ',' {
+    if separator == ',' {
         out.push('}');
     }
 }

@@ -18,7 +18,7 @@ of `redis_exporter`. Besides these, every numeric field of `CLUSTER INFO` is a g
 ";
 
 #[test]
-fn the_page_is_fresh() {
+fn metrics_page_is_up_to_date() {
     let mut page = INTRODUCTION.to_owned();
     for metric in slotward_metrics::all() {
         let labels: Vec<String> = metric.labels.iter().map(|label| format!("`{label}`")).collect();

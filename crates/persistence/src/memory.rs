@@ -47,7 +47,7 @@ struct Content {
     /// The fsynced contents.
     durable: Vec<u8>,
     /// Whether an fsync failed. Its data stays lost even if later ones succeed.
-    lost: bool,
+    sync_failed: bool,
 }
 
 #[derive(Clone)]
@@ -123,7 +123,7 @@ impl MemoryDisk {
     pub fn put(&self, name: &str, bytes: &[u8]) {
         let mut state = self.state();
         let file = state.files.len();
-        state.files.push(Content { bytes: bytes.to_vec(), durable: bytes.to_vec(), lost: false });
+        state.files.push(Content { bytes: bytes.to_vec(), durable: bytes.to_vec(), sync_failed: false });
         state.names.insert(name.to_owned(), file);
         state.durable_names.insert(name.to_owned(), file);
     }
@@ -139,7 +139,7 @@ impl MemoryDisk {
     pub fn crash(&self, seed: u64) {
         let mut state = self.state();
         let mut random = seed;
-        let mut below = |limit: usize| {
+        let mut random_below = |limit: usize| {
             // SplitMix64.
             random = random.wrapping_add(0x9e37_79b9_7f4a_7c15);
             let mut word = random;
@@ -147,21 +147,21 @@ impl MemoryDisk {
             word = (word ^ (word >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
             ((word ^ (word >> 31)) % limit as u64) as usize
         };
-        let survivors = below(state.unsynced.len() + 1);
+        let survivors = random_below(state.unsynced.len() + 1);
         let changes = std::mem::take(&mut state.unsynced);
         let mut names = std::mem::take(&mut state.durable_names);
         changes[..survivors].iter().for_each(|change| change.apply(&mut names));
         for file in &mut state.files {
-            let grown = file.bytes.starts_with(&file.durable) && !file.lost;
+            let grown = file.bytes.starts_with(&file.durable) && !file.sync_failed;
             if grown {
-                let len = file.durable.len() + below(file.bytes.len() - file.durable.len() + 1);
+                let len = file.durable.len() + random_below(file.bytes.len() - file.durable.len() + 1);
                 // If the length was persisted before the data, the gap reads as zeros.
-                let written = file.durable.len() + below(len - file.durable.len() + 1);
+                let written = file.durable.len() + random_below(len - file.durable.len() + 1);
                 file.durable = file.bytes[..written].to_vec();
                 file.durable.resize(len, 0);
             }
             file.bytes = file.durable.clone();
-            file.lost = false;
+            file.sync_failed = false;
         }
         state.names = names.clone();
         state.durable_names = names;
@@ -254,11 +254,11 @@ impl FileSink for MemoryFile {
         let mut state = self.disk.state();
         if let Err(error) = state.call() {
             let halted = state.halted;
-            state.files[self.file].lost |= !halted;
+            state.files[self.file].sync_failed |= !halted;
             return Err(error);
         }
         let file = &mut state.files[self.file];
-        if !file.lost {
+        if !file.sync_failed {
             file.durable = file.bytes.clone();
         }
         Ok(())
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_after_a_failed_one_does_not_help() {
+    fn retrying_a_failed_fsync_recovers_nothing() {
         let disk = MemoryDisk::new();
         let mut file = disk.create("log").unwrap();
         disk.sync_dir().unwrap();

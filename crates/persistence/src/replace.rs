@@ -28,7 +28,7 @@ impl Replacement {
     /// # Errors
     /// On an I/O error. The replacement must then be dropped.
     pub fn sync(&mut self) -> io::Result<()> {
-        self.sink.as_mut().expect("it was not committed").sync()
+        self.sink.as_mut().expect("sink is open until commit").sync()
     }
 
     /// Fsyncs the file, renames it to `name`, and fsyncs the directory.
@@ -55,7 +55,7 @@ impl Replacement {
 
 impl Write for Replacement {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.sink.as_mut().expect("it was not committed").write(bytes)
+        self.sink.as_mut().expect("sink is open until commit").write(bytes)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -22,16 +22,16 @@ impl From<&Entry> for wire::Entry {
             Entry::AddSlots { node, slots } => E::AddSlots(slot_change(*node, slots)),
             Entry::DelSlots { node, slots } => E::DelSlots(slot_change(*node, slots)),
             Entry::GiveSlots { by, slots, to } => E::GiveSlots(wire::GiveSlots {
-                by: some(*by),
+                by: member_to_wire(*by),
                 slots: ranges_to_wire(slots),
                 to: id_bytes(*to),
             }),
             Entry::SetConfigEpoch { node, epoch } => {
-                E::SetConfigEpoch(wire::SetConfigEpoch { node: some(*node), epoch: epoch.0 })
+                E::SetConfigEpoch(wire::SetConfigEpoch { node: member_to_wire(*node), epoch: epoch.0 })
             }
             Entry::BumpEpoch { node } => E::BumpEpoch((*node).into()),
             Entry::Replicate { node, master } => {
-                E::Replicate(wire::Replicate { node: some(*node), master: id_bytes(*master) })
+                E::Replicate(wire::Replicate { node: member_to_wire(*node), master: id_bytes(*master) })
             }
             Entry::Reset { node } => E::Reset((*node).into()),
             Entry::Serve { shard, epoch, by } => serve(*shard, *epoch, *by),
@@ -40,14 +40,14 @@ impl From<&Entry> for wire::Entry {
                     shard: shard.0,
                     epoch: epoch.0,
                     version: *version,
-                    by: some(*by),
+                    by: member_to_wire(*by),
                     members: members.iter().copied().map(Into::into).collect(),
                 })
             }
             Entry::Promote { shard, epoch, to, basis, cut } => E::Promote(wire::Promote {
                 shard: shard.0,
                 epoch: epoch.0,
-                to: some(*to),
+                to: member_to_wire(*to),
                 basis: basis_to_wire(*basis).into(),
                 cut: cut.map(Into::into),
             }),
@@ -55,7 +55,7 @@ impl From<&Entry> for wire::Entry {
             Entry::ReportEnd { shard, epoch, by, end } => E::ReportEnd(wire::ReportEnd {
                 shard: shard.0,
                 epoch: epoch.0,
-                by: some(*by),
+                by: member_to_wire(*by),
                 end: end.0,
             }),
             Entry::SetTiming(timing) => E::SetTiming(timing.into()),
@@ -91,7 +91,7 @@ fn commit_move(id: MoveId, (source, target): (Epoch, Epoch), by: Member) -> wire
         id: id.0,
         source_epoch: source.0,
         target_epoch: target.0,
-        by: some(by),
+        by: member_to_wire(by),
     })
 }
 
@@ -106,7 +106,7 @@ fn patch_common(
 }
 
 fn set_open_slot(by: Member, open: wire::OpenSlot) -> wire::entry::Entry {
-    wire::entry::Entry::SetOpenSlot(wire::SetOpenSlot { by: some(by), open: Some(open) })
+    wire::entry::Entry::SetOpenSlot(wire::SetOpenSlot { by: member_to_wire(by), open: Some(open) })
 }
 
 fn release(group: &str, epoch: Epoch) -> wire::entry::Entry {
@@ -114,7 +114,7 @@ fn release(group: &str, epoch: Epoch) -> wire::entry::Entry {
 }
 
 fn serve(shard: ShardId, epoch: Epoch, by: Member) -> wire::entry::Entry {
-    wire::entry::Entry::Serve(wire::Serve { shard: shard.0, epoch: epoch.0, by: some(by) })
+    wire::entry::Entry::Serve(wire::Serve { shard: shard.0, epoch: epoch.0, by: member_to_wire(by) })
 }
 
 impl TryFrom<wire::Entry> for Entry {
@@ -272,7 +272,7 @@ fn begin_move(
     })
 }
 
-fn some(member: Member) -> Option<wire::Member> {
+fn member_to_wire(member: Member) -> Option<wire::Member> {
     Some(member.into())
 }
 

@@ -89,8 +89,8 @@ impl From<&FromSentinel> for wire::SentinelMessage {
             FromSentinel::Patch(patch) => M::TopologyPatch(wire::TopologyPatch {
                 base: patch.base,
                 changed: Some((&patch.changed).into()),
-                gone_nodes: patch.gone_nodes.iter().map(|node| id_bytes(*node)).collect(),
-                gone_shards: patch.gone_shards.iter().map(|shard| shard.0).collect(),
+                gone_nodes: patch.removed_nodes.iter().map(|node| id_bytes(*node)).collect(),
+                gone_shards: patch.removed_shards.iter().map(|shard| shard.0).collect(),
             }),
             FromSentinel::Protocol(ours::ToNode::Ack(ack)) => M::Ack((*ack).into()),
             FromSentinel::Protocol(ours::ToNode::Topology(topology)) => {
@@ -119,8 +119,8 @@ impl TryFrom<wire::SentinelMessage> for FromSentinel {
                 return Ok(FromSentinel::Patch(Box::new(TopologyPatch {
                     base: patch.base,
                     changed: required(patch.changed, "the patch's topology")?.try_into()?,
-                    gone_nodes: gone.collect::<Result<_, _>>()?,
-                    gone_shards: patch.gone_shards.into_iter().map(ShardId).collect(),
+                    removed_nodes: gone.collect::<Result<_, _>>()?,
+                    removed_shards: patch.gone_shards.into_iter().map(ShardId).collect(),
                 })));
             }
             M::Ack(ack) => ours::ToNode::Ack(ack.into()),

@@ -38,10 +38,10 @@ pub(crate) fn write(out: &mut Output, array: &Array) {
             out.number(cursor);
         }
     }
-    array.each(|index, element| {
+    array.for_each(|index, element| {
         out.number(index);
         match element {
-            ArrayElement::Int(number) if is_short(number) => {
+            ArrayElement::Int(number) if fits_inline_int(number) => {
                 out.number(INT);
                 out.raw(&number.to_le_bytes());
             }
@@ -53,7 +53,7 @@ pub(crate) fn write(out: &mut Output, array: &Array) {
     });
 }
 
-fn is_short(number: i64) -> bool {
+fn fits_inline_int(number: i64) -> bool {
     let shift = i64::BITS - INT_BITS;
     number << shift >> shift == number
 }

@@ -159,7 +159,7 @@ mod tests {
         {
             let Ok(Value::Array(array)) = read(&payload) else { panic!("no array") };
             let mut elements = Vec::new();
-            array.each(|index, element| elements.push((index, element.to_vec())));
+            array.for_each(|index, element| elements.push((index, element.to_vec())));
             let want = [(0, &b"a string."[..]), (1, b"-42"), (300, b"1.5"), (301, b"abc")];
             assert_eq!(elements, want.map(|(index, text)| (index, text.to_vec())));
             assert_eq!(array.cursor(), Some(6));
@@ -191,7 +191,7 @@ mod tests {
                 assert_eq!(set.len(), 3, "{why}");
                 let b = set.find(b"b").unwrap();
                 assert_eq!(set.attributes(b), Some(&b"{\"x\":1}"[..]), "{why}");
-                let nearest = set.search(&set.query_of(b), 1, VectorSearch::All, |_| true);
+                let nearest = set.search(&set.query_of(b), 1, VectorSearch::Exact, |_| true);
                 assert_eq!(nearest[0].0, b, "{why}");
                 for element in 0..3 {
                     assert_eq!(set.links(element, 0).len(), 2, "{why}");

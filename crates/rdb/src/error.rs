@@ -63,7 +63,7 @@ pub enum RdbError {
     UnknownOpcode(u8),
     /// A parse error in a stream of an unknown version.
     #[error("cannot parse unknown RDB version {version}: {error}")]
-    OfUnknownVersion {
+    InUnknownVersion {
         /// The version.
         version: u32,
         /// The underlying error.
@@ -110,7 +110,7 @@ impl RdbError {
             | RdbError::ModuleData(_)
             | RdbError::UnknownKind { .. }
             | RdbError::UnknownOpcode(_)
-            | RdbError::OfUnknownVersion { .. }
+            | RdbError::InUnknownVersion { .. }
             | RdbError::Io(_) => false,
         }
     }

@@ -8,9 +8,9 @@ use crate::output::Output;
 use crate::wire::op;
 
 /// Serializes libraries, given their source code.
-pub fn dump_functions<'t>(texts: impl IntoIterator<Item = &'t [u8]>, compress: bool) -> Vec<u8> {
+pub fn dump_functions<'t>(sources: impl IntoIterator<Item = &'t [u8]>, compress: bool) -> Vec<u8> {
     let mut out = Output::new(compress);
-    for text in texts {
+    for text in sources {
         out.byte(op::FUNCTION);
         out.string(text);
     }
@@ -28,16 +28,16 @@ pub fn restore_functions(
 ) -> Result<Vec<Vec<u8>>, RdbError> {
     let (body, _) = verify_footer(payload)?;
     let mut input = Input::new(body, read_limits);
-    let mut texts = Vec::new();
+    let mut sources = Vec::new();
     loop {
         match input.byte() {
-            Ok(op::FUNCTION) => texts.push(input.string()?),
-            Ok(op::FUNCTION_PREVIEW) => {
+            Ok(op::FUNCTION) => sources.push(input.string()?),
+            Ok(op::FUNCTION_PRE_GA) => {
                 return Err(RdbError::Unsupported("functions in the pre-release Redis 7 format"));
             }
             Ok(_) => return Err(RdbError::NotAFunction),
             // End of input.
-            Err(_) => return Ok(texts),
+            Err(_) => return Ok(sources),
         }
     }
 }
@@ -48,9 +48,9 @@ mod tests {
 
     #[test]
     fn functions_round_trip() {
-        let texts = [&b"#!lua name=a\nredis.register_function('f', function() end)"[..], b"x"];
-        let payload = dump_functions(texts, true);
-        assert_eq!(restore_functions(&payload, ReadLimits::default()).unwrap(), texts);
+        let sources = [&b"#!lua name=a\nredis.register_function('f', function() end)"[..], b"x"];
+        let payload = dump_functions(sources, true);
+        assert_eq!(restore_functions(&payload, ReadLimits::default()).unwrap(), sources);
         assert!(restore_functions(&payload[1..], ReadLimits::default()).is_err());
         let nothing = dump_functions([], true);
         assert!(restore_functions(&nothing, ReadLimits::default()).unwrap().is_empty());

@@ -4,7 +4,7 @@ use slotward_keyspace::{DbIndex, Frozen, Item, Value};
 use slotward_types::UnixMillis;
 
 use crate::output::Output;
-use crate::values::{begin, write_list_node, write_value};
+use crate::values::{write_type_and_key, write_list_node, write_value};
 use crate::wire::kind;
 use crate::writer::{Dialect, Writer};
 
@@ -29,7 +29,7 @@ impl Writer {
     ///
     /// # Errors
     /// Propagates errors from `sink`.
-    pub fn large<E>(
+    pub fn large_entry<E>(
         &mut self,
         entry: &LargeEntry,
         mut sink: impl FnMut(Vec<u8>) -> Result<(), E>,
@@ -41,7 +41,7 @@ impl Writer {
         let key = &entry.key;
         match &entry.value {
             Frozen::Set(set) => {
-                begin(self.out(), kind::SET, key);
+                write_type_and_key(self.out(), kind::SET, key);
                 self.out().length(set.len());
                 for member in set.iter() {
                     self.out().string(member);
@@ -49,7 +49,7 @@ impl Writer {
                 }
             }
             Frozen::ZSet(zset) => {
-                begin(self.out(), kind::ZSET, key);
+                write_type_and_key(self.out(), kind::ZSET, key);
                 self.out().length(zset.len());
                 for (member, score) in zset.iter() {
                     self.out().string(member);
@@ -65,7 +65,7 @@ impl Writer {
                 }
             }
             Frozen::Copy(Value::List(list)) => {
-                begin(self.out(), kind::LIST_OF_LISTPACKS, key);
+                write_type_and_key(self.out(), kind::LIST_QUICKLIST_2, key);
                 let nodes = list.nodes();
                 self.out().length(nodes.len());
                 let mut index = 0;
@@ -104,13 +104,13 @@ impl HashFormat {
             (Some(_), Dialect::Valkey) => HashFormat::Valkey,
         };
         match &form {
-            HashFormat::Plain => begin(out, kind::HASH, key),
+            HashFormat::Plain => write_type_and_key(out, kind::HASH, key),
             HashFormat::Redis { earliest } => {
-                begin(out, kind::HASH_EXPIRING, key);
+                write_type_and_key(out, kind::HASH_EXPIRING, key);
                 out.raw(&earliest.0.to_le_bytes());
             }
             // Valkey reuses a type byte that has a different meaning in Redis.
-            HashFormat::Valkey => begin(out, kind::HASH_EXPIRING_OLD, key),
+            HashFormat::Valkey => write_type_and_key(out, kind::HASH_EXPIRING_PRE_GA, key),
         }
         out.length(len);
         form

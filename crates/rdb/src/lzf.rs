@@ -33,7 +33,7 @@ const WORD: usize = 8;
 impl Compressor {
     /// Compresses `input`, if the result has at most `max` bytes. Return the buffer with
     /// [`Compressor::recycle`].
-    pub(crate) fn compressed(&mut self, input: &[u8], max: usize) -> Option<Vec<u8>> {
+    pub(crate) fn try_compress(&mut self, input: &[u8], max: usize) -> Option<Vec<u8>> {
         if u32::try_from(input.len()).is_err() {
             return None;
         }
@@ -110,16 +110,16 @@ fn repeat_match(
     out: &mut [u8],
     mut to: usize,
 ) -> (usize, usize) {
-    const AHEAD: usize = 2 * WORD;
+    const LOOKAHEAD: usize = 2 * WORD;
     let mut encoded = [0; 5];
     let encoded_len = put_copy(&mut encoded, 2, len, distance);
-    let (copied, behind) = ((1u128 << (8 * len)) - 1, 0xff << (8 * len));
+    let (match_mask, next_byte_mask) = ((1u128 << (8 * len)) - 1, 0xff << (8 * len));
     let (mut rest, mut earlier) = (&input[at..], &input[at - distance..]);
-    while let Some([literal, here @ ..]) = rest.first_chunk::<{ 1 + AHEAD }>()
-        && let Some([_, before @ ..]) = earlier.first_chunk::<{ 1 + AHEAD }>()
+    while let Some([literal, here @ ..]) = rest.first_chunk::<{ 1 + LOOKAHEAD }>()
+        && let Some([_, before @ ..]) = earlier.first_chunk::<{ 1 + LOOKAHEAD }>()
     {
         let differing = u128::from_le_bytes(*here) ^ u128::from_le_bytes(*before);
-        if differing & copied != 0 || differing & behind == 0 {
+        if differing & match_mask != 0 || differing & next_byte_mask == 0 {
             break;
         }
         let dest = &mut out[to..to + encoded.len()];
@@ -260,7 +260,7 @@ fn copy_literals(out: &mut [u8], to: usize, literals: &[u8]) -> Option<()> {
 fn copy_back(out: &mut [u8], from: usize, to: usize, len: usize) -> Option<()> {
     const SHORT: usize = 2 * WORD;
     if len > SHORT.min(to - from) {
-        return repeat(out, from, to, len);
+        return copy_back_slow(out, from, to, len);
     }
     let run: [u8; SHORT] = *out.get(from..from + SHORT)?.first_chunk()?;
     out.get_mut(to..to + SHORT)?.copy_from_slice(&run);
@@ -269,7 +269,7 @@ fn copy_back(out: &mut [u8], from: usize, to: usize, len: usize) -> Option<()> {
 
 /// Slow path of `copy_back`, for long or overlapping copies.
 #[inline(never)]
-fn repeat(out: &mut [u8], from: usize, mut to: usize, len: usize) -> Option<()> {
+fn copy_back_slow(out: &mut [u8], from: usize, mut to: usize, len: usize) -> Option<()> {
     let out = out.get_mut(..to + len)?;
     while to < out.len() {
         // `from..to` always holds a whole number of repetitions.
@@ -289,7 +289,7 @@ mod tests {
         let mut compressor = Compressor::default();
         // Stale table entries from another string are harmless.
         for _ in 0..2 {
-            let encoded = compressor.compressed(input, usize::MAX).unwrap();
+            let encoded = compressor.try_compress(input, usize::MAX).unwrap();
             assert_eq!(decompress(&encoded, input.len()).unwrap(), input);
             compressor.recycle(encoded);
         }
@@ -315,8 +315,8 @@ mod tests {
 
     #[test]
     fn incompressible_input_is_skipped() {
-        assert_eq!(Compressor::default().compressed(b"abcdefghijklmnop", 12), None);
-        assert!(Compressor::default().compressed(b"abcdefghijklmnop", 17).is_some());
+        assert_eq!(Compressor::default().try_compress(b"abcdefghijklmnop", 12), None);
+        assert!(Compressor::default().try_compress(b"abcdefghijklmnop", 17).is_some());
     }
 
     #[test]

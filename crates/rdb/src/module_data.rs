@@ -8,7 +8,7 @@ use slotward_types::{InvalidParts, ReadParts, WriteParts};
 use crate::error::RdbError;
 use crate::input::{Input, Length};
 use crate::modules::{
-    DOUBLE, END, FLOAT, NUMBER, PartWriter, SIGNED, STRING, module_type_id, type_name, type_version,
+    DOUBLE, END, FLOAT, UNSIGNED, PartWriter, SIGNED, STRING, module_type_id, type_name, type_version,
 };
 use crate::output::Output;
 use crate::wire::op;
@@ -107,7 +107,7 @@ pub(crate) fn write(
 ) {
     out.byte(op::MODULE_AUX);
     out.number(module_type_id(name.as_bytes(), version));
-    out.number(NUMBER);
+    out.number(UNSIGNED);
     out.number(if after_keys { 2 } else { 1 });
     write(&mut PartWriter(out));
     out.number(END);
@@ -117,14 +117,14 @@ pub(crate) fn write(
 /// the type is unknown.
 pub(crate) fn read<R: Read>(
     input: &mut Input<R>,
-    number: u64,
+    type_id: u64,
 ) -> Result<Option<ModuleData>, RdbError> {
     const DAMAGED: RdbError = RdbError::Damaged("invalid module data");
-    let name = type_name(number);
+    let name = type_name(type_id);
     if !SUPPORTED_TYPES.contains(&name.as_str()) {
         return Ok(None);
     }
-    if input.length()? != NUMBER {
+    if input.length()? != UNSIGNED {
         return Err(DAMAGED);
     }
     let _when = input.length()?;
@@ -132,12 +132,12 @@ pub(crate) fn read<R: Read>(
     loop {
         parts.push_back(match input.length_or_special()? {
             Length::Plain(END) => break,
-            Length::Plain(SIGNED | NUMBER) => ModuleField::Number(input.length()?),
+            Length::Plain(SIGNED | UNSIGNED) => ModuleField::Number(input.length()?),
             Length::Plain(FLOAT) => ModuleField::Double(f32::from_le_bytes(input.array()?).into()),
             Length::Plain(DOUBLE) => ModuleField::Double(f64::from_le_bytes(input.array()?)),
             Length::Plain(STRING) => ModuleField::String(input.string()?),
             _ => return Err(DAMAGED),
         });
     }
-    Ok(Some(ModuleData { type_name: name, version: type_version(number), parts }))
+    Ok(Some(ModuleData { type_name: name, version: type_version(type_id), parts }))
 }

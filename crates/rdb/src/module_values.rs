@@ -15,21 +15,21 @@ use crate::error::RdbError;
 use crate::input::Input;
 use crate::modules::{self, END, PartReader, PartWriter};
 use crate::output::Output;
-use crate::values::{DecodedValue, begin};
+use crate::values::{DecodedValue, write_type_and_key};
 use crate::vector_values;
 use crate::wire::kind;
 
 /// Writes a vector set with its kind and key.
 pub(crate) fn write_vector_set(out: &mut Output, key: &[u8], set: &VectorSet) {
-    begin(out, kind::MODULE_2, key);
-    out.number(vector_values::TYPE);
+    write_type_and_key(out, kind::MODULE_2, key);
+    out.number(vector_values::TYPE_ID);
     vector_values::write(&mut PartWriter(out), set);
     out.number(END);
 }
 
 /// Writes a sketch with its kind and key.
 pub(crate) fn write_sketch(out: &mut Output, key: &[u8], sketch: &Sketch) {
-    begin(out, kind::MODULE_2, key);
+    write_type_and_key(out, kind::MODULE_2, key);
     let kind = sketch.kind();
     out.number(modules::module_type_id(kind.name().as_bytes(), kind.version()));
     sketch.save(&mut PartWriter(out));
@@ -38,7 +38,7 @@ pub(crate) fn write_sketch(out: &mut Output, key: &[u8], sketch: &Sketch) {
 
 /// Writes a JSON document with its kind and key.
 pub(crate) fn write_json(out: &mut Output, key: &[u8], document: &Document) {
-    begin(out, kind::MODULE_2, key);
+    write_type_and_key(out, kind::MODULE_2, key);
     out.number(modules::module_type_id(
         slotward_json::TYPE_NAME.as_bytes(),
         slotward_json::VERSION,
@@ -49,26 +49,26 @@ pub(crate) fn write_json(out: &mut Output, key: &[u8], document: &Document) {
 
 /// Writes a time series with its kind and key. The key is repeated inside the value.
 pub(crate) fn write_series(out: &mut Output, key: &[u8], series: &Series) {
-    begin(out, kind::MODULE_2, key);
+    write_type_and_key(out, kind::MODULE_2, key);
     out.number(modules::module_type_id(Series::TYPE.as_bytes(), Series::VERSION));
     series.save(key, &mut PartWriter(out));
     out.number(END);
 }
 
 /// Writes suggestions with their kind and key.
-pub(crate) fn write_suggestions(out: &mut Output, key: &[u8], texts: &Suggestions) {
-    begin(out, kind::MODULE_2, key);
+pub(crate) fn write_suggestions(out: &mut Output, key: &[u8], suggestions: &Suggestions) {
+    write_type_and_key(out, kind::MODULE_2, key);
     out.number(modules::module_type_id(Suggestions::TYPE.as_bytes(), Suggestions::VERSION));
-    texts.save(&mut PartWriter(out));
+    suggestions.save(&mut PartWriter(out));
     out.number(END);
 }
 
 /// Reads the module value that follows a key.
 pub(crate) fn read<R: Read>(input: &mut Input<R>) -> Result<DecodedValue, RdbError> {
-    let number = input.length()?;
-    let (name, version) = (modules::type_name(number), modules::type_version(number));
+    let type_id = input.length()?;
+    let (name, version) = (modules::type_name(type_id), modules::type_version(type_id));
     let mut parts = PartReader(input);
-    let found = if number == vector_values::TYPE {
+    let found = if type_id == vector_values::TYPE_ID {
         let set = vector_values::read(&mut parts)?;
         if set.is_empty() {
             DecodedValue::Empty
@@ -77,16 +77,16 @@ pub(crate) fn read<R: Read>(input: &mut Input<R>) -> Result<DecodedValue, RdbErr
         }
     } else if let Some(kind) = SketchKind::named(&name).filter(|kind| version <= kind.version()) {
         DecodedValue::Value(Value::Sketch(Box::new(Sketch::load(kind, version, &mut parts)?)))
-    } else if name == slotward_json::TYPE_NAME && Document::reads(version) {
+    } else if name == slotward_json::TYPE_NAME && Document::supports_version(version) {
         DecodedValue::Value(Value::Json(Document::load(version, &mut parts)?))
     } else if name == Series::TYPE && version <= Series::VERSION_READ_MAX {
         DecodedValue::Value(Value::Series(Box::new(Series::read(version, &mut parts)?)))
     } else if name == Suggestions::TYPE && version <= Suggestions::VERSION {
-        let texts = Box::new(Suggestions::load(&mut parts, version)?);
-        if texts.is_empty() {
+        let suggestions = Box::new(Suggestions::load(&mut parts, version)?);
+        if suggestions.is_empty() {
             DecodedValue::Empty
         } else {
-            DecodedValue::Value(Value::Suggestions(texts))
+            DecodedValue::Value(Value::Suggestions(suggestions))
         }
     } else {
         modules::skip_parts(parts.0)?;

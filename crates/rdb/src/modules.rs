@@ -15,7 +15,7 @@ pub(crate) const END: u64 = 0;
 /// Module opcode: signed integer.
 pub(crate) const SIGNED: u64 = 1;
 /// Module opcode: unsigned integer.
-pub(crate) const NUMBER: u64 = 2;
+pub(crate) const UNSIGNED: u64 = 2;
 /// Module opcode: `f32`.
 pub(crate) const FLOAT: u64 = 3;
 /// Module opcode: `f64`.
@@ -23,7 +23,7 @@ pub(crate) const DOUBLE: u64 = 4;
 /// Module opcode: string.
 pub(crate) const STRING: u64 = 5;
 
-const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+const TYPE_NAME_CHARSET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 const VERSION_BITS: u32 = 10;
 
 /// Encodes a module type ID.
@@ -33,7 +33,7 @@ pub(crate) const fn module_type_id(name: &[u8], version: u64) -> u64 {
     let mut at = 0;
     while at < name.len() {
         let mut letter = 0;
-        while LETTERS[letter] != name[at] {
+        while TYPE_NAME_CHARSET[letter] != name[at] {
             letter += 1;
         }
         number = number << 6 | letter as u64;
@@ -43,17 +43,17 @@ pub(crate) const fn module_type_id(name: &[u8], version: u64) -> u64 {
 }
 
 /// Extracts the name from a module type ID.
-pub(crate) fn type_name(number: u64) -> String {
+pub(crate) fn type_name(type_id: u64) -> String {
     let letter = |at: u32| {
-        let bits = number >> (VERSION_BITS + 6 * (8 - at)) & 0x3f;
-        char::from(LETTERS[bits as usize])
+        let bits = type_id >> (VERSION_BITS + 6 * (8 - at)) & 0x3f;
+        char::from(TYPE_NAME_CHARSET[bits as usize])
     };
     (0..9).map(letter).collect()
 }
 
 /// Extracts the version from a module type ID.
-pub(crate) fn type_version(number: u64) -> u64 {
-    number & ((1 << VERSION_BITS) - 1)
+pub(crate) fn type_version(type_id: u64) -> u64 {
+    type_id & ((1 << VERSION_BITS) - 1)
 }
 
 impl From<InvalidParts> for RdbError {
@@ -67,7 +67,7 @@ pub(crate) struct PartWriter<'o>(pub(crate) &'o mut Output);
 
 impl WriteParts for PartWriter<'_> {
     fn number(&mut self, number: u64) {
-        self.0.number(NUMBER);
+        self.0.number(UNSIGNED);
         self.0.number(number);
     }
 
@@ -86,8 +86,8 @@ impl WriteParts for PartWriter<'_> {
 pub(crate) struct PartReader<'i, R>(pub(crate) &'i mut Input<R>);
 
 impl<R: Read> PartReader<'_, R> {
-    fn mark(&mut self, mark: u64) -> Result<(), RdbError> {
-        if self.0.length()? == mark {
+    fn expect_opcode(&mut self, opcode: u64) -> Result<(), RdbError> {
+        if self.0.length()? == opcode {
             Ok(())
         } else {
             Err(RdbError::Damaged("invalid module data"))
@@ -96,7 +96,7 @@ impl<R: Read> PartReader<'_, R> {
 
     /// Consumes the end marker, failing if any part remains.
     pub(crate) fn end(mut self) -> Result<(), RdbError> {
-        self.mark(END)
+        self.expect_opcode(END)
     }
 }
 
@@ -104,17 +104,17 @@ impl<R: Read> ReadParts for PartReader<'_, R> {
     type Error = RdbError;
 
     fn number(&mut self) -> Result<u64, RdbError> {
-        self.mark(NUMBER)?;
+        self.expect_opcode(UNSIGNED)?;
         self.0.length()
     }
 
     fn double(&mut self) -> Result<f64, RdbError> {
-        self.mark(DOUBLE)?;
+        self.expect_opcode(DOUBLE)?;
         self.0.binary_double()
     }
 
     fn string(&mut self) -> Result<Vec<u8>, RdbError> {
-        self.mark(STRING)?;
+        self.expect_opcode(STRING)?;
         self.0.string()
     }
 }
@@ -126,7 +126,7 @@ pub(crate) fn skip_parts<R: Read>(input: &mut Input<R>) -> Result<bool, RdbError
     loop {
         has_content |= match input.length_or_special()? {
             Length::Plain(END) => return Ok(has_content),
-            Length::Plain(SIGNED | NUMBER) => input.length()? != 0,
+            Length::Plain(SIGNED | UNSIGNED) => input.length()? != 0,
             Length::Plain(FLOAT) => input.array::<4>()? != [0; 4],
             Length::Plain(DOUBLE) => input.array::<8>()? != [0; 8],
             Length::Plain(STRING) => !input.string()?.is_empty(),
@@ -138,7 +138,7 @@ pub(crate) fn skip_parts<R: Read>(input: &mut Input<R>) -> Result<bool, RdbError
 /// Skips module auxiliary data: its `when` field (before or after the keys) and its parts. Returns
 /// whether it had any content.
 pub(crate) fn skip_aux<R: Read>(input: &mut Input<R>) -> Result<bool, RdbError> {
-    if input.length()? != NUMBER {
+    if input.length()? != UNSIGNED {
         return Err(RdbError::Damaged("invalid module data"));
     }
     let _when = input.length()?;

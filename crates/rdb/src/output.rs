@@ -61,7 +61,7 @@ impl Output {
     }
 
     /// Creates an empty output with the same compression and dialect.
-    pub(crate) fn empty(&self) -> Self {
+    pub(crate) fn empty_like(&self) -> Self {
         Output { compress: self.compress, dialect: self.dialect, ..Output::default() }
     }
 
@@ -113,7 +113,7 @@ impl Output {
             return self.short_int(number);
         }
         let is_long = bytes.len() > COMPRESS_ABOVE_BYTES;
-        if is_long && self.compress == Compress::Immediately && self.compressed(bytes) {
+        if is_long && self.compress == Compress::Immediately && self.try_write_compressed(bytes) {
             return;
         }
         let at = self.bytes.len();
@@ -161,9 +161,9 @@ impl Output {
         self.raw(&bytes[..width]);
     }
 
-    fn compressed(&mut self, bytes: &[u8]) -> bool {
+    fn try_write_compressed(&mut self, bytes: &[u8]) -> bool {
         let compressor = self.compressor.get_or_insert_default();
-        let Some(form) = compressor.compressed(bytes, bytes.len() - 4) else { return false };
+        let Some(form) = compressor.try_compress(bytes, bytes.len() - 4) else { return false };
         // The lengths precede the data but are only known after compressing.
         self.byte(0xc3);
         self.length(form.len());

@@ -40,7 +40,7 @@ fn ziplist_elements(bytes: &[u8]) -> Option<Vec<Item<'_>>> {
     let mut cursor = Cursor(bytes);
     let total = u32::from_le_bytes(cursor.array()?) as usize;
     let _tail: [u8; 4] = cursor.array()?;
-    let announced = u16::from_le_bytes(cursor.array()?);
+    let declared_count = u16::from_le_bytes(cursor.array()?);
     if total != bytes.len() {
         return None;
     }
@@ -51,8 +51,8 @@ fn ziplist_elements(bytes: &[u8]) -> Option<Vec<Item<'_>>> {
         }
         elements.push(ziplist_element(&mut cursor)?);
     }
-    let counted = announced == u16::MAX || usize::from(announced) == elements.len();
-    (cursor.0.len() == 1 && counted).then_some(elements)
+    let count_matches = declared_count == u16::MAX || usize::from(declared_count) == elements.len();
+    (cursor.0.len() == 1 && count_matches).then_some(elements)
 }
 
 fn ziplist_element<'a>(cursor: &mut Cursor<'a>) -> Option<Item<'a>> {

@@ -129,7 +129,7 @@ impl<'l, R: Read> Reader<'l, R> {
             | RdbError::BadCompression
                 if !is_known(version) =>
             {
-                RdbError::OfUnknownVersion { version, error: Box::new(error) }
+                RdbError::InUnknownVersion { version, error: Box::new(error) }
             }
             error => error,
         })
@@ -152,7 +152,7 @@ impl<'l, R: Read> Reader<'l, R> {
                 }
                 op::IDLE => _ = input.length()?,
                 op::FREQUENCY => _ = input.byte()?,
-                op::KEY_DATA if version < VERSION_VALKEY_MIN => {
+                op::KEY_META if version < VERSION_VALKEY_MIN => {
                     for _ in 0..input.length()? {
                         let class: [u8; 4] = input.array()?;
                         if modules::skip_parts(input)? && !self.skips_modules {
@@ -160,7 +160,7 @@ impl<'l, R: Read> Reader<'l, R> {
                         }
                     }
                 }
-                op::KEY_DATA => {
+                op::KEY_META => {
                     return Err(RdbError::Unsupported("an unfinished slot import"));
                 }
                 op::SLOT_INFO => {
@@ -176,7 +176,7 @@ impl<'l, R: Read> Reader<'l, R> {
                     return Ok(Event::Resize { keys: input.length()?, volatile: input.length()? });
                 }
                 op::FUNCTION => return Ok(Event::Function(input.string()?)),
-                op::FUNCTION_PREVIEW => {
+                op::FUNCTION_PRE_GA => {
                     return Err(RdbError::Unsupported(
                         "functions in the pre-release Redis 7 format",
                     ));

@@ -3,7 +3,7 @@
 //! **Invariant:** the boundaries match the reader's. Anything incomplete, corrupt or not an entry
 //! is left to the reader, which handles it or reports the error.
 
-use crate::modules::{DOUBLE, END, FLOAT, NUMBER, SIGNED, STRING};
+use crate::modules::{DOUBLE, END, FLOAT, UNSIGNED, SIGNED, STRING};
 use crate::wire::{kind, kind_in, op};
 
 /// Returns the length of the leading whole entries, stopping once it reaches `target_len`, and
@@ -131,7 +131,7 @@ impl Cursor<'_> {
 
     fn value(&mut self, value_kind: u8) -> Option<()> {
         match value_kind {
-            kind::LIST | kind::SET | kind::LIST_OF_ZIPLISTS => {
+            kind::LIST | kind::SET | kind::LIST_QUICKLIST => {
                 let count = self.length()?;
                 self.strings(count)
             }
@@ -158,12 +158,12 @@ impl Cursor<'_> {
             | kind::HASH_LISTPACK
             | kind::ZSET_LISTPACK
             | kind::SET_LISTPACK
-            | kind::HASH_EXPIRING_LISTPACK_OLD => self.string(),
+            | kind::HASH_EXPIRING_LISTPACK_PRE_GA => self.string(),
             kind::HASH_EXPIRING_LISTPACK => {
                 self.skip(8)?;
                 self.string()
             }
-            kind::LIST_OF_LISTPACKS => self.skip_counted(|cursor| {
+            kind::LIST_QUICKLIST_2 => self.skip_counted(|cursor| {
                 cursor.length()?;
                 cursor.string()
             }),
@@ -171,7 +171,7 @@ impl Cursor<'_> {
                 cursor.strings(2)?;
                 cursor.skip(8)
             }),
-            kind::HASH_EXPIRING | kind::HASH_EXPIRING_OLD => {
+            kind::HASH_EXPIRING | kind::HASH_EXPIRING_PRE_GA => {
                 if value_kind == kind::HASH_EXPIRING {
                     self.skip(8)?;
                 }
@@ -221,7 +221,7 @@ impl Cursor<'_> {
         loop {
             match self.length()? {
                 END => return Some(()),
-                SIGNED | NUMBER => _ = self.length()?,
+                SIGNED | UNSIGNED => _ = self.length()?,
                 FLOAT => self.skip(4)?,
                 DOUBLE => self.skip(8)?,
                 STRING => self.string()?,

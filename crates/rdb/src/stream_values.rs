@@ -16,7 +16,7 @@ use crate::wire::kind;
 
 const DAMAGED: RdbError = RdbError::Damaged("invalid stream value");
 /// Encodes an unknown `entries_read`.
-const UNKNOWN: u64 = u64::MAX;
+const ENTRIES_READ_UNKNOWN: u64 = u64::MAX;
 
 /// Writes a stream's body, which follows the type byte and key.
 pub(crate) fn write(out: &mut Output, stream: &Stream) {
@@ -47,7 +47,7 @@ fn write_id(out: &mut Output, id: StreamId) {
 fn write_group(out: &mut Output, name: &[u8], group: &StreamGroup) {
     out.string(name);
     write_id(out, group.last_id);
-    out.number(group.entries_read.unwrap_or(UNKNOWN));
+    out.number(group.entries_read.unwrap_or(ENTRIES_READ_UNKNOWN));
     out.length(group.pending_count());
     for (id, pending) in group.pending_from(StreamId::MIN) {
         out.raw(&id.to_bytes());
@@ -100,11 +100,11 @@ pub(crate) fn read<R: Read>(input: &mut Input<R>, value_kind: u8) -> Result<Stre
 /// Skips the producers' idempotency IDs. They are discarded on the assumption that retries do not
 /// outlive the connection, which loading breaks.
 fn skip_producers<R: Read>(input: &mut Input<R>) -> Result<(), RdbError> {
-    let (_duration, _names_max) = (input.length()?, input.length()?);
+    let (_duration, _iids_max) = (input.length()?, input.length()?);
     for _ in 0..input.length()? {
         let _producer = input.string()?;
         for _ in 0..input.length()? {
-            let (_name, _id) = (input.string()?, read_id(input)?);
+            let (_iid, _id) = (input.string()?, read_id(input)?);
         }
     }
     let (_added, _duplicates) = (input.length()?, input.length()?);
@@ -128,7 +128,7 @@ fn read_group<R: Read>(
     let last_id = read_id(input)?;
     let entries_read = match value_kind {
         kind::STREAM => stream.log().position_of(last_id),
-        _ => Some(input.length()?).filter(|read| *read != UNKNOWN),
+        _ => Some(input.length()?).filter(|read| *read != ENTRIES_READ_UNKNOWN),
     };
     let mut group = StreamGroup::new(last_id, entries_read);
     for _ in 0..input.length()? {

@@ -31,36 +31,36 @@ const PLAIN_ABOVE_BYTES: usize = 8 << 10;
 pub(crate) fn write_value(out: &mut Output, key: &[u8], value: &ValueRef<'_>) {
     match value {
         ValueRef::String(value) => {
-            begin(out, kind::STRING, key);
+            write_type_and_key(out, kind::STRING, key);
             match value {
                 Str::Int(number) => out.int(*number),
                 Str::Bytes(bytes) => out.string(bytes),
             }
         }
         ValueRef::List(list) => {
-            begin(out, kind::LIST_OF_LISTPACKS, key);
+            write_type_and_key(out, kind::LIST_QUICKLIST_2, key);
             write_list(out, list);
         }
         ValueRef::Hash(hash) => write_hash(out, key, hash),
         ValueRef::Set(set) => write_set(out, key, set),
         ValueRef::ZSet(zset) => write_zset(out, key, zset),
         ValueRef::Stream(stream) => {
-            begin(out, kind::STREAM_2, key);
+            write_type_and_key(out, kind::STREAM_2, key);
             stream_values::write(out, stream);
         }
         ValueRef::Array(array) => {
-            begin(out, kind::ARRAY, key);
+            write_type_and_key(out, kind::ARRAY, key);
             array_values::write(out, array);
         }
         ValueRef::VectorSet(set) => module_values::write_vector_set(out, key, set),
         ValueRef::Sketch(sketch) => module_values::write_sketch(out, key, sketch),
         ValueRef::Json(document) => module_values::write_json(out, key, document),
         ValueRef::Series(series) => module_values::write_series(out, key, series),
-        ValueRef::Suggestions(texts) => module_values::write_suggestions(out, key, texts),
+        ValueRef::Suggestions(suggestions) => module_values::write_suggestions(out, key, suggestions),
     }
 }
 
-pub(crate) fn begin(out: &mut Output, value_kind: u8, key: &[u8]) {
+pub(crate) fn write_type_and_key(out: &mut Output, value_kind: u8, key: &[u8]) {
     out.byte(value_kind);
     if out.has_keys {
         out.string(key);
@@ -105,7 +105,7 @@ pub(crate) fn write_pack(out: &mut Output, pack: &Pack) {
 
 fn write_hash(out: &mut Output, key: &[u8], hash: &Hash) {
     if let Some(pack) = hash.as_pack() {
-        begin(out, kind::HASH_LISTPACK, key);
+        write_type_and_key(out, kind::HASH_LISTPACK, key);
         return write_pack(out, pack);
     }
     let form = HashFormat::begin(out, key, hash.len(), hash.next_expiry());
@@ -120,22 +120,22 @@ fn write_hash(out: &mut Output, key: &[u8], hash: &Hash) {
 
 fn write_set(out: &mut Output, key: &[u8], set: &Set) {
     if let Some(ints) = set.as_ints() {
-        begin(out, kind::SET_INTSET, key);
+        write_type_and_key(out, kind::SET_INTSET, key);
         let mut intset = Vec::new();
         ints.write_intset(&mut intset);
         return out.string(&intset);
     }
-    begin(out, kind::SET, key);
+    write_type_and_key(out, kind::SET, key);
     out.length(set.len());
     set.iter().for_each(|member| out.item(member));
 }
 
 fn write_zset(out: &mut Output, key: &[u8], zset: &SortedSet) {
     if let Some(pack) = zset.as_pack() {
-        begin(out, kind::ZSET_LISTPACK, key);
+        write_type_and_key(out, kind::ZSET_LISTPACK, key);
         return write_pack(out, pack);
     }
-    begin(out, kind::ZSET, key);
+    write_type_and_key(out, kind::ZSET, key);
     out.length(zset.len());
     for (member, score) in zset.iter() {
         out.item(member);
@@ -167,7 +167,7 @@ pub(crate) fn read_value<R: Read>(
                 None => StrBuf::Bytes(bytes),
             }))
         }
-        kind::LIST | kind::LIST_ZIPLIST | kind::LIST_OF_ZIPLISTS | kind::LIST_OF_LISTPACKS => {
+        kind::LIST | kind::LIST_ZIPLIST | kind::LIST_QUICKLIST | kind::LIST_QUICKLIST_2 => {
             let list = read_list(input, value_kind, limits)?;
             (!list.is_empty()).then(|| Value::List(list))
         }
@@ -176,8 +176,8 @@ pub(crate) fn read_value<R: Read>(
         | kind::HASH_ZIPLIST
         | kind::HASH_LISTPACK
         | kind::HASH_VALKEY
-        | kind::HASH_EXPIRING_OLD
-        | kind::HASH_EXPIRING_LISTPACK_OLD
+        | kind::HASH_EXPIRING_PRE_GA
+        | kind::HASH_EXPIRING_LISTPACK_PRE_GA
         | kind::HASH_EXPIRING
         | kind::HASH_EXPIRING_LISTPACK => {
             let hash = read_hash(input, value_kind, limits)?;
@@ -226,7 +226,7 @@ fn read_list<R: Read>(
             }
         }
         kind::LIST_ZIPLIST => push_ziplist(&mut list, &input.string()?, limits)?,
-        kind::LIST_OF_ZIPLISTS => {
+        kind::LIST_QUICKLIST => {
             for _ in 0..input.length()? {
                 push_ziplist(&mut list, &input.string()?, limits)?;
             }
@@ -282,7 +282,7 @@ fn read_hash<R: Read>(
                 add_field(&mut hash, &field, &value, (at != -1).then_some(at), limits)?;
             }
         }
-        kind::HASH_EXPIRING | kind::HASH_EXPIRING_OLD => {
+        kind::HASH_EXPIRING | kind::HASH_EXPIRING_PRE_GA => {
             // The released format stores `time - earliest + 1`; the pre-release one stores absolute
             // times.
             let base = match value_kind {

@@ -22,7 +22,7 @@ use crate::modules;
 
 const DAMAGED: RdbError = RdbError::Damaged("invalid vector set");
 /// The module type ID.
-pub(crate) const TYPE: u64 = modules::module_type_id(b"vectorset", 0);
+pub(crate) const TYPE_ID: u64 = modules::module_type_id(b"vectorset", 0);
 
 const PROJECTED: u64 = 1;
 const WITH_ATTRIBUTES: u64 = 2;
@@ -46,25 +46,25 @@ pub(crate) fn write(out: &mut impl WriteParts, set: &VectorSet) {
         out.string(&projection.to_bytes());
     }
     // Assign IDs so that the highest equals the total number of inserts.
-    let first = set.added() - set.len() as u64 + 1;
+    let first_id = set.added() - set.len() as u64 + 1;
     for element in 0..set.len() as u32 {
         out.string(set.name(element));
         if with_attributes {
             out.string(set.attributes(element).unwrap_or_default());
         }
         out.string(&set.code(element));
-        write_node(out, set, element, first);
+        write_node(out, set, element, first_id);
     }
 }
 
-fn write_node(out: &mut impl WriteParts, set: &VectorSet, element: u32, first: u64) {
+fn write_node(out: &mut impl WriteParts, set: &VectorSet, element: u32, first_id: u64) {
     let shape = set.shape();
-    let mut numbers = vec![first + u64::from(element), NODE_VERSION | set.level(element) as u64];
+    let mut numbers = vec![first_id + u64::from(element), NODE_VERSION | set.level(element) as u64];
     for layer in 0..=set.level(element) {
         let links = set.links(element, layer);
         let max_links = if layer == 0 { 2 * shape.links_max } else { shape.links_max };
         numbers.extend([links.len() as u64, max_links as u64]);
-        numbers.extend(links.iter().map(|link| first + u64::from(*link)));
+        numbers.extend(links.iter().map(|link| first_id + u64::from(*link)));
         let distances = links.iter().map(|link| set.distance(element, *link));
         let worst = distances.enumerate().max_by(|a, b| a.1.total_cmp(&b.1));
         let (index, distance) = worst.unwrap_or((0, 0.0));
@@ -163,6 +163,6 @@ mod tests {
 
     #[test]
     fn type_id_matches_redis() {
-        assert_eq!(TYPE, 0xbde7_2da2_bb1e_b400);
+        assert_eq!(TYPE_ID, 0xbde7_2da2_bb1e_b400);
     }
 }

@@ -34,12 +34,12 @@ pub(crate) fn is_known(version: u32) -> bool {
 pub(crate) fn kind_in(version: u32, byte: u8) -> Option<u8> {
     match byte {
         ..=kind::STREAM_3 => Some(byte),
-        kind::HASH_EXPIRING_OLD if version >= VERSION_VALKEY_MIN => Some(kind::HASH_VALKEY),
+        kind::HASH_EXPIRING_PRE_GA if version >= VERSION_VALKEY_MIN => Some(kind::HASH_VALKEY),
         // Valkey has no arrays and leaves this type byte unused in this version, so we also write
         // it in that dialect.
         kind::ARRAY if version == VERSION_VALKEY_MIN => Some(byte),
         _ if version >= VERSION_VALKEY_MIN => None,
-        kind::HASH_EXPIRING_OLD..=kind::ARRAY => Some(byte),
+        kind::HASH_EXPIRING_PRE_GA..=kind::ARRAY => Some(byte),
         _ => None,
     }
 }
@@ -49,10 +49,10 @@ pub(crate) mod op {
     /// The lowest opcode.
     pub(crate) const FIRST: u8 = 240;
     /// Per-key module metadata (Redis 8.6 and later).
-    pub(crate) const KEY_DATA: u8 = 243;
+    pub(crate) const KEY_META: u8 = 243;
     pub(crate) const SLOT_INFO: u8 = 244;
     pub(crate) const FUNCTION: u8 = 245;
-    pub(crate) const FUNCTION_PREVIEW: u8 = 246;
+    pub(crate) const FUNCTION_PRE_GA: u8 = 246;
     pub(crate) const MODULE_AUX: u8 = 247;
     pub(crate) const IDLE: u8 = 248;
     pub(crate) const FREQUENCY: u8 = 249;
@@ -79,17 +79,17 @@ pub(crate) mod kind {
     pub(crate) const SET_INTSET: u8 = 11;
     pub(crate) const ZSET_ZIPLIST: u8 = 12;
     pub(crate) const HASH_ZIPLIST: u8 = 13;
-    pub(crate) const LIST_OF_ZIPLISTS: u8 = 14;
+    pub(crate) const LIST_QUICKLIST: u8 = 14;
     pub(crate) const STREAM: u8 = 15;
     pub(crate) const HASH_LISTPACK: u8 = 16;
     pub(crate) const ZSET_LISTPACK: u8 = 17;
-    pub(crate) const LIST_OF_LISTPACKS: u8 = 18;
+    pub(crate) const LIST_QUICKLIST_2: u8 = 18;
     pub(crate) const STREAM_2: u8 = 19;
     pub(crate) const SET_LISTPACK: u8 = 20;
     pub(crate) const STREAM_3: u8 = 21;
     /// A hash as release candidates of Redis 7.4 wrote it.
-    pub(crate) const HASH_EXPIRING_OLD: u8 = 22;
-    pub(crate) const HASH_EXPIRING_LISTPACK_OLD: u8 = 23;
+    pub(crate) const HASH_EXPIRING_PRE_GA: u8 = 22;
+    pub(crate) const HASH_EXPIRING_LISTPACK_PRE_GA: u8 = 23;
     pub(crate) const HASH_EXPIRING: u8 = 24;
     pub(crate) const HASH_EXPIRING_LISTPACK: u8 = 25;
     /// A stream with idempotent producer state (Redis 8.6 and later).
@@ -101,8 +101,8 @@ pub(crate) mod kind {
     /// A hash as Valkey writes it. On the wire it is 22, which means something else in Redis's
     /// versions; see [`super::kind_in`].
     pub(crate) const HASH_VALKEY: u8 = 222;
-    /// A node of a list that is one large element.
+    /// A quicklist node that holds one large element.
     pub(crate) const NODE_PLAIN: u64 = 1;
-    /// A node of a list that is a listpack.
+    /// A quicklist node that holds a listpack.
     pub(crate) const NODE_PACKED: u64 = 2;
 }

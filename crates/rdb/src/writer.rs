@@ -24,7 +24,7 @@ pub struct Preamble {
     /// Memory used by the data set.
     pub memory_bytes: u64,
     /// The replication position of the snapshot, if any.
-    pub stream: Option<StreamAux>,
+    pub replication: Option<ReplicationAux>,
     /// Whether this is an AOF base.
     pub is_aof_base: bool,
     /// Additional auxiliary fields. Readers ignore unknown names.
@@ -33,7 +33,7 @@ pub struct Preamble {
 
 /// A data set's position in the replication stream.
 #[derive(Debug, Clone, Copy)]
-pub struct StreamAux {
+pub struct ReplicationAux {
     /// The replication ID.
     pub id: slotward_types::ReplId,
     /// The replication offset that the data set includes.
@@ -95,10 +95,10 @@ pub struct Section {
 impl Section {
     /// Creates an empty section.
     pub fn new(options: RdbOptions) -> Section {
-        Section::of(Output::deferred(options.compress), options)
+        Section::with_output(Output::deferred(options.compress), options)
     }
 
-    fn of(out: Output, options: RdbOptions) -> Section {
+    fn with_output(out: Output, options: RdbOptions) -> Section {
         Section { out: out.with_dialect(options.dialect), db: None, entries: 0 }
     }
 
@@ -128,7 +128,7 @@ impl Section {
     /// Takes the contents, leaving the section empty.
     #[must_use]
     pub fn take(&mut self) -> Section {
-        let empty = Section { out: self.out.empty(), db: None, entries: 0 };
+        let empty = Section { out: self.out.empty_like(), db: None, entries: 0 };
         std::mem::replace(self, empty)
     }
 
@@ -152,14 +152,14 @@ pub struct Writer {
 impl Writer {
     /// A stream that begins with this preamble.
     pub fn new(preamble: &Preamble, options: RdbOptions) -> Writer {
-        let section = Section::of(Output::new(options.compress), options);
+        let section = Section::with_output(Output::new(options.compress), options);
         let mut writer = Writer { section, crc: options.checksum.then_some(0) };
         writer.section.out.raw(&options.header());
         writer.aux("redis-ver", preamble.redis_version.as_bytes());
         writer.aux("redis-bits", b"64");
         writer.aux("ctime", (preamble.created_at.0 / 1000).to_string().as_bytes());
         writer.aux("used-mem", preamble.memory_bytes.to_string().as_bytes());
-        if let Some(stream) = preamble.stream {
+        if let Some(stream) = preamble.replication {
             if let Some(db) = stream.db {
                 writer.aux("repl-stream-db", db.to_string().as_bytes());
             }
@@ -190,11 +190,11 @@ impl Writer {
     /// to be loaded after the keys.
     pub fn module_data(
         &mut self,
-        of: (&str, u64),
+        module_type: (&str, u64),
         after_keys: bool,
         write: impl FnOnce(&mut dyn WriteParts),
     ) {
-        module_data::write(&mut self.section.out, of, after_keys, write);
+        module_data::write(&mut self.section.out, module_type, after_keys, write);
     }
 
     /// Writes a database's size hint before its first key, so that the reader can preallocate.

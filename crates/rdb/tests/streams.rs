@@ -10,7 +10,7 @@ use slotward_keyspace::{
 };
 use slotward_rdb::{
     Dialect, Entry, Event, LargeEntry, Preamble, RdbError, RdbItem, RdbOptions, ReadLimits, Reader,
-    Section, StreamAux, Writer,
+    Section, ReplicationAux, Writer,
 };
 use slotward_sketch::{Bloom, TopK};
 use slotward_timeseries::{
@@ -36,7 +36,7 @@ fn preamble() -> Preamble {
         redis_version: "7.2.4".to_owned(),
         created_at: UnixMillis(1_700_000_000_000),
         memory_bytes: 1 << 20,
-        stream: Some(StreamAux {
+        replication: Some(ReplicationAux {
             id: ReplId::from_bytes([7; 20]),
             offset: ReplOffset(99),
             db: Some(3),
@@ -84,7 +84,7 @@ fn content(value: ValueRef<'_>) -> Content {
         }
         ValueRef::Array(array) => {
             let mut elements = Vec::new();
-            array.each(|index, element| elements.push((index, element.to_vec())));
+            array.for_each(|index, element| elements.push((index, element.to_vec())));
             Content::Array(elements, array.cursor())
         }
         ValueRef::VectorSet(set) => {
@@ -322,7 +322,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_stream_is_an_error_or_another_stream(
+    fn corrupt_stream_never_panics(
         keys in keys(),
         damage in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..6),
         cut in prop::option::of(any::<prop::sample::Index>()),
@@ -467,7 +467,7 @@ fn frozen_values_ignore_later_writes() {
         let value = value.expect("they are large");
         let (db, key, expires_at) = (DbIndex(0), vec![number as u8], None);
         let entry = LargeEntry { db, key, value, expires_at };
-        let taken: Result<(), ()> = writer.large(&entry, |chunk_len| {
+        let taken: Result<(), ()> = writer.large_entry(&entry, |chunk_len| {
             bytes.extend(chunk_len);
             Ok(())
         });
@@ -484,7 +484,7 @@ fn frozen_values_ignore_later_writes() {
 }
 
 #[test]
-fn the_lowest_version_that_holds_the_content() {
+fn writes_the_lowest_sufficient_version() {
     for (why, field_ttls, dialect, want) in [
         ("what Redis 7.0 knows", false, Dialect::Redis, &b"REDIS0010"[..]),
         ("for Valkey the same", false, Dialect::Valkey, b"REDIS0010"),

@@ -69,133 +69,133 @@ impl Group {
     }
 
     /// Starts a failover if the master is objectively down.
-    pub(crate) fn begin_if_needed(&mut self, common: &mut MonitorShared) {
-        let may_begin = self.failover.is_none() && !self.held;
-        if may_begin && self.objectively_down.is_some() && common.now >= self.next_try {
-            self.begin(common, false);
+    pub(crate) fn start_failover_if_needed(&mut self, shared: &mut MonitorShared) {
+        let may_begin = self.failover.is_none() && !self.suspended;
+        if may_begin && self.odown_since.is_some() && shared.now >= self.next_attempt_at {
+            self.start_failover(shared, false);
         }
     }
 
     /// Starts a manual failover.
     pub(crate) fn start_manual_failover(
         &mut self,
-        common: &mut MonitorShared,
+        shared: &mut MonitorShared,
     ) -> Result<(), FailoverRefused> {
-        if self.failover.is_some() || self.held {
+        if self.failover.is_some() || self.suspended {
             return Err(FailoverRefused::InProgress);
         }
-        if self.best_replica(common).is_none() {
+        if self.best_replica(shared).is_none() {
             return Err(FailoverRefused::NoReplica);
         }
-        self.begin(common, true);
-        self.act(common);
+        self.start_failover(shared, true);
+        self.drive_failover(shared);
         Ok(())
     }
 
-    fn begin(&mut self, common: &mut MonitorShared, manual: bool) {
-        let epoch = common.epoch + 1;
-        self.next_try = common.now + self.retry_delay(common);
+    fn start_failover(&mut self, shared: &mut MonitorShared, manual: bool) {
+        let epoch = shared.epoch + 1;
+        self.next_attempt_at = shared.now + self.retry_delay(shared);
         self.failover = Some(Failover {
             epoch,
             step: Step::Candidate,
-            since: common.now,
+            since: shared.now,
             manual,
             selected: None,
         });
-        self.others.values_mut().for_each(|other| other.queried_at = None);
-        self.vote_for(common, common.me.id, epoch);
-        self.emit(common, "+try-failover", self.master, &[]);
+        self.sentinels.values_mut().for_each(|other| other.queried_at = None);
+        self.vote_for(shared, shared.me.id, epoch);
+        self.emit(shared, "+try-failover", self.master, &[]);
     }
 
     /// Advances by one step if possible. Returns whether it did.
-    pub(crate) fn advance(&mut self, common: &mut MonitorShared) -> bool {
+    pub(crate) fn advance_failover(&mut self, shared: &mut MonitorShared) -> bool {
         let Some(failover) = &self.failover else { return false };
         let (since, selected) = (failover.since, failover.selected);
         let is_back = !failover.manual && self.servers[&self.master].down_since.is_none();
         match failover.step {
             // No server has been reconfigured yet.
             Step::Candidate | Step::Select if is_back => {
-                self.next_try = common.now;
-                self.abort(common, "-failover-abort-master-is-back")
+                self.next_attempt_at = shared.now;
+                self.abort(shared, "-failover-abort-master-is-back")
             }
-            Step::Candidate | Step::Select if self.held => {
-                self.abort(common, "-failover-abort-not-elected")
+            Step::Candidate | Step::Select if self.suspended => {
+                self.abort(shared, "-failover-abort-not-elected")
             }
-            Step::Candidate => self.count_votes(common, since),
-            Step::Select => self.select(common, since),
-            Step::Promote => self.promote(common, since, selected),
+            Step::Candidate => self.count_votes(shared, since),
+            Step::Select => self.select(shared, since),
+            Step::Promote => self.promote(shared, since, selected),
             Step::WaitPromotion => {
-                self.has_timed_out(common, since)
-                    && self.abort(common, "-failover-abort-slave-timeout")
+                self.has_timed_out(shared, since)
+                    && self.abort(shared, "-failover-abort-slave-timeout")
             }
-            Step::Reconf => self.reconfigure_replicas(common, since, selected),
+            Step::Reconf => self.reconfigure_replicas(shared, since, selected),
         }
     }
 
-    fn go_to(&mut self, common: &mut MonitorShared, step: Step, channel: &'static str) -> bool {
+    fn enter_step(&mut self, shared: &mut MonitorShared, step: Step, channel: &'static str) -> bool {
         if let Some(failover) = &mut self.failover {
-            (failover.step, failover.since) = (step, common.now);
+            (failover.step, failover.since) = (step, shared.now);
         }
-        self.emit(common, channel, self.master, &[]);
+        self.emit(shared, channel, self.master, &[]);
         true
     }
 
-    fn has_timed_out(&self, common: &MonitorShared, since: Millis) -> bool {
-        common.now.since(since) > self.settings.failover_timeout
+    fn has_timed_out(&self, shared: &MonitorShared, since: Millis) -> bool {
+        shared.now.since(since) > self.settings.failover_timeout
     }
 
-    fn abort(&mut self, common: &mut MonitorShared, channel: &'static str) -> bool {
-        self.emit(common, channel, self.master, &[]);
+    fn abort(&mut self, shared: &mut MonitorShared, channel: &'static str) -> bool {
+        self.emit(shared, channel, self.master, &[]);
         self.failover = None;
         true
     }
 
-    fn count_votes(&mut self, common: &mut MonitorShared, since: Millis) -> bool {
+    fn count_votes(&mut self, shared: &mut MonitorShared, since: Millis) -> bool {
         let Some(Failover { epoch, manual, .. }) = self.failover else { return false };
-        if self.elected(epoch) != Some(common.me.id) {
-            let timeout = common.periods.election.min(self.settings.failover_timeout);
-            let waited = common.now.since(since);
-            let for_others = |(leader, of)| of == epoch && leader != common.me.id;
-            let others_lead = self.others.values().filter_map(|other| other.vote).any(for_others);
+        if self.elected(epoch) != Some(shared.me.id) {
+            let timeout = shared.periods.election.min(self.settings.failover_timeout);
+            let waited = shared.now.since(since);
+            let for_others = |(leader, vote_epoch)| vote_epoch == epoch && leader != shared.me.id;
+            let others_lead = self.sentinels.values().filter_map(|other| other.vote).any(for_others);
             if !manual || waited <= MANUAL_VOTE_TIMEOUT || others_lead {
-                return waited > timeout && self.abort(common, "-failover-abort-not-elected");
+                return waited > timeout && self.abort(shared, "-failover-abort-not-elected");
             }
         }
-        self.emit(common, "+elected-leader", self.master, &[]);
-        if common.crashes.after_election {
-            common.effects.push(Effect::Crash);
+        self.emit(shared, "+elected-leader", self.master, &[]);
+        if shared.crashes.after_election {
+            shared.effects.push(Effect::Crash);
         }
         for server in self.servers.values_mut() {
-            server.request_info(common, &self.settings);
+            server.request_info(shared, &self.settings);
         }
-        self.go_to(common, Step::Select, "+failover-state-select-slave")
+        self.enter_step(shared, Step::Select, "+failover-state-select-slave")
     }
 
-    fn select(&mut self, common: &mut MonitorShared, since: Millis) -> bool {
-        let silent = |(_, server): (ServerId, &Server)| {
+    fn select(&mut self, shared: &mut MonitorShared, since: Millis) -> bool {
+        let awaits_info = |(_, server): (ServerId, &Server)| {
             let reachable = server.commands.link.is_open() && server.down_since.is_none();
             reachable && server.info_at.is_none_or(|at| at < since)
         };
-        if self.replicas().any(silent) && common.now.since(since) < SELECT_TIMEOUT {
+        if self.replicas().any(awaits_info) && shared.now.since(since) < SELECT_TIMEOUT {
             return false;
         }
-        let Some(selected) = self.best_replica(common) else {
+        let Some(selected) = self.best_replica(shared) else {
             // No other sentinel has led since, so we may retry early.
             let wait = Millis(NO_REPLICA_BACKOFF.0 << self.failed_selections.min(20));
-            self.next_try = common.now + wait.min(self.retry_delay(common));
+            self.next_attempt_at = shared.now + wait.min(self.retry_delay(shared));
             self.failed_selections += 1;
-            return self.abort(common, "-failover-abort-no-good-slave");
+            return self.abort(shared, "-failover-abort-no-good-slave");
         };
         if let Some(failover) = &mut self.failover {
             failover.selected = Some(selected);
         }
-        self.emit(common, "+selected-slave", selected, &[]);
-        self.go_to(common, Step::Promote, "+failover-state-send-slaveof-noone")
+        self.emit(shared, "+selected-slave", selected, &[]);
+        self.enter_step(shared, Step::Promote, "+failover-state-send-slaveof-noone")
     }
 
     /// Returns the eligible replica with the lowest priority number, then the highest offset.
-    fn best_replica(&self, common: &MonitorShared) -> Option<ServerId> {
-        let eligible = self.replicas().filter(|(_, server)| self.is_eligible(common, server));
+    fn best_replica(&self, shared: &MonitorShared) -> Option<ServerId> {
+        let eligible = self.replicas().filter(|(_, server)| self.is_eligible(shared, server));
         let rank = |server: &Server| {
             let report = server.report.as_ref();
             let report = report.expect("an eligible replica has an INFO report");
@@ -204,49 +204,49 @@ impl Group {
         eligible.min_by_key(|(_, server)| rank(server)).map(|(id, _)| id)
     }
 
-    fn is_eligible(&self, common: &MonitorShared, server: &Server) -> bool {
-        let now = common.now;
+    fn is_eligible(&self, shared: &MonitorShared, server: &Server) -> bool {
+        let now = shared.now;
         let Some(report) = &server.report else { return false };
-        let silence = self.servers[&self.master].down_since.map(|at| now.since(at));
-        let info_age_max = match silence {
-            Some(_) => Millis(common.periods.ping.0 * 5),
-            None => Millis(common.periods.info.0 * 3),
+        let master_downtime = self.servers[&self.master].down_since.map(|at| now.since(at));
+        let info_age_max = match master_downtime {
+            Some(_) => Millis(shared.periods.ping.0 * 5),
+            None => Millis(shared.periods.info.0 * 3),
         };
-        let cut_off_max = silence.unwrap_or_default().0 + self.settings.down_after.0 * 10;
+        let link_down_max = master_downtime.unwrap_or_default().0 + self.settings.down_after.0 * 10;
         server.down_since.is_none()
             && server.commands.link.is_open()
-            && now.since(server.commands.last_valid_reply) <= Millis(common.periods.ping.0 * 5)
+            && now.since(server.commands.last_valid_reply) <= Millis(shared.periods.ping.0 * 5)
             && server.info_at.is_some_and(|at| now.since(at) <= info_age_max)
             && report.priority > 0
-            && report.link_down_seconds * 1000 <= cut_off_max
+            && report.link_down_seconds * 1000 <= link_down_max
     }
 
     fn promote(
         &mut self,
-        common: &mut MonitorShared,
+        shared: &mut MonitorShared,
         since: Millis,
         selected: Option<ServerId>,
     ) -> bool {
         let selected = selected.and_then(|id| self.servers.get_mut(&id));
         let Some(server) = selected.filter(|server| server.commands.link.is_open()) else {
-            return self.has_timed_out(common, since)
-                && self.abort(common, "-failover-abort-slave-timeout");
+            return self.has_timed_out(shared, since)
+                && self.abort(shared, "-failover-abort-slave-timeout");
         };
-        server.send_replicaof(common, &self.settings, None);
-        self.go_to(common, Step::WaitPromotion, "+failover-state-wait-promotion")
+        server.send_replicaof(shared, &self.settings, None);
+        self.enter_step(shared, Step::WaitPromotion, "+failover-state-wait-promotion")
     }
 
     /// Handles a replica's `INFO` report during a failover.
-    pub(crate) fn on_progress(
+    pub(crate) fn on_failover_report(
         &mut self,
-        common: &mut MonitorShared,
+        shared: &mut MonitorShared,
         id: ServerId,
         report: &Report,
     ) {
         let Some(failover) = &self.failover else { return };
         match failover.step {
             Step::WaitPromotion if failover.selected == Some(id) && report.role == Role::Master => {
-                self.on_promoted(common, id);
+                self.on_promoted(shared, id);
             }
             Step::Reconf => {
                 let Some(promoted) = failover.selected else { return };
@@ -262,39 +262,39 @@ impl Group {
                     _ => return,
                 };
                 server.reconf = next;
-                self.emit(common, channel, id, &[]);
+                self.emit(shared, channel, id, &[]);
             }
             _ => {}
         }
     }
 
-    fn on_promoted(&mut self, common: &mut MonitorShared, id: ServerId) {
+    fn on_promoted(&mut self, shared: &mut MonitorShared, id: ServerId) {
         let Some(failover) = &self.failover else { return };
         self.config_epoch = failover.epoch;
         let (from, to) =
-            (self.announced_address(common, self.master), self.announced_address(common, id));
-        self.emit(common, "+promoted-slave", id, &[]);
-        if common.crashes.after_promotion {
-            common.effects.push(Effect::Crash);
+            (self.announced_address(shared, self.master), self.announced_address(shared, id));
+        self.emit(shared, "+promoted-slave", id, &[]);
+        if shared.crashes.after_promotion {
+            shared.effects.push(Effect::Crash);
         }
-        self.go_to(common, Step::Reconf, "+failover-state-reconf-slaves");
-        common.persist();
+        self.enter_step(shared, Step::Reconf, "+failover-state-reconf-slaves");
+        shared.persist();
         let group = self.name.clone();
-        common.effects.push(Effect::MasterChanged { group, leads: true, from, to });
-        self.force_hello(common);
+        shared.effects.push(Effect::MasterChanged { group, is_leader: true, from, to });
+        self.force_hello(shared);
     }
 
     /// Points the other replicas at the new master, `parallel-syncs` at a time. Ends the failover
     /// when all are done.
     fn reconfigure_replicas(
         &mut self,
-        common: &mut MonitorShared,
+        shared: &mut MonitorShared,
         since: Millis,
         selected: Option<ServerId>,
     ) -> bool {
         let Some(promoted) = selected else { return false };
-        let (now, to) = (common.now, self.announced_address(common, promoted));
-        let out_of_time = self.has_timed_out(common, since);
+        let (now, to) = (shared.now, self.announced_address(shared, promoted));
+        let out_of_time = self.has_timed_out(shared, since);
         let is_busy = |(_, server): &(ServerId, &Server)| {
             matches!(server.reconf, Reconf::Sent(_) | Reconf::InProgress)
         };
@@ -302,37 +302,37 @@ impl Group {
         let (mut sent, mut late, mut left) = (Vec::new(), Vec::new(), 0);
         for (id, server) in self.servers.iter_mut().filter(|(id, _)| **id != promoted) {
             if let Reconf::Sent(at) = server.reconf
-                && now.since(at) > common.periods.replica_reconf
+                && now.since(at) > shared.periods.replica_reconf
             {
                 server.reconf = Reconf::Done;
                 late.push(*id);
             }
-            let reached = server.is_reachable();
-            let has_turn = busy < self.settings.parallel_syncs as usize || out_of_time;
+            let reachable = server.is_reachable();
+            let may_start = busy < self.settings.parallel_syncs as usize || out_of_time;
             // An old master that is still reachable must stop accepting writes.
-            if server.reconf == Reconf::None && reached && (has_turn || *id == self.master) {
-                server.send_replicaof(common, &self.settings, Some(&to));
+            if server.reconf == Reconf::None && reachable && (may_start || *id == self.master) {
+                server.send_replicaof(shared, &self.settings, Some(&to));
                 server.reconf = Reconf::Sent(now);
                 busy += 1;
                 sent.push(*id);
             }
-            left += usize::from(server.reconf != Reconf::Done && reached && *id != self.master);
+            left += usize::from(server.reconf != Reconf::Done && reachable && *id != self.master);
         }
         for id in sent {
-            self.emit(common, "+slave-reconf-sent", id, &[]);
+            self.emit(shared, "+slave-reconf-sent", id, &[]);
         }
         for id in late {
-            self.emit(common, "-slave-reconf-sent-timeout", id, &[]);
+            self.emit(shared, "-slave-reconf-sent-timeout", id, &[]);
         }
         if left > 0 && !out_of_time {
             return false;
         }
         if left > 0 {
-            self.emit(common, "+failover-end-for-timeout", self.master, &[]);
+            self.emit(shared, "+failover-end-for-timeout", self.master, &[]);
         }
-        self.emit(common, "+failover-end", self.master, &[]);
+        self.emit(shared, "+failover-end", self.master, &[]);
         let to = self.servers[&promoted].address.clone();
-        self.switch_master(common, &to);
+        self.switch_master(shared, &to);
         true
     }
 }

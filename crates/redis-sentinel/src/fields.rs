@@ -14,12 +14,12 @@ pub type Fields = Vec<(&'static str, String)>;
 impl Monitor {
     /// Returns the master address to report to clients.
     pub fn master_address(&self, name: &str) -> Option<Address> {
-        self.groups.get(name).map(|group| group.master_address(&self.common))
+        self.groups.get(name).map(|group| group.master_address(&self.shared))
     }
 
     /// Returns the fields of a group's master.
     pub fn master(&self, now: Millis, name: &str) -> Option<Fields> {
-        self.groups.get(name).map(|group| group.master_fields(&self.common, now))
+        self.groups.get(name).map(|group| group.master_fields(&self.shared, now))
     }
 
     /// Returns the fields of a group's announced replicas.
@@ -27,14 +27,14 @@ impl Monitor {
         let group = self.groups.get(name)?;
         let announced = |server: &Server| server.report.as_ref().is_none_or(|it| it.is_announced);
         let replicas = group.replicas().filter(|(_, server)| announced(server));
-        Some(replicas.map(|(id, _)| group.replica_fields(&self.common, now, id)).collect())
+        Some(replicas.map(|(id, _)| group.replica_fields(&self.shared, now, id)).collect())
     }
 
     /// Returns the fields of a group's other sentinels.
     pub fn sentinels(&self, now: Millis, name: &str) -> Option<Vec<Fields>> {
         let group = self.groups.get(name)?;
-        let others = group.others.keys();
-        Some(others.filter_map(|id| group.sentinel_fields(&self.common, now, *id)).collect())
+        let others = group.sentinels.keys();
+        Some(others.filter_map(|id| group.sentinel_fields(&self.shared, now, *id)).collect())
     }
 
     /// Returns the age and text of each server's last `INFO` reply, the master first.
@@ -49,16 +49,16 @@ impl Monitor {
     pub fn info_line(&self, name: &str) -> Option<String> {
         let group = self.groups.get(name)?;
         let master = &group.servers[&group.master];
-        let status = match (group.objectively_down, master.down_since) {
+        let status = match (group.odown_since, master.down_since) {
             (Some(_), _) => "odown",
             (None, Some(_)) => "sdown",
             (None, None) => "ok",
         };
         Some(format!(
             "name={name},status={status},address={},slaves={},sentinels={}",
-            group.master_address(&self.common),
+            group.master_address(&self.shared),
             group.replicas().count(),
-            group.others.len() + 1,
+            group.sentinels.len() + 1,
         ))
     }
 }
@@ -67,13 +67,13 @@ fn age(now: Millis, at: Option<Millis>) -> Millis {
     at.map_or(Millis(0), |at| now.since(at))
 }
 
-fn joined(flags: &[(&str, bool)]) -> String {
+fn join_flags(flags: &[(&str, bool)]) -> String {
     let set: Vec<&str> = flags.iter().filter(|(_, set)| *set).map(|(flag, _)| *flag).collect();
     set.join(",")
 }
 
 /// The leading fields common to all instance types.
-fn head(name: String, at: &Address, run_id: &str, flags: String, link: &CommandLink) -> Fields {
+fn instance_fields(name: String, at: &Address, run_id: &str, flags: String, link: &CommandLink) -> Fields {
     vec![
         ("name", name),
         ("ip", at.host.clone()),
@@ -85,11 +85,11 @@ fn head(name: String, at: &Address, run_id: &str, flags: String, link: &CommandL
     ]
 }
 
-fn pings(fields: &mut Fields, now: Millis, link: &CommandLink, down: [Option<Millis>; 2]) {
+fn push_ping_fields(fields: &mut Fields, now: Millis, link: &CommandLink, down: [Option<Millis>; 2]) {
     fields.extend([
-        ("last-ping-sent", age(now, link.unanswered).0.to_string()),
+        ("last-ping-sent", age(now, link.ping_pending_since).0.to_string()),
         ("last-ok-ping-reply", now.since(link.last_valid_reply).0.to_string()),
-        ("last-ping-reply", now.since(link.replied).0.to_string()),
+        ("last-ping-reply", now.since(link.last_reply).0.to_string()),
     ]);
     for (name, since) in ["s-down-time", "o-down-time"].into_iter().zip(down) {
         if let Some(since) = since {
@@ -103,9 +103,9 @@ impl Group {
         let server = &self.servers[&id];
         let is_master = id == self.master;
         let failover = self.failover.as_ref().filter(|_| is_master);
-        joined(&[
+        join_flags(&[
             ("s_down", server.down_since.is_some()),
-            ("o_down", is_master && self.objectively_down.is_some()),
+            ("o_down", is_master && self.odown_since.is_some()),
             ("master", is_master),
             ("slave", !is_master),
             ("disconnected", !server.commands.link.is_open()),
@@ -115,27 +115,27 @@ impl Group {
             ("reconf_inprog", server.reconf == Reconf::InProgress),
             ("reconf_done", server.reconf == Reconf::Done),
             ("force_failover", failover.is_some_and(|failover| failover.manual)),
-            ("script_kill_sent", server.killed_script),
-            ("master_reboot", is_master && server.rebooted.is_some()),
+            ("script_kill_sent", server.script_kill_sent),
+            ("master_reboot", is_master && server.rebooted_at.is_some()),
         ])
     }
 
     fn server_fields(
         &self,
-        common: &MonitorShared,
+        shared: &MonitorShared,
         now: Millis,
         id: ServerId,
         name: String,
     ) -> Fields {
         let server = &self.servers[&id];
         let run_id = server.report.as_ref().map_or("", |report| &report.run_id);
-        let at = self.announced_address(common, id);
-        let mut fields = head(name, &at, run_id, self.flags(id), &server.commands);
-        let odown = self.objectively_down.filter(|_| id == self.master);
+        let at = self.announced_address(shared, id);
+        let mut fields = instance_fields(name, &at, run_id, self.flags(id), &server.commands);
+        let odown = self.odown_since.filter(|_| id == self.master);
         if let Some(failover) = self.failover.as_ref().filter(|_| id == self.master) {
             fields.push(("failover-state", failover.step.name().to_owned()));
         }
-        pings(&mut fields, now, &server.commands, [server.down_since, odown]);
+        push_ping_fields(&mut fields, now, &server.commands, [server.down_since, odown]);
         fields.extend([
             ("down-after-milliseconds", self.settings.down_after.0.to_string()),
             ("info-refresh", age(now, server.info_at).0.to_string()),
@@ -145,12 +145,12 @@ impl Group {
         fields
     }
 
-    fn master_fields(&self, common: &MonitorShared, now: Millis) -> Fields {
-        let mut fields = self.server_fields(common, now, self.master, self.name.clone());
+    fn master_fields(&self, shared: &MonitorShared, now: Millis) -> Fields {
+        let mut fields = self.server_fields(shared, now, self.master, self.name.clone());
         fields.extend([
             ("config-epoch", self.config_epoch.to_string()),
             ("num-slaves", self.replicas().count().to_string()),
-            ("num-other-sentinels", self.others.len().to_string()),
+            ("num-other-sentinels", self.sentinels.len().to_string()),
             ("quorum", self.settings.quorum.to_string()),
             ("failover-timeout", self.settings.failover_timeout.0.to_string()),
             ("parallel-syncs", self.settings.parallel_syncs.to_string()),
@@ -158,9 +158,9 @@ impl Group {
         fields
     }
 
-    fn replica_fields(&self, common: &MonitorShared, now: Millis, id: ServerId) -> Fields {
-        let at = self.announced_address(common, id);
-        let mut fields = self.server_fields(common, now, id, at.to_string());
+    fn replica_fields(&self, shared: &MonitorShared, now: Millis, id: ServerId) -> Fields {
+        let at = self.announced_address(shared, id);
+        let mut fields = self.server_fields(shared, now, id, at.to_string());
         let report = self.servers[&id].report.as_ref();
         let follows = report.and_then(|report| report.master.clone());
         let link_is_up = report.is_some_and(|report| report.link_is_up);
@@ -177,17 +177,17 @@ impl Group {
         fields
     }
 
-    fn sentinel_fields(&self, common: &MonitorShared, now: Millis, id: NodeId) -> Option<Fields> {
-        let (other, peer) = (self.others.get(&id)?, common.peers.get(&id)?);
-        let flags = joined(&[
+    fn sentinel_fields(&self, shared: &MonitorShared, now: Millis, id: NodeId) -> Option<Fields> {
+        let (other, peer) = (self.sentinels.get(&id)?, shared.peers.get(&id)?);
+        let flags = join_flags(&[
             ("s_down", other.down_since.is_some()),
             ("sentinel", true),
             ("disconnected", !peer.commands.link.is_open()),
             ("master_down", other.reports_down),
         ]);
         let run_id = id.to_string();
-        let mut fields = head(run_id.clone(), &peer.address, &run_id, flags, &peer.commands);
-        pings(&mut fields, now, &peer.commands, [other.down_since, None]);
+        let mut fields = instance_fields(run_id.clone(), &peer.address, &run_id, flags, &peer.commands);
+        push_ping_fields(&mut fields, now, &peer.commands, [other.down_since, None]);
         let vote = other.vote;
         fields.extend([
             ("down-after-milliseconds", self.settings.down_after.0.to_string()),

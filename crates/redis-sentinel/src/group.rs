@@ -57,63 +57,63 @@ pub(crate) struct Group {
     pub(crate) settings: Settings,
     pub(crate) servers: BTreeMap<ServerId, Server>,
     pub(crate) master: ServerId,
-    last_server: u32,
-    pub(crate) others: BTreeMap<NodeId, GroupPeer>,
+    last_server_id: u32,
+    pub(crate) sentinels: BTreeMap<NodeId, GroupPeer>,
     /// The epoch in which the master was promoted.
     pub(crate) config_epoch: u64,
     /// Our last vote and its epoch.
     pub(crate) vote: Option<(NodeId, u64)>,
     /// When the master entered ODOWN.
-    pub(crate) objectively_down: Option<Millis>,
+    pub(crate) odown_since: Option<Millis>,
     pub(crate) failover: Option<Failover>,
     /// Earliest time of the next failover attempt.
-    pub(crate) next_try: Millis,
+    pub(crate) next_attempt_at: Millis,
     /// Number of consecutive attempts that found no eligible replica.
     pub(crate) failed_selections: u32,
     /// Whether failover is suspended because the Raft group is taking over.
-    pub(crate) held: bool,
+    pub(crate) suspended: bool,
 }
 
 impl Group {
     pub(crate) fn new(
-        common: &mut MonitorShared,
+        shared: &mut MonitorShared,
         name: &str,
         settings: Settings,
-        known: PersistedGroup,
+        persisted: PersistedGroup,
     ) -> Group {
         let master = ServerId(0);
         // Our last vote may be lost, as after `SENTINEL REMOVE`, but it cannot be from a later
         // epoch than the current one.
-        let forgotten = (common.epoch > 0).then_some((common.me.id, common.epoch));
+        let assumed_vote = (shared.epoch > 0).then_some((shared.me.id, shared.epoch));
         let mut group = Group {
             name: name.to_owned(),
             settings,
             servers: BTreeMap::from([(
                 master,
-                Server::new(common.now, known.master, Role::Master),
+                Server::new(shared.now, persisted.master, Role::Master),
             )]),
             master,
-            last_server: 0,
-            others: BTreeMap::new(),
-            config_epoch: known.config_epoch,
-            vote: known.vote.or(forgotten),
-            objectively_down: None,
+            last_server_id: 0,
+            sentinels: BTreeMap::new(),
+            config_epoch: persisted.config_epoch,
+            vote: persisted.vote.or(assumed_vote),
+            odown_since: None,
             failover: None,
-            next_try: common.now,
+            next_attempt_at: shared.now,
             failed_selections: 0,
-            held: false,
+            suspended: false,
         };
         let quorum = group.settings.quorum.to_string();
-        group.emit(common, "+monitor", master, &["quorum", &quorum]);
-        known.replicas.into_iter().for_each(|address| group.add_replica(common, address));
-        for (id, address) in &known.sentinels {
-            group.meet(common, *id, address);
+        group.emit(shared, "+monitor", master, &["quorum", &quorum]);
+        persisted.replicas.into_iter().for_each(|address| group.add_replica(shared, address));
+        for (id, address) in &persisted.sentinels {
+            group.upsert_sentinel(shared, *id, address);
         }
         group
     }
 
-    pub(crate) fn persistent_state(&self, common: &MonitorShared) -> PersistedGroup {
-        let address = |id: &NodeId| Some((*id, common.peers.get(id)?.address.clone()));
+    pub(crate) fn persistent_state(&self, shared: &MonitorShared) -> PersistedGroup {
+        let address = |id: &NodeId| Some((*id, shared.peers.get(id)?.address.clone()));
         // During a failover, the promoted replica is not yet `self.master`.
         let promoted = self.promoted().unwrap_or(self.master);
         let others = self.servers.iter().filter(|(id, _)| **id != promoted);
@@ -122,22 +122,22 @@ impl Group {
             config_epoch: self.config_epoch,
             vote: self.vote,
             replicas: others.map(|(_, server)| server.address.clone()).collect(),
-            sentinels: self.others.keys().filter_map(address).collect(),
+            sentinels: self.sentinels.keys().filter_map(address).collect(),
         }
     }
 
-    fn add_replica(&mut self, common: &mut MonitorShared, address: Address) {
+    fn add_replica(&mut self, shared: &mut MonitorShared, address: Address) {
         if self.servers.len() > REPLICAS_MAX || self.servers.values().any(|s| s.is_at(&address)) {
             return;
         }
-        let id = self.add(common.now, address);
-        self.emit(common, "+slave", id, &[]);
-        common.persist();
+        let id = self.add_server(shared.now, address);
+        self.emit(shared, "+slave", id, &[]);
+        shared.persist();
     }
 
-    fn add(&mut self, now: Millis, address: Address) -> ServerId {
-        self.last_server += 1;
-        let id = ServerId(self.last_server);
+    fn add_server(&mut self, now: Millis, address: Address) -> ServerId {
+        self.last_server_id += 1;
+        let id = ServerId(self.last_server_id);
         self.servers.insert(id, Server::new(now, address, Role::Replica));
         id
     }
@@ -148,58 +148,58 @@ impl Group {
         self.servers.iter().map(|(id, server)| (*id, server)).filter(move |(id, _)| *id != master)
     }
 
-    pub(crate) fn on_tick(&mut self, common: &mut MonitorShared) {
+    pub(crate) fn on_tick(&mut self, shared: &mut MonitorShared) {
         let ids: Vec<ServerId> = self.servers.keys().copied().collect();
         for id in ids {
-            let period = self.info_period(common, id);
+            let period = self.info_period(shared, id);
             let server = self.servers.get_mut(&id).expect("the id is a key of this map");
-            server.maintain(common, &self.settings, (&self.name, id), period);
+            server.maintain(shared, &self.settings, (&self.name, id), period);
         }
-        self.send_hello(common);
-        self.check_subjectively_down(common);
-        if common.tilted.is_none() {
-            self.act(common);
+        self.send_hello(shared);
+        self.check_subjectively_down(shared);
+        if shared.tilt_since.is_none() {
+            self.drive_failover(shared);
         }
     }
 
     /// Returns a server's `INFO` polling interval, which is shorter while a failover depends on it.
-    fn info_period(&self, common: &MonitorShared, id: ServerId) -> Millis {
-        let usual = common.periods.info;
+    fn info_period(&self, shared: &MonitorShared, id: ServerId) -> Millis {
+        let default_period = shared.periods.info;
         let in_failover = self.failover.as_ref().is_some_and(|run| run.step != Step::Candidate);
         if in_failover {
-            return usual.min(Millis(200));
+            return default_period.min(Millis(200));
         }
         let down = self.servers[&self.master].down_since.is_some();
         let server = &self.servers[&id];
-        let cut_off = server.report.as_ref().is_some_and(|report| {
+        let is_unlinked = server.report.as_ref().is_some_and(|report| {
             id != self.master && (report.role == Role::Master || !report.link_is_up)
         });
-        if down || cut_off { usual.min(Millis(1000)) } else { usual }
+        if down || is_unlinked { default_period.min(Millis(1000)) } else { default_period }
     }
 
     /// Checks for ODOWN, advances the failover and queries the peers.
-    pub(crate) fn act(&mut self, common: &mut MonitorShared) {
-        self.check_objectively_down(common);
-        self.begin_if_needed(common);
-        while self.advance(common) {}
-        self.query_peers(common);
+    pub(crate) fn drive_failover(&mut self, shared: &mut MonitorShared) {
+        self.check_objectively_down(shared);
+        self.start_failover_if_needed(shared);
+        while self.advance_failover(shared) {}
+        self.query_peers(shared);
     }
 
     pub(crate) fn on_opened(
         &mut self,
-        common: &mut MonitorShared,
+        shared: &mut MonitorShared,
         id: ServerId,
-        ends: LinkAddresses,
+        addresses: LinkAddresses,
     ) {
         if let Some(server) = self.servers.get_mut(&id) {
-            server.on_opened(common, ends);
-            server.request_info(common, &self.settings);
+            server.on_opened(shared, addresses);
+            server.request_info(shared, &self.settings);
         }
     }
 
     pub(crate) fn on_replied(
         &mut self,
-        common: &mut MonitorShared,
+        shared: &mut MonitorShared,
         id: ServerId,
         request: &RequestKind,
         reply: &Value,
@@ -208,24 +208,24 @@ impl Group {
         server.commands.pending = server.commands.pending.saturating_sub(1);
         match request {
             RequestKind::Ping => {
-                server.commands.on_pong(common.now, is_alive(reply));
+                server.commands.on_pong(shared.now, is_alive(reply));
                 if matches!(reply, Value::Simple(_)) && is_alive(reply) {
-                    server.rebooted = None;
-                    server.killed_script = false;
+                    server.rebooted_at = None;
+                    server.script_kill_sent = false;
                 }
                 let busy = matches!(reply, Value::Error(text) if text.starts_with("BUSY"));
-                if busy && server.down_since.is_some() && !server.killed_script {
-                    server.killed_script = true;
+                if busy && server.down_since.is_some() && !server.script_kill_sent {
+                    server.script_kill_sent = true;
                     let script = self.settings.command("SCRIPT");
-                    server.commands.send(common, RequestKind::Command, &[script, "KILL"]);
+                    server.commands.send(shared, RequestKind::Command, &[script, "KILL"]);
                 }
             }
             RequestKind::Info => {
                 if let Some(report) = reply.as_str().and_then(Report::parse) {
                     server.info = reply.as_str().unwrap_or_default().to_owned();
-                    self.on_report(common, id, report);
-                    if common.tilted.is_none() {
-                        self.act(common);
+                    self.on_report(shared, id, report);
+                    if shared.tilt_since.is_none() {
+                        self.drive_failover(shared);
                     }
                 }
             }
@@ -234,8 +234,8 @@ impl Group {
     }
 
     /// Handles a server's `INFO` report.
-    fn on_report(&mut self, common: &mut MonitorShared, id: ServerId, report: Report) {
-        let now = common.now;
+    fn on_report(&mut self, shared: &mut MonitorShared, id: ServerId, report: Report) {
+        let now = shared.now;
         let server = self.servers.get_mut(&id).expect("the server exists");
         server.info_at = Some(now);
         let before = server.report.replace(report.clone());
@@ -245,64 +245,64 @@ impl Group {
             before.is_none_or(|before| before.master != report.master),
         );
         if master_changed {
-            server.follows_since = now;
+            server.master_changed_at = now;
         }
         if restarted {
-            server.rebooted = Some(now);
+            server.rebooted_at = Some(now);
         }
         if role != report.role {
             (server.role, server.role_since) = (report.role, now);
         }
         if restarted {
-            self.emit(common, "+reboot", id, &[]);
+            self.emit(shared, "+reboot", id, &[]);
         }
         if role != report.role {
             let expected = if id == self.master { Role::Master } else { Role::Replica };
             let channel = if expected == report.role { "+role-change" } else { "-role-change" };
-            self.emit(common, channel, id, &["new", "reported", "role", "is", report.role.name()]);
+            self.emit(shared, channel, id, &["new", "reported", "role", "is", report.role.name()]);
         }
         if id == self.master {
             if report.role == Role::Master {
-                report.replicas.into_iter().for_each(|address| self.add_replica(common, address));
+                report.replicas.into_iter().for_each(|address| self.add_replica(shared, address));
             }
-        } else if common.tilted.is_none() {
-            self.fix_replica_config(common, id, &report);
+        } else if shared.tilt_since.is_none() {
+            self.fix_replica_config(shared, id, &report);
         }
     }
 
     /// Reconfigures a replica that reports the wrong role or master, unless our own failover caused
     /// that or our view may be stale.
-    fn fix_replica_config(&mut self, common: &mut MonitorShared, id: ServerId, report: &Report) {
+    fn fix_replica_config(&mut self, shared: &mut MonitorShared, id: ServerId, report: &Report) {
         if self.failover.is_some() {
-            return self.on_progress(common, id, report);
+            return self.on_failover_report(shared, id, report);
         }
-        let now = common.now;
+        let now = shared.now;
         // If other sentinels promoted it, their hello arrives within this time.
-        let hello_wait = Millis(common.periods.publish.0 * 5 / 4);
+        let hello_wait = Millis(shared.periods.publish.0 * 5 / 4);
         let master = &self.servers[&self.master];
         let sane = master.role == Role::Master
             && master.down_since.is_none()
-            && master.info_at.is_some_and(|at| now.since(at) < Millis(common.periods.info.0 * 2));
+            && master.info_at.is_some_and(|at| now.since(at) < Millis(shared.periods.info.0 * 2));
         let server = &self.servers[&id];
         let (channel, since) = match (report.role, &report.master) {
             (Role::Master, _) => ("+convert-to-slave", server.role_since),
             (Role::Replica, Some(follows)) if !master.is_at(follows) => {
-                ("+fix-slave-config", server.follows_since)
+                ("+fix-slave-config", server.master_changed_at)
             }
             _ => return,
         };
         let subscribed_since = server.pubsub.open_since.unwrap_or(now).max(since);
-        if self.held
+        if self.suspended
             || !sane
             || now.since(subscribed_since) <= hello_wait
             || !server.is_up_for(now, hello_wait)
         {
             return;
         }
-        let to = self.announced_address(common, self.master);
+        let to = self.announced_address(shared, self.master);
         let server = self.servers.get_mut(&id).expect("the server exists");
-        server.send_replicaof(common, &self.settings, Some(&to));
-        self.emit(common, channel, id, &[]);
+        server.send_replicaof(shared, &self.settings, Some(&to));
+        self.emit(shared, channel, id, &[]);
     }
 
     /// Whether a reachable replica is not replicating from the master.
@@ -313,33 +313,33 @@ impl Group {
     }
 
     /// Switches to a new master. The old one becomes a replica.
-    pub(crate) fn switch_master(&mut self, common: &mut MonitorShared, to: &Address) {
-        let now = common.now;
-        let (from, old) = (self.announced_address(common, self.master), self.master);
+    pub(crate) fn switch_master(&mut self, shared: &mut MonitorShared, to: &Address) {
+        let now = shared.now;
+        let (from, old) = (self.announced_address(shared, self.master), self.master);
         let known = self.servers.iter().find(|(_, server)| server.is_at(to)).map(|(id, _)| *id);
-        self.master = known.unwrap_or_else(|| self.add(now, to.clone()));
+        self.master = known.unwrap_or_else(|| self.add_server(now, to.clone()));
         for server in self.servers.values_mut() {
-            (server.reconf, server.role_since, server.rebooted) = (Reconf::None, now, None);
+            (server.reconf, server.role_since, server.rebooted_at) = (Reconf::None, now, None);
         }
-        for other in self.others.values_mut() {
+        for other in self.sentinels.values_mut() {
             (other.reports_down, other.queried_at) = (false, None);
         }
-        (self.failover, self.objectively_down) = (None, None);
-        (self.next_try, self.failed_selections) = (now, 0);
+        (self.failover, self.odown_since) = (None, None);
+        (self.next_attempt_at, self.failed_selections) = (now, 0);
         let message = format!("{} {} {} {} {}", self.name, from.host, from.port, to.host, to.port);
         let notify = Some(self.name.clone());
-        common.effects.push(Effect::Publish { channel: "+switch-master", message, notify });
-        self.emit(common, "+slave", old, &[]);
-        common.persist();
+        shared.effects.push(Effect::Publish { channel: "+switch-master", message, notify });
+        self.emit(shared, "+slave", old, &[]);
+        shared.persist();
     }
 
     /// Forgets the replicas that the master knows or that are gone, and the other sentinels.
-    pub(crate) fn reset(&mut self, common: &mut MonitorShared) {
+    pub(crate) fn reset(&mut self, shared: &mut MonitorShared) {
         if let Some(promoted) = self.promoted() {
             // Keep a completed promotion: the old master may never return, so the new one could not
             // be rediscovered.
             let to = self.servers[&promoted].address.clone();
-            self.switch_master(common, &to);
+            self.switch_master(shared, &to);
         }
         // Replicas are rediscovered through the master, except those that do not replicate from it
         // yet.
@@ -348,45 +348,45 @@ impl Group {
             config_epoch: self.config_epoch,
             vote: self.vote,
             replicas: misconfigured.map(|(_, server)| server.address.clone()).collect(),
-            ..PersistedGroup::of(self.servers[&self.master].address.clone())
+            ..PersistedGroup::from_master(self.servers[&self.master].address.clone())
         };
-        self.disconnect_servers(common);
+        self.disconnect_servers(shared);
         let (name, settings) = (std::mem::take(&mut self.name), self.settings.clone());
-        let (effect_count, held) = (common.effects.len(), self.held);
-        *self = Group { held, ..Group::new(common, &name, settings, known) };
+        let (effect_count, suspended) = (shared.effects.len(), self.suspended);
+        *self = Group { suspended, ..Group::new(shared, &name, settings, known) };
         // Suppress the `+monitor` event.
-        common.effects.truncate(effect_count);
-        self.emit(common, "+reset-master", self.master, &[]);
+        shared.effects.truncate(effect_count);
+        self.emit(shared, "+reset-master", self.master, &[]);
     }
 
-    pub(crate) fn disconnect_servers(&mut self, common: &mut MonitorShared) {
-        self.servers.values_mut().for_each(|server| server.disconnect(common));
+    pub(crate) fn disconnect_servers(&mut self, shared: &mut MonitorShared) {
+        self.servers.values_mut().for_each(|server| server.disconnect(shared));
     }
 
-    pub(crate) fn quorum(&self, common: &MonitorShared) -> Quorum {
+    pub(crate) fn quorum(&self, shared: &MonitorShared) -> Quorum {
         let is_usable = |id: &NodeId| {
-            let open = common.peers.get(id).is_some_and(|peer| peer.commands.link.is_open());
-            open && self.others[id].down_since.is_none()
+            let open = shared.peers.get(id).is_some_and(|peer| peer.commands.link.is_open());
+            open && self.sentinels[id].down_since.is_none()
         };
-        let usable = 1 + self.others.keys().filter(|id| is_usable(id)).count();
+        let usable = 1 + self.sentinels.keys().filter(|id| is_usable(id)).count();
         Quorum {
             usable,
             can_agree: usable >= self.settings.quorum as usize,
-            can_elect: usable > self.others.len().div_ceil(2),
+            can_elect: usable > self.sentinels.len().div_ceil(2),
         }
     }
 
     /// Returns the master address for clients. During a failover, it changes as soon as the replica
     /// is promoted.
-    pub(crate) fn master_address(&self, common: &MonitorShared) -> Address {
-        self.announced_address(common, self.promoted().unwrap_or(self.master))
+    pub(crate) fn master_address(&self, shared: &MonitorShared) -> Address {
+        self.announced_address(shared, self.promoted().unwrap_or(self.master))
     }
 
     /// Returns the address to announce for a server.
-    pub(crate) fn announced_address(&self, common: &MonitorShared, id: ServerId) -> Address {
+    pub(crate) fn announced_address(&self, shared: &MonitorShared, id: ServerId) -> Address {
         let server = &self.servers[&id];
         match &server.ip {
-            Some(ip) if !common.me.announces_hostnames => Address::new(ip, server.address.port),
+            Some(ip) if !shared.me.announces_hostnames => Address::new(ip, server.address.port),
             _ => server.address.clone(),
         }
     }
@@ -394,51 +394,51 @@ impl Group {
     /// Emits an event about a server.
     pub(crate) fn emit(
         &self,
-        common: &mut MonitorShared,
+        shared: &mut MonitorShared,
         channel: &'static str,
         about: ServerId,
-        more: &[&str],
+        extra: &[&str],
     ) {
-        let at = self.announced_address(common, about);
+        let at = self.announced_address(shared, about);
         let message = if about == self.master {
             format!("master {} {} {}", self.name, at.host, at.port)
         } else {
-            self.with_master_suffix(common, &format!("slave {at} {} {}", at.host, at.port))
+            self.with_master_suffix(shared, &format!("slave {at} {} {}", at.host, at.port))
         };
-        self.push_event(common, channel, message, more);
+        self.push_event(shared, channel, message, extra);
     }
 
     /// Emits an event about another sentinel.
     pub(crate) fn emit_sentinel_event(
         &self,
-        common: &mut MonitorShared,
+        shared: &mut MonitorShared,
         channel: &'static str,
         id: NodeId,
     ) {
-        let Some(peer) = common.peers.get(&id) else { return };
+        let Some(peer) = shared.peers.get(&id) else { return };
         let Address { host, port } = &peer.address;
-        let message = self.with_master_suffix(common, &format!("sentinel {id} {host} {port}"));
-        self.push_event(common, channel, message, &[]);
+        let message = self.with_master_suffix(shared, &format!("sentinel {id} {host} {port}"));
+        self.push_event(shared, channel, message, &[]);
     }
 
-    fn with_master_suffix(&self, common: &MonitorShared, instance: &str) -> String {
-        let master = self.announced_address(common, self.master);
+    fn with_master_suffix(&self, shared: &MonitorShared, instance: &str) -> String {
+        let master = self.announced_address(shared, self.master);
         format!("{instance} @ {} {} {}", self.name, master.host, master.port)
     }
 
     fn push_event(
         &self,
-        common: &mut MonitorShared,
+        shared: &mut MonitorShared,
         channel: &'static str,
         mut message: String,
-        more: &[&str],
+        extra: &[&str],
     ) {
-        for word in more {
+        for word in extra {
             message.push(' ');
             message.push_str(word);
         }
         let notify = (!QUIET_EVENTS.contains(&channel)).then(|| self.name.clone());
-        common.effects.push(Effect::Publish { channel, message, notify });
+        shared.effects.push(Effect::Publish { channel, message, notify });
     }
 }
 

@@ -23,7 +23,7 @@
 //! demoted as soon as it is certain that no other sentinel promoted it again.
 //!
 //! The sentinels' Raft group takes over groups that consist only of Slotward nodes ([`Survey`]).
-//! The monitor then only observes ([`Monitor::hold`]).
+//! The monitor then only observes ([`Monitor::set_suspended`]).
 //!
 //! **Invariants:** one vote per master and epoch, even across restarts; a master's configuration is
 //! only replaced by one with a higher epoch.

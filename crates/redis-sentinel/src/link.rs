@@ -2,7 +2,7 @@
 
 use slotward_types::Millis;
 
-use crate::monitor::{Destination, Effect, LinkId, MonitorShared, RequestKind, Target};
+use crate::monitor::{Destination, Effect, LinkId, MonitorShared, RequestKind, LinkOwner};
 
 /// Delay before reconnecting.
 const RECONNECT_AFTER: Millis = Millis(250);
@@ -26,12 +26,12 @@ impl Connection {
     /// Connects if disconnected and the retry delay has passed.
     pub(crate) fn ensure_connected(
         &mut self,
-        common: &mut MonitorShared,
-        connect: impl FnOnce() -> (Target, Destination),
+        shared: &mut MonitorShared,
+        connect: impl FnOnce() -> (LinkOwner, Destination),
     ) {
-        if self.id.is_none() && common.now >= self.retry_at {
+        if self.id.is_none() && shared.now >= self.retry_at {
             let (target, to) = connect();
-            self.id = Some(common.connect(target, to));
+            self.id = Some(shared.connect(target, to));
         }
     }
 
@@ -45,9 +45,9 @@ impl Connection {
     }
 
     /// Closes the connection. The next attempt is not delayed.
-    pub(crate) fn close(&mut self, common: &mut MonitorShared) {
+    pub(crate) fn close(&mut self, shared: &mut MonitorShared) {
         if let Some(id) = self.id {
-            common.disconnect(id);
+            shared.disconnect(id);
         }
         *self = Connection::default();
     }
@@ -62,10 +62,10 @@ pub(crate) struct CommandLink {
     /// Number of outstanding requests.
     pub(crate) pending: u32,
     /// Time of the oldest ping since the last valid reply.
-    pub(crate) unanswered: Option<Millis>,
-    pinged: Option<Millis>,
+    pub(crate) ping_pending_since: Option<Millis>,
+    last_ping: Option<Millis>,
     /// Time of the last ping reply, valid or not.
-    pub(crate) replied: Millis,
+    pub(crate) last_reply: Millis,
     /// Time of the last valid ping reply.
     pub(crate) last_valid_reply: Millis,
 }
@@ -77,16 +77,16 @@ impl CommandLink {
             link: Connection::default(),
             local_host: String::new(),
             pending: 0,
-            unanswered: Some(now),
-            pinged: None,
-            replied: now,
+            ping_pending_since: Some(now),
+            last_ping: None,
+            last_reply: now,
             last_valid_reply: now,
         }
     }
 
     /// Returns how long a valid reply has been outstanding.
-    pub(crate) fn silence(&self, now: Millis) -> Millis {
-        match self.unanswered {
+    pub(crate) fn unresponsive_for(&self, now: Millis) -> Millis {
+        match self.ping_pending_since {
             Some(since) => now.since(since),
             None if self.link.is_open() => Millis(0),
             None => now.since(self.last_valid_reply),
@@ -95,41 +95,41 @@ impl CommandLink {
 
     /// Closes a connection that has had no reply for half of `down_after`: a new one may take
     /// another route, or fail fast.
-    pub(crate) fn close_if_stalled(&mut self, common: &mut MonitorShared, down_after: Millis) {
-        let now = common.now;
+    pub(crate) fn close_if_stalled(&mut self, shared: &mut MonitorShared, down_after: Millis) {
+        let now = shared.now;
         let old_enough =
-            self.link.open_since.is_some_and(|at| now.since(at) > common.periods.reconnect);
+            self.link.open_since.is_some_and(|at| now.since(at) > shared.periods.reconnect);
         let half = Millis(down_after.0 / 2);
-        let stuck = self.unanswered.is_some_and(|at| now.since(at) > half);
-        if old_enough && stuck && now.since(self.replied) > half {
-            self.close(common);
+        let stuck = self.ping_pending_since.is_some_and(|at| now.since(at) > half);
+        if old_enough && stuck && now.since(self.last_reply) > half {
+            self.close(shared);
         }
     }
 
     /// Sends a ping if one is due. `ping` is the command's name on the server.
-    pub(crate) fn ping(&mut self, common: &mut MonitorShared, down_after: Millis, ping: &str) {
-        let now = common.now;
-        let period = down_after.min(common.periods.ping);
-        let waited = self.pinged.is_none_or(|at| now.since(at) >= Millis(period.0 / 2));
-        let due = self.pinged.is_none() || now.since(self.replied) >= period;
-        if due && waited && self.send(common, RequestKind::Ping, &[ping]) {
-            self.pinged = Some(now);
-            self.unanswered.get_or_insert(now);
+    pub(crate) fn ping(&mut self, shared: &mut MonitorShared, down_after: Millis, ping: &str) {
+        let now = shared.now;
+        let period = down_after.min(shared.periods.ping);
+        let waited = self.last_ping.is_none_or(|at| now.since(at) >= Millis(period.0 / 2));
+        let due = self.last_ping.is_none() || now.since(self.last_reply) >= period;
+        if due && waited && self.send(shared, RequestKind::Ping, &[ping]) {
+            self.last_ping = Some(now);
+            self.ping_pending_since.get_or_insert(now);
         }
     }
 
-    pub(crate) fn on_pong(&mut self, now: Millis, is_good: bool) {
-        self.replied = now;
-        if is_good {
+    pub(crate) fn on_pong(&mut self, now: Millis, is_valid: bool) {
+        self.last_reply = now;
+        if is_valid {
             self.last_valid_reply = now;
-            self.unanswered = None;
+            self.ping_pending_since = None;
         }
     }
 
     /// Sends a request. Returns whether it was sent.
     pub(crate) fn send<T: AsRef<str>>(
         &mut self,
-        common: &mut MonitorShared,
+        shared: &mut MonitorShared,
         request: RequestKind,
         words: &[T],
     ) -> bool {
@@ -139,14 +139,14 @@ impl CommandLink {
         }
         self.pending += 1;
         let words = words.iter().map(|word| word.as_ref().to_owned()).collect();
-        common.effects.push(Effect::Request { link, request, words });
+        shared.effects.push(Effect::Request { link, request, words });
         true
     }
 
     pub(crate) fn on_open(&mut self, now: Millis, local_host: String) {
         self.link.on_open(now);
         self.local_host = local_host;
-        self.pinged = None;
+        self.last_ping = None;
     }
 
     pub(crate) fn on_closed(&mut self, now: Millis) {
@@ -154,8 +154,8 @@ impl CommandLink {
         self.pending = 0;
     }
 
-    pub(crate) fn close(&mut self, common: &mut MonitorShared) {
-        self.link.close(common);
+    pub(crate) fn close(&mut self, shared: &mut MonitorShared) {
+        self.link.close(shared);
         self.pending = 0;
     }
 }

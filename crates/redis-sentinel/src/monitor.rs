@@ -76,7 +76,7 @@ pub enum Effect {
         /// The group.
         group: String,
         /// Whether this sentinel led the failover.
-        leads: bool,
+        is_leader: bool,
         /// The old master.
         from: Address,
         /// The new master.
@@ -113,7 +113,7 @@ pub struct LinkAddresses {
 /// This sentinel's identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Myself {
-    /// Its permanent id.
+    /// The sentinel's permanent id.
     pub id: NodeId,
     /// The announced host. Defaults to the local address of each connection.
     pub host: Option<String>,
@@ -184,7 +184,7 @@ pub struct Quorum {
 
 /// The owner of a connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Target {
+pub(crate) enum LinkOwner {
     Server(String, ServerId),
     PubSub(String, ServerId),
     Peer(NodeId),
@@ -198,16 +198,16 @@ pub(crate) struct MonitorShared {
     pub(crate) epoch: u64,
     pub(crate) periods: Periods,
     pub(crate) peers: BTreeMap<NodeId, Peer>,
-    pub(crate) tilted: Option<Millis>,
+    pub(crate) tilt_since: Option<Millis>,
     pub(crate) crashes: SimulatedCrashes,
     pub(crate) effects: Vec<Effect>,
-    links: BTreeMap<LinkId, Target>,
+    links: BTreeMap<LinkId, LinkOwner>,
     last_link: u64,
-    random: u64,
+    rng_state: u64,
 }
 
 impl MonitorShared {
-    pub(crate) fn connect(&mut self, target: Target, to: Destination) -> LinkId {
+    pub(crate) fn connect(&mut self, target: LinkOwner, to: Destination) -> LinkId {
         self.last_link += 1;
         let id = LinkId(self.last_link);
         self.links.insert(id, target);
@@ -238,10 +238,10 @@ impl MonitorShared {
     /// Returns a random delay below `limit`, different on every sentinel.
     pub(crate) fn jitter(&mut self, limit: Millis) -> Millis {
         // Xorshift.
-        self.random ^= self.random << 13;
-        self.random ^= self.random >> 7;
-        self.random ^= self.random << 17;
-        Millis(self.random % limit.0.max(1))
+        self.rng_state ^= self.rng_state << 13;
+        self.rng_state ^= self.rng_state >> 7;
+        self.rng_state ^= self.rng_state << 17;
+        Millis(self.rng_state % limit.0.max(1))
     }
 }
 
@@ -249,32 +249,32 @@ impl MonitorShared {
 #[derive(Debug)]
 pub struct Monitor {
     pub(crate) groups: BTreeMap<String, Group>,
-    pub(crate) common: MonitorShared,
-    ticked: Millis,
+    pub(crate) shared: MonitorShared,
+    last_tick: Millis,
 }
 
 impl Monitor {
     /// Creates a monitor at `epoch`, with no groups. `seed` seeds the jitter.
     pub fn new(now: Millis, me: Myself, epoch: u64, seed: u64) -> Monitor {
-        let common = MonitorShared {
+        let shared = MonitorShared {
             now,
             me,
             epoch,
             periods: Periods::default(),
             peers: BTreeMap::new(),
-            tilted: None,
+            tilt_since: None,
             crashes: SimulatedCrashes::default(),
             effects: Vec::new(),
             links: BTreeMap::new(),
             last_link: 0,
-            random: seed | 1,
+            rng_state: seed | 1,
         };
-        Monitor { groups: BTreeMap::new(), common, ticked: now }
+        Monitor { groups: BTreeMap::new(), shared, last_tick: now }
     }
 
     /// Drains the pending effects.
     pub fn take_effects(&mut self) -> Vec<Effect> {
-        std::mem::take(&mut self.common.effects)
+        std::mem::take(&mut self.shared.effects)
     }
 
     /// Starts monitoring a group from its `known` state.
@@ -283,23 +283,23 @@ impl Monitor {
     /// If a group with this name exists.
     pub fn watch(&mut self, now: Millis, name: &str, settings: Settings, known: PersistedGroup) {
         assert!(!self.groups.contains_key(name), "{name} is already monitored");
-        self.common.now = now;
+        self.shared.now = now;
         if self.groups.is_empty() {
             // There are no ticks without a group, so the gap must not trigger TILT mode.
-            self.ticked = now;
+            self.last_tick = now;
         }
-        let group = Group::new(&mut self.common, name, settings, known);
+        let group = Group::new(&mut self.shared, name, settings, known);
         self.groups.insert(name.to_owned(), group);
-        self.common.persist();
+        self.shared.persist();
     }
 
     /// Removes a group. Returns whether it existed.
     pub fn remove(&mut self, name: &str) -> bool {
         let Some(mut group) = self.groups.remove(name) else { return false };
-        group.emit(&mut self.common, "-monitor", group.master, &[]);
-        group.disconnect_servers(&mut self.common);
+        group.emit(&mut self.shared, "-monitor", group.master, &[]);
+        group.disconnect_servers(&mut self.shared);
         self.remove_unused_peers();
-        self.common.persist();
+        self.shared.persist();
         true
     }
 
@@ -314,7 +314,7 @@ impl Monitor {
     }
 
     /// Updates a group's settings.
-    pub fn set(&mut self, name: &str, settings: Settings) {
+    pub fn set_settings(&mut self, name: &str, settings: Settings) {
         if let Some(group) = self.groups.get_mut(name) {
             group.settings = settings;
         }
@@ -323,31 +323,31 @@ impl Monitor {
     /// Reconnects to a group's servers, for example after a password change.
     pub fn reconnect(&mut self, name: &str) {
         if let Some(group) = self.groups.get_mut(name) {
-            group.servers.values_mut().for_each(|server| server.disconnect(&mut self.common));
+            group.servers.values_mut().for_each(|server| server.disconnect(&mut self.shared));
         }
     }
 
     /// Reconnects to all other sentinels.
     pub fn reconnect_peers(&mut self) {
-        let mut peers = std::mem::take(&mut self.common.peers);
-        peers.values_mut().for_each(|peer| peer.commands.close(&mut self.common));
-        self.common.peers = peers;
+        let mut peers = std::mem::take(&mut self.shared.peers);
+        peers.values_mut().for_each(|peer| peer.commands.close(&mut self.shared));
+        self.shared.peers = peers;
     }
 
     /// Forgets the replicas and other sentinels of the matching groups, so that they are
     /// rediscovered. Returns the number of matching groups.
     pub fn reset(&mut self, now: Millis, pattern: &[u8]) -> usize {
-        self.common.now = now;
+        self.shared.now = now;
         let mut count = 0;
         for group in self.groups.values_mut() {
             if glob_match(pattern, group.name.as_bytes()) {
-                group.reset(&mut self.common);
+                group.reset(&mut self.shared);
                 count += 1;
             }
         }
         self.remove_unused_peers();
         if count > 0 {
-            self.common.persist();
+            self.shared.persist();
         }
         count
     }
@@ -357,55 +357,55 @@ impl Monitor {
     /// # Errors
     /// If the failover cannot start.
     pub fn fail_over(&mut self, now: Millis, name: &str) -> Result<(), FailoverRefused> {
-        self.common.now = now;
+        self.shared.now = now;
         let group = self.groups.get_mut(name).ok_or(FailoverRefused::Unknown)?;
-        group.start_manual_failover(&mut self.common)
+        group.start_manual_failover(&mut self.shared)
     }
 
     /// Checks whether enough of a group's sentinels are reachable.
     pub fn quorum(&self, name: &str) -> Option<Quorum> {
-        self.groups.get(name).map(|group| group.quorum(&self.common))
+        self.groups.get(name).map(|group| group.quorum(&self.shared))
     }
 
     /// This sentinel's identity.
     pub fn me(&self) -> &Myself {
-        &self.common.me
+        &self.shared.me
     }
 
     /// Updates the announced address and the hostname setting.
     pub fn set_me(&mut self, me: Myself) {
-        self.common.me = me;
+        self.shared.me = me;
     }
 
     /// The intervals in effect.
     pub fn periods(&mut self) -> &mut Periods {
-        &mut self.common.periods
+        &mut self.shared.periods
     }
 
     /// The requested simulated crashes.
     pub fn crashes(&mut self) -> &mut SimulatedCrashes {
-        &mut self.common.crashes
+        &mut self.shared.crashes
     }
 
     /// Returns the time since TILT mode was triggered, if it is active.
-    pub fn tilted(&self, now: Millis) -> Option<Millis> {
-        self.common.tilted.map(|since| now.since(since))
+    pub fn tilt_elapsed(&self, now: Millis) -> Option<Millis> {
+        self.shared.tilt_since.map(|since| now.since(since))
     }
 
     /// Returns the state to persist.
     pub fn persistent_state(&self) -> PersistentState {
         let groups = self.groups.iter();
         PersistentState {
-            epoch: self.common.epoch,
+            epoch: self.shared.epoch,
             groups: groups
-                .map(|(name, group)| (name.clone(), group.persistent_state(&self.common)))
+                .map(|(name, group)| (name.clone(), group.persistent_state(&self.shared)))
                 .collect(),
         }
     }
 
     /// Handles an event.
     pub fn step(&mut self, now: Millis, event: Event) {
-        self.common.now = now;
+        self.shared.now = now;
         match event {
             Event::Tick => self.on_tick(),
             Event::Opened(link, addresses) => self.on_opened(link, addresses),
@@ -416,40 +416,40 @@ impl Monitor {
     }
 
     fn on_tick(&mut self) {
-        let common = &mut self.common;
-        let (now, since) = (common.now, common.now.since(self.ticked));
-        self.ticked = now;
+        let shared = &mut self.shared;
+        let (now, since) = (shared.now, shared.now.since(self.last_tick));
+        self.last_tick = now;
         let tilt_event =
             |channel| Effect::Publish { channel, message: "#tilt mode".into(), notify: None };
-        if since > common.periods.tilt_trigger {
-            if common.tilted.replace(now).is_none() {
-                common.effects.push(tilt_event("+tilt"));
+        if since > shared.periods.tilt_trigger {
+            if shared.tilt_since.replace(now).is_none() {
+                shared.effects.push(tilt_event("+tilt"));
             }
-        } else if common.tilted.is_some_and(|at| now.since(at) > common.periods.tilt) {
-            common.tilted = None;
-            common.effects.push(tilt_event("-tilt"));
+        } else if shared.tilt_since.is_some_and(|at| now.since(at) > shared.periods.tilt) {
+            shared.tilt_since = None;
+            shared.effects.push(tilt_event("-tilt"));
         }
         self.maintain_peers();
-        self.groups.values_mut().for_each(|group| group.on_tick(&mut self.common));
+        self.groups.values_mut().for_each(|group| group.on_tick(&mut self.shared));
     }
 
     fn on_opened(&mut self, link: LinkId, addresses: LinkAddresses) {
-        let common = &mut self.common;
-        match common.links.get(&link).cloned() {
-            Some(Target::Peer(id)) => {
-                if let Some(peer) = common.peers.get_mut(&id) {
-                    peer.commands.on_open(common.now, addresses.local);
+        let shared = &mut self.shared;
+        match shared.links.get(&link).cloned() {
+            Some(LinkOwner::Peer(id)) => {
+                if let Some(peer) = shared.peers.get_mut(&id) {
+                    peer.commands.on_open(shared.now, addresses.local);
                 }
             }
-            Some(Target::Server(name, id)) => {
+            Some(LinkOwner::Server(name, id)) => {
                 if let Some(group) = self.groups.get_mut(&name) {
-                    group.on_opened(common, id, addresses);
+                    group.on_opened(shared, id, addresses);
                 }
             }
-            Some(Target::PubSub(name, id)) => {
+            Some(LinkOwner::PubSub(name, id)) => {
                 if let Some(server) = server(&mut self.groups, &name, id) {
-                    server.pubsub.on_open(common.now);
-                    server.hello_received_at = common.now;
+                    server.pubsub.on_open(shared.now);
+                    server.hello_received_at = shared.now;
                 }
             }
             None => {}
@@ -457,19 +457,19 @@ impl Monitor {
     }
 
     fn on_closed(&mut self, link: LinkId) {
-        let now = self.common.now;
-        match self.common.links.remove(&link) {
-            Some(Target::Peer(id)) => {
-                if let Some(peer) = self.common.peers.get_mut(&id) {
+        let now = self.shared.now;
+        match self.shared.links.remove(&link) {
+            Some(LinkOwner::Peer(id)) => {
+                if let Some(peer) = self.shared.peers.get_mut(&id) {
                     peer.commands.on_closed(now);
                 }
             }
-            Some(Target::Server(name, id)) => {
+            Some(LinkOwner::Server(name, id)) => {
                 if let Some(server) = server(&mut self.groups, &name, id) {
                     server.commands.on_closed(now);
                 }
             }
-            Some(Target::PubSub(name, id)) => {
+            Some(LinkOwner::PubSub(name, id)) => {
                 if let Some(server) = server(&mut self.groups, &name, id) {
                     server.pubsub.on_closed(now);
                 }
@@ -479,58 +479,58 @@ impl Monitor {
     }
 
     fn on_replied(&mut self, link: LinkId, request: &RequestKind, reply: &Value) {
-        match self.common.links.get(&link).cloned() {
-            Some(Target::Server(name, id)) => {
+        match self.shared.links.get(&link).cloned() {
+            Some(LinkOwner::Server(name, id)) => {
                 if let Some(group) = self.groups.get_mut(&name) {
-                    group.on_replied(&mut self.common, id, request, reply);
+                    group.on_replied(&mut self.shared, id, request, reply);
                 }
             }
-            Some(Target::Peer(id)) => {
-                let now = self.common.now;
-                let Some(peer) = self.common.peers.get_mut(&id) else { return };
+            Some(LinkOwner::Peer(id)) => {
+                let now = self.shared.now;
+                let Some(peer) = self.shared.peers.get_mut(&id) else { return };
                 peer.commands.pending = peer.commands.pending.saturating_sub(1);
                 match request {
                     RequestKind::Ping => peer.commands.on_pong(now, is_alive(reply)),
                     RequestKind::Down(name) => {
                         if let Some(group) = self.groups.get_mut(name) {
-                            group.on_master_down_reply(&mut self.common, id, reply);
+                            group.on_master_down_reply(&mut self.shared, id, reply);
                         }
                     }
                     RequestKind::Info | RequestKind::Command => {}
                 }
             }
-            Some(Target::PubSub(..)) | None => {}
+            Some(LinkOwner::PubSub(..)) | None => {}
         }
     }
 
     fn on_hello_received(&mut self, link: LinkId, text: &str) {
-        if let Some(Target::PubSub(name, id)) = self.common.links.get(&link)
+        if let Some(LinkOwner::PubSub(name, id)) = self.shared.links.get(&link)
             && let Some(server) = server(&mut self.groups, name, *id)
         {
-            server.hello_received_at = self.common.now;
+            server.hello_received_at = self.shared.now;
         }
-        self.on_hello(self.common.now, text);
+        self.on_hello(self.shared.now, text);
     }
 
     /// Handles another sentinel's hello message, from any source.
     pub fn on_hello(&mut self, now: Millis, text: &str) {
-        self.common.now = now;
-        let Some(hello) = Hello::parse(text).filter(|hello| hello.id != self.common.me.id) else {
+        self.shared.now = now;
+        let Some(hello) = Hello::parse(text).filter(|hello| hello.id != self.shared.me.id) else {
             return;
         };
         let Some(group) = self.groups.get_mut(&hello.group) else { return };
-        group.on_hello(&mut self.common, &hello);
+        group.on_hello(&mut self.shared, &hello);
         self.remove_unused_peers();
     }
 
     /// Drops peers that no longer belong to any group.
     fn remove_unused_peers(&mut self) {
         let known: BTreeSet<NodeId> =
-            self.groups.values().flat_map(|group| group.others.keys().copied()).collect();
-        let ids: Vec<NodeId> = self.common.peers.keys().copied().collect();
+            self.groups.values().flat_map(|group| group.sentinels.keys().copied()).collect();
+        let ids: Vec<NodeId> = self.shared.peers.keys().copied().collect();
         for id in ids.into_iter().filter(|id| !known.contains(id)) {
-            if let Some(mut peer) = self.common.peers.remove(&id) {
-                peer.commands.close(&mut self.common);
+            if let Some(mut peer) = self.shared.peers.remove(&id) {
+                peer.commands.close(&mut self.shared);
             }
         }
     }

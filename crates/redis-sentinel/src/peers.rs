@@ -6,7 +6,7 @@ use crate::Address;
 use crate::group::Group;
 use crate::hello::{CHANNEL, Hello};
 use crate::link::CommandLink;
-use crate::monitor::{Destination, Effect, Monitor, MonitorShared, RequestKind, Target};
+use crate::monitor::{Destination, Effect, Monitor, MonitorShared, RequestKind, LinkOwner};
 
 /// Maximum number of sentinels tracked per group, since any client that may publish can announce
 /// one.
@@ -28,7 +28,7 @@ pub(crate) struct GroupPeer {
     /// Times of the last query about the master and of the last reply.
     pub(crate) queried_at: Option<Millis>,
     pub(crate) replied_at: Option<Millis>,
-    /// Its last reply: whether it considers the master down, and its vote with the epoch.
+    /// The peer's last reply: whether it considers the master down, and its vote with the epoch.
     pub(crate) reports_down: bool,
     pub(crate) vote: Option<(NodeId, u64)>,
 }
@@ -38,36 +38,36 @@ impl Monitor {
     pub(crate) fn maintain_peers(&mut self) {
         let down_after = self.groups.values().map(|group| group.settings.down_after).min();
         let Some(down_after) = down_after else { return };
-        let mut peers = std::mem::take(&mut self.common.peers);
+        let mut peers = std::mem::take(&mut self.shared.peers);
         for (id, Peer { address, commands: pulse }) in &mut peers {
-            let common = &mut self.common;
-            pulse.close_if_stalled(common, down_after);
-            pulse.link.ensure_connected(common, || {
-                (Target::Peer(*id), Destination::Sentinel(address.clone()))
+            let shared = &mut self.shared;
+            pulse.close_if_stalled(shared, down_after);
+            pulse.link.ensure_connected(shared, || {
+                (LinkOwner::Peer(*id), Destination::Sentinel(address.clone()))
             });
-            pulse.ping(common, down_after, "PING");
+            pulse.ping(shared, down_after, "PING");
         }
-        self.common.peers = peers;
+        self.shared.peers = peers;
     }
 }
 
 impl Group {
     /// Adds or updates another sentinel.
-    pub(crate) fn meet(&mut self, common: &mut MonitorShared, id: NodeId, address: &Address) {
-        let now = common.now;
-        if !self.others.contains_key(&id) {
+    pub(crate) fn upsert_sentinel(&mut self, shared: &mut MonitorShared, id: NodeId, address: &Address) {
+        let now = shared.now;
+        if !self.sentinels.contains_key(&id) {
             // A new id at a known address means that the sentinel there lost its old id.
-            let gone: Vec<NodeId> = self.others.keys().copied().collect();
-            for old in gone {
-                if common.peers.get(&old).is_some_and(|peer| peer.address == *address) {
-                    self.others.remove(&old);
+            let known_ids: Vec<NodeId> = self.sentinels.keys().copied().collect();
+            for old in known_ids {
+                if shared.peers.get(&old).is_some_and(|peer| peer.address == *address) {
+                    self.sentinels.remove(&old);
                 }
             }
-            if self.others.len() >= SENTINELS_MAX {
+            if self.sentinels.len() >= SENTINELS_MAX {
                 return;
             }
         }
-        let peer = common
+        let peer = shared
             .peers
             .entry(id)
             .or_insert_with(|| Peer { address: address.clone(), commands: CommandLink::new(now) });
@@ -75,10 +75,10 @@ impl Group {
         if moved {
             peer.address = address.clone();
             let mut pulse = std::mem::replace(&mut peer.commands, CommandLink::new(now));
-            pulse.close(common);
+            pulse.close(shared);
         }
-        let is_new = !self.others.contains_key(&id);
-        let other = self.others.entry(id).or_insert(GroupPeer {
+        let is_new = !self.sentinels.contains_key(&id);
+        let other = self.sentinels.entry(id).or_insert(GroupPeer {
             hello_received_at: now,
             hello_sent_at: None,
             down_since: None,
@@ -90,77 +90,77 @@ impl Group {
         other.hello_received_at = now;
         if is_new || moved {
             let channel = if is_new { "+sentinel" } else { "+sentinel-address-switch" };
-            self.emit_sentinel_event(common, channel, id);
-            common.persist();
+            self.emit_sentinel_event(shared, channel, id);
+            shared.persist();
         }
     }
 
     /// Handles another sentinel's hello message.
-    pub(crate) fn on_hello(&mut self, common: &mut MonitorShared, hello: &Hello) {
-        self.meet(common, hello.id, &hello.address);
-        common.raise_epoch(hello.epoch);
+    pub(crate) fn on_hello(&mut self, shared: &mut MonitorShared, hello: &Hello) {
+        self.upsert_sentinel(shared, hello.id, &hello.address);
+        shared.raise_epoch(hello.epoch);
         if hello.config_epoch <= self.config_epoch {
             return;
         }
         self.config_epoch = hello.config_epoch;
         if !self.servers[&self.master].is_at(&hello.master) {
-            self.emit_sentinel_event(common, "+config-update-from", hello.id);
-            let from = self.announced_address(common, self.master);
-            common.effects.push(Effect::MasterChanged {
+            self.emit_sentinel_event(shared, "+config-update-from", hello.id);
+            let from = self.announced_address(shared, self.master);
+            shared.effects.push(Effect::MasterChanged {
                 group: self.name.clone(),
-                leads: false,
+                is_leader: false,
                 from,
                 to: hello.master.clone(),
             });
-            self.switch_master(common, &hello.master);
+            self.switch_master(shared, &hello.master);
         }
-        common.persist();
+        shared.persist();
     }
 
     /// Publishes a hello to every server and peer for which one is due.
-    pub(crate) fn send_hello(&mut self, common: &mut MonitorShared) {
-        let now = common.now;
+    pub(crate) fn send_hello(&mut self, shared: &mut MonitorShared) {
+        let now = shared.now;
         let mut hello = Hello {
-            id: common.me.id,
-            address: Address::new("", common.me.port),
-            epoch: common.epoch,
+            id: shared.me.id,
+            address: Address::new("", shared.me.port),
+            epoch: shared.epoch,
             group: self.name.clone(),
-            master: self.master_address(common),
+            master: self.master_address(shared),
             config_epoch: self.config_epoch,
         };
-        let host = common.me.host.clone();
-        let mut text = |pulse: &CommandLink| {
-            hello.address.host.clone_from(host.as_ref().unwrap_or(&pulse.local_host));
+        let host = shared.me.host.clone();
+        let mut text = |commands: &CommandLink| {
+            hello.address.host.clone_from(host.as_ref().unwrap_or(&commands.local_host));
             hello.to_string()
         };
-        let period = common.periods.publish;
+        let period = shared.periods.publish;
         let due = |at: Option<Millis>| at.is_none_or(|at| now.since(at) >= period);
         let publish = self.settings.command("PUBLISH");
         for server in self.servers.values_mut() {
             if due(server.hello_sent_at) && server.commands.link.is_open() {
                 let text = text(&server.commands);
-                server.commands.send(common, RequestKind::Command, &[publish, CHANNEL, &text]);
+                server.commands.send(shared, RequestKind::Command, &[publish, CHANNEL, &text]);
                 server.hello_sent_at = Some(now);
             }
         }
-        let mut peers = std::mem::take(&mut common.peers);
-        for (id, other) in &mut self.others {
+        let mut peers = std::mem::take(&mut shared.peers);
+        for (id, other) in &mut self.sentinels {
             let Some(peer) = peers.get_mut(id).filter(|_| due(other.hello_sent_at)) else {
                 continue;
             };
             if peer.commands.link.is_open() {
                 let text = text(&peer.commands);
-                peer.commands.send(common, RequestKind::Command, &["PUBLISH", CHANNEL, &text]);
+                peer.commands.send(shared, RequestKind::Command, &["PUBLISH", CHANNEL, &text]);
                 other.hello_sent_at = Some(now);
             }
         }
-        common.peers = peers;
+        shared.peers = peers;
     }
 
     /// Publishes a hello to all servers and peers immediately.
-    pub(crate) fn force_hello(&mut self, common: &mut MonitorShared) {
+    pub(crate) fn force_hello(&mut self, shared: &mut MonitorShared) {
         self.servers.values_mut().for_each(|server| server.hello_sent_at = None);
-        self.others.values_mut().for_each(|other| other.hello_sent_at = None);
-        self.send_hello(common);
+        self.sentinels.values_mut().for_each(|other| other.hello_sent_at = None);
+        self.send_hello(shared);
     }
 }

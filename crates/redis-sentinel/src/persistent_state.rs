@@ -33,7 +33,7 @@ pub struct PersistedGroup {
 
 impl PersistedGroup {
     /// A group of which only the master's address is known.
-    pub fn of(master: Address) -> PersistedGroup {
+    pub fn from_master(master: Address) -> PersistedGroup {
         PersistedGroup {
             master,
             config_epoch: 0,

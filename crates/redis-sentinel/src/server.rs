@@ -6,7 +6,7 @@ use crate::Address;
 use crate::group::Settings;
 use crate::info::{Report, Role};
 use crate::link::{CommandLink, Connection};
-use crate::monitor::{Destination, LinkAddresses, MonitorShared, RequestKind, Target};
+use crate::monitor::{Destination, LinkAddresses, MonitorShared, RequestKind, LinkOwner};
 
 /// Identifies a server within its group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,7 +20,7 @@ pub(crate) enum Reconf {
     Sent(Millis),
     /// The replica reports the new master.
     InProgress,
-    /// Its replication link is up.
+    /// The replica's replication link is up.
     Done,
 }
 
@@ -46,16 +46,16 @@ pub(crate) struct Server {
     pub(crate) role: Role,
     pub(crate) role_since: Millis,
     /// When its reported master last changed.
-    pub(crate) follows_since: Millis,
+    pub(crate) master_changed_at: Millis,
     /// When it entered SDOWN.
     pub(crate) down_since: Option<Millis>,
     /// When it last entered SDOWN, even if it has recovered.
     pub(crate) last_down: Option<Millis>,
     /// When a restart was detected. Cleared by the first `PONG`.
-    pub(crate) rebooted: Option<Millis>,
+    pub(crate) rebooted_at: Option<Millis>,
     pub(crate) reconf: Reconf,
     /// Whether `SCRIPT KILL` was sent.
-    pub(crate) killed_script: bool,
+    pub(crate) script_kill_sent: bool,
 }
 
 impl Server {
@@ -73,12 +73,12 @@ impl Server {
             info_requested_at: None,
             role,
             role_since: now,
-            follows_since: now,
+            master_changed_at: now,
             down_since: None,
             last_down: None,
-            rebooted: None,
+            rebooted_at: None,
             reconf: Reconf::None,
-            killed_script: false,
+            script_kill_sent: false,
         }
     }
 
@@ -97,7 +97,7 @@ impl Server {
     /// Maintains the connections and sends the periodic requests.
     pub(crate) fn maintain(
         &mut self,
-        common: &mut MonitorShared,
+        shared: &mut MonitorShared,
         settings: &Settings,
         (group, id): (&str, ServerId),
         info_period: Millis,
@@ -107,32 +107,32 @@ impl Server {
             address: self.address.clone(),
             subscribes,
         };
-        self.commands.close_if_stalled(common, settings.down_after);
+        self.commands.close_if_stalled(shared, settings.down_after);
         self.commands
             .link
-            .ensure_connected(common, || (Target::Server(group.to_owned(), id), to(false)));
+            .ensure_connected(shared, || (LinkOwner::Server(group.to_owned(), id), to(false)));
         // Our own hellos are echoed, so a healthy subscription is never idle.
-        let silent =
-            common.now.since(self.hello_received_at) > Millis(common.periods.publish.0 * 3);
-        let old = self.pubsub.open_since.is_some_and(|at| {
-            common.now.since(at)
-                > common.periods.reconnect.max(Millis(common.periods.publish.0 * 3))
+        let is_idle =
+            shared.now.since(self.hello_received_at) > Millis(shared.periods.publish.0 * 3);
+        let old_enough = self.pubsub.open_since.is_some_and(|at| {
+            shared.now.since(at)
+                > shared.periods.reconnect.max(Millis(shared.periods.publish.0 * 3))
         });
-        if silent && old {
-            self.pubsub.close(common);
+        if is_idle && old_enough {
+            self.pubsub.close(shared);
         }
-        self.pubsub.ensure_connected(common, || (Target::PubSub(group.to_owned(), id), to(true)));
-        let due = |at: Option<Millis>, period| at.is_none_or(|at| common.now.since(at) >= period);
+        self.pubsub.ensure_connected(shared, || (LinkOwner::PubSub(group.to_owned(), id), to(true)));
+        let due = |at: Option<Millis>, period| at.is_none_or(|at| shared.now.since(at) >= period);
         if due(self.info_at, info_period) && due(self.info_requested_at, info_period) {
-            self.request_info(common, settings);
+            self.request_info(shared, settings);
         }
-        self.commands.ping(common, settings.down_after, settings.command("PING"));
+        self.commands.ping(shared, settings.down_after, settings.command("PING"));
     }
 
     /// Sends `INFO` now.
-    pub(crate) fn request_info(&mut self, common: &mut MonitorShared, settings: &Settings) {
-        if self.commands.send(common, RequestKind::Info, &[settings.command("INFO")]) {
-            self.info_requested_at = Some(common.now);
+    pub(crate) fn request_info(&mut self, shared: &mut MonitorShared, settings: &Settings) {
+        if self.commands.send(shared, RequestKind::Info, &[settings.command("INFO")]) {
+            self.info_requested_at = Some(shared.now);
         }
     }
 
@@ -140,7 +140,7 @@ impl Server {
     /// disconnects its clients so that they discover the new master.
     pub(crate) fn send_replicaof(
         &mut self,
-        common: &mut MonitorShared,
+        shared: &mut MonitorShared,
         settings: &Settings,
         master: Option<&Address>,
     ) {
@@ -157,21 +157,21 @@ impl Server {
             &[client, "KILL", "TYPE", "pubsub"],
             &[settings.command("EXEC")],
         ] {
-            self.commands.send(common, RequestKind::Command, words);
+            self.commands.send(shared, RequestKind::Command, words);
         }
-        self.request_info(common, settings);
+        self.request_info(shared, settings);
     }
 
-    pub(crate) fn on_opened(&mut self, common: &MonitorShared, addresses: LinkAddresses) {
-        self.commands.on_open(common.now, addresses.local);
+    pub(crate) fn on_opened(&mut self, shared: &MonitorShared, addresses: LinkAddresses) {
+        self.commands.on_open(shared.now, addresses.local);
         self.ip = Some(addresses.remote);
         self.info_requested_at = None;
     }
 
     /// Closes both connections. They are reopened without delay.
-    pub(crate) fn disconnect(&mut self, common: &mut MonitorShared) {
-        self.commands.close(common);
-        self.pubsub.close(common);
+    pub(crate) fn disconnect(&mut self, shared: &mut MonitorShared) {
+        self.commands.close(shared);
+        self.pubsub.close(shared);
     }
 
     /// Whether it is up and has not entered SDOWN within `time`.

@@ -14,11 +14,11 @@ use crate::server::Server;
 const GONE_AFTER: Millis = Millis(30_000);
 /// Maximum wait for a server that was never reached: its address may be reachable only from its
 /// master.
-const UNSEEN_AFTER: Millis = Millis(5_000);
+const FIRST_CONTACT_TIMEOUT: Millis = Millis(5_000);
 /// Maximum time that a replica of the wrong master delays the takeover.
 const RECONFIGURE_TIMEOUT: Millis = Millis(30_000);
 /// The `INFO` field that identifies a Slotward node.
-const SLOTWARD: &str = "slotward_version:";
+const SLOTWARD_FIELD: &str = "slotward_version:";
 
 /// The server implementations in a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,48 +49,48 @@ pub struct Survey {
 impl Monitor {
     /// Returns a snapshot of a group's state.
     pub fn survey(&self, now: Millis, name: &str) -> Option<Survey> {
-        self.groups.get(name).map(|group| group.survey(&self.common, now))
+        self.groups.get(name).map(|group| group.survey(&self.shared, now))
     }
 
-    /// Suspends or resumes failover for a group. A held group is only observed. A failover that has
-    /// not reconfigured any server yet is aborted.
-    pub fn hold(&mut self, now: Millis, name: &str, held: bool) {
-        self.common.now = now;
+    /// Suspends or resumes failover for a group. A suspended group is only observed. A failover
+    /// that has not reconfigured any server yet is aborted.
+    pub fn set_suspended(&mut self, now: Millis, name: &str, suspended: bool) {
+        self.shared.now = now;
         if let Some(group) = self.groups.get_mut(name)
-            && group.held != held
+            && group.suspended != suspended
         {
-            group.held = held;
+            group.suspended = suspended;
             // All sentinels resume together, so add jitter to avoid a split vote.
-            let wait = self.common.jitter(Millis(500));
-            group.next_try = group.next_try.max(now + wait);
-            group.act(&mut self.common);
+            let wait = self.shared.jitter(Millis(500));
+            group.next_attempt_at = group.next_attempt_at.max(now + wait);
+            group.drive_failover(&mut self.shared);
         }
     }
 
     /// Removes a group that the Raft group now manages. Returns whether it existed.
     pub fn hand_over(&mut self, name: &str) -> bool {
-        let effect_count = self.common.effects.len();
+        let effect_count = self.shared.effects.len();
         let is_known = self.remove(name);
         // Suppress `-monitor`: subscribers keep receiving this group's events.
         let is_event = |effect: &crate::Effect| matches!(effect, crate::Effect::Publish { .. });
-        let new = self.common.effects.split_off(effect_count);
-        self.common.effects.extend(new.into_iter().filter(|effect| !is_event(effect)));
+        let new = self.shared.effects.split_off(effect_count);
+        self.shared.effects.extend(new.into_iter().filter(|effect| !is_event(effect)));
         is_known
     }
 }
 
 impl Group {
-    fn survey(&self, common: &MonitorShared, now: Millis) -> Survey {
+    fn survey(&self, shared: &MonitorShared, now: Millis) -> Survey {
         let master = &self.servers[&self.master];
         let replicas = self.replicas().map(|(_, server)| server);
         let have_data = replicas.filter(|server| {
-            is_slotward(server) && has_data(server) && server.commands.silence(now) <= GONE_AFTER
+            is_slotward(server) && has_data(server) && server.commands.unresponsive_for(now) <= GONE_AFTER
         });
-        let down = self.others.values().any(|other| other.reports_down);
-        let others = self.others.iter().filter(|(_, other)| other.down_since.is_none());
+        let down = self.sentinels.values().any(|other| other.reports_down);
+        let others = self.sentinels.iter().filter(|(_, other)| other.down_since.is_none());
         // A replica of another master would refuse adoption. It is about to be reconfigured.
         let is_switching = |server: &Server| {
-            self.is_misconfigured(server) && now.since(server.follows_since) <= RECONFIGURE_TIMEOUT
+            self.is_misconfigured(server) && now.since(server.master_changed_at) <= RECONFIGURE_TIMEOUT
         };
         Survey {
             master: master.address.clone(),
@@ -98,9 +98,9 @@ impl Group {
             composition: self.composition(now),
             is_stable: !down
                 && self.failover.is_none()
-                && self.objectively_down.is_none()
+                && self.odown_since.is_none()
                 && !self.replicas().any(|(_, server)| is_switching(server))
-                && common.tilted.is_none()
+                && shared.tilt_since.is_none()
                 && master.down_since.is_none()
                 && master.commands.link.is_open()
                 && master.report.as_ref().is_some_and(|report| report.role == Role::Master),
@@ -112,8 +112,8 @@ impl Group {
         let mut composition = Composition::Slotward;
         for (id, server) in &self.servers {
             let is_unseen = server.info.is_empty();
-            let timeout = if is_unseen { UNSEEN_AFTER } else { GONE_AFTER };
-            if *id != self.master && server.commands.silence(now) > timeout {
+            let timeout = if is_unseen { FIRST_CONTACT_TIMEOUT } else { GONE_AFTER };
+            if *id != self.master && server.commands.unresponsive_for(now) > timeout {
                 continue;
             }
             if is_unseen {
@@ -127,7 +127,7 @@ impl Group {
 }
 
 fn is_slotward(server: &Server) -> bool {
-    server.info.lines().any(|line| line.starts_with(SLOTWARD))
+    server.info.lines().any(|line| line.starts_with(SLOTWARD_FIELD))
 }
 
 /// Whether a replica has completed a sync and is not in a full sync now.

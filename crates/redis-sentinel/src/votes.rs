@@ -13,7 +13,7 @@ use crate::monitor::{Effect, Monitor, MonitorShared};
 pub struct MasterDownReply {
     /// Whether this sentinel considers the master down.
     pub is_down: bool,
-    /// Its last vote and the vote's epoch, if a vote was requested.
+    /// The sentinel's last vote and the vote's epoch, if a vote was requested.
     pub vote: Option<(NodeId, u64)>,
 }
 
@@ -27,52 +27,52 @@ impl Monitor {
         epoch: u64,
         candidate: Option<NodeId>,
     ) -> MasterDownReply {
-        self.common.now = now;
-        let is_there = |group: &&mut Group| group.servers[&group.master].is_at(master);
-        let Some(group) = self.groups.values_mut().find(is_there) else {
+        self.shared.now = now;
+        let has_master = |group: &&mut Group| group.servers[&group.master].is_at(master);
+        let Some(group) = self.groups.values_mut().find(has_master) else {
             return MasterDownReply { is_down: false, vote: None };
         };
         let down = group.servers[&group.master].down_since.is_some();
         let vote = candidate.and_then(|candidate| {
-            group.vote_for(&mut self.common, candidate, epoch);
+            group.vote_for(&mut self.shared, candidate, epoch);
             group.vote
         });
-        MasterDownReply { is_down: down && self.common.tilted.is_none(), vote }
+        MasterDownReply { is_down: down && self.shared.tilt_since.is_none(), vote }
     }
 }
 
 impl Group {
     /// Votes if `epoch` is newer than both our last vote and the master's config epoch.
-    pub(crate) fn vote_for(&mut self, common: &mut MonitorShared, candidate: NodeId, epoch: u64) {
-        common.raise_epoch(epoch);
+    pub(crate) fn vote_for(&mut self, shared: &mut MonitorShared, candidate: NodeId, epoch: u64) {
+        shared.raise_epoch(epoch);
         let newest = self.vote.map_or(0, |(_, epoch)| epoch).max(self.config_epoch);
-        if epoch <= newest || self.held {
+        if epoch <= newest || self.suspended {
             return;
         }
         self.vote = Some((candidate, epoch));
-        common.persist();
+        shared.persist();
         let message = format!("{candidate} {epoch}");
         let notify = Some(self.name.clone());
-        common.effects.push(Effect::Publish { channel: "+vote-for-leader", message, notify });
-        if candidate != common.me.id {
+        shared.effects.push(Effect::Publish { channel: "+vote-for-leader", message, notify });
+        if candidate != shared.me.id {
             // Give the candidate time to finish.
-            self.next_try = common.now + self.retry_delay(common);
+            self.next_attempt_at = shared.now + self.retry_delay(shared);
         }
     }
 
-    pub(crate) fn retry_delay(&self, common: &mut MonitorShared) -> Millis {
-        Millis(self.settings.failover_timeout.0 * 2) + common.jitter(Millis(1000))
+    pub(crate) fn retry_delay(&self, shared: &mut MonitorShared) -> Millis {
+        Millis(self.settings.failover_timeout.0 * 2) + shared.jitter(Millis(1000))
     }
 
     /// Returns the winner of `epoch`, who needs a majority of all sentinels and at least the
     /// quorum.
     pub(crate) fn elected(&self, epoch: u64) -> Option<NodeId> {
         let mut counts: BTreeMap<NodeId, usize> = BTreeMap::new();
-        let votes = self.others.values().map(|other| other.vote).chain([self.vote]);
-        for (leader, _) in votes.flatten().filter(|(_, of)| *of == epoch) {
+        let votes = self.sentinels.values().map(|other| other.vote).chain([self.vote]);
+        for (leader, _) in votes.flatten().filter(|(_, vote_epoch)| *vote_epoch == epoch) {
             *counts.entry(leader).or_default() += 1;
         }
-        let majority = self.others.len().div_ceil(2) + 1;
+        let majority = self.sentinels.len().div_ceil(2) + 1;
         let needed = majority.max(self.settings.quorum as usize);
         counts.into_iter().find(|(_, count)| *count >= needed).map(|(leader, _)| leader)
     }

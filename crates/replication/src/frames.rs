@@ -46,12 +46,12 @@ impl FrameReader {
         let end_of = |frame: &Frame| ReplOffset(frame.start.0 + frame.bytes);
         self.frames.clear();
         self.log.frames(from, FRAMES_PER_READ, &mut self.frames);
-        let fits = |frame: &Frame| limit.is_none_or(|limit| end_of(frame) <= limit);
-        let is_near = |frame: &Frame| (end_of(frame).0 - from.0) as usize <= bytes_max;
+        let within_limit = |frame: &Frame| limit.is_none_or(|limit| end_of(frame) <= limit);
+        let within_budget = |frame: &Frame| (end_of(frame).0 - from.0) as usize <= bytes_max;
         let mut count =
-            self.frames.iter().take_while(|frame| fits(frame) && is_near(frame)).count();
+            self.frames.iter().take_while(|frame| within_limit(frame) && within_budget(frame)).count();
         if count == 0 {
-            count = self.frames.first().filter(|frame| fits(frame)).iter().count();
+            count = self.frames.first().filter(|frame| within_limit(frame)).iter().count();
         }
         self.frames.truncate(count);
         let Some(to) = self.frames.last().map(end_of) else { return Ok(from) };

@@ -17,7 +17,7 @@ pub struct Freshness {
     /// The clock offset measured by the lowest-latency stamp, and its arrival time.
     best_sample: Option<(i64, Millis)>,
     /// Upper bound on how far our clock is ahead, as of the last stamp.
-    ahead: i64,
+    clock_offset: i64,
 }
 
 impl Freshness {
@@ -26,11 +26,11 @@ impl Freshness {
     pub const NO_LEASE: ReplOffset = ReplOffset(1);
     /// Records a stamp received at `now`, with the master's clock reading and log end.
     pub fn on_stamp(&mut self, now: Millis, sent: u64, log_end: ReplOffset) {
-        let ahead = now.0 as i64 - sent as i64;
-        let drifted = self.best_sample.map(|(then, at)| then + (now.since(at).0 / DRIFT) as i64);
-        self.ahead = drifted.map_or(ahead, |drifted| drifted.min(ahead));
-        if self.ahead == ahead {
-            self.best_sample = Some((ahead, now));
+        let clock_offset = now.0 as i64 - sent as i64;
+        let drifted = self.best_sample.map(|(offset, at)| offset + (now.since(at).0 / DRIFT) as i64);
+        self.clock_offset = drifted.map_or(clock_offset, |drifted| drifted.min(clock_offset));
+        if self.clock_offset == clock_offset {
+            self.best_sample = Some((clock_offset, now));
         }
         if log_end != Freshness::NO_LEASE {
             self.pending.get_or_insert((sent, log_end));
@@ -41,7 +41,7 @@ impl Freshness {
     /// which the data is known to be current.
     pub fn on_applied(&mut self, end: ReplOffset) -> Option<Millis> {
         let (sent, _) = self.pending.take_if(|(_, log_end)| *log_end <= end)?;
-        Some(Millis((sent as i64 + self.ahead).max(0) as u64))
+        Some(Millis((sent as i64 + self.clock_offset).max(0) as u64))
     }
 }
 

@@ -44,7 +44,7 @@ pub struct HandshakeParams {
     /// The position for a partial resync, if any.
     pub resume: Option<Resume>,
     /// This node was the master and requests a failover to the peer.
-    pub hands_over: bool,
+    pub requests_failover: bool,
     /// A copy-only replica, which the master never counts or waits for.
     pub is_copy: bool,
 }
@@ -110,16 +110,16 @@ pub struct Handshake {
     params: HandshakeParams,
     /// Replies expected before `PSYNC`, in reverse order.
     pending_replies: Vec<ExpectedReply>,
-    full: Option<(ReplId, ReplOffset)>,
+    full_sync: Option<(ReplId, ReplOffset)>,
 }
 
 impl Handshake {
     /// Starts the handshake, appending the initial commands to `out`.
     pub fn begin(params: HandshakeParams, out: &mut Vec<u8>) -> Handshake {
         let mut pending_replies = Vec::new();
-        let mut send = |awaits: ExpectedReply, words: &[&[u8]]| {
+        let mut send = |expected: ExpectedReply, words: &[&[u8]]| {
             encode_command(out, words.iter().copied());
-            pending_replies.push(awaits);
+            pending_replies.push(expected);
         };
         send(ExpectedReply::Pong, &[b"PING"]);
         match (&params.user, &params.password) {
@@ -149,7 +149,7 @@ impl Handshake {
             send(ExpectedReply::Membership, &words.collect::<Vec<_>>());
         }
         pending_replies.reverse();
-        Handshake { params, pending_replies, full: None }
+        Handshake { params, pending_replies, full_sync: None }
     }
 
     /// Handles one reply line, without its terminator. Appends any follow-up command to `out`.
@@ -206,7 +206,7 @@ impl Handshake {
             None => ("?".to_owned(), "-1".to_owned()),
         };
         let words = [&b"PSYNC"[..], id.as_bytes(), offset.as_bytes(), b"FAILOVER"];
-        let count = if self.params.hands_over { 4 } else { 3 };
+        let count = if self.params.requests_failover { 4 } else { 3 };
         encode_command(out, words[..count].iter().copied());
     }
 
@@ -217,7 +217,7 @@ impl Handshake {
                 let (Ok(id), Ok(offset)) = (id.parse(), offset.parse()) else {
                     return Err(HandshakeError::UnexpectedReply(text));
                 };
-                self.full = Some((id, ReplOffset(offset)));
+                self.full_sync = Some((id, ReplOffset(offset)));
                 self.pending_replies.push(ExpectedReply::Payload);
                 Ok(None)
             }
@@ -242,14 +242,14 @@ impl Handshake {
             return Err(HandshakeError::Refused(text));
         }
         let framing = Framing::parse(line).ok_or(HandshakeError::UnexpectedReply(text))?;
-        let (id, offset) = self.full.expect("a payload is awaited only after FULLRESYNC");
+        let (id, offset) = self.full_sync.expect("a payload is awaited only after FULLRESYNC");
         Ok(SyncGrant::Full { id, offset, framing })
     }
 }
 
 fn check_pong(text: String) -> Result<(), HandshakeError> {
-    let asks_password = ["-NOAUTH", "-NOPERM", "-ERR operation not permitted"];
-    if text.starts_with('+') || asks_password.iter().any(|prefix| text.starts_with(prefix)) {
+    let auth_errors = ["-NOAUTH", "-NOPERM", "-ERR operation not permitted"];
+    if text.starts_with('+') || auth_errors.iter().any(|prefix| text.starts_with(prefix)) {
         Ok(())
     } else if text.starts_with("-LOADING") || text.starts_with("-MASTERDOWN") {
         Err(HandshakeError::NotReady(text))

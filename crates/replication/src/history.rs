@@ -42,11 +42,11 @@ impl History {
     pub fn includes(&self, position: Resume, end: ReplOffset) -> bool {
         // `next == end` is a replica that missed nothing; beyond `end` it holds bytes we never
         // sent, so its history is not ours regardless of its id.
-        let ours = position.id == self.id && position.next <= end;
-        let before = self
+        let in_current = position.id == self.id && position.next <= end;
+        let in_previous = self
             .second
             .is_some_and(|second| second.id == position.id && position.next <= second.next);
-        ours || before
+        in_current || in_previous
     }
 
     /// Promotes this node: bytes after `end` belong to the new history `new_id`.

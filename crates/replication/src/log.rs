@@ -101,9 +101,9 @@ pub(crate) struct State {
     /// Number of frame readers.
     frame_readers: usize,
     /// Ranges (from, to) of control commands, sorted and disjoint.
-    signals: VecDeque<(u64, u64)>,
+    control_ranges: VecDeque<(u64, u64)>,
     /// The latest range without data changes, including its `SELECT`.
-    quiet: (u64, u64),
+    idle_range: (u64, u64),
 }
 
 impl Log {
@@ -122,8 +122,8 @@ impl Log {
                 retention,
                 frames: VecDeque::new(),
                 frame_readers: 0,
-                signals: VecDeque::new(),
-                quiet: (0, 0),
+                control_ranges: VecDeque::new(),
+                idle_range: (0, 0),
             }),
             waiters: WaitingReaders::default(),
         }
@@ -165,7 +165,7 @@ impl Log {
             return self.append_one(db, batch.target(), bytes);
         }
         let mut state = self.state.lock();
-        state.transaction(batch);
+        state.store_transaction(batch);
         self.publish(&state)
     }
 
@@ -221,7 +221,7 @@ impl Log {
     }
 
     /// Appends a control command for replicas (`PING`, `REPLCONF GETACK`).
-    pub fn append_signal(&self, batch: &Batch) -> ReplOffset {
+    pub fn append_control(&self, batch: &Batch) -> ReplOffset {
         if !self.is_active() || batch.is_empty() {
             return self.end();
         }
@@ -229,32 +229,32 @@ impl Log {
         let before = state.end;
         for (db, bytes) in batch.entries() {
             state.select(db);
-            state.signal(bytes, db);
+            state.store_control(bytes, db);
         }
-        state.quiet_since(before);
+        state.mark_idle_since(before);
         self.publish(&state)
     }
 
     /// Appends a control command from the master verbatim.
-    pub fn append_verbatim_signal(&self, bytes: &[u8], db: u16) -> ReplOffset {
+    pub fn append_verbatim_control(&self, bytes: &[u8], db: u16) -> ReplOffset {
         let mut state = self.state.lock();
         let before = state.end;
-        state.signal(bytes, db);
+        state.store_control(bytes, db);
         state.db = Some(db);
-        state.quiet_since(before);
+        state.mark_idle_since(before);
         self.publish(&state)
     }
 
     /// Appends to `out` the ranges of control commands between two offsets. The AOF omits them.
-    pub fn signals(
+    pub fn control_ranges(
         &self,
         from: ReplOffset,
         to: ReplOffset,
         out: &mut Vec<(ReplOffset, ReplOffset)>,
     ) {
         let state = self.state.lock();
-        let index = state.signals.partition_point(|(_, end)| *end <= from.0);
-        let within = state.signals.range(index..).take_while(|(start, _)| *start < to.0);
+        let index = state.control_ranges.partition_point(|(_, end)| *end <= from.0);
+        let within = state.control_ranges.range(index..).take_while(|(start, _)| *start < to.0);
         out.extend(
             within.map(|(start, end)| {
                 (ReplOffset((*start).max(from.0)), ReplOffset((*end).min(to.0)))
@@ -274,15 +274,15 @@ impl Log {
     }
 
     /// The position from which this node would request a partial resync.
-    pub fn resume(&self) -> Resume {
+    pub fn resume_position(&self) -> Resume {
         let state = self.state.lock();
         Resume { id: state.history.id(), next: ReplOffset(state.end) }
     }
 
     /// Offset after the last data change. Only control commands follow it.
-    pub fn written(&self) -> ReplOffset {
+    pub fn last_write_offset(&self) -> ReplOffset {
         let state = self.state.lock();
-        let (from, to) = state.quiet;
+        let (from, to) = state.idle_range;
         ReplOffset(if to == state.end { from } else { state.end })
     }
 
@@ -330,7 +330,7 @@ impl Log {
         state.db = db;
         state.end = offset.0;
         state.first = offset.0;
-        state.quiet = (offset.0, offset.0);
+        state.idle_range = (offset.0, offset.0);
         self.active.store(true, Release);
         self.publish(&state);
     }
@@ -340,8 +340,8 @@ impl Log {
     /// Attaches a reader at `from`, if that position is in this history and still retained.
     pub fn attach(self: &Arc<Log>, from: Resume) -> Option<LogReader> {
         let mut state = self.state.lock();
-        let here = (state.first..=state.end).contains(&from.next.0);
-        if !self.is_active() || !here || !state.history.includes(from, ReplOffset(state.end)) {
+        let is_retained = (state.first..=state.end).contains(&from.next.0);
+        if !self.is_active() || !is_retained || !state.history.includes(from, ReplOffset(state.end)) {
             return None;
         }
         Some(state.attach(self, from.next.0))
@@ -427,20 +427,20 @@ impl State {
         StreamPoint { id: self.history.id(), offset: ReplOffset(self.end), db: self.db }
     }
 
-    fn signal(&mut self, bytes: &[u8], db: u16) {
+    fn store_control(&mut self, bytes: &[u8], db: u16) {
         let start = self.end;
         self.store(bytes);
         self.frame(start, db, Target::Barrier);
-        match self.signals.back_mut() {
+        match self.control_ranges.back_mut() {
             Some((_, end)) if *end == start => *end = self.end,
-            _ => self.signals.push_back((start, self.end)),
+            _ => self.control_ranges.push_back((start, self.end)),
         }
     }
 
     /// Records that the bytes since this offset contain no data changes.
-    fn quiet_since(&mut self, before: u64) {
-        let from = if self.quiet.1 == before { self.quiet.0 } else { before };
-        self.quiet = (from, self.end);
+    fn mark_idle_since(&mut self, before: u64) {
+        let from = if self.idle_range.1 == before { self.idle_range.0 } else { before };
+        self.idle_range = (from, self.end);
     }
 
     fn attach(&mut self, log: &Arc<Log>, at: u64) -> LogReader {
@@ -459,7 +459,7 @@ impl State {
         }
     }
 
-    fn transaction(&mut self, batch: &Batch) {
+    fn store_transaction(&mut self, batch: &Batch) {
         let first_db = batch.entries().next().map(|(db, _)| db).expect("a batch has commands");
         let start = self.end;
         self.store(b"*1\r\n$5\r\nMULTI\r\n");
@@ -544,8 +544,8 @@ impl State {
         while self.frames.front().is_some_and(|frame| frame.start.0 < oldest_end) {
             self.frames.pop_front();
         }
-        while self.signals.front().is_some_and(|(_, end)| *end <= oldest_end) {
-            self.signals.pop_front();
+        while self.control_ranges.front().is_some_and(|(_, end)| *end <= oldest_end) {
+            self.control_ranges.pop_front();
         }
         self.blocks.pop_front()
     }
@@ -556,7 +556,7 @@ impl State {
         self.readers.drain(..).for_each(|reader| reader.mark_lost());
         self.blocks.clear();
         self.frames.clear();
-        self.signals.clear();
+        self.control_ranges.clear();
         self.first = self.end;
     }
 }
@@ -647,14 +647,14 @@ mod tests {
         // A snapshot begins here: the next command selects its database again.
         log.mark_end(true);
         for _ in 0..2 {
-            log.append_signal(&batch(&[(0, "PING")]));
-            assert_eq!(log.written(), written);
+            log.append_control(&batch(&[(0, "PING")]));
+            assert_eq!(log.last_write_offset(), written);
         }
         assert!(log.end() > written);
         let next = log.append(&batch(&[(0, "SET a 2")]));
-        assert_eq!(log.written(), next);
+        assert_eq!(log.last_write_offset(), next);
         log.restart(id(3), ReplOffset(500), None);
-        assert_eq!(log.written(), ReplOffset(500));
+        assert_eq!(log.last_write_offset(), ReplOffset(500));
     }
 
     #[test]
@@ -707,7 +707,7 @@ mod tests {
         let log = Arc::new(Log::new(id(1), Retention::default()));
         assert!(!log.is_active());
         assert_eq!(log.append(&batch(&[(0, "SET a 1")])), ReplOffset(0));
-        assert!(log.attach(log.resume()).is_none(), "what it missed has no name");
+        assert!(log.attach(log.resume_position()).is_none(), "what it missed has no name");
         log.activate(id(2));
         assert_eq!(log.status().history.id(), id(2));
         assert!(log.append(&batch(&[(0, "SET a 1")])) > ReplOffset(0));
@@ -813,7 +813,7 @@ mod tests {
                 let input =
                     [commands[0], commands[1], "*1\r\n$4\r\nPING\r\n", commands[2]].concat();
                 let range = |command: &str| {
-                    let start = input.find(command).expect("it is there");
+                    let start = input.find(command).expect("the input contains the command");
                     start..start + command.len()
                 };
                 let places: Vec<_> = pairs.map(|(s, c)| (*s, range(c))).collect();

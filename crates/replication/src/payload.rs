@@ -30,9 +30,9 @@ impl Framing {
 pub struct Payload {
     framing: Framing,
     /// Bytes that may be the beginning of the mark.
-    held: Vec<u8>,
+    tail: Vec<u8>,
     /// Number of bytes output so far.
-    passed: u64,
+    received: u64,
 }
 
 /// The result of feeding bytes to a [`Payload`].
@@ -50,12 +50,12 @@ pub enum PayloadProgress {
 impl Payload {
     /// Creates a decoder for this framing.
     pub fn new(framing: Framing) -> Payload {
-        Payload { framing, held: Vec::new(), passed: 0 }
+        Payload { framing, tail: Vec::new(), received: 0 }
     }
 
     /// Number of RDB bytes received.
     pub fn received(&self) -> u64 {
-        self.passed
+        self.received
     }
 
     /// Appends the part of `bytes` that is RDB to `out`.
@@ -63,7 +63,7 @@ impl Payload {
         let before = out.len();
         let progress = match &self.framing {
             Framing::Length(length) => {
-                let left = length - self.passed;
+                let left = length - self.received;
                 let part = usize::try_from(left).map_or(bytes.len(), |left| left.min(bytes.len()));
                 out.extend_from_slice(&bytes[..part]);
                 if part as u64 == left {
@@ -73,24 +73,24 @@ impl Payload {
                 }
             }
             Framing::Mark(mark) => {
-                let held_before = self.held.len();
-                self.held.extend_from_slice(bytes);
-                match memmem::find(&self.held, mark) {
+                let tail_len = self.tail.len();
+                self.tail.extend_from_slice(bytes);
+                match memmem::find(&self.tail, mark) {
                     Some(at) => {
-                        out.extend_from_slice(&self.held[..at]);
-                        self.held.clear();
-                        PayloadProgress::Done { rest: at + MARK_BYTES - held_before }
+                        out.extend_from_slice(&self.tail[..at]);
+                        self.tail.clear();
+                        PayloadProgress::Done { rest: at + MARK_BYTES - tail_len }
                     }
                     None => {
                         // Hold back a tail that could be a prefix of the marker.
-                        let sure = self.held.len().saturating_sub(MARK_BYTES - 1);
-                        out.extend(self.held.drain(..sure));
+                        let safe_len = self.tail.len().saturating_sub(MARK_BYTES - 1);
+                        out.extend(self.tail.drain(..safe_len));
                         PayloadProgress::More
                     }
                 }
             }
         };
-        self.passed += (out.len() - before) as u64;
+        self.received += (out.len() - before) as u64;
         progress
     }
 }

@@ -75,7 +75,7 @@ pub enum Replconf {
     Ack {
         /// The applied offset.
         offset: ReplOffset,
-        /// The stamp of ours that it echoes, in a managed shard.
+        /// The master's stamp that it echoes, in a managed shard.
         stamp: Option<u64>,
         /// The fsynced offset, if the replica has an AOF.
         durable: Option<ReplOffset>,
@@ -87,19 +87,19 @@ pub enum Replconf {
 const OK: &str = "+OK";
 
 impl Peer {
-    /// Handles the arguments of one `REPLCONF`. `ours` is this node's identity, if sentinels manage
-    /// its shard.
-    pub fn on_replconf(&mut self, options: Args<'_>, ours: Option<&Member>) -> Replconf {
+    /// Handles the arguments of one `REPLCONF`. `local` is this node's identity, if sentinels
+    /// manage its shard.
+    pub fn on_replconf(&mut self, options: Args<'_>, local: Option<&Member>) -> Replconf {
         if options.is_empty() || !options.len().is_multiple_of(2) {
             return Replconf::Reply("-ERR syntax error".to_owned());
         }
-        match self.options(options, ours) {
+        match self.options(options, local) {
             Ok(reply) => reply,
             Err(error) => Replconf::Reply(error),
         }
     }
 
-    fn options(&mut self, options: Args<'_>, ours: Option<&Member>) -> Result<Replconf, String> {
+    fn options(&mut self, options: Args<'_>, local: Option<&Member>) -> Result<Replconf, String> {
         let mut claimed = PartialMember::default();
         let (mut acked, mut stamp, mut durable) = (None, None, None);
         for index in (0..options.len()).step_by(2) {
@@ -140,13 +140,13 @@ impl Peer {
             return Ok(Replconf::Ack { offset, stamp, durable });
         }
         if claimed != PartialMember::default() {
-            return self.admit(claimed, ours).map(Replconf::Reply);
+            return self.admit(claimed, local).map(Replconf::Reply);
         }
         Ok(Replconf::Reply(OK.to_owned()))
     }
 
     /// Admits a shard member only if its epoch equals ours.
-    fn admit(&mut self, claimed: PartialMember, ours: Option<&Member>) -> Result<String, String> {
+    fn admit(&mut self, claimed: PartialMember, local: Option<&Member>) -> Result<String, String> {
         let PartialMember { node: Some(node), incarnation: Some(incarnation), epoch: Some(epoch) } =
             claimed
         else {
@@ -154,14 +154,14 @@ impl Peer {
                 "-ERR a member must send its node, incarnation and epoch together".to_owned()
             );
         };
-        let Some(ours) = ours else {
+        let Some(local) = local else {
             return Err("-ERR this node is in no managed shard".to_owned());
         };
-        if epoch != ours.epoch {
-            return Err(format!("-STALEEPOCH this node is at epoch {}, not {epoch}", ours.epoch));
+        if epoch != local.epoch {
+            return Err(format!("-STALEEPOCH this node is at epoch {}, not {epoch}", local.epoch));
         }
         self.member = Some(Member { node, incarnation, epoch });
-        Ok(ours.greeting())
+        Ok(local.greeting())
     }
 }
 
@@ -178,9 +178,9 @@ fn number<T: std::str::FromStr>(text: &str) -> Result<T, String> {
 }
 
 fn address(text: &str) -> Result<String, String> {
-    let plain = text.len() <= 255 && text.bytes().all(|byte| byte.is_ascii_graphic());
+    let is_printable = text.len() <= 255 && text.bytes().all(|byte| byte.is_ascii_graphic());
     // `INFO` uses commas as separators.
-    if plain && !text.contains(',') {
+    if is_printable && !text.contains(',') {
         Ok(text.to_owned())
     } else {
         Err("-ERR REPLCONF ip-address is not an address or a host name".to_owned())
@@ -209,9 +209,9 @@ mod tests {
     use super::*;
     use slotward_resp::OwnedArgs;
 
-    fn replconf(peer: &mut Peer, text: &str, ours: Option<&Member>) -> Replconf {
+    fn replconf(peer: &mut Peer, text: &str, local: Option<&Member>) -> Replconf {
         let args: OwnedArgs = text.split(' ').map(str::as_bytes).collect();
-        peer.on_replconf(args.as_args(), ours)
+        peer.on_replconf(args.as_args(), local)
     }
 
     fn reply(text: &str) -> Replconf {
@@ -257,8 +257,8 @@ mod tests {
     #[test]
     fn only_a_member_of_the_same_epoch_is_admitted() {
         let node = slotward_types::NodeId::from_bytes([1; 20]);
-        let ours = Member { node, incarnation: Incarnation(3), epoch: Epoch(5) };
-        let greeting = ours.greeting();
+        let local = Member { node, incarnation: Incarnation(3), epoch: Epoch(5) };
+        let greeting = local.greeting();
         let introduce = |epoch: u64| {
             format!(
                 "slotward-node {} slotward-incarnation 2 slotward-epoch {epoch}",
@@ -271,12 +271,12 @@ mod tests {
             ("both at the same", 5, greeting.as_str()),
         ] {
             let mut peer = Peer::default();
-            assert_eq!(replconf(&mut peer, &introduce(epoch), Some(&ours)), reply(want), "{why}");
+            assert_eq!(replconf(&mut peer, &introduce(epoch), Some(&local)), reply(want), "{why}");
             assert_eq!(peer.member.is_some(), want.starts_with('+'), "{why}");
         }
         let got = replconf(&mut Peer::default(), &introduce(5), None);
         assert_eq!(got, reply("-ERR this node is in no managed shard"));
-        let got = replconf(&mut Peer::default(), "slotward-epoch 5", Some(&ours));
+        let got = replconf(&mut Peer::default(), "slotward-epoch 5", Some(&local));
         assert_eq!(got, reply("-ERR a member must send its node, incarnation and epoch together"));
     }
 

@@ -57,10 +57,10 @@ pub struct StreamParser {
     /// A parse error after those units.
     failure: Option<StreamError>,
     db: u16,
-    ack_wanted: bool,
+    ack_requested: bool,
     /// The current unit is only a control command.
-    is_signal: bool,
-    second: Option<i64>,
+    is_control: bool,
+    timestamp_s: Option<i64>,
     limits: StreamLimits,
 }
 
@@ -72,9 +72,9 @@ struct ParsedUnit {
     commands: Range<usize>,
     end: ReplOffset,
     db: u16,
-    ack_wanted: bool,
-    is_signal: bool,
-    second: Option<i64>,
+    ack_requested: bool,
+    is_control: bool,
+    timestamp_s: Option<i64>,
 }
 
 /// A command or transaction that the replica applies atomically. It may have no commands (`SELECT`,
@@ -91,12 +91,12 @@ pub struct Unit<'p> {
     /// The database selected after it.
     pub db: u16,
     /// Whether the master asks for an acknowledgement.
-    pub ack_wanted: bool,
+    pub ack_requested: bool,
     /// Whether it is a control command (`PING`, `REPLCONF`), which the AOF omits.
-    pub is_signal: bool,
+    pub is_control: bool,
     /// The master's Unix time in seconds, from `PING <second>`. Writes acknowledged before that
     /// second precede this unit; writes sent later follow it.
-    pub second: Option<i64>,
+    pub timestamp_s: Option<i64>,
 }
 
 impl<'p> Unit<'p> {
@@ -161,8 +161,8 @@ impl<'p> Units<'p> {
     ///
     /// # Panics
     /// If the range is out of bounds.
-    pub fn bytes(&self, which: Range<usize>) -> &'p [u8] {
-        match &self.parser.parsed[which] {
+    pub fn bytes(&self, range: Range<usize>) -> &'p [u8] {
+        match &self.parser.parsed[range] {
             [] => &[],
             [one] => &self.parser.buffer[one.bytes.clone()],
             [first, .., last] => &self.parser.buffer[first.bytes.start..last.bytes.end],
@@ -185,9 +185,9 @@ impl StreamParser {
             parsed: Vec::new(),
             failure: None,
             db,
-            ack_wanted: false,
-            is_signal: false,
-            second: None,
+            ack_requested: false,
+            is_control: false,
+            timestamp_s: None,
             limits,
         }
     }
@@ -262,9 +262,9 @@ impl StreamParser {
                     commands: first..self.commands.len(),
                     end: ReplOffset(self.offset),
                     db: self.db,
-                    ack_wanted: std::mem::take(&mut self.ack_wanted),
-                    is_signal: std::mem::take(&mut self.is_signal),
-                    second: self.second.take(),
+                    ack_requested: std::mem::take(&mut self.ack_requested),
+                    is_control: std::mem::take(&mut self.is_control),
+                    timestamp_s: self.timestamp_s.take(),
                 });
                 self.start = self.at;
                 return Ok(true);
@@ -310,11 +310,11 @@ impl StreamParser {
         let is =
             |name: &str| args.get(0).is_some_and(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
         if args.is_empty() || is("ping") {
-            self.is_signal = !self.in_transaction;
-            let second = args.get(1).filter(|_| self.is_signal);
-            self.second = second.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
+            self.is_control = !self.in_transaction;
+            let timestamp_s = args.get(1).filter(|_| self.is_control);
+            self.timestamp_s = timestamp_s.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
         } else if is("select") {
-            self.db = self.selected(args)?;
+            self.db = self.parse_select(args)?;
         } else if is("multi") {
             if std::mem::replace(&mut self.in_transaction, true) {
                 return Err(StreamError::Misplaced("MULTI"));
@@ -324,8 +324,8 @@ impl StreamParser {
                 return Err(StreamError::Misplaced("EXEC"));
             }
         } else if is("replconf") {
-            self.is_signal = !self.in_transaction;
-            self.ack_wanted |= args.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(b"getack"));
+            self.is_control = !self.in_transaction;
+            self.ack_requested |= args.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(b"getack"));
         } else {
             self.commands.push((self.db, self.spans.len()));
             return Ok(());
@@ -334,7 +334,7 @@ impl StreamParser {
         Ok(())
     }
 
-    fn selected(&self, args: Args<'_>) -> Result<u16, StreamError> {
+    fn parse_select(&self, args: Args<'_>) -> Result<u16, StreamError> {
         let text = args.get(1).map(String::from_utf8_lossy).unwrap_or_default();
         let db = text.parse().ok().filter(|db| *db < self.limits.databases);
         db.ok_or_else(|| StreamError::BadDatabase(text.into_owned()))
@@ -350,9 +350,9 @@ impl StreamParser {
             first_span: before.map_or(0, |(_, end)| *end),
             end: parsed.end,
             db: parsed.db,
-            ack_wanted: parsed.ack_wanted,
-            is_signal: parsed.is_signal,
-            second: parsed.second,
+            ack_requested: parsed.ack_requested,
+            is_control: parsed.is_control,
+            timestamp_s: parsed.timestamp_s,
         }
     }
 }
@@ -398,10 +398,10 @@ mod tests {
                     };
                     let mut text: Vec<String> =
                         unit.commands().map(|(db, args)| format!("{db}:{}", words(args))).collect();
-                    if unit.ack_wanted {
+                    if unit.ack_requested {
                         text.push("ack".to_owned());
                     }
-                    text.extend(unit.second.map(|second| format!("second {second}")));
+                    text.extend(unit.timestamp_s.map(|timestamp_s| format!("second {timestamp_s}")));
                     seen.push(text.join(","));
                 }
             }

@@ -19,7 +19,7 @@ pub struct Args<'a> {
 }
 
 impl<'a> Args<'a> {
-    /// Arguments that lie at `spans` in `buffer`.
+    /// Creates a view of the arguments at `spans` in `buffer`.
     ///
     /// # Panics
     /// Indexing panics later if a span lies outside the buffer.
@@ -32,7 +32,7 @@ impl<'a> Args<'a> {
         self.spans.len()
     }
 
-    /// Whether there are none.
+    /// Whether there are no arguments.
     pub const fn is_empty(&self) -> bool {
         self.spans.is_empty()
     }
@@ -43,7 +43,7 @@ impl<'a> Args<'a> {
         self.spans.get(index).map(|span| self.bytes(*span))
     }
 
-    /// All arguments from the one at `index` on; none if it lies beyond the end.
+    /// The arguments from `index` onward; empty if `index` is out of bounds.
     #[must_use]
     pub fn from(&self, index: usize) -> Args<'a> {
         Args { buffer: self.buffer, spans: self.spans.get(index..).unwrap_or(&[]) }
@@ -82,9 +82,9 @@ impl<'a> Args<'a> {
             {
                 return None;
             }
-            next = self.header(start, b'$', span.len as usize)?;
+            next = self.header_start(start, b'$', span.len as usize)?;
         }
-        let start = self.header(next, b'*', self.spans.len())?;
+        let start = self.header_start(next, b'*', self.spans.len())?;
         Some(&self.buffer[start..end])
     }
 
@@ -99,31 +99,32 @@ impl<'a> Args<'a> {
         (is_array && last.start as usize + last.len as usize + 2 == range.end).then_some(bytes)
     }
 
-    /// Returns the start of the line that ends at `end`, if it consists of `sign` and `number`.
+    /// Returns the start of the line that ends at `end`, if it consists of `type_byte` and
+    /// `number`.
     #[inline(always)]
-    fn header(&self, end: usize, sign: u8, number: usize) -> Option<usize> {
+    fn header_start(&self, end: usize, type_byte: u8, number: usize) -> Option<usize> {
         let before = &self.buffer[..end];
         // Fast path: a single comparison for one or two digits, if eight bytes are available.
         let (digits, width) = match number {
             0..10 => (0x30 + number, 1),
             10..100 => (0x3030 + number / 10 + ((number % 10) << 8), 2),
-            _ => return Self::long_header(before, sign, number),
+            _ => return Self::long_header_start(before, type_byte, number),
         };
         let Some(last) = before.last_chunk() else {
-            return Self::long_header(before, sign, number);
+            return Self::long_header_start(before, type_byte, number);
         };
-        let line = usize::from(sign) | digits << 8 | 0x0a0d << (8 + 8 * width);
+        let line = usize::from(type_byte) | digits << 8 | 0x0a0d << (8 + 8 * width);
         let found = usize::from_le_bytes(*last) >> (8 * (5 - width));
         (found == line).then(|| end - 3 - width)
     }
 
-    fn long_header(before: &[u8], sign: u8, mut number: usize) -> Option<usize> {
+    fn long_header_start(before: &[u8], type_byte: u8, mut number: usize) -> Option<usize> {
         let mut before = before.strip_suffix(b"\r\n")?;
         while number > 0 {
             before = before.strip_suffix(&[b'0' + (number % 10) as u8])?;
             number /= 10;
         }
-        before.strip_suffix(&[sign]).map(<[u8]>::len)
+        before.strip_suffix(&[type_byte]).map(<[u8]>::len)
     }
 
     #[inline]

@@ -91,7 +91,7 @@ struct Pending {
 impl CommandDecoder {
     /// For a partial command at the start of `buffer`, returns the offset of its incomplete
     /// argument's data if that argument is large. Otherwise returns 0.
-    pub fn head_of_argument(&self, buffer: &[u8]) -> usize {
+    pub fn large_arg_offset(&self, buffer: &[u8]) -> usize {
         /// Minimum size of a large argument.
         const LARGE_ARG_BYTES: usize = 32 << 10;
         let Some(pending) = self.pending.as_ref().filter(|_| buffer.len() > LARGE_ARG_BYTES) else {
@@ -149,24 +149,24 @@ impl CommandDecoder {
                 }
             }
         }
-        check_end(buffer, at)?;
+        check_crlf(buffer, at)?;
         Ok(Decoded::Command { end: at })
     }
 }
 
 /// CRLF as a little-endian integer.
-const LINE_BREAK: u64 = 0x0a0d;
+const CRLF: u64 = 0x0a0d;
 
 /// Fast path for the common one- and two-digit lengths. Parses the header in the low bytes of
 /// `line`, and returns its value and its size.
 #[inline]
-fn short_length(line: u64, sign: u8) -> Option<(usize, usize)> {
+fn short_length(line: u64, type_byte: u8) -> Option<(usize, usize)> {
     let digit = |index: u32| ((line >> (8 * index)) as u8).wrapping_sub(b'0');
-    let (first, second, sign) = (digit(1), digit(2), u64::from(sign));
-    if line & 0xffff_00ff == LINE_BREAK << 16 | sign && first <= 9 {
+    let (first, second, type_byte) = (digit(1), digit(2), u64::from(type_byte));
+    if line & 0xffff_00ff == CRLF << 16 | type_byte && first <= 9 {
         return Some((usize::from(first), 4));
     }
-    let is_line = line & 0xff_ff00_00ff == LINE_BREAK << 24 | sign;
+    let is_line = line & 0xff_ff00_00ff == CRLF << 24 | type_byte;
     (is_line && (1..=9).contains(&first) && second <= 9)
         .then(|| (usize::from(first) * 10 + usize::from(second), 5))
 }
@@ -187,11 +187,11 @@ fn decode_count(
 ) -> Result<Result<(usize, usize), usize>, ProtocolError> {
     match word(buffer, start).and_then(|line| short_length(line, b'*')) {
         Some((count, len)) if count <= limits.args_max => Ok(Ok((count, start + len))),
-        _ => decode_any_count(buffer, start, limits),
+        _ => decode_count_slow(buffer, start, limits),
     }
 }
 
-fn decode_any_count(
+fn decode_count_slow(
     buffer: &[u8],
     start: usize,
     limits: &Limits,
@@ -223,7 +223,7 @@ fn decode_bulk(
 ) -> Result<Result<(Span, usize), usize>, ProtocolError> {
     // The same load also checks the preceding CRLF.
     if let Some(word) = word(buffer, at - 2)
-        && word & 0xffff == LINE_BREAK
+        && word & 0xffff == CRLF
         && let Some((len, line)) = short_length(word >> 16, b'$')
         && let start = at + line
         && start + len + 2 <= buffer.len()
@@ -231,15 +231,15 @@ fn decode_bulk(
     {
         return Ok(Ok((Span { start: start as u32, len: len as u32 }, start + len + 2)));
     }
-    decode_any_bulk(buffer, at, limits)
+    decode_bulk_slow(buffer, at, limits)
 }
 
-fn decode_any_bulk(
+fn decode_bulk_slow(
     buffer: &[u8],
     at: usize,
     limits: &Limits,
 ) -> Result<Result<(Span, usize), usize>, ProtocolError> {
-    check_end(buffer, at)?;
+    check_crlf(buffer, at)?;
     let Some(&first) = buffer.get(at) else { return Ok(Err(at + 1)) };
     if first != b'$' {
         return Err(ProtocolError::ExpectedBulk(first));
@@ -270,7 +270,7 @@ fn decode_any_bulk(
 
 /// Checks that CRLF precedes `at`.
 #[inline]
-fn check_end(buffer: &[u8], at: usize) -> Result<(), ProtocolError> {
+fn check_crlf(buffer: &[u8], at: usize) -> Result<(), ProtocolError> {
     if buffer[..at].ends_with(b"\r\n") { Ok(()) } else { Err(ProtocolError::ExpectedLineBreak) }
 }
 
@@ -285,7 +285,7 @@ fn unauthenticated_or(
 /// Returns the bytes from `at` through the byte after the next `\r`, and the next index.
 fn line(buffer: &[u8], at: usize) -> Option<(&[u8], usize)> {
     let rest = buffer.get(at..)?;
-    // Lengths have few digits; the end of the line is near or not there at all.
+    // Length lines are short, so this search ends quickly on valid input.
     let end = memchr(b'\r', rest)?;
     if rest.len() < end + 2 {
         return None;
@@ -365,7 +365,7 @@ fn unquote(buffer: &mut [u8], at: usize, end: usize) -> Result<(usize, usize), P
     while read < end {
         let byte = buffer[read];
         let (value, width) = match quote {
-            Some(b'"') if byte == b'\\' && read + 1 < end => escape(&buffer[read..end]),
+            Some(b'"') if byte == b'\\' && read + 1 < end => unescape(&buffer[read..end]),
             Some(b'\'') if byte == b'\\' && read + 1 < end && buffer[read + 1] == b'\'' => {
                 (b'\'', 2)
             }
@@ -392,7 +392,7 @@ fn unquote(buffer: &mut [u8], at: usize, end: usize) -> Result<(usize, usize), P
 }
 
 /// Decodes a backslash escape in double quotes. Returns the byte and the escape's length.
-fn escape(bytes: &[u8]) -> (u8, usize) {
+fn unescape(bytes: &[u8]) -> (u8, usize) {
     if let [_, b'x', high, low, ..] = bytes
         && let (Some(high), Some(low)) = ((*high as char).to_digit(16), (*low as char).to_digit(16))
     {
@@ -435,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn an_inline_command_is_not_taken_as_received() {
+    fn inline_commands_are_not_reused_verbatim() {
         for input in ["GET a\r\n", "\"*2\" a\r\n"] {
             let (mut buffer, mut spans) = (input.as_bytes().to_vec(), Vec::new());
             let decoded =
@@ -448,7 +448,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_found() {
+    fn commands_are_decoded() {
         for (why, input, want) in [
             ("one array", "*2\r\n$3\r\nGET\r\n$1\r\na\r\n", vec![vec!["GET", "a"]]),
             ("two in a row", "*1\r\n$4\r\nPING\r\n*1\r\n$4\r\nPING\r\n", vec![vec!["PING"]; 2]),

@@ -105,7 +105,7 @@ impl Reply {
     /// An integer.
     #[inline]
     pub fn integer(&mut self, number: i64) {
-        self.prefixed(b':', number);
+        self.write_header(b':', number);
     }
 
     /// An unsigned integer. Above `i64::MAX`, a big number in RESP3 and a bulk string in RESP2.
@@ -129,12 +129,12 @@ impl Reply {
     /// A bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
-        self.prefixed(b'$', bytes.len() as i64);
+        self.write_header(b'$', bytes.len() as i64);
         self.raw(bytes);
         self.raw(b"\r\n");
     }
 
-    /// A number as a bulk string, as `GET` of a counter replies it.
+    /// An integer as a bulk string, as in the reply to `GET` on a counter.
     pub fn bulk_integer(&mut self, number: i64) {
         let mut digits = itoa::Buffer::new();
         self.bulk(digits.format(number).as_bytes());
@@ -169,25 +169,25 @@ impl Reply {
     /// The length of an array whose elements follow.
     #[inline]
     pub fn array(&mut self, len: usize) {
-        self.prefixed(b'*', len as i64);
+        self.write_header(b'*', len as i64);
     }
 
     /// The number of pairs of a map whose keys and values follow; in RESP2 a flat array.
     pub fn map(&mut self, pairs: usize) {
         match self.protocol {
-            Protocol::Resp2 => self.prefixed(b'*', pairs as i64 * 2),
-            Protocol::Resp3 => self.prefixed(b'%', pairs as i64),
+            Protocol::Resp2 => self.write_header(b'*', pairs as i64 * 2),
+            Protocol::Resp3 => self.write_header(b'%', pairs as i64),
         }
     }
 
     /// The length of a set whose members follow; in RESP2 an array.
     pub fn set(&mut self, len: usize) {
-        self.prefixed(if self.protocol == Protocol::Resp3 { b'~' } else { b'*' }, len as i64);
+        self.write_header(if self.protocol == Protocol::Resp3 { b'~' } else { b'*' }, len as i64);
     }
 
     /// The length of an out-of-band message whose elements follow; in RESP2 an array.
     pub fn push(&mut self, len: usize) {
-        self.prefixed(if self.protocol == Protocol::Resp3 { b'>' } else { b'*' }, len as i64);
+        self.write_header(if self.protocol == Protocol::Resp3 { b'>' } else { b'*' }, len as i64);
     }
 
     /// A double; in RESP2 a bulk string.
@@ -218,7 +218,7 @@ impl Reply {
             Protocol::Resp2 => self.bulk(text),
             Protocol::Resp3 => {
                 debug_assert_eq!(format.len(), 3, "a verbatim format has three letters");
-                self.prefixed(b'=', text.len() as i64 + 4);
+                self.write_header(b'=', text.len() as i64 + 4);
                 self.raw(format.as_bytes());
                 self.buffer.push(b':');
                 self.raw(text);
@@ -260,16 +260,16 @@ impl Reply {
 
     /// Writes a type byte and a number, with a fast path for the common values below 100.
     #[inline(always)]
-    fn prefixed(&mut self, kind: u8, number: i64) {
+    fn write_header(&mut self, kind: u8, number: i64) {
         let (tens, ones) = (b'0' + number as u8 / 10, b'0' + number as u8 % 10);
         match number {
             0..10 => self.buffer.extend_from_slice(&[kind, ones, b'\r', b'\n']),
             10..100 => self.buffer.extend_from_slice(&[kind, tens, ones, b'\r', b'\n']),
-            _ => self.prefixed_long(kind, number),
+            _ => self.write_header_slow(kind, number),
         }
     }
 
-    fn prefixed_long(&mut self, kind: u8, number: i64) {
+    fn write_header_slow(&mut self, kind: u8, number: i64) {
         let mut digits = itoa::Buffer::new();
         let text = digits.format(number).as_bytes();
         self.buffer.reserve(text.len() + 3);
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn each_version_has_its_own_shapes() {
+    fn encoding_follows_the_protocol_version() {
         type Write = fn(&mut Reply);
         let table: [(&str, Write, &str, &str); 8] = [
             ("null", |r| r.null(), "$-1\r\n", "_\r\n"),
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deferred_length_lands_before_its_elements() {
+    fn deferred_header_precedes_its_elements() {
         let text = written(Protocol::Resp2, |reply| {
             reply.integer(7);
             let at = reply.deferred_array();
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_commands_length_is_known_before_it_is_written() {
+    fn encoded_len_matches_encode_command() {
         for long in [0, 1, 9, 10, 99, 100, 12_345] {
             let args: OwnedArgs = [&b"set"[..], b"key", &vec![b'x'; long]].into_iter().collect();
             let mut written = Vec::new();

@@ -33,8 +33,8 @@ impl ReplyDecoder {
         let received = &self.buffer[self.at..];
         if received.len() >= self.needed {
             self.needed = 0;
-            if let Some((value, taken)) = decode(received, &mut self.needed)? {
-                self.at += taken;
+            if let Some((value, consumed)) = decode(received, &mut self.needed)? {
+                self.at += consumed;
                 return Ok(Some(value));
             }
         }

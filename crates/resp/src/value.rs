@@ -50,7 +50,7 @@ pub(crate) fn decode(
 }
 
 impl Value {
-    /// The string, if this is one (simple or bulk).
+    /// Returns the bytes of a simple or bulk string.
     pub fn as_bytes(&self) -> Option<&[u8]> {
         match self {
             Value::Bulk(bytes) => Some(bytes),
@@ -59,7 +59,7 @@ impl Value {
         }
     }
 
-    /// The string as text, if this is one and is UTF-8.
+    /// Returns a simple or bulk string, if it is valid UTF-8.
     pub fn as_str(&self) -> Option<&str> {
         self.as_bytes().and_then(|bytes| std::str::from_utf8(bytes).ok())
     }
@@ -197,8 +197,8 @@ mod tests {
             ("*2\r\n#t\r\n,1.5\r\n", Value::Array(vec![Value::Boolean(true), Value::Double(1.5)])),
         ] {
             assert_eq!(decode_value(input.as_bytes()), Ok(Some((want, input.len()))), "{input:?}");
-            let half = &input.as_bytes()[..input.len() - 1];
-            assert_eq!(decode_value(half), Ok(None), "{input:?} truncated");
+            let truncated = &input.as_bytes()[..input.len() - 1];
+            assert_eq!(decode_value(truncated), Ok(None), "{input:?} truncated");
         }
         assert_eq!(decode_value(b"?x\r\n"), Err(InvalidReply));
         assert_eq!(decode_value("*1\r\n".repeat(100).as_bytes()), Err(InvalidReply), "too deep");

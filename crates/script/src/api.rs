@@ -9,7 +9,7 @@ use slotward_resp::{Args, Protocol, Span, format_double};
 
 use crate::debugger::{self, Debugger};
 use crate::host::PropagationTargets;
-use crate::machine::{Shared, current, has_stack};
+use crate::machine::{Shared, current, has_stack_headroom};
 use crate::sandbox::{push_names, set_function};
 use crate::text::Sha;
 use crate::{failure, result};
@@ -29,14 +29,14 @@ const FUNCTIONS: &[(&CStr, lua_CFunction)] = &[
     (c"breakpoint", breakpoint),
     (c"debug", debug),
 ];
-const NUMBERS: &[(&CStr, f64)] = &[
+const REPL_FLAGS: &[(&CStr, f64)] = &[
     (c"REPL_NONE", 0.0),
     (c"REPL_AOF", 1.0),
     (c"REPL_SLAVE", 2.0),
     (c"REPL_REPLICA", 2.0),
     (c"REPL_ALL", 3.0),
 ];
-const LEVELS: &[(&CStr, f64)] =
+const LOG_LEVELS: &[(&CStr, f64)] =
     &[(c"LOG_DEBUG", 0.0), (c"LOG_VERBOSE", 1.0), (c"LOG_NOTICE", 2.0), (c"LOG_WARNING", 3.0)];
 
 /// Registers the table as a global.
@@ -57,7 +57,7 @@ pub(crate) unsafe fn add(state: *mut lua_State) {
         for (name, function) in FUNCTIONS {
             set_function(state, name, *function);
         }
-        set_numbers(state, NUMBERS);
+        set_numbers(state, REPL_FLAGS);
         add_log(state);
         ffi::lua_setfield(state, ffi::LUA_GLOBALSINDEX, c"redis".as_ptr());
     }
@@ -82,7 +82,7 @@ pub(crate) unsafe fn add_log(state: *mut lua_State) {
     // SAFETY: guaranteed by the caller.
     unsafe {
         set_function(state, c"log", log);
-        set_numbers(state, LEVELS);
+        set_numbers(state, LOG_LEVELS);
         set_numbers(state, &[(c"REDIS_VERSION_NUM", VERSION_NUMBER)]);
         ffi::lua_pushliteral(state, VERSION);
         ffi::lua_setfield(state, -2, c"REDIS_VERSION".as_ptr());
@@ -96,7 +96,7 @@ pub(crate) unsafe fn add_log(state: *mut lua_State) {
 unsafe extern "C-unwind" fn call(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
-        if command(state) {
+        if run_command(state) {
             ffi::lua_error(state);
         }
         1
@@ -107,13 +107,13 @@ unsafe extern "C-unwind" fn call(state: *mut lua_State) -> c_int {
 unsafe extern "C-unwind" fn pcall(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
-        command(state);
+        run_command(state);
         1
     }
 }
 
 /// Runs a command and pushes its reply. Returns whether the reply is an error.
-unsafe fn command(state: *mut lua_State) -> bool {
+unsafe fn run_command(state: *mut lua_State) -> bool {
     // SAFETY: see above.
     unsafe {
         let shared = current();
@@ -121,7 +121,7 @@ unsafe fn command(state: *mut lua_State) -> bool {
             failure::push_error(state, text);
             return true;
         }
-        if !has_stack() {
+        if !has_stack_headroom() {
             failure::push_error(state, b"C stack overflow");
             return true;
         }
@@ -141,9 +141,9 @@ unsafe fn command(state: *mut lua_State) -> bool {
 unsafe fn log_command(shared: *mut Shared) {
     // SAFETY: see above.
     unsafe {
-        let Shared { debugger, text, spans, command_reply: answer, .. } = &mut *shared;
+        let Shared { debugger, text, spans, command_reply: reply, .. } = &mut *shared;
         if let Some(debugger) = debugger.as_deref_mut() {
-            debugger.log_command(Args::new(text, spans), answer.as_bytes(), answer.protocol());
+            debugger.log_command(Args::new(text, spans), reply.as_bytes(), reply.protocol());
         }
     }
 }
@@ -181,8 +181,8 @@ unsafe fn collect_args(state: *mut lua_State, shared: *mut Shared) -> Result<(),
 
 /// Formats a number as Redis does for command arguments.
 pub(crate) fn write_number(text: &mut Vec<u8>, number: f64) {
-    const EXACT: f64 = 9_007_199_254_740_992.0;
-    if number.fract() == 0.0 && number.abs() < EXACT && (number != 0.0 || number.is_sign_positive())
+    const EXACT_INTEGER_LIMIT: f64 = 9_007_199_254_740_992.0;
+    if number.fract() == 0.0 && number.abs() < EXACT_INTEGER_LIMIT && (number != 0.0 || number.is_sign_positive())
     {
         let mut digits = itoa::Buffer::new();
         text.extend_from_slice(digits.format(number as i64).as_bytes());

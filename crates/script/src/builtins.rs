@@ -7,7 +7,7 @@ use std::ffi::{CStr, c_int};
 use mlua::ffi::{self, lua_CFunction, lua_State};
 
 use crate::failure::{load as load_text, raise_string};
-use crate::machine::{current, has_stack};
+use crate::machine::{current, has_stack_headroom};
 use crate::sandbox::{is_protected, push_real, set_function};
 
 const READ_ONLY: &[u8] = b"Attempt to modify a readonly table";
@@ -87,8 +87,8 @@ unsafe fn call_original(state: *mut lua_State) -> c_int {
     // SAFETY: Lua called us with the original's arguments; the upvalue is a C function without
     // upvalues.
     unsafe {
-        let replaced = ffi::lua_tocfunction(state, ffi::lua_upvalueindex(1));
-        replaced.expect("a function was replaced")(state)
+        let original = ffi::lua_tocfunction(state, ffi::lua_upvalueindex(1));
+        original.expect("the upvalue is a C function")(state)
     }
 }
 
@@ -267,7 +267,7 @@ unsafe extern "C-unwind" fn checked_rep(state: *mut lua_State) -> c_int {
 unsafe extern "C-unwind" fn checked_resume(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
-        if !has_stack() {
+        if !has_stack_headroom() {
             raise_string(state, b"C stack overflow");
         }
         call_original(state)
@@ -280,7 +280,7 @@ unsafe extern "C-unwind" fn wrap(state: *mut lua_State) -> c_int {
     unsafe {
         call_original(state);
         ffi::lua_getupvalue(state, -1, 1);
-        let resume = ffi::lua_tocfunction(state, -2).expect("it is written in C");
+        let resume = ffi::lua_tocfunction(state, -2).expect("coroutine.wrap returns a C function");
         ffi::lua_pushlightuserdata(state, resume as *mut _);
         ffi::lua_pushcclosure(state, resume_wrapped, 2);
         1
@@ -290,7 +290,7 @@ unsafe extern "C-unwind" fn wrap(state: *mut lua_State) -> c_int {
 unsafe extern "C-unwind" fn resume_wrapped(state: *mut lua_State) -> c_int {
     // SAFETY: see above, and `wrap`: the second upvalue is the function that expects the first.
     unsafe {
-        if !has_stack() {
+        if !has_stack_headroom() {
             raise_string(state, b"C stack overflow");
         }
         let resume = ffi::lua_touserdata(state, ffi::lua_upvalueindex(2));
@@ -308,8 +308,8 @@ unsafe extern "C-unwind" fn checked_unpack(state: *mut lua_State) -> c_int {
             ffi::LUA_TNIL | ffi::LUA_TNONE => ffi::lua_objlen(state, 1) as f64,
             _ => ffi::luaL_checknumber(state, 3),
         };
-        let is_small = |number: f64| number.abs() < f64::from(i32::MAX);
-        if !is_small(first) || !is_small(last) || last - first >= 8000.0 {
+        let fits_i32 = |number: f64| number.abs() < f64::from(i32::MAX);
+        if !fits_i32(first) || !fits_i32(last) || last - first >= 8000.0 {
             raise_string(state, b"too many results to unpack");
         }
         call_original(state)
@@ -331,8 +331,8 @@ unsafe extern "C-unwind" fn checked_setfenv(state: *mut lua_State) -> c_int {
 unsafe extern "C-unwind" fn collect_garbage(state: *mut lua_State) -> c_int {
     // SAFETY: see above.
     unsafe {
-        let what = ffi::luaL_optlstring(state, 1, c"collect".as_ptr(), std::ptr::null_mut());
-        let number = match CStr::from_ptr(what).to_bytes() {
+        let option = ffi::luaL_optlstring(state, 1, c"collect".as_ptr(), std::ptr::null_mut());
+        let number = match CStr::from_ptr(option).to_bytes() {
             b"collect" => ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0).into(),
             b"count" => {
                 let rest = f64::from(ffi::lua_gc(state, ffi::LUA_GCCOUNTB, 0)) / 1024.0;
@@ -354,7 +354,7 @@ unsafe fn compile(state: *mut lua_State, name: &CStr) -> c_int {
         let mut len = 0;
         let code = ffi::lua_tolstring(state, -1, &raw mut len);
         ffi::lua_pushcclosure(state, compile_protected, 0);
-        if len > CODE_BYTES_MAX || !has_stack() {
+        if len > CODE_BYTES_MAX || !has_stack_headroom() {
             ffi::lua_pushnil(state);
             ffi::lua_pushliteral(state, c"code too large");
             return 2;

@@ -18,8 +18,8 @@ use crate::failure;
 use crate::machine::{Shared, Step};
 
 /// Default and minimum length at which values are truncated.
-const BYTES_SHOWN: usize = 256;
-const BYTES_SHOWN_MIN: usize = 60;
+const MAXLEN_DEFAULT: usize = 256;
+const MAXLEN_MIN: usize = 60;
 /// Hard limit on a printed value when truncation is disabled.
 const BYTES_MAX: usize = 1 << 20;
 const BREAKPOINTS_MAX: usize = 64;
@@ -58,7 +58,7 @@ pub(crate) struct Debugger {
     /// The script has run too long without stopping.
     has_timed_out: bool,
     /// Truncation length; 0 means unlimited.
-    bytes_shown: usize,
+    maxlen: usize,
     has_hinted: bool,
     log: Vec<Vec<u8>>,
     pending_command: Option<OwnedArgs>,
@@ -86,7 +86,7 @@ impl Debugger {
             is_stepping: true,
             is_break_requested: false,
             has_timed_out: false,
-            bytes_shown: BYTES_SHOWN,
+            maxlen: MAXLEN_DEFAULT,
             has_hinted: false,
             log: Vec::new(),
             pending_command: None,
@@ -121,9 +121,9 @@ impl Debugger {
 
     /// Logs `text`, truncated to `maxlen`.
     fn log_truncated(&mut self, mut text: Vec<u8>) {
-        let is_long = self.bytes_shown > 0 && text.len() > self.bytes_shown;
+        let is_long = self.maxlen > 0 && text.len() > self.maxlen;
         if is_long {
-            text.truncate(self.bytes_shown);
+            text.truncate(self.maxlen);
             text.extend_from_slice(b" ...");
         }
         self.log(text);
@@ -147,9 +147,9 @@ impl Debugger {
         self.log(text);
     }
 
-    fn log_source_lines(&mut self, around: usize, more: usize) {
-        let last = around.saturating_add(more).min(self.lines.len());
-        (around.saturating_sub(more).max(1)..=last).for_each(|line| self.log_source_line(line));
+    fn log_source_lines(&mut self, around: usize, context: usize) {
+        let last = around.saturating_add(context).min(self.lines.len());
+        (around.saturating_sub(context).max(1)..=last).for_each(|line| self.log_source_line(line));
     }
 
     /// Returns the reason to stop here, if any.
@@ -237,15 +237,15 @@ impl Debugger {
         }
     }
 
-    fn set_bytes_shown(&mut self, wanted: Option<&[u8]>) {
-        if let Some(wanted) = wanted {
+    fn set_maxlen(&mut self, arg: Option<&[u8]>) {
+        if let Some(arg) = arg {
             self.has_hinted = true;
-            self.bytes_shown = match number(wanted) {
-                Some(bytes @ 1..) => (bytes as usize).max(BYTES_SHOWN_MIN),
+            self.maxlen = match number(arg) {
+                Some(bytes @ 1..) => (bytes as usize).max(MAXLEN_MIN),
                 _ => 0,
             };
         }
-        self.log(match self.bytes_shown {
+        self.log(match self.maxlen {
             0 => "<value> replies are unlimited.".to_owned(),
             bytes => format!("<value> replies are truncated at {bytes} bytes."),
         });
@@ -253,7 +253,7 @@ impl Debugger {
 
     /// Maximum number of bytes worth formatting for a value.
     fn format_limit(&self) -> usize {
-        if self.bytes_shown > 0 { self.bytes_shown } else { BYTES_MAX }
+        if self.maxlen > 0 { self.maxlen } else { BYTES_MAX }
     }
 }
 
@@ -336,19 +336,19 @@ unsafe fn execute_pending(state: *mut lua_State, shared: *mut Shared) -> DebugAc
             b"a" | b"abort" => return DebugAction::Abort,
             b"h" | b"help" => HELP.iter().for_each(|line| debugger.log(*line)),
             b"l" | b"list" => {
-                let wanted = |index| argv.get(index).and_then(number);
-                let around = wanted(1).filter(|line| *line > 0).map(|line| line as usize);
-                let more = wanted(2).map_or(5, |more| usize::try_from(more).unwrap_or(0));
-                debugger.log_source_lines(around.unwrap_or(debugger.line), more);
+                let number_at = |index| argv.get(index).and_then(number);
+                let around = number_at(1).filter(|line| *line > 0).map(|line| line as usize);
+                let context = number_at(2).map_or(5, |context| usize::try_from(context).unwrap_or(0));
+                debugger.log_source_lines(around.unwrap_or(debugger.line), context);
             }
             b"w" | b"whole" => debugger.log_source_lines(1, usize::MAX),
             b"b" | b"break" => debugger.break_at(argv),
-            b"m" | b"maxlen" => debugger.set_bytes_shown(argv.get(1)),
+            b"m" | b"maxlen" => debugger.set_maxlen(argv.get(1)),
             b"t" | b"trace" => trace(state, debugger),
             b"p" | b"print" if argv.len() == 2 => print(state, shared, &argv[1]),
             b"p" | b"print" => print_all(state, debugger),
             b"e" | b"eval" => eval(shared, argv.from(1)),
-            b"r" | b"redis" if argv.len() > 1 => command(shared, argv.from(1)),
+            b"r" | b"redis" if argv.len() > 1 => run_command(shared, argv.from(1)),
             _ => debugger
                 .log("<error> Unknown Redis Lua debugger command or wrong number of arguments."),
         }
@@ -398,7 +398,7 @@ unsafe fn find_local(
     }
 }
 
-unsafe fn print(state: *mut lua_State, shared: *mut Shared, wanted: &[u8]) {
+unsafe fn print(state: *mut lua_State, shared: *mut Shared, variable: &[u8]) {
     // SAFETY: the caller's state is running; a hook has free stack slots.
     unsafe {
         let top = ffi::lua_gettop(state);
@@ -406,12 +406,12 @@ unsafe fn print(state: *mut lua_State, shared: *mut Shared, wanted: &[u8]) {
         let mut level = 0;
         let mut is_found = false;
         while !is_found && ffi::lua_getstack(state, level, &raw mut frame) != 0 {
-            is_found = find_local(state, &frame, &mut |name| name == wanted);
+            is_found = find_local(state, &frame, &mut |name| name == variable);
             level += 1;
         }
-        if !is_found && matches!(wanted, b"KEYS" | b"ARGV") {
+        if !is_found && matches!(variable, b"KEYS" | b"ARGV") {
             // The table that holds them, and their names, are upvalues of `entry`.
-            let name = if wanted == b"KEYS" { 2 } else { 3 };
+            let name = if variable == b"KEYS" { 2 } else { 3 };
             ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, (*shared).refs.entry);
             ffi::lua_getupvalue(state, top + 1, 1);
             ffi::lua_getupvalue(state, top + 1, name);
@@ -466,12 +466,12 @@ unsafe fn eval(shared: *mut Shared, argv: Args<'_>) {
         };
         // Reject bytecode, which could escape the sandbox. No source starts with its signature.
         let is_text = code.first() != Some(&0x1b);
-        let runs = (compile(&[b"return ", &code[..]].concat()) || (is_text && compile(&code)))
+        let succeeded = (compile(&[b"return ", &code[..]].concat()) || (is_text && compile(&code)))
             && ffi::lua_pcall(thread, 0, 1, 0) == ffi::LUA_OK;
         let debugger = (*shared).debugger.as_deref_mut().expect("a debugger is attached");
-        let mut text = if runs { b"<retval> ".to_vec() } else { b"<error> ".to_vec() };
+        let mut text = if succeeded { b"<retval> ".to_vec() } else { b"<error> ".to_vec() };
         match failure::bytes_at(thread, -1) {
-            Some(error) if !runs => text.extend_from_slice(error),
+            Some(error) if !succeeded => text.extend_from_slice(error),
             _ => write_value(thread, 0, &mut text, debugger.format_limit()),
         }
         debugger.log_truncated(text);
@@ -480,7 +480,7 @@ unsafe fn eval(shared: *mut Shared, argv: Args<'_>) {
 }
 
 /// Runs a command as if the script had called it.
-unsafe fn command(shared: *mut Shared, argv: Args<'_>) {
+unsafe fn run_command(shared: *mut Shared, argv: Args<'_>) {
     // SAFETY: a suspended script has no command in progress.
     unsafe {
         {
@@ -493,10 +493,10 @@ unsafe fn command(shared: *mut Shared, argv: Args<'_>) {
             }
         }
         Shared::call(shared);
-        let Shared { debugger, command_reply: answer, .. } = &mut *shared;
+        let Shared { debugger, command_reply: reply, .. } = &mut *shared;
         let debugger = debugger.as_deref_mut().expect("a debugger is attached");
         debugger.is_stepping = true;
-        debugger.log_command(argv, answer.as_bytes(), answer.protocol());
+        debugger.log_command(argv, reply.as_bytes(), reply.protocol());
         debugger.is_stepping = false;
     }
 }
@@ -541,7 +541,7 @@ unsafe fn write_value(state: *mut lua_State, depth: u32, text: &mut Vec<u8>, byt
                 text.extend_from_slice(b"<max recursion level reached! Nested table?>");
             }
             ffi::LUA_TTABLE => {
-                let has_names = !is_list(state, index);
+                let shows_keys = !is_list(state, index);
                 text.push(b'{');
                 let start = text.len();
                 ffi::lua_pushnil(state);
@@ -549,7 +549,7 @@ unsafe fn write_value(state: *mut lua_State, depth: u32, text: &mut Vec<u8>, byt
                     if text.len() > start {
                         text.extend_from_slice(b"; ");
                     }
-                    if has_names {
+                    if shows_keys {
                         text.push(b'[');
                         ffi::lua_insert(state, -2);
                         write_value(state, depth + 1, text, bytes_max);

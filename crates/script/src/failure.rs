@@ -58,9 +58,9 @@ pub(crate) unsafe fn push_reply(state: *mut lua_State, text: &[u8]) {
         Some(space) => (&text[..space], &text[space + 1..]),
         None => (b"ERR".as_slice(), text),
     };
-    let is_break = |byte: &u8| matches!(byte, b'\r' | b'\n');
-    let start = rest.iter().position(|byte| !is_break(byte)).unwrap_or(rest.len());
-    let end = rest.iter().rposition(|byte| !is_break(byte)).map_or(start, |last| last + 1);
+    let is_newline = |byte: &u8| matches!(byte, b'\r' | b'\n');
+    let start = rest.iter().position(|byte| !is_newline(byte)).unwrap_or(rest.len());
+    let end = rest.iter().rposition(|byte| !is_newline(byte)).map_or(start, |last| last + 1);
     let rest = &rest[start..end];
     // SAFETY: guaranteed by the caller.
     unsafe {
@@ -150,7 +150,7 @@ pub(crate) unsafe fn bytes_at<'a>(state: *mut lua_State, index: c_int) -> Option
 ///
 /// # Safety
 /// Call only from the code that ran the job.
-pub(crate) unsafe fn end(shared: *mut Shared, status: c_int) {
+pub(crate) unsafe fn record(shared: *mut Shared, status: c_int) {
     // SAFETY: `describe` is protected.
     unsafe {
         let state = (*shared).state;

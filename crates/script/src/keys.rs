@@ -44,16 +44,16 @@ pub(crate) fn uses_only_declared_keys(code: &[u8], keys_of: KeysOf<'_>) -> bool 
 }
 
 /// Identifiers that give a script indirect access to any global.
-const ESCAPES: &[&[u8]] = &[b"_G", b"getfenv", b"setfenv", b"load", b"loadstring"];
+const GLOBAL_ACCESSORS: &[&[u8]] = &[b"_G", b"getfenv", b"setfenv", b"load", b"loadstring"];
 
 struct Code<'a> {
     tokens: Vec<Token<'a>>,
     /// Per token: whether it is inside brackets where no assignment can occur.
-    inside: Vec<bool>,
+    is_bracketed: Vec<bool>,
     /// Locals that hold a declared key, with the token index of their definition.
     locals: Vec<(&'a [u8], usize)>,
     /// Token indexes where the initializers of `local a, b = …` start.
-    values: Vec<usize>,
+    initializers: Vec<usize>,
 }
 
 impl<'a> Code<'a> {
@@ -64,10 +64,10 @@ impl<'a> Code<'a> {
             tokens.push(token);
         }
         let mut read = Code {
-            inside: mark_bracketed(&tokens),
+            is_bracketed: mark_bracketed(&tokens),
             tokens,
             locals: Vec::new(),
-            values: Vec::new(),
+            initializers: Vec::new(),
         };
         read.find_locals();
         Some(read)
@@ -81,8 +81,8 @@ impl<'a> Code<'a> {
         self.tokens.get(index.checked_sub(1)?).copied()
     }
 
-    fn is_punct(&self, index: usize, sign: &[u8]) -> bool {
-        self.at(index) == Some(Punct(sign))
+    fn is_punct(&self, index: usize, punct: &[u8]) -> bool {
+        self.at(index) == Some(Punct(punct))
     }
 
     fn is_word(&self, index: usize, word: &[u8]) -> bool {
@@ -98,9 +98,9 @@ impl<'a> Code<'a> {
     fn is_read(&self, index: usize) -> bool {
         match self.before(index) {
             Some(Punct(b"(" | b",")) => {
-                self.inside[index] || self.values.contains(&index) || self.follows_keys(index)
+                self.is_bracketed[index] || self.initializers.contains(&index) || self.follows_keys(index)
             }
-            Some(Punct(sign)) => !matches!(sign, b")" | b"]" | b"}" | b";" | b"..."),
+            Some(Punct(punct)) => !matches!(punct, b")" | b"]" | b"}" | b";" | b"..."),
             Some(Word(word)) => matches!(
                 word,
                 b"and"
@@ -134,7 +134,7 @@ impl<'a> Code<'a> {
     }
 
     /// The index after the bracket that closes the one at `open`.
-    fn after_closed(&self, open: usize) -> Option<usize> {
+    fn skip_brackets(&self, open: usize) -> Option<usize> {
         let mut depth = 0usize;
         for (index, token) in self.tokens.iter().enumerate().skip(open) {
             match token {
@@ -150,10 +150,10 @@ impl<'a> Code<'a> {
     }
 
     fn find_locals(&mut self) {
-        let (mut found, mut values) = (Vec::new(), Vec::new());
+        let (mut found, mut initializers) = (Vec::new(), Vec::new());
         for index in 0..self.tokens.len() {
             if self.is_word(index, b"local") {
-                self.find_in_local(index + 1, &mut found, &mut values);
+                self.find_in_local(index + 1, &mut found, &mut initializers);
             }
             // `for _, key in ipairs(KEYS) do`
             if self.is_word(index, b"for")
@@ -164,7 +164,7 @@ impl<'a> Code<'a> {
                 found.push((name, index + 3));
             }
         }
-        self.values = values;
+        self.initializers = initializers;
         let is_set_once = |(name, set): &(&[u8], usize)| {
             (0..self.tokens.len()).all(|index| {
                 index == *set
@@ -191,7 +191,7 @@ impl<'a> Code<'a> {
         &self,
         start: usize,
         found: &mut Vec<(&'a [u8], usize)>,
-        values: &mut Vec<usize>,
+        initializers: &mut Vec<usize>,
     ) {
         let mut names = Vec::new();
         let mut index = start;
@@ -208,23 +208,23 @@ impl<'a> Code<'a> {
         }
         index += 1;
         for name in names {
-            values.push(index);
+            initializers.push(index);
             let is_key = self.is_word(index, b"KEYS");
             // A single token, optionally followed by one pair of brackets.
             let end = match self.at(index + 1) {
-                Some(Punct(b"[" | b"(")) => match self.after_closed(index + 1) {
+                Some(Punct(b"[" | b"(")) => match self.skip_brackets(index + 1) {
                     Some(end) => end,
                     None => return,
                 },
                 _ => index + 1,
             };
             let has_more = self.is_punct(end, b",");
-            let ends = match self.at(end) {
+            let ends_statement = match self.at(end) {
                 None | Some(Punct(b";")) => true,
                 Some(Word(word)) => !matches!(word, b"and" | b"or"),
                 _ => false,
             };
-            if is_key && self.is_punct(index + 1, b"[") && (has_more || ends) {
+            if is_key && self.is_punct(index + 1, b"[") && (has_more || ends_statement) {
                 found.push(name);
             }
             if !has_more {
@@ -241,7 +241,7 @@ impl<'a> Code<'a> {
                 b"redis" | b"server" => self.is_known_call(index, keys_of),
                 // These receive `KEYS`, so they must not be reassigned.
                 b"unpack" | b"ipairs" | b"pairs" => self.is_read(index) || self.is_call(index),
-                _ => !ESCAPES.contains(&word),
+                _ => !GLOBAL_ACCESSORS.contains(&word),
             },
             _ => true,
         })
@@ -301,11 +301,11 @@ impl<'a> Code<'a> {
         if !self.is_punct(open, b"(") {
             return None;
         }
-        let end = self.after_closed(open)? - 1;
+        let end = self.skip_brackets(open)? - 1;
         let (mut args, mut from, mut index) = (Vec::new(), open + 1, open + 1);
         while index < end {
             match self.tokens[index] {
-                Punct(b"(" | b"[" | b"{") => index = self.after_closed(index)?,
+                Punct(b"(" | b"[" | b"{") => index = self.skip_brackets(index)?,
                 Punct(b",") => {
                     args.push((from, index));
                     index += 1;
@@ -331,10 +331,10 @@ impl<'a> Code<'a> {
         let unpacks_keys =
             to == from + 4 && self.is_word(from + 2, b"KEYS") && self.is_unpacked(from + 2);
         // Any other multi-value expression makes positions relative to the end unknown.
-        let is_one = !matches!(self.at(to - 1), Some(Punct(b")" | b"...")));
+        let is_single_value = !matches!(self.at(to - 1), Some(Punct(b")" | b"...")));
         let last = match usize::try_from(last) {
             Ok(last) => last,
-            Err(_) if is_one || (unpacks_keys && step == 1) => {
+            Err(_) if is_single_value || (unpacks_keys && step == 1) => {
                 (args.len() + 1).saturating_sub(last.unsigned_abs() + 1)
             }
             Err(_) => return false,
@@ -342,13 +342,13 @@ impl<'a> Code<'a> {
         (first..=last).step_by(step).take_while(|at| *at < args.len()).all(|at| {
             let (from, to) = args[at];
             self.is_declared(from, to) || (at == args.len() - 1 && unpacks_keys)
-        }) && (last < args.len() || is_one || unpacks_keys)
+        }) && (last < args.len() || is_single_value || unpacks_keys)
     }
 
     fn is_declared(&self, from: usize, to: usize) -> bool {
         match self.at(from) {
             Some(Word(b"KEYS")) => {
-                self.is_punct(from + 1, b"[") && self.after_closed(from + 1) == Some(to)
+                self.is_punct(from + 1, b"[") && self.skip_brackets(from + 1) == Some(to)
             }
             Some(Word(name)) => {
                 to == from + 1 && self.locals.iter().any(|(known, _)| *known == name)
@@ -360,27 +360,27 @@ impl<'a> Code<'a> {
 
 fn mark_bracketed(tokens: &[Token<'_>]) -> Vec<bool> {
     let mut open: Vec<bool> = Vec::new();
-    let mut in_head = false;
-    let mut inside = Vec::with_capacity(tokens.len());
+    let mut in_signature = false;
+    let mut is_bracketed = Vec::with_capacity(tokens.len());
     for token in tokens {
         if let Punct(b")" | b"]" | b"}") = token {
             open.pop();
         }
-        inside.push(open.last() == Some(&true));
+        is_bracketed.push(open.last() == Some(&true));
         match token {
             // The next parentheses hold parameters, followed by a body with statements.
             Word(b"function") => {
-                in_head = true;
+                in_signature = true;
                 if let Some(last) = open.last_mut() {
                     *last = false;
                 }
             }
-            Punct(b"(") => open.push(!std::mem::take(&mut in_head)),
+            Punct(b"(") => open.push(!std::mem::take(&mut in_signature)),
             Punct(b"[" | b"{") => open.push(true),
             _ => {}
         }
     }
-    inside
+    is_bracketed
 }
 
 /// Returns the next token. The outer `None` means a lexical error.
@@ -402,20 +402,20 @@ fn next_token<'a>(code: &'a [u8], at: &mut usize) -> Option<Option<Token<'a>>> {
     let Some(first) = code.get(*at) else { return Some(None) };
     let start = *at;
     let is_in_word = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
-    let run = |mut at: usize, fits: &dyn Fn(&u8) -> bool| {
-        while code.get(at).is_some_and(fits) {
+    let skip_while = |mut at: usize, predicate: &dyn Fn(&u8) -> bool| {
+        while code.get(at).is_some_and(predicate) {
             at += 1;
         }
         at
     };
     Some(Some(match first {
         b'a'..=b'z' | b'A'..=b'Z' | b'_' => {
-            *at = run(start, &is_in_word);
+            *at = skip_while(start, &is_in_word);
             Word(&code[start..*at])
         }
         b'0'..=b'9' => {
             // An exponent's sign becomes a separate token, which is harmless.
-            *at = run(start, &|byte| is_in_word(byte) || *byte == b'.');
+            *at = skip_while(start, &|byte| is_in_word(byte) || *byte == b'.');
             Token::Other
         }
         b'\'' | b'"' => {
@@ -435,9 +435,9 @@ fn next_token<'a>(code: &'a [u8], at: &mut usize) -> Option<Option<Token<'a>>> {
             }
         },
         _ => {
-            const LONG: [&[u8]; 7] = [b"...", b"..", b"==", b"~=", b"<=", b">=", b"::"];
-            let sign = LONG.iter().find(|sign| code[start..].starts_with(sign));
-            *at += sign.map_or(1, |sign| sign.len());
+            const LONG_OPERATORS: [&[u8]; 7] = [b"...", b"..", b"==", b"~=", b"<=", b">=", b"::"];
+            let punct = LONG_OPERATORS.iter().find(|punct| code[start..].starts_with(punct));
+            *at += punct.map_or(1, |punct| punct.len());
             Punct(&code[start..*at])
         }
     }))

@@ -87,7 +87,7 @@ pub fn library_name(text: &[u8]) -> Result<(String, usize), String> {
         }
     }
     let name = name.ok_or("Library name was not given")?;
-    if !is_name(name) {
+    if !is_valid_name(name) {
         return Err(BAD_NAME.into());
     }
     if !engine.eq_ignore_ascii_case(b"lua") {
@@ -96,7 +96,7 @@ pub fn library_name(text: &[u8]) -> Result<(String, usize), String> {
     Ok((String::from_utf8_lossy(name).into_owned(), end))
 }
 
-fn is_name(name: &[u8]) -> bool {
+fn is_valid_name(name: &[u8]) -> bool {
     !name.is_empty() && name.iter().all(|byte| byte.is_ascii_alphanumeric() || *byte == b'_')
 }
 
@@ -155,8 +155,8 @@ unsafe extern "C-unwind" fn register(state: *mut lua_State) -> c_int {
             );
         }
         let registration = match ffi::lua_gettop(state) {
-            1 => named(state),
-            2 => positional(state),
+            1 => parse_named(state),
+            2 => parse_positional(state),
             _ => Err("wrong number of arguments to redis.register_function"),
         };
         let registration = match registration {
@@ -164,11 +164,11 @@ unsafe extern "C-unwind" fn register(state: *mut lua_State) -> c_int {
             Err(text) => failure::raise(state, text.as_bytes()),
         };
         let name = &*registration.name.expect("the name was checked");
-        if !is_name(name) {
+        if !is_valid_name(name) {
             failure::raise(state, BAD_NAME.as_bytes());
         }
-        let known = (*shared).loading.as_ref().expect("a library is loading");
-        if known.iter().any(|function| function.name == name) {
+        let registered = (*shared).loading.as_ref().expect("a library is loading");
+        if registered.iter().any(|function| function.name == name) {
             failure::raise(state, b"Function already exists in the library");
         }
         let function = ffi::luaL_ref(state, ffi::LUA_REGISTRYINDEX);
@@ -193,7 +193,7 @@ unsafe fn text(state: *mut lua_State, index: c_int) -> Option<*const [u8]> {
     }
 }
 
-unsafe fn positional(state: *mut lua_State) -> Result<Registration, &'static str> {
+unsafe fn parse_positional(state: *mut lua_State) -> Result<Registration, &'static str> {
     // SAFETY: as for `register`.
     unsafe {
         let name = text(state, 1);
@@ -211,7 +211,7 @@ unsafe fn positional(state: *mut lua_State) -> Result<Registration, &'static str
 const NAMED_ARGS: [&[u8]; 4] = [b"function_name", b"description", b"callback", b"flags"];
 
 /// Leaves the function on top of the stack.
-unsafe fn named(state: *mut lua_State) -> Result<Registration, &'static str> {
+unsafe fn parse_named(state: *mut lua_State) -> Result<Registration, &'static str> {
     // SAFETY: as for `register`.
     unsafe {
         if ffi::lua_type(state, 1) != ffi::LUA_TTABLE {
@@ -230,7 +230,7 @@ unsafe fn named(state: *mut lua_State) -> Result<Registration, &'static str> {
             if ffi::lua_type(state, -2) != ffi::LUA_TSTRING {
                 return Err("named argument key given to redis.register_function is not a string");
             }
-            let key = text(state, -2).expect("it is a string");
+            let key = text(state, -2).expect("the key is a string");
             match NAMED_ARGS.iter().position(|name| (*key).eq_ignore_ascii_case(name)) {
                 Some(0) => {
                     registration.name = text(state, -1);

@@ -71,7 +71,7 @@ pub enum Step {
     Paused,
     /// Suspended until the host can proceed.
     Blocked,
-    /// Stopped in the debugger, awaiting a client command: see [`Machine::debug`].
+    /// Stopped in the debugger, awaiting a client command: see [`Machine::attach_debugger`].
     Stopped,
 }
 
@@ -95,8 +95,9 @@ pub(crate) enum Job {
     Call {
         /// Registry reference of the function.
         function: c_int,
-        /// Whether keys and arguments are passed as parameters instead of globals.
-        by_arguments: bool,
+        /// Whether this is a library function, which takes keys and arguments as parameters instead
+        /// of globals.
+        is_function: bool,
         keys: Args<'static>,
         args: Args<'static>,
     },
@@ -139,8 +140,8 @@ thread_local! {
 
 /// Returns the shared state of the script running on this thread.
 ///
-/// Never inlined, like [`has_stack`]: a script may resume on another thread, and an inlined access
-/// could reuse a stale thread-local address.
+/// Never inlined, like [`has_stack_headroom`]: a script may resume on another thread, and an
+/// inlined access could reuse a stale thread-local address.
 #[inline(never)]
 pub(crate) fn current() -> *mut Shared {
     CURRENT.get()
@@ -148,7 +149,7 @@ pub(crate) fn current() -> *mut Shared {
 
 /// Whether enough native stack remains for another nesting level.
 #[inline(never)]
-pub(crate) fn has_stack() -> bool {
+pub(crate) fn has_stack_headroom() -> bool {
     let here = 0u8;
     (&raw const here as usize).saturating_sub(STACK_END.get()) > STACK_HEADROOM_BYTES
 }
@@ -179,13 +180,13 @@ impl Shared {
     pub(crate) unsafe fn call(shared: *mut Shared) {
         loop {
             // SAFETY: the pointer is to the interpreter that runs, and nothing else uses it now.
-            let called = unsafe {
+            let outcome = unsafe {
                 let host = Shared::host(shared);
                 let Shared { text, spans, command_reply, .. } = &mut *shared;
                 command_reply.truncate(0);
                 host.call(Args::new(text, spans), command_reply)
             };
-            match called {
+            match outcome {
                 CallOutcome::Replied => return,
                 // SAFETY: no reference to `Shared` is live.
                 CallOutcome::WouldBlock => unsafe { Shared::suspend(shared, Step::Blocked) },
@@ -421,7 +422,7 @@ impl Machine {
         let (_, function) = self.scripts.get(sha).expect("the script is compiled");
         let function = *function;
         let (keys, args) = (extend_lifetime(keys), extend_lifetime(args));
-        let job = Job::Call { function, by_arguments: false, keys, args };
+        let job = Job::Call { function, is_function: false, keys, args };
         self.begin(job, sha.as_bytes(), host)
     }
 
@@ -437,13 +438,13 @@ impl Machine {
         args: Args<'_>,
         host: &mut dyn Host,
     ) -> Step {
-        let loaded = self.libraries.get(&library).expect("the library is loaded");
-        let function = loaded.function(name).expect("the library has the function");
+        let take_loaded = self.libraries.get(&library).expect("the library is loaded");
+        let function = take_loaded.function(name).expect("the library has the function");
         let (keys, args) = (extend_lifetime(keys), extend_lifetime(args));
-        self.begin(Job::Call { function, by_arguments: true, keys, args }, name, host)
+        self.begin(Job::Call { function, is_function: true, keys, args }, name, host)
     }
 
-    /// Starts loading a library. When done, [`Machine::loaded`] returns its functions.
+    /// Starts loading a library. When done, [`Machine::take_loaded`] returns its functions.
     pub fn load(&mut self, code: &[u8], host: &mut dyn Host) -> Step {
         // SAFETY: access to `Shared` is exclusive while no script runs.
         unsafe { (*self.shared).loading = Some(Vec::new()) };
@@ -457,7 +458,7 @@ impl Machine {
 
     /// Whether a library that was loaded here has registered a function of this name.
     pub fn has_function(&self, library: u64, name: &[u8]) -> bool {
-        self.libraries.get(&library).is_some_and(|loaded| loaded.function(name).is_some())
+        self.libraries.get(&library).is_some_and(|take_loaded| take_loaded.function(name).is_some())
     }
 
     /// The digest or function name of the current or last script.
@@ -467,7 +468,7 @@ impl Machine {
     }
 
     /// Takes the functions registered by a successful [`Machine::load`].
-    pub fn loaded(&mut self) -> Vec<LoadedFunction> {
+    pub fn take_loaded(&mut self) -> Vec<LoadedFunction> {
         // SAFETY: access to `Shared` is exclusive while no script runs.
         unsafe { (*self.shared).loading.take() }.unwrap_or_default()
     }
@@ -488,11 +489,11 @@ impl Machine {
     }
 
     /// Releases all libraries whose ID fails the predicate.
-    pub fn retain_libraries(&mut self, is_wanted: impl Fn(u64) -> bool) {
-        let gone: Vec<u64> = self.libraries.keys().copied().filter(|id| !is_wanted(*id)).collect();
-        for id in gone {
-            if let Some(loaded) = self.libraries.remove(&id) {
-                self.release_functions(loaded.all());
+    pub fn retain_libraries(&mut self, keep: impl Fn(u64) -> bool) {
+        let removed: Vec<u64> = self.libraries.keys().copied().filter(|id| !keep(*id)).collect();
+        for id in removed {
+            if let Some(take_loaded) = self.libraries.remove(&id) {
+                self.release_functions(take_loaded.all());
             }
         }
     }
@@ -555,8 +556,8 @@ impl Machine {
     ///
     /// # Errors
     /// If Lua is out of memory.
-    pub fn debug(&mut self, code: &[u8]) -> mlua::Result<()> {
-        let scripts = self.state();
+    pub fn attach_debugger(&mut self, code: &[u8]) -> mlua::Result<()> {
+        let script_thread = self.state();
         let mut thread = std::ptr::null_mut();
         // SAFETY: mlua has protected the call, and nothing runs in the state.
         unsafe {
@@ -564,12 +565,12 @@ impl Machine {
                 thread = ffi::lua_newthread(state);
                 ffi::luaL_ref(state, ffi::LUA_REGISTRYINDEX);
             })?;
-            ffi::lua_pushvalue(scripts, ffi::LUA_GLOBALSINDEX);
-            ffi::lua_xmove(scripts, thread, 1);
+            ffi::lua_pushvalue(script_thread, ffi::LUA_GLOBALSINDEX);
+            ffi::lua_xmove(script_thread, thread, 1);
             ffi::lua_replace(thread, ffi::LUA_GLOBALSINDEX);
             set_count_hook(thread, INSTRUCTIONS_PER_TICK);
             let mask = ffi::LUA_MASKCOUNT | ffi::LUA_MASKLINE;
-            ffi::lua_sethook(scripts, Some(on_event), mask, INSTRUCTIONS_PER_TICK);
+            ffi::lua_sethook(script_thread, Some(on_event), mask, INSTRUCTIONS_PER_TICK);
             (*self.shared).debugger = Some(Box::new(Debugger::new(code, thread)));
         }
         Ok(())
@@ -583,7 +584,7 @@ impl Machine {
 
     fn debugger(&mut self) -> &mut Debugger {
         // SAFETY: access to `Shared` is exclusive while no script runs on this thread.
-        unsafe { (*self.shared).debugger.as_deref_mut().expect("the script is debugged") }
+        unsafe { (*self.shared).debugger.as_deref_mut().expect("a debugger is attached") }
     }
 
     /// Takes the debugger's output lines since the last call.
@@ -660,7 +661,7 @@ unsafe fn execute(shared: *mut Shared) {
         ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, entry);
         let status = ffi::lua_pcall(state, 0, 0, 1);
         if status != ffi::LUA_OK {
-            failure::end(shared, status);
+            failure::record(shared, status);
         }
         ffi::lua_settop(state, 0);
         (*shared).job = Job::Nothing;
@@ -703,15 +704,15 @@ pub(crate) unsafe extern "C-unwind" fn entry(state: *mut lua_State) -> c_int {
     let shared = current();
     // SAFETY: Lua calls this at the start of the job; nothing is owned in this frame.
     unsafe {
-        let Job::Call { function, by_arguments, keys, args } = (*shared).job else {
+        let Job::Call { function, is_function, keys, args } = (*shared).job else {
             return 0;
         };
         ffi::lua_rawgeti_(state, ffi::LUA_REGISTRYINDEX, function);
-        if (*shared).has_called_setfenv && !by_arguments {
+        if (*shared).has_called_setfenv && !is_function {
             ffi::lua_pushvalue(state, ffi::LUA_GLOBALSINDEX);
             ffi::lua_setfenv(state, -2);
         }
-        if by_arguments {
+        if is_function {
             push_args(state, keys);
             push_args(state, args);
             ffi::lua_call(state, 2, 1);

@@ -10,7 +10,7 @@ use mlua::ffi::{self, lua_State};
 use slotward_resp::{Protocol, Reply};
 
 use crate::failure;
-use crate::machine::{ScriptOutcome, Shared, has_stack};
+use crate::machine::{ScriptOutcome, Shared, has_stack_headroom};
 
 /// The upvalues of `entry`, `redis.call` and `redis.pcall`, from the second on.
 pub(crate) const NAMES: [&CStr; 12] = [
@@ -40,7 +40,7 @@ const MAP: c_int = ffi::lua_upvalueindex(9);
 const SET: c_int = ffi::lua_upvalueindex(10);
 const FORMAT: c_int = ffi::lua_upvalueindex(11);
 const STRING: c_int = ffi::lua_upvalueindex(12);
-const COUNTED: c_int = ffi::lua_upvalueindex(13);
+const IGNORE_ERROR_STATS: c_int = ffi::lua_upvalueindex(13);
 
 /// Pushes a command reply as a Lua value.
 ///
@@ -70,7 +70,7 @@ unsafe fn push_at(state: *mut lua_State, reply: &[u8], at: &mut usize) {
             b'+' => push_field(state, OK, line),
             b'-' => {
                 failure::push_reply(state, line);
-                ffi::lua_pushvalue(state, COUNTED);
+                ffi::lua_pushvalue(state, IGNORE_ERROR_STATS);
                 ffi::lua_pushboolean(state, 1);
                 ffi::lua_rawset(state, -3);
             }
@@ -192,7 +192,7 @@ pub(crate) unsafe fn write(state: *mut lua_State, shared: *mut Shared) {
         if ffi::lua_type(state, -1) == ffi::LUA_TTABLE
             && let Some(text) = string_field(state, ERR)
         {
-            ffi::lua_pushvalue(state, COUNTED);
+            ffi::lua_pushvalue(state, IGNORE_ERROR_STATS);
             ffi::lua_rawget(state, -2);
             let counted = ffi::lua_toboolean(state, -1) != 0;
             let text = String::from_utf8_lossy(text).into_owned();
@@ -221,7 +221,7 @@ unsafe fn write_value(state: *mut lua_State, reply: &mut Reply, is_resp3: bool) 
     // SAFETY: guaranteed by the caller of `write`.
     unsafe {
         let kind = ffi::lua_type(state, -1);
-        if ffi::lua_checkstack(state, 5) == 0 || kind == ffi::LUA_TTABLE && !has_stack() {
+        if ffi::lua_checkstack(state, 5) == 0 || kind == ffi::LUA_TTABLE && !has_stack_headroom() {
             reply.error("ERR reached lua stack limit");
             return ffi::lua_pop(state, 1);
         }
@@ -256,7 +256,7 @@ unsafe fn write_table(state: *mut lua_State, reply: &mut Reply, is_resp3: bool) 
             return reply.error(&String::from_utf8_lossy(text));
         }
         if let Some(text) = string_field(state, OK) {
-            return one_line(reply, b'+', text);
+            return write_line(reply, b'+', text);
         }
         ffi::lua_pushvalue(state, DOUBLE);
         ffi::lua_rawget(state, -2);
@@ -270,7 +270,7 @@ unsafe fn write_table(state: *mut lua_State, reply: &mut Reply, is_resp3: bool) 
                 reply.buffer_mut().extend_from_slice(format!("${}\r\n", text.len()).as_bytes());
                 return write_sanitized_line(reply, text);
             }
-            return one_line(reply, b'(', text);
+            return write_line(reply, b'(', text);
         }
         if write_verbatim(state, reply) || write_collection(state, reply, is_resp3) {
             return;
@@ -294,7 +294,7 @@ unsafe fn write_table(state: *mut lua_State, reply: &mut Reply, is_resp3: bool) 
 }
 
 /// Writes a single-line reply, replacing CR and LF with spaces.
-fn one_line(reply: &mut Reply, kind: u8, text: &[u8]) {
+fn write_line(reply: &mut Reply, kind: u8, text: &[u8]) {
     reply.buffer_mut().push(kind);
     write_sanitized_line(reply, text);
 }
@@ -316,13 +316,13 @@ unsafe fn write_verbatim(state: *mut lua_State, reply: &mut Reply) -> bool {
                 (string_field(state, FORMAT), string_field(state, STRING))
         {
             // The format is always three characters, whatever the script supplies.
-            let mut letters = [b' '; 3];
-            letters.iter_mut().zip(format).for_each(|(letter, byte)| *letter = *byte);
-            letters
+            let mut format_tag = [b' '; 3];
+            format_tag.iter_mut().zip(format).for_each(|(letter, byte)| *letter = *byte);
+            format_tag
                 .iter_mut()
                 .filter(|byte| !byte.is_ascii_graphic())
                 .for_each(|byte| *byte = b' ');
-            reply.verbatim(std::str::from_utf8_unchecked(&letters), text);
+            reply.verbatim(std::str::from_utf8_unchecked(&format_tag), text);
             written = true;
         }
         ffi::lua_pop(state, 1);

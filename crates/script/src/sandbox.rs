@@ -13,8 +13,8 @@ use mlua::ffi::{self, lua_CFunction, lua_State};
 
 use crate::{api, builtins, failure, library, machine, result};
 
-/// Its address tags the metatables of protected tables; scripts cannot obtain it.
-static SEAL: u8 = 0;
+/// The static's address tags the metatables of protected tables; scripts cannot obtain it.
+static PROXY_TAG: u8 = 0;
 
 /// Lua registry references to the sandbox's functions and tables.
 #[derive(Debug, Clone, Copy)]
@@ -61,8 +61,8 @@ const LIBRARIES: &[&CStr] = &[
     c"redis",
 ];
 
-fn seal() -> *mut c_void {
-    (&raw const SEAL).cast_mut().cast()
+fn proxy_tag() -> *mut c_void {
+    (&raw const PROXY_TAG).cast_mut().cast()
 }
 
 /// Whether the table at `index` is a read-only proxy.
@@ -77,7 +77,7 @@ pub(crate) unsafe fn is_protected(state: *mut lua_State, index: c_int) -> bool {
             return false;
         }
         ffi::lua_rawgeti_(state, -1, 1);
-        let found = ffi::lua_touserdata(state, -1) == seal();
+        let found = ffi::lua_touserdata(state, -1) == proxy_tag();
         ffi::lua_pop(state, 2);
         found
     }
@@ -102,7 +102,7 @@ pub(crate) unsafe fn protect(state: *mut lua_State) {
     unsafe {
         ffi::lua_createtable(state, 0, 0);
         ffi::lua_createtable(state, 2, 3);
-        ffi::lua_pushlightuserdata(state, seal());
+        ffi::lua_pushlightuserdata(state, proxy_tag());
         ffi::lua_rawseti_(state, -2, 1);
         ffi::lua_pushvalue(state, -3);
         ffi::lua_rawseti_(state, -2, 2);
@@ -146,11 +146,11 @@ pub(crate) fn build(lua: &Lua) -> mlua::Result<(*mut lua_State, RegistryRefs)> {
     }
     let mut built = None;
     // SAFETY: mlua restores the stack; nothing in the closure needs dropping.
-    unsafe { lua.exec_raw::<()>((), |state| built = Some(fill(state)))? };
+    unsafe { lua.exec_raw::<()>((), |state| built = Some(init_globals(state)))? };
     Ok(built.expect("the sandbox was built"))
 }
 
-unsafe fn fill(state: *mut lua_State) -> (*mut lua_State, RegistryRefs) {
+unsafe fn init_globals(state: *mut lua_State) -> (*mut lua_State, RegistryRefs) {
     // SAFETY: mlua has protected the call.
     unsafe {
         builtins::replace(state);
@@ -171,7 +171,7 @@ unsafe fn fill(state: *mut lua_State) -> (*mut lua_State, RegistryRefs) {
             ffi::lua_setfield(state, real, name.as_ptr());
         }
         builtins::add_globals(state, real);
-        seal_strings(state);
+        protect_string_metatable(state);
         // Library functions get the same globals, without `KEYS` and `ARGV`.
         ffi::lua_createtable(state, 0, 40);
         ffi::lua_pushnil(state);
@@ -258,8 +258,8 @@ pub(crate) unsafe fn raise_on_missing_key(state: *mut lua_State) {
     }
 }
 
-/// All strings share a metatable.
-unsafe fn seal_strings(state: *mut lua_State) {
+/// Hides the metatable that all strings share.
+unsafe fn protect_string_metatable(state: *mut lua_State) {
     // SAFETY: the caller's state is in a protected call.
     unsafe {
         ffi::lua_pushliteral(state, c"");

@@ -8,7 +8,7 @@ use slotward_resp::{Args, OwnedArgs, Protocol, Reply};
 use crate::{CallOutcome, Host, Machine, PropagationTargets, Script, ScriptOutcome, Step, Tick};
 
 /// A mock host that stores strings and counts calls.
-struct Store {
+struct MockHost {
     reply: Reply,
     strings: BTreeMap<Vec<u8>, Vec<u8>>,
     ticks: u32,
@@ -20,14 +20,14 @@ struct Store {
     waits: u32,
 }
 
-impl Store {
-    fn new(protocol: Protocol) -> Store {
+impl MockHost {
+    fn new(protocol: Protocol) -> MockHost {
         let reply = Reply::new(Vec::new(), protocol);
-        Store { reply, strings: BTreeMap::new(), ticks: 0, pauses: 0, dies_after: 20_000, waits: 0 }
+        MockHost { reply, strings: BTreeMap::new(), ticks: 0, pauses: 0, dies_after: 20_000, waits: 0 }
     }
 }
 
-impl Host for Store {
+impl Host for MockHost {
     fn call(&mut self, argv: Args<'_>, reply: &mut Reply) -> CallOutcome {
         if self.waits > 0 {
             self.waits -= 1;
@@ -83,7 +83,7 @@ fn machine() -> Machine {
 /// Runs a script to completion and returns its reply or error reply.
 fn run_in(
     machine: &mut Machine,
-    host: &mut Store,
+    host: &mut MockHost,
     code: &str,
     keys: &[&str],
     args: &[&str],
@@ -108,7 +108,7 @@ fn run_in(
 }
 
 fn run(code: &str) -> String {
-    run_in(&mut machine(), &mut Store::new(Protocol::Resp2), code, &["k1", "k2"], &["a1"])
+    run_in(&mut machine(), &mut MockHost::new(Protocol::Resp2), code, &["k1", "k2"], &["a1"])
 }
 
 #[test]
@@ -177,12 +177,12 @@ fn replies_become_values() {
     ] {
         let code = format!("local r = redis.pcall('reply', ARGV[1]) {code}");
         let reply = format!("{reply}\r\n");
-        let got = run_in(&mut machine(), &mut Store::new(Protocol::Resp2), &code, &[], &[&reply]);
+        let got = run_in(&mut machine(), &mut MockHost::new(Protocol::Resp2), &code, &[], &[&reply]);
         assert_eq!(got, want, "{reply:?}");
     }
     let got = run_in(
         &mut machine(),
-        &mut Store::new(Protocol::Resp3),
+        &mut MockHost::new(Protocol::Resp3),
         "redis.setresp(3) return true",
         &[],
         &[],
@@ -249,7 +249,7 @@ fn globals_and_libraries_are_read_only() {
     for _ in 0..2 {
         let got = run_in(
             &mut machine,
-            &mut Store::new(Protocol::Resp2),
+            &mut MockHost::new(Protocol::Resp2),
             "local n = type(redis) setfenv(1, {}) return n",
             &[],
             &[],
@@ -342,7 +342,7 @@ fn known_escapes_fail() {
 
 #[test]
 fn scripts_suspend_and_resume() {
-    let mut host = Store { pauses: 50, waits: 3, ..Store::new(Protocol::Resp2) };
+    let mut host = MockHost { pauses: 50, waits: 3, ..MockHost::new(Protocol::Resp2) };
     let code = "local n = 0 for i = 1, 3e6 do n = n + 1 end redis.call('set', KEYS[1], n) return redis.call('get', KEYS[1])";
     let got = run_in(&mut machine(), &mut host, code, &["k"], &[]);
     assert_eq!(got, "$7\r\n3000000\r\n");
@@ -361,7 +361,7 @@ fn scripts_resume_on_other_threads() {
         redis.log(redis.LOG_WARNING, 'nearly')
         return {sum, #words, redis.sha1hex(table.concat(words))}";
     let script = Arc::new(Script::new(code, &|_| None).expect("a script"));
-    let (mut here, mut host) = (machine(), Store::new(Protocol::Resp2));
+    let (mut here, mut host) = (machine(), MockHost::new(Protocol::Resp2));
     here.compile(&script).expect("it compiles");
     assert_eq!(
         here.run(script.sha(), Args::new(&[], &[]), Args::new(&[], &[]), &mut host),
@@ -369,7 +369,7 @@ fn scripts_resume_on_other_threads() {
     );
     let expected = host.reply.as_bytes().to_vec();
 
-    let (mut machine, mut host) = (machine(), Store { pauses: 1, ..Store::new(Protocol::Resp2) });
+    let (mut machine, mut host) = (machine(), MockHost { pauses: 1, ..MockHost::new(Protocol::Resp2) });
     machine.compile(&script).expect("it compiles");
     let mut step = machine.run(script.sha(), Args::new(&[], &[]), Args::new(&[], &[]), &mut host);
     let mut alone = [0, 0];
@@ -402,14 +402,14 @@ fn scripts_cannot_catch_a_kill() {
         "while true do pcall(coroutine.wrap(function() while true do end end)) end",
         "local f = function() while true do end end xpcall(f, f)",
     ] {
-        let mut host = Store { dies_after: 10, ..Store::new(Protocol::Resp2) };
+        let mut host = MockHost { dies_after: 10, ..MockHost::new(Protocol::Resp2) };
         let got = run_in(&mut machine, &mut host, code, &[], &[]);
         assert!(
             got.contains("Script killed by user with SCRIPT KILL") || got.contains("error"),
             "{code}: {got}"
         );
         // The next script runs normally.
-        let mut host = Store::new(Protocol::Resp2);
+        let mut host = MockHost::new(Protocol::Resp2);
         let code = "local n = 0 for i = 1, 1e5 do n = n + 1 end return n";
         assert_eq!(run_in(&mut machine, &mut host, code, &[], &[]), ":100000\r\n");
     }
@@ -418,14 +418,14 @@ fn scripts_cannot_catch_a_kill() {
 #[test]
 fn libraries_register_functions() {
     let mut machine = machine();
-    let mut host = Store::new(Protocol::Resp2);
+    let mut host = MockHost::new(Protocol::Resp2);
     let code = b"local calls = 0
         redis.register_function('f', function(keys, args) calls = calls + 1 return {keys[1], args[1], calls} end)
         redis.register_function{function_name='g', callback=function() return redis.call('count', 1) end,
             flags={'no-writes'}, description='counts'}";
     assert_eq!(machine.load(code, &mut host), Step::Done);
     assert_eq!(machine.take_outcome(), ScriptOutcome::Replied);
-    let functions = machine.loaded();
+    let functions = machine.take_loaded();
     let names: Vec<_> =
         functions.iter().map(|f| (f.name.clone(), f.flags.names().count())).collect();
     assert_eq!(names, [(b"f".to_vec(), 0), (b"g".to_vec(), 1)]);

@@ -104,7 +104,7 @@ pub struct Script {
     sha: Sha,
     text: Box<[u8]>,
     flags: Option<ScriptFlags>,
-    code_at: usize,
+    code_offset: usize,
     uses_only_declared_keys: bool,
     /// Removed from the script cache: interpreters that compiled it must no longer run it.
     removed: AtomicBool,
@@ -118,10 +118,10 @@ impl Script {
     /// # Errors
     /// Returns the error message for the client if the shebang has an unknown engine or flag.
     pub fn new(text: &[u8], keys_of: KeysOf<'_>) -> Result<Script, String> {
-        let (flags, code_at) = match text.starts_with(b"#!") {
+        let (flags, code_offset) = match text.starts_with(b"#!") {
             true => {
-                let (flags, code_at) = parse_shebang(text)?;
-                (Some(flags), code_at)
+                let (flags, code_offset) = parse_shebang(text)?;
+                (Some(flags), code_offset)
             }
             false => (None, 0),
         };
@@ -129,8 +129,8 @@ impl Script {
             sha: Sha::of(text),
             text: text.into(),
             flags,
-            code_at,
-            uses_only_declared_keys: keys::uses_only_declared_keys(&text[code_at..], keys_of),
+            code_offset,
+            uses_only_declared_keys: keys::uses_only_declared_keys(&text[code_offset..], keys_of),
             removed: AtomicBool::new(false),
             last_used: AtomicU64::new(0),
         })
@@ -148,7 +148,7 @@ impl Script {
 
     /// The source to compile. Starts at the newline after `#!lua`, to preserve line numbers.
     pub fn code(&self) -> &[u8] {
-        &self.text[self.code_at..]
+        &self.text[self.code_offset..]
     }
 
     /// The shebang flags; `None` without a shebang, as before Redis 7.
@@ -199,18 +199,18 @@ fn parse_shebang(text: &[u8]) -> Result<(ScriptFlags, usize), String> {
     let end = text.iter().position(|byte| *byte == b'\n').ok_or("Invalid script shebang")?;
     let words = words(&text[..end]).ok_or("Invalid engine in script shebang")?;
     let (engine, words) = words.split_first().ok_or("Invalid engine in script shebang")?;
-    let shown = String::from_utf8_lossy;
+    let lossy = String::from_utf8_lossy;
     if engine != b"#!lua" {
-        return Err(format!("Unexpected engine in script shebang: {}", shown(engine)));
+        return Err(format!("Unexpected engine in script shebang: {}", lossy(engine)));
     }
     let mut flags = ScriptFlags::NONE;
     for word in words {
         let Some(names) = word.strip_prefix(b"flags=") else {
-            return Err(format!("Unknown lua shebang option: {}", shown(word)));
+            return Err(format!("Unknown lua shebang option: {}", lossy(word)));
         };
         for name in names.split(|byte| *byte == b',').filter(|_| !names.is_empty()) {
             let flag = ScriptFlags::by_name(name)
-                .ok_or_else(|| format!("Unexpected flag in script shebang: {}", shown(name)))?;
+                .ok_or_else(|| format!("Unexpected flag in script shebang: {}", lossy(name)))?;
             flags = flags.and(flag);
         }
     }

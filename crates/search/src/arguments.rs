@@ -53,7 +53,7 @@ impl<'a> Arguments<'a> {
     }
 
     /// Consumes the next argument if it equals `word`, ignoring case. Returns whether it did.
-    pub(crate) fn has(&mut self, word: &str) -> bool {
+    pub(crate) fn consume(&mut self, word: &str) -> bool {
         let found = self.peek().is_some_and(|next| next.eq_ignore_ascii_case(word.as_bytes()))
             && !(self.prefers_fields && self.is_at_field());
         if found {
@@ -62,33 +62,33 @@ impl<'a> Arguments<'a> {
         found
     }
 
-    /// Reads the value of option `of`.
-    pub(crate) fn value(&mut self, of: &str) -> Result<&'a [u8], SearchError> {
-        self.next().ok_or_else(|| SearchError::arguments(of, MISSING))
+    /// Reads the value of `option`.
+    pub(crate) fn value(&mut self, option: &str) -> Result<&'a [u8], SearchError> {
+        self.next().ok_or_else(|| SearchError::bad_arguments(option, MISSING))
     }
 
-    /// Reads the numeric value of option `of`.
-    pub(crate) fn number<N: FromStr>(&mut self, of: &str) -> Result<N, SearchError> {
-        let value = self.value(of)?;
+    /// Reads the numeric value of `option`.
+    pub(crate) fn number<N: FromStr>(&mut self, option: &str) -> Result<N, SearchError> {
+        let value = self.value(option)?;
         let is_number = || parse::<i128>(value).is_some();
         let invalid =
-            || SearchError::arguments(of, if is_number() { OUT_OF_BOUNDS } else { INVALID_TYPE });
+            || SearchError::bad_arguments(option, if is_number() { OUT_OF_BOUNDS } else { INVALID_TYPE });
         parse(value).ok_or_else(invalid)
     }
 
-    /// Reads the numeric value of option `of`, which must be positive.
+    /// Reads the numeric value of `option`, which must be positive.
     pub(crate) fn positive<N: FromStr + Default + PartialOrd>(
         &mut self,
-        of: &str,
+        option: &str,
     ) -> Result<N, SearchError> {
-        let number: N = self.number(of)?;
+        let number: N = self.number(option)?;
         let fits = number > N::default();
-        if fits { Ok(number) } else { Err(SearchError::arguments(of, OUT_OF_BOUNDS)) }
+        if fits { Ok(number) } else { Err(SearchError::bad_arguments(option, OUT_OF_BOUNDS)) }
     }
 
-    /// Reads the `N` required values of option `of`.
-    pub(crate) fn take<const N: usize>(&mut self, of: &str) -> Result<[&'a [u8]; N], SearchError> {
-        let missing = || SearchError::new(format!("{of} requires {N} arguments"));
+    /// Reads the `N` required values of `option`.
+    pub(crate) fn take<const N: usize>(&mut self, option: &str) -> Result<[&'a [u8]; N], SearchError> {
+        let missing = || SearchError::new(format!("{option} requires {N} arguments"));
         let (taken, rest) = self.rest.split_first_chunk::<N>().ok_or_else(missing)?;
         self.rest = rest;
         Ok(*taken)
@@ -105,10 +105,10 @@ impl<'a> Arguments<'a> {
     }
 
     /// Reads a count-prefixed list.
-    pub(crate) fn list(&mut self, of: &str) -> Result<&'a [&'a [u8]], SearchError> {
-        let count: usize = self.number(of)?;
+    pub(crate) fn list(&mut self, option: &str) -> Result<&'a [&'a [u8]], SearchError> {
+        let count: usize = self.number(option)?;
         if count > self.rest.len() {
-            return Err(SearchError::arguments(of, MISSING));
+            return Err(SearchError::bad_arguments(option, MISSING));
         }
         let (list, rest) = self.rest.split_at(count);
         self.rest = rest;

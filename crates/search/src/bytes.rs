@@ -6,9 +6,9 @@ const NAIVE_NEEDLE_MAX: usize = 16;
 /// Start offsets of all matches, including overlapping ones.
 fn match_offsets<'t>(text: &'t [u8], needle: &'t [u8]) -> Box<dyn Iterator<Item = usize> + 't> {
     if needle.len() <= NAIVE_NEEDLE_MAX {
-        let is_part = move |(_, window): &(usize, &[u8])| *window == needle;
+        let is_match = move |(_, window): &(usize, &[u8])| *window == needle;
         return Box::new(
-            text.windows(needle.len().max(1)).enumerate().filter(is_part).map(|found| found.0),
+            text.windows(needle.len().max(1)).enumerate().filter(is_match).map(|found| found.0),
         );
     }
     // KMP failure table: entry `n` is the length of the longest proper prefix of the first `n + 1`

@@ -7,7 +7,7 @@ use std::borrow::Cow;
 pub struct Locator(pub u64);
 
 impl Locator {
-    /// The bits from this one up hold the partition. They are enough for all cluster slots.
+    /// Bit offset of the partition. The bits above it can hold any cluster slot.
     pub const PARTITION_SHIFT: u32 = 50;
 
     /// The document's partition.
@@ -18,7 +18,7 @@ impl Locator {
 
 /// A document's ID in an index. Changing a text field assigns a new one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct DocNumber(pub u32);
+pub struct DocId(pub u32);
 
 /// A hash or a JSON document.
 pub trait Document {

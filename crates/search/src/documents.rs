@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use roaring::RoaringBitmap;
 
-use crate::document::{DocNumber, Locator};
+use crate::document::{DocId, Locator};
 use crate::store::{ChunkedVec, bitmap_bytes, vec_bytes};
 
 /// Per-document scoring inputs.
@@ -33,7 +33,7 @@ pub(crate) struct Documents {
     /// Hash of all text fields, for change detection. Like the weights, uses no memory without
     /// text.
     fingerprints: ChunkedVec<u64>,
-    alive: Bits,
+    alive: Bitset,
     len: usize,
     length_sum: u64,
     /// Highest absolute document score ever seen.
@@ -49,13 +49,13 @@ pub(crate) struct Documents {
     removed_at: BTreeMap<u32, u64>,
     /// The documents of those changes, oldest first.
     changed: VecDeque<u32>,
-    changes: u64,
+    last_seq: u64,
 }
 
 /// Pins a snapshot of the document set for a query that resumes later.
 #[derive(Debug, Clone)]
 pub(crate) struct Pin {
-    change: u64,
+    seq: u64,
     /// Exclusive upper bound on IDs in the snapshot. The query ignores later IDs, or it might never
     /// catch up with writers.
     pub(crate) end: u32,
@@ -97,7 +97,7 @@ impl Documents {
     /// [`DEFAULT_WEIGHTS`].
     pub(crate) fn weights_from(&self, doc: u32) -> &[Weights] {
         const { assert!((1u32 << ChunkedVec::<Weights>::BITS).is_multiple_of(crate::plan::WINDOW)) };
-        self.weights.from(doc)
+        self.weights.slice_from(doc)
     }
 
     /// Updates a document's locator and score.
@@ -108,44 +108,44 @@ impl Documents {
     }
 
     /// The document's locator, if it exists.
-    pub(crate) fn find(&self, DocNumber(doc): DocNumber) -> Option<Locator> {
-        self.alive.has(doc).then(|| self.locators[doc])
+    pub(crate) fn find(&self, DocId(doc): DocId) -> Option<Locator> {
+        self.alive.contains(doc).then(|| self.locators[doc])
     }
 
     /// Whether the document exists and its text fields have this fingerprint.
-    pub(crate) fn has_texts(&self, DocNumber(doc): DocNumber, fingerprint: u64) -> bool {
-        self.alive.has(doc) && self.fingerprints.get(doc).copied().unwrap_or(0) == fingerprint
+    pub(crate) fn has_fingerprint(&self, DocId(doc): DocId, fingerprint: u64) -> bool {
+        self.alive.contains(doc) && self.fingerprints.get(doc).copied().unwrap_or(0) == fingerprint
     }
 
     /// Whether the document is visible to a query.
     #[inline]
     pub(crate) fn is_visible(&self, pin: Option<&Pin>, doc: u32) -> bool {
-        let alive = self.alive.has(doc);
+        let alive = self.alive.contains(doc);
         let Some(pin) = pin else { return alive };
         if self.added_at.is_empty() && self.removed_at.is_empty() {
             return alive;
         }
-        let was_there = self.added_at.get(&doc).is_none_or(|&added_at| added_at <= pin.change);
-        was_there
+        let existed = self.added_at.get(&doc).is_none_or(|&added_at| added_at <= pin.seq);
+        existed
             && (alive
-                || self.removed_at.get(&doc).is_some_and(|&removed_at| removed_at > pin.change))
+                || self.removed_at.get(&doc).is_some_and(|&removed_at| removed_at > pin.seq))
     }
 
     /// Clears the bits of documents that are invisible to a query. Bit 0 is `base`, a multiple of
     /// 64.
-    pub(crate) fn retain_visible(&self, pin: Option<&Pin>, base: u32, marks: &mut [u64]) {
-        for (word, first) in marks.iter_mut().zip((base..).step_by(64)) {
-            let mut seen = self.alive.words.get(first as usize / 64).copied().unwrap_or(0);
+    pub(crate) fn retain_visible(&self, pin: Option<&Pin>, base: u32, bits: &mut [u64]) {
+        for (word, first) in bits.iter_mut().zip((base..).step_by(64)) {
+            let mut visible = self.alive.words.get(first as usize / 64).copied().unwrap_or(0);
             if !self.changed.is_empty() {
                 let docs = first..=first + 63;
                 for (&doc, _) in
                     self.added_at.range(docs.clone()).chain(self.removed_at.range(docs))
                 {
-                    seen = seen & !(1 << (doc % 64))
+                    visible = visible & !(1 << (doc % 64))
                         | u64::from(self.is_visible(pin, doc)) << (doc % 64);
                 }
             }
-            *word &= seen;
+            *word &= visible;
         }
     }
 
@@ -159,8 +159,8 @@ impl Documents {
             let additional = pins.len();
             pins.reserve(additional);
         }
-        pins.push_back((self.changes, Arc::downgrade(&alive)));
-        Pin { change: self.changes, end: self.end(), _alive: alive }
+        pins.push_back((self.last_seq, Arc::downgrade(&alive)));
+        Pin { seq: self.last_seq, end: self.end(), _alive: alive }
     }
 
     /// Adds a document and returns its ID.
@@ -183,9 +183,9 @@ impl Documents {
         self.len += 1;
         self.length_sum += u64::from(weights.length);
         if self.is_pinned() {
-            self.changes += 1;
+            self.last_seq += 1;
             self.changed.push_back(doc);
-            self.added_at.insert(doc, self.changes);
+            self.added_at.insert(doc, self.last_seq);
         }
         doc
     }
@@ -193,14 +193,14 @@ impl Documents {
     /// Removes a document. Returns whether its fields can be cleared immediately because no query
     /// needs them.
     pub(crate) fn remove(&mut self, doc: u32) -> bool {
-        assert!(self.alive.has(doc), "a document was removed twice");
+        assert!(self.alive.contains(doc), "a document was removed twice");
         self.alive.set(doc, false);
         self.len -= 1;
         self.length_sum -= u64::from(self.weights(doc).length);
         if self.is_pinned() {
-            self.changes += 1;
+            self.last_seq += 1;
             self.changed.push_back(doc);
-            self.removed_at.insert(doc, self.changes);
+            self.removed_at.insert(doc, self.last_seq);
             return false;
         }
         self.tombstones.insert(doc);
@@ -211,12 +211,12 @@ impl Documents {
     /// their fields, then calls [`add_tombstone`](Documents::add_tombstone). Returns `None` if no
     /// change is old enough.
     pub(crate) fn release(&mut self, changes_max: u32) -> Option<Vec<u32>> {
-        let forgotten = self.changes - self.changed.len() as u64;
-        let until = self.oldest_pin().unwrap_or(self.changes);
-        let until = until.min(forgotten + u64::from(changes_max));
+        let released_seq = self.last_seq - self.changed.len() as u64;
+        let until = self.oldest_pin().unwrap_or(self.last_seq);
+        let until = until.min(released_seq + u64::from(changes_max));
         let mut released = Vec::new();
-        for change in forgotten + 1..=until {
-            let doc = self.changed.pop_front().expect("each change has its document");
+        for change in released_seq + 1..=until {
+            let doc = self.changed.pop_front().expect("the queue has one entry per change");
             if self.added_at.get(&doc) == Some(&change) {
                 self.added_at.remove(&doc);
             } else if self.removed_at.get(&doc) == Some(&change) {
@@ -227,7 +227,7 @@ impl Documents {
         if self.changed.is_empty() {
             self.changed.shrink_to_fit();
         }
-        (until > forgotten).then_some(released)
+        (until > released_seq).then_some(released)
     }
 
     /// Records that only posting lists still reference this document.
@@ -274,13 +274,13 @@ impl Documents {
 
 /// A dense bitset of documents. Lookups are faster than in a compressed bitmap.
 #[derive(Debug, Default)]
-struct Bits {
+struct Bitset {
     words: Vec<u64>,
 }
 
-impl Bits {
+impl Bitset {
     #[inline]
-    fn has(&self, doc: u32) -> bool {
+    fn contains(&self, doc: u32) -> bool {
         self.words.get(doc as usize / 64).is_some_and(|word| word >> (doc % 64) & 1 != 0)
     }
 
@@ -313,9 +313,9 @@ mod tests {
         let new = add(&mut documents, 2);
         let short_lived = add(&mut documents, 3);
         documents.remove(short_lived);
-        let seen = |pin| [a, b, new, short_lived].map(|doc| documents.is_visible(pin, doc));
-        assert_eq!(seen(Some(&pin)), [false, true, false, false]);
-        assert_eq!(seen(None), [false, false, true, false]);
+        let visible = |pin| [a, b, new, short_lived].map(|doc| documents.is_visible(pin, doc));
+        assert_eq!(visible(Some(&pin)), [false, true, false, false]);
+        assert_eq!(visible(None), [false, false, true, false]);
         assert_eq!(documents.release(9), None);
         drop(pin);
         assert_eq!(documents.release(9), Some(vec![b, short_lived]));

@@ -20,9 +20,9 @@ impl SearchError {
         SearchError(format!("Syntax error at offset {offset} near {}", text(near)).into())
     }
 
-    /// Invalid arguments for option `of`.
-    pub(crate) fn arguments(of: &str, why: &str) -> SearchError {
-        SearchError(format!("Bad arguments for {of}: {why}").into())
+    /// Invalid arguments for `option`.
+    pub(crate) fn bad_arguments(option: &str, reason: &str) -> SearchError {
+        SearchError(format!("Bad arguments for {option}: {reason}").into())
     }
 }
 

@@ -26,11 +26,11 @@ pub(crate) enum Fusion {
 }
 
 /// Default `WINDOW`.
-const WINDOW: usize = 20;
+const DEFAULT_WINDOW: usize = 20;
 
 impl Default for Fusion {
     fn default() -> Fusion {
-        Fusion::ReciprocalRank { constant: 60.0, window: WINDOW }
+        Fusion::ReciprocalRank { constant: 60.0, window: DEFAULT_WINDOW }
     }
 }
 
@@ -43,33 +43,33 @@ impl Fusion {
         let method = rest.value("COMBINE")?;
         let mut fusion = match method.to_ascii_uppercase().as_slice() {
             b"RRF" => Fusion::default(),
-            b"LINEAR" => Fusion::Linear { text: 0.3, vector: 0.7, window: WINDOW },
+            b"LINEAR" => Fusion::Linear { text: 0.3, vector: 0.7, window: DEFAULT_WINDOW },
             _ => {
                 let text = format!("Unknown fusion method `{}` for COMBINE", text(method));
                 return Err(SearchError::new(text));
             }
         };
-        let (shown, mut score_as) = (text(method), None);
-        let mut list = Arguments::new(rest.list(&shown)?);
+        let (method_name, mut score_alias) = (text(method), None);
+        let mut list = Arguments::new(rest.list(&method_name)?);
         while !list.is_empty() {
-            if list.has("YIELD_SCORE_AS") {
-                score_as = Some(list.value("YIELD_SCORE_AS")?);
+            if list.consume("YIELD_SCORE_AS") {
+                score_alias = Some(list.value("YIELD_SCORE_AS")?);
             } else {
-                fusion.read(&mut list, &shown)?;
+                fusion.read(&mut list, &method_name)?;
             }
         }
-        Ok((fusion, score_as))
+        Ok((fusion, score_alias))
     }
 
     fn read(&mut self, list: &mut Arguments<'_>, method: &str) -> Result<(), SearchError> {
         let (value, name) = match self {
-            Fusion::ReciprocalRank { constant, .. } if list.has("CONSTANT") => {
+            Fusion::ReciprocalRank { constant, .. } if list.consume("CONSTANT") => {
                 (constant, "CONSTANT")
             }
-            Fusion::Linear { text, .. } if list.has("ALPHA") => (text, "ALPHA"),
-            Fusion::Linear { vector, .. } if list.has("BETA") => (vector, "BETA"),
+            Fusion::Linear { text, .. } if list.consume("ALPHA") => (text, "ALPHA"),
+            Fusion::Linear { vector, .. } if list.consume("BETA") => (vector, "BETA"),
             Fusion::ReciprocalRank { window, .. } | Fusion::Linear { window, .. }
-                if list.has("WINDOW") =>
+                if list.consume("WINDOW") =>
             {
                 *window = list.positive("WINDOW")?;
                 return Ok(());
@@ -80,8 +80,8 @@ impl Fusion {
             }
         };
         *value = list.number(name)?;
-        let fits = value.is_finite() && *value >= 0.0;
-        if fits { Ok(()) } else { Err(SearchError::arguments(name, OUT_OF_BOUNDS)) }
+        let is_valid = value.is_finite() && *value >= 0.0;
+        if is_valid { Ok(()) } else { Err(SearchError::bad_arguments(name, OUT_OF_BOUNDS)) }
     }
 
     /// Number of documents taken from each ranking.

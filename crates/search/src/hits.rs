@@ -15,7 +15,7 @@ pub struct Hits {
     /// Number of matches that were counted without being collected.
     counted: u64,
     /// The highest score, if scores are normalized.
-    highest: Option<f64>,
+    max_score: Option<f64>,
     /// Counting stops at this total.
     total_max: u64,
 }
@@ -32,13 +32,13 @@ impl Hits {
     }
 
     fn new(key: SortKey, reverse_ties: bool, offset: usize, count: usize) -> Hits {
-        let order = Order { keys: vec![key], null_is_least: false, reverse_ties };
+        let order = Order { keys: vec![key], null_is_smallest: false, reverse_ties };
         let limit = if count == 0 { 0 } else { offset.saturating_add(count).min(ROWS_MAX) };
         Hits {
             sorter: Sorter::new(order, limit),
             offset,
             counted: 0,
-            highest: None,
+            max_score: None,
             total_max: u64::MAX,
         }
     }
@@ -46,13 +46,13 @@ impl Hits {
     /// Divides all scores by the highest.
     #[must_use]
     pub fn normalized(mut self) -> Hits {
-        self.highest = Some(0.0);
+        self.max_score = Some(0.0);
         self
     }
 
     /// Stops collecting and counting after `total_max` matches.
     #[must_use]
-    pub(crate) fn up_to(self, total_max: u64) -> Hits {
+    pub(crate) fn with_total_max(self, total_max: u64) -> Hits {
         Hits { total_max, ..self }
     }
 
@@ -67,7 +67,7 @@ impl Hits {
         let mut values = batch.values.drain(..);
         let mut row = Row::default();
         for (locator, score) in batch.rows.drain(..) {
-            self.highest = self.highest.map(|highest| highest.max(score));
+            self.max_score = self.max_score.map(|max_score| max_score.max(score));
             row.values.clear();
             row.values.extend(values.by_ref().take(width));
             (row.locator, row.score) = (Some(locator), score);
@@ -78,7 +78,7 @@ impl Hits {
     }
 
     fn threshold(&self) -> Threshold {
-        match (self.sorter.last(), self.sorter.first_key()) {
+        match (self.sorter.worst(), self.sorter.first_key()) {
             ((true, None), _) => Threshold::Unreachable,
             ((true, Some(last)), Some(SortKey::Score)) => Threshold::Score(last.score),
             ((true, Some(last)), Some(SortKey::Value(_, descending))) => match last.values[0] {
@@ -97,8 +97,8 @@ impl Hits {
 
     /// Returns the requested page, in order.
     pub fn finish(mut self) -> Vec<Row> {
-        let highest = self.highest.filter(|highest| *highest > 0.0).unwrap_or(1.0);
+        let max_score = self.max_score.filter(|max_score| *max_score > 0.0).unwrap_or(1.0);
         let rows = std::iter::from_fn(|| self.sorter.next()).skip(self.offset);
-        rows.map(|row| Row { score: row.score / highest, ..row }).collect()
+        rows.map(|row| Row { score: row.score / max_score, ..row }).collect()
     }
 }

@@ -52,7 +52,7 @@ pub use definition::{
     Definition, FIELDS_MAX, Field, FieldKind, HnswOptions, IndexOptions, KeyType, Language, Metric,
     NumberType, Synonyms, TEXT_FIELDS_MAX, TagOptions, TextOptions, VectorAlgorithm, VectorOptions,
 };
-pub use document::{Content, DocNumber, Document, Item, Locator};
+pub use document::{Content, DocId, Document, Item, Locator};
 pub use error::SearchError;
 pub use excerpt::{Excerpt, Excerpts, Highlighter, Summary, Tags};
 pub use fields::GeoUnit;

@@ -4,7 +4,7 @@ use roaring::RoaringBitmap;
 
 use crate::definition::KeyType;
 use crate::documents::Pin;
-use crate::fields::{NumericField, values_of};
+use crate::fields::{NumericField, split_list};
 use crate::index::{Columns, Index};
 use crate::plan::{Cursor, Marks, PreparedNode, Scoring, Step, WINDOW, Window, marked};
 use crate::run::{Batch, Column, Threshold};
@@ -43,7 +43,7 @@ pub(crate) struct Read<'i> {
 
 impl Read<'_> {
     /// Reads from document `next`. Returns the ID to resume at, if there may be more.
-    pub(crate) fn from(
+    pub(crate) fn read_from(
         &mut self,
         next: u32,
         budget: &mut u32,
@@ -58,31 +58,31 @@ impl Read<'_> {
             && !self.columns.contains(&Column::Terms);
         if is_plain && *budget >= WINDOW && self.cursor.supports_windows(self.scoring.as_ref(), end)
         {
-            self.in_windows(next, end, budget, sink)
+            self.read_by_window(next, end, budget, sink)
         } else {
-            self.one_by_one(next, end, budget, sink)
+            self.read_by_doc(next, end, budget, sink)
         }
     }
 
-    fn one_by_one(
+    fn read_by_doc(
         &mut self,
         mut next: u32,
         end: u32,
         budget: &mut u32,
         sink: &mut MatchSink<'_>,
     ) -> Option<u32> {
-        let has_few = self.nearest.is_some() || self.only.is_some();
+        let is_restricted = self.nearest.is_some() || self.only.is_some();
         loop {
-            next = next_among(self.nearest, self.only, next)?;
+            next = next_candidate(self.nearest, self.only, next)?;
             match self.cursor.seek(next, end, budget) {
                 Step::End => return None,
                 Step::At(doc) if doc >= end => return None,
                 Step::Yield(next) => return Some(next),
-                Step::At(doc) if has_few && doc != next => next = doc,
+                Step::At(doc) if is_restricted && doc != next => next = doc,
                 Step::At(doc) => {
                     next = doc + 1;
                     if self.is_visible(doc) && self.is_in_partitions(doc) {
-                        self.take(doc, self.score(doc), sink);
+                        self.emit(doc, self.score(doc), sink);
                     }
                 }
             }
@@ -92,7 +92,7 @@ impl Read<'_> {
         }
     }
 
-    fn in_windows(
+    fn read_by_window(
         &mut self,
         mut next: u32,
         end: u32,
@@ -125,13 +125,13 @@ impl Read<'_> {
                 }
                 MatchSink::Rows { batch, .. } if batch.threshold == Threshold::None => {
                     let first = batch.rows.len();
-                    self.add_all(wanted, &window, batch);
+                    self.add_rows(wanted, &window, batch);
                     *budget = budget.saturating_sub((batch.rows.len() - first) as u32 / 4);
                 }
                 _ => {
                     let count = marks.iter().map(|word| word.count_ones()).sum::<u32>();
                     *budget = budget.saturating_sub(count / 4);
-                    wanted.for_each(|doc| self.take(doc, window.score(doc), sink));
+                    wanted.for_each(|doc| self.emit(doc, window.score(doc), sink));
                 }
             }
         }
@@ -174,20 +174,20 @@ impl Read<'_> {
     }
 
     #[inline]
-    fn take(&self, doc: u32, score: f64, sink: &mut MatchSink<'_>) {
+    fn emit(&self, doc: u32, score: f64, sink: &mut MatchSink<'_>) {
         match sink {
             MatchSink::Accepted(docs) => drop(docs.insert(doc)),
             MatchSink::Rows { batch, .. } if self.misses_threshold(batch.threshold, doc, score) => {
                 batch.counted += 1;
             }
-            MatchSink::Rows { batch, .. } => self.add(doc, score, batch),
+            MatchSink::Rows { batch, .. } => self.add_row(doc, score, batch),
         }
     }
 
     #[inline]
     fn misses_threshold(&self, threshold: Threshold, doc: u32, score: f64) -> bool {
         // A document without a value sorts last in both directions.
-        let number = || Some(self.first_numbers()?.get(doc));
+        let number = || Some(self.first_numeric_field()?.get(doc));
         match threshold {
             Threshold::None => false,
             Threshold::Score(last) => score <= last,
@@ -201,20 +201,20 @@ impl Read<'_> {
 
     /// The field of the first column, if it is numeric.
     #[inline]
-    fn first_numbers(&self) -> Option<&NumericField> {
+    fn first_numeric_field(&self) -> Option<&NumericField> {
         let Column::Field(field) = self.columns.first()? else { return None };
         let Columns::Numeric(numbers) = &self.index.fields[*field].columns else { return None };
         Some(numbers)
     }
 
     /// Adds a row for a document.
-    fn add(&self, doc: u32, score: f64, batch: &mut Batch) {
+    fn add_row(&self, doc: u32, score: f64, batch: &mut Batch) {
         batch.rows.push((self.index.documents.locator(doc), score));
         batch.values.extend(self.columns.iter().map(|column| self.value(column, doc, score)));
     }
 
     /// Adds rows for a window's documents, column by column.
-    fn add_all(&self, wanted: impl Iterator<Item = u32>, window: &Window<'_>, batch: &mut Batch) {
+    fn add_rows(&self, wanted: impl Iterator<Item = u32>, window: &Window<'_>, batch: &mut Batch) {
         let mut docs = Vec::with_capacity(WINDOW as usize);
         wanted.for_each(|doc| docs.push(doc));
         let row = |doc: &u32| (self.index.documents.locator(*doc), window.score(*doc));
@@ -274,7 +274,7 @@ impl Threshold {
 }
 
 /// The next candidate document. `nearest` is already a subset of `only`.
-fn next_among(nearest: Option<&[(u32, f64)]>, only: Option<&[u32]>, from: u32) -> Option<u32> {
+fn next_candidate(nearest: Option<&[(u32, f64)]>, only: Option<&[u32]>, from: u32) -> Option<u32> {
     match (nearest, only) {
         (Some(near), _) => near.get(near.partition_point(|near| near.0 < from)).map(|near| near.0),
         (None, Some(only)) => only.get(only.partition_point(|doc| *doc < from)).copied(),
@@ -302,8 +302,8 @@ impl Index {
         let (Column::Field(field) | Column::RawField(field)) = *column else { return None };
         let columns = &self.fields[field].columns;
         let is_lowered = matches!(column, Column::Field(_)) && self.sorts_lowercase(field);
-        let is_text_kept = !is_lowered && self.definition.key_type == KeyType::Hash;
-        (is_text_kept || matches!(columns, Columns::Numeric(_))).then_some(columns)
+        let is_text_unchanged = !is_lowered && self.definition.key_type == KeyType::Hash;
+        (is_text_unchanged || matches!(columns, Columns::Numeric(_))).then_some(columns)
     }
 
     /// Whether the field is lowercased for sorting.
@@ -313,8 +313,8 @@ impl Index {
     }
 
     /// A document's value, either normalized for sorting or raw.
-    fn value(&self, field: usize, doc: u32, is_sorted: bool) -> Value {
-        let lower = is_sorted && self.sorts_lowercase(field);
+    fn value(&self, field: usize, doc: u32, for_sorting: bool) -> Value {
+        let lower = for_sorting && self.sorts_lowercase(field);
         let text = match &self.fields[field].columns {
             Columns::Numeric(numbers) => {
                 return numbers.get(doc).map_or(Value::Null, Value::Number);
@@ -326,7 +326,7 @@ impl Index {
         let Some(text) = text else { return Value::Null };
         // JSON documents can have several tags. Use the first, as Redis's older dialects do.
         let first = match self.definition.key_type {
-            KeyType::Json => values_of(text).next().unwrap_or_default(),
+            KeyType::Json => split_list(text).next().unwrap_or_default(),
             KeyType::Hash => text,
         };
         let is_lower = |byte: &u8| byte.is_ascii() && !byte.is_ascii_uppercase();

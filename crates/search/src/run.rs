@@ -5,7 +5,7 @@ use std::sync::Arc;
 use roaring::RoaringBitmap;
 
 use crate::definition::KeyType;
-use crate::document::{DocNumber, Locator};
+use crate::document::{DocId, Locator};
 use crate::documents::Pin;
 use crate::index::{Columns, Index};
 use crate::plan::{Builder, Preparation, Scorer, Scoring, WINDOW, sorted_by_doc};
@@ -126,8 +126,8 @@ impl Run {
     }
 
     /// Restricts the search to these documents, for `INKEYS`. Call before the first step.
-    pub fn only(&mut self, documents: impl IntoIterator<Item = DocNumber>) {
-        let mut only: Vec<u32> = documents.into_iter().map(|DocNumber(doc)| doc).collect();
+    pub fn only(&mut self, documents: impl IntoIterator<Item = DocId>) {
+        let mut only: Vec<u32> = documents.into_iter().map(|DocId(doc)| doc).collect();
         only.sort_unstable();
         self.only = Some(only);
     }
@@ -154,7 +154,7 @@ impl Run {
 
     /// Makes a column return all matches of its JSON path. As in Redis, single `SORTABLE` values
     /// stay scalar.
-    pub(crate) fn with_matches(&mut self, index: &Index, column: usize) {
+    pub(crate) fn use_all_path_matches(&mut self, index: &Index, column: usize) {
         let (Column::Field(field) | Column::RawField(field)) = self.columns[column] else { return };
         if index.definition.key_type == KeyType::Json
             && (index.fields[field].has_lists || !index.definition.fields[field].sortable)
@@ -191,14 +191,14 @@ impl Run {
     pub fn step(&mut self, index: &Index, budget: u32, batch: &mut Batch) -> bool {
         // Guarantee progress.
         let mut budget = budget.max(1);
-        let has_more = self.work(index, &mut budget, batch);
+        let has_more = self.advance(index, &mut budget, batch);
         if has_more && self.pin.is_none() {
             self.pin = Some(index.documents.pin());
         }
         has_more
     }
 
-    fn work(&mut self, index: &Index, budget: &mut u32, batch: &mut Batch) -> bool {
+    fn advance(&mut self, index: &Index, budget: &mut u32, batch: &mut Batch) -> bool {
         if let Stage::Prepare = self.stage {
             if !self.preparation.run(index, budget) {
                 return true;
@@ -212,7 +212,7 @@ impl Run {
                 self.stage = Stage::PreFilter(docs);
                 return true;
             }
-            self.stage = self.search(DocFilter::Only(docs));
+            self.stage = self.start_knn(DocFilter::Only(docs));
         }
         if let Stage::Nearest(search) = &mut self.stage {
             let name = self.query.nearest.as_ref().map(|nearest| &nearest.field);
@@ -244,14 +244,14 @@ impl Run {
             (None, None) => Stage::Done,
             (_, None) => Stage::Read,
             (None | Some(Node { kind: Kind::All, .. }), Some(_)) => {
-                let these = |only: &Vec<u32>| DocFilter::Only(only.iter().copied().collect());
-                self.search(self.only.as_ref().map_or(DocFilter::All, these))
+                let to_filter = |only: &Vec<u32>| DocFilter::Only(only.iter().copied().collect());
+                self.start_knn(self.only.as_ref().map_or(DocFilter::All, to_filter))
             }
             (Some(_), Some(_)) => Stage::PreFilter(RoaringBitmap::new()),
         }
     }
 
-    fn search(&self, accepted: DocFilter) -> Stage {
+    fn start_knn(&self, accepted: DocFilter) -> Stage {
         let Some(nearest) = &self.query.nearest else { return Stage::Done };
         let count = nearest.count.min(NEAREST_MAX);
         if count == 0 {
@@ -265,7 +265,7 @@ impl Run {
     /// follow.
     fn read(&mut self, index: &Index, budget: &mut u32, sink: &mut MatchSink<'_>) -> bool {
         let Some(root) = &self.query.root else { return false };
-        let (prepared, nearest) = (self.preparation.done(), self.nearest.as_deref());
+        let (prepared, nearest) = (self.preparation.results(), self.nearest.as_deref());
         let scorer = self.scorer.filter(|_| matches!(sink, MatchSink::Rows { .. }));
         let pin = self.pin.as_ref();
         let mut read = Read {
@@ -280,7 +280,7 @@ impl Run {
             payload: self.payload.as_deref(),
             pin,
         };
-        let next = read.from(self.next, budget, sink);
+        let next = read.read_from(self.next, budget, sink);
         self.next = next.unwrap_or(self.next);
         next.is_some()
     }
@@ -293,7 +293,7 @@ fn column(index: &Index, query: &Query, preparation: &Preparation, name: &[u8]) 
     {
         return Column::Distance(None);
     }
-    if let Some(number) = preparation.distance_named(name) {
+    if let Some(number) = preparation.distance_index(name) {
         return Column::Distance(Some(number));
     }
     if name == b"__score" {

@@ -22,7 +22,7 @@ const KEYS_FILE: &str = "sentinel.keys";
 const INTERVAL: Duration = Duration::from_millis(200);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time allowed for a node to apply the shared settings after it attaches.
-const CATCH_UP: Duration = Duration::from_secs(3);
+const CATCH_UP_TIME: Duration = Duration::from_secs(3);
 const NODE_KEYS_MAX: usize = 4;
 
 /// A node's stream.
@@ -69,10 +69,10 @@ impl Authenticator {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder of this lock panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
-    /// The log may have applied newer entries already.
+    /// Applies the initial topology, unless the log has already applied a newer one.
     pub(crate) fn on_start(&self, topology: &Arc<Topology>) {
         self.config.keyring.adopt(&topology.auth_keys.payload);
         let mut state = self.state();
@@ -155,11 +155,11 @@ impl Authenticator {
 
     fn known_hosts(&self, status: &Status) -> BTreeSet<String> {
         let state = self.state();
-        let named =
+        let configured =
             self.config.peers.iter().chain(&self.config.seeds).map(|peer| peer.host.as_str());
         let sentinels = status.members.values().map(|member| host_port::host(&member.grpc));
         let nodes = state.topology.nodes.values().map(|node| node.host.as_str());
-        named.chain(sentinels).chain(nodes).map(str::to_owned).collect()
+        configured.chain(sentinels).chain(nodes).map(str::to_owned).collect()
     }
 
     async fn update_keys(&self, group: &Group, status: &Status) {
@@ -179,8 +179,8 @@ impl Authenticator {
     fn members(&self, group: &Group, status: &Status) -> Option<Members> {
         let own = self.config.keyring.announcement()?;
         let mut serials: Vec<_> = status.members.keys().map(|id| group.keys_serial(*id)).collect();
-        let named = self.config.peers.len().max(self.config.seeds.len());
-        if own.keys.is_empty() && self.config.embedded.is_none() && status.members.len() < named {
+        let configured = self.config.peers.len().max(self.config.seeds.len());
+        if own.keys.is_empty() && self.config.embedded.is_none() && status.members.len() < configured {
             // Without a password, the missing sentinels could not join later.
             serials.push(None);
         }
@@ -194,7 +194,7 @@ impl Authenticator {
         };
         let passwords: BTreeSet<Key> =
             nodes.values().flat_map(|node| &node.keys).copied().collect();
-        let is_settled = state.registered().all(|stream| stream.since.elapsed() > CATCH_UP);
+        let is_settled = state.registered().all(|stream| stream.since.elapsed() > CATCH_UP_TIME);
         let is_unanimous =
             |key: &Key| is_settled && nodes.values().all(|node| node.keys.contains(key));
         Some(Members {
@@ -211,11 +211,11 @@ impl Authenticator {
 /// Returns the membership credentials for these settings.
 fn credentials(config: &SentinelConfig, settings: &Settings) -> Credentials {
     let lines = &settings.sentinel;
-    let of_monitors = || lines.monitors.iter().map(|monitor| &monitor.password);
-    let of_servers = of_monitors().chain([&settings.masterauth]).collect();
+    let monitor_passwords = || lines.monitors.iter().map(|monitor| &monitor.password);
+    let server_passwords = monitor_passwords().chain([&settings.masterauth]).collect();
     // Applications know the sentinel's `requirepass`, so it is the last choice.
     let choices =
-        [vec![&settings.cluster_secret], of_servers, vec![&lines.password, &settings.requirepass]];
+        [vec![&settings.cluster_secret], server_passwords, vec![&lines.password, &settings.requirepass]];
     let passwords =
         choices.into_iter().find(|choice| choice.iter().any(|password| !password.is_empty()));
     // Sentinels that discover each other through a master do not know each other's hosts. Redis
@@ -225,7 +225,7 @@ fn credentials(config: &SentinelConfig, settings: &Settings) -> Credentials {
     Credentials {
         is_restricted: !settings.cluster_secret.is_empty()
             || !settings.masterauth.is_empty() && settings.masteruser.is_empty()
-            || !lines.monitors.is_empty() && of_monitors().all(|password| !password.is_empty()),
+            || !lines.monitors.is_empty() && monitor_passwords().all(|password| !password.is_empty()),
         mode: Mode::named(settings.cluster_auth),
         protected_mode: settings.protected_mode
             && passwords.is_none()

@@ -109,8 +109,8 @@ pub struct Monitor {
 }
 
 impl Monitor {
-    /// Builds it from the settings.
-    pub fn of(configured: &slotward_config::Monitor, tls: Option<Arc<Tls>>) -> Monitor {
+    /// Builds a monitor from its settings.
+    pub fn from_settings(configured: &slotward_config::Monitor, tls: Option<Arc<Tls>>) -> Monitor {
         Monitor {
             name: configured.name.clone(),
             host: configured.host.clone(),
@@ -252,9 +252,9 @@ impl SentinelConfig {
         if self.bind.is_empty() {
             return Err(InvalidConfig::NoBind);
         }
-        let (least, most) = self.raft_election_ms;
-        if !(self.raft_heartbeat_ms > 0 && self.raft_heartbeat_ms < least && least < most) {
-            return Err(InvalidConfig::Election(self.raft_heartbeat_ms, least, most));
+        let (min, max) = self.raft_election_ms;
+        if !(self.raft_heartbeat_ms > 0 && self.raft_heartbeat_ms < min && min < max) {
+            return Err(InvalidConfig::Election(self.raft_heartbeat_ms, min, max));
         }
         if let Some(timing) = &self.timing {
             timing.check()?;
@@ -323,7 +323,7 @@ impl SentinelConfig {
     }
 
     /// Whether the group admits sentinels that are not in `peers`.
-    pub(crate) fn is_open(&self) -> bool {
+    pub(crate) fn has_open_membership(&self) -> bool {
         !self.monitors.is_empty() || !self.seeds.is_empty() || self.embedded.is_some()
     }
 
@@ -343,7 +343,7 @@ impl SentinelConfig {
             IpAddr::V4(ip) => ip.to_string(),
             IpAddr::V6(ip) => format!("[{ip}]"),
         };
-        if !self.is_open() {
+        if !self.has_open_membership() {
             return "127.0.0.1".to_owned();
         }
         if let Some(ip) = self.bind.iter().find(|ip| !ip.is_unspecified()) {
@@ -399,8 +399,8 @@ pub(crate) fn is_executable(path: &str) -> bool {
 /// precedence, and caps the lease.
 pub fn timing(settings: &Settings, down_after_ms: Option<u64>) -> Timing {
     let down_after = down_after_ms.unwrap_or(settings.down_after_ms);
-    let longest = down_after * 100 / (100 + settings.drift_margin_percent);
-    let lease = settings.lease_ms.min(longest);
+    let lease_max = down_after * 100 / (100 + settings.drift_margin_percent);
+    let lease = settings.lease_ms.min(lease_max);
     Timing {
         heartbeat: Millis(settings.heartbeat_ms.min(lease / 4)),
         lease: Millis(lease),
@@ -463,7 +463,7 @@ mod tests {
                 ..SentinelConfig::default()
             };
             assert_eq!(config.quorum(&me), want, "{why}");
-            assert_eq!(config.is_open(), why != "alone", "{why}");
+            assert_eq!(config.has_open_membership(), why != "alone", "{why}");
         }
     }
 

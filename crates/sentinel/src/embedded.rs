@@ -75,5 +75,5 @@ impl Embedded {
 }
 
 fn lock<T>(shared: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
-    shared.lock().expect("no holder of this lock panics")
+    shared.lock().expect("the lock is not poisoned")
 }

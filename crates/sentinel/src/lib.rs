@@ -1,10 +1,11 @@
 //! A sentinel: a member of the Raft group that stores the topology, monitors the nodes and serves
 //! Redis Sentinel clients.
 //!
-//! Owns openraft and its storage (`raft`), how sentinels find each other (`discovery`), the shell around [`slotward_failover::SentinelMachine`]
-//! (`control`), the shell around [`slotward_redis_sentinel::Monitor`] for groups that are no Slotward nodes
-//! (`watched`), and the RESP side on port 26379 (`resp`). Leaves every decision about who is down
-//! and who becomes master to `failover`, and the wire formats between processes to `proto`.
+//! Contains openraft and its storage (`raft`), peer discovery (`discovery`), the I/O driver of
+//! [`slotward_failover::SentinelMachine`] (`control`), the I/O driver of
+//! [`slotward_redis_sentinel::Monitor`] for groups of non-Slotward servers (`watched`), and the
+//! RESP server on port 26379 (`resp`). Failure detection and promotion decisions belong to
+//! `failover`, and the wire formats between processes to `proto`.
 //!
 //! Three threads have a runtime each, so that blocking never delays a heartbeat: `sentinel-raft`
 //! (openraft), `sentinel-ctl` (node streams and the state machine) and `sentinel-resp`. Two more do

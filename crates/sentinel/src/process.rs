@@ -106,7 +106,7 @@ pub fn run(config: SentinelConfig, ready: impl FnOnce()) -> Result<(), SentinelE
     let signals = Builder::new_current_thread().enable_all().build();
     let result = signals.map_err(SentinelError::Thread)?.block_on(async {
         tokio::select! {
-            () = signalled() => tracing::info!("shutdown requested by signal"),
+            () = shutdown_signal() => tracing::info!("shutdown requested by signal"),
             () = sentinel.shutdown_requested() => tracing::info!("shutdown requested by a client"),
             // Fail-stop: the group tolerates a missing member, but not one that runs on without
             // durability.
@@ -118,7 +118,7 @@ pub fn run(config: SentinelConfig, ready: impl FnOnce()) -> Result<(), SentinelE
     result
 }
 
-async fn signalled() {
+async fn shutdown_signal() {
     use tokio::signal::unix::{SignalKind, signal};
     let (term, int) = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
     match (term, int) {
@@ -197,9 +197,9 @@ impl Sentinel {
         };
         control.handle.spawn(discovery.run());
         control.handle.spawn(Arc::clone(&auth).run(group.clone(), watched.clone()));
-        let guard = Arc::clone(&auth.listener);
+        let auth_listener = Arc::clone(&auth.listener);
         let service = ControlService::new(handle.clone(), group.clone(), peers.clone(), auth);
-        control.handle.spawn(serve_grpc(grpc_listener, guard, group.clone(), service));
+        control.handle.spawn(serve_grpc(grpc_listener, auth_listener, group.clone(), service));
         let server = Arc::new(Server::new(&config, me, handle, watched)?);
         resp.handle.spawn(resp_listen(resp_listener, None, Arc::clone(&server)));
         let tls = config.security.as_ref().map(|security| security.tls.clone());
@@ -251,7 +251,7 @@ impl Sentinel {
         let (group, peers) = (self.group.clone(), self.peers.clone());
         self.raft.run(async move {
             let leave = async {
-                group.transfer_leadership(|id| !peers.silence(id).1).await;
+                group.transfer_leadership(|id| !peers.liveness_of(id).1).await;
                 group.shutdown().await;
             };
             if tokio::time::timeout(STOP_TIMEOUT, leave).await.is_err() {
@@ -310,15 +310,15 @@ fn adjust_open_files_limit(mut config: SentinelConfig) -> SentinelConfig {
     let permitted = raise_open_files(wanted);
     if permitted < wanted {
         // The other half is reserved for nodes.
-        let most = (permitted.saturating_sub(RESERVED_FDS) / 2).max(permitted / 4).max(1);
-        let most = usize::try_from(most).unwrap_or(usize::MAX);
-        if most < config.clients_max {
+        let client_limit = (permitted.saturating_sub(RESERVED_FDS) / 2).max(permitted / 4).max(1);
+        let client_limit = usize::try_from(client_limit).unwrap_or(usize::MAX);
+        if client_limit < config.clients_max {
             tracing::warn!(
-                "maxclients has been reduced from {} to {most} to compensate for low ulimit. If you need \
+                "maxclients has been reduced from {} to {client_limit} to compensate for low ulimit. If you need \
                  higher maxclients increase 'ulimit -n'.",
                 config.clients_max
             );
-            config.clients_max = most;
+            config.clients_max = client_limit;
         }
     }
     config
@@ -354,7 +354,7 @@ fn group_config(
     snapshot_every: u64,
 ) -> GroupConfig {
     let mut peers: BTreeSet<String> = config.peers.iter().map(SentinelAddress::grpc).collect();
-    if !config.is_open() {
+    if !config.has_open_membership() {
         peers.insert(address.grpc());
     }
     GroupConfig {
@@ -363,7 +363,7 @@ fn group_config(
         peers,
         seeds: config.seeds.iter().map(SentinelAddress::grpc).collect(),
         connector: config.connector(),
-        open: config.is_open(),
+        open_membership: config.has_open_membership(),
         embedded: config.embedded,
         has_rendezvous: !config.monitors.is_empty(),
         quorum: config.quorum(address),
@@ -486,7 +486,7 @@ async fn resp_listen(
 
 async fn serve_grpc(
     listeners: Vec<std::net::TcpListener>,
-    guard: Arc<slotward_auth::Listener>,
+    auth_listener: Arc<slotward_auth::Listener>,
     group: Group,
     service: ControlService,
 ) {
@@ -505,7 +505,7 @@ async fn serve_grpc(
         let control =
             ControlServer::new(service.clone()).max_decoding_message_size(GRPC_MESSAGE_BYTES_MAX);
         let server = tonic::transport::Server::builder().add_service(raft).add_service(control);
-        let incoming = Arc::clone(&guard).incoming(listener);
+        let incoming = Arc::clone(&auth_listener).incoming(listener);
         serving.spawn(async move {
             if let Err(error) = server.serve_with_incoming(incoming).await {
                 tracing::error!("the gRPC server stopped: {error}");
@@ -545,7 +545,7 @@ impl Executor {
             // The caller waits for it.
             let _ = done.send(value);
         });
-        result.recv().expect("the task ends with a result")
+        result.recv().expect("the task sends its result")
     }
 }
 

@@ -44,34 +44,34 @@ impl Failure {
 #[derive(Debug)]
 pub(crate) struct RateLimitedLog {
     interval: Duration,
-    last: Option<Instant>,
+    last_logged: Option<Instant>,
 }
 
 impl RateLimitedLog {
     /// Allows one message per `interval`.
     pub(crate) fn new(interval: Duration) -> Self {
-        RateLimitedLog { interval, last: None }
+        RateLimitedLog { interval, last_logged: None }
     }
 
     /// Logs at info level, unless rate-limited.
     pub(crate) fn info(&mut self, message: impl FnOnce() -> String) {
-        if self.due() {
+        if self.should_log() {
             tracing::info!("{}", message());
         }
     }
 
     /// Logs a warning, unless rate-limited.
     pub(crate) fn warn(&mut self, message: impl FnOnce() -> String) {
-        if self.due() {
+        if self.should_log() {
             tracing::warn!("{}", message());
         }
     }
 
-    fn due(&mut self) -> bool {
-        let due = self.last.is_none_or(|last| last.elapsed() >= self.interval);
-        if due {
-            self.last = Some(Instant::now());
+    fn should_log(&mut self) -> bool {
+        let should_log = self.last_logged.is_none_or(|last_logged| last_logged.elapsed() >= self.interval);
+        if should_log {
+            self.last_logged = Some(Instant::now());
         }
-        due
+        should_log
     }
 }

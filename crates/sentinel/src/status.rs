@@ -98,7 +98,7 @@ fn sentinels(me: &Member, view: &SentinelView) -> Vec<Value> {
     members
         .into_iter()
         .map(|(id, member)| {
-            let (silence, down) = view.silence.get(id).copied().unwrap_or_default();
+            let (silence, down) = view.liveness.get(id).copied().unwrap_or_default();
             json!({
                 "id": member.id,
                 "address": member.resp,
@@ -138,7 +138,7 @@ fn shard(view: &SentinelView, shard: &Shard) -> Value {
             value
         })
         .collect();
-    let open = view.topology.moves.open_at(shard.id);
+    let open = view.topology.moves.open_slots_of(shard.id);
     let importing = open.filter(|(_, open)| matches!(open, OpenSlot::Importing(_)));
     json!({
         "id": shard.id.0,
@@ -187,7 +187,7 @@ fn offset(view: &SentinelView, node: NodeId) -> Option<u64> {
 fn node(view: &SentinelView, node: &Node, master: Option<NodeId>) -> Value {
     let status = view.nodes.get(&node.id);
     let beat = status.and_then(|status| status.heartbeat.as_ref());
-    let silence = status.map_or(0, |status| status.silence.0);
+    let silence = status.map_or(0, |status| status.since_heartbeat.0);
     let lag = master
         .and_then(|master| Some(offset(view, master)?.saturating_sub(offset(view, node.id)?)));
 

@@ -315,7 +315,7 @@ fn corruption_fails_startup(group: &Group, dir: &Path) {
 }
 
 #[test]
-fn malformed_frames_are_answered_and_cut_off() {
+fn malformed_frames_get_an_error_and_a_disconnect() {
     let mut group = Group::new();
     group.start(0);
     for (frame, want) in [
@@ -402,8 +402,8 @@ impl Node {
             while let Ok(Ok(Some(message))) =
                 tokio::time::timeout(soon, stream.down.message()).await
             {
-                let message = FromSentinel::try_from(message).expect("it is one");
-                let resolved = message.resolve(&mut stream.topology).expect("it is news");
+                let message = FromSentinel::try_from(message).expect("a valid message");
+                let resolved = message.resolve(&mut stream.topology).expect("the message resolves");
                 received.push((index, resolved));
             }
         }
@@ -412,7 +412,7 @@ impl Node {
 }
 
 #[test]
-fn a_master_whose_process_ended_is_succeeded_by_its_replica() {
+fn a_dead_master_fails_over_to_its_replica() {
     let mut group = Group::new();
     (0..3).for_each(|index| group.start(index));
     group.leader();

@@ -59,7 +59,7 @@ pub fn run(
         config_file: config_file.to_owned(),
         sentinel_group,
         host,
-        ..origin(config, workers)?
+        ..standalone_params(config, workers)?
     })?;
     prepare(&node, &settings)?;
     let pid_file = PidFile::write(&settings.pidfile)
@@ -71,8 +71,8 @@ pub fn run(
     let main = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut signals = main.block_on(async { Signals::new() })?;
     let listeners = match main.block_on(load_data(&node, listeners, &mut signals))? {
-        Start::Serve(listeners) => listeners,
-        Start::Exit => return Ok(()),
+        AfterLoad::Serve(listeners) => listeners,
+        AfterLoad::Exit => return Ok(()),
     };
     replication::start(&node);
     control::start(&node)?;
@@ -84,17 +84,17 @@ pub fn run(
     tracing::info!("Ready to accept connections tcp (port {port}, {workers} workers)");
     ready();
     main.block_on(wait_for_shutdown(&node, &mut signals))?;
-    node.hosting.stop();
+    node.sentinel_host.stop();
     node.shutdown.begin();
-    node.listening.close();
+    node.listen_sockets.close();
     for thread in threads {
         anyhow::ensure!(thread.join().is_ok(), "a worker panicked");
     }
     aof::finish(&node);
-    node.listening.remove_unix();
+    node.listen_sockets.remove_unix();
     drop(pid_file);
     tracing::warn!("Slotward is now ready to exit, bye bye...");
-    node.shutdown.leave_open();
+    node.shutdown.leak_connections();
     Ok(())
 }
 
@@ -103,7 +103,7 @@ fn prepare(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
     log_startup(node);
     slotward_system::make_private(Path::new(&settings.aclfile));
     node.load_keys()?;
-    commands::backup::load_time(node);
+    commands::backup::load_backup_time(node);
     // Failure is logged and not fatal.
     let _ = settings::set_oom_score(settings, true);
     memory::start(settings.jemalloc_bg_thread);
@@ -117,7 +117,7 @@ fn prepare(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
 pub fn replay_aof(config: Config, folder: &Path, names: &[String]) -> anyhow::Result<()> {
     clock::start();
     let workers = worker_count(config.settings());
-    let node = Node::new(origin(config, workers)?)?;
+    let node = Node::new(standalone_params(config, workers)?)?;
     start_workers(&node, workers)?;
     let main = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let outcome = main.block_on(aof::load_read_only(&node, folder, names));
@@ -126,7 +126,7 @@ pub fn replay_aof(config: Config, folder: &Path, names: &[String]) -> anyhow::Re
 }
 
 /// The startup parameters of a node without sentinels.
-fn origin(config: Config, workers: usize) -> anyhow::Result<NodeParams> {
+fn standalone_params(config: Config, workers: usize) -> anyhow::Result<NodeParams> {
     Ok(NodeParams {
         commands: CommandTable::new(&commands::all(), &config.settings().rename_command.0)?,
         config,
@@ -142,11 +142,11 @@ fn origin(config: Config, workers: usize) -> anyhow::Result<NodeParams> {
 /// Starts the background tasks of the workers.
 fn start_tasks(node: &Node, settings: &Settings) {
     node.spawn_on(0, timers::run);
-    node.spawn_on(0, |worker| acl::share_password(worker.node.clone()));
+    node.spawn_on(0, |worker| acl::propagate_password(worker.node.clone()));
     node.spawn_on(0, |worker| saves::watch_disk(worker.node.clone()));
     (0..node.worker_count()).for_each(|worker| node.spawn_on(worker, expiry::run));
     if !settings.recovery_password.is_empty() {
-        node.spawn_on(0, |worker| acl::recover(worker.node.clone()));
+        node.spawn_on(0, |worker| acl::apply_recovery_password(worker.node.clone()));
     }
 }
 
@@ -158,7 +158,7 @@ fn enter_folder(config: &mut Config) -> anyhow::Result<Option<SentinelGroup>> {
         .with_context(|| format!("Can't chdir to '{dir}'"))?;
     // Make the path absolute: after the chdir, a relative one would resolve differently.
     let dir = std::env::current_dir().context("cannot determine the working directory")?;
-    config.resolve("dir", &dir.to_string_lossy()).map_err(anyhow::Error::msg)?;
+    config.force_set("dir", &dir.to_string_lossy()).map_err(anyhow::Error::msg)?;
     let sentinel_group = control::sentinel_group(config.settings())?;
     let is_released = control::is_released(config.settings());
     if sentinel_group.is_some() || is_released {
@@ -229,7 +229,7 @@ fn start_workers(
 }
 
 /// The next step after loading.
-enum Start {
+enum AfterLoad {
     /// Continue, and start serving these listeners.
     Serve(Vec<Listener>),
     /// Exit, because a signal arrived.
@@ -241,23 +241,23 @@ async fn load_data(
     node: &Arc<Node>,
     mut listeners: Vec<Listener>,
     signals: &mut Signals,
-) -> anyhow::Result<Start> {
+) -> anyhow::Result<AfterLoad> {
     let mut loading = std::pin::pin!(loading::load_persisted(node));
     tokio::select! {
-        loaded = &mut loading => return loaded.map(|()| Start::Serve(listeners)),
+        loaded = &mut loading => return loaded.map(|()| AfterLoad::Serve(listeners)),
         () = tokio::time::sleep(LOADING_GRACE) => {}
         name = signals.next() => return Ok(exit_while_loading(name)),
     }
     listen::serve(node, std::mem::take(&mut listeners))?;
     tokio::select! {
-        loaded = &mut loading => loaded.map(|()| Start::Serve(listeners)),
+        loaded = &mut loading => loaded.map(|()| AfterLoad::Serve(listeners)),
         name = signals.next() => Ok(exit_while_loading(name)),
     }
 }
 
-fn exit_while_loading(signal: &str) -> Start {
+fn exit_while_loading(signal: &str) -> AfterLoad {
     tracing::warn!("Received {signal} while loading: exiting now...");
-    Start::Exit
+    AfterLoad::Exit
 }
 
 /// Waits for a signal or `SHUTDOWN`, then leaves the shard gracefully and saves the data. A second

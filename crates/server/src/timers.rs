@@ -21,33 +21,33 @@ use crate::services::client_eviction;
 use crate::services::clients::{Client, mark};
 
 /// The tick interval, at which rates are sampled.
-const PERIOD: Duration = Duration::from_millis(100);
+const TICK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Ticks between checks for problems that need an operator's attention.
 const NOTICE_TICKS: u64 = 50;
 
 /// Runs the node's timers, on one of its workers.
 pub(crate) async fn run(worker: Rc<Worker>) {
-    let mut ticker = tokio::time::interval(PERIOD);
+    let mut ticker = tokio::time::interval(TICK_INTERVAL);
     ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut last_seen, mut unauthenticated) = (0, Unauthenticated::default());
+    let (mut client_cursor, mut unauthenticated) = (0, Unauthenticated::default());
     let mut ticks = 0u64;
-    worker.node.stats.on_main_thread();
+    worker.node.stats.register_main_thread();
     loop {
         ticker.tick().await;
         ticks += 1;
-        let begun = Instant::now();
+        let started = Instant::now();
         let node = &worker.node;
         if node.timers_paused.load(Ordering::Relaxed) {
             continue;
         }
         node.stats.sample(clock::unix_now().0);
-        let values = node.keyspace.take_to_free();
+        let values = node.keyspace.take_lazy_free();
         if !values.is_empty() {
             node.lazy_free.drop_all_later(values);
         }
-        let limited = node.live.load().settings.maxmemory > 0;
-        if limited {
+        let has_maxmemory = node.live.load().settings.maxmemory > 0;
+        if has_maxmemory {
             // Eviction needs an exact value, so measure with no write of this worker in between.
             node.measure_memory();
         } else if ticks.is_multiple_of(10) {
@@ -60,7 +60,7 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         if ticks.is_multiple_of(10) || node.live.load().client_memory_max.is_some() {
             node.evict_clients();
         }
-        check_clients(node, &mut last_seen, &mut unauthenticated);
+        check_clients(node, &mut client_cursor, &mut unauthenticated);
         maintain_security(node);
         saves::tick(node);
         aof::tick(node);
@@ -73,22 +73,22 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         if ticks.is_multiple_of(NOTICE_TICKS) {
             log_notices(node);
         }
-        node.stats.on_timers(begun.elapsed().as_micros() as u64);
+        node.stats.on_timers(started.elapsed().as_micros() as u64);
         // Normally the command that makes a key ready serves its blocked clients. This is the
         // fallback, for example for a master that could not write at the time.
         if node.keyspace.has_ready() {
-            blocking::serve_waiting_in(&worker, node.keyspace.ready_slots()).await;
+            blocking::serve_blocked_in(&worker, node.keyspace.ready_slots()).await;
         }
         if node.active_expiry.load(Ordering::Relaxed) {
             replica_expiry::tick(&worker).await;
         }
-        if limited && node.expiry_policy() == ExpiryPolicy::Delete && !node.loading.is_active() {
+        if has_maxmemory && node.expiry_policy() == ExpiryPolicy::Delete && !node.loading.is_active() {
             // Finish the eviction that the last write deferred.
-            let _inside = worker.participant.enter();
+            let _barrier_guard = worker.participant.enter();
             eviction::enforce_maxmemory(&worker, &node.live.load());
         }
-        let allowed = node.live.load().settings.maxmemory;
-        node.stats.on_memory(allowed > 0 && node.memory_estimate() > allowed);
+        let maxmemory = node.live.load().settings.maxmemory;
+        node.stats.set_memory_exceeded(maxmemory > 0 && node.memory_estimate() > maxmemory);
     }
 }
 
@@ -102,31 +102,31 @@ fn maintain_security(node: &Node) {
 fn log_notices(node: &Node) {
     let end = node.replication.offset().0;
     let replicas = node.replication.replicas.all().into_iter();
-    let behind = replicas.filter(|replica| replica.acked().0 > 0).map(|replica| {
+    let lags = replicas.filter(|replica| replica.acked().0 > 0).map(|replica| {
         let address = format!("{}:{}", replica.ip, replica.peer.listening_port);
         (address, end.saturating_sub(replica.acked().0))
     });
-    node.observe.notice(clock::unix_now().0 / 1000, &node.stats.totals().by_error, behind);
+    node.observe.log_notices(clock::unix_now().0 / 1000, &node.stats.totals().by_error, lags);
 }
 
 /// Checks a tenth of the connections, so that all are covered each second.
-fn check_clients(node: &Node, last_seen: &mut u64, unauthenticated: &mut Unauthenticated) {
+fn check_clients(node: &Node, client_cursor: &mut u64, unauthenticated: &mut Unauthenticated) {
     let live = node.live.load();
-    let share = node.clients.count() / 10 + 1;
-    for client in node.clients.next(last_seen, share) {
+    let batch_size = node.clients.count() / 10 + 1;
+    for client in node.clients.next_batch(client_cursor, batch_size) {
         client_eviction::enforce_soft_limit(&node.stats, &client, &live.settings);
         close_if_idle(&client, live.settings.timeout);
         if client.account.load().is_none()
-            && !client.is(mark::MASTER)
+            && !client.has_flag(mark::MASTER)
             && node.acl.implicit_account().is_none()
             // A pause also blocks AUTH.
-            && !node.pause.stops(false)
+            && !node.pause.blocks(false)
         {
             close_if_idle(&client, live.settings.auth_timeout);
             unauthenticated.add(client);
         }
     }
-    unauthenticated.limit(node);
+    unauthenticated.enforce_limit(node);
 }
 
 /// Closes a connection that has been idle for more than `timeout` seconds.
@@ -134,7 +134,7 @@ fn close_if_idle(client: &Client, timeout: u64) {
     let seconds = i64::try_from(timeout).unwrap_or(i64::MAX / 2000);
     let exempt = [mark::REPLICA, mark::MASTER, mark::BLOCKED, mark::SUBSCRIBED];
     let idle_ms = clock::unix_now().0 - client.last_active.load(Ordering::Relaxed);
-    if timeout > 0 && idle_ms > seconds * 1000 && !exempt.into_iter().any(|one| client.is(one)) {
+    if timeout > 0 && idle_ms > seconds * 1000 && !exempt.into_iter().any(|one| client.has_flag(one)) {
         tracing::debug!(client = client.id, "closing an idle connection");
         client.kill();
     }
@@ -148,7 +148,7 @@ fn check_mailboxes(node: &Arc<Node>) {
     for worker in 0..node.worker_count() {
         node.spawn_on(worker, |worker| async move {
             let limit = worker.node.live.load().settings.client_output_buffer_limit.pubsub;
-            worker.local.borrow().enforce_soft_limits(&limit);
+            worker.subscribers.borrow().enforce_soft_limits(&limit);
         });
     }
 }

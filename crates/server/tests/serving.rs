@@ -115,7 +115,7 @@ impl Client {
         show(&self.call(words))
     }
 
-    fn closed_after(&mut self) -> Vec<u8> {
+    fn read_until_closed(&mut self) -> Vec<u8> {
         let mut rest = std::mem::take(&mut self.received);
         self.stream.read_to_end(&mut rest).expect("the connection closes cleanly");
         rest
@@ -306,7 +306,7 @@ fn protocol_error_closes_only_that_connection() {
     ] {
         let mut bad = server.connect();
         bad.send_raw(bytes.as_bytes());
-        assert_eq!(String::from_utf8_lossy(&bad.closed_after()), want, "{bytes:?}");
+        assert_eq!(String::from_utf8_lossy(&bad.read_until_closed()), want, "{bytes:?}");
     }
     check(&mut good, &[("SET a 1", "OK")]);
 }
@@ -318,7 +318,7 @@ fn clients_can_list_and_kill_each_other() {
     let id = two.text(&["CLIENT", "ID"]);
     assert!(one.text(&["CLIENT", "LIST", "ID", &id]).starts_with(&format!("id={id} ")));
     assert_eq!(one.text(&["CLIENT", "KILL", "ID", &id]), "1");
-    assert_eq!(two.closed_after(), b"");
+    assert_eq!(two.read_until_closed(), b"");
     check(
         &mut one,
         &[

@@ -9,7 +9,7 @@ fn formed_as(plan: Plan) -> (World, Proc) {
     let mut world = World::new(plan);
     assert!(world.converges_within(20_000), "no shard forms:\n{}", world.dump_state());
     world.run_for(1_000);
-    let master = world.master(0).expect("it has converged");
+    let master = world.master(0).expect("the shard has a master");
     (world, master)
 }
 
@@ -20,8 +20,8 @@ fn formed(seed: u64, nodes: usize) -> (World, Proc) {
 /// Returns the milliseconds until a node other than `old` accepts writes.
 fn time_to_failover(world: &mut World, old: Proc) -> u64 {
     let began = world.now_ms();
-    let another = |world: &World| world.master(0).is_some_and(|master| master != old);
-    assert!(world.run_until(10_000, another), "no successor:\n{}", world.dump_state());
+    let has_new_master = |world: &World| world.master(0).is_some_and(|master| master != old);
+    assert!(world.run_until(10_000, has_new_master), "no successor:\n{}", world.dump_state());
     world.now_ms() - began
 }
 
@@ -36,12 +36,12 @@ fn assert_converges(world: &mut World) {
 }
 
 fn request(world: &World, mode: FailoverMode) -> FailoverRequest {
-    let shard = *world.topology().shards.keys().next().expect("it has formed");
+    let shard = *world.topology().shards.keys().next().expect("the shard has formed");
     FailoverRequest { shard, epoch: world.epoch(0), to: None, mode }
 }
 
 #[test]
-fn a_killed_master_is_succeeded_within_a_moment() {
+fn a_killed_master_fails_over_quickly() {
     for seed in 0..10 {
         let (mut world, master) = formed(seed, 3);
         world.kill(master);
@@ -52,7 +52,7 @@ fn a_killed_master_is_succeeded_within_a_moment() {
 }
 
 #[test]
-fn a_hanging_master_is_succeeded_after_its_lease() {
+fn a_hung_master_fails_over_after_its_lease() {
     let (mut world, master) = formed(1, 3);
     world.freeze(master);
     let took = time_to_failover(&mut world, master);
@@ -92,15 +92,15 @@ fn after_a_full_restart_the_node_with_most_data_is_promoted() {
     world.run_for(100);
     world.start(late);
     assert!(world.run_until(2_000, |world| world.is_linked(late)));
-    assert!(!world.in_set(late), "it has only just connected");
-    let held = world.data_len(late);
+    assert!(!world.is_in_sync(late), "it has only just connected");
+    let len_before = world.data_len(late);
     for node in world.nodes().filter(|&node| node != late) {
         world.kill(node);
         world.start(node);
     }
     assert!(world.run_until(8_000, |world| world.master(0).is_some()), "{}", world.dump_state());
     assert!(promoted_by(&world, PromotionBasis::AllRestarted), "{:?}", world.promotions());
-    assert!(world.data_len(world.master(0).expect("as awaited")) >= held, "data is lost");
+    assert!(world.data_len(world.master(0).expect("the shard has a master")) >= len_before, "data is lost");
     assert_converges(&mut world);
 }
 
@@ -172,7 +172,7 @@ fn a_consent_is_final_and_the_master_is_confirmed_in_the_next_epoch() {
 }
 
 #[test]
-fn without_sentinels_the_data_plane_goes_on() {
+fn the_data_plane_runs_without_sentinels() {
     let (mut world, master) = formed(11, 3);
     let epoch = world.epoch(0);
     world.sentinels().for_each(|sentinel| world.kill(sentinel));
@@ -202,7 +202,7 @@ fn one_partitioned_sentinel_causes_no_failover() {
 }
 
 #[test]
-fn the_leader_dies_in_the_middle() {
+fn failover_survives_a_leader_crash() {
     for after in [20, 55, 60, 65, 80] {
         let (mut world, master) = formed(13 + after, 3);
         world.kill(master);
@@ -224,7 +224,7 @@ fn a_replica_that_has_caught_up_joins_at_once() {
     world.run_for(2_000);
     world.start(replica);
     assert!(world.run_until(3_000, |world| world.is_linked(replica)));
-    assert!(world.run_until(130, |world| world.in_set(replica)), "{}", world.dump_state());
+    assert!(world.run_until(130, |world| world.is_in_sync(replica)), "{}", world.dump_state());
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn a_dead_master_leaves_the_in_sync_set_immediately() {
     let (mut world, master) = formed(1, 3);
     world.kill(master);
     time_to_failover(&mut world, master);
-    let out = world.run_until(100, |world| !world.in_set(master));
+    let out = world.run_until(100, |world| !world.is_in_sync(master));
     assert!(out, "it is still in the in-sync set:\n{}", world.dump_state());
     assert_converges(&mut world);
 }
@@ -241,7 +241,7 @@ fn a_dead_master_leaves_the_in_sync_set_immediately() {
 fn a_takeover_promotes_a_replica_outside_the_in_sync_set() {
     for seed in 0..10 {
         let (mut world, master) = formed(seed, 2);
-        let replica = world.nodes().find(|node| *node != master).expect("there are two");
+        let replica = world.nodes().find(|node| *node != master).expect("a replica");
         world.freeze(replica);
         world.run_for(3_000);
         world.kill(master);

@@ -27,12 +27,12 @@ pub(crate) struct Checker {
     pub(crate) violation: Option<String>,
     shards: Vec<Guarantees>,
     /// The newest epoch that each node has acted in.
-    pub(crate) acted: BTreeMap<Proc, Epoch>,
+    pub(crate) highest_epochs: BTreeMap<Proc, Epoch>,
     /// (time, node, epoch) whenever a node began to accept writes.
     pub(crate) served: Vec<(u64, Proc, Epoch)>,
     pub(crate) replies: u64,
-    pub(crate) partial: u64,
-    pub(crate) full: u64,
+    pub(crate) partial_syncs: u64,
+    pub(crate) full_syncs: u64,
 }
 
 impl Checker {
@@ -40,11 +40,11 @@ impl Checker {
         Checker {
             violation: None,
             shards: vec![Guarantees::default(); shards],
-            acted: BTreeMap::new(),
+            highest_epochs: BTreeMap::new(),
             served: Vec::new(),
             replies: 0,
-            partial: 0,
-            full: 0,
+            partial_syncs: 0,
+            full_syncs: 0,
         }
     }
 
@@ -62,13 +62,13 @@ impl Checker {
         if epoch == Epoch(0) {
             return;
         }
-        let acted = self.acted.entry(proc).or_default();
-        if epoch < *acted {
+        let highest = self.highest_epochs.entry(proc).or_default();
+        if epoch < *highest {
             let text =
-                format!("node {proc} of shard {shard} fell from {acted} to {epoch} (rule 1)");
+                format!("node {proc} of shard {shard} fell from {highest} to {epoch} (rule 1)");
             self.violation.get_or_insert(text);
         }
-        *acted = epoch.max(*acted);
+        *highest = epoch.max(*highest);
     }
 
     pub(crate) fn on_topology(&mut self, before: &Topology, after: &Topology) {
@@ -79,7 +79,7 @@ impl Checker {
         }
     }
 
-    pub(crate) fn forget(&mut self, shard: usize, now: u64) {
+    pub(crate) fn reset_guarantees(&mut self, shard: usize, now: u64) {
         let epoch = self.shards[shard].epoch;
         self.shards[shard] = Guarantees { acknowledged: Mark::default(), epoch, since: now };
     }
@@ -90,7 +90,7 @@ impl World {
         if self.checker.violation.is_none() {
             self.checker.violate(format!("at {} ms: {text}", self.now_ms()));
             let text = text.clone();
-            self.announce(&format!("*** {text}"));
+            self.trace_text(&format!("*** {text}"));
         }
     }
 
@@ -127,16 +127,16 @@ impl World {
         }
     }
 
-    /// Records a reply to a client. `held` is the fully replicated position, if the reply waited
-    /// for the replicas.
-    pub(crate) fn on_acknowledged(&mut self, shard: usize, epoch: Epoch, held: Option<Mark>) {
+    /// Records a reply to a client. `replicated` is the fully replicated position, if the reply
+    /// waited for the replicas.
+    pub(crate) fn on_acknowledged(&mut self, shard: usize, epoch: Epoch, replicated: Option<Mark>) {
         let guarantees = &mut self.checker.shards[shard];
         if epoch < guarantees.epoch {
             // The lease check passed earlier; the reply may have been delayed.
             return;
         }
         guarantees.epoch = epoch;
-        if let Some(mark) = held.filter(|mark| mark.len() > guarantees.acknowledged.len()) {
+        if let Some(mark) = replicated.filter(|mark| mark.len() > guarantees.acknowledged.len()) {
             guarantees.acknowledged = mark;
             let holders: Vec<Proc> =
                 self.shard_nodes(shard).filter(|&node| self.has_lease(node)).collect();

@@ -33,7 +33,7 @@ impl Faults {
     }
 
     /// Draws a random fault profile.
-    pub fn of(random: &mut Random) -> Faults {
+    pub fn random(random: &mut Random) -> Faults {
         Faults {
             loss: random.one_of(&[0, 3, 30]),
             duplicate: random.one_of(&[0, 20]),

@@ -61,7 +61,7 @@ impl History {
         ReplOffset(self.len() as u64 * WRITE_BYTES)
     }
 
-    pub(crate) fn from(&self, index: usize) -> &[Write] {
+    pub(crate) fn writes_from(&self, index: usize) -> &[Write] {
         &self.writes[index..]
     }
 

@@ -41,7 +41,7 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     if arguments.iter().any(|argument| argument == "--plants") {
         for &bug in Plant::ALL {
-            let _gone = writeln!(out, "{bug:?} (rule {}): {}", bug.rule(), bug.about());
+            let _ignored = writeln!(out, "{bug:?} (rule {}): {}", bug.rule(), bug.about());
         }
         return ExitCode::SUCCESS;
     }
@@ -56,18 +56,18 @@ fn main() -> ExitCode {
     let result = match options(&arguments) {
         Ok(Options { seed: Some(seed), plant: bug, story: None, .. }) => trace(seed, bug),
         Ok(Options { moves: Some(count), from, plant: bug, .. }) => moves(from, count, bug),
-        Ok(Options { scale: Some(most), .. }) => scale(most),
+        Ok(Options { scale: Some(shards_max), .. }) => scale(shards_max),
         Ok(options) if options.story.is_some() => story(&options),
         Ok(options) => run_many(&options),
         Err(text) => Err(text),
     };
     match result {
         Ok(text) => {
-            let _gone = writeln!(out, "{text}");
+            let _ignored = writeln!(out, "{text}");
             ExitCode::SUCCESS
         }
         Err(text) => {
-            let _gone = writeln!(std::io::stderr(), "{text}");
+            let _ignored = writeln!(std::io::stderr(), "{text}");
             ExitCode::FAILURE
         }
     }
@@ -103,7 +103,7 @@ fn trace(seed: u64, bug: Option<Plant>) -> Result<String, String> {
     plant(bug);
     let mut world = World::new(plan(seed));
     world.set_tracer(|line| {
-        let _gone = writeln!(std::io::stdout(), "{line}");
+        let _ignored = writeln!(std::io::stdout(), "{line}");
     });
     simulate(world, seed).map(|report| summary(1, &report))
 }
@@ -127,15 +127,15 @@ fn moves(from: u64, count: u64, bug: Option<Plant>) -> Result<String, String> {
 /// Real time since the first call, for cost measurements.
 #[expect(clippy::disallowed_methods, reason = "used only for measurement")]
 fn clock() -> Duration {
-    static BEGUN: LazyLock<Instant> = LazyLock::new(Instant::now);
-    BEGUN.elapsed()
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    START.elapsed()
 }
 
-/// Measures clusters of several sizes, up to `most` shards.
-fn scale(most: usize) -> Result<String, String> {
-    let _gone = writeln!(std::io::stdout(), "{}", slotward_sim::TABLE_HEADER);
-    for shards in [5, 15, 50, 150, 500].into_iter().filter(|shards| *shards <= most) {
-        let _gone = writeln!(std::io::stdout(), "{}", slotward_sim::scale(shards, clock)?);
+/// Measures clusters of several sizes, up to `shards_max` shards.
+fn scale(shards_max: usize) -> Result<String, String> {
+    let _ignored = writeln!(std::io::stdout(), "{}", slotward_sim::TABLE_HEADER);
+    for shards in [5, 15, 50, 150, 500].into_iter().filter(|shards| *shards <= shards_max) {
+        let _ignored = writeln!(std::io::stdout(), "{}", slotward_sim::scale(shards, clock)?);
     }
     Ok(String::new())
 }
@@ -146,7 +146,7 @@ fn story(options: &Options) -> Result<String, String> {
     let scenario = SCENARIOS.iter().find(|scenario| scenario.name == name);
     let scenario = scenario.ok_or_else(|| format!("unknown scenario {name}\n{USAGE}"))?;
     let trace = |line: &str| {
-        let _gone = writeln!(std::io::stdout(), "{line}");
+        let _ignored = writeln!(std::io::stdout(), "{line}");
     };
     let result = scenario.run(options.seed.unwrap_or(0), options.broken, Some(trace));
     result.map(|()| "no violations".to_owned())
@@ -160,15 +160,15 @@ fn run_scenarios(out: &mut impl Write) {
         text.lines().take(1).collect::<String>()
     };
     for scenario in SCENARIOS {
-        let caught = |seed, broken| {
-            let run = std::panic::catch_unwind(|| scenario.run(seed, broken, None));
+        let outcome = |seed, with_bug| {
+            let run = std::panic::catch_unwind(|| scenario.run(seed, with_bug, None));
             first_line(run.unwrap_or_else(|_| Err("fails an assertion".to_owned())))
         };
-        let real: Vec<String> = (0..5).map(|seed| caught(seed, false)).collect();
-        let broken: Vec<String> = (0..5).map(|seed| caught(seed, true)).collect();
-        let _gone = writeln!(
+        let without_bug: Vec<String> = (0..5).map(|seed| outcome(seed, false)).collect();
+        let with_bug: Vec<String> = (0..5).map(|seed| outcome(seed, true)).collect();
+        let _ignored = writeln!(
             out,
-            "{}: {real:?}\n   without its rule ({:?}): {broken:?}",
+            "{}: {without_bug:?}\n   without its rule ({:?}): {with_bug:?}",
             scenario.name, scenario.bug
         );
     }
@@ -181,7 +181,7 @@ fn hunt(out: &mut impl Write) {
         plant(Some(bug));
         let found = (0..1500).find_map(|seed| simulate_seed(seed).err());
         let what = found.as_deref().unwrap_or("NOT FOUND").lines().next().unwrap_or_default();
-        let _gone = writeln!(out, "{bug:?}: {what}");
+        let _ignored = writeln!(out, "{bug:?}: {what}");
     }
 }
 
@@ -189,9 +189,9 @@ fn hunt(out: &mut impl Write) {
 fn run_many(options: &Options) -> Result<String, String> {
     let count = options.seeds.unwrap_or(1000);
     let (next, failed) = (AtomicU64::new(0), AtomicBool::new(false));
-    let done = Mutex::new((0, Report::default(), None));
+    let totals = Mutex::new((0, Report::default(), None));
     let workers = std::thread::available_parallelism().map_or(1, usize::from);
-    let begun = std::time::Instant::now();
+    let started = std::time::Instant::now();
     std::thread::scope(|scope| {
         for _ in 0..workers {
             scope.spawn(|| {
@@ -202,23 +202,23 @@ fn run_many(options: &Options) -> Result<String, String> {
                         return;
                     }
                     let result = simulate_seed(options.from + index);
-                    let mut done = done.lock().expect("no holder panics");
-                    done.0 += 1;
+                    let mut totals = totals.lock().expect("the lock is not poisoned");
+                    totals.0 += 1;
                     match result {
-                        Ok(report) => done.1.add(&report),
-                        Err(broken) => {
+                        Ok(report) => totals.1.add(&report),
+                        Err(violation) => {
                             failed.store(true, Ordering::Relaxed);
-                            done.2.get_or_insert(broken);
+                            totals.2.get_or_insert(violation);
                         }
                     }
-                    progress(done.0, count, begun.elapsed().as_secs_f64());
+                    progress(totals.0, count, started.elapsed().as_secs_f64());
                 }
             });
         }
     });
-    let (runs, report, broken) = done.into_inner().expect("no holder panics");
-    match broken {
-        Some(broken) => Err(broken),
+    let (runs, report, violation) = totals.into_inner().expect("the lock is not poisoned");
+    match violation {
+        Some(violation) => Err(violation),
         None => Ok(summary(runs, &report)),
     }
 }
@@ -227,13 +227,13 @@ fn progress(runs: u64, count: u64, seconds: f64) {
     let mut err = std::io::stderr();
     if err.is_terminal() {
         let end = if runs == count { '\n' } else { '\r' };
-        let _gone = write!(err, "{runs}/{count} seeds, {:.0}/s{end}", runs as f64 / seconds);
+        let _ignored = write!(err, "{runs}/{count} seeds, {:.0}/s{end}", runs as f64 / seconds);
     }
 }
 
 fn summary(runs: u64, report: &Report) -> String {
     let [gone, ran_out, consent, confirmed, restarted] = report.promotions;
-    let [partial, full] = report.synchronisations;
+    let [partial, full] = report.syncs;
     format!(
         "{runs} seeds, {} events: no violations, all converged\n\
          promotions: {gone} gone, {ran_out} ran out, {consent} consent, {confirmed} confirmed, \

@@ -20,7 +20,7 @@ pub struct Report {
     /// Number of client replies.
     pub replies: u64,
     /// Numbers of partial and full syncs.
-    pub synchronisations: [u64; 2],
+    pub syncs: [u64; 2],
 }
 
 impl Report {
@@ -28,11 +28,11 @@ impl Report {
     pub fn add(&mut self, other: &Report) {
         self.events += other.events;
         self.replies += other.replies;
-        for (sum, more) in self.promotions.iter_mut().zip(other.promotions) {
-            *sum += more;
+        for (sum, count) in self.promotions.iter_mut().zip(other.promotions) {
+            *sum += count;
         }
-        for (sum, more) in self.synchronisations.iter_mut().zip(other.synchronisations) {
-            *sum += more;
+        for (sum, count) in self.syncs.iter_mut().zip(other.syncs) {
+            *sum += count;
         }
     }
 
@@ -51,7 +51,7 @@ impl Report {
             ]
             .map(count),
             replies: world.checker.replies,
-            synchronisations: [world.checker.partial, world.checker.full],
+            syncs: [world.checker.partial_syncs, world.checker.full_syncs],
         }
     }
 }
@@ -86,7 +86,7 @@ pub fn plan(seed: u64) -> Plan {
 pub fn simulate(mut world: World, seed: u64) -> Result<Report, String> {
     let mut random = Random::new(seed ^ 0xfa17);
     world.run_for(3_000 + random.below(1500));
-    world.faults = Faults::of(&mut random);
+    world.faults = Faults::random(&mut random);
     for _ in 0..6 + random.below(12) {
         inject_fault(&mut world, &mut random);
         world.run_for(20 + random.below(1_400));
@@ -111,8 +111,8 @@ pub fn simulate(mut world: World, seed: u64) -> Result<Report, String> {
 /// # Errors
 /// On a violation, a failure to converge or a panic.
 pub fn simulate_seed(seed: u64) -> Result<Report, String> {
-    catch_panic(|| simulate(World::new(plan(seed)), seed)).map_err(|broken| {
-        if broken.starts_with("seed") { broken } else { format!("seed {seed} {broken}") }
+    catch_panic(|| simulate(World::new(plan(seed)), seed)).map_err(|violation| {
+        if violation.starts_with("seed") { violation } else { format!("seed {seed} {violation}") }
     })
 }
 

@@ -40,21 +40,21 @@ pub fn scale(shards: usize, clock: RealClock) -> Result<String, String> {
     world.run_for(5_000);
     world.measure(clock);
     world.run_for(MEASURE_MS);
-    let quiet = world.measure(clock);
+    let idle = world.measure(clock);
     let (leader, nodes) = (world.leader(), 2 * shards);
     let per_second = |bytes: u64| bytes as f64 / (MEASURE_MS as f64 / 1000.0);
-    let share = |busy: Duration| busy.as_secs_f64() * 1000.0 / MEASURE_MS as f64 * 100.0;
-    let of_nodes = |world: &World| -> Duration {
-        world.nodes().filter_map(|node| quiet.busy.get(&node)).sum()
+    let cpu_percent = |busy: Duration| busy.as_secs_f64() * 1000.0 / MEASURE_MS as f64 * 100.0;
+    let nodes_cpu_time = |world: &World| -> Duration {
+        world.nodes().filter_map(|node| idle.busy.get(&node)).sum()
     };
     let mut row = String::new();
     let _infallible = write!(
         row,
         "| {nodes} | {:.1} | {:.1} % | {:.2} % | {:.1} |",
-        per_second(quiet.bytes.get(&leader).copied().unwrap_or(0)) / 1e6,
-        share(quiet.busy.get(&leader).copied().unwrap_or_default()),
-        share(of_nodes(&world)) / nodes as f64,
-        per_second(quiet.bytes.values().sum::<u64>()) / 2.0 / nodes as f64 / 1e3,
+        per_second(idle.bytes.get(&leader).copied().unwrap_or(0)) / 1e6,
+        cpu_percent(idle.busy.get(&leader).copied().unwrap_or_default()),
+        cpu_percent(nodes_cpu_time(&world)) / nodes as f64,
+        per_second(idle.bytes.values().sum::<u64>()) / 2.0 / nodes as f64 / 1e3,
     );
     let victims: Vec<Proc> =
         (0..shards).step_by(2).filter_map(|shard| world.master(shard)).collect();
@@ -64,9 +64,9 @@ pub fn scale(shards: usize, clock: RealClock) -> Result<String, String> {
         return Err(format!("{row} {} masters are not replaced", victims.len()));
     }
     let took = world.now_ms() - died_at;
-    let storm = world.measure(clock);
-    let (_, topology_bytes) = storm.messages.get("topologies").copied().unwrap_or_default();
-    let busy = storm.busy.get(&leader).copied().unwrap_or_default();
+    let recovery = world.measure(clock);
+    let (_, topology_bytes) = recovery.messages.get("topologies").copied().unwrap_or_default();
+    let busy = recovery.busy.get(&leader).copied().unwrap_or_default();
     let _infallible = write!(
         row,
         " {} | {took} | {:.1} | {:.0} |",

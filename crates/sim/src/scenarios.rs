@@ -17,7 +17,7 @@ type ScenarioResult = Result<(), String>;
 
 /// A scenario, the planted bug that it detects, and its name in docs/internals/failover.md.
 pub struct Scenario {
-    /// Its name.
+    /// The scenario's name.
     pub name: &'static str,
     /// The planted bug.
     pub bug: Plant,
@@ -27,7 +27,7 @@ pub struct Scenario {
     pub plan: fn(u64) -> Plan,
 }
 
-const fn of_three(
+const fn with_three_nodes(
     name: &'static str,
     bug: Plant,
     script: fn(&mut World) -> ScenarioResult,
@@ -35,7 +35,7 @@ const fn of_three(
     Scenario { name, bug, script, plan: |seed| Plan::one_shard(seed, 3) }
 }
 
-const fn of_two(
+const fn with_two_nodes(
     name: &'static str,
     bug: Plant,
     script: fn(&mut World) -> ScenarioResult,
@@ -45,32 +45,32 @@ const fn of_two(
 
 /// All scenarios.
 pub const SCENARIOS: &[Scenario] = &[
-    of_three("volatile_revocation", Plant::RevocationNotDurable, volatile_revocation),
-    of_three("what_a_sentinel_revoked_it_remembers", Plant::AckRevoked, revoked_and_restarted),
-    of_three("older_than_revoked_is_revoked", Plant::NotEqualForGreater, older_than_revoked),
-    of_three("lease_counted_from_receipt", Plant::LeaseFromReceipt, late_acknowledgement),
-    of_three("sentinel_restarts_without_waiting", Plant::SentinelStartsFree, sentinel_restarts),
-    of_three("replica_restarts_without_waiting", Plant::ReplicaStartsFree, replica_restarts),
+    with_three_nodes("volatile_revocation", Plant::RevocationNotDurable, volatile_revocation),
+    with_three_nodes("what_a_sentinel_revoked_it_remembers", Plant::AckRevoked, revoked_and_restarted),
+    with_three_nodes("older_than_revoked_is_revoked", Plant::NotEqualForGreater, older_than_revoked),
+    with_three_nodes("lease_counted_from_receipt", Plant::LeaseFromReceipt, late_acknowledgement),
+    with_three_nodes("sentinel_restarts_without_waiting", Plant::SentinelStartsFree, sentinel_restarts),
+    with_three_nodes("replica_restarts_without_waiting", Plant::ReplicaStartsFree, replica_restarts),
     Scenario {
         name: "voters_change",
         bug: Plant::VotersChangeAtOnce,
         script: voters_change,
         plan: |seed| Plan { sentinels: 5, voters: 3, ..Plan::one_shard(seed, 3) },
     },
-    of_three("acknowledgements_run_out_first", Plant::NoLeaseWait, forced_too_early),
-    of_two("stale_decision", Plant::NoMembershipTest, stale_decision),
-    of_two("set_changes_crossed", Plant::NoVersionTest, set_changes_crossed),
-    of_three("empty_member_by_name", Plant::MemberByName, empty_member),
-    of_three("confirmed_by_offset", Plant::ConfirmedByOffset, confirmed_by_offset),
-    of_three("longest_is_not_newest", Plant::LongestWins, longest_is_not_newest),
-    of_three("old_master_dropped_at_once", Plant::OldMasterDropped, old_master_dropped),
-    of_three("own_promises_waited_out", Plant::NoPromiseWait, only_replicas_hear),
-    of_three("older_promise_waived", Plant::OlderPromiseWaived, older_promise),
-    of_three("prepared_for_ever", Plant::PreparedForEver, prepared_for_ever),
-    of_three("consent_withdrawn", Plant::ConsentWithdrawn, consent_withdrawn),
-    of_three("inherited_high_water", Plant::InheritedHighWater, inherited_high_water),
-    of_three("copy_dropped_first", Plant::CopyDroppedFirst, copy_dropped_first),
-    of_three("check_freeze_reply", Plant::ReplyWithoutTest, check_freeze_reply),
+    with_three_nodes("acknowledgements_run_out_first", Plant::NoLeaseWait, forced_too_early),
+    with_two_nodes("stale_decision", Plant::NoMembershipTest, stale_decision),
+    with_two_nodes("set_changes_crossed", Plant::NoVersionTest, set_changes_crossed),
+    with_three_nodes("empty_member_by_name", Plant::MemberByName, empty_member),
+    with_three_nodes("confirmed_by_offset", Plant::ConfirmedByOffset, confirmed_by_offset),
+    with_three_nodes("longest_is_not_newest", Plant::LongestWins, longest_is_not_newest),
+    with_three_nodes("old_master_dropped_at_once", Plant::OldMasterDropped, old_master_dropped),
+    with_three_nodes("own_promises_waited_out", Plant::NoPromiseWait, only_replicas_reach_master),
+    with_three_nodes("older_promise_waived", Plant::OlderPromiseWaived, older_promise),
+    with_three_nodes("prepared_for_ever", Plant::PreparedForEver, prepared_for_ever),
+    with_three_nodes("consent_withdrawn", Plant::ConsentWithdrawn, consent_withdrawn),
+    with_three_nodes("inherited_high_water", Plant::InheritedHighWater, inherited_high_water),
+    with_three_nodes("copy_dropped_first", Plant::CopyDroppedFirst, copy_dropped_first),
+    with_three_nodes("check_freeze_reply", Plant::ReplyWithoutTest, check_freeze_reply),
     Scenario {
         name: "lease_outlives_stream",
         bug: Plant::LeaseOutlivesStream,
@@ -87,8 +87,8 @@ impl Scenario {
     ///
     /// # Errors
     /// The violation or failed expectation.
-    pub fn run(&self, seed: u64, broken: bool, tracer: Option<fn(&str)>) -> Result<(), String> {
-        plant(broken.then_some(self.bug));
+    pub fn run(&self, seed: u64, with_bug: bool, tracer: Option<fn(&str)>) -> Result<(), String> {
+        plant(with_bug.then_some(self.bug));
         let mut world = World::new((self.plan)(seed));
         if let Some(tracer) = tracer {
             world.set_tracer(tracer);
@@ -148,7 +148,7 @@ fn prepare(world: &mut World, from: Proc, node: Proc) {
 fn promote(world: &mut World, to: Proc, basis: PromotionBasis) -> Outcome {
     let topology = world.topology().clone();
     let known = topology.shards.values().next().expect("the shard has formed");
-    let to = world.run_of(to);
+    let to = world.member_of(to);
     world.append(&Entry::Promote { shard: known.id, epoch: known.epoch, to, basis, cut: None })
 }
 
@@ -271,13 +271,13 @@ fn sentinel_restarts(world: &mut World) -> ScenarioResult {
 fn replica_restarts(world: &mut World) -> ScenarioResult {
     let m = master(world);
     world.sentinels().for_each(|sentinel| world.partition(m, sentinel));
-    let began = world.epoch(0);
-    world.run_until(4_000, |world| world.epoch(0) > began);
-    let b = world.appointed(0);
+    let old_epoch = world.epoch(0);
+    world.run_until(4_000, |world| world.epoch(0) > old_epoch);
+    let b = world.topology_master(0);
     let c = world.nodes().find(|&node| node != b && node != m).expect("three nodes");
     world.kill(c);
     world.start(c);
-    world.run_until(800, |world| world.in_set(c) && world.is_linked(c));
+    world.run_until(800, |world| world.is_in_sync(c) && world.is_linked(c));
     world.kill(b);
     world.run_for(400);
     heal_and_converge(world)
@@ -329,7 +329,7 @@ fn stale_decision(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let replica = replicas(world, m)[0];
     world.partition(m, replica);
-    world.run_until(4_000, |world| !world.in_set(replica));
+    world.run_until(4_000, |world| !world.is_in_sync(replica));
     world.run_for(300);
     promote(world, replica, PromotionBasis::RanOut);
     world.run_for(1_000);
@@ -341,9 +341,9 @@ fn stale_decision(world: &mut World) -> ScenarioResult {
 fn set_changes_crossed(world: &mut World) -> ScenarioResult {
     let m = master(world);
     let replica = replicas(world, m)[0];
-    let before = world.topology().shards.values().next().expect("it has formed").clone();
+    let before = world.topology().shards.values().next().expect("the shard has formed").clone();
     world.partition(m, replica);
-    world.run_until(4_000, |world| !world.in_set(replica));
+    world.run_until(4_000, |world| !world.is_in_sync(replica));
     world.run_for(500);
     world.append(&Entry::SetInSync {
         shard: before.id,
@@ -403,7 +403,7 @@ fn longest_is_not_newest(world: &mut World) -> ScenarioResult {
     world.idle = false;
     world.run_for(900);
     world.idle = true;
-    let alone = |world: &World| world.master(0) == Some(b) && !world.in_set(c) && !world.in_set(m);
+    let alone = |world: &World| world.master(0) == Some(b) && !world.is_in_sync(c) && !world.is_in_sync(m);
     expect(world.run_until(8_000, alone), "the reachable one is promoted")?;
     world.idle = false;
     world.run_for(150);
@@ -428,10 +428,10 @@ fn longest_is_not_newest(world: &mut World) -> ScenarioResult {
 /// The candidate dies before it serves; the other replica has restarted.
 fn old_master_dropped(world: &mut World) -> ScenarioResult {
     let m = master(world);
-    let began = world.epoch(0);
+    let old_epoch = world.epoch(0);
     world.sentinels().for_each(|sentinel| world.partition(m, sentinel));
-    world.run_until(4_000, |world| world.epoch(0) > began);
-    let b = world.appointed(0);
+    world.run_until(4_000, |world| world.epoch(0) > old_epoch);
+    let b = world.topology_master(0);
     let c = world.nodes().find(|&node| node != b && node != m).expect("three nodes");
     world.power_off(b);
     world.kill(c);
@@ -448,7 +448,7 @@ fn old_master_dropped(world: &mut World) -> ScenarioResult {
 // --- rule 6
 
 /// Only the replicas can reach the master, and they renew its lease.
-fn only_replicas_hear(world: &mut World) -> ScenarioResult {
+fn only_replicas_reach_master(world: &mut World) -> ScenarioResult {
     let m = master(world);
     world.sentinels().for_each(|sentinel| world.partition(m, sentinel));
     world.run_for(5_000);
@@ -458,10 +458,10 @@ fn only_replicas_hear(world: &mut World) -> ScenarioResult {
 /// The successor dies while it still waits; the next one has promised the first master, too.
 fn older_promise(world: &mut World) -> ScenarioResult {
     let m = master(world);
-    let began = world.epoch(0);
+    let old_epoch = world.epoch(0);
     world.sentinels().for_each(|sentinel| world.partition(m, sentinel));
-    world.run_until(4_000, |world| world.epoch(0) > began);
-    let b = world.appointed(0);
+    world.run_until(4_000, |world| world.epoch(0) > old_epoch);
+    let b = world.topology_master(0);
     let c = world.nodes().find(|&node| node != b && node != m).expect("three nodes");
     world.run_until(400, |world| world.is_linked(c));
     world.run_for(20);
@@ -532,7 +532,7 @@ fn copy_dropped_first(world: &mut World) -> ScenarioResult {
     world.isolate(m);
     expect(world.run_until(1_000, |world| world.is_syncing(c)), "c needs a copy")?;
     world.run_for(20);
-    expect(world.in_set(c), "c is still in the in-sync set")?;
+    expect(world.is_in_sync(c), "c is still in the in-sync set")?;
     world.power_off(b);
     world.run_for(5_000);
     heal_and_converge(world)
@@ -549,8 +549,8 @@ fn check_freeze_reply(world: &mut World) -> ScenarioResult {
     )?;
     let m = master(world);
     world.freeze(m);
-    let another = |world: &World| world.master(0).is_some_and(|now| now != m);
-    expect(world.run_until(6_000, another), "another is promoted")?;
+    let has_new_master = |world: &World| world.master(0).is_some_and(|now| now != m);
+    expect(world.run_until(6_000, has_new_master), "another is promoted")?;
     world.thaw(m);
     world.run_for(50);
     heal_and_converge(world)
@@ -579,8 +579,8 @@ mod tests {
     fn every_scenario_passes_and_detects_its_bug() {
         for scenario in SCENARIOS {
             for seed in 0..5 {
-                if let Err(broken) = scenario.run(seed, false, None) {
-                    panic!("{} (seed {seed}): {broken}", scenario.name);
+                if let Err(with_bug) = scenario.run(seed, false, None) {
+                    panic!("{} (seed {seed}): {with_bug}", scenario.name);
                 }
             }
             let found = (0..5).any(|seed| {

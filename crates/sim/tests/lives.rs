@@ -4,7 +4,7 @@ use slotward_failover::{Plant, plant};
 use slotward_sim::{Report, SCENARIOS, simulate_seed};
 
 /// Slot moves have their own simulation and planted bugs.
-const MOVES: u32 = 11;
+const SLOT_MOVE_RULE: u32 = 11;
 
 #[test]
 fn random_faults_cause_no_split_brain_and_converge() {
@@ -17,14 +17,14 @@ fn random_faults_cause_no_split_brain_and_converge() {
     }
     let [gone, ran_out, consent, confirmed, restarted] = all.promotions;
     let least = [gone, ran_out, consent, confirmed, restarted].into_iter().min();
-    assert!(least > Some(5) && all.synchronisations[0] > 100, "dull: {all:?}");
+    assert!(least > Some(5) && all.syncs[0] > 100, "dull: {all:?}");
 }
 
 /// Covers the planted bugs that have no scripted scenario.
 #[test]
 fn seeds_find_the_other_plants() {
     let has_scenario = |bug: &Plant| SCENARIOS.iter().any(|scenario| scenario.bug == *bug);
-    let others = Plant::ALL.iter().filter(|bug| !has_scenario(bug) && bug.rule() != MOVES);
+    let others = Plant::ALL.iter().filter(|bug| !has_scenario(bug) && bug.rule() != SLOT_MOVE_RULE);
     for &bug in others {
         plant(Some(bug));
         let found = (0..2_000).find_map(|seed| simulate_seed(seed).err());

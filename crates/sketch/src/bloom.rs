@@ -27,7 +27,7 @@ const INVALID: InvalidParts = InvalidParts("a Bloom filter");
 mod option {
     /// Layer sizes are not rounded up to a power of two.
     pub(super) const EXACT_SIZE: u32 = 1;
-    /// Its size was given in bits.
+    /// The filter's size was given in bits.
     pub(super) const SIZED_IN_BITS: u32 = 2;
     /// Hashes have 64 bits.
     pub(super) const WIDE_HASHES: u32 = 4;
@@ -81,8 +81,8 @@ impl Layer {
     /// An empty layer, unless it would be too large.
     fn new(capacity: u64, error: f64, options: u32) -> Option<Layer> {
         let bits_per_item = -(error.ln() / LN_2_SQUARED);
-        let wanted = capacity as f64 * bits_per_item;
-        let fits = wanted < (BYTES_MAX * 8) as f64;
+        let ideal_bits = capacity as f64 * bits_per_item;
+        let fits = ideal_bits < (BYTES_MAX * 8) as f64;
         if options & option::SIZED_IN_BITS != 0 || !fits {
             return None;
         }
@@ -91,18 +91,18 @@ impl Layer {
             error,
             hashes: (LN_2 * bits_per_item).ceil() as u32,
             bits_per_item,
-            bits: (wanted as u64).max(1).next_multiple_of(64),
+            bits: (ideal_bits as u64).max(1).next_multiple_of(64),
             bits_log2: 0,
             data: Bits::zeros(0),
             items: 0,
         };
         if options & option::EXACT_SIZE == 0 {
             // Round up to a power of two. The extra bits increase the capacity.
-            let log2 = (wanted as u64).checked_ilog2().map_or(0, |log2| log2 + 1);
+            let log2 = (ideal_bits as u64).checked_ilog2().map_or(0, |log2| log2 + 1);
             let bits = 1u64 << log2;
             layer.bits_log2 = log2 as u8;
             layer.bits = bits.next_multiple_of(64);
-            layer.capacity += ((bits as f64 - wanted) as u64 as f64 / bits_per_item) as u64;
+            layer.capacity += ((bits as f64 - ideal_bits) as u64 as f64 / bits_per_item) as u64;
         }
         let bytes = usize::try_from(layer.bits / 8).ok().filter(|bytes| *bytes <= BYTES_MAX)?;
         layer.data = Bits::zeros(bytes);
@@ -185,14 +185,14 @@ impl Bloom {
 
     /// Passes these items' bytes in the last layer to `each`, for prefetching. Skips a layer small
     /// enough to stay in the CPU cache.
-    pub fn bytes_of(&self, items: &[&[u8]], mut each: impl FnMut(&u8)) {
-        const SMALL_BYTES: usize = 128 << 10;
-        const BYTES_OF_ITEM: usize = 16;
-        let Some(last) = self.layers.last().filter(|last| last.data.len() > SMALL_BYTES) else {
+    pub fn for_each_probe(&self, items: &[&[u8]], mut each: impl FnMut(&u8)) {
+        const CACHED_BYTES_MAX: usize = 128 << 10;
+        const PROBES_PER_ITEM: usize = 16;
+        let Some(last) = self.layers.last().filter(|last| last.data.len() > CACHED_BYTES_MAX) else {
             return;
         };
         for item in items {
-            let bit_positions = last.bit_positions(self.hash(item)).take(BYTES_OF_ITEM);
+            let bit_positions = last.bit_positions(self.hash(item)).take(PROBES_PER_ITEM);
             bit_positions.for_each(|(byte, _)| each(last.data.byte(byte)));
         }
     }
@@ -257,7 +257,7 @@ impl Bloom {
         (self.options & option::FIXED == 0).then_some(self.growth)
     }
 
-    /// Its size in bytes as Redis computes it, for `BF.INFO`.
+    /// The filter's size in bytes as Redis computes it, for `BF.INFO`.
     pub fn reported_bytes(&self) -> usize {
         const FILTER_OVERHEAD: usize = 32;
         const LAYER_OVERHEAD: usize = 64;
@@ -393,9 +393,9 @@ impl Fields<'_> {
 }
 
 /// Maps an offset in concatenated segments to a segment index and an offset within it.
-pub(crate) fn locate(pieces: impl Iterator<Item = usize>, at: u64) -> Option<(usize, usize)> {
+pub(crate) fn locate(segments: impl Iterator<Item = usize>, at: u64) -> Option<(usize, usize)> {
     let mut at = usize::try_from(at).ok()?;
-    for (index, len) in pieces.enumerate() {
+    for (index, len) in segments.enumerate() {
         if at < len {
             return Some((index, at));
         }
@@ -461,16 +461,16 @@ impl Bloom {
                 Layer { capacity, error, hashes, bits_per_item, bits, bits_log2, data, items };
             bloom.layers.push(layer);
         }
-        let items_of_layers =
+        let layer_items =
             bloom.layers.iter().try_fold(0u64, |sum, layer| sum.checked_add(layer.items));
-        (items_of_layers == Some(items) && bloom.is_valid()).then_some(bloom)
+        (layer_items == Some(items) && bloom.is_valid()).then_some(bloom)
     }
 
     /// Returns up to `len` bytes from the one-based `position`, and the next position. Returns
     /// `None` at the end.
     pub fn chunk(&self, position: u64, len: usize) -> Option<(Vec<u8>, u64)> {
-        let pieces = self.layers.iter().map(|layer| layer.data.len());
-        let (layer, at) = locate(pieces, position.checked_sub(1)?)?;
+        let segments = self.layers.iter().map(|layer| layer.data.len());
+        let (layer, at) = locate(segments, position.checked_sub(1)?)?;
         let chunk = self.layers[layer].data.read(at, len);
         let next = position + chunk.len() as u64;
         Some((chunk, next))
@@ -483,8 +483,8 @@ impl Bloom {
     pub fn load_chunk(&mut self, end: u64, chunk: &[u8]) -> Result<(), BadBloomChunk> {
         let start = end.checked_sub(chunk.len() as u64).filter(|_| end > 0);
         let start = start.ok_or(BadBloomChunk::Invalid)?;
-        let pieces = self.layers.iter().map(|layer| layer.data.len());
-        let location = start.checked_sub(1).and_then(|start| locate(pieces, start));
+        let segments = self.layers.iter().map(|layer| layer.data.len());
+        let location = start.checked_sub(1).and_then(|start| locate(segments, start));
         let (layer, at) = location.ok_or(BadBloomChunk::OutOfBounds)?;
         if self.layers[layer].data.write(at, chunk) { Ok(()) } else { Err(BadBloomChunk::TooLong) }
     }

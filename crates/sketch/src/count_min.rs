@@ -51,11 +51,11 @@ impl CountMin {
 
     /// Increments an item's count and returns the new estimate, saturating at `u32::MAX`.
     pub fn add(&mut self, item: &[u8], times: u64) -> u32 {
-        let more = u32::try_from(times).unwrap_or(u32::MAX);
+        let increment = u32::try_from(times).unwrap_or(u32::MAX);
         let mut lowest = u32::MAX;
         for at in cell_indexes(item, self.depth, self.width) {
             let counter = &mut self.counters[at];
-            *counter = counter.saturating_add(more);
+            *counter = counter.saturating_add(increment);
             lowest = lowest.min(*counter);
         }
         self.total = self.total.wrapping_add(times);

@@ -138,14 +138,14 @@ impl Layer {
 
 impl Cuckoo {
     /// An empty filter. `None` if it would be larger than [`BYTES_MAX`].
-    pub fn new(shape: CuckooParams) -> Option<Cuckoo> {
-        let buckets = (shape.capacity / u64::from(shape.bucket_size)).max(1);
+    pub fn new(params: CuckooParams) -> Option<Cuckoo> {
+        let buckets = (params.capacity / u64::from(params.bucket_size)).max(1);
         let mut filter = Cuckoo {
             layers: Vec::new(),
             buckets: buckets.checked_next_power_of_two()?,
-            bucket_size: shape.bucket_size,
-            moves_max: shape.moves_max,
-            growth: if shape.growth == 0 { 0 } else { shape.growth.checked_next_power_of_two()? },
+            bucket_size: params.bucket_size,
+            moves_max: params.moves_max,
+            growth: if params.growth == 0 { 0 } else { params.growth.checked_next_power_of_two()? },
             items: 0,
             removed: 0,
         };
@@ -295,7 +295,7 @@ impl Cuckoo {
         self.layers.len()
     }
 
-    /// Its size in bytes as Redis computes it, for `CF.INFO`.
+    /// The filter's size in bytes as Redis computes it, for `CF.INFO`.
     pub fn reported_bytes(&self) -> usize {
         const FILTER_OVERHEAD: usize = 40;
         const LAYER_OVERHEAD: usize = 16;
@@ -349,7 +349,7 @@ impl Cuckoo {
             items,
             removed,
         };
-        if !filter.has_valid_shape() || !(1..=LAYERS_MAX as u64).contains(&layers) {
+        if !filter.has_valid_params() || !(1..=LAYERS_MAX as u64).contains(&layers) {
             return Err(INVALID.into());
         }
         let mut bytes_left = BYTES_MAX;
@@ -366,7 +366,7 @@ impl Cuckoo {
         Ok(filter)
     }
 
-    fn has_valid_shape(&self) -> bool {
+    fn has_valid_params(&self) -> bool {
         self.buckets.is_power_of_two() && self.bucket_size > 0 && self.moves_max > 0
     }
 
@@ -395,17 +395,17 @@ impl Cuckoo {
         let mut fields = Fields(header);
         let (items, buckets) = (fields.u64()?, fields.u64()?);
         let (removed, layers) = (fields.u64()?, fields.u64()?);
-        let mut short = || fields.next().map(u16::from_le_bytes);
+        let mut read_u16 = || fields.next().map(u16::from_le_bytes);
         let mut filter = Cuckoo {
             layers: Vec::new(),
             buckets,
-            bucket_size: u8::try_from(short()?).ok()?,
-            moves_max: short()?,
-            growth: short()?,
+            bucket_size: u8::try_from(read_u16()?).ok()?,
+            moves_max: read_u16()?,
+            growth: read_u16()?,
             items,
             removed,
         };
-        if !fields.0.is_empty() || !filter.has_valid_shape() || layers == 0 {
+        if !fields.0.is_empty() || !filter.has_valid_params() || layers == 0 {
             return None;
         }
         // A filter without growth has exactly one layer.
@@ -421,8 +421,8 @@ impl Cuckoo {
     /// Returns up to `len` bytes from the one-based `position`, and the next position. Returns
     /// `None` at the end.
     pub fn chunk(&self, position: u64, len: usize) -> Option<(Vec<u8>, u64)> {
-        let pieces = self.layers.iter().map(|layer| layer.data.len());
-        let (layer, at) = locate(pieces, position.checked_sub(1)?)?;
+        let segments = self.layers.iter().map(|layer| layer.data.len());
+        let (layer, at) = locate(segments, position.checked_sub(1)?)?;
         let chunk = self.layers[layer].data.read(at, len);
         let next = position + chunk.len() as u64;
         Some((chunk, next))
@@ -432,8 +432,8 @@ impl Cuckoo {
     /// false without writing if it is out of bounds.
     pub fn load_chunk(&mut self, end: u64, chunk: &[u8]) -> bool {
         let start = end.checked_sub(1).and_then(|end| end.checked_sub(chunk.len() as u64));
-        let pieces = self.layers.iter().map(|layer| layer.data.len());
-        let position = start.and_then(|start| locate(pieces, start)).filter(|_| !chunk.is_empty());
+        let segments = self.layers.iter().map(|layer| layer.data.len());
+        let position = start.and_then(|start| locate(segments, start)).filter(|_| !chunk.is_empty());
         position.is_some_and(|(layer, at)| self.layers[layer].data.write(at, chunk))
     }
 }
@@ -480,9 +480,9 @@ mod tests {
 
     #[test]
     fn oversized_filter_allocates_nothing() {
-        let shape = CuckooParams { capacity: 1 << 40, bucket_size: 2, moves_max: 20, growth: 1 };
-        assert!(Cuckoo::new(shape).is_none());
-        assert!(Cuckoo::new(CuckooParams { capacity: u64::MAX, ..shape }).is_none());
+        let params = CuckooParams { capacity: 1 << 40, bucket_size: 2, moves_max: 20, growth: 1 };
+        assert!(Cuckoo::new(params).is_none());
+        assert!(Cuckoo::new(CuckooParams { capacity: u64::MAX, ..params }).is_none());
     }
 
     #[test]

@@ -91,7 +91,7 @@ impl SketchKind {
 }
 
 impl Sketch {
-    /// Its kind.
+    /// The sketch's kind.
     pub fn kind(&self) -> SketchKind {
         match self {
             Sketch::Bloom(_) => SketchKind::Bloom,

@@ -17,8 +17,9 @@ const INVALID: InvalidParts = InvalidParts("a t-digest");
 /// Bounds the cost of a read, which sorts and merges up to six times this many centroids.
 pub const COMPRESSION_MAX: u64 = 100_000;
 
-/// Redis's format stores merged centroids only, so a dump lists all as merged. The count and weight of those that are not
-/// go into the bits of its field "unmerged weight". That makes a double below 1e-150, which is 0 to other readers.
+/// Redis's format stores only merged centroids, so a dump lists all as merged. The count and weight
+/// of the unmerged ones are packed into the bits of its "unmerged weight" field. The resulting
+/// double is below 1e-150, which other readers treat as 0.
 const WEIGHT_BITS: u32 = 41;
 const WEIGHT_MASK: u64 = (1 << WEIGHT_BITS) - 1;
 const _: () = assert!((6 * COMPRESSION_MAX + 10) << WEIGHT_BITS < 1e-150_f64.to_bits());

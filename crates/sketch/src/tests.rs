@@ -29,11 +29,11 @@ impl WriteParts for Parts {
     }
 }
 
-struct Reading(std::vec::IntoIter<Part>);
+struct PartsReader(std::vec::IntoIter<Part>);
 
 const NO_PART: InvalidParts = InvalidParts("another part was expected");
 
-impl ReadParts for Reading {
+impl ReadParts for PartsReader {
     type Error = InvalidParts;
 
     fn number(&mut self) -> Result<u64, InvalidParts> {
@@ -147,7 +147,7 @@ fn a_single_number_that_redis_left_out_is_read() {
         double(1.0),
     ];
     let Ok(Sketch::TDigest(digest)) =
-        Sketch::load(SketchKind::TDigest, 0, &mut Reading(parts.into_iter()))
+        Sketch::load(SketchKind::TDigest, 0, &mut PartsReader(parts.into_iter()))
     else {
         panic!("it was not read")
     };
@@ -177,7 +177,7 @@ proptest! {
         for sketch in sketches(&items) {
             let kind = sketch.kind();
             let parts = saved(sketch);
-            let again = Sketch::load(kind, kind.version(), &mut Reading(parts.clone().into_iter()));
+            let again = Sketch::load(kind, kind.version(), &mut PartsReader(parts.clone().into_iter()));
             prop_assert_eq!(saved(again.unwrap()), parts);
         }
     }
@@ -200,7 +200,7 @@ proptest! {
             let mut parts = saved(sketch);
             let index = at.index(parts.len());
             parts[index] = new.clone();
-            let Ok(mut sketch) = Sketch::load(kind, version, &mut Reading(parts.into_iter())) else {
+            let Ok(mut sketch) = Sketch::load(kind, version, &mut PartsReader(parts.into_iter())) else {
                 continue;
             };
             match &mut sketch {

@@ -99,23 +99,23 @@ impl TopK {
         if tries == 1 {
             return (self.draw() < 1.0 - (1.0 - probability)).then_some(0);
         }
-        let some_of = |tries: u32| 1.0 - power(1.0 - probability, tries);
-        let (mut failed, mut among) = (0, 1);
+        let p_any_success = |tries: u32| 1.0 - power(1.0 - probability, tries);
+        let (mut failed, mut span) = (0, 1);
         while failed < tries {
-            among = among.min(tries - failed);
-            if self.draw() >= some_of(among) {
-                failed += among;
-                among = among.saturating_mul(2);
+            span = span.min(tries - failed);
+            if self.draw() >= p_any_success(span) {
+                failed += span;
+                span = span.saturating_mul(2);
                 continue;
             }
             // One of these trials succeeds. Bisect to find the first.
-            while among > 1 {
-                let half = among / 2;
-                if self.draw() < some_of(half) / some_of(among) {
-                    among = half;
+            while span > 1 {
+                let half = span / 2;
+                if self.draw() < p_any_success(half) / p_any_success(span) {
+                    span = half;
                 } else {
                     failed += half;
-                    among -= half;
+                    span -= half;
                 }
             }
             return Some(failed);
@@ -142,10 +142,10 @@ impl TopK {
             }
             None => {
                 let entry = HeapEntry { fingerprint, count: highest, item: Some(item.into()) };
-                let displaced = std::mem::replace(&mut self.heap[0], entry);
-                self.item_bytes = self.item_bytes + item.len() - displaced.item_len();
+                let evicted = std::mem::replace(&mut self.heap[0], entry);
+                self.item_bytes = self.item_bytes + item.len() - evicted.item_len();
                 self.sift_down(0);
-                displaced.item
+                evicted.item
             }
         }
     }
@@ -209,10 +209,10 @@ impl TopK {
     /// The item's estimated count.
     pub fn count(&self, item: &[u8]) -> u32 {
         let fingerprint = murmur32(item, FINGERPRINT_SEED);
-        let least = if self.find(fingerprint, item).is_some() { self.heap[0].count } else { 0 };
+        let min_count = if self.find(fingerprint, item).is_some() { self.heap[0].count } else { 0 };
         let buckets = cell_indexes(item, self.depth, self.width).map(|at| self.buckets[at]);
         let own =
-            buckets.filter(|bucket| bucket.fingerprint == fingerprint && bucket.count >= least);
+            buckets.filter(|bucket| bucket.fingerprint == fingerprint && bucket.count >= min_count);
         own.map(|bucket| bucket.count).max().unwrap_or(0)
     }
 

@@ -66,7 +66,7 @@ pub unsafe fn free(block: NonNull<u8>, class: SizeClass) {
     });
     if cached != Ok(true) {
         // SAFETY: guaranteed by the caller.
-        unsafe { overflow(block, class) };
+        unsafe { flush(block, class) };
     }
 }
 
@@ -75,7 +75,7 @@ pub unsafe fn free(block: NonNull<u8>, class: SizeClass) {
 /// # Safety
 /// As for [`free`].
 #[cold]
-unsafe fn overflow(block: NonNull<u8>, class: SizeClass) {
+unsafe fn flush(block: NonNull<u8>, class: SizeClass) {
     let mut list = CACHE.try_with(|cache| cache.lists[class.0].get()).unwrap_or(FreeList::EMPTY);
     // SAFETY: guaranteed by the caller; the list's other blocks have the same class.
     unsafe {

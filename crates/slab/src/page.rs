@@ -28,7 +28,7 @@ const _: () = assert!(size_of::<Header>() <= HEADER_BYTES);
 pub(crate) struct PageState {
     free: FreeList,
     /// Offset of the page's untouched tail, which needs no physical memory yet.
-    fresh: u32,
+    bump_offset: u32,
     used: u32,
     /// Links in the bin's list of non-full pages.
     pub(crate) previous: Option<Page>,
@@ -49,9 +49,9 @@ impl Page {
         let header = NonNull::new(unsafe { alloc(LAYOUT) })?.cast::<Header>();
         // A freed pointer may have provenance only for its own block, so expose the page's.
         header.expose_provenance();
-        let fresh = HEADER_BYTES as u32;
+        let bump_offset = HEADER_BYTES as u32;
         let locked =
-            PageState { free: FreeList::EMPTY, fresh, used: 0, previous: None, next: None };
+            PageState { free: FreeList::EMPTY, bump_offset, used: 0, previous: None, next: None };
         // SAFETY: the page is ours, large enough and aligned.
         unsafe { header.write(Header { arena, locked }) };
         Some(Page(header))
@@ -89,8 +89,8 @@ impl Page {
         locked.used += 1;
         locked.free.pop().or_else(|| {
             // SAFETY: a non-full page with an empty free list has an untouched block.
-            let block = unsafe { self.0.cast::<u8>().add(locked.fresh as usize) };
-            locked.fresh += class.bytes() as u32;
+            let block = unsafe { self.0.cast::<u8>().add(locked.bump_offset as usize) };
+            locked.bump_offset += class.bytes() as u32;
             Some(block)
         })
     }
@@ -116,7 +116,7 @@ impl Page {
 
 impl PageState {
     pub(crate) fn is_full(&self, class: SizeClass) -> bool {
-        self.free.len() == 0 && self.fresh as usize + class.bytes() > PAGE_BYTES
+        self.free.len() == 0 && self.bump_offset as usize + class.bytes() > PAGE_BYTES
     }
 
     pub(crate) fn is_unused(&self) -> bool {

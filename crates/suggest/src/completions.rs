@@ -10,13 +10,13 @@ use slotward_types::{InvalidParts, Levenshtein, ReadParts, WriteParts};
 const LETTERS_MAX: usize = 255;
 
 /// The score of an exact match.
-const EXACT: f32 = i32::MAX as f32;
+const EXACT_SCORE: f32 = i32::MAX as f32;
 
 /// Estimated overhead per suggestion: its `Arc` allocation and its entries in two partly filled
 /// B-trees.
-const TEXT_BYTES: usize = 136;
+const ENTRY_OVERHEAD_BYTES: usize = 136;
 
-const DAMAGED: InvalidParts = InvalidParts("suggestions");
+const INVALID: InvalidParts = InvalidParts("suggestions");
 
 /// A rejected suggestion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -74,7 +74,7 @@ pub struct Completion {
 struct Text {
     lower: Box<str>,
     /// The original string, if different.
-    written: Option<Box<[u8]>>,
+    original: Option<Box<[u8]>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -97,31 +97,31 @@ impl PartialOrd for Score {
 impl Text {
     fn new(text: &[u8]) -> Text {
         let lower: Box<str> = String::from_utf8_lossy(text).to_lowercase().into();
-        let written = (lower.as_bytes() != text).then(|| text.into());
-        Text { lower, written }
+        let original = (lower.as_bytes() != text).then(|| text.into());
+        Text { lower, original }
     }
 
-    fn written(&self) -> &[u8] {
-        self.written.as_deref().unwrap_or(self.lower.as_bytes())
+    fn original(&self) -> &[u8] {
+        self.original.as_deref().unwrap_or(self.lower.as_bytes())
     }
 
     /// The stored score, penalized for the length difference and more heavily for each edit.
-    fn score(&self, own: f32, typed: &str, edits: u32, prefix: &[u8]) -> f32 {
+    fn score(&self, stored_score: f32, typed: &str, edits: u32, prefix: &[u8]) -> f32 {
         let [len, typed_len] = [&self.lower, typed].map(|text| text.chars().count());
         let edits = (-2.0 * f64::from(edits)).exp() as f32;
-        // As in Redis, only the first half has to be the same.
+        // As in Redis, an exact match needs only the same length and the same first half.
         let half = prefix.len() / 2;
-        if len == typed_len && self.written().get(..half) == prefix.get(..half) {
-            return EXACT * edits;
+        if len == typed_len && self.original().get(..half) == prefix.get(..half) {
+            return EXACT_SCORE * edits;
         }
         let missing = len.abs_diff(typed_len) as f32;
-        own * edits / (1.0 + missing).sqrt()
+        stored_score * edits / (1.0 + missing).sqrt()
     }
 
     /// Memory usage of the entry, including its payload.
-    fn heap_bytes(&self, known: &Suggestion) -> usize {
-        let more = [&self.written, &known.payload].into_iter().flatten();
-        TEXT_BYTES + self.lower.len() + more.map(|bytes| bytes.len()).sum::<usize>()
+    fn heap_bytes(&self, suggestion: &Suggestion) -> usize {
+        let optional = [&self.original, &suggestion.payload].into_iter().flatten();
+        ENTRY_OVERHEAD_BYTES + self.lower.len() + optional.map(|bytes| bytes.len()).sum::<usize>()
     }
 }
 
@@ -150,7 +150,7 @@ impl Suggestions {
         for _ in 0..parts.number()? {
             let (text, score) = (read_text(parts)?, parts.double()? as f32);
             let payload = if version == 0 { None } else { Some(read_text(parts)?) };
-            suggestions.put(&text, score, false, payload.as_deref()).map_err(|_| DAMAGED)?;
+            suggestions.put(&text, score, false, payload.as_deref()).map_err(|_| INVALID)?;
         }
         Ok(suggestions)
     }
@@ -172,7 +172,7 @@ impl Suggestions {
 
     /// Iterates over all suggestions in serialization order.
     pub fn iter(&self) -> impl Iterator<Item = (&[u8], &Suggestion)> {
-        self.by_text.iter().map(|(text, suggestion)| (text.written(), suggestion))
+        self.by_text.iter().map(|(text, suggestion)| (text.original(), suggestion))
     }
 
     /// Adds or updates a suggestion. Keeps the existing payload if none is given.
@@ -202,12 +202,12 @@ impl Suggestions {
         if score.is_nan() {
             return Err(SuggestionError::Score);
         }
-        let kept = self.take(&key).and_then(|known| known.payload);
-        let payload = payload.filter(|payload| !payload.is_empty()).map(Box::from).or(kept);
-        let known = Suggestion { score, payload };
-        self.heap_bytes += key.heap_bytes(&known);
+        let old_payload = self.take(&key).and_then(|suggestion| suggestion.payload);
+        let payload = payload.filter(|payload| !payload.is_empty()).map(Box::from).or(old_payload);
+        let suggestion = Suggestion { score, payload };
+        self.heap_bytes += key.heap_bytes(&suggestion);
         self.by_score.insert((Reverse(Score(score)), key.clone()));
-        self.by_text.insert(key, known);
+        self.by_text.insert(key, suggestion);
         Ok(())
     }
 
@@ -217,10 +217,10 @@ impl Suggestions {
     }
 
     fn take(&mut self, text: &Text) -> Option<Suggestion> {
-        let (key, known) = self.by_text.remove_entry(text)?;
-        self.heap_bytes -= key.heap_bytes(&known);
-        self.by_score.remove(&(Reverse(Score(known.score)), key));
-        Some(known)
+        let (key, suggestion) = self.by_text.remove_entry(text)?;
+        self.heap_bytes -= key.heap_bytes(&suggestion);
+        self.by_score.remove(&(Reverse(Score(suggestion.score)), key));
+        Some(suggestion)
     }
 
     /// Returns the best completions for a prefix.
@@ -232,9 +232,9 @@ impl Suggestions {
             self.prefix_matches(&typed, request)
         };
         let mut completions = Vec::new();
-        while let Some(Reverse((Score(score), Reverse(text)))) = best.kept.pop() {
+        while let Some(Reverse((Score(score), Reverse(text)))) = best.heap.pop() {
             let payload = self.by_text[text].payload.clone();
-            completions.push(Completion { text: text.written().into(), score, payload });
+            completions.push(Completion { text: text.original().into(), score, payload });
         }
         completions.reverse();
         completions
@@ -245,16 +245,16 @@ impl Suggestions {
     fn prefix_matches<'s>(&'s self, typed: &str, request: &CompletionQuery<'_>) -> TopMatches<'s> {
         let [mut from_prefix_scan, mut from_score_scan] =
             [TopMatches::new(request.count), TopMatches::new(request.count)];
-        let mut alike =
-            self.from(typed).take_while(|(text, _)| text.lower.starts_with(typed)).peekable();
+        let mut with_prefix =
+            self.iter_from(typed).take_while(|(text, _)| text.lower.starts_with(typed)).peekable();
         // Exact matches rank first regardless of their stored score.
-        while let Some((text, own)) = alike.next_if(|(text, _)| *text.lower == *typed) {
-            from_prefix_scan.add(text.score(own, typed, 0, request.prefix), text);
-            from_score_scan.add(text.score(own, typed, 0, request.prefix), text);
+        while let Some((text, stored_score)) = with_prefix.next_if(|(text, _)| *text.lower == *typed) {
+            from_prefix_scan.add(text.score(stored_score, typed, 0, request.prefix), text);
+            from_score_scan.add(text.score(stored_score, typed, 0, request.prefix), text);
         }
         for (Reverse(Score(score)), text) in &self.by_score {
-            let Some((next, own)) = alike.next() else { return from_prefix_scan };
-            from_prefix_scan.add(next.score(own, typed, 0, request.prefix), next);
+            let Some((next, stored_score)) = with_prefix.next() else { return from_prefix_scan };
+            from_prefix_scan.add(next.score(stored_score, typed, 0, request.prefix), next);
             if from_score_scan.is_full_above(score.max(0.0)) {
                 return from_score_scan;
             }
@@ -268,16 +268,16 @@ impl Suggestions {
     /// The best matches whose prefix is within one edit.
     fn fuzzy_matches<'s>(&'s self, typed: &str, request: &CompletionQuery<'_>) -> TopMatches<'s> {
         let mut best = TopMatches::new(request.count);
-        let mut texts = self.from("");
-        while let Some((text, own)) = texts.next() {
+        let mut texts = self.iter_from("");
+        while let Some((text, stored_score)) = texts.next() {
             match prefix_edit_distance(typed, &text.lower) {
                 Ok(Some(edits)) => {
-                    best.add(text.score(own, typed, edits, request.prefix), text);
+                    best.add(text.score(stored_score, typed, edits, request.prefix), text);
                 }
                 Ok(None) => {}
                 // No string with this prefix can match.
                 Err(bytes) => match prefix_successor(&text.lower[..bytes]) {
-                    Some(next) => texts = self.from(&next),
+                    Some(next) => texts = self.iter_from(&next),
                     None => break,
                 },
             }
@@ -286,9 +286,9 @@ impl Suggestions {
     }
 
     /// Iterates over strings and scores, starting at `text`.
-    fn from<'s>(&'s self, text: &str) -> impl Iterator<Item = (&'s Text, f32)> + use<'s> {
-        let first = Text { lower: text.into(), written: None };
-        self.by_text.range(first..).map(|(text, known)| (&**text, known.score))
+    fn iter_from<'s>(&'s self, text: &str) -> impl Iterator<Item = (&'s Text, f32)> + use<'s> {
+        let first = Text { lower: text.into(), original: None };
+        self.by_text.range(first..).map(|(text, suggestion)| (&**text, suggestion.score))
     }
 }
 
@@ -300,7 +300,7 @@ fn write_text(out: &mut (impl WriteParts + ?Sized), text: &[u8]) {
 fn read_text<R: ReadParts>(parts: &mut R) -> Result<Vec<u8>, R::Error> {
     let mut text = parts.string()?;
     // The terminator is not checked: Redis writes an uninitialized byte after a payload.
-    text.pop().ok_or(DAMAGED)?;
+    text.pop().ok_or(INVALID)?;
     Ok(text)
 }
 
@@ -310,18 +310,18 @@ fn read_text<R: ReadParts>(parts: &mut R) -> Result<Vec<u8>, R::Error> {
 /// The byte length of a prefix of `text` that rules out any match.
 fn prefix_edit_distance(word: &str, text: &str) -> Result<Option<u32>, usize> {
     let mut edits = Levenshtein::new(word);
-    let mut fewest = edits.distance();
+    let mut min_edits = edits.distance();
     for (at, letter) in text.char_indices() {
         edits.push(letter);
-        fewest = fewest.min(edits.distance());
-        if fewest > 1 && edits.lower_bound() > 1 {
+        min_edits = min_edits.min(edits.distance());
+        if min_edits > 1 && edits.lower_bound() > 1 {
             return Err(at + letter.len_utf8());
         }
-        if fewest == 0 || edits.lower_bound() > 1 {
+        if min_edits == 0 || edits.lower_bound() > 1 {
             break;
         }
     }
-    Ok((fewest <= 1).then_some(fewest as u32))
+    Ok((min_edits <= 1).then_some(min_edits as u32))
 }
 
 /// The smallest string greater than all strings with this prefix.
@@ -343,24 +343,24 @@ fn prefix_successor(prefix: &str) -> Option<String> {
 struct TopMatches<'s> {
     count: usize,
     /// The worst entry is on top. Ties prefer the lexicographically smaller string.
-    kept: BinaryHeap<Reverse<(Score, Reverse<&'s Text>)>>,
+    heap: BinaryHeap<Reverse<(Score, Reverse<&'s Text>)>>,
 }
 
 impl<'s> TopMatches<'s> {
     fn new(count: usize) -> TopMatches<'s> {
-        TopMatches { count, kept: BinaryHeap::new() }
+        TopMatches { count, heap: BinaryHeap::new() }
     }
 
     fn add(&mut self, score: f32, text: &'s Text) {
-        self.kept.push(Reverse((Score(score), Reverse(text))));
-        if self.kept.len() > self.count {
-            self.kept.pop();
+        self.heap.push(Reverse((Score(score), Reverse(text))));
+        if self.heap.len() > self.count {
+            self.heap.pop();
         }
     }
 
     /// Whether the collector is full and all its scores exceed `score`.
     fn is_full_above(&self, score: f32) -> bool {
-        let last = self.kept.peek().map(|Reverse((last, _))| last.0);
-        self.kept.len() == self.count && last.is_none_or(|last| last > score)
+        let last = self.heap.peek().map(|Reverse((last, _))| last.0);
+        self.heap.len() == self.count && last.is_none_or(|last| last > score)
     }
 }

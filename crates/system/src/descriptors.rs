@@ -23,8 +23,8 @@ pub fn raise_open_files(wanted: u64) -> u64 {
     }
     // Raising the hard limit requires privileges.
     let hard_limit = before.maximum.map(|hard_limit| hard_limit.max(wanted));
-    let within = before.maximum.map_or(wanted, |hard_limit| hard_limit.min(wanted));
-    for (new, maximum) in [(wanted, hard_limit), (within, before.maximum)] {
+    let capped = before.maximum.map_or(wanted, |hard_limit| hard_limit.min(wanted));
+    for (new, maximum) in [(wanted, hard_limit), (capped, before.maximum)] {
         if setrlimit(Resource::Nofile, Rlimit { current: Some(new), maximum }).is_ok() {
             return new;
         }

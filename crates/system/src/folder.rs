@@ -27,7 +27,7 @@ impl Folder {
     ///
     /// # Errors
     /// On a symbolic link loop, or if the name is missing or not UTF-8.
-    pub fn of(file: &Path) -> io::Result<(Folder, String)> {
+    pub fn split_path(file: &Path) -> io::Result<(Folder, String)> {
         let file = resolve_symlinks(file)?;
         let name = file.file_name().and_then(|name| name.to_str());
         let name = name.ok_or_else(|| {

@@ -17,9 +17,9 @@ use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
 /// Retry count and delay while another process is replacing the same file.
-const TRIES: u32 = 1000;
+const ATTEMPTS_MAX: u32 = 1000;
 const RETRY_DELAY: Duration = Duration::from_millis(1);
-/// As many symbolic links as Linux follows.
+/// Maximum symbolic link depth, as on Linux.
 const LINKS_MAX: usize = 40;
 /// Owner-only mode, used until the replaced file's permissions are copied.
 const PRIVATE_MODE: u32 = 0o600;
@@ -33,7 +33,7 @@ const DEFAULT_MODE: u32 = 0o666;
 /// machine crash leave partial content.
 ///
 /// # Errors
-/// When the disk fails, or the file may not be written. The old content is there then.
+/// On an I/O or permission error. The old content is preserved.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace_or_create(path, bytes, DEFAULT_MODE)
 }
@@ -65,7 +65,7 @@ pub fn make_private(path: &Path) {
 
 fn replace_or_create(path: &Path, bytes: &[u8], new_mode: u32) -> io::Result<()> {
     let path = resolve_symlinks(path)?;
-    match replace_whole(&path, bytes, new_mode) {
+    match replace_by_rename(&path, bytes, new_mode) {
         Err(error) if is_directory_error(&error) && path.exists() => {
             overwrite(&path, &mut &bytes[..], bytes.len() as u64)
         }
@@ -78,7 +78,7 @@ fn replace_or_create(path: &Path, bytes: &[u8], new_mode: u32) -> io::Result<()>
 /// # Errors
 /// When it cannot be removed.
 pub fn remove_temp_file(path: &Path) -> io::Result<()> {
-    remove_if_stale(&temporary_of(&resolve_symlinks(path)?))
+    remove_if_stale(&temp_path(&resolve_symlinks(path)?))
 }
 
 /// Resolves symbolic links to a file that may not exist yet, so that replacing it preserves the
@@ -99,10 +99,10 @@ pub fn resolve_symlinks(path: &Path) -> io::Result<PathBuf> {
 }
 
 /// Whether `path` still refers to the open file, which may have been renamed or removed.
-pub fn is_at(file: &File, path: &Path) -> bool {
-    let numbers = |found: io::Result<Metadata>| found.ok().map(|file| (file.dev(), file.ino()));
-    let open = numbers(file.metadata());
-    open.is_some() && open == numbers(fs::metadata(path))
+pub fn is_same_file(file: &File, path: &Path) -> bool {
+    let file_id = |found: io::Result<Metadata>| found.ok().map(|file| (file.dev(), file.ino()));
+    let open = file_id(file.metadata());
+    open.is_some() && open == file_id(fs::metadata(path))
 }
 
 /// Renames a complete, durable file over another, copying its permissions and owner.
@@ -122,8 +122,8 @@ pub(crate) fn rename_over(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-fn replace_whole(path: &Path, bytes: &[u8], new_mode: u32) -> io::Result<()> {
-    let temporary = temporary_of(path);
+fn replace_by_rename(path: &Path, bytes: &[u8], new_mode: u32) -> io::Result<()> {
+    let temporary = temp_path(path);
     // Keep it open until the end: its lock marks it as in use.
     let mut file = create_locked(&temporary, if path.exists() { PRIVATE_MODE } else { new_mode })?;
     let replaced = file
@@ -143,25 +143,25 @@ fn replace_whole(path: &Path, bytes: &[u8], new_mode: u32) -> io::Result<()> {
 /// # Errors
 /// When the disk fails.
 pub fn sync_folder(folder: &Path) -> io::Result<()> {
-    let here = folder.as_os_str().is_empty();
-    File::open(if here { Path::new(".") } else { folder })?.sync_all()
+    let is_cwd = folder.as_os_str().is_empty();
+    File::open(if is_cwd { Path::new(".") } else { folder })?.sync_all()
 }
 
 pub(crate) fn folder_of(path: &Path) -> &Path {
     path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-fn temporary_of(path: &Path) -> PathBuf {
+fn temp_path(path: &Path) -> PathBuf {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     folder_of(path).join(format!(".{name}.tmp"))
 }
 
 /// Exclusively creates and locks the temporary file.
 fn create_locked(temporary: &Path, mode: u32) -> io::Result<File> {
-    for _ in 0..TRIES {
+    for _ in 0..ATTEMPTS_MAX {
         match File::options().write(true).create_new(true).mode(mode).open(temporary) {
             // Another process may have removed it as stale before we locked it.
-            Ok(file) if try_lock_file(&file) && is_at(&file, temporary) => return Ok(file),
+            Ok(file) if try_lock_file(&file) && is_same_file(&file, temporary) => return Ok(file),
             Ok(_) => {}
             Err(error) if error.kind() == ErrorKind::AlreadyExists => remove_if_stale(temporary)?,
             Err(error) => return Err(error),
@@ -173,11 +173,11 @@ fn create_locked(temporary: &Path, mode: u32) -> io::Result<File> {
 
 /// Removes a temporary file unless a writer has locked it.
 fn remove_if_stale(temporary: &Path) -> io::Result<()> {
-    let no_link = rustix::fs::OFlags::NOFOLLOW.bits().cast_signed();
+    let no_follow = rustix::fs::OFlags::NOFOLLOW.bits().cast_signed();
     // Hold the lock until it is removed. Otherwise a process that just created it could lock and
     // use it.
-    let _locked = match File::options().write(true).custom_flags(no_link).open(temporary) {
-        Ok(file) if !try_lock_file(&file) || !is_at(&file, temporary) => return Ok(()),
+    let _locked = match File::options().write(true).custom_flags(no_follow).open(temporary) {
+        Ok(file) if !try_lock_file(&file) || !is_same_file(&file, temporary) => return Ok(()),
         Ok(file) => Some(file),
         // It was just renamed. Any new file at this path belongs to another writer.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn permissions_and_links_stay() {
+    fn preserves_permissions_and_symlinks() {
         let folder = Folder::new("replace");
         let (file, link) = (folder.0.join("kept"), folder.0.join("link"));
         fs::create_dir(folder.0.join("below")).unwrap();

@@ -53,8 +53,8 @@ impl Aggregator {
 
     /// Looks up an aggregator by name, ignoring case.
     pub fn from_name(name: &[u8]) -> Option<Aggregator> {
-        let is_it = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
-        Aggregator::ALL.iter().find(|(_, known, _)| is_it(known)).map(|found| found.0)
+        let is_match = |known: &str| name.eq_ignore_ascii_case(known.as_bytes());
+        Aggregator::ALL.iter().find(|(_, known, _)| is_match(known)).map(|found| found.0)
     }
 
     /// Looks up an aggregator by its RDB code.
@@ -90,7 +90,7 @@ impl Aggregator {
     }
 
     /// Whether the aggregator can reduce across series.
-    pub fn reduces(self) -> bool {
+    pub fn is_reducer(self) -> bool {
         !matches!(self, Aggregator::First | Aggregator::Last | Aggregator::Twa)
     }
 }
@@ -112,7 +112,7 @@ enum State {
     Total(f64),
     First {
         value: f64,
-        is_open: bool,
+        is_empty: bool,
     },
     Mean {
         sum: f64,
@@ -148,7 +148,7 @@ impl Aggregation {
             }
             Aggregator::Sum | Aggregator::Last => State::Total(0.0),
             Aggregator::Count | Aggregator::CountNan | Aggregator::CountAll => State::Total(0.0),
-            Aggregator::First => State::First { value: 0.0, is_open: true },
+            Aggregator::First => State::First { value: 0.0, is_empty: true },
             Aggregator::Avg => State::Mean { sum: 0.0, count: 0.0, has_overflowed: false },
             Aggregator::StdP | Aggregator::StdS | Aggregator::VarP | Aggregator::VarS => {
                 State::Variance { sum: 0.0, squares: 0.0, count: 0 }
@@ -182,8 +182,8 @@ impl Aggregation {
                 Aggregator::Last => *total = value,
                 _ => *total += 1.0,
             },
-            State::First { value: first, is_open } => {
-                if std::mem::take(is_open) {
+            State::First { value: first, is_empty } => {
+                if std::mem::take(is_empty) {
                     *first = value;
                 }
             }
@@ -282,7 +282,7 @@ impl Aggregation {
         match self.state {
             State::Extremes { max, min } => vec![Double(max), Double(min)],
             State::Total(value) => vec![Double(value)],
-            State::First { value, is_open } => vec![Double(value), Number(is_open.into())],
+            State::First { value, is_empty } => vec![Double(value), Number(is_empty.into())],
             State::Mean { sum, count, has_overflowed } => {
                 vec![Double(sum), Double(count), Number(has_overflowed.into())]
             }
@@ -311,8 +311,8 @@ impl Aggregation {
                 State::Extremes { max: *max, min: *min }
             }
             (State::Total(_), [StateField::Double(value)]) => State::Total(*value),
-            (State::First { .. }, [StateField::Double(value), StateField::Number(is_open)]) => {
-                State::First { value: *value, is_open: *is_open != 0 }
+            (State::First { .. }, [StateField::Double(value), StateField::Number(is_empty)]) => {
+                State::First { value: *value, is_empty: *is_empty != 0 }
             }
             (
                 State::Mean { .. },

@@ -65,9 +65,9 @@ struct Gap {
 
 #[derive(Debug, Clone, Copy)]
 enum GapValue {
-    Same(f64),
+    Constant(f64),
     /// Interpolated linearly between two samples.
-    Between(Sample, Sample),
+    Interpolated(Sample, Sample),
 }
 
 /// A source of samples.
@@ -91,7 +91,7 @@ pub(crate) struct Bucketed<'a, I> {
     bucket: Option<(u64, u64)>,
     gap: Option<Gap>,
     /// The value before a gap, which `last` repeats for empty buckets.
-    older: f64,
+    value_before_gap: f64,
     has_begun: bool,
 }
 
@@ -112,7 +112,7 @@ impl<'a, I: Source> Bucketed<'a, I> {
             aggregation,
             bucket: None,
             gap: None,
-            older: f64::NAN,
+            value_before_gap: f64::NAN,
             has_begun: false,
         }
     }
@@ -150,9 +150,9 @@ impl<'a, I: Source> Bucketed<'a, I> {
         self.open(start);
         if let Some(weighted) = self.aggregation.weighted() {
             let neighbour = if self.query.reverse {
-                self.series.since(first.time + 1)
+                self.series.sample_at_or_after(first.time + 1)
             } else {
-                self.series.before(first.time)
+                self.series.sample_before(first.time)
             };
             neighbour.into_iter().for_each(|sample| weighted.set_previous(sample));
         }
@@ -167,15 +167,15 @@ impl<'a, I: Source> Bucketed<'a, I> {
         });
         let output = self.output(start);
         self.aggregation.reset();
-        self.older = if self.query.reverse { sample.value } else { output.value };
+        self.value_before_gap = if self.query.reverse { sample.value } else { output.value };
         let next = self.buckets.start(sample.time);
         if self.buckets.empty {
             let duration = self.buckets.duration;
             self.gap = if self.query.reverse {
                 let before = end.wrapping_sub(duration);
-                let behind = next.wrapping_add(duration);
-                (before >= behind.wrapping_add(duration))
-                    .then(|| self.gap(previous_bucket(before, duration), behind))
+                let next_end = next.wrapping_add(duration);
+                (before >= next_end.wrapping_add(duration))
+                    .then(|| self.gap(previous_bucket(before, duration), next_end))
                     .flatten()
             } else {
                 (end < next).then(|| self.gap(end, previous_bucket(next, duration))).flatten()
@@ -200,9 +200,9 @@ impl<'a, I: Source> Bucketed<'a, I> {
         if let Some(weighted) = self.aggregation.weighted() {
             let last = weighted.previous().time;
             let neighbour = if self.query.reverse {
-                self.series.before(last)
+                self.series.sample_before(last)
             } else {
-                last.checked_add(1).and_then(|time| self.series.since(time))
+                last.checked_add(1).and_then(|time| self.series.sample_at_or_after(time))
             };
             neighbour.into_iter().for_each(|sample| weighted.close(sample));
         }
@@ -227,10 +227,10 @@ impl<'a, I: Source> Bucketed<'a, I> {
     fn gap(&self, first: u64, last: u64) -> Option<Gap> {
         let value = if self.buckets.aggregator == Aggregator::Twa {
             let time = first.max(self.query.from);
-            GapValue::Between(self.series.before(time)?, self.series.since(time)?)
+            GapValue::Interpolated(self.series.sample_before(time)?, self.series.sample_at_or_after(time)?)
         } else {
-            GapValue::Same(match self.buckets.aggregator {
-                Aggregator::Last => self.older,
+            GapValue::Constant(match self.buckets.aggregator {
+                Aggregator::Last => self.value_before_gap,
                 other => other.empty_value(),
             })
         };
@@ -239,7 +239,7 @@ impl<'a, I: Source> Bucketed<'a, I> {
         Some(Gap { next: first, left: between? / self.buckets.duration + 1, value })
     }
 
-    fn next_of_gap(&mut self) -> Option<Sample> {
+    fn next_empty_bucket(&mut self) -> Option<Sample> {
         let gap = self.gap.as_mut()?;
         if gap.left == 0 {
             self.gap = None;
@@ -253,8 +253,8 @@ impl<'a, I: Source> Bucketed<'a, I> {
             start.wrapping_add(duration)
         };
         let value = match gap.value {
-            GapValue::Same(value) => value,
-            GapValue::Between(before, after) => {
+            GapValue::Constant(value) => value,
+            GapValue::Interpolated(before, after) => {
                 let from = start.max(self.query.from);
                 let to = start.wrapping_add(duration).min(self.query.to);
                 f64::midpoint(value_at(before, after, from), value_at(before, after, to))
@@ -274,7 +274,7 @@ impl<I: Source> Iterator for Bucketed<'_, I> {
 
     fn next(&mut self) -> Option<Sample> {
         if self.gap.is_some()
-            && let Some(sample) = self.next_of_gap()
+            && let Some(sample) = self.next_empty_bucket()
         {
             return Some(sample);
         }
@@ -289,7 +289,7 @@ impl<I: Source> Iterator for Bucketed<'_, I> {
                     let (from, to) = (self.buckets.start(from), self.buckets.start(to));
                     let (first, last) = if self.query.reverse { (to, from) } else { (from, to) };
                     self.gap = self.gap(first, last);
-                    return self.next_of_gap();
+                    return self.next_empty_bucket();
                 }
                 return None;
             };
@@ -297,7 +297,7 @@ impl<I: Source> Iterator for Bucketed<'_, I> {
                 _ if !self.buckets.aggregator.accepts(sample.value) => {}
                 None => {
                     self.begin(sample);
-                    if let Some(sample) = self.next_of_gap() {
+                    if let Some(sample) = self.next_empty_bucket() {
                         return Some(sample);
                     }
                 }

@@ -3,7 +3,7 @@
 use crate::Sample;
 use crate::gorilla::{Gorilla, Reader, StoredGorilla};
 use crate::plain::Plain;
-use crate::policy::{Blocked, Policy, Upserted};
+use crate::policy::{DuplicateRejected, Policy, Upserted};
 
 /// The chunk encoding. Discriminants match the RDB encoding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,7 +95,7 @@ impl Chunk {
         of_either!(self, chunk => chunk.append(sample))
     }
 
-    pub(crate) fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<Upserted, Blocked> {
+    pub(crate) fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<Upserted, DuplicateRejected> {
         of_either!(self, chunk => chunk.upsert(sample, policy))
     }
 
@@ -160,9 +160,9 @@ impl ChunkReader<'_> {
         let before = samples.len();
         match self {
             ChunkReader::Plain(rest) => {
-                let (next, behind) = rest.split_at(rest.len().min(count));
+                let (next, tail) = rest.split_at(rest.len().min(count));
                 samples.extend_from_slice(next);
-                *rest = behind;
+                *rest = tail;
             }
             ChunkReader::Gorilla(reader) => reader.fill(count, samples),
         }

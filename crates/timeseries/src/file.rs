@@ -22,11 +22,11 @@ const WITH_EMPTY_LAST: u64 = 7;
 const WITH_IGNORE: u64 = 8;
 const WITH_VALIDITY: u64 = 9;
 
-/// Stands for a rule that has seen no sample.
+/// The bucket start of a rule that has seen no sample.
 const NO_BUCKET: u64 = u64::MAX;
 const BYTES_PER_SAMPLE: u64 = 16;
 
-const DAMAGED: InvalidParts = InvalidParts("a time series");
+const INVALID_SERIES: InvalidParts = InvalidParts("a time series");
 
 impl From<InvalidContext> for InvalidParts {
     fn from(_: InvalidContext) -> Self {
@@ -36,7 +36,7 @@ impl From<InvalidContext> for InvalidParts {
 
 impl From<InvalidSeries> for InvalidParts {
     fn from(_: InvalidSeries) -> Self {
-        DAMAGED
+        INVALID_SERIES
     }
 }
 
@@ -88,7 +88,7 @@ impl Series {
             1 => Encoding::Plain,
             // The default encoding is compressed.
             0 | 2 => Encoding::Compressed,
-            _ => return Err(DAMAGED.into()),
+            _ => return Err(INVALID_SERIES.into()),
         };
         let mut newest = Sample { time: 0, value: 0.0 };
         let (mut policy, mut source) = (None, None);
@@ -98,7 +98,7 @@ impl Series {
             if version >= WITH_POLICY {
                 policy = match input.number()? {
                     0 => None,
-                    code => Some(Policy::from_code(code).ok_or(DAMAGED)?),
+                    code => Some(Policy::from_code(code).ok_or(INVALID_SERIES)?),
                 };
             }
             if input.number()? != 0 {
@@ -162,7 +162,7 @@ fn read_rule<R: ReadParts>(version: u64, input: &mut R) -> Result<Rule, R::Error
     let dest = input.string()?.into();
     let duration = input.number()?;
     let align = if version < WITH_ALIGNMENT { 0 } else { input.number()? };
-    let aggregator = Aggregator::from_code(input.number()?).ok_or(DAMAGED)?;
+    let aggregator = Aggregator::from_code(input.number()?).ok_or(INVALID_SERIES)?;
     let bucket = Some(input.number()?).filter(|start| *start != NO_BUCKET);
     let has_samples = version < WITH_VALIDITY || input.number()? != 0;
     let bucket = bucket.filter(|_| has_samples);
@@ -291,33 +291,33 @@ mod tests {
 
     /// A serialized field that tests can modify.
     #[derive(Debug, Clone, PartialEq)]
-    enum Written {
+    enum SavedField {
         Number(u64),
         Double(f64),
         String(Vec<u8>),
     }
 
     #[derive(Default)]
-    struct Parts(Vec<Written>);
+    struct Parts(Vec<SavedField>);
 
     impl WriteParts for Parts {
         fn number(&mut self, number: u64) {
-            self.0.push(Written::Number(number));
+            self.0.push(SavedField::Number(number));
         }
 
         fn double(&mut self, number: f64) {
-            self.0.push(Written::Double(number));
+            self.0.push(SavedField::Double(number));
         }
 
         fn string(&mut self, bytes: &[u8]) {
-            self.0.push(Written::String(bytes.to_vec()));
+            self.0.push(SavedField::String(bytes.to_vec()));
         }
     }
 
-    struct Reader(std::vec::IntoIter<Written>);
+    struct Reader(std::vec::IntoIter<SavedField>);
 
     impl Reader {
-        fn next<T>(&mut self, want: fn(Written) -> Option<T>) -> Result<T, InvalidParts> {
+        fn next<T>(&mut self, want: fn(SavedField) -> Option<T>) -> Result<T, InvalidParts> {
             self.0.next().and_then(want).ok_or(InvalidParts("another part, or none"))
         }
     }
@@ -326,25 +326,25 @@ mod tests {
         type Error = InvalidParts;
 
         fn number(&mut self) -> Result<u64, InvalidParts> {
-            self.next(|part| if let Written::Number(number) = part { Some(number) } else { None })
+            self.next(|part| if let SavedField::Number(number) = part { Some(number) } else { None })
         }
 
         fn double(&mut self) -> Result<f64, InvalidParts> {
-            self.next(|part| if let Written::Double(number) = part { Some(number) } else { None })
+            self.next(|part| if let SavedField::Double(number) = part { Some(number) } else { None })
         }
 
         fn string(&mut self) -> Result<Vec<u8>, InvalidParts> {
-            self.next(|part| if let Written::String(bytes) = part { Some(bytes) } else { None })
+            self.next(|part| if let SavedField::String(bytes) = part { Some(bytes) } else { None })
         }
     }
 
-    fn read(version: u64, parts: Vec<Written>) -> Result<Series, InvalidParts> {
+    fn read(version: u64, parts: Vec<SavedField>) -> Result<Series, InvalidParts> {
         let mut reader = Reader(parts.into_iter());
         let series = Series::read(version, &mut reader)?;
         if reader.0.next().is_some() { Err(InvalidParts("parts are left")) } else { Ok(series) }
     }
 
-    fn written(series: &Series) -> Vec<Written> {
+    fn written(series: &Series) -> Vec<SavedField> {
         let mut parts = Parts::default();
         series.save(b"k", &mut parts);
         parts.0
@@ -384,7 +384,7 @@ mod tests {
 
     #[test]
     fn old_versions_are_read() {
-        use Written::{Double, Number, String};
+        use SavedField::{Double, Number, String};
         let text = |text: &str| String(text.as_bytes().to_vec());
         let empty_chunk = || {
             let mut numbers = vec![Number(48)];

@@ -15,7 +15,7 @@
 //! ```
 
 use crate::Sample;
-use crate::policy::{Blocked, Policy, Upserted};
+use crate::policy::{DuplicateRejected, Policy, Upserted};
 
 /// Growth increment for a full chunk that receives an out-of-order sample.
 const GROWTH_BYTES: u32 = 32;
@@ -61,14 +61,14 @@ pub struct StoredGorilla<B> {
 
 impl Gorilla {
     pub(crate) fn new(size_bytes: u32) -> Gorilla {
-        let nothing = Sample { time: 0, value: 0.0 };
+        let zero = Sample { time: 0, value: 0.0 };
         Gorilla {
             words: Vec::new(),
             size_bytes,
             bits: 0,
             count: 0,
-            first: nothing,
-            last: nothing,
+            first: zero,
+            last: zero,
             last_delta: 0,
             leading: NO_WINDOW,
             trailing: NO_WINDOW,
@@ -103,7 +103,7 @@ impl Gorilla {
         }
         let delta = sample.time.wrapping_sub(self.last.time) as i64;
         let delta_of_delta = delta.wrapping_sub(self.last_delta);
-        let ones = ones_for(delta_of_delta);
+        let ones = prefix_ones(delta_of_delta);
         let time_bits = 1 + if ones == 0 { 0 } else { ones.min(5) + DELTA_BITS[ones as usize] };
         let free = self.size_bytes * 8 - self.bits;
         // A value takes one bit at least.
@@ -120,7 +120,7 @@ impl Gorilla {
             let (length, window) = (64 - leading - trailing, 64 - window_leading - window_trailing);
             let fits = leading >= window_leading && trailing >= window_trailing;
             // A new window costs 11 bits more, and may still be the shorter one.
-            let (takes_window, value_bits) = match fits && 11 + length > window {
+            let (reuses_window, value_bits) = match fits && 11 + length > window {
                 true => (true, window),
                 false => (false, 11 + length),
             };
@@ -128,7 +128,7 @@ impl Gorilla {
                 return false;
             }
             self.push_time(ones, delta_of_delta);
-            if takes_window {
+            if reuses_window {
                 self.push(0b01, 2);
                 self.push(xor >> window_trailing, window);
             } else {
@@ -191,7 +191,7 @@ impl Gorilla {
     }
 
     /// Inserts or updates a sample by re-encoding the chunk.
-    pub(crate) fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<Upserted, Blocked> {
+    pub(crate) fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<Upserted, DuplicateRejected> {
         let mut new = Gorilla::new(self.size_bytes);
         new.words.reserve_exact(self.words.len() + 2);
         let mut upserted = None;
@@ -203,7 +203,7 @@ impl Gorilla {
                 } else {
                     policy.choose(old.value, sample.value)
                 };
-                let sample = Sample { value: value.ok_or(Blocked)?, ..sample };
+                let sample = Sample { value: value.ok_or(DuplicateRejected)?, ..sample };
                 upserted = Some(Upserted { sample, is_new });
                 new.append_growing(sample);
                 if !is_new {
@@ -293,7 +293,7 @@ impl Gorilla {
         let size_bytes = u32::try_from(stored.size_bytes).ok()?;
         let bits = u32::try_from(stored.bits).ok()?;
         let count = u32::try_from(stored.count).ok()?;
-        let fits = stored.data.len() == size_bytes as usize
+        let is_valid = stored.data.len() == size_bytes as usize
             && size_bytes as usize <= size_max
             && size_bytes.is_multiple_of(WORD_BYTES)
             && bits <= size_bytes * 8
@@ -301,7 +301,7 @@ impl Gorilla {
             && count.saturating_sub(1) <= bits / 2
             && stored.leading <= u64::from(NO_WINDOW)
             && stored.trailing <= 64;
-        if !fits {
+        if !is_valid {
             return None;
         }
         let used = bits.div_ceil(64) as usize;
@@ -333,8 +333,8 @@ impl Gorilla {
             }
             before = Some(sample.time);
         }
-        let beyond = self.bits % 64;
-        let is_clean = beyond == 0 || self.words.last().is_none_or(|word| word >> beyond == 0);
+        let tail_bits = self.bits % 64;
+        let is_clean = tail_bits == 0 || self.words.last().is_none_or(|word| word >> tail_bits == 0);
         let has_window = reader.length != 0;
         let window = 64 - reader.length - reader.trailing;
         is_clean
@@ -351,7 +351,7 @@ impl Gorilla {
 }
 
 /// Number of prefix ones for a delta of deltas.
-fn ones_for(delta_of_delta: i64) -> u32 {
+fn prefix_ones(delta_of_delta: i64) -> u32 {
     let fits = |bits: &u32| (delta_of_delta << (64 - bits)) >> (64 - bits) == delta_of_delta;
     match delta_of_delta {
         0 => 0,

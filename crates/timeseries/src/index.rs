@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use roaring::RoaringBitmap;
 
-use crate::matcher::{Matcher, Test};
+use crate::matcher::{Matcher, MatchOp};
 use crate::series::Label;
 
 /// Maps labels to series keys. Each series has an ID, so posting lists are bitmaps.
@@ -43,30 +43,30 @@ impl LabelIndex {
             return;
         }
         let key: Arc<[u8]> = key.into();
-        let number = self.free.pop().unwrap_or_else(|| {
+        let id = self.free.pop().unwrap_or_else(|| {
             self.keys.push(None);
             u32::try_from(self.keys.len() - 1).expect("series IDs fit in u32")
         });
-        let known = self.ids.insert(key.clone(), number);
+        let known = self.ids.insert(key.clone(), id);
         assert!(known.is_none(), "a key was indexed twice");
-        self.keys[number as usize] = Some(key);
+        self.keys[id as usize] = Some(key);
         for Label { name, value } in labels {
             let series = entry(&mut self.labels, name);
-            series.all.insert(number);
-            entry(&mut series.by_value, value).insert(number);
+            series.all.insert(id);
+            entry(&mut series.by_value, value).insert(id);
         }
     }
 
     /// Removes a series that was indexed with these labels.
     pub fn remove(&mut self, key: &[u8], labels: &[Label]) {
-        let Some(number) = self.ids.remove(key) else { return };
-        self.keys[number as usize] = None;
-        self.free.push(number);
+        let Some(id) = self.ids.remove(key) else { return };
+        self.keys[id as usize] = None;
+        self.free.push(id);
         for Label { name, value } in labels {
             let Some(series) = self.labels.get_mut(name) else { continue };
-            series.all.remove(number);
+            series.all.remove(id);
             if let Some(with_value) = series.by_value.get_mut(value) {
-                with_value.remove(number);
+                with_value.remove(id);
                 if with_value.is_empty() {
                     series.by_value.remove(value);
                 }
@@ -84,23 +84,23 @@ impl LabelIndex {
             return self.ids.keys().cloned().collect();
         }
         let (positive, others): (Vec<_>, Vec<_>) = matchers.iter().partition(|m| m.is_positive());
-        let mut wanted: Vec<RoaringBitmap> =
+        let mut postings: Vec<RoaringBitmap> =
             positive.into_iter().map(|matcher| self.postings_for(matcher)).collect();
-        wanted.sort_by_key(RoaringBitmap::len);
-        let Some(mut found) = wanted.into_iter().reduce(|found, next| found & next) else {
+        postings.sort_by_key(RoaringBitmap::len);
+        let Some(mut found) = postings.into_iter().reduce(|found, next| found & next) else {
             return Vec::new();
         };
         for matcher in others {
             if found.is_empty() {
                 break;
             }
-            match &matcher.test {
-                Test::Present => found &= self.postings_for(matcher),
+            match &matcher.op {
+                MatchOp::Present => found &= self.postings_for(matcher),
                 _ => found -= self.postings_for(matcher),
             }
         }
         let mut keys: Vec<Arc<[u8]>> =
-            found.iter().filter_map(|number| self.keys[number as usize].clone()).collect();
+            found.iter().filter_map(|id| self.keys[id as usize].clone()).collect();
         keys.sort_unstable();
         keys
     }
@@ -108,12 +108,12 @@ impl LabelIndex {
     /// The series with the matcher's label or values, ignoring negation.
     fn postings_for(&self, matcher: &Matcher) -> RoaringBitmap {
         let Some(series) = self.labels.get(&matcher.label) else { return RoaringBitmap::new() };
-        match &matcher.test {
-            Test::Present | Test::Absent => series.all.clone(),
-            Test::OneOf(values) | Test::NoneOf(values) => {
-                let mut named = RoaringBitmap::new();
-                values.iter().filter_map(|v| series.by_value.get(v)).for_each(|with| named |= with);
-                named
+        match &matcher.op {
+            MatchOp::Present | MatchOp::Absent => series.all.clone(),
+            MatchOp::OneOf(values) | MatchOp::NoneOf(values) => {
+                let mut matched = RoaringBitmap::new();
+                values.iter().filter_map(|v| series.by_value.get(v)).for_each(|with| matched |= with);
+                matched
             }
         }
     }
@@ -124,5 +124,5 @@ fn entry<'m, V: Default>(map: &'m mut BTreeMap<Box<[u8]>, V>, name: &[u8]) -> &'
     if !map.contains_key(name) {
         map.insert(name.into(), V::default());
     }
-    map.get_mut(name).expect("it is there or was added")
+    map.get_mut(name).expect("the entry exists")
 }

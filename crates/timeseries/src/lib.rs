@@ -32,7 +32,7 @@ pub use gorilla::StoredGorilla;
 pub use index::LabelIndex;
 pub use matcher::Matcher;
 pub use merge::{Merged, merge};
-pub use policy::{Blocked, Policy};
+pub use policy::{DuplicateRejected, Policy};
 pub use query::{Query, Samples};
 pub use rows::Rows;
 pub use rule::Rule;

@@ -6,11 +6,11 @@ use crate::series::Label;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Matcher {
     pub(crate) label: Box<[u8]>,
-    pub(crate) test: Test,
+    pub(crate) op: MatchOp,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Test {
+pub(crate) enum MatchOp {
     /// `l=v`, `l=(v,w)`: the label has one of these values.
     OneOf(Vec<Box<[u8]>>),
     /// `l!=v`, `l!=(v,w)`: the label is absent or has none of these values.
@@ -40,34 +40,34 @@ impl Matcher {
         let mut words =
             text.split(|byte| separators.contains(byte)).filter(|word| !word.is_empty());
         let (label, value) = (words.next()?, words.next());
-        let test = match (value, is_negative) {
+        let op = match (value, is_negative) {
             (_, _) if is_list => {
                 let values = parse_list(value?)?;
-                if is_negative { Test::NoneOf(values) } else { Test::OneOf(values) }
+                if is_negative { MatchOp::NoneOf(values) } else { MatchOp::OneOf(values) }
             }
-            (Some(value), true) => Test::NoneOf(vec![value.into()]),
-            (Some(value), false) => Test::OneOf(vec![value.into()]),
-            (None, true) => Test::Present,
-            (None, false) => Test::Absent,
+            (Some(value), true) => MatchOp::NoneOf(vec![value.into()]),
+            (Some(value), false) => MatchOp::OneOf(vec![value.into()]),
+            (None, true) => MatchOp::Present,
+            (None, false) => MatchOp::Absent,
         };
-        Some(Matcher { label: label.into(), test })
+        Some(Matcher { label: label.into(), op })
     }
 
     /// Whether these labels match.
     pub fn matches(&self, labels: &[Label]) -> bool {
         let mut values =
             labels.iter().filter(|label| label.name == self.label).map(|label| &label.value);
-        match &self.test {
-            Test::OneOf(wanted) => values.any(|value| wanted.contains(value)),
-            Test::NoneOf(unwanted) => !values.any(|value| unwanted.contains(value)),
-            Test::Present => values.next().is_some(),
-            Test::Absent => values.next().is_none(),
+        match &self.op {
+            MatchOp::OneOf(wanted) => values.any(|value| wanted.contains(value)),
+            MatchOp::NoneOf(unwanted) => !values.any(|value| unwanted.contains(value)),
+            MatchOp::Present => values.next().is_some(),
+            MatchOp::Absent => values.next().is_none(),
         }
     }
 
     /// Whether the matcher requires specific values. A filter needs at least one such matcher.
     pub fn is_positive(&self) -> bool {
-        matches!(self.test, Test::OneOf(_))
+        matches!(self.op, MatchOp::OneOf(_))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::Sample;
-use crate::policy::{Blocked, Policy, Upserted};
+use crate::policy::{DuplicateRejected, Policy, Upserted};
 
 pub(crate) const SAMPLE_BYTES: usize = size_of::<Sample>();
 
@@ -46,10 +46,10 @@ impl Plain {
     }
 
     /// Inserts or updates a sample.
-    pub(crate) fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<Upserted, Blocked> {
+    pub(crate) fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<Upserted, DuplicateRejected> {
         let at = self.samples.partition_point(|old| old.time < sample.time);
         if let Some(old) = self.samples.get_mut(at).filter(|old| old.time == sample.time) {
-            old.value = policy.choose(old.value, sample.value).ok_or(Blocked)?;
+            old.value = policy.choose(old.value, sample.value).ok_or(DuplicateRejected)?;
             return Ok(Upserted { sample: *old, is_new: false });
         }
         if self.samples.len() >= self.size_bytes / SAMPLE_BYTES {
@@ -104,7 +104,7 @@ impl Plain {
             .map(|pair| {
                 let (time, value) = pair.split_at(8);
                 let number =
-                    |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("half of 16"));
+                    |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().expect("the slice has 8 bytes"));
                 Sample { time: number(time), value: f64::from_bits(number(value)) }
             })
             .collect();

@@ -80,7 +80,7 @@ impl Policy {
 
 /// The duplicate policy rejected a sample.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Blocked;
+pub struct DuplicateRejected;
 
 /// The result of an upsert.
 #[derive(Debug, Clone, Copy, PartialEq)]

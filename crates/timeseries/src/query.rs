@@ -8,7 +8,7 @@ use crate::chunk::{Chunk, ChunkReader};
 use crate::series::Series;
 
 /// Number of samples decoded at a time, small enough for the L1 cache.
-const BATCH: usize = 256;
+const BATCH_SAMPLES: usize = 256;
 
 /// A range query.
 #[derive(Debug, Clone, PartialEq)]
@@ -40,11 +40,11 @@ impl Query {
         series: &'a Series,
         latest: Option<Sample>,
     ) -> Box<dyn Iterator<Item = Sample> + 'a> {
-        self.run_in(self.buckets, series, latest)
+        self.run_with_buckets(self.buckets, series, latest)
     }
 
     /// Like `run`, with different bucketing options.
-    pub(crate) fn run_in<'a>(
+    pub(crate) fn run_with_buckets<'a>(
         &'a self,
         buckets: Option<Buckets>,
         series: &'a Series,
@@ -114,21 +114,21 @@ impl<'a> Samples<'a> {
             return false;
         }
         loop {
-            let has_more = self.reader.as_mut().is_some_and(|r| r.fill(BATCH, &mut self.batch));
+            let has_more = self.reader.as_mut().is_some_and(|r| r.fill(BATCH_SAMPLES, &mut self.batch));
             if !has_more {
                 let Some(index) = self.chunks.next() else { return false };
                 self.reader = Some(self.series.chunk(index).reader());
                 continue;
             }
-            let is_over = self.batch.last().is_some_and(|sample| sample.time > self.to);
+            let is_past_end = self.batch.last().is_some_and(|sample| sample.time > self.to);
             self.trim_batch();
-            if is_over {
+            if is_past_end {
                 (self.reader, self.chunks) = (None, 0..0);
             }
             if !self.batch.is_empty() {
                 return true;
             }
-            if is_over {
+            if is_past_end {
                 return false;
             }
         }
@@ -184,12 +184,12 @@ impl Series {
     }
 
     /// The latest non-NaN sample before `time`.
-    pub(crate) fn before(&self, time: u64) -> Option<Sample> {
+    pub(crate) fn sample_before(&self, time: u64) -> Option<Sample> {
         self.samples(0, time.checked_sub(1)?, true).find(|sample| !sample.value.is_nan())
     }
 
     /// The earliest non-NaN sample at or after `time`.
-    pub(crate) fn since(&self, time: u64) -> Option<Sample> {
+    pub(crate) fn sample_at_or_after(&self, time: u64) -> Option<Sample> {
         self.samples(time, u64::MAX, false).find(|sample| !sample.value.is_nan())
     }
 }

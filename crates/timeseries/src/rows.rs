@@ -17,7 +17,7 @@ pub struct Rows<'a> {
 struct Column<'a> {
     samples: Peekable<Box<dyn Iterator<Item = Sample> + 'a>>,
     /// The value at timestamps that only other columns have.
-    absent: f64,
+    fill_value: f64,
 }
 
 impl Query {
@@ -29,8 +29,8 @@ impl Query {
         aggregators: &[Aggregator],
     ) -> Rows<'a> {
         let column = |buckets: Option<Buckets>| Column {
-            samples: self.run_in(buckets, series, latest).peekable(),
-            absent: buckets.map_or(f64::NAN, |buckets| buckets.aggregator.empty_value()),
+            samples: self.run_with_buckets(buckets, series, latest).peekable(),
+            fill_value: buckets.map_or(f64::NAN, |buckets| buckets.aggregator.empty_value()),
         };
         let columns = match self.buckets {
             None => vec![column(None)],
@@ -46,7 +46,7 @@ impl Query {
 impl Rows<'_> {
     /// Replaces `values` with the next row across all series and returns its timestamp. A series
     /// without data at that timestamp contributes NaN.
-    pub fn next_of(all: &mut [Rows<'_>], values: &mut Vec<f64>) -> Option<u64> {
+    pub fn next_row(all: &mut [Rows<'_>], values: &mut Vec<f64>) -> Option<u64> {
         let reverse = all.first()?.reverse;
         let columns = all.iter_mut().flat_map(|rows| &mut rows.columns);
         let times = columns.filter_map(|column| Some(column.samples.peek()?.time));
@@ -57,7 +57,7 @@ impl Rows<'_> {
             for column in &mut rows.columns {
                 let sample = column.samples.next_if(|sample| sample.time == time);
                 has_any |= sample.is_some();
-                values.push(sample.map_or(column.absent, |sample| sample.value));
+                values.push(sample.map_or(column.fill_value, |sample| sample.value));
             }
             if !has_any {
                 values[first..].fill(f64::NAN);

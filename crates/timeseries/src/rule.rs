@@ -82,11 +82,11 @@ impl Rule {
 
     /// Start of the bucket containing `time`.
     pub fn bucket_start(&self, time: u64) -> u64 {
-        self.bucket_of(time).0
+        self.bucket_bounds(time).0
     }
 
     /// Inclusive bounds of the bucket containing `time`.
-    pub(crate) fn bucket_of(&self, time: u64) -> (u64, u64) {
+    pub(crate) fn bucket_bounds(&self, time: u64) -> (u64, u64) {
         let start = bucket_start(time, self.duration, self.align);
         (clamp_to_zero(start), start.wrapping_add(self.duration - 1))
     }
@@ -96,7 +96,7 @@ impl Rule {
         let mut aggregation = Aggregation::new(self.aggregation.aggregator(), false);
         if let Some(weighted) = aggregation.weighted() {
             weighted.set_bucket(from, to.wrapping_add(1));
-            series.before(from).into_iter().for_each(|sample| weighted.set_previous(sample));
+            series.sample_before(from).into_iter().for_each(|sample| weighted.set_previous(sample));
         }
         let mut is_empty = true;
         let aggregator = aggregation.aggregator();
@@ -105,7 +105,7 @@ impl Rule {
             is_empty = false;
         }
         if let Some(weighted) = aggregation.weighted()
-            && let Some(next) = to.checked_add(1).and_then(|time| series.since(time))
+            && let Some(next) = to.checked_add(1).and_then(|time| series.sample_at_or_after(time))
         {
             weighted.close(next);
         }

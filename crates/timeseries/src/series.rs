@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use crate::Sample;
 use crate::chunk::{Chunk, ChunkInfo, Encoding, StoredChunk};
-use crate::policy::{Blocked, Policy};
+use crate::policy::{DuplicateRejected, Policy};
 use crate::query::make_chunk_mut;
 use crate::rule::Rule;
 
@@ -115,8 +115,8 @@ pub struct CompactionUpdate {
     pub removed: Option<(u64, u64)>,
     /// Set if the open bucket became empty and the previous one must be reopened. Call
     /// [`Series::remove_before`] on the destination with this timestamp, and pass the result to
-    /// [`Series::refill`].
-    pub refill_before: Option<u64>,
+    /// [`Series::reopen_bucket`].
+    pub reopen_before: Option<u64>,
 }
 
 const ZERO_SAMPLE: Sample = Sample { time: 0, value: 0.0 };
@@ -159,7 +159,7 @@ impl Series {
 
     /// The number of samples within the retention period, and the first one's timestamp (0 if
     /// none).
-    pub fn visible(&self) -> (u64, u64) {
+    pub fn retained(&self) -> (u64, u64) {
         let oldest = self.oldest_valid();
         let mut hidden = 0;
         for chunk in self.chunks() {
@@ -193,7 +193,7 @@ impl Series {
         self.settings = Settings { encoding: self.settings.encoding, ..settings };
     }
 
-    /// Its labels, in the order in which they were given.
+    /// The labels of the series, in the order given.
     pub fn labels(&self) -> &[Label] {
         &self.labels
     }
@@ -290,7 +290,7 @@ impl Series {
         result
     }
 
-    fn push_older(&mut self, at: usize, chunk: Chunk) {
+    fn insert_older(&mut self, at: usize, chunk: Chunk) {
         self.older_bytes += bytes_of(&chunk);
         self.older.insert(at, Arc::new(chunk));
     }
@@ -328,7 +328,7 @@ impl Series {
             if is_new {
                 rule.closes_bucket(time)
             } else {
-                time < rule.bucket_of(self.newest.time).0
+                time < rule.bucket_bounds(self.newest.time).0
             }
         };
         self.rules.iter().filter(is_affected).map(|rule| &*rule.dest)
@@ -338,10 +338,10 @@ impl Series {
     ///
     /// # Errors
     /// If the duplicate policy rejects the sample.
-    pub fn add(&mut self, sample: Sample, policy: Policy) -> Result<Vec<CompactedSample>, Blocked> {
+    pub fn add(&mut self, sample: Sample, policy: Policy) -> Result<Vec<CompactedSample>, DuplicateRejected> {
         if !self.is_new(sample.time) {
             self.upsert(sample, policy)?;
-            return Ok(self.revise_for(sample));
+            return Ok(self.recompact_late_sample(sample));
         }
         self.append(sample);
         let compacted = self.rules.iter_mut().filter_map(|rule| {
@@ -360,7 +360,7 @@ impl Series {
                 self.trim();
                 let Settings { encoding, chunk_bytes, .. } = self.settings;
                 let full = std::mem::replace(&mut self.last, Chunk::new(encoding, chunk_bytes));
-                self.push_older(self.older.len(), full);
+                self.insert_older(self.older.len(), full);
                 assert!(self.last.append(sample), "an empty chunk has capacity");
             }
             self.len += 1;
@@ -380,7 +380,7 @@ impl Series {
         }
     }
 
-    fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<(), Blocked> {
+    fn upsert(&mut self, sample: Sample, policy: Policy) -> Result<(), DuplicateRejected> {
         let mut index = self.chunk_at(sample.time);
         // 1.2 times the size, as in Redis. A removal can leave a large chunk with a single sample.
         let is_large = |chunk: &Chunk| {
@@ -391,9 +391,9 @@ impl Series {
             let is_in_newer = sample.time >= newer.first_time();
             if index == self.older.len() {
                 let older = std::mem::replace(&mut self.last, newer);
-                self.push_older(index, older);
+                self.insert_older(index, older);
             } else {
-                self.push_older(index + 1, newer);
+                self.insert_older(index + 1, newer);
             }
             index += usize::from(is_in_newer);
         }
@@ -407,11 +407,11 @@ impl Series {
 
     /// Recomputes each rule's bucket after an out-of-order sample. Updates open buckets and returns
     /// new values for closed ones.
-    fn revise_for(&mut self, Sample { time, value: late }: Sample) -> Vec<CompactedSample> {
+    fn recompact_late_sample(&mut self, Sample { time, value: late }: Sample) -> Vec<CompactedSample> {
         let mut rules = std::mem::take(&mut self.rules);
         let mut compacted = Vec::new();
         for rule in &mut rules {
-            let (start, end) = rule.bucket_of(self.newest.time);
+            let (start, end) = rule.bucket_bounds(self.newest.time);
             if time >= start {
                 let (aggregation, is_empty) = rule.aggregate(self, start, end);
                 rule.aggregation = aggregation;
@@ -421,8 +421,8 @@ impl Series {
                 }
                 continue;
             }
-            let (start, end) = rule.bucket_of(time);
-            let value = value_of(rule, self, start, end).or((!late.is_nan()).then_some(0.0));
+            let (start, end) = rule.bucket_bounds(time);
+            let value = bucket_value(rule, self, start, end).or((!late.is_nan()).then_some(0.0));
             let Some(sample) = value.map(|value| Sample { time: start, value }) else { continue };
             compacted.push(CompactedSample { dest: rule.dest.clone(), sample, is_late: true });
         }
@@ -431,7 +431,7 @@ impl Series {
     }
 
     /// Writes a rule's output to this destination series.
-    pub fn receive(&mut self, sample: Sample, is_late: bool) {
+    pub fn add_compacted(&mut self, sample: Sample, is_late: bool) {
         let is_too_old = sample.time < self.oldest_valid();
         if self.len == 0 || !is_late && self.is_new(sample.time) {
             self.append(sample);
@@ -442,8 +442,8 @@ impl Series {
 
     // --- removing
 
-    /// Removes the samples in `from..=to` and returns their count. Call [`Series::revise`] for each
-    /// rule afterwards.
+    /// Removes the samples in `from..=to` and returns their count. Call
+    /// [`Series::recompact_after_delete`] for each rule afterwards.
     pub fn remove(&mut self, from: u64, to: u64) -> u64 {
         if from > to || self.len == 0 {
             return 0;
@@ -488,10 +488,10 @@ impl Series {
 
     /// Updates a rule after a range was deleted and returns the effect on its destination. `newest`
     /// is the newest timestamp before the deletion.
-    pub fn revise(&mut self, rule: usize, (from, to): (u64, u64), newest: u64) -> CompactionUpdate {
-        let mut rule_at = self.rules[rule].clone();
-        let revised = rule_at.revise(self, (from, to), newest);
-        self.rules[rule] = rule_at;
+    pub fn recompact_after_delete(&mut self, rule: usize, (from, to): (u64, u64), newest: u64) -> CompactionUpdate {
+        let mut updated_rule = self.rules[rule].clone();
+        let revised = updated_rule.recompact_after_delete(self, (from, to), newest);
+        self.rules[rule] = updated_rule;
         revised
     }
 
@@ -506,8 +506,8 @@ impl Series {
     }
 
     /// Reopens a rule's bucket containing `time`.
-    pub fn refill(&mut self, rule: usize, time: u64) {
-        let start = self.rules[rule].bucket_of(time).0;
+    pub fn reopen_bucket(&mut self, rule: usize, time: u64) {
+        let start = self.rules[rule].bucket_bounds(time).0;
         let end = start.wrapping_add(self.rules[rule].duration - 1);
         let (aggregation, is_empty) = self.rules[rule].aggregate(self, start, end);
         let rule = &mut self.rules[rule];
@@ -537,14 +537,14 @@ impl Series {
         let mut chunks = chunks.into_iter().filter(|chunk| chunk.len() > 0).peekable();
         let mut before = None;
         while let Some(chunk) = chunks.next() {
-            let last = chunk.last().expect("it has samples");
+            let last = chunk.last().expect("empty chunks are filtered out");
             if before.is_some_and(|time| time >= chunk.first_time()) {
                 return Err(InvalidSeries);
             }
             before = Some(last.time);
             series.len += chunk.len() as u64;
             if chunks.peek().is_some() {
-                series.push_older(series.older.len(), chunk);
+                series.insert_older(series.older.len(), chunk);
             } else {
                 series.last = chunk;
             }
@@ -575,33 +575,33 @@ fn bytes_of(chunk: &Chunk) -> usize {
 }
 
 /// Recomputes the value of a closed bucket.
-fn value_of(rule: &Rule, series: &Series, from: u64, to: u64) -> Option<f64> {
+fn bucket_value(rule: &Rule, series: &Series, from: u64, to: u64) -> Option<f64> {
     let (aggregation, is_empty) = rule.aggregate(series, from, to);
     if is_empty { None } else { aggregation.value() }
 }
 
 impl Rule {
-    fn revise(&mut self, series: &Series, (from, to): (u64, u64), newest: u64) -> CompactionUpdate {
+    fn recompact_after_delete(&mut self, series: &Series, (from, to): (u64, u64), newest: u64) -> CompactionUpdate {
         let mut revised = CompactionUpdate::default();
-        let (current, current_end) = self.bucket_of(newest);
+        let (current, current_end) = self.bucket_bounds(newest);
         let mut is_current_empty = false;
         if from >= current {
             (self.aggregation, is_current_empty) = self.aggregate(series, current, current_end);
         } else {
-            let (first, first_end) = self.bucket_of(from);
-            let removed_from = match value_of(self, series, first, first_end) {
+            let (first, first_end) = self.bucket_bounds(from);
+            let removed_from = match bucket_value(self, series, first, first_end) {
                 None => first,
                 Some(value) => {
                     revised.changed.push(Sample { time: first, value });
                     first_end.wrapping_add(1)
                 }
             };
-            let (last, last_end) = self.bucket_of(to);
+            let (last, last_end) = self.bucket_bounds(to);
             let before_last = last.saturating_sub(self.duration);
             let removed_to = if to >= current {
                 (self.aggregation, is_current_empty) = self.aggregate(series, current, u64::MAX);
                 before_last
-            } else if let Some(value) = value_of(self, series, last, last_end) {
+            } else if let Some(value) = bucket_value(self, series, last, last_end) {
                 revised.changed.push(Sample { time: last, value });
                 before_last
             } else {
@@ -609,7 +609,7 @@ impl Rule {
             };
             revised.removed = (removed_from <= removed_to).then_some((removed_from, removed_to));
         }
-        revised.refill_before = is_current_empty.then_some(newest);
+        revised.reopen_before = is_current_empty.then_some(newest);
         revised
     }
 }

@@ -81,7 +81,7 @@ impl<'a> Certificate<'a> {
     }
 
     /// Whether this certificate's issuer name matches the subject of `issuer`.
-    pub(crate) fn names_as_issuer(&self, issuer: &Certificate<'_>) -> bool {
+    pub(crate) fn has_issuer_name(&self, issuer: &Certificate<'_>) -> bool {
         self.issuer == issuer.subject
     }
 
@@ -91,15 +91,15 @@ impl<'a> Certificate<'a> {
         issuer: &Certificate<'_>,
         algorithms: &[&dyn SignatureVerificationAlgorithm],
     ) -> bool {
-        self.names_as_issuer(issuer)
+        self.has_issuer_name(issuer)
             && algorithms
                 .iter()
                 .filter(|known| known.signature_alg_id().as_ref() == self.signature_algorithm)
-                .any(|known| issuer.has_signed(*known, self.signed, self.signature))
+                .any(|known| issuer.verify_signature(*known, self.signed, self.signature))
     }
 
     /// Verifies a signature over `message` with this certificate's key.
-    pub(crate) fn has_signed(
+    pub(crate) fn verify_signature(
         &self,
         algorithm: &dyn SignatureVerificationAlgorithm,
         message: &[u8],

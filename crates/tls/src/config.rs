@@ -67,8 +67,8 @@ impl Tls {
     /// # Errors
     /// If TLS is enabled and a file is missing or invalid.
     pub fn reload(&self, settings: &Settings) -> Result<(), TlsError> {
-        let wanted = settings.tls_port != 0 || settings.tls_replication || settings.tls_cluster;
-        let configs = if wanted { Some(Arc::new(TlsConfigs::new(settings)?)) } else { None };
+        let is_enabled = settings.tls_port != 0 || settings.tls_replication || settings.tls_cluster;
+        let configs = if is_enabled { Some(Arc::new(TlsConfigs::new(settings)?)) } else { None };
         self.0.store(configs);
         Ok(())
     }
@@ -95,7 +95,7 @@ impl TlsConfigs {
             &settings.tls_key_file_pass,
         )?;
         let own = own.ok_or_else(|| TlsError("No tls-cert-file configured!".to_owned()))?;
-        let as_client = identity(
+        let client_identity = identity(
             &provider,
             (&settings.tls_client_cert_file, "tls-client-cert-file"),
             (&settings.tls_client_key_file, "tls-client-key-file"),
@@ -112,7 +112,7 @@ impl TlsConfigs {
             ));
         }
         let expiries =
-            [Some(&own), as_client.as_ref()].into_iter().flatten().flat_map(|it| &it.cert);
+            [Some(&own), client_identity.as_ref()].into_iter().flatten().flat_map(|it| &it.cert);
         let expiries = expiries.filter_map(|one| Certificate::parse(one).map(|one| one.not_after));
         let clients = match anchors.clone() {
             Some(anchors) if settings.tls_auth_clients != "no" => {
@@ -133,7 +133,7 @@ impl TlsConfigs {
             members: members.transpose()?,
             expires: expiries.min().unwrap_or(u64::MAX),
             server: server(settings, &provider, &versions, own.clone(), clients)?,
-            client: client(&provider, &versions, Some(as_client.unwrap_or(own)), anchors)?,
+            client: client(&provider, &versions, Some(client_identity.unwrap_or(own)), anchors)?,
         })
     }
 }
@@ -184,15 +184,15 @@ fn order_chain(
     mut certificates: Vec<CertificateDer<'static>>,
     is_own: impl Fn(&Certificate<'_>) -> bool,
 ) -> Option<Vec<CertificateDer<'static>>> {
-    let position = |among: &[CertificateDer<'_>], is_it: &dyn Fn(&Certificate<'_>) -> bool| {
-        among.iter().position(|one| Certificate::parse(one).is_some_and(|one| is_it(&one)))
+    let position = |among: &[CertificateDer<'_>], matches: &dyn Fn(&Certificate<'_>) -> bool| {
+        among.iter().position(|one| Certificate::parse(one).is_some_and(|one| matches(&one)))
     };
     let mut next = position(&certificates, &is_own)?;
     let mut ordered = Vec::new();
     loop {
         let last = certificates.remove(next);
         let issuer = Certificate::parse(&last)
-            .and_then(|last| position(&certificates, &|one| last.names_as_issuer(one)));
+            .and_then(|last| position(&certificates, &|one| last.has_issuer_name(one)));
         ordered.push(last);
         match issuer {
             Some(issuer) => next = issuer,

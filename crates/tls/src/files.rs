@@ -4,7 +4,7 @@ use std::path::Path;
 
 use rustls::pki_types::pem::{PemObject, SectionKind};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use slotward_config::plain_text;
+use slotward_config::normalize_text;
 
 use crate::certificate::first_element;
 use crate::keys;
@@ -13,7 +13,7 @@ use crate::keys;
 fn read(path: &Path) -> Result<Vec<u8>, String> {
     let name = path.display();
     let bytes = std::fs::read(path).map_err(|error| format!("cannot read {name}: {error}"))?;
-    let text = plain_text(&bytes).map_err(|error| format!("{name}: {error}"))?;
+    let text = normalize_text(&bytes).map_err(|error| format!("{name}: {error}"))?;
     const BEGIN: &[u8] = b"-----BEGIN ";
     // DER and PKCS #12 files start with an ASN.1 SEQUENCE tag.
     if text.starts_with(&[0x30]) && !text.windows(BEGIN.len()).any(|bytes| bytes == BEGIN) {

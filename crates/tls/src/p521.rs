@@ -108,10 +108,10 @@ impl SignatureVerificationAlgorithm for P521Verifier {
         let key = VerifyingKey::from_sec1_bytes(public_key).map_err(|_| InvalidSignature)?;
         let signature = Signature::from_der(signature).map_err(|_| InvalidSignature)?;
         // Left-pad the hash with zeros to the length that the library requires.
-        let mut number = vec![0; FIELD_BYTES];
+        let mut padded = vec![0; FIELD_BYTES];
         let hash = (self.hash)(message);
-        number[FIELD_BYTES - hash.len()..].copy_from_slice(&hash);
-        key.verify_prehash(&number, &signature).map_err(|_| InvalidSignature)
+        padded[FIELD_BYTES - hash.len()..].copy_from_slice(&hash);
+        key.verify_prehash(&padded, &signature).map_err(|_| InvalidSignature)
     }
 
     fn public_key_alg_id(&self) -> AlgorithmIdentifier {
@@ -124,10 +124,10 @@ impl SignatureVerificationAlgorithm for P521Verifier {
 }
 
 /// `ring`'s algorithms and those of this curve.
-pub(crate) fn with(ring: WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgorithms {
-    static BOTH: OnceLock<WebPkiSupportedAlgorithms> = OnceLock::new();
+pub(crate) fn extend_algorithms(ring: WebPkiSupportedAlgorithms) -> WebPkiSupportedAlgorithms {
+    static EXTENDED: OnceLock<WebPkiSupportedAlgorithms> = OnceLock::new();
     // Leaked once, since rustls needs `'static` slices.
-    *BOTH.get_or_init(|| WebPkiSupportedAlgorithms {
+    *EXTENDED.get_or_init(|| WebPkiSupportedAlgorithms {
         all: [ring.all, &VERIFIERS].concat().leak(),
         mapping: [ring.mapping, &[(SCHEME, &VERIFIERS[..1])]].concat().leak(),
     })

@@ -13,7 +13,7 @@ const COUNT_MAX: usize = 1 << 20;
 #[derive(Debug)]
 pub(crate) struct SessionCache {
     count_max: usize,
-    lifetime: Duration,
+    ttl: Duration,
     entries: Mutex<CacheEntries>,
 }
 
@@ -28,8 +28,8 @@ impl SessionCache {
     /// Caches at most `count` sessions (0 is unlimited), each for `seconds`.
     pub(crate) fn new(count: usize, seconds: u64) -> SessionCache {
         let count_max = if count == 0 { COUNT_MAX } else { count.min(COUNT_MAX) };
-        let lifetime = Duration::from_secs(seconds);
-        SessionCache { count_max, lifetime, entries: Mutex::default() }
+        let ttl = Duration::from_secs(seconds);
+        SessionCache { count_max, ttl, entries: Mutex::default() }
     }
 
     fn entries(&self) -> std::sync::MutexGuard<'_, CacheEntries> {
@@ -38,7 +38,7 @@ impl SessionCache {
     }
 
     fn is_fresh(&self, since: Instant) -> bool {
-        since.elapsed() < self.lifetime
+        since.elapsed() < self.ttl
     }
 }
 

@@ -29,9 +29,9 @@ use crate::certificate;
 const RECORD_BYTES_MAX: usize = (16 << 10) + 256 + 5;
 /// Maximum buffered size of an incomplete handshake message. rustls accepts up to 64 KiB, plus
 /// record framing.
-const HELD_BYTES_MAX: usize = 96 << 10;
+const UNCONSUMED_BYTES_MAX: usize = 96 << 10;
 /// Valid content types of the first record: handshake or alert.
-const FIRST_BYTES: [u8; 2] = [0x16, 0x15];
+const FIRST_RECORD_TYPES: [u8; 2] = [0x16, 0x15];
 /// Encrypted bytes read at a time.
 const READ_BYTES: usize = 64 << 10;
 /// Plaintext bytes encrypted at a time.
@@ -59,7 +59,7 @@ pub struct Session {
     side: Side,
     /// Unconsumed input: a partial record or handshake message. rustls has seen these bytes and
     /// tracks its position in them.
-    held: Vec<u8>,
+    unconsumed: Vec<u8>,
     buffers: Buffers,
     /// Number of leading bytes of the next `write` that are already encrypted.
     already_encrypted: usize,
@@ -172,7 +172,7 @@ impl Session {
     fn new(side: Side) -> Session {
         Session {
             side,
-            held: Vec::new(),
+            unconsumed: Vec::new(),
             buffers: Buffers::default(),
             already_encrypted: 0,
             has_received: false,
@@ -219,32 +219,32 @@ impl Session {
         let before = into.filled().len();
         INCOMING.with_borrow_mut(|buf| {
             loop {
-                let held = self.held.len();
-                let wanted = held + into.remaining().clamp(RECORD_BYTES_MAX, READ_BYTES);
-                if buf.len() < wanted {
-                    buf.resize(wanted, 0);
+                let unconsumed = self.unconsumed.len();
+                let capacity = unconsumed + into.remaining().clamp(RECORD_BYTES_MAX, READ_BYTES);
+                if buf.len() < capacity {
+                    buf.resize(capacity, 0);
                 }
-                let received = std::task::ready!(receive(&mut buf[held..wanted]))?;
+                let received = std::task::ready!(receive(&mut buf[unconsumed..capacity]))?;
                 if received == 0 {
                     // EOF without `close_notify`, as when a process dies.
                     self.buffers.eof = true;
                     return Poll::Ready(Ok(()));
                 }
                 if !std::mem::replace(&mut self.has_received, true)
-                    && !FIRST_BYTES.contains(&buf[0])
+                    && !FIRST_RECORD_TYPES.contains(&buf[0])
                 {
                     // A non-TLS peer would not understand an alert.
                     return Poll::Ready(Err(invalid("the peer does not speak TLS")));
                 }
-                buf[..held].copy_from_slice(&self.held);
-                let all = held + received;
+                buf[..unconsumed].copy_from_slice(&self.unconsumed);
+                let all = unconsumed + received;
                 let used = self.process(&mut buf[..all], into);
                 if self.has_output() {
                     // A protocol reply or a fatal alert.
                     self.flush(&mut send)?;
                 }
                 let used = used.map_err(invalid)?;
-                self.hold(&buf[used..all])?;
+                self.keep_unconsumed(&buf[used..all])?;
                 if into.filled().len() > before || self.has_plain() || !self.is_established() {
                     return Poll::Ready(Ok(()));
                 }
@@ -252,12 +252,12 @@ impl Session {
         })
     }
 
-    fn hold(&mut self, rest: &[u8]) -> io::Result<()> {
-        if rest.len() > HELD_BYTES_MAX {
+    fn keep_unconsumed(&mut self, rest: &[u8]) -> io::Result<()> {
+        if rest.len() > UNCONSUMED_BYTES_MAX {
             return Err(invalid("TLS message too large"));
         }
         // Reallocate, so that an idle connection holds no buffer.
-        self.held = rest.to_vec();
+        self.unconsumed = rest.to_vec();
         Ok(())
     }
 
@@ -310,9 +310,9 @@ impl Session {
 
     /// Encrypts into `buf` and returns the ciphertext length.
     fn encrypt(&mut self, bytes: &[u8], buf: &mut Vec<u8>) -> io::Result<usize> {
-        let wanted = bytes.len() + (bytes.len() / (16 << 10) + 2) * OVERHEAD_BYTES;
-        if buf.len() < wanted {
-            buf.resize(wanted, 0);
+        let capacity = bytes.len() + (bytes.len() / (16 << 10) + 2) * OVERHEAD_BYTES;
+        if buf.len() < capacity {
+            buf.resize(capacity, 0);
         }
         let encrypted = self.when_open(|traffic| match traffic.encrypt(bytes, buf) {
             Err(EncryptError::InsufficientSize(size)) => {
@@ -335,13 +335,13 @@ impl Session {
 
     /// Runs an action that needs an established connection, open in both directions.
     fn when_open<T>(&mut self, action: impl FnOnce(&mut dyn RecordWriter) -> T) -> io::Result<T> {
-        let Session { side, buffers, held, .. } = self;
-        // Zero capacity, so any plaintext from `held` is buffered.
+        let Session { side, buffers, unconsumed, .. } = self;
+        // Zero capacity, so any plaintext from `unconsumed` is buffered.
         let mut empty = ReadBuf::new(&mut []);
         let (used, done) =
-            machine!(side, machine => run(machine, held, &mut empty, buffers, action))
+            machine!(side, machine => run(machine, unconsumed, &mut empty, buffers, action))
                 .map_err(invalid)?;
-        held.drain(..used);
+        unconsumed.drain(..used);
         done.ok_or_else(|| io::ErrorKind::BrokenPipe.into())
     }
 
@@ -372,7 +372,7 @@ impl Session {
         let encoded = self.when_open(|traffic| traffic.close(&mut buf));
         if let Ok(Ok(len)) = encoded {
             // Best effort: the connection closes either way.
-            let _gone = send(&buf[..len]);
+            let _ignored = send(&buf[..len]);
         }
     }
 }
@@ -389,7 +389,7 @@ impl Buffers {
     }
 
     /// Copies plaintext to the reader and buffers the excess.
-    fn take(&mut self, bytes: &[u8], into: &mut ReadBuf<'_>) {
+    fn deliver(&mut self, bytes: &[u8], into: &mut ReadBuf<'_>) {
         let fits = if self.plain.is_empty() { bytes.len().min(into.remaining()) } else { 0 };
         into.put_slice(&bytes[..fits]);
         self.plain.extend_from_slice(&bytes[fits..]);
@@ -424,7 +424,7 @@ fn run<M: Machine, T>(
         let end = match state {
             Ok(ConnectionState::ReadTraffic(mut traffic)) => {
                 while let Some(record) = traffic.next_record() {
-                    buffers.take(record?.payload, into);
+                    buffers.deliver(record?.payload, into);
                 }
                 None
             }

@@ -61,7 +61,7 @@ impl TlsSocket {
         let mut into = ReadBuf::new(buffer);
         let read = self.session.borrow_mut().read(
             &mut into,
-            |buf| pending(self.socket.try_read(buf)),
+            |buf| to_poll(self.socket.try_read(buf)),
             |bytes| self.socket.try_write(bytes),
         );
         match read {
@@ -97,7 +97,7 @@ impl Drop for TlsSocket {
     }
 }
 
-fn pending(result: io::Result<usize>) -> Poll<io::Result<usize>> {
+fn to_poll(result: io::Result<usize>) -> Poll<io::Result<usize>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
         result => Poll::Ready(result),
@@ -124,7 +124,7 @@ impl Session {
             socket.readable().await?;
             let read = self.read(
                 &mut ReadBuf::new(&mut []),
-                |buf| pending(socket.try_read(buf)),
+                |buf| to_poll(socket.try_read(buf)),
                 |bytes| socket.try_write(bytes),
             );
             if let Poll::Ready(result) = read {

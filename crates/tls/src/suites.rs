@@ -60,17 +60,17 @@ impl Suite {
 /// Returns the TLS 1.2 suites that a list like `HIGH:!CHACHA20` selects, in order.
 fn tls12(list: &str) -> Vec<CipherSuite> {
     let mut chosen: Vec<&Suite> = Vec::new();
-    let mut killed: Vec<&Suite> = Vec::new();
+    let mut banned: Vec<&Suite> = Vec::new();
     for word in list.split([':', ',', ' ']).filter(|word| !word.is_empty()) {
         let (sign, word) = match word.split_at_checked(1) {
             Some((sign @ ("!" | "-" | "+"), word)) => (sign, word),
             _ => ("", word),
         };
         let matching = || TLS12.iter().filter(|suite| suite.matches(word));
-        let is = |suites: &[&Suite], one: &Suite| suites.iter().any(|suite| suite.id == one.id);
+        let contains = |suites: &[&Suite], one: &Suite| suites.iter().any(|suite| suite.id == one.id);
         match sign {
             "" => {
-                let new = matching().filter(|suite| !is(&chosen, suite) && !is(&killed, suite));
+                let new = matching().filter(|suite| !contains(&chosen, suite) && !contains(&banned, suite));
                 let new: Vec<_> = new.collect();
                 chosen.extend(new);
             }
@@ -82,7 +82,7 @@ fn tls12(list: &str) -> Vec<CipherSuite> {
             _ => {
                 chosen.retain(|suite| !suite.matches(word));
                 if sign == "!" {
-                    killed.extend(matching());
+                    banned.extend(matching());
                 }
             }
         }
@@ -111,7 +111,7 @@ fn tls13(list: &str) -> Vec<CipherSuite> {
 pub(crate) fn provider() -> CryptoProvider {
     let mut provider = rustls::crypto::ring::default_provider();
     provider.signature_verification_algorithms =
-        p521::with(provider.signature_verification_algorithms);
+        p521::extend_algorithms(provider.signature_verification_algorithms);
     provider
 }
 

@@ -60,7 +60,8 @@ impl Tool {
         connect_with(Some(self.0.clone()), host, port).await
     }
 
-    /// When the chain that the server presents expires, in seconds since 1970. It is read even if it is not trusted.
+    /// Returns the earliest expiry time of the server's certificate chain, in Unix seconds. The
+    /// chain need not be trusted.
     pub fn served_expiry(&self, host: &str, mut stream: TcpStream) -> Option<u64> {
         let mut config = ClientConfig::clone(&self.0);
         let algorithms = config.crypto_provider().signature_verification_algorithms;

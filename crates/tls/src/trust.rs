@@ -91,7 +91,7 @@ impl Anchors {
         let count = if first_only { 1 } else { algorithms.len() };
         let mut algorithms = algorithms.iter().take(count);
         let valid = algorithms
-            .any(|algorithm| certificate.has_signed(*algorithm, message, signed.signature()));
+            .any(|algorithm| certificate.verify_signature(*algorithm, message, signed.signature()));
         Some(if valid {
             Ok(HandshakeSignatureValid::assertion())
         } else {

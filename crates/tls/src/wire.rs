@@ -18,7 +18,7 @@ use crate::config::Tls;
 use crate::session::server_name;
 
 /// Maximum number of connection attempts, and the delay between them.
-const ATTEMPTS: usize = 10;
+const ATTEMPTS_MAX: usize = 10;
 const ATTEMPT_DELAY: Duration = Duration::from_millis(300);
 /// The TLS handshake timeout.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -115,8 +115,8 @@ impl Wire {
 /// # Errors
 /// If the handshake fails or times out.
 pub async fn accept(tls: &Tls, stream: TcpStream) -> io::Result<Wire> {
-    let rules = tls.configs().ok_or_else(|| io::Error::other("no TLS is configured"))?;
-    accept_with(rules.server.clone(), stream).await
+    let configs = tls.configs().ok_or_else(|| io::Error::other("no TLS is configured"))?;
+    accept_with(configs.server.clone(), stream).await
 }
 
 /// Like [`accept`], for a node or sentinel, which must present a certificate regardless of
@@ -125,7 +125,7 @@ pub async fn accept(tls: &Tls, stream: TcpStream) -> io::Result<Wire> {
 /// # Errors
 /// As for [`accept`].
 pub async fn accept_member(tls: &Tls, stream: TcpStream) -> io::Result<Wire> {
-    let config = tls.configs().and_then(|rules| rules.members.clone());
+    let config = tls.configs().and_then(|configs| configs.members.clone());
     accept_with(config.ok_or_else(|| io::Error::other("no TLS is configured"))?, stream).await
 }
 
@@ -144,7 +144,7 @@ pub async fn connect(tls: Option<&Tls>, host: &str, port: u16) -> io::Result<Wir
         Some(tls) => Some(tls.configs().ok_or_else(|| io::Error::other("no TLS is configured"))?),
         None => None,
     };
-    connect_with(config.map(|rules| rules.client.clone()), host, port).await
+    connect_with(config.map(|configs| configs.client.clone()), host, port).await
 }
 
 pub(crate) async fn connect_with(
@@ -165,7 +165,7 @@ pub(crate) async fn connect_with(
 /// distant peer has enough time and a recovering one is reached quickly.
 async fn connect_tcp(host: &str, port: u16) -> io::Result<TcpStream> {
     let mut attempts = JoinSet::new();
-    for _ in 0..ATTEMPTS {
+    for _ in 0..ATTEMPTS_MAX {
         let host = host.to_owned();
         attempts.spawn(async move { TcpStream::connect((host, port)).await });
         if let Ok(Some(first)) = timeout(ATTEMPT_DELAY, attempts.join_next()).await {

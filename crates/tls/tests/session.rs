@@ -21,7 +21,7 @@ impl Folder {
         Folder(path)
     }
 
-    fn settings(&self, more: &[(&str, &str)]) -> Settings {
+    fn settings(&self, overrides: &[(&str, &str)]) -> Settings {
         let file = |name: &str| self.0.join(name).display().to_string();
         let (certificate, key) = (file("node.crt"), file("node.key"));
         let mut config = Config::new();
@@ -32,7 +32,7 @@ impl Folder {
             ("tls-ca-cert-file", certificate.as_str()),
         ];
         config.set(&files, true).unwrap();
-        config.set(more, true).unwrap();
+        config.set(overrides, true).unwrap();
         Settings::clone(config.settings())
     }
 }
@@ -62,7 +62,7 @@ struct Pipe {
 }
 
 impl Pipe {
-    fn take(&mut self, bytes: &[u8]) -> io::Result<usize> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let capacity = self.capacity - self.bytes.len();
         if capacity == 0 || self.random.below(4) == 0 {
             return Err(io::ErrorKind::WouldBlock.into());
@@ -72,7 +72,7 @@ impl Pipe {
         Ok(count)
     }
 
-    fn give(&mut self, into: &mut [u8]) -> Poll<io::Result<usize>> {
+    fn read(&mut self, into: &mut [u8]) -> Poll<io::Result<usize>> {
         let count = into.len().min(self.bytes.len());
         if count == 0 {
             return Poll::Pending;
@@ -101,21 +101,21 @@ impl End {
         let mut into = ReadBuf::new(&mut capacity);
         let read = self.session.read(
             &mut into,
-            |bytes| incoming.give(bytes),
-            |bytes| outgoing.take(bytes),
+            |bytes| incoming.read(bytes),
+            |bytes| outgoing.write(bytes),
         );
         if let Poll::Ready(result) = read {
             result.expect("the peer speaks valid TLS");
         }
         self.received.extend_from_slice(into.filled());
         if !self.session.is_established() {
-            self.session.flush(|bytes| outgoing.take(bytes)).unwrap();
+            self.session.flush(|bytes| outgoing.write(bytes)).unwrap();
             return;
         }
         // All remaining bytes, or a prefix of them.
         let rest = &self.to_send[self.sent..];
         let offered = &rest[..rest.len().min(1 + random.below(200_000))];
-        match self.session.write(offered, |bytes| outgoing.take(bytes)) {
+        match self.session.write(offered, |bytes| outgoing.write(bytes)) {
             Ok(taken) => self.sent += taken,
             Err(error) => assert_eq!(error.kind(), io::ErrorKind::WouldBlock),
         }

@@ -5,13 +5,13 @@
 pub struct NodeLine {
     /// The node's id.
     pub id: String,
-    /// Its client address: host and port.
+    /// The node's client address: host and port.
     pub address: String,
-    /// Its flags.
+    /// The node's flags.
     pub flags: Vec<String>,
     /// The ID of its master.
     pub master: Option<String>,
-    /// Its slots, as inclusive ranges.
+    /// The node's slots, as inclusive ranges.
     pub slots: Vec<(u16, u16)>,
     /// The config epoch.
     pub epoch: u64,

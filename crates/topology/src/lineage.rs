@@ -12,12 +12,12 @@ pub const GENERATION_STEP: u64 = 1_000_000_000;
 impl Shard {
     /// Whether this can be a later state of `known`. A restored leader can reach the same epoch by
     /// confirming a stale master, so the last master change must also be present.
-    fn follows(&self, known: &Shard) -> bool {
+    fn is_successor_of(&self, known: &Shard) -> bool {
         let has_takeover = known.last_takeover().is_none_or(|last| {
             let is_same = |own: &Takeover| (own.epoch, own.to) == (last.epoch, last.to);
-            let is_forgotten =
+            let is_evicted =
                 self.takeovers.len() == TAKEOVERS_MAX && self.takeovers[0].epoch > last.epoch;
-            is_forgotten || self.takeovers.iter().any(is_same)
+            is_evicted || self.takeovers.iter().any(is_same)
         });
         let is_later =
             self.epoch > known.epoch || (self.epoch, self.master) == (known.epoch, known.master);
@@ -31,7 +31,7 @@ impl Topology {
         self.version / GENERATION_STEP
     }
 
-    /// Whether this topology lacks a change that `known` has. A rebuilt group supersedes all that came before it.
+    /// Whether this topology lacks a change that `known` has. A rebuilt group supersedes all earlier groups.
     pub fn is_behind(&self, known: &Topology) -> bool {
         if self.generation() != known.generation() {
             return self.generation() < known.generation();
@@ -39,7 +39,7 @@ impl Topology {
         let has_older_shard = known
             .shards
             .values()
-            .any(|known| self.shards.get(&known.id).is_some_and(|shard| !shard.follows(known)));
+            .any(|known| self.shards.get(&known.id).is_some_and(|shard| !shard.is_successor_of(known)));
         let is_older = |kind| self.common(kind).version < known.common(kind).version;
         has_older_shard
             || self.shards_ever < known.shards_ever

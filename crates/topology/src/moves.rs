@@ -76,17 +76,17 @@ pub struct Moves {
 
 impl Moves {
     /// The slots that this shard migrates or imports key by key.
-    pub fn open_at(&self, shard: ShardId) -> impl Iterator<Item = (Slot, OpenSlot)> + '_ {
+    pub fn open_slots_of(&self, shard: ShardId) -> impl Iterator<Item = (Slot, OpenSlot)> + '_ {
         let of_shard = self.open.range((shard, 0)..=(shard, u16::MAX));
         of_shard.filter_map(|((_, slot), open)| Some((Slot::new(u64::from(*slot)).ok()?, *open)))
     }
     /// Returns a running move that includes any of `slots`.
-    pub fn of_slots(&self, slots: &SlotRanges) -> Option<MoveId> {
-        self.running.iter().find(|(_, begun)| begun.slots.intersects(slots)).map(|(&id, _)| id)
+    pub fn overlapping(&self, slots: &SlotRanges) -> Option<MoveId> {
+        self.running.iter().find(|(_, slot_move)| slot_move.slots.intersects(slots)).map(|(&id, _)| id)
     }
 
     /// Returns the slots that `shard` received in this move and still owns.
-    pub fn arrived_at(&self, id: MoveId, shard: ShardId) -> Option<&SlotRanges> {
+    pub fn received_slots(&self, id: MoveId, shard: ShardId) -> Option<&SlotRanges> {
         self.arrived.get(&id).filter(|arrival| arrival.shard == shard).map(|arrival| &arrival.slots)
     }
 }

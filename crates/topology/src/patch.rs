@@ -14,14 +14,14 @@ pub struct TopologyPatch {
     /// The newer topology, omitting unchanged nodes, shards and cluster-wide payloads.
     pub changed: Topology,
     /// Removed nodes.
-    pub gone_nodes: Vec<NodeId>,
+    pub removed_nodes: Vec<NodeId>,
     /// Removed shards.
-    pub gone_shards: Vec<ShardId>,
+    pub removed_shards: Vec<ShardId>,
 }
 
 impl Topology {
     /// Returns the patch that turns `base` into this topology.
-    pub fn since(&self, base: &Topology) -> TopologyPatch {
+    pub fn diff_from(&self, base: &Topology) -> TopologyPatch {
         let mut changed = Topology {
             version: self.version,
             nodes: changed(&base.nodes, &self.nodes),
@@ -41,8 +41,8 @@ impl Topology {
         TopologyPatch {
             base: base.version,
             changed,
-            gone_nodes: removed(&base.nodes, &self.nodes),
-            gone_shards: removed(&base.shards, &self.shards),
+            removed_nodes: removed(&base.nodes, &self.nodes),
+            removed_shards: removed(&base.shards, &self.shards),
         }
     }
 }
@@ -54,8 +54,8 @@ impl TopologyPatch {
             return None;
         }
         let mut next = self.changed;
-        copy_unchanged(&mut next.nodes, &base.nodes, &self.gone_nodes);
-        copy_unchanged(&mut next.shards, &base.shards, &self.gone_shards);
+        copy_unchanged(&mut next.nodes, &base.nodes, &self.removed_nodes);
+        copy_unchanged(&mut next.shards, &base.shards, &self.removed_shards);
         for kind in CommonKind::ALL {
             let old = base.common(kind);
             if old.version == next.common(kind).version {
@@ -71,8 +71,8 @@ fn changed<K: Ord + Copy, V: PartialEq + Clone>(
     old: &BTreeMap<K, V>,
     new: &BTreeMap<K, V>,
 ) -> BTreeMap<K, V> {
-    let others = new.iter().filter(|(key, value)| old.get(key) != Some(value));
-    others.map(|(key, value)| (*key, value.clone())).collect()
+    let modified = new.iter().filter(|(key, value)| old.get(key) != Some(value));
+    modified.map(|(key, value)| (*key, value.clone())).collect()
 }
 
 fn removed<K: Ord + Copy, V>(old: &BTreeMap<K, V>, new: &BTreeMap<K, V>) -> Vec<K> {

@@ -45,12 +45,12 @@ impl SlotRanges {
         // Merge all overlapping and adjacent ranges into the new one. In-order insertion must be
         // cheap: a set may have thousands of ranges and is deserialized often.
         let first = self.0.partition_point(|&(_, to)| u32::from(to) + 1 < u32::from(start));
-        let behind = self.0.partition_point(|&(from, _)| u32::from(from) <= u32::from(end) + 1);
-        let merged = match self.0.get(first..behind) {
-            Some([(from, _), ..]) => (start.min(*from), end.max(self.0[behind - 1].1)),
+        let past_last = self.0.partition_point(|&(from, _)| u32::from(from) <= u32::from(end) + 1);
+        let merged = match self.0.get(first..past_last) {
+            Some([(from, _), ..]) => (start.min(*from), end.max(self.0[past_last - 1].1)),
             _ => (start, end),
         };
-        self.0.splice(first..behind, [merged]);
+        self.0.splice(first..past_last, [merged]);
         Ok(())
     }
 

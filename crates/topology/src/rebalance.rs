@@ -9,7 +9,7 @@ use crate::cluster_nodes::NodeLine;
 pub struct Transfer {
     /// The source's [`Owner::address`].
     pub from: String,
-    /// The target's.
+    /// The target's [`Owner::address`].
     pub to: String,
     /// The slots, in ascending order.
     pub slots: Vec<u16>,
@@ -33,12 +33,12 @@ pub struct Owner {
     pub address: String,
     /// Relative weight. Zero drains all its slots.
     pub weight: f64,
-    /// Its slots, ascending.
+    /// The master's slots, ascending.
     pub slots: Vec<u16>,
     /// Whether it may lose slots.
-    pub gives: bool,
+    pub can_donate: bool,
     /// Whether it may receive slots.
-    pub takes: bool,
+    pub can_receive: bool,
 }
 
 impl Owner {
@@ -48,8 +48,8 @@ impl Owner {
             address: line.address.clone(),
             weight: 1.0,
             slots: line.slots.iter().flat_map(|(first, last)| *first..=*last).collect(),
-            gives: true,
-            takes: true,
+            can_donate: true,
+            can_receive: true,
         }
     }
 
@@ -64,7 +64,7 @@ impl Owner {
 /// the load per slot. Does nothing if every owner is within `tolerance`, a fraction of its share.
 ///
 /// # Errors
-/// When an owner has to give everything away and no master can take it.
+/// If an owner must be drained and no master can receive its slots.
 pub fn balance(
     owners: &mut [Owner],
     loads: &[f64],
@@ -77,7 +77,7 @@ pub fn balance(
     }
     let share = |owner: &Owner| total * owner.weight / weights;
     let surplus = owners.iter().map(|owner| owner.load(loads) - share(owner)).collect();
-    let mut balancing = Balancing { owners, loads, surplus, moved: BTreeMap::new() };
+    let mut balancing = Balancer { owners, loads, surplus, moved: BTreeMap::new() };
     let is_balanced = |(owner, surplus): (&Owner, &f64)| match owner.weight > 0.0 {
         true => surplus.abs() <= tolerance * share(owner),
         false => owner.slots.is_empty(),
@@ -85,10 +85,10 @@ pub fn balance(
     if !balancing.owners.iter().zip(&balancing.surplus).all(is_balanced) {
         balancing.run()?;
     }
-    Ok(balancing.steps())
+    Ok(balancing.transfers())
 }
 
-struct Balancing<'a> {
+struct Balancer<'a> {
     /// The owners, excluding the slots they have received.
     owners: &'a mut [Owner],
     loads: &'a [f64],
@@ -98,25 +98,25 @@ struct Balancing<'a> {
     moved: BTreeMap<(usize, usize), Vec<u16>>,
 }
 
-impl Balancing<'_> {
+impl Balancer<'_> {
     fn run(&mut self) -> Result<(), NoTarget> {
         for source in self.sources() {
-            let gives_all = self.owners[source].weight == 0.0;
+            let is_draining = self.owners[source].weight == 0.0;
             // Fill one target at a time to keep ranges contiguous.
             for target in self.targets() {
                 let deficit = -self.surplus[target];
-                let wanted = if gives_all { deficit } else { deficit.min(self.surplus[source]) };
-                self.give(source, target, wanted);
+                let wanted = if is_draining { deficit } else { deficit.min(self.surplus[source]) };
+                self.move_load(source, target, wanted);
             }
             // Slots too heavy for any target's spare capacity must still move.
-            while gives_all && let Some(slot) = self.owners[source].slots.pop() {
+            while is_draining && let Some(slot) = self.owners[source].slots.pop() {
                 let target = *self.targets().first().ok_or(NoTarget::NoneAllowed)?;
-                self.hand_over(source, target, slot);
+                self.move_slot(source, target, slot);
             }
         }
         // Further moves help one side as much as they hurt the other, unless the two are far apart.
         while let (Some(&source), Some(&target)) = (self.sources().first(), self.targets().first())
-            && self.give(source, target, (self.surplus[source] - self.surplus[target]) / 2.0)
+            && self.move_load(source, target, (self.surplus[source] - self.surplus[target]) / 2.0)
         {
         }
         Ok(())
@@ -124,24 +124,24 @@ impl Balancing<'_> {
 
     /// Eligible sources, largest surplus first.
     fn sources(&self) -> Vec<usize> {
-        let may =
-            |index: &usize| self.owners[*index].gives && !self.owners[*index].slots.is_empty();
-        let mut sources: Vec<usize> = (0..self.owners.len()).filter(may).collect();
+        let is_eligible =
+            |index: &usize| self.owners[*index].can_donate && !self.owners[*index].slots.is_empty();
+        let mut sources: Vec<usize> = (0..self.owners.len()).filter(is_eligible).collect();
         sources.sort_by(|a, b| self.surplus[*b].total_cmp(&self.surplus[*a]));
         sources
     }
 
     /// Eligible targets, largest deficit first.
     fn targets(&self) -> Vec<usize> {
-        let may = |index: &usize| self.owners[*index].takes && self.owners[*index].weight > 0.0;
-        let mut targets: Vec<usize> = (0..self.owners.len()).filter(may).collect();
+        let is_eligible = |index: &usize| self.owners[*index].can_receive && self.owners[*index].weight > 0.0;
+        let mut targets: Vec<usize> = (0..self.owners.len()).filter(is_eligible).collect();
         targets.sort_by(|a, b| self.surplus[*a].total_cmp(&self.surplus[*b]));
         targets
     }
 
     /// Moves slots with a total load of about `wanted`, each of which reduces the remaining
     /// difference. Returns whether any moved.
-    fn give(&mut self, source: usize, target: usize, mut wanted: f64) -> bool {
+    fn move_load(&mut self, source: usize, target: usize, mut wanted: f64) -> bool {
         if source == target {
             return false;
         }
@@ -150,12 +150,12 @@ impl Balancing<'_> {
         let mut slots = std::mem::take(&mut self.owners[source].slots);
         let mut given = Vec::new();
         // First take single slots that cover most of the amount.
-        let most = |slot: &u16, wanted: f64| load(slot) * 2.0 > wanted && load(slot) < 2.0 * wanted;
-        let off = |slot: &u16, wanted: f64| (load(slot) - wanted).abs();
+        let is_near = |slot: &u16, wanted: f64| load(slot) * 2.0 > wanted && load(slot) < 2.0 * wanted;
+        let distance = |slot: &u16, wanted: f64| (load(slot) - wanted).abs();
         while let Some(at) = (0..slots.len())
             .rev()
-            .filter(|at| most(&slots[*at], wanted))
-            .min_by(|a, b| off(&slots[*a], wanted).total_cmp(&off(&slots[*b], wanted)))
+            .filter(|at| is_near(&slots[*at], wanted))
+            .min_by(|a, b| distance(&slots[*a], wanted).total_cmp(&distance(&slots[*b], wanted)))
         {
             wanted -= load(&slots[at]);
             given.push(slots.remove(at));
@@ -178,25 +178,25 @@ impl Balancing<'_> {
         slots.sort_unstable();
         self.owners[source].slots = slots;
         for slot in &given {
-            self.hand_over(source, target, *slot);
+            self.move_slot(source, target, *slot);
         }
         !given.is_empty()
     }
 
-    fn hand_over(&mut self, source: usize, target: usize, slot: u16) {
+    fn move_slot(&mut self, source: usize, target: usize, slot: u16) {
         self.surplus[source] -= self.loads[usize::from(slot)];
         self.surplus[target] += self.loads[usize::from(slot)];
         self.moved.entry((source, target)).or_default().push(slot);
     }
 
-    fn steps(self) -> Vec<Transfer> {
-        let Balancing { owners, moved, .. } = self;
-        let steps = moved.into_iter().map(|((source, target), mut slots)| {
+    fn transfers(self) -> Vec<Transfer> {
+        let Balancer { owners, moved, .. } = self;
+        let transfers = moved.into_iter().map(|((source, target), mut slots)| {
             slots.sort_unstable();
             owners[target].slots.extend(&slots);
             let (from, to) = (owners[source].address.clone(), owners[target].address.clone());
             Transfer { from, to, slots }
         });
-        steps.collect()
+        transfers.collect()
     }
 }

@@ -19,7 +19,7 @@ pub enum Route<'a> {
     Moved {
         /// The slot.
         slot: Slot,
-        /// Its master.
+        /// The slot's master.
         to: &'a Node,
     },
     /// No node serves the slot.
@@ -46,7 +46,7 @@ impl fmt::Display for ClusterDown {
 
 impl Route<'_> {
     /// Returns the error for this client, or `None` if the slot is served locally.
-    pub fn refusal(&self, client: &Viewpoint) -> Option<String> {
+    pub fn error_reply(&self, client: &Viewpoint) -> Option<String> {
         match self {
             Route::Serve => None,
             Route::Moved { slot, to } => Some(redirect("MOVED", *slot, to, client)),

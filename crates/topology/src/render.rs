@@ -70,7 +70,7 @@ pub fn slots(view: &TopologyView<'_>, reply: &mut Reply) {
 
 /// Writes a node's preferred endpoint, with its other addresses as metadata.
 fn slots_entry(client: &Viewpoint, node: &Node, reply: &mut Reply) {
-    let (sent_to, hostname) = (client.endpoint_type, &node.for_clients.hostname);
+    let (endpoint_type, hostname) = (client.endpoint_type, &node.for_clients.hostname);
     reply.array(4);
     match client.endpoint(node) {
         "" => reply.null(),
@@ -79,10 +79,10 @@ fn slots_entry(client: &Viewpoint, node: &Node, reply: &mut Reply) {
     reply.integer(i64::from(client.port(node)));
     reply.bulk(node.id.to_string().as_bytes());
     let ip = ("ip", client.ip(node));
-    let ip = Some(ip).filter(|_| sent_to != EndpointType::Ip);
+    let ip = Some(ip).filter(|_| endpoint_type != EndpointType::Ip);
     let hostname = Some(("hostname", &**hostname));
     let hostname =
-        hostname.filter(|(_, name)| sent_to != EndpointType::Hostname && !name.is_empty());
+        hostname.filter(|(_, name)| endpoint_type != EndpointType::Hostname && !name.is_empty());
     reply.map(usize::from(ip.is_some()) + usize::from(hostname.is_some()));
     for (name, value) in ip.into_iter().chain(hostname) {
         reply.bulk(name.as_bytes());
@@ -124,7 +124,7 @@ fn shard_entry(
         let health = view.health.of(node.id);
         let (client, hostname) = (view.client, &node.for_clients.hostname);
         let optional = [node.tls_port != 0, !hostname.is_empty(), !node.zone.is_empty()];
-        reply.map(7 + optional.into_iter().filter(|there| *there).count());
+        reply.map(7 + optional.into_iter().filter(|is_set| *is_set).count());
         reply.bulk(b"id");
         reply.bulk(node.id.to_string().as_bytes());
         reply.bulk(b"port");
@@ -259,7 +259,7 @@ pub struct BusLink {
     /// Allocated size of the send buffer.
     pub buffer_bytes: u64,
     /// Bytes queued in the send buffer.
-    pub waiting_bytes: u64,
+    pub queued_bytes: u64,
 }
 
 /// `CLUSTER INFO`. `full_coverage` is `cluster-require-full-coverage`.
@@ -267,8 +267,8 @@ pub fn info(view: &TopologyView<'_>, full_coverage: bool, traffic: &BusTraffic) 
     let shards = view.shards();
     let assigned: usize = shards.iter().map(|shard| shard.slots.count()).sum();
     let with_master = |liveness: Liveness| -> usize {
-        let of = |shard: &&&Shard| view.health.of(shard.master.node).liveness == liveness;
-        shards.iter().filter(of).map(|shard| shard.slots.count()).sum()
+        let has_liveness = |shard: &&&Shard| view.health.of(shard.master.node).liveness == liveness;
+        shards.iter().filter(has_liveness).map(|shard| shard.slots.count()).sum()
     };
     let (suspected, failed) = (with_master(Liveness::Suspected), with_master(Liveness::Failed));
     let covered = assigned == usize::from(slotward_types::Slot::COUNT)
@@ -282,11 +282,11 @@ pub fn info(view: &TopologyView<'_>, full_coverage: bool, traffic: &BusTraffic) 
     let epochs = shards.iter().map(|shard| shard.epoch);
     let epochs = epochs.chain(view.nodes().into_iter().map(|node| node.config_epoch));
     let size = shards.iter().filter(|shard| !shard.slots.is_empty()).count();
-    let nodes = |liveness: Liveness, votes: bool| -> u64 {
+    let nodes = |liveness: Liveness, voters_only: bool| -> u64 {
         let is_counted = |node: &&&Node| {
             let own = view.topology.shard_of(node.id).filter(|s| s.master.node == node.id);
             view.health.of(node.id).liveness == liveness
-                && (!votes || own.is_some_and(|shard| !shard.slots.is_empty()))
+                && (!voters_only || own.is_some_and(|shard| !shard.slots.is_empty()))
         };
         view.nodes().iter().filter(is_counted).count() as u64
     };
@@ -333,11 +333,11 @@ pub fn links(links: &[BusLink], reply: &mut Reply) {
         reply.bulk(b"create-time");
         reply.integer(link.since.0);
         reply.bulk(b"events");
-        reply.bulk(if link.waiting_bytes > 0 { b"rw" } else { b"r" });
+        reply.bulk(if link.queued_bytes > 0 { b"rw" } else { b"r" });
         reply.bulk(b"send-buffer-allocated");
         reply.integer(link.buffer_bytes as i64);
         reply.bulk(b"send-buffer-used");
-        reply.integer(link.waiting_bytes as i64);
+        reply.integer(link.queued_bytes as i64);
     }
 }
 
@@ -586,11 +586,11 @@ mod tests {
             (from("nat", true, false, Unknown), &full, "nat:32001"),
         ] {
             let slot = Slot::new(3).unwrap();
-            let moved = Route::Moved { slot, to }.refusal(&client).unwrap();
+            let moved = Route::Moved { slot, to }.error_reply(&client).unwrap();
             assert_eq!(moved, format!("MOVED 3 {want}"), "{client:?}");
             assert_eq!(Route::ask(slot, to, &client), format!("ASK 3 {want}"));
         }
-        assert_eq!(Route::Serve.refusal(&Viewpoint::default()), None);
+        assert_eq!(Route::Serve.error_reply(&Viewpoint::default()), None);
 
         let (mut topology, health) = (topology(), health());
         topology.nodes.insert(id(1), full);
@@ -634,11 +634,11 @@ mod tests {
         last.version += 1;
         last.settings = crate::Common { version: 1, payload: Vec::new() };
         for (from, to, nodes) in [(&old, &new, 1), (&new, &last, 0), (&last, &last, 0)] {
-            let patch = to.since(from);
+            let patch = to.diff_from(from);
             assert_eq!(patch.changed.nodes.len(), nodes, "only what has changed");
             assert_eq!(patch.apply(from).as_ref(), Some(to));
         }
-        assert_eq!(last.since(&new).apply(&old), None, "of another version");
+        assert_eq!(last.diff_from(&new).apply(&old), None, "of another version");
     }
 
     #[test]

@@ -20,11 +20,11 @@ pub struct SlotMap {
     /// Each shard's master. All are present in the topology.
     masters: Vec<NodeId>,
     /// The shard that this node is master of.
-    mastered: u16,
+    master_of: u16,
     /// The shard that this node is master of in the topology but may not serve yet.
-    awaited: u16,
+    pending_master_of: u16,
     /// The shard that this node is a replica of.
-    followed: u16,
+    replica_of: u16,
     /// Whether every slot has an owner that serves it, or will soon.
     covered: bool,
 }
@@ -35,9 +35,9 @@ impl SlotMap {
         let mut map = SlotMap {
             owners: vec![NO_SHARD; usize::from(Slot::COUNT)].into_boxed_slice(),
             masters: Vec::new(),
-            mastered: NO_SHARD,
-            awaited: NO_SHARD,
-            followed: NO_SHARD,
+            master_of: NO_SHARD,
+            pending_master_of: NO_SHARD,
+            replica_of: NO_SHARD,
             covered: false,
             me,
             topology: Arc::clone(&topology),
@@ -63,9 +63,9 @@ impl SlotMap {
         self.masters.push(shard.master.node);
         if self.me.is_some_and(|me| shard.members.contains(&me)) {
             if self.me == Some(shard.master.node) {
-                self.mastered = index;
+                self.master_of = index;
             } else {
-                self.followed = index;
+                self.replica_of = index;
             }
         }
         for slot in shard.slots.slots() {
@@ -78,7 +78,7 @@ impl SlotMap {
     /// to itself.
     #[must_use]
     pub fn not_yet_master(mut self) -> Self {
-        self.awaited = std::mem::replace(&mut self.mastered, NO_SHARD);
+        self.pending_master_of = std::mem::replace(&mut self.master_of, NO_SHARD);
         self
     }
 
@@ -100,10 +100,10 @@ impl SlotMap {
         if full_coverage && !self.covered {
             return Route::Down(ClusterDown::State);
         }
-        if owner == self.mastered || (replica_reads && owner == self.followed) {
+        if owner == self.master_of || (replica_reads && owner == self.replica_of) {
             return Route::Serve;
         }
-        if owner == self.awaited {
+        if owner == self.pending_master_of {
             return Route::Down(ClusterDown::State);
         }
         Route::Moved { slot, to: &self.topology.nodes[&self.masters[usize::from(owner)]] }
@@ -112,7 +112,7 @@ impl SlotMap {
     /// Whether this node is the master of the shard that owns the slot.
     #[inline]
     pub fn is_mine(&self, slot: Slot) -> bool {
-        self.mastered != NO_SHARD && self.owners[slot.index()] == self.mastered
+        self.master_of != NO_SHARD && self.owners[slot.index()] == self.master_of
     }
 
     /// Whether every slot has an owner that serves it, or will soon.

@@ -199,7 +199,7 @@ impl Shard {
 
     /// Returns the offset up to which a history ending at (`epoch`, `offset`) matches the current
     /// master's.
-    pub fn shared_with(&self, epoch: Epoch, offset: ReplOffset) -> ReplOffset {
+    pub fn common_offset(&self, epoch: Epoch, offset: ReplOffset) -> ReplOffset {
         if epoch == Epoch(0) {
             return ReplOffset(0);
         }
@@ -447,11 +447,11 @@ impl Topology {
     /// Whether some slot-owning shard has no serving master.
     pub fn has_failed_master(&self, health: &Health) -> bool {
         let has_failed = |shard: &Shard| {
-            let (node_health, run) =
+            let (node_health, master_node) =
                 (health.of(shard.master.node), self.nodes.get(&shard.master.node));
             node_health.liveness == Liveness::Failed
                 || node_health.waiting
-                || run.is_some_and(|run| run.member() != shard.master)
+                || master_node.is_some_and(|master_node| master_node.member() != shard.master)
         };
         self.shards.values().any(|shard| !shard.slots.is_empty() && has_failed(shard))
     }

@@ -24,7 +24,7 @@ pub struct Unmanaged {
 pub struct Released {
     /// The last epoch that it had in the log.
     pub epoch: Epoch,
-    /// Its master at that moment; none if it was claimed and never taken over.
+    /// The group's master at that moment; none if it was claimed and never taken over.
     pub master: Option<FormerMaster>,
 }
 

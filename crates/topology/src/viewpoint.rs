@@ -52,20 +52,20 @@ pub struct Viewpoint {
 impl Viewpoint {
     /// The node's address.
     pub fn ip<'a>(&'a self, node: &'a Node) -> &'a str {
-        let of_family =
+        let client_ip =
             if self.over_ipv6 { &node.for_clients.ipv6 } else { &node.for_clients.ipv4 };
         match &self.host {
             Some(host) => host,
-            None if of_family.is_empty() => &node.host,
-            None => of_family,
+            None if client_ip.is_empty() => &node.host,
+            None => client_ip,
         }
     }
 
     /// The node's port. TLS clients get the TLS port if there is one.
     pub fn port(&self, node: &Node) -> u16 {
         let plain = [node.for_clients.port, node.port];
-        let secured = [node.for_clients.tls_port, node.tls_port];
-        let ports = if self.over_tls { [secured, plain] } else { [plain, [0; 2]] };
+        let tls = [node.for_clients.tls_port, node.tls_port];
+        let ports = if self.over_tls { [tls, plain] } else { [plain, [0; 2]] };
         ports.into_iter().flatten().find(|port| *port != 0).unwrap_or(node.port)
     }
 

@@ -13,7 +13,7 @@ pub fn glob_match(pattern: &[u8], text: &[u8]) -> bool {
     matches(pattern, text, |byte| byte)
 }
 
-/// Like [`glob_match`], but ASCII letters match in either case.
+/// Like [`glob_match`], but ASCII letters match case-insensitively.
 pub fn glob_match_nocase(pattern: &[u8], text: &[u8]) -> bool {
     matches(pattern, text, |byte| byte.to_ascii_lowercase())
 }
@@ -33,9 +33,9 @@ fn matches(pattern: &[u8], text: &[u8], fold: impl Fn(u8) -> u8 + Copy) -> bool 
             return p == pattern.len();
         }
         if p < pattern.len()
-            && let Some(taken) = one_byte(&pattern[p..], text[t], fold)
+            && let Some(token_len) = match_token(&pattern[p..], text[t], fold)
         {
-            p += taken;
+            p += token_len;
             t += 1;
             continue;
         }
@@ -48,13 +48,13 @@ fn matches(pattern: &[u8], text: &[u8], fold: impl Fn(u8) -> u8 + Copy) -> bool 
 
 /// Matches one byte against the first token of `pattern`, which must exist and not be a star.
 /// Returns the token's length on a match.
-fn one_byte(pattern: &[u8], byte: u8, fold: impl Fn(u8) -> u8 + Copy) -> Option<usize> {
+fn match_token(pattern: &[u8], byte: u8, fold: impl Fn(u8) -> u8 + Copy) -> Option<usize> {
     let same = |a: u8| fold(a) == fold(byte);
     match pattern {
         [b'?', ..] => Some(1),
         [b'[', class @ ..] => {
-            let (hit, taken) = class_contains(class, byte, fold);
-            hit.then_some(1 + taken)
+            let (hit, token_len) = class_contains(class, byte, fold);
+            hit.then_some(1 + token_len)
         }
         [b'\\', literal, ..] => same(*literal).then_some(2),
         [literal, ..] => same(*literal).then_some(1),

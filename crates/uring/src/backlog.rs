@@ -29,20 +29,20 @@ impl Backlog {
 
     /// The oldest buffer of a socket.
     #[inline]
-    pub(crate) fn next_of(&mut self, socket: Index) -> Option<FilledBuffer> {
+    pub(crate) fn pop_for(&mut self, socket: Index) -> Option<FilledBuffer> {
         let at = self.0.iter().position(|held| held.socket == socket)?;
         self.0.remove(at).map(|held| held.buffer)
     }
 
     /// The oldest buffer of all, if it has been kept for too long.
-    pub(crate) fn next_overdue(&mut self) -> Option<(Index, FilledBuffer)> {
+    pub(crate) fn pop_overdue(&mut self) -> Option<(Index, FilledBuffer)> {
         let held = self.0.pop_front_if(|held| held.since.elapsed() > HOLD_TIMEOUT)?;
         Some((held.socket, held.buffer))
     }
 
     /// Whether the kernel has few buffers left.
     #[inline]
-    pub(crate) fn is_long(&self) -> bool {
+    pub(crate) fn holds_most_buffers(&self) -> bool {
         self.0.len() > usize::from(COUNT / 2)
     }
 }

@@ -11,16 +11,16 @@ use io_uring::types::BufRingEntry;
 pub(crate) const GROUP: u16 = 0;
 /// Number of buffers. When they run out, sockets are read with system calls.
 pub(crate) const COUNT: u16 = 256;
-/// A pipeline of 64 short commands fits into one.
-const BYTES: usize = 4 << 10;
+/// Size of one buffer: enough for a pipeline of 64 short commands.
+const BUFFER_BYTES: usize = 4 << 10;
 /// The buffer ring comes first in the mapping, since it must be page-aligned.
-const LIST_BYTES: usize = COUNT as usize * size_of::<BufRingEntry>();
-const ALL_BYTES: usize = LIST_BYTES + COUNT as usize * BYTES;
+const BUFFER_RING_BYTES: usize = COUNT as usize * size_of::<BufRingEntry>();
+const MAPPING_BYTES: usize = BUFFER_RING_BYTES + COUNT as usize * BUFFER_BYTES;
 
 // The kernel masks a counter that wraps at 2^16.
 const _: () = assert!(COUNT.is_power_of_two());
 
-/// A buffer that the kernel has filled, and does not have back yet.
+/// A filled buffer that has not been returned to the kernel yet.
 pub(crate) struct FilledBuffer {
     id: u16,
     len: usize,
@@ -30,12 +30,12 @@ impl FilledBuffer {
     /// # Safety
     /// `id` and `len` must come from a completion that is processed only once.
     pub(crate) unsafe fn new(id: u16, len: usize) -> FilledBuffer {
-        assert!(id < COUNT && len <= BYTES, "{len} bytes in buffer {id}");
+        assert!(id < COUNT && len <= BUFFER_BYTES, "{len} bytes in buffer {id}");
         FilledBuffer { id, len }
     }
 }
 
-/// The buffers and their list, in a mapping of their own.
+/// The buffers and the buffer ring, in a dedicated mapping.
 pub(crate) struct Buffers {
     memory: NonNull<u8>,
     tail: u16,
@@ -50,7 +50,7 @@ impl Buffers {
         let (access, kind) =
             (libc::PROT_READ | libc::PROT_WRITE, libc::MAP_PRIVATE | libc::MAP_ANONYMOUS);
         // SAFETY: a new anonymous mapping, at an address chosen by the kernel.
-        let mapped = unsafe { libc::mmap(std::ptr::null_mut(), ALL_BYTES, access, kind, -1, 0) };
+        let mapped = unsafe { libc::mmap(std::ptr::null_mut(), MAPPING_BYTES, access, kind, -1, 0) };
         let memory = NonNull::new(mapped.cast()).filter(|_| mapped != libc::MAP_FAILED);
         let mut buffers = Buffers { memory: memory.ok_or_else(io::Error::last_os_error)?, tail: 0 };
         (0..COUNT).for_each(|id| buffers.provide(id));
@@ -70,7 +70,7 @@ impl Buffers {
     }
 
     fn address(&self, id: u16) -> *mut u8 {
-        self.memory.as_ptr().wrapping_add(LIST_BYTES + usize::from(id) * BYTES)
+        self.memory.as_ptr().wrapping_add(BUFFER_RING_BYTES + usize::from(id) * BUFFER_BYTES)
     }
 
     fn provide(&mut self, id: u16) {
@@ -78,7 +78,7 @@ impl Buffers {
         // SAFETY: within the list. There are no more buffers than entries, so the kernel is done with this one.
         let entry = unsafe { &mut *list.add(usize::from(self.tail % COUNT)) };
         entry.set_addr(self.address(id).expose_provenance() as u64);
-        entry.set_len(BYTES as u32);
+        entry.set_len(BUFFER_BYTES as u32);
         entry.set_bid(id);
         self.tail = self.tail.wrapping_add(1);
         // SAFETY: the list is mapped, and its entries up to the tail are written.
@@ -89,6 +89,6 @@ impl Buffers {
 impl Drop for Buffers {
     fn drop(&mut self) {
         // SAFETY: we own the mapping, and it is no longer registered with the kernel.
-        unsafe { libc::munmap(self.memory.as_ptr().cast(), ALL_BYTES) };
+        unsafe { libc::munmap(self.memory.as_ptr().cast(), MAPPING_BYTES) };
     }
 }

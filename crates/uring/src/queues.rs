@@ -14,9 +14,9 @@ use crate::backlog::Backlog;
 use crate::buffers::{Buffers, FilledBuffer, GROUP};
 use crate::state::{BULK_BYTES, ReadState, State, WriteState};
 
-const SUBMISSIONS: u32 = 256;
+const SQ_ENTRIES: u32 = 256;
 /// Completion queue size. The kernel keeps any overflow in a list, so none is lost.
-const COMPLETIONS: u32 = 1024;
+const CQ_ENTRIES: u32 = 1024;
 /// A round's replies are submitted early once they reach this size.
 const OUTGOING_BYTES_MAX: usize = 128 << 10;
 
@@ -42,7 +42,7 @@ impl Request {
         (index * Self::ALL.len() + self as usize) as u64
     }
 
-    fn of_tag(tag: u64) -> (Index, Request) {
+    fn from_tag(tag: u64) -> (Index, Request) {
         (tag as usize / Self::ALL.len(), Self::ALL[tag as usize % Self::ALL.len()])
     }
 }
@@ -51,7 +51,7 @@ impl Request {
 pub(crate) struct Queues {
     ring: IoUring,
     buffers: Buffers,
-    /// Only a socket that has [`BULK_BYTES`] in [`State::received`] has more here.
+    /// Overflow data of sockets whose [`State::received`] has reached [`BULK_BYTES`].
     backlog: Backlog,
     sockets: Vec<Option<State>>,
     vacant: Vec<Index>,
@@ -60,7 +60,7 @@ pub(crate) struct Queues {
     /// The socket and range of each reply.
     sends: Vec<(Index, Range<usize>)>,
     /// Number of sends in flight.
-    sending: usize,
+    sends_in_flight: usize,
     /// Completions dequeued but not yet processed.
     completed: Vec<cqueue::Entry>,
     /// The submitter task's waker, while it sleeps.
@@ -74,8 +74,8 @@ impl Queues {
             .setup_single_issuer()
             .setup_coop_taskrun()
             .setup_submit_all()
-            .setup_cqsize(COMPLETIONS)
-            .build(SUBMISSIONS)?;
+            .setup_cqsize(CQ_ENTRIES)
+            .build(SQ_ENTRIES)?;
         // A seccomp filter may allow creating a ring but not entering it.
         ring.submit()?;
         // SAFETY: `drop` unregisters them.
@@ -88,7 +88,7 @@ impl Queues {
             vacant: Vec::new(),
             outgoing: Vec::new(),
             sends: Vec::new(),
-            sending: 0,
+            sends_in_flight: 0,
             completed: Vec::new(),
             submitter: None,
         })
@@ -109,13 +109,13 @@ impl Queues {
 
     #[inline]
     pub(crate) fn state(&mut self, index: Index) -> &mut State {
-        self.sockets[index].as_mut().expect("a socket stays while it has a user or a request")
+        self.sockets[index].as_mut().expect("socket outlives its handle and requests")
     }
 
     /// Removes a socket from the table, unless it has requests in flight.
     pub(crate) fn remove(&mut self, index: Index) -> Option<State> {
         let mut state = self.sockets[index].take_if(|state| state.requests == 0)?;
-        while let Some(buffer) = self.backlog.next_of(index) {
+        while let Some(buffer) = self.backlog.pop_for(index) {
             self.buffers.take(buffer, &mut state.received);
             if state.is_abandoned {
                 state.received.clear();
@@ -130,7 +130,7 @@ impl Queues {
     pub(crate) fn refill(&mut self, index: Index) {
         let Some(state) = &mut self.sockets[index] else { return };
         while state.received.len() < BULK_BYTES
-            && let Some(buffer) = self.backlog.next_of(index)
+            && let Some(buffer) = self.backlog.pop_for(index)
         {
             self.buffers.take(buffer, &mut state.received);
         }
@@ -138,9 +138,9 @@ impl Queues {
 
     /// Whether buffers are still scarce after reclaiming the overdue ones.
     fn lacks_buffers(&mut self) -> bool {
-        while self.backlog.is_long() {
-            let Some((index, buffer)) = self.backlog.next_overdue() else { return true };
-            let state = self.sockets[index].as_mut().expect("a socket takes its backlog with it");
+        while self.backlog.holds_most_buffers() {
+            let Some((index, buffer)) = self.backlog.pop_overdue() else { return true };
+            let state = self.sockets[index].as_mut().expect("removed sockets have no backlog");
             self.buffers.take(buffer, &mut state.received);
         }
         false
@@ -216,7 +216,7 @@ impl Queues {
     /// Submits all pending requests.
     pub(crate) fn submit(&mut self) {
         let mut sends = std::mem::take(&mut self.sends);
-        self.sending += sends.len();
+        self.sends_in_flight += sends.len();
         for (index, range) in sends.drain(..) {
             let socket = Fd(self.state(index).stream.as_raw_fd());
             let bytes = &self.outgoing[range];
@@ -228,7 +228,7 @@ impl Queues {
         self.enter(0);
         self.reap();
         // Non-blocking sends should be complete by now. Make sure before reusing their buffer.
-        while self.sending > 0 {
+        while self.sends_in_flight > 0 {
             self.enter(1);
             self.reap();
         }
@@ -251,9 +251,9 @@ impl Queues {
     }
 
     fn on_completion(&mut self, completion: &cqueue::Entry) {
-        let (index, request) = Request::of_tag(completion.user_data());
+        let (index, request) = Request::from_tag(completion.user_data());
         let (result, is_last) = (completion.result(), !cqueue::more(completion.flags()));
-        let state = self.sockets[index].as_mut().expect("a socket stays while it has a request");
+        let state = self.sockets[index].as_mut().expect("socket outlives its requests");
         if let Some(id) = cqueue::buffer_select(completion.flags()) {
             // SAFETY: the buffer comes from this completion, which is processed only once.
             let buffer = unsafe { FilledBuffer::new(id, result.max(0) as usize) };
@@ -274,9 +274,9 @@ impl Queues {
             Request::Send => {
                 let sent =
                     usize::try_from(result).map_err(|_| io::Error::from_raw_os_error(-result));
-                state.note_write(&sent);
+                state.record_write(&sent);
                 state.sent = Some(sent);
-                self.sending -= 1;
+                self.sends_in_flight -= 1;
             }
         }
         state.requests -= u32::from(is_last);
@@ -286,7 +286,7 @@ impl Queues {
         }
         state.waker.wake_by_ref();
         if state.received.len() >= BULK_BYTES {
-            state.note_read(BULK_BYTES);
+            state.record_read(BULK_BYTES);
             self.stop_reading(index);
         }
     }
@@ -329,6 +329,6 @@ impl Drop for Queues {
         // while.
         let _none_left = self.ring.submitter().register_sync_cancel(None, CancelBuilder::any());
         let unregistered = self.ring.submitter().unregister_buf_ring(GROUP);
-        unregistered.expect("buffers that were registered can be taken back");
+        unregistered.expect("failed to unregister the buffer ring");
     }
 }

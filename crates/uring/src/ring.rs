@@ -78,9 +78,9 @@ struct Submitter {
 
 impl Submitter {
     async fn run(self) {
-        let own = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
-        let reaper = Waker::from(Arc::new(Reaper(own.clone())));
-        let turns = std::future::poll_fn(|_| {
+        let task_waker = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
+        let reaper = Waker::from(Arc::new(Reaper(task_waker.clone())));
+        let event_loop = std::future::poll_fn(|_| {
             // Clear readiness before checking the queue, to avoid a lost wakeup.
             while let Poll::Ready(ready) =
                 self.descriptor.poll_read_ready(&mut Context::from_waker(&reaper))
@@ -96,11 +96,11 @@ impl Submitter {
                 false => queues.reap(),
             }
             match queues.has_work() {
-                true => own.wake_by_ref(),
-                false => queues.submitter = Some(own.clone()),
+                true => task_waker.wake_by_ref(),
+                false => queues.submitter = Some(task_waker.clone()),
             }
             Poll::Pending
         });
-        turns.await;
+        event_loop.await;
     }
 }

@@ -110,14 +110,14 @@ impl Socket {
         self.with(|queues, index| {
             let state = queues.state(index);
             let written = (&state.stream).write(bytes);
-            state.note_write(&written);
+            state.record_write(&written);
             written
         })
     }
 
     /// Writes in one system call with all other ready tasks. The bytes are copied, so use it for
     /// small writes.
-    pub async fn write_in_round(&self, bytes: &[u8]) -> io::Result<usize> {
+    pub async fn write_batched(&self, bytes: &[u8]) -> io::Result<usize> {
         self.with(|queues, index| queues.send(index, bytes));
         poll_fn(|context| {
             self.with(|queues, index| {
@@ -148,7 +148,7 @@ impl Socket {
     }
 
     /// Detaches from the ring. Returns the socket and any unread data.
-    pub async fn leave(mut self) -> (TcpStream, Vec<u8>) {
+    pub async fn detach(mut self) -> (TcpStream, Vec<u8>) {
         self.with(Queues::cancel_all);
         let state = poll_fn(|context| {
             self.with(|queues, index| {
@@ -172,7 +172,7 @@ fn read_directly(state: &mut State, buffer: &mut ReadBuf<'_>) -> io::Result<()> 
             // SAFETY: the kernel has written `len` bytes.
             unsafe { buffer.assume_init(len) };
             buffer.advance(len);
-            state.note_read(len);
+            state.record_read(len);
             if 0 < len && len < capacity {
                 state.reading = ReadState::Drained;
             }

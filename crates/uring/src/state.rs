@@ -12,7 +12,7 @@ use tokio::io::unix::AsyncFd;
 /// stops receiving once this much is unread.
 pub(crate) const BULK_BYTES: usize = 8 << 10;
 /// Consecutive small reads after which multishot receive is used again.
-const SMALL_READS: u8 = 8;
+const SMALL_READS_TO_REARM: u8 = 8;
 
 /// The read state of a socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,7 +64,7 @@ pub(crate) struct State {
     pub(crate) is_abandoned: bool,
     /// The waker of the owning task.
     pub(crate) waker: Waker,
-    small_reads_missing: u8,
+    small_reads_needed: u8,
 }
 
 impl State {
@@ -80,20 +80,20 @@ impl State {
             requests: 0,
             is_abandoned: false,
             waker: Waker::noop().clone(),
-            small_reads_missing: 0,
+            small_reads_needed: 0,
         }
     }
 
     /// Whether it is read by system calls.
     pub(crate) fn is_bulk(&self) -> bool {
-        self.small_reads_missing > 0
+        self.small_reads_needed > 0
     }
 
     /// Records the size of a read.
-    pub(crate) fn note_read(&mut self, bytes: usize) {
-        self.small_reads_missing = match bytes >= BULK_BYTES {
-            true => SMALL_READS,
-            false => self.small_reads_missing.saturating_sub(1),
+    pub(crate) fn record_read(&mut self, bytes: usize) {
+        self.small_reads_needed = match bytes >= BULK_BYTES {
+            true => SMALL_READS_TO_REARM,
+            false => self.small_reads_needed.saturating_sub(1),
         };
     }
 
@@ -125,7 +125,7 @@ impl State {
     }
 
     /// Updates the write state from a write's result.
-    pub(crate) fn note_write(&mut self, result: &io::Result<usize>) {
+    pub(crate) fn record_write(&mut self, result: &io::Result<usize>) {
         let is_full = result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock);
         if is_full && self.writing == WriteState::Ready {
             self.writing = WriteState::Full;

@@ -52,7 +52,7 @@ async fn echo(socket: Socket, capacity: usize) {
         }
         let mut rest = &bytes[..];
         while !rest.is_empty() {
-            match socket.write_in_round(rest).await {
+            match socket.write_batched(rest).await {
                 Ok(written) => rest = &rest[written..],
                 Err(error) => {
                     assert_eq!(error.kind(), io::ErrorKind::WouldBlock);
@@ -122,11 +122,11 @@ fn serves_more_sockets_than_buffers_and_queue_entries() {
 }
 
 #[test]
-fn a_full_socket_is_waited_for() {
+fn write_waits_on_a_full_socket() {
     with_ring(async |ring| {
         let (socket, mut client) = pair(&ring);
         let (piece, mut written) = (pattern(16 << 10, 0), 0);
-        while let Ok(count) = socket.write_in_round(&piece).await {
+        while let Ok(count) = socket.write_batched(&piece).await {
             written += count;
         }
         let reader =
@@ -151,7 +151,7 @@ fn unread_socket_stops_receiving_and_detaches_with_its_data() {
             yield_now().await;
         }
         client.shutdown(Shutdown::Write).unwrap();
-        let (mut stream, mut received) = socket.leave().await;
+        let (mut stream, mut received) = socket.detach().await;
         assert!((1..=1 << 20).contains(&received.len()), "{} bytes were kept", received.len());
         stream.set_nonblocking(false).unwrap();
         stream.read_to_end(&mut received).unwrap();

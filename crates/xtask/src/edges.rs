@@ -4,7 +4,7 @@ use crate::walk::SourceFile;
 
 /// A workspace crate.
 pub(crate) struct Crate {
-    /// Its directory under `crates/`.
+    /// The crate's directory under `crates/`.
     pub(crate) name: &'static str,
     /// The workspace crates that it may depend on.
     pub(crate) may_use: &'static [&'static str],
@@ -16,7 +16,7 @@ const fn pure(name: &'static str, may_use: &'static [&'static str]) -> Crate {
     Crate { name, may_use, pure: true }
 }
 
-const fn shell(name: &'static str, may_use: &'static [&'static str]) -> Crate {
+const fn impure(name: &'static str, may_use: &'static [&'static str]) -> Crate {
     Crate { name, may_use, pure: false }
 }
 
@@ -45,17 +45,17 @@ pub(crate) const CRATES: &[Crate] = &[
     pure("failover", &["types", "topology"]),
     pure("redis-sentinel", &["types", "resp"]),
     pure("metrics", &["resp"]),
-    shell("proto", &["types", "topology", "failover"]),
+    impure("proto", &["types", "topology", "failover"]),
     pure("sim", &["types", "resp", "topology", "failover", "replication", "proto"]),
-    shell("slab", &[]),
-    shell("uring", &[]),
-    shell("system", &["persistence"]),
-    shell("tls", &["config"]),
-    shell("auth", &["system", "tls"]),
-    shell("http", &["types", "system", "tls"]),
-    shell("client", &["resp", "config", "tls"]),
-    shell("console", &["topology", "types", "resp", "config", "system", "tls", "http", "client"]),
-    shell(
+    impure("slab", &[]),
+    impure("uring", &[]),
+    impure("system", &["persistence"]),
+    impure("tls", &["config"]),
+    impure("auth", &["system", "tls"]),
+    impure("http", &["types", "system", "tls"]),
+    impure("client", &["resp", "config", "tls"]),
+    impure("console", &["topology", "types", "resp", "config", "system", "tls", "http", "client"]),
+    impure(
         "server",
         &[
             "types",
@@ -84,7 +84,7 @@ pub(crate) const CRATES: &[Crate] = &[
             "console",
         ],
     ),
-    shell(
+    impure(
         "sentinel",
         &[
             "types",
@@ -105,7 +105,7 @@ pub(crate) const CRATES: &[Crate] = &[
             "console",
         ],
     ),
-    shell(
+    impure(
         "admin",
         &[
             "client",
@@ -123,11 +123,11 @@ pub(crate) const CRATES: &[Crate] = &[
             "types",
         ],
     ),
-    shell(
+    impure(
         "cli",
         &["client", "config", "resp", "sentinel", "server", "system", "tls", "types", "admin"],
     ),
-    shell("xtask", &[]),
+    impure("xtask", &[]),
 ];
 
 /// Returns the dependency violations in a crate's manifest.
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn an_edge_upwards_is_found() {
+    fn upward_dependency_is_reported() {
         let bad = "[dependencies]\nbytes.workspace = true\nslotward-server.workspace = true\n";
         assert_eq!(check_manifest(&manifest(bad)).len(), 1);
         let fine = "[dependencies]\nslotward-types = { workspace = true }\n\
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_has_no_edge_upwards() {
+    fn table_has_no_upward_dependencies() {
         for (index, owner) in CRATES.iter().enumerate() {
             for used in owner.may_use {
                 let lower = CRATES[..index].iter().any(|lower| lower.name == *used);

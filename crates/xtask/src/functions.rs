@@ -10,10 +10,10 @@ const FUNCTION_LINES: usize = 70;
 const FILE_LINES: usize = 1000;
 
 /// The allowlist's path, relative to the repository root.
-pub(crate) const LIST: &str = "crates/xtask/long.txt";
+pub(crate) const ALLOWLIST: &str = "crates/xtask/long.txt";
 
 /// Returns the line counts of overlong items, keyed by `path` or `path function`.
-pub(crate) fn long(files: &[SourceFile]) -> BTreeMap<String, usize> {
+pub(crate) fn overlong_items(files: &[SourceFile]) -> BTreeMap<String, usize> {
     let mut found = BTreeMap::new();
     for file in files {
         let lines = file.text.lines().count();
@@ -69,14 +69,14 @@ fn function_name(line: &str) -> Option<&str> {
 
 /// Reports overlong items that are unlisted, have grown, or are shorter than listed.
 pub(crate) fn check(files: &[SourceFile], list: &str) -> Vec<String> {
-    let now = long(files);
+    let current = overlong_items(files);
     let listed: BTreeMap<&str, usize> = list
         .lines()
         .filter_map(|line| line.rsplit_once(' '))
         .filter_map(|(item, lines)| Some((item, lines.parse().ok()?)))
         .collect();
     let mut errors = Vec::new();
-    for (item, lines) in &now {
+    for (item, lines) in &current {
         match listed.get(item.as_str()) {
             Some(allowed) if lines <= allowed => {}
             Some(allowed) => {
@@ -86,7 +86,7 @@ pub(crate) fn check(files: &[SourceFile], list: &str) -> Vec<String> {
         }
     }
     for (item, allowed) in listed {
-        let lines = now.get(item).copied().unwrap_or(0);
+        let lines = current.get(item).copied().unwrap_or(0);
         if lines < allowed {
             errors.push(format!("{item}: is shorter now; `cargo xtask fix` lowers its entry"));
         }
@@ -95,13 +95,13 @@ pub(crate) fn check(files: &[SourceFile], list: &str) -> Vec<String> {
 }
 
 /// Returns the updated allowlist. Entries are lowered or removed, never raised.
-pub(crate) fn lowered(files: &[SourceFile], list: &str) -> String {
-    let now = long(files);
+pub(crate) fn tighten_allowlist(files: &[SourceFile], list: &str) -> String {
+    let current = overlong_items(files);
     let mut out = String::new();
     for line in list.lines() {
         let Some((item, lines)) = line.rsplit_once(' ') else { continue };
         let Ok(allowed) = lines.parse::<usize>() else { continue };
-        if let Some(lines) = now.get(item) {
+        if let Some(lines) = current.get(item) {
             out.push_str(&format!("{item} {}\n", lines.min(&allowed)));
         }
     }
@@ -135,6 +135,6 @@ mod tests {
         assert_eq!(check(&file(80), "a.rs long 81").len(), 1, "grown");
         assert_eq!(check(&file(80), "a.rs long 90").len(), 1, "shrunk");
         assert_eq!(check(&file(1), "a.rs long 90").len(), 1, "gone");
-        assert_eq!(lowered(&file(80), "a.rs long 90\nb.rs x 80\n"), "a.rs long 82\n");
+        assert_eq!(tighten_allowlist(&file(80), "a.rs long 90\nb.rs x 80\n"), "a.rs long 82\n");
     }
 }

@@ -11,7 +11,7 @@ use crate::walk::SourceFile;
 const SOURCES: &str = "crates/server/src/";
 
 /// The layers, lowest first. Top-level files wire them together and rank above all of them.
-const FOLDERS: &[&str] = &[
+const LAYERS: &[&str] = &[
     "platform",
     "services",
     "search",
@@ -26,17 +26,17 @@ const FOLDERS: &[&str] = &[
 ];
 
 /// The allowlist's path, relative to the repository root.
-pub(crate) const LIST: &str = "crates/xtask/upward.txt";
+pub(crate) const ALLOWLIST: &str = "crates/xtask/upward.txt";
 
 /// Reports unlisted upward imports and unused allowlist entries.
 pub(crate) fn check(files: &[SourceFile], list: &str) -> Vec<String> {
-    let found = upward(files);
+    let found = upward_imports(files);
     let mut listed = BTreeMap::new();
     let mut errors = Vec::new();
     for line in list.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
         match line.split_once(": ") {
             Some((import, why)) if !why.trim().is_empty() => _ = listed.insert(import, why),
-            _ => errors.push(format!("{LIST}: '{line}' gives no reason")),
+            _ => errors.push(format!("{ALLOWLIST}: '{line}' gives no reason")),
         }
     }
     for import in &found {
@@ -45,13 +45,13 @@ pub(crate) fn check(files: &[SourceFile], list: &str) -> Vec<String> {
         }
     }
     for import in listed.keys().filter(|import| !found.contains(**import)) {
-        errors.push(format!("{LIST}: nothing needs '{import}' any more: remove the line"));
+        errors.push(format!("{ALLOWLIST}: nothing needs '{import}' any more: remove the line"));
     }
     errors
 }
 
 /// Returns the upward imports, as `module -> module`.
-fn upward(files: &[SourceFile]) -> BTreeSet<String> {
+fn upward_imports(files: &[SourceFile]) -> BTreeSet<String> {
     let modules: BTreeSet<&str> = files.iter().filter_map(|file| module_of(&file.path)).collect();
     let mut found = BTreeSet::new();
     for file in files {
@@ -79,14 +79,14 @@ fn module_of(path: &str) -> Option<&str> {
 /// A module's layer index.
 fn layer_of(module: &str) -> usize {
     let folder = module.split('/').next().unwrap_or_default();
-    FOLDERS.iter().position(|known| *known == folder).unwrap_or(FOLDERS.len())
+    LAYERS.iter().position(|known| *known == folder).unwrap_or(LAYERS.len())
 }
 
 /// A file's layer index and display name. The highest layer named in its path wins, so that
 /// `services/acl/commands.rs` can sit next to the service it exposes.
 fn layer_of_file<'f>(path: &'f str, module: &'f str) -> (usize, &'f str) {
     let path = path.trim_start_matches(SOURCES).trim_end_matches(".rs");
-    let named = path.split('/').filter(|part| FOLDERS.contains(part)).map(layer_of);
+    let named = path.split('/').filter(|part| LAYERS.contains(part)).map(layer_of);
     let (layer, module_layer) = (named.max(), layer_of(module));
     match layer {
         Some(layer) if layer > module_layer => (layer, path),
@@ -102,7 +102,7 @@ fn imports(text: &str, modules: &BTreeSet<&str>) -> BTreeSet<String> {
     let code = code.join("\n");
     let mut found = BTreeSet::new();
     for tree in code.split("crate::").skip(1) {
-        read(tree, None, &mut |folder, word| {
+        parse_use_tree(tree, None, &mut |folder, word| {
             let module = format!("{folder}/{word}");
             if modules.contains(module.as_str()) {
                 found.insert(module);
@@ -116,7 +116,7 @@ fn imports(text: &str, modules: &BTreeSet<&str>) -> BTreeSet<String> {
 
 /// Parses a path or use group, calls `found` with each path's first two segments, and returns the
 /// remaining text.
-fn read<'t>(
+fn parse_use_tree<'t>(
     text: &'t str,
     folder: Option<&'t str>,
     found: &mut impl FnMut(&'t str, &'t str),
@@ -124,7 +124,7 @@ fn read<'t>(
     let text = text.trim_start();
     if let Some(mut group) = text.strip_prefix('{') {
         while !group.trim_start().starts_with('}') && !group.is_empty() {
-            let rest = read(group, folder, &mut *found);
+            let rest = parse_use_tree(group, folder, &mut *found);
             group = rest.strip_prefix(',').unwrap_or(rest);
         }
         return group.trim_start().strip_prefix('}').unwrap_or_default().trim_start();
@@ -132,15 +132,15 @@ fn read<'t>(
     let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_').unwrap_or(text.len());
     let (word, rest) = text.split_at(end);
     match (folder, rest.strip_prefix("::")) {
-        (None, Some(rest)) => return read(rest, Some(word), found),
+        (None, Some(rest)) => return parse_use_tree(rest, Some(word), found),
         (None, None) => found(word, ""),
         (Some(folder), _) => found(folder, word),
     }
-    after_path(rest)
+    skip_path(rest)
 }
 
 /// Skips the rest of a path, up to the group's next item or its end.
-fn after_path(text: &str) -> &str {
+fn skip_path(text: &str) -> &str {
     let mut depth = 0;
     for (at, c) in text.char_indices() {
         match c {
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_import_upwards_is_refused() {
+    fn new_upward_import_is_rejected() {
         let planted = "//! A.\nuse crate::platform::clock;\nuse crate::node::Node;\n";
         let planted = sources("services/acl/draft.rs", planted);
         let errors = check(&planted, "");
@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_need_or_reason_is_refused() {
+    fn unused_or_unexplained_entry_is_rejected() {
         let fine = "//! See crate::node::Node.\nuse crate::platform::clock;\n";
         let fine = sources("services/acl/mod.rs", fine);
         assert_eq!(check(&fine, "# nothing\n"), [""; 0]);
@@ -209,7 +209,7 @@ mod tests {
                     connections::listen, VERSION};\nfn a() { crate::node::live::b(); }\n\
                     #[cfg(test)]\nmod tests {\n    use crate::run;\n}\n";
         let found: Vec<String> =
-            upward(&sources("services/acl/mod.rs", code)).into_iter().collect();
+            upward_imports(&sources("services/acl/mod.rs", code)).into_iter().collect();
         let wanted = ["connections/listen", "node", "node/live"];
         assert_eq!(found, wanted.map(|to| format!("services/acl -> {to}")));
     }

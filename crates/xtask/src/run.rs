@@ -20,7 +20,7 @@ pub(crate) fn sim() -> Result<(), String> {
 }
 
 /// Checks that no dependency of the product enables the `plants` feature.
-fn no_plants() -> Result<(), String> {
+fn check_no_plants() -> Result<(), String> {
     let tree = ["tree", "--locked", "-p", "slotward", "-e", "normal,features", "-f", "{p} {f}"];
     let mut command = Command::new(env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned()));
     let output = command.args(tree).current_dir(root()).output();
@@ -39,16 +39,16 @@ fn no_plants() -> Result<(), String> {
 pub(crate) fn check() -> Result<(), String> {
     step("format", || cargo(&["fmt", "--all", "--check"], &[]))?;
     step("tidy", tidy::tidy)?;
-    step("ruff, mypy and shellcheck", scripts)?;
+    step("ruff, mypy and shellcheck", lint_scripts)?;
     step("console", page)?;
     step("clippy and unit tests", || unit_tests(PRODUCT))
 }
 
 /// Every check. The process tests come last, so that their summary ends the output.
 pub(crate) fn ci() -> Result<(), String> {
-    step("licences, bans and sources", dependencies)?;
-    step("no planted bugs in the product", no_plants)?;
-    step("clippy is in effect", clippy_refuses)?;
+    step("licences, bans and sources", check_dependencies)?;
+    step("no planted bugs in the product", check_no_plants)?;
+    step("clippy is in effect", check_clippy_enabled)?;
     check()?;
     step("simulator", || unit_tests(&["-p", "slotward-sim"]))?;
     step("rustdoc", rustdoc)?;
@@ -62,11 +62,11 @@ fn rustdoc() -> Result<(), String> {
 }
 
 /// Lints the Python files selected by `ruff.toml`, and the shell scripts.
-fn scripts() -> Result<(), String> {
+fn lint_scripts() -> Result<(), String> {
     let mut ruff = Command::new(python()?);
     ruff.args(["-m", "ruff", "check", "--quiet"]);
     run_command(ruff)?;
-    python_types()?;
+    check_python_types()?;
     let mut shellcheck = Command::new("shellcheck");
     for folder in ["scripts", "deploy"] {
         shellcheck.args(files(folder, &[".sh"])?.iter().map(|file| &file.path));
@@ -75,7 +75,7 @@ fn scripts() -> Result<(), String> {
 }
 
 /// Type-checks the Python files outside `tests/` that are not on ruff's exception list.
-fn python_types() -> Result<(), String> {
+fn check_python_types() -> Result<(), String> {
     let mut list = Command::new(python()?);
     list.args(["-m", "ruff", "check", "--show-files", "--extend-exclude", "tests"]);
     let list = list.current_dir(root()).output().map_err(|error| format!("ruff: {error}"))?;
@@ -86,7 +86,7 @@ fn python_types() -> Result<(), String> {
 }
 
 /// Checks the dependencies against `deny.toml`.
-fn dependencies() -> Result<(), String> {
+fn check_dependencies() -> Result<(), String> {
     let mut deny = Command::new(root().join(".venv/deny/bin/cargo-deny"));
     deny.args(["--locked", "check", "licenses", "bans", "sources"]);
     run_command(deny)
@@ -104,7 +104,7 @@ fn page() -> Result<(), String> {
 
 /// Regenerates the docs by running their tests with `UPDATE=1`.
 pub(crate) fn docs() -> Result<(), String> {
-    let (page, _) = crate::machines::survey(&files("crates", &[".rs"])?);
+    let (page, _) = crate::machines::generate_page(&files("crates", &[".rs"])?);
     std::fs::write(root().join(crate::machines::PAGE), page).map_err(|error| error.to_string())?;
     let environment = [&WITH_CLIPPY[..], &[("UPDATE", "1")]].concat();
     cargo(&[&["test", "--test", "docs"], PRODUCT].concat(), &environment)?;
@@ -123,9 +123,9 @@ pub(crate) fn fix() -> Result<(), String> {
     )?;
     cargo(&["fmt", "--all"], &[])?;
     docs()?;
-    let list = root().join(functions::LIST);
+    let list = root().join(functions::ALLOWLIST);
     let before = fs::read_to_string(&list).unwrap_or_default();
-    let lowered = functions::lowered(&files("crates", &[".rs"])?, &before);
+    let lowered = functions::tighten_allowlist(&files("crates", &[".rs"])?, &before);
     fs::write(&list, lowered).map_err(|error| format!("{}: {error}", list.display()))
 }
 
@@ -137,7 +137,7 @@ const WITH_CLIPPY: [(&str, &str); 2] = [
 ];
 
 /// Verifies that [`WITH_CLIPPY`] works, by compiling a file that must fail a lint.
-fn clippy_refuses() -> Result<(), String> {
+fn check_clippy_enabled() -> Result<(), String> {
     let folder = root().join("target/clippy-refuses");
     let source = folder.join("poor.rs");
     fs::create_dir_all(&folder)
@@ -213,10 +213,10 @@ fn run_command(mut command: Command) -> Result<(), String> {
 
 fn step(name: &str, run: impl FnOnce() -> Result<(), String>) -> Result<(), String> {
     let _ = writeln!(std::io::stderr(), "== {name}");
-    let begun = Instant::now();
+    let started = Instant::now();
     let result = run();
     if name != "process tests" {
-        let seconds = begun.elapsed().as_secs();
+        let seconds = started.elapsed().as_secs();
         let outcome = if result.is_ok() { "ok" } else { "FAILED" };
         let _ = writeln!(std::io::stderr(), "== {name}: {outcome} ({seconds} s)");
     }

@@ -34,24 +34,24 @@ pub(crate) fn tidy() -> Result<(), String> {
     let mut errors: Vec<String> = files("crates", &["Cargo.toml"])?
         .iter()
         .flat_map(check_manifest)
-        .chain(sources.iter().flat_map(header))
-        .chain(sources.iter().flat_map(purity))
+        .chain(sources.iter().flat_map(check_header))
+        .chain(sources.iter().flat_map(check_purity))
         .collect();
     errors.extend(unread_settings(&sources));
-    let (page, missing) = machines::survey(&sources);
+    let (page, missing) = machines::generate_page(&sources);
     errors.extend(missing);
     if fs::read_to_string(root().join(machines::PAGE)).ok() != Some(page) {
         errors.push(format!("{} is out of date: run `cargo xtask docs`", machines::PAGE));
     }
     let rules = fs::read_to_string(root().join(RULES)).map_err(|e| format!("{RULES}: {e}"))?;
     errors.extend(missing_rule_functions(&rules, &sources));
-    let list = fs::read_to_string(root().join(functions::LIST)).unwrap_or_default();
+    let list = fs::read_to_string(root().join(functions::ALLOWLIST)).unwrap_or_default();
     errors.extend(functions::check(&sources, &list));
-    let list = fs::read_to_string(root().join(layers::LIST)).unwrap_or_default();
+    let list = fs::read_to_string(root().join(layers::ALLOWLIST)).unwrap_or_default();
     errors.extend(layers::check(&sources, &list));
     for folder in ["crates", "proto", "tests", "bench", "scripts", "docs"] {
         let texts = files(folder, &[".rs", ".py", ".js", ".sh", ".proto", ".toml", ".md"])?;
-        errors.extend(texts.iter().flat_map(unfinished));
+        errors.extend(texts.iter().flat_map(unfinished_markers));
     }
     errors.extend(links::check(&files(
         "",
@@ -79,12 +79,12 @@ fn missing_rule_functions(page: &str, sources: &[SourceFile]) -> Vec<String> {
 }
 
 /// Requires a module-level doc comment.
-fn header(file: &SourceFile) -> Option<String> {
-    let fine = file.text.starts_with("//! ");
-    (!fine).then(|| format!("{}: does not begin with a `//!` header", file.path))
+fn check_header(file: &SourceFile) -> Option<String> {
+    let has_header = file.text.starts_with("//! ");
+    (!has_header).then(|| format!("{}: does not begin with a `//!` header", file.path))
 }
 
-fn purity(file: &SourceFile) -> Vec<String> {
+fn check_purity(file: &SourceFile) -> Vec<String> {
     let owner = crate_of(&file.path).and_then(|name| CRATES.iter().find(|c| c.name == name));
     let in_sources = file.path.split('/').nth(2) == Some("src");
     let is_test = file.path.ends_with("/tests.rs") || file.path.ends_with("/testing.rs");
@@ -116,7 +116,7 @@ fn unread_settings(sources: &[SourceFile]) -> Vec<String> {
         .into_iter()
         .filter(|field| {
             let read = format!(".{field}");
-            !readers.iter().any(|file| names_field(&file.text, &read))
+            !readers.iter().any(|file| references_field(&file.text, &read))
         })
         .map(|field| format!("{TABLE}: nothing reads {field}: use it, or mark it stored()"))
         .collect()
@@ -133,7 +133,7 @@ fn active_settings(table: &str) -> Vec<&str> {
 }
 
 /// Whether the text references exactly this field, rather than one with the same prefix.
-fn names_field(text: &str, field: &str) -> bool {
+fn references_field(text: &str, field: &str) -> bool {
     text.match_indices(field).any(|(at, _)| {
         let next = text[at + field.len()..].chars().next();
         !next.is_some_and(|c| c.is_ascii_alphanumeric() || c == '_')
@@ -141,9 +141,9 @@ fn names_field(text: &str, field: &str) -> bool {
 }
 
 /// Reports unfinished-work markers. They are split here so that this file does not match itself.
-fn unfinished(file: &SourceFile) -> Vec<String> {
+fn unfinished_markers(file: &SourceFile) -> Vec<String> {
     let words = [concat!("FIX", "ME"), concat!("TO", "DO"), concat!("XX", "X")];
-    let holds = |line: &str| {
+    let has_marker = |line: &str| {
         words
             .iter()
             .any(|word| line.split(|c: char| !c.is_ascii_alphanumeric()).any(|w| w == *word))
@@ -151,7 +151,7 @@ fn unfinished(file: &SourceFile) -> Vec<String> {
     file.text
         .lines()
         .enumerate()
-        .filter(|(_, line)| holds(line))
+        .filter(|(_, line)| has_marker(line))
         .map(|(number, line)| format!("{}:{}: unfinished: {}", file.path, number + 1, line.trim()))
         .collect()
 }
@@ -188,11 +188,11 @@ mod tests {
 
     #[test]
     fn lints_detect_violations() {
-        assert!(header(&text("crates/x/src/a.rs", "use x;\n")).is_some());
-        assert!(header(&text("crates/x/src/a.rs", "//! A.\n")).is_none());
+        assert!(check_header(&text("crates/x/src/a.rs", "use x;\n")).is_some());
+        assert!(check_header(&text("crates/x/src/a.rs", "//! A.\n")).is_none());
         let clock = "//! A.\nlet now = Instant::now();\n#[cfg(test)]\nuse std::fs;\n";
-        assert_eq!(purity(&text("crates/keyspace/src/a.rs", clock)).len(), 1);
-        assert_eq!(purity(&text("crates/server/src/a.rs", clock)).len(), 0);
-        assert_eq!(unfinished(&text("a.rs", concat!("// TO", "DO: later\nTODOS\n"))).len(), 1);
+        assert_eq!(check_purity(&text("crates/keyspace/src/a.rs", clock)).len(), 1);
+        assert_eq!(check_purity(&text("crates/server/src/a.rs", clock)).len(), 0);
+        assert_eq!(unfinished_markers(&text("a.rs", concat!("// TO", "DO: later\nTODOS\n"))).len(), 1);
     }
 }

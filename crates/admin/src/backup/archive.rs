@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::encryption::{Keys, SUFFIX};
+use super::encryption::{Keys, ENCRYPTED_SUFFIX};
 use super::store::{Store, Upload};
 
 const JSON_BYTES_MAX: u64 = 256 << 20;
@@ -57,7 +57,7 @@ impl Archive<'_> {
         bytes_expected: u64,
         is_private: bool,
     ) -> anyhow::Result<FileWriter> {
-        let name = format!("{file}{}", if self.keys.encrypts() { SUFFIX } else { "" });
+        let name = format!("{file}{}", if self.keys.encrypts() { ENCRYPTED_SUFFIX } else { "" });
         let upload = self.store.create(&self.path(&name), bytes_expected)?;
         if is_private {
             upload.make_private();
@@ -87,7 +87,7 @@ impl Archive<'_> {
         expected: &FileDigest,
         read: impl FnOnce(&mut dyn Read) -> anyhow::Result<T>,
     ) -> anyhow::Result<T> {
-        self.read_stored(expected, |stored| match expected.name.ends_with(SUFFIX) {
+        self.read_stored(expected, |stored| match expected.name.ends_with(ENCRYPTED_SUFFIX) {
             true => read(&mut self.keys.decrypt(stored)?),
             false => read(stored),
         })

@@ -6,10 +6,10 @@ use anyhow::Context;
 use jiff::Timestamp;
 
 use super::archive::{Archive, FileDigest};
-use super::encryption::SUFFIX;
+use super::encryption::ENCRYPTED_SUFFIX;
 use super::manifest::{HEAD, Increment, MANIFEST, Manifest, increment_name};
 use super::state::Kind;
-use super::store::{Store, StoredObject, UNFINISHED};
+use super::store::{Store, StoredObject, UNFINISHED_SUFFIX};
 
 /// The files in a directory, keyed by relative name.
 #[derive(Debug, Default)]
@@ -40,13 +40,13 @@ pub(super) fn increment_number(file: &str) -> Option<u32> {
 
 /// Whether a backup writes files of this name.
 pub(super) fn is_backup_file(file: &str) -> bool {
-    let file = file.strip_suffix(UNFINISHED).unwrap_or(file);
+    let file = file.strip_suffix(UNFINISHED_SUFFIX).unwrap_or(file);
     if [MANIFEST, HEAD].contains(&file)
         || increment_number(file).is_some_and(|number| file == increment_name(number))
     {
         return true;
     }
-    let mut file = file.strip_suffix(SUFFIX).unwrap_or(file);
+    let mut file = file.strip_suffix(ENCRYPTED_SUFFIX).unwrap_or(file);
     if increment_number(file).is_some() {
         file = file.trim_start_matches(|c: char| c.is_ascii_digit() || c == '-');
     }
@@ -126,8 +126,8 @@ pub(super) fn no_backup_message(store: &dyn Store, location: &str, name: Option<
         Some(("", _)) => {
             "; this is a single backup's directory: specify its parent and use --name".to_owned()
         }
-        Some((_, Some((below, _)))) => {
-            format!("; did you mean {}/{below}?", location.trim_end_matches('/'))
+        Some((_, Some((subdir, _)))) => {
+            format!("; did you mean {}/{subdir}?", location.trim_end_matches('/'))
         }
         _ => String::new(),
     };
@@ -142,7 +142,7 @@ mod tests {
     use super::is_backup_file;
 
     #[test]
-    fn only_our_names_are_backup_files() {
+    fn recognizes_backup_file_names() {
         for file in [
             "shard-12.rdb",
             "000003-shard-1.aof.age.unfinished",

@@ -51,10 +51,10 @@ impl Chain {
                 .and_then(|head| Ok(head.ok_or_else(|| missing(HEAD))?.0)),
             false => Ok(Head::default()),
         };
-        let known = head.as_ref().cloned().unwrap_or_default();
-        let count = Listing::of(archive)?.last_increment().max(known.number);
+        let recorded_head = head.as_ref().cloned().unwrap_or_default();
+        let count = Listing::of(archive)?.last_increment().max(recorded_head.number);
         let mut previous = manifest.checksum.clone();
-        let mut ends: Vec<u64> = manifest.shards.iter().map(|shard| shard.offset).collect();
+        let mut end_offsets: Vec<u64> = manifest.shards.iter().map(|shard| shard.offset).collect();
         let batches = (1..=count).step_by(FETCH_CONCURRENCY as usize);
         let documents = batches.flat_map(|first| {
             fetch(archive, first..=count.min(first.saturating_add(FETCH_CONCURRENCY - 1)))
@@ -65,21 +65,21 @@ impl Chain {
             let damaged =
                 |why: &str| Corruption(format!("{} is damaged: {why}", archive.path(&file)));
             let (increment, checksum) = document?.ok_or_else(|| missing(&file))?;
-            increment.check(&ends).map_err(|error| damaged(&error.to_string()))?;
+            increment.check(&end_offsets).map_err(|error| damaged(&error.to_string()))?;
             if manifest.format > 1 && increment.previous != previous {
                 // Either of the two may be the wrong one.
                 self.increments.pop();
                 return Err(damaged("it does not continue the previous document").into());
             }
             ensure!(
-                number != known.number || checksum == known.checksum,
+                number != recorded_head.number || checksum == recorded_head.checksum,
                 damaged("head.json has a different checksum")
             );
             if self.increments.last().zip(second).is_some_and(|(last, second)| last.until >= second)
             {
                 return Ok(());
             }
-            (previous, ends) = (checksum, increment.shards.iter().map(|shard| shard.to).collect());
+            (previous, end_offsets) = (checksum, increment.shards.iter().map(|shard| shard.to).collect());
             self.increments.push(increment);
         }
         head.map(drop)

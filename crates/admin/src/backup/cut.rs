@@ -30,7 +30,7 @@ const MOVE_RETRIES: usize = 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct CutPoint {
     /// The replication ID.
-    pub(super) history: ReplId,
+    pub(super) repl_id: ReplId,
     /// The replication offset.
     pub(super) offset: ReplOffset,
     /// The master's clock at the cut, in milliseconds.
@@ -55,7 +55,7 @@ pub(super) fn cut(access: &Access, masters: &[&str], is_cluster: bool) -> anyhow
     let mut clients =
         masters.iter().map(|master| access.connect(master)).collect::<Result<Vec<_>, _>>()?;
     for _ in 0..MOVE_RETRIES {
-        let cut = within_pause(&mut clients, is_cluster)?;
+        let cut = cut_with_retries(&mut clients, is_cluster)?;
         let mut owned = SlotRanges::new();
         cut.claims.iter().for_each(|claim| owned.extend(&claim.owned));
         if owned == SlotRanges::full()
@@ -68,9 +68,9 @@ pub(super) fn cut(access: &Access, masters: &[&str], is_cluster: bool) -> anyhow
     Err(LinkError::Broken(std::io::Error::other("slots have changed their master")).into())
 }
 
-fn within_pause(clients: &mut [Client], is_cluster: bool) -> anyhow::Result<Cut> {
+fn cut_with_retries(clients: &mut [Client], is_cluster: bool) -> anyhow::Result<Cut> {
     for pause_ms in PAUSES_MS {
-        if let Some(cut) = attempt(clients, pause_ms, is_cluster)? {
+        if let Some(cut) = try_cut(clients, pause_ms, is_cluster)? {
             return Ok(cut);
         }
     }
@@ -87,7 +87,7 @@ fn broadcast(clients: &mut [Client], words: &[&str]) -> Result<Vec<Value>, Clien
     replies.into_iter().collect()
 }
 
-fn attempt(clients: &mut [Client], pause_ms: u64, is_cluster: bool) -> anyhow::Result<Option<Cut>> {
+fn try_cut(clients: &mut [Client], pause_ms: u64, is_cluster: bool) -> anyhow::Result<Option<Cut>> {
     let started = Instant::now();
     let sample = pause_and_sample(clients, pause_ms, is_cluster);
     let paused = started.elapsed();
@@ -115,7 +115,7 @@ fn pause_and_sample(
     let infos = broadcast(clients, &["INFO", "replication"])?;
     let times = broadcast(clients, &["TIME"])?;
     let is_stable = claims(clients, is_cluster)? == before;
-    let points = infos.iter().zip(&times).map(|(info, time)| point(info, time));
+    let points = infos.iter().zip(&times).map(|(info, time)| parse_point(info, time));
     let points =
         points.collect::<Option<Vec<_>>>().context("a master does not report its offset")?;
     Ok((at, points, if is_stable { before } else { Vec::new() }))
@@ -126,16 +126,16 @@ fn claims(clients: &mut [Client], is_cluster: bool) -> anyhow::Result<Vec<Claim>
         return Ok(vec![Claim { owned: SlotRanges::full(), ..Claim::default() }]);
     }
     let replies = broadcast(clients, &["CLUSTER", "NODES"])?;
-    let claims = replies.iter().map(|reply| Claim::of_nodes(reply.as_str()?));
+    let claims = replies.iter().map(|reply| Claim::from_cluster_nodes(reply.as_str()?));
     claims.collect::<Option<_>>().context("a master does not report its slots")
 }
 
-fn point(info: &Value, time: &Value) -> Option<CutPoint> {
+fn parse_point(info: &Value, time: &Value) -> Option<CutPoint> {
     let info = info.as_str().filter(|info| field(info, "role") == Some("master"))?;
     let number = |value: &Value| value.as_str()?.parse::<i64>().ok();
     let [seconds, micros] = time.as_array()? else { return None };
     Some(CutPoint {
-        history: field(info, "master_replid")?.parse().ok()?,
+        repl_id: field(info, "master_replid")?.parse().ok()?,
         offset: ReplOffset(field(info, "master_repl_offset")?.parse().ok()?),
         clock_ms: number(seconds)? * 1000 + number(micros)? / 1000,
     })

@@ -12,7 +12,7 @@ use clap::Args;
 use crate::access::read_secret;
 
 /// File name suffix of encrypted files.
-pub(super) const SUFFIX: &str = ".age";
+pub(super) const ENCRYPTED_SUFFIX: &str = ".age";
 const IDENTITY_BYTES_MAX: u64 = 1 << 20;
 
 /// The options of commands that read backups.

@@ -47,7 +47,7 @@ pub(super) struct NodeStream {
     received: Vec<u8>,
     read_buffer: Vec<u8>,
     last_received: Instant,
-    acked: Instant,
+    last_ack: Instant,
     cancelled: Arc<AtomicBool>,
 }
 
@@ -68,18 +68,18 @@ impl NodeStream {
         let (received, read_buffer) = (Vec::new(), vec![0; READ_BUFFER_BYTES]);
         let cancelled = cancelled.clone();
         let mut link =
-            NodeStream { stream, received, read_buffer, last_received: now, acked: now, cancelled };
+            NodeStream { stream, received, read_buffer, last_received: now, last_ack: now, cancelled };
         let access = access.refreshed();
         let (user, password) = access.credentials();
         let mut out = Vec::new();
-        let introduction = HandshakeParams {
+        let params = HandshakeParams {
             user: user.map(bytes_of),
             password: password.map(bytes_of),
             resume,
             is_copy: true,
             ..HandshakeParams::default()
         };
-        let mut handshake = Handshake::begin(introduction, &mut out);
+        let mut handshake = Handshake::begin(params, &mut out);
         loop {
             link.stream.write_all(&out)?;
             out.clear();
@@ -122,17 +122,17 @@ impl NodeStream {
         Ok(())
     }
 
-    /// Streams the snapshot to `take`.
+    /// Streams the snapshot to `sink`.
     pub(super) fn payload(
         &mut self,
         framing: Framing,
-        mut take: impl FnMut(&[u8]) -> anyhow::Result<()>,
+        mut sink: impl FnMut(&[u8]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let mut payload = Payload::new(framing);
         let mut out = Vec::new();
         loop {
             let progress = payload.feed(&self.received, &mut out);
-            take(&out)?;
+            sink(&out)?;
             out.clear();
             match progress {
                 PayloadProgress::Done { rest } => {
@@ -150,12 +150,12 @@ impl NodeStream {
     pub(super) fn wait(&mut self) -> Result<(), LinkError> {
         std::thread::sleep(POLL_INTERVAL);
         self.last_received = Instant::now();
-        if self.acked.elapsed() >= ACK_PERIOD { self.acknowledge() } else { Ok(()) }
+        if self.last_ack.elapsed() >= ACK_PERIOD { self.acknowledge() } else { Ok(()) }
     }
 
     /// Returns the next bytes of the stream; empty if none arrive within one poll interval.
     pub(super) fn stream(&mut self) -> Result<Vec<u8>, LinkError> {
-        if self.acked.elapsed() >= ACK_PERIOD {
+        if self.last_ack.elapsed() >= ACK_PERIOD {
             self.acknowledge()?;
         }
         if self.received.is_empty() {
@@ -166,7 +166,7 @@ impl NodeStream {
 
     /// Sends a heartbeat. The offset is always 0 so that `WAIT` never counts this link as a copy.
     fn acknowledge(&mut self) -> Result<(), LinkError> {
-        self.acked = Instant::now();
+        self.last_ack = Instant::now();
         Ok(self.stream.write_all(b"*3\r\n$8\r\nREPLCONF\r\n$3\r\nACK\r\n$1\r\n0\r\n")?)
     }
 }

@@ -47,7 +47,7 @@ impl LossDetector {
 
     /// Processes the next unit. A time mark precedes the first command of its second.
     pub(super) fn observe(&mut self, unit: &Unit<'_>) {
-        if let Some(second) = unit.second {
+        if let Some(second) = unit.timestamp_s {
             self.end_second(second);
         }
         for (db, args) in unit.commands() {
@@ -55,7 +55,7 @@ impl LossDetector {
             if name.eq_ignore_ascii_case(b"del") || name.eq_ignore_ascii_case(b"unlink") {
                 self.removed += args.len() as u64 - 1;
             } else if let Some(name) =
-                DATABASE_COMMANDS.iter().find(|whole| name.eq_ignore_ascii_case(whole.as_bytes()))
+                DATABASE_COMMANDS.iter().find(|known| name.eq_ignore_ascii_case(known.as_bytes()))
             {
                 let database =
                     if *name == "flushdb" { format!(" in database {db}") } else { String::new() };
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_has_each_second_once() {
+    fn list_merges_shards_per_second() {
         let segment = |losses| LogSegment { losses, ..LogSegment::default() };
         let shards = vec![
             segment(vec![loss(7, "FLUSHALL", 0), loss(5, "DEL", 1000)]),

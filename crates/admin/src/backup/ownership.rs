@@ -13,7 +13,7 @@ use slotward_topology::cluster_nodes;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Claim {
     pub(super) offset: u64,
-    /// The last second that the log has marked before it.
+    /// The last log timestamp before this offset, in seconds.
     pub(super) second: i64,
     /// The topology's version.
     pub(super) version: u64,
@@ -24,16 +24,16 @@ pub(super) struct Claim {
 
 impl Claim {
     /// Reads `PING "slots VERSION;OWNED;IMPORTING"`.
-    pub(super) fn of(unit: &Unit<'_>, second: i64) -> Option<Claim> {
-        let text = str::from_utf8(unit.is_signal.then(|| unit.bytes())?).ok()?;
+    pub(super) fn from_unit(unit: &Unit<'_>, second: i64) -> Option<Claim> {
+        let text = str::from_utf8(unit.is_control.then(|| unit.bytes())?).ok()?;
         let mut fields = text.lines().last()?.strip_prefix("slots ")?.split(';');
         let (version, owned, importing) =
-            (fields.next()?.parse().ok()?, ranges(fields.next()?)?, ranges(fields.next()?)?);
+            (fields.next()?.parse().ok()?, parse_ranges(fields.next()?)?, parse_ranges(fields.next()?)?);
         Some(Claim { offset: unit.end.0, second, version, owned, importing })
     }
 
     /// Reads a node's own line of `CLUSTER NODES`.
-    pub(super) fn of_nodes(text: &str) -> Option<Claim> {
+    pub(super) fn from_cluster_nodes(text: &str) -> Option<Claim> {
         let line = cluster_nodes::parse(text).into_iter().find(|line| line.has_flag("myself"))?;
         let mut claim = Claim::default();
         for (first, last) in line.slots {
@@ -46,7 +46,7 @@ impl Claim {
     }
 }
 
-fn ranges(text: &str) -> Option<SlotRanges> {
+fn parse_ranges(text: &str) -> Option<SlotRanges> {
     let mut slots = SlotRanges::new();
     for word in text.split_whitespace() {
         let (first, last) = word.split_once('-').unwrap_or((word, word));
@@ -67,34 +67,34 @@ pub(super) struct SlotSource {
 }
 
 /// Assigns each slot to one source, given each shard's claims up to its cut.
-pub(super) fn parts(claims: &[Vec<Claim>]) -> Vec<SlotSource> {
+pub(super) fn slot_sources(claims: &[Vec<Claim>]) -> Vec<SlotSource> {
     let mut candidates = Vec::new();
     for (shard, claims) in claims.iter().enumerate() {
         for (at, claim) in claims.iter().enumerate() {
             let next = claims.get(at + 1);
             let importing =
                 if next.is_none() { claim.importing.clone() } else { SlotRanges::new() };
-            let part = SlotSource {
+            let source = SlotSource {
                 shard,
                 end: next.map(|next| next.offset),
                 owned: claim.owned.clone(),
                 importing,
             };
-            candidates.push(((next.is_none(), claim.version, at), part));
+            candidates.push(((next.is_none(), claim.version, at), source));
         }
     }
     candidates.sort_by_key(|(rank, _)| std::cmp::Reverse(*rank));
-    let (mut taken, mut parts) = (SlotRanges::new(), Vec::new());
-    for (_, mut part) in candidates {
-        part.owned.remove(&taken);
-        part.importing.remove(&part.owned);
-        taken.extend(&part.owned);
-        if !part.owned.is_empty() || !part.importing.is_empty() {
-            parts.push(part);
+    let (mut assigned, mut slot_sources) = (SlotRanges::new(), Vec::new());
+    for (_, mut source) in candidates {
+        source.owned.remove(&assigned);
+        source.importing.remove(&source.owned);
+        assigned.extend(&source.owned);
+        if !source.owned.is_empty() || !source.importing.is_empty() {
+            slot_sources.push(source);
         }
     }
-    parts.sort_by_key(|part| part.shard);
-    parts
+    slot_sources.sort_by_key(|source| source.shard);
+    slot_sources
 }
 
 #[cfg(test)]
@@ -102,19 +102,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moving_slot_has_one_source_however_the_clocks_differ() {
+    fn moving_slot_has_one_source_despite_clock_skew() {
         let claim = |version, owned| Claim {
             offset: version * 10,
             version,
-            owned: ranges(owned).unwrap(),
+            owned: parse_ranges(owned).unwrap(),
             ..Claim::default()
         };
         let (source, target) = ([claim(1, "0-1"), claim(2, "0")], [claim(1, "2"), claim(2, "1-2")]);
         for (seen, want) in
             [((1, 1), (0, None)), ((1, 2), (1, None)), ((2, 2), (1, None)), ((2, 1), (0, Some(20)))]
         {
-            let parts = parts(&[source[..seen.0].to_vec(), target[..seen.1].to_vec()]);
-            let owners = parts.iter().filter(|part| part.owned.includes(&ranges("1").unwrap()));
+            let slot_sources = slot_sources(&[source[..seen.0].to_vec(), target[..seen.1].to_vec()]);
+            let owners = slot_sources.iter().filter(|part| part.owned.includes(&parse_ranges("1").unwrap()));
             assert_eq!(owners.map(|part| (part.shard, part.end)).collect::<Vec<_>>(), [want]);
         }
     }

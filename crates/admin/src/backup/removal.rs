@@ -1,4 +1,4 @@
-//! Every deletion from a store.
+//! Deletes files from a backup store. All deletions go through this module.
 //!
 //! **Invariant:** a file is deleted only if it is named like a backup file and its directory has
 //! our manifest or our [`Marker`]. A store error is never taken as proof that something is absent.
@@ -55,7 +55,7 @@ pub(super) fn unmark(archive: Archive<'_>) {
     let _harmless = archive.store.remove(&archive.path(MARKER));
 }
 
-/// Files proven to be leftovers.
+/// Files verified as safe to delete.
 #[derive(Default)]
 pub(super) struct Leftovers(Vec<StoredObject>);
 
@@ -78,7 +78,7 @@ impl Leftovers {
 
     /// The files of an unfinished increment, in a backup whose chain is verified and has this length.
     pub(super) fn after_chain(listing: &Listing, length: usize) -> Leftovers {
-        let is_left = |file: &str| {
+        let is_leftover = |file: &str| {
             is_backup_file(file)
                 && increment_number(file).is_some_and(|number| number as usize > length)
         };
@@ -86,7 +86,7 @@ impl Leftovers {
             listing
                 .0
                 .iter()
-                .filter(|(name, _)| is_left(name))
+                .filter(|(name, _)| is_leftover(name))
                 .map(|(_, file)| file.clone())
                 .collect(),
         )

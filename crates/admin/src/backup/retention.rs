@@ -20,7 +20,7 @@ pub(super) enum Retention {
     Count(usize),
     /// Keep the backups needed to restore to any point in this window: all within it, plus the
     /// preceding one, whose increments may extend into it.
-    For(Duration),
+    Window(Duration),
 }
 
 impl FromStr for Retention {
@@ -38,26 +38,26 @@ impl FromStr for Retention {
         };
         match number.checked_mul(seconds) {
             None | Some(0) => bail!("expected a count (7) or a duration (36h, 14d, 8w)"),
-            Some(seconds) => Ok(Retention::For(Duration::from_secs(seconds))),
+            Some(seconds) => Ok(Retention::Window(Duration::from_secs(seconds))),
         }
     }
 }
 
 impl Retention {
     /// Returns the backups outside the policy, given the times they were taken.
-    fn expired(self, mut taken: Vec<(Timestamp, String)>, now: Timestamp) -> Vec<String> {
-        taken.sort();
+    fn expired(self, mut backups: Vec<(Timestamp, String)>, now: Timestamp) -> Vec<String> {
+        backups.sort();
         let retained = match self {
             Retention::Count(count) => count,
-            Retention::For(time) => {
+            Retention::Window(time) => {
                 let is_old = |at: &Timestamp| {
                     Duration::try_from(now.duration_since(*at)).is_ok_and(|age| age > time)
                 };
-                taken.iter().filter(|(at, _)| !is_old(at)).count() + 1
+                backups.iter().filter(|(at, _)| !is_old(at)).count() + 1
             }
         };
-        let expired_count = taken.len().saturating_sub(retained.max(1));
-        taken.into_iter().take(expired_count).map(|(_, name)| name).collect()
+        let expired_count = backups.len().saturating_sub(retained.max(1));
+        backups.into_iter().take(expired_count).map(|(_, name)| name).collect()
     }
 
     /// Removes expired backups after `newest` has completed. An error does not fail the backup.
@@ -69,10 +69,10 @@ impl Retention {
 
     /// Fallible version of `apply`. A dry run assumes a backup taken now, and removes nothing.
     pub(super) fn try_apply(self, newest: Archive<'_>, is_dry_run: bool) -> anyhow::Result<()> {
-        let (mut taken, mut needed, now) =
+        let (mut backups, mut needed, now) =
             (Vec::new(), BTreeSet::from([newest.name.to_owned()]), Timestamp::now());
         if is_dry_run {
-            taken.push((now, newest.name.to_owned()));
+            backups.push((now, newest.name.to_owned()));
         }
         for (name, listing) in &catalog::list(newest.store, None)? {
             let archive = Archive { name, ..newest };
@@ -80,7 +80,7 @@ impl Retention {
                 Ok(None) => {}
                 Ok(Some(manifest)) if manifest.files().all(|file| listing.has_complete(file)) => {
                     let latest = listing.latest_time(archive, &manifest)?;
-                    taken.push((
+                    backups.push((
                         if matches!(self, Retention::Count(_)) { latest } else { manifest.at },
                         name.clone(),
                     ));
@@ -93,7 +93,7 @@ impl Retention {
                 _ => warn(&format!("backup {name} is damaged: it is neither counted nor removed")),
             }
         }
-        for name in self.expired(taken, now).iter().filter(|name| !needed.contains(*name)) {
+        for name in self.expired(backups, now).iter().filter(|name| !needed.contains(*name)) {
             if is_dry_run {
                 print_line(&format!("Backup {name}: would be removed (--keep)."))?;
             } else {
@@ -105,7 +105,7 @@ impl Retention {
     }
 
     fn covers(self, at: Timestamp, now: Timestamp) -> bool {
-        matches!(self, Retention::For(time) if Duration::try_from(now.duration_since(at)).ok().is_none_or(|age| age <= time))
+        matches!(self, Retention::Window(time) if Duration::try_from(now.duration_since(at)).ok().is_none_or(|age| age <= time))
     }
 }
 
@@ -117,7 +117,7 @@ fn is_being_followed(
     /// A process whose next increment is overdue by this much is presumed dead.
     const OVERDUE_S: i64 = 3600;
     if !listing.has(HEAD) {
-        // Version 0.2 writes none.
+        // Version 0.2 writes no head file.
         let overdue = Some(Duration::from_secs(OVERDUE_S.unsigned_abs()));
         return Ok(
             listing.last_increment() > 0 && listing.0.values().any(|file| file.age < overdue)
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn parses_counts_and_durations() {
-        let hours = |hours: u64| Some(Retention::For(Duration::from_secs(hours * 3600)));
+        let hours = |hours: u64| Some(Retention::Window(Duration::from_secs(hours * 3600)));
         for (text, want) in [
             ("7", Some(Retention::Count(7))),
             ("36h", hours(36)),
@@ -157,11 +157,11 @@ mod tests {
     #[test]
     fn whole_retention_window_is_restorable() {
         let day = |day: i64| Timestamp::from_second(day * 86_400).unwrap();
-        let taken: Vec<(Timestamp, String)> =
+        let backups: Vec<(Timestamp, String)> =
             [1, 2, 3, 4, 5].iter().map(|at| (day(*at), at.to_string())).collect();
         let gone = |keep: &str| {
             let keep: Retention = keep.parse().unwrap();
-            keep.expired(taken.clone(), day(5)).concat()
+            keep.expired(backups.clone(), day(5)).concat()
         };
         assert_eq!(gone("2"), "123");
         assert_eq!(gone("9"), "");

@@ -69,7 +69,7 @@ impl Copier<'_> {
         let _ignored = self.reports.send((self.index, report));
     }
 
-    fn file(&self, kind: &str, bytes: u64) -> anyhow::Result<FileWriter> {
+    fn create_file(&self, kind: &str, bytes: u64) -> anyhow::Result<FileWriter> {
         self.archive.create(&shard_file(None, self.index, kind), bytes)
     }
 
@@ -97,28 +97,28 @@ impl Copier<'_> {
         // Slotward nodes cannot contain unsupported types.
         let info = self.access.connect(&source)?.text(&["INFO", "server"])?;
         let is_slotward = field(&info, "slotward_version").is_some();
-        let mut trial = if is_slotward { None } else { Some(SnapshotValidator::begin()?) };
-        let mut base = self.file("rdb", self.estimate_size(&source, &framing))?;
+        let mut validator = if is_slotward { None } else { Some(SnapshotValidator::begin()?) };
+        let mut base = self.create_file("rdb", self.estimate_size(&source, &framing))?;
         let mut head = Vec::new();
         link.payload(framing, |bytes| {
             self.bar.inc(bytes.len() as u64);
             let count = HEAD_BYTES.saturating_sub(head.len()).min(bytes.len());
             head.extend_from_slice(&bytes[..count]);
-            if let Some(trial) = &mut trial {
-                trial.feed(bytes);
+            if let Some(validator) = &mut validator {
+                validator.feed(bytes);
             }
             base.write_all(bytes).context("cannot write the data set")
         })?;
-        trial.map_or(Ok(()), SnapshotValidator::finish)?;
+        validator.map_or(Ok(()), SnapshotValidator::finish)?;
         let base = base.finish()?;
-        let mut ahead = Vec::new();
-        let CutNotice { point, claim, queue } = self.wait_for_cut(&mut link, &mut ahead)?;
+        let mut buffered = Vec::new();
+        let CutNotice { point, claim, queue } = self.wait_for_cut(&mut link, &mut buffered)?;
         ensure!(
-            point.history == id && point.offset >= offset,
+            point.repl_id == id && point.offset >= offset,
             LinkError::Broken(std::io::Error::other("the shard has changed its master"))
         );
         let bytes = usize::try_from(point.offset.0 - offset.0)?;
-        let log = self.store_log(bytes, &mut link, &mut ahead)?;
+        let log = self.store_log(bytes, &mut link, &mut buffered)?;
         let database = database_of(&head);
         self.send_report(Report::Copied(Box::new(ShardCopy {
             slots: claim.owned.into(),
@@ -134,7 +134,7 @@ impl Copier<'_> {
             clock_ms: point.clock_ms,
         })));
         if let Some(queue) = queue {
-            Follower::new(self, &queue, link, point).run(ahead);
+            Follower::new(self, &queue, link, point).run(buffered);
         }
         Ok(())
     }
@@ -143,41 +143,41 @@ impl Copier<'_> {
     fn wait_for_cut(
         &self,
         link: &mut NodeStream,
-        ahead: &mut Vec<u8>,
+        buffered: &mut Vec<u8>,
     ) -> anyhow::Result<CutNotice> {
         loop {
             match self.cut_notices.try_recv() {
                 Ok(wait_for_cut) => return Ok(wait_for_cut),
                 Err(TryRecvError::Disconnected) => return Err(LinkError::Cancelled.into()),
-                Err(TryRecvError::Empty) if ahead.len() < READ_AHEAD_BYTES_MAX => {
-                    ahead.extend(link.stream()?);
+                Err(TryRecvError::Empty) if buffered.len() < READ_AHEAD_BYTES_MAX => {
+                    buffered.extend(link.stream()?);
                 }
                 Err(TryRecvError::Empty) => link.wait()?,
             }
         }
     }
 
-    /// Stores the next `bytes` bytes of the stream. Any excess remains in `ahead`.
+    /// Stores the next `bytes` bytes of the stream. Any excess remains in `buffered`.
     fn store_log(
         &self,
         bytes: usize,
         link: &mut NodeStream,
-        ahead: &mut Vec<u8>,
+        buffered: &mut Vec<u8>,
     ) -> anyhow::Result<Option<FileDigest>> {
         if bytes == 0 {
             return Ok(None);
         }
-        let mut log = self.file("aof", bytes as u64)?;
+        let mut log = self.create_file("aof", bytes as u64)?;
         let mut left = bytes;
         loop {
-            let part = left.min(ahead.len());
-            log.write_all(&ahead[..part]).context("cannot write the log")?;
-            ahead.drain(..part);
+            let part = left.min(buffered.len());
+            log.write_all(&buffered[..part]).context("cannot write the log")?;
+            buffered.drain(..part);
             left -= part;
             if left == 0 {
                 return log.finish().map(Some);
             }
-            *ahead = link.stream()?;
+            *buffered = link.stream()?;
         }
     }
 }

@@ -31,7 +31,7 @@ use crate::client::ClientError;
 use crate::stop;
 
 /// Maximum number of attempts. A failover during a backup restarts it.
-const ATTEMPTS: u32 = 3;
+const ATTEMPTS_MAX: u32 = 3;
 /// The longest wait before `--follow` tries a new backup.
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
@@ -97,15 +97,15 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     loop {
         // With count-based retention, a crash-looping master would displace all good backups within
         // minutes.
-        let keep = options.keep.filter(|keep| !has_followed || matches!(keep, Retention::For(_)));
+        let keep = options.keep.filter(|keep| !has_followed || matches!(keep, Retention::Window(_)));
         let archive = Archive { store, name: &name, keys };
         let (mut attempt, started) =
             (Attempt { access, options, archive, keep, phase: Phase::Preparing }, Instant::now());
-        let Err(error) = attempt.take() else { return Ok(()) };
+        let Err(error) = attempt.take_backup() else { return Ok(()) };
         attempts += 1;
         has_followed |= attempt.phase == Phase::Complete;
         let is_retryable =
-            (error.is::<LinkError>() || error.is::<ClientError>()) && attempts < ATTEMPTS;
+            (error.is::<LinkError>() || error.is::<ClientError>()) && attempts < ATTEMPTS_MAX;
         let error = attempt.clean_up(error);
         if stop::is_requested() || !(has_followed || is_retryable) {
             return Err(error);
@@ -163,7 +163,7 @@ impl<'a> Attempt<'a> {
         Ok(topology)
     }
 
-    fn take(&mut self) -> anyhow::Result<()> {
+    fn take_backup(&mut self) -> anyhow::Result<()> {
         let topology = self.topology(self.options.follow)?;
         let server = self.server_version(&topology.shards[0].master)?;
         ensure!(
@@ -257,7 +257,7 @@ impl<'a> Attempt<'a> {
             ..Manifest::default()
         };
         self.commit(&mut manifest, &state)?;
-        if let Some(refusal) = pool.announce(topology, manifest.at.as_second()) {
+        if let Some(refusal) = pool.report_backup_time(topology, manifest.at.as_second()) {
             warn(&format!("the nodes do not record the time of this backup: {refusal}"));
         }
         self.print_summary(&manifest);

@@ -14,7 +14,7 @@ use slotward_system::Folder;
 const DEFAULT_AOF_DIR: &str = "appendonlydir";
 
 /// The default of the setting `databases`.
-const DATABASES: u64 = 16;
+const DEFAULT_DATABASES: u64 = 16;
 
 #[derive(Debug, Args)]
 pub(crate) struct Options {
@@ -45,16 +45,16 @@ struct AofFiles {
 
 /// Returns whether the AOF is intact, after any fix.
 pub(super) fn run(options: &Options) -> anyhow::Result<bool> {
-    let log = find(&options.path)?;
+    let log = find_files(&options.path)?;
     let mut out = io::stdout().lock();
-    let (mut is_intact, mut databases) = (true, DATABASES);
+    let (mut is_intact, mut databases) = (true, DEFAULT_DATABASES);
     for (index, name) in log.names.iter().enumerate() {
-        let checked = check(&log.disk, name, options.until)
+        let report = check(&log.disk, name, options.until)
             .with_context(|| format!("cannot read {}", log.folder.join(name).display()))?;
-        writeln!(out, "{name}: {}", describe(&checked))?;
-        databases = databases.max(checked.databases);
-        let Some(at) = checked.verdict.truncate_at() else {
-            is_intact &= checked.verdict == Verdict::Intact;
+        writeln!(out, "{name}: {}", describe(&report))?;
+        databases = databases.max(report.databases);
+        let Some(at) = report.verdict.truncate_at() else {
+            is_intact &= report.verdict == Verdict::Intact;
             continue;
         };
         let is_last = log.names[index + 1..].iter().all(|name| is_empty(&log.disk, name));
@@ -67,7 +67,7 @@ pub(super) fn run(options: &Options) -> anyhow::Result<bool> {
         }
         if options.fix {
             let tail_file = truncate_with_backup(&log.disk, name, at)?;
-            let bytes = checked.bytes - at;
+            let bytes = report.bytes - at;
             writeln!(
                 out,
                 "  It was truncated there. The {bytes} bytes that followed are in {tail_file}."
@@ -77,7 +77,7 @@ pub(super) fn run(options: &Options) -> anyhow::Result<bool> {
             is_intact = false;
         }
     }
-    if databases > DATABASES {
+    if databases > DEFAULT_DATABASES {
         writeln!(out, "A server needs `databases {databases}` or more to load it.")?;
     }
     if is_intact
@@ -117,8 +117,8 @@ fn is_empty(disk: &Folder, name: &str) -> bool {
     disk.open(name).and_then(|file| file.is_empty()).unwrap_or(false)
 }
 
-fn describe(checked: &AofCheckReport) -> String {
-    let AofCheckReport { bytes, keys, commands, verdict, .. } = checked;
+fn describe(report: &AofCheckReport) -> String {
+    let AofCheckReport { bytes, keys, commands, verdict, .. } = report;
     let content = match (keys, commands) {
         (0, commands) => format!("{bytes} bytes, {commands} commands"),
         (keys, 0) => format!("{bytes} bytes, {keys} keys"),
@@ -134,7 +134,7 @@ fn describe(checked: &AofCheckReport) -> String {
     format!("{content}, {verdict}")
 }
 
-fn find(path: &Path) -> anyhow::Result<AofFiles> {
+fn find_files(path: &Path) -> anyhow::Result<AofFiles> {
     if path.is_dir() {
         let inner = path.join(DEFAULT_AOF_DIR);
         let folder = if inner.is_dir() { inner } else { path.to_owned() };
@@ -142,7 +142,7 @@ fn find(path: &Path) -> anyhow::Result<AofFiles> {
         let manifests: Vec<&String> =
             names.iter().filter(|name| name.ends_with(".manifest")).collect();
         return match manifests[..] {
-            [only] => of_manifest(&folder, only),
+            [only] => from_manifest(&folder, only),
             [] => bail!("there is no manifest in {}", folder.display()),
             _ => bail!("there are several logs in {}: specify a manifest", folder.display()),
         };
@@ -154,7 +154,7 @@ fn find(path: &Path) -> anyhow::Result<AofFiles> {
         _ => Path::new("."),
     };
     if name.ends_with(".manifest") {
-        return of_manifest(folder, name);
+        return from_manifest(folder, name);
     }
     let names = vec![name.to_owned()];
     Ok(AofFiles {
@@ -165,7 +165,7 @@ fn find(path: &Path) -> anyhow::Result<AofFiles> {
     })
 }
 
-fn of_manifest(folder: &Path, name: &str) -> anyhow::Result<AofFiles> {
+fn from_manifest(folder: &Path, name: &str) -> anyhow::Result<AofFiles> {
     let path = folder.join(name);
     let bytes = std::fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
     let manifest = Manifest::parse(&bytes).with_context(|| path.display().to_string())?;

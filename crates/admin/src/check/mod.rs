@@ -57,7 +57,7 @@ struct RdbSummary {
     databases: BTreeMap<u64, u64>,
     with_ttl: u64,
     functions: u64,
-    empty: u64,
+    empty_keys: u64,
     /// Keys whose values only modules can read, by type.
     modules: BTreeMap<String, u64>,
     /// Module types that have auxiliary data.
@@ -78,21 +78,21 @@ fn rdb(path: &Path) -> anyhow::Result<bool> {
     let limits = EncodingLimits::default();
     let read_limits = ReadLimits::NONE;
     let mut reader = Reader::new(file, &limits, read_limits).skipping_modules();
-    let (mut found, mut db) = (RdbSummary::default(), 0);
+    let (mut summary, mut db) = (RdbSummary::default(), 0);
     let outcome = loop {
         let at = reader.position();
         bar.set_position(at);
         match reader.next_event() {
             Ok(Event::End) => break Ok(()),
-            Ok(event) => found.record(event, &mut db),
+            Ok(event) => summary.record(event, &mut db),
             Err(error) => break Err((at, reader.position(), error)),
         }
     };
     let version = reader.version().ok();
     bar.finish_and_clear();
-    print_line(&found.describe(version))?;
+    print_line(&summary.describe(version))?;
     match outcome {
-        Ok(()) if found.modules.is_empty() && found.module_aux.is_empty() => {
+        Ok(()) if summary.modules.is_empty() && summary.module_aux.is_empty() => {
             print_line(&format!("{} is intact: {bytes} bytes.", path.display()))?;
             Ok(true)
         }
@@ -105,7 +105,7 @@ fn rdb(path: &Path) -> anyhow::Result<bool> {
             Ok(false)
         }
         Err((from, to, error)) => {
-            let after = found.last_key.as_deref().map(String::from_utf8_lossy);
+            let after = summary.last_key.as_deref().map(String::from_utf8_lossy);
             let after =
                 after.map_or_else(|| "the beginning".to_owned(), |key| format!("the key {key:?}"));
             let what = if error.is_corruption() {
@@ -139,7 +139,7 @@ impl RdbSummary {
             Event::Skipped { key, module } => {
                 match module {
                     Some(module) => *self.modules.entry(module).or_default() += 1,
-                    None => self.empty += 1,
+                    None => self.empty_keys += 1,
                 }
                 self.last_key = Some(key);
             }
@@ -160,7 +160,7 @@ impl RdbSummary {
         for (what, count) in [
             ("keys with TTL", self.with_ttl),
             ("functions", self.functions),
-            ("empty, skipped", self.empty),
+            ("empty, skipped", self.empty_keys),
         ] {
             lines.extend((count > 0).then(|| format!("{what:<13} {count}")));
         }

@@ -76,35 +76,35 @@ type Ranges = Vec<(u16, u16)>;
 #[derive(Debug, Serialize)]
 pub(crate) struct FormPlan {
     /// Assignments of unowned slots.
-    slots: Vec<Assigned>,
+    slots: Vec<SlotAssignment>,
     /// Nodes unknown to the first node.
     joining: Vec<String>,
     /// Replicas without a master.
-    following: Vec<Following>,
+    following: Vec<ReplicaAssignment>,
 }
 
 #[derive(Debug, Serialize)]
-struct Assigned {
+struct SlotAssignment {
     node: String,
     ranges: Ranges,
 }
 
 #[derive(Debug, Serialize)]
-struct Following {
+struct ReplicaAssignment {
     node: String,
     master: String,
 }
 
 impl fmt::Display for FormPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let slots = self.slots.iter().map(|Assigned { node, ranges }| {
+        let slots = self.slots.iter().map(|SlotAssignment { node, ranges }| {
             let ranges = ranges.iter().map(|(first, last)| format!(" {first}-{last}"));
             format!("{node} gets the slots{}", ranges.collect::<String>())
         });
         let joining = self.joining.iter().map(|node| format!("{node} joins the cluster"));
         let following = &self.following;
         let following =
-            following.iter().map(|Following { node, master }| format!("{node} follows {master}"));
+            following.iter().map(|ReplicaAssignment { node, master }| format!("{node} follows {master}"));
         let all: Vec<String> = slots.chain(joining).chain(following).collect();
         f.write_str(if all.is_empty() { "Nothing is missing." } else { "" })?;
         f.write_str(&all.join("\n"))
@@ -168,10 +168,10 @@ impl FormationSpec<'_> {
     ///
     /// # Errors
     /// Fails if a node does not reply.
-    pub(crate) fn missing(&self) -> anyhow::Result<FormPlan> {
+    pub(crate) fn remaining_steps(&self) -> anyhow::Result<FormPlan> {
         self.check()?;
         let ids = self.ids()?;
-        let mut lines = self.all_lines()?;
+        let mut lines = self.merged_view()?;
         let slots = self.missing_slots()?;
         for (index, ranges) in &slots {
             let owner = lines.iter_mut().find(|line| line.id == ids[*index]);
@@ -179,14 +179,14 @@ impl FormationSpec<'_> {
         }
         let address = |index: usize| self.nodes[index].address();
         let following = self.masters_for(&ids, &lines)?.into_iter().map(|(index, master)| {
-            Following { node: address(index), master: master.address.clone() }
+            ReplicaAssignment { node: address(index), master: master.address.clone() }
         });
         Ok(FormPlan {
             following: following.collect(),
             joining: self.new_nodes()?.into_iter().map(NodeAddress::address).collect(),
             slots: slots
                 .into_iter()
-                .map(|(index, ranges)| Assigned { node: address(index), ranges })
+                .map(|(index, ranges)| SlotAssignment { node: address(index), ranges })
                 .collect(),
         })
     }
@@ -206,7 +206,7 @@ impl FormationSpec<'_> {
             .flatten()
             .flat_map(|(first, last)| first..=last)
             .collect();
-        let of = |index| share(index, self.masters).filter(|slot| !taken.contains(slot));
+        let of = |index| slot_share(index, self.masters).filter(|slot| !taken.contains(slot));
         let all = (0..self.masters).map(|index| (index, to_ranges(of(index))));
         Ok(all.filter(|(_, ranges)| !ranges.is_empty()).collect())
     }
@@ -225,7 +225,7 @@ impl FormationSpec<'_> {
     /// Fails fast if a master lost its data directory and no replica has its keys: waiting cannot
     /// bring them back.
     fn refuse_lost_slots(&self) -> anyhow::Result<()> {
-        match lost_master(&self.nodes_by_id()?, &self.all_lines()?) {
+        match lost_master(&self.nodes_by_id()?, &self.merged_view()?) {
             Some(address) => bail!(
                 "{address} has lost its data directory, and no replica has the keys of its slots. {LOST_DIR_ADVICE}"
             ),
@@ -239,7 +239,7 @@ impl FormationSpec<'_> {
     }
 
     /// Merges the views of all nodes, since a new node knows only itself.
-    fn all_lines(&self) -> anyhow::Result<Vec<NodeLine>> {
+    fn merged_view(&self) -> anyhow::Result<Vec<NodeLine>> {
         let mut lines: Vec<NodeLine> = Vec::new();
         for node in self.nodes {
             for line in self.view(node)? {
@@ -291,9 +291,9 @@ impl FormationSpec<'_> {
                 bail!("{id} is missing in the topology");
             };
             // A node that lost its data directory automatically replaces its former identity.
-            let was_there = lines.iter().any(|old| old.id != *id && old.address == line.address);
+            let replaces_old_id = lines.iter().any(|old| old.id != *id && old.address == line.address);
             let is_idle = line.has_flag("master") && line.slots.is_empty();
-            if is_idle && !was_there && line.replicas(lines).next().is_none() {
+            if is_idle && !replaces_old_id && line.replicas(lines).next().is_none() {
                 indexes.push(index);
                 idle.push(line.clone());
             }
@@ -365,8 +365,8 @@ impl FormationSpec<'_> {
         Ok(owners.join(","))
     }
 
-    fn wait(&self, what: &str, holds: impl FnMut() -> bool) -> anyhow::Result<()> {
-        ensure!(wait_until(self.deadline, holds), "gave up waiting for {what}");
+    fn wait(&self, what: &str, condition: impl FnMut() -> bool) -> anyhow::Result<()> {
+        ensure!(wait_until(self.deadline, condition), "gave up waiting for {what}");
         Ok(())
     }
 }
@@ -399,15 +399,15 @@ pub(super) fn is_temporary(text: &str) -> bool {
 
 /// Whether the node reports `cluster_state:ok` and, if it is a replica, its link is up.
 pub(super) fn serves(client: &mut Client) -> Result<bool, ClientError> {
-    let works = client.text(&["CLUSTER", "INFO"])?.contains("cluster_state:ok");
+    let is_state_ok = client.text(&["CLUSTER", "INFO"])?.contains("cluster_state:ok");
     let replication = client.text(&["INFO", "replication"])?;
     let linked =
         !replication.contains("role:slave") || replication.contains("master_link_status:up");
-    Ok(works && linked)
+    Ok(is_state_ok && linked)
 }
 
 /// Returns the slots of master `index` in an even split across `masters`.
-pub(crate) fn share(index: usize, masters: usize) -> impl Iterator<Item = u16> {
+pub(crate) fn slot_share(index: usize, masters: usize) -> impl Iterator<Item = u16> {
     let slots = usize::from(Slot::COUNT);
     let bound = move |index: usize| u16::try_from(slots * index / masters).unwrap_or(Slot::COUNT);
     bound(index)..bound(index + 1)
@@ -418,7 +418,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slots_are_lost_with_the_last_folder_that_had_their_keys() {
+    fn slots_are_lost_with_their_last_copy() {
         let lines = cluster_nodes::parse(
             "old-1 h:1@1 master,fail - 0 0 1 disconnected 0-8191\nold-2 h:2@1 slave,fail old-1 0 0 1 disconnected\n\
              b h:3@1 master - 0 0 2 connected 8192-16383\nnew-1 h:1@1 master - 0 0 0 connected\n",
@@ -436,7 +436,7 @@ mod tests {
     #[test]
     fn shares_cover_every_slot_once() {
         for masters in [1, 3, 5, 1000] {
-            let all: Vec<u16> = (0..masters).flat_map(|index| share(index, masters)).collect();
+            let all: Vec<u16> = (0..masters).flat_map(|index| slot_share(index, masters)).collect();
             assert_eq!(all, (0..Slot::COUNT).collect::<Vec<_>>(), "{masters} masters");
         }
     }

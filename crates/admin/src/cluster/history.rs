@@ -97,21 +97,21 @@ pub(crate) fn history(access: &Access, options: &History) -> anyhow::Result<()> 
         return print_line("The sentinels have recorded no events.");
     }
     // Uncommitted events have no ID yet. They are returned again once committed.
-    let numbered = |event: &Value| !options.follow || event["id"] != 0;
-    printer.print(events.into_iter().filter(numbered))?;
+    let should_print = |event: &Value| !options.follow || event["id"] != 0;
+    printer.print(events.into_iter().filter(should_print))?;
     if !options.follow {
         return Ok(());
     }
-    let mut is_reported = false;
+    let mut error_reported = false;
     loop {
         thread::sleep(POLL_INTERVAL);
         match source.history(printer.last_ms.unsigned_abs(), u64::MAX, CALL_TIMEOUT) {
             Ok(events) => {
-                is_reported = false;
-                printer.print(events.into_iter().filter(numbered))?;
+                error_reported = false;
+                printer.print(events.into_iter().filter(should_print))?;
             }
-            Err(error) if !is_reported => {
-                is_reported = true;
+            Err(error) if !error_reported => {
+                error_reported = true;
                 let _ignored = writeln!(std::io::stderr(), "{error:#}");
             }
             Err(_) => {}
@@ -124,11 +124,11 @@ impl Source {
     fn history(&self, since_ms: u64, count: u64, timeout: Duration) -> anyhow::Result<Vec<Value>> {
         let (since, count) = (since_ms.to_string(), count.to_string());
         let options = ["SINCE", since.as_str(), "COUNT", count.as_str()];
-        let at_sentinel = [&["SENTINEL", "SLOTWARD-HISTORY"][..], &options].concat();
-        let at_node = [&["SLOTWARD", "HISTORY"][..], &options].concat();
+        let sentinel_command = [&["SENTINEL", "SLOTWARD-HISTORY"][..], &options].concat();
+        let node_command = [&["SLOTWARD", "HISTORY"][..], &options].concat();
         let mut failures = Vec::new();
         for address in self.addresses() {
-            match self.text(address, timeout, &at_sentinel, &at_node) {
+            match self.text(address, timeout, &sentinel_command, &node_command) {
                 Ok(text) => {
                     let events = serde_json::from_str(&text);
                     return events

@@ -244,10 +244,10 @@ fn form_cluster(access: &Access, options: &Form) -> anyhow::Result<()> {
         .sentinels
         .source_or(access, nodes.iter().map(form::NodeAddress::address).collect());
     let masters = usize::from(options.masters);
-    let forming = form::FormationSpec { access, nodes: &nodes, source, masters, deadline };
+    let spec = form::FormationSpec { access, nodes: &nodes, source, masters, deadline };
     if options.dry_run || options.json {
-        forming.preflight(options.dry_run)?;
-        let missing = forming.missing()?;
+        spec.preflight(options.dry_run)?;
+        let missing = spec.remaining_steps()?;
         print_line(&if options.json {
             serde_json::to_string(&missing)?
         } else {
@@ -258,7 +258,7 @@ fn form_cluster(access: &Access, options: &Form) -> anyhow::Result<()> {
         return Ok(());
     }
     let progress = progress::Progress::new("Cluster", form::STEPS);
-    forming.run(&progress)?;
+    spec.run(&progress)?;
     progress.finish("The cluster is formed.");
     if options.json { Ok(()) } else { print_line(&status::table(source)?) }
 }

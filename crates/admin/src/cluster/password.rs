@@ -74,10 +74,10 @@ pub(crate) fn password(access: &Access, options: &Password) -> anyhow::Result<()
     let status = first.text(&["SLOTWARD", "STATUS"]).unwrap_or_default();
     let report: Report = serde_json::from_str(&status).unwrap_or_default();
     check_other_groups(access, &report, &nodes)?;
-    let change = Rotation {
+    let rotation = Rotation {
         access,
         name: &options.name,
-        new: &new,
+        new_password: &new,
         deadline: Instant::now() + Duration::from_secs(options.timeout_s),
         progress: &Progress::new("Password", nodes.len() * 2),
     };
@@ -86,19 +86,19 @@ pub(crate) fn password(access: &Access, options: &Password) -> anyhow::Result<()
             && report.slots_assigned == 0
             && options.sentinels.addresses().is_empty()
         {
-            change.progress.note(
+            rotation.progress.note(
                 "If the sentinels log in as this user, update their auth-pass with --sentinels",
             );
         }
-        return change.begin(&nodes, &options.sentinels);
+        return rotation.begin(&nodes, &options.sentinels);
     }
     let sentinels = report.sentinels.iter().filter(|one| one.down).map(|one| &one.address);
     for address in report.dead_nodes().map(|node| &node.address).chain(sentinels) {
-        change.progress.note(&format!(
+        rotation.progress.note(&format!(
             "Warning: the old cluster key stays valid until {address} returns or is removed"
         ));
     }
-    change.end_old(&nodes)
+    rotation.revoke_old(&nodes)
 }
 
 /// Groups with common sentinels share their users from the first change on. That must not lock out a group's clients.
@@ -147,7 +147,7 @@ fn prompt_password() -> anyhow::Result<String> {
 struct Rotation<'c> {
     access: &'c Access,
     name: &'c str,
-    new: &'c str,
+    new_password: &'c str,
     deadline: Instant,
     progress: &'c Progress,
 }
@@ -183,9 +183,9 @@ impl Rotation<'_> {
     }
 
     fn add_password(&self, nodes: &[String]) -> anyhow::Result<()> {
-        let more = format!(">{}", self.new);
+        let add_rule = format!(">{}", self.new_password);
         for node in nodes {
-            self.apply_until(node, &["ACL", "SETUSER", self.name, &more], |client| {
+            self.apply_until(node, &["ACL", "SETUSER", self.name, &add_rule], |client| {
                 Ok(self.passwords(client)?.contains(&self.digest()))
             })?;
             self.progress.done(&format!("{node} accepts the new password"));
@@ -197,14 +197,14 @@ impl Rotation<'_> {
     fn update_logins(&self, nodes: &[String], sentinels: &SentinelOptions) -> anyhow::Result<()> {
         for node in nodes {
             let mut client = self.access.connect(node)?;
-            if logs_in_as(&mut client)? == self.name {
+            if master_user(&mut client)? == self.name {
                 // Prefer a shared setting, which the sentinels persist, so that a restart does not
                 // bring back the old password.
-                let shared = ["SLOTWARD", "SETTINGS", "SET", "masterauth", self.new];
-                let own = ["CONFIG", "SET", "masterauth", self.new];
+                let shared = ["SLOTWARD", "SETTINGS", "SET", "masterauth", self.new_password];
+                let own = ["CONFIG", "SET", "masterauth", self.new_password];
                 let command = if client.call(&shared).is_ok() { &shared[..] } else { &own };
                 self.apply_until(node, command, |client| {
-                    Ok(setting(client, "masterauth")? == self.new)
+                    Ok(setting(client, "masterauth")? == self.new_password)
                 })?;
                 self.progress.done(&format!("{node} logs in to others with the new password"));
             } else {
@@ -236,7 +236,7 @@ impl Rotation<'_> {
         Ok(())
     }
 
-    fn end_old(&self, nodes: &[String]) -> anyhow::Result<()> {
+    fn revoke_old(&self, nodes: &[String]) -> anyhow::Result<()> {
         for node in nodes {
             let mut client = self.access.connect(node)?;
             ensure!(
@@ -245,15 +245,15 @@ impl Rotation<'_> {
                 self.name
             );
             ensure!(
-                logs_in_as(&mut client)? != self.name
-                    || setting(&mut client, "masterauth")? == self.new,
+                master_user(&mut client)? != self.name
+                    || setting(&mut client, "masterauth")? == self.new_password,
                 "{node} still logs in to others with an older password: run without --end-old first"
             );
             self.progress.done(&format!("{node} has the new password"));
         }
-        let only = format!(">{}", self.new);
+        let password_rule = format!(">{}", self.new_password);
         for node in nodes {
-            self.apply_until(node, &["ACL", "SETUSER", self.name, "resetpass", &only], |client| {
+            self.apply_until(node, &["ACL", "SETUSER", self.name, "resetpass", &password_rule], |client| {
                 Ok(self.passwords(client)? == [self.digest()])
             })?;
             self.save_files(node, &mut self.access.connect(node)?);
@@ -306,7 +306,7 @@ impl Rotation<'_> {
 
     /// The new password's digest, as nodes report it.
     fn digest(&self) -> String {
-        let digest = Sha256::digest(slotward_config::bytes_of(self.new));
+        let digest = Sha256::digest(slotward_config::bytes_of(self.new_password));
         digest.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
@@ -348,7 +348,7 @@ impl Rotation<'_> {
                         "SET",
                         name,
                         "auth-pass",
-                        self.new,
+                        self.new_password,
                         "auth-user",
                         self.name,
                     ])?;
@@ -362,7 +362,7 @@ impl Rotation<'_> {
 }
 
 /// Returns the user as which a node authenticates to other nodes.
-fn logs_in_as(client: &mut Client) -> Result<String, ClientError> {
+fn master_user(client: &mut Client) -> Result<String, ClientError> {
     let name = setting(client, "masteruser")?;
     Ok(if name.is_empty() { DEFAULT_USER.to_owned() } else { name })
 }

@@ -18,18 +18,18 @@ pub(super) fn zone(node: Result<Client, ClientError>) -> String {
 /// # Errors
 /// Fails if no master has slots.
 pub(super) fn masters_for<'l>(
-    newcomers: &[NodeLine],
+    new_nodes: &[NodeLine],
     lines: &'l [NodeLine],
     zone: impl Fn(&NodeLine) -> String,
 ) -> anyhow::Result<Vec<&'l NodeLine>> {
-    let may_have = |line: &&NodeLine| {
+    let is_candidate = |line: &&NodeLine| {
         line.has_flag("master")
             && !line.has_flag("fail")
             && !line.slots.is_empty()
-            && !newcomers.contains(line)
+            && !new_nodes.contains(line)
     };
-    let masters: Vec<&NodeLine> = lines.iter().filter(may_have).collect();
-    ensure!(newcomers.is_empty() || !masters.is_empty(), "no master has slots");
+    let masters: Vec<&NodeLine> = lines.iter().filter(is_candidate).collect();
+    ensure!(new_nodes.is_empty() || !masters.is_empty(), "no master has slots");
     let domain = |line: &NodeLine| {
         let host = host_port::host(&line.address);
         // Querying a failed node would block until the timeout.
@@ -37,11 +37,11 @@ pub(super) fn masters_for<'l>(
         FailureDomain { zone, host: host.to_owned() }
     };
     let group = |master: &&NodeLine| {
-        let replicas = master.replicas(lines).filter(|line| !newcomers.contains(line));
+        let replicas = master.replicas(lines).filter(|line| !new_nodes.contains(line));
         replicas.chain([*master]).map(domain).collect()
     };
     let groups = masters.iter().map(group).collect();
-    let chosen = place(newcomers.iter().map(domain).collect(), groups);
+    let chosen = place(new_nodes.iter().map(domain).collect(), groups);
     Ok(chosen.into_iter().map(|group| masters[group]).collect())
 }
 
@@ -64,46 +64,46 @@ impl FailureDomain {
     }
 }
 
-/// The group that each of the newcomers joins.
-fn place(newcomers: Vec<FailureDomain>, mut groups: Vec<Vec<FailureDomain>>) -> Vec<usize> {
+/// Returns the index of the group that each new node joins.
+fn place(new_nodes: Vec<FailureDomain>, mut groups: Vec<Vec<FailureDomain>>) -> Vec<usize> {
     let mut chosen: Vec<usize> = Vec::new();
-    for newcomer in &newcomers {
-        let cost = |group: &usize| (groups[*group].len(), newcomer.overlap(&groups[*group]));
-        let best = (0..groups.len()).min_by_key(cost).expect("there is a group");
-        groups[best].push(newcomer.clone());
+    for new_node in &new_nodes {
+        let cost = |group: &usize| (groups[*group].len(), new_node.overlap(&groups[*group]));
+        let best = (0..groups.len()).min_by_key(cost).expect("at least one group");
+        groups[best].push(new_node.clone());
         chosen.push(best);
     }
     // The greedy pass may have taken another node's only good group, so swap pairs while that
     // lowers the cost.
-    let pairs = || (0..newcomers.len()).flat_map(|one| (0..one).map(move |other| (one, other)));
-    while pairs().filter(|pair| exchange(&newcomers, &mut groups, &mut chosen, *pair)).count() > 0 {
+    let pairs = || (0..new_nodes.len()).flat_map(|one| (0..one).map(move |other| (one, other)));
+    while pairs().filter(|pair| try_swap(&new_nodes, &mut groups, &mut chosen, *pair)).count() > 0 {
     }
     chosen
 }
 
 /// Swaps the groups of two new nodes if that lowers the cost. Returns whether it did.
-fn exchange(
-    newcomers: &[FailureDomain],
+fn try_swap(
+    new_nodes: &[FailureDomain],
     groups: &mut [Vec<FailureDomain>],
     chosen: &mut [usize],
     (one, other): (usize, usize),
 ) -> bool {
-    let (a, b) = (&newcomers[one], &newcomers[other]);
-    let (with_a, with_b) = (chosen[one], chosen[other]);
-    let near = |domain: &FailureDomain, group: usize| domain.overlap(&groups[group]);
-    let own = |domain: &FailureDomain| domain.overlap(std::slice::from_ref(domain));
+    let (a, b) = (&new_nodes[one], &new_nodes[other]);
+    let (group_a, group_b) = (chosen[one], chosen[other]);
+    let cost_in = |domain: &FailureDomain, group: usize| domain.overlap(&groups[group]);
+    let self_cost = |domain: &FailureDomain| domain.overlap(std::slice::from_ref(domain));
     // Each is in its group and counted there; after the exchange it would not be.
-    let now = near(a, with_a) + near(b, with_b) + 2 * a.overlap(std::slice::from_ref(b));
-    let then = near(a, with_b) + near(b, with_a) + own(a) + own(b);
-    let helps = with_a != with_b && then < now;
-    if helps {
+    let cost_before = cost_in(a, group_a) + cost_in(b, group_b) + 2 * a.overlap(std::slice::from_ref(b));
+    let cost_after = cost_in(a, group_b) + cost_in(b, group_a) + self_cost(a) + self_cost(b);
+    let improves = group_a != group_b && cost_after < cost_before;
+    if improves {
         let at = |group: usize, domain| groups[group].iter().rposition(|other| other == domain);
-        let (at_a, at_b) = (at(with_a, a), at(with_b, b));
-        groups[with_a][at_a.expect("it chose this group")] = b.clone();
-        groups[with_b][at_b.expect("it chose this group")] = a.clone();
+        let (at_a, at_b) = (at(group_a, a), at(group_b, b));
+        groups[group_a][at_a.expect("node is in its chosen group")] = b.clone();
+        groups[group_b][at_b.expect("node is in its chosen group")] = a.clone();
         chosen.swap(one, other);
     }
-    helps
+    improves
 }
 
 #[cfg(test)]
@@ -121,7 +121,7 @@ mod tests {
 
     #[test]
     fn replicas_are_in_other_failure_domains() {
-        for (why, newcomers, groups, want) in [
+        for (why, new_nodes, groups, want) in [
             ("one each, in order", " 1, 1, 1", &[" 1", " 1", " 1"][..], &[0, 1, 2][..]),
             ("the fewest", "a1,a1", &["b1,c1", "a1", "b1"], &[2, 1]),
             ("another zone", "a1", &["a2", "b1"], &[1]),
@@ -132,7 +132,7 @@ mod tests {
             ("a node without a zone", " 1, 2", &[" 1", " 2"], &[1, 0]),
         ] {
             let groups = groups.iter().map(|group| domains(group)).collect();
-            assert_eq!(place(domains(newcomers), groups), want, "{why}");
+            assert_eq!(place(domains(new_nodes), groups), want, "{why}");
         }
     }
 

@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const HTTP_PORT_OFFSET: u16 = 2000;
 /// Start of the ephemeral port range. Metrics ports stay below it, because an outgoing connection
 /// may take a port in it at any time.
-const EPHEMERAL_PORTS: u16 = 32_768;
+const EPHEMERAL_PORT_MIN: u16 = 32_768;
 
 /// A local process: its role, address and data directory.
 #[derive(Debug, Clone)]
@@ -33,18 +33,18 @@ pub(crate) struct Instance {
 }
 
 impl Instance {
-    /// Its name in messages.
+    /// The process's name in messages.
     pub(crate) fn name(&self) -> String {
         format!("{} {}", self.role.name(), self.port)
     }
 
-    /// Its client address.
+    /// The process's client address.
     pub(crate) fn address(&self) -> String {
         format!("{}:{}", self.host, self.port)
     }
 
     /// The file its output goes to.
-    pub(crate) fn log(&self) -> PathBuf {
+    pub(crate) fn log_path(&self) -> PathBuf {
         self.dir.join("log")
     }
 
@@ -79,9 +79,9 @@ impl Instance {
 
     /// Returns a free metrics port, always the same one unless it is taken.
     pub(crate) fn free_http_port(&self) -> Option<u16> {
-        let above = self.port.checked_add(HTTP_PORT_OFFSET).filter(|port| *port < EPHEMERAL_PORTS);
+        let above = self.port.checked_add(HTTP_PORT_OFFSET).filter(|port| *port < EPHEMERAL_PORT_MIN);
         let first = above.unwrap_or(10_000 + self.port % 20_000);
-        (first..EPHEMERAL_PORTS).find(|port| TcpListener::bind((self.host.as_str(), *port)).is_ok())
+        (first..EPHEMERAL_PORT_MIN).find(|port| TcpListener::bind((self.host.as_str(), *port)).is_ok())
     }
 
     /// Whether any process accepts connections on its port.
@@ -105,11 +105,11 @@ impl Instance {
         fs::create_dir_all(&self.dir)
             .with_context(|| format!("creating the directory {}", self.dir.display()))?;
         let dir = fs::canonicalize(&self.dir)?;
-        let log = fs::OpenOptions::new()
+        let log_path = fs::OpenOptions::new()
             .create(true)
             .append(true)
-            .open(self.log())
-            .with_context(|| format!("opening {}", self.log().display()))?;
+            .open(self.log_path())
+            .with_context(|| format!("opening {}", self.log_path().display()))?;
         let program = std::env::current_exe().context("finding this program")?;
         let child = Command::new(program)
             .arg(self.role.name())
@@ -119,8 +119,8 @@ impl Instance {
             .args(["--bind", &self.host])
             .args(options)
             .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
+            .stdout(log_path.try_clone()?)
+            .stderr(log_path)
             .process_group(0)
             .spawn()
             .with_context(|| format!("starting {}", self.name()))?;
@@ -136,9 +136,9 @@ impl Instance {
 
     /// The last lines of its log, for the error message after an exit.
     pub(crate) fn log_tail(&self) -> String {
-        let log = fs::read(self.log()).unwrap_or_default();
-        let log = String::from_utf8_lossy(&log);
-        let lines: Vec<&str> = log.lines().collect();
+        let log_path = fs::read(self.log_path()).unwrap_or_default();
+        let log_path = String::from_utf8_lossy(&log_path);
+        let lines: Vec<&str> = log_path.lines().collect();
         lines[lines.len().saturating_sub(8)..].join("\n")
     }
 }

@@ -100,17 +100,17 @@ fn refuse_taken_ports(instances: &[Instance]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn sentinel_options(layout: &Layout, more: &[String]) -> anyhow::Result<Vec<String>> {
+fn sentinel_options(layout: &Layout, extra_lines: &[String]) -> anyhow::Result<Vec<String>> {
     let mut options = vec!["--peers".to_owned(), layout.sentinel_list()];
-    add_lines(&mut options, more)?;
+    add_lines(&mut options, extra_lines)?;
     Ok(options)
 }
 
-fn node_options(layout: &Layout, more: &[String]) -> anyhow::Result<Vec<String>> {
+fn node_options(layout: &Layout, extra_lines: &[String]) -> anyhow::Result<Vec<String>> {
     let mut options: Vec<String> = ["--cluster-enabled", "yes"].map(str::to_owned).into();
     options.extend(["--sentinels".to_owned(), layout.sentinel_list()]);
     options.extend(["--announce-ip".to_owned(), layout.host.clone()]);
-    add_lines(&mut options, more)?;
+    add_lines(&mut options, extra_lines)?;
     Ok(options)
 }
 
@@ -149,17 +149,17 @@ fn wait_until_up(
     started: &mut ChildrenByPort,
     deadline: Instant,
 ) -> anyhow::Result<()> {
-    let (mut ended, mut outcome) = (None, Ok(()));
+    let (mut exit_status, mut outcome) = (None, Ok(()));
     let responded = wait_until(deadline, || {
         // A process that was running a moment ago may have exited since.
         outcome = start_if_missing(instance, options, started);
         let child = started.get_mut(&instance.port);
-        ended = child.and_then(|child| child.try_wait().ok().flatten());
-        outcome.is_err() || ended.is_some() || instance.responds()
+        exit_status = child.and_then(|child| child.try_wait().ok().flatten());
+        outcome.is_err() || exit_status.is_some() || instance.responds()
     });
     outcome?;
-    let log = instance.log();
-    match ended {
+    let log = instance.log_path();
+    match exit_status {
         Some(status) => {
             bail!("{} exited at startup ({status}):\n{}", instance.name(), instance.log_tail())
         }
@@ -169,7 +169,7 @@ fn wait_until_up(
 }
 
 /// Lists the metrics ports of these instances.
-fn metrics(instances: &[Instance]) -> String {
+fn metrics_ports(instances: &[Instance]) -> String {
     let ports: Vec<String> =
         instances.iter().filter_map(|one| Some(one.http_port()?.to_string())).collect();
     if ports.is_empty() { "none".to_owned() } else { ports.join(" ") }
@@ -177,8 +177,8 @@ fn metrics(instances: &[Instance]) -> String {
 
 fn print_result(layout: &Layout, source: &Source) -> anyhow::Result<()> {
     print_line(&status::table(source)?)?;
-    let (of_nodes, of_sentinels) =
-        (metrics(&layout.node_instances()), metrics(&layout.sentinel_instances()));
+    let (node_ports, sentinel_ports) =
+        (metrics_ports(&layout.node_instances()), metrics_ports(&layout.sentinel_instances()));
     let (host, port) = (&layout.host, layout.port);
     let console = match layout.node_instances().iter().find_map(Instance::http_port) {
         Some(http) => format!("http://{host}:{http}{}", slotward_console::PATH),
@@ -190,7 +190,7 @@ fn print_result(layout: &Layout, source: &Source) -> anyhow::Result<()> {
          Check:    redis-cli --cluster check {host}:{port}\n\
          Watch:    slotward cluster status --watch\n\
          Console:  {console}\n\
-         Metrics:  http://{host}:PORT/metrics; nodes {of_nodes}; sentinels {of_sentinels}\n\
+         Metrics:  http://{host}:PORT/metrics; nodes {node_ports}; sentinels {sentinel_ports}\n\
          Stop:     {stop}\n\
          Data and logs are in {}.",
         layout.dir.display()

@@ -40,7 +40,7 @@ pub(super) fn non_monotonic_reads(reads: &[Read]) -> u64 {
 
 /// Counts writes and reads that contradict the list's order. `list` holds the writes in list order;
 /// `reads` are sequential reads by one client.
-pub(super) fn contradictions(list: &[Write], reads: &[Read]) -> u64 {
+pub(super) fn count_violations(list: &[Write], reads: &[Read]) -> u64 {
     // For each index: the earliest end of the writes from there on, and the latest start of the
     // writes before it.
     let mut first_end = vec![None; list.len() + 1];
@@ -88,7 +88,7 @@ mod tests {
             ("read, then rolled back", vec![a, b], vec![read(21, 22, 2), read(23, 24, 1)], 1),
             ("longer than it ever was", vec![a], vec![read(50, 51, 2)], 1),
         ] {
-            assert_eq!(contradictions(&list, &reads), want, "{why}");
+            assert_eq!(count_violations(&list, &reads), want, "{why}");
         }
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! A writer appends 1, 2, 3… to its own list and never sends a number twice, so the final list
 //! shows which writes took effect, whatever the replies were. A reader polls the list's length,
-//! which shrinks only if a write is lost. [`contradictions`] checks the result for linearizability.
+//! which shrinks only if a write is lost. [`count_violations`] checks the result for
+//! linearizability.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use anyhow::{Context, bail, ensure};
 use parking_lot::Mutex;
 use slotward_resp::Value;
 
-use super::history::{Read, Write, contradictions, non_monotonic_reads};
+use super::history::{Read, Write, count_violations, non_monotonic_reads};
 use super::route::{CallError, ConnectionSetup, Route};
 
 /// Number of elements per `LRANGE` when reading a list back.
@@ -85,7 +86,7 @@ impl WriterLog {
 pub(super) struct ShardTarget {
     /// The shard's name.
     pub(super) shard: String,
-    /// Its nodes, the master first.
+    /// The shard's nodes, the master first.
     pub(super) nodes: Vec<String>,
     /// A hash tag that maps to one of the shard's slots.
     pub(super) tag: String,
@@ -116,9 +117,9 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// Calls `at` with the observations so far.
-    pub(super) fn with_log<T>(&self, at: impl FnOnce(&WriterLog) -> T) -> T {
-        at(&self.log.lock())
+    /// Calls `inspect` with the observations so far.
+    pub(super) fn with_log<T>(&self, inspect: impl FnOnce(&WriterLog) -> T) -> T {
+        inspect(&self.log.lock())
     }
 }
 
@@ -137,16 +138,16 @@ pub(super) struct Load {
 pub(super) struct WriterOutcome {
     /// The shard it wrote to.
     pub(super) shard: String,
-    /// Its observations.
+    /// The writer's observations.
     pub(super) log: WriterLog,
     /// Acknowledged numbers that are not in the list.
     pub(super) lost: u64,
     /// Unacknowledged numbers that are in the list.
     pub(super) unacked_applied: u64,
     /// Number of times a reader saw the list shrink.
-    pub(super) backwards: u64,
+    pub(super) non_monotonic: u64,
     /// Number of linearizability violations.
-    pub(super) contradictions: u64,
+    pub(super) violations: u64,
 }
 
 impl Load {
@@ -216,23 +217,23 @@ impl WriterOutcome {
         stored: &[u64],
         reads: &[Read],
     ) -> anyhow::Result<WriterOutcome> {
-        let ends: HashMap<u64, Instant> =
+        let acked_at: HashMap<u64, Instant> =
             log.acknowledged.iter().map(|(number, at, _)| (*number, *at)).collect();
         let present: HashSet<u64> = stored.iter().copied().collect();
         ensure!(present.len() == stored.len(), "a write was executed twice");
         let write = |number: &u64| {
             let sent = number.checked_sub(1).and_then(|index| log.sent.get(index as usize));
             let began = *sent.context("the list holds a number that was never sent")?;
-            Ok(Write { began, ended: ends.get(number).copied() })
+            Ok(Write { began, ended: acked_at.get(number).copied() })
         };
         let list = stored.iter().map(write).collect::<anyhow::Result<Vec<_>>>()?;
         Ok(WriterOutcome {
             shard,
-            lost: ends.keys().filter(|number| !present.contains(number)).count() as u64,
-            unacked_applied: present.iter().filter(|number| !ends.contains_key(number)).count()
+            lost: acked_at.keys().filter(|number| !present.contains(number)).count() as u64,
+            unacked_applied: present.iter().filter(|number| !acked_at.contains_key(number)).count()
                 as u64,
-            backwards: non_monotonic_reads(reads),
-            contradictions: contradictions(&list, reads),
+            non_monotonic: non_monotonic_reads(reads),
+            violations: count_violations(&list, reads),
             log,
         })
     }
@@ -255,14 +256,14 @@ fn write(mut route: Route, key: &str, log: &Mutex<WriterLog>, stop: &AtomicBool,
 
 /// A no-op write that only a master accepts. A plain group's replica serves reads, and may lack the
 /// latest writes.
-fn masters_only(key: &str) -> [&str; 4] {
+fn master_probe(key: &str) -> [&str; 4] {
     ["LTRIM", key, "0", "-1"]
 }
 
 /// Polls the list's length on the master until stopped.
 fn read(mut route: Route, key: &str, stop: &AtomicBool, is_plain: bool) -> Vec<Read> {
     let mut reads = Vec::new();
-    let is_master = |route: &mut Route| route.call(&masters_only(key)).outcome.is_ok();
+    let is_master = |route: &mut Route| route.call(&master_probe(key)).outcome.is_ok();
     while !stop.load(Ordering::Relaxed) {
         // In a cluster only masters serve reads. Otherwise the node must be the master both before
         // and after the read.
@@ -286,7 +287,7 @@ fn read_back(route: &mut Route, key: &str, deadline: Instant) -> anyhow::Result<
     for chunk in 0.. {
         let (first, last) = (chunk * CHUNK, (chunk + 1) * CHUNK - 1);
         route
-            .call_with_retry(&masters_only(key), deadline)
+            .call_with_retry(&master_probe(key), deadline)
             .map_err(|error| anyhow::anyhow!("no master: {}", error.label()))?;
         let words = ["LRANGE", key, &first.to_string(), &last.to_string()];
         let value = route

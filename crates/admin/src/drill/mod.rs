@@ -54,7 +54,7 @@ pub(crate) enum Fault {
 }
 
 impl Fault {
-    /// Its name on the command line.
+    /// The fault's name on the command line.
     fn name(self) -> &'static str {
         match self {
             Fault::Stop => "stop",
@@ -152,7 +152,7 @@ fn drill(access: &Access, options: &Options) -> anyhow::Result<bool> {
     let shard_targets = shard_targets(&first)?;
     let hook = options.exec.as_deref().map(slotward_config::split_words).transpose();
     let drill = Drill {
-        source: source.at(&sentinels),
+        source: source.with_addresses(&sentinels),
         sentinels,
         shard_targets,
         load_config: LoadConfig {

@@ -25,7 +25,7 @@ pub(super) struct RoundReport {
     pub(super) victims: Vec<String>,
     /// The shard that lost its master, if one did.
     pub(super) shard: Option<String>,
-    /// Its longest time without an acknowledged write.
+    /// That shard's longest time without an acknowledged write.
     pub(super) outage_ms: u64,
     /// Whether the shard accepted writes again and the targets came back.
     pub(super) recovered: bool,
@@ -175,14 +175,14 @@ impl Span {
         (at <= self.end).then_some(index)
     }
 
-    fn timeline(&self, written: &[&WriterOutcome]) -> String {
+    fn timeline(&self, outcomes: &[&WriterOutcome]) -> String {
         let count = self.index(self.end).map_or(0, |last| last + 1);
         let mut cells = vec![(false, false); count];
-        let marked = |at: Instant| self.index(at).filter(|index| *index < count);
-        for one in written {
-            let good = one.log.acknowledged.iter().filter_map(|(_, at, _)| marked(*at));
+        let cell_of = |at: Instant| self.index(at).filter(|index| *index < count);
+        for writer in outcomes {
+            let good = writer.log.acknowledged.iter().filter_map(|(_, at, _)| cell_of(*at));
             good.for_each(|index| cells[index].0 = true);
-            let bad = one.log.error_times.iter().filter_map(|at| marked(*at));
+            let bad = writer.log.error_times.iter().filter_map(|at| cell_of(*at));
             bad.for_each(|index| cells[index].1 = true);
         }
         let letter = |cell: &(bool, bool)| match cell {
@@ -196,20 +196,20 @@ impl Span {
 
     /// Aggregates the results of one shard's writers.
     pub(super) fn shard(&self, name: &str, affected: bool, all: &[WriterOutcome]) -> ShardOutcome {
-        let writers: Vec<&WriterOutcome> = all.iter().filter(|one| one.shard == name).collect();
+        let writers: Vec<&WriterOutcome> = all.iter().filter(|writer| writer.shard == name).collect();
         let mut errors = BTreeMap::new();
-        for (kind, count) in writers.iter().flat_map(|one| &one.log.error_counts) {
+        for (kind, count) in writers.iter().flat_map(|writer| &writer.log.error_counts) {
             *errors.entry(kind.clone()).or_default() += count;
         }
-        let gap = |one: &&WriterOutcome| one.log.longest_gap(self.fault, self.end);
+        let gap = |writer: &&WriterOutcome| writer.log.longest_gap(self.fault, self.end);
         ShardOutcome {
             name: name.to_owned(),
             affected,
             longest_gap_ms: millis(writers.iter().map(gap).max().unwrap_or_default()),
-            acknowledged: writers.iter().map(|one| one.log.acknowledged.len() as u64).sum(),
-            lost_acknowledged: writers.iter().map(|one| one.lost).sum(),
-            unanswered_kept: writers.iter().map(|one| one.unacked_applied).sum(),
-            redirects: writers.iter().map(|one| one.log.redirects).sum(),
+            acknowledged: writers.iter().map(|writer| writer.log.acknowledged.len() as u64).sum(),
+            lost_acknowledged: writers.iter().map(|writer| writer.lost).sum(),
+            unanswered_kept: writers.iter().map(|writer| writer.unacked_applied).sum(),
+            redirects: writers.iter().map(|writer| writer.log.redirects).sum(),
             errors,
             timeline: self.timeline(&writers),
         }
@@ -227,7 +227,7 @@ mod tests {
     use crate::drill::load::WriterLog;
 
     #[test]
-    fn a_timeline_shows_what_each_cell_saw() {
+    fn timeline_marks_acks_and_errors() {
         let fault = Instant::now() + Duration::from_secs(10);
         let at = |ms: i64| {
             let offset = Duration::from_millis(ms.unsigned_abs());
@@ -236,16 +236,16 @@ mod tests {
         let mut seen = WriterLog { nodes: vec!["a:1".into()], ..WriterLog::default() };
         seen.acknowledged = [-499, -60, 210].map(|ms| (1, at(ms), 0)).into();
         seen.error_times = vec![at(-60), at(10), at(120)];
-        let written = WriterOutcome {
+        let outcomes = WriterOutcome {
             shard: "s".into(),
             log: seen,
             lost: 2,
             unacked_applied: 1,
-            backwards: 0,
-            contradictions: 0,
+            non_monotonic: 0,
+            violations: 0,
         };
         let span = Span::new(fault, at(299));
-        let shard = span.shard("s", true, &[written]);
+        let shard = span.shard("s", true, &[outcomes]);
         assert_eq!(span.cell.as_millis(), 50);
         assert_eq!(shard.timeline, "#.......+.x.x.#.");
         assert_eq!((shard.longest_gap_ms, shard.lost_acknowledged), (270, 2));

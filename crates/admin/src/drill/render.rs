@@ -6,16 +6,16 @@ use std::io::IsTerminal;
 use super::outcome::{Loss, RoundReport, ShardOutcome, Summary};
 
 /// Renders one round: timelines, events and write outcomes.
-pub(super) fn round(outcome: &RoundReport, of: u32) -> String {
+pub(super) fn round(outcome: &RoundReport, total: u32) -> String {
     let mut text = String::new();
     let victims = outcome.victims.join(", ");
-    let whose = match &outcome.shard {
+    let shard_note = match &outcome.shard {
         Some(shard) => format!(" ({shard} loses its master)"),
         None => String::new(),
     };
     line(
         &mut text,
-        &format!("\nRound {} of {of}: {} {victims}{whose}", outcome.round, outcome.fault.name()),
+        &format!("\nRound {} of {total}: {} {victims}{shard_note}", outcome.round, outcome.fault.name()),
     );
     let width = outcome.shards.iter().map(|shard| shard.name.len()).max().unwrap_or(0);
     for shard in &outcome.shards {
@@ -29,7 +29,7 @@ pub(super) fn round(outcome: &RoundReport, of: u32) -> String {
         line(&mut text, &format!("  {:>9}  {}", format!("{:+} ms", event.at_ms), event.what));
     }
     for shard in &outcome.shards {
-        line(&mut text, &format!("  {}", writes(shard)));
+        line(&mut text, &format!("  {}", describe_writes(shard)));
     }
     if outcome.writes_to_the_frozen > 0 {
         let (sent, done) = (outcome.writes_to_the_frozen, outcome.executed_by_the_thawed);
@@ -43,7 +43,7 @@ pub(super) fn round(outcome: &RoundReport, of: u32) -> String {
         line(&mut text, &format!("  readers saw data roll back {times} times"));
     }
     for loss in &outcome.loss_reports {
-        line(&mut text, &format!("  loss report: {}", lost(loss)));
+        line(&mut text, &format!("  loss report: {}", describe_loss(loss)));
     }
     for problem in &outcome.problems {
         line(&mut text, &format!("  PROBLEM: {problem}"));
@@ -69,7 +69,7 @@ fn cells(timeline: &str) -> String {
     timeline.chars().map(cell).collect()
 }
 
-fn writes(shard: &ShardOutcome) -> String {
+fn describe_writes(shard: &ShardOutcome) -> String {
     let errors: Vec<String> =
         shard.errors.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
     let errors = if errors.is_empty() { "none".to_owned() } else { errors.join(", ") };
@@ -84,7 +84,7 @@ fn writes(shard: &ShardOutcome) -> String {
     )
 }
 
-fn lost(loss: &Loss) -> String {
+fn describe_loss(loss: &Loss) -> String {
     let Loss { epoch, taken, end, lost_bytes, exact, .. } = loss;
     match (lost_bytes, exact) {
         (0, true) => format!("epoch {epoch}: nothing was left behind at {end}"),

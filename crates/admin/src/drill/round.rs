@@ -56,30 +56,30 @@ impl FaultPlan {
 
 /// A round's timed events and problems.
 struct EventLog {
-    fault: Instant,
+    fault_at: Instant,
     events: Vec<Event>,
     problems: Vec<String>,
 }
 
 impl EventLog {
-    fn note(&mut self, at: Instant, what: String) {
-        let after = at.saturating_duration_since(self.fault).as_millis() as i64;
-        let before = self.fault.saturating_duration_since(at).as_millis() as i64;
+    fn record_at(&mut self, at: Instant, what: String) {
+        let after = at.saturating_duration_since(self.fault_at).as_millis() as i64;
+        let before = self.fault_at.saturating_duration_since(at).as_millis() as i64;
         self.events.push(Event { at_ms: after - before, what });
     }
 
-    fn now(&mut self, what: String) {
-        self.note(Instant::now(), what);
+    fn record(&mut self, what: String) {
+        self.record_at(Instant::now(), what);
     }
 }
 
 /// A round's raw results.
 struct Observations {
-    written: Vec<WriterOutcome>,
+    writers: Vec<WriterOutcome>,
     executed: u64,
     losses: Vec<Loss>,
-    back: Option<Duration>,
-    ended: StopOutcome,
+    recovery_time: Option<Duration>,
+    stop_outcome: StopOutcome,
     recovered: bool,
 }
 
@@ -95,7 +95,7 @@ impl Drill {
     /// be run.
     pub(super) fn round(&self, number: u32, progress: &Progress) -> anyhow::Result<RoundReport> {
         progress.waiting("waiting until every shard could lose its master");
-        let before = self.settled(Instant::now() + self.round_timeout)?;
+        let before = self.wait_until_settled(Instant::now() + self.round_timeout)?;
         let mut fault_plan = self.fault_plan(&before, number)?;
         let clock = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let run = format!("{}-{number}", clock.as_millis());
@@ -105,22 +105,22 @@ impl Drill {
 
         let probes = FencingProbes::prepare(self, &fault_plan, &run)?;
         let mut event_log =
-            EventLog { fault: Instant::now(), events: Vec::new(), problems: Vec::new() };
+            EventLog { fault_at: Instant::now(), events: Vec::new(), problems: Vec::new() };
         progress.waiting(&format!("round {number}: {}", self.fault.name()));
-        let ended = self.inject(&mut fault_plan, &mut event_log);
+        let stop_outcome = self.inject(&mut fault_plan, &mut event_log);
         let probes = probes.send();
-        let mut recovered = self.watch(&load, &fault_plan, &mut event_log, ended.is_ok());
-        let ended = ended.unwrap_or_else(|error| {
+        let mut recovered = self.wait_for_failover(&load, &fault_plan, &mut event_log, stop_outcome.is_ok());
+        let stop_outcome = stop_outcome.unwrap_or_else(|error| {
             event_log.problems.push(format!("{error:#}"));
             StopOutcome::default()
         });
         let healed_at = Instant::now();
         self.heal(&mut fault_plan, &mut event_log)?;
         progress.waiting("waiting for full recovery");
-        let after = self.settled(Instant::now() + self.round_timeout);
-        let back = after.is_ok().then(|| healed_at.elapsed());
+        let after = self.wait_until_settled(Instant::now() + self.round_timeout);
+        let recovery_time = after.is_ok().then(|| healed_at.elapsed());
         match &after {
-            Ok(_) => event_log.now("fully recovered".to_owned()),
+            Ok(_) => event_log.record("fully recovered".to_owned()),
             Err(error) => {
                 recovered = false;
                 event_log.problems.push(format!("{error:#}"));
@@ -129,11 +129,11 @@ impl Drill {
         let executed = probes.executed(healed_at);
         let losses = self.losses(&fault_plan);
         std::thread::sleep(WARM_UP);
-        let (fault, end) = (event_log.fault, Instant::now());
-        let written = load.finish(Instant::now() + self.round_timeout)?;
+        let (fault, end) = (event_log.fault_at, Instant::now());
+        let writers = load.finish(Instant::now() + self.round_timeout)?;
 
-        let seen = Observations { written, executed, losses, back, ended, recovered };
-        let mut outcome = self.outcome(number, &fault_plan, event_log, Span::new(fault, end), seen);
+        let observed = Observations { writers, executed, losses, recovery_time, stop_outcome, recovered };
+        let mut outcome = self.outcome(number, &fault_plan, event_log, Span::new(fault, end), observed);
         self.check_guarantees(&mut outcome, after.ok().as_ref(), &before);
         Ok(outcome)
     }
@@ -144,38 +144,38 @@ impl Drill {
         fault_plan: &FaultPlan,
         event_log: EventLog,
         span: Span,
-        seen: Observations,
+        observed: Observations,
     ) -> RoundReport {
-        let sum = |of: fn(&WriterOutcome) -> u64| seen.written.iter().map(of).sum();
-        let (lost, backwards) = (sum(|one| one.lost), sum(|one| one.backwards));
-        let contradictions = sum(|one| one.contradictions);
+        let sum = |of: fn(&WriterOutcome) -> u64| observed.writers.iter().map(of).sum();
+        let (lost, backwards) = (sum(|one| one.lost), sum(|one| one.non_monotonic));
+        let contradictions = sum(|one| one.violations);
         let shards: Vec<_> = self
             .shard_targets
             .iter()
             .map(|shard_target| {
                 let affected = fault_plan.shard_name() == Some(shard_target.shard.as_str());
-                span.shard(&shard_target.shard, affected, &seen.written)
+                span.shard(&shard_target.shard, affected, &observed.writers)
             })
             .collect();
         let affected = shards.iter().filter(|s| s.affected || fault_plan.shard.is_none());
         RoundReport {
             round: number,
             fault: self.fault,
-            fault_at_ms: unix_ms(event_log.fault),
+            fault_at_ms: unix_ms(event_log.fault_at),
             victims: fault_plan.targets.iter().map(|target| target.address.clone()).collect(),
             shard: fault_plan.shard_name().map(str::to_owned),
             outage_ms: affected.map(|shard| shard.longest_gap_ms).max().unwrap_or(0),
-            recovered: seen.recovered,
-            back_after_ms: seen.back.map(millis),
-            stop_ms: seen.ended.took.map(millis),
-            exit_status: seen.ended.status,
+            recovered: observed.recovered,
+            back_after_ms: observed.recovery_time.map(millis),
+            stop_ms: observed.stop_outcome.took.map(millis),
+            exit_status: observed.stop_outcome.status,
             shards,
             lost_acknowledged: lost,
             reads_gone_backwards: backwards,
             contradictions,
             writes_to_the_frozen: probes_sent(self.fault, fault_plan),
-            executed_by_the_thawed: seen.executed,
-            loss_reports: seen.losses,
+            executed_by_the_thawed: observed.executed,
+            loss_reports: observed.losses,
             events: event_log.events,
             cell_ms: millis(span.cell),
             first_cell_ms: span.first_ms(),
@@ -199,7 +199,7 @@ impl Drill {
     }
 
     /// Waits until every shard serves and could survive a master failure, and all sentinels are up.
-    fn settled(&self, deadline: Instant) -> anyhow::Result<Report> {
+    fn wait_until_settled(&self, deadline: Instant) -> anyhow::Result<Report> {
         let mut last = None;
         let reached = wait_until(deadline, || {
             last = self.source.report(STATUS_TIMEOUT).ok();
@@ -209,7 +209,7 @@ impl Drill {
             last.as_ref().is_some_and(|report| report.is_settled() && all_up(report))
                 && self.sentinels.iter().all(|sentinel| {
                     let reply =
-                        self.source.at(std::slice::from_ref(sentinel)).report(STATUS_TIMEOUT);
+                        self.source.with_addresses(std::slice::from_ref(sentinel)).report(STATUS_TIMEOUT);
                     reply.is_ok_and(|report| all_up(&report))
                 })
         });
@@ -219,7 +219,7 @@ impl Drill {
 
     fn await_writes(&self, load: &Load) -> anyhow::Result<()> {
         let writing = wait_until(Instant::now() + self.round_timeout, || {
-            load.writers.iter().all(|writer| writer.with_log(|seen| seen.acknowledged.len() > 20))
+            load.writers.iter().all(|writer| writer.with_log(|observed| observed.acknowledged.len() > 20))
         });
         ensure!(writing, "not every shard accepts writes");
         Ok(())
@@ -283,8 +283,8 @@ impl Drill {
             Fault::Freeze => Action::Freeze,
             Fault::Isolate => Action::Isolate,
         };
-        let mut ended = StopOutcome::default();
-        event_log.fault = Instant::now();
+        let mut stop_outcome = StopOutcome::default();
+        event_log.fault_at = Instant::now();
         // Act concurrently, so that no target notices another's failure first.
         let done: Vec<anyhow::Result<Option<i32>>> = std::thread::scope(|scope| {
             let act = |target| scope.spawn(move || Target::act(target, action, &self.undo));
@@ -295,49 +295,49 @@ impl Drill {
             acting.into_iter().map(join).collect()
         });
         for target in &fault_plan.targets {
-            event_log.note(event_log.fault, format!("{} {}", action.name(), target.address));
+            event_log.record_at(event_log.fault_at, format!("{} {}", action.name(), target.address));
         }
         if action == Action::Stop {
-            ended.took = Some(event_log.fault.elapsed());
-            event_log.now("the process has ended".to_owned());
+            stop_outcome.took = Some(event_log.fault_at.elapsed());
+            event_log.record("the process has ended".to_owned());
         }
         for status in done {
-            ended.status = status?.or(ended.status);
+            stop_outcome.status = status?.or(stop_outcome.status);
         }
-        Ok(ended)
+        Ok(stop_outcome)
     }
 
     /// Waits until another node accepts the shard's writes and the fault's duration has elapsed.
     /// Returns `false` on timeout.
-    fn watch(
+    fn wait_for_failover(
         &self,
         load: &Load,
         fault_plan: &FaultPlan,
         event_log: &mut EventLog,
         injected: bool,
     ) -> bool {
-        let lasts = match self.fault {
+        let min_duration = match self.fault {
             Fault::Freeze | Fault::Isolate | Fault::Sentinels => self.duration,
             Fault::Stop | Fault::Kill | Fault::LeaderAndMaster => Duration::ZERO,
         };
         let Some((shard, master)) = fault_plan.shard.as_ref().filter(|_| injected) else {
-            std::thread::sleep(lasts.saturating_sub(event_log.fault.elapsed()));
+            std::thread::sleep(min_duration.saturating_sub(event_log.fault_at.elapsed()));
             return true;
         };
-        let deadline = event_log.fault + self.round_timeout.max(lasts);
-        let mut named = false;
-        let mut elsewhere = None;
+        let deadline = event_log.fault_at + self.round_timeout.max(min_duration);
+        let mut has_successor = false;
+        let mut first_ack = None;
         while Instant::now() < deadline {
-            if !named {
-                named = self.note_successor(shard, event_log);
+            if !has_successor {
+                has_successor = self.record_successor(shard, event_log);
             }
-            if elsewhere.is_none() {
-                elsewhere = served_elsewhere(load, shard, master, event_log.fault);
-                if let Some((at, node)) = &elsewhere {
-                    event_log.note(*at, format!("{node} acknowledges the first write"));
+            if first_ack.is_none() {
+                first_ack = first_ack_from_successor(load, shard, master, event_log.fault_at);
+                if let Some((at, node)) = &first_ack {
+                    event_log.record_at(*at, format!("{node} acknowledges the first write"));
                 }
             }
-            if named && elsewhere.is_some() && event_log.fault.elapsed() >= lasts {
+            if has_successor && first_ack.is_some() && event_log.fault_at.elapsed() >= min_duration {
                 event_log.events.sort_by_key(|event| event.at_ms);
                 return true;
             }
@@ -349,12 +349,12 @@ impl Drill {
     }
 
     /// Records the shard's new master if the sentinels report one. Returns whether they do.
-    fn note_successor(&self, shard: &ShardReport, event_log: &mut EventLog) -> bool {
+    fn record_successor(&self, shard: &ShardReport, event_log: &mut EventLog) -> bool {
         let Ok(report) = self.source.report(STATUS_TIMEOUT) else { return false };
         let now = report.shards.iter().find(|known| known.name == shard.name);
         let Some(now) = now.filter(|now| now.epoch > shard.epoch) else { return false };
         let master = now.members.first().map_or("?", |node| node.address.as_str());
-        event_log.now(format!("the sentinels name {master}, epoch {}", now.epoch));
+        event_log.record(format!("the sentinels name {master}, epoch {}", now.epoch));
         true
     }
 
@@ -367,7 +367,7 @@ impl Drill {
         };
         for target in &mut fault_plan.targets {
             target.act(action, &self.undo)?;
-            event_log.now(format!("{} {}", action.name(), target.address));
+            event_log.record(format!("{} {}", action.name(), target.address));
         }
         Ok(())
     }
@@ -376,7 +376,7 @@ impl Drill {
     /// offset.
     fn losses(&self, fault_plan: &FaultPlan) -> Vec<Loss> {
         let Some((before, _)) = &fault_plan.shard else { return Vec::new() };
-        let lives = matches!(self.fault, Fault::Freeze | Fault::Isolate);
+        let master_survives = matches!(self.fault, Fault::Freeze | Fault::Isolate);
         let mut losses: Vec<Loss> = Vec::new();
         wait_until(Instant::now() + LOSS_REPORT_TIMEOUT, || {
             let Ok(report) = self.source.report(STATUS_TIMEOUT) else { return false };
@@ -385,7 +385,7 @@ impl Drill {
             };
             let new = now.takeovers.iter().filter(|takeover| takeover.epoch > before.epoch);
             losses = new.map(Loss::from).collect();
-            !lives || losses.iter().all(|loss| loss.exact)
+            !master_survives || losses.iter().all(|loss| loss.exact)
         });
         losses
     }
@@ -393,15 +393,15 @@ impl Drill {
     /// Adds any violated guarantees to the report.
     fn check_guarantees(&self, outcome: &mut RoundReport, after: Option<&Report>, before: &Report) {
         let lost = outcome.lost_acknowledged;
-        let of_others: u64 = outcome
+        let lost_elsewhere: u64 = outcome
             .shards
             .iter()
             .filter(|shard| !shard.affected)
             .map(|shard| shard.lost_acknowledged)
             .sum();
         let problems = &mut outcome.problems;
-        if of_others > 0 {
-            problems.push(format!("{of_others} acknowledged writes of other shards are lost"));
+        if lost_elsewhere > 0 {
+            problems.push(format!("{lost_elsewhere} acknowledged writes of other shards are lost"));
         }
         if lost > 0 && self.fault == Fault::Stop {
             problems.push(format!("{lost} acknowledged writes are lost in a graceful stop"));
@@ -425,7 +425,7 @@ impl Drill {
         if outcome.shard.is_some() && outcome.recovered && losses.is_empty() {
             problems.push("the sentinels recorded no change of master".to_owned());
         }
-        if lost > of_others
+        if lost > lost_elsewhere
             && !losses.is_empty()
             && losses.iter().all(|l| l.exact && l.lost_bytes == 0)
         {
@@ -453,7 +453,7 @@ fn unix_ms(at: Instant) -> u64 {
 }
 
 /// Returns the first acknowledgement from a node other than the old master.
-fn served_elsewhere(
+fn first_ack_from_successor(
     load: &Load,
     shard: &ShardReport,
     master: &str,
@@ -461,11 +461,11 @@ fn served_elsewhere(
 ) -> Option<(Instant, String)> {
     let mut writers = load.writers.iter().filter(|writer| writer.target.shard == shard.name);
     writers.find_map(|writer| {
-        writer.with_log(|seen| {
-            let acknowledged = seen.acknowledged.iter().rev();
+        writer.with_log(|observed| {
+            let acknowledged = observed.acknowledged.iter().rev();
             let later = acknowledged.take_while(|(_, at, _)| *at > fault);
-            let other = later.filter(|(_, _, node)| seen.nodes[*node] != master).last();
-            other.map(|(_, at, node)| (*at, seen.nodes[*node].clone()))
+            let other = later.filter(|(_, _, node)| observed.nodes[*node] != master).last();
+            other.map(|(_, at, node)| (*at, observed.nodes[*node].clone()))
         })
     })
 }

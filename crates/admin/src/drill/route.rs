@@ -97,7 +97,7 @@ impl Route {
                 Err(ClientError::Refused(_, text)) => match moved_to(&text) {
                     Some(address) if redirects < HOPS_MAX as u64 && !self.is_suspect(&address) => {
                         redirects += 1;
-                        self.go_to(address);
+                        self.switch_to(address);
                         continue;
                     }
                     Some(_) => Err(CallError::Refused("MOVED".to_owned())),
@@ -144,7 +144,7 @@ impl Route {
             }
             self.client = Some(client);
         }
-        let client = self.client.as_mut().expect("it was connected above");
+        let client = self.client.as_mut().expect("connected above");
         let outcome = client.call(words);
         if !matches!(outcome, Ok(_) | Err(ClientError::Refused(..))) {
             self.client = None;
@@ -164,7 +164,7 @@ impl Route {
         self.suspects.iter().any(|(known, at)| known == address && at.elapsed() < time)
     }
 
-    fn go_to(&mut self, address: String) {
+    fn switch_to(&mut self, address: String) {
         if self.target != address {
             self.client = None;
             self.target = address;
@@ -184,7 +184,7 @@ impl Route {
         let others = (1..=self.nodes.len()).map(|step| &self.nodes[(at + step) % self.nodes.len()]);
         let next = others.clone().find(|node| !self.is_suspect(node)).or(others.clone().next());
         let next = next.expect("there is at least one node").clone();
-        self.go_to(next);
+        self.switch_to(next);
         std::thread::sleep(RETRY_DELAY);
     }
 }

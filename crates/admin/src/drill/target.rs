@@ -55,7 +55,7 @@ impl Action {
 
 /// A node or sentinel targeted by a fault.
 pub(super) struct Target {
-    /// Its client address.
+    /// The target's client address.
     pub(super) address: String,
     controller: Controller,
 }
@@ -129,7 +129,7 @@ impl Target {
         }
         .with_context(|| format!("{} {}", action.name(), self.address))?;
         if matches!(action, Action::Thaw | Action::Heal) {
-            undo.done(&self.address);
+            undo.remove(&self.address);
         }
         Ok(done)
     }
@@ -141,10 +141,10 @@ fn signal(pid: u32, signal: Signal) -> anyhow::Result<()> {
 }
 
 fn run_hook(words: &[String], action: Action, address: &str) -> anyhow::Result<Option<i32>> {
-    let with = |word: &String| word.replace("{action}", action.name()).replace("{node}", address);
+    let substitute = |word: &String| word.replace("{action}", action.name()).replace("{node}", address);
     // Without placeholders, the action and the address are appended.
     let appended = !words.iter().any(|word| word.contains("{action}") || word.contains("{node}"));
-    let mut words: Vec<String> = words.iter().map(with).collect();
+    let mut words: Vec<String> = words.iter().map(substitute).collect();
     if appended {
         words.extend([action.name().to_owned(), address.to_owned()]);
     }
@@ -181,11 +181,11 @@ impl Local {
         let field = |name| slotward_resp::info::field(&info, name);
         let pid: u32 = field("process_id").context("no process_id in INFO")?.parse()?;
         let at = PathBuf::from(format!("/proc/{pid}"));
-        let arguments = split_zero(&fs::read(at.join("cmdline"))?);
+        let arguments = split_nul(&fs::read(at.join("cmdline"))?);
         // The PID may be from another host or container, and belong to an unrelated process here.
         let port = host_port::parse(address).map_or(0, |(_, port)| port);
         ensure!(has_port(pid, port)?, "process {pid} does not serve at this address");
-        let pairs = split_zero(&fs::read(at.join("environ"))?);
+        let pairs = split_nul(&fs::read(at.join("environ"))?);
         let environment = pairs.iter().filter_map(|pair| {
             let at = pair.as_bytes().iter().position(|byte| *byte == b'=')?;
             let (name, value) = pair.as_bytes().split_at(at);
@@ -298,7 +298,7 @@ fn is_running(pid: u32) -> bool {
     fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() > 1)
 }
 
-fn split_zero(bytes: &[u8]) -> Vec<OsString> {
+fn split_nul(bytes: &[u8]) -> Vec<OsString> {
     let bytes = bytes.strip_suffix(b"\0").unwrap_or(bytes);
     bytes.split(|byte| *byte == 0).map(|word| OsString::from_vec(word.to_vec())).collect()
 }

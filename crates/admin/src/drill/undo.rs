@@ -21,7 +21,7 @@ impl Undo {
     }
 
     /// Removes a node's undo action.
-    pub(super) fn done(&self, node: &str) {
+    pub(super) fn remove(&self, node: &str) {
         self.0.lock().remove(node);
     }
 

@@ -87,7 +87,7 @@ fn hottest(node: &mut Client) -> Result<Vec<(String, u64)>, ClientError> {
     let options = ["METRICS", "1", "CPU", "COUNT", "10", "DURATION", SAMPLE_SECONDS];
     match node.call(&[&["HOTKEYS", "START"][..], &options].concat()) {
         Ok(_) => {
-            thread::sleep(Duration::from_secs(SAMPLE_SECONDS.parse().expect("a number")));
+            thread::sleep(Duration::from_secs(SAMPLE_SECONDS.parse().expect("SAMPLE_SECONDS is numeric")));
             // It may have ended by itself.
             node.call(&["HOTKEYS", "STOP"])?;
         }

@@ -83,7 +83,7 @@ fn top(access: &Access, options: &Options) -> anyhow::Result<()> {
         std::io::stdout().is_terminal() && std::io::stdin().is_terminal(),
         "no terminal: use --once for a single table, or --json"
     );
-    let mut watch = Watch::begin(&access, interval)?;
+    let mut watch = Watch::start(&access, interval)?;
     let screen = Screen::open()?;
     let pressed = screen.keys()?;
     let mut view = TopView { access, ..TopView::default() };
@@ -103,9 +103,9 @@ fn top(access: &Access, options: &Options) -> anyhow::Result<()> {
 }
 
 fn once(access: &Access, options: &Options) -> anyhow::Result<()> {
-    let watch = Watch::begin(access, ONCE_PERIOD)?;
+    let watch = Watch::start(access, ONCE_PERIOD)?;
     watch.await_status(Instant::now() + STATUS_TIMEOUT);
-    watch.settle(Instant::now() + ONCE_PERIOD * 3);
+    watch.await_samples(Instant::now() + ONCE_PERIOD * 3);
     let (rows, problems) = (watch.rows(), watch.problems());
     let found: Vec<Option<CostlyKeys>> = if options.keys {
         let find = |row: &Row| {

@@ -7,7 +7,7 @@ use super::sample::{Row, SlowlogEntry};
 
 /// A column of the table of nodes.
 pub(super) struct Column {
-    /// Its title.
+    /// The column's title.
     title: &'static str,
     /// The key that sorts by it.
     pub(super) key: char,
@@ -29,27 +29,27 @@ pub(super) const COLUMNS: [Column; 13] = [
     Column {
         title: "p50",
         key: '5',
-        rank: |row| whole(row.p50_usec),
+        rank: |row| sort_key(row.p50_usec),
         render: |row| micros(row.p50_usec),
     },
     Column {
         title: "p99",
         key: '9',
-        rank: |row| whole(row.p99_usec),
+        rank: |row| sort_key(row.p99_usec),
         render: |row| micros(row.p99_usec),
     },
     Column { title: "cpu", key: 'c', rank: |row| row.processors.unwrap_or(-1.0), render: load },
     Column {
         title: "memory",
         key: 'm',
-        rank: |row| whole(row.memory_bytes),
+        rank: |row| sort_key(row.memory_bytes),
         render: |row| bytes(row.memory_bytes),
     },
-    Column { title: "of limit", key: 'u', rank: used, render: |row| percent(used(row)) },
+    Column { title: "of limit", key: 'u', rank: memory_fraction, render: |row| percent(memory_fraction(row)) },
     Column {
         title: "keys",
         key: 'k',
-        rank: |row| whole(row.keys),
+        rank: |row| sort_key(row.keys),
         render: |row| rate(row.keys.map(|keys| keys as f64)),
     },
     Column {
@@ -67,13 +67,13 @@ pub(super) const COLUMNS: [Column; 13] = [
     Column {
         title: "lag",
         key: 'l',
-        rank: |row| whole(row.lag_bytes),
+        rank: |row| sort_key(row.lag_bytes),
         render: |row| bytes(row.lag_bytes),
     },
     Column {
         title: "clients",
         key: 't',
-        rank: |row| whole(row.clients),
+        rank: |row| sort_key(row.clients),
         render: |row| rate(row.clients.map(|clients| clients as f64)),
     },
 ];
@@ -82,12 +82,12 @@ fn is_master(row: &Row) -> f64 {
     f64::from(u8::from(row.role.as_deref() == Some("master")))
 }
 
-fn whole(number: Option<u64>) -> f64 {
+fn sort_key(number: Option<u64>) -> f64 {
     number.map_or(-1.0, |number| number as f64)
 }
 
 /// The used fraction of the memory limit; negative if there is no limit.
-fn used(row: &Row) -> f64 {
+fn memory_fraction(row: &Row) -> f64 {
     match (row.memory_bytes, row.memory_limit_bytes) {
         (Some(bytes), Some(limit)) if limit > 0 => bytes as f64 / limit as f64,
         _ => -1.0,
@@ -113,13 +113,13 @@ pub(super) fn nodes(rows: &[Row]) -> Vec<String> {
     // A long reason would make its column wide.
     let (reasons, cells): (Vec<_>, Vec<_>) = cells.partition(|cells| cells.len() == 2);
     let mut lines = columns(titles, cells, 2);
-    let mut answering = lines.split_off(lines.len().min(1)).into_iter();
+    let mut reachable = lines.split_off(lines.len().min(1)).into_iter();
     let width = reasons.iter().map(|cells| cells[0].len()).max().unwrap_or(0);
     let mut reasons = reasons.into_iter();
     for row in rows {
         lines.extend(match row.silent {
             Some(_) => reasons.next().map(|it| format!(" {:width$}  {}", it[0], it[1])),
-            None => answering.next(),
+            None => reachable.next(),
         });
     }
     lines
@@ -131,7 +131,7 @@ pub(super) fn problem(what: &str) -> String {
 }
 
 /// Renders one node's commands, slow log and, if requested, costly keys.
-pub(super) fn node(row: &Row, keys: Option<&CostlyKeys>, is_looking: bool) -> Vec<String> {
+pub(super) fn node(row: &Row, keys: Option<&CostlyKeys>, is_searching: bool) -> Vec<String> {
     let mut lines = nodes(std::slice::from_ref(row));
     let traffic = format!(
         " in {}/s, out {}/s, expired {}/s",
@@ -161,16 +161,16 @@ pub(super) fn node(row: &Row, keys: Option<&CostlyKeys>, is_looking: bool) -> Ve
     }
     lines.push(String::new());
     match keys {
-        None if is_looking => {
+        None if is_searching => {
             lines.push(" looking for the largest and the hottest keys…".to_owned())
         }
         None => lines.push(" press k to look for the largest and the hottest keys".to_owned()),
-        Some(found) => lines.extend(of_keys(found)),
+        Some(found) => lines.extend(key_lines(found)),
     }
     lines
 }
 
-fn of_keys(found: &CostlyKeys) -> Vec<String> {
+fn key_lines(found: &CostlyKeys) -> Vec<String> {
     let mut lines = vec![format!(" largest of {} keys", found.measured)];
     let line = |(key, cost): (&String, String)| format!(" {cost:>9}  {key}");
     lines.extend(found.largest.iter().map(|(key, size)| line((key, bytes(Some(*size))))));
@@ -181,13 +181,13 @@ fn of_keys(found: &CostlyKeys) -> Vec<String> {
 }
 
 /// A table without lines between its cells. The first columns are text, the others numbers.
-fn columns(titles: Vec<String>, rows: Vec<Vec<String>>, texts: usize) -> Vec<String> {
+fn columns(titles: Vec<String>, rows: Vec<Vec<String>>, text_columns: usize) -> Vec<String> {
     let count = titles.len();
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
     table.set_header(titles);
     table.add_rows(rows);
-    for index in texts..count {
+    for index in text_columns..count {
         if let Some(column) = table.column_mut(index) {
             column.set_cell_alignment(CellAlignment::Right);
         }
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn each_column_has_a_key_of_its_own() {
+    fn column_sort_keys_are_unique() {
         let mut keys: Vec<char> = COLUMNS.iter().map(|column| column.key).collect();
         keys.sort_unstable();
         keys.dedup();

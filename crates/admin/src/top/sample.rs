@@ -97,9 +97,9 @@ impl Sample {
             command.calls = number("calls").unwrap_or(0);
             command.usec = number("usec").unwrap_or(0);
         }
-        for (name, about) in histograms.iter().flat_map(pairs) {
+        for (name, details) in histograms.iter().flat_map(pairs) {
             let steps =
-                pairs(about).into_iter().find(|(key, _)| key.as_str() == Some("histogram_usec"));
+                pairs(details).into_iter().find(|(key, _)| key.as_str() == Some("histogram_usec"));
             let (Some(name), Some((_, steps))) = (name.as_str(), steps) else { continue };
             let command = commands.entry(name.to_owned()).or_default();
             let step =
@@ -124,7 +124,7 @@ impl Sample {
     }
 
     /// Each replica's lag by address, as reported by this master.
-    pub(super) fn replicas(&self) -> BTreeMap<String, u64> {
+    pub(super) fn replica_lags(&self) -> BTreeMap<String, u64> {
         let end = self.integer("master_repl_offset").unwrap_or(0);
         let lines = (0..).map_while(|index| field(&self.info, &format!("slave{index}")));
         let replica = |line: &str| {
@@ -170,7 +170,7 @@ impl Sample {
             evicted_per_second: rate("evicted_keys"),
             expired_per_second: rate("expired_keys"),
             hit_ratio: lookups.map(|(hits, misses)| hits / (hits + misses)),
-            lag_bytes: self.replicas().into_values().max(),
+            lag_bytes: self.replica_lags().into_values().max(),
             processors: before.map(|_| busy("used_cpu_sys") + busy("used_cpu_user")),
             in_bytes_per_second: rate("total_net_input_bytes"),
             out_bytes_per_second: rate("total_net_output_bytes"),
@@ -195,14 +195,14 @@ impl Sample {
             if calls == 0 {
                 continue;
             }
-            let taken = now.histogram_since(old);
-            taken.iter().for_each(|(micros, count)| *all.entry(*micros).or_default() += count);
+            let buckets = now.histogram_since(old);
+            buckets.iter().for_each(|(micros, count)| *all.entry(*micros).or_default() += count);
             let usec = now.usec.saturating_sub(old.usec) as f64;
             rates.push(CommandRate {
                 name: name.clone(),
                 calls_per_second: calls as f64 / seconds,
                 mean_usec: usec / calls as f64,
-                p99_usec: quantile(&taken, 0.99),
+                p99_usec: quantile(&buckets, 0.99),
                 load: usec / seconds / 1e6,
             });
         }
@@ -214,23 +214,23 @@ impl Sample {
 impl Command {
     /// Returns the non-cumulative latency histogram since `old`.
     fn histogram_since(&self, old: &Command) -> BTreeMap<u64, u64> {
-        let (mut taken, mut counted) = (BTreeMap::new(), 0);
+        let (mut buckets, mut counted) = (BTreeMap::new(), 0);
         for (&micros, &count) in &self.histogram {
             let known = old.histogram.range(..=micros).next_back().map_or(0, |(_, count)| *count);
             let new = count.saturating_sub(known);
-            taken.insert(micros, new.saturating_sub(counted));
+            buckets.insert(micros, new.saturating_sub(counted));
             counted = counted.max(new);
         }
-        taken
+        buckets
     }
 }
 
-/// Returns the latency bound at quantile `share`.
-fn quantile(taken: &BTreeMap<u64, u64>, share: f64) -> Option<u64> {
-    let total: u64 = taken.values().sum();
-    let wanted = (total as f64 * share).ceil() as u64;
+/// Returns the latency bound at quantile `fraction`.
+fn quantile(buckets: &BTreeMap<u64, u64>, fraction: f64) -> Option<u64> {
+    let total: u64 = buckets.values().sum();
+    let wanted = (total as f64 * fraction).ceil() as u64;
     let mut sum = 0;
-    let mut steps = taken.iter().filter(|(_, count)| **count > 0);
+    let mut steps = buckets.iter().filter(|(_, count)| **count > 0);
     steps
         .find(|(_, count)| {
             sum += **count;
@@ -290,9 +290,9 @@ mod tests {
         let stats = format!("cmdstat_get:calls={gets},usec={},usec_per_call=1\r\n", gets * 5);
         let steps = [(8, gets - slow), (2000, gets)];
         let steps = steps.into_iter().flat_map(|(us, n)| [Value::Integer(us), Value::Integer(n)]);
-        let about = [bulk("calls"), Value::Integer(gets), bulk("histogram_usec")];
-        let about = about.into_iter().chain([Value::Array(steps.collect())]).collect();
-        let histogram = Value::Array(vec![bulk("get"), Value::Array(about)]);
+        let details = [bulk("calls"), Value::Integer(gets), bulk("histogram_usec")];
+        let details = details.into_iter().chain([Value::Array(steps.collect())]).collect();
+        let histogram = Value::Array(vec![bulk("get"), Value::Array(details)]);
         let entry = vec![
             Value::Integer(1),
             Value::Integer(99),

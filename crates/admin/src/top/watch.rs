@@ -31,7 +31,7 @@ const STACK_BYTES: usize = 256 << 10;
 struct NodeSamples {
     before: Option<Sample>,
     now: Option<Sample>,
-    silent: Option<String>,
+    error: Option<String>,
 }
 
 type Nodes = Arc<Mutex<BTreeMap<String, NodeSamples>>>;
@@ -49,7 +49,7 @@ pub(super) struct Watch {
 
 impl Watch {
     /// Starts polling every node at this interval.
-    pub(super) fn begin(access: &Access, interval: Duration) -> anyhow::Result<Watch> {
+    pub(super) fn start(access: &Access, interval: Duration) -> anyhow::Result<Watch> {
         let access = access.clone();
         let found = all_nodes(&access)?;
         let discovered_at = Instant::now();
@@ -134,8 +134,8 @@ impl Watch {
     }
 
     /// Waits until every node has two samples or an error, or until the deadline.
-    pub(super) fn settle(&self, deadline: Instant) {
-        let is_ready = |state: &NodeSamples| state.before.is_some() || state.silent.is_some();
+    pub(super) fn await_samples(&self, deadline: Instant) {
+        let is_ready = |state: &NodeSamples| state.before.is_some() || state.error.is_some();
         while Instant::now() < deadline && !self.nodes.lock().values().all(is_ready) {
             thread::sleep(Duration::from_millis(20));
         }
@@ -145,14 +145,14 @@ impl Watch {
     pub(super) fn rows(&self) -> Vec<Row> {
         let nodes = self.nodes.lock();
         let samples = nodes.values().filter_map(|state| state.now.as_ref());
-        let behind: BTreeMap<String, u64> = samples.flat_map(Sample::replicas).collect();
+        let lags: BTreeMap<String, u64> = samples.flat_map(Sample::replica_lags).collect();
         let row = |(address, state): (&String, &NodeSamples)| {
             let mut row = match &state.now {
                 Some(now) => now.row(address, state.before.as_ref()),
                 None => Row { node: address.clone(), ..Row::default() },
             };
-            row.lag_bytes = behind.get(address).copied().or(row.lag_bytes);
-            row.silent.clone_from(&state.silent);
+            row.lag_bytes = lags.get(address).copied().or(row.lag_bytes);
+            row.silent.clone_from(&state.error);
             row
         };
         nodes.iter().map(row).collect()
@@ -181,12 +181,12 @@ fn poll_loop(nodes: &Nodes, access: &Access, address: &str, interval: Duration) 
             match result {
                 Ok(sample) => {
                     state.before = state.now.replace(sample);
-                    state.silent = None;
+                    state.error = None;
                 }
                 Err(error) => {
                     client = None;
                     *state =
-                        NodeSamples { silent: Some(error.to_string()), ..NodeSamples::default() };
+                        NodeSamples { error: Some(error.to_string()), ..NodeSamples::default() };
                 }
             }
         }

@@ -25,11 +25,11 @@ use lines::LineFormatter;
 const NOISY_TARGETS: &[&str] = &["openraft", "h2", "hyper", "hyper_util", "tonic", "tower"];
 
 /// Changes the filter of the log.
-static FILTER: OnceLock<Box<dyn Fn(Targets) + Send + Sync>> = OnceLock::new();
+static RELOAD_FILTER: OnceLock<Box<dyn Fn(Targets) + Send + Sync>> = OnceLock::new();
 
 /// Sets the minimum log level.
 pub(crate) fn set_log_level(level: &str) {
-    if let Some(change) = FILTER.get() {
+    if let Some(change) = RELOAD_FILTER.get() {
         change(targets(level));
     }
 }
@@ -51,7 +51,7 @@ pub(crate) fn init(settings: &Settings) -> anyhow::Result<()> {
     let (filter, handle) = reload::Layer::new(targets(settings.loglevel));
     // Fails only if the subscriber is gone.
     let change = move |targets| drop(handle.reload(targets));
-    FILTER.get_or_init(|| Box::new(change));
+    RELOAD_FILTER.get_or_init(|| Box::new(change));
     slotward_system::set_log_format(settings.log_format);
     let context = LogContext { node: Some(own_address(settings)), ..LogContext::default() };
     slotward_system::set_log_context(context);
@@ -93,7 +93,7 @@ impl LogFile {
 impl Write for LogFile {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         // If no new file can be created, keep writing to the moved one.
-        if !slotward_system::is_at(&self.file, &self.path)
+        if !slotward_system::is_same_file(&self.file, &self.path)
             && let Ok(new) = LogFile::open(self.path.clone())
         {
             *self = new;

@@ -59,7 +59,7 @@ pub(super) fn arop(call: &mut Call<'_>) -> Result<(), CmdError> {
     match outcome {
         Aggregate::Count(count) => call.reply.unsigned(count),
         Aggregate::Bits(Some(bits)) => call.reply.integer(bits),
-        Aggregate::Number(Some(number)) => call.reply.bulk(format_17(number).as_bytes()),
+        Aggregate::Number(Some(number)) => call.reply.bulk(format_g17(number).as_bytes()),
         Aggregate::Bits(None) | Aggregate::Number(None) => call.reply.null(),
     }
     Ok(())
@@ -99,19 +99,19 @@ fn accumulate(
         Aggregate::Bits(bits) => Aggregate::Bits(match (bits, integer(element)) {
             (None, found) => found,
             (bits, None) => bits,
-            (Some(bits), Some(more)) => Some(match operation {
-                Operation::And => bits & more,
-                Operation::Or => bits | more,
-                _ => bits ^ more,
+            (Some(bits), Some(operand)) => Some(match operation {
+                Operation::And => bits & operand,
+                Operation::Or => bits | operand,
+                _ => bits ^ operand,
             }),
         }),
         Aggregate::Number(number) => Aggregate::Number(match (number, double(element)) {
             (None, found) => found,
             (number, None) => number,
-            (Some(number), Some(more)) => Some(match operation {
-                Operation::Sum => number + more,
-                Operation::Min => number.min(more),
-                _ => number.max(more),
+            (Some(number), Some(operand)) => Some(match operation {
+                Operation::Sum => number + operand,
+                Operation::Min => number.min(operand),
+                _ => number.max(operand),
             }),
         }),
     }
@@ -143,7 +143,7 @@ fn truncate_to_i64(number: f64) -> Option<i64> {
 }
 
 /// A number with 17 significant digits, as C prints it with `%.17g`.
-fn format_17(number: f64) -> String {
+fn format_g17(number: f64) -> String {
     if number.is_nan() {
         return "nan".to_owned();
     }
@@ -151,7 +151,7 @@ fn format_17(number: f64) -> String {
         return if number > 0.0 { "inf" } else { "-inf" }.to_owned();
     }
     let scientific = format!("{number:.16e}");
-    let (mantissa, exponent) = scientific.split_once('e').expect("it has an exponent");
+    let (mantissa, exponent) = scientific.split_once('e').expect("scientific notation has an exponent");
     let exponent: i32 = exponent.parse().expect("the exponent is an integer");
     let without_zeros = |text: &str| match text.contains('.') {
         true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
@@ -190,7 +190,7 @@ mod tests {
             (f64::NAN, "nan"),
             (9_007_199_254_740_991.0, "9007199254740991"),
         ] {
-            assert_eq!(format_17(number), want);
+            assert_eq!(format_g17(number), want);
         }
     }
 

@@ -13,7 +13,7 @@ use crate::error::CmdError;
 
 /// Maximum number of predicates per command, and maximum length of a regex.
 const PREDICATES_MAX: usize = 250;
-const EXPRESSION_BYTES_MAX: usize = 2048;
+const REGEX_BYTES_MAX: usize = 2048;
 /// Memory limit for all compiled regexes of one command. Their DFA caches may use the same amount
 /// again.
 const PROGRAMS_BYTES_MAX: usize = 4 << 20;
@@ -26,7 +26,7 @@ enum RawPredicate<'a> {
     Exact(&'a [u8]),
     Substring(&'a [u8]),
     Glob(&'a [u8]),
-    Expression(&'a [u8]),
+    Regex(&'a [u8]),
 }
 
 /// A compiled predicate.
@@ -38,7 +38,7 @@ enum Predicate<'a> {
     SubstringNoCase(Finder<'static>),
     Glob(&'a [u8]),
     GlobNoCase(&'a [u8]),
-    Expression(Regex),
+    Regex(Regex),
 }
 
 impl Predicate<'_> {
@@ -55,7 +55,7 @@ impl Predicate<'_> {
             }
             Predicate::Glob(pattern) => glob_match(pattern, text),
             Predicate::GlobNoCase(pattern) => glob_match_nocase(pattern, text),
-            Predicate::Expression(expression) => expression.is_match(text),
+            Predicate::Regex(expression) => expression.is_match(text),
         }
     }
 }
@@ -63,7 +63,7 @@ impl Predicate<'_> {
 /// The predicates and options of `ARGREP`.
 struct Query<'a> {
     predicates: Vec<RawPredicate<'a>>,
-    all: bool,
+    match_all: bool,
     no_case: bool,
     with_values: bool,
     limit: u64,
@@ -73,7 +73,7 @@ impl<'a> Query<'a> {
     fn parse(call: &Call<'a>, first: usize) -> Result<Query<'a>, CmdError> {
         let mut query = Query {
             predicates: Vec::new(),
-            all: false,
+            match_all: false,
             no_case: false,
             with_values: false,
             limit: u64::MAX,
@@ -81,7 +81,7 @@ impl<'a> Query<'a> {
         let mut at = first;
         while at < call.argv.len() {
             let value = || call.argv.get(at + 1).ok_or(CmdError::Syntax);
-            let mut takes = 2;
+            let mut consumed = 2;
             if call.is_word(at, "EXACT") {
                 query.predicates.push(RawPredicate::Exact(value()?));
             } else if call.is_word(at, "MATCH") {
@@ -89,21 +89,21 @@ impl<'a> Query<'a> {
             } else if call.is_word(at, "GLOB") {
                 query.predicates.push(RawPredicate::Glob(value()?));
             } else if call.is_word(at, "RE") {
-                query.predicates.push(RawPredicate::Expression(value()?));
+                query.predicates.push(RawPredicate::Regex(value()?));
             } else if call.is_word(at, "LIMIT") {
                 value()?;
                 query.limit = call.limit(at + 1)?;
             } else {
-                takes = 1;
+                consumed = 1;
                 match () {
-                    () if call.is_word(at, "AND") => query.all = true,
-                    () if call.is_word(at, "OR") => query.all = false,
+                    () if call.is_word(at, "AND") => query.match_all = true,
+                    () if call.is_word(at, "OR") => query.match_all = false,
                     () if call.is_word(at, "NOCASE") => query.no_case = true,
                     () if call.is_word(at, "WITHVALUES") => query.with_values = true,
                     () => return Err(CmdError::Syntax),
                 }
             }
-            at += takes;
+            at += consumed;
         }
         if query.predicates.is_empty() {
             return Err(CmdError::Syntax);
@@ -116,7 +116,7 @@ impl<'a> Query<'a> {
 
     fn compile(&self) -> Result<Vec<Predicate<'a>>, CmdError> {
         let expressions =
-            self.predicates.iter().filter(|p| matches!(p, RawPredicate::Expression(_)));
+            self.predicates.iter().filter(|p| matches!(p, RawPredicate::Regex(_)));
         let per_program = PROGRAMS_BYTES_MAX / expressions.count().max(1);
         let program_bytes = per_program.clamp(PROGRAM_BYTES_MIN, PROGRAM_BYTES_MAX);
         let compiled = self.predicates.iter().map(|raw| {
@@ -130,8 +130,8 @@ impl<'a> Query<'a> {
                 RawPredicate::Substring(text) => Predicate::Substring(Finder::new(text)),
                 RawPredicate::Glob(pattern) if self.no_case => Predicate::GlobNoCase(pattern),
                 RawPredicate::Glob(pattern) => Predicate::Glob(pattern),
-                RawPredicate::Expression(text) => {
-                    Predicate::Expression(expression(text, self.no_case, program_bytes)?)
+                RawPredicate::Regex(text) => {
+                    Predicate::Regex(expression(text, self.no_case, program_bytes)?)
                 }
             })
         });
@@ -144,7 +144,7 @@ fn expression(text: &[u8], no_case: bool, program_bytes: usize) -> Result<Regex,
     if text.is_empty() {
         return Err(CmdError::text("ERR regular expression is empty"));
     }
-    if text.len() > EXPRESSION_BYTES_MAX {
+    if text.len() > REGEX_BYTES_MAX {
         return Err(CmdError::text("ERR regular expression is too long, maximum is 2048 bytes"));
     }
     RegexBuilder::new(std::str::from_utf8(text).map_err(|_| invalid("it is not UTF-8"))?)
@@ -196,7 +196,7 @@ pub(super) fn argrep(call: &mut Call<'_>) -> Result<(), CmdError> {
         let _ = array.visit(from, to, &mut |index, element| {
             let matches = element.with_bytes(|text| {
                 let mut outcomes = predicates.iter().map(|p| p.is_match(text, &mut lower));
-                if query.all {
+                if query.match_all {
                     outcomes.all(|is_match| is_match)
                 } else {
                     outcomes.any(|is_match| is_match)
@@ -239,7 +239,7 @@ mod tests {
         ] {
             assert_eq!(expression(text, false, PROGRAM_BYTES_MAX).is_ok(), valid, "{why}");
         }
-        let long = vec![b'a'; EXPRESSION_BYTES_MAX + 1];
+        let long = vec![b'a'; REGEX_BYTES_MAX + 1];
         assert!(expression(&long[1..], true, PROGRAM_BYTES_MAX).is_ok());
         assert!(expression(&long, true, PROGRAM_BYTES_MAX).is_err());
     }

@@ -26,7 +26,7 @@ fn writes_are_propagated() {
 }
 
 #[test]
-fn events_have_the_names_of_commands() {
+fn events_are_named_after_commands() {
     let mut node = node();
     for line in [
         "ARSET a 0 x",

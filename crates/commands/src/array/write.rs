@@ -91,7 +91,7 @@ fn remove(
     let removed = remove(array);
     let emptied = array.is_empty();
     if removed == 0 {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     } else {
         call.effects.changed(removed);
         call.notify(EventClass::ARRAY, event, key.bytes);
@@ -154,7 +154,7 @@ pub(super) fn arseek(call: &mut Call<'_>) -> Result<(), CmdError> {
     };
     let cursor = next.checked_sub(1);
     if array.cursor() == cursor {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     } else {
         array.set_cursor(cursor);
         record_writes(call, &key, "arseek", 1);

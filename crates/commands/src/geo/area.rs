@@ -58,8 +58,8 @@ impl GeoPoint {
     }
 
     /// Decodes a score to the center of its cell.
-    pub(super) fn of_score(score: f64) -> GeoPoint {
-        let cell = Cell::of_bits(score as u64);
+    pub(super) fn from_score(score: f64) -> GeoPoint {
+        let cell = Cell::from_bits(score as u64);
         let (longitudes, latitudes) = cell.spans();
         GeoPoint {
             longitude: ((longitudes.min + longitudes.max) / 2.0)
@@ -131,7 +131,7 @@ impl Cell {
         }
     }
 
-    fn of_bits(bits: u64) -> Cell {
+    fn from_bits(bits: u64) -> Cell {
         Cell { longitude: gather(bits >> 1), latitude: gather(bits), steps: BITS }
     }
 
@@ -145,7 +145,7 @@ impl Cell {
     }
 
     /// Returns the cell offset by `east` and `north` cells, wrapping around the globe.
-    fn moved(self, east: i64, north: i64) -> Cell {
+    fn offset(self, east: i64, north: i64) -> Cell {
         // A span's upper bound maps past the last cell. Do not wrap it, since its scores do not.
         let step = |index: u64, by: i64| match by {
             0 => index,
@@ -159,7 +159,7 @@ impl Cell {
     }
 
     /// The cell's half-open score range.
-    pub(super) fn scores(self) -> (f64, f64) {
+    pub(super) fn score_range(self) -> (f64, f64) {
         let shift = 2 * (BITS - self.steps);
         ((self.bits() << shift) as f64, ((self.bits() + 1) << shift) as f64)
     }
@@ -257,9 +257,9 @@ impl Area {
         for (east, north) in
             [(0, 0), (0, 1), (0, -1), (1, 0), (-1, 0), (1, 1), (-1, 1), (1, -1), (-1, -1)]
         {
-            let neighbour = cell.moved(east, north);
+            let neighbour = cell.offset(east, north);
             // In a coarse grid, opposite neighbours can wrap around to the same cell.
-            if (steps < 2 || reaches(cell, bounds, east, north)) && !cells.contains(&neighbour) {
+            if (steps < 2 || overlaps_neighbour(cell, bounds, east, north)) && !cells.contains(&neighbour) {
                 cells.push(neighbour);
             }
         }
@@ -336,10 +336,10 @@ fn steps_for(mut radius: f64, latitude: f64) -> u32 {
 
 /// Whether the cell and its neighbours reach as far as the bounds on all four sides.
 fn covers(cell: Cell, bounds: Bounds) -> bool {
-    let (_, north) = cell.moved(0, 1).spans();
-    let (_, south) = cell.moved(0, -1).spans();
-    let (east, _) = cell.moved(1, 0).spans();
-    let (west, _) = cell.moved(-1, 0).spans();
+    let (_, north) = cell.offset(0, 1).spans();
+    let (_, south) = cell.offset(0, -1).spans();
+    let (east, _) = cell.offset(1, 0).spans();
+    let (west, _) = cell.offset(-1, 0).spans();
     north.max >= bounds.latitudes.max
         && south.min <= bounds.latitudes.min
         && east.max >= bounds.longitudes.max
@@ -347,7 +347,7 @@ fn covers(cell: Cell, bounds: Bounds) -> bool {
 }
 
 /// Whether the bounds go beyond the cell on the sides where this neighbour is.
-fn reaches(cell: Cell, bounds: Bounds, east: i64, north: i64) -> bool {
+fn overlaps_neighbour(cell: Cell, bounds: Bounds, east: i64, north: i64) -> bool {
     let (longitudes, latitudes) = cell.spans();
     let side = |step: i64, own: Span, wanted: Span| match step {
         1 => own.max <= wanted.max,
@@ -367,9 +367,9 @@ mod tests {
     #[test]
     fn scores_match_redis() {
         assert_eq!(PALERMO.score(), 3_479_099_956_230_698);
-        assert_eq!(&GeoPoint::of_score(PALERMO.score() as f64).geohash(), b"sqc8b49rny0");
+        assert_eq!(&GeoPoint::from_score(PALERMO.score() as f64).geohash(), b"sqc8b49rny0");
         let catania = GeoPoint { longitude: 15.087269, latitude: 37.502669 };
-        let point = |of: GeoPoint| GeoPoint::of_score(of.score() as f64);
+        let point = |of: GeoPoint| GeoPoint::from_score(of.score() as f64);
         assert_eq!(format!("{:.4}", point(PALERMO).distance(point(catania))), "166274.1516");
     }
 
@@ -379,7 +379,7 @@ mod tests {
             for latitude in [LATITUDES.min, LATITUDES.max] {
                 let point = GeoPoint { longitude, latitude };
                 assert!(point.is_valid());
-                assert!(GeoPoint::of_score(point.score() as f64).is_valid());
+                assert!(GeoPoint::from_score(point.score() as f64).is_valid());
             }
         }
     }
@@ -409,7 +409,7 @@ mod tests {
     proptest! {
         #[test]
         fn score_decodes_near_its_point(point in point()) {
-            let kept = GeoPoint::of_score(point.score() as f64);
+            let kept = GeoPoint::from_score(point.score() as f64);
             prop_assert!(point.distance(kept) < 1.0);
             prop_assert_eq!(kept.score(), point.score());
         }
@@ -426,7 +426,7 @@ mod tests {
                 longitude: center.longitude + degrees(east * radius / EARTH_RADIUS),
                 latitude: center.latitude + degrees(north * radius / EARTH_RADIUS),
             };
-            let other = GeoPoint::of_score(other.score() as f64);
+            let other = GeoPoint::from_score(other.score() as f64);
             for shape in [
                 Shape::Circle { radius },
                 Shape::Rectangle { width: radius * 1.5, height: radius },
@@ -435,7 +435,7 @@ mod tests {
                 if area.distance_within(other).is_some() {
                     let score = other.score() as f64;
                     let holds = |cell: &Cell| {
-                        let (first, end) = cell.scores();
+                        let (first, end) = cell.score_range();
                         (first..end).contains(&score)
                     };
                     prop_assert!(area.cells().iter().any(holds), "{area:?} {other:?}");

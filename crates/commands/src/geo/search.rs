@@ -4,7 +4,7 @@ use slotward_keyspace::{Key, ScoreBound, SortedSet, Value};
 use slotward_resp::Args;
 
 use super::area::{Area, GeoPoint, Shape};
-use super::{length, point, reply_distance, reply_point, unit};
+use super::{parse_length, point, reply_distance, reply_point, parse_unit};
 use crate::call::Call;
 use crate::effects::EventClass;
 use crate::error::CmdError;
@@ -18,7 +18,7 @@ struct SearchSyntax {
     source: usize,
     /// Index of the first option.
     options: usize,
-    start: CenterSyntax,
+    center_syntax: CenterSyntax,
     /// Whether `STORE` and `STOREDIST` are options.
     may_store: bool,
 }
@@ -38,14 +38,14 @@ const RADIUS: SearchSyntax = SearchSyntax {
     name: "GEORADIUS",
     source: 1,
     options: 6,
-    start: CenterSyntax::Point,
+    center_syntax: CenterSyntax::Point,
     may_store: true,
 };
 const BY_MEMBER: SearchSyntax = SearchSyntax {
     name: "GEORADIUSBYMEMBER",
     source: 1,
     options: 5,
-    start: CenterSyntax::Member,
+    center_syntax: CenterSyntax::Member,
     may_store: true,
 };
 
@@ -67,14 +67,14 @@ pub(super) fn georadiusbymember_ro(call: &mut Call<'_>) -> Result<(), CmdError> 
 
 pub(super) fn geosearch(call: &mut Call<'_>) -> Result<(), CmdError> {
     let start = CenterSyntax::Options { store: false };
-    search(call, SearchSyntax { name: "GEOSEARCH", source: 1, options: 2, start, may_store: false })
+    search(call, SearchSyntax { name: "GEOSEARCH", source: 1, options: 2, center_syntax: start, may_store: false })
 }
 
 pub(super) fn geosearchstore(call: &mut Call<'_>) -> Result<(), CmdError> {
     let start = CenterSyntax::Options { store: true };
     search(
         call,
-        SearchSyntax { name: "GEOSEARCHSTORE", source: 2, options: 3, start, may_store: false },
+        SearchSyntax { name: "GEOSEARCHSTORE", source: 2, options: 3, center_syntax: start, may_store: false },
     )
 }
 
@@ -107,7 +107,7 @@ fn store_key(argv: Args<'_>, options: usize, found: &mut dyn FnMut(usize)) -> bo
 
 /// The source of the search center.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum From {
+enum CenterSource {
     Member,
     Point,
 }
@@ -124,10 +124,10 @@ struct Search {
     syntax: SearchSyntax,
     /// `None` if the center is a member and the source key does not exist.
     center: Option<GeoPoint>,
-    from: Option<From>,
+    from: Option<CenterSource>,
     shape: Option<Shape>,
     /// Metres per unit of the reply.
-    metres: f64,
+    metres_per_unit: f64,
     with_distance: bool,
     with_hash: bool,
     with_coordinates: bool,
@@ -155,14 +155,14 @@ impl Search {
             center: None,
             from: None,
             shape: None,
-            metres: 1.0,
+            metres_per_unit: 1.0,
             with_distance: false,
             with_hash: false,
             with_coordinates: false,
             order: None,
             count: None,
             any: false,
-            store: (syntax.start == CenterSyntax::Options { store: true }).then_some(1),
+            store: (syntax.center_syntax == CenterSyntax::Options { store: true }).then_some(1),
             store_distances: false,
         }
     }
@@ -174,7 +174,7 @@ impl Search {
     ) -> Result<Search, CmdError> {
         let exists = call.db.zset(source)?.is_some();
         let mut search = Search::new(syntax);
-        match syntax.start {
+        match syntax.center_syntax {
             CenterSyntax::Point => {
                 search.center = Some(point(call, 2)?);
                 search.set_circle(call, 4)?;
@@ -204,7 +204,7 @@ impl Search {
         exists: bool,
     ) -> Result<usize, CmdError> {
         let left = call.argv.len() - index - 1;
-        let is_search = matches!(self.syntax.start, CenterSyntax::Options { .. });
+        let is_search = matches!(self.syntax.center_syntax, CenterSyntax::Options { .. });
         match call.arg(index).to_ascii_uppercase().as_slice() {
             b"WITHDIST" => self.with_distance = true,
             b"WITHHASH" => self.with_hash = true,
@@ -223,18 +223,18 @@ impl Search {
                 self.store_distances = call.is_word(index, "STOREDIST");
                 return Ok(1);
             }
-            b"STOREDIST" if self.syntax.start == (CenterSyntax::Options { store: true }) => {
+            b"STOREDIST" if self.syntax.center_syntax == (CenterSyntax::Options { store: true }) => {
                 self.store_distances = true;
             }
-            b"FROMMEMBER" if is_search && left >= 1 && self.accepts_center(From::Member) => {
-                self.from = Some(From::Member);
+            b"FROMMEMBER" if is_search && left >= 1 && self.accepts_center(CenterSource::Member) => {
+                self.from = Some(CenterSource::Member);
                 if exists {
                     self.center = Some(member_point(call, source, index + 1)?);
                 }
                 return Ok(1);
             }
-            b"FROMLONLAT" if is_search && left >= 2 && self.accepts_center(From::Point) => {
-                self.from = Some(From::Point);
+            b"FROMLONLAT" if is_search && left >= 2 && self.accepts_center(CenterSource::Point) => {
+                self.from = Some(CenterSource::Point);
                 self.center = Some(point(call, index + 1)?);
                 return Ok(2);
             }
@@ -265,33 +265,33 @@ impl Search {
 
     /// Whether this center option is allowed. It may be repeated, but not combined with the other
     /// one or with a polygon, which has its own center.
-    fn accepts_center(&self, from: From) -> bool {
+    fn accepts_center(&self, from: CenterSource) -> bool {
         self.from.is_none_or(|old| old == from) && self.accepts_shape(|shape| !shape.is_polygon())
     }
 
-    /// Whether the shape is unset or satisfies `like`.
-    fn accepts_shape(&self, like: impl Fn(&Shape) -> bool) -> bool {
-        self.shape.as_ref().is_none_or(like)
+    /// Whether the shape is unset or satisfies `predicate`.
+    fn accepts_shape(&self, predicate: impl Fn(&Shape) -> bool) -> bool {
+        self.shape.as_ref().is_none_or(predicate)
     }
 
     fn set_circle(&mut self, call: &Call<'_>, index: usize) -> Result<(), CmdError> {
-        let radius = length(call, index, "ERR need numeric radius")?;
+        let radius = parse_length(call, index, "ERR need numeric radius")?;
         if radius < 0.0 {
             return Err(CmdError::text("ERR radius cannot be negative"));
         }
-        self.metres = unit(call, index + 1)?;
-        self.shape = Some(Shape::Circle { radius: radius * self.metres });
+        self.metres_per_unit = parse_unit(call, index + 1)?;
+        self.shape = Some(Shape::Circle { radius: radius * self.metres_per_unit });
         Ok(())
     }
 
     fn set_rectangle(&mut self, call: &Call<'_>, index: usize) -> Result<(), CmdError> {
-        let width = length(call, index, "ERR need numeric width")?;
-        let height = length(call, index + 1, "ERR need numeric height")?;
+        let width = parse_length(call, index, "ERR need numeric width")?;
+        let height = parse_length(call, index + 1, "ERR need numeric height")?;
         if width < 0.0 || height < 0.0 {
             return Err(CmdError::text("ERR height or width cannot be negative"));
         }
-        self.metres = unit(call, index + 2)?;
-        let (width, height) = (width * self.metres, height * self.metres);
+        self.metres_per_unit = parse_unit(call, index + 2)?;
+        let (width, height) = (width * self.metres_per_unit, height * self.metres_per_unit);
         self.shape = Some(Shape::Rectangle { width, height });
         Ok(())
     }
@@ -311,10 +311,10 @@ impl Search {
     /// Rejects incompatible options.
     fn check(&self) -> Result<(), CmdError> {
         let name = self.syntax.name;
-        let with = self.with_distance || self.with_hash || self.with_coordinates;
-        let is_search = matches!(self.syntax.start, CenterSyntax::Options { .. });
+        let has_with_option = self.with_distance || self.with_hash || self.with_coordinates;
+        let is_search = matches!(self.syntax.center_syntax, CenterSyntax::Options { .. });
         let is_polygon = self.shape.as_ref().is_some_and(Shape::is_polygon);
-        let text = if self.store.is_some() && with {
+        let text = if self.store.is_some() && has_with_option {
             let what = if is_search { name } else { "STORE option in GEORADIUS" };
             format!("{what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
         } else if is_search && self.from.is_none() && !is_polygon {
@@ -334,13 +334,13 @@ impl Search {
         let limit = if self.any { self.count } else { None };
         let mut found = Vec::new();
         for cell in area.cells() {
-            let (first, end) = cell.scores();
+            let (first, end) = cell.score_range();
             let ranks = set.ranks_by_score(
                 ScoreBound { value: first, exclusive: false },
                 ScoreBound { value: end, exclusive: true },
             );
             for (item, score) in set.iter_from(ranks.start).take(ranks.len()) {
-                let point = GeoPoint::of_score(score);
+                let point = GeoPoint::from_score(score);
                 if let Some(distance) = area.distance_within(point) {
                     found.push(GeoMatch { member: item.to_vec(), distance, score, point });
                     if Some(found.len()) == limit {
@@ -366,16 +366,16 @@ impl Search {
 
     fn reply(&self, call: &mut Call<'_>, found: &[GeoMatch]) {
         let reply = &mut *call.reply;
-        let more = [self.with_distance, self.with_hash, self.with_coordinates];
-        let more = more.into_iter().filter(|with| *with).count();
+        let extra_fields = [self.with_distance, self.with_hash, self.with_coordinates];
+        let extra_fields = extra_fields.into_iter().filter(|with| *with).count();
         reply.array(found.len());
         for found in found {
-            if more > 0 {
-                reply.array(1 + more);
+            if extra_fields > 0 {
+                reply.array(1 + extra_fields);
             }
             reply.bulk(&found.member);
             if self.with_distance {
-                reply_distance(reply, found.distance / self.metres);
+                reply_distance(reply, found.distance / self.metres_per_unit);
             }
             if self.with_hash {
                 reply.integer(found.score as i64);
@@ -390,7 +390,7 @@ impl Search {
         let target = call.key(index);
         let mut set = SortedSet::new();
         for found in found {
-            let distance = found.distance / self.metres;
+            let distance = found.distance / self.metres_per_unit;
             let score = if self.store_distances { distance } else { found.score };
             set.insert(&found.member, score, &call.settings.limits);
         }
@@ -402,7 +402,7 @@ impl Search {
         } else {
             call.db.insert(&target, Value::ZSet(set), None);
             call.effects.changed(found.len() as u64);
-            let is_search = matches!(self.syntax.start, CenterSyntax::Options { .. });
+            let is_search = matches!(self.syntax.center_syntax, CenterSyntax::Options { .. });
             let event = if is_search { "geosearchstore" } else { "georadiusstore" };
             call.notify(EventClass::ZSET, event, target.bytes);
         }
@@ -414,7 +414,7 @@ fn member_point(call: &mut Call<'_>, source: &Key<'_>, index: usize) -> Result<G
     let member = call.arg(index);
     let score = call.db.zset(source)?.and_then(|set| set.score(member));
     score
-        .map(GeoPoint::of_score)
+        .map(GeoPoint::from_score)
         .ok_or(CmdError::text("ERR could not decode requested zset member"))
 }
 

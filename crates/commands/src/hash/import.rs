@@ -84,10 +84,10 @@ const HIMPORT: Command = Command {
 
 /// A connection's prepared fieldsets. Only one pointer in size until first used.
 #[derive(Debug, Default)]
-pub struct Fieldsets(Option<Box<PreparedFieldset>>);
+pub struct Fieldsets(Option<Box<PreparedFieldsets>>);
 
 #[derive(Debug, Default)]
-struct PreparedFieldset {
+struct PreparedFieldsets {
     sets: BTreeMap<Box<[u8]>, Fields>,
     /// Approximate memory used by all names and fields.
     bytes: usize,

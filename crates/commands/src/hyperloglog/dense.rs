@@ -4,24 +4,24 @@
 use super::sketch::{REGISTERS, Registers};
 
 /// Size of the packed 6-bit registers.
-pub(super) const BYTES: usize = REGISTERS * 6 / 8;
+pub(super) const PACKED_BYTES: usize = REGISTERS * 6 / 8;
 
 /// Number of registers unpacked together, and their packed size.
 const GROUP: usize = 32;
 const GROUP_BYTES: usize = GROUP * 6 / 8;
 
-/// Merges a dense sketch into `all`, keeping each register's maximum.
-pub(super) fn raise_all(all: &mut Registers, dense: &[u8; BYTES]) {
+/// Merges a dense sketch into `registers`, keeping each register's maximum.
+pub(super) fn merge_into(registers: &mut Registers, dense: &[u8; PACKED_BYTES]) {
     #[cfg(target_arch = "x86_64")]
     if slotward_types::has_simd_features() {
         // SAFETY: the CPU features were detected above.
-        return unsafe { wide::raise_all(all, dense) };
+        return unsafe { wide::merge_into(registers, dense) };
     }
-    raise_all_plain(all, dense);
+    merge_into_scalar(registers, dense);
 }
 
-fn raise_all_plain(all: &mut Registers, dense: &[u8; BYTES]) {
-    let (groups, _) = all.as_chunks_mut::<GROUP>();
+fn merge_into_scalar(registers: &mut Registers, dense: &[u8; PACKED_BYTES]) {
+    let (groups, _) = registers.as_chunks_mut::<GROUP>();
     let (packed, _) = dense.as_chunks::<GROUP_BYTES>();
     for (group, packed) in groups.iter_mut().zip(packed) {
         let (words, _) = packed.as_chunks::<6>();
@@ -51,17 +51,17 @@ mod wide {
         _mm256_set1_epi32, _mm256_setr_epi8, _mm256_shuffle_epi8, _mm256_slli_epi32,
     };
 
-    use super::{BYTES, GROUP, GROUP_BYTES, Registers};
+    use super::{PACKED_BYTES, GROUP, GROUP_BYTES, Registers};
 
     /// Per group, shuffles every three bytes into a 32-bit lane and unpacks its four values.
     #[target_feature(enable = "avx2")]
-    pub(super) fn raise_all(all: &mut Registers, dense: &[u8; BYTES]) {
+    pub(super) fn merge_into(registers: &mut Registers, dense: &[u8; PACKED_BYTES]) {
         // The high half is loaded four bytes early to avoid reading past the registers.
-        let threes = _mm256_setr_epi8(
+        let shuffle_mask = _mm256_setr_epi8(
             0, 1, 2, -1, 3, 4, 5, -1, 6, 7, 8, -1, 9, 10, 11, -1, //
             4, 5, 6, -1, 7, 8, 9, -1, 10, 11, 12, -1, 13, 14, 15, -1,
         );
-        let (groups, _) = all.as_chunks_mut::<GROUP>();
+        let (groups, _) = registers.as_chunks_mut::<GROUP>();
         let (packed, _) = dense.as_chunks::<GROUP_BYTES>();
         for (group, packed) in groups.iter_mut().zip(packed) {
             let low: [u8; 16] = packed[..16].try_into().expect("the slice has 16 bytes");
@@ -73,7 +73,7 @@ mod wide {
                     std::mem::transmute::<[u8; 16], __m128i>(high),
                 )
             };
-            let words = _mm256_shuffle_epi8(_mm256_set_m128i(high, low), threes);
+            let words = _mm256_shuffle_epi8(_mm256_set_m128i(high, low), shuffle_mask);
             let value = |mask: i32| _mm256_and_si256(words, _mm256_set1_epi32(mask));
             let values = _mm256_or_si256(
                 _mm256_or_si256(value(0x3f), _mm256_slli_epi32::<2>(value(0xfc0))),
@@ -100,11 +100,11 @@ mod tests {
     proptest! {
         #[test]
         fn simd_and_scalar_match_a_naive_model(seed: Vec<u8>, start in 0u8..64) {
-            let dense: [u8; BYTES] =
+            let dense: [u8; PACKED_BYTES] =
                 std::array::from_fn(|at| seed.get(at % (seed.len() + 1)).copied().unwrap_or(at as u8));
             let (mut wide, mut plain) = ([start; REGISTERS], [start; REGISTERS]);
-            raise_all(&mut wide, &dense);
-            raise_all_plain(&mut plain, &dense);
+            merge_into(&mut wide, &dense);
+            merge_into_scalar(&mut plain, &dense);
             prop_assert!(wide == plain);
             for (index, value) in wide.iter().enumerate() {
                 let (byte, shift) = (index * 6 / 8, index * 6 % 8);

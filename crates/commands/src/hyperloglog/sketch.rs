@@ -25,8 +25,8 @@ use super::dense;
 /// Registers of a sketch: 2^14.
 pub(super) const REGISTERS: usize = 1 << 14;
 const HASH_BITS: u32 = 50;
-const HEADER: usize = 16;
-const DENSE_BYTES: usize = HEADER + REGISTERS * 6 / 8;
+const HEADER_BYTES: usize = 16;
+const DENSE_BYTES: usize = HEADER_BYTES + REGISTERS * 6 / 8;
 const MAGIC: &[u8; 4] = b"HYLL";
 const DENSE: u8 = 0;
 const SPARSE: u8 = 1;
@@ -45,17 +45,17 @@ pub(super) type Registers = [u8; REGISTERS];
 
 /// Whether the header and length are valid for a sketch.
 pub(super) fn is_sketch(bytes: &[u8]) -> bool {
-    bytes.len() >= HEADER
+    bytes.len() >= HEADER_BYTES
         && bytes.starts_with(MAGIC)
         && (bytes[4] == SPARSE || bytes[4] == DENSE && bytes.len() == DENSE_BYTES)
 }
 
 /// Creates an empty sketch.
 pub(super) fn empty() -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(HEADER + 2);
+    let mut bytes = Vec::with_capacity(HEADER_BYTES + 2);
     bytes.extend_from_slice(MAGIC);
     bytes.push(SPARSE);
-    bytes.resize(HEADER, 0);
+    bytes.resize(HEADER_BYTES, 0);
     push_zeros(&mut bytes, REGISTERS);
     bytes
 }
@@ -67,18 +67,18 @@ pub(super) fn is_dense(bytes: &[u8]) -> bool {
 
 /// Returns the cached estimate unless it is stale.
 pub(super) fn cached_estimate(bytes: &[u8]) -> Option<u64> {
-    let cached: [u8; 8] = bytes[8..HEADER].try_into().expect("eight bytes");
+    let cached: [u8; 8] = bytes[8..HEADER_BYTES].try_into().expect("eight bytes");
     (cached[7] & STALE == 0).then_some(u64::from_le_bytes(cached))
 }
 
 /// Caches an estimate.
 pub(super) fn cache_estimate(bytes: &mut [u8], estimate: u64) {
-    bytes[8..HEADER].copy_from_slice(&estimate.to_le_bytes());
+    bytes[8..HEADER_BYTES].copy_from_slice(&estimate.to_le_bytes());
 }
 
 /// Marks the cached estimate as stale.
 pub(super) fn invalidate_estimate(bytes: &mut [u8]) {
-    bytes[HEADER - 1] |= STALE;
+    bytes[HEADER_BYTES - 1] |= STALE;
 }
 
 /// Hashes an element to its register index and value.
@@ -91,19 +91,19 @@ pub(super) fn register_for(element: &[u8]) -> (usize, u8) {
 
 // --- dense registers
 
-fn dense_registers(bytes: &[u8]) -> &[u8; dense::BYTES] {
-    bytes[HEADER..].try_into().expect("a dense sketch has this length")
+fn dense_registers(bytes: &[u8]) -> &[u8; dense::PACKED_BYTES] {
+    bytes[HEADER_BYTES..].try_into().expect("a dense sketch has this length")
 }
 
 pub(super) fn dense_get(bytes: &[u8], index: usize) -> u8 {
-    let (byte, shift) = (HEADER + index * 6 / 8, index * 6 % 8);
+    let (byte, shift) = (HEADER_BYTES + index * 6 / 8, index * 6 % 8);
     let low = u16::from(bytes[byte]);
     let high = bytes.get(byte + 1).map_or(0, |byte| u16::from(*byte));
     ((high << 8 | low) >> shift) as u8 & 63
 }
 
 fn dense_write(bytes: &mut [u8], index: usize, value: u8) {
-    let (byte, shift) = (HEADER + index * 6 / 8, index * 6 % 8);
+    let (byte, shift) = (HEADER_BYTES + index * 6 / 8, index * 6 % 8);
     let (mask, value) = (63u16 << shift, u16::from(value) << shift);
     bytes[byte] = bytes[byte] & !(mask as u8) | value as u8;
     if let Some(next) = bytes.get_mut(byte + 1)
@@ -127,17 +127,17 @@ pub(super) fn dense_raise(bytes: &mut [u8], index: usize, value: u8) -> bool {
 /// A run of equal registers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Run {
-    /// Their value.
+    /// The value of each register.
     pub(super) value: u8,
     /// Number of registers.
     pub(super) len: usize,
     /// Whether this is an XZERO run.
-    pub(super) long: bool,
+    pub(super) is_xzero: bool,
 }
 
 impl Run {
-    fn bytes(self) -> usize {
-        if self.long { 2 } else { 1 }
+    fn encoded_len(self) -> usize {
+        if self.is_xzero { 2 } else { 1 }
     }
 }
 
@@ -146,40 +146,40 @@ impl Run {
 fn run_at(bytes: &[u8], at: usize) -> Option<Run> {
     let first = *bytes.get(at)?;
     Some(match first >> 6 {
-        0 => Run { value: 0, len: usize::from(first & 63) + 1, long: false },
+        0 => Run { value: 0, len: usize::from(first & 63) + 1, is_xzero: false },
         1 => {
             let len =
                 usize::from(first & 63) << 8 | usize::from(bytes.get(at + 1).copied().unwrap_or(0));
-            Run { value: 0, len: len + 1, long: true }
+            Run { value: 0, len: len + 1, is_xzero: true }
         }
-        _ => Run { value: (first >> 2 & 31) + 1, len: usize::from(first & 3) + 1, long: false },
+        _ => Run { value: (first >> 2 & 31) + 1, len: usize::from(first & 3) + 1, is_xzero: false },
     })
 }
 
 /// Iterates over the runs of a sparse sketch without validating them.
 pub(super) fn raw_runs(bytes: &[u8]) -> impl Iterator<Item = Run> {
-    let mut at = HEADER;
+    let mut at = HEADER_BYTES;
     std::iter::from_fn(move || {
         let run = run_at(bytes, at)?;
-        at += run.bytes();
+        at += run.encoded_len();
         Some(run)
     })
 }
 
 /// Iterates over the runs of a sparse sketch with their register ranges.
 fn runs(bytes: &[u8]) -> impl Iterator<Item = Result<(Range<usize>, Run), Corrupt>> {
-    let (mut raw, mut index, mut ended) = (raw_runs(bytes), 0, false);
+    let (mut raw, mut index, mut failed) = (raw_runs(bytes), 0, false);
     std::iter::from_fn(move || {
         let run = raw.next();
         let range = index..index + run.map_or(0, |run| run.len);
         index = range.end;
         match run {
-            _ if ended => None,
+            _ if failed => None,
             Some(run) if index <= REGISTERS => Some(Ok((range, run))),
             None if index == REGISTERS => None,
             // The runs cover too few or too many registers.
             _ => {
-                ended = true;
+                failed = true;
                 Some(Err(Corrupt))
             }
         }
@@ -218,35 +218,35 @@ pub(super) fn raise(
     if value > VAL_MAX {
         return promote(bytes, index, value);
     }
-    let (mut at, mut first, mut before) = (HEADER, 0, None);
+    let (mut at, mut first, mut before) = (HEADER_BYTES, 0, None);
     let run = loop {
         let run = run_at(bytes, at).ok_or(Corrupt)?;
         if index < first + run.len {
             break run;
         }
         before = Some(at);
-        (at, first) = (at + run.bytes(), first + run.len);
+        (at, first) = (at + run.encoded_len(), first + run.len);
     };
     if run.value >= value {
         return Ok(false);
     }
-    if at + run.bytes() > bytes.len() {
+    if at + run.encoded_len() > bytes.len() {
         return Err(Corrupt);
     }
     let (left, right) = (index - first, first + run.len - 1 - index);
     let mut new = Vec::with_capacity(5);
-    let around =
+    let push_run =
         if run.value == 0 { |out: &mut Vec<u8>, _, len| push_zeros(out, len) } else { push_val };
-    around(&mut new, run.value, left);
+    push_run(&mut new, run.value, left);
     new.push(val(value, 1));
-    around(&mut new, run.value, right);
-    let grows = new.len() > run.bytes();
+    push_run(&mut new, run.value, right);
+    let grows = new.len() > run.encoded_len();
     // The limit includes the header, as in Redis.
-    if grows && bytes.len() + new.len() - run.bytes() > sparse_bytes_max {
+    if grows && bytes.len() + new.len() - run.encoded_len() > sparse_bytes_max {
         return promote(bytes, index, value);
     }
-    bytes.splice(at..at + run.bytes(), new);
-    merge_values(bytes, before.unwrap_or(HEADER));
+    bytes.splice(at..at + run.encoded_len(), new);
+    merge_values(bytes, before.unwrap_or(HEADER_BYTES));
     Ok(true)
 }
 
@@ -259,7 +259,7 @@ fn promote(bytes: &mut Vec<u8>, index: usize, value: u8) -> Result<bool, Corrupt
 fn merge_values(bytes: &mut Vec<u8>, mut at: usize) {
     for _ in 0..5 {
         let Some(run) = run_at(bytes, at) else { return };
-        let next = run_at(bytes, at + run.bytes());
+        let next = run_at(bytes, at + run.encoded_len());
         match next {
             Some(next)
                 if run.value > 0
@@ -269,7 +269,7 @@ fn merge_values(bytes: &mut Vec<u8>, mut at: usize) {
                 bytes[at] = val(run.value, run.len + next.len);
                 bytes.remove(at + 1);
             }
-            _ => at += run.bytes(),
+            _ => at += run.encoded_len(),
         }
     }
 }
@@ -279,7 +279,7 @@ pub(super) fn make_dense(bytes: &mut Vec<u8>) -> Result<bool, Corrupt> {
     if is_dense(bytes) {
         return Ok(false);
     }
-    let mut dense = bytes[..HEADER].to_vec();
+    let mut dense = bytes[..HEADER_BYTES].to_vec();
     dense[4] = DENSE;
     dense.resize(DENSE_BYTES, 0);
     for run in runs(bytes) {
@@ -294,15 +294,15 @@ pub(super) fn make_dense(bytes: &mut Vec<u8>) -> Result<bool, Corrupt> {
 
 // --- several sketches, estimates
 
-/// Merges the sketch into `all`, keeping each register's maximum.
-pub(super) fn merge_into(all: &mut Registers, bytes: &[u8]) -> Result<(), Corrupt> {
+/// Merges the sketch into `registers`, keeping each register's maximum.
+pub(super) fn merge_into(registers: &mut Registers, bytes: &[u8]) -> Result<(), Corrupt> {
     if is_dense(bytes) {
-        dense::raise_all(all, dense_registers(bytes));
+        dense::merge_into(registers, dense_registers(bytes));
         return Ok(());
     }
     for run in runs(bytes) {
         let (range, run) = run?;
-        all[range].iter_mut().for_each(|value| *value = (*value).max(run.value));
+        registers[range].iter_mut().for_each(|value| *value = (*value).max(run.value));
     }
     Ok(())
 }
@@ -311,33 +311,33 @@ pub(super) fn merge_into(all: &mut Registers, bytes: &[u8]) -> Result<(), Corrup
 pub(super) fn estimate(bytes: &[u8]) -> Result<u64, Corrupt> {
     let mut histogram = [0u32; 64];
     if is_dense(bytes) {
-        let mut all = [0; REGISTERS];
-        dense::raise_all(&mut all, dense_registers(bytes));
-        return Ok(estimate_registers(&all));
+        let mut registers = [0; REGISTERS];
+        dense::merge_into(&mut registers, dense_registers(bytes));
+        return Ok(estimate_registers(&registers));
     } else {
         for run in runs(bytes) {
             let (_, run) = run?;
             histogram[usize::from(run.value)] += run.len as u32;
         }
     }
-    Ok(estimate_of(&histogram))
+    Ok(estimate_histogram(&histogram))
 }
 
 /// Estimates the cardinality from unpacked registers.
-pub(super) fn estimate_registers(all: &Registers) -> u64 {
+pub(super) fn estimate_registers(registers: &Registers) -> u64 {
     // Four histograms avoid store-to-load stalls when adjacent registers have the same value.
     let mut histograms = [[0u32; 64]; 4];
-    for values in all.as_chunks::<4>().0 {
+    for values in registers.as_chunks::<4>().0 {
         for (histogram, value) in histograms.iter_mut().zip(values) {
             histogram[usize::from(*value & 63)] += 1;
         }
     }
-    estimate_of(&std::array::from_fn(|value| histograms.iter().map(|one| one[value]).sum()))
+    estimate_histogram(&std::array::from_fn(|value| histograms.iter().map(|one| one[value]).sum()))
 }
 
 /// Ertl's improved estimator over the register histogram ("New cardinality estimation algorithms
 /// for HyperLogLog sketches", 2017, algorithm 6).
-fn estimate_of(histogram: &[u32; 64]) -> u64 {
+fn estimate_histogram(histogram: &[u32; 64]) -> u64 {
     const ALPHA: f64 = 0.721_347_520_444_481_7;
     const HIGHEST: usize = HASH_BITS as usize;
     let m = REGISTERS as f64;
@@ -407,7 +407,7 @@ mod tests {
             ("half a run", whole[..whole.len() - 1].to_vec()),
             ("half a run too many", [&whole[..], &[0x40]].concat()),
             ("a run too many", [&whole[..], &[0]].concat()),
-            ("a run too long", [&whole[..HEADER], &[0x7f, 0xff], &[0x7f, 0xff]].concat()),
+            ("a run too long", [&whole[..HEADER_BYTES], &[0x7f, 0xff], &[0x7f, 0xff]].concat()),
         ] {
             assert_eq!(estimate(&bytes), Err(Corrupt), "{why}");
             assert_eq!(merge_into(&mut [0; REGISTERS], &bytes), Err(Corrupt), "{why}");
@@ -436,10 +436,10 @@ mod tests {
             }
             prop_assert_eq!(estimate(&sparse), estimate(&dense));
             for bytes in [&sparse, &dense] {
-                let mut all = [0; REGISTERS];
-                merge_into(&mut all, bytes).unwrap();
-                prop_assert!(all == model);
-                prop_assert_eq!(estimate(bytes), Ok(estimate_registers(&all)));
+                let mut registers = [0; REGISTERS];
+                merge_into(&mut registers, bytes).unwrap();
+                prop_assert!(registers == model);
+                prop_assert_eq!(estimate(bytes), Ok(estimate_registers(&registers)));
             }
         }
 
@@ -449,7 +449,7 @@ mod tests {
             index in 0..REGISTERS,
             value in 1u8..=51,
         ) {
-            let mut bytes = [&empty()[..HEADER], &noise].concat();
+            let mut bytes = [&empty()[..HEADER_BYTES], &noise].concat();
             let _ = (estimate(&bytes), merge_into(&mut [0; REGISTERS], &bytes));
             let _ = raise(&mut bytes, index, value, 3000);
         }

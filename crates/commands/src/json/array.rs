@@ -8,7 +8,7 @@ use slotward_resp::{Protocol, Reply};
 use super::read::{FORMAT_NEEDS_RESP3, ReplyFormat, reply_value};
 use super::{
     CHANGE_KEY, INVALID_INTEGER, KEY, PATH, Target, VALUE, WRITE, apply, check_reply_size,
-    json_command, no_path, value,
+    json_command, path_not_found, value,
 };
 use crate::arg::Arg;
 use crate::call::Call;
@@ -57,15 +57,15 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-fn no_array(path: &Path<'_>) -> CmdError {
-    no_path(&path.full_text(), " or not an array")
+fn array_not_found(path: &Path<'_>) -> CmdError {
+    path_not_found(&path.full_text(), " or not an array")
 }
 
 fn integer(call: &Call<'_>, index: usize) -> Result<i64, CmdError> {
     parse_integer(call.arg(index)).ok_or(INVALID_INTEGER)
 }
 
-/// The packed values of all arguments from an index on.
+/// Parses the arguments from `index` onward into packed values.
 fn values(call: &Call<'_>, index: usize) -> Result<Vec<Vec<u8>>, CmdError> {
     call.argv.from(index).iter().map(value).collect()
 }
@@ -73,14 +73,14 @@ fn values(call: &Call<'_>, index: usize) -> Result<Vec<Vec<u8>>, CmdError> {
 fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
     let values = values(call, 3)?;
     let target = Target::at(call, 2)?;
-    let (lengths, changes) = target.each(call, |document, location, value, changes| {
+    let (lengths, changes) = target.map_matches(call, |document, location, value, changes| {
         let ValueRef::Array(elements) = value.get() else { return Ok(None) };
         let len = elements.len();
         changes.insert(document, location, len, &values);
         Ok(Some(len + values.len()))
     })?;
     apply(call, &target.key, changes, "json.arrappend")?;
-    let missing = |path: &Path<'_>| no_path(path.text(), " or not an array");
+    let missing = |path: &Path<'_>| path_not_found(path.text(), " or not an array");
     target.reply(call, lengths, missing, |call, len| call.reply.integer(len as i64))
 }
 
@@ -89,7 +89,7 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
     let index = integer(call, 3)?;
     let values = values(call, 4)?;
     let target = Target::at(call, 2)?;
-    let (lengths, changes) = target.each(call, |document, location, value, changes| {
+    let (lengths, changes) = target.map_matches(call, |document, location, value, changes| {
         let ValueRef::Array(elements) = value.get() else { return Ok(None) };
         let len = elements.len();
         let index = if index < 0 { len as i64 + index } else { index };
@@ -98,7 +98,7 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
         Ok(Some(len + values.len()))
     })?;
     apply(call, &target.key, changes, "json.arrinsert")?;
-    target.reply(call, lengths, no_array, |call, len| call.reply.integer(len as i64))
+    target.reply(call, lengths, array_not_found, |call, len| call.reply.integer(len as i64))
 }
 
 /// Resolves a position to an index. Negative positions count from the end and are clamped to 0.
@@ -112,37 +112,37 @@ fn parse_pop_format(call: &Call<'_>) -> Result<(ReplyFormat, usize), CmdError> {
     if call.argv.len() < 4 || !call.arg(2).eq_ignore_ascii_case(b"FORMAT") {
         return Ok((ReplyFormat::Text, 2));
     }
-    let form = ReplyFormat::parse(call.arg(3), b"STRINGS")?;
+    let reply_format = ReplyFormat::parse(call.arg(3), b"STRINGS")?;
     if call.reply.protocol() == Protocol::Resp2 {
         return Err(FORMAT_NEEDS_RESP3);
     }
-    Ok((form, 4))
+    Ok((reply_format, 4))
 }
 
 fn pop(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (form, first) = parse_pop_format(call)?;
+    let (reply_format, first) = parse_pop_format(call)?;
     // Redis treats a non-numeric index as the last element.
     let index = call.argv.get(first + 1).and_then(parse_integer).unwrap_or(-1);
     let target = Target::at(call, first)?;
-    if target.path.is_legacy() && form != ReplyFormat::Text {
+    if target.path.is_legacy() && reply_format != ReplyFormat::Text {
         return Err(CmdError::text("Legacy paths are supported only with FORMAT STRINGS"));
     }
     let protocol = call.reply.protocol();
     let (settings, mut bytes) = (call.settings, 0);
-    let (popped, changes) = target.each(call, |document, location, value, changes| {
+    let (popped, changes) = target.map_matches(call, |document, location, value, changes| {
         let ValueRef::Array(mut elements) = value.get() else { return Ok(None) };
         let Some(last) = elements.len().checked_sub(1) else { return Ok(Some(None)) };
         let index = from_end(index, last + 1).min(last);
-        let element = elements.nth(index).expect("it is within the array");
+        let element = elements.nth(index).expect("the index is in bounds");
         // Serialize the element before removing it.
         let mut reply = Reply::new(Vec::new(), protocol);
-        if form == ReplyFormat::Text {
+        if reply_format == ReplyFormat::Text {
             let mut text = Vec::new();
             write(element.value, &Format::default(), 0, &mut text);
             bytes += text.len();
             reply.bulk(&text);
         } else {
-            reply_value(&mut reply, element.value, form);
+            reply_value(&mut reply, element.value, reply_format);
             bytes += reply.len();
         }
         check_reply_size(bytes, settings)?;
@@ -155,7 +155,7 @@ fn pop(call: &mut Call<'_>) -> Result<(), CmdError> {
         let (argv, rest) = (call.argv, call.argv.from(first));
         call.effects.propagate(argv.iter().take(2).chain(rest.iter()));
     }
-    target.reply(call, popped, no_array, |call, popped| match popped {
+    target.reply(call, popped, array_not_found, |call, popped| match popped {
         Some(written) => call.reply.raw(&written),
         None => call.reply.null(),
     })
@@ -164,14 +164,14 @@ fn pop(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn trim(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (start, stop) = (integer(call, 3)?, integer(call, 4)?);
     let target = Target::at(call, 2)?;
-    let (lengths, changes) = target.each(call, |document, location, value, changes| {
+    let (lengths, changes) = target.map_matches(call, |document, location, value, changes| {
         let ValueRef::Array(elements) = value.get() else { return Ok(None) };
         let retained_range = retained_range(elements.len(), start, stop);
-        changes.keep(document, location, retained_range.clone());
+        changes.trim(document, location, retained_range.clone());
         Ok(Some(retained_range.len()))
     })?;
     apply(call, &target.key, changes, "json.arrtrim")?;
-    target.reply(call, lengths, no_array, |call, len| call.reply.integer(len as i64))
+    target.reply(call, lengths, array_not_found, |call, len| call.reply.integer(len as i64))
 }
 
 /// Returns the range that `JSON.ARRTRIM` keeps of `len` elements: `start` to `stop`, inclusive.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use slotward_json::{
-    Changes, Document, FloatKind, Location, Missing, Number, Path, ValueRef, merge_at, parse,
-    with_floats,
+    Changes, Document, FloatKind, Location, InsertTarget, Number, Path, ValueRef, merge_at, parse,
+    round_float_arrays,
 };
 use slotward_keyspace::{Key, Value};
 
@@ -113,7 +113,7 @@ const AMBIGUOUS: CmdError = CmdError::text("Err wrong static path");
 #[derive(Default)]
 struct Options {
     /// Whether the path must exist (`XX`) or must not (`NX`).
-    exists: Option<bool>,
+    must_exist: Option<bool>,
     floats: Option<FloatKind>,
 }
 
@@ -124,13 +124,13 @@ impl Options {
         let mut words = call.argv.from(4).iter();
         while let Some(word) = words.next() {
             let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
-            if (is("NX") || is("XX")) && options.exists.is_none() {
-                options.exists = Some(is("XX"));
+            if (is("NX") || is("XX")) && options.must_exist.is_none() {
+                options.must_exist = Some(is("XX"));
             } else if is("FPHA") && options.floats.is_none() {
                 let kind = words.next().ok_or(NO_VALUE)?;
-                let is_it = |known: &FloatKind| kind.eq_ignore_ascii_case(known.name().as_bytes());
+                let matches_kind = |known: &FloatKind| kind.eq_ignore_ascii_case(known.name().as_bytes());
                 options.floats =
-                    Some(FloatKind::ALL.into_iter().find(is_it).ok_or(CmdError::Syntax)?);
+                    Some(FloatKind::ALL.into_iter().find(matches_kind).ok_or(CmdError::Syntax)?);
             } else if is("FORMAT") {
                 // Legacy option; only text formats are supported.
                 let format = words.next().ok_or(NO_VALUE)?;
@@ -155,7 +155,7 @@ enum SetPlan<'p> {
     /// Add a member to this object.
     Add(Location, &'p str),
     /// The parent does not exist.
-    Nothing,
+    NoParent,
 }
 
 fn plan<'p>(document: &Document, path: &'p Path<'_>) -> Result<SetPlan<'p>, CmdError> {
@@ -166,25 +166,25 @@ fn plan<'p>(document: &Document, path: &'p Path<'_>) -> Result<SetPlan<'p>, CmdE
     if !locations.is_empty() {
         return Ok(SetPlan::ReplaceAt(locations));
     }
-    match path.missing(document)? {
-        Missing::Member(object, name) => Ok(SetPlan::Add(object, name)),
-        Missing::NoParent => Ok(SetPlan::Nothing),
-        Missing::Element => Err(CmdError::text("ERR array index out of range")),
-        Missing::Ambiguous => Err(AMBIGUOUS),
+    match path.insert_target(document)? {
+        InsertTarget::Member(object, name) => Ok(SetPlan::Add(object, name)),
+        InsertTarget::NoParent => Ok(SetPlan::NoParent),
+        InsertTarget::Element => Err(CmdError::text("ERR array index out of range")),
+        InsertTarget::Ambiguous => Err(AMBIGUOUS),
     }
 }
 
 impl SetPlan<'_> {
     /// Computes the changes to the document.
     fn changes(&self, document: &Document, packed: &[u8], settings: &DataSettings) -> Changes {
-        let mut changes = Changes::within(settings.string_bytes_max);
+        let mut changes = Changes::with_size_limit(settings.string_bytes_max);
         match self {
             SetPlan::Replace => changes.replace(document, Location::ROOT, packed),
             SetPlan::ReplaceAt(locations) => {
                 locations.iter().for_each(|location| changes.replace(document, *location, packed));
             }
             SetPlan::Add(object, name) => changes.add_member(document, *object, name, packed),
-            SetPlan::Nothing => {}
+            SetPlan::NoParent => {}
         }
         changes
     }
@@ -197,7 +197,7 @@ fn create(
     packed: Vec<u8>,
     event: &'static str,
 ) -> Result<(), CmdError> {
-    let document = Document::from_packed(packed).within(call.settings.string_bytes_max)?;
+    let document = Document::from_packed(packed).check_size(call.settings.string_bytes_max)?;
     call.db.insert(key, Value::Json(document), None);
     record_change(call, key, event);
     call.reply.ok();
@@ -215,10 +215,10 @@ fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
     let document = find(&mut call.db, &key)?;
     let mut packed = parse(json)?;
     if let Some(kind) = options.floats {
-        packed = with_floats(Document::from_packed(packed).root(), kind)?;
+        packed = round_float_arrays(Document::from_packed(packed).root(), kind)?;
     }
     let Some(document) = document else {
-        if options.exists == Some(true) {
+        if options.must_exist == Some(true) {
             call.reply.null();
             return Ok(());
         }
@@ -228,23 +228,23 @@ fn set(call: &mut Call<'_>) -> Result<(), CmdError> {
         return create(call, &key, packed, "json.set");
     };
     let path = Path::parse(text)?;
-    if let Some(must_exist) = options.exists
+    if let Some(must_exist) = options.must_exist
         && must_exist == (!path.is_root() && path.find(document)?.is_empty())
     {
         // `NX` requires an unambiguous path, even if the path already has matches.
-        if !must_exist && path.missing(document)? == Missing::Ambiguous {
+        if !must_exist && path.insert_target(document)? == InsertTarget::Ambiguous {
             return Err(AMBIGUOUS);
         }
         call.reply.null();
         return Ok(());
     }
     match plan(document, &path)? {
-        SetPlan::Nothing => {
+        SetPlan::NoParent => {
             call.reply.null();
             return Ok(());
         }
         SetPlan::Replace => {
-            let new = Document::from_packed(packed).within(call.settings.string_bytes_max)?;
+            let new = Document::from_packed(packed).check_size(call.settings.string_bytes_max)?;
             change(call, &key, "json.set", |document| {
                 *document = new;
                 Ok(())
@@ -273,7 +273,7 @@ fn json_merge(call: &mut Call<'_>) -> Result<(), CmdError> {
     let path = Path::parse(text)?;
     let text_bytes_max = call.settings.string_bytes_max;
     match plan(document, &path)? {
-        SetPlan::Nothing => {
+        SetPlan::NoParent => {
             call.reply.null();
             return Ok(());
         }
@@ -310,18 +310,18 @@ fn mset(call: &mut Call<'_>) -> Result<(), CmdError> {
         let path = Path::parse(text)?;
         if path.is_root() {
             let document = Document::from_packed(value(json)?);
-            copies.insert(key.bytes, document.within(call.settings.string_bytes_max)?);
+            copies.insert(key.bytes, document.check_size(call.settings.string_bytes_max)?);
             changed.push(index);
             continue;
         }
         let copy = copies
             .entry(key.bytes)
-            .or_insert_with(|| existing.expect("others are set at the root").clone());
+            .or_insert_with(|| existing.expect("a non-root path has a document").clone());
         let plan = match plan(copy, &path) {
             Ok(plan) => plan,
             // An earlier change in this command removed the target.
             Err(_) if existing.is_some_and(|before| plan(before, &path).is_ok()) => {
-                SetPlan::Nothing
+                SetPlan::NoParent
             }
             Err(error) => return Err(error),
         };

@@ -5,7 +5,7 @@ use slotward_resp::{Protocol, Reply};
 
 use super::{
     INVALID_INTEGER, KEY, KEY_AND_PATH, NO_KEY, PATH, PEEK_KEY, READ, READ_KEY, VALUE,
-    check_reply_size, find, json_command, no_path, path_text, value_or_err, wrong_path_type,
+    check_reply_size, find, json_command, path_not_found, path_text, value_with_err_prefix, wrong_path_type,
 };
 use crate::arg::Arg;
 use crate::call::Call;
@@ -143,11 +143,11 @@ struct TypedQuery {
 }
 
 impl TypedQuery {
-    /// Calls `one` to reply for each match. It returns false on a type mismatch.
+    /// Calls `reply_one` for each match. It returns false on a type mismatch.
     fn reply(
         &self,
         call: &mut Call<'_>,
-        one: impl Fn(&mut Reply, Value<'_>) -> bool,
+        reply_one: impl Fn(&mut Reply, Value<'_>) -> bool,
     ) -> Result<(), CmdError> {
         let text = path_text(call.argv, 2)?;
         let key = call.key(1);
@@ -171,8 +171,8 @@ impl TypedQuery {
                 };
             };
             let value = document.at(*location);
-            let is_right = one(call.reply, value);
-            return if is_right {
+            let type_matches = reply_one(call.reply, value);
+            return if type_matches {
                 Ok(())
             } else {
                 Err((self.wrong_type)(&path, value.type_name()))
@@ -181,7 +181,7 @@ impl TypedQuery {
         let start = call.reply.len();
         call.reply.array(locations.len());
         for location in locations {
-            if !one(call.reply, document.at(location)) {
+            if !reply_one(call.reply, document.at(location)) {
                 call.reply.null();
             }
             check_reply_size(call.reply.len() - start, call.settings)?;
@@ -193,7 +193,7 @@ impl TypedQuery {
 fn strlen(call: &mut Call<'_>) -> Result<(), CmdError> {
     let query = TypedQuery {
         no_document: |_| NO_KEY,
-        no_value: Some(|path| no_path(&path.full_text(), "")),
+        no_value: Some(|path| path_not_found(&path.full_text(), "")),
         wrong_type: |_, found| wrong_path_type("string", found),
     };
     query.reply(call, |reply, value| {
@@ -220,15 +220,15 @@ fn members(value: Value<'_>) -> Option<Members<'_>> {
 fn arrlen(call: &mut Call<'_>) -> Result<(), CmdError> {
     let query = TypedQuery {
         no_document: |_| NO_KEY,
-        no_value: Some(|path| no_path(path.text(), "")),
-        wrong_type: |path, _| no_path(path.text(), " or not an array"),
+        no_value: Some(|path| path_not_found(path.text(), "")),
+        wrong_type: |path, _| path_not_found(path.text(), " or not an array"),
     };
     query.reply(call, |reply, value| reply_len(reply, elements(value)))
 }
 
 fn objlen(call: &mut Call<'_>) -> Result<(), CmdError> {
     let query = TypedQuery {
-        no_document: |path| no_path(path, " or not an object"),
+        no_document: |path| path_not_found(path, " or not an object"),
         no_value: None,
         wrong_type: |_, found| wrong_path_type("object", found),
     };
@@ -239,7 +239,7 @@ fn objkeys(call: &mut Call<'_>) -> Result<(), CmdError> {
     let query = TypedQuery {
         no_document: |_| NO_KEY,
         no_value: None,
-        wrong_type: |path, _| no_path(&path.full_text(), " or not an object"),
+        wrong_type: |path, _| path_not_found(&path.full_text(), " or not an object"),
     };
     query.reply(call, |reply, value| {
         let Some(members) = members(value) else { return false };
@@ -258,21 +258,21 @@ fn arrindex(call: &mut Call<'_>) -> Result<(), CmdError> {
         None => Ok(0),
     };
     let (start, stop) = (integer(4)?, integer(5)?);
-    let wanted = Document::from_packed(value_or_err(call.arg(3))?);
+    let needle = Document::from_packed(value_with_err_prefix(call.arg(3))?);
     let text = path_text(call.argv, 2)?;
     let key = call.key(1);
-    let document = find(&mut call.db, &key)?.ok_or_else(|| no_path(text, ""))?;
+    let document = find(&mut call.db, &key)?.ok_or_else(|| path_not_found(text, ""))?;
     let path = Path::parse(text)?;
     let locations = path.find(document)?;
     let index = |value| {
         let elements = elements(value)?;
         let (from, to) = bounds(elements.len(), start, stop);
         let mut rest = elements.take(to).skip(from);
-        let found = rest.position(|element| element.value.is_same(wanted.root()));
+        let found = rest.position(|element| element.value.strict_eq(needle.root()));
         Some(found.map_or(-1, |index| (from + index) as i64))
     };
     if path.is_legacy() {
-        let location = locations.first().ok_or_else(|| no_path(&path.full_text(), ""))?;
+        let location = locations.first().ok_or_else(|| path_not_found(&path.full_text(), ""))?;
         let value = document.at(*location);
         let index = index(value).ok_or_else(|| wrong_path_type("array", value.type_name()))?;
         call.reply.integer(index);
@@ -322,7 +322,7 @@ fn memory(call: &mut Call<'_>) -> Result<(), CmdError> {
         bytes as i64
     };
     if path.is_legacy() {
-        let location = locations.first().ok_or_else(|| no_path(&path.full_text(), ""))?;
+        let location = locations.first().ok_or_else(|| path_not_found(&path.full_text(), ""))?;
         call.reply.integer(bytes(*location));
         return Ok(());
     }

@@ -8,7 +8,7 @@ use slotward_json::{
 use slotward_resp::{Protocol, Reply};
 
 use super::{
-    KEY, KEY_AND_PATH, PATH, READ, READ_KEY, check_reply_size, find, json_command, no_path,
+    KEY, KEY_AND_PATH, PATH, READ, READ_KEY, check_reply_size, find, json_command, path_not_found,
     path_text, utf_8,
 };
 use crate::arg::Arg;
@@ -71,10 +71,10 @@ pub(super) const FORMAT_NEEDS_RESP3: CmdError =
     CmdError::text("ERR FORMAT argument is not supported on RESP2");
 
 impl ReplyFormat {
-    /// Parses the argument of `FORMAT`. `texts` is this command's keyword for JSON text.
-    pub(super) fn parse(word: &[u8], texts: &[u8]) -> Result<ReplyFormat, CmdError> {
+    /// Parses the argument of `FORMAT`. `text_keyword` is this command's keyword for JSON text.
+    pub(super) fn parse(word: &[u8], text_keyword: &[u8]) -> Result<ReplyFormat, CmdError> {
         match word {
-            _ if word == texts => Ok(ReplyFormat::Text),
+            _ if word == text_keyword => Ok(ReplyFormat::Text),
             b"EXPAND1" => Ok(ReplyFormat::Scalars),
             b"EXPAND" => Ok(ReplyFormat::Values),
             _ => Err(CmdError::text("ERR wrong reply format")),
@@ -85,15 +85,15 @@ impl ReplyFormat {
 /// The parsed arguments of `JSON.GET`.
 struct GetRequest<'a> {
     format: Format<'a>,
-    form: ReplyFormat,
+    reply_format: ReplyFormat,
     paths: Vec<&'a str>,
 }
 
 impl<'a> GetRequest<'a> {
     /// Options may appear between paths. An option name is never a path; write `$.space` instead.
     fn parse(call: &Call<'a>) -> Result<GetRequest<'a>, CmdError> {
-        let (format, form, paths) = (Format::default(), ReplyFormat::Text, Vec::new());
-        let mut request = GetRequest { format, form, paths };
+        let (format, reply_format, paths) = (Format::default(), ReplyFormat::Text, Vec::new());
+        let mut request = GetRequest { format, reply_format, paths };
         let mut words = call.argv.from(2).iter();
         while let Some(word) = words.next() {
             let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
@@ -110,9 +110,9 @@ impl<'a> GetRequest<'a> {
                 if !is_resp3 && request.paths.is_empty() {
                     return Err(FORMAT_NEEDS_RESP3);
                 }
-                let form = ReplyFormat::parse(next()?, b"STRING")?;
+                let reply_format = ReplyFormat::parse(next()?, b"STRING")?;
                 if is_resp3 {
-                    request.form = form;
+                    request.reply_format = reply_format;
                 }
             } else if !is("NOESCAPE") {
                 request.paths.push(utf_8(word)?);
@@ -126,28 +126,28 @@ impl<'a> GetRequest<'a> {
 }
 
 fn get(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let GetRequest { format, form, mut paths } = GetRequest::parse(call)?;
+    let GetRequest { format, reply_format, mut paths } = GetRequest::parse(call)?;
     let key = call.key(1);
     let Some(document) = find(&mut call.db, &key)? else {
         call.reply.null();
         return Ok(());
     };
-    if let (ReplyFormat::Text, [path]) = (form, &paths[..]) {
+    if let (ReplyFormat::Text, [path]) = (reply_format, &paths[..]) {
         let path = Path::parse(path)?;
         let found = path.find(document)?;
-        let text = one_text(document, &path, &found, &format, call.settings)?;
-        call.reply.bulk(&text.ok_or_else(|| no_path(&path.full_text(), ""))?);
+        let text = serialize_path(document, &path, &found, &format, call.settings)?;
+        call.reply.bulk(&text.ok_or_else(|| path_not_found(&path.full_text(), ""))?);
         return Ok(());
     }
-    if form == ReplyFormat::Text {
+    if reply_format == ReplyFormat::Text {
         // Each path is a member of the reply.
         let mut seen = BTreeSet::new();
         paths.retain(|path| seen.insert(*path));
     }
     let paths = paths.into_iter().map(Path::parse).collect::<Result<Vec<_>, _>>()?;
     let found = Path::find_all(&paths, document)?;
-    if form == ReplyFormat::Text {
-        let text = text_by_path(document, &paths, &found, &format, call.settings)?;
+    if reply_format == ReplyFormat::Text {
+        let text = serialize_paths(document, &paths, &found, &format, call.settings)?;
         call.reply.bulk(&text);
         return Ok(());
     }
@@ -156,7 +156,7 @@ fn get(call: &mut Call<'_>) -> Result<(), CmdError> {
     for locations in found {
         call.reply.array(locations.len());
         for location in locations {
-            reply_value(call.reply, document.at(location), form);
+            reply_value(call.reply, document.at(location), reply_format);
             check_reply_size(call.reply.len() - start, call.settings)?;
         }
     }
@@ -165,7 +165,7 @@ fn get(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 /// Serializes an object with one member per path. All members are arrays unless every path is a
 /// legacy path.
-fn text_by_path(
+fn serialize_paths(
     document: &Document,
     paths: &[Path<'_>],
     found: &[Vec<Location>],
@@ -183,9 +183,9 @@ fn text_by_path(
         out.push(b':');
         out.extend_from_slice(format.space);
         if are_arrays {
-            write_all(document, locations, format, 1, &mut out, settings)?;
+            write_array(document, locations, format, 1, &mut out, settings)?;
         } else {
-            let location = locations.first().ok_or_else(|| no_path(path.text(), ""))?;
+            let location = locations.first().ok_or_else(|| path_not_found(path.text(), ""))?;
             write(document.at(*location), format, 1, &mut out);
         }
         check_reply_size(out.len(), settings)?;
@@ -196,7 +196,7 @@ fn text_by_path(
 }
 
 /// Serializes one path's matches as an array, or the first match of a legacy path.
-fn one_text(
+fn serialize_path(
     document: &Document,
     path: &Path<'_>,
     locations: &[Location],
@@ -205,7 +205,7 @@ fn one_text(
 ) -> Result<Option<Vec<u8>>, CmdError> {
     let mut out = Vec::new();
     if !path.is_legacy() {
-        write_all(document, locations, format, 0, &mut out, settings)?;
+        write_array(document, locations, format, 0, &mut out, settings)?;
     } else if let Some(location) = locations.first() {
         write(document.at(*location), format, 0, &mut out);
     } else {
@@ -215,7 +215,7 @@ fn one_text(
 }
 
 /// Writes the values at these locations as an array.
-fn write_all(
+fn write_array(
     document: &Document,
     locations: &[Location],
     format: &Format<'_>,
@@ -248,7 +248,7 @@ fn mget(call: &mut Call<'_>) -> Result<(), CmdError> {
         let text = match call.db.json(&key) {
             Ok(Some(document)) => {
                 let found = path.find(document)?;
-                one_text(document, &path, &found, &Format::default(), call.settings)?
+                serialize_path(document, &path, &found, &Format::default(), call.settings)?
             }
             _ => None,
         };
@@ -267,14 +267,14 @@ fn resp(call: &mut Call<'_>) -> Result<(), CmdError> {
     let path = Path::parse(text)?;
     let locations = path.find(document)?;
     if path.is_legacy() {
-        let location = locations.first().ok_or_else(|| no_path(&path.full_text(), ""))?;
-        reply_marked(call.reply, document.at(*location));
+        let location = locations.first().ok_or_else(|| path_not_found(&path.full_text(), ""))?;
+        reply_json_resp(call.reply, document.at(*location));
         return Ok(());
     }
     let start = call.reply.len();
     call.reply.array(locations.len());
     for location in locations {
-        reply_marked(call.reply, document.at(location));
+        reply_json_resp(call.reply, document.at(location));
         check_reply_size(call.reply.len() - start, call.settings)?;
     }
     Ok(())
@@ -289,7 +289,7 @@ fn reply_number(reply: &mut Reply, number: Number) {
 
 /// Writes a value in `JSON.RESP` format: containers are arrays that start with their opening
 /// bracket.
-fn reply_marked(reply: &mut Reply, value: Value<'_>) {
+fn reply_json_resp(reply: &mut Reply, value: Value<'_>) {
     match value.get() {
         ValueRef::Null => reply.null(),
         ValueRef::Bool(value) => reply.simple(if value { "true" } else { "false" }),
@@ -298,14 +298,14 @@ fn reply_marked(reply: &mut Reply, value: Value<'_>) {
         ValueRef::Array(members) => {
             reply.array(1 + members.len());
             reply.simple("[");
-            members.for_each(|member| reply_marked(reply, member.value));
+            members.for_each(|member| reply_json_resp(reply, member.value));
         }
         ValueRef::Object(members) => {
             reply.array(1 + 2 * members.len());
             reply.simple("{");
             for member in members {
                 reply.bulk(member.name.expect("members of objects have names"));
-                reply_marked(reply, member.value);
+                reply_json_resp(reply, member.value);
             }
         }
     }
@@ -317,12 +317,12 @@ pub fn reply_json(reply: &mut Reply, value: Value<'_>) {
 }
 
 /// Writes a value as RESP3 types.
-pub(super) fn reply_value(reply: &mut Reply, value: Value<'_>, form: ReplyFormat) {
+pub(super) fn reply_value(reply: &mut Reply, value: Value<'_>, reply_format: ReplyFormat) {
     match value.get() {
         ValueRef::Null => reply.null(),
         ValueRef::Bool(value) => reply.boolean(value),
         ValueRef::Number(number) => reply_number(reply, number),
-        _ if form == ReplyFormat::Scalars => {
+        _ if reply_format == ReplyFormat::Scalars => {
             let mut text = Vec::new();
             write(value, &Format::default(), 0, &mut text);
             reply.bulk(&text);
@@ -330,13 +330,13 @@ pub(super) fn reply_value(reply: &mut Reply, value: Value<'_>, form: ReplyFormat
         ValueRef::String(text) => reply.bulk(text),
         ValueRef::Array(members) => {
             reply.array(members.len());
-            members.for_each(|member| reply_value(reply, member.value, form));
+            members.for_each(|member| reply_value(reply, member.value, reply_format));
         }
         ValueRef::Object(members) => {
             reply.map(members.len());
             for member in members {
                 reply.bulk(member.name.expect("members of objects have names"));
-                reply_value(reply, member.value, form);
+                reply_value(reply, member.value, reply_format);
             }
         }
     }

@@ -4,8 +4,8 @@ use slotward_json::{Document, Location, Number, Operation, Path, ValueRef};
 use slotward_resp::Protocol;
 
 use super::{
-    KEY, PATH, READ_UPDATE_KEY, Target, VALUE, WRITE, apply, find, json_command, no_path,
-    path_text, utf_8, value_or_err, wrong_path_type,
+    KEY, PATH, READ_UPDATE_KEY, Target, VALUE, WRITE, apply, find, json_command, path_not_found,
+    path_text, utf_8, value_with_err_prefix, wrong_path_type,
 };
 use crate::arg::Arg;
 use crate::call::Call;
@@ -24,14 +24,14 @@ pub(crate) const COMMANDS: &[Command] = &[
             > JSON.NUMINCRBY d a 2\n3\n> JSON.NUMINCRBY d $.* 0.5\n\
             [3.5,null,9.223372036854776e18]\n> JSON.SET d $.c 9223372036854775807\nOK\n\
             > JSON.NUMINCRBY d c 1\n(error) ERR result is out of the range of 64-bit integers\n",
-        ..json_command("json.numincrby", Arity::Exactly(4), Flags::WRITE, increase)
+        ..json_command("json.numincrby", Arity::Exactly(4), Flags::WRITE, numincrby)
     },
     Command {
         keys: READ_UPDATE_KEY,
         args: NUMBER_ARGS,
         summary: "Multiplies numbers. Returns them as JSON.",
         script: "> JSON.SET d $ [2,1.5]\nOK\n> JSON.NUMMULTBY d $[*] 3\n[6,4.5]\n",
-        ..json_command("json.nummultby", Arity::Exactly(4), Flags::WRITE, multiply)
+        ..json_command("json.nummultby", Arity::Exactly(4), Flags::WRITE, nummultby)
     },
     Command {
         keys: READ_UPDATE_KEY,
@@ -40,7 +40,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         deprecated: Some(Deprecated { since: "2.0", replaced_by: "JSON.SET" }),
         script: "> JSON.SET d $ [2,4.0]\nOK\n> JSON.NUMPOWBY d $[*] 3\n[8,64.0]\n\
             > JSON.NUMPOWBY d [0] 100\n(error) ERR result is out of the range of 64-bit integers\n",
-        ..json_command("json.numpowby", Arity::Exactly(4), Flags::WRITE, raise)
+        ..json_command("json.numpowby", Arity::Exactly(4), Flags::WRITE, numpowby)
     },
     Command {
         keys: READ_UPDATE_KEY,
@@ -63,20 +63,20 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-fn increase(call: &mut Call<'_>) -> Result<(), CmdError> {
+fn numincrby(call: &mut Call<'_>) -> Result<(), CmdError> {
     calculate(call, Operation::Add, "json.numincrby")
 }
 
-fn multiply(call: &mut Call<'_>) -> Result<(), CmdError> {
+fn nummultby(call: &mut Call<'_>) -> Result<(), CmdError> {
     calculate(call, Operation::Multiply, "json.nummultby")
 }
 
-fn raise(call: &mut Call<'_>) -> Result<(), CmdError> {
+fn numpowby(call: &mut Call<'_>) -> Result<(), CmdError> {
     calculate(call, Operation::Power, "json.numpowby")
 }
 
 fn number(text: &[u8]) -> Result<Number, CmdError> {
-    match Document::from_packed(value_or_err(text)?).root().get() {
+    match Document::from_packed(value_with_err_prefix(text)?).root().get() {
         ValueRef::Number(number) => Ok(number),
         _ => Err(CmdError::text("bad input number")),
     }
@@ -87,17 +87,17 @@ fn calculate(
     operation: Operation,
     event: &'static str,
 ) -> Result<(), CmdError> {
-    let by = call.arg(3);
+    let operand = call.arg(3);
     let target = Target::at(call, 2)?;
     // Redis parses the operand only once a number matches.
     let mut parsed = None;
-    let (results, changes) = target.each(call, |document, location, value, changes| {
+    let (results, changes) = target.map_matches(call, |document, location, value, changes| {
         let ValueRef::Number(old) = value.get() else { return Ok(None) };
-        let by = match parsed {
-            Some(by) => by,
-            None => *parsed.insert(number(by)?),
+        let operand = match parsed {
+            Some(operand) => operand,
+            None => *parsed.insert(number(operand)?),
         };
-        let new = old.apply(operation, by)?;
+        let new = old.apply(operation, operand)?;
         changes.replace_number(document, location, new);
         Ok(Some(new))
     })?;
@@ -119,7 +119,7 @@ fn calculate(
     }
     if target.path.is_legacy() {
         let missing =
-            |path: &Path<'_>| no_path(&path.full_text(), " or does not contains a number");
+            |path: &Path<'_>| path_not_found(&path.full_text(), " or does not contains a number");
         let reply = |call: &mut Call<'_>, number: Number| {
             call.reply.bulk(number.to_string().as_bytes());
         };
@@ -144,7 +144,7 @@ fn propagate_result(
         call.effects.propagate([&b"JSON.SET"[..], key, path, number.as_bytes()]);
         return Ok(());
     }
-    let document = find(&mut call.db, &target.key)?.expect("it was changed just now");
+    let document = find(&mut call.db, &target.key)?.expect("the document exists");
     let text = if call.effects.is_propagating() { document.to_text() } else { Vec::new() };
     call.effects.propagate([&b"JSON.SET"[..], key, b"$", &text]);
     Ok(())
@@ -157,35 +157,35 @@ fn append(call: &mut Call<'_>) -> Result<(), CmdError> {
     let target = Target::find(call, path)?;
     let mut parsed: Option<Document> = None;
     let (lengths, changes) =
-        target.each(call, |document, location: Location, value, changes| {
+        target.map_matches(call, |document, location: Location, value, changes| {
             let ValueRef::String(old) = value.get() else { return Ok(None) };
-            let more = match &parsed {
-                Some(more) => more,
-                None => parsed.insert(Document::from_packed(value_or_err(text.as_bytes())?)),
+            let suffix = match &parsed {
+                Some(suffix) => suffix,
+                None => parsed.insert(Document::from_packed(value_with_err_prefix(text.as_bytes())?)),
             };
-            let ValueRef::String(more) = more.root().get() else {
+            let ValueRef::String(suffix) = suffix.root().get() else {
                 return Err(wrong_path_type("string", text));
             };
-            let new = [old, more].concat();
+            let new = [old, suffix].concat();
             let new = std::str::from_utf8(&new).expect("strings in documents are UTF-8");
             changes.replace_string(document, location, new);
             Ok(Some(new.len()))
         })?;
     apply(call, &target.key, changes, "json.strappend")?;
-    let missing = |path: &Path<'_>| no_path(&path.full_text(), " or not a string");
+    let missing = |path: &Path<'_>| path_not_found(&path.full_text(), " or not a string");
     target.reply(call, lengths, missing, |call, len| call.reply.integer(len as i64))
 }
 
 fn toggle(call: &mut Call<'_>) -> Result<(), CmdError> {
     let target = Target::at(call, 2)?;
-    let (results, changes) = target.each(call, |document, location, value, changes| {
+    let (results, changes) = target.map_matches(call, |document, location, value, changes| {
         let ValueRef::Bool(old) = value.get() else { return Ok(None) };
         changes.replace_bool(document, location, !old);
         Ok(Some(!old))
     })?;
     apply(call, &target.key, changes, "json.toggle")?;
     let is_legacy = target.path.is_legacy();
-    let missing = |path: &Path<'_>| no_path(&path.full_text(), " or not a bool");
+    let missing = |path: &Path<'_>| path_not_found(&path.full_text(), " or not a bool");
     target.reply(call, results, missing, |call, is_true| {
         if is_legacy {
             call.reply.bulk(if is_true { b"true" } else { b"false" });

@@ -211,7 +211,7 @@ fn a_command_changes_all_or_nothing() {
 }
 
 #[test]
-fn merging_as_redis_does_it() {
+fn merge_matches_redis() {
     let mut node = node(Protocol::Resp2);
     for (command, want) in [
         ("JSON.MERGE n $ '{\"a\":null,\"b\":{\"c\":null}}'", r#"{"a":null,"b":{"c":null}}"#),

@@ -2,7 +2,7 @@
 
 use slotward_keyspace::{End, Kind};
 
-use super::{SIDES, WRITE_OOM, list_command, move_one, parse_pop_many, pop_many_of, pop_one, side};
+use super::{SIDES, WRITE_OOM, list_command, move_one, parse_pop_many, pop_first_non_empty, pop_one, parse_side};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Deprecated, Flags, Run};
@@ -103,7 +103,7 @@ fn brpop(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn pop_first(call: &mut Call<'_>, end: End) -> Result<(), CmdError> {
     let last = call.argv.len() - 1;
-    let until = call.timeout_seconds(last)?;
+    let deadline = call.timeout_seconds(last)?;
     for index in 1..last {
         let key = call.key(index);
         if !call.is_held(&key) || call.db.list(&key)?.is_none() {
@@ -117,17 +117,17 @@ fn pop_first(call: &mut Call<'_>, end: End) -> Result<(), CmdError> {
         return Ok(());
     }
     call.reply.null_array();
-    call.wait_for(1..last, Kind::List, until);
+    call.wait_for(1..last, Kind::List, deadline);
     Ok(())
 }
 
 fn blmove(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (from, to) = (side(call, 3)?, side(call, 4)?);
-    let until = call.timeout_seconds(5)?;
+    let (from, to) = (parse_side(call, 3)?, parse_side(call, 4)?);
+    let deadline = call.timeout_seconds(5)?;
     let source = call.key(1);
     if call.db.list(&source)?.is_none() {
         call.reply.null();
-        call.wait_for(1..2, Kind::List, until);
+        call.wait_for(1..2, Kind::List, deadline);
         return Ok(());
     }
     move_one(call, from, to)?;
@@ -137,11 +137,11 @@ fn blmove(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn brpoplpush(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let until = call.timeout_seconds(3)?;
+    let deadline = call.timeout_seconds(3)?;
     let source = call.key(1);
     if call.db.list(&source)?.is_none() {
         call.reply.null();
-        call.wait_for(1..2, Kind::List, until);
+        call.wait_for(1..2, Kind::List, deadline);
         return Ok(());
     }
     move_one(call, End::Back, End::Front)?;
@@ -151,11 +151,11 @@ fn brpoplpush(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 fn blmpop(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let until = call.timeout_seconds(1)?;
+    let deadline = call.timeout_seconds(1)?;
     let (keys, end, count) = parse_pop_many(call, 2)?;
-    if !pop_many_of(call, keys.clone(), end, count)? {
+    if !pop_first_non_empty(call, keys.clone(), end, count)? {
         call.reply.null_array();
-        call.wait_for(keys, Kind::List, until);
+        call.wait_for(keys, Kind::List, deadline);
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use slotward_keyspace::{End, Kind};
 
-use super::{SIDES, WRITE_OOM, list_command, pop_event, push_event, side};
+use super::{SIDES, WRITE_OOM, list_command, pop_event, push_event, parse_side};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Flags, Run};
@@ -15,7 +15,7 @@ const SOURCE: Arg = Arg::key("source");
 const DESTINATION: Arg = Arg::key("destination").key_spec(1);
 const FROM: Arg = Arg::one_of("wherefrom", SIDES);
 const TO: Arg = Arg::one_of("whereto", SIDES);
-const HOW_MANY: Arg = Arg::block(
+const COUNT_CLAUSE: Arg = Arg::block(
     "how-many",
     &[
         Arg::one_of(
@@ -39,7 +39,7 @@ const fn moving(name: &'static str, arity: Arity, flags: Flags) -> Command {
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
     Command {
-        args: &[SOURCE, DESTINATION, FROM, TO, HOW_MANY],
+        args: &[SOURCE, DESTINATION, FROM, TO, COUNT_CLAUSE],
         summary: "Moves elements from either end of the source list to either end of the destination.",
         run: Run::Data(lmovem),
         script: "> RPUSH {l}1 1 2 3 4\n4\n> LMOVEM {l}1 {l}2 LEFT LEFT COUNT 2 OBO\n1) 2\n2) 1\n\
@@ -50,7 +50,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..moving("lmovem", Arity::AtLeast(5), WRITE_OOM)
     },
     Command {
-        args: &[SOURCE, DESTINATION, FROM, TO, Arg::double("timeout"), HOW_MANY],
+        args: &[SOURCE, DESTINATION, FROM, TO, Arg::double("timeout"), COUNT_CLAUSE],
         summary: "Moves elements between lists, blocking until the source has enough.",
         run: Run::Data(blmovem),
         script: "> RPUSH {l}1 1 2 3\n3\n> BLMOVEM {l}1 {l}2 LEFT LEFT 0 EXACTLY 2 BULK\n1) 1\n2) 2\n\
@@ -75,10 +75,10 @@ struct MoveOptions {
 impl MoveOptions {
     /// Parses the list ends and the optional count clause at `index`.
     fn parse(call: &Call<'_>, index: usize) -> Result<MoveOptions, CmdError> {
-        let (from, to) = (side(call, 3)?, side(call, 4)?);
-        let moving = MoveOptions { from, to, count: 1, exactly: false, one_by_one: true };
+        let (from, to) = (parse_side(call, 3)?, parse_side(call, 4)?);
+        let defaults = MoveOptions { from, to, count: 1, exactly: false, one_by_one: true };
         match call.argv.len() - index {
-            0 => return Ok(moving),
+            0 => return Ok(defaults),
             3 => {}
             _ => return Err(CmdError::Syntax),
         }
@@ -93,7 +93,7 @@ impl MoveOptions {
         let count = call.int(index + 1).ok().and_then(|count| usize::try_from(count).ok());
         let count = count.filter(|count| *count > 0);
         let count = count.ok_or(CmdError::text("ERR count should be greater than 0"))?;
-        Ok(MoveOptions { count, exactly, one_by_one, ..moving })
+        Ok(MoveOptions { count, exactly, one_by_one, ..defaults })
     }
 
     /// Moves the elements and replies. Returns false if there are too few.
@@ -139,8 +139,8 @@ impl MoveOptions {
 }
 
 fn lmovem(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let moving = MoveOptions::parse(call, 5)?;
-    if !moving.run(call)? {
+    let options = MoveOptions::parse(call, 5)?;
+    if !options.run(call)? {
         call.reply.null_array();
     }
     Ok(())
@@ -148,11 +148,11 @@ fn lmovem(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn blmovem(call: &mut Call<'_>) -> Result<(), CmdError> {
     let until = call.timeout_seconds(5)?;
-    let moving = MoveOptions::parse(call, 6)?;
-    if moving.run(call)? {
-        let (head, how_many) = (call.argv, call.argv.from(6));
+    let options = MoveOptions::parse(call, 6)?;
+    if options.run(call)? {
+        let (head, count_clause) = (call.argv, call.argv.from(6));
         let head = [b"LMOVEM", &head[1], &head[2], &head[3], &head[4]];
-        call.effects.propagate(head.into_iter().chain(how_many.iter()));
+        call.effects.propagate(head.into_iter().chain(count_clause.iter()));
     } else {
         call.reply.null_array();
         call.wait_for(1..2, Kind::List, until);
@@ -165,7 +165,7 @@ mod tests {
     use crate::testing::{Node, check_stream};
 
     #[test]
-    fn orders() {
+    fn moved_elements_follow_the_requested_order() {
         let mut node = Node::new(1, 1_700_000_000_000);
         for (why, how, reply, source, target) in [
             ("one by one, reversed", "LEFT LEFT COUNT 2 OBO", "2 1", "3 4", "2 1 x y"),
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_moved_to_itself_stays() {
+    fn moving_a_list_to_itself_keeps_the_key() {
         let mut node = Node::new(1, 1_700_000_000_000);
         for (why, how, after) in [
             ("in bulk", "LEFT LEFT EXACTLY 2 BULK", "a b c"),

@@ -39,20 +39,20 @@ struct Options {
 
 impl Options {
     fn parse(call: &Call<'_>) -> Result<Options, CmdError> {
-        const TIME: &str = "ERR TSDB: BLOCK milliseconds must be a non-negative integer";
+        const INVALID_TIMEOUT: &str = "ERR TSDB: BLOCK milliseconds must be a non-negative integer";
         let positive = |at: usize, message: &'static str| {
             let count = parse_integer(call.arg(at)).and_then(|count| usize::try_from(count).ok());
             count.filter(|count| *count > 0).ok_or(CmdError::text(message))
         };
         let (mut block, mut count_max, mut at) = (None, None, 3);
         while at < call.argv.len() {
-            let left = call.argv.len() - at;
-            if left >= 3 && block.is_none() && call.is_word(at, "BLOCK") {
-                let until = call.timeout_millis(at + 1).map_err(|_| CmdError::text(TIME))?;
+            let remaining = call.argv.len() - at;
+            if remaining >= 3 && block.is_none() && call.is_word(at, "BLOCK") {
+                let until = call.timeout_millis(at + 1).map_err(|_| CmdError::text(INVALID_TIMEOUT))?;
                 let message = "ERR TSDB: BLOCK min_count must be a positive integer";
                 block = Some((until, positive(at + 2, message)?));
                 at += 3;
-            } else if left >= 2 && count_max.is_none() && call.is_word(at, "MAX_COUNT") {
+            } else if remaining >= 2 && count_max.is_none() && call.is_word(at, "MAX_COUNT") {
                 let message = "ERR TSDB: MAX_COUNT must be a positive integer";
                 count_max = Some(positive(at + 1, message)?);
                 at += 2;
@@ -91,8 +91,8 @@ fn read(call: &mut Call<'_>) -> Result<(), CmdError> {
         let (wanted, again) = (WakeMask::ANY, Some(again.collect()));
         call.effects.wait_for(WaitFor {
             keys: 1..2,
-            wanted,
-            until,
+            wake_mask: wanted,
+            deadline: until,
             retry_args: again,
             accepts_partial: true,
         });

@@ -7,7 +7,7 @@ use super::range::{
     self, AGGREGATION, COUNT, FILTER_BY_TS, FILTER_BY_VALUE, FROM, LATEST, Range, TO,
 };
 use super::read::latest;
-use super::{ABSENT, KEY, READ, WRONG_TYPE, position, reply, series_command};
+use super::{NO_SUCH_KEY, KEY, READ, WRONG_TYPE, find_keyword, reply, series_command};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command};
@@ -65,25 +65,25 @@ fn parse(
     keys: usize,
     reverse: bool,
 ) -> Result<(Range, Vec<Vec<Aggregator>>), CmdError> {
-    const UNEQUAL: &str = "ERR TSDB: the number of AGGREGATION arguments must be equal to numkeys";
+    const COUNT_MISMATCH: &str = "ERR TSDB: the number of AGGREGATION arguments must be equal to numkeys";
     let name = if reverse { "ts.nrevrange" } else { "ts.nrange" };
     if call.argv.len() < keys.saturating_add(4) {
         return Err(CmdError::WrongArgCount(name));
     }
     let words = call.argv.from(keys + 2);
-    let Some(at) = position(words, 2, "AGGREGATION") else {
+    let Some(at) = find_keyword(words, 2, "AGGREGATION") else {
         return Ok((Range::parse(words, 0, reverse, name)?, vec![Vec::new(); keys]));
     };
     let lists = words.from(at + 1).iter().take_while(|word| parse_integer(word).is_none());
     let lists: Vec<&[u8]> = lists.take(keys + 1).collect();
     if lists.len() != keys {
-        return Err(CmdError::text(UNEQUAL));
+        return Err(CmdError::text(COUNT_MISMATCH));
     }
     let aggregators = lists.into_iter().map(range::aggregators).collect::<Result<_, _>>()?;
     // Keeping only the first aggregator list gives the single-series syntax.
-    let of_one: OwnedArgs =
+    let single_series_args: OwnedArgs =
         words.to(at + 2).iter().chain(words.from(at + 1 + keys).iter()).collect();
-    Ok((Range::parse(of_one.as_args(), 0, reverse, name)?, aggregators))
+    Ok((Range::parse(single_series_args.as_args(), 0, reverse, name)?, aggregators))
 }
 
 fn rows(call: &mut Call<'_>, reverse: bool) -> Result<(), CmdError> {
@@ -97,20 +97,20 @@ fn rows(call: &mut Call<'_>, reverse: bool) -> Result<(), CmdError> {
     let mut found = Vec::new();
     for at in 2..2 + count {
         let key = call.key(at);
-        call.db.series(&key).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
+        call.db.series(&key).map_err(|_| WRONG_TYPE)?.ok_or(NO_SUCH_KEY)?;
         let Ok(latest) = (if range.latest { latest(call, &key) } else { Ok(None) }) else {
             return Ok(());
         };
         found.push((key, latest));
     }
-    let mut all = Vec::new();
+    let mut row_iters = Vec::new();
     for ((key, latest), aggregators) in found.iter().zip(&aggregators) {
-        let series = call.db.series_again(key).expect("the series exists");
-        all.push(range.query.rows(series, *latest, aggregators));
+        let series = call.db.stored_series(key).expect("the series exists");
+        row_iters.push(range.query.rows(series, *latest, aggregators));
     }
     let mut values = Vec::new();
     reply::rows(call.reply, range.count, call.settings.string_bytes_max, |out| {
-        let time = Rows::next_of(&mut all, &mut values)?;
+        let time = Rows::next_row(&mut row_iters, &mut values)?;
         out.array(2);
         out.integer(time as i64);
         out.array(values.len());

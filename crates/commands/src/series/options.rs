@@ -3,7 +3,7 @@
 use slotward_resp::Args;
 use slotward_timeseries::{Encoding, Ignore, Label, Policy, Series, Settings, is_chunk_size};
 
-use super::position;
+use super::find_keyword;
 use crate::arg::Arg;
 use crate::error::CmdError;
 use crate::number::{parse_double, parse_integer};
@@ -86,15 +86,15 @@ impl Options {
 
 /// `LABELS` consumes all remaining arguments.
 fn labels(argv: Args<'_>, from: usize) -> Result<Option<Vec<Label>>, CmdError> {
-    const BAD: CmdError = CmdError::text("ERR TSDB: Couldn't parse LABELS");
-    let Some(at) = position(argv, from, "LABELS") else { return Ok(None) };
+    const PARSE_ERROR: CmdError = CmdError::text("ERR TSDB: Couldn't parse LABELS");
+    let Some(at) = find_keyword(argv, from, "LABELS") else { return Ok(None) };
     let mut labels = Vec::new();
     for name in (at + 1..argv.len().saturating_sub(1)).step_by(2) {
         let (name, value) = (&argv[name], &argv[name + 1]);
         // `FILTER` could not express such a value.
-        let is_bad = |byte: &u8| matches!(byte, b'(' | b')' | b',');
-        if name.is_empty() || value.is_empty() || value.iter().any(is_bad) {
-            return Err(BAD);
+        let is_reserved = |byte: &u8| matches!(byte, b'(' | b')' | b',');
+        if name.is_empty() || value.is_empty() || value.iter().any(is_reserved) {
+            return Err(PARSE_ERROR);
         }
         labels.push(Label { name: name.into(), value: value.into() });
     }
@@ -102,54 +102,54 @@ fn labels(argv: Args<'_>, from: usize) -> Result<Option<Vec<Label>>, CmdError> {
 }
 
 fn retention(argv: Args<'_>, from: usize) -> Result<Option<u64>, CmdError> {
-    const BAD: CmdError = CmdError::text("ERR TSDB: Couldn't parse RETENTION");
-    let Some(at) = position(argv, from, "RETENTION") else { return Ok(None) };
-    let retention = argv.get(at + 1).and_then(parse_integer).ok_or(BAD)?;
+    const PARSE_ERROR: CmdError = CmdError::text("ERR TSDB: Couldn't parse RETENTION");
+    let Some(at) = find_keyword(argv, from, "RETENTION") else { return Ok(None) };
+    let retention = argv.get(at + 1).and_then(parse_integer).ok_or(PARSE_ERROR)?;
     let retention = u64::try_from(retention);
     retention.map(Some).map_err(|_| CmdError::text("TSDB: Couldn't parse RETENTION"))
 }
 
 fn chunk_bytes(argv: Args<'_>, from: usize) -> Result<Option<u32>, CmdError> {
-    const BAD: CmdError = CmdError::text("ERR TSDB: Couldn't parse CHUNK_SIZE");
+    const PARSE_ERROR: CmdError = CmdError::text("ERR TSDB: Couldn't parse CHUNK_SIZE");
     const OUT_OF_RANGE: CmdError = CmdError::text(
         "ERR TSDB: CHUNK_SIZE value must be a multiple of 8 in the range [48 .. 1048576]",
     );
-    let Some(at) = position(argv, from, "CHUNK_SIZE") else { return Ok(None) };
-    let size = argv.get(at + 1).and_then(parse_integer).ok_or(BAD)?;
+    let Some(at) = find_keyword(argv, from, "CHUNK_SIZE") else { return Ok(None) };
+    let size = argv.get(at + 1).and_then(parse_integer).ok_or(PARSE_ERROR)?;
     let size = u32::try_from(size).ok().filter(|size| is_chunk_size(*size));
     size.map(Some).ok_or(OUT_OF_RANGE)
 }
 
 fn encoding(argv: Args<'_>, from: usize, name: &'static str) -> Result<Option<Encoding>, CmdError> {
-    let of = |word: &[u8]| match () {
+    let from_keyword = |word: &[u8]| match () {
         () if word.eq_ignore_ascii_case(b"UNCOMPRESSED") => Some(Encoding::Plain),
         () if word.eq_ignore_ascii_case(b"COMPRESSED") => Some(Encoding::Compressed),
         () => None,
     };
-    if let Some(at) = position(argv, from, "ENCODING") {
+    if let Some(at) = find_keyword(argv, from, "ENCODING") {
         let word = argv.get(at + 1).ok_or(CmdError::WrongArgCount(name))?;
         let unknown = CmdError::text("ERR TSDB: unknown ENCODING parameter");
-        return of(word).map(Some).ok_or(unknown);
+        return from_keyword(word).map(Some).ok_or(unknown);
     }
     // Legacy syntax.
-    let is_plain = position(argv, from, "UNCOMPRESSED").is_some();
+    let is_plain = find_keyword(argv, from, "UNCOMPRESSED").is_some();
     Ok(is_plain.then_some(Encoding::Plain))
 }
 
 /// Parses the policy after the keyword `word`.
 pub(super) fn policy(argv: Args<'_>, from: usize, word: &str) -> Result<Option<Policy>, CmdError> {
-    let Some(at) = position(argv, from, word) else { return Ok(None) };
+    let Some(at) = find_keyword(argv, from, word) else { return Ok(None) };
     let missing = CmdError::text("ERR TSDB: Couldn't parse DUPLICATE_POLICY");
     let policy = Policy::from_name(argv.get(at + 1).ok_or(missing)?);
     policy.map(Some).ok_or(CmdError::text("ERR TSDB: Unknown DUPLICATE_POLICY"))
 }
 
 fn ignore(argv: Args<'_>, from: usize) -> Result<Option<Ignore>, CmdError> {
-    const BAD: CmdError = CmdError::text("ERR TSDB: Couldn't parse IGNORE");
+    const PARSE_ERROR: CmdError = CmdError::text("ERR TSDB: Couldn't parse IGNORE");
     const NEGATIVE: CmdError = CmdError::text("ERR TSDB: IGNORE arguments cannot be negative");
-    let Some(at) = position(argv, from, "IGNORE") else { return Ok(None) };
-    let time = argv.get(at + 1).and_then(parse_integer).ok_or(BAD)?;
-    let value = argv.get(at + 2).and_then(parse_double).ok_or(BAD)?;
+    let Some(at) = find_keyword(argv, from, "IGNORE") else { return Ok(None) };
+    let time = argv.get(at + 1).and_then(parse_integer).ok_or(PARSE_ERROR)?;
+    let value = argv.get(at + 2).and_then(parse_double).ok_or(PARSE_ERROR)?;
     match u64::try_from(time) {
         Ok(time) if value >= 0.0 => Ok(Some(Ignore { time, value })),
         _ => Err(NEGATIVE),

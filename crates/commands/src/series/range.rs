@@ -3,7 +3,7 @@
 use slotward_resp::Args;
 use slotward_timeseries::{Aggregator, BucketStamp, Buckets, Query};
 
-use super::position;
+use super::find_keyword;
 use crate::arg::Arg;
 use crate::error::CmdError;
 use crate::number::{parse_double, parse_integer};
@@ -68,12 +68,12 @@ fn time(text: &[u8], message: &'static str) -> Result<u64, CmdError> {
 }
 
 /// Parses the start timestamp; `-` is the minimum.
-pub(super) fn from_time(text: &[u8]) -> Result<u64, CmdError> {
+pub(super) fn parse_start(text: &[u8]) -> Result<u64, CmdError> {
     if text == b"-" { Ok(0) } else { time(text, "ERR TSDB: wrong fromTimestamp") }
 }
 
 /// Parses the end timestamp; `+` is the maximum.
-pub(super) fn to_time(text: &[u8]) -> Result<u64, CmdError> {
+pub(super) fn parse_end(text: &[u8]) -> Result<u64, CmdError> {
     if text == b"+" { Ok(u64::MAX) } else { time(text, "ERR TSDB: wrong toTimestamp") }
 }
 
@@ -86,24 +86,24 @@ impl Range {
         name: &'static str,
     ) -> Result<Range, CmdError> {
         let times = (&argv[from], &argv[from + 1]);
-        let mut query = Query::plain(from_time(times.0)?, to_time(times.1)?, reverse);
+        let mut query = Query::plain(parse_start(times.0)?, parse_end(times.1)?, reverse);
         let from = from + 2;
-        let latest = position(argv, from, "LATEST").is_some();
+        let latest = find_keyword(argv, from, "LATEST").is_some();
         let count = count(argv, from)?;
         let (aggregators, buckets) = buckets(argv, from, name)?.unzip();
         query.buckets = buckets;
         align(argv, from, times, &mut query, name)?;
-        query.values = values(argv, from)?;
-        query.times = timestamps(argv, from)?;
+        query.values = value_filter(argv, from)?;
+        query.times = timestamp_filter(argv, from)?;
         Ok(Range { query, aggregators: aggregators.unwrap_or_default(), count, latest })
     }
 }
 
 fn count(argv: Args<'_>, from: usize) -> Result<usize, CmdError> {
-    let mut at = position(argv, from, "COUNT");
+    let mut at = find_keyword(argv, from, "COUNT");
     // `COUNT` is also an aggregator name.
     if at.is_some_and(|at| argv[at - 1].eq_ignore_ascii_case(b"AGGREGATION")) {
-        at = position(argv, at.unwrap_or(from) + 1, "COUNT");
+        at = find_keyword(argv, at.unwrap_or(from) + 1, "COUNT");
     }
     let Some(at) = at else { return Ok(usize::MAX) };
     let text = argv.get(at + 1).ok_or(CmdError::text("ERR TSDB: COUNT argument is missing"))?;
@@ -137,13 +137,13 @@ pub(super) fn aggregators(list: &[u8]) -> Result<Vec<Aggregator>, CmdError> {
 
 /// Parses the aggregators and bucket duration at `at`.
 pub(super) fn aggregation(argv: Args<'_>, at: usize) -> Result<(Vec<Aggregator>, u64), CmdError> {
-    const BAD: CmdError = CmdError::text("ERR TSDB: Couldn't parse AGGREGATION");
-    const ZERO: CmdError = CmdError::text("ERR TSDB: bucketDuration must be greater than zero");
-    let name = argv.get(at).ok_or(BAD)?;
-    let duration = argv.get(at + 1).and_then(parse_integer).ok_or(BAD)?;
+    const PARSE_ERROR: CmdError = CmdError::text("ERR TSDB: Couldn't parse AGGREGATION");
+    const ZERO_DURATION: CmdError = CmdError::text("ERR TSDB: bucketDuration must be greater than zero");
+    let name = argv.get(at).ok_or(PARSE_ERROR)?;
+    let duration = argv.get(at + 1).and_then(parse_integer).ok_or(PARSE_ERROR)?;
     let aggregators = aggregators(name)?;
     let duration = u64::try_from(duration).ok().filter(|duration| *duration > 0);
-    Ok((aggregators, duration.ok_or(ZERO)?))
+    Ok((aggregators, duration.ok_or(ZERO_DURATION)?))
 }
 
 fn buckets(
@@ -151,21 +151,21 @@ fn buckets(
     from: usize,
     name: &'static str,
 ) -> Result<Option<(Vec<Aggregator>, Buckets)>, CmdError> {
-    const EMPTY: CmdError =
+    const MISPLACED_EMPTY: CmdError =
         CmdError::text("ERR TSDB: EMPTY flag should be the 3rd or 5th flag after AGGREGATION flag");
-    const STAMP: CmdError = CmdError::text(
+    const MISPLACED_TIMESTAMP: CmdError = CmdError::text(
         "ERR TSDB: BUCKETTIMESTAMP flag should be the 3rd or 4th flag after AGGREGATION flag",
     );
-    let Some(at) = position(argv, from, "AGGREGATION") else { return Ok(None) };
+    let Some(at) = find_keyword(argv, from, "AGGREGATION") else { return Ok(None) };
     let (aggregators, duration) = aggregation(argv, at + 1)?;
-    let empty = position(argv, from, "EMPTY");
+    let empty = find_keyword(argv, from, "EMPTY");
     if empty.is_some_and(|empty| empty != at + 3 && empty != at + 5) {
-        return Err(EMPTY);
+        return Err(MISPLACED_EMPTY);
     }
     let mut stamp = BucketStamp::Start;
-    if let Some(word) = position(argv, from, "BUCKETTIMESTAMP") {
+    if let Some(word) = find_keyword(argv, from, "BUCKETTIMESTAMP") {
         if word != at + 3 && word != at + 4 {
-            return Err(STAMP);
+            return Err(MISPLACED_TIMESTAMP);
         }
         let text = argv.get(word + 1).ok_or(CmdError::WrongArgCount(name))?;
         stamp = match text.to_ascii_lowercase().as_slice() {
@@ -193,7 +193,7 @@ fn align(
     const NO_END: CmdError =
         CmdError::text("ERR TSDB: end alignment can only be used with explicit end timestamp");
     const UNKNOWN: CmdError = CmdError::text("ERR TSDB: unknown ALIGN parameter");
-    let Some(at) = position(argv, from, "ALIGN") else { return Ok(()) };
+    let Some(at) = find_keyword(argv, from, "ALIGN") else { return Ok(()) };
     let text = argv.get(at + 1).ok_or(CmdError::WrongArgCount(name))?;
     let align = match text.to_ascii_lowercase().as_slice() {
         b"-" | b"start" if first == b"-" => return Err(NO_START),
@@ -209,10 +209,10 @@ fn align(
     Ok(())
 }
 
-fn values(argv: Args<'_>, from: usize) -> Result<Option<(f64, f64)>, CmdError> {
+fn value_filter(argv: Args<'_>, from: usize) -> Result<Option<(f64, f64)>, CmdError> {
     const MISSING: CmdError =
         CmdError::text("ERR TSDB: FILTER_BY_VALUE one or more arguments are missing");
-    let Some(at) = position(argv, from, "FILTER_BY_VALUE") else { return Ok(None) };
+    let Some(at) = find_keyword(argv, from, "FILTER_BY_VALUE") else { return Ok(None) };
     let (Some(min), Some(max)) = (argv.get(at + 1), argv.get(at + 2)) else {
         return Err(MISSING);
     };
@@ -222,10 +222,10 @@ fn values(argv: Args<'_>, from: usize) -> Result<Option<(f64, f64)>, CmdError> {
 }
 
 /// `FILTER_BY_TS` consumes arguments up to the first non-timestamp.
-fn timestamps(argv: Args<'_>, from: usize) -> Result<Option<Vec<u64>>, CmdError> {
+fn timestamp_filter(argv: Args<'_>, from: usize) -> Result<Option<Vec<u64>>, CmdError> {
     const MISSING: CmdError =
         CmdError::text("ERR TSDB: FILTER_BY_TS one or more arguments are missing");
-    let Some(at) = position(argv, from, "FILTER_BY_TS") else { return Ok(None) };
+    let Some(at) = find_keyword(argv, from, "FILTER_BY_TS") else { return Ok(None) };
     let time = |text| parse_integer(text).and_then(|time| u64::try_from(time).ok());
     let mut times: Vec<u64> = argv.from(at + 1).iter().map_while(time).collect();
     if times.is_empty() {

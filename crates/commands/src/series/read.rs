@@ -6,7 +6,7 @@ use slotward_timeseries::{ChunkInfo, Encoding, Policy, Rows, Sample, Series};
 
 use super::range::{AGGREGATION, COUNT, FILTER_BY_TS, FILTER_BY_VALUE, FROM, LATEST, Range, TO};
 use super::rule_links::{self, NeedsSlots, RuleLinks};
-use super::{ABSENT, KEY, PEEK_KEY, READ, READ_KEY, WRONG_TYPE, reply, series_command};
+use super::{NO_SUCH_KEY, KEY, PEEK_KEY, READ, READ_KEY, WRONG_TYPE, reply, series_command};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command};
@@ -73,7 +73,7 @@ fn get(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Err(CmdError::WrongArgCount("ts.get"));
     }
     let key = call.key(1);
-    let series = call.db.series(&key).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
+    let series = call.db.series(&key).map_err(|_| WRONG_TYPE)?.ok_or(NO_SUCH_KEY)?;
     let mut sample = (!series.is_empty()).then(|| series.newest());
     if call.argv.len() == 3 {
         if !call.is_word(2, "LATEST") {
@@ -92,7 +92,7 @@ fn get(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn range(call: &mut Call<'_>, reverse: bool) -> Result<(), CmdError> {
     let name = if reverse { "ts.revrange" } else { "ts.range" };
     let key = call.key(1);
-    call.db.series(&key).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
+    call.db.series(&key).map_err(|_| WRONG_TYPE)?.ok_or(NO_SUCH_KEY)?;
     let Range { query, aggregators, count, latest: with_latest } =
         Range::parse(call.argv, 2, reverse, name)?;
     let latest = if with_latest { latest(call, &key) } else { Ok(None) };
@@ -105,7 +105,7 @@ fn range(call: &mut Call<'_>, reverse: bool) -> Result<(), CmdError> {
     }
     let (mut rows, mut values) = ([query.rows(series, latest, &aggregators)], Vec::new());
     reply::rows(call.reply, count, bytes_max, |out| {
-        let time = Rows::next_of(&mut rows, &mut values)?;
+        let time = Rows::next_row(&mut rows, &mut values)?;
         reply::row(out, time, values.iter().copied());
         Some(())
     })
@@ -118,7 +118,7 @@ fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let with_chunks = call.argv.len() == 3 && call.is_word(2, "DEBUG");
     let key = call.key(1);
-    call.db.series(&key).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
+    call.db.series(&key).map_err(|_| WRONG_TYPE)?.ok_or(NO_SUCH_KEY)?;
     let Ok(links) = rule_links::valid_links(call, &key) else { return Ok(()) };
     let series = call.db.peek_series(&key).expect("the series exists");
     call.reply.map(if with_chunks { 16 } else { 14 });
@@ -128,7 +128,7 @@ fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.bulk(key.bytes);
         call.reply.simple("Chunks");
         call.reply.array(series.chunk_count());
-        series.chunk_infos().for_each(|info| chunk(call.reply, info));
+        series.chunk_infos().for_each(|info| reply_chunk(call.reply, info));
     }
     Ok(())
 }
@@ -139,7 +139,7 @@ fn reply_info(reply: &mut Reply, series: &Series, links: &RuleLinks) {
         reply.simple(name);
         reply.integer(number as i64);
     };
-    let (visible, first) = series.visible();
+    let (visible, first) = series.retained();
     number(reply, "totalSamples", visible);
     number(reply, "memoryUsage", (size_of::<Series>() + series.heap_bytes()) as u64);
     number(reply, "firstTimestamp", first);
@@ -155,17 +155,17 @@ fn reply_info(reply: &mut Reply, series: &Series, links: &RuleLinks) {
     reply.simple("duplicatePolicy");
     reply.simple(settings.policy.unwrap_or(Policy::Block).name());
     reply.simple("labels");
-    reply::labels(reply, series.labels().iter().map(reply::pair));
+    reply::labels(reply, series.labels().iter().map(reply::label_pair));
     reply.simple("sourceKey");
     reply.bulk_or_null(links.source.as_deref());
     reply.simple("rules");
-    rules(reply, series, links);
+    reply_rules(reply, series, links);
     number(reply, "ignoreMaxTimeDiff", settings.ignore.time);
     reply.simple("ignoreMaxValDiff");
     reply.double(settings.ignore.value);
 }
 
-fn rules(reply: &mut Reply, series: &Series, links: &RuleLinks) {
+fn reply_rules(reply: &mut Reply, series: &Series, links: &RuleLinks) {
     let is_map = reply.protocol() == Protocol::Resp3;
     if is_map {
         reply.map(links.dests.len());
@@ -186,7 +186,7 @@ fn rules(reply: &mut Reply, series: &Series, links: &RuleLinks) {
     }
 }
 
-fn chunk(reply: &mut Reply, info: ChunkInfo) {
+fn reply_chunk(reply: &mut Reply, info: ChunkInfo) {
     let (first, last) = info.times.map_or((-1, -1), |(first, last)| (first as i64, last as i64));
     reply.map(5);
     for (name, number) in [

@@ -67,28 +67,28 @@ fn millionths(value: f64) -> Option<i64> {
 /// Fast path: writes a sample given in millionths, eight digits at a time.
 #[inline]
 fn short_sample(reply: &mut Reply, time: u64, millionths: i64) {
-    let mark = if reply.protocol() == Protocol::Resp3 { *b"\r\n," } else { *b"\r\n+" };
+    let value_prefix = if reply.protocol() == Protocol::Resp3 { *b"\r\n," } else { *b"\r\n+" };
     let out = reply.buffer_mut();
     let start = out.len();
     out.extend_from_slice(&[0; TEXT_BYTES]);
-    let mut text = Text { bytes: out.last_chunk_mut().expect("it was just added"), len: 0 };
+    let mut text = TextBuffer { bytes: out.last_chunk_mut().expect("the buffer was just extended"), len: 0 };
     text.put(*b"*2\r\n:", 5);
     text.put_number(time);
-    text.put(mark, 3);
+    text.put(value_prefix, 3);
     text.put(*b"-", usize::from(millionths < 0));
     let millionths = millionths.unsigned_abs();
     let fraction = if millionths < EIGHT_DIGITS {
         // Below 100, one conversion yields both the integer and the fractional digits.
         let all = digits(millionths);
         let zeros = usize::from(all & 0xff == 0);
-        text.put((((all | ZEROS) >> (zeros * 8)) as u16).to_le_bytes(), 2 - zeros);
+        text.put((((all | ASCII_ZEROS) >> (zeros * 8)) as u16).to_le_bytes(), 2 - zeros);
         all >> 16
     } else {
         text.put_number(millionths / 1_000_000);
         digits(millionths % 1_000_000 * 100)
     };
     text.put(*b".", usize::from(fraction != 0));
-    text.put((fraction | ZEROS).to_le_bytes(), 8 - fraction.leading_zeros() as usize / 8);
+    text.put((fraction | ASCII_ZEROS).to_le_bytes(), 8 - fraction.leading_zeros() as usize / 8);
     text.put(*b"\r\n", 2);
     let end = start + text.len;
     out.truncate(end);
@@ -99,7 +99,7 @@ const TEXT_BYTES: usize = 64;
 /// Numbers below this have at most eight digits.
 const EIGHT_DIGITS: u64 = 100_000_000;
 /// Converts the output of [`digits`] to ASCII.
-const ZEROS: u64 = u64::from_le_bytes([b'0'; 8]);
+const ASCII_ZEROS: u64 = u64::from_le_bytes([b'0'; 8]);
 
 /// Returns the number's eight decimal digits, one per byte, most significant in the lowest byte.
 #[inline]
@@ -113,12 +113,12 @@ fn digits(number: u64) -> u64 {
 }
 
 /// A fixed-capacity text buffer.
-struct Text<'t> {
+struct TextBuffer<'t> {
     bytes: &'t mut [u8; TEXT_BYTES],
     len: usize,
 }
 
-impl Text<'_> {
+impl TextBuffer<'_> {
     /// Appends the first `len` bytes. Copies all `N`, which is faster.
     #[inline]
     fn put<const N: usize>(&mut self, bytes: [u8; N], len: usize) {
@@ -132,9 +132,9 @@ impl Text<'_> {
         let high = number / EIGHT_DIGITS;
         let first = digits(if high > 0 { high } else { number });
         let zeros = (first.trailing_zeros() as usize / 8).min(7);
-        self.put(((first | ZEROS) >> (zeros * 8)).to_le_bytes(), 8 - zeros);
+        self.put(((first | ASCII_ZEROS) >> (zeros * 8)).to_le_bytes(), 8 - zeros);
         if high > 0 {
-            self.put((digits(number % EIGHT_DIGITS) | ZEROS).to_le_bytes(), 8);
+            self.put((digits(number % EIGHT_DIGITS) | ASCII_ZEROS).to_le_bytes(), 8);
         }
     }
 }
@@ -155,14 +155,14 @@ pub(super) fn value(reply: &mut Reply, value: f64) {
         // This range needs no exponent.
         reply.simple(ryu::Buffer::new().format_finite(value));
     } else if value.abs() < 1.0 && value != 0.0 {
-        small(reply, value);
+        small_value(reply, value);
     } else {
         reply.simple(&format_special(value));
     }
 }
 
-/// A value below 1, always with an exponent.
-fn small(reply: &mut Reply, value: f64) {
+/// Writes a value of magnitude below 1, always with an exponent.
+fn small_value(reply: &mut Reply, value: f64) {
     let mut buffer = ryu::Buffer::new();
     let text = buffer.format_finite(value.abs()).as_bytes();
     let out = reply.buffer_mut();
@@ -171,7 +171,7 @@ fn small(reply: &mut Reply, value: f64) {
         let zeros = fraction.iter().take_while(|digit| **digit == b'0').count();
         let (first, rest) = fraction[zeros..].split_at(1);
         let point: &[u8] = if rest.is_empty() { b"" } else { b"." };
-        // From six zeros on there is an exponent already.
+        // With six or more leading zeros, `ryu` already uses an exponent.
         for part in [first, point, rest, b"E-", &[b'1' + zeros as u8]] {
             out.extend_from_slice(part);
         }
@@ -221,7 +221,7 @@ pub(super) fn labels<'a>(
 }
 
 /// Returns a label's name and value.
-pub(super) fn pair(label: &Label) -> (&[u8], Option<&[u8]>) {
+pub(super) fn label_pair(label: &Label) -> (&[u8], Option<&[u8]>) {
     (&label.name, Some(&label.value))
 }
 

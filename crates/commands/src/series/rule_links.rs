@@ -55,14 +55,14 @@ pub(super) fn require_slots<'k>(
     if is_missing { Err(NeedsSlots) } else { Ok(()) }
 }
 
-/// Calls `look` with the series at `key`, if it exists and its slot is locked.
+/// Calls `f` with the series at `key`, if it exists and its slot is locked.
 pub(super) fn with_series<R>(
     call: &mut Call<'_>,
     key: &[u8],
-    look: impl FnOnce(&Series) -> R,
+    f: impl FnOnce(&Series) -> R,
 ) -> Option<R> {
     let key = call.db.key(key);
-    if call.db.holds(key.slot) { call.db.peek_series(&key).map(look) } else { None }
+    if call.db.holds(key.slot) { call.db.peek_series(&key).map(f) } else { None }
 }
 
 /// Whether `source` is the compaction source of `dest`.
@@ -81,8 +81,8 @@ pub(super) fn valid_links(call: &mut Call<'_>, key: &Key<'_>) -> Result<RuleLink
         _ => return Ok(RuleLinks { source: None, dests: Vec::new() }),
     };
     require_slots(call, source.iter().chain(&dests).map(|key| &**key))?;
-    let fills = |series: &Series| series.rules().iter().any(|rule| *rule.dest == *key.bytes);
-    let source = source.filter(|source| with_series(call, source, fills).unwrap_or(false));
+    let has_rule_for_key = |series: &Series| series.rules().iter().any(|rule| *rule.dest == *key.bytes);
+    let source = source.filter(|source| with_series(call, source, has_rule_for_key).unwrap_or(false));
     dests.retain(|dest| has_source(call, dest, key.bytes));
     Ok(RuleLinks { source, dests })
 }

@@ -4,7 +4,7 @@ use slotward_timeseries::Rule;
 
 use super::range::{AGGREGATOR, aggregation};
 use super::rule_links;
-use super::{ABSENT, WRITE, WRONG_TYPE, series_command};
+use super::{NO_SUCH_KEY, WRITE, WRONG_TYPE, series_command};
 use crate::arg::Arg;
 use crate::call::{Call, Indirect};
 use crate::command::{Arity, Command, Flags};
@@ -47,7 +47,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ..series_command(
             "ts.deleterule",
             Arity::Exactly(3),
-            Flags::WRITE.and(Flags::FOLLOWS_RULES),
+            Flags::WRITE.and(Flags::FOLLOWS_COMPACTION_RULES),
             delete,
         )
     },
@@ -73,19 +73,19 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
             "ERR TSDB: the source key and destination key should be different",
         ));
     }
-    call.db.series(&source).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
+    call.db.series(&source).map_err(|_| WRONG_TYPE)?.ok_or(NO_SUCH_KEY)?;
     call.check_access(Indirect::Read(source.bytes))?;
     let Ok(source_links) = rule_links::valid_links(call, &source) else { return Ok(()) };
     // Rules cannot be chained, and a series has only one source.
-    refuse_if(source_links.source.is_some(), "ERR TSDB: the source key already has a source rule")?;
-    call.db.series(&dest).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
+    fail_if(source_links.source.is_some(), "ERR TSDB: the source key already has a source rule")?;
+    call.db.series(&dest).map_err(|_| WRONG_TYPE)?.ok_or(NO_SUCH_KEY)?;
     // A script can pass keys from different slots.
     if call.settings.cluster_enabled && source.slot != dest.slot {
         return Err(CmdError::text("CROSSSLOT Keys in request don't hash to the same slot"));
     }
     let Ok(dest_links) = rule_links::valid_links(call, &dest) else { return Ok(()) };
-    refuse_if(dest_links.source.is_some(), "ERR TSDB: the destination key already has a src rule")?;
-    refuse_if(
+    fail_if(dest_links.source.is_some(), "ERR TSDB: the destination key already has a src rule")?;
+    fail_if(
         !dest_links.dests.is_empty(),
         "ERR TSDB: the destination key already has a dst rule",
     )?;
@@ -105,13 +105,13 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-fn refuse_if(applies: bool, text: &'static str) -> Result<(), CmdError> {
-    if applies { Err(CmdError::text(text)) } else { Ok(()) }
+fn fail_if(condition: bool, text: &'static str) -> Result<(), CmdError> {
+    if condition { Err(CmdError::text(text)) } else { Ok(()) }
 }
 
 fn delete(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (source, dest) = (call.key(1), call.key(2));
-    let series = call.db.series(&source).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
+    let series = call.db.series(&source).map_err(|_| WRONG_TYPE)?.ok_or(NO_SUCH_KEY)?;
     let has_rule = series.rules().iter().any(|rule| *rule.dest == *dest.bytes);
     if !has_rule || !rule_links::has_source(call, dest.bytes, source.bytes) {
         return Err(CmdError::text("ERR TSDB: compaction rule does not exist"));

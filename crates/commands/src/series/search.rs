@@ -11,7 +11,7 @@ use slotward_resp::{Args, Protocol, Reply};
 use slotward_timeseries::{Aggregator, Label, Matcher, Rows, Sample, Series, merge};
 
 use super::range::{AGGREGATION, COUNT, FILTER_BY_TS, FILTER_BY_VALUE, FROM, LATEST, Range, TO};
-use super::{position, reply};
+use super::{find_keyword, reply};
 use crate::arg::Arg;
 use crate::error::CmdError;
 
@@ -39,7 +39,7 @@ pub enum SeriesQueryKind {
     Keys,
     /// Label names, or the values of one label.
     Labels,
-    /// The newest sample of each.
+    /// The newest sample of each series.
     Newest,
     /// Samples in a time range, oldest first.
     Samples,
@@ -68,14 +68,14 @@ impl SeriesQueryKind {
     }
 
     fn from_name(name: &[u8]) -> Option<SeriesQueryKind> {
-        SeriesQueryKind::ALL.into_iter().find(|form| form.name().as_bytes() == name)
+        SeriesQueryKind::ALL.into_iter().find(|kind| kind.name().as_bytes() == name)
     }
 }
 
 #[derive(Debug)]
 enum Projection {
     Keys,
-    /// The values of the label with this name, or the names of all.
+    /// The values of the given label, or all label names.
     Labels(Option<Box<[u8]>>),
     Newest {
         selection: LabelSelection,
@@ -114,7 +114,7 @@ pub struct SeriesMatch {
     samples: Vec<Sample>,
 }
 
-const NO_LABELS: CmdError = CmdError::text("ERR TSDB: failed parsing labels");
+const INVALID_FILTER: CmdError = CmdError::text("ERR TSDB: failed parsing labels");
 /// Keywords that terminate a label list.
 const OPTIONS: &[&str] = &[
     "WITHLABELS",
@@ -168,8 +168,8 @@ impl SeriesSearch {
     /// # Errors
     /// If the arguments are invalid.
     pub fn parse(words: Args<'_>) -> Result<SeriesSearch, CmdError> {
-        let form = words.get(0).and_then(SeriesQueryKind::from_name).ok_or(CmdError::Syntax)?;
-        match form {
+        let kind = words.get(0).and_then(SeriesQueryKind::from_name).ok_or(CmdError::Syntax)?;
+        match kind {
             SeriesQueryKind::Keys => SeriesSearch::keys(words),
             SeriesQueryKind::Labels => SeriesSearch::labels(words),
             SeriesQueryKind::Newest => SeriesSearch::newest(words),
@@ -203,10 +203,10 @@ impl SeriesSearch {
     }
 
     fn newest(argv: Args<'_>) -> Result<SeriesSearch, CmdError> {
-        let filter = position(argv, 1, "FILTER").ok_or(CmdError::WrongArgCount("ts.mget"))?;
+        let filter = find_keyword(argv, 1, "FILTER").ok_or(CmdError::WrongArgCount("ts.mget"))?;
         let options = argv.to(filter + 1);
         let selection = LabelSelection::parse(options, 1)?;
-        let latest = position(options, 1, "LATEST").is_some();
+        let latest = find_keyword(options, 1, "LATEST").is_some();
         let matchers = matchers(argv.from(filter + 1))?;
         Ok(SeriesSearch { matchers, projection: Projection::Newest { selection, latest } })
     }
@@ -216,16 +216,16 @@ impl SeriesSearch {
         if argv.len() < 4 {
             return Err(CmdError::WrongArgCount(name));
         }
-        let filter = position(argv, 3, "FILTER");
+        let filter = find_keyword(argv, 3, "FILTER");
         let options = argv.to(filter.map_or(argv.len(), |at| at + 1));
         let mut range = Range::parse(options, 1, reverse, name)?;
         let selection = LabelSelection::parse(options, 3)?;
-        let group_at = position(argv, 3, "GROUPBY");
+        let group_at = find_keyword(argv, 3, "GROUPBY");
         let filter = filter.ok_or(CmdError::text("ERR TSDB: missing FILTER argument"))?;
         if group_at.is_some_and(|at| at < filter) {
             return Err(CmdError::text("ERR TSDB: GROUPBY should always come after filter"));
         }
-        let exclude_at = position(argv, 3, "EXCLUDEEMPTY");
+        let exclude_at = find_keyword(argv, 3, "EXCLUDEEMPTY");
         if group_at.is_some() && exclude_at.is_some() {
             return Err(CmdError::text("ERR TSDB: EXCLUDEEMPTY is not allowed with GROUPBY"));
         }
@@ -263,7 +263,7 @@ impl SeriesSearch {
     }
 
     /// Whether [`SeriesSearch::evaluate`] needs the open compaction bucket from the series' source.
-    pub fn wants_latest(&self) -> bool {
+    pub fn needs_latest(&self) -> bool {
         match &self.projection {
             Projection::Keys | Projection::Labels(_) => false,
             Projection::Newest { latest, .. } => *latest,
@@ -288,7 +288,7 @@ impl SeriesSearch {
             Projection::Labels(_) => (true, Vec::new()),
             Projection::Newest { selection, .. } => {
                 let newest = (!series.is_empty()).then(|| series.newest());
-                (selection.wants_any(), latest.or(newest).into_iter().collect())
+                (selection.includes_labels(), latest.or(newest).into_iter().collect())
             }
             Projection::Samples { selection, range, group, with_empty, .. } => {
                 let count = if group.is_some() { usize::MAX } else { range.count };
@@ -299,7 +299,7 @@ impl SeriesSearch {
                 if samples.is_empty() && !with_empty {
                     return None;
                 }
-                (selection.wants_any() || group.is_some(), samples)
+                (selection.includes_labels() || group.is_some(), samples)
             }
         };
         let labels = if labels { series.labels().to_vec() } else { Vec::new() };
@@ -327,7 +327,7 @@ impl SeriesSearch {
                 words.into_iter().for_each(|word| reply.bulk(word));
             }
             Projection::Newest { selection, .. } => {
-                begin(reply, found.len());
+                begin_reply(reply, found.len());
                 for series in &found {
                     begin_series(reply, &series.key, 2);
                     selection.reply(reply, &series.labels);
@@ -339,13 +339,13 @@ impl SeriesSearch {
             }
             Projection::Samples { selection, range, group: None, .. } => {
                 let is_resp3 = reply.protocol() == Protocol::Resp3;
-                begin(reply, found.len());
+                begin_reply(reply, found.len());
                 for series in &found {
                     begin_series(reply, &series.key, if is_resp3 { 3 } else { 2 });
                     selection.reply(reply, &series.labels);
                     if is_resp3 {
-                        let each = range.aggregators.iter().map(|one| one.name().as_bytes());
-                        names(reply, "aggregators", each);
+                        let aggregator_names = range.aggregators.iter().map(|one| one.name().as_bytes());
+                        names(reply, "aggregators", aggregator_names);
                     }
                     rows(reply, &series.samples, range.aggregators.len());
                 }
@@ -365,7 +365,7 @@ fn samples_of(range: &Range, series: &Series, latest: Option<Sample>, count: usi
     let mut rows = [range.query.rows(series, latest, &range.aggregators)];
     let (mut samples, mut values) = (Vec::new(), Vec::new());
     for _ in 0..count {
-        let Some(time) = Rows::next_of(&mut rows, &mut values) else { break };
+        let Some(time) = Rows::next_row(&mut rows, &mut values) else { break };
         samples.extend(values.iter().map(|&value| Sample { time, value }));
     }
     samples
@@ -385,7 +385,7 @@ fn rows(reply: &mut Reply, all: &[Sample], aggregators: usize) {
 /// Parses the matchers of `FILTER`.
 fn matchers(words: Args<'_>) -> Result<Vec<Matcher>, CmdError> {
     let matchers: Option<Vec<Matcher>> = words.iter().map(Matcher::parse).collect();
-    let matchers = matchers.ok_or(NO_LABELS)?;
+    let matchers = matchers.ok_or(INVALID_FILTER)?;
     if matchers.iter().any(Matcher::is_positive) {
         Ok(matchers)
     } else {
@@ -394,7 +394,7 @@ fn matchers(words: Args<'_>) -> Result<Vec<Matcher>, CmdError> {
 }
 
 /// Writes the reply header for `len` series: a map, or an array in RESP2.
-fn begin(reply: &mut Reply, len: usize) {
+fn begin_reply(reply: &mut Reply, len: usize) {
     match reply.protocol() {
         Protocol::Resp2 => reply.array(len),
         Protocol::Resp3 => reply.map(len),
@@ -417,41 +417,41 @@ fn samples(reply: &mut Reply, samples: &[Sample]) {
     samples.iter().for_each(|sample| reply::sample(reply, *sample));
 }
 
-fn names<'a>(reply: &mut Reply, what: &str, names: impl ExactSizeIterator<Item = &'a [u8]>) {
+fn names<'a>(reply: &mut Reply, field: &str, names: impl ExactSizeIterator<Item = &'a [u8]>) {
     reply.map(1);
-    reply.bulk(what.as_bytes());
+    reply.bulk(field.as_bytes());
     reply.array(names.len());
     names.for_each(|name| reply.bulk(name));
 }
 
 impl LabelSelection {
     fn parse(argv: Args<'_>, from: usize) -> Result<LabelSelection, CmdError> {
-        const BOTH: CmdError =
+        const CONFLICTING: CmdError =
             CmdError::text("ERR TSDB: cannot accept WITHLABELS and SELECT_LABELS together");
-        const NONE: CmdError =
+        const EMPTY_SELECTION: CmdError =
             CmdError::text("ERR TSDB: SELECT_LABELS should have at least 1 parameter");
-        let all = position(argv, from, "WITHLABELS").is_some();
-        let Some(at) = position(argv, from, "SELECTED_LABELS") else {
+        let all = find_keyword(argv, from, "WITHLABELS").is_some();
+        let Some(at) = find_keyword(argv, from, "SELECTED_LABELS") else {
             return Ok(if all { LabelSelection::All } else { LabelSelection::Nothing });
         };
         if all {
-            return Err(BOTH);
+            return Err(CONFLICTING);
         }
         let is_option =
             |word: &&[u8]| OPTIONS.iter().any(|known| word.eq_ignore_ascii_case(known.as_bytes()));
         let names = argv.from(at + 1).iter().take_while(|word| !is_option(word));
         let names: Vec<Box<[u8]>> = names.map(Box::from).collect();
-        if names.is_empty() { Err(NONE) } else { Ok(LabelSelection::Selected(names)) }
+        if names.is_empty() { Err(EMPTY_SELECTION) } else { Ok(LabelSelection::Selected(names)) }
     }
 
-    fn wants_any(&self) -> bool {
+    fn includes_labels(&self) -> bool {
         !matches!(self, LabelSelection::Nothing)
     }
 
     fn reply(&self, reply: &mut Reply, labels: &[Label]) {
         match self {
             LabelSelection::Nothing => reply::labels(reply, std::iter::empty()),
-            LabelSelection::All => reply::labels(reply, labels.iter().map(reply::pair)),
+            LabelSelection::All => reply::labels(reply, labels.iter().map(reply::label_pair)),
             LabelSelection::Selected(names) => {
                 let value = |name: &[u8]| {
                     labels.iter().find(|label| *label.name == *name).map(|label| &*label.value)
@@ -470,7 +470,7 @@ impl GroupBy {
         if !reduce.eq_ignore_ascii_case(b"REDUCE") {
             return Err(CmdError::WrongArgCount(name));
         }
-        let reducer = Aggregator::from_name(reducer).filter(|reducer| reducer.reduces());
+        let reducer = Aggregator::from_name(reducer).filter(|reducer| reducer.is_reducer());
         let reducer = reducer.ok_or(CmdError::text("ERR TSDB: Invalid reducer type"))?;
         Ok(GroupBy { label: label.into(), reducer })
     }
@@ -490,7 +490,7 @@ impl GroupBy {
             }
         }
         let is_resp3 = reply.protocol() == Protocol::Resp3;
-        begin(reply, groups.len());
+        begin_reply(reply, groups.len());
         for (value, members) in groups {
             let keys: Vec<&[u8]> = members.iter().map(|series| &*series.key).collect();
             let mut labels = vec![Label { name: self.label.clone(), value: value.clone() }];
@@ -571,7 +571,7 @@ impl SeriesMatch {
         Some(found)
     }
 
-    /// Its key.
+    /// The key of the series.
     pub fn key(&self) -> &[u8] {
         &self.key
     }

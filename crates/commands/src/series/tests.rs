@@ -17,7 +17,7 @@ fn node(lines: &[&str]) -> Node {
 }
 
 #[test]
-fn values_are_numbers_as_json_writes_them() {
+fn values_use_json_number_syntax() {
     for (text, want) in [
         ("1", Some(1.0)),
         ("-0.5", Some(-0.5)),
@@ -41,7 +41,7 @@ fn values_are_numbers_as_json_writes_them() {
 }
 
 #[test]
-fn the_clock_is_propagated_as_a_time() {
+fn auto_timestamps_are_propagated_explicitly() {
     const NOW: &str = "1700000000000";
     let of = |text: &str| text.replace("NOW", NOW);
     check_stream("ADD", &["TS.ADD t * 5 LABELS a b"], &[&of("TS.ADD t NOW 5 LABELS a b")]);
@@ -61,7 +61,7 @@ fn the_clock_is_propagated_as_a_time() {
 }
 
 #[test]
-fn a_rule_fills_a_series_in_another_slot() {
+fn compaction_works_across_slots() {
     let mut node = node(&[
         "TS.CREATE from",
         "TS.CREATE to",

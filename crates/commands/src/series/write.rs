@@ -9,7 +9,7 @@ use super::options::{
 };
 use super::rule_links::{self, NeedsSlots};
 use super::{
-    ABSENT, ADD_KEY, CHANGE_KEY, KEY, WRITE, WRONG_TYPE, position, range, sample_time,
+    NO_SUCH_KEY, ADD_KEY, CHANGE_KEY, KEY, WRITE, WRONG_TYPE, find_keyword, range, sample_time,
     sample_value, series_command,
 };
 use crate::arg::Arg;
@@ -23,7 +23,7 @@ use crate::number::parse_double;
 const TIME: Arg = Arg::string("timestamp");
 const VALUE: Arg = Arg::double("value");
 const SAMPLE_COMPLEXITY: &str = "O(M) with M compaction rules; more for late samples.";
-const STEP_ARGS: &[Arg] = &[
+const INCR_ARGS: &[Arg] = &[
     KEY,
     VALUE,
     Arg::string("timestamp").token("TIMESTAMP").optional(),
@@ -87,25 +87,25 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> TS.CREATE {t}1\nOK\n> TS.CREATE {t}2\nOK\n> TS.MADD {t}1 1 10 {t}2 1 20 {t}3 1 30\n1) 1\n2) 1\n\
             3) (error) ERR TSDB: the key is not a TSDB key\n> TS.MADD {t}1 * 1 {t}2 5 x\n1) 1700000000000\n\
             2) (error) ERR TSDB: invalid value\n> TS.GET {t}2\n1) 1\n2) 20\n",
-        ..series_command("ts.madd", Arity::AtLeast(4), WRITE, add_many)
+        ..series_command("ts.madd", Arity::AtLeast(4), WRITE, madd)
     },
     Command {
         keys: ADD_KEY,
-        args: STEP_ARGS,
+        args: INCR_ARGS,
         summary: "Adds a sample equal to the newest value plus an increment.",
         complexity: SAMPLE_COMPLEXITY,
         script: "> TS.INCRBY t 5 TIMESTAMP 10\n10\n> TS.INCRBY t 5 TIMESTAMP 20\n20\n> TS.GET t\n1) 20\n2) 10\n\
             > TS.INCRBY t 1 TIMESTAMP 5\n(error) TSDB: timestamp must be equal to or higher than the maximum \
             existing timestamp\n> TS.INCRBY t 1\n1700000000000\n",
-        ..series_command("ts.incrby", Arity::AtLeast(3), WRITE, |call| step(call, 1.0))
+        ..series_command("ts.incrby", Arity::AtLeast(3), WRITE, |call| incr_by(call, 1.0))
     },
     Command {
         keys: ADD_KEY,
-        args: STEP_ARGS,
+        args: INCR_ARGS,
         summary: "Adds a sample equal to the newest value minus a decrement.",
         complexity: SAMPLE_COMPLEXITY,
         script: "> TS.DECRBY t 5 TIMESTAMP 10\n10\n> TS.GET t\n1) 10\n2) -5\n",
-        ..series_command("ts.decrby", Arity::AtLeast(3), WRITE, |call| step(call, -1.0))
+        ..series_command("ts.decrby", Arity::AtLeast(3), WRITE, |call| incr_by(call, -1.0))
     },
     Command {
         keys: CHANGE_KEY,
@@ -115,7 +115,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: "O(N) with N samples in the chunks that are touched.",
         script: "> TS.ADD t 1 1\n1\n> TS.ADD t 2 2\n2\n> TS.ADD t 3 3\n3\n> TS.DEL t 1 2\n2\n\
             > TS.RANGE t - +\n1) 1) 3\n   2) 3\n> TS.DEL t x 2\n(error) ERR TSDB: wrong fromTimestamp\n",
-        ..series_command("ts.del", Arity::Exactly(4), Flags::WRITE.and(Flags::FOLLOWS_RULES), del)
+        ..series_command("ts.del", Arity::Exactly(4), Flags::WRITE.and(Flags::FOLLOWS_COMPACTION_RULES), del)
     },
 ];
 
@@ -137,7 +137,7 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
     if call.db.exists(&key) {
         return Err(CmdError::text("ERR TSDB: key already exists"));
     }
-    insert(call, &key, options);
+    create_series(call, &key, options);
     call.notify(EventClass::MODULE, "ts.create", key.bytes);
     call.effects.changed(1);
     call.reply.ok();
@@ -147,7 +147,7 @@ fn create(call: &mut Call<'_>) -> Result<(), CmdError> {
 /// Creates a series. With non-standard defaults, propagates an explicit `TS.CREATE`, since replicas
 /// may be configured differently, and returns true. The caller must then propagate its own write
 /// explicitly.
-fn insert(call: &mut Call<'_>, key: &Key<'_>, options: Options) -> bool {
+fn create_series(call: &mut Call<'_>, key: &Key<'_>, options: Options) -> bool {
     // Replicated commands must not depend on this node's configured defaults.
     let is_replayed = call.db.policy() == ExpiryPolicy::Ignore;
     let defaults = if is_replayed { Settings::default() } else { call.settings.series };
@@ -188,7 +188,7 @@ fn create_command(key: &[u8], series: &Series) -> Vec<Vec<u8>> {
 fn alter(call: &mut Call<'_>) -> Result<(), CmdError> {
     let mut options = Options::parse(call.argv, 2, "ts.alter")?;
     let key = call.key(1);
-    let series = call.db.series_mut(&key).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
+    let series = call.db.series_mut(&key).map_err(|_| WRONG_TYPE)?.ok_or(NO_SUCH_KEY)?;
     series.set_settings(options.applied_to(series.settings()));
     if let Some(labels) = options.labels.take() {
         call.db.set_series_labels(&key, labels).expect("the key holds a series");
@@ -202,11 +202,11 @@ fn alter(call: &mut Call<'_>) -> Result<(), CmdError> {
 /// Why a sample was not added.
 enum AddError {
     /// There is no such key.
-    Absent,
+    NoSuchKey,
     /// More slots have been requested.
-    Needs(NeedsSlots),
+    Retry(NeedsSlots),
     /// The sample was rejected.
-    Error(CmdError),
+    Rejected(CmdError),
 }
 
 /// Adds a sample and applies the compaction rules. Returns the timestamp to reply with: the newest
@@ -217,31 +217,31 @@ fn add_sample(
     sample: Sample,
     on_duplicate: Option<Policy>,
 ) -> Result<u64, AddError> {
-    let found = call.db.series_mut(key).map_err(|_| AddError::Error(NOT_SERIES))?;
-    let mut series = found.ok_or(AddError::Absent)?;
+    let found = call.db.series_mut(key).map_err(|_| AddError::Rejected(NOT_SERIES))?;
+    let mut series = found.ok_or(AddError::NoSuchKey)?;
     // Each sample counts towards the open bucket of every rule.
     let is_denied = |dest: &[u8]| call.allows.is_some_and(|allows| !allows(Indirect::Write(dest)));
     if series.rules().iter().any(|rule| is_denied(&rule.dest)) {
         let dests: Vec<_> = series.rules().iter().map(|rule| rule.dest.clone()).collect();
-        call.db.unchanged();
+        call.db.mark_unchanged();
         rule_links::require_slots(call, dests.iter().map(|dest| &**dest))
-            .map_err(AddError::Needs)?;
+            .map_err(AddError::Retry)?;
         for dest in &dests {
             if rule_links::has_source(call, dest, key.bytes) {
-                call.check_access(Indirect::Write(dest)).map_err(AddError::Error)?;
+                call.check_access(Indirect::Write(dest)).map_err(AddError::Rejected)?;
             }
         }
-        series = call.db.series_mut(key).ok().flatten().ok_or(AddError::Absent)?;
+        series = call.db.series_mut(key).ok().flatten().ok_or(AddError::NoSuchKey)?;
     }
     if sample.time < series.oldest_valid() {
-        call.db.unchanged();
+        call.db.mark_unchanged();
         let old = "ERR TSDB: Timestamp is older than retention";
-        return Err(AddError::Error(CmdError::text(old)));
+        return Err(AddError::Rejected(CmdError::text(old)));
     }
     let policy = on_duplicate.or(series.settings().policy).unwrap_or(Policy::Block);
     if series.ignores(sample, policy) {
         let newest = series.newest().time;
-        call.db.unchanged();
+        call.db.mark_unchanged();
         return Ok(newest);
     }
     let dests: Vec<Box<[u8]>> = match series.rules() {
@@ -251,13 +251,13 @@ fn add_sample(
     if dests.is_empty() {
         let added = series.add(sample, policy);
         if added.is_err() {
-            call.db.unchanged();
-            return Err(AddError::Error(duplicate_error(policy)));
+            call.db.mark_unchanged();
+            return Err(AddError::Rejected(duplicate_error(policy)));
         }
         call.effects.changed(1);
         return Ok(sample.time);
     }
-    call.db.unchanged();
+    call.db.mark_unchanged();
     add_and_compact(call, key, sample, policy, &dests)?;
     Ok(sample.time)
 }
@@ -269,7 +269,7 @@ fn add_and_compact(
     policy: Policy,
     dests: &[Box<[u8]>],
 ) -> Result<(), AddError> {
-    rule_links::require_slots(call, dests.iter().map(|dest| &**dest)).map_err(AddError::Needs)?;
+    rule_links::require_slots(call, dests.iter().map(|dest| &**dest)).map_err(AddError::Retry)?;
     let stale: Vec<&[u8]> = dests
         .iter()
         .map(|dest| &**dest)
@@ -277,15 +277,15 @@ fn add_and_compact(
         .collect();
     let series = call.db.series_mut(key).ok().flatten().expect("the series exists");
     let Ok(compacted) = series.add(sample, policy) else {
-        call.db.unchanged();
-        return Err(AddError::Error(duplicate_error(policy)));
+        call.db.mark_unchanged();
+        return Err(AddError::Rejected(duplicate_error(policy)));
     };
     series.rules_mut().retain(|rule| !stale.contains(&&*rule.dest));
     call.effects.changed(1);
     for compacted in compacted.into_iter().filter(|compacted| !stale.contains(&&*compacted.dest)) {
         let dest = call.db.key(&compacted.dest);
         let series = call.db.series_mut(&dest).ok().flatten().expect("the destination exists");
-        series.receive(compacted.sample, compacted.is_late);
+        series.add_compacted(compacted.sample, compacted.is_late);
         if !compacted.is_late {
             call.notify(EventClass::MODULE, "ts.add:dest", dest.bytes);
         }
@@ -306,18 +306,18 @@ fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
             None => {
                 let options = Options::parse(call.argv, 4, "ts.add")?;
                 policy(call.argv, 4, "ON_DUPLICATE")?;
-                create_propagated = insert(call, &key, options);
+                create_propagated = create_series(call, &key, options);
             }
         }
     }
     let mut added = add_sample(call, &key, sample, on_duplicate);
-    if let Err(AddError::Absent) = added {
-        create_propagated = insert(call, &key, Options::default());
+    if let Err(AddError::NoSuchKey) = added {
+        create_propagated = create_series(call, &key, Options::default());
         added = add_sample(call, &key, sample, on_duplicate);
     }
     let Some(timestamp) = reply_timestamp(added)? else { return Ok(()) };
     if (call.arg(2) == b"*" || create_propagated) && call.effects.changes() > 0 {
-        propagate_at(call, 2, time);
+        propagate_with_time(call, 2, time);
     }
     call.notify(EventClass::MODULE, "ts.add", key.bytes);
     call.reply.integer(timestamp as i64);
@@ -328,21 +328,21 @@ fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn reply_timestamp(added: Result<u64, AddError>) -> Result<Option<u64>, CmdError> {
     match added {
         Ok(time) => Ok(Some(time)),
-        Err(AddError::Needs(NeedsSlots)) => Ok(None),
-        Err(AddError::Absent) => Err(NOT_SERIES),
-        Err(AddError::Error(error)) => Err(error),
+        Err(AddError::Retry(NeedsSlots)) => Ok(None),
+        Err(AddError::NoSuchKey) => Err(NOT_SERIES),
+        Err(AddError::Rejected(error)) => Err(error),
     }
 }
 
 /// Propagates the command with the argument at `index` replaced by `time`.
-fn propagate_at(call: &mut Call<'_>, index: usize, time: u64) {
+fn propagate_with_time(call: &mut Call<'_>, index: usize, time: u64) {
     let mut digits = itoa::Buffer::new();
     let time = digits.format(time).as_bytes();
     let args = call.argv.iter().enumerate();
     call.effects.propagate(args.map(|(at, arg)| if at == index { time } else { arg }));
 }
 
-fn add_many(call: &mut Call<'_>) -> Result<(), CmdError> {
+fn madd(call: &mut Call<'_>) -> Result<(), CmdError> {
     let argv = call.argv;
     if argv.len() % 3 != 1 {
         return Err(CmdError::WrongArgCount("ts.madd"));
@@ -367,31 +367,31 @@ fn add_many(call: &mut Call<'_>) -> Result<(), CmdError> {
             .and_then(|value| Ok(Sample { time: sample_time(&argv[at + 1], now)?, value }));
         let outcome = match sample {
             Ok(sample) => add_sample(call, &key, sample, None),
-            Err(error) => Err(AddError::Error(error)),
+            Err(error) => Err(AddError::Rejected(error)),
         };
         match outcome {
             Ok(time) => {
                 call.reply.integer(time as i64);
                 added.push(key.bytes);
             }
-            Err(AddError::Absent) => call.reply.error(&NOT_SERIES.to_string()),
-            Err(AddError::Error(error)) => call.reply.error(&error.to_string()),
-            Err(AddError::Needs(NeedsSlots)) => unreachable!("all slots are already locked"),
+            Err(AddError::NoSuchKey) => call.reply.error(&NOT_SERIES.to_string()),
+            Err(AddError::Rejected(error)) => call.reply.error(&error.to_string()),
+            Err(AddError::Retry(NeedsSlots)) => unreachable!("all slots are already locked"),
         }
     }
-    let is_clock = |at: usize| at % 3 == 2 && &argv[at] == b"*";
-    if call.effects.changes() > 0 && (0..argv.len()).any(is_clock) {
+    let is_auto_timestamp = |at: usize| at % 3 == 2 && &argv[at] == b"*";
+    if call.effects.changes() > 0 && (0..argv.len()).any(is_auto_timestamp) {
         let mut digits = itoa::Buffer::new();
         let time = digits.format(now.0.max(0)).as_bytes();
         let args = argv.iter().enumerate();
-        call.effects.propagate(args.map(|(at, arg)| if is_clock(at) { time } else { arg }));
+        call.effects.propagate(args.map(|(at, arg)| if is_auto_timestamp(at) { time } else { arg }));
     }
     added.iter().for_each(|key| call.notify(EventClass::MODULE, "ts.add", key));
     Ok(())
 }
 
 /// `TS.INCRBY` and `TS.DECRBY`: adds a delta to the newest value.
-fn step(call: &mut Call<'_>, sign: f64) -> Result<(), CmdError> {
+fn incr_by(call: &mut Call<'_>, sign: f64) -> Result<(), CmdError> {
     let name = if sign > 0.0 { "ts.incrby" } else { "ts.decrby" };
     let key = call.key(1);
     let newest = call.db.series(&key).map_err(|_| WRONG_TYPE)?.map(Series::newest);
@@ -399,9 +399,9 @@ fn step(call: &mut Call<'_>, sign: f64) -> Result<(), CmdError> {
         Some(_) => None,
         None => Some(Options::parse(call.argv, 3, name)?),
     };
-    let by = parse_double(call.arg(2))
+    let delta = parse_double(call.arg(2))
         .ok_or(CmdError::text("ERR TSDB: invalid increase/decrease value"))?;
-    let at = position(call.argv, 3, "TIMESTAMP").map(|at| at + 1);
+    let at = find_keyword(call.argv, 3, "TIMESTAMP").map(|at| at + 1);
     let text = match at {
         Some(at) => call.argv.get(at).ok_or(CmdError::text("ERR TSDB: invalid timestamp"))?,
         None => &b"*"[..],
@@ -416,13 +416,13 @@ fn step(call: &mut Call<'_>, sign: f64) -> Result<(), CmdError> {
     if newest.value.is_nan() {
         return Err(CmdError::text("ERR TSDB: cannot increment/decrement NaN value"));
     }
-    let create_propagated = options.is_some_and(|options| insert(call, &key, options));
-    let sample = Sample { time, value: newest.value + sign * by };
+    let create_propagated = options.is_some_and(|options| create_series(call, &key, options));
+    let sample = Sample { time, value: newest.value + sign * delta };
     let added = add_sample(call, &key, sample, Some(Policy::Last));
     let Some(timestamp) = reply_timestamp(added)? else { return Ok(()) };
     if (text == b"*" || create_propagated) && call.effects.changes() > 0 {
         match at {
-            Some(at) => propagate_at(call, at, time),
+            Some(at) => propagate_with_time(call, at, time),
             None => {
                 // Insert before the options, because `LABELS` consumes all remaining arguments.
                 let mut digits = itoa::Buffer::new();
@@ -438,9 +438,9 @@ fn step(call: &mut Call<'_>, sign: f64) -> Result<(), CmdError> {
 }
 
 fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (from, to) = (range::from_time(call.arg(2))?, range::to_time(call.arg(3))?);
+    let (from, to) = (range::parse_start(call.arg(2))?, range::parse_end(call.arg(3))?);
     let key = call.key(1);
-    let series = call.db.series(&key).map_err(|_| WRONG_TYPE)?.ok_or(ABSENT)?;
+    let series = call.db.series(&key).map_err(|_| WRONG_TYPE)?.ok_or(NO_SUCH_KEY)?;
     let (oldest, newest) = (series.oldest_valid(), series.newest().time);
     if series.rules().iter().any(|rule| rule.bucket_start(from) < oldest) {
         return Err(CmdError::text(
@@ -453,7 +453,7 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
     let series = call.db.series_mut(&key).ok().flatten().expect("the series exists");
     let removed = series.remove(from, to);
     if removed == 0 && !series.has_rule_links() {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     } else {
         links.prune(series);
         // Even if nothing was removed, samples written directly into these destination buckets are
@@ -472,16 +472,16 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn recompact(call: &mut Call<'_>, key: &Key<'_>, rule: usize, times: (u64, u64), newest: u64) {
     const BOTH_EXIST: &str = "the rule's source and destination exist";
     let series = call.db.series_mut(key).ok().flatten().expect(BOTH_EXIST);
-    let revised = series.revise(rule, times, newest);
+    let revised = series.recompact_after_delete(rule, times, newest);
     let dest = series.rules()[rule].dest.clone();
     let dest = call.db.key(&dest);
     let dest_series = call.db.series_mut(&dest).ok().flatten().expect(BOTH_EXIST);
-    revised.changed.into_iter().for_each(|sample| dest_series.receive(sample, true));
+    revised.changed.into_iter().for_each(|sample| dest_series.add_compacted(sample, true));
     if let Some((from, to)) = revised.removed {
         dest_series.remove(from, to);
     }
-    if let Some(time) = revised.refill_before {
+    if let Some(time) = revised.reopen_before {
         let time = dest_series.remove_before(time);
-        call.db.series_mut(key).ok().flatten().expect(BOTH_EXIST).refill(rule, time);
+        call.db.series_mut(key).ok().flatten().expect(BOTH_EXIST).reopen_bucket(rule, time);
     }
 }

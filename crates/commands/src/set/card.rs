@@ -2,12 +2,12 @@
 
 use slotward_keyspace::{Key, Set};
 
-use super::{ALL_SETS, READ, SetOp, combine, set_command, sets_of};
+use super::{ALL_SETS_COMPLEXITY, READ, SetOp, combine, set_command, sets_of};
 use crate::arg::Arg;
 use crate::call::Call;
 use crate::command::{Arity, Command, Run};
 use crate::error::CmdError;
-use crate::hyperloglog::Estimate;
+use crate::hyperloglog::Estimator;
 use crate::keys::{Access, Keys};
 
 const NUMKEYS: Arg = Arg::integer("numkeys");
@@ -34,7 +34,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[NUMKEYS, KEY, Arg::word("approx", "APPROX").optional(), LIMIT],
         since: "8.10.0",
         summary: "Counts the members in the union of sets, exactly or approximately.",
-        complexity: ALL_SETS,
+        complexity: ALL_SETS_COMPLEXITY,
         run: Run::Data(sunioncard),
         script: "> SADD {s}1 1 2 3\n3\n> SADD {s}2 3 x\n2\n> SUNIONCARD 3 {s}1 {s}2 {s}0\n4\n\
             > SUNIONCARD 2 {s}1 {s}2 LIMIT 3\n3\n> SUNIONCARD 2 {s}1 {s}2 LIMIT 0 APPROX\n4\n\
@@ -47,7 +47,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[NUMKEYS, KEY, LIMIT],
         since: "8.10.0",
         summary: "Counts the members of the first set that are in none of the others.",
-        complexity: ALL_SETS,
+        complexity: ALL_SETS_COMPLEXITY,
         run: Run::Data(sdiffcard),
         script: "> SADD {s}1 1 2 3\n3\n> SADD {s}2 2 x\n2\n> SDIFFCARD 2 {s}1 {s}2\n2\n\
             > SDIFFCARD 2 {s}1 {s}2 LIMIT 1\n1\n> SDIFFCARD 2 {s}0 {s}2\n0\n\
@@ -71,9 +71,9 @@ impl<'a> CardRequest<'a> {
         if count > call.argv.len() as u64 - 2 {
             return Err(CmdError::NumkeysTooLarge);
         }
-        let after = 2 + count as usize;
+        let keys_end = 2 + count as usize;
         let (mut limit, mut approximate) = (0, false);
-        let mut index = after;
+        let mut index = keys_end;
         while index < call.argv.len() {
             if may_approximate && call.is_word(index, "APPROX") {
                 approximate = true;
@@ -88,7 +88,7 @@ impl<'a> CardRequest<'a> {
             index += 2;
         }
         let limit = if limit == 0 { usize::MAX } else { limit as usize };
-        let keys = (2..after).map(|index| call.key(index)).collect();
+        let keys = (2..keys_end).map(|index| call.key(index)).collect();
         Ok(CardRequest { keys, limit, approximate })
     }
 }
@@ -120,13 +120,13 @@ fn sunioncard(call: &mut Call<'_>) -> Result<(), CmdError> {
     let limits = &call.settings.limits;
     let values = call.db.values(&request.keys);
     let sets = sets_of(&values)?;
-    let counted = if request.approximate {
-        let mut estimate = Estimate::default();
+    let cardinality = if request.approximate {
+        let mut estimator = Estimator::default();
         combine(&sets, SetOp::Union, &mut |member| {
-            member.with_bytes(|bytes| estimate.add(bytes));
+            member.with_bytes(|bytes| estimator.add(bytes));
             true
         });
-        estimate.count() as usize
+        estimator.count() as usize
     } else {
         let mut distinct = Set::new();
         combine(&sets, SetOp::Union, &mut |member| {
@@ -135,7 +135,7 @@ fn sunioncard(call: &mut Call<'_>) -> Result<(), CmdError> {
         });
         distinct.len()
     };
-    call.reply.integer(counted.min(request.limit) as i64);
+    call.reply.integer(cardinality.min(request.limit) as i64);
     Ok(())
 }
 

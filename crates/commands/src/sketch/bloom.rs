@@ -56,7 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Adds items to a Bloom filter, creating it if needed.",
         script: "> BF.MADD f a b a\n1) 1\n2) 1\n3) 0\n> BF.RESERVE g 0.01 1 NONSCALING\nOK\n\
             > BF.MADD g a b c\n1) 1\n2) (error) ERR non scaling filter is full\n",
-        ..bloom_command("bf.madd", Arity::AtLeast(3), WRITE, add_several)
+        ..bloom_command("bf.madd", Arity::AtLeast(3), WRITE, madd)
     },
     Command {
         keys: ADD_KEY,
@@ -158,36 +158,36 @@ pub(crate) const COMMANDS: &[Command] = &[
 /// Parameters of a new filter.
 #[derive(Clone, Copy)]
 struct BloomParams {
-    error: f64,
+    error_rate: f64,
     capacity: u64,
     /// Expansion factor; 0 for non-scaling.
-    growth: u32,
+    expansion: u32,
 }
 
 impl BloomParams {
     fn from_settings(call: &Call<'_>) -> BloomParams {
         let defaults = call.settings.sketches;
         BloomParams {
-            error: defaults.bloom_error,
+            error_rate: defaults.bloom_error_rate,
             capacity: defaults.bloom_capacity,
-            growth: defaults.bloom_growth,
+            expansion: defaults.bloom_expansion,
         }
     }
 
     fn create(self) -> Result<Bloom, CmdError> {
-        let growth = (self.growth > 0).then_some(self.growth);
-        let filter = Bloom::new(self.capacity, self.error, growth);
+        let expansion = (self.expansion > 0).then_some(self.expansion);
+        let filter = Bloom::new(self.capacity, self.error_rate, expansion);
         filter.ok_or(CmdError::text("ERR could not create filter"))
     }
 
     /// Returns the equivalent `BF.INSERT` options.
     fn to_args(self) -> Vec<String> {
-        let mut words = ["CAPACITY", &self.capacity.to_string(), "ERROR", &self.error.to_string()]
+        let mut words = ["CAPACITY", &self.capacity.to_string(), "ERROR", &self.error_rate.to_string()]
             .map(str::to_owned)
             .to_vec();
-        match self.growth {
+        match self.expansion {
             0 => words.push("NONSCALING".to_owned()),
-            growth => words.extend(["EXPANSION".to_owned(), growth.to_string()]),
+            expansion => words.extend(["EXPANSION".to_owned(), expansion.to_string()]),
         }
         words
     }
@@ -198,8 +198,8 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Err(CmdError::WrongArgCount("bf.reserve"));
     }
     let mut params = BloomParams::from_settings(call);
-    params.error = parse_double(call.arg(2)).ok_or(CmdError::text("ERR bad error rate"))?;
-    if params.error <= 0.0 || params.error >= 1.0 {
+    params.error_rate = parse_double(call.arg(2)).ok_or(CmdError::text("ERR bad error rate"))?;
+    if params.error_rate <= 0.0 || params.error_rate >= 1.0 {
         return Err(CmdError::text("ERR (0 < error rate range < 1) "));
     }
     let capacity = parse_integer(call.arg(3)).ok_or(CmdError::text("ERR bad capacity"))?;
@@ -207,19 +207,19 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
         .ok()
         .filter(|capacity| *capacity > 0)
         .ok_or(CmdError::text("ERR (capacity should be larger than 0)"))?;
-    let is_fixed = option_value(call.argv, 4, "NONSCALING").is_some();
-    if let Some(growth) = option_value(call.argv, 4, "EXPANSION") {
-        let growth = growth.ok_or(CmdError::text("ERR no expansion"))?;
-        if is_fixed {
+    let is_nonscaling = option_value(call.argv, 4, "NONSCALING").is_some();
+    if let Some(expansion) = option_value(call.argv, 4, "EXPANSION") {
+        let expansion = expansion.ok_or(CmdError::text("ERR no expansion"))?;
+        if is_nonscaling {
             return Err(CmdError::text("Nonscaling filters cannot expand"));
         }
-        let growth = parse_integer(growth).ok_or(CmdError::text("ERR bad expansion"))?;
-        let growth = u32::try_from(growth).ok().filter(|growth| *growth > 0);
+        let expansion = parse_integer(expansion).ok_or(CmdError::text("ERR bad expansion"))?;
+        let expansion = u32::try_from(expansion).ok().filter(|expansion| *expansion > 0);
         let error = "ERR expansion should be greater or equal to 1";
-        params.growth = growth.ok_or(CmdError::text(error))?;
+        params.expansion = expansion.ok_or(CmdError::text(error))?;
     }
-    if is_fixed {
-        params.growth = 0;
+    if is_nonscaling {
+        params.expansion = 0;
     }
     let key = call.key(1);
     if call.db.sketch::<Bloom>(&key)?.is_some() {
@@ -228,11 +228,11 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
     let filter = params.create()?;
     call.db.insert(&key, Value::Sketch(Box::new(filter.into())), None);
     call.effects.changed(1);
-    let growth = params.growth.to_string();
+    let expansion = params.expansion.to_string();
     let head = [b"BF.RESERVE".as_slice(), key.bytes, call.arg(2), call.arg(3)];
-    let rest: &[&[u8]] = match params.growth {
+    let rest: &[&[u8]] = match params.expansion {
         0 => &[b"NONSCALING"],
-        _ => &[b"EXPANSION", growth.as_bytes()],
+        _ => &[b"EXPANSION", expansion.as_bytes()],
     };
     call.effects.propagate(head.into_iter().chain(rest.iter().copied()));
     call.reply.ok();
@@ -242,19 +242,19 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
 /// The result of adding an item: whether it is new, or the error.
 type AddResult = Result<bool, BloomFull>;
 
-/// Adds the items from argument `first` on, creating the filter from `new` if needed. Stops when a
-/// non-scaling filter is full.
+/// Adds the items from argument `first` on, creating the filter from `create_params` if needed.
+/// Stops when a non-scaling filter is full.
 fn add_items(
     call: &mut Call<'_>,
     first: usize,
-    new: Option<BloomParams>,
+    create_params: Option<BloomParams>,
 ) -> Result<Vec<AddResult>, CmdError> {
     let key = call.key(1);
     let items = call.argv.from(first);
     let mut created = None;
     let filter = match call.db.sketch_mut::<Bloom>(&key)? {
         Some(filter) => filter,
-        None => created.insert(new.ok_or(NOT_FOUND)?.create()?),
+        None => created.insert(create_params.ok_or(NOT_FOUND)?.create()?),
     };
     let mut outcomes = Vec::with_capacity(items.len());
     for item in items.iter() {
@@ -264,7 +264,7 @@ fn add_items(
         }
     }
     let added = outcomes.iter().filter(|outcome| **outcome == Ok(true)).count();
-    match (created, new) {
+    match (created, create_params) {
         (Some(filter), Some(params)) => {
             call.db.insert(&key, Value::Sketch(Box::new(filter.into())), None);
             let params = params.to_args();
@@ -272,14 +272,14 @@ fn add_items(
             let head = [b"BF.INSERT".as_slice(), key.bytes];
             call.effects.propagate(head.into_iter().chain(params).chain(items.iter()));
         }
-        _ if added == 0 => call.db.unchanged(),
+        _ if added == 0 => call.db.mark_unchanged(),
         _ => {}
     }
     call.effects.changed(added as u64);
     Ok(outcomes)
 }
 
-const fn full(error: BloomFull) -> &'static str {
+const fn full_error(error: BloomFull) -> &'static str {
     match error {
         BloomFull::Fixed => "ERR non scaling filter is full",
         BloomFull::TooLarge => "ERR problem inserting into filter",
@@ -291,22 +291,22 @@ fn reply_outcomes(call: &mut Call<'_>, outcomes: &[AddResult]) {
     for outcome in outcomes {
         match outcome {
             Ok(is_new) => call.reply.boolean(*is_new),
-            Err(error) => call.reply.error(full(*error)),
+            Err(error) => call.reply.error(full_error(*error)),
         }
     }
 }
 
 fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let new = BloomParams::from_settings(call);
-    let outcomes = add_items(call, 2, Some(new))?;
-    let is_new = outcomes[0].map_err(|error| CmdError::text(full(error)))?;
+    let create_params = BloomParams::from_settings(call);
+    let outcomes = add_items(call, 2, Some(create_params))?;
+    let is_new = outcomes[0].map_err(|error| CmdError::text(full_error(error)))?;
     call.reply.boolean(is_new);
     Ok(())
 }
 
-fn add_several(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let new = BloomParams::from_settings(call);
-    let outcomes = add_items(call, 2, Some(new))?;
+fn madd(call: &mut Call<'_>) -> Result<(), CmdError> {
+    let create_params = BloomParams::from_settings(call);
+    let outcomes = add_items(call, 2, Some(create_params))?;
     reply_outcomes(call, &outcomes);
     Ok(())
 }
@@ -314,9 +314,9 @@ fn add_several(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
     const ARITY: CmdError = CmdError::WrongArgCount("bf.insert");
     let defaults = BloomParams::from_settings(call);
-    let (mut error, mut creates, mut is_fixed) = (defaults.error, true, false);
-    let mut has_growth = defaults.growth > 0;
-    let (mut capacity, mut growth) = (defaults.capacity as i64, i64::from(defaults.growth.max(1)));
+    let (mut error, mut may_create, mut is_nonscaling) = (defaults.error_rate, true, false);
+    let mut has_expansion = defaults.expansion > 0;
+    let (mut capacity, mut expansion) = (defaults.capacity as i64, i64::from(defaults.expansion.max(1)));
     let mut index = 2;
     let first = loop {
         // Redis matches options only by their distinguishing letters.
@@ -325,8 +325,8 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
         index += 1;
         match letter(0) {
             Some(b'i') => break index,
-            Some(b'n') if letter(2) == Some(b'c') => creates = false,
-            Some(b'n') => is_fixed = true,
+            Some(b'n') if letter(2) == Some(b'c') => may_create = false,
+            Some(b'n') => is_nonscaling = true,
             Some(option @ (b'c' | b'e')) => {
                 let value = call.argv.get(index).ok_or(ARITY)?;
                 index += 1;
@@ -335,8 +335,8 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
                 } else if letter(1) == Some(b'r') {
                     error = parse_double(value).ok_or(CmdError::text("Bad error rate"))?;
                 } else {
-                    growth = parse_integer(value).ok_or(CmdError::text("Bad expansion"))?;
-                    has_growth = true;
+                    expansion = parse_integer(value).ok_or(CmdError::text("Bad expansion"))?;
+                    has_expansion = true;
                 }
             }
             _ => return Err(CmdError::text("Unknown argument received")),
@@ -346,14 +346,14 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
         return Err(ARITY);
     }
     let capacity = u64::try_from(capacity).ok().filter(|capacity| *capacity > 0);
-    let growth = u32::try_from(growth).ok().filter(|growth| *growth > 0);
-    let (Some(capacity), Some(growth), true) = (capacity, growth, error > 0.0 && error < 1.0)
+    let expansion = u32::try_from(expansion).ok().filter(|expansion| *expansion > 0);
+    let (Some(capacity), Some(expansion), true) = (capacity, expansion, error > 0.0 && error < 1.0)
     else {
         return Err(CmdError::text("Bad argument received"));
     };
     let params =
-        BloomParams { error, capacity, growth: if is_fixed || !has_growth { 0 } else { growth } };
-    let outcomes = add_items(call, first, creates.then_some(params))?;
+        BloomParams { error_rate: error, capacity, expansion: if is_nonscaling || !has_expansion { 0 } else { expansion } };
+    let outcomes = add_items(call, first, may_create.then_some(params))?;
     reply_outcomes(call, &outcomes);
     Ok(())
 }
@@ -369,7 +369,7 @@ fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
     if call.argv.len() > 3 {
         return Err(CmdError::WrongArgCount("bf.info"));
     }
-    let (key, wanted) = (call.key(1), call.argv.get(2));
+    let (key, requested) = (call.key(1), call.argv.get(2));
     let filter = call.db.sketch::<Bloom>(&key)?.ok_or(NOT_FOUND)?;
     let fields = [
         ("CAPACITY", "Capacity", Some(filter.capacity())),
@@ -379,14 +379,14 @@ fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
         ("EXPANSION", "Expansion rate", filter.growth().map(u64::from)),
     ];
     let reply = &mut *call.reply;
-    let chosen = match wanted {
+    let chosen = match requested {
         None => {
             reply.map(fields.len());
             &fields[..]
         }
-        Some(wanted) => {
+        Some(requested) => {
             let is_match =
-                |(word, ..): &(&str, &str, _)| wanted.eq_ignore_ascii_case(word.as_bytes());
+                |(word, ..): &(&str, &str, _)| requested.eq_ignore_ascii_case(word.as_bytes());
             let at = fields.iter().position(is_match);
             let at = at.ok_or(CmdError::text("Invalid information value"))?;
             match reply.protocol() {
@@ -397,7 +397,7 @@ fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
     };
     for (_, name, value) in chosen {
-        if wanted.is_none() || reply.protocol() == Protocol::Resp3 {
+        if requested.is_none() || reply.protocol() == Protocol::Resp3 {
             reply.simple(name);
         }
         match value {
@@ -436,7 +436,7 @@ fn load_chunk(call: &mut Call<'_>) -> Result<(), CmdError> {
             let filter = call.db.sketch_mut::<Bloom>(&key)?.expect("the filter exists");
             let end = u64::try_from(end).unwrap_or(0);
             if let Err(error) = filter.load_chunk(end, chunk) {
-                call.db.unchanged();
+                call.db.mark_unchanged();
                 return Err(match error {
                     BadBloomChunk::Invalid => BAD_DATA,
                     BadBloomChunk::OutOfBounds => {
@@ -473,7 +473,7 @@ fn debug(call: &mut Call<'_>) -> Result<(), CmdError> {
             layer.hash_bits,
             layer.capacity,
             layer.items,
-            six_digits(layer.error)
+            format_ratio(layer.error)
         );
         call.reply.bulk(text.as_bytes());
     }
@@ -481,10 +481,10 @@ fn debug(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 /// A number between 0 and 1 as C's `%g` prints it.
-fn six_digits(number: f64) -> String {
+fn format_ratio(number: f64) -> String {
     let scientific = format!("{number:.5e}");
-    let (digits, exponent) = scientific.split_once('e').expect("it has an exponent");
-    let exponent: i32 = exponent.parse().expect("it is a number");
+    let (digits, exponent) = scientific.split_once('e').expect("scientific notation has an exponent");
+    let exponent: i32 = exponent.parse().expect("the exponent is an integer");
     let text = if exponent < -4 {
         let digits = digits.trim_end_matches('0').trim_end_matches('.');
         return format!("{digits}e-{:02}", -exponent);
@@ -509,12 +509,12 @@ mod tests {
             (1.953125e-5, "1.95313e-05"),
             (0.5, "0.5"),
         ] {
-            assert_eq!(six_digits(number), want);
+            assert_eq!(format_ratio(number), want);
         }
     }
 
     #[test]
-    fn a_new_filter_propagates_with_its_shape() {
+    fn new_filter_propagates_its_params() {
         check_stream(
             "replicas may have other settings",
             &["BF.ADD f a", "BF.ADD f a", "BF.ADD f b", "BF.RESERVE g 0.1 5", "BF.EXISTS f a"],

@@ -11,7 +11,7 @@ use crate::error::CmdError;
 use crate::keys::{Access, Keys};
 use crate::number::{parse_double, parse_integer};
 
-const fn count_command(
+const fn cms_command(
     name: &'static str,
     arity: Arity,
     flags: Flags,
@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> CMS.INITBYDIM c 2000 5\nOK\n> CMS.INITBYDIM c 2000 5\n\
             (error) CMS: key already exists\n> CMS.INITBYDIM d 0 5\n(error) CMS: invalid width\n\
             > CMS.INITBYDIM d 9000000000000 5\n(error) CMS: Insufficient memory to create the key\n",
-        ..count_command("cms.initbydim", Arity::Exactly(4), WRITE, init_by_size)
+        ..cms_command("cms.initbydim", Arity::Exactly(4), WRITE, init_by_dim)
     },
     Command {
         keys: CHANGE_KEY,
@@ -38,7 +38,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> CMS.INITBYPROB c 0.001 0.01\nOK\n\
             > CMS.INFO c\n1) width\n2) 2000\n3) depth\n4) 7\n5) count\n6) 0\n\
             > CMS.INITBYPROB d 2 0.01\n(error) CMS: invalid overestimation value\n",
-        ..count_command("cms.initbyprob", Arity::Exactly(4), WRITE, init_by_errors)
+        ..cms_command("cms.initbyprob", Arity::Exactly(4), WRITE, init_by_prob)
     },
     Command {
         keys: CHANGE_KEY,
@@ -49,7 +49,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             > CMS.INCRBY c a 4294967295\n1) (error) CMS: INCRBY overflow\n\
             > CMS.INCRBY c a -1\n(error) CMS: Number cannot be negative\n\
             > CMS.INCRBY absent a 1\n(error) CMS: key does not exist\n",
-        ..count_command("cms.incrby", Arity::AtLeast(4), WRITE, increase)
+        ..cms_command("cms.incrby", Arity::AtLeast(4), WRITE, incr_by)
     },
     Command {
         keys: READ_KEY,
@@ -58,7 +58,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: "O(N) with N items.",
         script: "> CMS.INITBYDIM c 2000 5\nOK\n> CMS.INCRBY c a 3\n1) 3\n> CMS.QUERY c a b\n\
             1) 3\n2) 0\n",
-        ..count_command("cms.query", Arity::AtLeast(3), Flags::READ, query)
+        ..cms_command("cms.query", Arity::AtLeast(3), Flags::READ, query)
     },
     Command {
         keys: &[Keys::at(1, Access::OVERWRITE), Keys::counted(2, Access::READ)],
@@ -76,7 +76,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             > CMS.MERGE {c}2 1 {c}1 {c}2\n(error) CMS: wrong number of keys\n\
             > CMS.MERGE {c}2 1 {c}3\n(error) CMS: key does not exist\n\
             > CMS.MERGE {c}2 1 {c}1 WEIGHTS -1\n(error) CMS: MERGE overflow\n",
-        ..count_command("cms.merge", Arity::AtLeast(4), WRITE, merge)
+        ..cms_command("cms.merge", Arity::AtLeast(4), WRITE, merge)
     },
     Command {
         keys: PEEK_KEY,
@@ -84,11 +84,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Returns a count-min sketch's dimensions and total count.",
         script: "> CMS.INITBYDIM c 20 5\nOK\n> CMS.INCRBY c a 3\n1) 3\n\
             > CMS.INFO c\n1) width\n2) 20\n3) depth\n4) 5\n5) count\n6) 3\n",
-        ..count_command("cms.info", Arity::Exactly(2), Flags::READ, info)
+        ..cms_command("cms.info", Arity::Exactly(2), Flags::READ, info)
     },
 ];
 
-const ABSENT: CmdError = CmdError::text("CMS: key does not exist");
+const NO_SUCH_KEY: CmdError = CmdError::text("CMS: key does not exist");
 
 fn create(call: &mut Call<'_>, width: u64, depth: u64) -> Result<(), CmdError> {
     let key = call.key(1);
@@ -100,13 +100,13 @@ fn create(call: &mut Call<'_>, width: u64, depth: u64) -> Result<(), CmdError> {
     Ok(())
 }
 
-fn refuse_existing(call: &mut Call<'_>) -> Result<(), CmdError> {
+fn require_new_key(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
     if call.db.exists(&key) { Err(CmdError::text("CMS: key already exists")) } else { Ok(()) }
 }
 
-fn init_by_size(call: &mut Call<'_>) -> Result<(), CmdError> {
-    refuse_existing(call)?;
+fn init_by_dim(call: &mut Call<'_>) -> Result<(), CmdError> {
+    require_new_key(call)?;
     let size = |at: usize, error: &'static str| {
         let size = parse_integer(call.arg(at)).and_then(|size| u64::try_from(size).ok());
         size.filter(|size| *size > 0).ok_or(CmdError::text(error))
@@ -115,8 +115,8 @@ fn init_by_size(call: &mut Call<'_>) -> Result<(), CmdError> {
     create(call, width, depth)
 }
 
-fn init_by_errors(call: &mut Call<'_>) -> Result<(), CmdError> {
-    refuse_existing(call)?;
+fn init_by_prob(call: &mut Call<'_>) -> Result<(), CmdError> {
+    require_new_key(call)?;
     let fraction = |at: usize, error: &'static str| {
         let fraction =
             parse_double(call.arg(at)).filter(|fraction| *fraction > 0.0 && *fraction < 1.0);
@@ -128,25 +128,25 @@ fn init_by_errors(call: &mut Call<'_>) -> Result<(), CmdError> {
     create(call, width, depth)
 }
 
-fn increase(call: &mut Call<'_>) -> Result<(), CmdError> {
+fn incr_by(call: &mut Call<'_>) -> Result<(), CmdError> {
     if !call.argv.len().is_multiple_of(2) {
         return Err(CmdError::WrongArgCount("cms.incrby"));
     }
     let (key, argv) = (call.key(1), call.argv);
     let items = (2..argv.len()).step_by(2).map(|at| {
-        let times =
+        let increment =
             parse_integer(&argv[at + 1]).ok_or(CmdError::text("CMS: Cannot parse number"))?;
         let negative = |_| CmdError::text("CMS: Number cannot be negative");
-        Ok((&argv[at], u64::try_from(times).map_err(negative)?))
+        Ok((&argv[at], u64::try_from(increment).map_err(negative)?))
     });
     if let Some(error) = items.clone().find_map(Result::<_, CmdError>::err) {
-        call.db.sketch::<CountMin>(&key)?.ok_or(ABSENT)?;
+        call.db.sketch::<CountMin>(&key)?.ok_or(NO_SUCH_KEY)?;
         return Err(error);
     }
-    let sketch = call.db.sketch_mut::<CountMin>(&key)?.ok_or(ABSENT)?;
+    let sketch = call.db.sketch_mut::<CountMin>(&key)?.ok_or(NO_SUCH_KEY)?;
     call.reply.array(items.len());
-    for (item, times) in items.flatten() {
-        match sketch.add(item, times) {
+    for (item, increment) in items.flatten() {
+        match sketch.add(item, increment) {
             u32::MAX => call.reply.error("CMS: INCRBY overflow"),
             count => call.reply.integer(count.into()),
         }
@@ -157,7 +157,7 @@ fn increase(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn query(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, items) = (call.key(1), call.argv.from(2));
-    let sketch = call.db.sketch::<CountMin>(&key)?.ok_or(ABSENT)?;
+    let sketch = call.db.sketch::<CountMin>(&key)?.ok_or(NO_SUCH_KEY)?;
     call.reply.array(items.len());
     items.iter().for_each(|item| call.reply.integer(sketch.count(item).into()));
     Ok(())
@@ -169,37 +169,37 @@ fn merge(call: &mut Call<'_>) -> Result<(), CmdError> {
     let count = parse_integer(call.arg(2)).ok_or(CmdError::text("CMS: invalid numkeys"))?;
     let count = usize::try_from(count).ok().filter(|count| *count > 0 && *count <= argc - 3);
     let count = count.ok_or(WRONG_COUNT)?;
-    let weights = 3 + count;
-    let is_weighted = argc > weights && call.is_word(weights, "WEIGHTS");
-    if is_weighted && argc != weights + 1 + count {
+    let weights_index = 3 + count;
+    let is_weighted = argc > weights_index && call.is_word(weights_index, "WEIGHTS");
+    if is_weighted && argc != weights_index + 1 + count {
         return Err(CmdError::text("CMS: wrong number of keys/weights"));
     }
-    if !is_weighted && argc != weights {
+    if !is_weighted && argc != weights_index {
         return Err(WRONG_COUNT);
     }
     let keys: Vec<Key<'_>> =
         [1].into_iter().chain(3..3 + count).map(|index| call.key(index)).collect();
     let sketches = call.db.values(&keys);
     let sketch = |at: usize| match sketches[at] {
-        None => Err(ABSENT),
+        None => Err(NO_SUCH_KEY),
         Some(ValueRef::Sketch(sketch)) => CountMin::of(sketch).ok_or(WrongType.into()),
         Some(_) => Err(WrongType.into()),
     };
     let size = |sketch: &CountMin| (sketch.width(), sketch.depth());
-    let wanted_size = size(sketch(0)?);
-    let mut parts = Vec::with_capacity(count);
+    let dest_size = size(sketch(0)?);
+    let mut sources = Vec::with_capacity(count);
     for index in 0..count {
         let weight =
-            if is_weighted { parse_integer(&call.argv[weights + 1 + index]) } else { Some(1) };
+            if is_weighted { parse_integer(&call.argv[weights_index + 1 + index]) } else { Some(1) };
         let weight = weight.ok_or(CmdError::text("CMS: invalid weight value"))?;
-        let part = sketch(index + 1)?;
-        if size(part) != wanted_size {
+        let source = sketch(index + 1)?;
+        if size(source) != dest_size {
             return Err(CmdError::text("CMS: width/depth is not equal"));
         }
-        parts.push((part, weight));
+        sources.push((source, weight));
     }
-    let sum = CountMin::sum(&parts).map_err(|_| CmdError::text("CMS: MERGE overflow"))?;
-    *call.db.sketch_mut::<CountMin>(&keys[0])?.ok_or(ABSENT)? = sum;
+    let sum = CountMin::sum(&sources).map_err(|_| CmdError::text("CMS: MERGE overflow"))?;
+    *call.db.sketch_mut::<CountMin>(&keys[0])?.ok_or(NO_SUCH_KEY)? = sum;
     call.effects.changed(1);
     call.reply.ok();
     Ok(())
@@ -207,7 +207,7 @@ fn merge(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
-    let sketch = call.db.sketch::<CountMin>(&key)?.ok_or(ABSENT)?;
+    let sketch = call.db.sketch::<CountMin>(&key)?.ok_or(NO_SUCH_KEY)?;
     let fields = [
         ("width", sketch.width() as i64),
         ("depth", sketch.depth() as i64),

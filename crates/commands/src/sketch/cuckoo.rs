@@ -64,7 +64,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: &[KEY, ITEM],
         summary: "Adds an item to a cuckoo filter unless it may already be present.",
         script: "> CF.ADDNX f a\n1\n> CF.ADDNX f a\n0\n",
-        ..cuckoo_command("cf.addnx", Arity::Exactly(3), WRITE, add_new)
+        ..cuckoo_command("cf.addnx", Arity::Exactly(3), WRITE, add_nx)
     },
     Command {
         keys: ADD_KEY,
@@ -79,7 +79,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         args: INSERT_ARGS,
         summary: "Adds items to a cuckoo filter, skipping any that may already be present.",
         script: "> CF.INSERTNX f ITEMS a a b\n1) 1\n2) 0\n3) 1\n",
-        ..cuckoo_command("cf.insertnx", Arity::AtLeast(4), WRITE, insert_new)
+        ..cuckoo_command("cf.insertnx", Arity::AtLeast(4), WRITE, insert_nx)
     },
     Command {
         keys: READ_KEY,
@@ -161,23 +161,24 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-fn default_shape(call: &Call<'_>) -> CuckooParams {
+fn default_params(call: &Call<'_>) -> CuckooParams {
     call.settings.sketches.cuckoo
 }
 
-/// A replayed command was accepted under the settings of its master.
-fn capacity_min(call: &Call<'_>, shape: CuckooParams) -> u64 {
-    if call.db.policy() == ExpiryPolicy::Ignore { 0 } else { 2 * u64::from(shape.bucket_size) }
+/// Returns the minimum capacity. Replicated commands have none, since the master already accepted
+/// them under its own settings.
+fn capacity_min(call: &Call<'_>, params: CuckooParams) -> u64 {
+    if call.db.policy() == ExpiryPolicy::Ignore { 0 } else { 2 * u64::from(params.bucket_size) }
 }
 
 /// Stores a new filter. All parameters are propagated, since replicas may be configured
 /// differently.
-fn create(call: &mut Call<'_>, filter: Cuckoo, shape: CuckooParams) {
+fn create(call: &mut Call<'_>, filter: Cuckoo, params: CuckooParams) {
     let key = call.key(1);
     call.db.insert(&key, Value::Sketch(Box::new(filter.into())), None);
     call.effects.changed(1);
-    let (capacity, bucket_size) = (shape.capacity.to_string(), shape.bucket_size.to_string());
-    let (moves_max, growth) = (shape.moves_max.to_string(), shape.growth.to_string());
+    let (capacity, bucket_size) = (params.capacity.to_string(), params.bucket_size.to_string());
+    let (moves_max, growth) = (params.moves_max.to_string(), params.growth.to_string());
     call.effects.propagate([
         b"CF.RESERVE".as_slice(),
         key.bytes,
@@ -204,7 +205,7 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
             if (min..=max).contains(&value) { Ok(Some(value)) } else { Err(CmdError::text(range)) }
         };
     let capacity = parse_integer(call.arg(2)).ok_or(CmdError::text("Bad capacity"))?;
-    let mut shape = default_shape(call);
+    let mut params = default_params(call);
     if let Some(moves) = number(
         "MAXITERATIONS",
         "Couldn't parse MAXITERATIONS",
@@ -212,7 +213,7 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
         1,
         "MAXITERATIONS: value must be an integer between 1 and 65535, inclusive.",
     )? {
-        shape.moves_max = moves as u16;
+        params.moves_max = moves as u16;
     }
     if let Some(size) = number(
         "BUCKETSIZE",
@@ -221,7 +222,7 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
         1,
         "BUCKETSIZE: value must be an integer between 1 and 255, inclusive.",
     )? {
-        shape.bucket_size = size as u8;
+        params.bucket_size = size as u8;
     }
     if let Some(growth) = number(
         "EXPANSION",
@@ -230,18 +231,18 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
         0,
         "EXPANSION: value must be an integer between 0 and 32768, inclusive.",
     )? {
-        shape.growth = growth as u16;
+        params.growth = growth as u16;
     }
-    shape.capacity = u64::try_from(capacity).map_err(|_| TOO_SMALL)?;
-    if shape.capacity < capacity_min(call, shape) {
+    params.capacity = u64::try_from(capacity).map_err(|_| TOO_SMALL)?;
+    if params.capacity < capacity_min(call, params) {
         return Err(TOO_SMALL);
     }
     let key = call.key(1);
     if call.db.sketch::<Cuckoo>(&key)?.is_some() {
         return Err(EXISTS);
     }
-    let filter = Cuckoo::new(shape).ok_or(CmdError::text("Couldn't create Cuckoo Filter"))?;
-    create(call, filter, shape);
+    let filter = Cuckoo::new(params).ok_or(CmdError::text("Couldn't create Cuckoo Filter"))?;
+    create(call, filter, params);
     call.reply.ok();
     Ok(())
 }
@@ -249,12 +250,12 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
 /// Whether an item was added, or the error.
 type AddResult = Result<bool, CuckooFull>;
 
-/// Adds the items from `first` on to the filter, or to a new one of this shape.
+/// Adds the items from argument `first` on, creating the filter from `params` if needed.
 fn add_items(
     call: &mut Call<'_>,
     first: usize,
     only_new: bool,
-    shape: Option<CuckooParams>,
+    params: Option<CuckooParams>,
 ) -> Result<Vec<AddResult>, CmdError> {
     let key = call.key(1);
     // Local limits do not apply to writes that the master has accepted.
@@ -266,12 +267,12 @@ fn add_items(
     let filter = match call.db.sketch_mut::<Cuckoo>(&key)? {
         Some(filter) => filter,
         None => {
-            let filter = Cuckoo::new(shape.ok_or(NOT_FOUND)?);
+            let filter = Cuckoo::new(params.ok_or(NOT_FOUND)?);
             created.insert(filter.ok_or(CmdError::text("Could not create filter"))?)
         }
     };
     if filter.layers() >= layers_max {
-        call.db.unchanged();
+        call.db.mark_unchanged();
         return Err(CmdError::text("Maximum expansions reached"));
     }
     let mut add = |item| {
@@ -280,19 +281,19 @@ fn add_items(
     };
     let outcomes: Vec<AddResult> = items.iter().map(&mut add).collect();
     let added = outcomes.iter().filter(|outcome| **outcome == Ok(true)).count();
-    if let (Some(filter), Some(shape)) = (created, shape) {
-        create(call, filter, shape);
+    if let (Some(filter), Some(params)) = (created, params) {
+        create(call, filter, params);
         call.effects.propagate(call.argv.iter());
     } else if added == 0 {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     }
     call.effects.changed(added as u64);
     Ok(outcomes)
 }
 
 fn add_one(call: &mut Call<'_>, only_new: bool) -> Result<(), CmdError> {
-    let shape = default_shape(call);
-    let outcomes = add_items(call, 2, only_new, Some(shape))?;
+    let params = default_params(call);
+    let outcomes = add_items(call, 2, only_new, Some(params))?;
     let is_added = outcomes[0].map_err(|CuckooFull| CmdError::text("Filter is full"))?;
     call.reply.boolean(is_added);
     Ok(())
@@ -302,7 +303,7 @@ fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
     add_one(call, false)
 }
 
-fn add_new(call: &mut Call<'_>) -> Result<(), CmdError> {
+fn add_nx(call: &mut Call<'_>) -> Result<(), CmdError> {
     add_one(call, true)
 }
 
@@ -321,7 +322,7 @@ fn insert(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-fn insert_new(call: &mut Call<'_>) -> Result<(), CmdError> {
+fn insert_nx(call: &mut Call<'_>) -> Result<(), CmdError> {
     let outcomes = insert_items(call, "cf.insertnx", true)?;
     call.reply.array(outcomes.len());
     // Integers even in RESP3, because there are three outcomes.
@@ -337,7 +338,7 @@ fn insert_items(
     only_new: bool,
 ) -> Result<Vec<AddResult>, CmdError> {
     let arity = || CmdError::WrongArgCount(name);
-    let (mut shape, mut creates) = (default_shape(call), true);
+    let (mut params, mut may_create) = (default_params(call), true);
     let mut index = 2;
     let first = loop {
         // Redis matches options only by their first letter.
@@ -348,20 +349,20 @@ fn insert_items(
             Some(b'c') => {
                 let capacity = call.argv.get(index).ok_or_else(arity)?;
                 let capacity = parse_integer(capacity).ok_or(CmdError::text("Bad capacity"))?;
-                let min = capacity_min(call, shape);
+                let min = capacity_min(call, params);
                 let capacity = u64::try_from(capacity).ok().filter(|capacity| *capacity >= min);
                 let too_small = CmdError::text("Capacity must be at least (BucketSize * 2)");
-                shape.capacity = capacity.ok_or(too_small)?;
+                params.capacity = capacity.ok_or(too_small)?;
                 index += 1;
             }
-            Some(b'n') => creates = false,
+            Some(b'n') => may_create = false,
             _ => return Err(CmdError::text("Unknown argument received")),
         }
     };
     if first == call.argv.len() {
         return Err(arity());
     }
-    add_items(call, first, only_new, creates.then_some(shape))
+    add_items(call, first, only_new, may_create.then_some(params))
 }
 
 fn count(call: &mut Call<'_>) -> Result<(), CmdError> {
@@ -376,7 +377,7 @@ fn del(call: &mut Call<'_>) -> Result<(), CmdError> {
     let filter = call.db.sketch_mut::<Cuckoo>(&key).ok().flatten();
     let is_removed = filter.ok_or(CmdError::text("Not found"))?.remove(item);
     if !is_removed {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     }
     call.effects.changed(u64::from(is_removed));
     call.reply.boolean(is_removed);
@@ -443,7 +444,7 @@ fn load_chunk(call: &mut Call<'_>) -> Result<(), CmdError> {
     } else {
         let filter = call.db.sketch_mut::<Cuckoo>(&key)?.ok_or(NOT_FOUND)?;
         if !u64::try_from(end).is_ok_and(|end| filter.load_chunk(end, chunk)) {
-            call.db.unchanged();
+            call.db.mark_unchanged();
             return Err(CmdError::text("Couldn't load chunk!"));
         }
     }
@@ -474,7 +475,7 @@ mod tests {
     use crate::testing::{Node, check_stream};
 
     #[test]
-    fn a_new_filter_propagates_with_its_shape() {
+    fn new_filter_propagates_its_params() {
         check_stream(
             "replicas may have other settings",
             &["CF.ADD f a", "CF.ADDNX f a", "CF.DEL f a", "CF.DEL f a"],

@@ -13,7 +13,7 @@ use crate::error::CmdError;
 use crate::keys::{Access, Keys};
 use crate::number::{parse_double, parse_integer};
 
-const fn digest_command(
+const fn tdigest_command(
     name: &'static str,
     arity: Arity,
     flags: Flags,
@@ -41,7 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             > TDIGEST.CREATE e COMPRESSION 500\nOK\n> TDIGEST.CREATE f COMPRESSION 0\n\
             (error) ERR T-Digest: compression parameter needs to be a positive integer\n\
             > TDIGEST.CREATE f COMPRESSION 9000000000000\n(error) ERR T-Digest: allocation failed\n",
-        ..digest_command("tdigest.create", Arity::AtLeast(2), WRITE, create)
+        ..tdigest_command("tdigest.create", Arity::AtLeast(2), WRITE, create)
     },
     Command {
         keys: CHANGE_KEY,
@@ -51,7 +51,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.ADD d 1 2.5 -3\nOK\n\
             > TDIGEST.ADD d x\n(error) ERR T-Digest: error parsing val parameter\n\
             > TDIGEST.ADD absent 1\n(error) ERR T-Digest: key does not exist\n",
-        ..digest_command("tdigest.add", Arity::AtLeast(3), WRITE, add)
+        ..tdigest_command("tdigest.add", Arity::AtLeast(3), WRITE, add)
     },
     Command {
         keys: CHANGE_KEY,
@@ -60,7 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: "O(1)",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.ADD d 1\nOK\n> TDIGEST.RESET d\nOK\n\
             > TDIGEST.MIN d\nnan\n",
-        ..digest_command("tdigest.reset", Arity::Exactly(2), WRITE, reset)
+        ..tdigest_command("tdigest.reset", Arity::Exactly(2), WRITE, reset)
     },
     Command {
         keys: &[Keys::at(1, Access::OVERWRITE), Keys::counted(2, Access::READ)],
@@ -78,7 +78,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             > TDIGEST.MERGE {d}2 1 {d}1 OVERRIDE\nOK\n> TDIGEST.RANK {d}2 3\n1) 2\n\
             > TDIGEST.MERGE {d}2 1 {d}3\n(error) ERR T-Digest: key does not exist\n\
             > TDIGEST.MERGE {d}2 1 {d}1 x\n(error) ERR T-Digest: wrong keyword\n",
-        ..digest_command("tdigest.merge", Arity::AtLeast(4), WRITE, merge)
+        ..tdigest_command("tdigest.merge", Arity::AtLeast(4), WRITE, merge)
     },
     Command {
         keys: READ_KEY,
@@ -87,7 +87,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: "O(1)",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.MIN d\nnan\n> TDIGEST.ADD d 3 1 2\nOK\n\
             > TDIGEST.MIN d\n1\n",
-        ..digest_command("tdigest.min", Arity::Exactly(2), Flags::READ, min)
+        ..tdigest_command("tdigest.min", Arity::Exactly(2), Flags::READ, min)
     },
     Command {
         keys: READ_KEY,
@@ -95,7 +95,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Returns the largest value in a t-digest.",
         complexity: "O(1)",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.ADD d 3 1 2\nOK\n> TDIGEST.MAX d\n3\n",
-        ..digest_command("tdigest.max", Arity::Exactly(2), Flags::READ, max)
+        ..tdigest_command("tdigest.max", Arity::Exactly(2), Flags::READ, max)
     },
     Command {
         keys: READ_KEY,
@@ -104,7 +104,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.ADD d 1 2 3 4 5\nOK\n\
             > TDIGEST.QUANTILE d 0 0.5 1\n1) 1\n2) 3\n3) 5\n\
             > TDIGEST.QUANTILE d 2\n(error) ERR T-Digest: quantile should be in [0,1]\n",
-        ..digest_command("tdigest.quantile", Arity::AtLeast(3), Flags::READ, quantile)
+        ..tdigest_command("tdigest.quantile", Arity::AtLeast(3), Flags::READ, quantile)
     },
     Command {
         keys: READ_KEY,
@@ -112,7 +112,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Estimates the fraction of observations below each value, counting ties as half.",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.ADD d 1 2 3 4\nOK\n\
             > TDIGEST.CDF d 0 2.5 9\n1) 0\n2) 0.5\n3) 1\n",
-        ..digest_command("tdigest.cdf", Arity::AtLeast(3), Flags::READ, cdf)
+        ..tdigest_command("tdigest.cdf", Arity::AtLeast(3), Flags::READ, cdf)
     },
     Command {
         keys: READ_KEY,
@@ -120,7 +120,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Estimates the number of observations below each value, counting ties as half.",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.RANK d 1\n1) -2\n> TDIGEST.ADD d 10 20 30\nOK\n\
             > TDIGEST.RANK d 0 10 25 40\n1) -1\n2) 0\n3) 2\n4) 3\n",
-        ..digest_command("tdigest.rank", Arity::AtLeast(3), Flags::READ, rank)
+        ..tdigest_command("tdigest.rank", Arity::AtLeast(3), Flags::READ, rank)
     },
     Command {
         keys: READ_KEY,
@@ -128,7 +128,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Estimates the number of observations above each value, counting ties as half.",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.ADD d 10 20 30\nOK\n\
             > TDIGEST.REVRANK d 0 10 25 40\n1) 3\n2) 2\n3) 1\n4) -1\n",
-        ..digest_command("tdigest.revrank", Arity::AtLeast(3), Flags::READ, reverse_rank)
+        ..tdigest_command("tdigest.revrank", Arity::AtLeast(3), Flags::READ, reverse_rank)
     },
     Command {
         keys: READ_KEY,
@@ -136,7 +136,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Estimates the values at the given ranks, counted from the smallest.",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.ADD d 10 20 30\nOK\n\
             > TDIGEST.BYRANK d 0 1 3\n1) 10\n2) 20\n3) inf\n",
-        ..digest_command("tdigest.byrank", Arity::AtLeast(3), Flags::READ, by_rank)
+        ..tdigest_command("tdigest.byrank", Arity::AtLeast(3), Flags::READ, by_rank)
     },
     Command {
         keys: READ_KEY,
@@ -144,7 +144,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Estimates the values at the given ranks, counted from the largest.",
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.ADD d 10 20 30\nOK\n\
             > TDIGEST.BYREVRANK d 0 1 3\n1) 30\n2) 20\n3) -inf\n",
-        ..digest_command("tdigest.byrevrank", Arity::AtLeast(3), Flags::READ, by_reverse_rank)
+        ..tdigest_command("tdigest.byrevrank", Arity::AtLeast(3), Flags::READ, by_reverse_rank)
     },
     Command {
         keys: READ_KEY,
@@ -153,7 +153,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> TDIGEST.CREATE d\nOK\n> TDIGEST.ADD d 1 2 3 4 100\nOK\n\
             > TDIGEST.TRIMMED_MEAN d 0.2 0.8\n3\n> TDIGEST.TRIMMED_MEAN d 0.8 0.2\n\
             (error) ERR T-Digest: low_cut_percentile should be lower than high_cut_percentile\n",
-        ..digest_command("tdigest.trimmed_mean", Arity::Exactly(4), Flags::READ, trimmed_mean)
+        ..tdigest_command("tdigest.trimmed_mean", Arity::Exactly(4), Flags::READ, trimmed_mean)
     },
     Command {
         keys: PEEK_KEY,
@@ -164,11 +164,11 @@ pub(crate) const COMMANDS: &[Command] = &[
             2) 100\n 3) Capacity\n 4) 610\n 5) Merged nodes\n 6) 0\n 7) Unmerged nodes\n 8) 2\n \
             9) Merged weight\n10) 0\n11) Unmerged weight\n12) 2\n13) Observations\n14) 2\n\
             15) Total compressions\n16) 0\n17) Memory usage\n18) 9768\n",
-        ..digest_command("tdigest.info", Arity::Exactly(2), Flags::READ, info)
+        ..tdigest_command("tdigest.info", Arity::Exactly(2), Flags::READ, info)
     },
 ];
 
-const ABSENT: CmdError = CmdError::text("ERR T-Digest: key does not exist");
+const NO_SUCH_KEY: CmdError = CmdError::text("ERR T-Digest: key does not exist");
 const WRONG_KEYWORD: CmdError = CmdError::text("ERR T-Digest: wrong keyword");
 
 /// Default compression, which determines accuracy.
@@ -214,25 +214,25 @@ fn numbers<T: Copy>(
     parse_error: &'static str,
     validate: impl Fn(T) -> Option<&'static str>,
 ) -> Result<Vec<T>, CmdError> {
-    let one = |text: &[u8]| {
+    let parse_one = |text: &[u8]| {
         let number = parse(text).ok_or(CmdError::text(parse_error))?;
         validate(number).map_or(Ok(number), |error| Err(CmdError::text(error)))
     };
-    call.argv.from(2).iter().map(one).collect()
+    call.argv.from(2).iter().map(parse_one).collect()
 }
 
 fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
-    call.db.sketch::<TDigest>(&key)?.ok_or(ABSENT)?;
+    call.db.sketch::<TDigest>(&key)?.ok_or(NO_SUCH_KEY)?;
     let numbers =
         numbers(call, parse_double, "ERR T-Digest: error parsing val parameter", |number| {
             number
                 .is_infinite()
                 .then_some("ERR T-Digest: val parameter needs to be a finite number")
         })?;
-    let digest = call.db.sketch_mut::<TDigest>(&key)?.ok_or(ABSENT)?;
+    let digest = call.db.sketch_mut::<TDigest>(&key)?.ok_or(NO_SUCH_KEY)?;
     if digest.weight().checked_add(numbers.len() as i64).is_none() {
-        call.db.unchanged();
+        call.db.mark_unchanged();
         return Err(CmdError::text("ERR T-Digest: overflow detected"));
     }
     numbers.into_iter().for_each(|number| digest.add(number).expect("overflow was checked"));
@@ -243,15 +243,15 @@ fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn reset(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
-    call.db.sketch_mut::<TDigest>(&key)?.ok_or(ABSENT)?.clear();
+    call.db.sketch_mut::<TDigest>(&key)?.ok_or(NO_SUCH_KEY)?.clear();
     call.effects.changed(1);
     call.reply.ok();
     Ok(())
 }
 
-fn digest_in(value: Option<ValueRef<'_>>) -> Result<&TDigest, CmdError> {
+fn as_digest(value: Option<ValueRef<'_>>) -> Result<&TDigest, CmdError> {
     match value {
-        None => Err(ABSENT),
+        None => Err(NO_SUCH_KEY),
         Some(ValueRef::Sketch(sketch)) => TDigest::of(sketch).ok_or(WrongType.into()),
         Some(_) => Err(WrongType.into()),
     }
@@ -264,24 +264,24 @@ fn merge(call: &mut Call<'_>) -> Result<(), CmdError> {
     let count = usize::try_from(count).ok().filter(|count| *count > 0);
     let count =
         count.ok_or(CmdError::text("ERR T-Digest: numkeys needs to be a positive integer"))?;
-    let options = count.saturating_add(3);
-    if options > call.argv.len() {
+    let options_index = count.saturating_add(3);
+    if options_index > call.argv.len() {
         return Err(ARITY);
     }
     let target = call.key(1);
     call.db.sketch::<TDigest>(&target)?;
-    let requested = option_value(call.argv, options, "COMPRESSION");
+    let requested = option_value(call.argv, options_index, "COMPRESSION");
     let requested = requested.map(|text| compression(text.ok_or(ARITY)?)).transpose()?;
-    let replaces = option_value(call.argv, options, "OVERRIDE").is_some();
-    if options < call.argv.len() && requested.is_none() && !replaces {
+    let is_override = option_value(call.argv, options_index, "OVERRIDE").is_some();
+    if options_index < call.argv.len() && requested.is_none() && !is_override {
         return Err(WRONG_KEYWORD);
     }
     let keys: Vec<Key<'_>> =
-        [1].into_iter().chain(3..options).map(|index| call.key(index)).collect();
+        [1].into_iter().chain(3..options_index).map(|index| call.key(index)).collect();
     let values = call.db.values(&keys);
-    let sources = values[1..].iter().map(|value| digest_in(*value));
+    let sources = values[1..].iter().map(|value| as_digest(*value));
     let sources: Vec<&TDigest> = sources.collect::<Result<_, CmdError>>()?;
-    let existing = digest_in(values[0]).ok().filter(|_| !replaces);
+    let existing = as_digest(values[0]).ok().filter(|_| !is_override);
     let highest = sources.iter().map(|source| source.compression()).max();
     let compression = requested.or(existing.map(TDigest::compression)).or(highest);
     let merged = TDigest::new(compression.expect("there is a source"));
@@ -301,21 +301,21 @@ fn merge(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn min(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
-    let range = call.db.sketch::<TDigest>(&key)?.ok_or(ABSENT)?.range();
+    let range = call.db.sketch::<TDigest>(&key)?.ok_or(NO_SUCH_KEY)?.range();
     call.reply.double(range.map_or(f64::NAN, |(min, _)| min));
     Ok(())
 }
 
 fn max(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
-    let range = call.db.sketch::<TDigest>(&key)?.ok_or(ABSENT)?.range();
+    let range = call.db.sketch::<TDigest>(&key)?.ok_or(NO_SUCH_KEY)?.range();
     call.reply.double(range.map_or(f64::NAN, |(_, max)| max));
     Ok(())
 }
 
 fn summary(call: &mut Call<'_>) -> Result<Summary, CmdError> {
     let key = call.key(1);
-    Ok(call.db.sketch::<TDigest>(&key)?.ok_or(ABSENT)?.summary())
+    Ok(call.db.sketch::<TDigest>(&key)?.ok_or(NO_SUCH_KEY)?.summary())
 }
 
 fn quantile(call: &mut Call<'_>) -> Result<(), CmdError> {
@@ -343,7 +343,7 @@ fn cdf(call: &mut Call<'_>) -> Result<(), CmdError> {
 fn reply_ranks(
     call: &mut Call<'_>,
     is_reverse: bool,
-    within: impl Fn(f64, f64) -> f64,
+    rank_in_range: impl Fn(f64, f64) -> f64,
 ) -> Result<(), CmdError> {
     let summary = summary(call)?;
     let (range, count) = (summary.range(), summary.weight());
@@ -366,7 +366,7 @@ fn reply_ranks(
                     count
                 }
             }
-            Some(_) => within(summary.cdf(value) * count, count),
+            Some(_) => rank_in_range(summary.cdf(value) * count, count),
         };
         call.reply.integer(rank as i64);
     }
@@ -382,7 +382,7 @@ fn reverse_rank(call: &mut Call<'_>) -> Result<(), CmdError> {
     reply_ranks(call, true, |below, count| count - below.round())
 }
 
-fn reply_ranked(call: &mut Call<'_>, is_reverse: bool) -> Result<(), CmdError> {
+fn reply_values_at_ranks(call: &mut Call<'_>, is_reverse: bool) -> Result<(), CmdError> {
     let summary = summary(call)?;
     let (range, count) = (summary.range(), summary.weight());
     let ranks = numbers(call, parse_integer, "ERR T-Digest: error parsing rank", |rank| {
@@ -415,11 +415,11 @@ fn reply_ranked(call: &mut Call<'_>, is_reverse: bool) -> Result<(), CmdError> {
 }
 
 fn by_rank(call: &mut Call<'_>) -> Result<(), CmdError> {
-    reply_ranked(call, false)
+    reply_values_at_ranks(call, false)
 }
 
 fn by_reverse_rank(call: &mut Call<'_>) -> Result<(), CmdError> {
-    reply_ranked(call, true)
+    reply_values_at_ranks(call, true)
 }
 
 fn trimmed_mean(call: &mut Call<'_>) -> Result<(), CmdError> {
@@ -444,7 +444,7 @@ fn trimmed_mean(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
-    let digest = call.db.sketch::<TDigest>(&key)?.ok_or(ABSENT)?;
+    let digest = call.db.sketch::<TDigest>(&key)?.ok_or(NO_SUCH_KEY)?;
     let (merged, unmerged) = digest.centroid_counts();
     let (merged_weight, unmerged_weight) = digest.weights();
     let capacity = digest.capacity() as i64;

@@ -11,7 +11,7 @@ use crate::error::CmdError;
 use crate::keys::{Access, Keys};
 use crate::number::{parse_double, parse_integer};
 
-const fn top_command(
+const fn topk_command(
     name: &'static str,
     arity: Arity,
     flags: Flags,
@@ -22,7 +22,7 @@ const fn top_command(
 }
 
 const ITEMS: Arg = ITEM.multiple();
-const COUNT_KEY: &[Keys] = &[Keys::at(1, Access::READ_UPDATE)];
+const READ_UPDATE_KEY: &[Keys] = &[Keys::at(1, Access::READ_UPDATE)];
 
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[
@@ -44,31 +44,31 @@ pub(crate) const COMMANDS: &[Command] = &[
             > TOPK.RESERVE v 3 50 5 2\n\
             (error) TopK: invalid decay value. must be '<= 1' & '> 0'\n\
             > TOPK.RESERVE v 9000000000000\n(error) TopK: invalid k\n",
-        ..top_command("topk.reserve", Arity::AtLeast(3), WRITE, reserve)
+        ..topk_command("topk.reserve", Arity::AtLeast(3), WRITE, reserve)
     },
     Command {
-        keys: COUNT_KEY,
+        keys: READ_UPDATE_KEY,
         args: &[KEY, ITEMS],
         summary: "Adds items and returns the item that each displaced from the top-k list.",
         script: "> TOPK.RESERVE t 1 50 5 0.9\nOK\n> TOPK.ADD t a b\n1) (nil)\n2) a\n\
             > TOPK.ADD absent a\n(error) TopK: key does not exist\n",
-        ..top_command("topk.add", Arity::AtLeast(3), WRITE, add)
+        ..topk_command("topk.add", Arity::AtLeast(3), WRITE, add)
     },
     Command {
-        keys: COUNT_KEY,
+        keys: READ_UPDATE_KEY,
         args: &[KEY, Arg::block("items", &[ITEM, Arg::integer("increment")]).multiple()],
         summary: "Increments the counts of items and returns the item that each displaced.",
         script: "> TOPK.RESERVE t 1 50 5 0.9\nOK\n> TOPK.INCRBY t a 5 b 3\n1) (nil)\n2) (nil)\n\
             > TOPK.INCRBY t a 1 b 100001 c 1\n1) (nil)\n2) (error) TopK: increment must be an integer greater or equal to 0 \
             and smaller or equal to 100,000\n",
-        ..top_command("topk.incrby", Arity::AtLeast(4), WRITE, increase)
+        ..topk_command("topk.incrby", Arity::AtLeast(4), WRITE, incr_by)
     },
     Command {
         keys: READ_KEY,
         args: &[KEY, ITEMS],
         summary: "Checks which items are in the top-k list.",
         script: "> TOPK.RESERVE t 2\nOK\n> TOPK.ADD t a\n1) (nil)\n> TOPK.QUERY t a b\n1) 1\n2) 0\n",
-        ..top_command("topk.query", Arity::AtLeast(3), Flags::READ, query)
+        ..topk_command("topk.query", Arity::AtLeast(3), Flags::READ, query)
     },
     Command {
         keys: READ_KEY,
@@ -76,7 +76,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         summary: "Returns the estimated counts of items.",
         deprecated: Some(Deprecated { since: "2.4", replaced_by: "TOPK.LIST with WITHCOUNT" }),
         script: "> TOPK.RESERVE t 2\nOK\n> TOPK.INCRBY t a 7\n1) (nil)\n> TOPK.COUNT t a b\n1) 7\n2) 0\n",
-        ..top_command("topk.count", Arity::AtLeast(3), Flags::READ, count)
+        ..topk_command("topk.count", Arity::AtLeast(3), Flags::READ, count)
     },
     Command {
         keys: READ_KEY,
@@ -86,7 +86,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         script: "> TOPK.RESERVE t 2\nOK\n> TOPK.INCRBY t a 3 b 5\n1) (nil)\n2) (nil)\n\
             > TOPK.LIST t\n1) b\n2) a\n> TOPK.LIST t WITHCOUNT\n1) b\n2) 5\n3) a\n4) 3\n\
             > TOPK.LIST t x\n(error) WITHCOUNT keyword expected\n",
-        ..top_command("topk.list", Arity::AtLeast(2), Flags::READ, list)
+        ..topk_command("topk.list", Arity::AtLeast(2), Flags::READ, list)
     },
     Command {
         keys: PEEK_KEY,
@@ -95,11 +95,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         complexity: "O(1)",
         script: "> TOPK.RESERVE t 2\nOK\n\
             > TOPK.INFO t\n1) k\n2) 2\n3) width\n4) 8\n5) depth\n6) 7\n7) decay\n8) 0.9\n",
-        ..top_command("topk.info", Arity::Exactly(2), Flags::READ, info)
+        ..topk_command("topk.info", Arity::Exactly(2), Flags::READ, info)
     },
 ];
 
-const ABSENT: CmdError = CmdError::text("TopK: key does not exist");
+const NO_SUCH_KEY: CmdError = CmdError::text("TopK: key does not exist");
 
 fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
     let argc = call.argv.len();
@@ -134,16 +134,16 @@ fn reserve(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 /// Adds items and replies with the item that each displaced. `error` is appended as the last
 /// element.
-fn count_items<'a>(
+fn add_items<'a>(
     call: &mut Call<'_>,
     items: impl ExactSizeIterator<Item = (&'a [u8], u32)>,
     error: Option<&str>,
 ) -> Result<(), CmdError> {
     let key = call.key(1);
-    let sketch = call.db.sketch_mut::<TopK>(&key)?.ok_or(ABSENT)?;
+    let sketch = call.db.sketch_mut::<TopK>(&key)?.ok_or(NO_SUCH_KEY)?;
     call.reply.array(items.len() + usize::from(error.is_some()));
-    for (item, times) in items {
-        call.reply.bulk_or_null(sketch.add(item, times).as_deref());
+    for (item, increment) in items {
+        call.reply.bulk_or_null(sketch.add(item, increment).as_deref());
     }
     error.into_iter().for_each(|text| call.reply.error(text));
     call.effects.changed(1);
@@ -152,28 +152,28 @@ fn count_items<'a>(
 
 fn add(call: &mut Call<'_>) -> Result<(), CmdError> {
     let items = call.argv.from(2);
-    count_items(call, items.iter().map(|item| (item, 1)), None)
+    add_items(call, items.iter().map(|item| (item, 1)), None)
 }
 
-fn increase(call: &mut Call<'_>) -> Result<(), CmdError> {
-    const INCREMENT: &str =
+fn incr_by(call: &mut Call<'_>) -> Result<(), CmdError> {
+    const INVALID_INCREMENT: &str =
         "TopK: increment must be an integer greater or equal to 0 and smaller or equal to 100,000";
     let argv = call.argv;
     if !argv.len().is_multiple_of(2) {
         return Err(CmdError::WrongArgCount("topk.incrby"));
     }
     let item = |at: usize| {
-        let times = parse_integer(&argv[at + 1]).and_then(|times| u32::try_from(times).ok());
-        Some((&argv[at], times.filter(|times| *times <= 100_000)?))
+        let increment = parse_integer(&argv[at + 1]).and_then(|increment| u32::try_from(increment).ok());
+        Some((&argv[at], increment.filter(|increment| *increment <= 100_000)?))
     };
     let items: Vec<_> = (2..argv.len()).step_by(2).map_while(item).collect();
-    let error = (2 + items.len() * 2 < argv.len()).then_some(INCREMENT);
-    count_items(call, items.into_iter(), error)
+    let error = (2 + items.len() * 2 < argv.len()).then_some(INVALID_INCREMENT);
+    add_items(call, items.into_iter(), error)
 }
 
 fn query(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, items) = (call.key(1), call.argv.from(2));
-    let sketch = call.db.sketch::<TopK>(&key)?.ok_or(ABSENT)?;
+    let sketch = call.db.sketch::<TopK>(&key)?.ok_or(NO_SUCH_KEY)?;
     call.reply.array(items.len());
     items.iter().for_each(|item| call.reply.boolean(sketch.contains(item)));
     Ok(())
@@ -181,7 +181,7 @@ fn query(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn count(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, items) = (call.key(1), call.argv.from(2));
-    let sketch = call.db.sketch::<TopK>(&key)?.ok_or(ABSENT)?;
+    let sketch = call.db.sketch::<TopK>(&key)?.ok_or(NO_SUCH_KEY)?;
     call.reply.array(items.len());
     items.iter().for_each(|item| call.reply.integer(sketch.count(item).into()));
     Ok(())
@@ -194,13 +194,13 @@ fn list(call: &mut Call<'_>) -> Result<(), CmdError> {
     let option = call.argv.get(2);
     // Redis accepts any prefix of the keyword.
     let is_option = |word: &[u8]| {
-        b"WITHCOUNT".get(..word.len()).is_some_and(|begin| begin.eq_ignore_ascii_case(word))
+        b"WITHCOUNT".get(..word.len()).is_some_and(|prefix| prefix.eq_ignore_ascii_case(word))
     };
     if option.is_some_and(|word| !is_option(word)) {
         return Err(CmdError::text("WITHCOUNT keyword expected"));
     }
     let key = call.key(1);
-    let list = call.db.sketch::<TopK>(&key)?.ok_or(ABSENT)?.list();
+    let list = call.db.sketch::<TopK>(&key)?.ok_or(NO_SUCH_KEY)?.list();
     call.reply.array(list.len() * if option.is_some() { 2 } else { 1 });
     for (item, count) in list {
         call.reply.bulk(item);
@@ -213,7 +213,7 @@ fn list(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn info(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
-    let sketch = call.db.sketch::<TopK>(&key)?.ok_or(ABSENT)?;
+    let sketch = call.db.sketch::<TopK>(&key)?.ok_or(NO_SUCH_KEY)?;
     call.reply.map(4);
     for (name, size) in [("k", sketch.k()), ("width", sketch.width()), ("depth", sketch.depth())] {
         call.reply.simple(name);

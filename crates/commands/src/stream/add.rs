@@ -39,12 +39,12 @@ struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    fn parse(call: &Call<'a>, adds: bool) -> Result<Options<'a>, CmdError> {
+    fn parse(call: &Call<'a>, is_xadd: bool) -> Result<Options<'a>, CmdError> {
         let (mut options, mut limit, mut index) = (Options::default(), None, 2);
         let argc = call.argv.len();
         while index < argc {
             let has_more = index + 1 < argc;
-            if adds && call.arg(index) == b"*" {
+            if is_xadd && call.arg(index) == b"*" {
                 options.id = Some(NewId::Auto);
                 break;
             } else if has_more && (call.is_word(index, "MAXLEN") || call.is_word(index, "MINID")) {
@@ -55,17 +55,17 @@ impl<'a> Options<'a> {
                     .map_err(|_| CmdError::text("ERR The LIMIT argument must be >= 0."))?;
                 limit = Some(given);
                 index += 1;
-            } else if adds && call.is_word(index, "NOMKSTREAM") {
+            } else if is_xadd && call.is_word(index, "NOMKSTREAM") {
                 options.no_mkstream = true;
             } else if let (None, Some(references)) = (options.references, references(call, index)) {
                 options.references = Some(references);
-            } else if adds
+            } else if is_xadd
                 && options.idmp.is_none()
                 && let Some(idmp) = IdmpOption::parse(call, index)?
             {
                 index = idmp.arg_range.end - 1;
                 options.idmp = Some(idmp);
-            } else if adds {
+            } else if is_xadd {
                 options.id = Some(ids::parse_new(call.arg(index), 0)?);
                 break;
             } else {
@@ -74,11 +74,11 @@ impl<'a> Options<'a> {
             index += 1;
         }
         options.end = index;
-        options.set_limit(call, limit, adds)?;
+        options.set_limit(call, limit, is_xadd)?;
         Ok(options)
     }
 
-    /// `MAXLEN|MINID [=|~] threshold` at `index`: the index of the threshold.
+    /// Parses `MAXLEN|MINID [=|~] threshold` at `index` and returns the threshold's index.
     fn parse_trim(&mut self, call: &Call<'_>, index: usize) -> Result<usize, CmdError> {
         if self.trim.is_some() {
             return Err(CONFLICTING_TRIM);
@@ -105,14 +105,14 @@ impl<'a> Options<'a> {
         &mut self,
         call: &Call<'_>,
         limit: Option<u64>,
-        adds: bool,
+        is_xadd: bool,
     ) -> Result<(), CmdError> {
         let Some(trim) = &mut self.trim else {
             return match limit {
                 Some(1..) => Err(CmdError::text(
                     "ERR syntax error, LIMIT cannot be used without specifying a trimming strategy",
                 )),
-                _ if adds => Ok(()),
+                _ if is_xadd => Ok(()),
                 _ => Err(CmdError::text(
                     "ERR syntax error, XTRIM must be called with a trimming strategy",
                 )),
@@ -138,12 +138,12 @@ impl<'a> Options<'a> {
         Ok(())
     }
 
-    /// Returns how many entries were removed. If that depends on the stream's blocks, which a replica may have cut
-    /// differently, also returns an exact trim with the same effect.
+    /// Returns the number of entries removed. If that depends on block boundaries, which may differ
+    /// on a replica, also returns an equivalent exact trim.
     fn apply_trim(&self, stream: &mut slotward_keyspace::Stream) -> (u64, Option<TrimTo>) {
         let Some(trim) = &self.trim else { return (0, None) };
         match (self.references.unwrap_or_default(), trim.to) {
-            (References::Respect, TrimTo::Length(_)) if !trim.approximate => {
+            (References::Acked, TrimTo::Length(_)) if !trim.approximate => {
                 let (removed, last) = stream.trim_acknowledged(trim);
                 (removed, Some(last.next().map_or(TrimTo::Length(0), TrimTo::Id)))
             }
@@ -183,7 +183,7 @@ impl<'a> Options<'a> {
 
 /// Parses `KEEPREF`, `DELREF` or `ACKED` at `index`.
 pub(super) fn references(call: &Call<'_>, index: usize) -> Option<References> {
-    [("KEEPREF", References::Keep), ("DELREF", References::Remove), ("ACKED", References::Respect)]
+    [("KEEPREF", References::Keep), ("DELREF", References::Remove), ("ACKED", References::Acked)]
         .into_iter()
         .find(|(word, _)| call.is_word(index, word))
         .map(|(_, references)| references)
@@ -199,12 +199,12 @@ pub(super) fn xadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     if new == NewId::Explicit(StreamId::MIN) {
         return Err(CmdError::text("ERR The ID specified in XADD must be greater than 0-0"));
     }
-    let name = options.idmp.as_ref().map(|idmp| (idmp, idmp.name(&fields)));
-    if let Some((idmp, name)) = &name {
+    let iid = options.idmp.as_ref().map(|idmp| (idmp, idmp.iid(&fields)));
+    if let Some((idmp, iid)) = &iid {
         if new != NewId::Auto {
             return Err(IDMP_NEEDS_AUTO_ID);
         }
-        if idmp.reply_if_duplicate(call, name)? {
+        if idmp.reply_if_duplicate(call, iid)? {
             return Ok(());
         }
     }
@@ -222,43 +222,43 @@ pub(super) fn xadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     let is_new = last_id == StreamId::MIN && !call.db.exists(&key);
     let stream = call.db.stream_or_new(&key)?;
     if stream.log_mut().append(id, &fields, limits).is_err() {
-        call.db.unchanged();
+        call.db.mark_unchanged();
         if is_new {
             call.db.remove(&key);
         }
         return Err(CmdError::text("ERR Elements are too large to be stored"));
     }
-    let (trimmed, left) = options.apply_trim(stream);
+    let (trimmed, exact_trim) = options.apply_trim(stream);
     reply_id(call.reply, id);
     call.effects.changed(1);
     call.notify(EventClass::STREAM, "xadd", key.bytes);
     if trimmed > 0 {
         call.notify(EventClass::STREAM, "xtrim", key.bytes);
     }
-    let is_given = matches!(new, NewId::Explicit(_));
-    options.propagate(call, (!is_given).then_some(id), left);
-    match &name {
-        Some((idmp, name)) => idmp.record(call, name, id),
+    let is_explicit = matches!(new, NewId::Explicit(_));
+    options.propagate(call, (!is_explicit).then_some(id), exact_trim);
+    match &iid {
+        Some((idmp, iid)) => idmp.record(call, iid, id),
         None => Ok(()),
     }
 }
 
 fn next_id(new: NewId, last: StreamId, now_ms: u64) -> Result<StreamId, CmdError> {
-    const NOT_ABOVE: CmdError = CmdError::text(
+    const ID_TOO_SMALL: CmdError = CmdError::text(
         "ERR The ID specified in XADD is equal or smaller than the target stream top item",
     );
     let exhausted = CmdError::text(
         "ERR The stream has exhausted the last possible ID, unable to add more items",
     );
-    let after = last.next().ok_or(exhausted)?;
+    let successor = last.next().ok_or(exhausted)?;
     let id = match new {
         NewId::Auto if now_ms > last.ms => StreamId::new(now_ms, 0),
-        NewId::Auto => after,
-        NewId::AutoSeq(ms) if ms == last.ms && after.ms == ms => after,
+        NewId::Auto => successor,
+        NewId::AutoSeq(ms) if ms == last.ms && successor.ms == ms => successor,
         NewId::AutoSeq(ms) => StreamId::new(ms, 0),
         NewId::Explicit(id) => id,
     };
-    if id > last { Ok(id) } else { Err(NOT_ABOVE) }
+    if id > last { Ok(id) } else { Err(ID_TOO_SMALL) }
 }
 
 /// Returns the exact trim that yields the log's current contents.
@@ -277,15 +277,15 @@ pub(super) fn xtrim(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.integer(0);
         return Ok(());
     };
-    let (trimmed, left) = options.apply_trim(stream);
+    let (trimmed, exact_trim) = options.apply_trim(stream);
     call.reply.integer(trimmed as i64);
     if trimmed == 0 {
-        call.db.unchanged();
+        call.db.mark_unchanged();
         return Ok(());
     }
     call.effects.changed(trimmed);
     call.notify(EventClass::STREAM, "xtrim", key.bytes);
-    options.propagate(call, None, left);
+    options.propagate(call, None, exact_trim);
     Ok(())
 }
 

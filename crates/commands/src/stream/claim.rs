@@ -7,7 +7,7 @@ use slotward_resp::Reply;
 use slotward_types::UnixMillis;
 
 use super::ids::{self, parse_start};
-use super::no_such_group;
+use super::no_such_key_or_group;
 use super::range::{id_text, reply_entry, reply_id};
 use crate::call::Call;
 use crate::effects::{Effects, EventClass};
@@ -15,15 +15,15 @@ use crate::error::CmdError;
 use crate::number::parse_integer;
 
 /// A call's changes to a consumer group, as commands to propagate.
-pub(super) struct Deliveries<'a> {
+pub(super) struct GroupChanges<'a> {
     key: &'a [u8],
     group: &'a [u8],
     commands: Vec<Vec<Vec<u8>>>,
 }
 
-impl<'a> Deliveries<'a> {
-    pub(super) fn new(key: &'a [u8], group: &'a [u8]) -> Deliveries<'a> {
-        Deliveries { key, group, commands: Vec::new() }
+impl<'a> GroupChanges<'a> {
+    pub(super) fn new(key: &'a [u8], group: &'a [u8]) -> GroupChanges<'a> {
+        GroupChanges { key, group, commands: Vec::new() }
     }
 
     fn push(&mut self, words: &[&[u8]]) {
@@ -32,7 +32,7 @@ impl<'a> Deliveries<'a> {
 
     /// Records a pending entry's state. If the entry does not exist on replay, it is removed from
     /// the PEL.
-    pub(super) fn claimed(
+    pub(super) fn record_claim(
         &mut self,
         consumer: &[u8],
         id: StreamId,
@@ -61,13 +61,13 @@ impl<'a> Deliveries<'a> {
     }
 
     /// Records an entry's removal from the PEL.
-    pub(super) fn acknowledged(&mut self, id: StreamId) {
+    pub(super) fn record_ack(&mut self, id: StreamId) {
         let id = id_text(id);
         self.push(&[b"XACK", self.key, self.group, id.as_bytes()]);
     }
 
     /// Records the group's read position.
-    pub(super) fn moved(&mut self, group: &StreamGroup) {
+    pub(super) fn record_position(&mut self, group: &StreamGroup) {
         let id = id_text(group.last_id);
         let read = group.entries_read.map_or("-1".to_owned(), |read| read.to_string());
         self.push(&[
@@ -82,7 +82,7 @@ impl<'a> Deliveries<'a> {
     }
 
     /// Records the creation of a consumer.
-    pub(super) fn created(&mut self, consumer: &[u8]) {
+    pub(super) fn record_consumer(&mut self, consumer: &[u8]) {
         self.push(&[b"XGROUP", b"CREATECONSUMER", self.key, self.group, consumer]);
     }
 
@@ -106,7 +106,7 @@ pub(super) fn touch_consumer(group: &mut StreamGroup, name: &[u8], now: UnixMill
 }
 
 /// The options of `XCLAIM`.
-struct Claim {
+struct ClaimOptions {
     ids: Range<usize>,
     delivered_at: UnixMillis,
     deliveries: Option<u64>,
@@ -115,13 +115,13 @@ struct Claim {
     last_id: StreamId,
 }
 
-impl Claim {
-    fn parse(call: &Call<'_>) -> Result<Claim, CmdError> {
+impl ClaimOptions {
+    fn parse(call: &Call<'_>) -> Result<ClaimOptions, CmdError> {
         let (now, argc) = (call.now(), call.argv.len());
         let is_id = |index: &usize| ids::parse(call.arg(*index), 0).is_ok();
-        let after = (5..argc).find(|index| !is_id(index)).unwrap_or(argc);
-        let mut claim = Claim {
-            ids: 5..after,
+        let ids_end = (5..argc).find(|index| !is_id(index)).unwrap_or(argc);
+        let mut claim = ClaimOptions {
+            ids: 5..ids_end,
             delivered_at: now,
             deliveries: None,
             force: false,
@@ -130,7 +130,7 @@ impl Claim {
         };
         let number =
             |index: usize, text| parse_integer(call.arg(index)).ok_or(CmdError::text(text));
-        let (mut time, mut index) = (None, after);
+        let (mut time, mut index) = (None, ids_end);
         while index < argc {
             let has_more = index + 1 < argc;
             if call.is_word(index, "FORCE") {
@@ -164,8 +164,8 @@ impl Claim {
             index += 1;
         }
         // Negative or future times default to now, except in replicated commands.
-        let is_exact = call.db.policy() == ExpiryPolicy::Ignore;
-        if let Some(time) = time.filter(|time| is_exact || (0..=now.0).contains(time)) {
+        let is_replayed = call.db.policy() == ExpiryPolicy::Ignore;
+        if let Some(time) = time.filter(|time| is_replayed || (0..=now.0).contains(time)) {
             claim.delivered_at = UnixMillis(time);
         }
         Ok(claim)
@@ -179,20 +179,20 @@ struct Claimer<'c, 'd> {
     just_id: bool,
     reply: &'c mut Reply,
     count: usize,
-    deliveries: &'c mut Deliveries<'d>,
+    changes: &'c mut GroupChanges<'d>,
 }
 
 impl Claimer<'_, '_> {
     /// Assigns an existing entry to the consumer.
-    fn take(
+    fn assign(
         &mut self,
         log: &StreamLog,
         group: &mut StreamGroup,
         id: StreamId,
         at: UnixMillis,
-        deliveries: u64,
+        changes: u64,
     ) {
-        group.assign(id, self.consumer, at, deliveries);
+        group.assign(id, self.consumer, at, changes);
         if let Some(consumer) = group.consumer_mut(self.consumer) {
             consumer.active_at = Some(self.now);
         }
@@ -201,13 +201,13 @@ impl Claimer<'_, '_> {
             None => reply_id(self.reply, id),
         }
         self.count += 1;
-        let pending = group.pending(id).expect("it was just assigned");
-        self.deliveries.claimed(self.consumer, id, pending, group.last_id);
+        let pending = group.pending(id).expect("an assigned entry is pending");
+        self.changes.record_claim(self.consumer, id, pending, group.last_id);
     }
 }
 
 /// Parses the `min-idle-time` argument.
-fn idle_min(call: &Call<'_>, text: &'static str) -> Result<i64, CmdError> {
+fn parse_min_idle(call: &Call<'_>, text: &'static str) -> Result<i64, CmdError> {
     Ok(parse_integer(call.arg(4)).ok_or(CmdError::text(text))?.max(0))
 }
 
@@ -218,12 +218,12 @@ fn is_idle(pending: &Pending, now: UnixMillis, idle_ms_min: i64) -> bool {
 pub(super) fn xclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, name, consumer, now) = (call.key(1), call.arg(2), call.arg(3), call.now());
     if call.db.stream(&key)?.is_none_or(|stream| stream.group(name).is_none()) {
-        return Err(no_such_group(key.bytes, name, ""));
+        return Err(no_such_key_or_group(key.bytes, name, ""));
     }
-    let idle_ms_min = idle_min(call, "ERR Invalid min-idle-time argument for XCLAIM")?;
-    let claim = Claim::parse(call)?;
+    let idle_ms_min = parse_min_idle(call, "ERR Invalid min-idle-time argument for XCLAIM")?;
+    let claim = ClaimOptions::parse(call)?;
     let ids = call.stream_ids(claim.ids.clone())?;
-    let mut deliveries = Deliveries::new(key.bytes, name);
+    let mut changes = GroupChanges::new(key.bytes, name);
     let head = call.reply.deferred_array();
     let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
     let mut claimer = Claimer {
@@ -232,37 +232,37 @@ pub(super) fn xclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
         just_id: claim.just_id,
         reply: call.reply,
         count: 0,
-        deliveries: &mut deliveries,
+        changes: &mut changes,
     };
     let is_new = stream.with_group(name, |log, group| {
-        let moves = claim.last_id > group.last_id;
-        if moves {
+        let advances = claim.last_id > group.last_id;
+        if advances {
             group.last_id = claim.last_id;
         }
         let is_new = touch_consumer(group, consumer, now);
         if is_new {
-            claimer.deliveries.created(consumer);
+            claimer.changes.record_consumer(consumer);
         }
         for id in ids {
             claim_one(&mut claimer, log, group, id, &claim, idle_ms_min);
         }
-        if moves {
-            claimer.deliveries.moved(group);
+        if advances {
+            claimer.changes.record_position(group);
         }
         is_new
     });
     let count = claimer.count;
     call.reply.set_len(head, count);
-    finish(call, key.bytes, is_new == Some(true), deliveries);
+    finish(call, key.bytes, is_new == Some(true), changes);
     Ok(())
 }
 
-fn finish(call: &mut Call<'_>, key: &[u8], is_new: bool, deliveries: Deliveries<'_>) {
-    call.db.unchanged();
+fn finish(call: &mut Call<'_>, key: &[u8], is_new: bool, changes: GroupChanges<'_>) {
+    call.db.mark_unchanged();
     if is_new {
         call.notify(EventClass::STREAM, "xgroup-createconsumer", key);
     }
-    deliveries.propagate(call.effects);
+    changes.propagate(call.effects);
 }
 
 fn claim_one(
@@ -270,13 +270,13 @@ fn claim_one(
     log: &StreamLog,
     group: &mut StreamGroup,
     id: StreamId,
-    claim: &Claim,
+    claim: &ClaimOptions,
     idle_ms_min: i64,
 ) {
     let pending = group.pending(id).copied();
     if !log.contains(id) {
         if group.acknowledge(id) {
-            claimer.deliveries.acknowledged(id);
+            claimer.changes.record_ack(id);
         }
         return;
     }
@@ -291,19 +291,19 @@ fn claim_one(
             pending.deliveries
         }
     };
-    let counted = if claim.just_id { count } else { count.saturating_add(1) };
-    let deliveries = claim.deliveries.unwrap_or(counted);
-    claimer.take(log, group, id, claim.delivered_at, deliveries);
+    let new_count = if claim.just_id { count } else { count.saturating_add(1) };
+    let deliveries = claim.deliveries.unwrap_or(new_count);
+    claimer.assign(log, group, id, claim.delivered_at, deliveries);
 }
 
 /// Number of pending entries scanned per requested entry.
-const ATTEMPTS: usize = 10;
+const ATTEMPTS_FACTOR: usize = 10;
 const COUNT_DEFAULT: usize = 100;
 /// As in Redis, the byte size of the ID list must fit a machine word.
 const COUNT_MAX: i64 = i64::MAX / 16;
 
 pub(super) fn xautoclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let idle_ms_min = idle_min(call, "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
+    let idle_ms_min = parse_min_idle(call, "ERR Invalid min-idle-time argument for XAUTOCLAIM")?;
     let start = parse_start(call.arg(5))?;
     let (mut max, mut just_id, mut index) = (COUNT_DEFAULT, false, 6);
     while index < call.argv.len() {
@@ -320,9 +320,9 @@ pub(super) fn xautoclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let (key, name, consumer, now) = (call.key(1), call.arg(2), call.arg(3), call.now());
     if call.db.stream(&key)?.is_none_or(|stream| stream.group(name).is_none()) {
-        return Err(no_such_group(key.bytes, name, ""));
+        return Err(no_such_key_or_group(key.bytes, name, ""));
     }
-    let mut deliveries = Deliveries::new(key.bytes, name);
+    let mut changes = GroupChanges::new(key.bytes, name);
     call.reply.array(3);
     let cursor = call.reply.len();
     let head = call.reply.deferred_array();
@@ -333,12 +333,12 @@ pub(super) fn xautoclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
         just_id,
         reply: call.reply,
         count: 0,
-        deliveries: &mut deliveries,
+        changes: &mut changes,
     };
     let outcome = stream.with_group(name, |log, group| {
         let is_new = touch_consumer(group, consumer, now);
         if is_new {
-            claimer.deliveries.created(consumer);
+            claimer.changes.record_consumer(consumer);
         }
         let (next, deleted) = claim_idle(&mut claimer, log, group, start, max, idle_ms_min);
         (is_new, next, deleted)
@@ -349,7 +349,7 @@ pub(super) fn xautoclaim(call: &mut Call<'_>) -> Result<(), CmdError> {
     insert_id(call.reply, cursor, next);
     call.reply.array(deleted.len());
     deleted.iter().for_each(|id| reply_id(call.reply, *id));
-    finish(call, key.bytes, is_new, deliveries);
+    finish(call, key.bytes, is_new, changes);
     Ok(())
 }
 
@@ -371,7 +371,7 @@ fn claim_idle(
     idle_ms_min: i64,
 ) -> (StreamId, Vec<StreamId>) {
     let (mut deleted, mut from) = (Vec::new(), Some(start));
-    let mut attempts = max.saturating_mul(ATTEMPTS);
+    let mut attempts = max.saturating_mul(ATTEMPTS_FACTOR);
     while attempts > 0 && claimer.count + deleted.len() < max {
         attempts -= 1;
         let Some(at) = from else { break };
@@ -380,12 +380,12 @@ fn claim_idle(
         from = id.next();
         if !log.contains(id) {
             group.acknowledge(id);
-            claimer.deliveries.acknowledged(id);
+            claimer.changes.record_ack(id);
             deleted.push(id);
         } else if group.owner(&pending).is_none() || is_idle(&pending, claimer.now, idle_ms_min) {
             let count = pending.deliveries;
             let count = if claimer.just_id { count } else { count.saturating_add(1) };
-            claimer.take(log, group, id, claimer.now, count);
+            claimer.assign(log, group, id, claimer.now, count);
         }
     }
     let next = from.and_then(|from| group.pending_from(from).next());

@@ -10,7 +10,7 @@ use crate::effects::EventClass;
 use crate::error::CmdError;
 
 /// Per-ID result codes of `XDELEX` and `XACKDEL`.
-const ABSENT: i64 = -1;
+const NOT_FOUND: i64 = -1;
 const DELETED: i64 = 1;
 const REFERENCED: i64 = 2;
 
@@ -24,7 +24,7 @@ pub(super) fn xdel(call: &mut Call<'_>) -> Result<(), CmdError> {
     let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
     let removed = ids.iter().filter(|id| stream.remove(**id, References::Keep)).count();
     if removed == 0 {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     } else {
         call.effects.changed(removed as u64);
         call.notify(EventClass::STREAM, "xdel", key.bytes);
@@ -44,19 +44,19 @@ pub(super) fn xack(call: &mut Call<'_>) -> Result<(), CmdError> {
     let acknowledged = stream
         .with_group(group, |_, group| ids.iter().filter(|id| group.acknowledge(**id)).count());
     // As in Redis, PEL changes do not trigger `WATCH`.
-    call.db.unchanged();
+    call.db.mark_unchanged();
     let acknowledged = acknowledged.unwrap_or(0);
     call.effects.changed(acknowledged as u64);
     call.reply.integer(acknowledged as i64);
     Ok(())
 }
 
-/// `[KEEPREF|DELREF|ACKED] IDS numids id…` from `index` on, in any order.
+/// Parses `[KEEPREF|DELREF|ACKED] IDS numids id…`, in any order, starting at `index`.
 fn parse_ids(call: &Call<'_>, mut index: usize) -> Result<(References, Range<usize>), CmdError> {
-    let (mut found, mut ids) = (None, None);
+    let (mut ref_policy, mut ids) = (None, None);
     while index < call.argv.len() {
-        if let (None, Some(references)) = (found, references(call, index)) {
-            found = Some(references);
+        if let (None, Some(references)) = (ref_policy, references(call, index)) {
+            ref_policy = Some(references);
             index += 1;
         } else if ids.is_none() && call.is_word(index, "IDS") && index + 2 < call.argv.len() {
             let range = call.counted_ids(index + 1)?;
@@ -67,17 +67,17 @@ fn parse_ids(call: &Call<'_>, mut index: usize) -> Result<(References, Range<usi
         }
     }
     let ids = ids.ok_or(CmdError::text("ERR IDS option is required"))?;
-    Ok((found.unwrap_or_default(), ids))
+    Ok((ref_policy.unwrap_or_default(), ids))
 }
 
 /// Removes an entry, if its references allow it.
 fn remove(stream: &mut Stream, id: StreamId, references: References) -> i64 {
-    if references == References::Respect && stream.is_referenced(id) {
+    if references == References::Acked && stream.is_referenced(id) {
         REFERENCED
     } else if stream.remove(id, references) {
         DELETED
     } else {
-        ABSENT
+        NOT_FOUND
     }
 }
 
@@ -93,22 +93,22 @@ pub(super) fn xdelex(call: &mut Call<'_>) -> Result<(), CmdError> {
     let count = range.len();
     let ids = call.stream_ids(range);
     let Some(stream) = call.db.stream_mut(&key)? else {
-        reply_outcomes(call, &vec![ABSENT; count]);
+        reply_outcomes(call, &vec![NOT_FOUND; count]);
         return Ok(());
     };
     let ids = match ids {
         Ok(ids) => ids,
         Err(error) => {
-            call.db.unchanged();
+            call.db.mark_unchanged();
             return Err(error);
         }
     };
-    let (before, pending) = (stream.log().len(), pending_count(stream));
+    let (len_before, pending) = (stream.log().len(), pending_count(stream));
     let outcomes: Vec<i64> = ids.iter().map(|id| remove(stream, *id, references)).collect();
-    let removed = before - stream.log().len();
+    let removed = len_before - stream.log().len();
     let pending_removed = pending - pending_count(stream);
     if removed == 0 && pending_removed == 0 {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     }
     call.effects.changed(removed.max(u64::from(pending_removed > 0)));
     if removed > 0 {
@@ -127,25 +127,25 @@ pub(super) fn xackdel(call: &mut Call<'_>) -> Result<(), CmdError> {
     let has_group = call.db.stream(&key)?.is_some_and(|stream| stream.group(group).is_some());
     let (references, range) = parse_ids(call, 3)?;
     if !has_group {
-        reply_outcomes(call, &vec![ABSENT; range.len()]);
+        reply_outcomes(call, &vec![NOT_FOUND; range.len()]);
         return Ok(());
     }
     let ids = call.stream_ids(range)?;
     let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
-    let (before, mut acknowledged) = (stream.log().len(), 0);
+    let (len_before, mut acknowledged) = (stream.log().len(), 0);
     let mut outcomes = Vec::with_capacity(ids.len());
     for id in ids {
         if stream.with_group(group, |_, group| group.acknowledge(id)) != Some(true) {
-            outcomes.push(ABSENT);
+            outcomes.push(NOT_FOUND);
             continue;
         }
         acknowledged += 1;
         // An acknowledged entry counts as deleted even if it was deleted earlier.
         outcomes.push(remove(stream, id, references).max(DELETED));
     }
-    let removed = before - stream.log().len();
+    let removed = len_before - stream.log().len();
     if removed == 0 {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     } else {
         call.notify(EventClass::STREAM, "xdel", key.bytes);
     }

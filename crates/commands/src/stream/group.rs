@@ -2,8 +2,8 @@
 
 use slotward_keyspace::{ExpiryPolicy, Key, Stream, StreamGroup, StreamId};
 
-use super::ids::{parse, parse_open};
-use super::no_group_at;
+use super::ids::{parse, parse_bound};
+use super::group_not_found;
 use crate::call::Call;
 use crate::effects::EventClass;
 use crate::error::CmdError;
@@ -14,10 +14,10 @@ const NO_KEY: CmdError = CmdError::text(
 );
 
 /// The options of `CREATE` and `SETID` from the fifth argument on: `MKSTREAM`, `ENTRIESREAD`.
-fn parse_options(call: &Call<'_>, creates: bool) -> Result<(bool, Option<u64>), CmdError> {
+fn parse_options(call: &Call<'_>, is_create: bool) -> Result<(bool, Option<u64>), CmdError> {
     let (mut mkstream, mut entries_read, mut index) = (false, None, 5);
     while index < call.argv.len() {
-        if creates && call.is_word(index, "MKSTREAM") {
+        if is_create && call.is_word(index, "MKSTREAM") {
             mkstream = true;
             index += 1;
         } else if call.is_word(index, "ENTRIESREAD") && index + 1 < call.argv.len() {
@@ -48,7 +48,7 @@ fn stream<'c>(
     let group = call.arg(3);
     let stream = call.db.stream(key)?.ok_or(NO_KEY)?;
     if needs_group && stream.group(group).is_none() {
-        return Err(no_group_at(key.bytes, group));
+        return Err(group_not_found(key.bytes, group));
     }
     Ok(call.db.stream_mut(key)?.expect("the key exists"))
 }
@@ -96,9 +96,9 @@ fn propagate_entries_read(call: &mut Call<'_>, given: Option<u64>, effective: Op
     let number = effective.expect("only an explicit value can be clamped").to_string();
     let argv = call.argv;
     // `XGROUP CREATE key group id`, then options.
-    let is_number = |at: usize| at > 5 && argv[at - 1].eq_ignore_ascii_case(b"ENTRIESREAD");
+    let is_entries_read = |at: usize| at > 5 && argv[at - 1].eq_ignore_ascii_case(b"ENTRIESREAD");
     let args = argv.iter().enumerate();
-    let args = args.map(|(at, arg)| if is_number(at) { number.as_bytes() } else { arg });
+    let args = args.map(|(at, arg)| if is_entries_read(at) { number.as_bytes() } else { arg });
     call.effects.propagate(args);
 }
 
@@ -114,7 +114,7 @@ pub(super) fn xgroup_setid(call: &mut Call<'_>) -> Result<(), CmdError> {
     let stream = stream(call, &key, true)?;
     let last_id = match text {
         b"$" => Ok(stream.log().last_id()),
-        text => parse_open(text, 0),
+        text => parse_bound(text, 0),
     };
     let clamped_entries_read = clamped_entries_read(entries_read, stream, is_replayed);
     let changed = last_id.map(|last_id| {
@@ -123,7 +123,7 @@ pub(super) fn xgroup_setid(call: &mut Call<'_>) -> Result<(), CmdError> {
         });
     });
     if changed.is_err() {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     }
     changed?;
     record_change(call, "xgroup-setid", &key);
@@ -138,7 +138,7 @@ pub(super) fn xgroup_destroy(call: &mut Call<'_>) -> Result<(), CmdError> {
     if removed {
         record_change(call, "xgroup-destroy", &key);
     } else {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     }
     call.reply.integer(i64::from(removed));
     Ok(())
@@ -152,7 +152,7 @@ pub(super) fn xgroup_createconsumer(call: &mut Call<'_>) -> Result<(), CmdError>
     if created {
         record_change(call, "xgroup-createconsumer", &key);
     } else {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     }
     call.reply.integer(i64::from(created));
     Ok(())
@@ -165,7 +165,7 @@ pub(super) fn xgroup_delconsumer(call: &mut Call<'_>) -> Result<(), CmdError> {
     if pending.is_some() {
         record_change(call, "xgroup-delconsumer", &key);
     } else {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     }
     call.reply.integer(pending.unwrap_or(0) as i64);
     Ok(())

@@ -15,17 +15,17 @@ use super::range::{id_text, reply_id};
 use crate::call::Call;
 use crate::error::CmdError;
 
-/// `IDMPAUTO producer` or `IDMP producer name` of an `XADD`.
+/// The `IDMPAUTO producer` or `IDMP producer iid` option of `XADD`.
 #[derive(Debug, Clone)]
 pub(super) struct IdmpOption<'a> {
     producer: &'a [u8],
     /// The explicit idempotent ID; `None` derives it from the fields.
-    name: Option<&'a [u8]>,
+    iid: Option<&'a [u8]>,
     /// The option's argument indexes.
     pub(super) arg_range: Range<usize>,
 }
 
-const EMPTY: CmdError = CmdError::text("ERR producer ID and idempotent ID must not be empty");
+const EMPTY_ID: CmdError = CmdError::text("ERR producer ID and idempotent ID must not be empty");
 
 impl<'a> IdmpOption<'a> {
     /// Parses the option at `index`, if present.
@@ -36,21 +36,21 @@ impl<'a> IdmpOption<'a> {
         let (producer, given) = (call.argv.get(index + 1), call.argv.get(index + 2));
         let option = match (producer, given) {
             (Some(producer), _) if call.is_word(index, "IDMPAUTO") => {
-                IdmpOption { producer, name: None, arg_range: index..index + 2 }
+                IdmpOption { producer, iid: None, arg_range: index..index + 2 }
             }
-            (Some(producer), Some(name)) if call.is_word(index, "IDMP") => {
-                IdmpOption { producer, name: Some(name), arg_range: index..index + 3 }
+            (Some(producer), Some(iid)) if call.is_word(index, "IDMP") => {
+                IdmpOption { producer, iid: Some(iid), arg_range: index..index + 3 }
             }
             _ => return Ok(None),
         };
-        let is_empty = option.producer.is_empty() || option.name.is_some_and(<[u8]>::is_empty);
-        if is_empty { Err(EMPTY) } else { Ok(Some(option)) }
+        let is_empty = option.producer.is_empty() || option.iid.is_some_and(<[u8]>::is_empty);
+        if is_empty { Err(EMPTY_ID) } else { Ok(Some(option)) }
     }
 
     /// Returns the idempotent ID of an entry with these fields.
-    pub(super) fn name(&self, fields: &[&[u8]]) -> Cow<'a, [u8]> {
-        if let Some(name) = self.name {
-            return Cow::Borrowed(name);
+    pub(super) fn iid(&self, fields: &[&[u8]]) -> Cow<'a, [u8]> {
+        if let Some(iid) = self.iid {
+            return Cow::Borrowed(iid);
         }
         let mut hash = Xxh3::new();
         for field in fields {
@@ -65,14 +65,14 @@ impl<'a> IdmpOption<'a> {
     pub(super) fn reply_if_duplicate(
         &self,
         call: &mut Call<'_>,
-        name: &[u8],
+        iid: &[u8],
     ) -> Result<bool, CmdError> {
         let (key, now) = (call.key(1), call.now());
-        let known = |stream: &Stream| stream.idempotency()?.find(self.producer, name, now);
+        let known = |stream: &Stream| stream.idempotency()?.find(self.producer, iid, now);
         let Some(id) = call.db.stream(&key)?.and_then(known) else { return Ok(false) };
         if let Some(stream) = call.db.stream_mut(&key)? {
             stream.idempotency_mut().count_duplicate();
-            call.db.unchanged();
+            call.db.mark_unchanged();
         }
         reply_id(call.reply, id);
         Ok(true)
@@ -82,15 +82,15 @@ impl<'a> IdmpOption<'a> {
     pub(super) fn record(
         &self,
         call: &mut Call<'_>,
-        name: &[u8],
+        iid: &[u8],
         id: StreamId,
     ) -> Result<(), CmdError> {
         let (key, now) = (call.key(1), call.now());
         let Some(stream) = call.db.stream_mut(&key)? else { return Ok(()) };
-        stream.idempotency_mut().record(self.producer, name, id, now);
+        stream.idempotency_mut().record(self.producer, iid, id, now);
         if stream.log().contains(id) {
             let id = id_text(id);
-            let words = [b"XIDMPRECORD", key.bytes, self.producer, name, id.as_bytes()];
+            let words = [b"XIDMPRECORD", key.bytes, self.producer, iid, id.as_bytes()];
             call.effects.propagate(words);
         }
         Ok(())
@@ -115,7 +115,7 @@ fn parse_bounded(
 }
 
 pub(super) fn xcfgset(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (mut duration_s, mut names_max) = (None, None);
+    let (mut duration_s, mut iids_max) = (None, None);
     let argv: Args<'_> = call.argv;
     let mut index = 2;
     while index < argv.len() {
@@ -123,37 +123,37 @@ pub(super) fn xcfgset(call: &mut Call<'_>) -> Result<(), CmdError> {
         if has_more && duration_s.is_none() && call.is_word(index, "IDMP-DURATION") {
             let max = Idempotency::DURATION_S_MAX as usize;
             duration_s = Some(parse_bounded(call, index + 1, max, "ERR invalid duration")? as u32);
-        } else if has_more && names_max.is_none() && call.is_word(index, "IDMP-MAXSIZE") {
-            names_max =
+        } else if has_more && iids_max.is_none() && call.is_word(index, "IDMP-MAXSIZE") {
+            iids_max =
                 Some(parse_bounded(call, index + 1, Idempotency::IIDS_MAX, "ERR invalid maxsize")?);
         } else {
             return Err(CmdError::Syntax);
         }
         index += 2;
     }
-    if duration_s.is_none() && names_max.is_none() {
+    if duration_s.is_none() && iids_max.is_none() {
         return Err(CmdError::Syntax);
     }
     let key = call.key(1);
     let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
-    stream.idempotency_mut().configure(duration_s, names_max);
+    stream.idempotency_mut().configure(duration_s, iids_max);
     call.effects.changed(1);
     call.reply.ok();
     Ok(())
 }
 
 pub(super) fn xidmprecord(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, producer, name) = (call.key(1), call.arg(2), call.arg(3));
+    let (key, producer, iid) = (call.key(1), call.arg(2), call.arg(3));
     let id = call.stream_id(4)?;
-    if producer.is_empty() || name.is_empty() {
-        return Err(EMPTY);
+    if producer.is_empty() || iid.is_empty() {
+        return Err(EMPTY_ID);
     }
     let now: UnixMillis = call.now();
     let stream = call.db.stream(&key)?.ok_or(CmdError::NoSuchKey)?;
     if !stream.log().contains(id) {
         return Err(CmdError::text("ERR The stream ID refers to an entry that does not exist"));
     }
-    let known = stream.idempotency().and_then(|known| known.find(producer, name, now));
+    let known = stream.idempotency().and_then(|known| known.find(producer, iid, now));
     // The master may have expired the ID by its own clock, so replicated records always win.
     let is_replayed = call.db.policy() == ExpiryPolicy::Ignore;
     match known {
@@ -163,7 +163,7 @@ pub(super) fn xidmprecord(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         _ => {
             let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
-            stream.idempotency_mut().record(producer, name, id, now);
+            stream.idempotency_mut().record(producer, iid, id, now);
             call.effects.changed(1);
         }
     }

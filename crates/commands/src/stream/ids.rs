@@ -9,7 +9,7 @@ use crate::number::parse_integer;
 /// Maximum length of an ID, as in Redis.
 const TEXT_BYTES_MAX: usize = 127;
 
-pub(super) const INVALID: CmdError =
+pub(super) const INVALID_ID: CmdError =
     CmdError::text("ERR Invalid stream ID specified as stream command argument");
 
 /// Parses an ID component as Redis does: in canonical form, or as accepted by C's `strtoull`.
@@ -41,18 +41,18 @@ pub(super) enum NewId {
     Explicit(StreamId),
 }
 
-/// An id, `ms` or `ms-seq`; `missing_seq` completes the former.
-pub(super) fn parse(text: &[u8], missing_seq: u64) -> Result<StreamId, CmdError> {
-    match parse_new(text, missing_seq)? {
+/// Parses `ms-seq`, or `ms` with `default_seq` as its sequence number.
+pub(super) fn parse(text: &[u8], default_seq: u64) -> Result<StreamId, CmdError> {
+    match parse_new(text, default_seq)? {
         NewId::Explicit(id) => Ok(id),
-        _ => Err(INVALID),
+        _ => Err(INVALID_ID),
     }
 }
 
 /// Parses an ID whose sequence number may be `*`.
-pub(super) fn parse_new(text: &[u8], missing_seq: u64) -> Result<NewId, CmdError> {
+pub(super) fn parse_new(text: &[u8], default_seq: u64) -> Result<NewId, CmdError> {
     if text.len() > TEXT_BYTES_MAX {
-        return Err(INVALID);
+        return Err(INVALID_ID);
     }
     // As in a C string, everything after a NUL is ignored.
     let text = text.split(|byte| *byte == 0).next().unwrap_or_default();
@@ -60,20 +60,20 @@ pub(super) fn parse_new(text: &[u8], missing_seq: u64) -> Result<NewId, CmdError
         Some(at) => (&text[..at], Some(&text[at + 1..])),
         None => (text, None),
     };
-    let ms = parse_number(ms).ok_or(INVALID)?;
+    let ms = parse_number(ms).ok_or(INVALID_ID)?;
     Ok(match seq {
-        None => NewId::Explicit(StreamId::new(ms, missing_seq)),
+        None => NewId::Explicit(StreamId::new(ms, default_seq)),
         Some(b"*") => NewId::AutoSeq(ms),
-        Some(seq) => NewId::Explicit(StreamId::new(ms, parse_number(seq).ok_or(INVALID)?)),
+        Some(seq) => NewId::Explicit(StreamId::new(ms, parse_number(seq).ok_or(INVALID_ID)?)),
     })
 }
 
 /// Parses an ID, or `-` and `+` for the minimum and maximum.
-pub(super) fn parse_open(text: &[u8], missing_seq: u64) -> Result<StreamId, CmdError> {
+pub(super) fn parse_bound(text: &[u8], default_seq: u64) -> Result<StreamId, CmdError> {
     match text {
         b"-" => Ok(StreamId::MIN),
         b"+" => Ok(StreamId::MAX),
-        text => parse(text, missing_seq),
+        text => parse(text, default_seq),
     }
 }
 
@@ -83,7 +83,7 @@ pub(super) fn parse_start(text: &[u8]) -> Result<StreamId, CmdError> {
         [b'(', id @ ..] if !id.is_empty() => {
             parse(id, 0)?.next().ok_or(CmdError::text("ERR invalid start ID for the interval"))
         }
-        text => parse_open(text, 0),
+        text => parse_bound(text, 0),
     }
 }
 
@@ -93,17 +93,17 @@ pub(super) fn parse_end(text: &[u8]) -> Result<StreamId, CmdError> {
         [b'(', id @ ..] if !id.is_empty() => parse(id, u64::MAX)?
             .previous()
             .ok_or(CmdError::text("ERR invalid end ID for the interval")),
-        text => parse_open(text, u64::MAX),
+        text => parse_bound(text, u64::MAX),
     }
 }
 
 impl Call<'_> {
-    /// The argument at `index` as a complete id.
+    /// Parses the argument at `index` as a stream ID.
     pub(super) fn stream_id(&self, index: usize) -> Result<StreamId, CmdError> {
         parse(self.arg(index), 0)
     }
 
-    /// The arguments of the range as complete ids.
+    /// Parses the arguments in `range` as stream IDs.
     pub(super) fn stream_ids(
         &self,
         range: std::ops::Range<usize>,
@@ -111,7 +111,7 @@ impl Call<'_> {
         range.map(|index| self.stream_id(index)).collect()
     }
 
-    /// The arguments `numids id…` at `index`: the range of the ids.
+    /// Parses `numids id…` at `index` and returns the argument range of the IDs.
     pub(super) fn counted_ids(&self, index: usize) -> Result<std::ops::Range<usize>, CmdError> {
         const NOT_POSITIVE: CmdError =
             CmdError::text("ERR Number of IDs must be a positive integer");
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_read_as_redis_reads_them() {
+    fn id_parsing_matches_redis() {
         let id = |ms, seq| Some(NewId::Explicit(StreamId::new(ms, seq)));
         for (why, text, want) in [
             ("both parts", "5-7", id(5, 7)),

@@ -4,7 +4,7 @@ use slotward_keyspace::{Stream, StreamConsumer, StreamEntry, StreamGroup, Stream
 use slotward_resp::Reply;
 use slotward_types::UnixMillis;
 
-use super::no_group_at;
+use super::group_not_found;
 use super::range::{reply_entries, reply_entry, reply_id};
 use crate::call::Call;
 use crate::error::CmdError;
@@ -12,7 +12,7 @@ use crate::error::CmdError;
 /// Default length limit of each list in a `FULL` reply.
 const FULL_COUNT: usize = 10;
 
-fn subcommand_syntax(call: &Call<'_>) -> CmdError {
+fn syntax_error(call: &Call<'_>) -> CmdError {
     let given = String::from_utf8_lossy(call.arg(1)).into_owned();
     let text = format!(
         "ERR unknown subcommand or wrong number of arguments for '{given}'. Try XINFO HELP."
@@ -29,7 +29,7 @@ pub(super) fn xinfo_stream(call: &mut Call<'_>) -> Result<(), CmdError> {
             && call.is_word(3, "FULL")
             && (argc == 4 || call.is_word(4, "COUNT"));
         if !is_full {
-            return Err(subcommand_syntax(call));
+            return Err(syntax_error(call));
         }
         if argc == 6 {
             count = usize::try_from(call.int(5)?).unwrap_or(FULL_COUNT);
@@ -37,8 +37,8 @@ pub(super) fn xinfo_stream(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     let stream = call.db.stream(&key)?.ok_or(CmdError::NoSuchKey)?;
     let reply = &mut *call.reply;
-    let names = if stream.idempotency().is_some() { 6 } else { 0 };
-    reply.map(names + if argc > 3 { 9 } else { 10 });
+    let idmp_fields = if stream.idempotency().is_some() { 6 } else { 0 };
+    reply.map(idmp_fields + if argc > 3 { 9 } else { 10 });
     reply_counters(reply, stream);
     if argc > 3 {
         reply_full(reply, stream, count);
@@ -46,14 +46,14 @@ pub(super) fn xinfo_stream(call: &mut Call<'_>) -> Result<(), CmdError> {
     }
     number(reply, "groups", stream.groups().len() as i64);
     let log = stream.log();
-    let end = |reply: &mut Reply, entry: Option<StreamEntry<'_>>| match entry {
+    let entry_or_null = |reply: &mut Reply, entry: Option<StreamEntry<'_>>| match entry {
         Some(entry) => reply_entry(reply, &entry),
         None => reply.null(),
     };
     reply.bulk(b"first-entry");
-    end(reply, log.range(StreamId::MIN, StreamId::MAX).next());
+    entry_or_null(reply, log.range(StreamId::MIN, StreamId::MAX).next());
     reply.bulk(b"last-entry");
-    end(reply, log.range_back(StreamId::MIN, StreamId::MAX).next());
+    entry_or_null(reply, log.range_back(StreamId::MIN, StreamId::MAX).next());
     Ok(())
 }
 
@@ -85,13 +85,13 @@ fn reply_counters(reply: &mut Reply, stream: &Stream) {
     id(reply, "max-deleted-entry-id", log.max_deleted_id());
     number(reply, "entries-added", log.entries_added() as i64);
     id(reply, "recorded-first-entry-id", log.first_id());
-    if let Some(names) = stream.idempotency() {
-        number(reply, "idmp-duration", names.duration_s().into());
-        number(reply, "idmp-maxsize", names.iids_max() as i64);
-        number(reply, "pids-tracked", names.producers() as i64);
-        number(reply, "iids-tracked", names.iids() as i64);
-        number(reply, "iids-added", names.added() as i64);
-        number(reply, "iids-duplicates", names.duplicates() as i64);
+    if let Some(idmp) = stream.idempotency() {
+        number(reply, "idmp-duration", idmp.duration_s().into());
+        number(reply, "idmp-maxsize", idmp.iids_max() as i64);
+        number(reply, "pids-tracked", idmp.producers() as i64);
+        number(reply, "iids-tracked", idmp.iids() as i64);
+        number(reply, "iids-added", idmp.added() as i64);
+        number(reply, "iids-duplicates", idmp.duplicates() as i64);
     }
 }
 
@@ -134,7 +134,7 @@ fn reply_consumer(reply: &mut Reply, group: &StreamGroup, consumer: &StreamConsu
     reply.bulk(b"pending");
     reply.array(consumer.pending_count().min(max));
     for id in consumer.pending_from(StreamId::MIN).take(max) {
-        let pending = group.pending(id).expect("a consumer's pending entry is the group's");
+        let pending = group.pending(id).expect("the entry is in the group's PEL");
         reply.array(3);
         reply_id(reply, id);
         reply.integer(pending.delivered_at.0);
@@ -168,7 +168,7 @@ pub(super) fn xinfo_groups(call: &mut Call<'_>) -> Result<(), CmdError> {
 pub(super) fn xinfo_consumers(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, name, now) = (call.key(2), call.arg(3), call.now());
     let stream = call.db.stream(&key)?.ok_or(CmdError::NoSuchKey)?;
-    let group = stream.group(name).ok_or_else(|| no_group_at(key.bytes, name))?;
+    let group = stream.group(name).ok_or_else(|| group_not_found(key.bytes, name))?;
     let reply = &mut *call.reply;
     let since = |at: UnixMillis| now.0.saturating_sub(at.0);
     reply.array(group.consumers().len());

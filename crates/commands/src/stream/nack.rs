@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use slotward_types::UnixMillis;
 
-use super::no_such_group;
+use super::no_such_key_or_group;
 use crate::call::Call;
 use crate::error::CmdError;
 
@@ -20,7 +20,7 @@ enum Mode {
 }
 
 /// The largest delivery count that fits a reply, so that it reaches any retry limit.
-const FATAL: u64 = i64::MAX as u64;
+const FATAL_DELIVERIES: u64 = i64::MAX as u64;
 
 /// Parsed `SILENT|FAIL|FATAL IDS numids id… [RETRYCOUNT count] [FORCE]`.
 struct Options {
@@ -65,7 +65,7 @@ impl Options {
         self.deliveries.unwrap_or(match self.mode {
             Mode::Silent => before.saturating_sub(1),
             Mode::Fail => before,
-            Mode::Fatal => FATAL,
+            Mode::Fatal => FATAL_DELIVERIES,
         })
     }
 }
@@ -75,7 +75,7 @@ pub(super) fn xnack(call: &mut Call<'_>) -> Result<(), CmdError> {
     let options = Options::parse(call)?;
     let ids = call.stream_ids(options.ids.clone())?;
     if call.db.stream(&key)?.is_none_or(|stream| stream.group(name).is_none()) {
-        return Err(no_such_group(key.bytes, name, ""));
+        return Err(no_such_key_or_group(key.bytes, name, ""));
     }
     let stream = call.db.stream_mut(&key)?.ok_or(CmdError::NoSuchKey)?;
     let released = stream.with_group(name, |log, group| {
@@ -94,7 +94,7 @@ pub(super) fn xnack(call: &mut Call<'_>) -> Result<(), CmdError> {
     });
     let released = released.unwrap_or(0);
     if released == 0 {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     }
     call.effects.changed(released);
     call.reply.integer(released as i64);

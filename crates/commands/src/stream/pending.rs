@@ -5,7 +5,7 @@ use slotward_resp::Reply;
 use slotward_types::UnixMillis;
 
 use super::ids::{parse_end, parse_start};
-use super::no_such_group;
+use super::no_such_key_or_group;
 use super::range::reply_id;
 use crate::call::Call;
 use crate::error::CmdError;
@@ -47,7 +47,7 @@ pub(super) fn xpending(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (key, name, now) = (call.key(1), call.arg(2), call.now());
     let stream = call.db.stream(&key)?;
     let group = stream.and_then(|stream| stream.group(name));
-    let group = group.ok_or_else(|| no_such_group(key.bytes, name, ""))?;
+    let group = group.ok_or_else(|| no_such_key_or_group(key.bytes, name, ""))?;
     match filter {
         None => reply_summary(call.reply, group),
         Some(filter) => reply_details(call.reply, group, &filter, now),
@@ -90,7 +90,7 @@ fn reply_details(
         if id > filter.end || count == filter.count {
             return false;
         }
-        let pending = group.pending(id).expect("a consumer's pending entry is the group's");
+        let pending = group.pending(id).expect("the entry is in the group's PEL");
         let owner = group.owner(pending);
         let idle_ms = now.0.saturating_sub(pending.delivered_at.0);
         if filter.idle_ms_min == 0 || idle_ms >= filter.idle_ms_min {

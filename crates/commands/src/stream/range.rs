@@ -63,7 +63,7 @@ pub(super) fn xrevrange(call: &mut Call<'_>) -> Result<(), CmdError> {
     range(call, 3, 2, true)
 }
 
-fn range(call: &mut Call<'_>, start: usize, end: usize, back: bool) -> Result<(), CmdError> {
+fn range(call: &mut Call<'_>, start: usize, end: usize, reverse: bool) -> Result<(), CmdError> {
     let (start, end) = (parse_start(call.arg(start))?, parse_end(call.arg(end))?);
     let mut count = None;
     let mut index = 4;
@@ -86,7 +86,7 @@ fn range(call: &mut Call<'_>, start: usize, end: usize, back: bool) -> Result<()
         _ if start > end => call.reply.array(0),
         count => {
             let max = count.unwrap_or(0) as usize;
-            if back {
+            if reverse {
                 reply_entries(call.reply, log.range_back(start, end), max);
             } else {
                 reply_entries(call.reply, log.range(start, end), max);

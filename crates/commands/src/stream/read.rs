@@ -4,8 +4,8 @@ use slotward_keyspace::{Key, Kind, Stream, StreamGroup, StreamId, StreamLog, Wak
 use slotward_resp::{Deferred, Protocol, Reply};
 use slotward_types::UnixMillis;
 
-use super::claim::{Deliveries, touch_consumer};
-use super::no_such_group;
+use super::claim::{GroupChanges, touch_consumer};
+use super::no_such_key_or_group;
 use super::range::{id_text, reply_entry, reply_fields, reply_id};
 use crate::blocking::WaitFor;
 use crate::call::Call;
@@ -34,8 +34,8 @@ struct Options<'a> {
     /// The `BLOCK` deadline; `Some(None)` blocks forever.
     block: Option<Option<UnixMillis>>,
     /// Index of the first key, and the number of keys.
-    keys_at: usize,
-    keys: usize,
+    first_key: usize,
+    key_count: usize,
 }
 
 impl<'a> Options<'a> {
@@ -44,7 +44,7 @@ impl<'a> Options<'a> {
         if self.count == 0 { usize::MAX } else { self.count }
     }
 
-    fn parse(call: &Call<'a>, grouped: bool) -> Result<Options<'a>, CmdError> {
+    fn parse(call: &Call<'a>, is_xreadgroup: bool) -> Result<Options<'a>, CmdError> {
         let argc = call.argv.len();
         let mut options = Options {
             count: 0,
@@ -54,43 +54,43 @@ impl<'a> Options<'a> {
             reader: None,
             no_ack: false,
             block: None,
-            keys_at: 0,
-            keys: 0,
+            first_key: 0,
+            key_count: 0,
         };
         let mut index = 1;
         while index < argc {
-            let more = argc - index - 1;
-            if more > 0 && call.is_word(index, "BLOCK") {
+            let remaining = argc - index - 1;
+            if remaining > 0 && call.is_word(index, "BLOCK") {
                 options.block = Some(call.timeout_millis(index + 1)?);
                 index += 1;
-            } else if more > 0 && call.is_word(index, "COUNT") {
+            } else if remaining > 0 && call.is_word(index, "COUNT") {
                 options.count = call.int(index + 1)?.max(0) as usize;
                 index += 1;
-            } else if more > 0 && call.is_word(index, "MAXCOUNT") {
-                options.count_max = parse_positive(call, index + 1, COUNT_MAX)?;
+            } else if remaining > 0 && call.is_word(index, "MAXCOUNT") {
+                options.count_max = parse_positive(call, index + 1, INVALID_MAXCOUNT)?;
                 index += 1;
-            } else if more > 0 && call.is_word(index, "MAXSIZE") {
-                options.bytes_max = parse_positive(call, index + 1, BYTES_MAX)?;
+            } else if remaining > 0 && call.is_word(index, "MAXSIZE") {
+                options.bytes_max = parse_positive(call, index + 1, INVALID_MAXSIZE)?;
                 index += 1;
-            } else if grouped && more > 0 && call.is_word(index, "CLAIM") {
-                options.claim_idle_ms = Some(claim_idle(call, index + 1)?);
+            } else if is_xreadgroup && remaining > 0 && call.is_word(index, "CLAIM") {
+                options.claim_idle_ms = Some(parse_claim_idle(call, index + 1)?);
                 index += 1;
-            } else if more > 0 && call.is_word(index, "STREAMS") {
-                if !more.is_multiple_of(2) {
-                    return Err(unbalanced(grouped));
+            } else if remaining > 0 && call.is_word(index, "STREAMS") {
+                if !remaining.is_multiple_of(2) {
+                    return Err(unbalanced_error(is_xreadgroup));
                 }
-                (options.keys_at, options.keys) = (index + 1, more / 2);
+                (options.first_key, options.key_count) = (index + 1, remaining / 2);
                 break;
-            } else if more > 1 && call.is_word(index, "GROUP") {
-                if !grouped {
-                    return Err(only_grouped("GROUP"));
+            } else if remaining > 1 && call.is_word(index, "GROUP") {
+                if !is_xreadgroup {
+                    return Err(group_only_error("GROUP"));
                 }
                 let (group, consumer) = (call.arg(index + 1), call.arg(index + 2));
                 options.reader = Some(Reader { group, consumer });
                 index += 2;
             } else if call.is_word(index, "NOACK") {
-                if !grouped {
-                    return Err(only_grouped("NOACK"));
+                if !is_xreadgroup {
+                    return Err(group_only_error("NOACK"));
                 }
                 options.no_ack = true;
             } else {
@@ -98,28 +98,28 @@ impl<'a> Options<'a> {
             }
             index += 1;
         }
-        if options.keys_at == 0 {
+        if options.first_key == 0 {
             return Err(CmdError::Syntax);
         }
         if options.count > options.count_max {
             return Err(CmdError::text("ERR MAXCOUNT must be greater than or equal to COUNT"));
         }
-        if grouped && options.reader.is_none() {
+        if is_xreadgroup && options.reader.is_none() {
             return Err(CmdError::text("ERR Missing GROUP option for XREADGROUP"));
         }
         Ok(options)
     }
 }
 
-const COUNT_MAX: &str = "ERR MAXCOUNT must be a positive integer";
-const BYTES_MAX: &str = "ERR MAXSIZE must be a positive integer";
+const INVALID_MAXCOUNT: &str = "ERR MAXCOUNT must be a positive integer";
+const INVALID_MAXSIZE: &str = "ERR MAXSIZE must be a positive integer";
 
 fn parse_positive(call: &Call<'_>, index: usize, text: &'static str) -> Result<usize, CmdError> {
     let number = call.int(index).ok().and_then(|number| usize::try_from(number).ok());
     number.filter(|number| *number > 0).ok_or(CmdError::text(text))
 }
 
-fn claim_idle(call: &Call<'_>, index: usize) -> Result<i64, CmdError> {
+fn parse_claim_idle(call: &Call<'_>, index: usize) -> Result<i64, CmdError> {
     let idle =
         call.int(index).map_err(|_| CmdError::text("ERR min-idle-time is not an integer"))?;
     if idle < 0 {
@@ -133,57 +133,57 @@ struct Budget {
     /// Remaining number of entries.
     count: usize,
     /// Maximum length of the reply buffer.
-    end: usize,
-    begun: bool,
+    len_max: usize,
+    has_written: bool,
 }
 
 impl Budget {
     fn new(options: &Options<'_>, reply: &Reply) -> Budget {
-        let end = reply.len().saturating_add(options.bytes_max);
-        Budget { count: options.count_max, end, begun: false }
+        let len_max = reply.len().saturating_add(options.bytes_max);
+        Budget { count: options.count_max, len_max, has_written: false }
     }
 
     /// Whether the budget is exhausted.
-    fn is_spent(&self, reply: &Reply) -> bool {
-        self.count == 0 || self.begun && reply.len() >= self.end
+    fn is_exhausted(&self, reply: &Reply) -> bool {
+        self.count == 0 || self.has_written && reply.len() >= self.len_max
     }
 
     /// Writes an entry if it fits the budget, and returns whether it did.
     fn write(&mut self, reply: &mut Reply, write: impl FnOnce(&mut Reply)) -> bool {
-        if self.is_spent(reply) {
+        if self.is_exhausted(reply) {
             return false;
         }
         let start = reply.len();
         write(reply);
-        if self.begun && reply.len() > self.end {
+        if self.has_written && reply.len() > self.len_max {
             reply.truncate(start);
             // Stop here, even if a later entry would fit.
             self.count = 0;
             return false;
         }
-        self.begun = true;
+        self.has_written = true;
         self.count -= 1;
         true
     }
 }
 
-fn unbalanced(grouped: bool) -> CmdError {
+fn unbalanced_error(is_xreadgroup: bool) -> CmdError {
     let (name, words) =
-        if grouped { ("xreadgroup", "an ID or '>'") } else { ("xread", "an ID, '+', or '$'") };
+        if is_xreadgroup { ("xreadgroup", "an ID or '>'") } else { ("xread", "an ID, '+', or '$'") };
     let text = format!(
         "ERR Unbalanced '{name}' list of streams: for each stream key {words} must be specified."
     );
     CmdError::Other(text.into())
 }
 
-fn only_grouped(option: &str) -> CmdError {
+fn group_only_error(option: &str) -> CmdError {
     let text = format!(
         "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
     );
     CmdError::Other(text.into())
 }
 
-fn meaningless(id: &str) -> CmdError {
+fn meaningless_id_error(id: &str) -> CmdError {
     let text = format!(
         "ERR The {id} ID is meaningless in the context of XREADGROUP: you want to read the history \
          of this consumer by specifying a proper ID, or use the > ID to get new messages. The {id} \
@@ -193,16 +193,16 @@ fn meaningless(id: &str) -> CmdError {
 }
 
 /// Represents `>`: entries not yet delivered to the group.
-const NEW: StreamId = StreamId::MAX;
+const UNDELIVERED: StreamId = StreamId::MAX;
 
 /// Returns the keys whose slots are locked, each with the ID to read after.
 fn parse_ids<'a>(
     call: &mut Call<'a>,
     options: &Options<'_>,
 ) -> Result<Vec<(Key<'a>, StreamId)>, CmdError> {
-    let mut after = Vec::with_capacity(options.keys);
-    for index in options.keys_at..options.keys_at + options.keys {
-        let (key, text) = (call.key(index), call.arg(index + options.keys));
+    let mut after = Vec::with_capacity(options.key_count);
+    for index in options.first_key..options.first_key + options.key_count {
+        let (key, text) = (call.key(index), call.arg(index + options.key_count));
         if !call.is_held(&key) {
             continue;
         }
@@ -211,14 +211,14 @@ fn parse_ids<'a>(
             && stream.is_none_or(|stream| stream.group(reader.group).is_none())
         {
             let rest = " in XREADGROUP with GROUP option";
-            return Err(no_such_group(key.bytes, reader.group, rest));
+            return Err(no_such_key_or_group(key.bytes, reader.group, rest));
         }
         let from = match (text, options.reader.is_some()) {
-            (b"$", true) => return Err(meaningless("$")),
-            (b"+", true) => return Err(meaningless("+")),
+            (b"$", true) => return Err(meaningless_id_error("$")),
+            (b"+", true) => return Err(meaningless_id_error("+")),
             (b"$", false) => stream.map_or(StreamId::MIN, |stream| stream.log().last_id()),
             (b"+", false) => stream.map_or(StreamId::MIN, |stream| before_last(stream.log())),
-            (b">", true) => NEW,
+            (b">", true) => UNDELIVERED,
             (b">", false) => {
                 return Err(CmdError::text(
                     "ERR The > ID can be specified only when calling XREADGROUP using the GROUP \
@@ -240,7 +240,7 @@ fn before_last(log: &StreamLog) -> StreamId {
     }
 }
 
-fn last_entry(log: &StreamLog) -> Option<StreamId> {
+fn last_entry_id(log: &StreamLog) -> Option<StreamId> {
     log.range_back(StreamId::MIN, StreamId::MAX).next().map(|entry| entry.id)
 }
 
@@ -250,14 +250,14 @@ pub(super) fn xread(call: &mut Call<'_>) -> Result<(), CmdError> {
     let mut budget = Budget::new(&options, call.reply);
     let (head, mut served) = (call.reply.deferred_array(), 0);
     for (key, after) in &after {
-        if budget.is_spent(call.reply) {
+        if budget.is_exhausted(call.reply) {
             break;
         }
         let Some(stream) = call.db.stream(key)? else { continue };
-        if last_entry(stream.log()).is_none_or(|last| last <= *after) {
+        if last_entry_id(stream.log()).is_none_or(|last| last <= *after) {
             continue;
         }
-        let start = after.next().expect("there is an entry after it");
+        let start = after.next().expect("a later entry exists");
         let begin = call.reply.len();
         begin_stream(call.reply, key.bytes);
         let (entries, mut count) = (call.reply.deferred_array(), 0);
@@ -289,7 +289,7 @@ fn wait(
     after: &[(Key<'_>, StreamId)],
 ) {
     let Some(until) = options.block else { return };
-    let keys = options.keys_at..options.keys_at + options.keys;
+    let keys = options.first_key..options.first_key + options.key_count;
     // Resolve `$` now, so that a retry does not skip entries added in the meantime.
     let ids_at = keys.end;
     let is_relative_id = |index: usize| index >= ids_at && matches!(call.arg(index), b"$" | b"+");
@@ -297,7 +297,7 @@ fn wait(
         let texts: Vec<_> = after.iter().map(|(_, id)| id_text(*id)).collect();
         let argv = call.argv.iter().enumerate();
         let resolved = argv.map(|(index, arg)| match index.checked_sub(ids_at) {
-            Some(number) if is_relative_id(index) && texts.len() == options.keys => {
+            Some(number) if is_relative_id(index) && texts.len() == options.key_count => {
                 texts[number].as_bytes()
             }
             _ => arg,
@@ -306,8 +306,8 @@ fn wait(
     });
     call.effects.wait_for(WaitFor {
         keys,
-        wanted,
-        until,
+        wake_mask: wanted,
+        deadline: until,
         retry_args: again,
         accepts_partial: false,
     });
@@ -331,12 +331,12 @@ fn end_streams(reply: &mut Reply, head: Deferred, served: usize) {
 pub(super) fn xreadgroup(call: &mut Call<'_>) -> Result<(), CmdError> {
     let options = Options::parse(call, true)?;
     let after = parse_ids(call, &options)?;
-    let reader = options.reader.expect("it was checked that there is a group");
+    let reader = options.reader.expect("XREADGROUP requires GROUP");
     let (head, mut served) = (call.reply.deferred_array(), 0);
     let mut budget = Budget::new(&options, call.reply);
     call.effects.propagate_nothing();
     for (key, after) in &after {
-        if budget.is_spent(call.reply) {
+        if budget.is_exhausted(call.reply) {
             break;
         }
         served += usize::from(read_one(call, &options, reader, (key, *after), &mut budget)?);
@@ -365,41 +365,41 @@ fn read_one(
         claim_idle_ms: options.claim_idle_ms,
         max: options.per_stream(),
         budget,
-        sent: Deliveries::new(key.bytes, reader.group),
+        changes: GroupChanges::new(key.bytes, reader.group),
     };
     let stream: &mut Stream = call.db.stream_mut(key)?.ok_or(CmdError::NoSuchKey)?;
     let reply = &mut *call.reply;
     let outcome = stream.with_group(reader.group, |log, group| {
         let is_new = touch_consumer(group, reader.consumer, now);
         if is_new {
-            delivery.sent.created(reader.consumer);
+            delivery.changes.record_consumer(reader.consumer);
         }
         let begin = reply.len();
         begin_stream(reply, key.bytes);
         let (head, count) = (reply.deferred_array(), &mut 0);
-        if after == NEW {
+        if after == UNDELIVERED {
             delivery.claim(reply, log, group, count);
             delivery.deliver_new(reply, log, group, count);
         } else {
             delivery.redeliver(reply, log, group, after, count);
         }
         // A history read reports an empty list; a stream without new entries is omitted.
-        let has_some = after != NEW || *count > 0;
-        if has_some {
+        let has_entries = after != UNDELIVERED || *count > 0;
+        if has_entries {
             reply.set_len(head, *count);
         } else {
             reply.truncate(begin);
         }
-        (is_new, has_some)
+        (is_new, has_entries)
     });
     // As in Redis, PEL changes do not trigger `WATCH`.
-    call.db.unchanged();
-    let (is_new, has_some) = outcome.expect("the group exists");
+    call.db.mark_unchanged();
+    let (is_new, has_entries) = outcome.expect("the group exists");
     if is_new {
         call.notify(EventClass::STREAM, "xgroup-createconsumer", key.bytes);
     }
-    delivery.sent.propagate(call.effects);
-    Ok(has_some)
+    delivery.changes.propagate(call.effects);
+    Ok(has_entries)
 }
 
 /// The state of a delivery to a consumer.
@@ -410,7 +410,7 @@ struct Delivery<'a, 'b> {
     claim_idle_ms: Option<i64>,
     max: usize,
     budget: &'b mut Budget,
-    sent: Deliveries<'a>,
+    changes: GroupChanges<'a>,
 }
 
 impl Delivery<'_, '_> {
@@ -424,28 +424,28 @@ impl Delivery<'_, '_> {
         count: &mut usize,
     ) {
         let Some(idle_ms) = self.claim_idle_ms else { return };
-        let (mut due, mut deleted) = (Vec::new(), Vec::new());
+        let (mut claimable, mut deleted) = (Vec::new(), Vec::new());
         for id in group.claimable(UnixMillis(self.now.0.saturating_sub(idle_ms))) {
-            if due.len() == self.max.min(self.budget.count) {
+            if claimable.len() == self.max.min(self.budget.count) {
                 break;
             }
-            if log.contains(id) { due.push(id) } else { deleted.push(id) }
+            if log.contains(id) { claimable.push(id) } else { deleted.push(id) }
         }
         for id in deleted {
             assert!(group.acknowledge(id), "claimable entries are pending");
-            self.sent.acknowledged(id);
+            self.changes.record_ack(id);
         }
-        for id in due {
+        for id in claimable {
             let entry = log.get(id).expect("the entry exists");
             let pending = *group.pending(id).expect("claimable entries are pending");
             let idle_ms = self.now.0.saturating_sub(pending.delivered_at.0).max(0);
-            let delivered = |reply: &mut Reply| {
+            let write_entry = |reply: &mut Reply| {
                 reply.array(4);
                 reply_fields(reply, &entry);
                 reply.integer(idle_ms);
                 reply.integer(pending.deliveries as i64);
             };
-            if !self.budget.write(reply, delivered) {
+            if !self.budget.write(reply, write_entry) {
                 return;
             }
             *count += 1;
@@ -491,7 +491,7 @@ impl Delivery<'_, '_> {
             }
         }
         if *count > before {
-            self.sent.moved(group);
+            self.changes.record_position(group);
         }
     }
 
@@ -501,8 +501,8 @@ impl Delivery<'_, '_> {
         if let Some(consumer) = group.consumer_mut(consumer) {
             consumer.active_at = Some(self.now);
         }
-        let pending = group.pending(id).expect("it was just assigned");
-        self.sent.claimed(consumer, id, pending, group.last_id);
+        let pending = group.pending(id).expect("an assigned entry is pending");
+        self.changes.record_claim(consumer, id, pending, group.last_id);
     }
 
     /// Redelivers the consumer's pending entries. Deleted entries have null fields.
@@ -536,11 +536,11 @@ impl Delivery<'_, '_> {
             if entry.is_none() {
                 continue;
             }
-            let pending = group.pending(id).expect("a consumer's pending entry is the group's");
+            let pending = group.pending(id).expect("the entry is in the group's PEL");
             let deliveries = pending.deliveries.saturating_add(1);
             group.assign(id, consumer, self.now, deliveries);
-            let pending = group.pending(id).expect("it was just assigned");
-            self.sent.claimed(consumer, id, pending, group.last_id);
+            let pending = group.pending(id).expect("an assigned entry is pending");
+            self.changes.record_claim(consumer, id, pending, group.last_id);
         }
     }
 }

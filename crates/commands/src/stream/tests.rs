@@ -179,7 +179,7 @@ fn history_shows_deleted_entries_and_counts_deliveries() {
 }
 
 #[test]
-fn the_lag_is_known_as_far_as_it_can_be() {
+fn lag_is_reported_when_computable() {
     let mut node = Node::new(3, 1_700_000_000_000);
     for id in 1..=5 {
         node.run(&format!("XADD s {id} f a"));
@@ -201,7 +201,7 @@ fn the_lag_is_known_as_far_as_it_can_be() {
     assert_eq!(lag(&mut node), pair("5", "0"));
 }
 
-fn replicas_follow(node: &Node) {
+fn assert_replica_matches(node: &Node) {
     let stream = node.stream_text().join("\n");
     assert!(node.replica().digest(node.now) == node.digest(node.now), "the stream was:\n{stream}");
 }
@@ -214,7 +214,7 @@ fn ids(reply: &str) -> Vec<String> {
 }
 
 #[test]
-fn claims_come_first_and_in_their_order() {
+fn claimed_entries_come_first_in_order() {
     let mut node = Node::new(1, 1_700_000_000_000);
     for id in 1..=6 {
         node.run(&format!("XADD s {id} f v"));
@@ -250,7 +250,7 @@ fn claims_come_first_and_in_their_order() {
         "(error) ERR min-idle-time must be a positive integer"
     );
     assert_eq!(node.run("XREAD CLAIM 1 STREAMS s 0"), "(error) ERR syntax error");
-    replicas_follow(&node);
+    assert_replica_matches(&node);
 }
 
 #[test]
@@ -308,11 +308,11 @@ fn xnack_mode_sets_the_delivery_count() {
         ids(&node.run("XAUTOCLAIM s g bob 9000000000000000000 0 JUSTID")),
         ["0-0", "1-0", "4-0"]
     );
-    replicas_follow(&node);
+    assert_replica_matches(&node);
 }
 
 #[test]
-fn replies_have_limits_over_all_streams() {
+fn reply_limits_apply_across_streams() {
     let mut node = Node::new(1, 1_700_000_000_000);
     for stream in ["{s}1", "{s}2", "{s}3"] {
         for id in 1..=3 {
@@ -352,7 +352,7 @@ fn replies_have_limits_over_all_streams() {
     ] {
         assert_eq!(node.run(&format!("XREAD {options} STREAMS s 0")), want, "{why}");
     }
-    replicas_follow(&node);
+    assert_replica_matches(&node);
 }
 
 #[test]
@@ -386,7 +386,7 @@ fn idempotent_xadd_ignores_duplicates() {
         "{}",
         node.run("XINFO STREAM s")
     );
-    replicas_follow(&node);
+    assert_replica_matches(&node);
     node.now.0 += 100_001;
     assert_eq!(node.run("XADD s IDMP ann a * f 1"), "1700000100001-0", "the name is forgotten");
     let wrong = "(error) ERR The stream ID refers to an entry that does not exist";

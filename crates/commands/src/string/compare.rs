@@ -91,7 +91,7 @@ impl<'a> Compare<'a> {
         Some(Compare { operand, by_digest, expect_equal })
     }
 
-    /// Whether it holds for a value.
+    /// Whether the condition holds for `value`.
     ///
     /// # Errors
     /// If the operand is not a valid digest.
@@ -132,7 +132,7 @@ fn delex(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.reply.integer(0);
         return Ok(());
     }
-    let removes = match call.argv.len() {
+    let should_delete = match call.argv.len() {
         2 => true,
         4 => {
             let (name, operand) = (call.arg(2), call.arg(3));
@@ -145,28 +145,28 @@ fn delex(call: &mut Call<'_>) -> Result<(), CmdError> {
         }
         _ => return Err(CmdError::WrongArgCount("delex")),
     };
-    reply_removal(call, &key, removes);
+    delete_if(call, &key, should_delete);
     Ok(())
 }
 
 fn delifeq(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
-    let wanted = call.arg(2);
+    let expected = call.arg(2);
     let value = call.db.string(&key)?;
-    let removes = value.is_some_and(|value| value.with_bytes(|value| value == wanted));
-    reply_removal(call, &key, removes);
+    let should_delete = value.is_some_and(|value| value.with_bytes(|value| value == expected));
+    delete_if(call, &key, should_delete);
     Ok(())
 }
 
-fn reply_removal(call: &mut Call<'_>, key: &Key<'_>, removes: bool) {
-    if removes {
+fn delete_if(call: &mut Call<'_>, key: &Key<'_>, should_delete: bool) {
+    if should_delete {
         call.db.remove(key);
         call.effects.changed(1);
-        // A replica need not compare, nor know the command.
+        // Propagate a plain `DEL`, since a replica may not support this command.
         call.effects.propagate([b"DEL", key.bytes]);
         call.notify(EventClass::GENERIC, "del", key.bytes);
     }
-    call.reply.integer(i64::from(removes));
+    call.reply.integer(i64::from(should_delete));
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use crate::effects::EventClass;
 use crate::error::CmdError;
 use crate::keys::{Access, Keys};
 use crate::number::{Decimal, parse_integer};
-use crate::settings::deletion;
+use crate::settings::delete_command;
 
 /// Command table entries.
 pub(crate) const COMMANDS: &[Command] = &[Command {
@@ -61,13 +61,13 @@ enum Increment<'a> {
 /// The options, with numeric operands still unparsed.
 #[derive(Debug, Default, Clone, Copy)]
 struct Options<'a> {
-    by: Option<Increment<'a>>,
+    increment: Option<Increment<'a>>,
     lower: Option<&'a [u8]>,
     upper: Option<&'a [u8]>,
     saturate: bool,
     expiry: Option<Expiry<'a>>,
     persist: bool,
-    only_if_none: bool,
+    only_if_no_ttl: bool,
 }
 
 impl<'a> Options<'a> {
@@ -77,14 +77,14 @@ impl<'a> Options<'a> {
         while index < call.argv.len() {
             let is = |word| call.is_word(index, word);
             let operand = call.argv.get(index + 1);
-            let width = if is("SATURATE") && !options.saturate {
+            let consumed = if is("SATURATE") && !options.saturate {
                 options.saturate = true;
                 1
             } else if is("PERSIST") && !options.persist && options.expiry.is_none() {
                 options.persist = true;
                 1
-            } else if is("ENX") && !options.only_if_none {
-                options.only_if_none = true;
+            } else if is("ENX") && !options.only_if_no_ttl {
+                options.only_if_no_ttl = true;
                 1
             } else if let Some(expiry) = Expiry::parse(call, index)
                 && options.expiry.is_none()
@@ -98,20 +98,20 @@ impl<'a> Options<'a> {
             } else if is("UBOUND") && options.upper.is_none() && operand.is_some() {
                 options.upper = operand;
                 2
-            } else if is("BYINT") && options.by.is_none() && operand.is_some() {
-                options.by = operand.map(Increment::Int);
+            } else if is("BYINT") && options.increment.is_none() && operand.is_some() {
+                options.increment = operand.map(Increment::Int);
                 2
-            } else if is("BYFLOAT") && options.by.is_none() && operand.is_some() {
-                options.by = operand.map(Increment::Float);
+            } else if is("BYFLOAT") && options.increment.is_none() && operand.is_some() {
+                options.increment = operand.map(Increment::Float);
                 2
             } else {
                 return Err(CmdError::Syntax);
             };
-            index += width;
+            index += consumed;
         }
         match options {
-            Options { only_if_none: true, persist: true, .. } => Err(CmdError::Syntax),
-            Options { only_if_none: true, expiry: None, .. } => Err(CmdError::text(
+            Options { only_if_no_ttl: true, persist: true, .. } => Err(CmdError::Syntax),
+            Options { only_if_no_ttl: true, expiry: None, .. } => Err(CmdError::text(
                 "ERR ENX flag requires an expiration option (EX, PX, EXAT or PXAT)",
             )),
             _ => Ok(options),
@@ -124,7 +124,7 @@ struct IncrOutcome {
     value: Number,
     delta: Number,
     /// The increment would have crossed a bound and was not applied.
-    refused: bool,
+    rejected: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -155,7 +155,7 @@ impl Number {
 fn increx(call: &mut Call<'_>) -> Result<(), CmdError> {
     let options = Options::parse(call)?;
     let key = call.key(1);
-    let change = match options.by {
+    let change = match options.increment {
         Some(Increment::Float(increment)) => BoundedIncrement::float(&options, increment)?,
         Some(Increment::Int(increment)) => BoundedIncrement::int(
             &options,
@@ -169,7 +169,7 @@ fn increx(call: &mut Call<'_>) -> Result<(), CmdError> {
         None => None,
     };
     let outcome = change.apply(call, &key, options.saturate)?;
-    if !outcome.refused {
+    if !outcome.rejected {
         store(call, &key, &options, expires_at, outcome.value);
     }
     call.reply.array(2);
@@ -184,7 +184,7 @@ enum BoundedIncrement {
     Float { increment: Decimal, lower: Decimal, upper: Decimal },
 }
 
-const BOUNDS_CROSSED: CmdError = CmdError::text("ERR LBOUND can't be greater than UBOUND");
+const INVERTED_BOUNDS: CmdError = CmdError::text("ERR LBOUND can't be greater than UBOUND");
 
 impl BoundedIncrement {
     fn int(options: &Options<'_>, increment: i64) -> Result<BoundedIncrement, CmdError> {
@@ -195,7 +195,7 @@ impl BoundedIncrement {
         let lower = bound(options.lower, i64::MIN, "ERR LBOUND is not an integer or out of range")?;
         let upper = bound(options.upper, i64::MAX, "ERR UBOUND is not an integer or out of range")?;
         if lower > upper {
-            return Err(BOUNDS_CROSSED);
+            return Err(INVERTED_BOUNDS);
         }
         Ok(BoundedIncrement::Int { increment, lower, upper })
     }
@@ -215,7 +215,7 @@ impl BoundedIncrement {
         let lower = bound(options.lower, f64::MIN, "ERR LBOUND is not a valid float")?;
         let upper = bound(options.upper, f64::MAX, "ERR UBOUND is not a valid float")?;
         if lower.is_greater_than(upper) {
-            return Err(BOUNDS_CROSSED);
+            return Err(INVERTED_BOUNDS);
         }
         Ok(BoundedIncrement::Float { increment, lower, upper })
     }
@@ -234,15 +234,15 @@ impl BoundedIncrement {
                     value.map_or(Some(0), |value| value.as_int()).ok_or(CmdError::NotAnInteger)?;
                 // The sum cannot overflow an `i128`.
                 let sum = i128::from(old) + i128::from(increment);
-                let within = sum.clamp(lower.into(), upper.into());
-                if within != sum && !saturate {
-                    return Ok(IncrOutcome::refused(Number::Int(old), Number::Int(0)));
+                let clamped = sum.clamp(lower.into(), upper.into());
+                if clamped != sum && !saturate {
+                    return Ok(IncrOutcome::rejected(Number::Int(old), Number::Int(0)));
                 }
-                let delta = i64::try_from(within - i128::from(old))
+                let delta = i64::try_from(clamped - i128::from(old))
                     .map_err(|_| CmdError::text("ERR applied increment would overflow"))?;
                 // Clamped to `i64` bounds, so the cast is lossless.
-                let value = Number::Int(within as i64);
-                Ok(IncrOutcome { value, delta: Number::Int(delta), refused: false })
+                let value = Number::Int(clamped as i64);
+                Ok(IncrOutcome { value, delta: Number::Int(delta), rejected: false })
             }
             BoundedIncrement::Float { increment, lower, upper } => {
                 let old = value
@@ -254,17 +254,17 @@ impl BoundedIncrement {
                 let zero = Decimal::Exact(0);
                 // `None` means overflow in the direction of the increment.
                 let sum = old.checked_add(increment);
-                let too_much =
+                let above_upper =
                     sum.map_or(increment.is_greater_than(zero), |sum| sum.is_greater_than(upper));
-                let too_little =
+                let below_lower =
                     sum.map_or(zero.is_greater_than(increment), |sum| lower.is_greater_than(sum));
                 let (value, delta) = match sum {
-                    Some(sum) if !too_much && !too_little => (sum, increment),
+                    Some(sum) if !above_upper && !below_lower => (sum, increment),
                     _ if !saturate => {
-                        return Ok(IncrOutcome::refused(Number::Float(old), Number::Float(zero)));
+                        return Ok(IncrOutcome::rejected(Number::Float(old), Number::Float(zero)));
                     }
                     _ => {
-                        let bound = if too_much { upper } else { lower };
+                        let bound = if above_upper { upper } else { lower };
                         let delta = bound.checked_add(old.negated()).ok_or(CmdError::text(
                             "ERR applied increment would produce Infinity",
                         ))?;
@@ -274,7 +274,7 @@ impl BoundedIncrement {
                 Ok(IncrOutcome {
                     value: Number::Float(value),
                     delta: Number::Float(delta),
-                    refused: false,
+                    rejected: false,
                 })
             }
         }
@@ -282,8 +282,8 @@ impl BoundedIncrement {
 }
 
 impl IncrOutcome {
-    fn refused(value: Number, delta: Number) -> IncrOutcome {
-        IncrOutcome { value, delta, refused: true }
+    fn rejected(value: Number, delta: Number) -> IncrOutcome {
+        IncrOutcome { value, delta, rejected: true }
     }
 }
 
@@ -296,12 +296,12 @@ fn store(
     value: Number,
 ) {
     let has_expiry = matches!(call.db.expires_at(key), Some(Some(_)));
-    let expires_at = expires_at.filter(|_| !(options.only_if_none && has_expiry));
+    let expires_at = expires_at.filter(|_| !(options.only_if_no_ttl && has_expiry));
     call.effects.changed(1);
     let is_past = expires_at.is_some_and(|at| at <= call.now());
     if is_past && matches!(call.db.policy(), ExpiryPolicy::Delete) {
         call.db.remove(key);
-        call.effects.propagate([deletion(call.settings.lazy_free.expire), key.bytes]);
+        call.effects.propagate([delete_command(call.settings.lazy_free.expire), key.bytes]);
         call.notify(EventClass::GENERIC, "del", key.bytes);
         return;
     }

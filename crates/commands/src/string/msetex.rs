@@ -2,7 +2,7 @@
 
 use slotward_keyspace::Key;
 
-use super::options::{Condition, Options, OptionsOf};
+use super::options::{Condition, Options, CommandKind};
 use super::{EXPIRY_OPTIONS, KEY_VALUE, WRITE_OOM, string_command};
 use crate::arg::Arg;
 use crate::call::Call;
@@ -52,28 +52,28 @@ fn msetex(call: &mut Call<'_>) -> Result<(), CmdError> {
     let numkeys = numkeys
         .filter(|count| (1..=i32::MAX as u32).contains(count))
         .ok_or(CmdError::text("ERR invalid numkeys value"))?;
-    let after = 2 + 2 * numkeys as usize;
-    if after > call.argv.len() {
+    let pairs_end = 2 + 2 * numkeys as usize;
+    if pairs_end > call.argv.len() {
         return Err(CmdError::text("ERR wrong number of key-value pairs"));
     }
-    let options = Options::parse(call, after, OptionsOf::MSetEx)?;
+    let options = Options::parse(call, pairs_end, CommandKind::MSetEx)?;
     let expires_at = options.expires_at(call.now(), "msetex")?;
     let exists = |call: &mut Call<'_>, index: usize| {
         let key = call.key(index);
         call.db.exists(&key)
     };
-    let refused = match options.condition {
-        Condition::IfAbsent => (2..after).step_by(2).any(|index| exists(call, index)),
-        Condition::IfPresent => !(2..after).step_by(2).all(|index| exists(call, index)),
+    let condition_failed = match options.condition {
+        Condition::IfAbsent => (2..pairs_end).step_by(2).any(|index| exists(call, index)),
+        Condition::IfPresent => !(2..pairs_end).step_by(2).all(|index| exists(call, index)),
         Condition::None | Condition::Compare(_) => false,
     };
-    if refused {
+    if condition_failed {
         call.reply.integer(0);
         return Ok(());
     }
     let mut digits = itoa::Buffer::new();
     let expiry_time = expires_at.map(|at| digits.format(at.0).as_bytes());
-    for index in (2..after).step_by(2) {
+    for index in (2..pairs_end).step_by(2) {
         let (key, value): (Key<'_>, _) = (call.key(index), call.arg(index + 1));
         call.db.set_string(&key, value, options.set_expiry(expires_at));
         call.notify(EventClass::STRING, "set", key.bytes);
@@ -84,9 +84,9 @@ fn msetex(call: &mut Call<'_>) -> Result<(), CmdError> {
                 call.notify(EventClass::GENERIC, "expire", key.bytes);
             }
             None => {
-                let kept = options.keep_ttl.then_some(b"KEEPTTL".as_slice());
+                let keep_ttl = options.keep_ttl.then_some(b"KEEPTTL".as_slice());
                 let set = [b"SET".as_slice(), key.bytes, value];
-                call.effects.propagate(set.into_iter().chain(kept));
+                call.effects.propagate(set.into_iter().chain(keep_ttl));
             }
         }
     }

@@ -10,7 +10,7 @@ use crate::expire::{Unit, parse_expiry_time};
 
 /// The command being parsed. Each accepts a subset of the options.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum OptionsOf {
+pub(super) enum CommandKind {
     Set,
     GetEx,
     MSetEx,
@@ -60,7 +60,7 @@ impl<'a> Expiry<'a> {
     }
 
     /// Whether this is `PXAT`, which can be propagated verbatim.
-    pub(super) fn is_exact(self) -> bool {
+    pub(super) fn is_pxat(self) -> bool {
         self.is_absolute && matches!(self.unit, Unit::Millis)
     }
 
@@ -79,32 +79,32 @@ impl<'a> Expiry<'a> {
 }
 
 impl<'a> Options<'a> {
-    /// The options from the argument `first` on.
+    /// Parses the options, starting at argument `first`.
     ///
     /// # Errors
     /// If an option is unknown, conflicts with another, or lacks its operand.
-    pub(super) fn parse(call: &Call<'a>, first: usize, of: OptionsOf) -> Result<Self, CmdError> {
+    pub(super) fn parse(call: &Call<'a>, first: usize, kind: CommandKind) -> Result<Self, CmdError> {
         let mut options = Options::default();
         let mut index = first;
         while index < call.argv.len() {
             let is = |word| call.is_word(index, word);
-            let takes_condition = of != OptionsOf::GetEx;
+            let takes_condition = kind != CommandKind::GetEx;
             if takes_condition && is("NX") && options.allows_condition("NX") {
                 options.condition = Condition::IfAbsent;
             } else if takes_condition && is("XX") && options.allows_condition("XX") {
                 options.condition = Condition::IfPresent;
-            } else if of == OptionsOf::Set && is("GET") {
+            } else if kind == CommandKind::Set && is("GET") {
                 options.get = true;
             } else if takes_condition && is("KEEPTTL") && options.expiry.is_none() {
                 options.keep_ttl = true;
-            } else if of == OptionsOf::GetEx && is("PERSIST") && options.expiry.is_none() {
+            } else if kind == CommandKind::GetEx && is("PERSIST") && options.expiry.is_none() {
                 options.persist = true;
             } else if let Some(expiry) = Expiry::parse(call, index)
                 && options.allows_expiry(expiry)
             {
                 options.expiry = Some(expiry);
                 index += 1;
-            } else if of == OptionsOf::Set
+            } else if kind == CommandKind::Set
                 && let Some(operand) = call.argv.get(index + 1)
                 && let Some(compare) = Compare::parse(call.arg(index), operand)
                 && matches!(options.condition, Condition::None)

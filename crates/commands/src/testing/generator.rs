@@ -40,30 +40,30 @@ const TIMESTAMPS: &[&str] = &["1", "1700000100", "1700000100000", "33177117420",
 const RANDOM_BYTES_MAX: u64 = 24;
 
 /// Returns a number below the given nonzero bound.
-pub type Below<'a> = dyn FnMut(u64) -> u64 + 'a;
+pub type RandomBelow<'a> = dyn FnMut(u64) -> u64 + 'a;
 
 /// Generates random data commands.
-pub struct Words {
+pub struct CommandGenerator {
     /// Command names and table entries.
     commands: Vec<(Vec<&'static str>, &'static Command)>,
 }
 
-impl Words {
-    /// Creates a generator for the commands that pass `is_wanted`, including their subcommands.
-    pub fn of(is_wanted: impl Fn(&Command) -> bool) -> Words {
+impl CommandGenerator {
+    /// Creates a generator for the commands that pass `include`, and their subcommands.
+    pub fn new(include: impl Fn(&Command) -> bool) -> CommandGenerator {
         let mut commands = Vec::new();
-        for command in crate::all().filter(|command| is_wanted(command)) {
+        for command in crate::all().filter(|command| include(command)) {
             if matches!(command.run, Run::Data(_)) {
                 commands.push((vec![command.name], command));
             }
             let subs = command.subcommands.iter();
             commands.extend(subs.map(|sub| (vec![command.name, sub.name], sub)));
         }
-        Words { commands }
+        CommandGenerator { commands }
     }
 
     /// Generates a command whose arguments usually match its description.
-    pub fn command(&self, below: &mut Below<'_>) -> OwnedArgs {
+    pub fn command(&self, below: &mut RandomBelow<'_>) -> OwnedArgs {
         let (names, command) = &self.commands[below(self.commands.len() as u64) as usize];
         let mut out: Vec<Vec<u8>> = names.iter().map(|name| name.as_bytes().to_vec()).collect();
         command.args.iter().for_each(|arg| write_arg(below, arg, &mut out));
@@ -78,11 +78,11 @@ impl Words {
     }
 }
 
-fn pick(below: &mut Below<'_>, from: &[&str]) -> Vec<u8> {
+fn pick(below: &mut RandomBelow<'_>, from: &[&str]) -> Vec<u8> {
     from[below(from.len() as u64) as usize].as_bytes().to_vec()
 }
 
-fn string(below: &mut Below<'_>) -> Vec<u8> {
+fn string(below: &mut RandomBelow<'_>) -> Vec<u8> {
     if below(8) > 0 {
         return pick(below, STRINGS);
     }
@@ -90,7 +90,7 @@ fn string(below: &mut Below<'_>) -> Vec<u8> {
 }
 
 /// Appends a random instance of `arg`.
-fn write_arg(below: &mut Below<'_>, arg: &Arg, out: &mut Vec<Vec<u8>>) {
+fn write_arg(below: &mut RandomBelow<'_>, arg: &Arg, out: &mut Vec<Vec<u8>>) {
     if arg.optional && below(3) > 0 {
         return;
     }

@@ -5,7 +5,7 @@ use slotward_keyspace::{
 };
 use slotward_resp::Args;
 
-use super::{EF_MAX, INVALID_VECTOR, at_least, dimension_mismatch, is_word, parse_vector};
+use super::{EF_MAX, INVALID_VECTOR, int_at_least, dimension_mismatch, is_word, parse_vector};
 use crate::call::Call;
 use crate::error::CmdError;
 
@@ -27,14 +27,14 @@ impl<'a> AddRequest<'a> {
     fn parse(argv: Args<'a>) -> Result<AddRequest<'a>, CmdError> {
         let argc = argv.len();
         let (reduce, begin) = if is_word(argv, 2, "REDUCE") {
-            let reduce = at_least(argv, 3, 1).and_then(|reduce| usize::try_from(reduce).ok());
+            let reduce = int_at_least(argv, 3, 1).and_then(|reduce| usize::try_from(reduce).ok());
             (Some(reduce.ok_or(INVALID_VECTOR)?), 4)
         } else {
             (None, 2)
         };
         let (vector, at) = parse_vector(argv, begin)?;
         let element = argv.get(at).ok_or(INVALID_VECTOR)?;
-        let mut add = AddRequest {
+        let mut request = AddRequest {
             reduce,
             vector,
             element,
@@ -45,55 +45,55 @@ impl<'a> AddRequest<'a> {
         };
         let mut index = at + 1;
         while index < argc {
-            let more = index + 1 < argc;
+            let has_value = index + 1 < argc;
             let word = |word| is_word(argv, index, word);
             if word("CAS") {
                 // Accepted and ignored: inserts never run in the background.
             } else if word("NOQUANT") {
-                add.quantization = Quantization::None;
+                request.quantization = Quantization::None;
             } else if word("Q8") {
-                add.quantization = Quantization::Int8;
+                request.quantization = Quantization::Int8;
             } else if word("BIN") {
-                add.quantization = Quantization::Binary;
-            } else if word("EF") && more {
+                request.quantization = Quantization::Binary;
+            } else if word("EF") && has_value {
                 index += 1;
-                let ef = at_least(argv, index, 1).filter(|ef| *ef <= EF_MAX);
-                add.ef = ef.ok_or(CmdError::text("ERR invalid EF"))? as usize;
-            } else if word("M") && more {
+                let ef = int_at_least(argv, index, 1).filter(|ef| *ef <= EF_MAX);
+                request.ef = ef.ok_or(CmdError::text("ERR invalid EF"))? as usize;
+            } else if word("M") && has_value {
                 index += 1;
-                let links = at_least(argv, index, LINKS_MIN as u64).map(|links| links as usize);
+                let links = int_at_least(argv, index, LINKS_MIN as u64).map(|links| links as usize);
                 let links = links.filter(|links| *links <= LINKS_MAX);
-                add.links_max = Some(links.ok_or(CmdError::text("ERR invalid M"))?);
-            } else if word("SETATTR") && more {
+                request.links_max = Some(links.ok_or(CmdError::text("ERR invalid M"))?);
+            } else if word("SETATTR") && has_value {
                 index += 1;
-                add.attributes = argv.get(index);
+                request.attributes = argv.get(index);
             } else {
                 return Err(CmdError::text("ERR invalid option after element"));
             }
             index += 1;
         }
-        Ok(add)
+        Ok(request)
     }
 
     /// Checks that the vector and options are compatible with the set.
     fn check(&self, set: &VectorSet) -> Result<(), CmdError> {
-        let (shape, given) = (set.shape(), self.vector.len());
+        let (shape, input_dim) = (set.shape(), self.vector.len());
         if self.quantization != shape.quantization {
             return Err(CmdError::text("ERR asked quantization mismatch with existing vector set"));
         }
         if self.links_max.is_some_and(|links| links != shape.links_max) {
             return Err(CmdError::text("ERR asked M value mismatch with existing vector set"));
         }
-        if self.reduce.is_some() && set.projection().is_none() && given == shape.dim {
+        if self.reduce.is_some() && set.projection().is_none() && input_dim == shape.dim {
             return Err(CmdError::text(
                 "ERR cannot add projection to existing set without projection",
             ));
         }
         // A set with a projection requires `REDUCE`.
-        let stored_dim = self.reduce.unwrap_or(given);
-        let is_projected = set.projection().is_some() == self.reduce.is_some();
-        if !is_projected || stored_dim != shape.dim || given != set.input_dim() {
-            return Err(dimension_mismatch(given, shape.dim));
+        let stored_dim = self.reduce.unwrap_or(input_dim);
+        let projection_matches = set.projection().is_some() == self.reduce.is_some();
+        if !projection_matches || stored_dim != shape.dim || input_dim != set.input_dim() {
+            return Err(dimension_mismatch(input_dim, shape.dim));
         }
         Ok(())
     }
@@ -113,19 +113,19 @@ impl<'a> AddRequest<'a> {
 }
 
 pub(super) fn vadd(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let add = AddRequest::parse(call.argv)?;
+    let request = AddRequest::parse(call.argv)?;
     let key = call.key(1);
     match call.db.vector_set(&key)? {
-        Some(set) => add.check(set)?,
+        Some(set) => request.check(set)?,
         None => {
-            let set = add.new_set()?;
+            let set = request.new_set()?;
             call.db.insert(&key, Value::VectorSet(Box::new(set)), None);
         }
     }
     let set = call.db.vector_set_mut(&key)?.expect("the set exists");
-    let is_new = set.insert(add.element, &add.vector, add.ef);
-    if let Some(attributes) = add.attributes {
-        let element = set.find(add.element).expect("the element was added");
+    let is_new = set.insert(request.element, &request.vector, request.ef);
+    if let Some(attributes) = request.attributes {
+        let element = set.find(request.element).expect("the element was added");
         set.set_attributes(element, Some(attributes).filter(|text| !text.is_empty()));
     }
     call.effects.changed(1);

@@ -105,7 +105,7 @@ impl Filter {
                 },
                 Step::Op(Op::Not) => {
                     let operand = stack.pop().expect("the parser counts operands");
-                    truth(!operand.is_true())
+                    bool_value(!operand.is_true())
                 }
                 Step::Op(op) => {
                     let right = stack.pop().expect("the parser counts operands");
@@ -119,22 +119,22 @@ impl Filter {
     }
 }
 
-fn truth(value: bool) -> Value<'static> {
+fn bool_value(value: bool) -> Value<'static> {
     Value::Number(f64::from(u8::from(value)))
 }
 
 fn apply(op: Op, left: &Value<'_>, right: &Value<'_>) -> Value<'static> {
     let (a, b) = (left.number(), right.number());
     match op {
-        Op::Or => truth(left.is_true() || right.is_true()),
-        Op::And => truth(left.is_true() && right.is_true()),
-        Op::Equal => truth(left.equals(right)),
-        Op::NotEqual => truth(!left.equals(right)),
-        Op::Less => truth(a < b),
-        Op::LessOrEqual => truth(a <= b),
-        Op::Greater => truth(a > b),
-        Op::GreaterOrEqual => truth(a >= b),
-        Op::In => truth(left.is_in(right)),
+        Op::Or => bool_value(left.is_true() || right.is_true()),
+        Op::And => bool_value(left.is_true() && right.is_true()),
+        Op::Equal => bool_value(left.equals(right)),
+        Op::NotEqual => bool_value(!left.equals(right)),
+        Op::Less => bool_value(a < b),
+        Op::LessOrEqual => bool_value(a <= b),
+        Op::Greater => bool_value(a > b),
+        Op::GreaterOrEqual => bool_value(a >= b),
+        Op::In => bool_value(left.is_in(right)),
         Op::Add => Value::Number(a + b),
         Op::Subtract => Value::Number(a - b),
         Op::Multiply => Value::Number(a * b),
@@ -177,7 +177,7 @@ impl Value<'_> {
         }
     }
 
-    /// The items, if it is a list.
+    /// Returns the items of a list value.
     fn items(&self) -> Option<&[Value<'_>]> {
         match self {
             Value::List(items) => Some(items),
@@ -203,7 +203,7 @@ impl Value<'_> {
             return items.iter().any(|item| self.equals(item));
         }
         match (self, other) {
-            (Value::Text(part), Value::Text(whole)) => memchr::memmem::find(whole, part).is_some(),
+            (Value::Text(needle), Value::Text(haystack)) => memchr::memmem::find(haystack, needle).is_some(),
             _ => false,
         }
     }
@@ -224,12 +224,12 @@ struct Parser<'t> {
 
 impl<'t> Parser<'t> {
     fn parse(mut self) -> Result<Filter, SyntaxError<'t>> {
-        let whole = SyntaxError { near: self.text };
+        let unbalanced = SyntaxError { near: self.text };
         loop {
             self.operand()?;
             while self.consume(b")") {
                 if !self.close() {
-                    return Err(whole);
+                    return Err(unbalanced);
                 }
             }
             if self.rest().is_empty() {
@@ -238,7 +238,7 @@ impl<'t> Parser<'t> {
             self.operator()?;
         }
         while let Some(pending) = self.pending.pop() {
-            let Pending::Op(op, _) = pending else { return Err(whole) };
+            let Pending::Op(op, _) = pending else { return Err(unbalanced) };
             self.steps.push(Step::Op(op));
         }
         Ok(Filter { steps: self.steps })
@@ -264,8 +264,8 @@ impl<'t> Parser<'t> {
             return false;
         }
         // A keyword must end at a word boundary.
-        let is_letter = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
-        if is_letter(&word[0]) && rest.get(word.len()).is_some_and(is_letter) {
+        let is_word_byte = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
+        if is_word_byte(&word[0]) && rest.get(word.len()).is_some_and(is_word_byte) {
             return false;
         }
         self.at += word.len();
@@ -286,10 +286,10 @@ impl<'t> Parser<'t> {
         }
         let step = match self.rest() {
             [b'.', name @ ..] => {
-                let is_part = |byte: &&u8| {
+                let is_name_byte = |byte: &&u8| {
                     byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | 0x80..)
                 };
-                let len = name.iter().take_while(is_part).count();
+                let len = name.iter().take_while(is_name_byte).count();
                 if len == 0 {
                     return self.error();
                 }
@@ -304,7 +304,7 @@ impl<'t> Parser<'t> {
     }
 
     fn literal(&mut self) -> Result<Value<'static>, SyntaxError<'t>> {
-        for (word, value) in [("null", Value::Null), ("true", truth(true)), ("false", truth(false))]
+        for (word, value) in [("null", Value::Null), ("true", bool_value(true)), ("false", bool_value(false))]
         {
             if self.consume(word.as_bytes()) {
                 return Ok(value);
@@ -372,12 +372,12 @@ impl<'t> Parser<'t> {
     fn operator(&mut self) -> Result<(), SyntaxError<'t>> {
         let found = OPERATORS.iter().find(|(word, _, _)| self.consume(word.as_bytes()));
         let Some((_, op, precedence)) = found else { return self.error() };
-        while let Some(Pending::Op(before, top_precedence)) = self.pending.last() {
+        while let Some(Pending::Op(top_op, top_precedence)) = self.pending.last() {
             // Exponentiation is right-associative: `2 ** 3 ** 2` is 512.
             if top_precedence < precedence || top_precedence == precedence && *op == Op::Power {
                 break;
             }
-            self.steps.push(Step::Op(*before));
+            self.steps.push(Step::Op(*top_op));
             self.pending.pop();
         }
         self.pending.push(Pending::Op(*op, *precedence));
@@ -553,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn without_attributes_nothing_has_a_value() {
+    fn missing_attributes_never_match() {
         let filter = Filter::parse(b".a == 1").unwrap();
         assert!(filter.accepts(br#"{"a":1}"#));
         assert!(!filter.accepts(b"no object") && !filter.accepts(b""));

@@ -45,30 +45,30 @@ impl<'t> JsonScanner<'t> {
     fn quoted(&mut self) -> Option<(&'t [u8], bool)> {
         self.expect(b'"')?;
         let begin = self.at;
-        let mut escapes = false;
+        let mut has_escapes = false;
         loop {
             let rest = &self.text[self.at..];
             let found = memchr::memchr2(b'"', b'\\', rest)?;
             self.at += found + 1;
             if rest[found] == b'"' {
-                return Some((&self.text[begin..self.at - 1], escapes));
+                return Some((&self.text[begin..self.at - 1], has_escapes));
             }
-            escapes = true;
+            has_escapes = true;
             self.text.get(self.at)?;
             self.at += 1;
         }
     }
 
     fn string(&mut self) -> Option<Cow<'t, [u8]>> {
-        let (text, escapes) = self.quoted()?;
-        if escapes { unescaped(text).map(Cow::Owned) } else { Some(Cow::Borrowed(text)) }
+        let (text, has_escapes) = self.quoted()?;
+        if has_escapes { unescaped(text).map(Cow::Owned) } else { Some(Cow::Borrowed(text)) }
     }
 
     /// Consumes a number or keyword.
-    fn bare(&mut self) -> &'t [u8] {
+    fn bare_token(&mut self) -> &'t [u8] {
         let rest = &self.text[self.at..];
-        let is_part = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
-        let len = rest.iter().take_while(is_part).count();
+        let is_token_byte = |byte: &&u8| byte.is_ascii_alphanumeric() || b"+-.".contains(byte);
+        let len = rest.iter().take_while(is_token_byte).count();
         self.at += len;
         &rest[..len]
     }
@@ -84,7 +84,7 @@ impl<'t> JsonScanner<'t> {
         match self.peek()? {
             b'"' => self.string().map(Value::Text),
             b'{' | b'[' => None,
-            _ => match self.bare() {
+            _ => match self.bare_token() {
                 b"true" => Some(Value::Number(1.0)),
                 b"false" => Some(Value::Number(0.0)),
                 b"null" => Some(Value::Null),
@@ -137,7 +137,7 @@ impl<'t> JsonScanner<'t> {
                     self.at += 1;
                     continue;
                 }
-                _ if self.bare().is_empty() => return None,
+                _ if self.bare_token().is_empty() => return None,
                 _ => {}
             }
             if depth == 0 {
@@ -151,14 +151,14 @@ impl<'t> JsonScanner<'t> {
 fn unescaped(text: &[u8]) -> Option<Vec<u8>> {
     let mut out = Vec::with_capacity(text.len());
     let mut rest = text;
-    while let Some((&byte, more)) = rest.split_first() {
-        rest = more;
+    while let Some((&byte, tail)) = rest.split_first() {
+        rest = tail;
         if byte != b'\\' {
             out.push(byte);
             continue;
         }
-        let (&kind, more) = rest.split_first()?;
-        rest = more;
+        let (&kind, tail) = rest.split_first()?;
+        rest = tail;
         match kind {
             b'n' => out.push(b'\n'),
             b't' => out.push(b'\t'),
@@ -182,8 +182,8 @@ fn unescaped(text: &[u8]) -> Option<Vec<u8>> {
 }
 
 fn code_unit(rest: &mut &[u8]) -> Option<u16> {
-    let (digits, more) = rest.split_at_checked(4)?;
-    *rest = more;
+    let (digits, tail) = rest.split_at_checked(4)?;
+    *rest = tail;
     let digits = std::str::from_utf8(digits).ok().filter(|digits| !digits.starts_with('+'))?;
     u16::from_str_radix(digits, 16).ok()
 }

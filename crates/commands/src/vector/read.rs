@@ -149,7 +149,7 @@ pub(super) fn vrandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
                 call.reply.array(0);
                 return Ok(());
             }
-            Some(Sample::of_count(count)?)
+            Some(Sample::from_count(count)?)
         }
         _ => return Err(CmdError::WrongArgCount("vrandmember")),
     };

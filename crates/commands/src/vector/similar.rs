@@ -4,7 +4,7 @@ use slotward_keyspace::{VectorQuery, VectorSearch, VectorSet};
 use slotward_resp::{Args, Protocol};
 
 use super::filter::{Filter, SyntaxError};
-use super::{at_least, dimension_mismatch, is_word, parse_vector, similarity};
+use super::{int_at_least, dimension_mismatch, is_word, parse_vector, similarity};
 use crate::call::Call;
 use crate::error::CmdError;
 use crate::number::parse_double;
@@ -36,7 +36,7 @@ impl Options {
         let mut options =
             Options { count: size(COUNT_DEFAULT), ef: size(EF_DEFAULT), ..Options::default() };
         while index < argc {
-            let more = index + 1 < argc;
+            let has_value = index + 1 < argc;
             let word = |word| is_word(argv, index, word);
             if word("WITHSCORES") {
                 options.scores = true;
@@ -46,24 +46,24 @@ impl Options {
                 options.exhaustive = true;
             } else if word("NOTHREAD") {
                 // Accepted and ignored: searches never use another thread.
-            } else if word("COUNT") && more {
+            } else if word("COUNT") && has_value {
                 index += 1;
-                let count = at_least(argv, index, 1).ok_or(CmdError::text("ERR invalid COUNT"))?;
+                let count = int_at_least(argv, index, 1).ok_or(CmdError::text("ERR invalid COUNT"))?;
                 options.count = size(count);
-            } else if word("EF") && more {
+            } else if word("EF") && has_value {
                 index += 1;
-                let ef = at_least(argv, index, 1).ok_or(CmdError::text("ERR invalid EF"))?;
+                let ef = int_at_least(argv, index, 1).ok_or(CmdError::text("ERR invalid EF"))?;
                 options.ef = size(ef);
-            } else if word("EPSILON") && more {
+            } else if word("EPSILON") && has_value {
                 index += 1;
                 let epsilon = parse_double(&argv[index]).filter(|epsilon| *epsilon > 0.0);
                 options.epsilon = Some(epsilon.ok_or(CmdError::text("ERR invalid EPSILON"))?);
-            } else if word("FILTER") && more {
+            } else if word("FILTER") && has_value {
                 index += 1;
                 options.filter = Some(Filter::parse(&argv[index]).map_err(syntax_error)?);
-            } else if word("FILTER-EF") && more {
+            } else if word("FILTER-EF") && has_value {
                 index += 1;
-                let ef = at_least(argv, index, 0);
+                let ef = int_at_least(argv, index, 0);
                 let ef = ef.ok_or(CmdError::text("ERR invalid FILTER-EF"))?;
                 options.filter_ef = Some(if ef == 0 { usize::MAX } else { size(ef) });
             } else {
@@ -78,13 +78,13 @@ impl Options {
         let candidates = match &self.filter {
             None => usize::MAX,
             Some(_) => {
-                let usual = self.count.saturating_mul(FILTER_CANDIDATES_PER_RESULT);
-                self.filter_ef.unwrap_or(usual)
+                let default_ef = self.count.saturating_mul(FILTER_CANDIDATES_PER_RESULT);
+                self.filter_ef.unwrap_or(default_ef)
             }
         };
         let search = match self.exhaustive {
-            true => VectorSearch::All,
-            false => VectorSearch::Graph { effort: self.ef, candidates },
+            true => VectorSearch::Exact,
+            false => VectorSearch::Graph { ef: self.ef, candidates },
         };
         let found = set.search(query, self.count, search, |element| match &self.filter {
             None => true,

@@ -78,7 +78,7 @@ fn invalid_arguments_are_rejected() {
 }
 
 #[test]
-fn a_query_of_a_reduced_set_may_be_reduced_already() {
+fn projected_set_accepts_reduced_queries() {
     let mut node = node(&["VADD r REDUCE 2 VALUES 3 1 2 3 a"]);
     assert_eq!(node.run("VSIM r VALUES 2 1 1"), "1) a");
     assert_eq!(node.run("VSIM r VALUES 3 1 2 3 WITHSCORES"), "1) a\n2) 1");

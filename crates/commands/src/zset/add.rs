@@ -13,22 +13,22 @@ struct Options {
     nx: bool,
     /// Only existing members.
     xx: bool,
-    /// Only to a greater score.
+    /// Update only if the new score is greater.
     gt: bool,
-    /// Only to a lower score.
+    /// Update only if the new score is lower.
     lt: bool,
     /// Also count updated members in the reply.
     ch: bool,
     /// Add to the score.
     incr: bool,
     /// Index of the first score.
-    first: usize,
+    score_index: usize,
 }
 
 impl Options {
     fn parse(call: &Call<'_>) -> Result<Options, CmdError> {
-        let mut options = Options { first: 2, ..Options::default() };
-        while let Some(word) = call.argv.get(options.first) {
+        let mut options = Options { score_index: 2, ..Options::default() };
+        while let Some(word) = call.argv.get(options.score_index) {
             let option = match word.to_ascii_uppercase().as_slice() {
                 b"NX" => &mut options.nx,
                 b"XX" => &mut options.xx,
@@ -39,9 +39,9 @@ impl Options {
                 _ => break,
             };
             *option = true;
-            options.first += 1;
+            options.score_index += 1;
         }
-        options.check(call.argv.len() - options.first)?;
+        options.check(call.argv.len() - options.score_index)?;
         Ok(options)
     }
 
@@ -75,8 +75,8 @@ impl Options {
         if new.is_nan() {
             return Err(CmdError::ScoreNan);
         }
-        let refused = self.gt && new <= old || self.lt && new >= old;
-        Ok((!refused).then_some(new))
+        let is_skipped = self.gt && new <= old || self.lt && new >= old;
+        Ok((!is_skipped).then_some(new))
     }
 }
 
@@ -84,12 +84,12 @@ pub(super) fn zadd(call: &mut Call<'_>) -> Result<(), CmdError> {
     // Fast path: most calls have no options, and no option starts with a digit.
     let plain = call.arg(2).first().is_some_and(u8::is_ascii_digit) && call.argv.len() == 4;
     let options =
-        if plain { Options { first: 2, ..Options::default() } } else { Options::parse(call)? };
+        if plain { Options { score_index: 2, ..Options::default() } } else { Options::parse(call)? };
     add(call, options)
 }
 
 pub(super) fn zincrby(call: &mut Call<'_>) -> Result<(), CmdError> {
-    add(call, Options { incr: true, first: 2, ..Options::default() })
+    add(call, Options { incr: true, score_index: 2, ..Options::default() })
 }
 
 /// The outcome of a `ZADD`.
@@ -103,9 +103,9 @@ struct AddOutcome {
 
 fn add(call: &mut Call<'_>, options: Options) -> Result<(), CmdError> {
     let (argv, limits) = (call.argv, &call.settings.limits);
-    let first_score = call.double(options.first)?;
+    let first_score = call.double(options.score_index)?;
     // Validate all scores before changing anything.
-    for index in (options.first + 2..argv.len()).step_by(2) {
+    for index in (options.score_index + 2..argv.len()).step_by(2) {
         call.double(index)?;
     }
     let key = call.key(1);
@@ -116,8 +116,8 @@ fn add(call: &mut Call<'_>, options: Options) -> Result<(), CmdError> {
     };
     let mut outcome = AddOutcome::default();
     let mut failed = None;
-    for index in (options.first..argv.len()).step_by(2) {
-        let given = if index == options.first {
+    for index in (options.score_index..argv.len()).step_by(2) {
+        let given = if index == options.score_index {
             first_score
         } else {
             parse_double(&argv[index]).unwrap_or(first_score)
@@ -138,7 +138,7 @@ fn add(call: &mut Call<'_>, options: Options) -> Result<(), CmdError> {
     }
     let changed = outcome.added + outcome.updated;
     if changed == 0 {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     }
     if let Some(error) = failed {
         return Err(error);
@@ -177,7 +177,7 @@ pub(super) fn zrem(call: &mut Call<'_>) -> Result<(), CmdError> {
         call.notify(EventClass::ZSET, "zrem", key.bytes);
         delete_if_emptied(call, &key, emptied);
     } else {
-        call.db.unchanged();
+        call.db.mark_unchanged();
     }
     call.reply.integer(removed as i64);
     Ok(())

@@ -2,7 +2,7 @@
 
 use slotward_keyspace::{End, Kind};
 
-use super::pop::{parse_pop_many, pop_many_of, take};
+use super::pop::{parse_pop_many, pop_first_non_empty, pop_members};
 use super::{KEYS, NUMKEYS, WHERE, zset_command};
 use crate::arg::Arg;
 use crate::call::Call;
@@ -72,7 +72,7 @@ fn bzpopmax(call: &mut Call<'_>) -> Result<(), CmdError> {
 
 fn pop_first(call: &mut Call<'_>, end: End) -> Result<(), CmdError> {
     let last = call.argv.len() - 1;
-    let until = call.timeout_seconds(last)?;
+    let deadline = call.timeout_seconds(last)?;
     for index in 1..last {
         let key = call.key(index);
         if !call.is_held(&key) || call.db.zset(&key)?.is_none() {
@@ -80,22 +80,22 @@ fn pop_first(call: &mut Call<'_>, end: End) -> Result<(), CmdError> {
         }
         call.reply.array(3);
         call.reply.bulk(key.bytes);
-        take(call, &key, end, 1, false)?;
+        pop_members(call, &key, end, 1, false)?;
         let name: &[u8] = if end == End::Front { b"ZPOPMIN" } else { b"ZPOPMAX" };
         call.effects.propagate([name, key.bytes]);
         return Ok(());
     }
     call.reply.null_array();
-    call.wait_for(1..last, Kind::ZSet, until);
+    call.wait_for(1..last, Kind::ZSet, deadline);
     Ok(())
 }
 
 fn bzmpop(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let until = call.timeout_seconds(1)?;
+    let deadline = call.timeout_seconds(1)?;
     let (keys, end, count) = parse_pop_many(call, 2)?;
-    if !pop_many_of(call, keys.clone(), end, count)? {
+    if !pop_first_non_empty(call, keys.clone(), end, count)? {
         call.reply.null_array();
-        call.wait_for(keys, Kind::ZSet, until);
+        call.wait_for(keys, Kind::ZSet, deadline);
     }
     Ok(())
 }

@@ -37,8 +37,8 @@ pub(super) fn members_header(reply: &mut Reply, len: usize, with_scores: bool) {
     reply.array(if flat { len * 2 } else { len });
 }
 
-/// Writes one member of such an array.
-pub(super) fn member(reply: &mut Reply, item: Item<'_>, score: f64, with_scores: bool) {
+/// Writes one element of a member array.
+pub(super) fn reply_member(reply: &mut Reply, item: Item<'_>, score: f64, with_scores: bool) {
     if with_scores && reply.protocol() == Protocol::Resp3 {
         reply.array(2);
     }

@@ -9,7 +9,7 @@ use slotward_keyspace::{EncodingLimits, Item, Key, Set, SortedSet, ValueRef};
 use crate::call::Call;
 use crate::error::CmdError;
 use crate::number::{parse_double, parse_integer};
-use crate::zset::bounds::{member, members_header};
+use crate::zset::bounds::{reply_member, members_header};
 use crate::zset::range::store;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -80,16 +80,16 @@ impl Options {
             with_scores: false,
             limit: 0,
         };
-        let scores = op != SetOp::Diff && output != OutputMode::Count;
+        let accepts_weights = op != SetOp::Diff && output != OutputMode::Count;
         while index < call.argv.len() {
-            let left = call.argv.len() - index - 1;
-            if scores && left >= inputs && call.is_word(index, "WEIGHTS") {
+            let remaining = call.argv.len() - index - 1;
+            if accepts_weights && remaining >= inputs && call.is_word(index, "WEIGHTS") {
                 for (at, weight) in options.weights.iter_mut().enumerate() {
                     *weight = parse_double(call.arg(index + 1 + at))
                         .ok_or(CmdError::text("ERR weight value is not a float"))?;
                 }
                 index += inputs;
-            } else if scores && left >= 1 && call.is_word(index, "AGGREGATE") {
+            } else if accepts_weights && remaining >= 1 && call.is_word(index, "AGGREGATE") {
                 options.aggregate = match call.arg(index + 1).to_ascii_uppercase().as_slice() {
                     b"SUM" => Aggregate::Sum,
                     b"MIN" => Aggregate::Min,
@@ -100,7 +100,7 @@ impl Options {
                 index += 1;
             } else if output == OutputMode::Reply && call.is_word(index, "WITHSCORES") {
                 options.with_scores = true;
-            } else if output == OutputMode::Count && left >= 1 && call.is_word(index, "LIMIT") {
+            } else if output == OutputMode::Count && remaining >= 1 && call.is_word(index, "LIMIT") {
                 let limit = parse_integer(call.arg(index + 1)).filter(|limit| *limit >= 0);
                 options.limit =
                     limit.ok_or(CmdError::text("ERR LIMIT can't be negative"))? as usize;
@@ -164,13 +164,13 @@ impl<'v> Input<'v> {
 }
 
 /// Parses `numkeys` and returns the index after the input keys.
-fn inputs_end(call: &Call<'_>, numkeys: usize, name: &str) -> Result<usize, CmdError> {
-    let count = call.int(numkeys)?;
+fn inputs_end(call: &Call<'_>, numkeys_index: usize, name: &str) -> Result<usize, CmdError> {
+    let count = call.int(numkeys_index)?;
     if count < 1 {
         let text = format!("ERR at least 1 input key is needed for '{name}' command");
         return Err(CmdError::Other(Cow::Owned(text)));
     }
-    let end = usize::try_from(count).ok().and_then(|count| count.checked_add(numkeys + 1));
+    let end = usize::try_from(count).ok().and_then(|count| count.checked_add(numkeys_index + 1));
     end.filter(|end| *end <= call.argv.len()).ok_or(CmdError::Syntax)
 }
 
@@ -180,9 +180,9 @@ fn run(
     output: OutputMode,
     name: &'static str,
 ) -> Result<(), CmdError> {
-    let numkeys = if output == OutputMode::Store { 2 } else { 1 };
-    let end = inputs_end(call, numkeys, name)?;
-    let keys: Vec<Key<'_>> = (numkeys + 1..end).map(|index| call.key(index)).collect();
+    let numkeys_index = if output == OutputMode::Store { 2 } else { 1 };
+    let end = inputs_end(call, numkeys_index, name)?;
+    let keys: Vec<Key<'_>> = (numkeys_index + 1..end).map(|index| call.key(index)).collect();
     let (limits, seed) = (&call.settings.limits, call.random.next_u64());
     let parsed = Options::parse(call, end, keys.len(), op, output);
     let values = call.db.values(&keys);
@@ -201,7 +201,7 @@ fn run(
     }
     members_header(call.reply, result.len(), options.with_scores);
     for (item, score) in result.iter() {
-        member(call.reply, item, score, options.with_scores);
+        reply_member(call.reply, item, score, options.with_scores);
     }
     Ok(())
 }
@@ -230,11 +230,11 @@ fn combine(
             smallest.visit(&mut |item, score| {
                 item.with_bytes(|text| {
                     let first = options.aggregate.weigh(score, *weight);
-                    let joined = rest.iter().try_fold(first, |joined, (input, weight)| {
+                    let aggregated = rest.iter().try_fold(first, |aggregated, (input, weight)| {
                         let score = options.aggregate.weigh(input.score(text)?, *weight);
-                        Some(options.aggregate.apply(joined, score))
+                        Some(options.aggregate.apply(aggregated, score))
                     });
-                    if let Some(score) = joined {
+                    if let Some(score) = aggregated {
                         result.insert(text, score, limits);
                     }
                 });

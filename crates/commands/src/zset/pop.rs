@@ -8,7 +8,7 @@ use slotward_resp::Protocol;
 use crate::call::Call;
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::list::{after_keys, reply_item};
+use crate::list::{parse_numkeys, reply_item};
 use crate::number::parse_integer;
 use crate::zset::bounds::delete_if_emptied;
 
@@ -35,13 +35,13 @@ fn pop(call: &mut Call<'_>, end: End) -> Result<(), CmdError> {
     let count = count.min(len);
     call.reply.array(if nested { count } else { count * 2 });
     if count > 0 {
-        take(call, &key, end, count, nested)?;
+        pop_members(call, &key, end, count, nested)?;
     }
     Ok(())
 }
 
 /// Pops `count` members and writes them. `count` must not exceed the set's length.
-pub(super) fn take(
+pub(super) fn pop_members(
     call: &mut Call<'_>,
     key: &Key<'_>,
     end: End,
@@ -69,36 +69,37 @@ pub(super) fn take(
 
 pub(super) fn zmpop(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (keys, end, count) = parse_pop_many(call, 1)?;
-    if !pop_many_of(call, keys, end, count)? {
+    if !pop_first_non_empty(call, keys, end, count)? {
         call.reply.null_array();
     }
     Ok(())
 }
 
-/// `numkeys key… MIN|MAX [COUNT count]` at `index`: the keys, the end, the count.
+/// Parses `numkeys key… MIN|MAX [COUNT count]` at `index`. Returns the key range, the end to pop
+/// from and the count.
 pub(super) fn parse_pop_many(
     call: &Call<'_>,
     index: usize,
 ) -> Result<(Range<usize>, End, usize), CmdError> {
-    let after = after_keys(call, index)?;
-    let end = match call.argv.get(after) {
+    let keys_end = parse_numkeys(call, index)?;
+    let end = match call.argv.get(keys_end) {
         Some(word) if word.eq_ignore_ascii_case(b"MIN") => End::Front,
         Some(word) if word.eq_ignore_ascii_case(b"MAX") => End::Back,
         _ => return Err(CmdError::Syntax),
     };
-    let count = match call.argv.len() - after {
+    let count = match call.argv.len() - keys_end {
         1 => 1,
-        3 if call.is_word(after + 1, "COUNT") => {
-            let count = call.int(after + 2).ok().filter(|count| *count > 0);
+        3 if call.is_word(keys_end + 1, "COUNT") => {
+            let count = call.int(keys_end + 2).ok().filter(|count| *count > 0);
             count.ok_or(CmdError::text("ERR count should be greater than 0"))? as usize
         }
         _ => return Err(CmdError::Syntax),
     };
-    Ok((index + 1..after, end, count))
+    Ok((index + 1..keys_end, end, count))
 }
 
 /// Pops from the first non-empty sorted set. Returns false if there is none.
-pub(super) fn pop_many_of(
+pub(super) fn pop_first_non_empty(
     call: &mut Call<'_>,
     keys: Range<usize>,
     end: End,
@@ -114,7 +115,7 @@ pub(super) fn pop_many_of(
         call.reply.array(2);
         call.reply.bulk(key.bytes);
         call.reply.array(count);
-        take(call, &key, end, count, true)?;
+        pop_members(call, &key, end, count, true)?;
         let name: &[u8] = if end == End::Front { b"ZPOPMIN" } else { b"ZPOPMAX" };
         call.effects.propagate([name, key.bytes, count.to_string().as_bytes()]);
         return Ok(true);

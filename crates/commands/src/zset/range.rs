@@ -7,8 +7,8 @@ use slotward_keyspace::{LexBound, ScoreBound, SortedSet, Value};
 use crate::call::Call;
 use crate::effects::EventClass;
 use crate::error::CmdError;
-use crate::list::range_of;
-use crate::zset::bounds::{delete_if_emptied, lex_bound, member, members_header, score_bound};
+use crate::list::resolve_range;
+use crate::zset::bounds::{delete_if_emptied, lex_bound, reply_member, members_header, score_bound};
 
 /// The kind of range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +23,7 @@ enum RangeKind {
 struct ImpliedOptions {
     by: Option<RangeKind>,
     reverse: Option<bool>,
-    stores: bool,
+    is_store: bool,
 }
 
 /// The bounds of a range.
@@ -54,10 +54,10 @@ impl<'a> Query<'a> {
         let (mut offset, mut limit, mut with_scores) = (0, -1, false);
         let mut index = first + 2;
         while index < call.argv.len() {
-            let left = call.argv.len() - index - 1;
-            if !implied.stores && call.is_word(index, "WITHSCORES") {
+            let remaining = call.argv.len() - index - 1;
+            if !implied.is_store && call.is_word(index, "WITHSCORES") {
                 with_scores = true;
-            } else if left >= 2 && call.is_word(index, "LIMIT") {
+            } else if remaining >= 2 && call.is_word(index, "LIMIT") {
                 (offset, limit) = (call.int(index + 1)?, call.int(index + 2)?);
                 index += 2;
             } else if reverse.is_none() && call.is_word(index, "REV") {
@@ -90,12 +90,12 @@ impl<'a> Query<'a> {
         Ok(Query { endpoints, reverse, offset, limit, with_scores })
     }
 
-    /// The ranks of the range within `set`, the limit taken into account.
+    /// Returns the ranks of the range within `set`, after applying `LIMIT`.
     fn ranks(&self, set: &SortedSet) -> Range<usize> {
         let ranks = match self.endpoints {
             // Rank ranges have no `LIMIT`. A count of -1 is accepted, and its offset is ignored.
             Endpoints::Ranks(start, stop) => {
-                let (first, end) = range_of(start, stop, set.len());
+                let (first, end) = resolve_range(start, stop, set.len());
                 return if self.reverse { set.len() - end..set.len() - first } else { first..end };
             }
             endpoints => endpoints.ranks(set),
@@ -131,7 +131,7 @@ impl<'a> Endpoints<'a> {
     fn ranks(self, set: &SortedSet) -> Range<usize> {
         match self {
             Endpoints::Ranks(start, stop) => {
-                let (first, end) = range_of(start, stop, set.len());
+                let (first, end) = resolve_range(start, stop, set.len());
                 first..end
             }
             Endpoints::Scores(min, max) => set.ranks_by_score(min, max),
@@ -145,7 +145,7 @@ fn reply_range(
     by: Option<RangeKind>,
     reverse: Option<bool>,
 ) -> Result<(), CmdError> {
-    let query = Query::parse(call, 2, ImpliedOptions { by, reverse, stores: false })?;
+    let query = Query::parse(call, 2, ImpliedOptions { by, reverse, is_store: false })?;
     let key = call.key(1);
     let Some(set) = call.db.zset(&key)? else {
         call.reply.array(0);
@@ -157,10 +157,10 @@ fn reply_range(
     let reply = &mut *call.reply;
     if query.reverse {
         let items = set.iter_back_from(ranks.end).take(count);
-        items.for_each(|(item, score)| member(reply, item, score, with_scores));
+        items.for_each(|(item, score)| reply_member(reply, item, score, with_scores));
     } else {
         let items = set.iter_from(ranks.start).take(count);
-        items.for_each(|(item, score)| member(reply, item, score, with_scores));
+        items.for_each(|(item, score)| reply_member(reply, item, score, with_scores));
     }
     Ok(())
 }
@@ -190,7 +190,7 @@ pub(super) fn zrevrangebylex(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 pub(super) fn zrangestore(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let query = Query::parse(call, 3, ImpliedOptions { by: None, reverse: None, stores: true })?;
+    let query = Query::parse(call, 3, ImpliedOptions { by: None, reverse: None, is_store: true })?;
     let (target, source) = (call.key(1), call.key(2));
     let limits = &call.settings.limits;
     let mut stored = SortedSet::new();
@@ -199,7 +199,7 @@ pub(super) fn zrangestore(call: &mut Call<'_>) -> Result<(), CmdError> {
         for (item, score) in set.iter_from(ranks.start).take(ranks.len()) {
             item.with_bytes(|text| stored.insert(text, score, limits));
         }
-        if let Some([first, last]) = ranks_to_log(query.endpoints, set, &ranks) {
+        if let Some([first, last]) = ranks_to_propagate(query.endpoints, set, &ranks) {
             call.effects.propagate([
                 &b"ZRANGESTORE"[..],
                 target.bytes,
@@ -213,8 +213,9 @@ pub(super) fn zrangestore(call: &mut Call<'_>) -> Result<(), CmdError> {
     Ok(())
 }
 
-/// A lexical range over different scores depends on the encoding, which may differ on a replica. It is logged by rank.
-fn ranks_to_log(
+/// A lexicographic range over unequal scores depends on the encoding, which may differ on a
+/// replica, so it is propagated by rank.
+fn ranks_to_propagate(
     endpoints: Endpoints<'_>,
     set: &SortedSet,
     ranks: &Range<usize>,
@@ -271,7 +272,7 @@ fn remove(call: &mut Call<'_>, by: RangeKind, event: &'static str) -> Result<(),
     if count > 0
         && let Some(set) = call.db.zset_mut(&key)?
     {
-        if let Some([first, last]) = ranks_to_log(endpoints, set, &ranks) {
+        if let Some([first, last]) = ranks_to_propagate(endpoints, set, &ranks) {
             call.effects.propagate([&b"ZREMRANGEBYRANK"[..], key.bytes, &first, &last]);
         }
         set.remove_ranks(ranks);

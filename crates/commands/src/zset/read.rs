@@ -8,7 +8,7 @@ use crate::error::CmdError;
 use crate::list::reply_item;
 use crate::sample::{Sample, distinct};
 use crate::scan::{ScanKind, ScanOptions, cursor, reply_empty_scan, reply_scan_page};
-use crate::zset::bounds::{member, members_header};
+use crate::zset::bounds::{reply_member, members_header};
 
 pub(super) fn zcard(call: &mut Call<'_>) -> Result<(), CmdError> {
     let key = call.key(1);
@@ -18,8 +18,8 @@ pub(super) fn zcard(call: &mut Call<'_>) -> Result<(), CmdError> {
 }
 
 pub(super) fn zscore(call: &mut Call<'_>) -> Result<(), CmdError> {
-    let (key, wanted) = (call.key(1), call.arg(2));
-    match call.db.zset(&key)?.and_then(|set| set.score(wanted)) {
+    let (key, name) = (call.key(1), call.arg(2));
+    match call.db.zset(&key)?.and_then(|set| set.score(name)) {
         Some(score) => call.reply.double(score),
         None => call.reply.null(),
     }
@@ -30,8 +30,8 @@ pub(super) fn zmscore(call: &mut Call<'_>) -> Result<(), CmdError> {
     let (argv, key) = (call.argv, call.key(1));
     let set = call.db.zset(&key)?;
     call.reply.array(argv.len() - 2);
-    for wanted in argv.from(2).iter() {
-        match set.and_then(|set| set.score(wanted)) {
+    for name in argv.from(2).iter() {
+        match set.and_then(|set| set.score(name)) {
             Some(score) => call.reply.double(score),
             None => call.reply.null(),
         }
@@ -53,9 +53,9 @@ fn rank(call: &mut Call<'_>, reverse: bool) -> Result<(), CmdError> {
         4 if call.is_word(3, "WITHSCORE") => true,
         _ => return Err(CmdError::Syntax),
     };
-    let (key, wanted) = (call.key(1), call.arg(2));
+    let (key, name) = (call.key(1), call.arg(2));
     let found = call.db.zset(&key)?.and_then(|set| {
-        let (rank, score) = set.rank(wanted)?;
+        let (rank, score) = set.rank(name)?;
         Some((if reverse { set.len() - 1 - rank } else { rank }, score))
     });
     match found {
@@ -89,7 +89,7 @@ pub(super) fn zrandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
         4 if call.is_word(3, "WITHSCORES") => true,
         _ => return Err(CmdError::Syntax),
     };
-    let sample = Sample::of_count(count)?;
+    let sample = Sample::from_count(count)?;
     let key = call.key(1);
     let Some(set) = call.db.zset(&key)? else {
         call.reply.array(0);
@@ -104,7 +104,7 @@ pub(super) fn zrandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
             members_header(call.reply, ranks.len(), with_scores);
             for rank in ranks {
                 if let Some((item, score)) = set.iter_from(rank).next() {
-                    member(call.reply, item, score, with_scores);
+                    reply_member(call.reply, item, score, with_scores);
                 }
             }
         }
@@ -112,7 +112,7 @@ pub(super) fn zrandmember(call: &mut Call<'_>) -> Result<(), CmdError> {
             members_header(call.reply, count, with_scores);
             for _ in 0..count {
                 if let Some((item, score)) = set.random(call.random.next_u64()) {
-                    member(call.reply, item, score, with_scores);
+                    reply_member(call.reply, item, score, with_scores);
                 }
             }
         }
@@ -127,7 +127,7 @@ pub(super) fn zscan(call: &mut Call<'_>) -> Result<(), CmdError> {
         reply_empty_scan(call);
         return Ok(());
     }
-    let options = ScanOptions::parse(call, ScanKind::Others)?;
+    let options = ScanOptions::parse(call, ScanKind::SetOrZset)?;
     let (mut found, mut seen) = (Vec::new(), 0);
     if let Some(set) = call.db.zset(&key)? {
         let mut visit = |item: Item<'_>, score: f64| {

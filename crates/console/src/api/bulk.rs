@@ -24,7 +24,7 @@ const MEASURED_EVERY: u64 = 20;
 
 /// Deletes or counts the keys that match a pattern. Stops when the browser disconnects.
 pub(super) async fn delete(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
-    let filter = KeyFilter::read(&ctx.body)?;
+    let filter = KeyFilter::from_body(&ctx.body)?;
     if ctx.body["pattern"].is_null() {
         return Err(ApiError::BadRequest("'pattern' is required: * for all".to_owned()));
     }
@@ -38,11 +38,11 @@ pub(super) async fn delete(ctx: &RequestContext<'_>) -> Result<Response, ApiErro
     let (events, response) =
         client.console.streams.open().map_err(|rejection| ApiError::Http(Box::new(rejection)))?;
     tokio::spawn(async move {
-        let walk =
+        let scan =
             DeleteScan { client, filter, is_dry_run, total, found: 0, deleted: 0, scanned: 0 };
-        let (event, text) = match walk.run(&events).await {
+        let (event, text) = match scan.run(&events).await {
             Ok(last) => ("end", last),
-            Err(fault) => ("problem", json!({"error": fault.text()})),
+            Err(error) => ("problem", json!({"error": error.text()})),
         };
         events.send_named(event, &text.to_string()).await;
     });
@@ -64,14 +64,14 @@ impl DeleteScan {
         let (mut cursor, mut reported_at) = (Some(Cursor::start()), Instant::now());
         while let Some(at) = cursor.take() {
             // Abort if a master is unreachable, or the deletion would appear complete.
-            let step = self.filter.step(&self.client, &at, SCAN_COUNT).await.map_err(|it| it.0)?;
-            let Some(step) = step else { break };
+            let batch = self.filter.scan_batch(&self.client, &at, SCAN_COUNT).await.map_err(|it| it.0)?;
+            let Some(batch) = batch else { break };
             self.scanned = (self.scanned + SCAN_COUNT).min(self.total);
-            self.found += step.keys.len() as u64;
+            self.found += batch.keys.len() as u64;
             if !self.is_dry_run {
-                self.remove(&step).await?;
+                self.remove(&batch).await?;
             }
-            cursor = step.next;
+            cursor = batch.next;
             if reported_at.elapsed() >= PROGRESS_INTERVAL {
                 reported_at = Instant::now();
                 if !events.send(&self.progress(false).to_string()).await {
@@ -85,17 +85,17 @@ impl DeleteScan {
         Ok(last)
     }
 
-    async fn remove(&mut self, step: &ScanBatch) -> Result<(), ApiError> {
-        if step.keys.is_empty() {
+    async fn remove(&mut self, batch: &ScanBatch) -> Result<(), ApiError> {
+        if batch.keys.is_empty() {
             return Ok(());
         }
         let commands: Vec<Vec<&[u8]>> =
-            step.keys.iter().map(|key| vec![&b"UNLINK"[..], key]).collect();
-        let replies = self.client.pipeline(&step.node.address, &commands).await?;
+            batch.keys.iter().map(|key| vec![&b"UNLINK"[..], key]).collect();
+        let replies = self.client.pipeline(&batch.node.address, &commands).await?;
         for reply in replies {
             match reply {
                 slotward_resp::Value::Integer(count) => self.deleted += count.unsigned_abs(),
-                slotward_resp::Value::Error(text) => return Err(ApiError::of_reply(text)),
+                slotward_resp::Value::Error(text) => return Err(ApiError::from_reply(text)),
                 _ => {}
             }
         }
@@ -133,25 +133,25 @@ pub(super) async fn memory(ctx: &RequestContext<'_>) -> Result<Response, ApiErro
     let filter = KeyFilter::with_prefix(prefix);
     let mut cursor = match request.query_param("cursor").filter(|text| !text.is_empty()) {
         None => Some(Cursor::start()),
-        Some(text) => Some(Cursor::read(text).ok_or_else(|| {
+        Some(text) => Some(Cursor::parse(text).ok_or_else(|| {
             ApiError::BadRequest("'cursor' must come from the previous response".to_owned())
         })?),
     };
     let (started, mut scanned) = (Instant::now(), 0);
     let mut groups: BTreeMap<Vec<u8>, Group> = BTreeMap::new();
     while let Some(at) = cursor.take() {
-        let step = filter.step(client, &at, SCAN_COUNT).await.map_err(|it| it.0)?;
-        let Some(step) = step else { break };
-        scanned += SCAN_COUNT.max(step.keys.len() as u64);
-        measure(client, &step, &mut groups, |key| group_of(key, prefix.len(), separator)).await?;
-        cursor = step.next;
+        let batch = filter.scan_batch(client, &at, SCAN_COUNT).await.map_err(|it| it.0)?;
+        let Some(batch) = batch else { break };
+        scanned += SCAN_COUNT.max(batch.keys.len() as u64);
+        measure(client, &batch, &mut groups, |key| group_of(key, prefix.len(), separator)).await?;
+        cursor = batch.next;
         if started.elapsed() >= MEMORY_TIME_BUDGET {
             break;
         }
     }
     let mut groups: Vec<(Vec<u8>, Group)> = groups.into_iter().collect();
     groups.sort_by_key(|(_, group)| std::cmp::Reverse(group.estimated_bytes()));
-    let left_out = groups.len().saturating_sub(GROUPS_MAX);
+    let omitted = groups.len().saturating_sub(GROUPS_MAX);
     groups.truncate(GROUPS_MAX);
     let shown = groups.iter().map(|(prefix, group)| {
         json!({"prefix": bytes(prefix), "keys": group.keys, "bytes": group.estimated_bytes(), "sampled": group.measured})
@@ -159,31 +159,31 @@ pub(super) async fn memory(ctx: &RequestContext<'_>) -> Result<Response, ApiErro
     let total = super::command::total_keys(client).await?;
     Ok(json_response(&super::without_nulls(json!({
         "groups": shown.collect::<Vec<_>>(),
-        "leftOut": left_out,
+        "leftOut": omitted,
         "scanned": scanned.min(total),
         "total": total,
         "done": cursor.is_none(),
-        "cursor": cursor.map(|cursor| cursor.write()),
+        "cursor": cursor.map(|cursor| cursor.encode()),
     }))))
 }
 
 /// Returns a key's prefix up to the next separator. Keys without one are grouped under the parent
 /// prefix.
-fn group_of(key: &[u8], skipped: usize, separator: &str) -> Vec<u8> {
-    let rest = key.get(skipped..).unwrap_or_default();
+fn group_of(key: &[u8], prefix_len: usize, separator: &str) -> Vec<u8> {
+    let rest = key.get(prefix_len..).unwrap_or_default();
     let at = rest.windows(separator.len()).position(|part| part == separator.as_bytes());
-    key[..skipped.min(key.len()) + at.map_or(0, |at| at + separator.len())].to_vec()
+    key[..prefix_len.min(key.len()) + at.map_or(0, |at| at + separator.len())].to_vec()
 }
 
-/// Adds keys to their groups, and measures some.
+/// Adds keys to their groups, and measures a sample of them.
 async fn measure(
     client: &UserClient,
-    step: &ScanBatch,
+    batch: &ScanBatch,
     groups: &mut BTreeMap<Vec<u8>, Group>,
     group_of: impl Fn(&[u8]) -> Vec<u8>,
 ) -> Result<(), ApiError> {
     let mut measured = Vec::new();
-    for key in &step.keys {
+    for key in &batch.keys {
         let name = group_of(key);
         let group = groups.entry(name.clone()).or_default();
         if group.keys < MEASURED_FIRST || group.keys.is_multiple_of(MEASURED_EVERY) {
@@ -197,7 +197,7 @@ async fn measure(
     // Without `READONLY`, a cluster replica redirects to its master.
     let mut commands: Vec<Vec<&[u8]>> = vec![vec![b"READONLY"]];
     commands.extend(measured.iter().map(|(key, _)| vec![&b"MEMORY"[..], b"USAGE", key]));
-    let replies = client.pipeline(&step.node.address, &commands).await?;
+    let replies = client.pipeline(&batch.node.address, &commands).await?;
     for ((_, name), reply) in measured.iter().zip(replies.into_iter().skip(1)) {
         if let (Some(group), Some(bytes)) = (groups.get_mut(name), reply.as_integer()) {
             group.measured += 1;
@@ -213,14 +213,14 @@ mod tests {
 
     #[test]
     fn names_are_grouped_by_their_next_part() {
-        for (key, skipped, want) in [
+        for (key, prefix_len, want) in [
             ("user:1:name", 0, "user:"),
             ("user:1:name", 5, "user:1:"),
             ("user:1", 5, "user:"),
             ("plain", 0, ""),
             ("u", 5, "u"),
         ] {
-            assert_eq!(group_of(key.as_bytes(), skipped, ":"), want.as_bytes(), "{key}");
+            assert_eq!(group_of(key.as_bytes(), prefix_len, ":"), want.as_bytes(), "{key}");
         }
         assert_eq!(group_of(b"a::b::c", 0, "::"), b"a::");
     }

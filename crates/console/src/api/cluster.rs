@@ -33,7 +33,7 @@ async fn query_node(client: UserClient, node: Node) -> Result<(Info, Value), Api
     let count = if node.is_master { 2 } else { 1 };
     let mut reported = client.pipeline(&node.address, &commands[..count]).await?.into_iter();
     match reported.next() {
-        Some(Value::Error(text)) => Err(ApiError::of_reply(text)),
+        Some(Value::Error(text)) => Err(ApiError::from_reply(text)),
         info => {
             let info = info.as_ref().and_then(Value::as_str).unwrap_or_default().to_owned();
             // Servers without slot moves return an error, which counts as no moves.
@@ -44,7 +44,7 @@ async fn query_node(client: UserClient, node: Node) -> Result<(Info, Value), Api
 
 /// Parses a master's running outgoing moves from `CLUSTER GETSLOTMIGRATIONS`.
 fn moves(cluster: &Cluster, reported: &Value) -> Vec<Json> {
-    let of_one = |entry: &Value| {
+    let parse_move = |entry: &Value| {
         let fields = pairs(entry);
         let field = |wanted: &str| {
             fields.iter().find(|(name, _)| name.as_str() == Some(wanted)).map(|(_, value)| *value)
@@ -58,7 +58,7 @@ fn moves(cluster: &Cluster, reported: &Value) -> Vec<Json> {
         };
         let slots: Vec<(u16, u16)> = text("slot_ranges")?.split(' ').filter_map(range).collect();
         (text("operation")? == "EXPORT" && !has_ended).then_some(())?;
-        // Valkey does not count them.
+        // Valkey does not report key counts.
         let keys = |name| field(name).and_then(Value::as_integer);
         Some(without_nulls(json!({
             "id": text("name")?,
@@ -71,7 +71,7 @@ fn moves(cluster: &Cluster, reported: &Value) -> Vec<Json> {
             "keysTotal": keys("keys_total"),
         })))
     };
-    reported.as_array().unwrap_or_default().iter().filter_map(of_one).collect()
+    reported.as_array().unwrap_or_default().iter().filter_map(parse_move).collect()
 }
 
 fn document(cluster: &Cluster, reported: &NodeResults<Info>, moving: &[Value]) -> Json {
@@ -89,7 +89,7 @@ fn document(cluster: &Cluster, reported: &NodeResults<Info>, moving: &[Value]) -
     let mut moving: Vec<Json> =
         moving.iter().flat_map(|reported| moves(cluster, reported)).collect();
     if moving.is_empty() {
-        // Sentinels know of them as soon as they are decided.
+        // The sentinels know of a move as soon as it is committed.
         let decided = cluster.moves.iter().enumerate().map(|(index, one)| {
             json!({"id": index, "from": one.from, "to": one.to, "slots": one.slots, "state": "begins"})
         });
@@ -122,8 +122,8 @@ fn node(node: &Node, info: &Result<Info, ApiError>, all: &NodeResults<Info>) -> 
     });
     let info = match info {
         Ok(info) => info,
-        Err(fault) => {
-            document["error"] = fault.text().into();
+        Err(error) => {
+            document["error"] = error.text().into();
             return without_nulls(document);
         }
     };
@@ -164,7 +164,7 @@ mod tests {
     fn moves_are_reported_by_their_source() {
         let lines =
             "aa h:1@1 master - 0 0 1 connected 0-99\nbb h:2@2 master - 0 0 1 connected 100-16383\n";
-        let cluster = Cluster::of_nodes(lines, &Address { host: "h".to_owned(), port: 1 });
+        let cluster = Cluster::from_cluster_nodes(lines, &Address { host: "h".to_owned(), port: 1 });
         let text = |text: &str| Value::Bulk(text.as_bytes().to_vec());
         let reported = |operation: &str, state: &str| {
             let fields = [
@@ -196,7 +196,7 @@ mod tests {
     fn unreachable_node_is_listed() {
         let master = "role:master\r\nslave0:ip=h,port=2,state=online\r\nmaster_repl_offset:100\r\n";
         let address = Address { host: "h".to_owned(), port: 1 };
-        let cluster = Cluster::of_master(&Info(master.to_owned()), &address);
+        let cluster = Cluster::from_master_info(&Info(master.to_owned()), &address);
         let replica = "master_link_status:up\r\nslave_repl_offset:90\r\nused_memory:7\r\n";
         let infos = [Ok(Info(master.to_owned())), Ok(Info(replica.to_owned()))];
         let reported: NodeResults<Info> = cluster.nodes.iter().cloned().zip(infos).collect();

@@ -19,12 +19,12 @@ use crate::user_client::UserClient;
 const REDIRECTIONS_MAX: usize = 5;
 
 /// TTL of the cached key count.
-const SIZE_AGE_MAX: Duration = Duration::from_secs(2);
+const KEY_COUNT_TTL: Duration = Duration::from_secs(2);
 
 /// A command and its classification.
 struct Command {
     arguments: Vec<Vec<u8>>,
-    verdict: Classification,
+    classification: Classification,
 }
 
 impl Command {
@@ -36,18 +36,18 @@ impl Command {
                 "'arguments' has to be a list of strings, or bytes as base64".to_owned(),
             )
         })?;
-        let verdict = ctx.client.commands().await?.classify(&arguments);
-        if let Some(why) = refusal(&verdict.name) {
-            let name = verdict.name.to_uppercase().replace('|', " ");
+        let classification = ctx.client.commands().await?.classify(&arguments);
+        if let Some(why) = refusal(&classification.name) {
+            let name = classification.name.to_uppercase().replace('|', " ");
             return Err(ApiError::BadRequest(format!("the console does not send {name}: {why}")));
         }
-        Ok(Command { arguments, verdict })
+        Ok(Command { arguments, classification })
     }
 
-    /// Returns its keys, using `COMMAND GETKEYS` if necessary.
+    /// Returns the command's keys, using `COMMAND GETKEYS` if necessary.
     async fn keys(&self, client: &UserClient) -> Result<Vec<Vec<u8>>, ApiError> {
-        if !self.verdict.row.has_movable_keys {
-            return Ok(self.verdict.row.keys(&self.arguments).into_iter().cloned().collect());
+        if !self.classification.info.has_movable_keys {
+            return Ok(self.classification.info.keys(&self.arguments).into_iter().cloned().collect());
         }
         let words = [&b"COMMAND"[..], b"GETKEYS"];
         let words = words.into_iter().chain(self.arguments.iter().map(Vec::as_slice));
@@ -62,25 +62,25 @@ impl Command {
 /// Runs a command and returns its reply.
 pub(super) async fn run(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     let (client, command) = (&ctx.client, Command::read(ctx).await?);
-    if command.verdict.changes && client.session.is_read_only() {
-        let name = command.verdict.name.to_uppercase().replace('|', " ");
+    if command.classification.may_write && client.session.is_read_only() {
+        let name = command.classification.name.to_uppercase().replace('|', " ");
         let why = format!("{name} may modify state, and this session is read-only");
         return Err(ApiError::ReadOnly(why));
     }
-    let is_dangerous = command.verdict.changes && command.verdict.row.is_dangerous;
+    let is_dangerous = command.classification.may_write && command.classification.info.is_dangerous;
     if is_dangerous && ctx.body["confirm"] != true {
         return Err(ApiError::Unconfirmed(describe_effect(client, &command).await?.1));
     }
     let cluster = client.cluster().await?;
-    let named = ctx.body["node"].as_str();
-    let node = match named {
+    let node_id = ctx.body["node"].as_str();
+    let node = match node_id {
         Some(id) => {
             cluster.node(id).ok_or_else(|| ApiError::NotFound(format!("there is no node {id}")))?
         }
         None => route(&cluster, command.keys(client).await?.first())?,
     };
     let started = Instant::now();
-    let (node, result) = send(client, &command, node.clone(), named.is_some()).await?;
+    let (node, result) = send(client, &command, node.clone(), node_id.is_some()).await?;
     let ms = (started.elapsed().as_secs_f64() * 1e5).round() / 100.0;
     Ok(json_response(&json!({"reply": reply(&result), "node": node.id, "ms": ms})))
 }
@@ -114,8 +114,8 @@ async fn send(
             link.request(&["READONLY"]).await.map_err(node_error)?;
         }
         let result = link.request(&command.arguments).await.map_err(node_error)?;
-        if command.verdict.keeps_connection_clean {
-            client.session.keep_link(&node.address, link);
+        if command.classification.keeps_connection_clean {
+            client.session.return_link(&node.address, link);
         }
         let Some((word, address)) = redirection(&result).filter(|_| !is_pinned) else {
             return Ok((node, result));
@@ -145,8 +145,8 @@ fn redirection(reply: &Value) -> Option<(&str, Address)> {
 /// Describes what a command would do, without running it.
 pub(super) async fn explain(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     let command = Command::read(ctx).await?;
-    if !command.verdict.is_known {
-        let name = command.verdict.name.to_uppercase().replace('|', " ");
+    if !command.classification.is_known {
+        let name = command.classification.name.to_uppercase().replace('|', " ");
         return Err(ApiError::BadRequest(format!("the servers know no command {name}")));
     }
     Ok(json_response(&explanation(&ctx.client, &command).await?))
@@ -155,8 +155,8 @@ pub(super) async fn explain(ctx: &RequestContext<'_>) -> Result<Response, ApiErr
 async fn explanation(client: &UserClient, command: &Command) -> Result<Json, ApiError> {
     let (keys, what) = describe_effect(client, command).await?;
     Ok(json!({
-        "writes": command.verdict.changes,
-        "dangerous": command.verdict.row.is_dangerous,
+        "writes": command.classification.may_write,
+        "dangerous": command.classification.info.is_dangerous,
         "keys": keys.iter().map(|key| bytes(key)).collect::<Vec<_>>(),
         "what": what,
     }))
@@ -167,18 +167,18 @@ async fn describe_effect(
     client: &UserClient,
     command: &Command,
 ) -> Result<(Vec<Vec<u8>>, String), ApiError> {
-    let (keys, verdict) = (command.keys(client).await?, &command.verdict);
-    let name = verdict.name.to_uppercase().replace('|', " ");
+    let (keys, classification) = (command.keys(client).await?, &command.classification);
+    let name = classification.name.to_uppercase().replace('|', " ");
     let is_cluster = client.cluster().await?.mode == Mode::Cluster;
     if is_cluster && keys.iter().any(|key| slot_of(key) != slot_of(&keys[0])) {
         return Ok((keys, format!("{name} names keys of several slots: a cluster refuses that.")));
     }
     let existing = existing(client, &keys).await?;
-    let what = match (verdict.changes, keys.len()) {
+    let what = match (classification.may_write, keys.len()) {
         (false, 0) => format!("{name} only reads."),
         (false, 1) => format!("{name} only reads, one key."),
         (false, count) => format!("{name} only reads, {count} keys."),
-        (true, 0) if ["flushall", "flushdb"].contains(&verdict.name.as_str()) => {
+        (true, 0) if ["flushall", "flushdb"].contains(&classification.name.as_str()) => {
             let count = total_keys(client).await?;
             format!(
                 "{name} removes all keys of the node that it is sent to; all masters have {count}."
@@ -198,7 +198,7 @@ async fn existing(client: &UserClient, keys: &[Vec<u8>]) -> Result<u64, ApiError
     // They are in one slot, or the command fails.
     if let Some(first) = keys.first() {
         let commands = keys.iter().map(|key| vec![&b"EXISTS"[..], key]).collect::<Vec<_>>();
-        let replies = client.pipeline_at(first, &commands).await?;
+        let replies = client.pipeline_to_owner(first, &commands).await?;
         count = replies.iter().filter(|reply| reply.as_integer() == Some(1)).count() as u64;
     }
     Ok(count)
@@ -206,8 +206,8 @@ async fn existing(client: &UserClient, keys: &[Vec<u8>]) -> Result<u64, ApiError
 
 /// Returns the total key count of all reachable masters, briefly cached.
 pub(super) async fn total_keys(client: &UserClient) -> Result<u64, ApiError> {
-    let mut known = client.session.size.lock().await;
-    if let Some((_, size)) = known.filter(|(at, _)| at.elapsed() < SIZE_AGE_MAX) {
+    let mut cached = client.session.key_count.lock().await;
+    if let Some((_, size)) = cached.filter(|(at, _)| at.elapsed() < KEY_COUNT_TTL) {
         return Ok(size);
     }
     let masters = client.cluster().await?.masters().cloned().collect();
@@ -216,7 +216,7 @@ pub(super) async fn total_keys(client: &UserClient) -> Result<u64, ApiError> {
         .await;
     let sizes = result.iter().filter_map(|(_, size)| size.as_ref().ok()?.as_integer());
     let size = sizes.sum::<i64>().unsigned_abs();
-    *known = Some((Instant::now(), size));
+    *cached = Some((Instant::now(), size));
     Ok(size)
 }
 

@@ -13,24 +13,24 @@ use crate::user_client::UserClient;
 const COUNT_DEFAULT: u64 = 100;
 const COUNT_MAX: u64 = 1000;
 /// Page size for strings.
-const STRING_BYTES: usize = 64 << 10;
+const STRING_PAGE_BYTES: usize = 64 << 10;
 
 /// Display rules for a data type.
-struct Kind {
+struct KeyType {
     /// The name returned by `TYPE`.
     name: &'static str,
     /// The command that returns the element count, or the summary.
-    length: &'static str,
-    page: Page,
+    length_command: &'static str,
+    paging: Paging,
 }
 
 #[derive(Clone, Copy)]
-enum Page {
+enum Paging {
     String,
     /// By index.
     List,
     /// By rank.
-    Sorted,
+    SortedSet,
     /// By scan cursor.
     Set,
     Hash,
@@ -40,22 +40,22 @@ enum Page {
     Summary,
 }
 
-const KINDS: &[Kind] = &[
-    Kind { name: "string", length: "STRLEN", page: Page::String },
-    Kind { name: "list", length: "LLEN", page: Page::List },
-    Kind { name: "set", length: "SCARD", page: Page::Set },
-    Kind { name: "zset", length: "ZCARD", page: Page::Sorted },
-    Kind { name: "hash", length: "HLEN", page: Page::Hash },
-    Kind { name: "stream", length: "XLEN", page: Page::Stream },
-    Kind { name: "ReJSON-RL", length: "", page: Page::Json },
-    Kind { name: "array", length: "ARINFO", page: Page::Summary },
-    Kind { name: "vectorset", length: "VINFO", page: Page::Summary },
-    Kind { name: "TSDB-TYPE", length: "TS.INFO", page: Page::Summary },
-    Kind { name: "MBbloom--", length: "BF.INFO", page: Page::Summary },
-    Kind { name: "MBbloomCF", length: "CF.INFO", page: Page::Summary },
-    Kind { name: "CMSk-TYPE", length: "CMS.INFO", page: Page::Summary },
-    Kind { name: "TopK-TYPE", length: "TOPK.INFO", page: Page::Summary },
-    Kind { name: "TDIS-TYPE", length: "TDIGEST.INFO", page: Page::Summary },
+const KEY_TYPES: &[KeyType] = &[
+    KeyType { name: "string", length_command: "STRLEN", paging: Paging::String },
+    KeyType { name: "list", length_command: "LLEN", paging: Paging::List },
+    KeyType { name: "set", length_command: "SCARD", paging: Paging::Set },
+    KeyType { name: "zset", length_command: "ZCARD", paging: Paging::SortedSet },
+    KeyType { name: "hash", length_command: "HLEN", paging: Paging::Hash },
+    KeyType { name: "stream", length_command: "XLEN", paging: Paging::Stream },
+    KeyType { name: "ReJSON-RL", length_command: "", paging: Paging::Json },
+    KeyType { name: "array", length_command: "ARINFO", paging: Paging::Summary },
+    KeyType { name: "vectorset", length_command: "VINFO", paging: Paging::Summary },
+    KeyType { name: "TSDB-TYPE", length_command: "TS.INFO", paging: Paging::Summary },
+    KeyType { name: "MBbloom--", length_command: "BF.INFO", paging: Paging::Summary },
+    KeyType { name: "MBbloomCF", length_command: "CF.INFO", paging: Paging::Summary },
+    KeyType { name: "CMSk-TYPE", length_command: "CMS.INFO", paging: Paging::Summary },
+    KeyType { name: "TopK-TYPE", length_command: "TOPK.INFO", paging: Paging::Summary },
+    KeyType { name: "TDIS-TYPE", length_command: "TDIGEST.INFO", paging: Paging::Summary },
 ];
 
 /// A page of a value and the cursor of the next.
@@ -73,9 +73,9 @@ pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
         vec![b"PTTL", &key],
         vec![b"MEMORY", b"USAGE", &key],
     ];
-    let result = client.pipeline_at(&key, &commands).await?;
+    let result = client.pipeline_to_owner(&key, &commands).await?;
     if let Value::Error(text) = &result[0] {
-        return Err(ApiError::of_reply(text.clone()));
+        return Err(ApiError::from_reply(text.clone()));
     }
     let name = result[0].as_str().unwrap_or_default();
     if name == "none" {
@@ -88,18 +88,18 @@ pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
         "bytes": result[3].as_integer(),
     });
     let at = ctx.body["cursor"].as_str().unwrap_or_default();
-    let Some(kind) = KINDS.iter().find(|kind| kind.name == name) else {
+    let Some(kind) = KEY_TYPES.iter().find(|kind| kind.name == name) else {
         document["value"] = Json::Null;
         return Ok(json_response(&document));
     };
     let reader = Reader { client, key: &key, count: ctx.count("count", COUNT_DEFAULT, COUNT_MAX) };
-    if !matches!(kind.page, Page::Json | Page::Summary) {
-        document["length"] = reply(&reader.query(&[kind.length.as_bytes(), &key]).await?);
+    if !matches!(kind.paging, Paging::Json | Paging::Summary) {
+        document["length"] = reply(&reader.query(&[kind.length_command.as_bytes(), &key]).await?);
     }
     let shown = reader.page(kind, at).await?;
     document["value"] = shown.value;
     document["cursor"] = shown.next.into();
-    if let Page::Stream = kind.page {
+    if let Paging::Stream = kind.paging {
         document["groups"] = reply(&reader.query(&[b"XINFO", b"GROUPS", &key]).await?);
     }
     let mut document = without_nulls(document);
@@ -119,43 +119,43 @@ struct Reader<'v> {
 
 impl Reader<'_> {
     async fn query(&self, words: &[&[u8]]) -> Result<Value, ApiError> {
-        let mut replies = self.client.pipeline_at(self.key, &[words.to_vec()]).await?;
+        let mut replies = self.client.pipeline_to_owner(self.key, &[words.to_vec()]).await?;
         match replies.pop() {
-            Some(Value::Error(text)) => Err(ApiError::of_reply(text)),
+            Some(Value::Error(text)) => Err(ApiError::from_reply(text)),
             reply => Ok(reply.unwrap_or(Value::Null)),
         }
     }
 
-    async fn page(&self, kind: &Kind, at: &str) -> Result<ValuePage, ApiError> {
+    async fn page(&self, kind: &KeyType, at: &str) -> Result<ValuePage, ApiError> {
         let (key, count) = (self.key, self.count.to_string());
         let start: usize = at.parse().unwrap_or(0);
         let last = |length: usize| start.saturating_add(length - 1).to_string();
         let begin = start.to_string();
-        let whole = |value| Ok(ValuePage { value, next: None });
-        match kind.page {
-            Page::String => {
-                let last = last(STRING_BYTES);
+        let single_page = |value| Ok(ValuePage { value, next: None });
+        match kind.paging {
+            Paging::String => {
+                let last = last(STRING_PAGE_BYTES);
                 let result =
                     self.query(&[b"GETRANGE", key, begin.as_bytes(), last.as_bytes()]).await?;
                 let text = result.as_bytes().unwrap_or_default();
-                let next = (text.len() == STRING_BYTES).then(|| (start + text.len()).to_string());
+                let next = (text.len() == STRING_PAGE_BYTES).then(|| (start + text.len()).to_string());
                 Ok(ValuePage { value: bytes(text), next })
             }
-            Page::List => {
+            Paging::List => {
                 let last = last(self.count);
                 let result =
                     self.query(&[b"LRANGE", key, begin.as_bytes(), last.as_bytes()]).await?;
                 Ok(self.by_index(start, result.as_array().unwrap_or_default().iter().map(reply)))
             }
-            Page::Sorted => {
+            Paging::SortedSet => {
                 let last = last(self.count);
                 let words: [&[u8]; 5] =
                     [b"ZRANGE", key, begin.as_bytes(), last.as_bytes(), b"WITHSCORES"];
                 let result = self.query(&words).await?;
                 Ok(self.by_index(start, pairs(&result).into_iter()))
             }
-            Page::Set | Page::Hash => {
-                let is_hash = matches!(kind.page, Page::Hash);
+            Paging::Set | Paging::Hash => {
+                let is_hash = matches!(kind.paging, Paging::Hash);
                 let cursor = if at.is_empty() { "0" } else { at };
                 let scan = if is_hash { &b"HSCAN"[..] } else { b"SSCAN" };
                 let words = [scan, key, cursor.as_bytes(), b"COUNT", count.as_bytes()];
@@ -170,7 +170,7 @@ impl Reader<'_> {
                 let next = next.as_str().filter(|next| *next != "0").map(str::to_owned);
                 Ok(ValuePage { value, next })
             }
-            Page::Stream => {
+            Paging::Stream => {
                 let from = if at.is_empty() { "-".to_owned() } else { format!("({at}") };
                 let words: [&[u8]; 6] =
                     [b"XRANGE", key, from.as_bytes(), b"+", b"COUNT", count.as_bytes()];
@@ -181,8 +181,8 @@ impl Reader<'_> {
                 let next = next.map(str::to_owned);
                 Ok(ValuePage { value: entries.iter().map(entry).collect(), next })
             }
-            Page::Json => whole(reply(&self.query(&[b"JSON.GET", key]).await?)),
-            Page::Summary => whole(reply(&self.query(&[kind.length.as_bytes(), key]).await?)),
+            Paging::Json => single_page(reply(&self.query(&[b"JSON.GET", key]).await?)),
+            Paging::Summary => single_page(reply(&self.query(&[kind.length_command.as_bytes(), key]).await?)),
         }
     }
 

@@ -26,11 +26,11 @@ pub(super) const SCAN_COUNT: u64 = 1000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Cursor {
     /// The first slot of the current shard.
-    from: u16,
+    first_slot: u16,
     /// The node's `SCAN` cursor.
     scan: String,
     /// The node that issued that cursor, which is not valid on any other.
-    master: String,
+    node_id: String,
 }
 
 /// The keys to scan for.
@@ -46,25 +46,25 @@ pub(super) struct KeyFilter {
 pub(super) struct ScanBatch {
     pub(super) node: Node,
     pub(super) keys: Vec<Vec<u8>>,
-    /// None at the end.
+    /// The next cursor, or `None` at the end of the scan.
     pub(super) next: Option<Cursor>,
 }
 
 impl Cursor {
     pub(super) fn start() -> Cursor {
-        Cursor { from: 0, scan: "0".to_owned(), master: String::new() }
+        Cursor { first_slot: 0, scan: "0".to_owned(), node_id: String::new() }
     }
 
-    pub(super) fn read(text: &str) -> Option<Cursor> {
+    pub(super) fn parse(text: &str) -> Option<Cursor> {
         let mut words = text.splitn(3, ' ');
-        let (from, scan) = (words.next()?.parse().ok()?, words.next()?);
+        let (first_slot, scan) = (words.next()?.parse().ok()?, words.next()?);
         let is_number = !scan.is_empty() && scan.bytes().all(|byte| byte.is_ascii_digit());
-        let master = words.next()?.to_owned();
-        is_number.then(|| Cursor { from, scan: scan.to_owned(), master })
+        let node_id = words.next()?.to_owned();
+        is_number.then(|| Cursor { first_slot, scan: scan.to_owned(), node_id })
     }
 
-    pub(super) fn write(&self) -> String {
-        format!("{} {} {}", self.from, self.scan, self.master)
+    pub(super) fn encode(&self) -> String {
+        format!("{} {} {}", self.first_slot, self.scan, self.node_id)
     }
 
     /// Returns the node to continue on, its shard's first slot and the `SCAN` cursor.
@@ -75,23 +75,23 @@ impl Cursor {
     ) -> Option<(&'c Node, u16, &str)> {
         let first = |slots: &[(u16, u16)]| slots.first().map(|(first, _)| *first);
         let mut shards = cluster.shards.iter();
-        let shard = shards.find(|it| first(&it.slots).is_some_and(|first| first >= self.from))?;
+        let shard = shards.find(|it| first(&it.slots).is_some_and(|first| first >= self.first_slot))?;
         let mut others = cluster.nodes.iter().filter(|node| !node.is_master && node.is_online);
         let replica = others.find(|node| on_replicas && node.shard.as_ref() == Some(&shard.id));
         let node = replica.or_else(|| cluster.node(&shard.master))?;
-        let scan = if node.id == self.master { self.scan.as_str() } else { "0" };
+        let scan = if node.id == self.node_id { self.scan.as_str() } else { "0" };
         Some((node, first(&shard.slots)?, scan))
     }
 
     /// The beginning of the shard after this slot.
-    fn after(cluster: &Cluster, from: u16) -> Option<Cursor> {
-        let next = Cursor { from: from + 1, ..Cursor::start() };
+    fn after(cluster: &Cluster, first_slot: u16) -> Option<Cursor> {
+        let next = Cursor { first_slot: first_slot + 1, ..Cursor::start() };
         next.position(cluster, false).is_some().then_some(next)
     }
 }
 
 impl KeyFilter {
-    pub(super) fn read(body: &Json) -> Result<KeyFilter, ApiError> {
+    pub(super) fn from_body(body: &Json) -> Result<KeyFilter, ApiError> {
         let pattern = match &body["pattern"] {
             Json::Null => None,
             value => Some(to_bytes(value).ok_or_else(|| {
@@ -117,13 +117,13 @@ impl KeyFilter {
     }
 
     /// Scans about `count` keys. Returns `None` if no shard owns the remaining slots.
-    pub(super) async fn step(
+    pub(super) async fn scan_batch(
         &self,
         client: &UserClient,
         cursor: &Cursor,
         count: u64,
     ) -> Result<Option<ScanBatch>, (ApiError, Option<Cursor>)> {
-        let cluster = client.cluster().await.map_err(|fault| (fault, None))?;
+        let cluster = client.cluster().await.map_err(|error| (error, None))?;
         let Some((node, from, scan)) = cursor.position(&cluster, self.on_replicas) else {
             return Ok(None);
         };
@@ -136,14 +136,14 @@ impl KeyFilter {
             words.extend([b"TYPE", kind.as_bytes()]);
         }
         let after = || Cursor::after(&cluster, from);
-        let reply = client.query(node, &words).await.map_err(|fault| (fault, after()))?;
+        let reply = client.query(node, &words).await.map_err(|error| (error, after()))?;
         let Some([next, keys]) = reply.as_array() else {
             return Err((ApiError::Node("unexpected reply to SCAN".to_owned()), after()));
         };
         let keys = keys.as_array().unwrap_or_default().iter();
         let next = match next.as_str() {
             None | Some("0") => after(),
-            Some(scan) => Some(Cursor { from, scan: scan.to_owned(), master: node.id.clone() }),
+            Some(scan) => Some(Cursor { first_slot: from, scan: scan.to_owned(), node_id: node.id.clone() }),
         };
         let keys = keys.filter_map(Value::as_bytes).map(<[u8]>::to_vec).collect();
         Ok(Some(ScanBatch { node: node.clone(), keys, next }))
@@ -154,10 +154,10 @@ impl KeyFilter {
 pub(super) async fn page(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     let (client, body) = (&ctx.client, &ctx.body);
     let (key_filter, count) =
-        (KeyFilter::read(body)?, ctx.count("count", COUNT_DEFAULT, COUNT_MAX));
+        (KeyFilter::from_body(body)?, ctx.count("count", COUNT_DEFAULT, COUNT_MAX));
     let mut cursor = match &body["cursor"] {
         Json::Null => Some(Cursor::start()),
-        value => Some(value.as_str().and_then(Cursor::read).ok_or_else(|| {
+        value => Some(value.as_str().and_then(Cursor::parse).ok_or_else(|| {
             ApiError::BadRequest("'cursor' must come from the previous page".to_owned())
         })?),
     };
@@ -166,9 +166,9 @@ pub(super) async fn page(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
     let mut scanned = 0;
     while let Some(at) = cursor.take() {
         // Without a filter, every scanned key is returned.
-        let is_all = key_filter.pattern.is_none() && key_filter.kind.is_none();
-        let scan_count = if is_all { (count - keys.len()) as u64 } else { SCAN_COUNT };
-        match key_filter.step(client, &at, scan_count).await {
+        let is_unfiltered = key_filter.pattern.is_none() && key_filter.kind.is_none();
+        let scan_count = if is_unfiltered { (count - keys.len()) as u64 } else { SCAN_COUNT };
+        match key_filter.scan_batch(client, &at, scan_count).await {
             Ok(None) => break,
             Ok(Some(step)) => {
                 scanned += scan_count.max(step.keys.len() as u64);
@@ -178,11 +178,11 @@ pub(super) async fn page(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
                 }
                 cursor = step.next;
             }
-            Err((fault @ (ApiError::Unauthorized(_) | ApiError::Forbidden(_)), _)) => {
-                return Err(fault);
+            Err((error @ (ApiError::Unauthorized(_) | ApiError::Forbidden(_)), _)) => {
+                return Err(error);
             }
-            Err((fault, next)) => {
-                missing.push(fault.text());
+            Err((error, next)) => {
+                missing.push(error.text());
                 cursor = next;
             }
         }
@@ -192,7 +192,7 @@ pub(super) async fn page(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
     }
     let total = super::command::total_keys(client).await?;
     let mut document = json!({"keys": keys, "scanned": scanned, "total": total});
-    document["cursor"] = cursor.map(|cursor| cursor.write()).into();
+    document["cursor"] = cursor.map(|cursor| cursor.encode()).into();
     if !missing.is_empty() {
         document["missing"] = missing.into();
     }
@@ -200,19 +200,19 @@ pub(super) async fn page(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
 }
 
 /// Returns the metadata of the visible keys, omitting keys that no longer exist.
-pub(super) async fn facts(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+pub(super) async fn metadata(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     let names = ctx.body["names"].as_array().filter(|names| names.len() <= COUNT_MAX as usize);
     let names: Option<Vec<_>> = names.and_then(|names| names.iter().map(to_bytes).collect());
-    let wrong =
+    let invalid =
         || ApiError::BadRequest(format!("'names' has to be a list of at most {COUNT_MAX} keys"));
-    let (names, cluster) = (names.ok_or_else(wrong)?, ctx.client.cluster().await?);
-    let mut of_node: BTreeMap<&str, (&Node, Vec<Vec<u8>>)> = BTreeMap::new();
+    let (names, cluster) = (names.ok_or_else(invalid)?, ctx.client.cluster().await?);
+    let mut by_node: BTreeMap<&str, (&Node, Vec<Vec<u8>>)> = BTreeMap::new();
     for name in names {
         let Ok(owner) = cluster.owner(&name) else { continue };
-        of_node.entry(&owner.id).or_insert_with(|| (owner, Vec::new())).1.push(name);
+        by_node.entry(&owner.id).or_insert_with(|| (owner, Vec::new())).1.push(name);
     }
     let mut keys = Vec::new();
-    for (node, names) in of_node.values() {
+    for (node, names) in by_node.values() {
         // An unreachable node does not affect the other nodes' keys.
         keys.extend(describe(&ctx.client, node, names, false).await.unwrap_or_default());
     }
@@ -226,18 +226,18 @@ async fn describe(
     keys: &[Vec<u8>],
     sizes: bool,
 ) -> Result<Vec<Json>, ApiError> {
-    let each = if sizes { 3 } else { 2 };
+    let commands_per_key = if sizes { 3 } else { 2 };
     let commands = keys.iter().flat_map(|key| {
         let all: [Vec<&[u8]>; 3] =
             [vec![b"TYPE", key], vec![b"PTTL", key], vec![b"MEMORY", b"USAGE", key]];
-        all.into_iter().take(each)
+        all.into_iter().take(commands_per_key)
     });
     if keys.is_empty() {
         return Ok(Vec::new());
     }
     let replies = client.pipeline(&node.address, &commands.collect::<Vec<_>>()).await?;
     let cluster = client.cluster().await?;
-    let value = keys.iter().zip(replies.chunks(each)).filter_map(|(key, replies)| {
+    let value = keys.iter().zip(replies.chunks(commands_per_key)).filter_map(|(key, replies)| {
         let kind = replies[0].as_str().filter(|kind| *kind != "none")?;
         let slot = (cluster.mode == Mode::Cluster).then(|| slot_of(key).get());
         let bytes_used = replies.get(2).and_then(Value::as_integer);
@@ -258,7 +258,7 @@ mod tests {
     fn scan_covers_all_masters_and_restarts_after_failover() {
         let lines =
             "aa h:1@1 master - 0 0 1 connected 0-99\nbb h:2@2 master - 0 0 1 connected 100-16383\n";
-        let cluster = Cluster::of_nodes(lines, &Address { host: "h".to_owned(), port: 1 });
+        let cluster = Cluster::from_cluster_nodes(lines, &Address { host: "h".to_owned(), port: 1 });
         let position = |cursor: &Cursor| {
             cursor
                 .position(&cluster, false)
@@ -266,15 +266,15 @@ mod tests {
         };
         let at = |id: &str, from, scan: &str| Some((id.to_owned(), from, scan.to_owned()));
         assert_eq!(position(&Cursor::start()), at("aa", 0, "0"));
-        let on_the_way = Cursor::read("0 77 aa").expect("a cursor");
+        let on_the_way = Cursor::parse("0 77 aa").expect("a cursor");
         assert_eq!(position(&on_the_way), at("aa", 0, "77"));
-        assert_eq!(position(&Cursor { master: "cc".to_owned(), ..on_the_way }), at("aa", 0, "0"));
+        assert_eq!(position(&Cursor { node_id: "cc".to_owned(), ..on_the_way }), at("aa", 0, "0"));
         let second = Cursor::after(&cluster, 0).expect("another shard");
         assert_eq!(position(&second), at("bb", 100, "0"));
         assert_eq!(Cursor::after(&cluster, 100), None);
-        assert_eq!(Cursor::read(&second.write()), Some(second));
-        for wrong in ["", "1", "1 2", "1 x aa", "70000 1 aa", "1  aa"] {
-            assert_eq!(Cursor::read(wrong), None, "{wrong}");
+        assert_eq!(Cursor::parse(&second.encode()), Some(second));
+        for invalid in ["", "1", "1 2", "1 x aa", "70000 1 aa", "1  aa"] {
+            assert_eq!(Cursor::parse(invalid), None, "{invalid}");
         }
     }
 }

@@ -19,19 +19,19 @@ const DEPTH_MAX: usize = 8;
 /// once.
 pub(super) async fn show(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     let table = ctx.client.commands().await?;
-    let mut known = ctx.client.console.manual.lock().await;
-    if known.is_none() {
+    let mut cached = ctx.client.console.manual.lock().await;
+    if cached.is_none() {
         let address = ctx.client.connect_any().await?;
         match ctx.client.reply(&address, &["COMMAND", "DOCS"]).await? {
             // `COMMAND DOCS` needs Redis 7. Older servers get no help texts.
             Value::Error(text) if !text.starts_with("NOPERM") => {
                 return Ok(crate::fault::json_response(&json!({})));
             }
-            Value::Error(text) => return Err(ApiError::of_reply(text)),
-            docs => *known = Some(manual(&docs, &table).to_string().into()),
+            Value::Error(text) => return Err(ApiError::from_reply(text)),
+            docs => *cached = Some(manual(&docs, &table).to_string().into()),
         }
     }
-    let text = known.as_ref().map(Arc::clone).unwrap_or_default();
+    let text = cached.as_ref().map(Arc::clone).unwrap_or_default();
     Ok(Response::ok("application/json", text.as_bytes().to_vec()))
 }
 
@@ -60,15 +60,15 @@ fn add(name: &Value, fields: &Value, table: &Commands, all: &mut BTreeMap<String
         "summary": field("summary").and_then(Value::as_str),
         "group": field("group").and_then(Value::as_str),
         "syntax": format!("{name} {syntax}").trim_end(),
-        "writes": table.classify(&words).changes,
+        "writes": table.classify(&words).may_write,
     }));
     all.insert(name, entry);
 }
 
 /// Formats an argument synopsis: `key [EX seconds | PX ms] [member ...]`.
-fn syntax(arguments: &Value, between: &str, depth: usize) -> String {
+fn syntax(arguments: &Value, separator: &str, depth: usize) -> String {
     let arguments = arguments.as_array().unwrap_or_default();
-    arguments.iter().map(|one| argument(one, depth)).collect::<Vec<_>>().join(between)
+    arguments.iter().map(|one| argument(one, depth)).collect::<Vec<_>>().join(separator)
 }
 
 fn argument(docs: &Value, depth: usize) -> String {
@@ -78,7 +78,7 @@ fn argument(docs: &Value, depth: usize) -> String {
     };
     let text = |name: &str| field(name).and_then(Value::as_str);
     let flags = field("flags").and_then(Value::as_array).unwrap_or_default();
-    let is = |flag: &str| flags.iter().any(|known| known.as_str() == Some(flag));
+    let has_flag = |flag: &str| flags.iter().any(|known| known.as_str() == Some(flag));
     let name = text("display_text").or_else(|| text("name")).unwrap_or_default();
     let inner = match (text("type"), field("arguments")) {
         (Some("pure-token"), _) => String::new(),
@@ -90,13 +90,13 @@ fn argument(docs: &Value, depth: usize) -> String {
     };
     let token = text("token").unwrap_or_default();
     let once = format!("{token} {inner}").trim().to_owned();
-    let all = match (is("multiple"), is("multiple_token")) {
+    let all = match (has_flag("multiple"), has_flag("multiple_token")) {
         (true, true) => format!("{once} [{once} ...]"),
         (true, false) => format!("{once} [{inner} ...]"),
-        _ if text("type") == Some("oneof") && !is("optional") => format!("<{once}>"),
+        _ if text("type") == Some("oneof") && !has_flag("optional") => format!("<{once}>"),
         _ => once,
     };
-    if is("optional") { format!("[{all}]") } else { all }
+    if has_flag("optional") { format!("[{all}]") } else { all }
 }
 
 #[cfg(test)]

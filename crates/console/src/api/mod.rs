@@ -62,13 +62,13 @@ const fn post(
 /// All endpoints except those for login.
 const ENDPOINTS: &[Endpoint] = &[
     get("session", |ctx| Box::pin(session::show(ctx))),
-    post("session", |ctx| Box::pin(session::change(ctx))),
+    post("session", |ctx| Box::pin(session::set_read_only(ctx))),
     post("logout", |ctx| Box::pin(session::log_out(ctx))),
     get("cluster", |ctx| Box::pin(cluster::show(ctx))),
     post("command", |ctx| Box::pin(command::run(ctx))),
     post("explain", |ctx| Box::pin(command::explain(ctx))),
     post("keys", |ctx| Box::pin(keys::page(ctx))),
-    post("key-facts", |ctx| Box::pin(keys::facts(ctx))),
+    post("key-facts", |ctx| Box::pin(keys::metadata(ctx))),
     post("key", |ctx| Box::pin(key::show(ctx))),
     post("delete-by-pattern", |ctx| Box::pin(bulk::delete(ctx))),
     get("memory", |ctx| Box::pin(bulk::memory(ctx))),
@@ -92,17 +92,17 @@ pub(crate) async fn handle(
     request: &Request,
     name: &str,
 ) -> Result<Response, ApiError> {
-    guard::check(request)?;
+    guard::check_csrf(request)?;
     if (name, &request.method) == ("login", &Method::POST) {
         return session::log_in(console, request).await;
     }
     if (name, &request.method) == ("enter", &Method::GET) {
-        return session::enter(console, request).await;
+        return session::log_in_with_token(console, request).await;
     }
     let method = if request.method == Method::HEAD { &Method::GET } else { &request.method };
-    let call = ENDPOINTS.iter().find(|call| call.name == name && call.method == *method);
-    let call =
-        call.ok_or_else(|| ApiError::NotFound(format!("there is no {method} api/{name}")))?;
+    let endpoint = ENDPOINTS.iter().find(|endpoint| endpoint.name == name && endpoint.method == *method);
+    let endpoint =
+        endpoint.ok_or_else(|| ApiError::NotFound(format!("there is no {method} api/{name}")))?;
     // Authenticate before reading the body, so that nothing is buffered for unauthenticated
     // clients.
     let Some(session) = console.session(request) else {
@@ -115,17 +115,17 @@ pub(crate) async fn handle(
     let client = UserClient { console: Arc::clone(console), session };
     if console.is_anonymous(&client.session)
         && (name, method) != ("session", &Method::GET)
-        && let Err(fault @ ApiError::Unauthorized(_)) = client.connect_any().await
+        && let Err(error @ ApiError::Unauthorized(_)) = client.connect_any().await
     {
-        return Err(fault);
+        return Err(error);
     }
-    let body = read(request, BODY_BYTES_MAX).await?;
+    let body = read_json(request, BODY_BYTES_MAX).await?;
     let ctx = RequestContext { client, request, body };
-    (call.handle)(&ctx).await
+    (endpoint.handle)(&ctx).await
 }
 
 /// The body as JSON.
-async fn read(request: &Request, bytes_max: usize) -> Result<Json, ApiError> {
+async fn read_json(request: &Request, bytes_max: usize) -> Result<Json, ApiError> {
     let body =
         request.body(bytes_max).await.map_err(|rejection| ApiError::Http(Box::new(rejection)))?;
     if body.is_empty() {

@@ -21,14 +21,14 @@ pub(super) async fn begin(ctx: &RequestContext<'_>) -> Result<Response, ApiError
     }
     let cluster = client.refresh_cluster().await?;
     if let Some(id) = body["failover"].as_str() {
-        return take_over(client, &cluster, id, (is_confirmed, body["force"] == true)).await;
+        return fail_over(client, &cluster, id, (is_confirmed, body["force"] == true)).await;
     }
     if cluster.mode != Mode::Cluster {
         return Err(ApiError::BadRequest("only the nodes of a cluster share slots".to_owned()));
     }
     let steps = match (&body["rebalance"], body["to"].as_str()) {
-        (Json::Bool(true), _) => balance(&cluster.shards),
-        (_, Some(to)) => gather(&cluster.shards, &slots(&body["slots"])?, to)?,
+        (Json::Bool(true), _) => plan_rebalance(&cluster.shards),
+        (_, Some(to)) => plan_move(&cluster.shards, &slots(&body["slots"])?, to)?,
         _ => {
             return Err(ApiError::BadRequest(
                 "specify 'slots' and 'to', or 'rebalance', or 'failover'".to_owned(),
@@ -64,7 +64,7 @@ fn describe(step: &Transfer) -> String {
 }
 
 /// Fails over to a replica.
-async fn take_over(
+async fn fail_over(
     client: &UserClient,
     cluster: &Cluster,
     id: &str,
@@ -121,7 +121,7 @@ async fn start_move(
     let value = client.reply(&from.address, &words).await?;
     let Value::Error(text) = value else { return Ok(()) };
     if !text.to_lowercase().contains("unknown subcommand") {
-        return Err(ApiError::of_reply(text));
+        return Err(ApiError::from_reply(text));
     }
     // Redis 8.4 and later use a different command.
     let words: Vec<&str> =
@@ -138,9 +138,9 @@ fn slots(value: &Json) -> Result<Vec<u16>, ApiError> {
     };
     let text = value.as_str().unwrap_or_default();
     let ranges: Option<Vec<_>> = text.split(',').map(range).collect();
-    let wrong =
+    let invalid =
         || ApiError::BadRequest("'slots' has to be like 0-99,200, and below 16384".to_owned());
-    let mut slots: Vec<u16> = ranges.ok_or_else(wrong)?.into_iter().flatten().collect();
+    let mut slots: Vec<u16> = ranges.ok_or_else(invalid)?.into_iter().flatten().collect();
     slots.sort_unstable();
     slots.dedup();
     Ok(slots)
@@ -151,7 +151,7 @@ fn numbers(shard: &Shard) -> impl DoubleEndedIterator<Item = u16> {
 }
 
 /// Plans moving these slots to one shard from their current owners.
-fn gather(shards: &[Shard], slots: &[u16], to: &str) -> Result<Vec<Transfer>, ApiError> {
+fn plan_move(shards: &[Shard], slots: &[u16], to: &str) -> Result<Vec<Transfer>, ApiError> {
     if !shards.iter().any(|shard| shard.id == to) {
         return Err(ApiError::NotFound(format!("there is no shard {to}")));
     }
@@ -165,13 +165,13 @@ fn gather(shards: &[Shard], slots: &[u16], to: &str) -> Result<Vec<Transfer>, Ap
 }
 
 /// Plans an even slot distribution with as few moves as possible.
-fn balance(shards: &[Shard]) -> Vec<Transfer> {
+fn plan_rebalance(shards: &[Shard]) -> Vec<Transfer> {
     let owner = |shard: &Shard| Owner {
         address: shard.id.clone(),
         weight: 1.0,
         slots: numbers(shard).collect(),
-        gives: true,
-        takes: true,
+        can_donate: true,
+        can_receive: true,
     };
     let mut owners: Vec<Owner> = shards.iter().map(owner).collect();
     // With equal weights it fails only if there are no shards.
@@ -205,7 +205,7 @@ mod tests {
         ] {
             let shards = shards(&owned);
             let mut sizes: Vec<i64> = shards.iter().map(|it| numbers(it).count() as i64).collect();
-            let steps = balance(&shards);
+            let steps = plan_rebalance(&shards);
             let mut moved: Vec<u16> = steps.iter().flat_map(|step| step.slots.clone()).collect();
             let index = |id: &str| id[1..].parse::<usize>().expect("a number");
             for step in &steps {
@@ -220,20 +220,20 @@ mod tests {
             assert_eq!(moved.len(), count);
         }
         let even = shards(&[(0, 5460), (5461, 10_922), (10_923, 16383)]);
-        assert_eq!(balance(&even), [], "one more or less is no reason");
+        assert_eq!(plan_rebalance(&even), [], "one more or less is no reason");
     }
 
     #[test]
     fn given_slots_move_from_their_owners() {
         let shards = shards(&[(0, 9), (10, 19), (20, 29)]);
         let wanted = slots(&json!("8-11, 25,9")).expect("slots");
-        let steps = gather(&shards, &wanted, "s1").expect("steps");
+        let steps = plan_move(&shards, &wanted, "s1").expect("steps");
         let value: Vec<String> = steps.iter().map(describe).collect();
         assert_eq!(value, ["s0 gives 2 slots to s1", "s2 gives 1 slot to s1"]);
         assert_eq!(to_ranges(wanted.iter().copied()), [(8, 11), (25, 25)]);
-        assert!(gather(&shards, &wanted, "s9").is_err());
-        for wrong in [json!("5-4"), json!("16384"), json!(""), json!(null), json!("a")] {
-            assert!(slots(&wrong).is_err(), "{wrong}");
+        assert!(plan_move(&shards, &wanted, "s9").is_err());
+        for invalid in [json!("5-4"), json!("16384"), json!(""), json!(null), json!("a")] {
+            assert!(slots(&invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -14,30 +14,30 @@ use crate::live::pairs;
 use crate::user_client::{NodeResults, UserClient};
 
 /// Maximum numbers of slow log entries and clients returned.
-const SLOW_MAX: usize = 500;
+const SLOWLOG_ENTRIES_MAX: usize = 500;
 const CLIENTS_MAX: usize = 1000;
 
 /// The slow commands of all nodes, the newest first.
 pub(super) async fn slow_log(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     let nodes = ctx.client.cluster().await?.nodes.clone();
     // Fetch fewer entries per node in large clusters: arguments may be long.
-    let each = (4 * SLOW_MAX / nodes.len().max(1)).clamp(20, SLOW_MAX).to_string();
+    let per_node = (4 * SLOWLOG_ENTRIES_MAX / nodes.len().max(1)).clamp(20, SLOWLOG_ENTRIES_MAX).to_string();
     let query = |user_client: UserClient, node: Node| {
-        let each = each.clone();
-        async move { user_client.query(&node, &["SLOWLOG", "GET", &each]).await }
+        let per_node = per_node.clone();
+        async move { user_client.query(&node, &["SLOWLOG", "GET", &per_node]).await }
     };
     let result = ctx.client.fan_out(nodes, query).await;
     let mut entries: Vec<Json> = Vec::new();
     for (node, log) in &result {
         let log = log.as_ref().ok().and_then(Value::as_array).unwrap_or_default();
-        entries.extend(log.iter().filter_map(|entry| slow(node, entry)));
+        entries.extend(log.iter().filter_map(|entry| slowlog_entry(node, entry)));
     }
     entries.sort_by_key(|entry| std::cmp::Reverse(entry["atMs"].as_i64()));
-    entries.truncate(SLOW_MAX);
-    Ok(json_response(&without_nulls(json!({"entries": entries, "missing": missing(&result)}))))
+    entries.truncate(SLOWLOG_ENTRIES_MAX);
+    Ok(json_response(&without_nulls(json!({"entries": entries, "missing": failed_nodes(&result)}))))
 }
 
-fn slow(node: &Node, entry: &Value) -> Option<Json> {
+fn slowlog_entry(node: &Node, entry: &Value) -> Option<Json> {
     let [_, at, usec, arguments, rest @ ..] = entry.as_array()? else { return None };
     let text = |at: usize| rest.get(at).and_then(Value::as_str).filter(|text| !text.is_empty());
     let arguments = arguments.as_array()?.iter().filter_map(Value::as_bytes).map(bytes);
@@ -52,9 +52,9 @@ fn slow(node: &Node, entry: &Value) -> Option<Json> {
 }
 
 /// The nodes that failed to reply, with their errors; null if all replied.
-pub(super) fn missing<T>(result: &NodeResults<T>) -> Json {
+pub(super) fn failed_nodes<T>(result: &NodeResults<T>) -> Json {
     let failed = result.iter().filter_map(|(node, result)| Some((node, result.as_ref().err()?)));
-    let failed = failed.map(|(node, fault)| json!({"node": node.id, "error": fault.text()}));
+    let failed = failed.map(|(node, error)| json!({"node": node.id, "error": error.text()}));
     let failed: Vec<Json> = failed.collect();
     if failed.is_empty() { Json::Null } else { failed.into() }
 }
@@ -90,7 +90,7 @@ pub(super) async fn hot_keys(ctx: &RequestContext<'_>) -> Result<Response, ApiEr
         }
     }
     keys.sort_by_key(|key| std::cmp::Reverse(key["value"].as_u64()));
-    let document = json!({"keys": keys, "tracking": is_tracking, "missing": missing(&result)});
+    let document = json!({"keys": keys, "tracking": is_tracking, "missing": failed_nodes(&result)});
     Ok(json_response(&without_nulls(document)))
 }
 
@@ -163,12 +163,12 @@ mod tests {
     fn slow_commands_of_old_servers_have_no_client() {
         let info = crate::info::Info::default();
         let address = crate::link::Address { host: "h".to_owned(), port: 1 };
-        let node = &crate::cluster::Cluster::of_master(&info, &address).nodes[0];
+        let node = &crate::cluster::Cluster::from_master_info(&info, &address).nodes[0];
         let arguments = Value::Array(vec![Value::Bulk(b"get".to_vec()), Value::Bulk(vec![0xff])]);
         let [id, at, usec] = [1, 7, 9].map(Value::Integer);
-        let result = slow(node, &Value::Array(vec![id, at, usec, arguments]));
+        let result = slowlog_entry(node, &Value::Array(vec![id, at, usec, arguments]));
         let want = json!({"atMs": 7000, "usec": 9, "node": "h:1", "arguments": ["get", {"base64": "/w=="}]});
         assert_eq!(result, Some(want));
-        assert_eq!(slow(node, &Value::Null), None);
+        assert_eq!(slowlog_entry(node, &Value::Null), None);
     }
 }

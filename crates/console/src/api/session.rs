@@ -6,7 +6,7 @@ use std::time::Instant;
 use serde_json::{Value as Json, json};
 use slotward_http::{Request, Response};
 
-use super::{RequestContext, read};
+use super::{RequestContext, read_json};
 use crate::console::{Shared, credentials};
 use crate::fault::{ApiError, json_response};
 use crate::guard;
@@ -21,7 +21,7 @@ const BODY_BYTES_MAX: usize = 16 << 10;
 /// Starts a session if the password is valid. A node verifies it, and records failures in its
 /// `ACL LOG`.
 pub(super) async fn log_in(console: &Arc<Shared>, request: &Request) -> Result<Response, ApiError> {
-    let body = read(request, BODY_BYTES_MAX).await?;
+    let body = read_json(request, BODY_BYTES_MAX).await?;
     let word = |name: &str| match &body[name] {
         Json::Null => Ok(Vec::new()),
         value => {
@@ -30,8 +30,8 @@ pub(super) async fn log_in(console: &Arc<Shared>, request: &Request) -> Result<R
     };
     let login = credentials(word("user")?, word("password")?);
     let throttle = || console.login_throttle.lock().expect("no holder of this lock panics");
-    let early = throttle().attempt(request.peer, Instant::now());
-    early.map_err(|wait| ApiError::RateLimited(wait.as_secs().max(1)))?;
+    let attempt = throttle().attempt(request.peer, Instant::now());
+    attempt.map_err(|wait| ApiError::RateLimited(wait.as_secs().max(1)))?;
     if !console.allows_anonymous(request) {
         // A cluster without a password accepts any password.
         let anonymous = UserClient { console: Arc::clone(console), session: console.anonymous() };
@@ -42,19 +42,19 @@ pub(super) async fn log_in(console: &Arc<Shared>, request: &Request) -> Result<R
     }
     let session = Arc::new(Session::new(Some(login)));
     let client = UserClient { console: Arc::clone(console), session: Arc::clone(&session) };
-    if let Err(fault) = client.connect_any().await {
-        if let ApiError::Unauthorized(why) = &fault {
+    if let Err(error) = client.connect_any().await {
+        if let ApiError::Unauthorized(why) = &error {
             let user = String::from_utf8_lossy(session.user()).into_owned();
             tracing::warn!(from = %request.peer, ?user, "a log-in at the console failed: {why}");
         }
-        return Err(fault);
+        return Err(error);
     }
     throttle().reset(request.peer);
-    begin(&client, request).await
+    start_session(&client, request).await
 }
 
 /// Starts a session from the login link that the console printed at startup.
-pub(super) async fn enter(console: &Arc<Shared>, request: &Request) -> Result<Response, ApiError> {
+pub(super) async fn log_in_with_token(console: &Arc<Shared>, request: &Request) -> Result<Response, ApiError> {
     let login = console.redeem_token(request.query_param("token").unwrap_or_default());
     let login =
         login.ok_or_else(|| ApiError::Unauthorized("this link is no longer valid".to_owned()))?;
@@ -64,7 +64,7 @@ pub(super) async fn enter(console: &Arc<Shared>, request: &Request) -> Result<Re
 }
 
 /// Responds with the cookie of a new session.
-async fn begin(client: &UserClient, request: &Request) -> Result<Response, ApiError> {
+async fn start_session(client: &UserClient, request: &Request) -> Result<Response, ApiError> {
     let token = client.console.sessions.begin(Arc::clone(&client.session))?;
     Ok(json_response(&describe(client).await?).with_header("set-cookie", &cookie(request, &token)))
 }
@@ -72,7 +72,7 @@ async fn begin(client: &UserClient, request: &Request) -> Result<Response, ApiEr
 /// Builds the cookie. Without a `Path`, the browser scopes it to `…/console/api`, even behind a
 /// proxy prefix.
 fn cookie(request: &Request, value: &str) -> String {
-    let secure = if guard::is_secured(request) { "; Secure" } else { "" };
+    let secure = if guard::is_https(request) { "; Secure" } else { "" };
     format!("{}={value}; HttpOnly; SameSite=Strict{secure}", guard::cookie_name(request))
 }
 
@@ -91,7 +91,7 @@ async fn describe(client: &UserClient) -> Result<Json, ApiError> {
     let address = match client.connect_any().await {
         Ok(address) => address,
         Err(ApiError::Unauthorized(_)) => return Ok(logged_out()),
-        Err(fault) => return Err(fault),
+        Err(error) => return Err(error),
     };
     // `INFO` is optional: the user may lack permission.
     let info = client.info_at(&address, "server").await.unwrap_or_default();
@@ -116,7 +116,7 @@ pub(super) fn product(info: &Info) -> (&'static str, Option<&str>) {
 }
 
 /// Switches this session's read-only mode.
-pub(super) async fn change(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
+pub(super) async fn set_read_only(ctx: &RequestContext<'_>) -> Result<Response, ApiError> {
     let Some(read_only) = ctx.body["readOnly"].as_bool() else {
         return Err(ApiError::BadRequest("'readOnly' has to be true or false".to_owned()));
     };
@@ -129,7 +129,7 @@ pub(super) async fn change(ctx: &RequestContext<'_>) -> Result<Response, ApiErro
     ctx.client.connect_any().await?;
     let session = Arc::new(Session::new(None));
     session.set_read_only(read_only);
-    begin(&UserClient { console: Arc::clone(console), session }, ctx.request).await
+    start_session(&UserClient { console: Arc::clone(console), session }, ctx.request).await
 }
 
 /// Ends the session.
@@ -137,6 +137,6 @@ pub(super) async fn log_out(ctx: &RequestContext<'_>) -> Result<Response, ApiErr
     if let Some(token) = guard::cookie(ctx.request, &guard::cookie_name(ctx.request)) {
         ctx.client.console.sessions.end(token);
     }
-    let gone = format!("{}; Max-Age=0", cookie(ctx.request, ""));
-    Ok(json_response(&json!({})).with_header("set-cookie", &gone))
+    let expired_cookie = format!("{}; Max-Age=0", cookie(ctx.request, ""));
+    Ok(json_response(&json!({})).with_header("set-cookie", &expired_cookie))
 }

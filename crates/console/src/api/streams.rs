@@ -30,7 +30,7 @@ pub(super) async fn live(ctx: &RequestContext<'_>) -> Result<Response, ApiError>
     // The sampler is shared, so check each subscriber's permission first.
     ctx.client.info(&ctx.node().await?, "stats").await?;
     let (events, response) = open(ctx)?;
-    let mut samples = ctx.client.console.live.watch(&ctx.client);
+    let mut samples = ctx.client.console.live.subscribe(&ctx.client);
     tokio::spawn(async move {
         loop {
             tokio::select! {
@@ -63,17 +63,17 @@ pub(super) async fn monitor(ctx: &RequestContext<'_>) -> Result<Response, ApiErr
     let filter = ctx.request.query_param("filter").unwrap_or_default().to_lowercase();
     let mut link = ctx.client.link(&node.address).await?;
     if let Value::Error(text) = link.request(&["MONITOR"]).await? {
-        return Err(ApiError::of_reply(text));
+        return Err(ApiError::from_reply(text));
     }
     let (events, response) = open(ctx)?;
     let duration = Duration::from_secs(seconds.clamp(1, MONITOR_SECONDS_MAX));
     tokio::spawn(async move {
-        let watching = timeout(duration, watch(&mut link, &events, &filter));
-        let broken = tokio::select! {
+        let watching = timeout(duration, forward_monitor(&mut link, &events, &filter));
+        let disconnected = tokio::select! {
             watched = watching => watched.is_ok(),
             () = events.closed() => return,
         };
-        if broken {
+        if disconnected {
             let text = json!({"error": "the node has closed the connection"});
             events.send_named("problem", &text.to_string()).await;
         }
@@ -83,7 +83,7 @@ pub(super) async fn monitor(ctx: &RequestContext<'_>) -> Result<Response, ApiErr
 }
 
 /// Keeps reading even if the browser is slow, since unread output would pile up on the node.
-async fn watch(link: &mut NodeClient, events: &Events, filter: &str) {
+async fn forward_monitor(link: &mut NodeClient, events: &Events, filter: &str) {
     let (mut since, mut shown, mut skipped) = (Instant::now(), 0, 0_u64);
     while let Ok(reply) = link.read().await {
         let Some(line) = reply.as_str() else { continue };
@@ -162,7 +162,7 @@ pub(super) async fn subscribe(ctx: &RequestContext<'_>) -> Result<Response, ApiE
         let words: Vec<&str> = [*command].into_iter().chain(names.iter().copied()).collect();
         // The first confirmation, or a refusal.
         if let Value::Error(text) = link.request(&words).await? {
-            return Err(ApiError::of_reply(text));
+            return Err(ApiError::from_reply(text));
         }
     }
     let (events, response) = open(ctx)?;

@@ -72,33 +72,33 @@ fn diff_shard(
     events: &mut Vec<ClusterEvent>,
 ) {
     let master = address_of(after, shard.master.node);
-    let mut note = |kind, node: NodeId, text: String| {
+    let mut emit = |kind, node: NodeId, text: String| {
         let event = ClusterEvent::new(kind, text).with_address(address_of(after, node));
         events.push(event.with_shard(shard));
     };
     if old.epoch != shard.epoch && old.master.node == shard.master.node {
         let text = format!("{master} remains master in epoch {}", shard.epoch);
-        note(EventKind::Confirmed, shard.master.node, text);
+        emit(EventKind::Confirmed, shard.master.node, text);
     }
     for &node in shard.members.difference(&old.members) {
         let text = format!("{} replicates {master}", address_of(after, node));
-        note(EventKind::Placed, node, text);
+        emit(EventKind::Placed, node, text);
     }
     for &node in old.members.difference(&shard.members) {
         let text = format!("{} has left {}", address_of(before, node), shard.name);
-        note(EventKind::Left, node, text);
+        emit(EventKind::Left, node, text);
     }
-    let ready = |shard: &Shard| -> BTreeSet<NodeId> {
+    let in_sync_nodes = |shard: &Shard| -> BTreeSet<NodeId> {
         shard.in_sync.members.iter().map(|member| member.node).collect()
     };
-    let (previous, current) = (ready(old), ready(shard));
+    let (previous, current) = (in_sync_nodes(old), in_sync_nodes(shard));
     for &node in current.difference(&previous).filter(|node| **node != shard.master.node) {
         let text = format!("{} is in sync and promotable", address_of(after, node));
-        note(EventKind::Promotable, node, text);
+        emit(EventKind::Promotable, node, text);
     }
     for &node in previous.difference(&current).filter(|node| shard.members.contains(node)) {
         let text = format!("{} is no longer promotable", address_of(after, node));
-        note(EventKind::NotPromotable, node, text);
+        emit(EventKind::NotPromotable, node, text);
     }
     if old.master.node != shard.master.node {
         events.push(promoted((before, old), (after, shard), is_down));
@@ -154,7 +154,7 @@ fn diff_slots(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent
     let name = |shard: &Shard| Some(shard.name.clone());
     let changed =
         |shard: &&Shard| before.shards.get(&shard.id).is_none_or(|old| old.slots != shard.slots);
-    let mut note = |moved: SlotTransfer, shard: &Shard| {
+    let mut emit = |moved: SlotTransfer, shard: &Shard| {
         events.push(ClusterEvent::slots_moved(moved).with_shard(shard));
     };
     for shard in after.shards.values().filter(changed) {
@@ -166,11 +166,11 @@ fn diff_slots(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent
             let slots = old.slots.intersection(&gained);
             if !slots.is_empty() {
                 gained.remove(&slots);
-                note(SlotTransfer { slots, from: name(old), to: name(shard) }, shard);
+                emit(SlotTransfer { slots, from: name(old), to: name(shard) }, shard);
             }
         }
         if !gained.is_empty() {
-            note(SlotTransfer { slots: gained, from: None, to: name(shard) }, shard);
+            emit(SlotTransfer { slots: gained, from: None, to: name(shard) }, shard);
         }
     }
     for old in before.shards.values() {
@@ -178,12 +178,12 @@ fn diff_slots(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent
         if now.is_some_and(|now| now.slots == old.slots) {
             continue;
         }
-        let mut gone = old.slots.clone();
+        let mut released = old.slots.clone();
         for shard in after.shards.values().filter(|shard| shard.slots.intersects(&old.slots)) {
-            gone.remove(&shard.slots);
+            released.remove(&shard.slots);
         }
-        if !gone.is_empty() {
-            note(SlotTransfer { slots: gone, from: name(old), to: None }, old);
+        if !released.is_empty() {
+            emit(SlotTransfer { slots: released, from: name(old), to: None }, old);
         }
     }
 }
@@ -193,7 +193,7 @@ fn diff_moves(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent
     let name = |topology: &Topology, id| {
         topology.shards.get(&id).map_or_else(|| "?".to_owned(), |shard| shard.name.clone())
     };
-    let mut note = |kind, shard: Option<&Shard>, text: String| {
+    let mut emit = |kind, shard: Option<&Shard>, text: String| {
         let event = ClusterEvent::new(kind, text);
         events.push(match shard {
             Some(shard) => event.with_shard(shard),
@@ -204,7 +204,7 @@ fn diff_moves(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent
         let (from, to) = (name(after, slot_move.source), name(after, slot_move.target));
         let text =
             format!("slots {} started moving from {from} to {to} (move {id})", slot_move.slots);
-        note(EventKind::SlotsMoving, after.shards.get(&slot_move.target), text);
+        emit(EventKind::SlotsMoving, after.shards.get(&slot_move.target), text);
     }
     let has_arrived = |slots: &SlotRanges, shard| {
         after.shards.get(&shard).is_some_and(|shard: &Shard| shard.slots.includes(slots))
@@ -213,7 +213,7 @@ fn diff_moves(before: &Topology, after: &Topology, events: &mut Vec<ClusterEvent
         if !has_arrived(&slot_move.slots, slot_move.target) {
             let from = name(before, slot_move.source);
             let text = format!("slots {} stay with {from} (move {id} cancelled)", slot_move.slots);
-            note(EventKind::SlotsStayed, after.shards.get(&slot_move.source), text);
+            emit(EventKind::SlotsStayed, after.shards.get(&slot_move.source), text);
         }
     }
 }

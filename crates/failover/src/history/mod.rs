@@ -191,13 +191,13 @@ impl ClusterEvent {
     /// Merges `next` into this event if it continues the same transfer: tools reassign slots one at
     /// a time.
     pub fn try_merge(&mut self, next: &ClusterEvent) -> bool {
-        let (Some(mine), Some(more)) = (&mut self.moved, &next.moved) else { return false };
-        if (&mine.from, &mine.to) != (&more.from, &more.to) || self.by != next.by {
+        let (Some(transfer), Some(next_transfer)) = (&mut self.moved, &next.moved) else { return false };
+        if (&transfer.from, &transfer.to) != (&next_transfer.from, &next_transfer.to) || self.by != next.by {
             return false;
         }
-        mine.slots.extend(&more.slots);
-        let whole = ClusterEvent::slots_moved(mine.clone());
-        self.text = whole.text;
+        transfer.slots.extend(&next_transfer.slots);
+        let merged = ClusterEvent::slots_moved(transfer.clone());
+        self.text = merged.text;
         self.version = next.version;
         true
     }

@@ -72,7 +72,7 @@ pub struct MoveOffsets {
     /// The end of the log.
     pub end: ReplOffset,
     /// On a master: the offset replicated to all promotable replicas.
-    pub held: ReplOffset,
+    pub replicated: ReplOffset,
     /// The offset recoverable from a snapshot or the AOF; the log's end if persistence is off.
     pub saved: ReplOffset,
     /// The offset fsynced to the AOF; the log's end if there is no AOF.
@@ -122,7 +122,7 @@ pub enum MoveEvent {
         /// The offset in our log that the target has staged.
         upto: ReplOffset,
         /// Whether its in-sync set holds the snapshot.
-        held: bool,
+        replicated: bool,
     },
     /// Target: a source opened a connection.
     StreamOpened {
@@ -199,12 +199,13 @@ pub enum MoveEffect {
         /// The move.
         id: MoveId,
     },
-    /// Make the log durable up to its end, with a snapshot if `whole` is set and there is no AOF.
+    /// Make the log durable up to its end, with a snapshot if `needs_snapshot` is set and there is
+    /// no AOF.
     Flush {
         /// The move.
         id: MoveId,
         /// Whether the move waits for [`MoveOffsets::saved`] rather than only [`MoveOffsets::synced`].
-        whole: bool,
+        needs_snapshot: bool,
     },
     /// Refuse or close this incoming connection.
     RefuseStream {
@@ -224,7 +225,7 @@ pub enum MoveEffect {
         /// The staged offset in the source's log.
         upto: ReplOffset,
         /// Whether our in-sync set holds the snapshot.
-        held: bool,
+        replicated: bool,
     },
 }
 
@@ -248,8 +249,8 @@ pub enum Admission {
 pub struct MoveMachine {
     config: MoveConfig,
     topology: Arc<Topology>,
-    /// The epoch it acts as master in.
-    acting: Option<Epoch>,
+    /// The epoch in which this node acts as master.
+    master_epoch: Option<Epoch>,
     stages: Stages,
     sources: BTreeMap<MoveId, Source>,
     targets: BTreeMap<MoveId, Target>,
@@ -272,7 +273,7 @@ impl MoveMachine {
         MoveMachine {
             config,
             topology: Arc::default(),
-            acting: None,
+            master_epoch: None,
             stages: Stages::default(),
             sources: BTreeMap::new(),
             targets: BTreeMap::new(),
@@ -285,19 +286,19 @@ impl MoveMachine {
     pub fn step(
         &mut self,
         now: Millis,
-        data: MoveOffsets,
+        offsets: MoveOffsets,
         event: MoveEvent,
         effects: &mut Vec<MoveEffect>,
     ) {
-        self.targets.values_mut().for_each(|target| target.resolve_offset(data));
-        self.on_event(now, data, event, effects);
+        self.targets.values_mut().for_each(|target| target.resolve_offset(offsets));
+        self.on_event(now, offsets, event, effects);
         self.discard_reassigned(now, effects);
         let me = self.config.me;
         for source in self.sources.values_mut() {
             source.tick(now, &self.config, effects);
         }
         for target in self.targets.values_mut() {
-            target.settle(now, me, data, &self.config, &self.stages, effects);
+            target.settle(now, me, offsets, &self.config, &self.stages, effects);
         }
         self.check_invariants();
     }
@@ -318,18 +319,18 @@ impl MoveMachine {
     /// Whether a command may execute on this slot. The slot's lock must be held from this check
     /// through execution; any earlier check is only a hint (rule 11).
     pub fn admit(&self, slot: Slot) -> Admission {
-        let Some((shard, epoch)) = self.mastered() else { return Admission::NotMaster };
+        let Some((shard, epoch)) = self.mastered_shard() else { return Admission::NotMaster };
         if !shard.slots.contains(slot) {
             let owner = self.topology.owner_of(slot);
             return owner.map_or(Admission::Unassigned, |owner| Admission::Elsewhere(owner.id));
         }
-        let of_slot = |source: &&Source| source.begun.slots.contains(slot);
-        if let Some(source) = self.sources.values().filter(of_slot).find(|s| s.is_paused()) {
+        let has_slot = |source: &&Source| source.slot_move.slots.contains(slot);
+        if let Some(source) = self.sources.values().filter(has_slot).find(|s| s.is_paused()) {
             return Admission::Wait(source.id);
         }
         assert!(
             !self.stages.0.iter().any(|(key, stage)| {
-                let arrived = self.topology.moves.arrived_at(key.id, shard.id);
+                let arrived = self.topology.moves.received_slots(key.id, shard.id);
                 stage.slots.contains(slot) && arrived.is_some_and(|slots| slots.contains(slot))
             }),
             "slot {slot} would be served while its imported data is still staged (rule 11)"
@@ -339,16 +340,16 @@ impl MoveMachine {
 
     /// Returns the shard and epoch if this node is both the master in the topology and acting as
     /// one.
-    fn mastered(&self) -> Option<(&Shard, Epoch)> {
+    fn mastered_shard(&self) -> Option<(&Shard, Epoch)> {
         let shard = self.topology.shard_of(self.config.me.node)?;
-        let epoch = self.acting?;
+        let epoch = self.master_epoch?;
         (shard.epoch == epoch && shard.master == self.config.me).then_some((shard, epoch))
     }
 
     fn on_event(
         &mut self,
         now: Millis,
-        data: MoveOffsets,
+        offsets: MoveOffsets,
         event: MoveEvent,
         effects: &mut Vec<MoveEffect>,
     ) {
@@ -362,7 +363,7 @@ impl MoveMachine {
             }
             MoveEvent::BecameMaster(epoch) => self.on_became_master(now, epoch, effects),
             MoveEvent::NotMaster => {
-                self.acting = None;
+                self.master_epoch = None;
                 self.abandon(effects);
             }
 
@@ -373,17 +374,17 @@ impl MoveMachine {
             }
             MoveEvent::StreamDown { id, attempt } => {
                 if let Some(source) = self.sources.get_mut(&id) {
-                    source.on_down(now, config, attempt, effects);
+                    source.on_stream_down(now, config, attempt, effects);
                 }
             }
             MoveEvent::CopyProgress { id, attempt } => {
                 if let Some(source) = self.sources.get_mut(&id) {
-                    source.on_copying(now, attempt);
+                    source.on_copy_progress(now, attempt);
                 }
             }
-            MoveEvent::Staged { id, attempt, upto, held } => {
+            MoveEvent::Staged { id, attempt, upto, replicated } => {
                 if let Some(source) = self.sources.get_mut(&id) {
-                    source.on_staged(now, config, data, (attempt, upto, held), effects);
+                    source.on_staged(now, config, offsets, (attempt, upto, replicated), effects);
                 }
             }
             MoveEvent::StreamOpened { key, attempt, from } => {
@@ -428,8 +429,8 @@ impl MoveMachine {
 
     fn on_became_master(&mut self, now: Millis, epoch: Epoch, effects: &mut Vec<MoveEffect>) {
         self.abandon(effects);
-        self.acting = Some(epoch);
-        if self.mastered().is_none() {
+        self.master_epoch = Some(epoch);
+        if self.mastered_shard().is_none() {
             return;
         }
         // The previous master may have failed before dropping the data of slots that moved away.
@@ -442,7 +443,7 @@ impl MoveMachine {
         if !foreign_slots.is_empty() {
             record(&mut self.stages, effects, MoveRecord::Discard { slots: foreign_slots });
         }
-        self.follow_log(now, effects);
+        self.apply_decisions(now, effects);
     }
 
     /// The slots of other shards that this one does not import.
@@ -451,7 +452,7 @@ impl MoveMachine {
         let Some(shard) = self.topology.shard_of(self.config.me.node) else { return foreign_slots };
         let others = self.topology.shards.values().filter(|other| other.id != shard.id);
         others.for_each(|other| foreign_slots.extend(&other.slots));
-        let open = self.topology.moves.open_at(shard.id);
+        let open = self.topology.moves.open_slots_of(shard.id);
         let imported = open.filter(|(_, open)| matches!(open, OpenSlot::Importing(_)));
         foreign_slots.remove(&imported.map(|(slot, _)| slot).collect());
         foreign_slots
@@ -485,28 +486,28 @@ impl MoveMachine {
     }
 
     fn on_topology(&mut self, now: Millis, topology: Arc<Topology>, effects: &mut Vec<MoveEffect>) {
-        let mut gone = self.mastered().map(|(shard, _)| shard.slots.clone()).unwrap_or_default();
+        let mut lost_slots = self.mastered_shard().map(|(shard, _)| shard.slots.clone()).unwrap_or_default();
         // Keys imported from a removed shard would otherwise remain here, inaccessible.
         let open = self
-            .mastered()
+            .mastered_shard()
             .into_iter()
-            .flat_map(|(shard, _)| self.topology.moves.open_at(shard.id));
+            .flat_map(|(shard, _)| self.topology.moves.open_slots_of(shard.id));
         for (slot, open) in open {
             if matches!(open, OpenSlot::Importing(from) if !topology.shards.contains_key(&from)) {
-                gone.insert(slot);
+                lost_slots.insert(slot);
             }
         }
         self.topology = topology;
         self.track_moved_slots();
-        gone.remove(&self.moved);
-        self.mastered().into_iter().for_each(|(shard, _)| gone.remove(&shard.slots));
-        if !gone.is_empty() {
-            self.reassigned.push_back((now, gone));
+        lost_slots.remove(&self.moved);
+        self.mastered_shard().into_iter().for_each(|(shard, _)| lost_slots.remove(&shard.slots));
+        if !lost_slots.is_empty() {
+            self.reassigned.push_back((now, lost_slots));
         }
         // If deposed, neither resume nor finish any move: `admit` refuses the slots, and the order
         // to step down follows.
-        if self.mastered().is_some() {
-            self.follow_log(now, effects);
+        if self.mastered_shard().is_some() {
+            self.apply_decisions(now, effects);
         } else {
             self.abandon(effects);
         }
@@ -516,25 +517,25 @@ impl MoveMachine {
         let Some(shard) = self.topology.shard_of(self.config.me.node) else { return };
         self.moved.remove(&self.moved.intersection(&shard.slots));
         let running = self.topology.moves.running.values();
-        for begun in running.filter(|begun| [begun.source, begun.target].contains(&shard.id)) {
-            self.moved.extend(&begun.slots);
+        for slot_move in running.filter(|slot_move| [slot_move.source, slot_move.target].contains(&shard.id)) {
+            self.moved.extend(&slot_move.slots);
         }
     }
 
     /// Applies the log's decisions that concern this node.
-    fn follow_log(&mut self, now: Millis, effects: &mut Vec<MoveEffect>) {
+    fn apply_decisions(&mut self, now: Millis, effects: &mut Vec<MoveEffect>) {
         let topology = Arc::clone(&self.topology);
         let me = topology.shard_of(self.config.me.node).expect("this node is a shard's master");
         self.settle_sources(me, effects);
         self.settle_stages(me, effects);
-        for (&id, begun) in &topology.moves.running {
+        for (&id, slot_move) in &topology.moves.running {
             let master_of = |shard: ShardId| topology.shards[&shard].master;
-            if begun.source == me.id && begun.source_epoch == me.epoch {
-                let new = || Source::new(now, id, begun.clone(), master_of(begun.target));
+            if slot_move.source == me.id && slot_move.source_epoch == me.epoch {
+                let new = || Source::new(now, id, slot_move.clone(), master_of(slot_move.target));
                 self.sources.entry(id).or_insert_with(new);
             }
-            if begun.target == me.id && begun.target_epoch == me.epoch {
-                let new = || Target::new(id, begun.clone(), master_of(begun.source));
+            if slot_move.target == me.id && slot_move.target_epoch == me.epoch {
+                let new = || Target::new(id, slot_move.clone(), master_of(slot_move.source));
                 self.targets.entry(id).or_insert_with(new);
             }
         }
@@ -548,7 +549,7 @@ impl MoveMachine {
         for id in settled {
             let source = self.sources.remove(&id).expect("listed above");
             effects.push(MoveEffect::CloseStream { id });
-            let slots = source.begun.slots;
+            let slots = source.slot_move.slots;
             if me.slots.includes(&slots) {
                 effects.push(MoveEffect::Resume { id });
                 continue;
@@ -566,7 +567,7 @@ impl MoveMachine {
         let topology = Arc::clone(&self.topology);
         let keys: Vec<StageKey> = self.stages.0.keys().copied().collect();
         for key in keys {
-            if let Some(slots) = topology.moves.arrived_at(key.id, me.id) {
+            if let Some(slots) = topology.moves.received_slots(key.id, me.id) {
                 if self.targets.contains_key(&key.id) {
                     let stage = self.stages.get(key).expect("listed above");
                     assert!(
@@ -586,7 +587,7 @@ impl MoveMachine {
 
     /// Asserts the invariants that hold after every event.
     fn check_invariants(&self) {
-        if self.mastered().is_none() {
+        if self.mastered_shard().is_none() {
             assert!(
                 self.sources.is_empty() && self.targets.is_empty(),
                 "a node that is not master moves slots (rule 11)"
@@ -597,9 +598,9 @@ impl MoveMachine {
             assert!(!self.sources.contains_key(&id), "move {id} has the same source and target");
         }
         for key in self.stages.0.keys() {
-            let begun = self.topology.moves.running.get(&key.id);
+            let slot_move = self.topology.moves.running.get(&key.id);
             assert!(
-                begun.is_some_and(|begun| begun.source_epoch == key.source_epoch),
+                slot_move.is_some_and(|slot_move| slot_move.source_epoch == key.source_epoch),
                 "copy {key:?} is staged, but its move is not running (rule 11)"
             );
         }

@@ -26,7 +26,7 @@ pub(super) enum Phase {
 #[derive(Debug)]
 pub(super) struct Source {
     pub(super) id: MoveId,
-    pub(super) begun: Move,
+    pub(super) slot_move: Move,
     to: Member,
     pub(super) phase: Phase,
     attempt: u32,
@@ -38,11 +38,11 @@ pub(super) struct Source {
 }
 
 impl Source {
-    pub(super) fn new(now: Millis, id: MoveId, begun: Move, to: Member) -> Self {
+    pub(super) fn new(now: Millis, id: MoveId, slot_move: Move, to: Member) -> Self {
         let phase = Phase::Waiting { from: now };
         Source {
             id,
-            begun,
+            slot_move,
             to,
             phase,
             attempt: 0,
@@ -58,7 +58,7 @@ impl Source {
     }
 
     fn key(&self) -> StageKey {
-        StageKey { id: self.id, source_epoch: self.begun.source_epoch }
+        StageKey { id: self.id, source_epoch: self.slot_move.source_epoch }
     }
 
     pub(super) fn tick(&mut self, now: Millis, config: &MoveConfig, effects: &mut Vec<MoveEffect>) {
@@ -72,12 +72,12 @@ impl Source {
                 self.staged = None;
                 self.phase = Phase::Streaming;
                 let (key, attempt) = (self.key(), self.attempt);
-                let slots = self.begun.slots.clone();
+                let slots = self.slot_move.slots.clone();
                 effects.push(MoveEffect::OpenStream { key, attempt, to: self.to, slots });
             }
             Phase::Waiting { .. } => {}
             Phase::Streaming if now.since(self.last_progress) >= config.stall_max => {
-                self.on_down(now, config, self.attempt, effects);
+                self.on_stream_down(now, config, self.attempt, effects);
             }
             Phase::Streaming => {}
             Phase::Pausing { since } | Phase::Paused { since, .. } => {
@@ -108,7 +108,7 @@ impl Source {
 
     /// Handles a closed or refused connection. Before the pause the copy restarts; during the pause
     /// that would take too long, so a cancel is proposed.
-    pub(super) fn on_down(
+    pub(super) fn on_stream_down(
         &mut self,
         now: Millis,
         config: &MoveConfig,
@@ -132,34 +132,34 @@ impl Source {
 
     /// Counts sending as progress: the target reports nothing until it has the whole snapshot,
     /// however long that takes.
-    pub(super) fn on_copying(&mut self, now: Millis, attempt: u32) {
+    pub(super) fn on_copy_progress(&mut self, now: Millis, attempt: u32) {
         if attempt == self.attempt {
             self.last_progress = now;
         }
     }
 
-    /// Handles a progress report. `held` means that the target's whole in-sync set has the
+    /// Handles a progress report. `replicated` means that the target's whole in-sync set has the
     /// snapshot, so a failover after the commit loses no more than any other failover.
     pub(super) fn on_staged(
         &mut self,
         now: Millis,
         config: &MoveConfig,
-        data: MoveOffsets,
-        (attempt, upto, held): (u32, ReplOffset, bool),
+        offsets: MoveOffsets,
+        (attempt, upto, replicated): (u32, ReplOffset, bool),
         effects: &mut Vec<MoveEffect>,
     ) {
         if attempt != self.attempt || self.phase != Phase::Streaming {
             return;
         }
-        let close = data.end.0.saturating_sub(upto.0) <= config.lag_bytes_max;
+        let is_caught_up = offsets.end.0.saturating_sub(upto.0) <= config.lag_bytes_max;
         // A target that has caught up and is waiting for its replicas is not stalled.
-        if close || self.staged.is_none_or(|before| before < upto) {
+        if is_caught_up || self.staged.is_none_or(|before| before < upto) {
             self.staged = Some(upto);
             self.last_progress = now;
         }
-        if held && close {
+        if replicated && is_caught_up {
             self.phase = Phase::Pausing { since: now };
-            effects.push(MoveEffect::Pause { id: self.id, slots: self.begun.slots.clone() });
+            effects.push(MoveEffect::Pause { id: self.id, slots: self.slot_move.slots.clone() });
         }
     }
 

@@ -95,7 +95,7 @@ pub struct Stage {
 pub(super) enum PieceOrder {
     Next,
     /// A duplicate.
-    Repeated,
+    Duplicate,
     /// An earlier piece is missing.
     Gap,
 }
@@ -107,18 +107,18 @@ impl Stage {
         let reached = |offset: ReplOffset| match upto {
             None => PieceOrder::Gap,
             Some(upto) if offset == upto => PieceOrder::Next,
-            Some(upto) if offset < upto => PieceOrder::Repeated,
+            Some(upto) if offset < upto => PieceOrder::Duplicate,
             Some(_) => PieceOrder::Gap,
         };
         match piece {
-            Piece::Part(number, _) if number < self.next_part => PieceOrder::Repeated,
+            Piece::Part(number, _) if number < self.next_part => PieceOrder::Duplicate,
             Piece::Part(number, _) if number == self.next_part && upto.is_none() => {
                 PieceOrder::Next
             }
             Piece::Part(..) => PieceOrder::Gap,
             Piece::Entries(from, to) if to > from => reached(from),
-            Piece::Entries(..) => PieceOrder::Repeated,
-            Piece::Final(_) if self.sealed => PieceOrder::Repeated,
+            Piece::Entries(..) => PieceOrder::Duplicate,
+            Piece::Final(_) if self.sealed => PieceOrder::Duplicate,
             // The source sends its final offset only after all preceding data.
             Piece::Final(end) if upto.is_some_and(|upto| upto > end) => PieceOrder::Gap,
             Piece::Final(end) => reached(end),
@@ -163,7 +163,7 @@ impl Stages {
                 self.0.insert(*key, stage);
             }
             MoveRecord::Piece { key, piece } => {
-                let stage = self.0.get_mut(key).expect("a piece belongs to a copy that has begun");
+                let stage = self.0.get_mut(key).expect("Begin precedes every piece");
                 assert!(stage.continues_with(*piece), "{piece:?} does not continue {stage:?}");
                 stage.advance(*piece);
             }
@@ -190,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_next_piece_fits() {
+    fn only_the_next_piece_is_accepted() {
         let at = ReplOffset;
         let stage = |next_part, upto: Option<u64>, sealed| Stage {
             slots: SlotRanges::full(),
@@ -202,7 +202,7 @@ mod tests {
         for (why, stage, piece, want) in [
             ("the first part", stage(0, None, false), Piece::Part(0, None), PieceOrder::Next),
             ("a part is missing", stage(1, None, false), Piece::Part(2, None), PieceOrder::Gap),
-            ("a part again", stage(2, None, false), Piece::Part(1, None), PieceOrder::Repeated),
+            ("a part again", stage(2, None, false), Piece::Part(1, None), PieceOrder::Duplicate),
             (
                 "entries before the snapshot",
                 stage(1, None, false),
@@ -214,7 +214,7 @@ mod tests {
                 "entries again",
                 stage(1, Some(6), false),
                 Piece::Entries(at(5), at(6)),
-                PieceOrder::Repeated,
+                PieceOrder::Duplicate,
             ),
             (
                 "entries missing",
@@ -230,7 +230,7 @@ mod tests {
                 PieceOrder::Gap,
             ),
             ("the end", stage(1, Some(6), false), Piece::Final(at(6)), PieceOrder::Next),
-            ("the end again", stage(1, Some(6), true), Piece::Final(at(6)), PieceOrder::Repeated),
+            ("the end again", stage(1, Some(6), true), Piece::Final(at(6)), PieceOrder::Duplicate),
         ] {
             assert_eq!(stage.classify(stage.upto, piece), want, "{why}");
         }

@@ -11,7 +11,7 @@ use crate::plant::{Plant, planted};
 
 /// The position of a record in our own log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Mark {
+enum RecordPosition {
     /// Not appended yet.
     Absent,
     /// Just appended. The next step resolves its offset.
@@ -20,15 +20,15 @@ enum Mark {
     At(ReplOffset),
 }
 
-impl Mark {
-    fn resolve_offset(&mut self, data: MoveOffsets) {
-        if *self == Mark::Appended {
-            *self = Mark::At(data.end);
+impl RecordPosition {
+    fn resolve_offset(&mut self, offsets: MoveOffsets) {
+        if *self == RecordPosition::Appended {
+            *self = RecordPosition::At(offsets.end);
         }
     }
 
     fn is_before(self, end: ReplOffset) -> bool {
-        matches!(self, Mark::At(offset) if offset <= end)
+        matches!(self, RecordPosition::At(offset) if offset <= end)
     }
 
     /// Whether the record is durable, given that the log is on disk up to `end`.
@@ -41,35 +41,35 @@ impl Mark {
 #[derive(Debug)]
 pub(super) struct Target {
     id: MoveId,
-    begun: Move,
+    slot_move: Move,
     from: Member,
     attempt: u32,
     /// The last offset received from the source. Set once the whole snapshot has arrived.
     upto: Option<ReplOffset>,
-    snapshot: Mark,
-    sealed: Mark,
+    snapshot: RecordPosition,
+    sealed: RecordPosition,
     /// The last progress report sent to the source.
     last_report: Option<(ReplOffset, bool, Millis)>,
-    proposed: Option<Millis>,
+    commit_proposed_at: Option<Millis>,
 }
 
 impl Target {
-    pub(super) fn new(id: MoveId, begun: Move, from: Member) -> Self {
+    pub(super) fn new(id: MoveId, slot_move: Move, from: Member) -> Self {
         Target {
             id,
-            begun,
+            slot_move,
             from,
             attempt: 0,
             upto: None,
-            snapshot: Mark::Absent,
-            sealed: Mark::Absent,
+            snapshot: RecordPosition::Absent,
+            sealed: RecordPosition::Absent,
             last_report: None,
-            proposed: None,
+            commit_proposed_at: None,
         }
     }
 
     fn key(&self) -> StageKey {
-        StageKey { id: self.id, source_epoch: self.begun.source_epoch }
+        StageKey { id: self.id, source_epoch: self.slot_move.source_epoch }
     }
 
     /// Handles a connection from the source's master. Rejects any other epoch or incarnation.
@@ -85,14 +85,14 @@ impl Target {
             return false;
         }
         // A sealed copy must not be replaced: its commit may already be proposed.
-        if self.sealed != Mark::Absent {
+        if self.sealed != RecordPosition::Absent {
             return false;
         }
         self.attempt = attempt;
         self.upto = None;
-        self.snapshot = Mark::Absent;
+        self.snapshot = RecordPosition::Absent;
         self.last_report = None;
-        let slots = self.begun.slots.clone();
+        let slots = self.slot_move.slots.clone();
         record(stages, effects, MoveRecord::Begin { key, slots, attempt });
         true
     }
@@ -109,7 +109,7 @@ impl Target {
         let key = self.key();
         let Some(stage) = stages.get(key) else { return false };
         match stage.classify(self.upto, piece) {
-            PieceOrder::Repeated => return true,
+            PieceOrder::Duplicate => return true,
             PieceOrder::Gap => return false,
             PieceOrder::Next => {}
         }
@@ -117,7 +117,7 @@ impl Target {
             Piece::Part(_, at) => {
                 self.upto = at;
                 if at.is_some() {
-                    self.snapshot = Mark::Appended;
+                    self.snapshot = RecordPosition::Appended;
                 }
                 piece
             }
@@ -126,25 +126,25 @@ impl Target {
                 if empty {
                     return true;
                 }
-                Piece::Entries(stage.upto.expect("entries fit after the snapshot"), to)
+                Piece::Entries(stage.upto.expect("entries follow the snapshot"), to)
             }
             Piece::Final(_) => {
-                self.sealed = Mark::Appended;
+                self.sealed = RecordPosition::Appended;
                 piece
             }
         };
         record(stages, effects, MoveRecord::Piece { key, piece: staged });
         if let Piece::Part(_, Some(_)) | Piece::Final(_) = piece {
             effects
-                .push(MoveEffect::Flush { id: self.id, whole: !matches!(piece, Piece::Final(_)) });
+                .push(MoveEffect::Flush { id: self.id, needs_snapshot: !matches!(piece, Piece::Final(_)) });
         }
         true
     }
 
     /// Resolves the offsets of records appended in the previous step. Called before every event.
-    pub(super) fn resolve_offset(&mut self, data: MoveOffsets) {
-        self.snapshot.resolve_offset(data);
-        self.sealed.resolve_offset(data);
+    pub(super) fn resolve_offset(&mut self, offsets: MoveOffsets) {
+        self.snapshot.resolve_offset(offsets);
+        self.sealed.resolve_offset(offsets);
     }
 
     /// Reports progress to the source, and proposes the commit when ready. Called after every
@@ -153,31 +153,31 @@ impl Target {
         &mut self,
         now: Millis,
         me: Member,
-        data: MoveOffsets,
+        offsets: MoveOffsets,
         config: &MoveConfig,
         stages: &Stages,
         effects: &mut Vec<MoveEffect>,
     ) {
         let upto = self.upto;
         // The source removes the keys after the commit, and its next snapshot lacks them.
-        let held = self.snapshot.is_before(data.held) && self.snapshot.is_on_disk(data.saved);
+        let replicated = self.snapshot.is_before(offsets.replicated) && self.snapshot.is_on_disk(offsets.saved);
         let is_reported = |upto| {
-            self.last_report.is_some_and(|(before, was_held, at)| {
-                (before, was_held) == (upto, held) && now.since(at) < config.retry
+            self.last_report.is_some_and(|(before, was_replicated, at)| {
+                (before, was_replicated) == (upto, replicated) && now.since(at) < config.retry
             })
         };
         if let Some(upto) = upto
             && !is_reported(upto)
         {
-            self.last_report = Some((upto, held, now));
+            self.last_report = Some((upto, replicated, now));
             let (id, attempt, to) = (self.id, self.attempt, self.from);
-            effects.push(MoveEffect::ReportStaged { id, attempt, to, upto, held });
+            effects.push(MoveEffect::ReportStaged { id, attempt, to, upto, replicated });
         }
-        if !self.may_commit(data, config) {
+        if !self.may_commit(offsets, config) {
             return;
         }
-        if self.proposed.is_none_or(|last| now.since(last) >= config.retry) {
-            self.proposed = Some(now);
+        if self.commit_proposed_at.is_none_or(|last| now.since(last) >= config.retry) {
+            self.commit_proposed_at = Some(now);
             assert!(
                 stages.get(self.key()).is_some_and(|stage| stage.sealed),
                 "a commit of move {} without its whole copy",
@@ -185,8 +185,8 @@ impl Target {
             );
             effects.push(MoveEffect::Propose(Entry::CommitMove {
                 id: self.id,
-                source_epoch: self.begun.source_epoch,
-                target_epoch: self.begun.target_epoch,
+                source_epoch: self.slot_move.source_epoch,
+                target_epoch: self.slot_move.target_epoch,
                 by: me,
             }));
         }
@@ -194,13 +194,13 @@ impl Target {
 
     /// Rule 11: in in-sync mode, every promotable replica must hold the whole copy. Otherwise the
     /// snapshot suffices, and later writes can be lost like any other unreplicated tail.
-    fn may_commit(&self, data: MoveOffsets, config: &MoveConfig) -> bool {
+    fn may_commit(&self, offsets: MoveOffsets, config: &MoveConfig) -> bool {
         match self.sealed {
-            Mark::Absent => false,
+            RecordPosition::Absent => false,
             _ if planted(Plant::MoveSetNotAwaited) => true,
-            Mark::Appended => !config.in_sync,
-            Mark::At(_) if !config.in_sync => true,
-            Mark::At(_) => self.sealed.is_before(data.held) && self.sealed.is_on_disk(data.synced),
+            RecordPosition::Appended => !config.in_sync,
+            RecordPosition::At(_) if !config.in_sync => true,
+            RecordPosition::At(_) => self.sealed.is_before(offsets.replicated) && self.sealed.is_on_disk(offsets.synced),
         }
     }
 }

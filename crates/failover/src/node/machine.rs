@@ -32,7 +32,7 @@ use stop::GracefulStop;
 
 /// Grace period for receiving only stale topologies, as happens while a starting sentinel replays
 /// its log.
-const BEHIND_GRACE: Millis = Millis(1000);
+const STALE_TOPOLOGY_GRACE: Millis = Millis(1000);
 /// The period after a master starts serving in which its first write triggers an immediate
 /// heartbeat.
 const FIRST_WRITE_WAIT: Millis = Millis(10_000);
@@ -68,8 +68,8 @@ struct LostLink {
     epoch: Epoch,
     host: String,
     port: u16,
-    closed: Millis,
-    probed: Millis,
+    closed_at: Millis,
+    probed_at: Millis,
     /// Whether the last probe connected.
     reached: bool,
     /// The master's process has exited.
@@ -83,7 +83,7 @@ pub struct NodeMachine {
     started: Millis,
     topology: Option<Arc<Topology>>,
     /// The time since which only stale topologies have arrived.
-    behind_since: Option<Millis>,
+    stale_since: Option<Millis>,
     /// The time since which the sentinel leader has had an older topology than this node.
     leader_behind_since: Option<Millis>,
     /// The features supported by all sentinels.
@@ -91,13 +91,13 @@ pub struct NodeMachine {
     timing: Timing,
     voters: u32,
     sentinels: BTreeSet<SentinelId>,
-    /// The state on disk. `wanted` is the state to persist.
+    /// The state on disk. `desired` is the state to persist.
     durable: NodeState,
-    wanted: NodeState,
+    desired: NodeState,
     persisting: Option<(PersistId, NodeState)>,
-    acting: RoleState,
+    role_state: RoleState,
     /// The lease announced to the data plane; `None` while writes are refused.
-    announced: Option<(Epoch, Millis)>,
+    announced_lease: Option<(Epoch, Millis)>,
     /// The required replicas last announced to the data plane.
     awaited: Option<(Epoch, Vec<Member>)>,
     /// The newest epoch whose master's history ours is a prefix of (rule 5).
@@ -111,7 +111,7 @@ pub struct NodeMachine {
     /// A promise deferred until this node has caught up.
     catching_up: Option<(SentinelId, Prepare, ReplOffset)>,
     seq: u64,
-    sent: VecDeque<(u64, Epoch, Millis)>,
+    sent_heartbeats: VecDeque<(u64, Epoch, Millis)>,
     next_heartbeat_at: Millis,
     heartbeat_due: bool,
     /// Set while waiting for a new master's first write, which sentinels record in the cluster
@@ -126,8 +126,8 @@ pub struct NodeMachine {
     stopping: Option<GracefulStop>,
     stopped: bool,
     /// Our final offset as a deposed master, kept until the log has recorded it.
-    ended: Option<FinalOffset>,
-    ids: u64,
+    final_offset: Option<FinalOffset>,
+    last_id: u64,
 }
 
 /// State for detecting a new master's first write.
@@ -147,7 +147,7 @@ struct FinalOffset {
     epoch: Epoch,
     end: ReplOffset,
     /// When it was last proposed.
-    proposed: Option<Millis>,
+    proposed_at: Option<Millis>,
 }
 
 impl NodeMachine {
@@ -156,17 +156,17 @@ impl NodeMachine {
         NodeMachine {
             started: now,
             topology: None,
-            behind_since: None,
+            stale_since: None,
             leader_behind_since: None,
             features: Features::NONE,
             timing: Timing::default(),
             voters: config.sentinels,
             sentinels: BTreeSet::new(),
             durable: config.state,
-            wanted: config.state,
+            desired: config.state,
             persisting: None,
-            acting: RoleState::Halted { halting: None },
-            announced: None,
+            role_state: RoleState::Halted { halting: None },
+            announced_lease: None,
             awaited: None,
             history_epoch: config.history_epoch,
             promises: BTreeMap::new(),
@@ -175,7 +175,7 @@ impl NodeMachine {
             reported_gone: false,
             catching_up: None,
             seq: 0,
-            sent: VecDeque::new(),
+            sent_heartbeats: VecDeque::new(),
             next_heartbeat_at: now,
             heartbeat_due: true,
             first_write: None,
@@ -185,8 +185,8 @@ impl NodeMachine {
             is_registered: false,
             stopping: None,
             stopped: false,
-            ended: None,
-            ids: 0,
+            final_offset: None,
+            last_id: 0,
             config,
         }
     }
@@ -199,10 +199,10 @@ impl NodeMachine {
         event: NodeEvent,
         effects: &mut Vec<NodeEffect>,
     ) {
-        if matches!(self.acting, RoleState::Released) {
+        if matches!(self.role_state, RoleState::Released) {
             return;
         }
-        let before = self.wanted;
+        let before = self.desired;
         self.on_event(now, data, event, effects);
         self.on_caught_up(data, effects);
         self.settle(now, effects);
@@ -223,13 +223,13 @@ impl NodeMachine {
 
     /// The time until which no [`NodeEvent::Tick`] is needed.
     pub fn idle_until(&self) -> Millis {
-        let acts = match &self.acting {
+        let is_steady = match &self.role_state {
             RoleState::Unassigned | RoleState::Released => true,
             RoleState::Halted { .. } => false,
             RoleState::Replica { link, .. } => *link == LinkState::Up,
-            RoleState::Master(_) => self.announced.is_some(),
+            RoleState::Master(_) => self.announced_lease.is_some(),
         };
-        let is_idle = acts
+        let is_idle = is_steady
             && self.is_registered
             && !self.heartbeat_due
             && self.first_write.is_none()
@@ -239,8 +239,8 @@ impl NodeMachine {
             && self.pending_prepares.is_empty()
             && self.catching_up.is_none()
             && self.stopping.is_none()
-            && self.ended.is_none();
-        match self.announced {
+            && self.final_offset.is_none();
+        match self.announced_lease {
             _ if !is_idle => Millis(0),
             Some((_, until)) => self.next_heartbeat_at.min(until),
             None => self.next_heartbeat_at,
@@ -250,12 +250,12 @@ impl NodeMachine {
     /// The shard and newest epoch of this node's data. Persist them with the data, and pass the
     /// epoch to the next incarnation ([`NodeConfig::history_epoch`]) if it is in the same shard.
     pub fn history(&self) -> (Option<ShardId>, Epoch) {
-        (self.wanted.shard, self.history_epoch)
+        (self.desired.shard, self.history_epoch)
     }
 
     /// The current role.
     pub fn role(&self) -> NodeRole {
-        match &self.acting {
+        match &self.role_state {
             RoleState::Unassigned | RoleState::Released => NodeRole::Unassigned,
             RoleState::Halted { .. } => NodeRole::Halted,
             RoleState::Replica { .. } => NodeRole::Replica,
@@ -265,7 +265,7 @@ impl NodeMachine {
 
     /// The epoch in which the node acts as master or replica; otherwise 0.
     pub fn epoch(&self) -> Epoch {
-        match &self.acting {
+        match &self.role_state {
             RoleState::Replica { epoch, .. } => *epoch,
             RoleState::Master(master) => master.epoch,
             RoleState::Unassigned | RoleState::Halted { .. } | RoleState::Released => Epoch(0),
@@ -274,7 +274,7 @@ impl NodeMachine {
 
     /// The epoch and expiry time of the write lease; `None` if writes are refused.
     pub fn serving(&self) -> Option<(Epoch, Millis)> {
-        self.announced
+        self.announced_lease
     }
 
     /// This node's id and incarnation.
@@ -295,8 +295,8 @@ impl NodeMachine {
     /// Whether the sentinels' topology is older than this node's, because their directories were
     /// lost or restored from old backups.
     pub fn is_ahead(&self, now: Millis) -> bool {
-        let mut since = self.behind_since.into_iter().chain(self.leader_behind_since);
-        since.any(|since| now.since(since) >= BEHIND_GRACE)
+        let mut since = self.stale_since.into_iter().chain(self.leader_behind_since);
+        since.any(|since| now.since(since) >= STALE_TOPOLOGY_GRACE)
     }
 
     fn me(&self) -> NodeId {
@@ -308,19 +308,19 @@ impl NodeMachine {
     }
 
     fn next_id(&mut self) -> u64 {
-        self.ids += 1;
-        self.ids
+        self.last_id += 1;
+        self.last_id
     }
 
     /// Asserts the invariants that hold after every step.
     fn check_invariants(&self, before: NodeState) {
         assert!(
-            self.wanted.shard != before.shard || self.wanted.epoch >= before.epoch,
+            self.desired.shard != before.shard || self.desired.epoch >= before.epoch,
             "the epoch went back from {before:?} to {:?}",
-            self.wanted
+            self.desired
         );
         if let RoleState::Master(Mastership { epoch, .. }) | RoleState::Replica { epoch, .. } =
-            &self.acting
+            &self.role_state
         {
             assert!(
                 self.durable.epoch >= *epoch,
@@ -328,16 +328,16 @@ impl NodeMachine {
                 self.durable
             );
         }
-        if let Some((epoch, _)) = self.announced {
-            let RoleState::Master(master) = &self.acting else {
+        if let Some((epoch, _)) = self.announced_lease {
+            let RoleState::Master(master) = &self.role_state else {
                 panic!("accepting writes of epoch {epoch} without being master");
             };
             assert_eq!(master.epoch, epoch, "accepting writes in another epoch than the master's");
             enforced!(
                 7,
-                self.wanted.epoch == epoch,
+                self.desired.epoch == epoch,
                 "accepting writes in epoch {epoch} after promising {:?}",
-                self.wanted
+                self.desired
             );
         }
     }
@@ -360,7 +360,7 @@ impl NodeMachine {
                 self.sentinels.remove(&id);
                 // The sentinel may conclude that this process has exited, so its acknowledgements
                 // no longer count.
-                if let RoleState::Master(master) = &mut self.acting {
+                if let RoleState::Master(master) = &mut self.role_state {
                     master.on_sentinel_down(id);
                 }
             }
@@ -370,7 +370,7 @@ impl NodeMachine {
             NodeEvent::Persisted(id) => self.on_persisted(id),
             NodeEvent::Proposed(id, outcome) => self.on_proposed(id, &outcome),
             NodeEvent::Halted(id) => {
-                if let RoleState::Halted { halting } = &mut self.acting
+                if let RoleState::Halted { halting } = &mut self.role_state
                     && *halting == Some(id)
                 {
                     *halting = None;
@@ -379,7 +379,7 @@ impl NodeMachine {
             }
             NodeEvent::HistoryEnded { epoch, end } => {
                 let shard = self.shard().map(|shard| shard.id);
-                self.ended = shard.map(|shard| FinalOffset { shard, epoch, end, proposed: None });
+                self.final_offset = shard.map(|shard| FinalOffset { shard, epoch, end, proposed_at: None });
             }
             NodeEvent::LinkUp { epoch } => self.on_link(epoch, LinkState::Up),
             NodeEvent::LinkSyncing { epoch } => self.on_link(epoch, LinkState::Syncing),
@@ -387,7 +387,7 @@ impl NodeMachine {
             NodeEvent::MasterProbed { epoch, reached } => self.on_master_probed(epoch, reached),
             NodeEvent::LeasePing(ping) => self.on_lease_ping(now, data, ping, effects),
             NodeEvent::LeaseAck(ack) => {
-                if let RoleState::Master(master) = &mut self.acting {
+                if let RoleState::Master(master) = &mut self.role_state {
                     master.on_replica_ack(now, data.offset, ack);
                     // Do not wait for the next heartbeat: until the replica is in the set, a
                     // failover may have no candidate.
@@ -396,7 +396,7 @@ impl NodeMachine {
                 }
             }
             NodeEvent::ReplicaGone { member, epoch } => {
-                if let RoleState::Master(master) = &mut self.acting {
+                if let RoleState::Master(master) = &mut self.role_state {
                     master.on_replica_gone(member, epoch);
                 }
             }
@@ -433,23 +433,23 @@ impl NodeMachine {
             return;
         }
         self.voters = self.voters.max(ack.voters);
-        if let Some((leaders, own)) = ack.leader_topology.zip(self.topology.as_ref()) {
+        if let Some((leader_version, own)) = ack.leader_topology.zip(self.topology.as_ref()) {
             let since = self.leader_behind_since.or(Some(now));
-            self.leader_behind_since = since.filter(|_| leaders < own.version);
+            self.leader_behind_since = since.filter(|_| leader_version < own.version);
         }
         if ack.voters > 0 {
             self.features = ack.features;
         }
 
-        let RoleState::Master(master) = &mut self.acting else { return };
+        let RoleState::Master(master) = &mut self.role_state else { return };
         // Rule 8: count only heartbeats that this incarnation sent, and that were acknowledged, in
         // this epoch.
-        let sent =
-            self.sent.iter().find(|(seq, epoch, _)| *seq == ack.seq && *epoch == master.epoch);
-        if let (Some(epoch), Some(&(_, _, sent))) = (ack.lease, sent)
+        let sent_heartbeats =
+            self.sent_heartbeats.iter().find(|(seq, epoch, _)| *seq == ack.seq && *epoch == master.epoch);
+        if let (Some(epoch), Some(&(_, _, sent_heartbeats))) = (ack.lease, sent_heartbeats)
             && epoch == master.epoch
         {
-            master.on_sentinel_ack(now, ack.sentinel, sent);
+            master.on_sentinel_ack(now, ack.sentinel, sent_heartbeats);
         }
     }
 
@@ -463,7 +463,7 @@ impl NodeMachine {
         let known = self.topology.as_ref().or(self.config.last_topology.as_ref());
         let is_placed = |known: &&Arc<Topology>| known.shard_of(self.me()).is_some();
         if known.filter(is_placed).is_some_and(|known| topology.is_behind(known)) {
-            self.behind_since.get_or_insert(now);
+            self.stale_since.get_or_insert(now);
             return;
         }
         // Must follow the check above: a restored log may reach the same version through different
@@ -471,13 +471,13 @@ impl NodeMachine {
         if version == Some(topology.version) {
             return;
         }
-        self.behind_since = None;
+        self.stale_since = None;
         self.config.last_topology = None;
         self.timing = topology.timing.clone();
         let listed = self.shard().map(|shard| shard.in_sync.members.clone()).unwrap_or_default();
         self.topology = Some(Arc::clone(&topology));
         if let (RoleState::Master(master), Some(shard)) =
-            (&mut self.acting, topology.shard_of(self.config.registration.member.node))
+            (&mut self.role_state, topology.shard_of(self.config.registration.member.node))
         {
             master.on_topology(&listed, shard);
         }
@@ -497,7 +497,7 @@ impl NodeMachine {
         if self.registering == Some(id) {
             self.registering = None;
         }
-        if let RoleState::Master(master) = &mut self.acting {
+        if let RoleState::Master(master) = &mut self.role_state {
             master.on_proposed(id, outcome);
         }
     }
@@ -511,9 +511,9 @@ impl NodeMachine {
         ping: LeasePing,
         effects: &mut Vec<NodeEffect>,
     ) {
-        let RoleState::Replica { epoch, master, .. } = &self.acting else { return };
+        let RoleState::Replica { epoch, master, .. } = &self.role_state else { return };
         // Rule 1: once a newer epoch is promised, nothing older is acknowledged.
-        if ping.epoch != *epoch || ping.from != *master || self.wanted.epoch > ping.epoch {
+        if ping.epoch != *epoch || ping.from != *master || self.desired.epoch > ping.epoch {
             return;
         }
         // A stopping replica is leaving the in-sync set; acknowledging would add it again.
@@ -543,7 +543,7 @@ impl NodeMachine {
         effects: &mut Vec<NodeEffect>,
     ) {
         let Some(shard) = self.shard().filter(|shard| shard.id == prepare.shard) else { return };
-        let stale = self.wanted.shard == Some(shard.id) && prepare.epoch < self.wanted.epoch;
+        let stale = self.desired.shard == Some(shard.id) && prepare.epoch < self.desired.epoch;
         if prepare.epoch <= shard.epoch {
             return;
         }
@@ -551,7 +551,7 @@ impl NodeMachine {
             return self.reply_to_older_prepare(data, from, prepare, effects);
         }
         if let (Some(offset), RoleState::Replica { epoch, link: LinkState::Up, .. }) =
-            (prepare.catch_up, &self.acting)
+            (prepare.catch_up, &self.role_state)
             && epoch.next() == prepare.epoch
             && data.offset < offset
         {
@@ -571,7 +571,7 @@ impl NodeMachine {
         prepare: Prepare,
         effects: &mut Vec<NodeEffect>,
     ) {
-        if matches!(self.acting, RoleState::Halted { halting: None }) && self.is_durable() {
+        if matches!(self.role_state, RoleState::Halted { halting: None }) && self.is_durable() {
             let history = History { epoch: self.history_epoch, offset: data.offset };
             let Prepare { shard, epoch, .. } = prepare;
             let prepared = Prepared {
@@ -598,7 +598,7 @@ impl NodeMachine {
     fn promise(&mut self, from: SentinelId, prepare: Prepare, effects: &mut Vec<NodeEffect>) {
         self.catching_up = None;
         let promised = NodeState { shard: Some(prepare.shard), epoch: prepare.epoch };
-        if self.wanted != promised {
+        if self.desired != promised {
             self.raise(promised);
             self.pending_prepares.clear();
             self.reported_gone = false;
@@ -610,32 +610,32 @@ impl NodeMachine {
     /// The only place that changes the epoch to persist. Within a shard it never decreases.
     fn raise(&mut self, state: NodeState) {
         assert!(
-            state.shard != self.wanted.shard || state.epoch >= self.wanted.epoch,
+            state.shard != self.desired.shard || state.epoch >= self.desired.epoch,
             "rule 1: {state:?} would lower {:?}",
-            self.wanted
+            self.desired
         );
-        if state.shard != self.wanted.shard {
+        if state.shard != self.desired.shard {
             // Epochs of different shards are not comparable.
             self.history_epoch = Epoch(0);
             self.lost_link = None;
         }
-        self.wanted = state;
+        self.desired = state;
     }
 
     fn halt(&mut self, effects: &mut Vec<NodeEffect>) {
-        if matches!(self.acting, RoleState::Halted { .. }) {
+        if matches!(self.role_state, RoleState::Halted { .. }) {
             return;
         }
         // The halt gives up the lease after replying to the commands executed under it.
-        self.announced = None;
+        self.announced_lease = None;
         let id = HaltId(self.next_id());
-        self.acting = RoleState::Halted { halting: Some(id) };
+        self.role_state = RoleState::Halted { halting: Some(id) };
         self.heartbeat_due = true;
         effects.push(NodeEffect::Halt(id));
     }
 
-    fn refuse(&mut self, effects: &mut Vec<NodeEffect>) {
-        if self.announced.take().is_some() {
+    fn refuse_writes(&mut self, effects: &mut Vec<NodeEffect>) {
+        if self.announced_lease.take().is_some() {
             effects.push(NodeEffect::RefuseWrites);
         }
     }
@@ -679,12 +679,12 @@ impl NodeMachine {
     fn settle(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
         let desired_role = self.desired_role();
         let still_master = matches!(
-            (&self.acting, &desired_role),
+            (&self.role_state, &desired_role),
             (RoleState::Master(_), DesiredRole::Master { .. })
         );
         // A master whose group is released keeps serving: see `release`.
         if !still_master && desired_role != DesiredRole::Released {
-            self.refuse(effects);
+            self.refuse_writes(effects);
         }
         if let DesiredRole::Replica { epoch, .. } | DesiredRole::Master { epoch } = desired_role {
             let state = NodeState { shard: self.shard().map(|shard| shard.id), epoch };
@@ -698,26 +698,26 @@ impl NodeMachine {
         let has_epoch =
             matches!(desired_role, DesiredRole::Replica { .. } | DesiredRole::Master { .. });
         if self.is_durable() || !has_epoch {
-            self.act(now, desired_role, effects);
+            self.enter_role(now, desired_role, effects);
         }
     }
 
     fn persist(&mut self, effects: &mut Vec<NodeEffect>) {
-        let underway = self.persisting.map_or(self.durable, |(_, state)| state);
-        if self.wanted != underway {
+        let submitted = self.persisting.map_or(self.durable, |(_, state)| state);
+        if self.desired != submitted {
             let id = PersistId(self.next_id());
-            self.persisting = Some((id, self.wanted));
-            effects.push(NodeEffect::Persist(id, self.wanted));
+            self.persisting = Some((id, self.desired));
+            effects.push(NodeEffect::Persist(id, self.desired));
         }
     }
 
-    fn act(&mut self, now: Millis, desired_role: DesiredRole, effects: &mut Vec<NodeEffect>) {
+    fn enter_role(&mut self, now: Millis, desired_role: DesiredRole, effects: &mut Vec<NodeEffect>) {
         match desired_role {
             DesiredRole::Wait => self.halt(effects),
             DesiredRole::Released => self.leave(now, effects),
             DesiredRole::Unassigned => {
-                if !matches!(self.acting, RoleState::Unassigned) {
-                    self.acting = RoleState::Unassigned;
+                if !matches!(self.role_state, RoleState::Unassigned) {
+                    self.role_state = RoleState::Unassigned;
                     self.heartbeat_due = true;
                     effects.push(NodeEffect::Detach);
                 }
@@ -737,27 +737,27 @@ impl NodeMachine {
         port: u16,
         effects: &mut Vec<NodeEffect>,
     ) {
-        if let RoleState::Replica { epoch: e, master: m, host: h, port: p, .. } = &self.acting
+        if let RoleState::Replica { epoch: e, master: m, host: h, port: p, .. } = &self.role_state
             && (*e, *m, h, *p) == (epoch, master, &host, port)
         {
             return;
         }
         self.lost_link = None;
         let link = LinkState::Down;
-        self.acting = RoleState::Replica { epoch, master, host: host.clone(), port, link };
+        self.role_state = RoleState::Replica { epoch, master, host: host.clone(), port, link };
         self.heartbeat_due = true;
         effects.push(NodeEffect::Follow { epoch, master, host, port });
     }
 
     fn become_master(&mut self, now: Millis, epoch: Epoch, effects: &mut Vec<NodeEffect>) {
-        if matches!(&self.acting, RoleState::Master(master) if master.epoch == epoch) {
+        if matches!(&self.role_state, RoleState::Master(master) if master.epoch == epoch) {
             return;
         }
-        self.refuse(effects);
+        self.refuse_writes(effects);
         let serve_from = self.promises_end(epoch);
         self.lost_link = None;
         self.history_epoch = epoch;
-        self.acting = RoleState::Master(Mastership::new(now, epoch, self.member(), serve_from));
+        self.role_state = RoleState::Master(Mastership::new(now, epoch, self.member(), serve_from));
         self.heartbeat_due = true;
         effects.push(NodeEffect::BecomeMaster { epoch });
     }
@@ -767,9 +767,9 @@ impl NodeMachine {
         if self.pending_prepares.is_empty() && (self.reported_gone || self.lost_link.is_none()) {
             return;
         }
-        let RoleState::Halted { halting: None } = self.acting else { return };
-        let (Some(shard), true) = (self.wanted.shard, self.is_durable()) else { return };
-        let epoch = self.wanted.epoch;
+        let RoleState::Halted { halting: None } = self.role_state else { return };
+        let (Some(shard), true) = (self.desired.shard, self.is_durable()) else { return };
+        let epoch = self.desired.epoch;
         if self.shard().is_none_or(|known| known.id != shard || known.epoch >= epoch) {
             return;
         }
@@ -813,11 +813,11 @@ impl NodeMachine {
         let id = ProposalId(self.next_id());
         let lag_bytes_max = self.config.lag_bytes_max;
         let by = self.member();
-        let RoleState::Master(master) = &mut self.acting else { return };
+        let RoleState::Master(master) = &mut self.role_state else { return };
         if shard.epoch != master.epoch || (self.stopping.is_some() && shard.phase == Phase::New) {
             return;
         }
-        if shard.phase == Phase::New && !master.awaits_replicas(now, shard, self.config.followers) {
+        if shard.phase == Phase::New && !master.awaits_replicas(now, shard, self.config.replica_count) {
             let waiting =
                 |(_, at): (ProposalId, Millis)| now.since(at) < topology.timing.down_after;
             if !master.first_serve.is_some_and(waiting) {
@@ -835,7 +835,7 @@ impl NodeMachine {
     /// Notifies the data plane of lease changes. A master accepts writes only if its shard may
     /// serve, its own promises have expired and its lease is valid (rules 2, 3, 6).
     fn announce_lease(&mut self, now: Millis, data: DataPlane, effects: &mut Vec<NodeEffect>) {
-        let until = match (&self.acting, self.shard()) {
+        let until = match (&self.role_state, self.shard()) {
             (RoleState::Master(master), Some(shard)) if self.may_serve(now, master, shard) => {
                 let until =
                     master.lease_until(shard, &self.timing, self.majority(), data.stale_failover);
@@ -852,10 +852,10 @@ impl NodeMachine {
             );
             enforced!(6, now >= self.promises_end(epoch), "lease held before own promises expired");
         }
-        match (until.filter(|&(_, until)| until > now), self.announced) {
-            (None, Some(_)) => self.refuse(effects),
+        match (until.filter(|&(_, until)| until > now), self.announced_lease) {
+            (None, Some(_)) => self.refuse_writes(effects),
             (Some((epoch, until)), None) => {
-                self.announced = Some((epoch, until));
+                self.announced_lease = Some((epoch, until));
                 self.heartbeat_due = true;
                 let report_deadline = now + FIRST_WRITE_WAIT;
                 self.first_write =
@@ -863,7 +863,7 @@ impl NodeMachine {
                 effects.push(NodeEffect::AcceptWrites { epoch, until });
             }
             (Some((epoch, until)), Some(before)) if before != (epoch, until) => {
-                self.announced = Some((epoch, until));
+                self.announced_lease = Some((epoch, until));
                 effects.push(NodeEffect::Lease { epoch, until });
             }
             (None, None) | (Some(_), Some(_)) => {}
@@ -871,7 +871,7 @@ impl NodeMachine {
     }
 
     fn announce_awaited(&mut self, effects: &mut Vec<NodeEffect>) {
-        let (RoleState::Master(master), Some(shard)) = (&self.acting, self.shard()) else { return };
+        let (RoleState::Master(master), Some(shard)) = (&self.role_state, self.shard()) else { return };
         if shard.epoch != master.epoch {
             return;
         }
@@ -900,9 +900,9 @@ impl NodeMachine {
 
     /// Retries registration until the topology has this incarnation at this address.
     fn register(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
-        let wanted = &self.config.registration;
-        let known = self.topology.as_ref().and_then(|all| all.nodes.get(&wanted.member.node));
-        let registered = known.is_some_and(|known| *known == wanted.to_node(Some(known)));
+        let desired = &self.config.registration;
+        let known = self.topology.as_ref().and_then(|all| all.nodes.get(&desired.member.node));
+        let registered = known.is_some_and(|known| *known == desired.to_node(Some(known)));
         self.is_registered = registered;
         let reachable = !self.sentinels.is_empty() || self.config.sentinels == 0;
         let reachable = reachable && self.released().is_none() && !self.must_defer_registration();
@@ -918,22 +918,22 @@ impl NodeMachine {
     /// On a deposed master, proposes its final offset until the log has recorded it.
     fn report_end(&mut self, now: Millis, effects: &mut Vec<NodeEffect>) {
         let (me, retry_interval) = (self.member(), self.timing.down_after);
-        let Some(ended) = &self.ended else { return };
-        let shard = self.shard().filter(|shard| shard.id == ended.shard);
+        let Some(final_offset) = &self.final_offset else { return };
+        let shard = self.shard().filter(|shard| shard.id == final_offset.shard);
         let takeover = shard.and_then(|shard| {
-            let mine = |takeover: &&Takeover| takeover.from == me && takeover.epoch > ended.epoch;
+            let mine = |takeover: &&Takeover| takeover.from == me && takeover.epoch > final_offset.epoch;
             shard.takeovers.iter().find(mine)
         });
         let Some(epoch) = takeover.filter(|found| !found.cut.exact).map(|found| found.epoch) else {
-            self.ended = None;
+            self.final_offset = None;
             return;
         };
-        let waiting = ended.proposed.is_some_and(|at| now.since(at) < retry_interval);
+        let waiting = final_offset.proposed_at.is_some_and(|at| now.since(at) < retry_interval);
         if waiting || self.sentinels.is_empty() {
             return;
         }
-        let (shard, end) = (ended.shard, ended.end);
-        self.ended = Some(FinalOffset { proposed: Some(now), shard, epoch: ended.epoch, end });
+        let (shard, end) = (final_offset.shard, final_offset.end);
+        self.final_offset = Some(FinalOffset { proposed_at: Some(now), shard, epoch: final_offset.epoch, end });
         let id = ProposalId(self.next_id());
         effects.push(NodeEffect::Propose(id, Entry::ReportEnd { shard, epoch, by: me, end }));
     }

@@ -12,7 +12,7 @@ use crate::plant::{Plant, enforced, planted};
 
 /// Maximum time that a new shard's master waits for its previous replicas. Clients are blocked
 /// meanwhile.
-const FOLLOWERS_WAIT: Millis = Millis(800);
+const REPLICAS_WAIT: Millis = Millis(800);
 /// A lease that never expires.
 pub(super) const FOREVER: Millis = Millis(u64::MAX);
 
@@ -41,17 +41,17 @@ impl ReplicaProgress {
 
 /// Rule 2: a lease starts when the request is sent. Starting at the reply would let it outlive the
 /// peer's promise.
-fn lease_begins(sent: Millis, received: Millis) -> Millis {
+fn lease_start(sent: Millis, received: Millis) -> Millis {
     if planted(Plant::LeaseFromReceipt) { received } else { sent }
 }
 
 /// Rule 10: whether a master discards a stream's acknowledgements when the stream closes.
-fn ends_with_stream() -> bool {
+fn lease_ends_with_stream() -> bool {
     !planted(Plant::LeaseOutlivesStream)
 }
 
 /// Rule 3: whether a member's promise is required before its addition to the set is committed.
-fn is_needed_when_proposed() -> bool {
+fn is_required_when_proposed() -> bool {
     !planted(Plant::ProposedNotNeeded)
 }
 
@@ -76,10 +76,10 @@ struct PendingSetChange {
     version: u64,
     /// The union of all proposed members (rule 3: required as soon as they are proposed).
     members: BTreeSet<Member>,
-    last: ProposalId,
-    proposed: Millis,
+    last_id: ProposalId,
+    proposed_at: Millis,
     /// Whether the outcome of an earlier one is unknown.
-    unknown: bool,
+    outcome_unknown: bool,
 }
 
 /// One term of one master. Created and dropped with its epoch, so acknowledgements count per epoch
@@ -92,7 +92,7 @@ pub(super) struct Mastership {
     /// The expiry time of this node's promises to earlier masters (rule 6).
     pub(super) serve_from: Millis,
     /// Per sentinel, when the newest acknowledged heartbeat was sent.
-    sentinels: BTreeMap<SentinelId, Millis>,
+    sentinel_acks: BTreeMap<SentinelId, Millis>,
     replicas: BTreeMap<Member, ReplicaProgress>,
     /// Replicas about to be proposed, each with the offset that it must reach first: the end of the
     /// log when its acknowledgements became required. The offset is unknown until the next step.
@@ -109,7 +109,7 @@ impl Mastership {
             me,
             began: now,
             serve_from,
-            sentinels: BTreeMap::new(),
+            sentinel_acks: BTreeMap::new(),
             replicas: BTreeMap::new(),
             joining: BTreeMap::new(),
             pending: None,
@@ -119,9 +119,9 @@ impl Mastership {
 
     /// Records a sentinel's acknowledgement of the heartbeat sent at `sent` in this epoch.
     pub(super) fn on_sentinel_ack(&mut self, now: Millis, sentinel: SentinelId, sent: Millis) {
-        let from = lease_begins(sent, now);
-        enforced!(2, from <= sent, "a lease that counts from receipt");
-        let newest = self.sentinels.entry(sentinel).or_default();
+        let from = lease_start(sent, now);
+        enforced!(2, from <= sent, "lease starts after the request was sent");
+        let newest = self.sentinel_acks.entry(sentinel).or_default();
         *newest = from.max(*newest);
     }
 
@@ -129,32 +129,32 @@ impl Mastership {
     /// this process has exited and waive its promise, so a master gives up a lease before closing a
     /// stream.
     pub(super) fn on_sentinel_down(&mut self, sentinel: SentinelId) {
-        if ends_with_stream() {
-            self.sentinels.remove(&sentinel);
+        if lease_ends_with_stream() {
+            self.sentinel_acks.remove(&sentinel);
         }
     }
 
     /// Drops a replica's acknowledgement when this node closes its link.
     pub(super) fn on_replica_gone(&mut self, member: Member, epoch: Epoch) {
-        if epoch == self.epoch && ends_with_stream() {
+        if epoch == self.epoch && lease_ends_with_stream() {
             self.replicas.remove(&member);
         }
     }
 
     /// Records a replica's acknowledgement. Only replies to pings from this epoch and incarnation
     /// count.
-    pub(super) fn on_replica_ack(&mut self, now: Millis, own: ReplOffset, ack: LeaseAck) {
+    pub(super) fn on_replica_ack(&mut self, now: Millis, own_offset: ReplOffset, ack: LeaseAck) {
         if ack.epoch != self.epoch || ack.sent > now {
             return;
         }
-        let lag_bytes = own.0.saturating_sub(ack.offset.0);
+        let lag_bytes = own_offset.0.saturating_sub(ack.offset.0);
         let (sent, offset) = (ack.sent, ack.offset);
         let new = ReplicaProgress {
             sent,
             received: now,
             offset,
             lag_bytes,
-            log_end: own,
+            log_end: own_offset,
             caught_up_at: now,
         };
         let progress = self.replicas.entry(ack.from).or_insert(new);
@@ -165,7 +165,7 @@ impl Mastership {
         progress.offset = progress.offset.max(offset);
         progress.received = now;
         progress.lag_bytes = lag_bytes;
-        progress.log_end = own;
+        progress.log_end = own_offset;
     }
 
     /// The replicas whose promises and acknowledgements are required (rule 3): the last known
@@ -176,7 +176,7 @@ impl Mastership {
         shard: &'a Shard,
     ) -> impl Iterator<Item = Member> + 'a {
         let pending = self.pending.iter().flat_map(|pending| pending.members.iter());
-        let joining = pending.chain(self.joining.keys()).filter(|_| is_needed_when_proposed());
+        let joining = pending.chain(self.joining.keys()).filter(|_| is_required_when_proposed());
         let all = shard.in_sync.members.iter().chain(joining);
         all.copied().filter(|&member| member != self.me)
     }
@@ -200,7 +200,7 @@ impl Mastership {
 
     /// The expiry time of the lease granted by a majority of sentinels.
     fn sentinel_lease(&self, timing: &Timing, majority: usize) -> Millis {
-        let mut sent: Vec<Millis> = self.sentinels.values().copied().collect();
+        let mut sent: Vec<Millis> = self.sentinel_acks.values().copied().collect();
         sent.sort_unstable_by(|a, b| b.cmp(a));
         match sent.get(majority.wrapping_sub(1)) {
             Some(&sent) => sent + timing.lease,
@@ -248,21 +248,21 @@ impl Mastership {
         if self.first_serve.is_some_and(|(first, _)| first == id) && *outcome != Outcome::Applied {
             self.first_serve = None;
         }
-        let Some(pending) = self.pending.as_mut().filter(|pending| pending.last == id) else {
+        let Some(pending) = self.pending.as_mut().filter(|pending| pending.last_id == id) else {
             return;
         };
         match outcome {
             // The next topology resolves the proposal.
             Outcome::Applied | Outcome::Rejected(Rejected::StaleVersion(_)) => {}
-            Outcome::Rejected(_) if !pending.unknown => self.pending = None,
-            Outcome::Rejected(_) | Outcome::Unknown => pending.unknown = true,
+            Outcome::Rejected(_) if !pending.outcome_unknown => self.pending = None,
+            Outcome::Rejected(_) | Outcome::Unknown => pending.outcome_unknown = true,
         }
     }
 
     /// Whether a new shard's master is still waiting for its previous replicas. Any member can
     /// replace it before it has served, but only in-sync members afterwards.
-    pub(super) fn awaits_replicas(&self, now: Millis, shard: &Shard, followers: usize) -> bool {
-        shard.in_sync.members.len() <= followers && now.since(self.began) < FOLLOWERS_WAIT
+    pub(super) fn awaits_replicas(&self, now: Millis, shard: &Shard, replica_count: usize) -> bool {
+        shard.in_sync.members.len() <= replica_count && now.since(self.began) < REPLICAS_WAIT
     }
 
     /// Returns the in-sync set change to propose, if any. Called once per heartbeat.
@@ -276,29 +276,29 @@ impl Mastership {
         id: ProposalId,
     ) -> Option<Entry> {
         let timing = &topology.timing;
-        if self.pending.as_ref().is_some_and(|p| now.since(p.proposed) < timing.down_after) {
+        if self.pending.as_ref().is_some_and(|p| now.since(p.proposed_at) < timing.down_after) {
             return None;
         }
         for from in self.joining.values_mut() {
             from.get_or_insert(data.offset);
         }
         self.choose_joining(now, topology, shard, data.in_sync, lag_bytes_max);
-        let wanted = self.desired_set(now, topology, shard, data.in_sync);
-        if wanted == shard.in_sync.members {
+        let desired = self.desired_set(now, topology, shard, data.in_sync);
+        if desired == shard.in_sync.members {
             return None;
         }
         let version = shard.in_sync.version;
-        let unknown = self.pending.is_some();
+        let outcome_unknown = self.pending.is_some();
         let mut members = self.pending.take().map_or_else(BTreeSet::new, |before| before.members);
-        members.extend(wanted.iter().copied());
+        members.extend(desired.iter().copied());
         self.pending =
-            Some(PendingSetChange { version, members, last: id, proposed: now, unknown });
+            Some(PendingSetChange { version, members, last_id: id, proposed_at: now, outcome_unknown });
         Some(Entry::SetInSync {
             shard: shard.id,
             epoch: self.epoch,
             version,
             by: self.me,
-            members: wanted,
+            members: desired,
         })
     }
 
@@ -318,20 +318,20 @@ impl Mastership {
         lag_bytes_max: u64,
     ) {
         let recent = ack_timeout(topology);
-        let fit = |member: &Member, replicas: &BTreeMap<Member, ReplicaProgress>| {
+        let is_eligible = |member: &Member, replicas: &BTreeMap<Member, ReplicaProgress>| {
             replicas.get(member).is_some_and(|progress| {
                 now.since(progress.last_healthy(in_sync)) <= recent
                     && progress.lag_bytes <= lag_bytes_max
             })
         };
         let replicas = &self.replicas;
-        self.joining.retain(|member, _| fit(member, replicas));
+        self.joining.retain(|member, _| is_eligible(member, replicas));
         for node in shard.replicas().filter_map(|id| topology.nodes.get(&id)) {
             let member = node.member();
             // A replica that can never be promoted would only add latency.
             if node.priority > 0
                 && !shard.in_sync.members.contains(&member)
-                && fit(&member, &self.replicas)
+                && is_eligible(&member, &self.replicas)
             {
                 self.joining.entry(member).or_default();
             }
@@ -355,7 +355,7 @@ impl Mastership {
             if takeover.cut.exact { ack_timeout(topology) } else { Millis(0) }
         };
         let stays = |member: &Member| {
-            let runs = topology.nodes.get(&member.node).is_some_and(|n| n.member() == *member);
+            let is_registered = topology.nodes.get(&member.node).is_some_and(|n| n.member() == *member);
             let (last, timeout) = match self.replicas.get(member) {
                 Some(progress) => (progress.last_healthy(in_sync), topology.timing.down_after),
                 None => {
@@ -363,7 +363,7 @@ impl Mastership {
                     (self.began, deposed.map_or(topology.timing.down_after, grace))
                 }
             };
-            *member == self.me || (runs && now.since(last) < timeout)
+            *member == self.me || (is_registered && now.since(last) < timeout)
         };
         let mut set: BTreeSet<Member> =
             shard.in_sync.members.iter().filter(|member| stays(member)).copied().collect();

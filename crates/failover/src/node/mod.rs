@@ -67,7 +67,7 @@ pub struct NodeConfig {
     pub stop_wait: Millis,
     /// The number of replicas this node had when it was taken over. A new shard's master waits
     /// briefly for them to become promotable, so that it does not serve without successors.
-    pub followers: usize,
+    pub replica_count: usize,
     /// The last topology accepted by an earlier incarnation. Topologies behind it are ignored.
     pub last_topology: Option<Arc<Topology>>,
 }

@@ -40,7 +40,7 @@ pub(super) struct LeaderView<'a> {
     pub(super) votes: &'a BTreeMap<ShardId, BTreeMap<SentinelId, Vote>>,
     pub(super) voters: &'a BTreeSet<SentinelId>,
     /// The last reported epoch and offset of each shard's master.
-    pub(super) reached: &'a MasterOffsets,
+    pub(super) master_offsets: &'a MasterOffsets,
     /// The features supported by all sentinels.
     pub(super) features: Features,
 }
@@ -51,7 +51,7 @@ impl LeaderView<'_> {
     }
 
     /// Counts the votes that revoke the shard's epoch and match `predicate`.
-    fn count(&self, shard: &Shard, predicate: impl Fn(&Vote) -> bool) -> usize {
+    fn count_votes(&self, shard: &Shard, predicate: impl Fn(&Vote) -> bool) -> usize {
         let votes = self.votes.get(&shard.id).into_iter().flatten();
         votes
             .filter(|(from, vote)| {
@@ -62,7 +62,7 @@ impl LeaderView<'_> {
 
     /// Objectively down: a majority revoked the epoch and cannot reach the master.
     fn is_down(&self, shard: &Shard) -> bool {
-        self.count(shard, |vote| !vote.hears) >= self.majority()
+        self.count_votes(shard, |vote| !vote.hears) >= self.majority()
     }
 
     /// Whether this incarnation of the node is reachable from this sentinel.
@@ -124,7 +124,7 @@ struct Failover {
     /// The outgoing epoch.
     epoch: Epoch,
     reason: Reason,
-    began: Millis,
+    started_at: Millis,
     stage: Stage,
     prepare_sent_at: Option<Millis>,
     replies: BTreeMap<NodeId, Prepared>,
@@ -144,7 +144,7 @@ impl Failover {
         Failover {
             epoch,
             reason,
-            began: now,
+            started_at: now,
             stage: Stage::Preparing { not_before: now },
             prepare_sent_at: None,
             replies: BTreeMap::new(),
@@ -231,7 +231,7 @@ impl LeaderState {
         &mut self,
         now: Millis,
         view: &LeaderView<'_>,
-        ids: &mut u64,
+        last_id: &mut u64,
         effects: &mut Vec<SentinelEffect>,
     ) -> Vec<(ShardId, Epoch)> {
         let shards = &view.topology.shards;
@@ -241,10 +241,10 @@ impl LeaderState {
             self.begin_requested(now, view, request, effects);
         }
         self.last_requests.retain(|id, _| shards.contains_key(id));
-        self.cancel_stuck_moves(now, view, ids, effects);
+        self.cancel_stuck_moves(now, view, last_id, effects);
         let mut revoke = Vec::new();
         for shard in shards.values() {
-            self.begin_needed(now, view, shard, effects);
+            self.begin_if_needed(now, view, shard, effects);
             let Some(failover) = self.failovers.get_mut(&shard.id) else { continue };
             if failover.reason.is_forced() {
                 revoke.push((shard.id, shard.epoch));
@@ -255,8 +255,8 @@ impl LeaderState {
                     self.failovers.remove(&shard.id);
                 }
                 Decision::Commit(to, basis) => {
-                    *ids += 1;
-                    failover.commit(now, ProposalId(*ids), view, shard, (to, basis), effects);
+                    *last_id += 1;
+                    failover.commit(now, ProposalId(*last_id), view, shard, (to, basis), effects);
                 }
             }
         }
@@ -269,7 +269,7 @@ impl LeaderState {
         &mut self,
         now: Millis,
         view: &LeaderView<'_>,
-        ids: &mut u64,
+        last_id: &mut u64,
         effects: &mut Vec<SentinelEffect>,
     ) {
         if now.since(self.cancelled_at) < PROPOSAL_TIMEOUT {
@@ -278,12 +278,12 @@ impl LeaderState {
         let is_stuck = |shard| {
             self.failovers
                 .get(shard)
-                .is_some_and(|failover: &Failover| now.since(failover.began) > STUCK_MOVE_TIMEOUT)
+                .is_some_and(|failover: &Failover| now.since(failover.started_at) > STUCK_MOVE_TIMEOUT)
         };
-        for (&id, begun) in &view.topology.moves.running {
-            if is_stuck(&begun.source) || is_stuck(&begun.target) {
-                *ids += 1;
-                effects.push(SentinelEffect::Propose(ProposalId(*ids), Entry::CancelMove { id }));
+        for (&id, slot_move) in &view.topology.moves.running {
+            if is_stuck(&slot_move.source) || is_stuck(&slot_move.target) {
+                *last_id += 1;
+                effects.push(SentinelEffect::Propose(ProposalId(*last_id), Entry::CancelMove { id }));
                 self.cancelled_at = now;
             }
         }
@@ -291,7 +291,7 @@ impl LeaderState {
 
     /// Starts an automatic failover if the master is down. If it is alive but its epoch was revoked
     /// or a newer one promised, starts confirming it in the next epoch (rule 7).
-    fn begin_needed(
+    fn begin_if_needed(
         &mut self,
         now: Millis,
         view: &LeaderView<'_>,
@@ -321,7 +321,7 @@ impl LeaderState {
             return;
         }
         let running = self.failovers.get(&shard.id).map(|failover| failover.reason);
-        if let Some(to) = outside_the_set(view, shard, request) {
+        if let Some(to) = forced_takeover_target(view, shard, request) {
             // A takeover replaces a failover that finds no successor.
             if running.is_none_or(|reason| reason == Reason::Down) {
                 publish_master(effects, "+try-failover", view.topology, shard, "");
@@ -333,11 +333,11 @@ impl LeaderState {
         if running.is_some() {
             return;
         }
-        let to = request.to.or_else(|| best_follower(now, view, shard));
-        let fit = to
+        let to = request.to.or_else(|| best_replica(now, view, shard));
+        let eligible = to
             .and_then(|to| view.member_of(to))
-            .filter(|run| run.node != shard.master.node && shard.in_sync.members.contains(run));
-        let Some(run) = fit else {
+            .filter(|member| member.node != shard.master.node && shard.in_sync.members.contains(member));
+        let Some(member) = eligible else {
             let channel = "-failover-abort-no-good-slave";
             publish_master(effects, channel, view.topology, shard, "");
             return;
@@ -345,9 +345,9 @@ impl LeaderState {
         let consent =
             request.mode == FailoverMode::HandOver && view.is_reachable(now, shard.master);
         let reason = if consent {
-            Reason::HandOver { to: run.node }
+            Reason::HandOver { to: member.node }
         } else {
-            Reason::Forced { to: request.to.map(|_| run.node) }
+            Reason::Forced { to: request.to.map(|_| member.node) }
         };
         publish_master(effects, "+try-failover", view.topology, shard, "");
         self.failovers.insert(shard.id, Failover::new(now, shard.epoch, reason));
@@ -355,16 +355,16 @@ impl LeaderState {
 }
 
 /// The member that a takeover names, if only a forced promotion can make it master.
-fn outside_the_set(
+fn forced_takeover_target(
     view: &LeaderView<'_>,
     shard: &Shard,
     request: FailoverRequest,
 ) -> Option<NodeId> {
-    let run = view.member_of(request.to?)?;
-    let is_eligible = shard.in_sync.members.contains(&run) && view.priority(run.node) > 0;
-    let is_outside = !is_eligible && run != shard.master && shard.members.contains(&run.node);
+    let member = view.member_of(request.to?)?;
+    let is_eligible = shard.in_sync.members.contains(&member) && view.priority(member.node) > 0;
+    let is_outside = !is_eligible && member != shard.master && shard.members.contains(&member.node);
     let is_possible = view.features.includes(Features::FORCED_PROMOTION);
-    (request.mode == FailoverMode::Takeover && is_outside && is_possible).then_some(run.node)
+    (request.mode == FailoverMode::Takeover && is_outside && is_possible).then_some(member.node)
 }
 
 /// Whether the epoch must end even if its master is alive: a sentinel that can reach the master has
@@ -374,36 +374,36 @@ fn epoch_is_over(now: Millis, view: &LeaderView<'_>, shard: &Shard) -> bool {
         return false;
     }
     let promised = |node: &NodeId| {
-        let Some(run) = view.member_of(*node).filter(|run| view.is_reachable(now, *run)) else {
+        let Some(member) = view.member_of(*node).filter(|member| view.is_reachable(now, *member)) else {
             return false;
         };
-        let beat = view.nodes.get(&run.node).and_then(|watched| watched.heartbeat.as_ref());
+        let beat = view.nodes.get(&member.node).and_then(|watched| watched.heartbeat.as_ref());
         beat.is_some_and(|beat| beat.shard == Some(shard.id) && beat.promised > shard.epoch)
     };
-    view.count(shard, |vote| vote.hears) > 0 || shard.members.iter().any(promised)
+    view.count_votes(shard, |vote| vote.hears) > 0 || shard.members.iter().any(promised)
 }
 
 /// The best reachable in-sync replica, by its last heartbeat. While the master is alive, only
 /// replicas whose link is up qualify.
-fn best_follower(now: Millis, view: &LeaderView<'_>, shard: &Shard) -> Option<NodeId> {
+fn best_replica(now: Millis, view: &LeaderView<'_>, shard: &Shard) -> Option<NodeId> {
     let master_reachable = view.is_reachable(now, shard.master);
-    let history = |run: &&Member| {
-        let beat = view.nodes.get(&run.node).and_then(|watched| watched.heartbeat.as_ref());
+    let history = |member: &&Member| {
+        let beat = view.nodes.get(&member.node).and_then(|watched| watched.heartbeat.as_ref());
         beat.filter(|beat| beat.link == LinkState::Up || !master_reachable).map(|beat| beat.history)
     };
-    let fit = |run: &&Member| {
-        run.node != shard.master.node
-            && view.is_reachable(now, **run)
-            && view.priority(run.node) > 0
-            && history(run).is_some()
+    let eligible = |member: &&Member| {
+        member.node != shard.master.node
+            && view.is_reachable(now, **member)
+            && view.priority(member.node) > 0
+            && history(member).is_some()
     };
     shard
         .in_sync
         .members
         .iter()
-        .filter(fit)
-        .max_by_key(|run| (history(run), std::cmp::Reverse(view.priority(run.node))))
-        .map(|run| run.node)
+        .filter(eligible)
+        .max_by_key(|member| (history(member), std::cmp::Reverse(view.priority(member.node))))
+        .map(|member| member.node)
 }
 
 impl Failover {
@@ -439,7 +439,7 @@ impl Failover {
                 return self.hand_over(now, view, shard, to, effects);
             }
             Reason::Forced { .. } | Reason::Takeover { .. }
-                if now.since(self.began) > FORCE_TIMEOUT =>
+                if now.since(self.started_at) > FORCE_TIMEOUT =>
             {
                 return Decision::GiveUp;
             }
@@ -515,7 +515,7 @@ impl Failover {
                 Decision::Commit(shard.master, PromotionBasis::Confirmed)
             };
         }
-        if now.since(self.began) > HANDOVER_TIMEOUT {
+        if now.since(self.started_at) > HANDOVER_TIMEOUT {
             if !view.is_reachable(now, shard.master) {
                 return Decision::Wait;
             }
@@ -555,7 +555,7 @@ impl Failover {
 
     /// Selects the new master and the basis for its promotion, or waits until that is safe.
     fn choose(&mut self, now: Millis, view: &LeaderView<'_>, shard: &Shard) -> Decision {
-        let ran_out = acks_expired(view, shard);
+        let lease_expired = acks_expired(view, shard);
         let (candidates, restarted) = self.candidates(view, shard);
         if candidates.is_empty() || matches!(self.reason, Reason::Takeover { .. }) {
             return self.choose_forced(now, view, shard);
@@ -571,10 +571,10 @@ impl Failover {
         if shard.phase == Phase::New {
             return Decision::Commit(best.from, PromotionBasis::NeverServed);
         }
-        let gone = view.count(shard, |vote| vote.gone) >= view.majority()
+        let gone = view.count_votes(shard, |vote| vote.gone) >= view.majority()
             && !view.topology.timing.fencing_strict
             && saw_master_exit(view, &best, self.epoch);
-        match (restarted, gone, ran_out) {
+        match (restarted, gone, lease_expired) {
             (true, _, true) => Decision::Commit(best.from, PromotionBasis::AllRestarted),
             (false, true, _) => Decision::Commit(best.from, PromotionBasis::Gone),
             (false, false, true) => Decision::Commit(best.from, PromotionBasis::RanOut),
@@ -587,7 +587,7 @@ impl Failover {
     /// lease from other replicas must expire first.
     fn choose_forced(&self, now: Millis, view: &LeaderView<'_>, shard: &Shard) -> Decision {
         let timing = &view.topology.timing;
-        let is_willing = |reply: &Prepared| {
+        let may_be_forced = |reply: &Prepared| {
             let node = reply.from.node;
             let beat = view.nodes.get(&node).and_then(|watched| watched.heartbeat.as_ref());
             let accepts_loss = beat.is_some_and(|beat| beat.stale_failover);
@@ -599,12 +599,12 @@ impl Failover {
             _ => return Decision::Wait,
         };
         let is_eligible =
-            |reply: &&Prepared| named.map_or_else(|| is_willing(reply), |to| reply.from.node == to);
+            |reply: &&Prepared| named.map_or_else(|| may_be_forced(reply), |to| reply.from.node == to);
         let candidates: Vec<Prepared> =
             self.valid_replies(view, shard).filter(is_eligible).copied().collect();
         let has_halted =
             self.replies.get(&shard.master.node).is_some_and(|old| old.from == shard.master);
-        let is_fenced = (has_halted || now.since(self.began) >= wait) && acks_expired(view, shard);
+        let is_fenced = (has_halted || now.since(self.started_at) >= wait) && acks_expired(view, shard);
         if candidates.is_empty()
             || !is_fenced
             || !view.features.includes(Features::FORCED_PROMOTION)
@@ -621,11 +621,11 @@ impl Failover {
         now: Millis,
         view: &LeaderView<'_>,
         shard: &Shard,
-        own: &Prepared,
+        candidate: &Prepared,
     ) -> bool {
         let (set, replies) = (&shard.in_sync.members, || self.valid_replies(view, shard));
-        let is_accounted_for = |run: &Member| {
-            replies().any(|reply| reply.from.node == run.node) || view.is_replaced(now, run.node)
+        let is_accounted_for = |member: &Member| {
+            replies().any(|reply| reply.from.node == member.node) || view.is_replaced(now, member.node)
         };
         // The AOF omits the pings at the end of the stream.
         let last_write = |reply: &Prepared| {
@@ -635,10 +635,10 @@ impl Failover {
                 beat.filter(|beat| set.contains(&beat.from) && beat.history == reply.history);
             beat.map_or(reply.history, |beat| History { offset: beat.written, ..beat.history })
         };
-        set.iter().any(|run| run.node == own.from.node)
-            && own.history.offset > ReplOffset(0)
+        set.iter().any(|member| member.node == candidate.from.node)
+            && candidate.history.offset > ReplOffset(0)
             && set.iter().all(is_accounted_for)
-            && replies().all(|reply| last_write(reply) <= own.history)
+            && replies().all(|reply| last_write(reply) <= candidate.history)
     }
 
     /// Whether every reachable member has replied. An objectively down master is not waited for.
@@ -648,9 +648,9 @@ impl Failover {
             if down.is_some_and(|master| view.member_of(node) == Some(master)) {
                 return true;
             }
-            let Some(run) = view.member_of(node) else { return true };
-            !view.is_reachable(now, run)
-                || self.replies.get(&node).is_some_and(|reply| reply.from == run)
+            let Some(member) = view.member_of(node) else { return true };
+            !view.is_reachable(now, member)
+                || self.replies.get(&node).is_some_and(|reply| reply.from == member)
         })
     }
 
@@ -658,10 +658,10 @@ impl Failover {
     /// replied, returns every node that replied: a replica that had not yet joined the set may have
     /// more data than they recovered from disk.
     fn candidates(&self, view: &LeaderView<'_>, shard: &Shard) -> (Vec<Prepared>, bool) {
-        let willing =
+        let is_electable =
             |reply: &&Prepared| view.priority(reply.from.node) > 0 || reply.from == shard.master;
         if shard.phase == Phase::New {
-            return (self.valid_replies(view, shard).filter(willing).copied().collect(), false);
+            return (self.valid_replies(view, shard).filter(is_electable).copied().collect(), false);
         }
         let set = &shard.in_sync.members;
         let mut unrestarted: Vec<Prepared> = self
@@ -669,7 +669,7 @@ impl Failover {
             .filter(|reply| {
                 is_candidate(set, reply.from) || plant_confirms_by_offset(view, shard, reply)
             })
-            .filter(willing)
+            .filter(is_electable)
             .copied()
             .collect();
         // A master that a majority of sentinels cannot reach would soon be voted down again.
@@ -681,18 +681,18 @@ impl Failover {
         }
         let replies: Vec<Prepared> = self
             .valid_replies(view, shard)
-            .filter(|reply| willing(reply) || set.iter().any(|run| run.node == reply.from.node))
+            .filter(|reply| is_electable(reply) || set.iter().any(|member| member.node == reply.from.node))
             .copied()
             .collect();
-        let all = set.iter().all(|run| {
-            replies.iter().any(|a| a.from.node == run.node && a.from.incarnation > run.incarnation)
+        let all = set.iter().all(|member| {
+            replies.iter().any(|a| a.from.node == member.node && a.from.incarnation > member.incarnation)
         });
         if !all {
             return (Vec::new(), false);
         }
         // An AOF written by version 0.2 has no offset after a crash. Such an in-sync member has
         // more data than a replica outside the set.
-        let is_member = |reply: &Prepared| set.iter().any(|run| run.node == reply.from.node);
+        let is_member = |reply: &Prepared| set.iter().any(|member| member.node == reply.from.node);
         let unknown = replies
             .iter()
             .filter(|reply| is_member(reply) && reply.history.offset == ReplOffset(0));
@@ -726,7 +726,7 @@ impl Failover {
                 std::cmp::Reverse(node),
             )
         };
-        *candidates.iter().max_by_key(rank).expect("there is a candidate")
+        *candidates.iter().max_by_key(rank).expect("at least one candidate")
     }
 
     fn commit(
@@ -761,7 +761,7 @@ impl Failover {
             return None;
         }
         let new = self.replies.get(&to.node).filter(|reply| reply.from == to)?;
-        let taken = shard.shared_with(new.history.epoch, new.history.offset);
+        let taken = shard.common_offset(new.history.epoch, new.history.offset);
         let old = self.replies.get(&shard.master.node).filter(|old| old.from == shard.master);
         if let Some(old) = old.filter(|old| old.was_master) {
             return Some(Cut { taken, end: old.history.offset.max(taken), exact: true });
@@ -770,11 +770,11 @@ impl Failover {
         if new.history.epoch > Epoch(0) && new.history.offset == ReplOffset(0) {
             return Some(Cut { taken, end: taken, exact: false });
         }
-        let reached = view.reached.get(&shard.id).filter(|(epoch, _)| *epoch == shard.epoch);
-        let held = self.replies.values().filter(|reply| reply.history.epoch == shard.epoch);
-        let end = held
+        let master_offsets = view.master_offsets.get(&shard.id).filter(|(epoch, _)| *epoch == shard.epoch);
+        let same_epoch = self.replies.values().filter(|reply| reply.history.epoch == shard.epoch);
+        let end = same_epoch
             .map(|reply| reply.history.offset)
-            .chain(reached.map(|(_, offset)| *offset))
+            .chain(master_offsets.map(|(_, offset)| *offset))
             .fold(taken, ReplOffset::max);
         Some(Cut { taken, end, exact: false })
     }
@@ -782,7 +782,7 @@ impl Failover {
 
 /// Rule 2: whether a majority's acknowledgements to the master have expired.
 fn acks_expired(view: &LeaderView<'_>, shard: &Shard) -> bool {
-    view.count(shard, |vote| vote.ack_left == Millis(0)) >= view.majority()
+    view.count_votes(shard, |vote| vote.ack_left == Millis(0)) >= view.majority()
         || planted(Plant::NoLeaseWait)
 }
 

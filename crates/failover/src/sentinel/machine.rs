@@ -27,7 +27,7 @@ use crate::promise_for;
 const HEALTH_INTERVAL: Millis = Millis(1000);
 /// The interval grows by `HEALTH_INTERVAL` per this many nodes, because the traffic is quadratic.
 /// Important changes are sent immediately.
-const HEALTH_NODES: u64 = 100;
+const NODES_PER_HEALTH_INTERVAL: u64 = 100;
 /// Above this many nodes, messages within the same millisecond are evaluated as one batch, even
 /// during failovers.
 const LARGE_CLUSTER_NODES: usize = 200;
@@ -46,7 +46,7 @@ pub struct SentinelMachine {
     features: Features,
     leader: Option<SentinelId>,
     /// The time this sentinel started, or last resumed from a stall.
-    listening: Millis,
+    listening_since: Millis,
     last_step: Millis,
     nodes: BTreeMap<NodeId, WatchedNode>,
     streams: BTreeMap<StreamId, NodeId>,
@@ -56,7 +56,7 @@ pub struct SentinelMachine {
     persisting: Option<(PersistId, Revocations)>,
     /// For each shard, the expiry time of our last acknowledgement. Missing shards count from
     /// startup (rule 2).
-    acknowledged: BTreeMap<ShardId, Millis>,
+    ack_expiry: BTreeMap<ShardId, Millis>,
     started: Millis,
     /// When the group's voters last changed; zero if they never have.
     voters_changed_at: Millis,
@@ -65,17 +65,17 @@ pub struct SentinelMachine {
     /// Shards for which `+odown` has been published.
     odown: BTreeSet<ShardId>,
     /// New masters that are not yet known to serve.
-    awaited: BTreeMap<ShardId, Epoch>,
+    awaiting_serve: BTreeMap<ShardId, Epoch>,
     /// New masters with no observed write yet, and the end offset of the last write before their
     /// promotion.
-    unwritten: BTreeMap<ShardId, (Epoch, ReplOffset)>,
+    awaiting_first_write: BTreeMap<ShardId, (Epoch, ReplOffset)>,
     /// The last log index at startup. Replaying up to it produces no history events.
     log_end: u64,
-    leading: Option<LeaderState>,
+    leader_state: Option<LeaderState>,
     /// The last reported epoch and offset of each shard's master: a lower bound on its history if
     /// it never reports again.
-    reached: MasterOffsets,
-    /// The last saved copy of `reached`.
+    master_offsets: MasterOffsets,
+    /// The last saved copy of `master_offsets`.
     saved_offsets: MasterOffsets,
     save_offsets_at: Millis,
     vote_at: Millis,
@@ -83,7 +83,7 @@ pub struct SentinelMachine {
     health_at: Millis,
     /// The time of the last scan of all nodes.
     scanned_at: Millis,
-    ids: u64,
+    last_id: u64,
 }
 
 impl SentinelMachine {
@@ -96,30 +96,30 @@ impl SentinelMachine {
             voters: BTreeSet::new(),
             features: Features::NONE,
             leader: None,
-            listening: now,
+            listening_since: now,
             last_step: now,
             nodes: BTreeMap::new(),
             streams: BTreeMap::new(),
             durable: config.revoked.clone(),
             revoked: config.revoked,
             persisting: None,
-            acknowledged: BTreeMap::new(),
+            ack_expiry: BTreeMap::new(),
             started: now,
             voters_changed_at: Millis(0),
             votes: BTreeMap::new(),
             odown: BTreeSet::new(),
-            awaited: BTreeMap::new(),
-            unwritten: BTreeMap::new(),
+            awaiting_serve: BTreeMap::new(),
+            awaiting_first_write: BTreeMap::new(),
             log_end: config.log_end,
-            leading: None,
-            saved_offsets: config.reached.clone(),
-            reached: config.reached,
+            leader_state: None,
+            saved_offsets: config.master_offsets.clone(),
+            master_offsets: config.master_offsets,
             save_offsets_at: now,
             vote_at: now,
             vote_now: false,
             health_at: now,
             scanned_at: Millis(0),
-            ids: 0,
+            last_id: 0,
         }
     }
 
@@ -144,7 +144,7 @@ impl SentinelMachine {
     /// The time after a scan of all nodes during which this event does not trigger another. With a
     /// thousand nodes, messages arrive constantly and a scan is expensive.
     fn batch_window(&self, event: &SentinelEvent) -> Millis {
-        let has_work = self.leading.as_ref().is_some_and(LeaderState::has_work);
+        let has_work = self.leader_state.as_ref().is_some_and(LeaderState::has_work);
         match event {
             SentinelEvent::FromNode(_, ToSentinel::Heartbeat(_)) if !has_work => {
                 HEARTBEAT_BATCH_WINDOW
@@ -169,15 +169,15 @@ impl SentinelMachine {
         let shard = self.topology.shard_of(node);
         let master_of = shard.filter(|shard| shard.master.node == node).map(|shard| shard.id);
         let watched = self.nodes.get(&node);
-        let last_contact = watched.map_or(self.listening, |watched| watched.last_seen);
+        let last_contact = watched.map_or(self.listening_since, |watched| watched.last_seen);
         Some(NodeStatus {
             heartbeat: watched.and_then(|watched| watched.heartbeat.clone()),
-            silence: now.since(last_contact),
+            since_heartbeat: now.since(last_contact),
             connected: watched.is_some_and(|watched| watched.stream.is_some()),
             sdown: watched.is_some_and(|watched| watched.sdown),
             odown: master_of.is_some_and(|shard| self.odown.contains(&shard)),
             failing_over: shard.is_some_and(|shard| {
-                self.leading.as_ref().is_some_and(|leading| leading.is_busy(shard.id))
+                self.leader_state.as_ref().is_some_and(|leader_state| leader_state.is_busy(shard.id))
             }),
         })
     }
@@ -187,7 +187,7 @@ impl SentinelMachine {
         let shards = self.topology.shards.values();
         let masters: BTreeMap<NodeId, ShardId> =
             shards.map(|shard| (shard.master.node, shard.id)).collect();
-        let of = |node: &NodeId| {
+        let health_of = |node: &NodeId| {
             let watched = self.nodes.get(node);
             let liveness = match (watched.is_some_and(|w| w.sdown), masters.get(node)) {
                 (false, _) => Liveness::Online,
@@ -205,7 +205,7 @@ impl SentinelMachine {
                     }),
             }
         };
-        Health(self.topology.nodes.keys().map(|node| (*node, of(node))).collect())
+        Health(self.topology.nodes.keys().map(|node| (*node, health_of(node))).collect())
     }
 
     /// Whether another incarnation of this node is connected and sending heartbeats. If so,
@@ -233,7 +233,7 @@ impl SentinelMachine {
     fn detect_stall(&mut self, now: Millis) {
         let longest = Millis(self.topology.timing.down_after.0 / 2);
         if now.since(self.last_step) > longest {
-            self.listening = now;
+            self.listening_since = now;
         }
         self.last_step = now;
     }
@@ -259,13 +259,13 @@ impl SentinelMachine {
             SentinelEvent::Features(features) => self.features = features,
             SentinelEvent::Applied(topology) => self.on_applied(now, topology, effects),
             SentinelEvent::Proposed(id, outcome) => {
-                if let Some(leading) = &mut self.leading {
-                    leading.on_proposed(now, id, &outcome);
+                if let Some(leader_state) = &mut self.leader_state {
+                    leader_state.on_proposed(now, id, &outcome);
                 }
             }
-            SentinelEvent::Probed(node, reached) => {
+            SentinelEvent::Probed(node, master_offsets) => {
                 if let Some(watched) = self.nodes.get_mut(&node) {
-                    watched.on_probed(reached);
+                    watched.on_probed(master_offsets);
                 }
             }
             SentinelEvent::Persisted(id) => {
@@ -333,15 +333,15 @@ impl SentinelMachine {
         let Some(&node) = self.streams.get(&stream) else { return };
         match message {
             ToSentinel::Heartbeat(beat) => {
-                let run = self.nodes.get(&node).map(|watched| watched.incarnation);
-                if beat.from.node == node && run == Some(beat.from.incarnation) {
+                let incarnation = self.nodes.get(&node).map(|watched| watched.incarnation);
+                if beat.from.node == node && incarnation == Some(beat.from.incarnation) {
                     self.on_heartbeat(now, beat, effects);
                 }
             }
             ToSentinel::Prepared(prepared) => {
-                if let Some(leading) = self.leading.as_mut().filter(|_| prepared.from.node == node)
+                if let Some(leader_state) = self.leader_state.as_mut().filter(|_| prepared.from.node == node)
                 {
-                    leading.on_prepared(prepared);
+                    leader_state.on_prepared(prepared);
                 }
             }
             ToSentinel::Failover(request) => self.on_request(request, effects),
@@ -357,7 +357,7 @@ impl SentinelMachine {
             seq: beat.seq,
             lease,
             features: self.features,
-            leader_topology: self.leading.as_ref().map(|_| self.topology.version),
+            leader_topology: self.leader_state.as_ref().map(|_| self.topology.version),
         };
         let node = beat.from.node;
         effects.push(SentinelEffect::ToNode(node, ToNode::Ack(ack)));
@@ -390,16 +390,16 @@ impl SentinelMachine {
         }
         let shard = self.topology.shards.get(&beat.shard?)?;
         let revoked = self.revoked.get(&shard.id).copied().unwrap_or_default();
-        let may_lead = beat.role == NodeRole::Master
+        let may_ack = beat.role == NodeRole::Master
             && beat.epoch >= shard.epoch
-            && is_above(beat.epoch, revoked)
-            && is_named(shard, beat);
-        if !may_lead {
+            && is_above_revoked(beat.epoch, revoked)
+            && is_appointed_master(shard, beat);
+        if !may_ack {
             return None;
         }
         enforced!(1, beat.epoch > revoked, "acknowledging epoch {}, which is revoked", beat.epoch);
         let until = now + promise_for(&self.topology.timing, beat.lease);
-        let promised = self.acknowledged.entry(shard.id).or_default();
+        let promised = self.ack_expiry.entry(shard.id).or_default();
         *promised = until.max(*promised);
         Some(beat.epoch)
     }
@@ -410,24 +410,24 @@ impl SentinelMachine {
             && beat.role == NodeRole::Master
             && beat.history.epoch == shard.epoch
         {
-            let known = self.reached.entry(shard.id).or_insert((shard.epoch, ReplOffset(0)));
+            let known = self.master_offsets.entry(shard.id).or_insert((shard.epoch, ReplOffset(0)));
             *known = (beat.history.epoch, beat.written).max(*known);
         }
     }
 
     fn save_offsets(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
-        if now >= self.save_offsets_at && self.reached != self.saved_offsets {
+        if now >= self.save_offsets_at && self.master_offsets != self.saved_offsets {
             self.save_offsets_at = now + SAVE_OFFSETS_INTERVAL;
-            self.saved_offsets = self.reached.clone();
-            effects.push(SentinelEffect::SaveOffsets(self.reached.clone()));
+            self.saved_offsets = self.master_offsets.clone();
+            effects.push(SentinelEffect::SaveOffsets(self.master_offsets.clone()));
         }
     }
 
     fn detect_failover_end(&mut self, beat: &Heartbeat, effects: &mut Vec<SentinelEffect>) {
         let Some(id) = beat.shard.filter(|_| beat.serving) else { return };
         let Some(shard) = self.topology.shards.get(&id) else { return };
-        if shard.master == beat.from && self.awaited.get(&id) == Some(&beat.epoch) {
-            self.awaited.remove(&id);
+        if shard.master == beat.from && self.awaiting_serve.get(&id) == Some(&beat.epoch) {
+            self.awaiting_serve.remove(&id);
             publish_master(effects, "+failover-end", &self.topology, shard, "");
             if self.topology.version > self.log_end
                 && let Some(node) = self.topology.nodes.get(&beat.from.node)
@@ -442,12 +442,12 @@ impl SentinelMachine {
 
     fn detect_first_write(&mut self, beat: &Heartbeat, effects: &mut Vec<SentinelEffect>) {
         let Some(shard) = beat.shard.and_then(|id| self.topology.shards.get(&id)) else { return };
-        let Some(&(epoch, before)) = self.unwritten.get(&shard.id) else { return };
+        let Some(&(epoch, before)) = self.awaiting_first_write.get(&shard.id) else { return };
         let is_new = (shard.master, shard.epoch) == (beat.from, beat.epoch);
         if !is_new || epoch != beat.epoch || beat.written <= before {
             return;
         }
-        self.unwritten.remove(&shard.id);
+        self.awaiting_first_write.remove(&shard.id);
         if let Some(node) = self.topology.nodes.get(&beat.from.node) {
             let text = format!("{} has executed its first write as master", address(node));
             let event =
@@ -475,12 +475,12 @@ impl SentinelMachine {
 
     /// Handles a failover request, or forwards it to the leader.
     fn on_request(&mut self, request: FailoverRequest, effects: &mut Vec<SentinelEffect>) {
-        match (&mut self.leading, self.leader) {
-            (Some(leading), _) => {
+        match (&mut self.leader_state, self.leader) {
+            (Some(leader_state), _) => {
                 let shard = self.topology.shards.get(&request.shard);
                 let shard = shard.filter(|shard| shard.epoch == request.epoch);
                 let node = request.to.and_then(|node| self.topology.nodes.get(&node));
-                if leading.on_request(request)
+                if leader_state.on_request(request)
                     && let Some(shard) = shard
                 {
                     let to = node.map_or_else(|| "another node".to_owned(), address);
@@ -505,9 +505,9 @@ impl SentinelMachine {
         self.voters = voters;
         self.leader = leader;
         if leader != Some(self.id) {
-            self.leading = None;
-        } else if self.leading.is_none() {
-            self.leading = Some(LeaderState::new());
+            self.leader_state = None;
+        } else if self.leader_state.is_none() {
+            self.leader_state = Some(LeaderState::new());
         }
         self.vote_now = true;
     }
@@ -527,7 +527,7 @@ impl SentinelMachine {
             let Some(old) = before.shards.get(&shard.id) else { continue };
             if old.epoch < shard.epoch {
                 publish_new_epoch(effects, (&before, old), (&topology, shard));
-                self.awaited.insert(shard.id, shard.epoch);
+                self.awaiting_serve.insert(shard.id, shard.epoch);
                 self.health_at = self.health_at.min(now + self.health_delay());
                 // A new epoch resets the down state.
                 self.odown.remove(&shard.id);
@@ -548,12 +548,12 @@ impl SentinelMachine {
             votes.retain(|_, vote| epoch.is_some_and(|epoch| vote.epoch >= epoch));
             !votes.is_empty()
         });
-        self.awaited.retain(|id, _| topology.shards.contains_key(id));
+        self.awaiting_serve.retain(|id, _| topology.shards.contains_key(id));
         self.odown.retain(|id| topology.shards.contains_key(id));
         // During log replay at startup, the saved offsets are ahead of the topology.
         let is_gone =
             |id: &ShardId| before.shards.contains_key(id) && !topology.shards.contains_key(id);
-        self.reached.retain(|id, _| !is_gone(id));
+        self.master_offsets.retain(|id, _| !is_gone(id));
         for node in topology.nodes.values() {
             self.nodes.entry(node.id).or_insert_with(|| WatchedNode::new(now, node.incarnation));
         }
@@ -563,7 +563,7 @@ impl SentinelMachine {
         let has_new_master = topology.shards.values().any(|shard| {
             before.shards.get(&shard.id).is_none_or(|before| before.epoch != shard.epoch)
         });
-        if self.leading.is_some() || has_new_master {
+        if self.leader_state.is_some() || has_new_master {
             for &node in self.streams.values() {
                 let push = ToNode::Topology(Arc::clone(&topology));
                 effects.push(SentinelEffect::ToNode(node, push));
@@ -581,22 +581,22 @@ impl SentinelMachine {
             let old = before.shards.get(&shard.id);
             if let Some(takeover) = takeover.filter(|_| old.is_some_and(|o| o.epoch < shard.epoch))
             {
-                self.unwritten.insert(shard.id, (shard.epoch, takeover.cut.taken));
+                self.awaiting_first_write.insert(shard.id, (shard.epoch, takeover.cut.taken));
             }
         }
-        self.unwritten.retain(|id, _| self.topology.shards.contains_key(id));
+        self.awaiting_first_write.retain(|id, _| self.topology.shards.contains_key(id));
     }
 
     /// Marks nodes subjectively down, and revokes the epochs of down masters.
     fn detect_failures(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
         let topology = Arc::clone(&self.topology);
         for node in topology.nodes.values() {
-            let listening = self.listening;
+            let listening_since = self.listening_since;
             let watched = self
                 .nodes
                 .entry(node.id)
                 .or_insert_with(|| WatchedNode::new(now, node.incarnation));
-            let down = watched.is_silent(now, listening, &topology.timing)
+            let down = watched.is_timed_out(now, listening_since, &topology.timing)
                 || watched.is_gone(now, &topology.timing);
             if down != watched.sdown {
                 watched.sdown = down;
@@ -604,7 +604,7 @@ impl SentinelMachine {
                 effects.push(SentinelEffect::RecordEvent(reachability_event(
                     node,
                     topology.shard_of(node.id),
-                    down.then(|| watched.absence(now, listening)),
+                    down.then(|| watched.downtime(now, listening_since)),
                 )));
                 if let Some(shard) = topology.shard_of(node.id) {
                     let channel = if down { "+sdown" } else { "-sdown" };
@@ -622,10 +622,10 @@ impl SentinelMachine {
     /// Whether the master is unreachable or has restarted.
     fn master_down(&self, shard: &Shard) -> bool {
         let registered = self.topology.nodes.get(&shard.master.node);
-        let run = shard.master.incarnation;
+        let incarnation = shard.master.incarnation;
         let Some(watched) = self.nodes.get(&shard.master.node) else { return false };
         let has_restarted =
-            watched.incarnation > run || registered.is_some_and(|node| node.incarnation > run);
+            watched.incarnation > incarnation || registered.is_some_and(|node| node.incarnation > incarnation);
         watched.sdown || (has_restarted && restart_ends_term())
     }
 
@@ -636,16 +636,16 @@ impl SentinelMachine {
     }
 
     fn persist(&mut self, effects: &mut Vec<SentinelEffect>) {
-        let underway = self.persisting.as_ref().map_or(&self.durable, |(_, revoked)| revoked);
-        if *underway != self.revoked {
+        let submitted = self.persisting.as_ref().map_or(&self.durable, |(_, revoked)| revoked);
+        if *submitted != self.revoked {
             for (id, epoch) in &self.revoked {
                 let shard = self.topology.shards.get(id).filter(|shard| shard.epoch == *epoch);
-                if let Some(shard) = shard.filter(|_| underway.get(id) < Some(epoch)) {
+                if let Some(shard) = shard.filter(|_| submitted.get(id) < Some(epoch)) {
                     effects.push(SentinelEffect::RecordEvent(revoked(&self.topology, shard)));
                 }
             }
-            self.ids += 1;
-            let id = PersistId(self.ids);
+            self.last_id += 1;
+            let id = PersistId(self.last_id);
             self.persisting = Some((id, self.revoked.clone()));
             effects.push(SentinelEffect::Persist(id, self.revoked.clone()));
         }
@@ -659,7 +659,7 @@ impl SentinelMachine {
         }
         let topology = Arc::clone(&self.topology);
         let due = now >= self.vote_at || self.vote_now;
-        let mut mine = Vec::new();
+        let mut own_votes = Vec::new();
         for shard in topology.shards.values() {
             if self.votable().get(&shard.id) >= Some(&shard.epoch) {
                 let vote = self.my_vote(now, shard);
@@ -670,7 +670,7 @@ impl SentinelMachine {
                         != (vote.epoch, vote.gone, vote.hears, vote.ack_left == Millis(0))
                 });
                 if due || has_changed {
-                    mine.push(vote);
+                    own_votes.push(vote);
                 }
             }
         }
@@ -678,7 +678,7 @@ impl SentinelMachine {
             self.vote_now = false;
             self.vote_at = now + topology.timing.heartbeat;
         }
-        for vote in mine {
+        for vote in own_votes {
             let durable = self.durable.get(&vote.shard).copied().unwrap_or_default();
             enforced!(1, durable >= vote.epoch, "voting before the revocation is on disk");
             for &peer in self.voters.iter().filter(|&&peer| peer != self.id) {
@@ -715,18 +715,18 @@ impl SentinelMachine {
 
     fn my_vote(&self, now: Millis, shard: &Shard) -> Vote {
         let timing = &self.topology.timing;
-        let known = self.acknowledged.get(&shard.id).copied().unwrap_or_default();
+        let known = self.ack_expiry.get(&shard.id).copied().unwrap_or_default();
         let until = known.max(self.unknown_promises_end());
         let watched = self.nodes.get(&shard.master.node);
-        let run = shard.master.incarnation;
-        let ended =
-            |watched: &WatchedNode| watched.incarnation > run || watched.is_gone(now, timing);
+        let incarnation = shard.master.incarnation;
+        let has_exited =
+            |watched: &WatchedNode| watched.incarnation > incarnation || watched.is_gone(now, timing);
         Vote {
             shard: shard.id,
             epoch: shard.epoch,
             ack_left: until.since(now),
-            gone: watched.is_some_and(ended),
-            hears: watched.is_some_and(|watched| watched.is_reachable(now, run, timing)),
+            gone: watched.is_some_and(has_exited),
+            hears: watched.is_some_and(|watched| watched.is_reachable(now, incarnation, timing)),
         }
     }
 
@@ -745,8 +745,8 @@ impl SentinelMachine {
             let quorum = format!(" #quorum {down}/{quorum}");
             publish_master(effects, "+odown", &self.topology, shard, &quorum);
             if let Some(node) = self.topology.nodes.get(&shard.master.node) {
-                let (name, of) = (address(node), self.voters.len());
-                let text = format!("{name} is down: {down} of {of} sentinels cannot reach it");
+                let (name, total) = (address(node), self.voters.len());
+                let text = format!("{name} is down: {down} of {total} sentinels cannot reach it");
                 let event =
                     ClusterEvent::new(EventKind::Down, text).with_node(node).with_shard(shard);
                 effects.push(SentinelEffect::RecordEvent(event));
@@ -757,17 +757,17 @@ impl SentinelMachine {
     }
 
     fn lead(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
-        let Some(leading) = &mut self.leading else { return };
+        let Some(leader_state) = &mut self.leader_state else { return };
         let view = LeaderView {
             me: self.id,
             topology: &self.topology,
             nodes: &self.nodes,
             votes: &self.votes,
             voters: &self.voters,
-            reached: &self.reached,
+            master_offsets: &self.master_offsets,
             features: self.features,
         };
-        for (shard, epoch) in leading.step(now, &view, &mut self.ids, effects) {
+        for (shard, epoch) in leader_state.step(now, &view, &mut self.last_id, effects) {
             self.revoke(shard, epoch);
         }
         self.persist(effects);
@@ -787,14 +787,14 @@ impl SentinelMachine {
     /// The delay for batching changes in masters' serving state, since each broadcast sends all
     /// nodes' health to all nodes.
     fn health_delay(&self) -> Millis {
-        Millis(self.topology.nodes.len() as u64 / HEALTH_NODES * HEALTH_INTERVAL.0)
+        Millis(self.topology.nodes.len() as u64 / NODES_PER_HEALTH_INTERVAL * HEALTH_INTERVAL.0)
     }
 
     fn broadcast_health(&mut self, now: Millis, effects: &mut Vec<SentinelEffect>) {
         if now < self.health_at {
             return;
         }
-        let hundreds = (self.topology.nodes.len() as u64).div_ceil(HEALTH_NODES).max(1);
+        let hundreds = (self.topology.nodes.len() as u64).div_ceil(NODES_PER_HEALTH_INTERVAL).max(1);
         self.health_at = now + Millis(HEALTH_INTERVAL.0 * hundreds);
         let health = Arc::new(self.health());
         for &node in self.streams.values() {
@@ -839,7 +839,7 @@ fn serves(shard: &Shard, beat: &Heartbeat) -> bool {
 }
 
 /// Rule 1: only epochs above every revoked one are acknowledged.
-fn is_above(epoch: Epoch, revoked: Epoch) -> bool {
+fn is_above_revoked(epoch: Epoch, revoked: Epoch) -> bool {
     epoch > revoked
         || planted(Plant::AckRevoked)
         || (planted(Plant::NotEqualForGreater) && epoch != revoked)
@@ -847,7 +847,7 @@ fn is_above(epoch: Epoch, revoked: Epoch) -> bool {
 
 /// Rule 4: whether the sender is the incarnation that the log made master, or is in an epoch not
 /// yet known here.
-fn is_named(shard: &Shard, beat: &Heartbeat) -> bool {
+fn is_appointed_master(shard: &Shard, beat: &Heartbeat) -> bool {
     beat.epoch > shard.epoch || shard.master == beat.from || planted(Plant::RestartedMasterGoesOn)
 }
 

@@ -109,7 +109,7 @@ pub struct NodeStatus {
     /// The last heartbeat of its current incarnation, if any.
     pub heartbeat: Option<Heartbeat>,
     /// The time since that heartbeat, or since the sentinel started.
-    pub silence: Millis,
+    pub since_heartbeat: Millis,
     /// Whether a stream is open.
     pub connected: bool,
     /// Subjectively down.
@@ -128,7 +128,7 @@ pub struct SentinelConfig {
     /// The revocations loaded from disk.
     pub revoked: Revocations,
     /// The masters' saved offsets, if any.
-    pub reached: MasterOffsets,
+    pub master_offsets: MasterOffsets,
     /// The topology that its log holds so far.
     pub topology: Arc<Topology>,
     /// The last log index at startup. Entries up to it are replays.

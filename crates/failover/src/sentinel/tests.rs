@@ -38,7 +38,7 @@ fn votes(id: u64) -> usize {
         id: SentinelId(id),
         topology: Arc::new(topology()),
         revoked: Revocations::new(),
-        reached: MasterOffsets::new(),
+        master_offsets: MasterOffsets::new(),
         log_end: 0,
     };
     let mut machine = SentinelMachine::new(Millis(1), config);

@@ -15,7 +15,7 @@ pub(super) struct WatchedNode {
     pub(super) last_seen: Millis,
     pub(super) heartbeat: Option<Heartbeat>,
     pub(super) stream: Option<StreamId>,
-    closed: Option<Closed>,
+    closed: Option<ClosedStream>,
     /// The round-trip time to the node.
     pub(super) round_trip: Millis,
     /// Whether `+sdown` has been published.
@@ -24,9 +24,9 @@ pub(super) struct WatchedNode {
 
 /// A stream that ended and was not opened again.
 #[derive(Debug)]
-struct Closed {
+struct ClosedStream {
     at: Millis,
-    probed: Millis,
+    probed_at: Millis,
     reached: bool,
 }
 
@@ -69,7 +69,7 @@ impl WatchedNode {
             return false;
         }
         self.stream = None;
-        self.closed = Some(Closed { at: now, probed: now, reached: false });
+        self.closed = Some(ClosedStream { at: now, probed_at: now, reached: false });
         true
     }
 
@@ -94,8 +94,8 @@ impl WatchedNode {
     pub(super) fn probe_due(&mut self, now: Millis, timing: &Timing) -> bool {
         let pause = Millis((self.reconnect_wait(timing).0 / 2).max(1));
         match &mut self.closed {
-            Some(closed) if closed.reached && now.since(closed.probed) >= pause => {
-                closed.probed = now;
+            Some(closed) if closed.reached && now.since(closed.probed_at) >= pause => {
+                closed.probed_at = now;
                 closed.reached = false;
                 true
             }
@@ -110,22 +110,22 @@ impl WatchedNode {
         self.closed.as_ref().is_some_and(|closed| {
             !closed.reached
                 && now.since(closed.at) >= self.reconnect_wait(timing)
-                && now.since(closed.probed) >= pause
+                && now.since(closed.probed_at) >= pause
         })
     }
 
     /// Returns the time the node has been unreachable, and whether its connection was closed.
-    pub(super) fn absence(&self, now: Millis, listening: Millis) -> (Millis, bool) {
+    pub(super) fn downtime(&self, now: Millis, listening_since: Millis) -> (Millis, bool) {
         match &self.closed {
             Some(closed) => (now.since(closed.at), true),
-            None => (now.since(self.last_seen.max(listening)), false),
+            None => (now.since(self.last_seen.max(listening_since)), false),
         }
     }
 
-    /// Whether heartbeats have timed out. `listening` is the time this sentinel started or last
-    /// resumed from a stall.
-    pub(super) fn is_silent(&self, now: Millis, listening: Millis, timing: &Timing) -> bool {
-        now.since(self.last_seen.max(listening)) >= timing.down_after
+    /// Whether heartbeats have timed out. `listening_since` is the time this sentinel started or
+    /// last resumed from a stall.
+    pub(super) fn is_timed_out(&self, now: Millis, listening_since: Millis, timing: &Timing) -> bool {
+        now.since(self.last_seen.max(listening_since)) >= timing.down_after
     }
 
     /// Whether this incarnation is connected and has sent a recent heartbeat.

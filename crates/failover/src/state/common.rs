@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn a_delta_gives_the_same_payload_as_the_whole() {
+    fn delta_matches_full_replacement() {
         let (a, b) = (vec![b'a'; 1000], vec![b'b'; 1000]);
         let old = [&a[..], b"xyz", &b].concat();
         for middle in [&b""[..], b"xyz", b"a", b"ab", b"longer than before"] {

@@ -165,7 +165,7 @@ mod tests {
     use super::*;
     use crate::entry::{Entry, PromotionBasis};
 
-    fn run(number: u8, incarnation: u64) -> Member {
+    fn incarnation_of(number: u8, incarnation: u64) -> Member {
         Member { node: NodeId::from_bytes([number; 20]), incarnation: Incarnation(incarnation) }
     }
 
@@ -204,13 +204,13 @@ mod tests {
     }
 
     #[test]
-    fn a_released_group_is_forgotten_and_its_nodes_learn_who_is_master() {
+    fn release_removes_group_and_records_master() {
         let mut log = Log(Topology::default());
         for number in 1..=3 {
-            log.apply(&register(run(number, 1))).unwrap();
+            log.apply(&register(incarnation_of(number, 1))).unwrap();
         }
-        let (shard, to) = (ShardId(1), run(2, 1));
-        let by = run(1, 1);
+        let (shard, to) = (ShardId(1), incarnation_of(2, 1));
+        let by = incarnation_of(1, 1);
         log.apply(&Entry::Serve { shard, epoch: Epoch(1), by }).unwrap();
         let members = BTreeSet::from([by, to]);
         log.apply(&Entry::SetInSync { shard, epoch: Epoch(1), version: 1, by, members }).unwrap();
@@ -230,36 +230,36 @@ mod tests {
             "a failover comes late"
         );
         assert_eq!(log.apply(&release(2)), Ok(Vec::new()), "the release is sent to each sentinel");
-        for (why, member) in [("who was away", run(3, 1)), ("restarted", run(1, 2))] {
+        for (why, member) in [("who was away", incarnation_of(3, 1)), ("restarted", incarnation_of(1, 2))] {
             assert!(log.apply(&register(member)).is_err(), "{why}");
         }
         log.apply(&claim()).unwrap();
-        log.apply(&register(run(3, 2))).unwrap();
-        assert_eq!(log.0.plain_group("mymaster").unwrap().master, run(3, 2));
+        log.apply(&register(incarnation_of(3, 2))).unwrap();
+        assert_eq!(log.0.plain_group("mymaster").unwrap().master, incarnation_of(3, 2));
         assert_eq!(log.0.unmanaged, Unmanaged::default(), "it is taken over again");
     }
 
     #[test]
-    fn a_master_that_registers_after_the_claim_was_given_up_is_refused() {
+    fn registration_after_release_is_rejected() {
         let mut log = Log(Topology::default());
         assert!(log.apply(&release(0)).is_err(), "an unknown group");
         log.apply(&claim()).unwrap();
         assert_eq!(log.apply(&claim()), Ok(Vec::new()));
         log.apply(&release(0)).unwrap();
-        assert!(log.apply(&register(run(1, 1))).is_err());
+        assert!(log.apply(&register(incarnation_of(1, 1))).is_err());
         assert_eq!(log.0.unmanaged.released["mymaster"].master, None);
         log.apply(&claim()).unwrap();
-        log.apply(&register(run(1, 1))).unwrap();
+        log.apply(&register(incarnation_of(1, 1))).unwrap();
         assert!(log.apply(&claim()).is_err(), "the log has it");
     }
 
     #[test]
     fn a_shard_of_a_cluster_is_not_released() {
         let mut log = Log(Topology::default());
-        let Entry::Register(plain) = register(run(1, 1)) else { unreachable!() };
+        let Entry::Register(plain) = register(incarnation_of(1, 1)) else { unreachable!() };
         log.apply(&Entry::Register(Registration { kind: NodeKind::Cluster, ..plain })).unwrap();
         let slots = slotward_topology::SlotRanges::full();
-        log.apply(&Entry::AddSlots { node: run(1, 1), slots }).unwrap();
+        log.apply(&Entry::AddSlots { node: incarnation_of(1, 1), slots }).unwrap();
         let entry = Entry::Release { group: "shard-1".to_owned(), epoch: Epoch(1) };
         assert!(log.apply(&entry).unwrap_err().to_string().contains("CLUSTER FORGET"));
     }

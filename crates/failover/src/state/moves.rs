@@ -3,20 +3,20 @@
 use slotward_topology::{Arrival, MOVES_MAX, Member, Move, MoveId, Phase, SlotRanges, Topology};
 use slotward_types::Epoch;
 
-use super::{ApplyResult, refused, registered_node, shard_in, shard_mut};
+use super::{ApplyResult, refused, registered_node, shard_at_epoch, shard_mut};
 use crate::entry::{Change, Rejected};
 use crate::plant::{Plant, planted};
 
-type InEpoch = (slotward_topology::ShardId, Epoch);
+type ShardEpoch = (slotward_topology::ShardId, Epoch);
 
 pub(super) fn begin(
     topology: &mut Topology,
     slots: &SlotRanges,
-    (source, source_epoch): InEpoch,
-    (target, target_epoch): InEpoch,
+    (source, source_epoch): ShardEpoch,
+    (target, target_epoch): ShardEpoch,
 ) -> ApplyResult {
-    let to = shard_in(topology, target, target_epoch)?.master.node;
-    let owned = &shard_in(topology, source, source_epoch)?.slots;
+    let to = shard_at_epoch(topology, target, target_epoch)?.master.node;
+    let owned = &shard_at_epoch(topology, source, source_epoch)?.slots;
     if let Some(slot) = owned.first_missing(slots) {
         return refused(&format!("Slot {slot} is not owned by the source shard"));
     }
@@ -30,7 +30,7 @@ pub(super) fn begin(
         return refused("a plain group owns no slots");
     }
     ensure_not_moving(topology, slots)?;
-    let open = |shard| topology.moves.open_at(shard).find(|(slot, _)| slots.contains(*slot));
+    let open = |shard| topology.moves.open_slots_of(shard).find(|(slot, _)| slots.contains(*slot));
     if let Some((slot, _)) = open(source).or_else(|| open(target)) {
         return refused(&format!(
             "Slot {slot} is being moved key by key: finish that with redis-cli --cluster fix"
@@ -41,14 +41,14 @@ pub(super) fn begin(
     }
     topology.moves.ever += 1;
     let id = MoveId(topology.moves.ever);
-    let begun = Move { slots: slots.clone(), source, source_epoch, target, target_epoch };
-    topology.moves.running.insert(id, begun);
+    let slot_move = Move { slots: slots.clone(), source, source_epoch, target, target_epoch };
+    topology.moves.running.insert(id, slot_move);
     Ok(vec![Change::MoveBegun(id)])
 }
 
 /// Fails if any of the slots is being moved.
 pub(super) fn ensure_not_moving(topology: &Topology, slots: &SlotRanges) -> Result<(), Rejected> {
-    let moving = topology.moves.running.values().find_map(|begun| begun.slots.first_common(slots));
+    let moving = topology.moves.running.values().find_map(|slot_move| slot_move.slots.first_common(slots));
     moving.map_or(Ok(()), |slot| Err(Rejected::SlotMoving(slot.get())))
 }
 
@@ -62,21 +62,21 @@ pub(super) fn commit(
 ) -> ApplyResult {
     registered_node(topology, by)?;
     let id = move_to_commit(topology, id, by);
-    let begun = topology.moves.running.get(&id).ok_or(Rejected::UnknownMove(id))?.clone();
-    check_epochs(topology, &begun, (source_epoch, target_epoch))?;
-    let target = shard_mut(topology, begun.target);
+    let slot_move = topology.moves.running.get(&id).ok_or(Rejected::UnknownMove(id))?.clone();
+    check_epochs(topology, &slot_move, (source_epoch, target_epoch))?;
+    let target = shard_mut(topology, slot_move.target);
     if target.master != by {
         return Err(Rejected::NotMaster);
     }
     // The shard now holds data even if it has not accepted a write, so only its in-sync set may be
     // promoted.
     target.phase = Phase::Served;
-    target.slots.extend(&begun.slots);
-    shard_mut(topology, begun.source).slots.remove(&begun.slots);
+    target.slots.extend(&slot_move.slots);
+    shard_mut(topology, slot_move.source).slots.remove(&slot_move.slots);
     topology.moves.running.remove(&id);
-    let arrival = Arrival { shard: begun.target, slots: begun.slots };
+    let arrival = Arrival { shard: slot_move.target, slots: slot_move.slots };
     topology.moves.arrived.insert(id, arrival);
-    Ok(vec![Change::MoveCommitted(id), Change::Slots(begun.source), Change::Slots(begun.target)])
+    Ok(vec![Change::MoveCommitted(id), Change::Slots(slot_move.source), Change::Slots(slot_move.target)])
 }
 
 /// Whether a move ends with the epoch of either shard (rule 11).
@@ -87,28 +87,28 @@ fn ends_with_epoch() -> bool {
 /// Checks that the commit names the move's starting epochs, and that both are still current.
 fn check_epochs(
     topology: &mut Topology,
-    begun: &Move,
+    slot_move: &Move,
     (source_epoch, target_epoch): (Epoch, Epoch),
 ) -> Result<(), Rejected> {
     if !ends_with_epoch() {
         return Ok(());
     }
-    for (ours, theirs) in [(begun.source_epoch, source_epoch), (begun.target_epoch, target_epoch)] {
+    for (ours, theirs) in [(slot_move.source_epoch, source_epoch), (slot_move.target_epoch, target_epoch)] {
         if ours != theirs {
             return Err(Rejected::StaleEpoch(ours));
         }
     }
-    shard_in(topology, begun.source, source_epoch)?;
-    shard_in(topology, begun.target, target_epoch)?;
+    shard_at_epoch(topology, slot_move.source, source_epoch)?;
+    shard_at_epoch(topology, slot_move.target, target_epoch)?;
     Ok(())
 }
 
 /// Returns the move to commit: always `id`, unless a bug is planted.
 fn move_to_commit(topology: &Topology, id: MoveId, by: Member) -> MoveId {
     if planted(Plant::MoveCommitWithoutId) {
-        let mine = |target| topology.shards.get(target).is_some_and(|shard| shard.master == by);
+        let is_own_shard = |target| topology.shards.get(target).is_some_and(|shard| shard.master == by);
         let mut running = topology.moves.running.iter();
-        return running.find(|(_, begun)| mine(&begun.target)).map_or(id, |(&other, _)| other);
+        return running.find(|(_, slot_move)| is_own_shard(&slot_move.target)).map_or(id, |(&other, _)| other);
     }
     id
 }
@@ -125,9 +125,9 @@ pub(super) fn settle(topology: &mut Topology) -> Vec<Change> {
     if ends_with_epoch() {
         let shards = &topology.shards;
         let in_epoch = |(id, epoch)| shards.get(&id).is_some_and(|shard| shard.epoch == epoch);
-        topology.moves.running.retain(|&id, begun| {
-            let is_current = in_epoch((begun.source, begun.source_epoch))
-                && in_epoch((begun.target, begun.target_epoch));
+        topology.moves.running.retain(|&id, slot_move| {
+            let is_current = in_epoch((slot_move.source, slot_move.source_epoch))
+                && in_epoch((slot_move.target, slot_move.target_epoch));
             if !is_current {
                 cancelled.push(Change::MoveCancelled(id));
             }
@@ -151,18 +151,18 @@ pub(super) fn check_invariants(topology: &Topology) {
     let moves = &topology.moves;
     assert!(moves.running.len() <= MOVES_MAX, "too many running moves");
     let mut moving = SlotRanges::new();
-    for (id, begun) in &moves.running {
+    for (id, slot_move) in &moves.running {
         assert!(id.0 <= moves.ever, "move {id} was never begun");
-        assert!(!moving.intersects(&begun.slots), "a slot of move {id} moves twice");
-        moving.extend(&begun.slots);
+        assert!(!moving.intersects(&slot_move.slots), "a slot of move {id} moves twice");
+        moving.extend(&slot_move.slots);
         if !ends_with_epoch() {
             continue;
         }
-        let source = &topology.shards[&begun.source];
-        let target = &topology.shards[&begun.target];
-        assert!(source.slots.includes(&begun.slots), "the source of move {id} lacks its slots");
+        let source = &topology.shards[&slot_move.source];
+        let target = &topology.shards[&slot_move.target];
+        assert!(source.slots.includes(&slot_move.slots), "the source of move {id} lacks its slots");
         assert!(
-            (source.epoch, target.epoch) == (begun.source_epoch, begun.target_epoch),
+            (source.epoch, target.epoch) == (slot_move.source_epoch, slot_move.target_epoch),
             "move {id} outlived an epoch (rule 11)"
         );
     }

@@ -3,7 +3,7 @@
 use slotward_topology::{Member, OpenSlot, Phase, SlotRanges, Topology};
 use slotward_types::{NodeId, Slot};
 
-use super::{ApplyResult, mastered_by, moves, refused, registered_node, shard_for, shard_mut};
+use super::{ApplyResult, mastered_by, moves, refused, registered_node, create_shard_for, shard_mut};
 use crate::entry::{Change, Rejected};
 
 /// Marks a slot as migrating or importing in the shard of `by`, or as stable.
@@ -55,7 +55,7 @@ pub(super) fn close_settled(topology: &mut Topology) {
 }
 
 /// Gives slots to a node, from any previous owner.
-pub(super) fn give(
+pub(super) fn reassign(
     topology: &mut Topology,
     by: Member,
     slots: &SlotRanges,
@@ -72,7 +72,7 @@ pub(super) fn give(
     };
     moves::ensure_not_moving(topology, slots)?;
     let mut changes = Vec::new();
-    let id = mastered.unwrap_or_else(|| shard_for(topology, to, &mut changes));
+    let id = mastered.unwrap_or_else(|| create_shard_for(topology, to, &mut changes));
     for shard in topology.shards.values_mut().filter(|shard| shard.id != id) {
         if shard.slots.intersects(slots) {
             shard.slots.remove(&shard.slots.intersection(slots));

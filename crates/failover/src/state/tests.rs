@@ -207,7 +207,7 @@ fn promote_with(shard: ShardId, epoch: u64, to: Member, taken: u64, end: u64) ->
 }
 
 #[test]
-fn a_promotion_shows_an_epoch_above_all_others() {
+fn promotion_gets_highest_config_epoch() {
     let (mut log, shard) = Log::shard_of_three();
     log.ok(registration(4, 1, NodeKind::Cluster));
     log.ok(Entry::SetConfigEpoch { node: run(4, 1), epoch: Epoch(7) });
@@ -221,7 +221,7 @@ fn a_promotion_shows_an_epoch_above_all_others() {
 }
 
 #[test]
-fn a_replica_that_stops_steps_back() {
+fn stopping_replica_leaves_in_sync_set() {
     let (mut log, shard) = Log::shard_of_three();
     let version = |log: &Log| log.0.shards[&shard].in_sync.version;
     let before = version(&log);
@@ -268,12 +268,12 @@ fn takeover_records_data_loss() {
 }
 
 #[test]
-fn a_history_that_missed_takeovers_is_shared_up_to_the_earliest_of_them() {
+fn history_diverges_at_first_missed_takeover() {
     let (mut log, shard) = Log::shard_of_three();
     log.ok(promote_with(shard, 1, run(2, 1), 100, 120));
     log.ok(promote_with(shard, 2, run(1, 1), 90, 300));
     let shared =
-        |epoch, offset| log.0.shards[&shard].shared_with(Epoch(epoch), ReplOffset(offset)).0;
+        |epoch, offset| log.0.shards[&shard].common_offset(Epoch(epoch), ReplOffset(offset)).0;
     for (why, epoch, offset, want) in [
         ("the present master's", 3, 500, 500),
         ("of the epoch before", 2, 500, 90),
@@ -298,7 +298,7 @@ fn only_the_last_takeovers_are_remembered() {
 }
 
 #[test]
-fn when_all_have_restarted_the_set_starts_over() {
+fn full_restart_resets_in_sync_set() {
     let (mut log, shard) = Log::shard_of_three();
     for number in 1..=3 {
         log.ok(registration(number, 2, NodeKind::Cluster));

@@ -8,7 +8,7 @@ use crate::value::{Member, Members, Value, ValueRef};
 /// Evaluation exceeded the cost budget for a document of this size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("ERR the path takes too long on this document")]
-pub struct TooCostly;
+pub struct BudgetExceeded;
 
 /// The location of a value in a document. Valid until the document changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,7 +34,7 @@ impl Location {
     }
 
     /// This location relative to the subdocument at `outer`.
-    pub(crate) fn within(self, outer: Location) -> Location {
+    pub(crate) fn relative_to(self, outer: Location) -> Location {
         let [begin, at, parent] = [self.begin, self.at, self.parent].map(|at| at - outer.at);
         Location { begin, at, parent }
     }
@@ -42,7 +42,7 @@ impl Location {
 
 /// The insertion target of a path with no matches.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Missing<'a> {
+pub enum InsertTarget<'a> {
     /// A member with this name could be added to this object.
     Member(Location, &'a str),
     /// The path refers to an array element.
@@ -55,7 +55,7 @@ pub enum Missing<'a> {
 
 impl Path<'_> {
     /// Returns all matching locations in order, possibly with duplicates.
-    pub fn find(&self, document: &Document) -> Result<Vec<Location>, TooCostly> {
+    pub fn find(&self, document: &Document) -> Result<Vec<Location>, BudgetExceeded> {
         self.find_from(document, &self.steps)
     }
 
@@ -63,58 +63,58 @@ impl Path<'_> {
         &self,
         document: &Document,
         steps: &[Step<'_>],
-    ) -> Result<Vec<Location>, TooCostly> {
-        let mut walk = Walk::new(document);
-        walk.follow(Location::ROOT, steps)?;
-        Ok(walk.found)
+    ) -> Result<Vec<Location>, BudgetExceeded> {
+        let mut evaluator = Evaluator::new(document);
+        evaluator.follow(Location::ROOT, steps)?;
+        Ok(evaluator.found)
     }
 
     /// Evaluates several paths, which share eight times the budget of a single path.
     pub fn find_all(
         paths: &[Path<'_>],
         document: &Document,
-    ) -> Result<Vec<Vec<Location>>, TooCostly> {
-        let mut walk = Walk::new(document);
-        walk.budget *= 8;
+    ) -> Result<Vec<Vec<Location>>, BudgetExceeded> {
+        let mut evaluator = Evaluator::new(document);
+        evaluator.budget *= 8;
         let found = |path: &Path<'_>| {
-            walk.follow(Location::ROOT, &path.steps)?;
-            Ok(std::mem::take(&mut walk.found))
+            evaluator.follow(Location::ROOT, &path.steps)?;
+            Ok(std::mem::take(&mut evaluator.found))
         };
         paths.iter().map(found).collect()
     }
 
     /// Determines the insertion target when [`Path::find`] matched nothing.
-    pub fn missing(&self, document: &Document) -> Result<Missing<'_>, TooCostly> {
+    pub fn insert_target(&self, document: &Document) -> Result<InsertTarget<'_>, BudgetExceeded> {
         let is_single = |step: &Step<'_>| {
-            !step.is_deep && matches!(step.select, Select::Name(_) | Select::Index(_))
+            !step.is_recursive && matches!(step.select, Select::Name(_) | Select::Index(_))
         };
         if !self.steps.iter().all(is_single) {
-            return Ok(Missing::Ambiguous);
+            return Ok(InsertTarget::Ambiguous);
         }
-        let Some((last, steps)) = self.steps.split_last() else { return Ok(Missing::NoParent) };
-        let Select::Name(name) = &last.select else { return Ok(Missing::Element) };
+        let Some((last, steps)) = self.steps.split_last() else { return Ok(InsertTarget::NoParent) };
+        let Select::Name(name) = &last.select else { return Ok(InsertTarget::Element) };
         let found = self.find_from(document, steps)?;
         let object = found.first().filter(|location| document.at(**location).is_object());
-        Ok(object.map_or(Missing::NoParent, |object| Missing::Member(*object, name)))
+        Ok(object.map_or(InsertTarget::NoParent, |object| InsertTarget::Member(*object, name)))
     }
 }
 
-struct Walk<'d> {
+struct Evaluator<'d> {
     bytes: &'d [u8],
     /// Remaining cost budget. One unit is a visited member or a few bytes.
     budget: usize,
     found: Vec<Location>,
 }
 
-impl<'d> Walk<'d> {
-    fn new(document: &'d Document) -> Walk<'d> {
+impl<'d> Evaluator<'d> {
+    fn new(document: &'d Document) -> Evaluator<'d> {
         let bytes = document.bytes();
-        Walk { bytes, budget: 1_000_000 + 4 * bytes.len(), found: Vec::new() }
+        Evaluator { bytes, budget: 1_000_000 + 4 * bytes.len(), found: Vec::new() }
     }
 
     #[inline]
-    fn spend(&mut self, cost: usize) -> Result<(), TooCostly> {
-        self.budget = self.budget.checked_sub(cost + 1).ok_or(TooCostly)?;
+    fn spend(&mut self, cost: usize) -> Result<(), BudgetExceeded> {
+        self.budget = self.budget.checked_sub(cost + 1).ok_or(BudgetExceeded)?;
         Ok(())
     }
 
@@ -123,11 +123,11 @@ impl<'d> Walk<'d> {
     }
 
     /// Collects the matches of `steps`. Recurses only downwards in the document.
-    fn follow(&mut self, mut location: Location, mut steps: &[Step<'_>]) -> Result<(), TooCostly> {
+    fn follow(&mut self, mut location: Location, mut steps: &[Step<'_>]) -> Result<(), BudgetExceeded> {
         while let Some((step, rest)) = steps.split_first() {
             let value = self.value(location);
             let next = match (&step.select, value.members()) {
-                _ if step.is_deep => return self.descend(location, step, rest),
+                _ if step.is_recursive => return self.descend(location, step, rest),
                 // A filter tests a container's members, but tests a scalar directly.
                 (Select::Filter(condition), None) => {
                     self.holds(condition, value)?.then_some(location)
@@ -150,7 +150,7 @@ impl<'d> Walk<'d> {
         location: Location,
         step: &Step<'_>,
         rest: &[Step<'_>],
-    ) -> Result<(), TooCostly> {
+    ) -> Result<(), BudgetExceeded> {
         let value = self.value(location);
         let Some(members) = value.members() else {
             if let Select::Filter(condition) = &step.select
@@ -173,7 +173,7 @@ impl<'d> Walk<'d> {
         location: Location,
         members: Members<'d>,
         name: &str,
-    ) -> Result<Option<Location>, TooCostly> {
+    ) -> Result<Option<Location>, BudgetExceeded> {
         let found = members.by_name(name.as_bytes());
         let end = found.map_or(members.end(), |member| member.begin);
         self.spend((end - members.position()) / 16)?;
@@ -185,7 +185,7 @@ impl<'d> Walk<'d> {
         location: Location,
         mut members: Members<'d>,
         index: i64,
-    ) -> Result<Option<Location>, TooCostly> {
+    ) -> Result<Option<Location>, BudgetExceeded> {
         if self.value(location).is_object() {
             return Ok(None);
         }
@@ -202,7 +202,7 @@ impl<'d> Walk<'d> {
         members: Members<'d>,
         step: &Step<'_>,
         rest: &[Step<'_>],
-    ) -> Result<(), TooCostly> {
+    ) -> Result<(), BudgetExceeded> {
         let parent = location.at;
         match &step.select {
             Select::All => {
@@ -258,7 +258,7 @@ impl<'d> Walk<'d> {
         Ok(())
     }
 
-    fn holds(&mut self, condition: &Condition<'_>, value: Value<'d>) -> Result<bool, TooCostly> {
+    fn holds(&mut self, condition: &Condition<'_>, value: Value<'d>) -> Result<bool, BudgetExceeded> {
         match condition {
             Condition::Any(any) => {
                 for condition in any {
@@ -297,7 +297,7 @@ impl<'d> Walk<'d> {
         text: &Operand<'_>,
         pattern: &Pattern<'_>,
         value: Value<'d>,
-    ) -> Result<bool, TooCostly> {
+    ) -> Result<bool, BudgetExceeded> {
         let OperandValue::Scalar(ValueRef::String(text)) = self.operand(text, value)? else {
             return Ok(false);
         };
@@ -323,7 +323,7 @@ impl<'d> Walk<'d> {
         &mut self,
         operand: &'o Operand<'_>,
         value: Value<'d>,
-    ) -> Result<OperandValue<'o>, TooCostly>
+    ) -> Result<OperandValue<'o>, BudgetExceeded>
     where
         'd: 'o,
     {

@@ -115,8 +115,8 @@ impl Comparison {
         let order = match (left, right) {
             (OperandValue::Scalar(left), OperandValue::Scalar(right)) => order(left, right),
             (OperandValue::Container(left), OperandValue::Container(right)) => {
-                let is_equal = matches!(self, Comparison::Equal | Comparison::NotEqual);
-                (is_equal && left == right).then_some(Ordering::Equal)
+                let is_equality = matches!(self, Comparison::Equal | Comparison::NotEqual);
+                (is_equality && left == right).then_some(Ordering::Equal)
             }
             _ => None,
         };

@@ -14,7 +14,7 @@ use std::borrow::Cow;
 
 use filter::Condition;
 
-pub use evaluate::{Location, Missing, TooCostly};
+pub use evaluate::{Location, InsertTarget, BudgetExceeded};
 
 /// A parsed path. Borrows its member names from the source text.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub struct PathError(String);
 #[derive(Debug)]
 struct Step<'a> {
     /// Recursive descent (`..`).
-    is_deep: bool,
+    is_recursive: bool,
     select: Select<'a>,
 }
 

@@ -5,12 +5,12 @@ use super::{Name, Path, PathError, Select, Step};
 use crate::value::Number;
 
 /// Maximum nesting depth of parentheses and filters.
-const NESTED_MAX: usize = 32;
+const NESTING_MAX: usize = 32;
 
 const AFTER_DOT: &str = "<string>, '*'";
 const AFTER_STEP: &str = "EOI, '..'";
 const IN_BRACKETS: &str = "'<string>[,<string>,...]', '<number>', ['start:end:steps'], '*'";
-const AFTER_ALL: &str = "'<string>[,<string>,...]', '<number>', ['start:end:steps']";
+const AFTER_WILDCARD: &str = "'<string>[,<string>,...]', '<number>', ['start:end:steps']";
 const AFTER_NAMES: &str = "'<number>', ['start:end:steps']";
 const AFTER_NUMBERS: &str = "['start:end:steps']";
 const CONDITION: &str = "single_filter";
@@ -27,7 +27,7 @@ impl<'a> Path<'a> {
             [b'.', ..] => "$",
             _ => "$.",
         };
-        let mut parser = Parser { text, at: usize::from(prefix.is_empty()), prefix, nested: 0 };
+        let mut parser = Parser { text, at: usize::from(prefix.is_empty()), prefix, depth: 0 };
         let mut steps = Vec::new();
         if text != "." {
             if prefix == "$." {
@@ -47,19 +47,19 @@ struct Parser<'a> {
     at: usize,
     /// The implicit prefix of a legacy path.
     prefix: &'static str,
-    nested: usize,
+    depth: usize,
 }
 
 impl<'a> Parser<'a> {
     #[cold]
-    fn expected<T>(&self, what: &str, at: usize) -> Result<T, PathError> {
+    fn expected<T>(&self, tokens: &str, at: usize) -> Result<T, PathError> {
         let at = self.text.floor_char_boundary(at);
-        let (before, behind) = self.text.split_at(at);
+        let (before, tail) = self.text.split_at(at);
         let position = self.prefix.len() + at;
-        let mark = if behind.is_empty() { " <<<<----" } else { " ---->>>> " };
+        let mark = if tail.is_empty() { " <<<<----" } else { " ---->>>> " };
         Err(PathError(format!(
-            "Error occurred on position {position}, \"{}{before}{mark}{behind}\", \
-             expected one of the following: {what}.",
+            "Error occurred on position {position}, \"{}{before}{mark}{tail}\", \
+             expected one of the following: {tokens}.",
             self.prefix
         )))
     }
@@ -76,11 +76,11 @@ impl<'a> Parser<'a> {
         self.byte()
     }
 
-    /// Consumes `what` if it comes next.
-    fn take(&mut self, what: &str) -> bool {
+    /// Consumes `token` if it comes next.
+    fn consume(&mut self, token: &str) -> bool {
         self.peek();
-        let is_next = self.text.as_bytes()[self.at..].starts_with(what.as_bytes());
-        self.at += if is_next { what.len() } else { 0 };
+        let is_next = self.text.as_bytes()[self.at..].starts_with(token.as_bytes());
+        self.at += if is_next { token.len() } else { 0 };
         is_next
     }
 
@@ -90,18 +90,18 @@ impl<'a> Parser<'a> {
             match self.peek() {
                 Some(b'.') => {
                     self.at += 1;
-                    let is_deep = self.byte() == Some(b'.');
-                    self.at += usize::from(is_deep);
-                    steps.push(self.step(is_deep)?);
+                    let is_recursive = self.byte() == Some(b'.');
+                    self.at += usize::from(is_recursive);
+                    steps.push(self.step(is_recursive)?);
                 }
-                Some(b'[') => steps.push(Step { is_deep: false, select: self.brackets()? }),
+                Some(b'[') => steps.push(Step { is_recursive: false, select: self.brackets()? }),
                 _ => return Ok(()),
             }
         }
     }
 
     /// Parses the selector after `.` or `..`.
-    fn step(&mut self, is_deep: bool) -> Result<Step<'a>, PathError> {
+    fn step(&mut self, is_recursive: bool) -> Result<Step<'a>, PathError> {
         let select = match self.peek() {
             Some(b'*') => {
                 self.at += 1;
@@ -110,7 +110,7 @@ impl<'a> Parser<'a> {
             Some(b'[') => self.brackets()?,
             _ => {
                 let begin = self.at;
-                while self.byte().is_some_and(is_part_of_name) {
+                while self.byte().is_some_and(is_name_byte) {
                     self.at += 1;
                 }
                 if begin == self.at {
@@ -119,7 +119,7 @@ impl<'a> Parser<'a> {
                 Select::Name(Name::Borrowed(&self.text[begin..self.at]))
             }
         };
-        Ok(Step { is_deep, select })
+        Ok(Step { is_recursive, select })
     }
 
     fn brackets(&mut self) -> Result<Select<'a>, PathError> {
@@ -130,21 +130,21 @@ impl<'a> Parser<'a> {
         let (select, after) = match next {
             Some(b'*') => {
                 self.at += 1;
-                (Select::All, AFTER_ALL)
+                (Select::All, AFTER_WILDCARD)
             }
             Some(b'"' | b'\'') => (self.names(begin)?, AFTER_NAMES),
             Some(b'-' | b'0'..=b'9' | b':') => (self.numbers(begin)?, AFTER_NUMBERS),
             Some(b'?') => {
                 self.at += 1;
                 let filter = Select::Filter(self.condition()?);
-                if !self.take("]") {
+                if !self.consume("]") {
                     return self.expected(AFTER_CONDITION, self.at);
                 }
                 return Ok(filter);
             }
             _ => return self.expected(IN_BRACKETS, begin),
         };
-        if self.take("]") {
+        if self.consume("]") {
             return Ok(select);
         }
         match select {
@@ -155,7 +155,7 @@ impl<'a> Parser<'a> {
 
     fn names(&mut self, begin: usize) -> Result<Select<'a>, PathError> {
         let Some(first) = self.string() else { return self.expected(IN_BRACKETS, begin) };
-        if !self.take(",") {
+        if !self.consume(",") {
             return Ok(Select::Name(first));
         }
         let mut names = vec![first];
@@ -163,7 +163,7 @@ impl<'a> Parser<'a> {
             self.peek();
             let Some(name) = self.string() else { return self.expected(AFTER_NAMES, begin) };
             names.push(name);
-            if !self.take(",") {
+            if !self.consume(",") {
                 return Ok(Select::Names(names));
             }
         }
@@ -204,11 +204,11 @@ impl<'a> Parser<'a> {
     /// Parses an index, an index list or a slice.
     fn numbers(&mut self, begin: usize) -> Result<Select<'a>, PathError> {
         let from = self.integer();
-        if self.take(":") {
+        if self.consume(":") {
             return self.slice(from);
         }
         let Some(first) = from else { return self.expected(IN_BRACKETS, begin) };
-        if !self.take(",") {
+        if !self.consume(",") {
             return Ok(Select::Index(first));
         }
         let mut indexes = vec![first];
@@ -216,7 +216,7 @@ impl<'a> Parser<'a> {
             self.peek();
             let Some(index) = self.integer() else { return self.expected("'<number>'", self.at) };
             indexes.push(index);
-            if !self.take(",") {
+            if !self.consume(",") {
                 return Ok(Select::Indexes(indexes));
             }
         }
@@ -231,7 +231,7 @@ impl<'a> Parser<'a> {
             }
         }
         let mut step = 1;
-        if self.take(":") && self.peek() != Some(b']') {
+        if self.consume(":") && self.peek() != Some(b']') {
             let begin = self.at;
             step = match self.integer().map(usize::try_from) {
                 Some(Ok(step)) if step > 0 => step,
@@ -257,27 +257,27 @@ impl<'a> Parser<'a> {
 
     /// Parses conditions joined by `||`, which has lower precedence than `&&`.
     fn condition(&mut self) -> Result<Condition<'a>, PathError> {
-        self.nested += 1;
-        if self.nested > NESTED_MAX {
-            return Err(PathError(format!("ERR a path has more than {NESTED_MAX} nested filters")));
+        self.depth += 1;
+        if self.depth > NESTING_MAX {
+            return Err(PathError(format!("ERR a path has more than {NESTING_MAX} nested filters")));
         }
-        let mut any = vec![self.all_of()?];
-        while self.take("||") {
-            any.push(self.all_of()?);
+        let mut any = vec![self.conjunction()?];
+        while self.consume("||") {
+            any.push(self.conjunction()?);
         }
-        self.nested -= 1;
+        self.depth -= 1;
         Ok(if any.len() == 1 { any.remove(0) } else { Condition::Any(any) })
     }
 
-    fn all_of(&mut self) -> Result<Condition<'a>, PathError> {
-        let mut all = vec![self.one()?];
-        while self.take("&&") {
-            all.push(self.one()?);
+    fn conjunction(&mut self) -> Result<Condition<'a>, PathError> {
+        let mut all = vec![self.primary()?];
+        while self.consume("&&") {
+            all.push(self.primary()?);
         }
         Ok(if all.len() == 1 { all.remove(0) } else { Condition::All(all) })
     }
 
-    fn one(&mut self) -> Result<Condition<'a>, PathError> {
+    fn primary(&mut self) -> Result<Condition<'a>, PathError> {
         const COMPARISONS: &[(&str, Comparison)] = &[
             (">=", Comparison::GreaterOrEqual),
             (">", Comparison::Greater),
@@ -287,16 +287,16 @@ impl<'a> Parser<'a> {
             ("!=", Comparison::NotEqual),
             ("=~", Comparison::Matches),
         ];
-        if self.take("(") {
+        if self.consume("(") {
             let inner = self.condition()?;
-            return if self.take(")") {
+            return if self.consume(")") {
                 Ok(inner)
             } else {
                 self.expected(AFTER_CONDITION, self.at)
             };
         }
         let left = self.operand(CONDITION)?;
-        let Some((_, comparison)) = COMPARISONS.iter().find(|(sign, _)| self.take(sign)) else {
+        let Some((_, comparison)) = COMPARISONS.iter().find(|(sign, _)| self.consume(sign)) else {
             if !matches!(self.peek(), None | Some(b')' | b']' | b'&' | b'|'))
                 || self.byte().is_none()
             {
@@ -340,7 +340,7 @@ impl<'a> Parser<'a> {
                     ("null", Literal::Null),
                 ];
                 for (word, literal) in words {
-                    if self.take(word) {
+                    if self.consume(word) {
                         return Ok(Operand::Literal(literal));
                     }
                 }
@@ -353,8 +353,8 @@ impl<'a> Parser<'a> {
     fn number(&mut self) -> Option<Number> {
         let begin = self.at;
         self.integer()?;
-        let behind = &self.text[self.at..];
-        let fraction = behind.strip_prefix('.').unwrap_or("");
+        let tail = &self.text[self.at..];
+        let fraction = tail.strip_prefix('.').unwrap_or("");
         let digits = fraction.bytes().take_while(u8::is_ascii_digit).count();
         if digits > 0 {
             self.at += 1 + digits;
@@ -365,6 +365,6 @@ impl<'a> Parser<'a> {
     }
 }
 
-fn is_part_of_name(byte: u8) -> bool {
+fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"-_`~+#%$^/:".contains(&byte)
 }

@@ -1,6 +1,6 @@
 //! Path matching and syntax errors, checked against the replies of Redis Stack 7.4.
 
-use super::{Missing, Path};
+use super::{InsertTarget, Path};
 use crate::{Document, Format, write};
 
 const DOCUMENT: &str = r#"{"a":1,"b":[1,2,{"a":2.5,"s":"foo"},"x",[5,6,7],null,true],"s":"foo","o":{"a":"q",
@@ -108,15 +108,15 @@ fn unmatched_paths_report_insertion_target() {
         ("$.nope.new", None),
     ] {
         let path = Path::parse(path).unwrap();
-        let name = match path.missing(&document).unwrap() {
-            Missing::Member(_, name) => Some(name),
-            Missing::NoParent => None,
+        let name = match path.insert_target(&document).unwrap() {
+            InsertTarget::Member(_, name) => Some(name),
+            InsertTarget::NoParent => None,
             other => panic!("{other:?}"),
         };
         assert_eq!(name, want);
     }
-    for (path, want) in [("$..new", Missing::Ambiguous), ("$.b[9]", Missing::Element)] {
-        assert_eq!(Path::parse(path).unwrap().missing(&document).unwrap(), want);
+    for (path, want) in [("$..new", InsertTarget::Ambiguous), ("$.b[9]", InsertTarget::Element)] {
+        assert_eq!(Path::parse(path).unwrap().insert_target(&document).unwrap(), want);
     }
 }
 

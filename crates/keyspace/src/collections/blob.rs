@@ -23,14 +23,14 @@ use super::one_of::{TAG_ALIGN, Taggable};
 use super::pack::Pack;
 use crate::entry::round_up;
 
-const HEADER: usize = 4;
+const HEADER_BYTES: usize = 4;
 const ALIGN: usize = TAG_ALIGN;
 /// Maximum length in bytes.
 const BYTES_MAX: usize = u32::MAX as usize - 4096;
 
 /// The zero-length header shared by all empty blobs.
 static EMPTY: u64 = 0;
-const _: () = assert!(align_of::<u64>() >= ALIGN && size_of::<u64>() >= HEADER);
+const _: () = assert!(align_of::<u64>() >= ALIGN && size_of::<u64>() >= HEADER_BYTES);
 
 /// Growable bytes behind one pointer.
 #[repr(transparent)]
@@ -101,7 +101,7 @@ impl Blob {
     #[inline]
     fn content(&self) -> *mut u8 {
         // SAFETY: both an allocation and `EMPTY` begin with a header.
-        unsafe { self.address().add(HEADER) }
+        unsafe { self.address().add(HEADER_BYTES) }
     }
 
     /// Reallocates from one size class to another; 0 means no allocation.
@@ -127,7 +127,7 @@ impl Blob {
 /// Size class for a blob of `len` bytes, including the header.
 #[inline]
 const fn size_class(len: usize) -> usize {
-    if len == 0 { 0 } else { round_up(HEADER + len) }
+    if len == 0 { 0 } else { round_up(HEADER_BYTES + len) }
 }
 
 fn layout(class: usize) -> Layout {
@@ -240,7 +240,7 @@ mod tests {
                 }
                 prop_assert_eq!(&*blob, &*model);
                 prop_assert_eq!(blob.allocated() == 0, len == 0);
-                prop_assert!(len == 0 || blob.allocated() >= HEADER + len);
+                prop_assert!(len == 0 || blob.allocated() >= HEADER_BYTES + len);
                 prop_assert_eq!(&*blob.clone(), &*model);
             }
         }

@@ -63,7 +63,7 @@ impl Chunk {
 
     /// Validates a listpack and converts it to a chunk.
     pub(crate) fn from_untrusted(listpack: &[u8]) -> Result<Chunk, InvalidPack> {
-        let (elements, declared_count) = pack::open_listpack(listpack)?;
+        let (elements, declared_count) = pack::split_listpack(listpack)?;
         let (count, width) = match uniform_short_strings(elements) {
             Some(found) => found,
             None => count_and_width(elements)?,
@@ -74,12 +74,12 @@ impl Chunk {
         if width == 0 {
             buffer[..len].copy_from_slice(elements);
         } else {
-            let (stride, head) = (elements.len() / count, codec::text_head_len(width));
+            let (stride, head) = (elements.len() / count, codec::text_header_len(width));
             for index in 0..count {
-                copy(&mut buffer, index * width, elements, index * stride + head, width);
+                wild_copy(&mut buffer, index * width, elements, index * stride + head, width);
             }
         }
-        Ok(Chunk { buffer, start: 0, end: narrow(len), count: narrow(count), width: narrow(width) })
+        Ok(Chunk { buffer, start: 0, end: to_u32(len), count: to_u32(count), width: to_u32(width) })
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -117,8 +117,8 @@ impl Chunk {
         for index in 0..self.count() {
             let at = index * (width + 2);
             out[at] = codec::short_text_code(width);
-            copy(out, at + 1, &self.buffer, self.start as usize + index * width, width);
-            out[at + 1 + width] = narrow(width + 1) as u8;
+            wild_copy(out, at + 1, &self.buffer, self.start as usize + index * width, width);
+            out[at + 1 + width] = to_u32(width + 1) as u8;
         }
     }
 
@@ -178,7 +178,7 @@ impl Chunk {
 
     fn reencode_for(&mut self, item: Item<'_>) -> usize {
         if self.count == 0 {
-            self.width = if let Item::Bytes(text) = item { narrow(text.len()) } else { 0 };
+            self.width = if let Item::Bytes(text) = item { to_u32(text.len()) } else { 0 };
         } else if self.width != 0 {
             self.make_packed(codec::encoded_len(item));
         }
@@ -194,7 +194,7 @@ impl Chunk {
         let len = self.packed_len();
         let mut buffer = alloc_buffer(len + more);
         pack_into(self.iter(), &mut buffer);
-        *self = Chunk { buffer, start: 0, end: narrow(len), count: self.count, width: 0 };
+        *self = Chunk { buffer, start: 0, end: to_u32(len), count: self.count, width: 0 };
     }
 
     /// Writes an element over the `need` bytes at `at`, in the current encoding.
@@ -223,7 +223,7 @@ impl Chunk {
             self.reserve(need, false);
         }
         self.put(self.end as usize, need, item);
-        self.end += narrow(need);
+        self.end += to_u32(need);
         self.count += 1;
     }
 
@@ -233,7 +233,7 @@ impl Chunk {
         if (self.start as usize) < need {
             self.reserve(need, true);
         }
-        self.start -= narrow(need);
+        self.start -= to_u32(need);
         self.put(self.start as usize, need, item);
         self.count += 1;
     }
@@ -247,8 +247,8 @@ impl Chunk {
         if required <= self.buffer.len() {
             let to = if at_front { self.buffer.len() - used } else { 0 };
             self.buffer.copy_within(start..end, to);
-            self.start = narrow(to);
-            self.end = narrow(to + used);
+            self.start = to_u32(to);
+            self.end = to_u32(to + used);
         } else {
             self.move_to(alloc_buffer(required), at_front);
         }
@@ -259,7 +259,7 @@ impl Chunk {
         let used = self.used();
         let to = if to_end { buffer.len() - used } else { 0 };
         buffer[to..to + used].copy_from_slice(&self.buffer[self.start as usize..self.end as usize]);
-        (self.buffer, self.start, self.end) = (buffer, narrow(to), narrow(to + used));
+        (self.buffer, self.start, self.end) = (buffer, to_u32(to), to_u32(to + used));
     }
 
     /// Shrinks the buffer if that saves at least an eighth of it.
@@ -274,7 +274,7 @@ impl Chunk {
     pub(crate) fn preallocated(item: Item<'_>, limit: ChunkLimit, at_front: bool) -> Chunk {
         let fills = limit.count == usize::MAX && codec::encoded_len(item) <= limit.bytes / 4;
         let capacity = if fills { limit.bytes } else { 0 };
-        let start = if at_front { narrow(capacity) } else { 0 };
+        let start = if at_front { to_u32(capacity) } else { 0 };
         Chunk { buffer: vec![0; capacity].into(), start, end: start, count: 0, width: 0 }
     }
 
@@ -291,17 +291,17 @@ impl Chunk {
     pub(crate) fn pop_with<R>(&mut self, end: End, visit: impl FnOnce(Item<'_>) -> R) -> Option<R> {
         let item = if end == End::Front { self.iter().next() } else { self.iter().next_back() };
         let result = visit(item?);
-        self.drop_at(end, 1);
+        self.trim(end, 1);
         Some(result)
     }
 
     /// Removes `count` elements at one end. `count` must not exceed the element count.
-    pub(crate) fn drop_at(&mut self, end: End, count: usize) {
+    pub(crate) fn trim(&mut self, end: End, count: usize) {
         match end {
-            End::Front => self.start = narrow(self.offset_of(count)),
-            End::Back => self.end = narrow(self.offset_of(self.count() - count)),
+            End::Front => self.start = to_u32(self.offset_of(count)),
+            End::Back => self.end = to_u32(self.offset_of(self.count() - count)),
         }
-        self.count -= narrow(count);
+        self.count -= to_u32(count);
     }
 
     /// Byte offset of the element at `index`, or the end offset for one past the last.
@@ -353,7 +353,7 @@ impl Chunk {
         }
         let (at, end) = (self.start as usize + offset, self.end as usize);
         self.buffer.copy_within(at + old..end, at + new);
-        self.end = narrow(end + new - old);
+        self.end = to_u32(end + new - old);
         at
     }
 
@@ -364,15 +364,15 @@ impl Chunk {
             buffer: Box::default(),
             start: 0,
             end: 0,
-            count: narrow(self.count() - index),
+            count: to_u32(self.count() - index),
             width: self.width,
         };
         let moved = &self.buffer[at..self.end as usize];
         rest.buffer = alloc_buffer(moved.len());
         rest.buffer[..moved.len()].copy_from_slice(moved);
-        rest.end = narrow(moved.len());
-        self.end = narrow(at);
-        self.count = narrow(index);
+        rest.end = to_u32(moved.len());
+        self.end = to_u32(at);
+        self.count = to_u32(index);
         rest
     }
 
@@ -409,8 +409,8 @@ impl Chunk {
             from = next;
         }
         self.buffer.copy_within(from..end, to);
-        self.end = narrow(to + end - from);
-        self.count -= narrow(removed);
+        self.end = to_u32(to + end - from);
+        self.count -= to_u32(removed);
         removed
     }
 }
@@ -419,7 +419,7 @@ impl Chunk {
 fn uniform_short_strings(elements: &[u8]) -> Option<(usize, usize)> {
     let code = *elements.first()?;
     let width = codec::short_text_len(code).filter(|width| *width > 0)?;
-    let back = narrow(width + 1) as u8;
+    let back = to_u32(width + 1) as u8;
     let all = elements.chunks_exact(width + 2);
     let count = all.len();
     let is_uniform = all.remainder().is_empty()
@@ -447,7 +447,7 @@ fn count_and_width(elements: &[u8]) -> Result<(usize, usize), InvalidPack> {
 /// Copies a string, possibly clobbering the bytes after it in `out`, which the caller overwrites
 /// later. For short strings this is much faster than an exact-length `memcpy`.
 #[inline]
-fn copy(out: &mut [u8], to: usize, source: &[u8], from: usize, len: usize) {
+fn wild_copy(out: &mut [u8], to: usize, source: &[u8], from: usize, len: usize) {
     // Use a fixed length: the compiler would turn a word loop back into `memcpy`.
     const SHORT: usize = 32;
     if len <= SHORT
@@ -514,7 +514,7 @@ impl<'a> ChunkIter<'a> {
 
 impl ChunkIter<'_> {
     /// An empty iterator.
-    pub(crate) const NONE: ChunkIter<'static> =
+    pub(crate) const EMPTY: ChunkIter<'static> =
         ChunkIter { bytes: &[], front: 0, back: 0, width: 0 };
 }
 
@@ -559,6 +559,6 @@ impl DoubleEndedIterator for ChunkIter<'_> {
     }
 }
 
-fn narrow(size: usize) -> u32 {
+fn to_u32(size: usize) -> u32 {
     u32::try_from(size).expect("a list chunk is below 4 GiB")
 }

@@ -52,7 +52,7 @@ pub(crate) fn short_text_len(code: u8) -> Option<usize> {
 }
 
 /// Header size for a string of `len` bytes.
-pub(crate) fn text_head_len(len: usize) -> usize {
+pub(crate) fn text_header_len(len: usize) -> usize {
     body_len_of_text(len) - len
 }
 
@@ -207,12 +207,12 @@ pub(crate) fn read_bare(bytes: &[u8], at: usize) -> (Item<'_>, usize) {
         let end = at + 1 + (code & 0x3f) as usize;
         return (Item::Bytes(&bytes[at + 1..end]), end);
     }
-    read_other(bytes, at)
+    read_bare_slow(bytes, at)
 }
 
 /// Slow path of `read_bare`, for integers and long strings.
 #[inline]
-fn read_other(bytes: &[u8], at: usize) -> (Item<'_>, usize) {
+fn read_bare_slow(bytes: &[u8], at: usize) -> (Item<'_>, usize) {
     let code = bytes[at];
     let (body, data) = body_at(bytes, at);
     let item = match code {

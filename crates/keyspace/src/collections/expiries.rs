@@ -32,7 +32,7 @@ const ENTRY_BYTES: usize = 2 * (size_of::<(i64, Box<[u8]>)>() * 3 / 2);
 type ExpiryEntry<'a> = (i64, &'a [u8]);
 
 /// Splits the first entry off the packed encoding.
-fn split(packed: &[u8]) -> Option<(ExpiryEntry<'_>, &[u8])> {
+fn split_entry(packed: &[u8]) -> Option<(ExpiryEntry<'_>, &[u8])> {
     let (at, rest) = packed.split_first_chunk()?;
     let (len, rest) = rest.split_first()?;
     let (field, rest) = rest.split_at(usize::from(*len));
@@ -41,7 +41,7 @@ fn split(packed: &[u8]) -> Option<(ExpiryEntry<'_>, &[u8])> {
 
 fn packed_entries(mut packed: &[u8]) -> impl Iterator<Item = ExpiryEntry<'_>> {
     std::iter::from_fn(move || {
-        let (first, rest) = split(packed)?;
+        let (first, rest) = split_entry(packed)?;
         packed = rest;
         Some(first)
     })
@@ -112,21 +112,21 @@ impl Expiries {
     }
 
     /// The earliest expiry time.
-    pub(crate) fn first(&self) -> Option<UnixMillis> {
-        let first = match self {
-            Expiries::Packed(packed) => split(packed).map(|((at, _), _)| at),
+    pub(crate) fn earliest(&self) -> Option<UnixMillis> {
+        let earliest = match self {
+            Expiries::Packed(packed) => split_entry(packed).map(|((at, _), _)| at),
             Expiries::Indexed(maps) => maps.by_time.first().map(|(at, _)| *at),
         };
-        first.map(UnixMillis)
+        earliest.map(UnixMillis)
     }
 
     /// The latest expiry time.
-    pub(crate) fn last(&self) -> Option<UnixMillis> {
-        let last = match self {
+    pub(crate) fn latest(&self) -> Option<UnixMillis> {
+        let latest = match self {
             Expiries::Packed(packed) => packed_entries(packed).last().map(|(at, _)| at),
             Expiries::Indexed(maps) => maps.by_time.last().map(|(at, _)| *at),
         };
-        last.map(UnixMillis)
+        latest.map(UnixMillis)
     }
 
     pub(crate) fn set(&mut self, field: &[u8], at: UnixMillis) {
@@ -247,8 +247,8 @@ mod tests {
             }
             assert_eq!(packed.get(field.as_bytes()), many.get(field.as_bytes()));
             assert_eq!(
-                (packed.len(), packed.first(), packed.last()),
-                (many.len(), many.first(), many.last())
+                (packed.len(), packed.earliest(), packed.latest()),
+                (many.len(), many.earliest(), many.latest())
             );
         }
         packed.set(&[b'x'; 300], UnixMillis(1));

@@ -34,18 +34,18 @@ pub enum Frozen {
 
 /// A frozen set, unordered.
 #[derive(Debug)]
-pub struct FrozenSet(pub(super) Records<MemberRecord>);
+pub struct FrozenSet(pub(super) FrozenRecords<MemberRecord>);
 
 /// A frozen hash, including field expiry times.
 #[derive(Debug)]
 pub struct FrozenHash {
-    pub(super) fields: Records<FieldRecord>,
+    pub(super) fields: FrozenRecords<FieldRecord>,
     pub(super) expiry_times: BTreeMap<Box<[u8]>, i64>,
 }
 
 /// A frozen sorted set: members and scores, unordered.
 #[derive(Debug)]
-pub struct FrozenZSet(pub(super) Records<ScoreRecord>);
+pub struct FrozenZSet(pub(super) FrozenRecords<ScoreRecord>);
 
 impl ValueRef<'_> {
     /// Freezes the value if reading it under the lock would block other clients for too long.
@@ -149,25 +149,25 @@ impl<R: Record> RetiredRecords<R> {
 }
 
 /// A collection's records at the time of the freeze.
-pub(crate) struct Records<R: Record> {
+pub(crate) struct FrozenRecords<R: Record> {
     groups: Groups,
     /// Kept alive by the readers; the collection holds a weak reference.
     _retired: Arc<RetiredRecords<R>>,
 }
 
-impl<R: Record> std::fmt::Debug for Records<R> {
+impl<R: Record> std::fmt::Debug for FrozenRecords<R> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Records").field("len", &self.groups.len()).finish_non_exhaustive()
+        f.debug_struct("FrozenRecords").field("len", &self.groups.len()).finish_non_exhaustive()
     }
 }
 
-impl<R: Record> Records<R> {
+impl<R: Record> FrozenRecords<R> {
     /// # Safety
     /// `groups` must point to the live records of a collection. From now on, that collection must
     /// move each record to `retired`, unmodified, instead of changing or dropping it.
     #[allow(unsafe_code)]
-    pub(crate) unsafe fn new(groups: Groups, retired: Arc<RetiredRecords<R>>) -> Records<R> {
-        Records { groups, _retired: retired }
+    pub(crate) unsafe fn new(groups: Groups, retired: Arc<RetiredRecords<R>>) -> FrozenRecords<R> {
+        FrozenRecords { groups, _retired: retired }
     }
 
     #[allow(unsafe_code)]

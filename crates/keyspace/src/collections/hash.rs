@@ -279,7 +279,7 @@ impl Hash {
     /// The earliest field expiry time.
     #[inline]
     pub fn next_expiry(&self) -> Option<UnixMillis> {
-        self.expiries()?.first()
+        self.expiries()?.earliest()
     }
 
     /// Number of fields with a TTL.
@@ -301,7 +301,7 @@ impl Hash {
     /// Whether all fields have expired, leaving the hash logically empty.
     pub fn is_fully_expired(&self, now: UnixMillis) -> bool {
         self.expiries().is_some_and(|expiries| {
-            expiries.len() == self.len() && expiries.last().is_some_and(|at| now > at)
+            expiries.len() == self.len() && expiries.latest().is_some_and(|at| now > at)
         })
     }
 

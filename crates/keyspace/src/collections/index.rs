@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 
-use super::frozen::{Records, RetiredRecords};
+use super::frozen::{FrozenRecords, RetiredRecords};
 use super::record::Record;
 use crate::hash::collection_seed;
 use crate::table::{Iter, Table};
@@ -27,7 +27,7 @@ impl<R: Record> Index<R> {
 
     /// Returns a point-in-time view of the records that can be read later, on any thread.
     #[allow(unsafe_code)]
-    pub(crate) fn freeze(&self) -> Records<R> {
+    pub(crate) fn freeze(&self) -> FrozenRecords<R> {
         let mut weak = self.retired.lock();
         let retired = weak.upgrade().unwrap_or_else(|| {
             let retired = Arc::default();
@@ -36,7 +36,7 @@ impl<R: Record> Index<R> {
         });
         // SAFETY: every mutation, and `drop`, checks `readers` first and retires shared records
         // instead of changing or freeing them.
-        unsafe { Records::new(self.table.copy_groups(), retired) }
+        unsafe { FrozenRecords::new(self.table.copy_groups(), retired) }
     }
 
     /// Returns the list of retired records if a frozen view exists.
@@ -162,7 +162,7 @@ mod tests {
         for name in &names {
             index.insert(index.hash(name.as_bytes()), MemberRecord::new(name.as_bytes()));
         }
-        let sorted = |records: &Records<MemberRecord>| {
+        let sorted = |records: &FrozenRecords<MemberRecord>| {
             let mut members: Vec<Vec<u8>> = records.iter().map(<[u8]>::to_vec).collect();
             members.sort();
             members

@@ -310,7 +310,7 @@ impl List {
     /// Iterates forwards from `index`.
     pub fn iter_from(&self, index: usize) -> ListIter<'_> {
         let Some((at, inner)) = self.locate(index) else {
-            return ListIter { list: self, at: usize::MAX - 1, current: ChunkIter::NONE };
+            return ListIter { list: self, chunk_index: usize::MAX - 1, current: ChunkIter::EMPTY };
         };
         let current = match self.body.get() {
             Form::Packed(pack) => {
@@ -319,13 +319,13 @@ impl List {
             Form::Special(chunk) => chunk.iter_from(inner),
             Form::Large(quicklist) => quicklist.chunks[at].iter_from(inner),
         };
-        ListIter { list: self, at, current }
+        ListIter { list: self, chunk_index: at, current }
     }
 
     /// Iterates backwards from `index`.
     pub fn iter_back_from(&self, index: usize) -> ListIterBack<'_> {
         let Some((at, inner)) = self.locate(index) else {
-            return ListIterBack { list: self, at: 0, current: ChunkIter::NONE };
+            return ListIterBack { list: self, chunk_index: 0, current: ChunkIter::EMPTY };
         };
         let current = match self.body.get() {
             Form::Packed(pack) => {
@@ -335,7 +335,7 @@ impl List {
             Form::Special(chunk) => chunk.iter_through(inner),
             Form::Large(quicklist) => quicklist.chunks[at].iter_through(inner),
         };
-        ListIterBack { list: self, at, current }
+        ListIterBack { list: self, chunk_index: at, current }
     }
 
     /// All elements.
@@ -459,7 +459,7 @@ impl List {
                 let at = pack.seek(from).unwrap_or(pack.end());
                 pack.remove(at, count);
             }
-            Form::Special(chunk) => chunk.drop_at(end, count),
+            Form::Special(chunk) => chunk.trim(end, count),
             Form::Large(quicklist) => quicklist.drop_many(end, count),
         }
     }
@@ -502,10 +502,10 @@ impl QuickList {
             return None;
         }
         self.len -= 1;
-        let chunk = self.edge_mut(end);
+        let chunk = self.end_chunk_mut(end);
         let result = chunk.pop_with(end, visit);
         if chunk.count() == 0 {
-            self.drop_edge(end);
+            self.drop_end_chunk(end);
         }
         result
     }
@@ -524,7 +524,7 @@ impl QuickList {
             self.reserved += chunk.capacity();
             if end == End::Front { chunks.push_front(chunk) } else { chunks.push_back(chunk) }
         }
-        let chunk = self.edge_mut(end);
+        let chunk = self.end_chunk_mut(end);
         let before = chunk.capacity();
         chunk.push(end, item);
         let after = chunk.capacity();
@@ -533,7 +533,7 @@ impl QuickList {
     }
 
     #[inline]
-    fn edge_mut(&mut self, end: End) -> &mut Chunk {
+    fn end_chunk_mut(&mut self, end: End) -> &mut Chunk {
         let chunks = &mut self.chunks;
         let edge = if end == End::Front { chunks.front_mut() } else { chunks.back_mut() };
         edge.expect("a non-empty list has chunks")
@@ -579,7 +579,7 @@ impl QuickList {
         self.reserved = self.reserved + after - before;
     }
 
-    fn drop_edge(&mut self, end: End) {
+    fn drop_end_chunk(&mut self, end: End) {
         let chunks = &mut self.chunks;
         let edge = if end == End::Front { chunks.pop_front() } else { chunks.pop_back() };
         self.reserved -= edge.map_or(0, |chunk| chunk.capacity());
@@ -588,21 +588,21 @@ impl QuickList {
     fn drop_many(&mut self, end: End, mut count: usize) {
         self.len -= count;
         while count > 0 {
-            let chunk = self.edge_mut(end);
+            let chunk = self.end_chunk_mut(end);
             let here = chunk.count().min(count);
-            chunk.drop_at(end, here);
+            chunk.trim(end, here);
             count -= here;
             if chunk.count() == 0 {
-                self.drop_edge(end);
+                self.drop_end_chunk(end);
             }
         }
     }
 
     /// Drops empty chunks and merges neighbours that together fill at most half a chunk.
     fn compact(&mut self, limit: ChunkLimit) {
-        let mut joined: VecDeque<Chunk> = VecDeque::with_capacity(self.chunks.len());
+        let mut merged: VecDeque<Chunk> = VecDeque::with_capacity(self.chunks.len());
         for chunk in self.chunks.drain(..).filter(|chunk| chunk.count() > 0) {
-            match joined.back_mut() {
+            match merged.back_mut() {
                 Some(last)
                     if last.packed_len() + chunk.packed_len() + LISTPACK_OVERHEAD
                         <= limit.bytes / 2
@@ -610,11 +610,11 @@ impl QuickList {
                 {
                     last.append(&chunk);
                 }
-                _ => joined.push_back(chunk),
+                _ => merged.push_back(chunk),
             }
         }
-        self.reserved = joined.iter().map(Chunk::capacity).sum();
-        self.chunks = joined;
+        self.reserved = merged.iter().map(Chunk::capacity).sum();
+        self.chunks = merged;
     }
 
     /// Returns the chunk containing `index` and the index within that chunk.
@@ -690,7 +690,7 @@ impl ListNode<'_> {
 #[derive(Clone)]
 pub struct ListIter<'a> {
     list: &'a List,
-    at: usize,
+    chunk_index: usize,
     current: ChunkIter<'a>,
 }
 
@@ -703,8 +703,8 @@ impl<'a> Iterator for ListIter<'a> {
             if let Some(item) = self.current.next() {
                 return Some(item);
             }
-            self.current = self.list.quicklist_chunk(self.at + 1)?.iter();
-            self.at += 1;
+            self.current = self.list.quicklist_chunk(self.chunk_index + 1)?.iter();
+            self.chunk_index += 1;
         }
     }
 }
@@ -713,7 +713,7 @@ impl<'a> Iterator for ListIter<'a> {
 #[derive(Clone)]
 pub struct ListIterBack<'a> {
     list: &'a List,
-    at: usize,
+    chunk_index: usize,
     current: ChunkIter<'a>,
 }
 
@@ -726,11 +726,11 @@ impl<'a> Iterator for ListIterBack<'a> {
             if let Some(item) = self.current.next_back() {
                 return Some(item);
             }
-            if self.at == 0 {
+            if self.chunk_index == 0 {
                 return None;
             }
-            self.at -= 1;
-            self.current = self.list.quicklist_chunk(self.at)?.iter();
+            self.chunk_index -= 1;
+            self.current = self.list.quicklist_chunk(self.chunk_index)?.iter();
         }
     }
 }

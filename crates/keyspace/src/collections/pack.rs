@@ -31,7 +31,7 @@ pub(crate) const PACK_BYTES_MAX: usize = 1 << 30;
 pub struct InvalidPack;
 
 /// Returns a listpack's element bytes, not yet validated, and its declared count.
-pub(crate) fn open_listpack(listpack: &[u8]) -> Result<(&[u8], u16), InvalidPack> {
+pub(crate) fn split_listpack(listpack: &[u8]) -> Result<(&[u8], u16), InvalidPack> {
     let (header, rest) = listpack.split_at_checked(LISTPACK_HEADER).ok_or(InvalidPack)?;
     let (&END, elements) = rest.split_last().ok_or(InvalidPack)? else {
         return Err(InvalidPack);
@@ -90,7 +90,7 @@ impl Pack {
     /// # Errors
     /// When the bytes are not exactly one well-formed listpack; every element is checked.
     pub fn from_untrusted(listpack: &[u8]) -> Result<Pack, InvalidPack> {
-        let (elements, declared_count) = open_listpack(listpack)?;
+        let (elements, declared_count) = split_listpack(listpack)?;
         let (mut at, mut count, mut bare) = (0, 0usize, HEADER);
         while at < elements.len() {
             let end = codec::checked_end(elements, at).ok_or(InvalidPack)?;

@@ -18,11 +18,11 @@ use super::tree::MemberPtr;
 use crate::entry::round_up;
 use crate::table::Thin;
 
-const LONG: u8 = 254;
+const LONG_LEN_MARKER: u8 = 254;
 
 /// Encoded size of a length.
 const fn len_width(len: usize) -> usize {
-    if len < LONG as usize { 1 } else { 5 }
+    if len < LONG_LEN_MARKER as usize { 1 } else { 5 }
 }
 
 /// Writes a length and returns how many bytes it took.
@@ -32,12 +32,12 @@ const fn len_width(len: usize) -> usize {
 unsafe fn write_len(at: *mut u8, len: usize) -> usize {
     // SAFETY: the caller guarantees `len_width(len)` writable bytes.
     unsafe {
-        if len < LONG as usize {
+        if len < LONG_LEN_MARKER as usize {
             at.write(len as u8);
             return 1;
         }
         let long = u32::try_from(len).expect("a member, field or value is below 4 GiB");
-        at.write(LONG);
+        at.write(LONG_LEN_MARKER);
         at.add(1).cast::<[u8; 4]>().write(long.to_le_bytes());
         5
     }
@@ -52,7 +52,7 @@ unsafe fn read_len(at: *const u8) -> (usize, usize) {
     // SAFETY: `at` points to an encoded length, whose first byte determines its size.
     unsafe {
         let first = at.read();
-        if first < LONG {
+        if first < LONG_LEN_MARKER {
             return (first as usize, 1);
         }
         (u32::from_le_bytes(at.add(1).cast::<[u8; 4]>().read()) as usize, 5)
@@ -221,15 +221,15 @@ impl MemberRecord {
 
 impl FieldRecord {
     pub(crate) fn new(field: &[u8], value: &[u8]) -> Self {
-        let heads = len_width(field.len()) + len_width(value.len());
-        let at = allocate(heads + field.len() + value.len());
+        let header_len = len_width(field.len()) + len_width(value.len());
+        let at = allocate(header_len + field.len() + value.len());
         // SAFETY: the allocation is large enough for both lengths and both strings.
         unsafe {
             let start = at.as_ptr();
             let width = write_len(start, field.len());
             write_len(start.add(width), value.len());
-            start.add(heads).copy_from_nonoverlapping(field.as_ptr(), field.len());
-            start.add(heads + field.len()).copy_from_nonoverlapping(value.as_ptr(), value.len());
+            start.add(header_len).copy_from_nonoverlapping(field.as_ptr(), field.len());
+            start.add(header_len + field.len()).copy_from_nonoverlapping(value.as_ptr(), value.len());
         }
         Self(at)
     }
@@ -285,15 +285,15 @@ impl FieldRecord {
     }
 }
 
-const SCORE: usize = size_of::<f64>();
+const SCORE_BYTES: usize = size_of::<f64>();
 
 impl ScoreRecord {
     pub(crate) fn new(member: &[u8], score: f64) -> Self {
-        let at = allocate(SCORE + len_width(member.len()) + member.len());
+        let at = allocate(SCORE_BYTES + len_width(member.len()) + member.len());
         // SAFETY: the allocation is large enough for the score, the length and the member.
         unsafe {
             at.as_ptr().cast::<f64>().write_unaligned(score);
-            let width = SCORE + write_len(at.as_ptr().add(SCORE), member.len());
+            let width = SCORE_BYTES + write_len(at.as_ptr().add(SCORE_BYTES), member.len());
             at.as_ptr().add(width).copy_from_nonoverlapping(member.as_ptr(), member.len());
         }
         Self(at)
@@ -311,7 +311,7 @@ impl ScoreRecord {
 
     fn size(&self) -> usize {
         let len = self.view().member.len();
-        SCORE + len_width(len) + len
+        SCORE_BYTES + len_width(len) + len
     }
 
     /// # Safety
@@ -320,8 +320,8 @@ impl ScoreRecord {
     unsafe fn key_at<'a>(raw: NonNull<u8>) -> &'a [u8] {
         // SAFETY: `new` wrote the score, a length and that many bytes.
         unsafe {
-            let (len, width) = read_len(raw.as_ptr().add(SCORE));
-            std::slice::from_raw_parts(raw.as_ptr().add(SCORE + width), len)
+            let (len, width) = read_len(raw.as_ptr().add(SCORE_BYTES));
+            std::slice::from_raw_parts(raw.as_ptr().add(SCORE_BYTES + width), len)
         }
     }
 

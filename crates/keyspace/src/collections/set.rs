@@ -342,11 +342,11 @@ mod tests {
         for (why, members, want) in [
             ("integers", &["1", "2", "3"][..], Encoding::IntSet),
             ("one integer too many", &["1", "2", "3", "4"], Encoding::HashTable),
-            ("a text among integers", &["1", "2", "a"], Encoding::ListPack),
-            ("texts", &["a", "b", "c", "d"], Encoding::ListPack),
-            ("one text too many", &["a", "b", "c", "d", "e"], Encoding::HashTable),
-            ("a long text", &["a", &long], Encoding::HashTable),
-            ("a long text among integers", &["1", &long], Encoding::HashTable),
+            ("a string among integers", &["1", "2", "a"], Encoding::ListPack),
+            ("strings", &["a", "b", "c", "d"], Encoding::ListPack),
+            ("one string too many", &["a", "b", "c", "d", "e"], Encoding::HashTable),
+            ("a long string", &["a", &long], Encoding::HashTable),
+            ("a long string among integers", &["1", &long], Encoding::HashTable),
         ] {
             assert_eq!(set_of(members, &limits).encoding(), want, "{why}");
         }
@@ -360,7 +360,7 @@ mod tests {
         pack.push_back(Item::Int(1));
         assert!(Set::from_pack(pack.clone(), &limits).is_ok());
         pack.push_back(Item::Int(1));
-        assert!(Set::from_pack(pack, &limits).is_err(), "a member twice");
+        assert!(Set::from_pack(pack, &limits).is_err(), "duplicate member");
     }
 
     proptest! {

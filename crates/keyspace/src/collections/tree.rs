@@ -3,7 +3,7 @@
 //! Leaves hold scores and pointers to members owned by the sorted set's index, so each member is
 //! stored once. Members are compared only when scores tie.
 //!
-//! **Invariants:** slots are sorted by (score, member) across the tree; a child's `count` and
+//! **Invariants:** entries are sorted by (score, member) across the tree; a child's `count` and
 //! `first` match its subtree; only the root may be empty.
 
 use std::cmp::Ordering;
@@ -65,9 +65,9 @@ impl<P: MemberPtr> Tree<P> {
     }
 
     /// Adds a member that is not in the tree.
-    pub(crate) fn insert(&mut self, slot: Ranked<P>) {
+    pub(crate) fn insert(&mut self, entry: Ranked<P>) {
         self.len += 1;
-        if let Some(right) = self.root.insert(slot, true) {
+        if let Some(right) = self.root.insert(entry, true) {
             let left = std::mem::replace(&mut self.root, Node::Inner(Vec::with_capacity(4)));
             let left = left.into_child();
             if let Node::Inner(children) = &mut self.root {
@@ -78,9 +78,9 @@ impl<P: MemberPtr> Tree<P> {
 
     /// Removes the member with this score and text; false if it is not in the tree.
     pub(crate) fn remove(&mut self, score: f64, member: &[u8]) -> bool {
-        match self.root.take(score, member, None) {
+        match self.root.remove_or_rescore(score, member, None) {
             Removal::Absent => false,
-            Removal::Rescored => unreachable!("no other score was given"),
+            Removal::Rescored => unreachable!("no new score was given"),
             Removal::Removed(_) => {
                 self.finish_removal();
                 true
@@ -90,12 +90,12 @@ impl<P: MemberPtr> Tree<P> {
 
     /// Changes a member's score. Returns `false` if it is not in the tree.
     pub(crate) fn rescore(&mut self, score: f64, member: &[u8], new: f64) -> bool {
-        match self.root.take(score, member, Some(new)) {
+        match self.root.remove_or_rescore(score, member, Some(new)) {
             Removal::Absent => false,
             Removal::Rescored => true,
-            Removal::Removed(slot) => {
+            Removal::Removed(entry) => {
                 self.finish_removal();
-                self.insert(Ranked { score: new, ptr: slot.ptr });
+                self.insert(Ranked { score: new, ptr: entry.ptr });
                 true
             }
         }
@@ -125,16 +125,16 @@ impl<P: MemberPtr> Tree<P> {
 
     /// Number of members that sort before `(score, member)`, which is its rank if present.
     pub(crate) fn rank_of(&self, score: f64, member: &[u8]) -> usize {
-        self.partition(|slot| slot.order(score, member) == Ordering::Less)
+        self.partition_point(|entry| entry.order(score, member) == Ordering::Less)
     }
 
     /// Number of members that satisfy `before`, which must hold for a prefix of the order.
-    pub(crate) fn partition(&self, before: impl Fn(&Ranked<P>) -> bool) -> usize {
+    pub(crate) fn partition_point(&self, before: impl Fn(&Ranked<P>) -> bool) -> usize {
         let mut node = &self.root;
         let mut rank = 0;
         loop {
             match node {
-                Node::Leaf(slots) => return rank + slots.partition_point(&before),
+                Node::Leaf(entries) => return rank + entries.partition_point(&before),
                 Node::Inner(children) => {
                     let at = children[1..].partition_point(|child| before(&child.first));
                     rank += children[..at].iter().map(|child| child.count).sum::<usize>();
@@ -159,7 +159,7 @@ impl<P: MemberPtr> Tree<P> {
         let (mut node, mut rank) = (&self.root, rank);
         loop {
             match node {
-                Node::Leaf(slots) => return (slots, rank),
+                Node::Leaf(entries) => return (entries, rank),
                 Node::Inner(children) => {
                     let (at, rest) = child_of(children, rank);
                     node = &children[at].node;
@@ -190,21 +190,21 @@ fn child_of<P>(children: &[Child<P>], mut rank: usize) -> (usize, usize) {
 impl<P: MemberPtr> Node<P> {
     fn len(&self) -> usize {
         match self {
-            Node::Leaf(slots) => slots.len(),
+            Node::Leaf(entries) => entries.len(),
             Node::Inner(children) => children.len(),
         }
     }
 
     fn count(&self) -> usize {
         match self {
-            Node::Leaf(slots) => slots.len(),
+            Node::Leaf(entries) => entries.len(),
             Node::Inner(children) => children.iter().map(|child| child.count).sum(),
         }
     }
 
     fn first(&self) -> Ranked<P> {
         match self {
-            Node::Leaf(slots) => slots[0],
+            Node::Leaf(entries) => entries[0],
             Node::Inner(children) => children[0].first,
         }
     }
@@ -214,19 +214,19 @@ impl<P: MemberPtr> Node<P> {
     }
 
     /// Inserts into this subtree. Returns the new right sibling if the node splits.
-    fn insert(&mut self, slot: Ranked<P>, rightmost: bool) -> Option<Child<P>> {
+    fn insert(&mut self, entry: Ranked<P>, rightmost: bool) -> Option<Child<P>> {
         match self {
-            Node::Leaf(slots) => insert_in_leaf(slots, slot, rightmost),
+            Node::Leaf(entries) => insert_in_leaf(entries, entry, rightmost),
             Node::Inner(children) => {
-                let member = slot.ptr.member();
+                let member = entry.ptr.member();
                 let at = children[1..]
-                    .partition_point(|child| child.first.order(slot.score, member).is_lt());
+                    .partition_point(|child| child.first.order(entry.score, member).is_lt());
                 let rightmost = rightmost && at + 1 == children.len();
                 let child = &mut children[at];
-                if child.first.order(slot.score, member).is_gt() {
-                    child.first = slot;
+                if child.first.order(entry.score, member).is_gt() {
+                    child.first = entry;
                 }
-                let Some(right) = child.node.insert(slot, rightmost) else {
+                let Some(right) = child.node.insert(entry, rightmost) else {
                     child.count += 1;
                     return None;
                 };
@@ -244,7 +244,7 @@ impl<P: MemberPtr> Node<P> {
 
     fn remove_at(&mut self, rank: usize) -> Ranked<P> {
         match self {
-            Node::Leaf(slots) => slots.remove(rank),
+            Node::Leaf(entries) => entries.remove(rank),
             Node::Inner(children) => {
                 let (at, rest) = child_of(children, rank);
                 let child = &mut children[at];
@@ -265,14 +265,14 @@ impl<P: MemberPtr> Node<P> {
 
     /// Removes the member. If `new` is given and does not change its position, updates the score in
     /// place instead.
-    fn take(&mut self, score: f64, member: &[u8], new: Option<f64>) -> Removal<P> {
+    fn remove_or_rescore(&mut self, score: f64, member: &[u8], new: Option<f64>) -> Removal<P> {
         match self {
-            Node::Leaf(slots) => take_from_leaf(slots, score, member, new),
+            Node::Leaf(entries) => remove_or_rescore_in_leaf(entries, score, member, new),
             Node::Inner(children) => {
                 let at =
                     children[1..].partition_point(|child| child.first.order(score, member).is_le());
                 let child = &mut children[at];
-                let removal = child.node.take(score, member, new);
+                let removal = child.node.remove_or_rescore(score, member, new);
                 if let Removal::Removed(removed) = &removal {
                     child.count -= 1;
                     if child.count == 0 {
@@ -292,7 +292,7 @@ impl<P: MemberPtr> Node<P> {
     #[cfg(test)]
     fn heap_bytes(&self) -> usize {
         match self {
-            Node::Leaf(slots) => slots.capacity() * size_of::<Ranked<P>>(),
+            Node::Leaf(entries) => entries.capacity() * size_of::<Ranked<P>>(),
             Node::Inner(children) => {
                 children.capacity() * size_of::<Child<P>>()
                     + children.iter().map(|child| child.node.heap_bytes()).sum::<usize>()
@@ -308,53 +308,53 @@ enum Removal<P> {
     Removed(Ranked<P>),
 }
 
-fn take_from_leaf<P: MemberPtr>(
-    slots: &mut Vec<Ranked<P>>,
+fn remove_or_rescore_in_leaf<P: MemberPtr>(
+    entries: &mut Vec<Ranked<P>>,
     score: f64,
     member: &[u8],
     new: Option<f64>,
 ) -> Removal<P> {
-    let at = slots.partition_point(|slot| slot.order(score, member).is_lt());
-    if !slots.get(at).is_some_and(|slot| slot.order(score, member).is_eq()) {
+    let at = entries.partition_point(|entry| entry.order(score, member).is_lt());
+    if !entries.get(at).is_some_and(|entry| entry.order(score, member).is_eq()) {
         return Removal::Absent;
     }
     // At a leaf's edge the neighbour is in another leaf, which is not worth a lookup.
     if let Some(new) = new
         && at > 0
-        && at + 1 < slots.len()
-        && slots[at - 1].order(new, member).is_lt()
-        && slots[at + 1].order(new, member).is_gt()
+        && at + 1 < entries.len()
+        && entries[at - 1].order(new, member).is_lt()
+        && entries[at + 1].order(new, member).is_gt()
     {
-        slots[at].score = new;
+        entries[at].score = new;
         return Removal::Rescored;
     }
-    Removal::Removed(slots.remove(at))
+    Removal::Removed(entries.remove(at))
 }
 
 fn insert_in_leaf<P: MemberPtr>(
-    slots: &mut Vec<Ranked<P>>,
-    slot: Ranked<P>,
+    entries: &mut Vec<Ranked<P>>,
+    entry: Ranked<P>,
     rightmost: bool,
 ) -> Option<Child<P>> {
-    let member = slot.ptr.member();
-    let at = slots.partition_point(|other| other.order(slot.score, member).is_lt());
-    if slots.len() < LEAF_MAX {
-        if slots.len() == slots.capacity() {
-            slots.reserve_exact(if slots.is_empty() { 4 } else { LEAF_STEP });
+    let member = entry.ptr.member();
+    let at = entries.partition_point(|other| other.order(entry.score, member).is_lt());
+    if entries.len() < LEAF_MAX {
+        if entries.len() == entries.capacity() {
+            entries.reserve_exact(if entries.is_empty() { 4 } else { LEAF_STEP });
         }
-        slots.insert(at, slot);
+        entries.insert(at, entry);
         return None;
     }
     // Ascending inserts leave full leaves.
-    let keep = if rightmost && at == slots.len() { slots.len() } else { LEAF_MAX / 2 };
-    let mut right = Vec::with_capacity((slots.len() - keep + LEAF_STEP).min(LEAF_MAX));
-    right.extend(slots.drain(keep..));
+    let keep = if rightmost && at == entries.len() { entries.len() } else { LEAF_MAX / 2 };
+    let mut right = Vec::with_capacity((entries.len() - keep + LEAF_STEP).min(LEAF_MAX));
+    right.extend(entries.drain(keep..));
     if at > keep || right.is_empty() {
-        right.insert(at - keep, slot);
+        right.insert(at - keep, entry);
     } else {
-        slots.insert(at, slot);
+        entries.insert(at, entry);
     }
-    slots.shrink_to(slots.len() + LEAF_STEP);
+    entries.shrink_to(entries.len() + LEAF_STEP);
     Some(Node::Leaf(right).into_child())
 }
 
@@ -376,7 +376,7 @@ fn merge_if_underfull<P: MemberPtr>(children: &mut Vec<Child<P>>, at: usize) {
     let joined = &mut children[left];
     joined.count += right.count;
     match (&mut joined.node, right.node) {
-        (Node::Leaf(slots), Node::Leaf(more)) => slots.extend(more),
+        (Node::Leaf(entries), Node::Leaf(more)) => entries.extend(more),
         (Node::Inner(nodes), Node::Inner(more)) => nodes.extend(more),
         _ => unreachable!("siblings have the same height"),
     }
@@ -473,7 +473,7 @@ mod tests {
     }
 
     fn list(tree: &Tree<Numbered>) -> Vec<(i32, u16)> {
-        tree.iter_from(0).map(|slot| (slot.score as i32, u16::from_be_bytes(*slot.ptr.0))).collect()
+        tree.iter_from(0).map(|entry| (entry.score as i32, u16::from_be_bytes(*entry.ptr.0))).collect()
     }
 
     fn compare(tree: &Tree<Numbered>, model: &[(i32, u16)]) {
@@ -481,7 +481,7 @@ mod tests {
         assert_eq!(list(tree), model);
         let mut back: Vec<_> = tree
             .iter_back_from(model.len())
-            .map(|slot| (slot.score as i32, u16::from_be_bytes(*slot.ptr.0)))
+            .map(|entry| (entry.score as i32, u16::from_be_bytes(*entry.ptr.0)))
             .collect();
         back.reverse();
         assert_eq!(back, model);
@@ -553,8 +553,8 @@ mod tests {
             compare(&tree, &model);
             for bound in -4i32..5 {
                 let below = model.iter().filter(|&&(score, _)| score < bound).count();
-                prop_assert_eq!(tree.partition(|slot| slot.score < f64::from(bound)), below);
-                let from: Vec<_> = tree.iter_from(below).map(|slot| slot.score as i32).collect();
+                prop_assert_eq!(tree.partition_point(|entry| entry.score < f64::from(bound)), below);
+                let from: Vec<_> = tree.iter_from(below).map(|entry| entry.score as i32).collect();
                 prop_assert!(from.iter().eq(model[below..].iter().map(|(score, _)| score)));
             }
         }

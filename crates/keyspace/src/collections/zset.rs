@@ -291,8 +291,8 @@ impl SortedSet {
                 |_, score| max.ends_at_or_after(score),
             ),
             Form::Large(large) => ascending(
-                large.tree.partition(|slot| min.begins_after(slot.score)),
-                large.tree.partition(|slot| max.ends_at_or_after(slot.score)),
+                large.tree.partition_point(|entry| min.begins_after(entry.score)),
+                large.tree.partition_point(|entry| max.ends_at_or_after(entry.score)),
             ),
         }
     }
@@ -305,8 +305,8 @@ impl SortedSet {
                 |member, _| member.with_bytes(|text| max.ends_at_or_after(text)),
             ),
             Form::Large(large) => ascending(
-                large.tree.partition(|slot| min.begins_after(slot.ptr.member())),
-                large.tree.partition(|slot| max.ends_at_or_after(slot.ptr.member())),
+                large.tree.partition_point(|entry| min.begins_after(entry.ptr.member())),
+                large.tree.partition_point(|entry| max.ends_at_or_after(entry.ptr.member())),
             ),
         }
     }
@@ -453,8 +453,8 @@ impl Large {
     }
 
     fn remove_at<R>(&mut self, rank: usize, visit: impl FnOnce(&[u8], f64) -> R) -> R {
-        let slot = self.tree.remove_at(rank);
-        let member = slot.ptr.member();
+        let entry = self.tree.remove_at(rank);
+        let member = entry.ptr.member();
         let record = self.index.remove(self.index.hash(member), member);
         let record = record.expect("every member in the tree has its record");
         let ScoreView { member, score, .. } = record.view();
@@ -503,8 +503,8 @@ fn order(one: (Item<'_>, f64), score: f64, member: &[u8]) -> Ordering {
 /// string.
 fn with_score_item<R>(score: f64, visit: impl FnOnce(Item<'_>) -> R) -> R {
     /// Integers up to this value convert exactly between `f64` and `i64`.
-    const EXACT: f64 = 9_007_199_254_740_992.0;
-    if score.abs() <= EXACT && score.fract() == 0.0 {
+    const EXACT_INT_MAX: f64 = 9_007_199_254_740_992.0;
+    if score.abs() <= EXACT_INT_MAX && score.fract() == 0.0 {
         return visit(Item::Int(score as i64));
     }
     let mut text = ryu::Buffer::new();
@@ -531,8 +531,8 @@ enum Either<P, T> {
     Tree(T),
 }
 
-fn item_of(slot: &Ranked<ScorePtr>) -> (Item<'_>, f64) {
-    (Item::Bytes(slot.ptr.member()), slot.score)
+fn item_of(entry: &Ranked<ScorePtr>) -> (Item<'_>, f64) {
+    (Item::Bytes(entry.ptr.member()), entry.score)
 }
 
 /// Members with their scores, ascending.
@@ -548,7 +548,7 @@ impl<'a> Iterator for SortedIter<'a> {
                 let member = items.next()?;
                 Some((member, score_of(items.next().expect("a member has a score"))))
             }
-            Either::Tree(slots) => slots.next().map(item_of),
+            Either::Tree(entries) => entries.next().map(item_of),
         }
     }
 }
@@ -593,7 +593,7 @@ impl<'a> Iterator for SortedIterBack<'a> {
     fn next(&mut self) -> Option<(Item<'a>, f64)> {
         match &mut self.0 {
             Either::Pack(members) => members.next(),
-            Either::Tree(slots) => slots.next().map(item_of),
+            Either::Tree(entries) => entries.next().map(item_of),
         }
     }
 }
@@ -674,7 +674,7 @@ mod tests {
             ("not a number", &["a", "nan"], false),
             ("out of order", &["a", "2", "b", "1"], false),
             ("equal scores out of order", &["b", "1", "a", "1"], false),
-            ("a member twice", &["a", "1", "a", "2"], false),
+            ("duplicate member", &["a", "1", "a", "2"], false),
         ] {
             let mut pack = Pack::new();
             texts.iter().for_each(|text| pack.push_back(Item::of(text.as_bytes())));

@@ -88,7 +88,7 @@ impl<'a> Db<'a> {
                 next = next.into_iter().chain(first).min();
             }
         }
-        self.keyspace.slots.set_due(slot, next);
+        self.keyspace.slots.set_expiry_hint(slot, next);
         removed
     }
 
@@ -143,7 +143,7 @@ impl<'a> Db<'a> {
         // The index stores enough hash bits to determine the home and the tag.
         let hash = deadline.hash();
         self.without_actor(|db_view| {
-            db_view.take_found(db, slot, hash, |table| {
+            db_view.take_entry_by(db, slot, hash, |table| {
                 table.find_mut_by(hash, |raw| raw & VOLATILE != 0 && has_deadline(raw))
             })
         })
@@ -235,7 +235,7 @@ impl<'a> Db<'a> {
         if let Some(Ok(hash)) = raw.map(|raw| self.collection_mut_raw::<Hash>(key, raw)) {
             let (fields, emptied) = (hash.take_expired_up_to(now, max), hash.is_empty());
             if fields.is_empty() {
-                self.unchanged();
+                self.mark_unchanged();
             }
             self.end_borrow();
             if emptied {

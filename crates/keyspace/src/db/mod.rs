@@ -69,7 +69,7 @@ struct MutBorrow {
     memory_before: usize,
     /// The earliest field expiry time before the borrow, for hashes.
     expiry_before: Option<UnixMillis>,
-    /// Set by [`Db::unchanged`].
+    /// Set by [`Db::mark_unchanged`].
     unchanged: bool,
 }
 
@@ -246,13 +246,13 @@ impl<'a> Db<'a> {
 
     /// Keyspace hits and misses of the read accessors.
     #[inline]
-    pub fn lookups(&self) -> (u32, u32) {
+    pub fn hits_and_misses(&self) -> (u32, u32) {
         (self.hits, self.misses)
     }
 
     /// Declares that the collection from the last `…_mut` or `…_or_new` call was not modified, so
     /// watchers are not notified.
-    pub fn unchanged(&mut self) {
+    pub fn mark_unchanged(&mut self) {
         if let Some(borrowed) = &mut self.borrowed {
             borrowed.unchanged = true;
         }

@@ -113,7 +113,7 @@ impl Db<'_> {
         let raw = self.lookup(key)?;
         // SAFETY: the entry is live, and the borrow does not outlive `&mut self`.
         let view = unsafe { <Entry as Thin>::view(raw) };
-        Entry::touch(view, self.clock.read(view.access()));
+        Entry::touch(view, self.clock.after_read(view.access()));
         Some(view)
     }
 
@@ -180,7 +180,7 @@ impl Db<'_> {
         // SAFETY: the entry is live, and the borrow does not outlive `&mut self`.
         unsafe {
             let view = <Entry as Thin>::view(raw);
-            Entry::touch(view, self.clock.read(view.access()));
+            Entry::touch(view, self.clock.after_read(view.access()));
             let collection = collection_at::<C>(raw).ok_or(WrongType)?;
             Ok(Some(collection.as_ref()))
         }
@@ -256,7 +256,7 @@ impl Db<'_> {
     /// # Errors
     /// When the key holds another type.
     pub fn json(&mut self, key: &Key<'_>) -> Result<Option<&Document>, WrongType> {
-        Ok(self.collection::<Foreign<Document>>(key)?.map(|own| &own.0))
+        Ok(self.collection::<Foreign<Document>>(key)?.map(|wrapper| &wrapper.0))
     }
 
     /// The suggestions at the key.
@@ -264,18 +264,18 @@ impl Db<'_> {
     /// # Errors
     /// When the key holds another type.
     pub fn suggestions(&mut self, key: &Key<'_>) -> Result<Option<&Suggestions>, WrongType> {
-        Ok(self.collection::<Foreign<Suggestions>>(key)?.map(|own| &own.0))
+        Ok(self.collection::<Foreign<Suggestions>>(key)?.map(|wrapper| &wrapper.0))
     }
 
     /// The time series at the key, if any. Does not touch the key or count a hit or miss.
     pub fn peek_series(&mut self, key: &Key<'_>) -> Option<&Series> {
         self.live(key)?;
-        self.series_again(key)
+        self.stored_series(key)
     }
 
     /// Returns a time series that this operation has already looked up. Takes `&self`, so several
     /// can be borrowed at once.
-    pub fn series_again(&self, key: &Key<'_>) -> Option<&Series> {
+    pub fn stored_series(&self, key: &Key<'_>) -> Option<&Series> {
         self.stored(key)?.series()
     }
 
@@ -284,7 +284,7 @@ impl Db<'_> {
     /// # Errors
     /// When the key holds another type.
     pub fn series(&mut self, key: &Key<'_>) -> Result<Option<&Series>, WrongType> {
-        Ok(self.collection::<Foreign<Series>>(key)?.map(|own| &own.0))
+        Ok(self.collection::<Foreign<Series>>(key)?.map(|wrapper| &wrapper.0))
     }
 
     /// The key's expiry time: `None` if the key does not exist, `Some(None)` if it has no TTL.
@@ -303,7 +303,7 @@ impl Db<'_> {
             memory_bytes: view.memory(),
             serialized_bytes,
             idle_seconds: u64::from(self.clock.idle_seconds(view.access())),
-            use_count: self.clock.count(view.access()),
+            lfu_count: self.clock.count(view.access()),
             refcount: 1,
         })
     }

@@ -161,7 +161,7 @@ fn an_expired_key_is_treated_by_policy() {
             assert_eq!(expired.len(), usize::from(removed), "{policy:?}");
             assert!(expired.iter().all(|(db, name)| *db == DbIndex(0) && &**name == b"k"));
             assert_eq!(db.slot_len(key.slot), usize::from(!removed), "{policy:?}");
-            assert_eq!(db.lookups(), if visible { (5, 0) } else { (0, 5) });
+            assert_eq!(db.hits_and_misses(), if visible { (5, 0) } else { (0, 5) });
         });
     }
 }
@@ -234,7 +234,7 @@ fn sketch_kinds_are_distinct_types() {
     assert!(world.memory() > 1_000_000, "its bits are counted");
     assert!(world.remove("s"));
     assert_eq!(world.memory(), 0);
-    assert_eq!(world.keyspace.take_to_free().len(), 1, "a large one is left to others");
+    assert_eq!(world.keyspace.take_lazy_free().len(), 1, "a large one is left to others");
 }
 
 fn series(value: &str) -> Value {
@@ -309,8 +309,8 @@ fn memory_follows_collections_as_they_are_changed() {
     });
     assert!(world.remove("big"));
     assert_eq!(world.memory(), 0);
-    assert_eq!(world.keyspace.take_to_free().len(), 1, "large values are left to others");
-    assert_eq!(world.keyspace.take_to_free().len(), 0);
+    assert_eq!(world.keyspace.take_lazy_free().len(), 1, "large values are left to others");
+    assert_eq!(world.keyspace.take_lazy_free().len(), 0);
 }
 
 #[test]
@@ -461,7 +461,7 @@ fn watches_see_changes_of_their_key_only() {
     let watch = world.keyspace.watch(&world.keyspace.try_lock(key.slot).unwrap(), DbIndex(0), &key);
     world.with("s", |db, key| {
         db.set_mut(key).unwrap().unwrap();
-        db.unchanged();
+        db.mark_unchanged();
     });
     assert!(!watch.is_dirty(), "borrowed mutably, but reported unchanged");
     world.with("s", |db, key| drop(db.set_mut(key)));

@@ -20,7 +20,8 @@ use crate::listen::DbEvent;
 use crate::table::{Home, OccupiedEntry, Table, Thin};
 use crate::value::{Str, Value, ValueRef, WrongType, parse_int};
 
-/// Values with at least this many elements are freed lazily, via [`crate::Keyspace::take_to_free`].
+/// Values with at least this many elements are freed lazily, via
+/// [`crate::Keyspace::take_lazy_free`].
 const LAZY_FREE_MIN: usize = 1024;
 
 impl<'a> Db<'a> {
@@ -130,8 +131,8 @@ impl<'a> Db<'a> {
             return Ok(result);
         };
         let result = edit(buffer);
-        Entry::touch(occupied.view(), self.clock.written(occupied.view().access()));
-        self.changed(key, before, occupied.view());
+        Entry::touch(occupied.view(), self.clock.after_write(occupied.view().access()));
+        self.record_change(key, before, occupied.view());
         Ok(result)
     }
 
@@ -177,13 +178,13 @@ impl<'a> Db<'a> {
         let (before, old_expiry) = (occupied.view().memory(), occupied.view().expires_at());
         occupied.update(|entry| entry.with_expiry(at));
         self.expiry_changed(self.index, key, old_expiry, at);
-        self.changed(key, before, occupied.view());
+        self.record_change(key, before, occupied.view());
         true
     }
 
     // --- collections
 
-    /// Mutably borrows the key's list. Call [`Db::unchanged`] if it is not modified.
+    /// Mutably borrows the key's list. Call [`Db::mark_unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -191,7 +192,7 @@ impl<'a> Db<'a> {
         self.collection_mut(key)
     }
 
-    /// Mutably borrows the key's hash. Call [`Db::unchanged`] if it is not modified.
+    /// Mutably borrows the key's hash. Call [`Db::mark_unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -199,7 +200,7 @@ impl<'a> Db<'a> {
         self.collection_mut(key)
     }
 
-    /// Mutably borrows the key's set. Call [`Db::unchanged`] if it is not modified.
+    /// Mutably borrows the key's set. Call [`Db::mark_unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -207,7 +208,7 @@ impl<'a> Db<'a> {
         self.collection_mut(key)
     }
 
-    /// Mutably borrows the key's sorted set. Call [`Db::unchanged`] if it is not modified.
+    /// Mutably borrows the key's sorted set. Call [`Db::mark_unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -215,7 +216,7 @@ impl<'a> Db<'a> {
         self.collection_mut(key)
     }
 
-    /// Mutably borrows the key's stream. Call [`Db::unchanged`] if it is not modified.
+    /// Mutably borrows the key's stream. Call [`Db::mark_unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -223,7 +224,7 @@ impl<'a> Db<'a> {
         self.collection_mut(key)
     }
 
-    /// Mutably borrows the key's vector set. Call [`Db::unchanged`] if it is not modified.
+    /// Mutably borrows the key's vector set. Call [`Db::mark_unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -231,7 +232,7 @@ impl<'a> Db<'a> {
         self.collection_mut(key)
     }
 
-    /// Mutably borrows the key's sketch. Call [`Db::unchanged`] if it is not modified.
+    /// Mutably borrows the key's sketch. Call [`Db::mark_unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -242,15 +243,15 @@ impl<'a> Db<'a> {
         self.collection_mut(key)
     }
 
-    /// Mutably borrows the key's JSON document. Call [`Db::unchanged`] if it is not modified.
+    /// Mutably borrows the key's JSON document. Call [`Db::mark_unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
     pub fn json_mut(&mut self, key: &Key<'_>) -> Result<Option<&mut Document>, WrongType> {
-        Ok(self.collection_mut::<Foreign<Document>>(key)?.map(|own| &mut own.0))
+        Ok(self.collection_mut::<Foreign<Document>>(key)?.map(|wrapper| &mut wrapper.0))
     }
 
-    /// Mutably borrows the key's suggestions. Call [`Db::unchanged`] if they are not modified.
+    /// Mutably borrows the key's suggestions. Call [`Db::mark_unchanged`] if they are not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -258,16 +259,16 @@ impl<'a> Db<'a> {
         &mut self,
         key: &Key<'_>,
     ) -> Result<Option<&mut Suggestions>, WrongType> {
-        Ok(self.collection_mut::<Foreign<Suggestions>>(key)?.map(|own| &mut own.0))
+        Ok(self.collection_mut::<Foreign<Suggestions>>(key)?.map(|wrapper| &mut wrapper.0))
     }
 
     /// Mutably borrows the key's time series, whose labels must not be changed. Call
-    /// [`Db::unchanged`] if it is not modified.
+    /// [`Db::mark_unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
     pub fn series_mut(&mut self, key: &Key<'_>) -> Result<Option<&mut Series>, WrongType> {
-        Ok(self.collection_mut::<Foreign<Series>>(key)?.map(|own| &mut own.0))
+        Ok(self.collection_mut::<Foreign<Series>>(key)?.map(|wrapper| &mut wrapper.0))
     }
 
     /// Records that a compaction rule crosses from a held slot to another: see
@@ -287,9 +288,9 @@ impl<'a> Db<'a> {
     ) -> Result<bool, WrongType> {
         let (keyspace, index) = (self.keyspace, self.index);
         let Some(series) = self.series_mut(key)? else { return Ok(false) };
-        keyspace.series.removed(index, key.bytes, series.labels());
+        keyspace.series.remove(index, key.bytes, series.labels());
         series.set_labels(labels);
-        keyspace.series.added(index, key.bytes, series);
+        keyspace.series.insert(index, key.bytes, series);
         Ok(true)
     }
 
@@ -301,7 +302,7 @@ impl<'a> Db<'a> {
         self.collection_or_new(key)
     }
 
-    /// Mutably borrows the key's array. Call [`Db::unchanged`] if it is not modified.
+    /// Mutably borrows the key's array. Call [`Db::mark_unchanged`] if it is not modified.
     ///
     /// # Errors
     /// When the key holds another type.
@@ -372,7 +373,7 @@ impl<'a> Db<'a> {
             ValueRef::Json(_) => false,
             // An empty series keeps its settings and labels.
             ValueRef::Series(_) => false,
-            ValueRef::Suggestions(texts) => texts.is_empty(),
+            ValueRef::Suggestions(suggestions) => suggestions.is_empty(),
         };
         if empty {
             drop(self.take_entry(self.index, key));
@@ -401,7 +402,7 @@ impl<'a> Db<'a> {
         self.capture_key(key);
         // SAFETY: the entry is live; the view is not kept.
         let view: EntryView<'_> = unsafe { <Entry as Thin>::view(raw) };
-        Entry::touch(view, self.clock.written(view.access()));
+        Entry::touch(view, self.clock.after_write(view.access()));
         self.borrowed = Some(MutBorrow {
             slot: key.slot,
             db: self.index,
@@ -420,7 +421,7 @@ impl<'a> Db<'a> {
             None => {
                 self.drop_hidden(key);
                 self.add(key, C::empty().payload(), None);
-                self.live(key).expect("the key was added just now")
+                self.live(key).expect("added above")
             }
         };
         self.collection_mut_raw(key, raw)
@@ -454,7 +455,7 @@ impl<'a> Db<'a> {
 
     #[inline]
     fn capture(&self, db: DbIndex, table: &mut Table<Entry>, home: Home) {
-        self.keyspace.snapshots.capture(|| self.keyspace.slots.content(db), table, home);
+        self.keyspace.snapshots.capture(|| self.keyspace.slots.content_id(db), table, home);
     }
 
     /// Sets the key to a payload, replacing any value.
@@ -490,7 +491,7 @@ impl<'a> Db<'a> {
     /// Records an in-place write that changed neither the memory usage nor the TTL.
     #[inline]
     fn record_write(&self, key: &Key<'_>, view: EntryView<'_>) {
-        Entry::touch(view, self.clock.written(view.access()));
+        Entry::touch(view, self.clock.after_write(view.access()));
         self.keyspace.watches.changed(key.slot, self.index, key.bytes, self.actor);
     }
 
@@ -511,9 +512,9 @@ impl<'a> Db<'a> {
             SetExpiry::Keep => old_expiry,
             SetExpiry::At(at) => Some(at),
         };
-        let access = self.clock.written(old.access());
+        let access = self.clock.after_write(old.access());
         if let Some(series) = old.series() {
-            self.keyspace.series.removed(self.index, key.bytes, series.labels());
+            self.keyspace.series.remove(self.index, key.bytes, series.labels());
         }
         if old.is_string() {
             occupied.update(|entry| entry.with_payload(payload, at, access));
@@ -525,7 +526,7 @@ impl<'a> Db<'a> {
             self.expiry_changed(self.index, key, old_expiry, at);
         }
         if let Some(series) = occupied.view().series() {
-            self.keyspace.series.added(self.index, key.bytes, series);
+            self.keyspace.series.insert(self.index, key.bytes, series);
         }
         let new_field_expiry = occupied.view().field_expiry();
         self.field_expiry_changed(
@@ -535,7 +536,7 @@ impl<'a> Db<'a> {
             old_field_expiry,
             new_field_expiry,
         );
-        self.changed(key, before, occupied.view());
+        self.record_change(key, before, occupied.view());
     }
 
     #[cold]
@@ -550,7 +551,7 @@ impl<'a> Db<'a> {
         self.overwrite(key, occupied, payload, expiry);
         self.record_event(DbEvent::Overwritten, key);
         if self.kind(key) != Some(old_kind) {
-            self.record_event(DbEvent::Retyped, key);
+            self.record_event(DbEvent::TypeChanged, key);
         }
     }
 
@@ -571,12 +572,12 @@ impl<'a> Db<'a> {
             None => self.keyspace.slots.set_used(index, key.slot, true),
         }
         let is_new_table = table.homes() == 0;
-        let entry = Entry::new(key.bytes, payload, at, self.clock.fresh());
+        let entry = Entry::new(key.bytes, payload, at, self.clock.initial());
         let (bytes, field_expiry) = (entry.view().memory(), entry.view().field_expiry());
         if let Some(series) = entry.view().series() {
-            self.keyspace.series.added(index, key.bytes, series);
+            self.keyspace.series.insert(index, key.bytes, series);
         }
-        table.insert_unbalanced(key.hash, entry);
+        table.insert_no_grow(key.hash, entry);
         if is_new_table {
             table.set_stamp(0, self.keyspace.snapshots.newest());
         }
@@ -595,11 +596,11 @@ impl<'a> Db<'a> {
     /// Removes and returns a key's entry, even if expired.
     pub(super) fn take_entry(&mut self, db: DbIndex, key: &Key<'_>) -> Option<Entry> {
         self.end_borrow();
-        self.take_found(db, key.slot, key.hash, |table| table.find_mut(key.hash, key.bytes))
+        self.take_entry_by(db, key.slot, key.hash, |table| table.find_mut(key.hash, key.bytes))
     }
 
     /// Removes and returns the entry that `find` locates in the home of `hash`.
-    pub(super) fn take_found(
+    pub(super) fn take_entry_by(
         &mut self,
         db: DbIndex,
         slot: Slot,
@@ -619,7 +620,7 @@ impl<'a> Db<'a> {
         }
         self.field_expiry_changed(slot, db, key.bytes, entry.view().field_expiry(), None);
         if let Some(series) = entry.view().series() {
-            self.keyspace.series.removed(db, key.bytes, series.labels());
+            self.keyspace.series.remove(db, key.bytes, series.labels());
         }
         self.count_bytes(db, groups_before + entry.view().memory(), table.heap_bytes());
         self.keyspace.watches.changed(slot, db, key.bytes, self.actor);
@@ -628,7 +629,7 @@ impl<'a> Db<'a> {
 
     /// Merges homes as needed after a removal.
     fn shrink(&self, db: DbIndex, slot: Slot, table: &mut Table<Entry>) {
-        while let Some((into, last)) = table.merge_due() {
+        while let Some((into, last)) = table.homes_to_merge() {
             // Homes can only be merged if the same snapshots have captured both.
             if table.stamp(into) != table.stamp(last) {
                 self.capture(db, table, into);
@@ -656,23 +657,23 @@ impl<'a> Db<'a> {
             ValueRef::Set(set) => set.len(),
             ValueRef::ZSet(zset) => zset.len(),
             ValueRef::Array(array) => usize::try_from(array.count()).unwrap_or(usize::MAX),
-            // Each is an allocation of its own, unlike most elements of the others.
+            // Weighted higher: these are separate allocations, unlike most elements of other types.
             ValueRef::Stream(stream) => stream.allocation_count() * 8,
             ValueRef::VectorSet(set) => set.len() * 4,
             // Few allocations, but with many pages.
             ValueRef::Sketch(sketch) => sketch.heap_bytes() >> 10,
             ValueRef::Json(document) => document.heap_bytes() >> 10,
             ValueRef::Series(series) => series.chunk_count() * 2,
-            ValueRef::Suggestions(texts) => texts.len() * 2,
+            ValueRef::Suggestions(suggestions) => suggestions.len() * 2,
         };
         if elements >= LAZY_FREE_MIN {
-            self.keyspace.add_to_free(entry.into_value().0);
+            self.keyspace.push_lazy_free(entry.into_value().0);
         }
     }
 
     #[inline]
-    fn changed(&self, key: &Key<'_>, bytes_before: usize, now: EntryView<'_>) {
-        self.count_bytes(self.index, bytes_before, now.memory());
+    fn record_change(&self, key: &Key<'_>, bytes_before: usize, view: EntryView<'_>) {
+        self.count_bytes(self.index, bytes_before, view.memory());
         self.keyspace.watches.changed(key.slot, self.index, key.bytes, self.actor);
     }
 

@@ -26,7 +26,7 @@ pub(crate) trait Collection: Sized {
     ///
     /// # Safety
     /// `payload` points to the payload of a live entry with this code.
-    unsafe fn place(payload: NonNull<u8>) -> Option<NonNull<Self>>;
+    unsafe fn downcast(payload: NonNull<u8>) -> Option<NonNull<Self>>;
 
     /// Creates an empty collection.
     fn empty() -> Self;
@@ -66,7 +66,7 @@ impl Collection for Stream {
         Payload::Stream(Box::new(self))
     }
 
-    unsafe fn place(payload: NonNull<u8>) -> Option<NonNull<Self>> {
+    unsafe fn downcast(payload: NonNull<u8>) -> Option<NonNull<Self>> {
         // SAFETY: the payload is a box, and a box is a pointer that is never null.
         Some(unsafe { payload.cast::<NonNull<Self>>().read() })
     }
@@ -83,7 +83,7 @@ impl Collection for VectorSet {
         Payload::VectorSet(Box::new(self))
     }
 
-    unsafe fn place(payload: NonNull<u8>) -> Option<NonNull<Self>> {
+    unsafe fn downcast(payload: NonNull<u8>) -> Option<NonNull<Self>> {
         // SAFETY: the payload is a box, and a box is a pointer that is never null.
         Some(unsafe { payload.cast::<NonNull<Self>>().read() })
     }
@@ -105,7 +105,7 @@ impl Collection for Foreign<Document> {
         Payload::Json(self.0)
     }
 
-    unsafe fn place(payload: NonNull<u8>) -> Option<NonNull<Self>> {
+    unsafe fn downcast(payload: NonNull<u8>) -> Option<NonNull<Self>> {
         Some(payload.cast())
     }
 
@@ -121,7 +121,7 @@ impl Collection for Foreign<Series> {
         Payload::Series(Box::new(self.0))
     }
 
-    unsafe fn place(payload: NonNull<u8>) -> Option<NonNull<Self>> {
+    unsafe fn downcast(payload: NonNull<u8>) -> Option<NonNull<Self>> {
         // SAFETY: the payload is a box, and a box is a pointer that is never null. What it points to has
         // the same layout as this type.
         Some(unsafe { payload.cast::<NonNull<Self>>().read() })
@@ -139,7 +139,7 @@ impl Collection for Foreign<Suggestions> {
         Payload::Suggestions(Box::new(self.0))
     }
 
-    unsafe fn place(payload: NonNull<u8>) -> Option<NonNull<Self>> {
+    unsafe fn downcast(payload: NonNull<u8>) -> Option<NonNull<Self>> {
         // SAFETY: the payload is a box, and a box is a pointer that is never null. What it points to has
         // the same layout as this type.
         Some(unsafe { payload.cast::<NonNull<Self>>().read() })
@@ -158,7 +158,7 @@ impl<S: SketchType> Collection for S {
         Payload::Sketch(Box::new(self.into()))
     }
 
-    unsafe fn place(payload: NonNull<u8>) -> Option<NonNull<Self>> {
+    unsafe fn downcast(payload: NonNull<u8>) -> Option<NonNull<Self>> {
         // SAFETY: the payload is a boxed sketch, with no other active reference.
         let sketch = unsafe { payload.cast::<NonNull<Sketch>>().read().as_mut() };
         S::of_mut(sketch).map(NonNull::from)
@@ -180,5 +180,5 @@ pub(crate) unsafe fn collection_at<C: Collection>(raw: u64) -> Option<NonNull<C>
         return None;
     }
     // SAFETY: the offset points to this kind's payload, within a live allocation.
-    unsafe { C::place(view.at.add(payload_offset(view.shape()))) }
+    unsafe { C::downcast(view.at.add(payload_offset(view.shape()))) }
 }

@@ -30,7 +30,7 @@ pub(crate) const fn round_up(bytes: usize) -> usize {
 
 /// Sets the compact and long-key flags according to the lengths.
 #[inline]
-pub(super) fn fit(shape: u8, key_len: usize, inline_len: usize) -> u8 {
+pub(super) fn with_length_flags(shape: u8, key_len: usize, inline_len: usize) -> u8 {
     let (shape, compact) = (shape & !SHAPE_COMPACT, shape | SHAPE_COMPACT);
     if key_len > usize::from(u16::MAX) {
         shape | SHAPE_LONG_KEY

@@ -138,8 +138,8 @@ impl ExpiryIndex {
 
     /// Prefetches the earliest deadline.
     pub(crate) fn prefetch_first(&self) {
-        if let Queue::Deque(few) = &self.near
-            && let Some(first) = few.front()
+        if let Queue::Deque(deque) = &self.near
+            && let Some(first) = deque.front()
         {
             prefetch((&raw const *first).cast());
         }

@@ -39,9 +39,9 @@ impl KeyDeadline {
     }
 
     pub(crate) fn new(at: UnixMillis, hash: u64) -> KeyDeadline {
-        let clamp_time = KeyDeadline::clamp_time(at).0 as u128;
+        let time = KeyDeadline::clamp_time(at).0 as u128;
         let (tag, low) = (u128::from(hash >> (64 - TAG_BITS)), u128::from(hash) % (1 << LOW_BITS));
-        let bits = (clamp_time << TAG_BITS | tag) << LOW_BITS | low;
+        let bits = (time << TAG_BITS | tag) << LOW_BITS | low;
         KeyDeadline([(bits >> 64) as u32, (bits >> 32) as u32, bits as u32])
     }
 

@@ -5,15 +5,15 @@ use std::sync::atomic::AtomicUsize;
 use super::*;
 
 #[derive(Default)]
-struct Count(AtomicUsize);
+struct WakeCounter(AtomicUsize);
 
-impl Wake for Count {
+impl Wake for WakeCounter {
     fn wake(self: Arc<Self>) {
         self.0.fetch_add(1, Ordering::SeqCst);
     }
 }
 
-fn poll<'a>(wait: &mut LockWait<'a>, count: &Arc<Count>) -> Option<SlotGuard<'a>> {
+fn poll<'a>(wait: &mut LockWait<'a>, count: &Arc<WakeCounter>) -> Option<SlotGuard<'a>> {
     let waker = Waker::from(Arc::clone(count));
     match Pin::new(wait).poll(&mut Context::from_waker(&waker)) {
         Poll::Ready(guard) => Some(guard),
@@ -50,7 +50,7 @@ fn failed_try_lock_marks_the_slot_contended() {
 #[test]
 fn waiters_are_served_in_fifo_order() {
     let keyspace = Keyspace::new(1, 0);
-    let woken: Vec<Arc<Count>> = (0..3).map(|_| Arc::default()).collect();
+    let woken: Vec<Arc<WakeCounter>> = (0..3).map(|_| Arc::default()).collect();
     let held = keyspace.try_lock(slot(5)).unwrap();
     let mut waits: Vec<_> = (0..3).map(|_| keyspace.lock(slot(5))).collect();
     for (wait, count) in waits.iter_mut().zip(&woken) {
@@ -72,7 +72,7 @@ fn waiters_are_served_in_fifo_order() {
 #[test]
 fn cancelled_waiter_passes_on_its_grant() {
     let keyspace = Keyspace::new(1, 0);
-    let count = Arc::new(Count::default());
+    let count = Arc::new(WakeCounter::default());
     let held = keyspace.try_lock(slot(5)).unwrap();
     let mut first = keyspace.lock(slot(5));
     let mut second = keyspace.lock(slot(5));
@@ -98,7 +98,7 @@ fn cancelled_waiter_passes_on_its_grant() {
 #[test]
 fn a_granted_slot_can_be_borrowed_under_the_barrier() {
     let keyspace = Keyspace::new(1, 0);
-    let count = Arc::new(Count::default());
+    let count = Arc::new(WakeCounter::default());
     let held = keyspace.try_lock(slot(5)).unwrap();
     let mut wait = keyspace.lock(slot(5));
     assert!(poll(&mut wait, &count).is_none());
@@ -119,7 +119,7 @@ fn slots_are_taken_in_ascending_order() {
 }
 
 #[test]
-fn several_slots_are_found_again() {
+fn locked_set_finds_each_slot() {
     let keyspace = Keyspace::new(1, 0);
     let mut locked = Locked::new();
     assert!(!locked.holds(slot(0)));
@@ -148,7 +148,7 @@ fn all_lock_methods_are_mutually_exclusive() {
         for thread in 0..4 {
             let (keyspace, visit) = (&keyspace, &visit);
             scope.spawn(move || {
-                let count = Arc::new(Count::default());
+                let count = Arc::new(WakeCounter::default());
                 for round in 0..rounds {
                     // Some threads cancel a wait first; all acquire the lock afterwards.
                     if (round + thread) % 3 == 0 {
@@ -175,6 +175,6 @@ fn all_lock_methods_are_mutually_exclusive() {
 }
 
 /// Polls only if the future is still queued: a completed future must not be polled.
-fn poll_granted<'a>(wait: &mut LockWait<'a>, count: &Arc<Count>) -> Option<SlotGuard<'a>> {
+fn poll_granted<'a>(wait: &mut LockWait<'a>, count: &Arc<WakeCounter>) -> Option<SlotGuard<'a>> {
     wait.waiter.is_some().then(|| poll(wait, count)).flatten()
 }

@@ -158,7 +158,7 @@ impl<E: Thin> Table<E> {
     /// Inserts an entry. Its key must not be present.
     #[inline]
     pub(crate) fn insert(&mut self, hash: u64, entry: E) {
-        self.insert_unbalanced(hash, entry);
+        self.insert_no_grow(hash, entry);
         self.grow_if_full();
     }
 
@@ -271,7 +271,7 @@ impl<E: Thin> Table<E> {
 
     /// Prefetch hint: the flat array of homes (null if segmented) and the home count.
     #[inline]
-    pub(crate) fn hint(&self) -> (*const u8, u32) {
+    pub(crate) fn prefetch_hint(&self) -> (*const u8, u32) {
         (self.root.array(self.homes), self.homes)
     }
 
@@ -312,7 +312,7 @@ impl<E: Thin> Table<E> {
     }
 
     /// Like [`Table::insert`], but never splits a home.
-    pub(crate) fn insert_unbalanced(&mut self, hash: u64, entry: E) {
+    pub(crate) fn insert_no_grow(&mut self, hash: u64, entry: E) {
         if self.homes == 0 {
             // SAFETY: there are no homes.
             unsafe { self.root.push(0) };
@@ -333,7 +333,7 @@ impl<E: Thin> Table<E> {
     /// The two homes to merge if the table is underfull, or the same home twice if an empty table
     /// should free its last one.
     #[inline]
-    pub(crate) fn merge_due(&self) -> Option<(Home, Home)> {
+    pub(crate) fn homes_to_merge(&self) -> Option<(Home, Home)> {
         // Hysteresis: far below the growth threshold, so that a fluctuating length causes no
         // resizing.
         if self.homes == 0 || self.len > 0 && self.len >= self.homes as usize * 3 {
@@ -346,9 +346,10 @@ impl<E: Thin> Table<E> {
         }
     }
 
-    /// Merges the homes returned by [`Table::merge_due`]. The surviving home gets the larger stamp.
+    /// Merges the homes returned by [`Table::homes_to_merge`]. The surviving home gets the larger
+    /// stamp.
     pub(crate) fn merge(&mut self) {
-        let Some((into, last)) = self.merge_due() else { return };
+        let Some((into, last)) = self.homes_to_merge() else { return };
         if into != last {
             self.set_stamp(into, self.stamp(into).max(self.stamp(last)));
             self.drain(last).for_each(|entry| self.push(into, entry));
@@ -360,7 +361,7 @@ impl<E: Thin> Table<E> {
 
     fn shrink(&mut self) {
         // Keep merging if the table is empty, so that it frees all its memory.
-        while self.merge_due().is_some() {
+        while self.homes_to_merge().is_some() {
             self.merge();
             if self.len > 0 {
                 break;
@@ -442,16 +443,16 @@ fn keys_equal(a: &[u8], b: &[u8]) -> bool {
         return false;
     }
     match (a.last_chunk::<8>(), b.last_chunk::<8>()) {
-        (Some(last_a), Some(last_b)) if a.len() <= SHORT_BYTES => {
-            let eights = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
-            last_a == last_b && eights.into_iter().all(|(a, b)| a == b)
+        (Some(last_a), Some(last_b)) if a.len() <= SHORT_KEY_MAX => {
+            let chunks = a.as_chunks::<8>().0.iter().zip(b.as_chunks::<8>().0);
+            last_a == last_b && chunks.into_iter().all(|(a, b)| a == b)
         }
         _ => a == b,
     }
 }
 
 /// Maximum key length compared without `memcmp`.
-const SHORT_BYTES: usize = 64;
+const SHORT_KEY_MAX: usize = 64;
 
 /// The SplitMix64 finalizer.
 pub(crate) fn mix(mut value: u64) -> u64 {
@@ -512,20 +513,20 @@ impl<'t, E: Thin> OccupiedEntry<'t, E> {
     /// Replaces the entry with the result of `change`, which must keep the key.
     pub(crate) fn update(&mut self, change: impl FnOnce(E) -> E) {
         // Abort if `change` panics, since that would leave a dangling pointer in the table.
-        struct Abort;
-        impl Drop for Abort {
+        struct AbortOnPanic;
+        impl Drop for AbortOnPanic {
             fn drop(&mut self) {
                 std::process::abort();
             }
         }
-        let abort = Abort;
+        let abort = AbortOnPanic;
         // SAFETY: the pointer is replaced before it can be read again.
         let entry = change(unsafe { E::from_raw(self.raw()) });
         self.set_raw(entry.into_raw());
         std::mem::forget(abort);
     }
 
-    /// Removes the entry. The caller is responsible for shrinking ([`Table::merge_due`]).
+    /// Removes the entry. The caller is responsible for shrinking ([`Table::homes_to_merge`]).
     pub(crate) fn remove(self) -> E {
         let overflow_shrank = self.table.group_mut(self.home).swap_remove(self.position);
         self.table.overflows -= u32::from(overflow_shrank);

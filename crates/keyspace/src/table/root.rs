@@ -7,7 +7,7 @@ use std::alloc::{Layout, alloc, dealloc, handle_alloc_error, realloc};
 use super::group::Group;
 
 /// Homes in the largest array, and in a segment.
-pub(super) const SEGMENT: u32 = 1024;
+pub(super) const SEGMENT_HOMES: u32 = 1024;
 /// Keeps all index arithmetic within 32 bits.
 const HOMES_MAX: u32 = 1 << 30;
 
@@ -25,7 +25,7 @@ fn array_capacity(homes: u32) -> u32 {
 }
 
 fn segments(homes: u32) -> u32 {
-    homes.div_ceil(SEGMENT)
+    homes.div_ceil(SEGMENT_HOMES)
 }
 
 fn groups_layout(groups: u32) -> Layout {
@@ -72,20 +72,20 @@ impl Root {
     #[inline]
     pub(super) unsafe fn group(&self, homes: u32, home: u32) -> *mut Group {
         debug_assert!(home < homes);
-        if homes <= SEGMENT {
+        if homes <= SEGMENT_HOMES {
             // SAFETY: the array has at least `homes` groups.
             return unsafe { self.0.cast::<Group>().add(home as usize) };
         }
         // SAFETY: the directory has a segment for each 1024 homes.
         unsafe {
-            let segment = *self.0.cast::<*mut Group>().add((home / SEGMENT) as usize);
-            segment.add((home % SEGMENT) as usize)
+            let segment = *self.0.cast::<*mut Group>().add((home / SEGMENT_HOMES) as usize);
+            segment.add((home % SEGMENT_HOMES) as usize)
         }
     }
 
     /// Pointer to the flat array, or null if the table is segmented.
     pub(super) fn array(&self, homes: u32) -> *const u8 {
-        if homes <= SEGMENT { self.0 } else { std::ptr::null() }
+        if homes <= SEGMENT_HOMES { self.0 } else { std::ptr::null() }
     }
 
     /// Adds an empty home at the end.
@@ -99,11 +99,11 @@ impl Root {
         unsafe {
             if homes == 0 {
                 self.0 = allocate(groups_layout(1));
-            } else if homes < SEGMENT {
+            } else if homes < SEGMENT_HOMES {
                 let (old, new) = (array_capacity(homes), array_capacity(homes + 1));
                 self.0 = resize(self.0, groups_layout(old), groups_layout(new));
-            } else if homes.is_multiple_of(SEGMENT) {
-                let segment = allocate(groups_layout(SEGMENT)).cast::<Group>();
+            } else if homes.is_multiple_of(SEGMENT_HOMES) {
+                let segment = allocate(groups_layout(SEGMENT_HOMES)).cast::<Group>();
                 let count = segments(homes);
                 let (old, new) = (directory_layout(count), directory_layout(count + 1));
                 if count == 1 {
@@ -131,16 +131,16 @@ impl Root {
             if left == 0 {
                 dealloc(self.0, groups_layout(array_capacity(1)));
                 self.0 = std::ptr::null_mut();
-            } else if left < SEGMENT {
+            } else if left < SEGMENT_HOMES {
                 let (old, new) = (array_capacity(homes), array_capacity(left));
                 self.0 = resize(self.0, groups_layout(old), groups_layout(new));
-            } else if left.is_multiple_of(SEGMENT) {
+            } else if left.is_multiple_of(SEGMENT_HOMES) {
                 let count = segments(homes);
                 let directory = self.0.cast::<*mut Group>();
                 let last = *directory.add(count as usize - 1);
-                dealloc(last.cast(), groups_layout(SEGMENT));
+                dealloc(last.cast(), groups_layout(SEGMENT_HOMES));
                 let (old, new) = (directory_layout(count), directory_layout(count - 1));
-                if left == SEGMENT {
+                if left == SEGMENT_HOMES {
                     let first = *directory;
                     dealloc(self.0, old);
                     self.0 = first.cast();
@@ -158,11 +158,11 @@ impl Root {
     pub(super) unsafe fn free(&mut self, homes: u32) {
         // SAFETY: as in `push`.
         unsafe {
-            if homes > SEGMENT {
+            if homes > SEGMENT_HOMES {
                 let count = segments(homes);
                 for index in 0..count as usize {
                     let segment = *self.0.cast::<*mut Group>().add(index);
-                    dealloc(segment.cast(), groups_layout(SEGMENT));
+                    dealloc(segment.cast(), groups_layout(SEGMENT_HOMES));
                 }
                 dealloc(self.0, directory_layout(count));
             } else if homes > 0 {
@@ -174,10 +174,10 @@ impl Root {
 
     /// Heap usage in bytes.
     pub(super) fn heap_bytes(homes: u32) -> usize {
-        if homes <= SEGMENT {
+        if homes <= SEGMENT_HOMES {
             return array_capacity(homes) as usize * size_of::<Group>();
         }
-        segments(homes) as usize * groups_layout(SEGMENT).size()
+        segments(homes) as usize * groups_layout(SEGMENT_HOMES).size()
             + directory_layout(segments(homes)).size()
     }
 }
@@ -189,7 +189,7 @@ mod tests {
     #[test]
     fn homes_keep_their_contents_across_resizes() {
         let mut root = Root::NONE;
-        let top = 5 * SEGMENT + 3;
+        let top = 5 * SEGMENT_HOMES + 3;
         let check = |root: &Root, homes: u32| {
             for home in [0, homes / 2, homes - 1] {
                 // SAFETY: `home` is below `homes`.

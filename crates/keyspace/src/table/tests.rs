@@ -164,7 +164,7 @@ proptest! {
 }
 
 #[test]
-fn beyond_one_array_it_grows_and_shrinks_by_segments() {
+fn large_table_resizes_by_segments() {
     if cfg!(miri) {
         return; // The same code paths as in `root`, at a size that takes Miri minutes.
     }

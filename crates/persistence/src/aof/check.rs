@@ -74,15 +74,15 @@ impl Verdict {
 pub fn check(disk: &dyn Disk, name: &str, until: Option<i64>) -> io::Result<AofCheckReport> {
     let mut source = disk.open(name)?;
     let bytes = source.len()?;
-    let mut checked =
+    let mut report =
         AofCheckReport { bytes, keys: 0, commands: 0, databases: 1, verdict: Verdict::Intact };
     let mut from = 0;
     if has_rdb_magic(&mut *source)? {
-        match count_keys(source, &mut checked) {
+        match count_keys(source, &mut report) {
             Ok((file, end)) => (source, from) = (file, end),
             Err(why) => {
-                checked.verdict = Verdict::BadPreamble { why };
-                return Ok(checked);
+                report.verdict = Verdict::BadPreamble { why };
+                return Ok(report);
             }
         }
     }
@@ -93,25 +93,25 @@ pub fn check(disk: &dyn Disk, name: &str, until: Option<i64>) -> io::Result<AofC
             match file.parser().next_unit() {
                 Ok(None) => break,
                 Ok(Some(unit)) if until.is_some_and(|until| is_after(unit.bytes(), until)) => {
-                    checked.verdict = Verdict::PastTimestamp { at };
-                    return Ok(checked);
+                    report.verdict = Verdict::PastTimestamp { at };
+                    return Ok(report);
                 }
                 Ok(Some(unit)) => {
-                    checked.commands += unit.len() as u64;
+                    report.commands += unit.len() as u64;
                     let highest = unit.commands().map(|(db, _)| db).fold(unit.db, u16::max);
-                    checked.databases = checked.databases.max(u64::from(highest) + 1);
+                    report.databases = report.databases.max(u64::from(highest) + 1);
                 }
                 Err(error) => {
-                    checked.verdict = Verdict::Damaged { at, why: error.to_string() };
-                    return Ok(checked);
+                    report.verdict = Verdict::Damaged { at, why: error.to_string() };
+                    return Ok(report);
                 }
             }
         }
     }
     if let Some(at) = file.torn_at() {
-        checked.verdict = Verdict::Torn { at };
+        report.verdict = Verdict::Torn { at };
     }
-    Ok(checked)
+    Ok(report)
 }
 
 /// Whether this is an annotation with a later time.
@@ -124,15 +124,15 @@ fn is_after(unit: &[u8], until: i64) -> bool {
 /// Counts the keys in the RDB preamble. Returns the offset of its end.
 fn count_keys(
     source: Box<dyn FileSource>,
-    checked: &mut AofCheckReport,
+    report: &mut AofCheckReport,
 ) -> Result<(Box<dyn FileSource>, u64), String> {
     let limits = EncodingLimits::default();
     let mut reader = Reader::new(source, &limits, ReadLimits::NONE);
     loop {
         match reader.next_event() {
-            Ok(Event::Entry(_)) => checked.keys += 1,
+            Ok(Event::Entry(_)) => report.keys += 1,
             Ok(Event::Select(db)) => {
-                checked.databases = checked.databases.max(db.saturating_add(1))
+                report.databases = report.databases.max(db.saturating_add(1))
             }
             Ok(Event::End) => break,
             Ok(_) => {}
@@ -191,8 +191,8 @@ mod tests {
         ] {
             let disk = MemoryDisk::new();
             disk.put("log", &[SET, tail].concat());
-            let checked = check(&disk, "log", until).unwrap();
-            assert_eq!((checked.commands, &checked.verdict), (1, &want), "{why}");
+            let report = check(&disk, "log", until).unwrap();
+            assert_eq!((report.commands, &report.verdict), (1, &want), "{why}");
             if let Some(at) = want.truncate_at() {
                 let kept = truncate_with_backup(&disk, "log", at).unwrap();
                 assert_eq!(disk.get("log").unwrap(), SET, "{why}");

@@ -39,7 +39,7 @@ pub struct CommandFile {
     parser: StreamParser,
     chunk: Vec<u8>,
     /// The current read offset.
-    at: u64,
+    offset: u64,
     /// Start of the trailing zeros that a crash may leave.
     end: u64,
     len: u64,
@@ -56,11 +56,11 @@ impl CommandFile {
         databases: u16,
     ) -> io::Result<CommandFile> {
         let len = source.len()?;
-        let end = end_of_text(&mut *source, from, len)?;
+        let end = end_of_data(&mut *source, from, len)?;
         source.seek(SeekFrom::Start(from))?;
         let limits = StreamLimits { unit_bytes_max: UNIT_BYTES_MAX, databases, annotated: true };
         let parser = StreamParser::new(ReplOffset(from), 0, limits);
-        Ok(CommandFile { source, parser, chunk: vec![0; CHUNK_BYTES], at: from, end, len })
+        Ok(CommandFile { source, parser, chunk: vec![0; CHUNK_BYTES], offset: from, end, len })
     }
 
     /// Feeds the next chunk to the parser. Returns `false` at EOF. Consume the parsed units before
@@ -69,10 +69,10 @@ impl CommandFile {
     /// # Errors
     /// When the file cannot be read.
     pub fn read_chunk(&mut self) -> io::Result<bool> {
-        let read_len = (self.end - self.at).min(CHUNK_BYTES as u64) as usize;
+        let read_len = (self.end - self.offset).min(CHUNK_BYTES as u64) as usize;
         let read = self.source.read(&mut self.chunk[..read_len])?;
         self.parser.feed(&self.chunk[..read]);
-        self.at += read as u64;
+        self.offset += read as u64;
         Ok(read > 0)
     }
 
@@ -90,7 +90,7 @@ impl CommandFile {
 
 /// Returns the offset of the file's trailing zeros. Commands end with a line feed, so the zeros are
 /// not data: a crash persisted the file length but not the contents.
-fn end_of_text(source: &mut dyn FileSource, from: u64, len: u64) -> io::Result<u64> {
+fn end_of_data(source: &mut dyn FileSource, from: u64, len: u64) -> io::Result<u64> {
     let mut end = len;
     let mut chunk = vec![0; 64 << 10];
     while end > from {

@@ -25,7 +25,7 @@ pub fn write_entry(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Opt
         Value::ZSet(zset) => {
             elements.begin(b"ZADD", 2);
             for (member, score) in zset.iter() {
-                member.with_bytes(|member| elements.push(&[number(score).as_bytes(), member]));
+                member.with_bytes(|member| elements.push(&[format_float(score).as_bytes(), member]));
             }
         }
         Value::Hash(hash) => {
@@ -60,7 +60,7 @@ pub fn write_entry(out: &mut Vec<u8>, key: &[u8], value: &Value, expires_at: Opt
 }
 
 /// Formats a float so that it round-trips.
-fn number(value: f64) -> String {
+fn format_float(value: f64) -> String {
     let is_short = value == 0.0 || !value.is_finite() || (1e-5..1e17).contains(&value.abs());
     if is_short { value.to_string() } else { format!("{value:e}") }
 }

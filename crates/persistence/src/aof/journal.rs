@@ -119,7 +119,7 @@ impl Journal {
     /// If the write fails. A partial write is rolled back, and the same bytes can be retried unless
     /// the AOF [is broken](Journal::is_broken).
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        let open = self.open.as_mut().expect("a log is open while it is appended to");
+        let open = self.open.as_mut().expect("append requires an open increment");
         if open.broken {
             return Err(broken());
         }
@@ -204,7 +204,7 @@ impl Journal {
     }
 
     /// Sequence number of the open increment, if it has one.
-    pub fn increment(&self) -> Option<u64> {
+    pub fn open_sequence(&self) -> Option<u64> {
         self.open.as_ref().and_then(|open| open.sequence)
     }
 
@@ -248,7 +248,7 @@ impl Journal {
     ///
     /// # Errors
     /// When the disk fails.
-    pub fn forget(&mut self, removed: &[AofPart]) -> io::Result<()> {
+    pub fn prune_history(&mut self, removed: &[AofPart]) -> io::Result<()> {
         let mut manifest = self.manifest.clone();
         manifest.history.retain(|part| !removed.contains(part));
         self.write_manifest(manifest)

@@ -8,7 +8,7 @@
 
 use std::fmt::Write;
 
-use slotward_config::{plain_text, quote_word, split_words};
+use slotward_config::{normalize_text, quote_word, split_words};
 
 /// Maximum line length, as in Redis.
 const LINE_BYTES_MAX: usize = 1024;
@@ -112,7 +112,7 @@ impl Manifest {
     /// # Errors
     /// If Redis would reject the manifest.
     pub fn parse(bytes: &[u8]) -> Result<Manifest, ManifestError> {
-        let bytes = plain_text(bytes).map_err(|_| ManifestError {
+        let bytes = normalize_text(bytes).map_err(|_| ManifestError {
             why: "The AOF manifest file is in UTF-16",
             line: 0,
             text: String::new(),
@@ -220,10 +220,10 @@ impl Manifest {
         legacy_exists: bool,
         moved_exists: bool,
     ) -> bool {
-        let began = self.increments.is_empty()
+        let upgrade_interrupted = self.increments.is_empty()
             && self.base.as_ref().is_some_and(|base| base.name == names.legacy_file())
             && !moved_exists;
-        legacy_exists && (self.is_empty() || began)
+        legacy_exists && (self.is_empty() || upgrade_interrupted)
     }
 
     /// A manifest whose base is a pre-7 Redis single-file AOF.

@@ -101,7 +101,7 @@ impl Server {
         let base = self.base(self.written);
         self.write(2);
         // If the AOF was restarted in the meantime, this snapshot is obsolete.
-        if self.journal.increment() == Some(from) {
+        if self.journal.open_sequence() == Some(from) {
             self.journal.install_base(base?, Some(from))?;
         }
         let removable = self.journal.removable().to_vec();
@@ -111,7 +111,7 @@ impl Server {
                 _ => {}
             }
         }
-        self.journal.forget(&removable)
+        self.journal.prune_history(&removable)
     }
 }
 

@@ -42,7 +42,7 @@ fn a_reset_in_the_middle_of_a_failover_keeps_the_new_master() {
     let mut world = World::new(6, 3, 3);
     world.run(Millis(5000));
     let now = world.now;
-    assert_eq!(world.with(0, |monitor| monitor.fail_over(now, GROUP)), Ok(()));
+    assert_eq!(world.with_monitor(0, |monitor| monitor.fail_over(now, GROUP)), Ok(()));
     while event_count(&world, "+promoted-slave") == 0 {
         world.run(Millis(1));
     }
@@ -52,7 +52,7 @@ fn a_reset_in_the_middle_of_a_failover_keeps_the_new_master() {
         "the replicas have not been reconfigured yet"
     );
     let now = world.now;
-    world.with(0, |monitor| monitor.reset(now, GROUP.as_bytes()));
+    world.with_monitor(0, |monitor| monitor.reset(now, GROUP.as_bytes()));
     world.kill_server(0);
     world.run(Millis(10_000));
     assert!(world.agreed_master().is_some_and(|master| master != 0), "{:?}", world.emitted);
@@ -63,13 +63,13 @@ fn a_reset_keeps_replicas_not_yet_reconfigured() {
     let mut world = World::new(8, 3, 5);
     world.run(Millis(5000));
     let now = world.now;
-    assert_eq!(world.with(0, |monitor| monitor.fail_over(now, GROUP)), Ok(()));
+    assert_eq!(world.with_monitor(0, |monitor| monitor.fail_over(now, GROUP)), Ok(()));
     while event_count(&world, "+promoted-slave") == 0 {
         world.run(Millis(1));
     }
     let now = world.now;
     for sentinel in 0..3 {
-        world.with(sentinel, |monitor| monitor.reset(now, GROUP.as_bytes()));
+        world.with_monitor(sentinel, |monitor| monitor.reset(now, GROUP.as_bytes()));
     }
     world.run(Millis(20_000));
     assert!(world.is_settled(), "{:?}", world.emitted);
@@ -82,10 +82,10 @@ fn time_without_groups_does_not_trigger_tilt() {
     let later = Millis(world.now.0 + 60_000);
     let monitor = world.sentinels[0].monitor();
     assert!(monitor.remove(GROUP));
-    let known = PersistedGroup::of(Address::new("s0", 1));
+    let known = PersistedGroup::from_master(Address::new("s0", 1));
     monitor.watch(later, GROUP, world::settings(), known);
     monitor.step(Millis(later.0 + 100), Event::Tick);
-    assert_eq!(monitor.tilted(later), None);
+    assert_eq!(monitor.tilt_elapsed(later), None);
 }
 
 #[test]
@@ -95,13 +95,13 @@ fn nothing_happens_without_a_quorum_or_a_majority() {
     for sentinel in &mut world.sentinels {
         let mut settings = world::settings();
         settings.quorum = 4;
-        sentinel.monitor().set(GROUP, settings);
+        sentinel.monitor().set_settings(GROUP, settings);
     }
     world.kill_server(0);
     world.run(Millis(30_000));
     assert_eq!((event_count(&world, "+odown"), event_count(&world, "+try-failover")), (0, 0));
     for sentinel in &mut world.sentinels {
-        sentinel.monitor().set(GROUP, world::Settings { quorum: 1, ..world::settings() });
+        sentinel.monitor().set_settings(GROUP, world::Settings { quorum: 1, ..world::settings() });
     }
     world.kill_sentinel(1);
     world.kill_sentinel(2);
@@ -118,8 +118,8 @@ fn manual_failover_demotes_the_old_master_immediately() {
     world.run(Millis(5000));
     let now = world.now;
     let fail_over = |monitor: &mut Monitor| monitor.fail_over(now, GROUP);
-    assert_eq!(world.with(0, fail_over), Ok(()));
-    assert_eq!(world.with(0, fail_over), Err(FailoverRefused::InProgress));
+    assert_eq!(world.with_monitor(0, fail_over), Ok(()));
+    assert_eq!(world.with_monitor(0, fail_over), Err(FailoverRefused::InProgress));
     world.run(Millis(1000));
     assert!(world.is_settled(), "{:?}", world.emitted);
     assert_ne!(world.agreed_master(), Some(0));
@@ -128,7 +128,7 @@ fn manual_failover_demotes_the_old_master_immediately() {
     world.servers[1].priority = 0;
     world.run(Millis(5000));
     let now = world.now;
-    let refused = world.with(0, |monitor| monitor.fail_over(now, GROUP));
+    let refused = world.with_monitor(0, |monitor| monitor.fail_over(now, GROUP));
     assert_eq!(refused, Err(FailoverRefused::NoReplica));
 }
 
@@ -139,7 +139,7 @@ fn a_sentinel_votes_once_per_epoch_restarts_included() {
     let (master, now) = (Address::new("s0", 1), world.now);
     let [first, second] = [world.sentinels[1].id(), world.sentinels[2].id()];
     let ask = |world: &mut World, epoch, who| {
-        world.with(0, |monitor| monitor.is_master_down_by_addr(now, &master, epoch, Some(who))).vote
+        world.with_monitor(0, |monitor| monitor.is_master_down_by_addr(now, &master, epoch, Some(who))).vote
     };
     assert_eq!(ask(&mut world, 7, first), Some((first, 7)));
     assert_eq!(ask(&mut world, 7, second), Some((first, 7)));
@@ -156,13 +156,13 @@ fn a_group_that_is_watched_again_gets_no_second_vote() {
     world.run(Millis(3000));
     let (master, now) = (Address::new("s0", 1), world.now);
     let [first, second] = [world.sentinels[1].id(), world.sentinels[2].id()];
-    world.with(0, |monitor| {
+    world.with_monitor(0, |monitor| {
         assert_eq!(
             monitor.is_master_down_by_addr(now, &master, 7, Some(first)).vote,
             Some((first, 7))
         );
         assert!(monitor.remove(GROUP));
-        monitor.watch(now, GROUP, world::settings(), PersistedGroup::of(master.clone()));
+        monitor.watch(now, GROUP, world::settings(), PersistedGroup::from_master(master.clone()));
         assert_ne!(
             monitor.is_master_down_by_addr(now, &master, 7, Some(second)).vote,
             Some((second, 7))
@@ -175,20 +175,20 @@ fn a_group_that_is_watched_again_gets_no_second_vote() {
 }
 
 #[test]
-fn a_held_group_fails_over_only_after_release() {
+fn a_suspended_group_fails_over_only_after_resuming() {
     let mut world = World::new(11, 3, 3);
     world.run(Millis(5000));
     let hold = |world: &mut World, held| {
         let now = world.now;
         for sentinel in 0..3 {
-            world.with(sentinel, |monitor| monitor.hold(now, GROUP, held));
+            world.with_monitor(sentinel, |monitor| monitor.set_suspended(now, GROUP, held));
         }
     };
     let now = world.now;
-    assert!(world.with(0, |monitor| monitor.survey(now, GROUP)).unwrap().is_stable);
+    assert!(world.with_monitor(0, |monitor| monitor.survey(now, GROUP)).unwrap().is_stable);
     hold(&mut world, true);
     assert_eq!(
-        world.with(1, |monitor| monitor.fail_over(now, GROUP)),
+        world.with_monitor(1, |monitor| monitor.fail_over(now, GROUP)),
         Err(FailoverRefused::InProgress)
     );
     world.kill_server(0);
@@ -207,7 +207,7 @@ fn a_reset_rediscovers_instances() {
     let mut world = World::new(6, 3, 3);
     world.run(Millis(5000));
     let now = world.now;
-    world.with(0, |monitor| {
+    world.with_monitor(0, |monitor| {
         assert_eq!(monitor.reset(now, b"other*"), 0);
         assert_eq!(monitor.reset(now, b"my*"), 1);
         assert_eq!(monitor.sentinels(now, GROUP).map(|all| all.len()), Some(0));

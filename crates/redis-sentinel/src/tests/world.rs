@@ -30,7 +30,7 @@ pub(super) struct Server {
     run: u32,
     pub(super) follows: Option<Address>,
     pub(super) priority: u32,
-    /// Its replication lag.
+    /// The server's replication lag.
     pub(super) behind: u64,
     offset: u64,
 }
@@ -124,7 +124,7 @@ impl World {
         world
     }
 
-    fn chance(&mut self, below: u64) -> u64 {
+    fn random_below(&mut self, below: u64) -> u64 {
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
         self.random ^= self.random << 17;
@@ -132,15 +132,15 @@ impl World {
     }
 
     pub(super) fn start_sentinel(&mut self, index: usize) {
-        let (now, seed) = (self.now, self.chance(u64::MAX));
+        let (now, seed) = (self.now, self.random_below(u64::MAX));
         let sentinel = &mut self.sentinels[index];
         let me = Myself { id: sentinel.id, host: None, port: 1, announces_hostnames: true };
         let mut monitor = Monitor::new(now, me, sentinel.disk.epoch, seed);
         let known = sentinel.disk.groups.get(GROUP).cloned();
-        let known = known.unwrap_or_else(|| PersistedGroup::of(Address::new("s0", 1)));
+        let known = known.unwrap_or_else(|| PersistedGroup::from_master(Address::new("s0", 1)));
         monitor.watch(now, GROUP, settings(), known);
         sentinel.monitor = Some(monitor);
-        self.with(index, |_| ());
+        self.with_monitor(index, |_| ());
     }
 
     pub(super) fn kill_sentinel(&mut self, index: usize) {
@@ -163,18 +163,18 @@ impl World {
     fn break_links(&mut self, at: Endpoint) {
         let gone = self.links.iter().filter(|(_, (to, _))| *to == at).map(|(link, _)| *link);
         for (owner, link) in gone.collect::<Vec<_>>() {
-            if !self.is_cut(Endpoint::Sentinel(owner), at) {
+            if !self.is_partitioned(Endpoint::Sentinel(owner), at) {
                 self.send(owner, Delivery::Closed(link));
             }
         }
     }
 
-    fn is_cut(&self, a: Endpoint, b: Endpoint) -> bool {
+    fn is_partitioned(&self, a: Endpoint, b: Endpoint) -> bool {
         self.cuts.contains(&(a, b)) || self.cuts.contains(&(b, a))
     }
 
     /// Calls a sentinel's monitor and executes its effects.
-    pub(super) fn with<T>(&mut self, index: usize, call: impl FnOnce(&mut Monitor) -> T) -> T {
+    pub(super) fn with_monitor<T>(&mut self, index: usize, call: impl FnOnce(&mut Monitor) -> T) -> T {
         let monitor = self.sentinels[index].monitor();
         let result = call(monitor);
         for effect in monitor.take_effects() {
@@ -197,7 +197,7 @@ impl World {
             Effect::Publish { channel, message, .. } => {
                 self.emitted.push((index, channel, message))
             }
-            Effect::MasterChanged { leads: true, to, .. } => {
+            Effect::MasterChanged { is_leader: true, to, .. } => {
                 let epoch = self.sentinels[index].disk.groups[GROUP].config_epoch;
                 let first = self.promoted.entry(epoch).or_insert_with(|| to.clone()).clone();
                 assert_eq!(first, to, "two masters in epoch {epoch}: {:#?}", self.tail());
@@ -240,7 +240,7 @@ impl World {
             for index in due {
                 if self.sentinels[index].monitor.is_some() {
                     let now = self.now;
-                    self.with(index, |monitor| monitor.step(now, Event::Tick));
+                    self.with_monitor(index, |monitor| monitor.step(now, Event::Tick));
                 }
             }
             self.replicate();
@@ -254,7 +254,7 @@ impl World {
             let master = self.server_at(self.servers[index].follows.as_ref());
             let reached = master.is_none_or(|master| {
                 self.servers[master].up
-                    && !self.is_cut(Endpoint::Server(master), Endpoint::Server(index))
+                    && !self.is_partitioned(Endpoint::Server(master), Endpoint::Server(index))
             });
             let source = master.map(|master| self.servers[master].offset);
             let server = &mut self.servers[index];
@@ -295,7 +295,7 @@ impl World {
                         (Endpoint::Sentinel(number), sentinel.is_some_and(|s| s.monitor.is_some()))
                     }
                 };
-                if up && !self.is_cut(here, place) {
+                if up && !self.is_partitioned(here, place) {
                     self.links.insert((index, link), (place, listens));
                     Event::Opened(
                         link,
@@ -307,7 +307,7 @@ impl World {
             }
             Delivery::Request(link, request_kind, words) => {
                 let Some(&(place, _)) = self.links.get(&(index, link)) else { return };
-                if self.is_cut(here, place) {
+                if self.is_partitioned(here, place) {
                     return;
                 }
                 let reply = match place {
@@ -327,7 +327,7 @@ impl World {
             }
         };
         let now = self.now;
-        self.with(index, |monitor| monitor.step(now, event));
+        self.with_monitor(index, |monitor| monitor.step(now, event));
     }
 
     /// A server's reply to a request.
@@ -347,7 +347,7 @@ impl World {
                 let place = Endpoint::Server(number);
                 let subscribers = self.links.iter().filter(|(_, to)| **to == (place, true));
                 for (owner, link) in subscribers.map(|(link, _)| *link).collect::<Vec<_>>() {
-                    if !self.is_cut(Endpoint::Sentinel(owner), place) {
+                    if !self.is_partitioned(Endpoint::Sentinel(owner), place) {
                         self.send(owner, Delivery::Message(link, text.to_owned()));
                     }
                 }
@@ -388,7 +388,7 @@ impl World {
             ["SENTINEL", _, host, port, epoch, candidate] => {
                 let master = Address::new(host, port.parse().unwrap());
                 let (epoch, candidate) = (epoch.parse().unwrap(), candidate.parse().ok());
-                let mut verdict = self.with(number, |monitor| {
+                let mut verdict = self.with_monitor(number, |monitor| {
                     monitor.is_master_down_by_addr(now, &master, epoch, candidate)
                 });
                 if self.sentinels[number].votes_for_all {
@@ -405,7 +405,7 @@ impl World {
                 ]))
             }
             ["PUBLISH", _, text] => {
-                self.with(number, |monitor| monitor.on_hello(now, text));
+                self.with_monitor(number, |monitor| monitor.on_hello(now, text));
                 Some(Value::Integer(1))
             }
             _ => Some(Value::Simple("PONG".into())),
@@ -414,9 +414,9 @@ impl World {
 
     /// Injects or repairs a random fault, or requests a manual failover.
     pub(super) fn fault(&mut self) {
-        let server = self.chance(self.servers.len() as u64) as usize;
-        let sentinel = self.chance(self.sentinels.len() as u64) as usize;
-        match self.chance(8) {
+        let server = self.random_below(self.servers.len() as u64) as usize;
+        let sentinel = self.random_below(self.sentinels.len() as u64) as usize;
+        match self.random_below(8) {
             0 | 1 if self.servers[server].up => self.kill_server(server),
             0 | 1 => self.start_server(server),
             2 if self.sentinels[sentinel].monitor.is_some() => self.kill_sentinel(sentinel),
@@ -430,7 +430,7 @@ impl World {
             6 if self.sentinels[sentinel].monitor.is_some() => {
                 let now = self.now;
                 // Refused if one is in progress or no replica is eligible.
-                let _ = self.with(sentinel, |monitor| monitor.fail_over(now, GROUP));
+                let _ = self.with_monitor(sentinel, |monitor| monitor.fail_over(now, GROUP));
             }
             _ => self.heal(),
         }

@@ -7,9 +7,9 @@ use super::stack::{Entry, Kind, Stack, function};
 pub(super) const FUNCTIONS: &[Entry] = &[
     (c"tobit", function(|stack| push_result(stack, bits(stack, 1)))),
     (c"bnot", function(|stack| push_result(stack, !bits(stack, 1)))),
-    (c"band", function(|stack| fold(stack, |all, next| all & next))),
-    (c"bor", function(|stack| fold(stack, |all, next| all | next))),
-    (c"bxor", function(|stack| fold(stack, |all, next| all ^ next))),
+    (c"band", function(|stack| fold(stack, |acc, next| acc & next))),
+    (c"bor", function(|stack| fold(stack, |acc, next| acc | next))),
+    (c"bxor", function(|stack| fold(stack, |acc, next| acc ^ next))),
     (c"lshift", function(|stack| shift(stack, |bits, by| bits << by))),
     (c"rshift", function(|stack| shift(stack, |bits, by| bits >> by))),
     (
@@ -25,8 +25,8 @@ pub(super) const FUNCTIONS: &[Entry] = &[
 /// The lowest 32 bits of an argument, which is rounded to an integer first.
 fn bits(stack: Stack<'_>, argument: c_int) -> u32 {
     // After adding this, the lowest mantissa bit has weight 1, for negative numbers too.
-    const ALIGN: f64 = 6_755_399_441_055_744.0; // 2^52 + 2^51
-    let bits = (stack.number(argument) + ALIGN).to_bits() as u32;
+    const ROUNDING_BIAS: f64 = 6_755_399_441_055_744.0; // 2^52 + 2^51
+    let bits = (stack.number(argument) + ROUNDING_BIAS).to_bits() as u32;
     if bits == 0 && !stack.is_number(argument) {
         stack.raise_type(argument, c"number");
     }
@@ -41,8 +41,8 @@ fn push_result(stack: Stack<'_>, bits: u32) -> c_int {
 fn fold(stack: Stack<'_>, operation: fn(u32, u32) -> u32) -> c_int {
     let first = bits(stack, 1);
     // Iterate in reverse like Redis: the order determines which bad argument is reported.
-    let all = (2..=stack.top()).rev().fold(first, |all, next| operation(all, bits(stack, next)));
-    push_result(stack, all)
+    let acc = (2..=stack.top()).rev().fold(first, |acc, next| operation(acc, bits(stack, next)));
+    push_result(stack, acc)
 }
 
 fn shift(stack: Stack<'_>, operation: fn(u32, u32) -> u32) -> c_int {

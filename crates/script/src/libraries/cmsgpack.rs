@@ -313,7 +313,7 @@ impl<'a> Reader<'a> {
         None
     }
 
-    /// A count in 1, 2 or 4 bytes.
+    /// Reads a count of `1 << size` bytes.
     fn count(&mut self, size: u8) -> u32 {
         match size {
             0 => u8::from_be_bytes(self.take()).into(),

@@ -107,7 +107,7 @@ impl<'a> Format<'a> {
     }
 
     /// Converts between little endian and the format's byte order.
-    fn ordered<const SIZE: usize>(&self, mut little_endian: [u8; SIZE]) -> [u8; SIZE] {
+    fn convert_endian<const SIZE: usize>(&self, mut little_endian: [u8; SIZE]) -> [u8; SIZE] {
         if self.big_endian {
             little_endian.reverse();
         }
@@ -141,9 +141,9 @@ fn pack(stack: Stack<'_>) -> c_int {
             }
             b'f' => {
                 let number = stack.check_number(argument) as f32;
-                packed.extend(&format.ordered(number.to_le_bytes()));
+                packed.extend(&format.convert_endian(number.to_le_bytes()));
             }
-            b'd' => packed.extend(&format.ordered(stack.check_number(argument).to_le_bytes())),
+            b'd' => packed.extend(&format.convert_endian(stack.check_number(argument).to_le_bytes())),
             b'c' | b's' => {
                 let bytes = stack.check_bytes(argument);
                 let size = if item.size == 0 { bytes.len() } else { item.size };
@@ -179,13 +179,13 @@ fn unpack(stack: Stack<'_>) -> c_int {
     while let Some(item) = format.next() {
         position = position.wrapping_add(format.padding(item, position));
         let Some(rest) = data.get(position..).filter(|rest| item.size <= rest.len()) else {
-            too_short(stack);
+            raise_too_short(stack);
         };
         if !stack.try_reserve(2) {
             stack.raise(format_args!("stack overflow (too many results)"));
         }
         let bytes = &rest[..item.size];
-        let mut taken = item.size;
+        let mut consumed = item.size;
         match item.letter {
             b'b' | b'B' | b'h' | b'H' | b'l' | b'L' | b'T' | b'i' | b'I' => {
                 let signed = item.letter.is_ascii_lowercase();
@@ -196,11 +196,11 @@ fn unpack(stack: Stack<'_>) -> c_int {
                 continue;
             }
             b'f' => {
-                let bytes = format.ordered(*bytes.first_chunk().unwrap_or(&[0; 4]));
+                let bytes = format.convert_endian(*bytes.first_chunk().unwrap_or(&[0; 4]));
                 stack.push_number(f32::from_le_bytes(bytes).into());
             }
             b'd' => {
-                let bytes = format.ordered(*bytes.first_chunk().unwrap_or(&[0; 8]));
+                let bytes = format.convert_endian(*bytes.first_chunk().unwrap_or(&[0; 8]));
                 stack.push_number(f64::from_le_bytes(bytes));
             }
             b'c' => {
@@ -208,11 +208,11 @@ fn unpack(stack: Stack<'_>) -> c_int {
                     if count == 0 || !stack.is_number(-1) {
                         stack.raise(format_args!("format 'c0' needs a previous size"));
                     }
-                    taken = to_unsigned(stack.number(-1)) as usize;
+                    consumed = to_unsigned(stack.number(-1)) as usize;
                     stack.pop(1);
                     count -= 1;
                 }
-                let Some(bytes) = rest.get(..taken) else { too_short(stack) };
+                let Some(bytes) = rest.get(..consumed) else { raise_too_short(stack) };
                 stack.push_bytes(bytes);
             }
             b's' => {
@@ -220,7 +220,7 @@ fn unpack(stack: Stack<'_>) -> c_int {
                     stack.raise(format_args!("unfinished string in data"));
                 };
                 stack.push_bytes(&rest[..end]);
-                taken = end + 1;
+                consumed = end + 1;
             }
             letter => {
                 format.control(letter);
@@ -228,13 +228,13 @@ fn unpack(stack: Stack<'_>) -> c_int {
             }
         }
         count += 1;
-        position += taken;
+        position += consumed;
     }
     stack.push_number(position.wrapping_add(1).cast_signed() as f64);
     count + 1
 }
 
-fn too_short(stack: Stack<'_>) -> ! {
+fn raise_too_short(stack: Stack<'_>) -> ! {
     stack.raise_argument(2, format_args!("data string too short"))
 }
 
@@ -271,9 +271,9 @@ fn to_signed(number: f64) -> i64 {
 
 /// The unsigned x86-64 conversion, built on [`to_signed`].
 fn to_unsigned(number: f64) -> u64 {
-    const HALF: f64 = 9_223_372_036_854_775_808.0;
-    if number >= HALF {
-        to_signed(number - HALF).cast_unsigned() ^ (1 << 63)
+    const TWO_POW_63: f64 = 9_223_372_036_854_775_808.0;
+    if number >= TWO_POW_63 {
+        to_signed(number - TWO_POW_63).cast_unsigned() ^ (1 << 63)
     } else {
         to_signed(number).cast_unsigned()
     }
@@ -281,7 +281,7 @@ fn to_unsigned(number: f64) -> u64 {
 
 /// Decodes an integer. Only the 8 least significant bytes are used.
 fn integer(bytes: &[u8], big_endian: bool, signed: bool) -> f64 {
-    let add = |all: u64, byte: &u8| all << 8 | u64::from(*byte);
+    let add = |acc: u64, byte: &u8| acc << 8 | u64::from(*byte);
     let value =
         if big_endian { bytes.iter().fold(0, add) } else { bytes.iter().rev().fold(0, add) };
     if !signed {

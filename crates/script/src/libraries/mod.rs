@@ -21,25 +21,25 @@ pub use cjson::SharedSettings;
 pub fn tables(lua: &mlua::Lua) -> mlua::Result<Vec<(&'static str, mlua::Table)>> {
     stack::run::<()>(lua, |stack| {
         stack.get_field(stack::GLOBALS, c"string");
-        add(stack, patterns::FUNCTIONS);
+        set_functions(stack, patterns::FUNCTIONS);
         stack.pop(1);
     })?;
-    let plain = |functions: &'static [stack::Entry]| {
+    let make_table = |functions: &'static [stack::Entry]| {
         stack::run(lua, move |stack| {
             stack.push_table();
-            add(stack, functions);
+            set_functions(stack, functions);
         })
     };
     Ok(vec![
         ("cjson", stack::run(lua, cjson::push_shared_library)?),
-        ("cmsgpack", plain(cmsgpack::FUNCTIONS)?),
-        ("struct", plain(layout::FUNCTIONS)?),
-        ("bit", plain(bit::FUNCTIONS)?),
+        ("cmsgpack", make_table(cmsgpack::FUNCTIONS)?),
+        ("struct", make_table(layout::FUNCTIONS)?),
+        ("bit", make_table(bit::FUNCTIONS)?),
     ])
 }
 
 /// Sets functions in the table on top.
-fn add(stack: stack::Stack<'_>, functions: &[stack::Entry]) {
+fn set_functions(stack: stack::Stack<'_>, functions: &[stack::Entry]) {
     for (name, function) in functions {
         stack.push_function(*function, 0);
         stack.set_field(-2, name);

@@ -120,12 +120,12 @@ impl<'a> Matcher<'a> {
             self.stack.raise(format_args!("pattern too complex"));
         }
         self.depth += 1;
-        let end = self.items(at, item);
+        let end = self.match_items(at, item);
         self.depth -= 1;
         end
     }
 
-    fn items(&mut self, mut at: usize, mut item: usize) -> Option<usize> {
+    fn match_items(&mut self, mut at: usize, mut item: usize) -> Option<usize> {
         loop {
             self.budget.spend(self.stack, 1);
             match (self.byte(item), self.byte(item + 1)) {
@@ -174,10 +174,10 @@ impl<'a> Matcher<'a> {
             last += 1;
         }
         self.budget.spend(self.stack, last - at);
-        let then = self.literal(end + 1);
+        let next_literal = self.literal(end + 1);
         (at..=last)
             .rev()
-            .find_map(|next| self.may_match(next, then).then(|| self.rest(next, end + 1))?)
+            .find_map(|next| self.may_match(next, next_literal).then(|| self.rest(next, end + 1))?)
     }
 
     fn match_lazy(&mut self, mut at: usize, item: usize, end: usize) -> Option<usize> {
@@ -307,8 +307,8 @@ impl<'a> Matcher<'a> {
 
     /// Whether a byte is in the set whose brackets are at `item` and `end`.
     fn in_set(&self, byte: u8, mut item: usize, end: usize) -> bool {
-        let is_wanted = self.byte(item + 1) != b'^';
-        item += if is_wanted { 1 } else { 2 };
+        let is_positive = self.byte(item + 1) != b'^';
+        item += if is_positive { 1 } else { 2 };
         while item < end {
             let is_match = match self.byte(item) {
                 b'%' => {
@@ -322,11 +322,11 @@ impl<'a> Matcher<'a> {
                 literal => literal == byte,
             };
             if is_match {
-                return is_wanted;
+                return is_positive;
             }
             item += 1;
         }
-        !is_wanted
+        !is_positive
     }
 
     /// Returns a capture of the match `start..end`. Without captures, index 0 is the whole match.
@@ -386,7 +386,7 @@ fn in_class(byte: u8, class: u8) -> bool {
 }
 
 fn find(stack: Stack<'_>, returns_position: bool) -> c_int {
-    let (text, whole) = (stack.check_bytes(1), stack.check_bytes(2));
+    let (text, needle) = (stack.check_bytes(1), stack.check_bytes(2));
     let start = match stack.optional_integer(3, 1) {
         start @ ..0 => start.saturating_add(text.len() as i64),
         start => start - 1,
@@ -395,12 +395,12 @@ fn find(stack: Stack<'_>, returns_position: bool) -> c_int {
     let pattern = stack.check_text(2);
     let is_plain = |byte: &u8| !b"^$*+?.([%-".contains(byte);
     if returns_position && (stack.is_truthy(4) || pattern.iter().all(is_plain)) {
-        let Some(found) = memchr::memmem::find(&text[start..], whole) else {
+        let Some(found) = memchr::memmem::find(&text[start..], needle) else {
             stack.push_nil();
             return 1;
         };
         stack.push_number((start + found + 1) as f64);
-        stack.push_number((start + found + whole.len()) as f64);
+        stack.push_number((start + found + needle.len()) as f64);
         return 2;
     }
     let mut matcher = Matcher::new(stack, text, pattern).anchored();

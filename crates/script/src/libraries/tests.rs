@@ -46,7 +46,7 @@ fn check(rows: &[(&str, &str)]) {
 }
 
 #[test]
-fn json_is_written() {
+fn json_is_encoded() {
     check(&[
         ("cjson.encode({1, 2.5, 'a', true, cjson.null})", r#"[1,2.5,"a",true,null]"#),
         ("cjson.encode({})", "{}"),
@@ -91,7 +91,7 @@ fn numbers_are_written_and_read_as_in_c() {
 }
 
 #[test]
-fn json_is_read() {
+fn json_is_decoded() {
     let unexpected = |expected: &str, found: &str, at: u32| {
         format!("script:1: Expected {expected} but found {found} at character {at}")
     };

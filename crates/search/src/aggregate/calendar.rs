@@ -28,7 +28,7 @@ pub(super) fn parse(text: &str, format: &str) -> Option<i64> {
 }
 
 /// Timestamp of the start of the month.
-pub(super) fn month(seconds: i64) -> Option<i64> {
+pub(super) fn month_start(seconds: i64) -> Option<i64> {
     let days = i64::from(date(seconds)?.day()) - 1;
     Some(seconds - seconds % DAY_SECONDS - days * DAY_SECONDS)
 }

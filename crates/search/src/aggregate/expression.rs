@@ -143,7 +143,7 @@ impl Operator {
     /// Evaluates a comparison, or returns `None` for other operators. A string and a number compare
     /// numerically.
     fn compare(self, left: &Value, right: &Value) -> Result<Option<bool>, SearchError> {
-        let wants_order = match self {
+        let is_ordering = match self {
             Operator::Equal | Operator::NotEqual => false,
             Operator::Less
             | Operator::LessOrEqual
@@ -156,7 +156,7 @@ impl Operator {
             (Value::Number(_), Value::Text(other)) | (Value::Text(other), Value::Number(_)) => {
                 match (left.number(), right.number()) {
                     (Some(left), Some(right)) => left.partial_cmp(&right),
-                    _ if wants_order => {
+                    _ if is_ordering => {
                         return Err(SearchError::new(format!(
                             "Error converting string '{}' to number",
                             text(other)

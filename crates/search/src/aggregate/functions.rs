@@ -67,7 +67,7 @@ functions! {
 }
 
 impl Function {
-    pub(super) fn named(name: &[u8]) -> Option<Function> {
+    pub(super) fn from_name(name: &[u8]) -> Option<Function> {
         let found = Function::ALL.iter().find(|row| name.eq_ignore_ascii_case(row.0.as_bytes()));
         found.map(|row| row.1)
     }
@@ -77,17 +77,17 @@ impl Function {
     }
 
     pub(super) fn accepts_arity(self, arguments: usize) -> bool {
-        let (.., least, most) = *self.row();
-        (least..=most).contains(&arguments)
+        let (.., min, max) = *self.row();
+        (min..=max).contains(&arguments)
     }
 
     /// Calls the function. The arity has already been checked.
     pub(super) fn call(self, arguments: &[Value]) -> Result<Value, SearchError> {
         let first = &arguments[0];
-        let number = |of: fn(f64) -> f64| Value::Number(first.number().map_or(f64::NAN, of));
-        let time = |of: fn(i64) -> Option<i64>| {
+        let number = |f: fn(f64) -> f64| Value::Number(first.number().map_or(f64::NAN, f));
+        let time = |f: fn(i64) -> Option<i64>| {
             let seconds = first.number().filter(|seconds| (0.0..4e11).contains(seconds));
-            let result = seconds.and_then(|seconds| of(seconds as i64));
+            let result = seconds.and_then(|seconds| f(seconds as i64));
             result.map_or(Value::Null, |result| Value::Number(result as f64))
         };
         Ok(match self {
@@ -98,8 +98,8 @@ impl Function {
             Function::Ceil => number(f64::ceil),
             Function::Floor => number(f64::floor),
             Function::Sqrt => number(f64::sqrt),
-            Function::Upper => with_text(first, |text| text.to_uppercase()),
-            Function::Lower => with_text(first, |text| text.to_lowercase()),
+            Function::Upper => map_text(first, |text| text.to_uppercase()),
+            Function::Lower => map_text(first, |text| text.to_lowercase()),
             Function::StrLen => Value::Number(self.text(arguments, 0)?.len() as f64),
             Function::Substr => self.substr(arguments)?,
             Function::StartsWith => {
@@ -129,8 +129,8 @@ impl Function {
                 let format = arguments.get(1).map(Value::bytes);
                 let format = format.as_deref().unwrap_or(b"%Y-%m-%dT%H:%M:%SZ");
                 let seconds = first.number().filter(|seconds| (0.0..4e11).contains(seconds));
-                let shown = seconds.and_then(|at| calendar::format(at as i64, &show(format)));
-                shown.map_or(Value::Null, Value::text)
+                let formatted = seconds.and_then(|at| calendar::format(at as i64, &show(format)));
+                formatted.map_or(Value::Null, Value::text)
             }
             Function::ParseTime => {
                 let (text, format) = (self.text(arguments, 0)?, self.text(arguments, 1)?);
@@ -140,7 +140,7 @@ impl Function {
             Function::Minute => time(|seconds| Some(seconds - seconds % 60)),
             Function::Hour => time(|seconds| Some(seconds - seconds % 3600)),
             Function::Day => time(|seconds| Some(seconds - seconds % 86_400)),
-            Function::Month => time(calendar::month),
+            Function::Month => time(calendar::month_start),
             Function::DayOfWeek => time(calendar::day_of_week),
             Function::DayOfMonth => time(calendar::day_of_month),
             Function::DayOfYear => time(calendar::day_of_year),
@@ -150,11 +150,11 @@ impl Function {
     }
 
     /// Returns an argument that must be a string.
-    fn text(self, arguments: &[Value], number: usize) -> Result<&[u8], SearchError> {
-        match &arguments[number] {
+    fn text(self, arguments: &[Value], index: usize) -> Result<&[u8], SearchError> {
+        match &arguments[index] {
             Value::Text(text) => Ok(text),
             _ => Err(SearchError::new(format!(
-                "Invalid type for argument {number} in function '{}': it has to be a string",
+                "Invalid type for argument {index} in function '{}': it has to be a string",
                 self.row().0
             ))),
         }
@@ -164,14 +164,14 @@ impl Function {
     /// trailing bytes.
     fn substr(self, arguments: &[Value]) -> Result<Value, SearchError> {
         let text = self.text(arguments, 0)?;
-        let whole = |number: usize| match arguments[number].number() {
+        let int_arg = |number: usize| match arguments[number].number() {
             Some(value) => Ok(value as i64),
             None => Err(SearchError::new("Invalid arguments for function 'substr'")),
         };
-        let (start, len) = (whole(1)?, whole(2)?);
-        let all = text.len() as i64;
-        let start = if start < 0 { (all + start).max(0) } else { start.min(all) };
-        let end = if len < 0 { all + len } else { start.saturating_add(len).min(all) };
+        let (start, len) = (int_arg(1)?, int_arg(2)?);
+        let text_len = text.len() as i64;
+        let start = if start < 0 { (text_len + start).max(0) } else { start.min(text_len) };
+        let end = if len < 0 { text_len + len } else { start.saturating_add(len).min(text_len) };
         Ok(Value::text(&text[start as usize..end.max(start) as usize]))
     }
 
@@ -187,9 +187,9 @@ impl Function {
         }
         let mut parts = Vec::new();
         for part in text.split(|byte| separators.contains(byte)) {
-            let wanted = |byte: &u8| !strip.contains(byte);
+            let is_content = |byte: &u8| !strip.contains(byte);
             let (Some(start), Some(end)) =
-                (part.iter().position(wanted), part.iter().rposition(wanted))
+                (part.iter().position(is_content), part.iter().rposition(is_content))
             else {
                 continue;
             };
@@ -228,7 +228,7 @@ impl Function {
     }
 }
 
-fn with_text(value: &Value, change: impl Fn(&str) -> String) -> Value {
+fn map_text(value: &Value, change: impl Fn(&str) -> String) -> Value {
     match value {
         Value::Text(text) => Value::text(change(&show(text))),
         _ => Value::Null,

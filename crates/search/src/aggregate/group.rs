@@ -5,7 +5,7 @@ use std::sync::Arc;
 use foldhash::fast::FixedState;
 use hashbrown::HashTable;
 
-use super::reducer::{Reducer, State, are_same, hash};
+use super::reducer::{Reducer, State, is_same_key, hash};
 use super::row::Row;
 use crate::error::SearchError;
 use crate::value::Value;
@@ -24,9 +24,9 @@ pub(super) struct Grouping {
     /// Number of columns in the output rows.
     width: usize,
     hasher: FixedState,
-    numbers: HashTable<u32>,
+    table: HashTable<u32>,
     /// Direct-mapped cache from a key string's address to its group index.
-    recent: Box<[u32; CACHE_ENTRIES]>,
+    cache: Box<[u32; CACHE_ENTRIES]>,
     pub(super) groups: Vec<Group>,
     /// Number of groups already emitted.
     pub(super) emitted: usize,
@@ -41,7 +41,7 @@ pub(super) struct Group {
 
 #[inline]
 fn hash_all<'v>(hasher: &FixedState, values: impl Iterator<Item = &'v Value>) -> u64 {
-    values.fold(0, |all, value| all.rotate_left(5) ^ hash(hasher, value))
+    values.fold(0, |combined, value| combined.rotate_left(5) ^ hash(hasher, value))
 }
 
 impl Grouping {
@@ -49,8 +49,8 @@ impl Grouping {
         Grouping {
             width: 0,
             hasher: FixedState::with_seed(seed),
-            numbers: HashTable::new(),
-            recent: Box::new([0; CACHE_ENTRIES]),
+            table: HashTable::new(),
+            cache: Box::new([0; CACHE_ENTRIES]),
             groups: Vec::new(),
             emitted: 0,
             bytes: 0,
@@ -68,13 +68,13 @@ impl Grouping {
     pub(super) fn add(&mut self, row: &[Value]) -> Result<(), SearchError> {
         let is_list = |index: &usize| matches!(row[*index], Value::List(_));
         if self.keys.iter().any(is_list) {
-            return self.add_to_several(row);
+            return self.add_expanded(row);
         }
         self.add_to(None, row);
         Ok(())
     }
 
-    fn add_to_several(&mut self, row: &[Value]) -> Result<(), SearchError> {
+    fn add_expanded(&mut self, row: &[Value]) -> Result<(), SearchError> {
         let mut groups: Vec<Vec<Value>> = vec![Vec::new()];
         for index in &self.keys {
             let value = &row[*index];
@@ -103,11 +103,11 @@ impl Grouping {
     #[inline]
     fn add_to(&mut self, keys: Option<&[Value]>, row: &[Value]) {
         let number = match (keys, &self.keys[..]) {
-            (Some(keys), _) => self.group_of(keys.len(), |number| &keys[number]),
-            (None, &[index]) => self.group_of_one(&row[index]),
+            (Some(keys), _) => self.group_index(keys.len(), |number| &keys[number]),
+            (None, &[index]) => self.single_key_index(&row[index]),
             (None, _) => {
                 let columns = std::mem::take(&mut self.keys);
-                let number = self.group_of(columns.len(), |number| &row[columns[number]]);
+                let number = self.group_index(columns.len(), |number| &row[columns[number]]);
                 self.keys = columns;
                 number
             }
@@ -120,40 +120,40 @@ impl Grouping {
     /// Returns the group index for a single key. Column strings are shared, so most lookups hit the
     /// address cache.
     #[inline]
-    fn group_of_one(&mut self, key: &Value) -> usize {
-        let Value::Text(text) = key else { return self.group_of(1, |_| key) };
+    fn single_key_index(&mut self, key: &Value) -> usize {
+        let Value::Text(text) = key else { return self.group_index(1, |_| key) };
         let mixed = (text.as_ptr().addr() as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let index = (mixed >> (u64::BITS - CACHE_ENTRIES.ilog2())) as usize;
-        let recent = self.recent[index] as usize;
-        let known = self.groups.get(recent).and_then(|group| group.keys.first());
+        let cached = self.cache[index] as usize;
+        let known = self.groups.get(cached).and_then(|group| group.keys.first());
         if matches!(known, Some(Value::Text(known)) if Arc::ptr_eq(known, text)) {
-            return recent;
+            return cached;
         }
-        let number = self.group_of(1, |_| key);
-        self.recent[index] = number as u32;
+        let number = self.group_index(1, |_| key);
+        self.cache[index] = number as u32;
         number
     }
 
     /// Returns the group index for these keys, creating the group if needed.
-    pub(super) fn group_of<'v>(&mut self, count: usize, key: impl Fn(usize) -> &'v Value) -> usize {
-        let all = || (0..count).map(&key);
+    pub(super) fn group_index<'v>(&mut self, count: usize, key: impl Fn(usize) -> &'v Value) -> usize {
+        let key_values = || (0..count).map(&key);
         let hasher = &self.hasher;
-        let hash = hash_all(hasher, all());
-        let (groups, numbers) = (&mut self.groups, &mut self.numbers);
+        let hash = hash_all(hasher, key_values());
+        let (groups, table) = (&mut self.groups, &mut self.table);
         let is_same = |number: &u32| {
-            groups[*number as usize].keys.iter().zip(all()).all(|(a, b)| are_same(a, b))
+            groups[*number as usize].keys.iter().zip(key_values()).all(|(a, b)| is_same_key(a, b))
         };
-        if let Some(number) = numbers.find(hash, is_same) {
+        if let Some(number) = table.find(hash, is_same) {
             return *number as usize;
         }
-        let keys: Box<[Value]> = all().cloned().collect();
-        let inside: usize = keys.iter().map(|key| size_of::<Value>() + key.heap_bytes()).sum();
-        self.bytes += size_of::<Group>() + inside + self.reducers.len() * size_of::<State>() + 8;
-        let states = self.reducers.iter().map(|one| one.begin(&self.hasher)).collect();
+        let keys: Box<[Value]> = key_values().cloned().collect();
+        let key_bytes: usize = keys.iter().map(|key| size_of::<Value>() + key.heap_bytes()).sum();
+        self.bytes += size_of::<Group>() + key_bytes + self.reducers.len() * size_of::<State>() + 8;
+        let states = self.reducers.iter().map(|reducer| reducer.initial_state(&self.hasher)).collect();
         groups.push(Group { keys, states });
         let number =
             u32::try_from(groups.len() - 1).expect("the memory limit bounds the group count");
-        numbers.insert_unique(hash, number, |number| {
+        table.insert_unique(hash, number, |number| {
             hash_all(hasher, groups[*number as usize].keys.iter())
         });
         number as usize
@@ -165,7 +165,7 @@ impl Grouping {
         self.emitted += 1;
         let mut values = Vec::with_capacity(self.width);
         values.extend(group.keys);
-        values.extend(self.reducers.iter().zip(group.states).map(|(one, state)| one.finish(state)));
+        values.extend(self.reducers.iter().zip(group.states).map(|(reducer, state)| reducer.finish(state)));
         values.resize(self.width, Value::Null);
         Some(Row { locator: None, score: 0.0, values })
     }

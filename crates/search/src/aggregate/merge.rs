@@ -31,8 +31,8 @@ impl Aggregation {
     pub fn into_shard(mut self) -> Aggregation {
         self.role = Role::Shard;
         let end = self.first_stateful_step();
-        self.steps.truncate(if self.nearest.is_some() { 0 } else { end + 1 });
-        if let Some(Step::Limit { skip, left }) = self.steps.last_mut() {
+        self.steps.truncate(if self.knn.is_some() { 0 } else { end + 1 });
+        if let Some(Step::Limit { skip, remaining: left }) = self.steps.last_mut() {
             // The offset can only be applied after merging.
             (*skip, *left) = (0, skip.saturating_add(*left));
         }
@@ -43,17 +43,17 @@ impl Aggregation {
     #[must_use]
     pub fn into_coordinator(mut self) -> Aggregation {
         // Each shard returns its own k nearest; select the global k.
-        self = self.nearest_first();
+        self = self.sort_by_distance();
         self.role = Role::Coordinator(self.first_stateful_step());
         self
     }
 
     /// Prepends a sort by distance for a `KNN` query.
     #[must_use]
-    pub fn nearest_first(mut self) -> Aggregation {
-        if let Some((column, count)) = self.nearest {
+    pub fn sort_by_distance(mut self) -> Aggregation {
+        if let Some((column, count)) = self.knn {
             let keys = vec![SortKey::Value(column, false)];
-            let order = Order { keys, null_is_least: false, reverse_ties: false };
+            let order = Order { keys, null_is_smallest: false, reverse_ties: false };
             self.steps.insert(0, Step::Sort(Sorter::new(order, count)));
         }
         self
@@ -79,16 +79,16 @@ impl Aggregation {
             if row.values.len() != self.width {
                 return Err(malformed_rows());
             }
-            self.pass(from, &mut row)?;
+            self.run_steps(from, &mut row)?;
         }
         Ok(())
     }
 
     /// Index of the first step that needs the rows of all shards.
     fn first_stateful_step(&self) -> usize {
-        let keeps =
+        let is_stateful =
             |step: &Step| matches!(step, Step::Group(_) | Step::Sort(_) | Step::Limit { .. });
-        self.steps.iter().position(keeps).unwrap_or(self.steps.len())
+        self.steps.iter().position(is_stateful).unwrap_or(self.steps.len())
     }
 }
 
@@ -99,7 +99,7 @@ impl Grouping {
             return Err(malformed_rows());
         }
         let states = row.values.split_off(self.keys.len());
-        let group = self.group_of(self.keys.len(), |number| &row.values[number]);
+        let group = self.group_index(self.keys.len(), |number| &row.values[number]);
         for ((reducer, state), other) in
             self.reducers.iter().zip(&mut self.groups[group].states).zip(states)
         {
@@ -182,13 +182,13 @@ impl Reducer {
             State::First(_) if other.is_null() => {}
             State::First(first) => {
                 let [value, rank] = values else { return None };
-                self.take_first(first, value, rank);
+                self.update_first(first, value, rank);
             }
-            State::Sample { seen, values: kept, random } => {
+            State::Sample { seen, values: sample, random } => {
                 let (others_seen, others) = values.split_last()?;
                 let others_seen = number(Some(others_seen))? as u64;
                 let ReducerKind::Sample(size) = self.kind else { return None };
-                merge_samples(size, (*seen, kept), (others_seen, others), random);
+                merge_samples(size, (*seen, sample), (others_seen, others), random);
                 *seen += others_seen;
                 return Some(others.iter().map(Value::heap_bytes).sum());
             }
@@ -200,12 +200,12 @@ impl Reducer {
 /// Merges two reservoir samples, weighted by their population sizes.
 fn merge_samples(
     size: usize,
-    (mut seen, kept): (u64, &mut Vec<Value>),
+    (mut seen, sample): (u64, &mut Vec<Value>),
     (mut others_seen, others): (u64, &[Value]),
     random: &mut u64,
 ) {
-    let (mut own, mut others) = (VecDeque::from(std::mem::take(kept)), others.iter().cloned());
-    while kept.len() < size {
+    let (mut own, mut others) = (VecDeque::from(std::mem::take(sample)), others.iter().cloned());
+    while sample.len() < size {
         *random ^= *random << 13;
         *random ^= *random >> 7;
         *random ^= *random << 17;
@@ -214,7 +214,7 @@ fn merge_samples(
         let count = if from_own { &mut seen } else { &mut others_seen };
         *count = count.saturating_sub(1);
         match next.or_else(|| own.pop_front()).or_else(|| others.next()) {
-            Some(value) => kept.push(value),
+            Some(value) => sample.push(value),
             None => break,
         }
     }

@@ -57,16 +57,16 @@ pub struct Aggregation {
     row: Row,
     role: Role,
     /// For a `KNN` query, the distance's column index and k.
-    nearest: Option<(usize, usize)>,
+    knn: Option<(usize, usize)>,
 }
 
 /// Determines whether a column appears in the reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Presence {
-    /// Even if null: a step computed it.
+    /// Always included, even if null, because a step computed it.
     Always,
-    /// If its document has it.
-    IfAny,
+    /// Included if the document has the field.
+    IfPresent,
     /// Internal to the pipeline.
     Never,
 }
@@ -80,7 +80,7 @@ enum Step {
     Sort(Sorter),
     Limit {
         skip: usize,
-        left: usize,
+        remaining: usize,
     },
 }
 
@@ -95,11 +95,11 @@ impl Aggregation {
         query: &Query,
         seed: u64,
     ) -> Result<Aggregation, SearchError> {
-        Aggregation::with_values(&[], arguments, definition, query, seed)
+        Aggregation::parse_with_columns(&[], arguments, definition, query, seed)
     }
 
     /// Like `parse`, with extra input columns such as scores.
-    pub(crate) fn with_values(
+    pub(crate) fn parse_with_columns(
         names: &[&[u8]],
         arguments: &[&[u8]],
         definition: &Definition,
@@ -139,23 +139,23 @@ impl Aggregation {
         if !self.is_grouped() {
             for source in &self.sources {
                 presences[source.column] =
-                    if *source.name == *TERMS { Presence::Never } else { Presence::IfAny };
+                    if *source.name == *TERMS { Presence::Never } else { Presence::IfPresent };
             }
         }
         presences
     }
 
     /// Whether an input value can appear unchanged in the reply.
-    pub(crate) fn shows(&self, source: &Source) -> bool {
+    pub(crate) fn is_in_output(&self, source: &Source) -> bool {
         let grouping = self.steps.iter().find_map(|step| match step {
             Step::Group(grouping) => Some(grouping),
             _ => None,
         });
         grouping.is_none_or(|grouping| {
-            let mut reducers = grouping.reducers.iter().filter(|one| one.column == source.column);
+            let mut reducers = grouping.reducers.iter().filter(|reducer| reducer.column == source.column);
             grouping.keys.contains(&source.column)
                 || reducers
-                    .any(|one| matches!(one.kind, ReducerKind::First(_) | ReducerKind::Sample(_)))
+                    .any(|reducer| matches!(reducer.kind, ReducerKind::First(_) | ReducerKind::Sample(_)))
         })
     }
 
@@ -166,11 +166,11 @@ impl Aggregation {
     pub(crate) fn limit_rows(&mut self, max_rows: Option<usize>) -> Result<(), SearchError> {
         let Some(max_rows) = max_rows else { return Ok(()) };
         if self.steps.iter().any(
-            |step| matches!(step, Step::Limit { left, .. } if *left > max_rows.max(steps::DEFAULT_SORT_LIMIT)),
+            |step| matches!(step, Step::Limit { remaining, .. } if *remaining > max_rows.max(steps::DEFAULT_SORT_LIMIT)),
         ) {
             return Err(SearchError::new(format!("LIMIT exceeds maximum of {max_rows}")));
         }
-        self.steps.push(Step::Limit { skip: 0, left: max_rows });
+        self.steps.push(Step::Limit { skip: 0, remaining: max_rows });
         Ok(())
     }
 
@@ -226,7 +226,7 @@ impl Aggregation {
                 row.values[source.column] = value;
             }
             (row.locator, row.score) = (Some(locator), score);
-            let result = self.pass(0, &mut row);
+            let result = self.run_steps(0, &mut row);
             self.row = row;
             result?;
         }
@@ -252,7 +252,7 @@ impl Aggregation {
     pub fn wants_more(&self) -> bool {
         for step in &self.steps {
             match step {
-                Step::Limit { left: 0, .. } => return false,
+                Step::Limit { remaining: 0, .. } => return false,
                 Step::Group(_) | Step::Sort(_) => return true,
                 _ => {}
             }
@@ -289,7 +289,7 @@ impl Aggregation {
                 Some(_) => None,
             };
             match next {
-                Some(mut row) => self.pass(self.drain_step + 1, &mut row)?,
+                Some(mut row) => self.run_steps(self.drain_step + 1, &mut row)?,
                 None => self.drain_step += 1,
             }
         }
@@ -297,7 +297,7 @@ impl Aggregation {
     }
 
     /// Runs a row through the pipeline, starting at `from`, until a step buffers or drops it.
-    fn pass(&mut self, from: usize, row: &mut Row) -> Result<(), SearchError> {
+    fn run_steps(&mut self, from: usize, row: &mut Row) -> Result<(), SearchError> {
         for step in &mut self.steps[from..] {
             match step {
                 Step::Filter(expression) => {
@@ -308,15 +308,15 @@ impl Aggregation {
                 Step::Apply(expression, position) => {
                     row.values[*position] = expression.evaluate(&row.values)?;
                 }
-                Step::Limit { skip, left } => {
+                Step::Limit { skip, remaining } => {
                     if *skip > 0 {
                         *skip -= 1;
                         return Ok(());
                     }
-                    if *left == 0 {
+                    if *remaining == 0 {
                         return Ok(());
                     }
-                    *left -= 1;
+                    *remaining -= 1;
                 }
                 Step::Group(grouping) => {
                     grouping.add(&row.values)?;

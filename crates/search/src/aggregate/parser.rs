@@ -13,7 +13,7 @@ use crate::value::Value;
 const DEPTH_MAX: usize = 64;
 
 /// Maximum number of operands, which bounds the cost per row.
-const PARTS_MAX: usize = 1000;
+const OPERANDS_MAX: usize = 1000;
 
 /// Resolves a property name to its column index.
 pub(crate) type Resolve<'r> = dyn FnMut(&[u8]) -> Result<usize, SearchError> + 'r;
@@ -22,7 +22,7 @@ struct Parser<'e, 'r> {
     expression: &'e [u8],
     at: usize,
     depth: usize,
-    parts: usize,
+    operands: usize,
     resolve: &'r mut Resolve<'r>,
 }
 
@@ -35,7 +35,7 @@ impl Expression {
         expression: &[u8],
         resolve: &'r mut Resolve<'r>,
     ) -> Result<Expression, SearchError> {
-        let mut parser = Parser { expression, at: 0, depth: 0, parts: 0, resolve };
+        let mut parser = Parser { expression, at: 0, depth: 0, operands: 0, resolve };
         let result = parser.binary(0)?;
         parser.skip_spaces();
         if parser.at < expression.len() {
@@ -49,10 +49,10 @@ impl<'e> Parser<'e, '_> {
     /// Precedence climbing: parses operators with a precedence above `min_precedence`.
     fn binary(&mut self, min_precedence: u8) -> Result<Expression, SearchError> {
         let mut left = self.operand()?;
-        while let Some((sign, operator, precedence)) =
+        while let Some((symbol, operator, precedence)) =
             self.operator().filter(|found| found.2 > min_precedence)
         {
-            self.at += sign.len();
+            self.at += symbol.len();
             let right = self.binary(precedence)?;
             left = Expression::Binary(operator, Box::new([left, right]));
         }
@@ -62,17 +62,17 @@ impl<'e> Parser<'e, '_> {
     fn operator(&mut self) -> Option<(&'static str, Operator, u8)> {
         self.skip_spaces();
         let rest = &self.expression[self.at..];
-        Operator::ALL.into_iter().find(|(sign, ..)| rest.starts_with(sign.as_bytes()))
+        Operator::ALL.into_iter().find(|(symbol, ..)| rest.starts_with(symbol.as_bytes()))
     }
 
     fn operand(&mut self) -> Result<Expression, SearchError> {
         self.depth += 1;
-        self.parts += 1;
+        self.operands += 1;
         if self.depth > DEPTH_MAX {
             return Err(SearchError::new("Expression is nested too deeply"));
         }
-        if self.parts > PARTS_MAX {
-            return Err(SearchError::new(format!("Expression has more than {PARTS_MAX} parts")));
+        if self.operands > OPERANDS_MAX {
+            return Err(SearchError::new(format!("Expression has more than {OPERANDS_MAX} parts")));
         }
         self.skip_spaces();
         let operand = match self.peek() {
@@ -152,7 +152,7 @@ impl<'e> Parser<'e, '_> {
             return Err(SearchError::new(format!("Unknown symbol '{}'", text(name))));
         }
         self.at += 1;
-        let Some(function) = Function::named(name) else {
+        let Some(function) = Function::from_name(name) else {
             return Err(SearchError::new(format!("Unknown function name '{}'", text(name))));
         };
         let mut arguments = Vec::new();

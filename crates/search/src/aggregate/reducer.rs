@@ -26,7 +26,7 @@ pub(super) enum ReducerKind {
     Average,
     Min,
     Max,
-    Deviation,
+    StdDev,
     /// The given quantile, from 0 to 1.
     Quantile(f64),
     ToList,
@@ -61,7 +61,7 @@ pub(super) enum State {
 }
 
 impl Reducer {
-    pub(super) fn begin(&self, hasher: &FixedState) -> State {
+    pub(super) fn initial_state(&self, hasher: &FixedState) -> State {
         match self.kind {
             ReducerKind::Count => State::Count(0),
             ReducerKind::CountDistinct | ReducerKind::ToList => State::Distinct(Distinct {
@@ -71,7 +71,7 @@ impl Reducer {
             }),
             ReducerKind::Sum | ReducerKind::Average => State::Total { sum: 0.0, count: 0 },
             ReducerKind::Min | ReducerKind::Max => State::Extreme(None),
-            ReducerKind::Deviation => State::Variance { count: 0, mean: 0.0, squares: 0.0 },
+            ReducerKind::StdDev => State::Variance { count: 0, mean: 0.0, squares: 0.0 },
             ReducerKind::Quantile(_) => State::Numbers(Vec::new()),
             ReducerKind::First(_) => State::First(None),
             ReducerKind::Sample(_) => {
@@ -114,9 +114,9 @@ impl Reducer {
             }
             State::Variance { count, mean, squares } => {
                 *count += 1;
-                let before = number - *mean;
-                *mean += before / *count as f64;
-                *squares += before * (number - *mean);
+                let delta = number - *mean;
+                *mean += delta / *count as f64;
+                *squares += delta * (number - *mean);
             }
             State::Numbers(numbers) => {
                 numbers.push(number);
@@ -130,12 +130,12 @@ impl Reducer {
     fn add_first(&self, first: &mut Option<(Value, Value)>, value: &Value, row: &[Value]) -> usize {
         let ReducerKind::First(by) = self.kind else { return 0 };
         let rank = by.map_or(&Value::Null, |(column, _)| &row[column]);
-        self.take_first(first, value, rank);
+        self.update_first(first, value, rank);
         0
     }
 
     /// Keeps `value` if its rank sorts before the current one.
-    pub(super) fn take_first(
+    pub(super) fn update_first(
         &self,
         first: &mut Option<(Value, Value)>,
         value: &Value,
@@ -210,11 +210,11 @@ impl Reducer {
     }
 
     fn quantile(&self, mut numbers: Vec<f64>) -> f64 {
-        let ReducerKind::Quantile(part) = self.kind else { return 0.0 };
+        let ReducerKind::Quantile(fraction) = self.kind else { return 0.0 };
         if numbers.is_empty() {
             return 0.0;
         }
-        let index = ((part * numbers.len() as f64).ceil() as usize).clamp(1, numbers.len()) - 1;
+        let index = ((fraction * numbers.len() as f64).ceil() as usize).clamp(1, numbers.len()) - 1;
         *numbers.select_nth_unstable_by(index, f64::total_cmp).1
     }
 }
@@ -241,7 +241,7 @@ impl Distinct {
             _ => {}
         }
         let hash = hash(&self.hasher, value);
-        let same = |other: &Value| are_same(other, value);
+        let same = |other: &Value| is_same_key(other, value);
         if self.values.find(hash, same).is_some() {
             return 0;
         }
@@ -253,7 +253,7 @@ impl Distinct {
 }
 
 /// Whether two values are in the same group.
-pub(super) fn are_same(a: &Value, b: &Value) -> bool {
+pub(super) fn is_same_key(a: &Value, b: &Value) -> bool {
     match (a.plain(), b.plain()) {
         (Value::Text(a), Value::Text(b)) => Arc::ptr_eq(a, b) || a == b,
         (Value::Number(a), Value::Number(b)) => a == b || (a.is_nan() && b.is_nan()),
@@ -261,7 +261,7 @@ pub(super) fn are_same(a: &Value, b: &Value) -> bool {
     }
 }
 
-/// A hash consistent with `are_same`.
+/// A hash consistent with `is_same_key`.
 pub(super) fn hash(hasher: &FixedState, value: &Value) -> u64 {
     match value {
         Value::Null => 0,

@@ -17,7 +17,7 @@ pub struct Row {
 impl Row {
     /// Memory usage in bytes.
     pub(super) fn bytes(&self) -> usize {
-        let inside: usize = self.values.iter().map(Value::heap_bytes).sum();
-        size_of::<Row>() + self.values.len() * size_of::<Value>() + inside
+        let heap_bytes: usize = self.values.iter().map(Value::heap_bytes).sum();
+        size_of::<Row>() + self.values.len() * size_of::<Value>() + heap_bytes
     }
 }

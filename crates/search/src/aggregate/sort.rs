@@ -13,7 +13,7 @@ pub(crate) struct Order {
     pub(crate) keys: Vec<SortKey>,
     /// Whether null is the smallest value, as it is for groups. Documents without a value always
     /// sort last.
-    pub(crate) null_is_least: bool,
+    pub(crate) null_is_smallest: bool,
     /// Whether ties are in reverse insertion order.
     pub(crate) reverse_ties: bool,
 }
@@ -33,8 +33,8 @@ impl Order {
             SortKey::Value(column, descending) => {
                 let (a, b) = (&a.values[column], &b.values[column]);
                 match (a.is_null(), b.is_null()) {
-                    _ if self.null_is_least && descending => b.order(a),
-                    _ if self.null_is_least => a.order(b),
+                    _ if self.null_is_smallest && descending => b.order(a),
+                    _ if self.null_is_smallest => a.order(b),
                     // Nulls sort last in both directions.
                     (false, false) if descending => b.order(a),
                     (false, false) => a.order(b),
@@ -48,33 +48,33 @@ impl Order {
 
 /// A heap entry: a row, its sequence number and the sort order.
 #[derive(Debug)]
-struct Ranked {
+struct HeapEntry {
     row: Row,
-    number: u64,
+    seq: u64,
     order: Arc<Order>,
 }
 
-impl Ord for Ranked {
-    fn cmp(&self, other: &Ranked) -> Ordering {
-        let found = self.number.cmp(&other.number);
-        let found = if self.order.reverse_ties { found.reverse() } else { found };
-        self.order.compare(&self.row, &other.row).then(found)
+impl Ord for HeapEntry {
+    fn cmp(&self, other: &HeapEntry) -> Ordering {
+        let tie_break = self.seq.cmp(&other.seq);
+        let tie_break = if self.order.reverse_ties { tie_break.reverse() } else { tie_break };
+        self.order.compare(&self.row, &other.row).then(tie_break)
     }
 }
 
-impl PartialOrd for Ranked {
-    fn partial_cmp(&self, other: &Ranked) -> Option<Ordering> {
+impl PartialOrd for HeapEntry {
+    fn partial_cmp(&self, other: &HeapEntry) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl PartialEq for Ranked {
-    fn eq(&self, other: &Ranked) -> bool {
+impl PartialEq for HeapEntry {
+    fn eq(&self, other: &HeapEntry) -> bool {
         self.cmp(other).is_eq()
     }
 }
 
-impl Eq for Ranked {}
+impl Eq for HeapEntry {}
 
 /// Sorts rows, retaining the first `limit`.
 #[derive(Debug)]
@@ -82,9 +82,9 @@ pub(crate) struct Sorter {
     order: Arc<Order>,
     limit: usize,
     /// Max-heap: the worst retained row is on top.
-    kept: BinaryHeap<Ranked>,
+    top_k: BinaryHeap<HeapEntry>,
     /// Min-heap for output, filled after all rows have been added.
-    sorted: BinaryHeap<Reverse<Ranked>>,
+    sorted: BinaryHeap<Reverse<HeapEntry>>,
     added: u64,
     bytes: usize,
 }
@@ -100,7 +100,7 @@ impl Sorter {
         Sorter {
             order: order.into(),
             limit,
-            kept: BinaryHeap::new(),
+            top_k: BinaryHeap::new(),
             sorted: BinaryHeap::new(),
             added: 0,
             bytes: 0,
@@ -115,23 +115,23 @@ impl Sorter {
     /// Takes the row if it ranks within the limit.
     pub(crate) fn add(&mut self, row: &mut Row) {
         self.added += 1;
-        if self.kept.len() >= self.limit {
-            let Some(last) = self.kept.peek() else { return };
-            let order = self.order.compare(row, &last.row);
+        if self.top_k.len() >= self.limit {
+            let Some(worst) = self.top_k.peek() else { return };
+            let order = self.order.compare(row, &worst.row);
             if order.is_gt() || (order.is_eq() && !self.order.reverse_ties) {
                 return;
             }
-            let last = self.kept.pop().expect("the heap is not empty");
-            self.bytes -= last.row.bytes();
+            let worst = self.top_k.pop().expect("the heap is not empty");
+            self.bytes -= worst.row.bytes();
         }
         let row = std::mem::take(row);
         self.bytes += row.bytes();
-        self.kept.push(Ranked { row, number: self.added, order: self.order.clone() });
+        self.top_k.push(HeapEntry { row, seq: self.added, order: self.order.clone() });
     }
 
     /// Returns whether the heap is full, and its worst row.
-    pub(crate) fn last(&self) -> (bool, Option<&Row>) {
-        (self.kept.len() >= self.limit, self.kept.peek().map(|last| &last.row))
+    pub(crate) fn worst(&self) -> (bool, Option<&Row>) {
+        (self.top_k.len() >= self.limit, self.top_k.peek().map(|worst| &worst.row))
     }
 
     /// The primary sort key.
@@ -147,9 +147,9 @@ impl Sorter {
     /// Returns the next row after all have been added. Pops lazily, to avoid stalling on a full
     /// sort.
     pub(crate) fn next(&mut self) -> Option<Row> {
-        if !self.kept.is_empty() {
-            let kept = std::mem::take(&mut self.kept).into_vec();
-            self.sorted = kept.into_iter().map(Reverse).collect::<Vec<_>>().into();
+        if !self.top_k.is_empty() {
+            let top_k = std::mem::take(&mut self.top_k).into_vec();
+            self.sorted = top_k.into_iter().map(Reverse).collect::<Vec<_>>().into();
         }
         let Reverse(first) = self.sorted.pop()?;
         self.bytes -= first.row.bytes();
@@ -170,10 +170,10 @@ mod tests {
     fn sorted(descending: bool, limit: usize) -> Vec<Option<f64>> {
         let keys = vec![SortKey::Value(0, descending)];
         let mut sorter =
-            Sorter::new(Order { keys, null_is_least: false, reverse_ties: descending }, limit);
-        for (number, value) in [3.0, 1.0, f64::NAN, 2.0, 1.0].into_iter().enumerate() {
+            Sorter::new(Order { keys, null_is_smallest: false, reverse_ties: descending }, limit);
+        for (seq, value) in [3.0, 1.0, f64::NAN, 2.0, 1.0].into_iter().enumerate() {
             let value = if value.is_nan() { Value::Null } else { Value::Number(value) };
-            let score = number as f64;
+            let score = seq as f64;
             sorter.add(&mut Row { locator: None, score, values: vec![value] });
         }
         assert_eq!(sorter.added(), 5);

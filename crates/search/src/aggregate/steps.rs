@@ -15,7 +15,7 @@ use crate::run::TERMS;
 const STEPS_MAX: usize = 1000;
 
 /// Soft limit on columns per row: a single step may exceed it.
-const NAMES_MAX: usize = 1000;
+const COLUMNS_MAX: usize = 1000;
 
 /// Default row limit of `SORTBY`.
 pub(super) const DEFAULT_SORT_LIMIT: usize = 10;
@@ -46,15 +46,15 @@ pub(crate) struct Steps<'d> {
     width: Option<usize>,
     loads_all: bool,
     /// For a `KNN` query, the distance's column index and k.
-    nearest: Option<(usize, usize)>,
+    knn: Option<(usize, usize)>,
     /// The sort and limit steps of the current stage.
-    arrangement: Option<Arrangement>,
+    sort_limit: Option<SortLimit>,
 }
 
 /// Until the next `GROUPBY`, `SORTBY` and `LIMIT` form one unit, even with other steps between
 /// them. The later one takes effect at the position of the earlier one.
 #[derive(Debug, Clone, Copy)]
-struct Arrangement {
+struct SortLimit {
     step_index: usize,
     is_sorted: bool,
 }
@@ -70,36 +70,36 @@ impl<'d> Steps<'d> {
             names: Vec::new(),
             width: None,
             loads_all: false,
-            nearest: None,
-            arrangement: None,
+            knn: None,
+            sort_limit: None,
         };
         for name in query.distance_names() {
             steps.add_source(&name, &name);
         }
         if let Some((name, count)) = query.nearest() {
-            steps.nearest = steps.known(name).map(|column| (column, count));
+            steps.knn = steps.column_of(name).map(|column| (column, count));
         }
         steps
     }
 
     /// Parses the next step. Returns whether there was one.
     pub(crate) fn read(&mut self, arguments: &mut Arguments<'_>) -> Result<bool, SearchError> {
-        if self.steps.len() > STEPS_MAX || self.names.len() > NAMES_MAX {
-            let text = format!("There are more than {STEPS_MAX} steps or {NAMES_MAX} properties");
+        if self.steps.len() > STEPS_MAX || self.names.len() > COLUMNS_MAX {
+            let text = format!("There are more than {STEPS_MAX} steps or {COLUMNS_MAX} properties");
             return Err(SearchError::new(text));
         }
-        if arguments.has("LOAD") {
+        if arguments.consume("LOAD") {
             self.load(arguments)?;
-        } else if arguments.has("APPLY") {
+        } else if arguments.consume("APPLY") {
             self.apply(arguments)?;
-        } else if arguments.has("FILTER") {
+        } else if arguments.consume("FILTER") {
             let expression = self.expression(arguments.value("APPLY/FILTER")?)?;
             self.steps.push(Step::Filter(expression));
-        } else if arguments.has("GROUPBY") {
+        } else if arguments.consume("GROUPBY") {
             self.group(arguments)?;
-        } else if arguments.has("SORTBY") {
+        } else if arguments.consume("SORTBY") {
             self.sort(arguments)?;
-        } else if arguments.has("LIMIT") {
+        } else if arguments.consume("LIMIT") {
             let (skip, left) = limit(arguments)?;
             self.limit(skip, left);
         } else {
@@ -121,7 +121,7 @@ impl<'d> Steps<'d> {
             out: std::collections::VecDeque::new(),
             row: Row::default(),
             role: Role::Standalone,
-            nearest: self.nearest,
+            knn: self.knn,
         }
     }
 
@@ -140,23 +140,23 @@ impl<'d> Steps<'d> {
 
     // --- names
 
-    fn known(&self, name: &[u8]) -> Option<usize> {
-        self.names.iter().position(|known| **known == *name)
+    fn column_of(&self, name: &[u8]) -> Option<usize> {
+        self.names.iter().position(|column_of| **column_of == *name)
     }
 
     /// Resolves a property to its column, adding an input column if no step produces it.
-    fn find(&mut self, name: &[u8]) -> Option<usize> {
-        if let Some(column) = self.known(name) {
+    fn resolve(&mut self, name: &[u8]) -> Option<usize> {
+        if let Some(column) = self.column_of(name) {
             return Some(column);
         }
-        let is_given = self.loads_all
+        let is_loadable = self.loads_all
             || self.definition.field(name).is_some()
             || [&b"__key"[..], b"__score", TERMS].contains(&name);
-        (self.width.is_none() && is_given).then(|| self.add_source(name, name))
+        (self.width.is_none() && is_loadable).then(|| self.add_source(name, name))
     }
 
     pub(super) fn add_source(&mut self, name: &[u8], field: &[u8]) -> usize {
-        if let Some(column) = self.known(name) {
+        if let Some(column) = self.column_of(name) {
             return column;
         }
         let column = self.add_name(name);
@@ -177,7 +177,7 @@ impl<'d> Steps<'d> {
     fn expression(&mut self, expression: &[u8]) -> Result<Expression, SearchError> {
         Expression::parse(expression, &mut |name| {
             let missing = || format!("Property `{}` not loaded nor in pipeline", text(name));
-            self.find(name).ok_or_else(|| SearchError::new(missing()))
+            self.resolve(name).ok_or_else(|| SearchError::new(missing()))
         })
     }
 
@@ -185,7 +185,7 @@ impl<'d> Steps<'d> {
 
     /// `LOAD count @field [AS name] …` or `LOAD *`
     fn load(&mut self, arguments: &mut Arguments<'_>) -> Result<(), SearchError> {
-        if arguments.has("*") {
+        if arguments.consume("*") {
             self.loads_all = true;
             return Ok(());
         }
@@ -195,7 +195,7 @@ impl<'d> Steps<'d> {
         }
         while let Some(field) = fields.next() {
             let field = field.strip_prefix(b"@").unwrap_or(field);
-            let name = if fields.has("AS") { fields.value("LOAD")? } else { field };
+            let name = if fields.consume("AS") { fields.value("LOAD")? } else { field };
             let column = self.add_source(name, field);
             let source = self.sources.iter_mut().filter(|source| source.column == column);
             source.for_each(|source| source.is_loaded = true);
@@ -205,10 +205,10 @@ impl<'d> Steps<'d> {
 
     /// `APPLY expression [AS name]`
     fn apply(&mut self, arguments: &mut Arguments<'_>) -> Result<(), SearchError> {
-        let written = arguments.value("APPLY/FILTER")?;
-        let expression = self.expression(written)?;
-        let name = if arguments.has("AS") { arguments.value("AS")? } else { written };
-        let column = match self.known(name) {
+        let raw = arguments.value("APPLY/FILTER")?;
+        let expression = self.expression(raw)?;
+        let name = if arguments.consume("AS") { arguments.value("AS")? } else { raw };
+        let column = match self.column_of(name) {
             Some(column) => column,
             None => self.add_name(name),
         };
@@ -220,42 +220,42 @@ impl<'d> Steps<'d> {
     fn sort(&mut self, arguments: &mut Arguments<'_>) -> Result<(), SearchError> {
         let mut list = Arguments::new(properties(arguments, "SORTBY")?);
         let mut keys = Vec::new();
-        while let Some(written) = list.next() {
-            let Some(name) = written.strip_prefix(b"@") else {
-                let written = text(written);
-                let text = format!("MISSING ASC or DESC after sort field ({written})");
+        while let Some(raw) = list.next() {
+            let Some(name) = raw.strip_prefix(b"@") else {
+                let raw = text(raw);
+                let text = format!("MISSING ASC or DESC after sort field ({raw})");
                 return Err(SearchError::new(text));
             };
             let missing = || format!("Property `{}` not loaded nor in schema", text(name));
-            let position = self.find(name).ok_or_else(|| SearchError::new(missing()))?;
-            let descending = !list.has("ASC") && list.has("DESC");
+            let position = self.resolve(name).ok_or_else(|| SearchError::new(missing()))?;
+            let descending = !list.consume("ASC") && list.consume("DESC");
             keys.push(SortKey::Value(position, descending));
         }
-        let max = arguments.has("MAX").then(|| arguments.number("MAX")).transpose()?;
+        let max = arguments.consume("MAX").then(|| arguments.number("MAX")).transpose()?;
         let max = max.map(|max| if max == 0 { DEFAULT_SORT_LIMIT } else { max });
-        let last_first = matches!(keys.last(), Some(SortKey::Value(_, true)));
+        let last_is_descending = matches!(keys.last(), Some(SortKey::Value(_, true)));
         let null_is_least = self.width.is_some();
-        let order = Order { keys, null_is_least, reverse_ties: last_first };
+        let order = Order { keys, null_is_smallest: null_is_least, reverse_ties: last_is_descending };
         let sorter = Sorter::new(order, usize::MAX);
-        match self.arrangement {
-            Some(Arrangement { is_sorted: true, .. }) => {
+        match self.sort_limit {
+            Some(SortLimit { is_sorted: true, .. }) => {
                 let text =
                     "Multiple SORTBY steps are not allowed. Sort multiple fields in a single step";
                 return Err(SearchError::new(text));
             }
-            Some(Arrangement { step_index: position, is_sorted: false }) => {
+            Some(SortLimit { step_index: position, is_sorted: false }) => {
                 self.steps.insert(position, Step::Sort(sorter));
-                self.arrangement = Some(Arrangement { step_index: position, is_sorted: true });
-                if let Step::Limit { skip, left } = self.steps[position + 1] {
+                self.sort_limit = Some(SortLimit { step_index: position, is_sorted: true });
+                if let Step::Limit { skip, remaining: left } = self.steps[position + 1] {
                     // The later of the two sets the count, unless the limit is 0.
                     self.limit(skip, max.filter(|_| left > 0).unwrap_or(left));
                 }
             }
             None => {
-                self.arrangement =
-                    Some(Arrangement { step_index: self.steps.len(), is_sorted: true });
+                self.sort_limit =
+                    Some(SortLimit { step_index: self.steps.len(), is_sorted: true });
                 self.steps.push(Step::Sort(sorter));
-                self.steps.push(Step::Limit { skip: 0, left: 0 });
+                self.steps.push(Step::Limit { skip: 0, remaining: 0 });
                 self.limit(0, max.unwrap_or(DEFAULT_SORT_LIMIT));
             }
         }
@@ -264,14 +264,14 @@ impl<'d> Steps<'d> {
 
     /// Sets the stage's offset and row count.
     fn limit(&mut self, skip: usize, left: usize) {
-        let limit = Step::Limit { skip, left };
-        match self.arrangement {
+        let limit = Step::Limit { skip, remaining: left };
+        match self.sort_limit {
             None => {
                 let step_index = self.steps.len();
-                self.arrangement = Some(Arrangement { step_index, is_sorted: false });
+                self.sort_limit = Some(SortLimit { step_index, is_sorted: false });
                 self.steps.push(limit);
             }
-            Some(Arrangement { step_index, is_sorted }) => {
+            Some(SortLimit { step_index, is_sorted }) => {
                 if let Step::Sort(sorter) = &mut self.steps[step_index] {
                     sorter.set_limit(skip.saturating_add(left));
                 }
@@ -283,14 +283,14 @@ impl<'d> Steps<'d> {
     /// `GROUPBY count @name … [REDUCE name count argument … [AS name]] …`
     fn group(&mut self, arguments: &mut Arguments<'_>) -> Result<(), SearchError> {
         let (mut keys, mut names) = (Vec::new(), Vec::<Box<[u8]>>::new());
-        for written in properties(arguments, "GROUPBY")? {
-            let Some(name) = written.strip_prefix(b"@") else {
-                let name = text(written);
-                let why = format!("Unknown property `{name}`. Did you mean `@{name}`?");
-                return Err(SearchError::arguments("GROUPBY", &why));
+        for raw in properties(arguments, "GROUPBY")? {
+            let Some(name) = raw.strip_prefix(b"@") else {
+                let name = text(raw);
+                let reason = format!("Unknown property `{name}`. Did you mean `@{name}`?");
+                return Err(SearchError::bad_arguments("GROUPBY", &reason));
             };
             let missing = || SearchError::new(format!("No such property `{}`", text(name)));
-            let column = self.find(name).ok_or_else(missing)?;
+            let column = self.resolve(name).ok_or_else(missing)?;
             if keys.contains(&column) {
                 return Err(duplicate_property(name));
             }
@@ -298,17 +298,17 @@ impl<'d> Steps<'d> {
             names.push(name.into());
         }
         let mut reducers = Vec::new();
-        while arguments.has("REDUCE") {
-            if names.len() > NAMES_MAX {
-                return Err(SearchError::new(format!("GROUPBY has more than {NAMES_MAX} results")));
+        while arguments.consume("REDUCE") {
+            if names.len() > COLUMNS_MAX {
+                return Err(SearchError::new(format!("GROUPBY has more than {COLUMNS_MAX} results")));
             }
             let name = arguments.value("REDUCE")?;
             let list = arguments.list(&text(name))?;
             reducers.push(self.reducer(name, &mut Arguments::new(list))?);
-            let name: Box<[u8]> = if arguments.has("AS") {
+            let name: Box<[u8]> = if arguments.consume("AS") {
                 arguments.value("AS")?.into()
             } else {
-                default_name(name, list).into()
+                default_alias(name, list).into()
             };
             if names.contains(&name) {
                 return Err(duplicate_property(&name));
@@ -316,7 +316,7 @@ impl<'d> Steps<'d> {
             names.push(name);
         }
         self.close_group();
-        self.arrangement = None;
+        self.sort_limit = None;
         self.names = names;
         self.steps.push(Step::Group(Grouping::new(self.seed, keys, reducers)));
         Ok(())
@@ -327,35 +327,35 @@ impl<'d> Steps<'d> {
         name: &[u8],
         arguments: &mut Arguments<'_>,
     ) -> Result<Reducer, SearchError> {
-        let shown = text(name).to_uppercase();
-        let kind = match shown.as_str() {
+        let upper_name = text(name).to_uppercase();
+        let kind = match upper_name.as_str() {
             "COUNT" if arguments.is_empty() => {
                 return Ok(Reducer { kind: ReducerKind::Count, column: 0 });
             }
             "COUNT" => return Err(SearchError::new("Count accepts 0 values only")),
-            // Exact, and not slower.
+            // `COUNT_DISTINCTISH` is exact too, since an estimate would be no faster.
             "COUNT_DISTINCT" | "COUNT_DISTINCTISH" => ReducerKind::CountDistinct,
             "SUM" => ReducerKind::Sum,
             "AVG" => ReducerKind::Average,
             "MIN" => ReducerKind::Min,
             "MAX" => ReducerKind::Max,
-            "STDDEV" => ReducerKind::Deviation,
+            "STDDEV" => ReducerKind::StdDev,
             "TOLIST" => ReducerKind::ToList,
             "QUANTILE" => ReducerKind::Quantile(0.0),
             "FIRST_VALUE" => ReducerKind::First(None),
             "RANDOM_SAMPLE" => ReducerKind::Sample(0),
             _ => return Err(SearchError::new(format!("No such reducer: {}", text(name)))),
         };
-        let missing = || SearchError::new(format!("Missing arguments for {shown}"));
+        let missing = || SearchError::new(format!("Missing arguments for {upper_name}"));
         let property = arguments.next().ok_or_else(missing)?;
-        let column = self.reduced(property)?;
+        let column = self.reducer_input(property)?;
         let kind = match kind {
             ReducerKind::Quantile(_) => {
-                let part: f64 = arguments.number("QUANTILE")?;
-                if !(0.0..=1.0).contains(&part) {
+                let fraction: f64 = arguments.number("QUANTILE")?;
+                if !(0.0..=1.0).contains(&fraction) {
                     return Err(SearchError::new("Percentage must be between 0.0 and 1.0"));
                 }
-                ReducerKind::Quantile(part)
+                ReducerKind::Quantile(fraction)
             }
             ReducerKind::Sample(_) => {
                 let size: usize = arguments.number("RANDOM_SAMPLE")?;
@@ -364,20 +364,20 @@ impl<'d> Steps<'d> {
                 }
                 ReducerKind::Sample(size)
             }
-            ReducerKind::First(_) if arguments.has("BY") => {
+            ReducerKind::First(_) if arguments.consume("BY") => {
                 let by = arguments.next().ok_or_else(missing)?;
-                let by = self.reduced(by)?;
-                ReducerKind::First(Some((by, !arguments.has("ASC") && arguments.has("DESC"))))
+                let by = self.reducer_input(by)?;
+                ReducerKind::First(Some((by, !arguments.consume("ASC") && arguments.consume("DESC"))))
             }
             kind => kind,
         };
         Ok(Reducer { kind, column })
     }
 
-    fn reduced(&mut self, name: &[u8]) -> Result<usize, SearchError> {
+    fn reducer_input(&mut self, name: &[u8]) -> Result<usize, SearchError> {
         let name = name.strip_prefix(b"@").unwrap_or(name);
         let missing = || format!("Property `{}` not present in document or pipeline", text(name));
-        self.find(name).ok_or_else(|| SearchError::new(missing()))
+        self.resolve(name).ok_or_else(|| SearchError::new(missing()))
     }
 }
 
@@ -393,28 +393,28 @@ pub(crate) fn next_step<'a>(arguments: &mut Arguments<'a>) -> Option<&'a [&'a [u
 
 /// Skips a step without interpreting it.
 fn skip_step(arguments: &mut Arguments<'_>) -> Result<Option<()>, SearchError> {
-    if arguments.has("LOAD") {
-        if !arguments.has("*") {
+    if arguments.consume("LOAD") {
+        if !arguments.consume("*") {
             arguments.list("LOAD")?;
         }
-    } else if arguments.has("APPLY") {
+    } else if arguments.consume("APPLY") {
         arguments.value("APPLY")?;
-        skip_name(arguments)?;
-    } else if arguments.has("FILTER") {
+        skip_alias(arguments)?;
+    } else if arguments.consume("FILTER") {
         arguments.value("FILTER")?;
-    } else if arguments.has("GROUPBY") {
+    } else if arguments.consume("GROUPBY") {
         arguments.list("GROUPBY")?;
-        while arguments.has("REDUCE") {
+        while arguments.consume("REDUCE") {
             arguments.value("REDUCE")?;
             arguments.list("REDUCE")?;
-            skip_name(arguments)?;
+            skip_alias(arguments)?;
         }
-    } else if arguments.has("SORTBY") {
+    } else if arguments.consume("SORTBY") {
         arguments.list("SORTBY")?;
-        if arguments.has("MAX") {
+        if arguments.consume("MAX") {
             arguments.value("MAX")?;
         }
-    } else if arguments.has("LIMIT") {
+    } else if arguments.consume("LIMIT") {
         arguments.take::<2>("LIMIT")?;
     } else {
         return Ok(None);
@@ -423,15 +423,15 @@ fn skip_step(arguments: &mut Arguments<'_>) -> Result<Option<()>, SearchError> {
 }
 
 /// `[AS name]`
-fn skip_name(arguments: &mut Arguments<'_>) -> Result<(), SearchError> {
-    if arguments.has("AS") { arguments.value("AS").map(|_| ()) } else { Ok(()) }
+fn skip_alias(arguments: &mut Arguments<'_>) -> Result<(), SearchError> {
+    if arguments.consume("AS") { arguments.value("AS").map(|_| ()) } else { Ok(()) }
 }
 
 /// Reads a count-prefixed property list.
-fn properties<'a>(arguments: &mut Arguments<'a>, of: &str) -> Result<&'a [&'a [u8]], SearchError> {
-    let list = arguments.list(of)?;
-    if list.len() > 3 * NAMES_MAX {
-        let text = format!("{of} has more than {} arguments", 3 * NAMES_MAX);
+fn properties<'a>(arguments: &mut Arguments<'a>, option: &str) -> Result<&'a [&'a [u8]], SearchError> {
+    let list = arguments.list(option)?;
+    if list.len() > 3 * COLUMNS_MAX {
+        let text = format!("{option} has more than {} arguments", 3 * COLUMNS_MAX);
         return Err(SearchError::new(text));
     }
     Ok(list)
@@ -454,7 +454,7 @@ fn duplicate_property(name: &[u8]) -> SearchError {
 }
 
 /// The default alias of a reducer's result.
-fn default_name(reducer: &[u8], arguments: &[&[u8]]) -> Vec<u8> {
+fn default_alias(reducer: &[u8], arguments: &[&[u8]]) -> Vec<u8> {
     let mut name = [b"__generated_alias", reducer].concat();
     for (number, argument) in arguments.iter().enumerate() {
         if number > 0 {

@@ -101,7 +101,7 @@ fn expression_stack_and_memory_are_bounded() {
 }
 
 #[test]
-fn groups_take_no_more_memory_than_allowed() {
+fn group_memory_is_limited() {
     let definition = Definition::parse(&[b"SCHEMA", b"n", b"NUMERIC"]).unwrap();
     for steps in [
         &[&b"GROUPBY"[..], b"1", b"@n"][..],

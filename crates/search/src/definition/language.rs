@@ -75,7 +75,7 @@ const LANGUAGES: &[(Language, &str, Algorithm)] = &[
 
 impl Language {
     /// Looks up a language by name, ignoring case.
-    pub fn named(name: &[u8]) -> Option<Language> {
+    pub fn from_name(name: &[u8]) -> Option<Language> {
         let found =
             LANGUAGES.iter().find(|(_, known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
         found.map(|(language, ..)| *language)

@@ -127,8 +127,8 @@ impl Definition {
     }
 
     /// For hashes, defaults to the field that `FT.ADD` writes.
-    fn source<'s>(&self, named: Option<&'s [u8]>, usual: &'s [u8]) -> Option<&'s [u8]> {
-        named.or((self.key_type == KeyType::Hash).then_some(usual))
+    fn source<'s>(&self, configured: Option<&'s [u8]>, hash_default: &'s [u8]) -> Option<&'s [u8]> {
+        configured.or((self.key_type == KeyType::Hash).then_some(hash_default))
     }
 
     /// Whether a key with this name is indexed, if it has the right type.

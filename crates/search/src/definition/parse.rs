@@ -18,7 +18,7 @@ impl Definition {
     pub fn parse(arguments: &[&[u8]]) -> Result<Definition, SearchError> {
         let mut definition = Definition::empty();
         let mut arguments = Arguments::new(arguments);
-        while !arguments.has("SCHEMA") {
+        while !arguments.consume("SCHEMA") {
             if arguments.is_empty() {
                 return Err(SearchError::new("No schema found"));
             }
@@ -29,10 +29,10 @@ impl Definition {
         }
         // `FT.ALTER` can add a field named like an option, such as `weight`. In the stored
         // definition it follows another field's options.
-        let mut again = arguments.preferring_fields();
+        let mut retry = arguments.preferring_fields();
         if let Err(error) = definition.add_fields(&mut arguments) {
             definition.fields.clear();
-            definition.add_fields(&mut again).map_err(|_| error)?;
+            definition.add_fields(&mut retry).map_err(|_| error)?;
         }
         if let Some(filter) = &definition.filter {
             Filter::parse(filter, &definition)?;
@@ -45,10 +45,10 @@ impl Definition {
     /// # Errors
     /// As for [`parse`](Definition::parse).
     pub fn extend(&mut self, arguments: &[&[u8]]) -> Result<(), SearchError> {
-        let known = self.fields.len();
+        let old_len = self.fields.len();
         let result = self.add_fields(&mut Arguments::new(arguments));
         if result.is_err() {
-            self.fields.truncate(known);
+            self.fields.truncate(old_len);
         }
         result
     }
@@ -77,8 +77,8 @@ impl Definition {
             }
             b"SCORE" => {
                 let score = arguments.number("SCORE").ok();
-                let fits = score.filter(|score| (0.0..=1.0).contains(score));
-                self.score = fits.ok_or(SearchError::new("Invalid score"))?;
+                let valid = score.filter(|score| (0.0..=1.0).contains(score));
+                self.score = valid.ok_or(SearchError::new("Invalid score"))?;
             }
             b"SCORE_FIELD" => self.score_field = Some(arguments.value("SCORE_FIELD")?.into()),
             b"PAYLOAD_FIELD" => self.payload_field = Some(arguments.value("PAYLOAD_FIELD")?.into()),
@@ -122,7 +122,7 @@ impl Definition {
         source: &[u8],
         arguments: &mut Arguments<'_>,
     ) -> Result<Field, SearchError> {
-        let name = if arguments.has("AS") {
+        let name = if arguments.consume("AS") {
             arguments.next().ok_or(SearchError::new("AS requires an argument"))?
         } else {
             source
@@ -138,9 +138,9 @@ impl Definition {
             b"NUMERIC" => FieldKind::Numeric,
             b"GEO" => FieldKind::Geo,
             b"VECTOR" => FieldKind::Vector(VectorOptions::parse(arguments)?),
-            b"GEOSHAPE" if arguments.has("FLAT") => FieldKind::Shape(Surface::Flat),
+            b"GEOSHAPE" if arguments.consume("FLAT") => FieldKind::Shape(Surface::Flat),
             b"GEOSHAPE" => {
-                arguments.has("SPHERICAL");
+                arguments.consume("SPHERICAL");
                 FieldKind::Shape(Surface::Spherical)
             }
             _ => {
@@ -148,7 +148,7 @@ impl Definition {
                 return Err(SearchError::new(format!("Invalid field type for field `{name}`")));
             }
         };
-        while options.read(arguments) {}
+        while options.read_missing(arguments) {}
         let keeps_case = matches!(&kind, FieldKind::Tag(tag) if tag.case_sensitive);
         let mut field = Field {
             source: source.into(),
@@ -167,12 +167,12 @@ impl Definition {
         loop {
             if matches!(field.kind, FieldKind::Vector(_)) {
                 break;
-            } else if arguments.has("SORTABLE") {
+            } else if arguments.consume("SORTABLE") {
                 field.sortable = true;
                 if field.kind != FieldKind::Geo {
-                    field.unnormalized |= arguments.has("UNF");
+                    field.unnormalized |= arguments.consume("UNF");
                 }
-            } else if arguments.has("NOINDEX") {
+            } else if arguments.consume("NOINDEX") {
                 field.no_index = true;
             } else {
                 break;
@@ -192,8 +192,8 @@ impl Definition {
         arguments: &mut Arguments<'_>,
         common: &mut CommonOptions,
     ) -> Result<TextOptions, SearchError> {
-        let texts = self.fields.iter().filter(|field| matches!(field.kind, FieldKind::Text(_)));
-        let bit = u8::try_from(texts.count()).expect("there are at most 128 text fields");
+        let text_fields = self.fields.iter().filter(|field| matches!(field.kind, FieldKind::Text(_)));
+        let bit = u8::try_from(text_fields.count()).expect("there are at most 128 text fields");
         if usize::from(bit) == TEXT_FIELDS_MAX {
             let text = format!("Schema is limited to {TEXT_FIELDS_MAX} TEXT fields");
             return Err(SearchError::new(text));
@@ -201,20 +201,20 @@ impl Definition {
         let mut options =
             TextOptions { bit, weight: 1.0, no_stem: false, suffixes: false, phonetic: false };
         loop {
-            if arguments.has("WEIGHT") {
+            if arguments.consume("WEIGHT") {
                 options.weight = arguments.number("weight")?;
                 if !options.weight.is_finite() {
-                    return Err(SearchError::arguments("weight", OUT_OF_BOUNDS));
+                    return Err(SearchError::bad_arguments("weight", OUT_OF_BOUNDS));
                 }
-            } else if arguments.has("NOSTEM") {
+            } else if arguments.consume("NOSTEM") {
                 options.no_stem = true;
-            } else if arguments.has("WITHSUFFIXTRIE") {
+            } else if arguments.consume("WITHSUFFIXTRIE") {
                 options.suffixes = true;
-            } else if arguments.has("PHONETIC") {
+            } else if arguments.consume("PHONETIC") {
                 let missing = SearchError::new("PHONETIC requires an argument");
                 check_matcher(arguments.next().ok_or(missing)?)?;
                 options.phonetic = true;
-            } else if !common.read(arguments) && !common.read_empty(arguments) {
+            } else if !common.read_missing(arguments) && !common.read_empty(arguments) {
                 return Ok(options);
             }
         }
@@ -228,7 +228,7 @@ impl Definition {
         let separator = if self.key_type == KeyType::Json { None } else { Some(b',') };
         let mut options = TagOptions { separator, case_sensitive: false, suffixes: false };
         loop {
-            if arguments.has("SEPARATOR") {
+            if arguments.consume("SEPARATOR") {
                 let given = arguments.next();
                 let given = given.ok_or(SearchError::new("SEPARATOR requires an argument"))?;
                 let [separator] = given else {
@@ -238,11 +238,11 @@ impl Definition {
                     )));
                 };
                 options.separator = Some(*separator);
-            } else if arguments.has("CASESENSITIVE") {
+            } else if arguments.consume("CASESENSITIVE") {
                 options.case_sensitive = true;
-            } else if arguments.has("WITHSUFFIXTRIE") {
+            } else if arguments.consume("WITHSUFFIXTRIE") {
                 options.suffixes = true;
-            } else if !common.read(arguments) && !common.read_empty(arguments) {
+            } else if !common.read_missing(arguments) && !common.read_empty(arguments) {
                 return Ok(options);
             }
         }
@@ -257,14 +257,14 @@ struct CommonOptions {
 }
 
 impl CommonOptions {
-    fn read(&mut self, arguments: &mut Arguments<'_>) -> bool {
-        let found = arguments.has("INDEXMISSING");
+    fn read_missing(&mut self, arguments: &mut Arguments<'_>) -> bool {
+        let found = arguments.consume("INDEXMISSING");
         self.missing |= found;
         found
     }
 
     fn read_empty(&mut self, arguments: &mut Arguments<'_>) -> bool {
-        let found = arguments.has("INDEXEMPTY");
+        let found = arguments.consume("INDEXEMPTY");
         self.empty |= found;
         found
     }
@@ -283,5 +283,5 @@ fn check_matcher(name: &[u8]) -> Result<(), SearchError> {
 
 /// Parses a language name.
 fn parse_language(name: &[u8]) -> Result<Language, SearchError> {
-    Language::named(name).ok_or(SearchError::new("Invalid language"))
+    Language::from_name(name).ok_or(SearchError::new("Invalid language"))
 }

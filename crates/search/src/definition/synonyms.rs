@@ -29,22 +29,22 @@ impl Synonyms {
     /// # Errors
     /// If the group would exceed the size limit.
     pub fn update(&mut self, group: &[u8], words: &[&[u8]]) -> Result<Vec<Box<str>>, SearchError> {
-        let known = self.groups.get(group).cloned().unwrap_or_default();
-        let mut all = BTreeSet::clone(&known);
+        let existing = self.groups.get(group).cloned().unwrap_or_default();
+        let mut merged = BTreeSet::clone(&existing);
         let mut lower = String::new();
         for word in words {
             normalize(&String::from_utf8_lossy(word), &mut lower);
-            all.insert(lower.as_str().into());
+            merged.insert(lower.as_str().into());
         }
-        if all.len() > GROUP_WORDS_MAX {
+        if merged.len() > GROUP_WORDS_MAX {
             let text = format!("A synonym group is limited to {GROUP_WORDS_MAX} words");
             return Err(SearchError::new(text));
         }
-        let new: Vec<Box<str>> = all.difference(&known).cloned().collect();
+        let new: Vec<Box<str>> = merged.difference(&existing).cloned().collect();
         for word in &new {
             self.groups_by_word.entry(word.clone()).or_default().insert(group.into());
         }
-        self.groups.insert(group.into(), all.into());
+        self.groups.insert(group.into(), merged.into());
         Ok(new)
     }
 

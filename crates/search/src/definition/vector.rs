@@ -10,7 +10,7 @@ const DIMENSIONS_MAX: usize = 32_768;
 const LINKS_MAX: usize = 512;
 
 /// Maximum `EF_CONSTRUCTION` and `EF_RUNTIME`.
-const CANDIDATES_MAX: usize = 4_096;
+const EF_MAX: usize = 4_096;
 
 /// A graph algorithm added in Redis 8.2. Mapped to HNSW with the same degree and candidate counts.
 const VAMANA: &str = "SVS-VAMANA";
@@ -21,7 +21,7 @@ pub struct VectorOptions {
     /// The search algorithm.
     pub algorithm: VectorAlgorithm,
     /// The element type.
-    pub number: NumberType,
+    pub element_type: NumberType,
     /// Number of elements per vector.
     pub dimensions: usize,
     /// The distance metric.
@@ -43,16 +43,16 @@ pub struct HnswOptions {
     /// `M`: links per row in each layer, doubled in layer 0.
     pub links: usize,
     /// `EF_CONSTRUCTION`: candidate list size during insertion.
-    pub build_candidates: usize,
+    pub ef_construction: usize,
     /// `EF_RUNTIME`: candidate list size during search.
-    pub search_candidates: usize,
+    pub ef_runtime: usize,
     /// `EPSILON`: relative margin by which a range search explores beyond its radius.
     pub epsilon: f64,
 }
 
 impl Default for HnswOptions {
     fn default() -> HnswOptions {
-        HnswOptions { links: 16, build_candidates: 200, search_candidates: 10, epsilon: 0.01 }
+        HnswOptions { links: 16, ef_construction: 200, ef_runtime: 10, epsilon: 0.01 }
     }
 }
 
@@ -93,7 +93,7 @@ impl NumberType {
         }
     }
 
-    /// Its name in `FT.CREATE`.
+    /// The type's name in `FT.CREATE`.
     pub fn name(self) -> &'static str {
         name_of(&Self::ALL, self)
     }
@@ -114,7 +114,7 @@ impl Metric {
     const ALL: [(&str, Metric); 3] =
         [("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
 
-    /// Its name in `FT.CREATE`.
+    /// The metric's name in `FT.CREATE`.
     pub fn name(self) -> &'static str {
         name_of(&Self::ALL, self)
     }
@@ -133,8 +133,8 @@ impl VectorOptions {
     /// Parses the arguments after `VECTOR`: an algorithm, a count, and name-value pairs.
     pub(super) fn parse(arguments: &mut Arguments<'_>) -> Result<VectorOptions, SearchError> {
         let name = arguments.value("vector similarity algorithm")?;
-        let is_it = |known: &&str| name.eq_ignore_ascii_case(known.as_bytes());
-        let algorithm = ["FLAT", "HNSW", VAMANA].into_iter().find(is_it);
+        let matches_name = |known: &&str| name.eq_ignore_ascii_case(known.as_bytes());
+        let algorithm = ["FLAT", "HNSW", VAMANA].into_iter().find(matches_name);
         let algorithm = algorithm.ok_or_else(|| unknown("algorithm"))?;
         let count: usize = arguments.number("vector similarity number of parameters")?;
         if !count.is_multiple_of(2) {
@@ -143,13 +143,13 @@ impl VectorOptions {
                  number as algorithm parameters (should be submitted as named arguments)"
             )));
         }
-        let mut read = Parameters { algorithm, ..Parameters::default() };
+        let mut params = Parameters { algorithm, ..Parameters::default() };
         for pair in 0..count / 2 {
             let Some(name) = arguments.next() else {
                 let text = format!("Expected {count} parameters but got {}", pair * 2);
                 return Err(SearchError::new(text));
             };
-            read.parameter(name, arguments)?;
+            params.parameter(name, arguments)?;
         }
         let missing = |what: &str| {
             SearchError::new(format!(
@@ -160,17 +160,17 @@ impl VectorOptions {
         Ok(VectorOptions {
             algorithm: match algorithm {
                 "FLAT" => VectorAlgorithm::Flat,
-                _ => VectorAlgorithm::Hnsw(read.graph),
+                _ => VectorAlgorithm::Hnsw(params.graph),
             },
-            number: read.number.ok_or_else(|| missing("TYPE"))?,
-            dimensions: read.dimensions.ok_or_else(|| missing("DIM"))?,
-            metric: read.metric.ok_or_else(|| missing("DISTANCE_METRIC"))?,
+            element_type: params.element_type.ok_or_else(|| missing("TYPE"))?,
+            dimensions: params.dimensions.ok_or_else(|| missing("DIM"))?,
+            metric: params.metric.ok_or_else(|| missing("DISTANCE_METRIC"))?,
         })
     }
 
     /// Vector size in bytes.
     pub fn bytes(&self) -> usize {
-        self.dimensions * self.number.bytes()
+        self.dimensions * self.element_type.bytes()
     }
 }
 
@@ -178,7 +178,7 @@ impl VectorOptions {
 #[derive(Default)]
 struct Parameters {
     algorithm: &'static str,
-    number: Option<NumberType>,
+    element_type: Option<NumberType>,
     dimensions: Option<usize>,
     metric: Option<Metric>,
     graph: HnswOptions,
@@ -189,57 +189,57 @@ impl Parameters {
     fn parameter(&mut self, name: &[u8], arguments: &mut Arguments<'_>) -> Result<(), SearchError> {
         let algorithm = self.algorithm;
         let (hnsw, vamana) = (algorithm == "HNSW", algorithm == VAMANA);
-        let of = |what: &str| format!("vector similarity {algorithm} index {what}");
+        let label = |what: &str| format!("vector similarity {algorithm} index {what}");
         let graph = &mut self.graph;
         match name.to_ascii_uppercase().as_slice() {
             b"TYPE" => {
-                let of = of("type");
-                let found = value_of(&NumberType::ALL, arguments.value(&of)?);
-                self.number = Some(found.ok_or_else(|| unknown_for(&of))?);
+                let label = label("type");
+                let found = value_of(&NumberType::ALL, arguments.value(&label)?);
+                self.element_type = Some(found.ok_or_else(|| unknown_for(&label))?);
             }
-            b"DIM" => self.dimensions = Some(bounded(arguments, &of("dim"), DIMENSIONS_MAX)?),
+            b"DIM" => self.dimensions = Some(bounded(arguments, &label("dim"), DIMENSIONS_MAX)?),
             b"DISTANCE_METRIC" => {
-                let of = of("metric");
-                let found = value_of(&Metric::ALL, arguments.value(&of)?);
-                self.metric = Some(found.ok_or_else(|| unknown_for(&of))?);
+                let label = label("metric");
+                let found = value_of(&Metric::ALL, arguments.value(&label)?);
+                self.metric = Some(found.ok_or_else(|| unknown_for(&label))?);
             }
             // Ignored: in Redis these two are only preallocation hints.
-            b"INITIAL_CAP" => drop(arguments.number::<u64>(&of("initial cap"))?),
+            b"INITIAL_CAP" => drop(arguments.number::<u64>(&label("initial cap"))?),
             b"BLOCK_SIZE" if algorithm == "FLAT" => {
-                arguments.number::<u64>(&of("block size"))?;
+                arguments.number::<u64>(&label("block size"))?;
             }
-            b"M" if hnsw => graph.links = bounded(arguments, &of("m"), LINKS_MAX)?.max(2),
+            b"M" if hnsw => graph.links = bounded(arguments, &label("m"), LINKS_MAX)?.max(2),
             b"EF_CONSTRUCTION" if hnsw => {
-                graph.build_candidates = bounded(arguments, &of("efConstruction"), CANDIDATES_MAX)?;
+                graph.ef_construction = bounded(arguments, &label("efConstruction"), EF_MAX)?;
             }
             b"EF_RUNTIME" if hnsw => {
-                graph.search_candidates = bounded(arguments, &of("efRuntime"), CANDIDATES_MAX)?;
+                graph.ef_runtime = bounded(arguments, &label("efRuntime"), EF_MAX)?;
             }
             // The lowest layer has twice as many links as the others.
             b"GRAPH_MAX_DEGREE" if vamana => {
-                graph.links = (bounded(arguments, &of("degree"), 2 * LINKS_MAX)? / 2).max(2);
+                graph.links = (bounded(arguments, &label("degree"), 2 * LINKS_MAX)? / 2).max(2);
             }
             b"CONSTRUCTION_WINDOW_SIZE" if vamana => {
-                graph.build_candidates = bounded(arguments, &of("window size"), CANDIDATES_MAX)?;
+                graph.ef_construction = bounded(arguments, &label("window size"), EF_MAX)?;
             }
             b"SEARCH_WINDOW_SIZE" if vamana => {
-                graph.search_candidates = bounded(arguments, &of("window size"), CANDIDATES_MAX)?;
+                graph.ef_runtime = bounded(arguments, &label("window size"), EF_MAX)?;
             }
             // Ignored: vectors are stored uncompressed.
-            b"COMPRESSION" if vamana => drop(arguments.value(&of("compression"))?),
+            b"COMPRESSION" if vamana => drop(arguments.value(&label("compression"))?),
             b"TRAINING_THRESHOLD" | b"REDUCE" if vamana => {
-                arguments.number::<u64>(&of("compression"))?;
+                arguments.number::<u64>(&label("compression"))?;
             }
             b"EPSILON" if hnsw || vamana => {
-                let of = of("epsilon");
-                graph.epsilon = arguments.number(&of)?;
+                let label = label("epsilon");
+                graph.epsilon = arguments.number(&label)?;
                 if !(graph.epsilon > 0.0 && graph.epsilon.is_finite()) {
-                    return Err(SearchError::arguments(&of, OUT_OF_BOUNDS));
+                    return Err(SearchError::bad_arguments(&label, OUT_OF_BOUNDS));
                 }
             }
             _ => {
-                let of = format!("algorithm {algorithm}");
-                return Err(SearchError::arguments(&of, &text(name)));
+                let label = format!("algorithm {algorithm}");
+                return Err(SearchError::bad_arguments(&label, &text(name)));
             }
         }
         Ok(())
@@ -247,12 +247,12 @@ impl Parameters {
 }
 
 /// A number from 1 to `max`.
-fn bounded(arguments: &mut Arguments<'_>, of: &str, max: usize) -> Result<usize, SearchError> {
-    let value: usize = arguments.number(of)?;
+fn bounded(arguments: &mut Arguments<'_>, label: &str, max: usize) -> Result<usize, SearchError> {
+    let value: usize = arguments.number(label)?;
     if (1..=max).contains(&value) {
         Ok(value)
     } else {
-        Err(SearchError::arguments(of, OUT_OF_BOUNDS))
+        Err(SearchError::bad_arguments(label, OUT_OF_BOUNDS))
     }
 }
 
@@ -260,6 +260,6 @@ fn unknown(what: &str) -> SearchError {
     unknown_for(&format!("vector similarity {what}"))
 }
 
-fn unknown_for(of: &str) -> SearchError {
-    SearchError::arguments(of, "Unknown argument")
+fn unknown_for(label: &str) -> SearchError {
+    SearchError::bad_arguments(label, "Unknown argument")
 }

@@ -20,7 +20,7 @@ struct Fragment {
 }
 
 /// Renders a highlighted or summarized text.
-pub(super) fn show(excerpt: &Excerpt, text: &str, marks: &[Mark]) -> Vec<u8> {
+pub(super) fn render(excerpt: &Excerpt, text: &str, marks: &[Mark]) -> Vec<u8> {
     let mut out = Vec::new();
     let tags = excerpt.tags.as_ref();
     let Some(summary) = &excerpt.summary else {
@@ -29,7 +29,7 @@ pub(super) fn show(excerpt: &Excerpt, text: &str, marks: &[Mark]) -> Vec<u8> {
         return out;
     };
     if marks.is_empty() {
-        copy_collapsed(beginning(summary, text).as_bytes(), &mut out);
+        copy_collapsed(leading_words(summary, text).as_bytes(), &mut out);
         return out;
     }
     for fragment in best(fragments(marks), summary.fragments_max) {
@@ -75,7 +75,7 @@ fn write(
 }
 
 /// The summary of a text without matches: its first words.
-fn beginning<'t>(summary: &Summary, text: &'t str) -> &'t str {
+fn leading_words<'t>(summary: &Summary, text: &'t str) -> &'t str {
     let words = summary.words.saturating_mul(summary.fragments_max).saturating_add(1);
     let bytes = words.saturating_mul(WORD_BYTES);
     if text.len() <= bytes {
@@ -94,7 +94,7 @@ fn fragments(marks: &[Mark]) -> Vec<Fragment> {
             terms.clear();
             fragments.push(Fragment { marks: number..number, score: 0.0 });
         }
-        let fragment = fragments.last_mut().expect("the first mark begins one");
+        let fragment = fragments.last_mut().expect("the first mark starts a fragment");
         fragment.marks.end = number + 1;
         // Repeated terms do not add to the score.
         if !terms.contains(&mark.term) {
@@ -125,13 +125,13 @@ fn context_range(text: &str, marks: &[Mark], words: usize) -> std::ops::Range<us
     let text = text.as_bytes();
     let is_gap = |at: usize| text.get(at).is_none_or(|&byte| is_separator(byte));
     // Cut only at word boundaries.
-    let begins = |at: &usize| !is_gap(*at) && (*at == 0 || is_gap(at - 1));
+    let is_word_start = |at: &usize| !is_gap(*at) && (*at == 0 || is_gap(at - 1));
     // As in Redis, the end of the text is not a word boundary.
-    let ends = |at: &usize| *at < text.len() && is_gap(*at) && !is_gap(at - 1);
+    let is_word_end = |at: &usize| *at < text.len() && is_gap(*at) && !is_gap(at - 1);
     let lowest = (first.start + 1).saturating_sub(bytes).min(first.start);
     let highest = last.end.saturating_add(bytes).min(text.len());
-    let start = (lowest..first.start).find(begins).unwrap_or(first.start);
-    let end = (last.end + 1..=highest).rfind(ends);
+    let start = (lowest..first.start).find(is_word_start).unwrap_or(first.start);
+    let end = (last.end + 1..=highest).rfind(is_word_end);
     // If no further word fits, include the separator after the match.
     let end = end.unwrap_or((last.end + 1).min(text.len()));
     start..end

@@ -35,7 +35,7 @@ struct QueryTerm {
     fields: u128,
     /// Inverse document frequency.
     idf: f64,
-    number: usize,
+    id: usize,
 }
 
 /// An occurrence of a query term.
@@ -93,13 +93,13 @@ impl Highlighter {
                 self.add_term(index, TermKind::Stem, &expansion.stem, fields);
                 let synonyms = expansion.groups.iter().flat_map(|group| group.words.iter());
                 synonyms.for_each(|word| self.add_term(index, TermKind::Word, word, fields));
-                if let Some(sound) = &expansion.sound {
+                if let Some(sound) = &expansion.phonetic_code {
                     self.add_term(index, TermKind::Phonetic, sound, fields);
                 }
             }
             Kind::Pattern(pattern) if self.patterns.len() < PATTERNS_MAX => {
                 let number = self.count();
-                self.patterns.push((pattern.clone(), QueryTerm { fields, idf: 1.0, number }));
+                self.patterns.push((pattern.clone(), QueryTerm { fields, idf: 1.0, id: number }));
             }
             Kind::Phrase(nodes) | Kind::And(nodes) | Kind::Or(nodes) => {
                 nodes.iter().for_each(|node| self.add(index, node));
@@ -113,7 +113,7 @@ impl Highlighter {
         let number = self.count();
         let documents = index.text.postings(kind, term.as_bytes()).map_or(0, |found| found.len());
         let idf = idf(index.len(), documents.into());
-        let query_term = QueryTerm { fields: 0, idf, number };
+        let query_term = QueryTerm { fields: 0, idf, id: number };
         self.terms[kind as usize].entry(term.into()).or_insert(query_term).fields |= fields;
     }
 
@@ -123,25 +123,25 @@ impl Highlighter {
     }
 
     /// Renders a field's text for the reply.
-    pub fn show<'t>(&self, field: &[u8], text: &'t [u8]) -> Cow<'t, [u8]> {
-        let (Some(excerpt), Some(options)) = (self.excerpts.of(field), self.fields.get(field))
+    pub fn render<'t>(&self, field: &[u8], text: &'t [u8]) -> Cow<'t, [u8]> {
+        let (Some(excerpt), Some(options)) = (self.excerpts.for_field(field), self.fields.get(field))
         else {
             return Cow::Borrowed(text);
         };
         let text = String::from_utf8_lossy(text);
         let marks = self.marks(&text, options);
-        Cow::Owned(fragments::show(&excerpt, &text, &marks))
+        Cow::Owned(fragments::render(&excerpt, &text, &marks))
     }
 
     fn marks(&self, text: &str, field: &TextOptions) -> Vec<Mark> {
         let (mut marks, mut position) = (Vec::new(), 0);
-        let mut words = Tokenizer::of(text, self.language);
+        let mut words = Tokenizer::for_language(text, self.language);
         while let Some(word) = words.next() {
             if self.stop_words.contains(word) {
                 continue;
             }
             position += 1;
-            if let Some(QueryTerm { number, idf, .. }) = self.find(word, field) {
+            if let Some(QueryTerm { id: number, idf, .. }) = self.find(word, field) {
                 let (start, end) = words.span();
                 marks.push(Mark { start, end, position, term: number, idf });
             }
@@ -163,12 +163,12 @@ impl Highlighter {
     }
 
     fn find(&self, word: &str, field: &TextOptions) -> Option<QueryTerm> {
-        let counts = |query_term: &&QueryTerm| query_term.fields >> field.bit & 1 != 0;
+        let applies = |query_term: &&QueryTerm| query_term.fields >> field.bit & 1 != 0;
         let term = |kind: TermKind, term: &str| {
-            self.terms[kind as usize].get(term).filter(counts).copied()
+            self.terms[kind as usize].get(term).filter(applies).copied()
         };
         let pattern = || {
-            let found = self.patterns.iter().filter(|(_, query_term)| counts(&query_term));
+            let found = self.patterns.iter().filter(|(_, query_term)| applies(&query_term));
             let mut found = found.filter(|(pattern, _)| pattern.is_match(word.as_bytes()));
             found.next().map(|(_, query_term)| *query_term)
         };
@@ -177,10 +177,10 @@ impl Highlighter {
             let stems = !field.no_stem && self.may_have_stem(word);
             stems.then(|| term(TermKind::Stem, &self.language.stem(word))).flatten()
         };
-        let sounds = || {
-            let sounds = field.phonetic && has(TermKind::Phonetic);
-            sounds.then(|| term(TermKind::Phonetic, &phonetic_code(word)?)).flatten()
+        let phonetic = || {
+            let phonetic = field.phonetic && has(TermKind::Phonetic);
+            phonetic.then(|| term(TermKind::Phonetic, &phonetic_code(word)?)).flatten()
         };
-        term(TermKind::Word, word).or_else(stem).or_else(sounds).or_else(pattern)
+        term(TermKind::Word, word).or_else(stem).or_else(phonetic).or_else(pattern)
     }
 }

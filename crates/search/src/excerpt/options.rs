@@ -59,27 +59,27 @@ impl Default for Summary {
 
 impl Excerpts {
     /// The options for a field, or `None` if it is returned unchanged.
-    pub fn of(&self, field: &[u8]) -> Option<Excerpt> {
-        let own = self.fields.get(field);
-        if own.is_none() && !self.fields.is_empty() {
+    pub fn for_field(&self, field: &[u8]) -> Option<Excerpt> {
+        let per_field = self.fields.get(field);
+        if per_field.is_none() && !self.fields.is_empty() {
             return None;
         }
-        let own = own.cloned().unwrap_or_default();
-        let shown = Excerpt {
-            tags: own.tags.or_else(|| self.defaults.tags.clone()),
-            summary: own.summary.or_else(|| self.defaults.summary.clone()),
+        let per_field = per_field.cloned().unwrap_or_default();
+        let effective = Excerpt {
+            tags: per_field.tags.or_else(|| self.defaults.tags.clone()),
+            summary: per_field.summary.or_else(|| self.defaults.summary.clone()),
         };
-        (shown != Excerpt::default()).then_some(shown)
+        (effective != Excerpt::default()).then_some(effective)
     }
 
     /// Whether all fields are returned unchanged.
     pub fn is_empty(&self) -> bool {
-        let nothing = Excerpt::default();
-        self.defaults == nothing && self.fields.values().all(|own| *own == nothing)
+        let unset = Excerpt::default();
+        self.defaults == unset && self.fields.values().all(|per_field| *per_field == unset)
     }
 
     /// Registers a field listed in `RETURN`.
-    pub(crate) fn show(&mut self, field: &[u8]) {
+    pub(crate) fn add_returned_field(&mut self, field: &[u8]) {
         self.field(field);
     }
 
@@ -93,16 +93,16 @@ impl Excerpts {
         arguments: &mut Arguments<'_>,
         definition: &Definition,
     ) -> Result<bool, SearchError> {
-        let (fields, read) = if arguments.has("SUMMARIZE") {
+        let (fields, read) = if arguments.consume("SUMMARIZE") {
             let invalid = |_| SearchError::new("Bad arguments for SUMMARIZE");
             let fields = fields(arguments, "SUMMARIZE").map_err(invalid)?;
             let summary = Some(summary(arguments).map_err(invalid)?);
             (fields, Excerpt { tags: None, summary })
-        } else if arguments.has("HIGHLIGHT") {
+        } else if arguments.consume("HIGHLIGHT") {
             let invalid = |_| SearchError::new("Bad arguments for HIGHLIGHT");
             let fields = fields(arguments, "HIGHLIGHT").map_err(invalid)?;
             let mut tags = Tags::default();
-            if arguments.has("TAGS") {
+            if arguments.consume("TAGS") {
                 let [open, close] = arguments.take("HIGHLIGHT").map_err(invalid)?;
                 tags = Tags { open: open.into(), close: close.into() };
             }
@@ -114,35 +114,35 @@ impl Excerpts {
             return Err(SearchError::new(format!("No such property `{}`", text(unknown))));
         }
         if fields.is_empty() {
-            self.defaults.take(read);
+            self.defaults.merge(read);
         } else {
-            fields.iter().for_each(|name| self.field(name).take(read.clone()));
+            fields.iter().for_each(|name| self.field(name).merge(read.clone()));
         }
         Ok(true)
     }
 }
 
 impl Excerpt {
-    fn take(&mut self, read: Excerpt) {
+    fn merge(&mut self, read: Excerpt) {
         self.tags = read.tags.or(self.tags.take());
         self.summary = read.summary.or(self.summary.take());
     }
 }
 
 /// `[FIELDS count name …]`
-fn fields<'a>(arguments: &mut Arguments<'a>, of: &str) -> Result<&'a [&'a [u8]], SearchError> {
-    if arguments.has("FIELDS") { arguments.list(of) } else { Ok(&[]) }
+fn fields<'a>(arguments: &mut Arguments<'a>, option: &str) -> Result<&'a [&'a [u8]], SearchError> {
+    if arguments.consume("FIELDS") { arguments.list(option) } else { Ok(&[]) }
 }
 
 /// `[FRAGS count] [LEN words] [SEPARATOR text]`
 fn summary(arguments: &mut Arguments<'_>) -> Result<Summary, SearchError> {
     let mut summary = Summary::default();
     loop {
-        if arguments.has("FRAGS") {
+        if arguments.consume("FRAGS") {
             summary.fragments_max = arguments.number("FRAGS")?;
-        } else if arguments.has("LEN") {
+        } else if arguments.consume("LEN") {
             summary.words = arguments.number("LEN")?;
-        } else if arguments.has("SEPARATOR") {
+        } else if arguments.consume("SEPARATOR") {
             summary.separator = arguments.value("SEPARATOR")?.into();
         } else {
             return Ok(summary);

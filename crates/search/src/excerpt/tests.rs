@@ -4,13 +4,13 @@ use crate::tests::{Bench, words};
 use crate::*;
 
 /// Returns a matching text as rendered in the reply.
-fn shown(text: &str, arguments: &str) -> String {
+fn rendered(text: &str, arguments: &str) -> String {
     let mut bench = Bench::new("SCHEMA t TEXT n TEXT NOSTEM p TEXT PHONETIC dm:en");
     bench.set("d", &format!("t={text}")).unwrap();
     let definition = bench.index.definition();
     let request = SearchRequest::parse(&words(arguments), definition, &Settings::default());
     let marker = request.unwrap().highlighter(&bench.index).unwrap().unwrap();
-    String::from_utf8(marker.show(b"t", text.as_bytes()).into()).unwrap()
+    String::from_utf8(marker.render(b"t", text.as_bytes()).into()).unwrap()
 }
 
 #[test]
@@ -28,7 +28,7 @@ fn query_terms_are_highlighted() {
         ("the", text),
         ("*", text),
     ] {
-        assert_eq!(shown(text, &format!("{query} HIGHLIGHT TAGS < >")), want, "{query}");
+        assert_eq!(rendered(text, &format!("{query} HIGHLIGHT TAGS < >")), want, "{query}");
     }
 }
 
@@ -47,11 +47,11 @@ fn fragments_have_requested_length() {
         (9, around(5, 6)),
         (20, around(13, 13)),
     ] {
-        assert_eq!(shown(&text, &format!("foo|bar SUMMARIZE LEN {len}")), want, "{len}");
+        assert_eq!(rendered(&text, &format!("foo|bar SUMMARIZE LEN {len}")), want, "{len}");
     }
     let end = "ab, (foo). de";
-    assert_eq!(shown(end, "foo SUMMARIZE SEPARATOR |"), "ab, (foo)|");
-    assert_eq!(shown(end, "foo SUMMARIZE LEN 1 HIGHLIGHT TAGS < >"), "<foo>)... ");
+    assert_eq!(rendered(end, "foo SUMMARIZE SEPARATOR |"), "ab, (foo)|");
+    assert_eq!(rendered(end, "foo SUMMARIZE LEN 1 HIGHLIGHT TAGS < >"), "<foo>)... ");
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn best_fragments_are_in_text_order() {
         [(1, "foo bar|"), (2, "foo bar|foo foo bar|"), (3, "foo|foo bar|foo foo bar|"), (0, "")]
     {
         let options = format!("foo|bar SUMMARIZE LEN 0 SEPARATOR | FRAGS {parts}");
-        assert_eq!(shown(&text, &options), want);
+        assert_eq!(rendered(&text, &options), want);
     }
 }
 
@@ -71,7 +71,7 @@ fn summary_without_matches_is_a_prefix() {
     let text = "x ".repeat(800);
     for (len, parts, bytes) in [(1, 1, 11), (1, 3, 23), (3, 3, 59), (20, 3, 365)] {
         let options = format!("* SUMMARIZE LEN {len} FRAGS {parts}");
-        assert_eq!(shown(&text, &options).len(), bytes, "{options}");
+        assert_eq!(rendered(&text, &options).len(), bytes, "{options}");
     }
-    assert_eq!(shown("abc def", "* SUMMARIZE"), "abc def");
+    assert_eq!(rendered("abc def", "* SUMMARIZE"), "abc def");
 }

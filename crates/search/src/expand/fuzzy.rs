@@ -16,7 +16,7 @@ pub(super) fn check_match(word: &str, distance: u8, text: &[u8]) -> MatchResult 
         letter.to_lowercase().for_each(|letter| edits.push(letter));
         if edits.lower_bound() > distance {
             let bytes = at + letter.len_utf8() - 1;
-            return MatchResult::SkipTo { bytes, then: next_byte(word, text.as_bytes()[bytes]) };
+            return MatchResult::SkipTo { prefix_len: bytes, next_byte: next_byte(word, text.as_bytes()[bytes]) };
         }
     }
     if edits.distance() <= distance { MatchResult::Match } else { MatchResult::NoMatch }
@@ -24,10 +24,10 @@ pub(super) fn check_match(word: &str, distance: u8, text: &[u8]) -> MatchResult 
 
 /// The next byte that could match, given the last byte of the character that exceeded the distance.
 /// Only a character of the word can match, and any non-ASCII byte may belong to one.
-fn next_byte(word: &str, wrong: u8) -> u8 {
+fn next_byte(word: &str, rejected: u8) -> u8 {
     let letters = word.bytes().flat_map(|byte| [byte, byte.to_ascii_uppercase()]);
     // UTF-8 has no byte 0xff.
-    letters.filter(|byte| *byte > wrong).fold((wrong + 1).max(0x80), u8::min)
+    letters.filter(|byte| *byte > rejected).fold((rejected + 1).max(0x80), u8::min)
 }
 
 #[cfg(test)]
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn letters_are_counted() {
+    fn distance_counts_characters() {
         for (word, distance, text, fits) in [
             ("run", 1, "runs", true),
             ("rnus", 1, "runs", false),
@@ -54,7 +54,7 @@ mod tests {
         {
             assert_eq!(
                 check_match("hello", 1, text.as_bytes()),
-                MatchResult::SkipTo { bytes, then },
+                MatchResult::SkipTo { prefix_len, next_byte },
                 "{text}"
             );
         }

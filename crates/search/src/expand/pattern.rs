@@ -25,18 +25,18 @@ pub(super) enum MatchResult {
     Match,
     /// No match; continue with the next term.
     NoMatch,
-    /// No match; skip to the term's first `bytes` bytes followed by `then`.
-    SkipTo { bytes: usize, then: u8 },
+    /// No match; skip to the term's first `prefix_len` bytes followed by `next_byte`.
+    SkipTo { prefix_len: usize, next_byte: u8 },
 }
 
 impl Pattern {
     /// Maps the pattern's text, except for fuzzy patterns.
-    pub(crate) fn change(&self, change: impl Fn(&[u8]) -> Box<[u8]>) -> Pattern {
+    pub(crate) fn map_text(&self, map_text: impl Fn(&[u8]) -> Box<[u8]>) -> Pattern {
         match self {
-            Pattern::Prefix(part) => Pattern::Prefix(change(part)),
-            Pattern::Suffix(part) => Pattern::Suffix(change(part)),
-            Pattern::Infix(part) => Pattern::Infix(change(part)),
-            Pattern::Wildcard(pattern) => Pattern::Wildcard(change(pattern)),
+            Pattern::Prefix(literal) => Pattern::Prefix(map_text(literal)),
+            Pattern::Suffix(literal) => Pattern::Suffix(map_text(literal)),
+            Pattern::Infix(literal) => Pattern::Infix(map_text(literal)),
+            Pattern::Wildcard(pattern) => Pattern::Wildcard(map_text(pattern)),
             Pattern::Fuzzy(..) => self.clone(),
         }
     }
@@ -44,7 +44,7 @@ impl Pattern {
     /// The prefix of every match.
     pub(super) fn prefix(&self) -> &[u8] {
         match self {
-            Pattern::Prefix(part) => part,
+            Pattern::Prefix(literal) => literal,
             Pattern::Wildcard(pattern) => {
                 let end = pattern.iter().position(|byte| matches!(byte, b'*' | b'?' | b'\\'));
                 &pattern[..end.unwrap_or(pattern.len())]
@@ -54,12 +54,12 @@ impl Pattern {
     }
 
     /// The longest literal that every match contains.
-    pub(super) fn part(&self) -> &[u8] {
+    pub(super) fn literal(&self) -> &[u8] {
         match self {
-            Pattern::Prefix(part) | Pattern::Suffix(part) | Pattern::Infix(part) => part,
+            Pattern::Prefix(literal) | Pattern::Suffix(literal) | Pattern::Infix(literal) => literal,
             Pattern::Wildcard(pattern) => pattern
                 .split(|byte| matches!(byte, b'*' | b'?' | b'\\'))
-                .max_by_key(|part| part.len())
+                .max_by_key(|literal| literal.len())
                 .unwrap_or_default(),
             Pattern::Fuzzy(..) => &[],
         }
@@ -82,9 +82,9 @@ impl Pattern {
 
     pub(super) fn check_match(&self, text: &[u8]) -> MatchResult {
         let is_match = match self {
-            Pattern::Prefix(part) => text.starts_with(part),
-            Pattern::Suffix(part) => text.ends_with(part),
-            Pattern::Infix(part) => contains(text, part),
+            Pattern::Prefix(literal) => text.starts_with(literal),
+            Pattern::Suffix(literal) => text.ends_with(literal),
+            Pattern::Infix(literal) => contains(text, literal),
             Pattern::Wildcard(pattern) => matches_wildcard(pattern, text),
             Pattern::Fuzzy(word, distance) => return fuzzy::check_match(word, *distance, text),
         };
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn many_stars_cost_little() {
+    fn many_stars_match_quickly() {
         let pattern = b"*a".repeat(60);
         assert!(!matches_wildcard(&[&pattern[..], b"b"].concat(), &b"a".repeat(100_000)));
     }

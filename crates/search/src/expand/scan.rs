@@ -21,7 +21,7 @@ pub(crate) struct Scan {
 enum ResumeAt {
     Text(Box<[u8]>),
     /// A term ID among the trigram candidates.
-    Number(u32),
+    TermId(u32),
     End,
 }
 
@@ -36,22 +36,22 @@ impl Scan {
         &mut self,
         dictionary: &Dictionary,
         trigrams: Option<&Trigrams>,
-        is_wanted: impl Fn(u32) -> bool,
+        accepts: impl Fn(u32) -> bool,
         budget: &mut u32,
     ) -> bool {
         // With a prefix, a range scan of the sorted terms beats trigrams.
         if let (ResumeAt::Text(_), [], Some(_)) = (&self.next, self.pattern.prefix(), trigrams)
             && self.found.is_empty()
-            && Trigrams::can_find(self.pattern.part())
+            && Trigrams::can_find(self.pattern.literal())
         {
-            self.next = ResumeAt::Number(0);
+            self.next = ResumeAt::TermId(0);
         }
         while *budget > 0 {
             match std::mem::replace(&mut self.next, ResumeAt::End) {
-                ResumeAt::Text(text) => self.read(dictionary, &text, &is_wanted, budget),
-                ResumeAt::Number(number) => {
+                ResumeAt::Text(text) => self.read(dictionary, &text, &accepts, budget),
+                ResumeAt::TermId(term_id) => {
                     let trigrams = trigrams.expect("the trigram index outlives the query");
-                    self.read_candidates(dictionary, trigrams, number, budget);
+                    self.read_candidates(dictionary, trigrams, term_id, budget);
                 }
                 ResumeAt::End => return true,
             }
@@ -60,7 +60,7 @@ impl Scan {
     }
 
     /// Takes the matches, sorted.
-    pub(crate) fn take_found(&mut self) -> Vec<Arc<[u8]>> {
+    pub(crate) fn take_matches(&mut self) -> Vec<Arc<[u8]>> {
         let mut found = std::mem::take(&mut self.found);
         found.sort_unstable();
         // A term that was reinserted under a new ID may appear twice.
@@ -72,11 +72,11 @@ impl Scan {
         &mut self,
         dictionary: &Dictionary,
         from: &[u8],
-        is_wanted: impl Fn(u32) -> bool,
+        accepts: impl Fn(u32) -> bool,
         budget: &mut u32,
     ) {
-        let (mut texts, mut next) = (dictionary.from(from), Vec::new());
-        while let Some((text, number)) = texts.next() {
+        let (mut texts, mut next) = (dictionary.iter_from(from), Vec::new());
+        while let Some((text, term_id)) = texts.next() {
             if !text.starts_with(self.pattern.prefix()) || self.found.len() == self.limit {
                 return;
             }
@@ -86,12 +86,12 @@ impl Scan {
             }
             *budget = budget.saturating_sub(self.pattern.cost(text));
             match self.pattern.check_match(text) {
-                MatchResult::Match if is_wanted(number) => {
-                    self.found.push(dictionary.shared(number).clone());
+                MatchResult::Match if accepts(term_id) => {
+                    self.found.push(dictionary.shared(term_id).clone());
                 }
                 MatchResult::Match => {}
                 MatchResult::NoMatch => {}
-                MatchResult::SkipTo { bytes, then } => {
+                MatchResult::SkipTo { prefix_len: bytes, next_byte: then } => {
                     next.clear();
                     next.extend(text[..bytes].iter().chain([&then]));
                     texts.skip_to(&next);
@@ -107,16 +107,16 @@ impl Scan {
         from: u32,
         budget: &mut u32,
     ) {
-        let candidates = trigrams.with_part(self.pattern.part());
-        for number in candidates.range(from..) {
+        let candidates = trigrams.candidates(self.pattern.literal());
+        for term_id in candidates.range(from..) {
             if self.found.len() == self.limit {
                 return;
             }
             if *budget == 0 {
-                self.next = ResumeAt::Number(number);
+                self.next = ResumeAt::TermId(term_id);
                 return;
             }
-            let text = dictionary.shared(number);
+            let text = dictionary.shared(term_id);
             *budget = budget.saturating_sub(self.pattern.cost(text));
             if self.pattern.check_match(text) == MatchResult::Match {
                 self.found.push(text.clone());
@@ -133,8 +133,8 @@ mod tests {
         let (mut dictionary, mut trigrams) = (Dictionary::new(1), Trigrams::default());
         for n in 0..2000u32 {
             let text = format!("w{}rd{n}", ["o", "a", "ä", "xy"][n as usize % 4]);
-            let (number, _) = dictionary.find_or_add(text.as_bytes(), || text.as_bytes().into());
-            trigrams.insert(number, text.as_bytes());
+            let (term_id, _) = dictionary.find_or_add(text.as_bytes(), || text.as_bytes().into());
+            trigrams.insert(term_id, text.as_bytes());
         }
         (dictionary, trigrams)
     }
@@ -145,7 +145,7 @@ mod tests {
         while !scan.run(&dictionary, trigrams.then_some(&all), |_| true, &mut slice_budget.clone())
         {
         }
-        scan.take_found()
+        scan.take_matches()
     }
 
     #[test]
@@ -162,7 +162,7 @@ mod tests {
             let found = find(&pattern, false, u32::MAX, usize::MAX);
             let (dictionary, _) = dictionary();
             let plain = dictionary
-                .from(b"")
+                .iter_from(b"")
                 .filter(|(text, _)| pattern.check_match(text) == MatchResult::Match);
             assert!(
                 plain.map(|(text, _)| text.to_vec()).eq(found.iter().map(|text| text.to_vec()))

@@ -15,21 +15,21 @@ pub(crate) struct Trigrams {
 
 impl Trigrams {
     /// Whether the substring is long enough to look up.
-    pub(super) fn can_find(part: &[u8]) -> bool {
-        part.len() >= 3
+    pub(super) fn can_find(literal: &[u8]) -> bool {
+        literal.len() >= 3
     }
 
-    pub(crate) fn insert(&mut self, number: u32, text: &[u8]) {
+    pub(crate) fn insert(&mut self, term_id: u32, text: &[u8]) {
         for key in trigrams(text) {
             let entry = self.sets.entry(hash(key), |known| known.0 == key, |known| hash(known.0));
-            entry.or_insert_with(|| (key, RoaringBitmap::new())).get_mut().1.insert(number);
+            entry.or_insert_with(|| (key, RoaringBitmap::new())).get_mut().1.insert(term_id);
         }
     }
 
-    pub(crate) fn remove(&mut self, number: u32, text: &[u8]) {
+    pub(crate) fn remove(&mut self, term_id: u32, text: &[u8]) {
         for key in trigrams(text) {
             if let Ok(mut entry) = self.sets.find_entry(hash(key), |known| known.0 == key) {
-                entry.get_mut().1.remove(number);
+                entry.get_mut().1.remove(term_id);
                 if entry.get().1.is_empty() {
                     entry.remove();
                 }
@@ -37,10 +37,10 @@ impl Trigrams {
         }
     }
 
-    /// Candidate terms that contain all trigrams of `part`. May include false positives.
-    pub(super) fn with_part(&self, part: &[u8]) -> RoaringBitmap {
+    /// Candidate terms that contain all trigrams of `literal`. May include false positives.
+    pub(super) fn candidates(&self, literal: &[u8]) -> RoaringBitmap {
         let mut sets = Vec::new();
-        for key in trigrams(part) {
+        for key in trigrams(literal) {
             match self.sets.find(hash(key), |known| known.0 == key) {
                 Some((_, set)) => sets.push(set),
                 None => return RoaringBitmap::new(),

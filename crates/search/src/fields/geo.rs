@@ -5,9 +5,9 @@ use slotward_types::geo::{BITS, EARTH_RADIUS, LATITUDE_MAX, distance, gather, sp
 use super::{NumericField, Range};
 use crate::error::SearchError;
 
-/// Maximum number of cell ranges in a cover. More approximate the circle better but cost more
-/// lookups.
-const RANGES: usize = 24;
+/// Maximum number of cell ranges that cover a circle. A higher limit gives a tighter fit but costs
+/// more lookups.
+const COVER_RANGES_MAX: usize = 24;
 
 /// A distance unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,7 +28,7 @@ impl GeoUnit {
     ];
 
     /// Looks up a unit by name.
-    pub fn named(name: &[u8]) -> Option<GeoUnit> {
+    pub fn from_name(name: &[u8]) -> Option<GeoUnit> {
         let found =
             GeoUnit::ALL.iter().find(|(_, known, _)| name.eq_ignore_ascii_case(known.as_bytes()));
         found.map(|(unit, ..)| *unit)
@@ -88,7 +88,7 @@ impl GeoField {
         let Area { circle, cover } = area;
         let radius = circle.radius * circle.unit.metres();
         let centre = (circle.longitude, circle.latitude);
-        self.cells.all(doc).any(|cell| {
+        self.cells.doc_values(doc).any(|cell| {
             // Check the cover first: most points are far away, and distances are expensive.
             cover.iter().any(|range| range.contains(cell))
                 && distance(centre, cell_centre(cell as u64)) <= radius
@@ -137,7 +137,7 @@ impl Square {
         sides.map(|(at, max)| (scale(at, max), scale(at + size, max)))
     }
 
-    fn quarters(self) -> impl Iterator<Item = Square> {
+    fn quadrants(self) -> impl Iterator<Item = Square> {
         let depth = self.depth + 1;
         (0..4).map(move |n| Square { first: self.first + (n << (2 * (BITS - depth))), depth })
     }
@@ -175,7 +175,7 @@ impl Circle {
         } else {
             (angle.sin() / self.latitude.to_radians().cos()).min(1.0).asin().to_degrees()
         };
-        let touches = |square: &Square| {
+        let intersects = |square: &Square| {
             let [(west, east), (bottom, top)] = square.bounds();
             // Wrap around at the antimeridian.
             let near = |shift: f64| {
@@ -185,9 +185,9 @@ impl Circle {
             bottom <= north && top >= south && (near(0.0) || near(360.0) || near(-360.0))
         };
         let mut squares = vec![Square { first: 0, depth: 0 }];
-        while squares.len() <= RANGES / 4 && squares[0].depth < BITS {
+        while squares.len() <= COVER_RANGES_MAX / 4 && squares[0].depth < BITS {
             squares =
-                squares.into_iter().flat_map(Square::quarters).filter(|one| touches(one)).collect();
+                squares.into_iter().flat_map(Square::quadrants).filter(|one| intersects(one)).collect();
             if squares.is_empty() {
                 break;
             }

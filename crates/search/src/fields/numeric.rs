@@ -40,7 +40,7 @@ pub(crate) struct NumericField {
     /// Indexed by document. NaN means no value.
     column: ChunkedVec<f64>,
     /// All values of multi-value documents. The column holds the first.
-    lists: BTreeMap<u32, Box<[f64]>>,
+    multi_values: BTreeMap<u32, Box<[f64]>>,
     points: Sorted<Point>,
 }
 
@@ -67,17 +67,17 @@ impl NumericField {
     }
 
     /// All values of a document.
-    pub(crate) fn all(&self, doc: u32) -> impl Iterator<Item = f64> + '_ {
-        let list = if self.lists.is_empty() { None } else { self.lists.get(&doc) };
-        let one = if list.is_some() { None } else { self.get(doc) };
-        list.into_iter().flatten().copied().chain(one)
+    pub(crate) fn doc_values(&self, doc: u32) -> impl Iterator<Item = f64> + '_ {
+        let list = if self.multi_values.is_empty() { None } else { self.multi_values.get(&doc) };
+        let single = if list.is_some() { None } else { self.get(doc) };
+        list.into_iter().flatten().copied().chain(single)
     }
 
     /// Whether the document has a value in the range.
     pub(crate) fn matches(&self, doc: u32, range: &Range) -> bool {
         match self.column.get(doc) {
             Some(&value) if range.contains(value) => true,
-            _ => !self.lists.is_empty() && self.all(doc).any(|value| range.contains(value)),
+            _ => !self.multi_values.is_empty() && self.doc_values(doc).any(|value| range.contains(value)),
         }
     }
 
@@ -90,10 +90,10 @@ impl NumericField {
             return;
         }
         for (word, first) in marks.iter_mut().zip((base..).step_by(64)) {
-            *word = bits_between(self.column.from(first), min, max);
+            *word = bits_between(self.column.slice_from(first), min, max);
         }
         let end = base.saturating_add(marks.len() as u32 * 64);
-        for (doc, values) in self.lists.range(base..end) {
+        for (doc, values) in self.multi_values.range(base..end) {
             let matches = values.iter().any(|value| range.contains(*value));
             marks[(doc - base) as usize / 64] |= u64::from(matches) << (doc % 64);
         }
@@ -101,15 +101,15 @@ impl NumericField {
 
     /// Replaces a document's values, which must not be NaN.
     pub(crate) fn set(&mut self, doc: u32, values: &[f64]) {
-        if self.all(doc).eq(values.iter().copied()) {
+        if self.doc_values(doc).eq(values.iter().copied()) {
             return;
         }
-        let old: Vec<f64> = self.all(doc).collect();
+        let old: Vec<f64> = self.doc_values(doc).collect();
         for value in old {
             let position = self.points.find(|point| is_before(*point, value, doc));
             self.points.remove(position);
         }
-        self.lists.remove(&doc);
+        self.multi_values.remove(&doc);
         *self.column.entry(doc, || f64::NAN) = values.first().copied().unwrap_or(f64::NAN);
         for &value in values {
             assert!(!value.is_nan(), "cannot index NaN");
@@ -117,7 +117,7 @@ impl NumericField {
             self.points.insert(position, Point { value, doc });
         }
         if values.len() > 1 {
-            self.lists.insert(doc, values.into());
+            self.multi_values.insert(doc, values.into());
         }
     }
 
@@ -131,16 +131,16 @@ impl NumericField {
     /// The documents with a value in the range, ordered by value.
     pub(crate) fn docs(&self, range: Range) -> impl Iterator<Item = u32> + '_ {
         let start = self.points.find(|point| !range.satisfies_min(point.value));
-        let inside =
-            self.points.from(start).take_while(move |point| range.satisfies_max(point.value));
-        inside.map(|point| point.doc)
+        let in_range =
+            self.points.iter_from(start).take_while(move |point| range.satisfies_max(point.value));
+        in_range.map(|point| point.doc)
     }
 
     /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
         // A B-tree node has 11 entries and is about two thirds full.
-        let lists = self.lists.values().map(|list| size_of_val(&**list) + 36).sum::<usize>();
-        self.column.heap_bytes() + self.points.heap_bytes() + lists
+        let multi_values = self.multi_values.values().map(|list| size_of_val(&**list) + 36).sum::<usize>();
+        self.column.heap_bytes() + self.points.heap_bytes() + multi_values
     }
 }
 
@@ -190,12 +190,12 @@ mod tests {
                 model.insert(doc, values);
             }
             let range = Range { min: min.into(), max: max.into(), min_inclusive, max_inclusive };
-            let inside = model.values().flatten().filter(|&&value| range.contains(value)).count();
-            prop_assert_eq!(field.count(&range), inside);
-            prop_assert_eq!(field.docs(range).count(), inside);
+            let in_range = model.values().flatten().filter(|&&value| range.contains(value)).count();
+            prop_assert_eq!(field.count(&range), in_range);
+            prop_assert_eq!(field.docs(range).count(), in_range);
             for (doc, values) in model {
                 prop_assert_eq!(field.get(doc), values.first().copied());
-                prop_assert_eq!(field.matches(doc, &range), values.iter().any(|&one| range.contains(one)));
+                prop_assert_eq!(field.matches(doc, &range), values.iter().any(|&single| range.contains(single)));
             }
         }
     }

@@ -9,7 +9,7 @@ use crate::store::{ChunkedVec, Interner};
 pub(crate) struct StringColumn {
     values: Interner,
     /// Reference count of each value.
-    counts: ChunkedVec<u32>,
+    ref_counts: ChunkedVec<u32>,
     /// Per document: the value's ID plus one, or 0 for none.
     by_doc: ChunkedVec<u32>,
 }
@@ -18,30 +18,30 @@ impl StringColumn {
     pub(crate) fn new(seed: u64) -> StringColumn {
         StringColumn {
             values: Interner::new(seed),
-            counts: ChunkedVec::default(),
+            ref_counts: ChunkedVec::default(),
             by_doc: ChunkedVec::default(),
         }
     }
 
     /// The ID of a document's value.
-    fn number(&self, doc: u32) -> Option<u32> {
+    fn value_id(&self, doc: u32) -> Option<u32> {
         self.by_doc.get(doc)?.checked_sub(1)
     }
 
     /// A document's value.
     pub(crate) fn get(&self, doc: u32) -> Option<&Arc<[u8]>> {
-        Some(self.values.shared(self.number(doc)?))
+        Some(self.values.shared(self.value_id(doc)?))
     }
 
     pub(crate) fn set(&mut self, doc: u32, value: Option<&[u8]>) {
         let new = value.map_or(0, |value| 1 + self.intern(value));
-        if new == 0 && self.number(doc).is_none() {
+        if new == 0 && self.value_id(doc).is_none() {
             return;
         }
         let old = std::mem::replace(self.by_doc.entry(doc, || 0), new);
         if let Some(old) = old.checked_sub(1) {
-            self.counts[old] -= 1;
-            if self.counts[old] == 0 {
+            self.ref_counts[old] -= 1;
+            if self.ref_counts[old] == 0 {
                 self.values.remove(old);
             }
         }
@@ -49,13 +49,13 @@ impl StringColumn {
 
     /// Interns a value, increments its reference count and returns its ID.
     fn intern(&mut self, value: &[u8]) -> u32 {
-        let number = self.values.find(value).unwrap_or_else(|| self.values.add(value.into()));
-        *self.counts.entry(number, || 0) += 1;
-        number
+        let value_id = self.values.find(value).unwrap_or_else(|| self.values.add(value.into()));
+        *self.ref_counts.entry(value_id, || 0) += 1;
+        value_id
     }
 
     /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
-        self.values.heap_bytes() + self.counts.heap_bytes() + self.by_doc.heap_bytes()
+        self.values.heap_bytes() + self.ref_counts.heap_bytes() + self.by_doc.heap_bytes()
     }
 }

@@ -21,9 +21,9 @@ pub(crate) struct TagField {
     splitter: TagSplitter,
     dictionary: Dictionary,
     /// Per dictionary entry: the documents with that tag.
-    tagged: ChunkedVec<DocSet>,
+    doc_sets: ChunkedVec<DocSet>,
     /// Per dictionary entry: the number of documents with that raw value.
-    values: ChunkedVec<u32>,
+    ref_counts: ChunkedVec<u32>,
     /// Per document: the raw value's ID plus one, or 0 for none.
     by_doc: ChunkedVec<u32>,
     doc_sets_bytes: usize,
@@ -36,19 +36,19 @@ struct TagSplitter {
     separator: Option<u8>,
     case_sensitive: bool,
     /// `INDEXEMPTY`
-    with_empty: bool,
+    index_empty: bool,
     /// Whether documents are JSON and have lists of values.
-    lists: bool,
+    is_json: bool,
 }
 
 impl TagField {
-    pub(crate) fn new(seed: u64, options: &TagOptions, with_empty: bool, lists: bool) -> TagField {
+    pub(crate) fn new(seed: u64, options: &TagOptions, index_empty: bool, is_json: bool) -> TagField {
         let TagOptions { separator, case_sensitive, suffixes } = *options;
         TagField {
-            splitter: TagSplitter { separator, case_sensitive, with_empty, lists },
+            splitter: TagSplitter { separator, case_sensitive, index_empty, is_json },
             dictionary: Dictionary::new(seed),
-            tagged: ChunkedVec::default(),
-            values: ChunkedVec::default(),
+            doc_sets: ChunkedVec::default(),
+            ref_counts: ChunkedVec::default(),
             by_doc: ChunkedVec::default(),
             doc_sets_bytes: 0,
             trigrams: suffixes.then(Trigrams::default),
@@ -61,9 +61,9 @@ impl TagField {
     }
 
     /// Replaces a document's values.
-    pub(crate) fn set(&mut self, doc: u32, values: &[Cow<'_, [u8]>]) {
+    pub(crate) fn set(&mut self, doc: u32, ref_counts: &[Cow<'_, [u8]>]) {
         let joined;
-        let value = match values {
+        let value = match ref_counts {
             [] => None,
             [one] => Some(&**one),
             many => {
@@ -78,31 +78,31 @@ impl TagField {
         let splitter = self.splitter;
         let new = value.map_or(0, |value| {
             splitter.each_tag(value, |tag| self.insert(tag, doc));
-            let number = self.find_or_add(value);
-            self.values[number] += 1;
-            number + 1
+            let id = self.find_or_add(value);
+            self.ref_counts[id] += 1;
+            id + 1
         });
-        let old_number = std::mem::replace(self.by_doc.entry(doc, || 0), new);
+        let old_id = std::mem::replace(self.by_doc.entry(doc, || 0), new);
         let Some(old) = old else { return };
-        let mut kept = Vec::new();
+        let mut new_tags = Vec::new();
         if let Some(value) = value {
-            splitter.each_tag(value, |tag| kept.push(tag.to_vec()));
+            splitter.each_tag(value, |tag| new_tags.push(tag.to_vec()));
         }
-        kept.sort_unstable();
+        new_tags.sort_unstable();
         splitter.each_tag(&old, |tag| {
-            if kept.binary_search_by(|other| (**other).cmp(tag)).is_err()
-                && let Some(number) = self.dictionary.find(tag)
+            if new_tags.binary_search_by(|other| (**other).cmp(tag)).is_err()
+                && let Some(id) = self.dictionary.find(tag)
             {
-                self.remove_tag(number, doc);
+                self.remove_tag(id, doc);
             }
         });
-        self.values[old_number - 1] -= 1;
-        self.remove_unused(old_number - 1);
+        self.ref_counts[old_id - 1] -= 1;
+        self.remove_unused(old_id - 1);
     }
 
     /// The documents with a tag, which must be [normalized](TagField::normalize).
     pub(crate) fn docs(&self, tag: &[u8]) -> &DocSet {
-        self.dictionary.find(tag).map_or(&DocSet::Empty, |number| &self.tagged[number])
+        self.dictionary.find(tag).map_or(&DocSet::Empty, |id| &self.doc_sets[id])
     }
 
     /// The sorted dictionary. It also holds raw values, which [`is_tag`](TagField::is_tag) filters
@@ -112,8 +112,8 @@ impl TagField {
     }
 
     /// Whether a dictionary entry is a tag.
-    pub(crate) fn is_tag(&self, number: u32) -> bool {
-        !self.tagged[number].is_empty()
+    pub(crate) fn is_tag(&self, id: u32) -> bool {
+        !self.doc_sets[id].is_empty()
     }
 
     /// Normalizes a tag for comparison.
@@ -122,42 +122,42 @@ impl TagField {
     }
 
     fn find_or_add(&mut self, text: &[u8]) -> u32 {
-        let (number, _) = self.dictionary.find_or_add(text, || text.into());
-        self.tagged.entry(number, DocSet::default);
-        self.values.entry(number, || 0);
-        number
+        let (id, _) = self.dictionary.find_or_add(text, || text.into());
+        self.doc_sets.entry(id, DocSet::default);
+        self.ref_counts.entry(id, || 0);
+        id
     }
 
     fn insert(&mut self, tag: &[u8], doc: u32) {
-        let number = self.find_or_add(tag);
+        let id = self.find_or_add(tag);
         if let Some(trigrams) = &mut self.trigrams
-            && self.tagged[number].is_empty()
+            && self.doc_sets[id].is_empty()
         {
-            trigrams.insert(number, tag);
+            trigrams.insert(id, tag);
         }
-        self.change(number, |docs| docs.insert(doc));
+        self.update_docs(id, |docs| docs.insert(doc));
     }
 
-    fn remove_tag(&mut self, number: u32, doc: u32) {
-        self.change(number, |docs| docs.remove(doc));
+    fn remove_tag(&mut self, id: u32, doc: u32) {
+        self.update_docs(id, |docs| docs.remove(doc));
         if let Some(trigrams) = &mut self.trigrams
-            && self.tagged[number].is_empty()
+            && self.doc_sets[id].is_empty()
         {
-            trigrams.remove(number, self.dictionary.text(number));
+            trigrams.remove(id, self.dictionary.text(id));
         }
-        self.remove_unused(number);
+        self.remove_unused(id);
     }
 
-    fn remove_unused(&mut self, number: u32) {
-        if self.values[number] == 0 && self.tagged[number].is_empty() {
-            self.dictionary.remove(number);
+    fn remove_unused(&mut self, id: u32) {
+        if self.ref_counts[id] == 0 && self.doc_sets[id].is_empty() {
+            self.dictionary.remove(id);
         }
     }
 
-    fn change(&mut self, number: u32, change: impl FnOnce(&mut DocSet)) {
-        let docs = &mut self.tagged[number];
+    fn update_docs(&mut self, id: u32, update_docs: impl FnOnce(&mut DocSet)) {
+        let docs = &mut self.doc_sets[id];
         self.doc_sets_bytes -= docs.heap_bytes();
-        change(docs);
+        update_docs(docs);
         self.doc_sets_bytes += docs.heap_bytes();
     }
 
@@ -165,24 +165,24 @@ impl TagField {
     pub(crate) fn heap_bytes(&self) -> usize {
         let trigrams = self.trigrams.as_ref().map_or(0, Trigrams::heap_bytes);
         let columns =
-            self.tagged.heap_bytes() + self.values.heap_bytes() + self.by_doc.heap_bytes();
+            self.doc_sets.heap_bytes() + self.ref_counts.heap_bytes() + self.by_doc.heap_bytes();
         self.dictionary.heap_bytes() + columns + self.doc_sets_bytes + trigrams
     }
 }
 
 /// Splits a stored JSON array into its elements.
-pub(crate) fn values_of(column: &[u8]) -> impl Iterator<Item = &[u8]> {
+pub(crate) fn split_list(column: &[u8]) -> impl Iterator<Item = &[u8]> {
     column.split(|&byte| byte == LIST_SEPARATOR)
 }
 
 impl TagSplitter {
     /// Calls `each` for every tag in a stored value.
     fn each_tag(&self, column: &[u8], mut each: impl FnMut(&[u8])) {
-        let is_end =
-            |byte: &u8| Some(*byte) == self.separator || (self.lists && *byte == LIST_SEPARATOR);
-        for tag in column.split(is_end) {
+        let is_separator =
+            |byte: &u8| Some(*byte) == self.separator || (self.is_json && *byte == LIST_SEPARATOR);
+        for tag in column.split(is_separator) {
             let tag = tag.trim_ascii();
-            if !tag.is_empty() || self.with_empty {
+            if !tag.is_empty() || self.index_empty {
                 each(&self.normalize(tag));
             }
         }
@@ -212,7 +212,7 @@ mod tests {
 
     fn tags(field: &TagField) -> Vec<String> {
         let text = |tag: &[u8]| String::from_utf8_lossy(tag).into_owned();
-        let tags = field.dictionary.from(b"").filter(|(_, number)| field.is_tag(*number));
+        let tags = field.dictionary.iter_from(b"").filter(|(_, id)| field.is_tag(*id));
         tags.map(|(tag, _)| text(tag)).collect()
     }
 
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_values_leave_nothing_behind() {
+    fn replaced_values_are_freed() {
         let mut field = field(Some(b','), false);
         for doc in 0..500 {
             set(&mut field, doc, &[&format!("Tag{doc},all")]);

@@ -4,7 +4,7 @@
 //! terms. Finally the index is written in parallel, with one job per field and one per term range.
 
 use super::{Index, ValidatedDocument};
-use crate::document::{DocNumber, Document, Locator};
+use crate::document::{DocId, Document, Locator};
 use crate::text::Analysis;
 
 /// Jobs per thread, for load balancing.
@@ -25,39 +25,39 @@ pub trait Threads {
 impl Index {
     /// Indexes new documents, like repeated calls to [`put`](Index::put), and returns their IDs. An
     /// invalid document gets `None` and is not yet counted as a failure.
-    pub fn put_new<D: Document + Sync>(
+    pub fn insert_batch<D: Document + Sync>(
         &mut self,
         documents: &[(Locator, &D)],
         threads: &dyn Threads,
-    ) -> Vec<Option<DocNumber>> {
-        let parts = threads.count() * JOBS_PER_THREAD;
+    ) -> Vec<Option<DocId>> {
+        let job_count = threads.count() * JOBS_PER_THREAD;
         let raws: Vec<_> = documents.iter().map(|(_, document)| self.raw(*document)).collect();
-        let mut read: Vec<Option<(ValidatedDocument<'_>, Analysis)>> =
+        let mut analysed: Vec<Option<(ValidatedDocument<'_>, Analysis)>> =
             raws.iter().map(|_| None).collect();
-        let (index, each) = (&*self, documents.len().div_ceil(parts).max(1));
-        let shares = read.chunks_mut(each).zip(raws.chunks(each).zip(documents.chunks(each)));
-        let jobs = shares.map(|(read, (raws, documents))| {
+        let (index, chunk_len) = (&*self, documents.len().div_ceil(job_count).max(1));
+        let chunks = analysed.chunks_mut(chunk_len).zip(raws.chunks(chunk_len).zip(documents.chunks(chunk_len)));
+        let jobs = chunks.map(|(analysed, (raws, documents))| {
             Box::new(move || {
                 for (output, (raw, (_, document))) in
-                    read.iter_mut().zip(raws.iter().zip(documents))
+                    analysed.iter_mut().zip(raws.iter().zip(documents))
                 {
-                    *output = index.check(raw, *document).ok().map(|checked| {
-                        let analysis = index.analyse(&checked);
-                        (checked, analysis)
+                    *output = index.validate(raw, *document).ok().map(|validated| {
+                        let analysis = index.analyse(&validated);
+                        (validated, analysis)
                     });
                 }
             }) as Job<'_>
         });
         threads.run(jobs.collect());
 
-        let (mut numbers, mut texts, mut values) = (Vec::new(), Vec::new(), Vec::new());
-        for ((read, raw), (locator, document)) in read.into_iter().zip(&raws).zip(documents) {
-            numbers.push(read.map(|(checked, mut analysis)| {
-                let doc = self.add_document(*locator, &checked, &mut analysis);
+        let (mut ids, mut texts, mut values) = (Vec::new(), Vec::new(), Vec::new());
+        for ((analysed, raw), (locator, document)) in analysed.into_iter().zip(&raws).zip(documents) {
+            ids.push(analysed.map(|(validated, mut analysis)| {
+                let doc = self.add_document(*locator, &validated, &mut analysis);
                 self.set_payload(doc, *document);
                 texts.push((doc, analysis));
-                values.push((doc, checked.contents, raw));
-                DocNumber(doc)
+                values.push((doc, validated.contents, raw));
+                DocId(doc)
             }));
         }
 
@@ -70,12 +70,12 @@ impl Index {
             };
             Box::new(write) as Job<'_>
         });
-        self.text.insert_all(&texts, options, parts, |terms| {
+        self.text.insert_all(&texts, options, job_count, |terms| {
             // Field jobs can take longest, so they start first.
             let mut jobs: Vec<Job<'_>> = fields.collect();
             jobs.extend(terms.into_iter().map(|job| job as Job<'_>));
             threads.run(jobs);
         });
-        numbers
+        ids
     }
 }

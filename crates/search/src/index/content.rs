@@ -92,8 +92,8 @@ fn numeric(item: &Item<'_>) -> Result<f64, SearchError> {
 
 fn geo_point(item: &Item<'_>) -> Result<(f64, f64), SearchError> {
     let text = text(item).ok_or_else(|| type_mismatch(item))?;
-    let gap = |byte: &u8| matches!(byte, b',' | b' ');
-    let mut numbers = text.split(gap).filter(|part| !part.is_empty()).map(parse::<f64>);
+    let is_separator = |byte: &u8| matches!(byte, b',' | b' ');
+    let mut numbers = text.split(is_separator).filter(|part| !part.is_empty()).map(parse::<f64>);
     let (Some(Some(longitude)), Some(Some(latitude)), None) =
         (numbers.next(), numbers.next(), numbers.next())
     else {
@@ -112,7 +112,7 @@ fn shape(surface: Surface, raw: &Raw<'_>) -> Result<Shape, SearchError> {
         return Err(SearchError::new("Invalid JSON type: A GEOSHAPE field takes one shape"));
     };
     Shape::parse(text(item).ok_or_else(|| type_mismatch(item))?, surface)
-        .map_err(|why| SearchError::new(format!("Error indexing geoshape: {why}")))
+        .map_err(|reason| SearchError::new(format!("Error indexing geoshape: {reason}")))
 }
 
 /// Reads one vector, or several concatenated.

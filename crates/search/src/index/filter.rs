@@ -31,7 +31,7 @@ impl Filter {
     ///
     /// # Errors
     /// If the expression is invalid or references another field.
-    pub(crate) fn over_fields(text: &[u8], definition: &Definition) -> Result<Filter, SearchError> {
+    pub(crate) fn parse_schema_only(text: &[u8], definition: &Definition) -> Result<Filter, SearchError> {
         Filter::read(text, definition, false)
     }
 
@@ -60,28 +60,28 @@ impl Filter {
 
     /// Whether the document should be indexed. False if a required value is missing.
     pub(super) fn accepts(&self, document: &impl Document) -> bool {
-        self.holds(document).unwrap_or(false)
+        self.evaluate(document).unwrap_or(false)
     }
 
     /// Evaluates the filter. False if a required value is missing.
     ///
     /// # Errors
     /// If a value is invalid for the expression.
-    pub(crate) fn holds(&self, document: &impl Document) -> Result<bool, SearchError> {
+    pub(crate) fn evaluate(&self, document: &impl Document) -> Result<bool, SearchError> {
         let value = |source: &[u8]| match source {
             KEY => Value::text(document.key()),
             _ => value_of(&document.read(source)),
         };
         let row: Vec<Value> = self.sources.iter().map(|source| value(source)).collect();
-        let lacks_one = row.iter().any(Value::is_null);
+        let has_null = row.iter().any(Value::is_null);
         self.expression
             .accepts(&row)
-            .or_else(|error| if lacks_one { Ok(false) } else { Err(error) })
+            .or_else(|error| if has_null { Ok(false) } else { Err(error) })
     }
 }
 
 fn value_of(content: &Content<'_>) -> Value {
-    let of_item = |item: &Item<'_>| match item {
+    let item_value = |item: &Item<'_>| match item {
         Item::Text(text) => Value::text(text),
         Item::Number(number) => (*number).into(),
         Item::Bool(is_true) => (*is_true).into(),
@@ -89,8 +89,8 @@ fn value_of(content: &Content<'_>) -> Value {
     };
     match content {
         Content::Missing => Value::Null,
-        Content::One(item) => of_item(item),
-        Content::List(items) => Value::List(items.iter().map(of_item).collect()),
+        Content::One(item) => item_value(item),
+        Content::List(items) => Value::List(items.iter().map(item_value).collect()),
     }
 }
 

@@ -14,11 +14,11 @@ pub struct NewVector {
 #[derive(Debug)]
 pub struct VectorPlacement {
     field: usize,
-    placed: PendingLink,
+    link: PendingLink,
 }
 
 impl Index {
-    /// The unlinked vectors. [`Index::work`] would link them sequentially.
+    /// The unlinked vectors. [`Index::maintain`] would link them sequentially.
     pub fn new_vectors(&self) -> impl Iterator<Item = NewVector> {
         self.fields.iter().enumerate().flat_map(|(field, field_index)| {
             let rows = match &field_index.columns {
@@ -32,14 +32,14 @@ impl Index {
     /// Selects a vector's neighbours if it is still unlinked. This is the expensive part.
     pub fn place_vector(&self, NewVector { field, row }: NewVector) -> Option<VectorPlacement> {
         let Columns::Vector(vectors) = &self.fields.get(field)?.columns else { return None };
-        Some(VectorPlacement { field, placed: vectors.place(row)? })
+        Some(VectorPlacement { field, link: vectors.place(row)? })
     }
 
     /// Links a vector using a placement computed by this index. If the placement is stale, the
     /// vector stays unlinked.
     pub fn link_vector(&mut self, placement: &VectorPlacement) {
         if let Columns::Vector(vectors) = &mut self.fields[placement.field].columns {
-            vectors.link_at(&placement.placed);
+            vectors.link_at(&placement.link);
         }
     }
 }

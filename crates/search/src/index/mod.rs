@@ -13,7 +13,7 @@ use foldhash::quality::FixedState;
 use roaring::RoaringBitmap;
 
 use crate::definition::{Definition, Field, FieldKind, KeyType, Language, TextOptions};
-use crate::document::{Content as Raw, DocNumber, Document, Locator};
+use crate::document::{Content as Raw, DocId, Document, Locator};
 use crate::documents::{Documents, Weights};
 use crate::error::SearchError;
 use crate::fields::{GeoField, NumericField, StringColumn, TagField};
@@ -146,14 +146,14 @@ impl Index {
         // fields.
         let filter = self.definition.filter.as_deref();
         self.filter = filter.and_then(|text| Filter::parse(text, &self.definition).ok());
-        let lists = self.definition.key_type == KeyType::Json;
+        let is_json = self.definition.key_type == KeyType::Json;
         for field in &self.definition.fields[self.fields.len()..] {
             let columns = match &field.kind {
                 FieldKind::Text(_) => {
                     Columns::Text(field.sortable.then(|| StringColumn::new(self.seed)))
                 }
                 FieldKind::Tag(options) => {
-                    Columns::Tag(TagField::new(self.seed, options, field.index_empty, lists))
+                    Columns::Tag(TagField::new(self.seed, options, field.index_empty, is_json))
                 }
                 FieldKind::Numeric => Columns::Numeric(NumericField::default()),
                 FieldKind::Geo => Columns::Geo(GeoField::default()),
@@ -181,52 +181,52 @@ impl Index {
     }
 
     /// The locator of an indexed document.
-    pub fn locator(&self, number: DocNumber) -> Option<Locator> {
-        self.documents.find(number)
+    pub fn locator(&self, id: DocId) -> Option<Locator> {
+        self.documents.find(id)
     }
 
-    /// Inserts a document, or updates it if `known` is its ID. Returns its ID, which may have
+    /// Inserts a document, or updates the one with `existing_id`. Returns its ID, which may have
     /// changed.
     ///
     /// # Errors
     /// If a field value is invalid. The document is then absent from the index.
     pub fn put(
         &mut self,
-        known: Option<DocNumber>,
+        existing_id: Option<DocId>,
         locator: Locator,
         document: &impl Document,
-    ) -> Result<DocNumber, SearchError> {
+    ) -> Result<DocId, SearchError> {
         let raw = self.raw(document);
-        let checked = self.check(&raw, document).map_err(|(field, error)| {
+        let validated = self.validate(&raw, document).map_err(|(field, error)| {
             self.failures.record(document.key(), &error);
             self.fields[field].failures.record(document.key(), &error);
-            known.into_iter().for_each(|known| self.remove(known));
+            existing_id.into_iter().for_each(|existing_id| self.remove(existing_id));
             error
         })?;
-        let doc = match known.filter(|known| self.documents.has_texts(*known, checked.fingerprint))
+        let doc = match existing_id.filter(|existing_id| self.documents.has_fingerprint(*existing_id, validated.fingerprint))
         {
-            Some(DocNumber(doc)) => {
-                self.documents.update(doc, locator, checked.score);
+            Some(DocId(doc)) => {
+                self.documents.update(doc, locator, validated.score);
                 self.late_synonyms.record_write(doc);
                 doc
             }
             None => {
-                let mut analysis = self.analyse(&checked);
-                let doc = self.add_document(locator, &checked, &mut analysis);
+                let mut analysis = self.analyse(&validated);
+                let doc = self.add_document(locator, &validated, &mut analysis);
                 self.text.insert(doc, &analysis, self.definition.options);
-                if let Some(DocNumber(old)) = known {
-                    self.keep_vectors(old, doc);
-                    self.remove(DocNumber(old));
+                if let Some(DocId(old)) = existing_id {
+                    self.transfer_vectors(old, doc);
+                    self.remove(DocId(old));
                 }
                 doc
             }
         };
         self.set_payload(doc, document);
-        for ((field_index, content), raw) in self.fields.iter_mut().zip(&checked.contents).zip(&raw)
+        for ((field_index, content), raw) in self.fields.iter_mut().zip(&validated.contents).zip(&raw)
         {
             field_index.set(doc, content, raw);
         }
-        Ok(DocNumber(doc))
+        Ok(DocId(doc))
     }
 
     /// Reads the raw value of each field.
@@ -235,7 +235,7 @@ impl Index {
     }
 
     /// Validates all fields. The error includes the invalid field's index.
-    fn check<'d>(
+    fn validate<'d>(
         &self,
         raw: &'d [Raw<'_>],
         document: &impl Document,
@@ -253,13 +253,13 @@ impl Index {
     fn add_document(
         &mut self,
         locator: Locator,
-        checked: &ValidatedDocument<'_>,
+        validated: &ValidatedDocument<'_>,
         analysis: &mut Analysis,
     ) -> u32 {
         self.text.add_terms(analysis, &self.definition);
         let frequency_max = analysis.frequency_max(self.definition.options);
-        let weights = Weights { score: checked.score, length: analysis.length, frequency_max };
-        let doc = self.documents.add(locator, weights, checked.fingerprint);
+        let weights = Weights { score: validated.score, length: analysis.length, frequency_max };
+        let doc = self.documents.add(locator, weights, validated.fingerprint);
         self.late_synonyms.record_write(doc);
         doc
     }
@@ -273,9 +273,9 @@ impl Index {
     }
 
     /// Tokenizes a document's text fields.
-    fn analyse(&self, checked: &ValidatedDocument<'_>) -> Analysis {
-        let mut analysis = Analysis::new(checked.language);
-        for (field, content) in self.definition.fields.iter().zip(&checked.contents) {
+    fn analyse(&self, validated: &ValidatedDocument<'_>) -> Analysis {
+        let mut analysis = Analysis::new(validated.language);
+        for (field, content) in self.definition.fields.iter().zip(&validated.contents) {
             let (FieldKind::Text(options), Content::Texts(texts)) = (&field.kind, content) else {
                 continue;
             };
@@ -284,13 +284,13 @@ impl Index {
             }
             for (number, text) in texts.iter().enumerate() {
                 if number > 0 {
-                    analysis.next_of_list();
+                    analysis.next_value();
                 }
                 if text.is_empty() && field.index_empty {
                     analysis.add_empty(options);
                 }
                 let text = String::from_utf8_lossy(text);
-                self.text.read(&mut analysis, &text, options, &self.definition);
+                self.text.tokenize(&mut analysis, &text, options, &self.definition);
             }
         }
         analysis.sort();
@@ -298,7 +298,7 @@ impl Index {
     }
 
     /// Transfers the graph nodes to the document's new ID, since relinking is expensive.
-    fn keep_vectors(&mut self, old: u32, new: u32) {
+    fn transfer_vectors(&mut self, old: u32, new: u32) {
         for field in &mut self.fields {
             if let Columns::Vector(vectors) = &mut field.columns {
                 vectors.renumber(old, new);
@@ -310,7 +310,7 @@ impl Index {
     ///
     /// # Panics
     /// If there is no document with this ID.
-    pub fn remove(&mut self, DocNumber(doc): DocNumber) {
+    pub fn remove(&mut self, DocId(doc): DocId) {
         if self.documents.remove(doc) {
             self.clear_fields(doc);
         }
@@ -331,8 +331,8 @@ impl Index {
     ///
     /// One budget unit is about one posting. Linking a vector is charged in proportion to its CPU
     /// time.
-    pub fn work(&mut self, budget: u32) -> bool {
-        const VECTOR_STEPS: u32 = 10_000;
+    pub fn maintain(&mut self, budget: u32) -> bool {
+        const VECTOR_LINK_COST: u32 = 10_000;
         const RELEASE_BATCH: u32 = 16;
         let mut budget = budget.max(1);
         while let Some(released) = self.documents.release(RELEASE_BATCH) {
@@ -348,7 +348,7 @@ impl Index {
         for field in &mut self.fields {
             let Columns::Vector(vectors) = &mut field.columns else { continue };
             while budget > 0 && vectors.link() {
-                budget = budget.saturating_sub(VECTOR_STEPS);
+                budget = budget.saturating_sub(VECTOR_LINK_COST);
             }
             if vectors.unlinked() > 0 {
                 return true;
@@ -376,7 +376,7 @@ impl Index {
     pub fn tags(&self, field: &[u8]) -> Option<impl Iterator<Item = &[u8]>> {
         let Some(Columns::Tag(field)) = self.columns(field) else { return None };
         let (texts, _) = field.tags();
-        Some(texts.from(b"").filter(|(_, text)| field.is_tag(*text)).map(|(text, _)| text))
+        Some(texts.iter_from(b"").filter(|(_, text)| field.is_tag(*text)).map(|(text, _)| text))
     }
 
     /// Documents that were not indexed because of an invalid field value.
@@ -390,19 +390,19 @@ impl Index {
     }
 
     fn score(&self, document: &impl Document) -> f32 {
-        let own = self.definition.score_source().and_then(|field| {
+        let from_document = self.definition.score_source().and_then(|field| {
             let content = document.read(field);
             content::number(content.items().first()?).map(|score| score.max(0.0))
         });
-        own.unwrap_or(self.definition.score) as f32
+        from_document.unwrap_or(self.definition.score) as f32
     }
 
     fn language(&self, document: &impl Document) -> Language {
-        let own = self.definition.language_source().and_then(|field| {
+        let from_document = self.definition.language_source().and_then(|field| {
             let content = document.read(field);
-            Language::named(content::text(content.items().first()?)?)
+            Language::from_name(content::text(content.items().first()?)?)
         });
-        own.unwrap_or(self.definition.language)
+        from_document.unwrap_or(self.definition.language)
     }
 
     /// A hash of the tokenizer's input. 0 if the schema has no text fields.

@@ -66,7 +66,7 @@ impl Index {
 
     /// Number of terms.
     pub fn terms(&self) -> usize {
-        self.text.terms()
+        self.text.term_count()
     }
 
     /// Number of postings plus vectors.

@@ -13,7 +13,7 @@ use crate::store::ChunkedVec;
 /// Tracks which documents predate which synonyms. Uses no memory without such updates.
 #[derive(Debug, Default)]
 pub(crate) struct LateSynonyms {
-    last: u32,
+    last_update: u32,
     /// By group and word.
     updates: BTreeMap<Box<[u8]>, BTreeMap<Box<str>, u32>>,
     documents: ChunkedVec<u32>,
@@ -22,7 +22,7 @@ pub(crate) struct LateSynonyms {
 impl LateSynonyms {
     /// Records a write to the document.
     pub(super) fn record_write(&mut self, doc: u32) {
-        self.documents.set_sparse(doc, self.last, 0);
+        self.documents.set_sparse(doc, self.last_update, 0);
     }
 
     /// The update that added a word to a group, if it excludes older documents.
@@ -31,8 +31,8 @@ impl LateSynonyms {
     }
 
     /// Whether a document was last written before an update.
-    pub(crate) fn is_before(&self, doc: u32, update: u32) -> bool {
-        self.documents.get(doc).is_none_or(|last| *last < update)
+    pub(crate) fn predates(&self, doc: u32, update: u32) -> bool {
+        self.documents.get(doc).is_none_or(|last_update| *last_update < update)
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
@@ -41,8 +41,8 @@ impl LateSynonyms {
 }
 
 impl Index {
-    /// Adds words to a synonym group. They apply to documents indexed from now on. With `for_all`,
-    /// these and all earlier synonyms apply to all documents.
+    /// Adds words to a synonym group. They apply to documents indexed from now on. With
+    /// `retroactive`, these and all earlier synonyms apply to all documents.
     ///
     /// # Errors
     /// If the group would exceed the size limit.
@@ -50,15 +50,15 @@ impl Index {
         &mut self,
         group: &[u8],
         words: &[&[u8]],
-        for_all: bool,
+        retroactive: bool,
     ) -> Result<(), SearchError> {
         let new = self.definition.synonyms.update(group, words)?;
-        if for_all || self.is_empty() {
+        if retroactive || self.is_empty() {
             self.late_synonyms = LateSynonyms::default();
         } else if !new.is_empty() {
             let late = &mut self.late_synonyms;
-            late.last = late.last.saturating_add(1);
-            let new = new.into_iter().map(|word| (word, late.last));
+            late.last_update = late.last_update.saturating_add(1);
+            let new = new.into_iter().map(|word| (word, late.last_update));
             late.updates.entry(group.into()).or_default().extend(new);
         }
         Ok(())

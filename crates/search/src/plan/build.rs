@@ -40,24 +40,24 @@ impl<'i> Builder<'i> {
             Kind::Word(word) => self.term(TermKind::Word, word.as_bytes(), fields),
             Kind::Expanded(expansion) => return self.expanded(expansion, fields, weight),
             Kind::Pattern(_) => {
-                let terms = self.terms().iter();
-                let cursors = terms.map(|term| self.term(TermKind::Word, term, fields)).collect();
-                return Cursor::first(cursors, weight);
+                let next_terms = self.next_terms().iter();
+                let cursors = next_terms.map(|term| self.term(TermKind::Word, term, fields)).collect();
+                return Cursor::first_match(cursors, weight);
             }
             Kind::Phrase(nodes) => {
                 let cursors = nodes.iter().map(|node| self.cursor(node)).collect();
-                Cursor::all(cursors, Some((0, true)))
+                Cursor::intersection(cursors, Some((0, true)))
             }
             Kind::And(nodes) => {
                 let cursors = nodes.iter().map(|node| self.cursor(node)).collect();
                 let in_order = node.attributes.in_order.unwrap_or(self.in_order);
                 let slop = node.attributes.slop.or(self.slop);
                 let slop = if in_order { Some(slop.unwrap_or(u32::MAX)) } else { slop };
-                Cursor::all(cursors, slop.map(|slop| (slop, in_order)))
+                Cursor::intersection(cursors, slop.map(|slop| (slop, in_order)))
             }
             Kind::Or(nodes) => {
                 let cursors = nodes.iter().map(|node| self.cursor(node)).collect();
-                return Cursor::any(cursors, weight);
+                return Cursor::union(cursors, weight);
             }
             Kind::Not(node) => {
                 let end = self.index.documents.end().into();
@@ -68,9 +68,9 @@ impl<'i> Builder<'i> {
                 Cursor::new(CursorKind::Optional(self.cursor(node).into()), end)
             }
             Kind::Numeric(..) | Kind::Geo(..) => self.range(&node.kind),
-            Kind::Shape(filter) => match self.docs().zip(self.columns(&filter.field)) {
-                Some((docs, _)) => Cursor::new(CursorKind::Docs(docs.iter()), docs.len()),
-                None => Cursor::nothing(),
+            Kind::Shape(filter) => match self.next_docs().zip(self.columns(&filter.field)) {
+                Some((next_docs, _)) => Cursor::new(CursorKind::Docs(next_docs.iter()), next_docs.len()),
+                None => Cursor::empty(),
             },
             Kind::Tag(name, values) => return self.tags(name, values, weight),
             Kind::Missing(name) => self.missing(name),
@@ -81,14 +81,14 @@ impl<'i> Builder<'i> {
                 _ => panic!("expected a prepared vector range"),
             },
         };
-        cursor.weigh(weight)
+        cursor.with_weight(weight)
     }
 
     /// The union of a word and its expansions.
     fn expanded(&self, expansion: &'i Expansion, fields: u128, weight: f64) -> Cursor<'i> {
-        let Expansion { word, stem, groups, sound } = expansion;
-        let mut cursors = vec![self.term(TermKind::Word, word.as_bytes(), fields).weigh(weight)];
-        cursors.extend(groups.iter().map(|group| self.group(group, fields)));
+        let Expansion { word, stem, groups, phonetic_code: sound } = expansion;
+        let mut cursors = vec![self.term(TermKind::Word, word.as_bytes(), fields).with_weight(weight)];
+        cursors.extend(groups.iter().map(|synonym_group| self.synonym_group(synonym_group, fields)));
         if let Some(sound) = sound {
             cursors.push(self.term(TermKind::Phonetic, sound.as_bytes(), fields));
         }
@@ -96,44 +96,44 @@ impl<'i> Builder<'i> {
         if stem != word {
             cursors.push(self.term(TermKind::Word, stem.as_bytes(), fields));
         }
-        Cursor::any(cursors, 1.0)
+        Cursor::union(cursors, 1.0)
     }
 
     /// Synonyms are scored as one term.
-    fn group(&self, group: &Group, fields: u128) -> Cursor<'i> {
+    fn synonym_group(&self, synonym_group: &Group, fields: u128) -> Cursor<'i> {
         let postings = |word: &str| self.index.text.postings(TermKind::Word, word.as_bytes());
         let found: Vec<_> =
-            group.words.iter().filter_map(|word| Some((word, postings(word)?))).collect();
+            synonym_group.words.iter().filter_map(|word| Some((word, postings(word)?))).collect();
         let doc_frequency = found.iter().map(|(_, postings)| u64::from(postings.len())).sum();
         let idf = Idf::new(self.index.len(), doc_frequency);
         let late = &self.index.late_synonyms;
         let cursors = found.into_iter().map(|(word, postings)| {
             let cursor = term_cursor(postings, fields, idf);
-            let Some(update) = late.update_of(&group.name, word) else { return cursor };
+            let Some(update) = late.update_of(&synonym_group.name, word) else { return cursor };
             // Only probed for documents that contain the word.
             let older =
                 Cursor::new(CursorKind::Column(Source::Before(late, update), None), u64::MAX);
             let newer = Cursor::new(CursorKind::Not(older.into()), u64::MAX);
-            Cursor::all(vec![cursor, newer], None)
+            Cursor::intersection(vec![cursor, newer], None)
         });
-        Cursor::any(cursors.collect(), 1.0)
+        Cursor::union(cursors.collect(), 1.0)
     }
 
     fn term(&self, kind: TermKind, term: &'i [u8], fields: u128) -> Cursor<'i> {
-        let Some(postings) = self.index.text.postings(kind, term) else { return Cursor::nothing() };
+        let Some(postings) = self.index.text.postings(kind, term) else { return Cursor::empty() };
         term_cursor(postings, fields, Idf::new(self.index.len(), postings.len().into()))
-            .named(kind, term)
+            .with_term(kind, term)
     }
 
     /// A cursor for values within a range.
     fn range(&mut self, kind: &Kind) -> Cursor<'i> {
-        let docs = self.docs();
+        let next_docs = self.next_docs();
         let (source, count) = match kind {
             Kind::Numeric(name, range) => match self.columns(name) {
                 Some(Columns::Numeric(field)) => {
                     (Source::Numeric(field, *range), field.count(range))
                 }
-                _ => return Cursor::nothing(),
+                _ => return Cursor::empty(),
             },
             Kind::Geo(name, circle) => match self.columns(name) {
                 Some(Columns::Geo(field)) => {
@@ -141,18 +141,18 @@ impl<'i> Builder<'i> {
                     let count = field.count(&area);
                     (Source::Geo(field, area), count)
                 }
-                _ => return Cursor::nothing(),
+                _ => return Cursor::empty(),
             },
-            _ => return Cursor::nothing(),
+            _ => return Cursor::empty(),
         };
-        Cursor::new(CursorKind::Column(source, docs), count as u64)
+        Cursor::new(CursorKind::Column(source, next_docs), count as u64)
     }
 
     fn missing(&self, name: &[u8]) -> Cursor<'i> {
         let field = self.index.definition.field(name);
         match field.and_then(|field| self.index.fields[field].missing.as_ref()) {
-            Some(docs) => Cursor::new(CursorKind::Docs(docs.iter()), docs.len()),
-            None => Cursor::nothing(),
+            Some(next_docs) => Cursor::new(CursorKind::Docs(next_docs.iter()), next_docs.len()),
+            None => Cursor::empty(),
         }
     }
 
@@ -162,30 +162,30 @@ impl<'i> Builder<'i> {
             TagValue::Pattern(_) => None,
         });
         let is_merged = tags.clone().count() > super::prepare::TAG_CURSORS_MAX;
-        let docs = if is_merged { self.docs() } else { None };
+        let next_docs = if is_merged { self.next_docs() } else { None };
         let patterns = values.len() - tags.clone().count();
-        let found: Vec<_> = (0..patterns).map(|_| self.terms()).collect();
-        let Some(Columns::Tag(field)) = self.columns(name) else { return Cursor::nothing() };
+        let found: Vec<_> = (0..patterns).map(|_| self.next_terms()).collect();
+        let Some(Columns::Tag(field)) = self.columns(name) else { return Cursor::empty() };
         let mut cursors = Vec::new();
-        match docs {
-            Some(docs) => cursors.push(Cursor::new(CursorKind::Docs(docs.iter()), docs.len())),
+        match next_docs {
+            Some(next_docs) => cursors.push(Cursor::new(CursorKind::Docs(next_docs.iter()), next_docs.len())),
             None => cursors.extend(tags.map(|tag| self.tag(field, &field.normalize(tag)))),
         }
         for tag in found.into_iter().flatten() {
             cursors.push(self.tag(field, tag));
         }
-        Cursor::any(cursors, weight)
+        Cursor::union(cursors, weight)
     }
 
     fn tag(&self, field: &'i TagField, tag: &[u8]) -> Cursor<'i> {
-        let docs = field.docs(tag);
-        let idf = Idf::new(self.index.len(), docs.len());
-        let kind = match docs {
-            DocSet::Empty => return Cursor::nothing(),
+        let next_docs = field.docs(tag);
+        let idf = Idf::new(self.index.len(), next_docs.len());
+        let kind = match next_docs {
+            DocSet::Empty => return Cursor::empty(),
             DocSet::One(doc) => CursorKind::OneTag(*doc, idf),
-            DocSet::Many(docs) => CursorKind::Tag(docs.iter(), idf),
+            DocSet::Many(next_docs) => CursorKind::Tag(next_docs.iter(), idf),
         };
-        Cursor::new(kind, docs.len())
+        Cursor::new(kind, next_docs.len())
     }
 
     /// The columns of a searchable field.
@@ -195,16 +195,16 @@ impl<'i> Builder<'i> {
         can_search.then(|| &self.index.fields[field].columns)
     }
 
-    fn terms(&mut self) -> &'i [std::sync::Arc<[u8]>] {
+    fn next_terms(&mut self) -> &'i [std::sync::Arc<[u8]>] {
         match self.prepared.next() {
-            Some(PreparedNode::Terms(terms)) => terms,
+            Some(PreparedNode::Terms(next_terms)) => next_terms,
             _ => panic!("expected a prepared pattern"),
         }
     }
 
-    fn docs(&mut self) -> Option<&'i roaring::RoaringBitmap> {
+    fn next_docs(&mut self) -> Option<&'i roaring::RoaringBitmap> {
         match self.prepared.next() {
-            Some(PreparedNode::Docs(docs)) => Some(docs),
+            Some(PreparedNode::Docs(next_docs)) => Some(next_docs),
             Some(PreparedNode::Column) => None,
             _ => panic!("expected a prepared range"),
         }

@@ -3,7 +3,7 @@
 use roaring::RoaringBitmap;
 use roaring::bitmap::Iter;
 
-use super::positions::{Positions, are_near};
+use super::positions::{Positions, within_slop};
 use super::score::Idf;
 use crate::fields::{Area, GeoField, NumericField, Range};
 use crate::index::LateSynonyms;
@@ -35,7 +35,7 @@ pub(crate) struct Cursor<'i> {
 }
 
 pub(super) enum Kind<'i> {
-    Nothing,
+    Empty,
     /// All IDs. The caller filters out unused ones.
     All,
     /// A term in text fields.
@@ -71,7 +71,7 @@ impl Source<'_> {
         match self {
             Source::Numeric(field, range) => field.matches(doc, range),
             Source::Geo(field, area) => field.matches(doc, area),
-            Source::Before(synonyms, update) => synonyms.is_before(doc, *update),
+            Source::Before(synonyms, update) => synonyms.predates(doc, *update),
         }
     }
 
@@ -90,23 +90,23 @@ impl<'i> Cursor<'i> {
         Cursor { kind, weight: 1.0, estimate, term: None, at: Step::Yield(0) }
     }
 
-    pub(super) fn nothing() -> Cursor<'i> {
-        Cursor::new(Kind::Nothing, 0)
+    pub(super) fn empty() -> Cursor<'i> {
+        Cursor::new(Kind::Empty, 0)
     }
 
-    pub(super) fn weigh(self, weight: f64) -> Cursor<'i> {
+    pub(super) fn with_weight(self, weight: f64) -> Cursor<'i> {
         Cursor { weight, ..self }
     }
 
-    pub(super) fn named(self, kind: TermKind, term: &'i [u8]) -> Cursor<'i> {
+    pub(super) fn with_term(self, kind: TermKind, term: &'i [u8]) -> Cursor<'i> {
         Cursor { term: Some((kind, term)), ..self }
     }
 
     /// The union of `cursors`. The weight applies to the union as a whole.
-    pub(super) fn any(mut cursors: Vec<Cursor<'i>>, weight: f64) -> Cursor<'i> {
-        cursors.retain(|cursor| !matches!(cursor.kind, Kind::Nothing));
+    pub(super) fn union(mut cursors: Vec<Cursor<'i>>, weight: f64) -> Cursor<'i> {
+        cursors.retain(|cursor| !matches!(cursor.kind, Kind::Empty));
         if cursors.is_empty() || (cursors.len() == 1 && weight == 1.0) {
-            return cursors.pop().unwrap_or_else(Cursor::nothing);
+            return cursors.pop().unwrap_or_else(Cursor::empty);
         }
         let estimate = cursors.iter().map(|cursor| cursor.estimate).sum();
         let heads = vec![0; cursors.len()];
@@ -114,21 +114,21 @@ impl<'i> Cursor<'i> {
     }
 
     /// A union in which only the first matching child is scored.
-    pub(super) fn first(cursors: Vec<Cursor<'i>>, weight: f64) -> Cursor<'i> {
-        let any = Cursor::any(cursors, weight);
-        match any.kind {
-            Kind::Or(cursors, heads) => Cursor { kind: Kind::First(cursors, heads), ..any },
-            _ => any,
+    pub(super) fn first_match(cursors: Vec<Cursor<'i>>, weight: f64) -> Cursor<'i> {
+        let union = Cursor::union(cursors, weight);
+        match union.kind {
+            Kind::Or(cursors, heads) => Cursor { kind: Kind::First(cursors, heads), ..union },
+            _ => union,
         }
     }
 
     /// The intersection of `cursors`, with an optional proximity constraint.
-    pub(super) fn all(mut cursors: Vec<Cursor<'i>>, slop: Option<(u32, bool)>) -> Cursor<'i> {
-        if cursors.iter().any(|cursor| matches!(cursor.kind, Kind::Nothing)) {
-            return Cursor::nothing();
+    pub(super) fn intersection(mut cursors: Vec<Cursor<'i>>, slop: Option<(u32, bool)>) -> Cursor<'i> {
+        if cursors.iter().any(|cursor| matches!(cursor.kind, Kind::Empty)) {
+            return Cursor::empty();
         }
         if cursors.len() < 2 {
-            return cursors.pop().unwrap_or_else(Cursor::nothing);
+            return cursors.pop().unwrap_or_else(Cursor::empty);
         }
         if slop.is_none() {
             // Most selective first; the others are only probed.
@@ -153,7 +153,7 @@ impl<'i> Cursor<'i> {
         *budget = budget.saturating_sub(1);
         let at = |doc: Option<u32>| doc.map_or(Step::End, Step::At);
         self.at = match &mut self.kind {
-            Kind::Nothing => Step::End,
+            Kind::Empty => Step::End,
             Kind::All => at((target < end).then_some(target)),
             Kind::Term(reader, fields, _) => seek_term(reader, *fields, target, budget),
             Kind::Tag(docs, _) | Kind::Docs(docs) => {
@@ -166,9 +166,9 @@ impl<'i> Cursor<'i> {
                 at(near.first().map(|(doc, _)| *doc))
             }
             Kind::Column(source, docs) => seek_column(source, *docs, target, budget),
-            Kind::And(cursors, slop) => seek_all(cursors, *slop, target, end, budget),
+            Kind::And(cursors, slop) => seek_intersection(cursors, *slop, target, end, budget),
             Kind::Or(cursors, heads) | Kind::First(cursors, heads) => {
-                seek_any(cursors, heads, target, end, budget)
+                seek_union(cursors, heads, target, end, budget)
             }
             Kind::Not(cursor) => seek_not(cursor, target, end, budget),
             Kind::Optional(cursor) => {
@@ -182,24 +182,24 @@ impl<'i> Cursor<'i> {
 
     /// Tests whether `doc` matches. Call in ascending ID order.
     fn probe(&mut self, doc: u32, end: u32, budget: &mut u32) -> Probe {
-        let fits = match &mut self.kind {
+        let is_match = match &mut self.kind {
             Kind::All => true,
             Kind::Column(source, _) => source.matches(doc),
-            Kind::Not(cursor) => matches!(cursor.probe(doc, end, budget), Probe::No(_)),
+            Kind::Not(cursor) => matches!(cursor.probe(doc, end, budget), Probe::NoMatch(_)),
             _ => {
                 return match self.seek(doc, end, budget) {
-                    Step::At(at) if at == doc => Probe::Yes,
-                    Step::At(next) | Step::Yield(next) => Probe::No(next),
-                    Step::End => Probe::No(u32::MAX),
+                    Step::At(at) if at == doc => Probe::Match,
+                    Step::At(next) | Step::Yield(next) => Probe::NoMatch(next),
+                    Step::End => Probe::NoMatch(u32::MAX),
                 };
             }
         };
         *budget = budget.saturating_sub(1);
-        if fits {
+        if is_match {
             self.at = Step::At(doc);
-            return Probe::Yes;
+            return Probe::Match;
         }
-        Probe::No(doc + 1)
+        Probe::NoMatch(doc + 1)
     }
 
     /// Appends the term positions in the current document. Returns whether the cursor matched terms
@@ -215,14 +215,14 @@ impl<'i> Cursor<'i> {
             }
             Kind::Tag(..) | Kind::OneTag(..) => true,
             Kind::And(cursors, _) => {
-                cursors.iter().fold(false, |any, one| any | one.positions(doc, out))
+                cursors.iter().fold(false, |union, child| union | child.positions(doc, out))
             }
             Kind::Or(cursors, heads) => {
-                all_at(cursors, heads, doc).fold(false, |any, one| any | one.positions(doc, out))
+                children_at(cursors, heads, doc).fold(false, |union, child| union | child.positions(doc, out))
             }
             Kind::First(cursors, heads) => {
-                let first = first_at(cursors, heads, doc);
-                first.is_some_and(|cursor| cursor.positions(doc, out))
+                let first_match = first_child_at(cursors, heads, doc);
+                first_match.is_some_and(|cursor| cursor.positions(doc, out))
             }
             Kind::Optional(cursor) => cursor.positions(doc, out),
             _ => false,
@@ -242,15 +242,15 @@ impl<'i> Cursor<'i> {
             })),
             (Kind::And(cursors, _) | Kind::Or(cursors, _), _) => {
                 // Omit the stem if the word itself matched.
-                let is_stem = |one: &&Cursor<'_>| matches!(one.term, Some((TermKind::Stem, _)));
+                let is_stem = |child: &&Cursor<'_>| matches!(child.term, Some((TermKind::Stem, _)));
                 let found = cursors.iter().filter(|cursor| cursor.is_at(doc));
                 let has_word = found.clone().any(|cursor| !is_stem(&cursor));
                 let skips_stems = has_word && matches!(self.kind, Kind::Or(..));
-                let shown = found.filter(|cursor| !(skips_stems && is_stem(cursor)));
-                shown.for_each(|cursor| cursor.terms(doc, out));
+                let reported = found.filter(|cursor| !(skips_stems && is_stem(cursor)));
+                reported.for_each(|cursor| cursor.terms(doc, out));
             }
             (Kind::First(cursors, heads), _) => {
-                first_at(cursors, heads, doc).iter().for_each(|cursor| cursor.terms(doc, out));
+                first_child_at(cursors, heads, doc).iter().for_each(|cursor| cursor.terms(doc, out));
             }
             (Kind::Optional(cursor), _) => cursor.terms(doc, out),
             _ => {}
@@ -277,7 +277,7 @@ impl<'i> Cursor<'i> {
 
 /// The children of a union that are positioned at `doc`.
 #[inline]
-pub(super) fn all_at<'c, 'i>(
+pub(super) fn children_at<'c, 'i>(
     cursors: &'c [Cursor<'i>],
     heads: &'c [u32],
     doc: u32,
@@ -287,19 +287,19 @@ pub(super) fn all_at<'c, 'i>(
 }
 
 /// The first child of a union that is positioned at `doc`.
-pub(super) fn first_at<'c, 'i>(
+pub(super) fn first_child_at<'c, 'i>(
     cursors: &'c [Cursor<'i>],
     heads: &'c [u32],
     doc: u32,
 ) -> Option<&'c Cursor<'i>> {
-    all_at(cursors, heads, doc).next()
+    children_at(cursors, heads, doc).next()
 }
 
 /// The result of probing a cursor for a document.
 enum Probe {
-    Yes,
+    Match,
     /// No match, and none before this ID.
-    No(u32),
+    NoMatch(u32),
 }
 
 fn seek_term(reader: &mut Reader<'_>, fields: u128, target: u32, budget: &mut u32) -> Step {
@@ -348,7 +348,7 @@ fn seek_column(
     Step::End
 }
 
-fn seek_all(
+fn seek_intersection(
     cursors: &mut [Cursor<'_>],
     slop: Option<(u32, bool)>,
     target: u32,
@@ -367,17 +367,17 @@ fn seek_all(
                 continue;
             }
             match cursor.probe(doc, end, budget) {
-                Probe::Yes => {}
-                Probe::No(u32::MAX) => return Step::End,
-                Probe::No(next) if *budget == 0 => return Step::Yield(next),
-                Probe::No(next) => {
+                Probe::Match => {}
+                Probe::NoMatch(u32::MAX) => return Step::End,
+                Probe::NoMatch(next) if *budget == 0 => return Step::Yield(next),
+                Probe::NoMatch(next) => {
                     target = next;
                     continue 'next;
                 }
             }
         }
         let Some((slop, in_order)) = slop else { return Step::At(doc) };
-        if are_near(cursors, doc, slop, in_order) {
+        if within_slop(cursors, doc, slop, in_order) {
             return Step::At(doc);
         }
         if *budget == 0 {
@@ -387,7 +387,7 @@ fn seek_all(
     }
 }
 
-fn seek_any(
+fn seek_union(
     cursors: &mut [Cursor<'_>],
     heads: &mut [u32],
     target: u32,

@@ -26,18 +26,18 @@ fn all_positions<'c>(
 }
 
 /// Whether the query terms occur with at most `slop` other words between them.
-pub(super) fn are_near(cursors: &[Cursor<'_>], doc: u32, slop: u32, in_order: bool) -> bool {
+pub(super) fn within_slop(cursors: &[Cursor<'_>], doc: u32, slop: u32, in_order: bool) -> bool {
     let mut positions = all_positions(cursors.iter(), doc);
     positions.retain(|positions| !positions.is_empty());
     if positions.is_empty() {
         // Tags and numbers have no positions and pass. Terms indexed without positions fail.
         return !cursors.iter().any(|cursor| cursor.has_words(doc));
     }
-    if in_order { are_in_order(&positions, slop) } else { are_together(&positions, slop) }
+    if in_order { ordered_match(&positions, slop) } else { unordered_match(&positions, slop) }
 }
 
 /// Whether the terms occur in order, with at most `slop` intervening words in total.
-fn are_in_order(positions: &[Positions], slop: u32) -> bool {
+fn ordered_match(positions: &[Positions], slop: u32) -> bool {
     let Some((first, others)) = positions.split_first() else { return false };
     let mut next = SmallVec::<[usize; 4]>::from_elem(0, others.len());
     'start: for &start in first {
@@ -60,7 +60,7 @@ fn are_in_order(positions: &[Positions], slop: u32) -> bool {
 }
 
 /// Whether the terms occur in any order, with at most `slop` intervening words.
-fn are_together(positions: &[Positions], slop: u32) -> bool {
+fn unordered_match(positions: &[Positions], slop: u32) -> bool {
     let mut next = SmallVec::<[usize; 4]>::from_elem(0, positions.len());
     if positions.is_empty() {
         return false;
@@ -86,8 +86,8 @@ fn are_together(positions: &[Positions], slop: u32) -> bool {
 ///
 /// As in Redis, each child is compared with the next, so their order matters.
 pub(super) fn distance<'c>(cursors: impl Iterator<Item = &'c Cursor<'c>> + Clone, doc: u32) -> f64 {
-    let parts = cursors.clone().filter(|cursor| cursor.is_at(doc)).count();
-    if parts < 2 {
+    let matched = cursors.clone().filter(|cursor| cursor.is_at(doc)).count();
+    if matched < 2 {
         return 1.0;
     }
     let positions = all_positions(cursors, doc);
@@ -101,7 +101,7 @@ pub(super) fn distance<'c>(cursors: impl Iterator<Item = &'c Cursor<'c>> + Clone
         u64::from(min_gap) * u64::from(min_gap)
     });
     match squares.sum::<u64>() {
-        0 => (parts - 1) as f64,
+        0 => (matched - 1) as f64,
         sum => (sum as f64).sqrt().floor(),
     }
 }
@@ -131,14 +131,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_follow_each_other() {
+    fn proximity_checks_respect_slop() {
         let positions = [smallvec![1, 5, 9], smallvec![2, 7], smallvec![8, 11]];
         for (slop, in_order, together) in [(0, false, true), (1, true, true), (2, true, true)] {
-            assert_eq!(are_in_order(&positions, slop), in_order, "{slop}");
-            assert_eq!(are_together(&positions, slop), together, "{slop}");
+            assert_eq!(ordered_match(&positions, slop), in_order, "{slop}");
+            assert_eq!(unordered_match(&positions, slop), together, "{slop}");
         }
-        assert!(!are_in_order(&[smallvec![5], smallvec![5]], 9));
-        assert!(!are_together(&[smallvec![1], smallvec![9]], 6));
-        assert!(are_together(&[smallvec![1], smallvec![9]], 7));
+        assert!(!ordered_match(&[smallvec![5], smallvec![5]], 9));
+        assert!(!unordered_match(&[smallvec![1], smallvec![9]], 6));
+        assert!(unordered_match(&[smallvec![1], smallvec![9]], 7));
     }
 }

@@ -13,7 +13,7 @@ use crate::shape::ShapeSearch;
 use crate::vector::{DocFilter, SearchGoal, VectorField, VectorSearch};
 
 /// Maximum number of documents to materialize for a range. Larger ranges use a column scan.
-const COLLECTED_MAX: usize = 50_000;
+const MATERIALIZED_MAX: usize = 50_000;
 
 /// Maximum number of tags with their own cursors. More are merged into one bitmap first.
 pub(super) const TAG_CURSORS_MAX: usize = 32;
@@ -35,7 +35,7 @@ pub(crate) enum PreparedNode {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Preparation {
     tasks: std::collections::VecDeque<Task>,
-    done: Vec<PreparedNode>,
+    results: Vec<PreparedNode>,
     /// Each distance alias and the index of the task that produces it.
     distances: Vec<(Box<[u8]>, usize)>,
     truncated: bool,
@@ -50,7 +50,7 @@ enum Task {
     Numeric(Box<[u8]>, Range),
     Geo(Box<[u8]>, Circle),
     Shapes(Box<[u8]>, ShapeSearch),
-    AllTags(Box<[u8]>, Vec<Box<[u8]>>),
+    TagUnion(Box<[u8]>, Vec<Box<[u8]>>),
 }
 
 impl Preparation {
@@ -87,12 +87,12 @@ impl Preparation {
                     }
                 }
                 if tags.len() > TAG_CURSORS_MAX {
-                    self.tasks.push_back(Task::AllTags(name.clone(), tags));
+                    self.tasks.push_back(Task::TagUnion(name.clone(), tags));
                 }
                 for pattern in patterns {
                     let pattern = match index.columns(name) {
                         Some(Columns::Tag(field)) => {
-                            pattern.change(|part| field.normalize(part).into())
+                            pattern.map_text(|part| field.normalize(part).into())
                         }
                         _ => pattern.clone(),
                     };
@@ -117,19 +117,19 @@ impl Preparation {
             if let PreparedNode::Terms(terms) = &prepared {
                 self.truncated |= terms.len() == self.patterns.words_max;
             }
-            self.done.push(prepared);
+            self.results.push(prepared);
             self.tasks.pop_front();
         }
         true
     }
 
     /// The completed results.
-    pub(crate) fn done(&self) -> &[PreparedNode] {
-        &self.done
+    pub(crate) fn results(&self) -> &[PreparedNode] {
+        &self.results
     }
 
     /// Index of the result that holds the distances with this alias.
-    pub(crate) fn distance_named(&self, name: &[u8]) -> Option<usize> {
+    pub(crate) fn distance_index(&self, name: &[u8]) -> Option<usize> {
         let found = self.distances.iter().find(|(known, _)| **known == *name);
         found.map(|(_, number)| *number)
     }
@@ -160,16 +160,16 @@ impl Task {
         match self {
             Task::Words(scan) => {
                 let (words, trigrams) = index.text.words();
-                let done = scan.run(words, trigrams, |_| true, budget);
-                done.then(|| PreparedNode::Terms(scan.take_found()))
+                let results = scan.run(words, trigrams, |_| true, budget);
+                results.then(|| PreparedNode::Terms(scan.take_matches()))
             }
             Task::Tags(name, scan) => {
                 let Some(Columns::Tag(field)) = index.columns(name) else {
                     return Some(PreparedNode::Terms(Vec::new()));
                 };
                 let (tags, trigrams) = field.tags();
-                let done = scan.run(tags, trigrams, |text| field.is_tag(text), budget);
-                done.then(|| PreparedNode::Terms(scan.take_found()))
+                let results = scan.run(tags, trigrams, |text| field.is_tag(text), budget);
+                results.then(|| PreparedNode::Terms(scan.take_matches()))
             }
             Task::Within(name, search) => {
                 let Some(Columns::Vector(field)) = index.columns(name) else {
@@ -181,7 +181,7 @@ impl Task {
                 let Some(Columns::Numeric(field)) = index.columns(name) else {
                     return Some(PreparedNode::Column);
                 };
-                Some(collect(field, field.count(range), || field.docs(*range), budget))
+                Some(materialize(field, field.count(range), || field.docs(*range), budget))
             }
             Task::Geo(name, circle) => {
                 let Some(Columns::Geo(field)) = index.columns(name) else {
@@ -189,13 +189,13 @@ impl Task {
                 };
                 let area = (*circle).into();
                 let count = field.count(&area);
-                Some(collect(field.cells(), count, || field.docs_near(&area), budget))
+                Some(materialize(field.cells(), count, || field.docs_near(&area), budget))
             }
             Task::Shapes(name, search) => match index.columns(name) {
                 Some(Columns::Shape(field)) => search.run(field, budget).map(PreparedNode::Docs),
                 _ => Some(PreparedNode::Docs(RoaringBitmap::new())),
             },
-            Task::AllTags(name, tags) => {
+            Task::TagUnion(name, tags) => {
                 let mut docs = RoaringBitmap::new();
                 if let Some(Columns::Tag(field)) = index.columns(name) {
                     tags.iter().for_each(|tag| field.docs(&field.normalize(tag)).add_to(&mut docs));
@@ -208,13 +208,13 @@ impl Task {
 }
 
 /// Materializes a range if it is selective enough.
-fn collect<I: Iterator<Item = u32>>(
+fn materialize<I: Iterator<Item = u32>>(
     field: &NumericField,
     count: usize,
     docs: impl FnOnce() -> I,
     budget: &mut u32,
 ) -> PreparedNode {
-    if count > COLLECTED_MAX.min((field.end() as usize / 64).max(256)) {
+    if count > MATERIALIZED_MAX.min((field.end() as usize / 64).max(256)) {
         return PreparedNode::Column;
     }
     *budget = budget.saturating_sub(count as u32);

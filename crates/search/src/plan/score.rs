@@ -1,6 +1,6 @@
 //! Relevance scoring.
 
-use super::cursor::{Cursor, Kind, all_at, first_at};
+use super::cursor::{Cursor, Kind, children_at, first_child_at};
 use super::positions::distance;
 use crate::documents::{Documents, Weights};
 
@@ -60,30 +60,30 @@ impl Scorer {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Idf {
     /// For `TFIDF`: rounded down to an integer.
-    steps: f64,
+    tfidf: f64,
     /// For `BM25STD`.
-    smooth: f64,
+    bm25: f64,
 }
 
 impl Idf {
     pub(super) fn new(documents: usize, doc_frequency: u64) -> Idf {
         let (all, doc_frequency) = (documents as f64, doc_frequency.max(1) as f64);
-        let smooth = (1.0 + (all - doc_frequency + 0.5).max(0.0) / (doc_frequency + 0.5)).ln();
+        let bm25 = (1.0 + (all - doc_frequency + 0.5).max(0.0) / (doc_frequency + 0.5)).ln();
         // Redis counts one document more here.
-        Idf { steps: (1.0 + (all + 1.0) / doc_frequency).log2().floor(), smooth }
+        Idf { tfidf: (1.0 + (all + 1.0) / doc_frequency).log2().floor(), bm25 }
     }
 }
 
 /// Inverse document frequency, as used by `TFIDF`.
 pub(crate) fn idf(documents: usize, doc_frequency: u64) -> f64 {
-    Idf::new(documents, doc_frequency).steps
+    Idf::new(documents, doc_frequency).tfidf
 }
 
 /// The distance between the query terms in a document.
 fn slop(cursor: &Cursor<'_>, doc: u32) -> f64 {
     match &cursor.kind {
         Kind::And(cursors, _) => distance(cursors.iter(), doc),
-        Kind::Or(cursors, heads) => distance(all_at(cursors, heads, doc), doc),
+        Kind::Or(cursors, heads) => distance(children_at(cursors, heads, doc), doc),
         _ => 1.0,
     }
 }
@@ -116,51 +116,51 @@ impl Scoring {
     pub(crate) fn score(&self, cursor: &Cursor<'_>, doc: u32, weights: &Weights) -> f64 {
         let words = || self.words(cursor, doc, weights);
         let near = || slop(cursor, doc);
-        let own = f64::from(weights.score);
+        let doc_score = f64::from(weights.score);
         match self.scorer {
-            Scorer::Tfidf => words() * own / f64::from(weights.frequency_max.max(1)) / near(),
-            Scorer::TfidfDocNorm => words() * own / f64::from(weights.length.max(1)) / near(),
-            Scorer::Bm25 => words() * own / near(),
+            Scorer::Tfidf => words() * doc_score / f64::from(weights.frequency_max.max(1)) / near(),
+            Scorer::TfidfDocNorm => words() * doc_score / f64::from(weights.length.max(1)) / near(),
+            Scorer::Bm25 => words() * doc_score / near(),
             Scorer::Bm25Std | Scorer::Bm25StdTanh | Scorer::Bm25StdNorm => {
-                self.of_sum(words(), weights)
+                self.final_score(words(), weights)
             }
             Scorer::DisMax => words(),
-            Scorer::DocScore => own,
+            Scorer::DocScore => doc_score,
             // Payloads are compared elsewhere. A query without a payload scores 0.
             Scorer::Hamming => 0.0,
         }
     }
 
-    /// Whether scores derive from [a sum](Scoring::of_sum) over the query nodes, independent of
-    /// term positions.
+    /// Whether scores derive from [a sum](Scoring::final_score) over the query nodes, independent
+    /// of term positions.
     pub(super) fn is_additive(&self) -> bool {
         self.scorer == Scorer::Bm25Std
     }
 
     /// `BM25STD`: the final score, given the sum of the term scores.
     #[inline]
-    pub(super) fn of_sum(&self, sum: f64, weights: &Weights) -> f64 {
+    pub(super) fn final_score(&self, sum: f64, weights: &Weights) -> f64 {
         let score = sum * f64::from(weights.score);
         if self.applies_tanh { (score / TANH_FACTOR).tanh() } else { score }
     }
 
     /// `BM25STD`: a term's contribution to the score.
     #[inline]
-    pub(super) fn of_term(&self, frequency: f64, idf: Idf, weight: f64, own: &Weights) -> f64 {
-        weight * idf.smooth * self.saturated(frequency, own)
+    pub(super) fn term_score(&self, frequency: f64, idf: Idf, weight: f64, weights: &Weights) -> f64 {
+        weight * idf.bm25 * self.saturated(frequency, weights)
     }
 
     /// `BM25STD`: the contribution of `*` to the score.
     #[inline]
-    pub(super) fn of_any(&self, weights: &Weights) -> f64 {
+    pub(super) fn wildcard_score(&self, weights: &Weights) -> f64 {
         self.saturated(1.0, weights)
     }
 
     /// Explains a score, one line per node. Children are indented by one more space.
     pub(crate) fn explain(&self, cursor: &Cursor<'_>, doc: u32, weights: &Weights) -> String {
-        let (own, slop) = (weights.score, slop(cursor, doc));
+        let (doc_score, slop) = (weights.score, slop(cursor, doc));
         let divisors = match self.scorer {
-            Scorer::DocScore => return format!("Document's score is {own:.2}"),
+            Scorer::DocScore => return format!("Document's score is {doc_score:.2}"),
             Scorer::Hamming => return "1 / (1 + Hamming distance of the payloads)".to_owned(),
             Scorer::DisMax => None,
             Scorer::Tfidf => {
@@ -175,9 +175,9 @@ impl Scoring {
         };
         let (name, words) = (self.family(), self.words(cursor, doc, weights));
         let mut lines: Vec<String> = Vec::from_iter(divisors.map(|divisors| {
-            format!("Final {name} : words {name} {words:.2} * document score {own:.2}{divisors}")
+            format!("Final {name} : words {name} {words:.2} * document score {doc_score:.2}{divisors}")
         }));
-        self.explain_part(cursor, (doc, weights), lines.len(), &mut lines);
+        self.explain_node(cursor, (doc, weights), lines.len(), &mut lines);
         lines.join("\n")
     }
 
@@ -189,7 +189,7 @@ impl Scoring {
         }
     }
 
-    fn explain_part(
+    fn explain_node(
         &self,
         cursor: &Cursor<'_>,
         (doc, weights): (u32, &Weights),
@@ -199,7 +199,7 @@ impl Scoring {
         let (name, weight, value) =
             (self.family(), cursor.weight, self.words(cursor, doc, weights));
         let term = |frequency: u32, idf: &Idf| {
-            let (Idf { steps, smooth }, average) = (idf, self.length_average);
+            let (Idf { tfidf: steps, bm25: smooth }, average) = (idf, self.length_average);
             match self.scorer {
                 Scorer::Tfidf | Scorer::TfidfDocNorm => {
                     format!(
@@ -222,12 +222,12 @@ impl Scoring {
         };
         let parts: Vec<&Cursor<'_>> = match &cursor.kind {
             Kind::Optional(part) if part.is_at(doc) => {
-                return self.explain_part(part, (doc, weights), depth, lines);
+                return self.explain_node(part, (doc, weights), depth, lines);
             }
             Kind::And(parts, _) | Kind::Or(parts, _) => {
                 parts.iter().filter(|part| part.is_at(doc)).collect()
             }
-            Kind::First(parts, heads) => Vec::from_iter(first_at(parts, heads, doc)),
+            Kind::First(parts, heads) => Vec::from_iter(first_child_at(parts, heads, doc)),
             _ => Vec::new(),
         };
         let line = match &cursor.kind {
@@ -240,21 +240,21 @@ impl Scoring {
             }
             _ if parts.is_empty() => format!("({name} {value:.2} for a node without terms)"),
             _ => {
-                let together = if weight == 0.0 { 0.0 } else { value / weight };
+                let children_score = if weight == 0.0 { 0.0 } else { value / weight };
                 match self.scorer {
                     Scorer::DisMax => {
-                        format!("{value:.2} = Weight {weight:.2} * children DISMAX {together:.2}")
+                        format!("{value:.2} = Weight {weight:.2} * children DISMAX {children_score:.2}")
                     }
                     Scorer::Tfidf | Scorer::TfidfDocNorm => {
-                        format!("(Weight {weight:.2} * total children TFIDF {together:.2})")
+                        format!("(Weight {weight:.2} * total children TFIDF {children_score:.2})")
                     }
-                    _ => format!("(Weight {weight:.2} * children BM25 {together:.2})"),
+                    _ => format!("(Weight {weight:.2} * children BM25 {children_score:.2})"),
                 }
             }
         };
         lines.push(format!("{:depth$}{line}", ""));
         for part in parts {
-            self.explain_part(part, (doc, weights), depth + 1, lines);
+            self.explain_node(part, (doc, weights), depth + 1, lines);
         }
     }
 
@@ -273,7 +273,7 @@ impl Scoring {
             Kind::Tag(_, idf) | Kind::OneTag(_, idf) => self.term(1.0, *idf, weight, weights),
             Kind::And(cursors, _) => weight * cursors.iter().map(words).sum::<f64>(),
             Kind::Or(cursors, heads) => {
-                let each = all_at(cursors, heads, doc).map(words);
+                let each = children_at(cursors, heads, doc).map(words);
                 weight
                     * if self.scorer == Scorer::DisMax {
                         each.fold(0.0, f64::max)
@@ -282,16 +282,16 @@ impl Scoring {
                     }
             }
             Kind::First(cursors, heads) => {
-                let first = first_at(cursors, heads, doc);
+                let first = first_child_at(cursors, heads, doc);
                 weight * first.map_or(0.0, |cursor| self.words(cursor, doc, weights))
             }
             Kind::Optional(cursor) => self.words(cursor, doc, weights),
-            Kind::Nothing | Kind::Not(_) => 0.0,
-            Kind::All if self.scorer == Scorer::Bm25Std => self.of_any(weights),
+            Kind::Empty | Kind::Not(_) => 0.0,
+            Kind::All if self.scorer == Scorer::Bm25Std => self.wildcard_score(weights),
             // Numeric, geo and similar filters have no term frequency.
             _ if self.scorer == Scorer::Bm25Std => 0.0,
             _ if self.scorer == Scorer::Bm25 => {
-                self.term(1.0, Idf { steps: 1.0, smooth: 1.0 }, weight, weights)
+                self.term(1.0, Idf { tfidf: 1.0, bm25: 1.0 }, weight, weights)
             }
             _ => 1.0,
         }
@@ -299,14 +299,14 @@ impl Scoring {
 
     fn term(&self, frequency: f64, idf: Idf, weight: f64, weights: &Weights) -> f64 {
         match self.scorer {
-            Scorer::Tfidf | Scorer::TfidfDocNorm => weight * frequency * idf.steps,
+            Scorer::Tfidf | Scorer::TfidfDocNorm => weight * frequency * idf.tfidf,
             Scorer::Bm25 => {
                 // Redis uses single precision for k1, and clients compare scores exactly.
                 let length_norm = f64::from(BM25_K1 as f32) * (0.5 + 0.5 * self.length_average);
-                idf.steps * frequency / (frequency + length_norm)
+                idf.tfidf * frequency / (frequency + length_norm)
             }
             Scorer::Bm25Std | Scorer::Bm25StdTanh | Scorer::Bm25StdNorm => {
-                self.of_term(frequency, idf, weight, weights)
+                self.term_score(frequency, idf, weight, weights)
             }
             Scorer::DisMax => weight * frequency,
             Scorer::DocScore | Scorer::Hamming => 0.0,

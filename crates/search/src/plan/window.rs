@@ -17,15 +17,15 @@ pub(crate) const WINDOW: u32 = 512;
 const WORDS: usize = WINDOW as usize / 64;
 
 /// Windows are used if at least one in this many documents matches.
-const SPARSE: u64 = 16;
+const SPARSE_RATIO: u64 = 16;
 /// Maximum number of nodes in such a query, since each visits every window.
-const PARTS_MAX: usize = 24;
+const NODES_MAX: usize = 24;
 /// Denser queries get a higher node limit, since per-document iteration would visit every node
 /// anyway.
-const DENSE: u64 = 4;
-const DENSE_PARTS_MAX: usize = 1024;
+const DENSE_RATIO: u64 = 4;
+const DENSE_NODES_MAX: usize = 1024;
 /// Fixed budget cost per node and window, in addition to the cost per document.
-const PART_STEPS: u32 = 24;
+const NODE_STEPS: u32 = 24;
 /// Lower for terms, which do no work for non-matching documents. At a higher cost, a wide union
 /// would spend most of each time slice rebuilding its cursors.
 const TERM_STEPS: u32 = 4;
@@ -51,19 +51,19 @@ impl Cursor<'_> {
     /// on IDs.
     pub(crate) fn supports_windows(&self, scoring: Option<&Scoring>, end: u32) -> bool {
         let matches_one_in = |count: u64| self.estimate.saturating_mul(count) >= end.into();
-        let parts_max = if matches_one_in(DENSE) { DENSE_PARTS_MAX } else { PARTS_MAX };
+        let nodes_max = if matches_one_in(DENSE_RATIO) { DENSE_NODES_MAX } else { NODES_MAX };
         scoring.is_none_or(Scoring::is_additive)
-            && matches_one_in(SPARSE)
-            && self.parts().is_some_and(|parts| parts <= parts_max)
+            && matches_one_in(SPARSE_RATIO)
+            && self.node_count().is_some_and(|node_count| node_count <= nodes_max)
     }
 
     /// Number of cursors in the tree, or `None` if any needs per-document evaluation.
-    fn parts(&self) -> Option<usize> {
+    fn node_count(&self) -> Option<usize> {
         match &self.kind {
             Kind::And(cursors, None) | Kind::Or(cursors, _) => {
-                cursors.iter().try_fold(1, |sum, cursor| Some(sum + cursor.parts()?))
+                cursors.iter().try_fold(1, |sum, cursor| Some(sum + cursor.node_count()?))
             }
-            Kind::Not(cursor) | Kind::Optional(cursor) => Some(1 + cursor.parts()?),
+            Kind::Not(cursor) | Kind::Optional(cursor) => Some(1 + cursor.node_count()?),
             Kind::And(..)
             | Kind::First(..)
             | Kind::Near(_)
@@ -98,18 +98,18 @@ impl<'w> Window<'w> {
     #[inline]
     pub(crate) fn score(&self, doc: u32) -> f64 {
         match (self.scoring, self.sums.get(window_offset(doc))) {
-            (Some(scoring), Some(sum)) => scoring.of_sum(*sum, weights_of(self.weights, doc)),
+            (Some(scoring), Some(sum)) => scoring.final_score(*sum, weights_of(self.weights, doc)),
             _ => 0.0,
         }
     }
 
     /// Filters `marks` to documents that score above `score`. The window must have scores.
     pub(crate) fn above(&self, marks: Marks, score: f64) -> Marks {
-        let (mut above, own_max) = ([0; WORDS], self.documents.score_max());
+        let (mut above, doc_score_max) = ([0; WORDS], self.documents.score_max());
         let words = marks.into_iter().zip(self.sums.as_chunks::<64>().0).zip(&mut above);
         for (first, ((mut word, sums), out)) in (self.base()..).step_by(64).zip(words) {
             // This product is an upper bound on the score, and the check compiles to SIMD.
-            if !sums.iter().fold(false, |any, sum| any | (sum.abs() * own_max > score)) {
+            if !sums.iter().fold(false, |any, sum| any | (sum.abs() * doc_score_max > score)) {
                 continue;
             }
             while word != 0 {
@@ -125,12 +125,12 @@ impl<'w> Window<'w> {
     /// Windows must be read in ascending order.
     pub(crate) fn read(&mut self, cursor: &mut Cursor<'_>) -> Marks {
         let (docs, weight, mut marks) = (self.docs.clone(), cursor.weight, [0; WORDS]);
-        self.steps += if matches!(cursor.kind, Kind::Term(..)) { TERM_STEPS } else { PART_STEPS };
+        self.steps += if matches!(cursor.kind, Kind::Term(..)) { TERM_STEPS } else { NODE_STEPS };
         match &mut cursor.kind {
-            Kind::Nothing => {}
+            Kind::Empty => {}
             Kind::All => {
                 marks = self.all();
-                docs.for_each(|doc| self.add(doc, |scoring, own| scoring.of_any(own)));
+                docs.for_each(|doc| self.add(doc, |scoring, own| scoring.wildcard_score(own)));
             }
             Kind::Term(reader, fields, idf) => {
                 marks = self.read_term(reader, *fields, *idf, weight)
@@ -138,11 +138,11 @@ impl<'w> Window<'w> {
             Kind::Tag(tagged, idf) => within(tagged, docs).for_each(|doc| {
                 self.steps += 1;
                 mark(&mut marks, doc);
-                self.add(doc, |scoring, own| scoring.of_term(1.0, *idf, weight, own));
+                self.add(doc, |scoring, own| scoring.term_score(1.0, *idf, weight, own));
             }),
             Kind::OneTag(doc, idf) if docs.contains(doc) => {
                 mark(&mut marks, *doc);
-                self.add(*doc, |scoring, own| scoring.of_term(1.0, *idf, weight, own));
+                self.add(*doc, |scoring, own| scoring.term_score(1.0, *idf, weight, own));
             }
             Kind::OneTag(..) => {}
             Kind::Docs(found) => within(found, docs).for_each(|doc| mark(&mut marks, doc)),
@@ -152,16 +152,16 @@ impl<'w> Window<'w> {
             }
             Kind::Column(Source::Numeric(field, range), None) => {
                 field.mark(range, self.base(), &mut marks);
-                marks = both(marks, self.all());
+                marks = intersect(marks, self.all());
             }
-            Kind::And(cursors, None) => marks = self.read_group(cursors, weight, both),
-            Kind::Or(cursors, _) => marks = self.read_group(cursors, weight, either),
+            Kind::And(cursors, None) => marks = self.read_group(cursors, weight, intersect),
+            Kind::Or(cursors, _) => marks = self.read_group(cursors, weight, union),
             Kind::Not(cursor) => {
                 let mut unscored = Window::new(docs, self.documents, None);
-                marks = both(self.all(), unscored.read(cursor).map(|word| !word));
+                marks = intersect(self.all(), unscored.read(cursor).map(|word| !word));
                 self.steps += unscored.steps;
             }
-            Kind::Optional(cursor) => marks = either(self.read(cursor), self.all()),
+            Kind::Optional(cursor) => marks = union(self.read(cursor), self.all()),
             Kind::And(..) | Kind::First(..) | Kind::Near(_) | Kind::Column(..) => {
                 unreachable!("this cursor does not support windows")
             }
@@ -193,7 +193,7 @@ impl<'w> Window<'w> {
         for &(doc, frequency) in found {
             mark(&mut marks, doc);
             sums[window_offset(doc)] +=
-                scoring.of_term(frequency.into(), idf, weight, weights_of(weights, doc));
+                scoring.term_score(frequency.into(), idf, weight, weights_of(weights, doc));
         }
         marks
     }
@@ -259,11 +259,11 @@ fn mark(marks: &mut Marks, doc: u32) {
     marks[window_offset(doc) / 64] |= 1 << (doc % 64);
 }
 
-fn both(one: Marks, other: Marks) -> Marks {
+fn intersect(one: Marks, other: Marks) -> Marks {
     std::array::from_fn(|word| one[word] & other[word])
 }
 
-fn either(one: Marks, other: Marks) -> Marks {
+fn union(one: Marks, other: Marks) -> Marks {
     std::array::from_fn(|word| one[word] | other[word])
 }
 

@@ -19,7 +19,7 @@ impl<'q> Parser<'q> {
         for (name, value) in pairs {
             let value = self.item_value(value)?;
             let attributes = &mut node.attributes;
-            let done = match name.to_ascii_lowercase().as_slice() {
+            let is_valid = match name.to_ascii_lowercase().as_slice() {
                 b"weight" => {
                     attributes.weight = parse(value).filter(|weight: &f64| *weight >= 0.0);
                     attributes.weight.is_some()
@@ -50,7 +50,7 @@ impl<'q> Parser<'q> {
                 }
                 _ => return Err(invalid_attribute(name)),
             };
-            if !done {
+            if !is_valid {
                 return Err(invalid_value(name, value));
             }
         }

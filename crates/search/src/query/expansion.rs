@@ -13,7 +13,7 @@ pub(crate) struct Expansion {
     /// Synonym groups.
     pub(crate) groups: Vec<Group>,
     /// The phonetic code, if a searched field is phonetic.
-    pub(crate) sound: Option<Box<str>>,
+    pub(crate) phonetic_code: Option<Box<str>>,
 }
 
 /// Expands the words of a query.
@@ -49,11 +49,11 @@ impl<'d> Expander<'d> {
                     return Err(SearchError::new("field does not support phonetics"));
                 }
                 let word = std::mem::take(word);
-                let wants_sound = phonetic && use_phonetic != Some(false);
+                let wants_phonetic = phonetic && use_phonetic != Some(false);
                 node.kind = Kind::Expanded(Box::new(Expansion {
                     stem: self.language.stem(&word).into(),
                     groups: self.definition.synonyms.groups(&word),
-                    sound: wants_sound.then(|| phonetic_code(&word)).flatten(),
+                    phonetic_code: wants_phonetic.then(|| phonetic_code(&word)).flatten(),
                     word,
                 }));
             }

@@ -59,7 +59,7 @@ impl Writer<'_> {
             Kind::All => self.line("<WILDCARD>"),
             Kind::Word(word) => self.word(node, &fields, word),
             Kind::Expanded(expansion) => {
-                let Expansion { word, stem, groups, sound } = &**expansion;
+                let Expansion { word, stem, groups, phonetic_code: sound } = &**expansion;
                 self.line(&format!("{fields}UNION {{"));
                 self.depth += 1;
                 self.word(node, &fields, word);
@@ -108,7 +108,7 @@ impl Writer<'_> {
                 circle.unit.name()
             )),
             Kind::Shape(filter) => {
-                let (relation, shape) = (filter.relation as u8 + 1, text(&filter.written));
+                let (relation, shape) = (filter.relation as u8 + 1, text(&filter.wkt));
                 self.line(&format!("GEOSHAPE{{{relation} {shape}}}{attributes}"));
             }
             Kind::Tag(name, values) => self.tags(&text(name), values, &close),

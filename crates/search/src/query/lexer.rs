@@ -58,7 +58,7 @@ impl<'q> Lexer<'q> {
 
     /// Returns the next token and its offset.
     pub(super) fn next(&mut self) -> (Token<'q>, usize) {
-        let mut compares = std::mem::take(&mut self.is_after_field) && !self.is_first_dialect;
+        let mut allows_comparison = std::mem::take(&mut self.is_after_field) && !self.is_first_dialect;
         loop {
             let start = self.at;
             let Some(byte) = self.peek_byte(0) else { return (Token::End, start) };
@@ -73,7 +73,7 @@ impl<'q> Lexer<'q> {
                 return (self.with_star(word, false), start);
             }
             self.at += 1;
-            let is_wide = self.peek_byte(0) == Some(b'=');
+            let equals_follows = self.peek_byte(0) == Some(b'=');
             let token = match byte {
                 b'$' if self.is_parameter() => {
                     let name = Text::Param(self.word());
@@ -99,14 +99,14 @@ impl<'q> Lexer<'q> {
                     self.is_after_field = true;
                     Token::Field(self.word())
                 }
-                b'=' if self.peek_byte(0) == Some(b'>') && self.opens(1) => {
+                b'=' if self.peek_byte(0) == Some(b'>') && self.bracket_follows(1) => {
                     self.at += 1;
                     Token::Arrow
                 }
                 b'=' | b'!' | b'<' | b'>'
-                    if compares && (is_wide || matches!(byte, b'<' | b'>')) =>
+                    if allows_comparison && (equals_follows || matches!(byte, b'<' | b'>')) =>
                 {
-                    self.at += usize::from(is_wide);
+                    self.at += usize::from(equals_follows);
                     Token::Compare(&self.query[start..self.at])
                 }
                 b'|' | b'(' | b')' | b'-' | b'~' | b':' | b';' | b'[' | b']' | b'{' | b'}' => {
@@ -114,7 +114,7 @@ impl<'q> Lexer<'q> {
                 }
                 // Whitespace and insignificant punctuation.
                 _ => {
-                    compares &= byte.is_ascii_whitespace();
+                    allows_comparison &= byte.is_ascii_whitespace();
                     continue;
                 }
             };
@@ -123,7 +123,7 @@ impl<'q> Lexer<'q> {
     }
 
     /// Whether `{` or `[` follows. Otherwise `=>` is ordinary punctuation.
-    fn opens(&self, ahead: usize) -> bool {
+    fn bracket_follows(&self, ahead: usize) -> bool {
         let rest = self.query.get(self.at + ahead..).unwrap_or_default();
         matches!(rest.trim_ascii_start().first(), Some(b'{' | b'['))
     }
@@ -180,8 +180,8 @@ impl<'q> Lexer<'q> {
 
     /// Reads an empty quoted string, if present.
     fn empty_text(&mut self) -> Option<Text<'q>> {
-        let is_there = matches!(self.query[self.at..], [b'"', b'"', ..] | [b'\'', b'\'', ..]);
-        (is_there && !self.is_first_dialect).then(|| {
+        let is_present = matches!(self.query[self.at..], [b'"', b'"', ..] | [b'\'', b'\'', ..]);
+        (is_present && !self.is_first_dialect).then(|| {
             self.at += 2;
             Text::Word(b"")
         })
@@ -198,9 +198,9 @@ impl<'q> Lexer<'q> {
     }
 
     fn wildcard(&mut self) -> Option<Text<'q>> {
-        let begins =
+        let has_prefix =
             self.query[self.at..].starts_with(b"w'") || self.query[self.at..].starts_with(b"W'");
-        if self.is_first_dialect || !begins {
+        if self.is_first_dialect || !has_prefix {
             return None;
         }
         let before = self.at;
@@ -217,9 +217,9 @@ impl<'q> Lexer<'q> {
     }
 
     /// Reads up to the closing quote.
-    pub(super) fn quoted(&mut self, mark: u8) -> Option<&'q [u8]> {
+    pub(super) fn quoted(&mut self, quote: u8) -> Option<&'q [u8]> {
         let (start, mut end) = (self.at, self.at);
-        while *self.query.get(end)? != mark {
+        while *self.query.get(end)? != quote {
             end += if self.query[end] == b'\\' { 2 } else { 1 };
         }
         self.at = end + 1;

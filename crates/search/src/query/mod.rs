@@ -85,7 +85,7 @@ pub struct QueryOptions<'a> {
     /// `VERBATIM`: disables query expansion.
     pub verbatim: bool,
     /// `NOSTOPWORDS`: keeps stop words in the query, although they are not indexed.
-    pub with_stop_words: bool,
+    pub keep_stop_words: bool,
     /// `INFIELDS`: the text fields to search. Empty means all.
     pub in_fields: &'a [&'a [u8]],
     /// `SLOP`: maximum number of words between the query terms.
@@ -154,7 +154,7 @@ impl Query {
     }
 
     /// Intersects the query with a filter. A query of only stop words still matches nothing.
-    pub(crate) fn narrow(&mut self, kind: Kind) {
+    pub(crate) fn add_filter(&mut self, kind: Kind) {
         let filter = Node::new(kind);
         self.root = match self.root.take() {
             None if self.nearest.is_none() => None,
@@ -232,7 +232,7 @@ pub(crate) struct ShapeFilter {
     pub(crate) field: Box<[u8]>,
     pub(crate) relation: Relation,
     pub(crate) shape: Arc<Shape>,
-    pub(crate) written: Box<[u8]>,
+    pub(crate) wkt: Box<[u8]>,
 }
 
 /// One of the tags between braces.

@@ -7,7 +7,7 @@ use super::{Kind, Node, Query, TagValue};
 use crate::error::text;
 
 /// Maximum number of subqueries reported. Each has to be executed.
-const PARTS_MAX: usize = 256;
+const SUBQUERIES_MAX: usize = 256;
 
 /// Maximum number of tags in a subquery's label.
 const TAGS_MAX: usize = 8;
@@ -36,23 +36,23 @@ impl Subquery<'_> {
 
 impl Query {
     /// The subqueries in pre-order, starting with the whole query.
-    pub fn parts(&self) -> Vec<Subquery<'_>> {
-        let mut parts = Vec::new();
+    pub fn subqueries(&self) -> Vec<Subquery<'_>> {
+        let mut subqueries = Vec::new();
         if self.nearest.is_some() || self.root.is_none() {
             let kind = if self.nearest.is_some() { "VECTOR" } else { "EMPTY" };
-            parts.push(Subquery { depth: 0, kind, term: None, whole: self, node: None });
+            subqueries.push(Subquery { depth: 0, kind, term: None, whole: self, node: None });
         }
         let root = self.root.iter().filter(|root| self.nearest.is_none() || root.kind != Kind::All);
-        root.for_each(|root| self.add_parts(root, parts.len(), &mut parts));
-        parts
+        root.for_each(|root| self.add_subqueries(root, subqueries.len(), &mut subqueries));
+        subqueries
     }
 
-    fn add_parts<'q>(&'q self, node: &'q Node, depth: usize, parts: &mut Vec<Subquery<'q>>) {
-        let (kind, term, inner) = describe(&node.kind);
-        parts.push(Subquery { depth, kind, term, whole: self, node: Some(node) });
-        for node in inner {
-            if parts.len() < PARTS_MAX {
-                self.add_parts(node, depth + 1, parts);
+    fn add_subqueries<'q>(&'q self, node: &'q Node, depth: usize, subqueries: &mut Vec<Subquery<'q>>) {
+        let (kind, term, children) = describe(&node.kind);
+        subqueries.push(Subquery { depth, kind, term, whole: self, node: Some(node) });
+        for node in children {
+            if subqueries.len() < SUBQUERIES_MAX {
+                self.add_subqueries(node, depth + 1, subqueries);
             }
         }
     }

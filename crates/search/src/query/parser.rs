@@ -22,7 +22,7 @@ pub(super) struct Parser<'q> {
     pub(super) lexer: Lexer<'q>,
     next: Option<(Token<'q>, usize)>,
     /// Offset of the last token and the last text seen, for error messages.
-    last: usize,
+    last_offset: usize,
     near: &'q [u8],
     depth: usize,
     nodes: usize,
@@ -50,7 +50,7 @@ impl Query {
             options,
             lexer: Lexer { query, at: 0, is_first_dialect, is_after_field: false },
             next: None,
-            last: 0,
+            last_offset: 0,
             near: b"",
             depth: 0,
             nodes: 0,
@@ -59,7 +59,7 @@ impl Query {
             has_attributes: false,
             is_in_field: false,
         };
-        let mut root = parser.whole()?;
+        let mut root = parser.root()?;
         if !options.in_fields.is_empty()
             && let Some(root) = &mut root
         {
@@ -84,7 +84,7 @@ impl Query {
 }
 
 impl<'q> Parser<'q> {
-    fn whole(&mut self) -> Result<Option<Node>, SearchError> {
+    fn root(&mut self) -> Result<Option<Node>, SearchError> {
         if self.peek() == Token::End { Ok(None) } else { self.expression() }
     }
 
@@ -99,7 +99,7 @@ impl<'q> Parser<'q> {
         if let Some((_, start)) = self.next.take()
             && token != Token::End
         {
-            self.last = start;
+            self.last_offset = start;
         }
         self.near = text_of(token).unwrap_or(self.near);
         token
@@ -121,7 +121,7 @@ impl<'q> Parser<'q> {
             // The following word gives better context.
             self.take();
         }
-        self.error_at(self.last)
+        self.error_at(self.last_offset)
     }
 
     pub(super) fn error_at(&self, offset: usize) -> SearchError {
@@ -130,11 +130,11 @@ impl<'q> Parser<'q> {
 
     /// Sets the error context for text read without the lexer.
     pub(super) fn set_error_context(&mut self, offset: usize, near: &'q [u8]) {
-        (self.last, self.near) = (offset, near);
+        (self.last_offset, self.near) = (offset, near);
     }
 
     /// Counts a node against the limit.
-    pub(super) fn count(&mut self) -> Result<(), SearchError> {
+    pub(super) fn count_node(&mut self) -> Result<(), SearchError> {
         self.nodes += 1;
         if self.nodes > NODES_MAX {
             return Err(SearchError::new(format!("Query has more than {NODES_MAX} parts")));
@@ -175,9 +175,9 @@ impl<'q> Parser<'q> {
 
     /// Dialect 2: implicit AND.
     fn sequence(&mut self) -> Result<Option<Node>, SearchError> {
-        let mut node = self.unit()?;
-        while self.unit_follows() {
-            node = Node::and(node, self.unit()?);
+        let mut node = self.operand()?;
+        while self.operand_follows() {
+            node = Node::and(node, self.operand()?);
         }
         Ok(node)
     }
@@ -186,7 +186,7 @@ impl<'q> Parser<'q> {
     /// operator.
     fn sequence_of_unions(&mut self, after: Option<u8>) -> Result<Option<Node>, SearchError> {
         let mut node = self.union()?;
-        while self.unit_follows() {
+        while self.operand_follows() {
             let ends = match (after, self.peek()) {
                 (Some(_), Token::Punct(b'~')) => true,
                 (Some(sign), Token::Quoted(_) | Token::Punct(b'-')) => sign == b'-',
@@ -202,15 +202,15 @@ impl<'q> Parser<'q> {
 
     /// Dialect 1: a union.
     fn union(&mut self) -> Result<Option<Node>, SearchError> {
-        let mut node = self.unit()?;
+        let mut node = self.operand()?;
         while self.peek() == Token::Punct(b'|') {
             self.take();
-            node = Node::or(node, self.unit()?);
+            node = Node::or(node, self.operand()?);
         }
         Ok(node)
     }
 
-    fn unit_follows(&mut self) -> bool {
+    fn operand_follows(&mut self) -> bool {
         !matches!(
             self.peek(),
             Token::End
@@ -223,10 +223,10 @@ impl<'q> Parser<'q> {
     }
 
     /// Parses an operand with its modifiers and attributes.
-    fn unit(&mut self) -> Result<Option<Node>, SearchError> {
-        self.count()?;
+    fn operand(&mut self) -> Result<Option<Node>, SearchError> {
+        self.count_node()?;
         let mut node = match self.peek() {
-            Token::Punct(sign @ (b'-' | b'~')) => return self.modified(sign),
+            Token::Punct(sign @ (b'-' | b'~')) => return self.unary(sign),
             Token::Field(_) if !self.is_in_field => self.field()?,
             Token::Punct(b'(') => {
                 self.take();
@@ -276,18 +276,18 @@ impl<'q> Parser<'q> {
 
     /// Dialect 2: the operand of `-`, `~` or a field. As in Redis, it includes any patterns that
     /// follow.
-    fn unit_with_patterns(&mut self) -> Result<Option<Node>, SearchError> {
-        let mut node = self.unit()?;
+    fn operand_with_patterns(&mut self) -> Result<Option<Node>, SearchError> {
+        let mut node = self.operand()?;
         while !self.has_attributes
             && matches!(self.peek(), Token::Starred(..) | Token::Fuzzy(..) | Token::Wildcard(_))
         {
-            node = Node::and(node, self.unit()?);
+            node = Node::and(node, self.operand()?);
         }
         Ok(node)
     }
 
     /// Parses `-` or `~` and its operand.
-    fn modified(&mut self, sign: u8) -> Result<Option<Node>, SearchError> {
+    fn unary(&mut self, sign: u8) -> Result<Option<Node>, SearchError> {
         self.take();
         self.depth += 1;
         if self.depth > super::DEPTH_MAX {
@@ -296,7 +296,7 @@ impl<'q> Parser<'q> {
         let node = if self.is_first_dialect() {
             self.sequence_of_unions(Some(sign))?
         } else {
-            self.unit_with_patterns()?
+            self.operand_with_patterns()?
         };
         self.depth -= 1;
         let kind = if sign == b'-' { Kind::Not } else { Kind::Optional };
@@ -316,7 +316,7 @@ impl<'q> Parser<'q> {
             self.take();
             match self.take() {
                 Token::Word(Text::Word(name)) | Token::Field(name) => names.push(unescape(name)),
-                _ => return Err(self.error_at(self.last)),
+                _ => return Err(self.error_at(self.last_offset)),
             }
         }
         self.expect(b':')?;
@@ -335,7 +335,7 @@ impl<'q> Parser<'q> {
                     self.union()?
                 } else {
                     self.is_in_field = true;
-                    self.unit_with_patterns()?
+                    self.operand_with_patterns()?
                 };
                 (self.depth, self.is_in_field) = (self.depth - 1, false);
                 if fields != 0 && !is_param && node.as_ref().is_some_and(Node::is_empty_text) {
@@ -384,7 +384,7 @@ impl<'q> Parser<'q> {
         let mut node = None;
         while let Token::Word(word) = self.peek() {
             self.take();
-            self.count()?;
+            self.count_node()?;
             let value = self.value(word)?;
             let one = match word {
                 _ if self.options.language == Language::Chinese && !value.is_ascii() => {
@@ -417,16 +417,16 @@ impl<'q> Parser<'q> {
 
     /// A word, unless it is a stop word.
     fn word(&self, word: &str) -> Option<Node> {
-        let is_stop = !self.options.with_stop_words && self.definition.stop_words.contains(word);
+        let is_stop = !self.options.keep_stop_words && self.definition.stop_words.contains(word);
         // A lone backslash unescapes to an empty word.
         (!is_stop && !word.is_empty()).then(|| Node::new(Kind::Word(word.into())))
     }
 
     fn phrase(&mut self, quoted: &[u8]) -> Result<Option<Node>, SearchError> {
         let quoted = text(quoted);
-        let (mut words, mut nodes) = (Tokenizer::of(&quoted, self.options.language), Vec::new());
+        let (mut words, mut nodes) = (Tokenizer::for_language(&quoted, self.options.language), Vec::new());
         while let Some(word) = words.next() {
-            self.count()?;
+            self.count_node()?;
             // Stop words have no positions, so their neighbours are adjacent.
             if !self.definition.stop_words.contains(word) {
                 nodes.push(Node::new(Kind::Word(word.into())));

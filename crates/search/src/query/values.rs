@@ -49,22 +49,22 @@ impl<'q> Parser<'q> {
             }
             [from, to] => {
                 let [(min, min_inclusive), (max, max_inclusive)] =
-                    [self.limit(from)?, self.limit(to)?];
+                    [self.bound(from)?, self.bound(to)?];
                 let range = Range { min, max, min_inclusive, max_inclusive };
                 Ok(Node::new(Kind::Numeric(name, range)))
             }
             [longitude, latitude, radius, unit] => {
                 let [longitude, latitude, radius] =
                     [self.number(longitude)?, self.number(latitude)?, self.number(radius)?];
-                let unit = GeoUnit::named(self.item_value(unit.0)?);
+                let unit = GeoUnit::from_name(self.item_value(unit.0)?);
                 let unit = unit.ok_or(SearchError::new("Invalid GeoFilter unit"))?;
                 Ok(Node::new(Kind::Geo(name, Circle::new((longitude, latitude), radius, unit)?)))
             }
             // Too many or too few items.
-            [.., _, _, _, _] => Err(self.error_with(items[4])),
+            [.., _, _, _, _] => Err(self.error_at_item(items[4])),
             _ => {
                 let near = items.last().map_or(&b""[..], |item| item.0);
-                Err(self.error_with((near, self.lexer.at - 1)))
+                Err(self.error_at_item((near, self.lexer.at - 1)))
             }
         }
     }
@@ -76,9 +76,9 @@ impl<'q> Parser<'q> {
         relation: Relation,
         item: Item<'q>,
     ) -> Result<Node, SearchError> {
-        let Some(param) = item.0.strip_prefix(b"$") else { return Err(self.error_with(item)) };
-        let written = self.param(param)?;
-        self.shape_bytes += written.len();
+        let Some(param) = item.0.strip_prefix(b"$") else { return Err(self.error_at_item(item)) };
+        let wkt = self.param(param)?;
+        self.shape_bytes += wkt.len();
         if self.shape_bytes > SHAPE_BYTES_MAX {
             return Err(SearchError::new(format!(
                 "Query has more than {SHAPE_BYTES_MAX} bytes of shapes"
@@ -89,9 +89,9 @@ impl<'q> Parser<'q> {
             Some(FieldKind::Shape(surface)) => *surface,
             _ => Surface::Flat,
         };
-        let shape = Shape::parse(written, surface)
+        let shape = Shape::parse(wkt, surface)
             .map_err(|why| SearchError::new(format!("Error querying geoshape index: {why}")))?;
-        let filter = ShapeFilter { field, relation, shape: shape.into(), written: written.into() };
+        let filter = ShapeFilter { field, relation, shape: shape.into(), wkt: wkt.into() };
         Ok(Node::new(Kind::Shape(filter.into())))
     }
 
@@ -130,7 +130,7 @@ impl<'q> Parser<'q> {
             if !matches!(item, b"" | b"+") {
                 // No valid bracket expression has more items.
                 if items.len() >= 16 {
-                    return Err(self.error_with((item, at)));
+                    return Err(self.error_at_item((item, at)));
                 }
                 // `0..9` is a range, too.
                 match item.windows(2).position(|pair| pair == b"..") {
@@ -145,7 +145,7 @@ impl<'q> Parser<'q> {
         Ok(items)
     }
 
-    fn error_with(&mut self, (item, at): Item<'q>) -> SearchError {
+    fn error_at_item(&mut self, (item, at): Item<'q>) -> SearchError {
         self.set_error_context(at, item);
         self.error_at(at)
     }
@@ -159,23 +159,23 @@ impl<'q> Parser<'q> {
     }
 
     fn number(&mut self, item: Item<'q>) -> Result<f64, SearchError> {
-        let (sign, written) = match item.0 {
+        let (sign, raw) = match item.0 {
             [b'-', b'$', ..] => (-1.0, &item.0[1..]),
             [b'+', b'$', ..] => (1.0, &item.0[1..]),
-            written => (1.0, written),
+            raw => (1.0, raw),
         };
-        let value = self.item_value(written)?;
-        match (parse::<f64>(value).filter(|value| !value.is_nan()), written) {
+        let value = self.item_value(raw)?;
+        match (parse::<f64>(value).filter(|value| !value.is_nan()), raw) {
             (Some(value), _) => Ok(sign * value),
             (None, [b'$', name @ ..]) if self.options.dialect != super::Dialect::One => {
                 Err(not_a_number(value, name))
             }
-            (None, _) => Err(self.error_with(item)),
+            (None, _) => Err(self.error_at_item(item)),
         }
     }
 
     /// Parses a range bound and whether it is inclusive.
-    fn limit(&mut self, (item, at): Item<'q>) -> Result<(f64, bool), SearchError> {
+    fn bound(&mut self, (item, at): Item<'q>) -> Result<(f64, bool), SearchError> {
         match item.strip_prefix(b"(") {
             Some(rest) => Ok((self.number((rest, at + 1))?, false)),
             None => Ok((self.number((item, at))?, true)),
@@ -188,7 +188,7 @@ impl<'q> Parser<'q> {
         field: &[u8],
         item: Item<'q>,
     ) -> Result<(Name, Box<[u8]>), SearchError> {
-        let Some(param) = item.0.strip_prefix(b"$") else { return Err(self.error_with(item)) };
+        let Some(param) = item.0.strip_prefix(b"$") else { return Err(self.error_at_item(item)) };
         let vector = self.param(param)?;
         if let Some(options) = self.vector_options(field)
             && options.bytes() != vector.len()
@@ -226,7 +226,7 @@ impl<'q> Parser<'q> {
             let is_param = self.lexer.peek_byte(0) == Some(b'$');
             let tag = self.tag()?;
             match &tag {
-                TagValue::Pattern(_) => self.count()?,
+                TagValue::Pattern(_) => self.count_node()?,
                 // A parameter may be end-user input, so an empty one is not an error.
                 TagValue::Tag(tag) if tag.is_empty() && !is_param => self.check_empty(&[name])?,
                 TagValue::Tag(_) => {}
@@ -263,13 +263,13 @@ impl<'q> Parser<'q> {
             return Ok(starred(unescape_tag(quoted), star_before, star_after));
         }
         let (tag, star_after) = self.plain_tag(has_params)?;
-        let written = self.lexer.query[start..self.lexer.at].trim_ascii();
-        if !written.is_empty() {
-            self.set_error_context(start, written);
+        let raw = self.lexer.query[start..self.lexer.at].trim_ascii();
+        if !raw.is_empty() {
+            self.set_error_context(start, raw);
         }
         self.skip_spaces();
         // Only a parameter can be the empty tag without quotation marks.
-        if tag.is_empty() && (!written.starts_with(b"$") || star_after) {
+        if tag.is_empty() && (!raw.starts_with(b"$") || star_after) {
             return Err(self.error_at(self.lexer.at.min(self.lexer.query.len() - 1)));
         }
         Ok(starred(tag, star_before, star_after))

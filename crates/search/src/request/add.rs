@@ -36,14 +36,14 @@ impl<'a> AddRequest<'a> {
         definition: &'a Definition,
     ) -> Result<AddRequest<'a>, SearchError> {
         let mut rest = Arguments::new(arguments);
-        let written = rest.next().unwrap_or_default();
+        let score_arg = rest.next().unwrap_or_default();
         let score: f64 =
-            parse(written).ok_or(SearchError::new("Could not parse document score"))?;
+            parse(score_arg).ok_or(SearchError::new("Could not parse document score"))?;
         if !(0.0..=1.0).contains(&score) {
             return Err(SearchError::new("Score must be between 0 and 1"));
         }
         let (mut request, mut language, mut payload) = (AddRequest::default(), None, None);
-        while !rest.has("FIELDS") {
+        while !rest.consume("FIELDS") {
             let word = rest.next().ok_or(SearchError::new("No field list found"))?;
             match word.to_ascii_uppercase().as_slice() {
                 b"REPLACE" => request.replaces = true,
@@ -63,11 +63,11 @@ impl<'a> AddRequest<'a> {
         let (pairs, []) = arguments[arguments.len() - rest.len()..].as_chunks::<2>() else {
             return Err(SearchError::new("Fields must be specified in FIELD VALUE pairs"));
         };
-        if language.is_some_and(|name| Language::named(name).is_none()) {
+        if language.is_some_and(|name| Language::from_name(name).is_none()) {
             return Err(SearchError::new("Unsupported language"));
         }
         request.fields = pairs.iter().map(|[field, value]| (*field, *value)).collect();
-        let score = (score < 1.0 || request.is_partial).then_some(written);
+        let score = (score < 1.0 || request.is_partial).then_some(score_arg);
         let metadata = [
             definition.score_source().zip(score),
             definition.language_source().zip(language),
@@ -88,7 +88,7 @@ impl<'a> AddRequest<'a> {
         document: &impl Document,
     ) -> Result<bool, SearchError> {
         let Some(condition) = self.condition else { return Ok(true) };
-        Filter::over_fields(condition, definition)?.holds(document)
+        Filter::parse_schema_only(condition, definition)?.evaluate(document)
     }
 }
 

@@ -47,33 +47,33 @@ impl AggregateRequest {
         seed: u64,
     ) -> Result<AggregateRequest, SearchError> {
         let mut rest = Arguments::new(arguments);
-        let written = query(&mut rest)?;
+        let query_text = query(&mut rest)?;
         let mut reader = OptionsParser::new(definition, settings);
         let (mut cursor, mut adds_scores) = (None, false);
-        let (mut steps, mut has_loaded) = (Vec::new(), false);
+        let (mut steps, mut is_past_options) = (Vec::new(), false);
         while let Some(word) = rest.peek() {
             if let Some(step) = next_step(&mut rest) {
                 // Redis accepts query options only before the first step other than `LIMIT` or
                 // `SORTBY`.
-                has_loaded |= !["LIMIT", "SORTBY"].iter().any(|one| is(word, one));
+                is_past_options |= !["LIMIT", "SORTBY"].iter().any(|one| is_keyword(word, one));
                 steps.extend_from_slice(step);
-            } else if rest.has("WITHCURSOR") {
+            } else if rest.consume("WITHCURSOR") {
                 cursor = Some(read_cursor(&mut rest)?);
             } else if let Some(word) =
-                ["RETURN", "SUMMARIZE", "HIGHLIGHT"].iter().find(|one| is(word, one))
+                ["RETURN", "SUMMARIZE", "HIGHLIGHT"].iter().find(|one| is_keyword(word, one))
             {
                 return Err(SearchError::new(format!("{word} is not supported on FT.AGGREGATE")));
-            } else if !has_loaded && rest.has("ADDSCORES") {
+            } else if !is_past_options && rest.consume("ADDSCORES") {
                 adds_scores = true;
             } else if !(reader.read_anywhere(&mut rest)?
-                || !has_loaded && reader.read(&mut rest)?)
+                || !is_past_options && reader.read(&mut rest)?)
             {
                 return Err(unknown(arguments, &rest));
             }
         }
-        let (query, options) = reader.finish(written)?;
+        let (query, options) = reader.finish(query_text)?;
         let names: &[&[u8]] = if adds_scores { &[b"__score"] } else { &[] };
-        let mut aggregation = Aggregation::with_values(names, &steps, definition, &query, seed)?;
+        let mut aggregation = Aggregation::parse_with_columns(names, &steps, definition, &query, seed)?;
         aggregation.limit_rows(settings.aggregate_rows_max)?;
         Ok(AggregateRequest { query: query.into(), options, cursor, aggregation })
     }
@@ -89,15 +89,15 @@ impl AggregateRequest {
             if source.is_loaded {
                 run.use_raw_values(index, column);
             }
-            if self.options.dialect >= Dialect::Three && self.aggregation.shows(source) {
-                run.with_matches(index, column);
+            if self.options.dialect >= Dialect::Three && self.aggregation.is_in_output(source) {
+                run.use_all_path_matches(index, column);
             }
         }
         run
     }
 }
 
-fn is(word: &[u8], name: &str) -> bool {
+fn is_keyword(word: &[u8], name: &str) -> bool {
     word.eq_ignore_ascii_case(name.as_bytes())
 }
 
@@ -105,9 +105,9 @@ fn is(word: &[u8], name: &str) -> bool {
 pub(super) fn read_cursor(arguments: &mut Arguments<'_>) -> Result<CursorOptions, SearchError> {
     let mut cursor = CursorOptions::default();
     loop {
-        if arguments.has("COUNT") {
+        if arguments.consume("COUNT") {
             cursor.count = Some(arguments.positive("COUNT")?);
-        } else if arguments.has("MAXIDLE") {
+        } else if arguments.consume("MAXIDLE") {
             cursor.max_idle_ms = Some(arguments.positive("MAXIDLE")?);
         } else {
             return Ok(cursor);

@@ -89,7 +89,7 @@ impl HybridRequest {
         // Dialect 1 has no parameters.
         let settings = Settings { dialect: settings.dialect.max(Dialect::Two), ..*settings };
         let mut reader = OptionsParser::new(definition, &settings);
-        let (written, text_as) = read_search(&mut rest, &mut reader)?;
+        let (query_text, text_as) = read_search(&mut rest, &mut reader)?;
         let vsim = VsimClause::read(&mut rest)?;
         let mut tail = Tail::default();
         while !rest.is_empty() {
@@ -99,11 +99,11 @@ impl HybridRequest {
         }
         let score_names = [text_as, vsim.score_as, tail.score_as];
         let names = implicit_columns(score_names, tail.has_load, definition)?;
-        let (mut query, options) = plain_query(&reader, written)?;
+        let (mut query, options) = plain_query(&reader, query_text)?;
         query.zero_tag_weights();
         let window = tail.fusion.window();
         let (vector, metric) = vsim.request(&reader, definition, window)?;
-        let aggregation = Aggregation::with_values(&names, &tail.steps, definition, &query, seed)?;
+        let aggregation = Aggregation::parse_with_columns(&names, &tail.steps, definition, &query, seed)?;
         let rows_max =
             if tail.has_limit || aggregation.is_grouped() { usize::MAX } else { DEFAULT_COUNT };
         let text = search(query, options.clone(), window);
@@ -143,7 +143,7 @@ impl HybridRequest {
                 }
             }
         };
-        let [text_as, vector_as, both_as] = self.score_names.each_ref().map(Option::as_deref);
+        let [text_as, vector_as, fused_as] = self.score_names.each_ref().map(Option::as_deref);
         let (mut fused, mut positions) = (Vec::<Candidate>::new(), BTreeMap::new());
         for (order, (is_text, name)) in found.into_iter().zip([(true, text_as), (false, vector_as)])
         {
@@ -163,7 +163,7 @@ impl HybridRequest {
         fused.sort_by(|one, other| other.score.total_cmp(&one.score));
         for Candidate { values, score, .. } in &mut fused {
             set(values, Some(SCORE), (*score).into());
-            set(values, both_as, (*score).into());
+            set(values, fused_as, (*score).into());
         }
         fused
     }
@@ -175,20 +175,20 @@ fn read_search<'a>(
     reader: &mut OptionsParser<'a>,
 ) -> Result<(&'a [u8], Option<&'a [u8]>), SearchError> {
     // Redis accepts an optional count of the searches.
-    rest.has("2");
-    if !rest.has("SEARCH") {
+    rest.consume("2");
+    if !rest.consume("SEARCH") {
         return Err(SearchError::new("SEARCH keyword is required"));
     }
-    let (written, mut score_as) = (rest.value("SEARCH")?, None);
-    while !rest.has("VSIM") {
+    let (query_text, mut score_as) = (rest.value("SEARCH")?, None);
+    while !rest.consume("VSIM") {
         let word = rest.peek().ok_or(SearchError::new("VSIM argument is required"))?;
-        if rest.has("YIELD_SCORE_AS") {
+        if rest.consume("YIELD_SCORE_AS") {
             score_as = Some(rest.value("YIELD_SCORE_AS")?);
         } else if !(word.eq_ignore_ascii_case(b"SCORER") && reader.read(rest)?) {
             return Err(unknown_in(word, "SEARCH"));
         }
     }
-    Ok((written, score_as))
+    Ok((query_text, score_as))
 }
 
 /// The implicit columns. With `LOAD`, the key and score must be requested explicitly.
@@ -214,9 +214,9 @@ fn implicit_columns<'a>(
 /// Parses a query and rejects vector expressions, which belong in `VSIM`.
 fn plain_query(
     reader: &OptionsParser<'_>,
-    written: &[u8],
+    query_text: &[u8],
 ) -> Result<(Query, RequestOptions), SearchError> {
-    let (query, options) = reader.finish(written)?;
+    let (query, options) = reader.finish(query_text)?;
     if !query.distance_names().is_empty() {
         return Err(SearchError::new("Vector expressions are not allowed in FT.HYBRID queries"));
     }
@@ -248,14 +248,14 @@ impl<'a> VsimClause<'a> {
         let field = field.strip_prefix(b"@");
         let field = field.ok_or(SearchError::new("Missing @ prefix for vector field name"))?;
         let mut vsim = VsimClause { field, vector, ..VsimClause::default() };
-        if let Some(method) = ["KNN", "RANGE"].into_iter().find(|method| rest.has(method)) {
+        if let Some(method) = ["KNN", "RANGE"].into_iter().find(|method| rest.consume(method)) {
             vsim.read_method(method, &mut Arguments::new(rest.list(method)?))?;
         }
         loop {
             // Another `FILTER` is a step.
-            if vsim.filter.is_none() && rest.has("FILTER") {
+            if vsim.filter.is_none() && rest.consume("FILTER") {
                 vsim.filter = Some(read_filter(rest)?);
-            } else if rest.has("YIELD_SCORE_AS") {
+            } else if rest.consume("YIELD_SCORE_AS") {
                 vsim.score_as = Some(rest.value("YIELD_SCORE_AS")?);
             } else {
                 return Ok(vsim);
@@ -280,7 +280,7 @@ impl<'a> VsimClause<'a> {
             ("KNN", None, _) => Err(SearchError::new("Missing required argument K")),
             ("RANGE", _, None) => Err(SearchError::new("Missing required argument RADIUS")),
             (_, _, Some(radius)) if radius.is_nan() || radius < 0.0 => {
-                Err(SearchError::arguments("RADIUS", OUT_OF_BOUNDS))
+                Err(SearchError::bad_arguments("RADIUS", OUT_OF_BOUNDS))
             }
             _ => Ok(()),
         }
@@ -306,7 +306,7 @@ impl<'a> VsimClause<'a> {
         let mut count = window;
         if let Some(radius) = self.radius {
             let (epsilon, distance_as) = (self.epsilon, Some(distance_as));
-            query.narrow(Kind::Within(Within {
+            query.add_filter(Kind::Within(Within {
                 field,
                 radius,
                 vector,
@@ -355,7 +355,7 @@ fn read_filter<'a>(rest: &mut Arguments<'a>) -> Result<&'a [u8], SearchError> {
     let mut list = Arguments::new(rest.list("FILTER")?);
     let query = list.value("FILTER")?;
     while let Some(word) = list.peek() {
-        if !list.has("POLICY") && !list.has("BATCH_SIZE") {
+        if !list.consume("POLICY") && !list.consume("BATCH_SIZE") {
             return Err(unknown_in(word, "FILTER"));
         }
         list.value("FILTER")?;
@@ -372,15 +372,15 @@ impl<'a> Tail<'a> {
             // `SORTBY` has its own limit.
             self.has_limit |= has(b"LIMIT") || has(b"SORTBY");
             self.steps.extend_from_slice(step);
-        } else if rest.has("COMBINE") {
+        } else if rest.consume("COMBINE") {
             (self.fusion, self.score_as) = Fusion::parse(rest)?;
-        } else if rest.has("YIELD_SCORE_AS") {
+        } else if rest.consume("YIELD_SCORE_AS") {
             self.score_as = Some(rest.value("YIELD_SCORE_AS")?);
-        } else if rest.has("WITHCURSOR") {
+        } else if rest.consume("WITHCURSOR") {
             self.cursor = Some(read_cursor(rest)?);
         } else {
             // `NOSORT` allows any order, including the ranked one.
-            return Ok(rest.has("NOSORT"));
+            return Ok(rest.consume("NOSORT"));
         }
         Ok(true)
     }

@@ -76,7 +76,7 @@ pub(super) struct OptionsParser<'a> {
     params: Option<Vec<(&'a [u8], &'a [u8])>>,
     language: Language,
     verbatim: bool,
-    with_stop_words: bool,
+    keep_stop_words: bool,
     in_fields: &'a [&'a [u8]],
     slop: Option<u32>,
     in_order: bool,
@@ -105,7 +105,7 @@ impl<'a> OptionsParser<'a> {
             params: None,
             language: definition.language,
             verbatim: false,
-            with_stop_words: false,
+            keep_stop_words: false,
             in_fields: &[],
             slop: None,
             in_order: false,
@@ -120,20 +120,20 @@ impl<'a> OptionsParser<'a> {
         &mut self,
         arguments: &mut Arguments<'a>,
     ) -> Result<bool, SearchError> {
-        if arguments.has("PARAMS") {
+        if arguments.consume("PARAMS") {
             self.read_params(arguments)?;
-        } else if arguments.has("DIALECT") {
+        } else if arguments.consume("DIALECT") {
             let missing = SearchError::new("Need an argument for DIALECT");
             let dialect = parse(arguments.next().ok_or(missing)?).and_then(Dialect::new);
             let invalid = "DIALECT requires a non negative integer >=1 and <= 4";
             self.options.dialect = dialect.ok_or(SearchError::new(invalid))?;
             self.has_explicit_dialect = true;
-        } else if arguments.has("TIMEOUT") {
+        } else if arguments.consume("TIMEOUT") {
             let missing = SearchError::new("Need argument for TIMEOUT");
             let timeout = parse(arguments.next().ok_or(missing)?);
             let invalid = SearchError::new("TIMEOUT requires a non negative integer");
             self.options.timeout_ms = Some(timeout.ok_or(invalid)?);
-        } else if arguments.has("FORMAT") {
+        } else if arguments.consume("FORMAT") {
             let missing = SearchError::new("Need an argument for FORMAT");
             let name = arguments.next().ok_or(missing)?;
             self.options.is_expanded = match name.to_ascii_uppercase().as_slice() {
@@ -166,38 +166,38 @@ impl<'a> OptionsParser<'a> {
             b"WITHSORTKEYS" => &mut self.options.with_sort_keys,
             b"EXPLAINSCORE" => &mut self.options.explain_scores,
             b"VERBATIM" => &mut self.verbatim,
-            b"NOSTOPWORDS" => &mut self.with_stop_words,
+            b"NOSTOPWORDS" => &mut self.keep_stop_words,
             b"INORDER" => &mut self.in_order,
             // Ignored: an aggregation always stops once it has enough rows.
             b"WITHCOUNT" | b"WITHOUTCOUNT" => &mut false,
-            _ => return self.read_valued(arguments),
+            _ => return self.read_with_value(arguments),
         };
         *flag = true;
         arguments.next();
         Ok(true)
     }
 
-    fn read_valued(&mut self, arguments: &mut Arguments<'a>) -> Result<bool, SearchError> {
-        if arguments.has("INKEYS") {
+    fn read_with_value(&mut self, arguments: &mut Arguments<'a>) -> Result<bool, SearchError> {
+        if arguments.consume("INKEYS") {
             let keys = arguments.list("INKEYS")?;
             self.options.in_keys = Some(keys.iter().map(|&key| key.into()).collect());
-        } else if arguments.has("INFIELDS") {
+        } else if arguments.consume("INFIELDS") {
             self.in_fields = arguments.list("INFIELDS")?;
-        } else if arguments.has("SLOP") {
+        } else if arguments.consume("SLOP") {
             // Negative means unlimited.
             self.slop = u32::try_from(arguments.number::<i64>("SLOP")?).ok();
-        } else if arguments.has("LANGUAGE") {
-            let language = Language::named(arguments.value("LANGUAGE")?);
+        } else if arguments.consume("LANGUAGE") {
+            let language = Language::from_name(arguments.value("LANGUAGE")?);
             self.language = language.ok_or(SearchError::new("No such language"))?;
-        } else if arguments.has("SCORER") {
+        } else if arguments.consume("SCORER") {
             let name = arguments.value("SCORER")?;
             let unknown = || SearchError::new(format!("No such scorer {}", text(name)));
             self.options.scorer = Scorer::named(name).ok_or_else(unknown)?;
-        } else if arguments.has("EXPANDER") {
+        } else if arguments.consume("EXPANDER") {
             // Clients pass an unknown name to disable expansion.
             let known = [&b"DEFAULT"[..], b"SBSTEM", b"SYNONYM", b"PHONETIC"];
             self.verbatim |= !known.contains(&arguments.value("EXPANDER")?);
-        } else if arguments.has("PAYLOAD") {
+        } else if arguments.consume("PAYLOAD") {
             self.options.payload = Some(arguments.value("PAYLOAD")?.into());
         } else {
             return self.read_anywhere(arguments);
@@ -248,7 +248,7 @@ impl<'a> OptionsParser<'a> {
             params: self.params.as_deref().unwrap_or_default(),
             language: self.language,
             verbatim: self.verbatim,
-            with_stop_words: self.with_stop_words,
+            keep_stop_words: self.keep_stop_words,
             in_fields: self.in_fields,
             slop: self.slop,
             in_order: self.in_order,

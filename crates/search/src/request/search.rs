@@ -68,7 +68,7 @@ impl SearchRequest {
         settings: &Settings,
     ) -> Result<SearchRequest, SearchError> {
         let mut rest = Arguments::new(arguments);
-        let written = query(&mut rest)?;
+        let query_text = query(&mut rest)?;
         let mut reader = OptionsParser::new(definition, settings);
         let mut parsed = SearchOnlyOptions::default();
         while !rest.is_empty() {
@@ -76,8 +76,8 @@ impl SearchRequest {
                 return Err(unknown(arguments, &rest));
             }
         }
-        let (mut query, mut options) = reader.finish(written)?;
-        parsed.filters.into_iter().for_each(|filter| query.narrow(filter));
+        let (mut query, mut options) = reader.finish(query_text)?;
+        parsed.filters.into_iter().for_each(|filter| query.add_filter(filter));
         if let Some(SortBy { name, .. }) = &parsed.sort_by
             && definition.field(name).is_none()
             && !query.distance_names().contains(name)
@@ -87,14 +87,14 @@ impl SearchRequest {
         }
         options.no_content |= parsed.returned.as_ref().is_some_and(Vec::is_empty);
         for returned in parsed.returned.iter().flatten() {
-            parsed.excerpts.show(&returned.name);
+            parsed.excerpts.add_returned_field(&returned.name);
         }
         let (offset, count) = parsed.limit.unwrap_or((0, 10));
         let count = count.min(settings.search_rows_max - offset);
-        let is_counted = parsed.is_counted.unwrap_or(options.dialect != Dialect::Four);
+        let with_count = parsed.with_count.unwrap_or(options.dialect != Dialect::Four);
         let is_ranked = parsed.sort_by.is_some() || options.with_scores || query.is_ranked();
         Ok(SearchRequest {
-            stops_early: !is_counted && !is_ranked && count > 0,
+            stops_early: !with_count && !is_ranked && count > 0,
             query: query.into(),
             options,
             returned: parsed.returned,
@@ -144,7 +144,7 @@ impl SearchRequest {
             Some(sort_by) => Hits::by_value(sort_by.descending, self.offset, self.count),
             None => Hits::by_score(self.offset, self.count),
         };
-        let hits = hits.up_to(self.early_stop_count().unwrap_or(u64::MAX));
+        let hits = hits.with_total_max(self.early_stop_count().unwrap_or(u64::MAX));
         if self.options.scorer == Scorer::Bm25StdNorm { hits.normalized() } else { hits }
     }
 }
@@ -156,7 +156,7 @@ struct SearchOnlyOptions {
     returned: Option<Vec<ReturnField>>,
     sort_by: Option<SortBy>,
     limit: Option<(usize, usize)>,
-    is_counted: Option<bool>,
+    with_count: Option<bool>,
     excerpts: Excerpts,
 }
 
@@ -168,30 +168,30 @@ impl SearchOnlyOptions {
         definition: &Definition,
         settings: &Settings,
     ) -> Result<bool, SearchError> {
-        if arguments.has("FILTER") {
+        if arguments.consume("FILTER") {
             self.add_filter(numeric_filter(arguments)?)?;
-        } else if arguments.has("GEOFILTER") {
+        } else if arguments.consume("GEOFILTER") {
             self.add_filter(geo_filter(arguments)?)?;
-        } else if arguments.has("RETURN") {
+        } else if arguments.consume("RETURN") {
             self.returned = Some(returned(arguments, definition)?);
-        } else if arguments.has("SORTBY") {
+        } else if arguments.consume("SORTBY") {
             if self.sort_by.is_some() {
                 return Err(SearchError::new("Multiple SORTBY steps are not allowed"));
             }
             let missing = SearchError::new("Bad SORTBY arguments");
             let name = arguments.next().ok_or(missing)?.into();
-            let descending = !arguments.has("ASC") && arguments.has("DESC");
-            if arguments.has("MAX") {
+            let descending = !arguments.consume("ASC") && arguments.consume("DESC");
+            if arguments.consume("MAX") {
                 return Err(SearchError::new("SORTBY MAX is not supported by FT.SEARCH"));
             }
             self.sort_by = Some(SortBy { name, descending });
-        } else if arguments.has("WITHCOUNT") {
-            self.is_counted = Some(true);
-        } else if arguments.has("WITHOUTCOUNT") {
-            self.is_counted = Some(false);
-        } else if arguments.has("ADDSCORES") {
+        } else if arguments.consume("WITHCOUNT") {
+            self.with_count = Some(true);
+        } else if arguments.consume("WITHOUTCOUNT") {
+            self.with_count = Some(false);
+        } else if arguments.consume("ADDSCORES") {
             return Err(SearchError::new("ADDSCORES is not supported on FT.SEARCH"));
-        } else if arguments.has("LIMIT") {
+        } else if arguments.consume("LIMIT") {
             let (offset, count) = crate::aggregate::limit(arguments)?;
             let max = settings.search_rows_max;
             for (name, value) in [("LIMIT", count), ("OFFSET", offset)] {
@@ -218,11 +218,11 @@ impl SearchOnlyOptions {
 /// `FILTER field from to`
 fn numeric_filter(arguments: &mut Arguments<'_>) -> Result<Kind, SearchError> {
     let [name, from, to] = arguments.take("FILTER")?;
-    let limit = |written: &[u8], which: &str| {
-        let (number, includes) =
-            written.strip_prefix(b"(").map_or((written, true), |rest| (rest, false));
-        let invalid = || SearchError::new(format!("Bad {which} range: {}", text(written)));
-        Ok((parse::<f64>(number).ok_or_else(invalid)?, includes))
+    let limit = |arg: &[u8], which: &str| {
+        let (number, is_inclusive) =
+            arg.strip_prefix(b"(").map_or((arg, true), |rest| (rest, false));
+        let invalid = || SearchError::new(format!("Bad {which} range: {}", text(arg)));
+        Ok((parse::<f64>(number).ok_or_else(invalid)?, is_inclusive))
     };
     let (min, min_inclusive) = limit(from, "lower")?;
     let (max, max_inclusive) = limit(to, "upper")?;
@@ -232,12 +232,12 @@ fn numeric_filter(arguments: &mut Arguments<'_>) -> Result<Kind, SearchError> {
 /// `GEOFILTER field longitude latitude radius unit`
 fn geo_filter(arguments: &mut Arguments<'_>) -> Result<Kind, SearchError> {
     let [name, longitude, latitude, radius, unit] = arguments.take("GEOFILTER")?;
-    let number = |written: &[u8], of: &str| Arguments::new(&[written]).number::<f64>(of);
+    let number = |arg: &[u8], of: &str| Arguments::new(&[arg]).number::<f64>(of);
     let longitude = number(longitude, "<lon>")?;
     let latitude = number(latitude, "<lat>")?;
     let radius = number(radius, "<radius>")?;
     let unknown = || SearchError::new(format!("Unknown distance unit {}", text(unit)));
-    let unit = GeoUnit::named(unit).ok_or_else(unknown)?;
+    let unit = GeoUnit::from_name(unit).ok_or_else(unknown)?;
     Ok(Kind::Geo(name.into(), Circle::new((longitude, latitude), radius, unit)?))
 }
 
@@ -249,7 +249,7 @@ fn returned(
     let mut fields = Arguments::new(arguments.list("RETURN")?);
     let (mut returned, mut names) = (Vec::new(), BTreeSet::new());
     while let Some(field) = fields.next() {
-        let name = if fields.has("AS") {
+        let name = if fields.consume("AS") {
             let text = "RETURN path AS name - must be accompanied with NAME";
             fields.next().ok_or(SearchError::new(text))?
         } else {

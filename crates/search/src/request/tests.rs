@@ -213,9 +213,9 @@ fn field_options_are_applied() {
     let excerpts = parse("SUMMARIZE LEN 1 HIGHLIGHT FIELDS 1 t TAGS [ ]").excerpts;
     let summary = Some(Summary { words: 1, ..Summary::default() });
     let tags = Some(Tags { open: b"["[..].into(), close: b"]"[..].into() });
-    assert_eq!(excerpts.of(b"t"), Some(Excerpt { tags, summary }));
-    assert_eq!(excerpts.of(b"n"), None);
-    assert_eq!(parse("RETURN 1 t HIGHLIGHT").excerpts.of(b"n"), None);
-    assert!(parse("HIGHLIGHT").excerpts.of(b"n").is_some());
+    assert_eq!(excerpts.for_field(b"t"), Some(Excerpt { tags, summary }));
+    assert_eq!(excerpts.for_field(b"n"), None);
+    assert_eq!(parse("RETURN 1 t HIGHLIGHT").excerpts.for_field(b"n"), None);
+    assert!(parse("HIGHLIGHT").excerpts.for_field(b"n").is_some());
     assert!(parse("RETURN 1 t").excerpts.is_empty());
 }

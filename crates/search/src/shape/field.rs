@@ -28,12 +28,12 @@ pub(crate) struct ShapeField {
     shape_bytes: usize,
 }
 
-fn bits(bounds: &Bounds) -> [[u64; 3]; 2] {
+fn box_key(bounds: &Bounds) -> [[u64; 3]; 2] {
     // The R-tree treats positive and negative zero as equal.
     [bounds.lower(), bounds.upper()].map(|corner| corner.map(|one| (one + 0.0).to_bits()))
 }
 
-fn bytes(shape: &Shape) -> usize {
+fn size_of_shape(shape: &Shape) -> usize {
     size_of::<Shape>() + shape.heap_bytes()
 }
 
@@ -44,17 +44,17 @@ impl ShapeField {
             return;
         }
         if let Some(old) = std::mem::replace(self.shapes.entry(doc, || None), shape.cloned()) {
-            self.shape_bytes -= bytes(&old);
-            let docs = self.by_box.get_mut(&bits(&old.bounds)).expect("each shape has its box");
+            self.shape_bytes -= size_of_shape(&old);
+            let docs = self.by_box.get_mut(&box_key(&old.bounds)).expect("every shape's bounding box is indexed");
             docs.remove(doc);
             if docs.is_empty() {
-                self.by_box.remove(&bits(&old.bounds));
+                self.by_box.remove(&box_key(&old.bounds));
                 self.boxes.remove(&Rectangle::from_aabb(old.bounds));
             }
         }
         if let Some(new) = shape {
-            self.shape_bytes += bytes(new);
-            let docs = self.by_box.entry(bits(&new.bounds)).or_default();
+            self.shape_bytes += size_of_shape(new);
+            let docs = self.by_box.entry(box_key(&new.bounds)).or_default();
             if docs.is_empty() {
                 self.boxes.insert(Rectangle::from_aabb(new.bounds));
             }
@@ -73,7 +73,7 @@ impl ShapeField {
         if relation != Relation::Disjoint {
             for found in near.by_ref().take(COLLECTED_MAX) {
                 let bounds = Bounds::from_corners(found.lower(), found.upper());
-                self.by_box.get(&bits(&bounds)).iter().for_each(|own| own.add_to(&mut docs));
+                self.by_box.get(&box_key(&bounds)).iter().for_each(|own| own.add_to(&mut docs));
                 *budget = budget.saturating_sub(1);
             }
         }
@@ -109,15 +109,15 @@ impl ShapeSearch {
         let ShapeSearch { relation, shape, candidates, next, found } = self;
         let candidates =
             candidates.get_or_insert_with(|| field.candidates(*relation, shape, budget));
-        let points = shape.points();
+        let points = shape.point_count();
         for doc in candidates.range(*next..) {
             if *budget == 0 {
                 *next = doc;
                 return None;
             }
-            let own = field.get(doc);
-            *budget = budget.saturating_sub(own.map_or(1, |own| own.points() + points) as u32);
-            if own.is_some_and(|own| relation.holds(own, shape)) {
+            let stored = field.get(doc);
+            *budget = budget.saturating_sub(stored.map_or(1, |stored| stored.point_count() + points) as u32);
+            if stored.is_some_and(|stored| relation.holds(stored, shape)) {
                 found.insert(doc);
             }
         }

@@ -15,14 +15,14 @@ use smallvec::{SmallVec, smallvec};
 
 pub(crate) use field::{ShapeField, ShapeSearch};
 pub use surface::Surface;
-use surface::{Bounds, Edge, Point, along, is_same};
+use surface::{Bounds, Edge, Point, projection, is_same_point};
 
 /// Maximum number of edges to scan linearly. Larger shapes get an R-tree.
 const LINEAR_SCAN_EDGES_MAX: usize = 32;
 
 /// Maximum number of edge pairs with overlapping boxes in one polygon. Real maps have a few per
 /// edge.
-const NEIGHBOURS_MAX: usize = 1_000_000;
+const OVERLAPS_MAX: usize = 1_000_000;
 
 /// A spatial predicate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,12 +45,12 @@ impl Relation {
     }
 
     /// Whether the document's shape has this relation to the query's shape.
-    fn holds(self, own: &Shape, query: &Shape) -> bool {
+    fn holds(self, stored: &Shape, query: &Shape) -> bool {
         match self {
-            Relation::Contains => query.is_within(own),
-            Relation::Within => own.is_within(query),
-            Relation::Disjoint => !own.intersects(query),
-            Relation::Intersects => own.intersects(query),
+            Relation::Contains => query.is_within(stored),
+            Relation::Within => stored.is_within(query),
+            Relation::Disjoint => !stored.intersects(query),
+            Relation::Intersects => stored.intersects(query),
         }
     }
 }
@@ -102,12 +102,12 @@ impl Shape {
         }
         let mut boxes = Vec::new();
         for at in shape.edges() {
-            if !surface.is_edge(shape.edge(at)) {
+            if !surface.is_valid_edge(shape.edge(at)) {
                 return Err("invalid geometry: An edge joins antipodal points");
             }
-            let around = surface.bounds(shape.edge(at));
-            bounds.merge(&around);
-            boxes.push(EdgeBox::new(Rectangle::from_aabb(around), at));
+            let edge_bounds = surface.bounds(shape.edge(at));
+            bounds.merge(&edge_bounds);
+            boxes.push(EdgeBox::new(Rectangle::from_aabb(edge_bounds), at));
         }
         shape.tree =
             (boxes.len() > LINEAR_SCAN_EDGES_MAX).then(|| Box::new(RTree::bulk_load(boxes)));
@@ -128,19 +128,19 @@ impl Shape {
 
     /// Checks that no edges cross and no ring touches itself.
     fn check(&self) -> Result<(), &'static str> {
-        let (surface, mut neighbours) = (self.surface, 0);
+        let (surface, mut overlaps) = (self.surface, 0);
         for at in self.edges() {
             let edge = self.edge(at);
             for other_at in self.edges_near(edge).into_iter().filter(|other| *other != at) {
-                neighbours += 1;
-                if neighbours > NEIGHBOURS_MAX {
+                overlaps += 1;
+                if overlaps > OVERLAPS_MAX {
                     return Err(
                         "invalid geometry: Geometry has too many edges with overlapping bounding boxes",
                     );
                 }
                 let other = self.edge(other_at);
                 let follows = other_at.1 == (at.1 + 1) % (self.rings[at.0].len() - 1);
-                let touches = at.0 == other_at.0 && !follows && surface.is_on(edge, other.0);
+                let touches = at.0 == other_at.0 && !follows && surface.is_on_edge(edge, other.0);
                 if touches || surface.cross(edge, other) {
                     return Err("invalid geometry: Geometry has invalid self-intersections");
                 }
@@ -154,7 +154,7 @@ impl Shape {
         if let [point] = self.rings[0][..] { Some(point) } else { None }
     }
 
-    fn points(&self) -> usize {
+    fn point_count(&self) -> usize {
         self.rings.iter().map(Vec::len).sum()
     }
 
@@ -162,7 +162,7 @@ impl Shape {
         // R-tree nodes have unused capacity.
         let in_tree = if self.tree.is_some() { 2 * size_of::<EdgeBox>() } else { 0 };
         self.rings.capacity() * size_of::<Vec<Point>>()
-            + self.points() * (size_of::<Point>() + in_tree)
+            + self.point_count() * (size_of::<Point>() + in_tree)
     }
 
     fn edges(&self) -> impl Iterator<Item = EdgeAt> {
@@ -191,11 +191,11 @@ impl Shape {
 
     fn locate(&self, point: Point) -> Regions {
         if let Some(own) = self.point() {
-            let inside = is_same(own, point);
+            let inside = is_same_point(own, point);
             return Regions { inside, border: false, outside: !inside };
         }
         let near = self.edges_near((point, point));
-        if near.into_iter().any(|at| self.surface.is_on(self.edge(at), point)) {
+        if near.into_iter().any(|at| self.surface.is_on_edge(self.edge(at), point)) {
             return Regions { border: true, ..Regions::default() };
         }
         self.side_of(point)
@@ -215,7 +215,7 @@ impl Shape {
     }
 
     /// Classifies this polygon's boundary relative to another polygon.
-    fn trace(&self, other: &Shape, may_touch: bool) -> Regions {
+    fn classify_boundary(&self, other: &Shape, may_touch: bool) -> Regions {
         let (surface, mut regions) = (self.surface, Regions::default());
         for at in self.edges().filter(|(_, vertex)| may_touch || *vertex == 0) {
             let edge = self.edge(at);
@@ -227,21 +227,21 @@ impl Shape {
                 if surface.cross(edge, near) {
                     return Regions { inside: true, border: true, outside: true };
                 }
-                let is_cut = surface.is_on(edge, near.0);
+                let is_cut = surface.is_on_edge(edge, near.0);
                 cuts.extend(is_cut.then_some(near.0));
-                if is_cut || surface.is_on(near, edge.0) {
+                if is_cut || surface.is_on_edge(near, edge.0) {
                     (regions.border, may_change) = (true, true);
                 }
             }
             if !may_change {
                 continue;
             }
-            cuts.sort_by(|a, b| along(edge, *a).total_cmp(&along(edge, *b)));
-            for piece in cuts.windows(2).filter(|piece| !is_same(piece[0], piece[1])) {
-                let middle = surface.middle((piece[0], piece[1]));
-                let there = if may_touch { other.locate(middle) } else { other.side_of(middle) };
-                regions.inside |= there.inside;
-                regions.outside |= there.outside;
+            cuts.sort_by(|a, b| projection(edge, *a).total_cmp(&projection(edge, *b)));
+            for piece in cuts.windows(2).filter(|piece| !is_same_point(piece[0], piece[1])) {
+                let middle = surface.midpoint((piece[0], piece[1]));
+                let location = if may_touch { other.locate(middle) } else { other.side_of(middle) };
+                regions.inside |= location.inside;
+                regions.outside |= location.outside;
             }
         }
         regions
@@ -255,12 +255,12 @@ impl Shape {
             return false;
         }
         let may_touch = self.may_touch(other);
-        let own = self.trace(other, may_touch);
+        let own = self.classify_boundary(other, may_touch);
         if own.outside {
             return false;
         }
         // It may cover a hole of the other one, or fill one exactly.
-        let others = other.trace(self, may_touch);
+        let others = other.classify_boundary(self, may_touch);
         !others.inside && (own.inside || !others.outside)
     }
 
@@ -271,8 +271,8 @@ impl Shape {
             (_, Some(point)) => !self.locate(point).outside,
             (None, None) => {
                 let may_touch = self.may_touch(other);
-                let own = self.trace(other, may_touch);
-                own.inside || own.border || other.trace(self, may_touch).inside
+                let own = self.classify_boundary(other, may_touch);
+                own.inside || own.border || other.classify_boundary(self, may_touch).inside
             }
         }
     }

@@ -50,20 +50,20 @@ fn tolerance(points: &[Point]) -> f64 {
             .as_flattened()
             .iter()
             .map(|one| one.abs())
-            .fold(0.0, |most, one| if one > most { one } else { most })
+            .fold(0.0, |max, one| if one > max { one } else { max })
 }
 
-pub(super) fn is_same(a: Point, b: Point) -> bool {
+pub(super) fn is_same_point(a: Point, b: Point) -> bool {
     length(minus(a, b)) <= tolerance(&[a, b])
 }
 
 /// The point's unnormalized projection onto the edge.
-pub(super) fn along((from, to): Edge, point: Point) -> f64 {
+pub(super) fn projection((from, to): Edge, point: Point) -> f64 {
     dot(minus(point, from), minus(to, from))
 }
 
 impl Surface {
-    /// Its name in `FT.CREATE`.
+    /// The surface's name in `FT.CREATE`.
     pub fn name(self) -> &'static str {
         match self {
             Surface::Flat => "FLAT",
@@ -85,11 +85,11 @@ impl Surface {
     }
 
     /// Whether the shortest path between the endpoints is unique. It is not for antipodal points.
-    pub(super) fn is_edge(self, (from, to): Edge) -> bool {
+    pub(super) fn is_valid_edge(self, (from, to): Edge) -> bool {
         self == Surface::Flat || length(plus(from, to)) > 1e-6
     }
 
-    pub(super) fn middle(self, (from, to): Edge) -> Point {
+    pub(super) fn midpoint(self, (from, to): Edge) -> Point {
         let sum = plus(from, to);
         let divisor = if self == Surface::Flat { 2.0 } else { length(sum) };
         sum.map(|one| one / divisor)
@@ -97,19 +97,19 @@ impl Surface {
 
     /// An edge's bounding box, padded by the tolerance.
     pub(super) fn bounds(self, (from, to): Edge) -> Bounds {
-        let near = 2.0 * tolerance(&[from, to]);
+        let margin = 2.0 * tolerance(&[from, to]);
         let padding = match self {
             // The R-tree compares boxes by volume, so they need a nonzero height.
-            Surface::Flat => [near, near, 0.5],
+            Surface::Flat => [margin, margin, 0.5],
             // The arc bulges beyond its chord.
-            Surface::Spherical => [near + (1.0 - length(plus(from, to)) / 2.0).max(0.0); 3],
+            Surface::Spherical => [margin + (1.0 - length(plus(from, to)) / 2.0).max(0.0); 3],
         };
         let ends = Bounds::from_corners(from, to);
         Bounds::from_corners(minus(ends.lower(), padding), plus(ends.upper(), padding))
     }
 
     /// Signed distance of a point from the edge's line, positive to the left.
-    fn left_of(self, (from, to): Edge, point: Point) -> f64 {
+    fn signed_distance(self, (from, to): Edge, point: Point) -> f64 {
         let up = if self == Surface::Flat { [0.0, 0.0, 1.0] } else { from };
         let left = cross(up, minus(to, from));
         dot(left, minus(point, from)) / length(left)
@@ -117,18 +117,18 @@ impl Surface {
 
     /// 1 for a point to the left of the line through an edge, -1 for one to the right, 0 for one on it.
     fn side(self, edge: Edge, point: Point) -> i8 {
-        let (left, tolerance) = (self.left_of(edge, point), tolerance(&[edge.0, edge.1, point]));
+        let (left, tolerance) = (self.signed_distance(edge, point), tolerance(&[edge.0, edge.1, point]));
         i8::from(left > tolerance) - i8::from(left < -tolerance)
     }
 
     /// Whether a point lies on an edge, or is one of its ends.
-    pub(super) fn is_on(self, (from, to): Edge, point: Point) -> bool {
-        let is_between = along((from, to), point) >= 0.0
-            && along((to, from), point) >= 0.0
+    pub(super) fn is_on_edge(self, (from, to): Edge, point: Point) -> bool {
+        let is_between = projection((from, to), point) >= 0.0
+            && projection((to, from), point) >= 0.0
             && (self == Surface::Flat || dot(plus(from, to), point) > 0.0);
         (is_between && self.side((from, to), point) == 0)
-            || is_same(from, point)
-            || is_same(to, point)
+            || is_same_point(from, point)
+            || is_same_point(to, point)
     }
 
     /// Whether two edges cross, away from their ends.
@@ -150,7 +150,7 @@ impl Surface {
         let ends_east = is_east(to, point);
         ends_east != is_east(from, point)
             && ends_east == is_east(to, from)
-            && ends_east == (self.left_of((from, to), point) < 0.0)
+            && ends_east == (self.signed_distance((from, to), point) < 0.0)
     }
 
     /// Whether a ring encloses the north pole. A ring that separates the poles encloses the nearer

@@ -1,6 +1,6 @@
 //! Reads points and polygons as well-known text: `POINT(1 2)`, `POLYGON((0 0, 0 1, 1 1, 0 0), …)`.
 
-use super::surface::{Point, Surface, is_same};
+use super::surface::{Point, Surface, is_same_point};
 use crate::arguments::parse;
 
 /// Maximum number of points per shape, since comparing two shapes cannot yield.
@@ -42,7 +42,7 @@ impl<'t> Reader<'t> {
     }
 
     /// Consumes `sign` if it comes next. Returns whether it did.
-    fn has(&mut self, sign: u8) -> bool {
+    fn consume(&mut self, sign: u8) -> bool {
         let rest = self.rest.trim_ascii_start().strip_prefix(&[sign]);
         self.rest = rest.unwrap_or(self.rest);
         rest.is_some()
@@ -50,7 +50,7 @@ impl<'t> Reader<'t> {
 
     fn expect(&mut self, bracket: u8) -> Result<(), &'static str> {
         let missing = if bracket == b'(' { "Expected '('" } else { "Expected ')'" };
-        if self.has(bracket) { Ok(()) } else { Err(missing) }
+        if self.consume(bracket) { Ok(()) } else { Err(missing) }
     }
 
     /// Parses a parenthesized list.
@@ -60,7 +60,7 @@ impl<'t> Reader<'t> {
     ) -> Result<Vec<T>, &'static str> {
         self.expect(b'(')?;
         let mut items = vec![item(self)?];
-        while self.has(b',') {
+        while self.consume(b',') {
             items.push(item(self)?);
         }
         self.expect(b')')?;
@@ -82,8 +82,8 @@ impl<'t> Reader<'t> {
     fn ring(&mut self) -> Result<Vec<Point>, &'static str> {
         let mut ring = self.list(Reader::point)?;
         let first = ring[0];
-        ring.dedup_by(|one, before| is_same(*one, *before));
-        while ring.pop_if(|last| is_same(*last, first)).is_some() {}
+        ring.dedup_by(|one, before| is_same_point(*one, *before));
+        while ring.pop_if(|last| is_same_point(*last, first)).is_some() {}
         if ring.len() < 3 {
             return Err("invalid geometry: Geometry has too few points");
         }

@@ -36,14 +36,14 @@ pub struct SpellCheck {
     dictionary_index: usize,
     scan: Option<Scan>,
     suggestions: Vec<(f64, Box<[u8]>)>,
-    found: Vec<Misspelled>,
+    misspelled: Vec<Misspelled>,
 }
 
 /// A query word that is not in the index.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Misspelled {
     /// Number of query words after this one.
-    pub number: usize,
+    pub words_after: usize,
     /// The lowercased query word.
     pub word: Box<str>,
     /// Suggestions with the fraction of documents that contain them, best first.
@@ -52,28 +52,28 @@ pub struct Misspelled {
 
 impl Misspelled {
     /// Merges each shard's document count and misspellings, keeping the words that no shard has.
-    pub fn merge_shards(parts: Vec<(u64, Vec<Misspelled>)>) -> Vec<Misspelled> {
-        let all = parts.iter().map(|(documents, _)| documents).sum::<u64>().max(1) as f64;
-        let mut lacking: BTreeMap<usize, Vec<(u64, &Misspelled)>> = BTreeMap::new();
-        for (documents, words) in &parts {
+    pub fn merge_shards(shards: Vec<(u64, Vec<Misspelled>)>) -> Vec<Misspelled> {
+        let total = shards.iter().map(|(documents, _)| documents).sum::<u64>().max(1) as f64;
+        let mut by_word: BTreeMap<usize, Vec<(u64, &Misspelled)>> = BTreeMap::new();
+        for (documents, words) in &shards {
             words
                 .iter()
-                .for_each(|one| lacking.entry(one.number).or_default().push((*documents, one)));
+                .for_each(|one| by_word.entry(one.words_after).or_default().push((*documents, one)));
         }
-        let together = |same: Vec<(u64, &Misspelled)>| {
+        let merge = |reports: Vec<(u64, &Misspelled)>| {
             let mut counts: BTreeMap<&[u8], f64> = BTreeMap::new();
-            for (documents, one) in &same {
-                for (part, word) in &one.suggestions {
-                    *counts.entry(word).or_default() += (part * *documents as f64).round();
+            for (documents, one) in &reports {
+                for (fraction, word) in &one.suggestions {
+                    *counts.entry(word).or_default() += (fraction * *documents as f64).round();
                 }
             }
-            let each = counts.into_iter().map(|(word, count)| (count / all, word.into()));
+            let each = counts.into_iter().map(|(word, count)| (count / total, word.into()));
             let mut suggestions = each.collect();
             keep_best(&mut suggestions);
-            Misspelled { suggestions, word: same[0].1.word.clone(), number: same[0].1.number }
+            Misspelled { suggestions, word: reports[0].1.word.clone(), words_after: reports[0].1.words_after }
         };
-        let wrong = lacking.into_values().rev().filter(|same| same.len() == parts.len());
-        wrong.map(together).collect()
+        let misspelled = by_word.into_values().rev().filter(|reports| reports.len() == shards.len());
+        misspelled.map(merge).collect()
     }
 }
 
@@ -100,17 +100,17 @@ impl SpellCheck {
             dictionary_index: 0,
             scan: None,
             suggestions: Vec::new(),
-            found: Vec::new(),
+            misspelled: Vec::new(),
         };
         while !rest.is_empty() {
-            if rest.has("DISTANCE") {
+            if rest.consume("DISTANCE") {
                 let missing = "DISTANCE arg is given but no DISTANCE comes after";
                 let distance = parse(rest.next().ok_or(SearchError::new(missing))?);
                 let invalid =
                     "bad distance given, distance must be a natural number between 1 to 4";
                 let fits = distance.filter(|distance| (1..=4).contains(distance));
                 check.distance = fits.ok_or(SearchError::new(invalid))?;
-            } else if rest.has("TERMS") {
+            } else if rest.consume("TERMS") {
                 let missing =
                     |_| SearchError::new("TERM arg is given but no TERM params comes after");
                 let [operation, name] = rest.take("TERMS").map_err(missing)?;
@@ -127,12 +127,12 @@ impl SpellCheck {
                     return Err(SearchError::new(text));
                 }
                 list.push(name.into());
-            } else if rest.has("DIALECT") {
+            } else if rest.consume("DIALECT") {
                 let invalid = "DIALECT requires a non negative integer >=1 and <= 4";
                 let number = rest.next().ok_or(SearchError::new("Need an argument for DIALECT"))?;
                 check.dialect =
                     parse(number).and_then(Dialect::new).ok_or(SearchError::new(invalid))?;
-            } else if rest.has("FULLSCOREINFO") {
+            } else if rest.consume("FULLSCOREINFO") {
                 check.counts_documents = true;
             } else {
                 // Redis ignores unknown arguments.
@@ -141,7 +141,7 @@ impl SpellCheck {
         }
         let dialect = check.dialect;
         let options =
-            QueryOptions { dialect, verbatim: true, with_stop_words: true, ..Default::default() };
+            QueryOptions { dialect, verbatim: true, keep_stop_words: true, ..Default::default() };
         let query = Query::parse(query, definition, &options)?;
         query.root.iter().for_each(|root| check.add(root));
         Ok(check)
@@ -183,7 +183,7 @@ impl SpellCheck {
             }
             if self.dictionary_index == 0
                 && self.scan.is_none()
-                && self.is_known(index, dictionaries, &word, fields)
+                && self.is_correct(index, dictionaries, &word, fields)
             {
                 self.words.pop_front();
                 budget -= 1;
@@ -191,18 +191,18 @@ impl SpellCheck {
             }
             let pattern = || Pattern::Fuzzy(word.clone(), self.distance);
             let mut scan = self.scan.take().unwrap_or_else(|| Scan::new(pattern(), usize::MAX));
-            let named = self
+            let custom = self
                 .dictionary_index
                 .checked_sub(1)
                 .map(|dictionary_index| dictionaries.get(&self.include[dictionary_index]));
-            let is_done = match named {
+            let is_done = match custom {
                 None => scan.run(index.text.words().0, None, |_| true, &mut budget),
                 Some(Some(dictionary)) => scan.run(dictionary, None, |_| true, &mut budget),
                 // The dictionary was removed in the meantime.
                 Some(None) => true,
             };
-            for found in scan.take_found() {
-                let score = if named.is_none() { score(index, &found, fields) } else { Some(0.0) };
+            for found in scan.take_matches() {
+                let score = if custom.is_none() { score(index, &found, fields) } else { Some(0.0) };
                 self.suggest(score, &found);
             }
             if !is_done {
@@ -215,7 +215,7 @@ impl SpellCheck {
                 self.words.pop_front();
                 keep_best(&mut self.suggestions);
                 let suggestions = std::mem::take(&mut self.suggestions);
-                self.found.push(Misspelled { number: self.words.len(), word, suggestions });
+                self.misspelled.push(Misspelled { words_after: self.words.len(), word, suggestions });
             }
         }
         false
@@ -223,10 +223,10 @@ impl SpellCheck {
 
     /// Returns the misspelled words in query order.
     pub fn finish(self) -> Vec<Misspelled> {
-        self.found
+        self.misspelled
     }
 
-    fn is_known(
+    fn is_correct(
         &self,
         index: &Index,
         dictionaries: &Dictionaries,

@@ -43,7 +43,7 @@ impl Dictionaries {
 
     /// The words of a dictionary, in order.
     pub fn words(&self, name: &[u8]) -> Option<impl Iterator<Item = &[u8]>> {
-        Some(self.by_name.get(name)?.from(b"").map(|(word, _)| word))
+        Some(self.by_name.get(name)?.iter_from(b"").map(|(word, _)| word))
     }
 
     /// The dictionary names, sorted.
@@ -57,7 +57,7 @@ impl Dictionaries {
         for (name, words) in &self.by_name {
             write_text(out, name);
             out.number(words.len() as u64);
-            for (word, _) in words.from(b"") {
+            for (word, _) in words.iter_from(b"") {
                 write_text(out, word);
                 out.double(1.0);
             }

@@ -31,7 +31,7 @@ impl<T> ChunkedVec<T> {
     }
 
     /// The items from `index` to the end of its chunk.
-    pub(crate) fn from(&self, index: u32) -> &[T] {
+    pub(crate) fn slice_from(&self, index: u32) -> &[T] {
         let chunk = self.chunks.get((index >> Self::BITS) as usize);
         let at = index as usize & ((1 << Self::BITS) - 1);
         chunk.and_then(|chunk| chunk.get(at..)).unwrap_or_default()
@@ -54,7 +54,7 @@ impl<T> ChunkedVec<T> {
         while self.len() <= index as usize {
             self.push(empty());
         }
-        self.get_mut(index).expect("it was just added")
+        self.get_mut(index).expect("the vector was grown to this index")
     }
 
     /// Sets an item, treating items past the end as `implicit`. Those use no memory.
@@ -79,13 +79,13 @@ impl<T> std::ops::Index<u32> for ChunkedVec<T> {
 
     #[inline]
     fn index(&self, index: u32) -> &T {
-        self.get(index).expect("the number is in use")
+        self.get(index).expect("the index is in bounds")
     }
 }
 
 impl<T> std::ops::IndexMut<u32> for ChunkedVec<T> {
     fn index_mut(&mut self, index: u32) -> &mut T {
-        self.get_mut(index).expect("the number is in use")
+        self.get_mut(index).expect("the index is in bounds")
     }
 }
 

@@ -28,13 +28,13 @@ impl Dictionary {
     }
 
     /// The string for an ID, which must be in use.
-    pub(crate) fn text(&self, number: u32) -> &[u8] {
-        self.texts.text(number)
+    pub(crate) fn text(&self, id: u32) -> &[u8] {
+        self.texts.text(id)
     }
 
     /// Like `text`, as a shared pointer.
-    pub(crate) fn shared(&self, number: u32) -> &Arc<[u8]> {
-        self.texts.shared(number)
+    pub(crate) fn shared(&self, id: u32) -> &Arc<[u8]> {
+        self.texts.shared(id)
     }
 
     /// Interns a string. Returns its ID and whether it is new.
@@ -43,25 +43,25 @@ impl Dictionary {
         text: &[u8],
         shared: impl FnOnce() -> Arc<[u8]>,
     ) -> (u32, bool) {
-        if let Some(number) = self.texts.find(text) {
-            return (number, false);
+        if let Some(id) = self.texts.find(text) {
+            return (id, false);
         }
         let position = self.order.find(|&other| self.texts.text(other) < text);
-        let number = self.texts.add(shared());
-        self.order.insert(position, number);
-        (number, true)
+        let id = self.texts.add(shared());
+        self.order.insert(position, id);
+        (id, true)
     }
 
     /// Removes a string.
-    pub(crate) fn remove(&mut self, number: u32) {
-        let text = self.texts.text(number);
+    pub(crate) fn remove(&mut self, id: u32) {
+        let text = self.texts.text(id);
         let position = self.order.find(|&other| self.texts.text(other) < text);
         self.order.remove(position);
-        self.texts.remove(number);
+        self.texts.remove(id);
     }
 
     /// Iterates over strings and IDs, starting at `text`.
-    pub(crate) fn from(&self, text: &[u8]) -> DictionaryIter<'_> {
+    pub(crate) fn iter_from(&self, text: &[u8]) -> DictionaryIter<'_> {
         DictionaryIter {
             dictionary: self,
             position: self.order.find(|&other| self.text(other) < text),
@@ -92,8 +92,8 @@ impl<'d> Iterator for DictionaryIter<'d> {
     type Item = (&'d [u8], u32);
 
     fn next(&mut self) -> Option<Self::Item> {
-        let number = self.dictionary.order.get(self.position)?;
+        let id = self.dictionary.order.get(self.position)?;
         self.position = self.dictionary.order.after(self.position);
-        Some((self.dictionary.text(number), number))
+        Some((self.dictionary.text(id), id))
     }
 }

@@ -17,7 +17,7 @@ fn arc_bytes(len: usize) -> usize {
 #[derive(Debug, Clone)]
 pub(crate) struct Interner {
     texts: ChunkedVec<Option<Arc<[u8]>>>,
-    numbers: HashTable<u32>,
+    ids: HashTable<u32>,
     free: Vec<u32>,
     hasher: FixedState,
     text_bytes: usize,
@@ -28,7 +28,7 @@ impl Interner {
     pub(crate) fn new(seed: u64) -> Interner {
         Interner {
             texts: ChunkedVec::default(),
-            numbers: HashTable::new(),
+            ids: HashTable::new(),
             free: Vec::new(),
             hasher: FixedState::with_seed(seed),
             text_bytes: 0,
@@ -37,56 +37,56 @@ impl Interner {
 
     /// Number of strings.
     pub(crate) fn len(&self) -> usize {
-        self.numbers.len()
+        self.ids.len()
     }
 
     /// Looks up a string's ID.
     pub(crate) fn find(&self, text: &[u8]) -> Option<u32> {
         let hash = self.hasher.hash_one(text);
-        self.numbers.find(hash, |&number| self.text(number) == text).copied()
+        self.ids.find(hash, |&id| self.text(id) == text).copied()
     }
 
     /// The string for an ID, which must be in use.
-    pub(crate) fn text(&self, number: u32) -> &[u8] {
-        self.shared(number)
+    pub(crate) fn text(&self, id: u32) -> &[u8] {
+        self.shared(id)
     }
 
     /// Like `text`, as a shared pointer.
-    pub(crate) fn shared(&self, number: u32) -> &Arc<[u8]> {
-        self.texts[number].as_ref().expect("the number is in use")
+    pub(crate) fn shared(&self, id: u32) -> &Arc<[u8]> {
+        self.texts[id].as_ref().expect("the ID is in use")
     }
 
     /// Adds a string that is not yet interned.
     pub(crate) fn add(&mut self, text: Arc<[u8]>) -> u32 {
-        let number = self.free.pop().unwrap_or_else(|| {
+        let id = self.free.pop().unwrap_or_else(|| {
             self.texts.push(None);
             u32::try_from(self.texts.len() - 1).expect("string IDs fit in u32")
         });
-        let Interner { texts, numbers, hasher, .. } = self;
+        let Interner { texts, ids, hasher, .. } = self;
         self.text_bytes += arc_bytes(text.len());
         let hash = hasher.hash_one(&*text);
-        texts[number] = Some(text);
-        numbers.insert_unique(hash, number, |&other| {
-            let text = texts[other].as_ref().expect("its number is in use");
+        texts[id] = Some(text);
+        ids.insert_unique(hash, id, |&other| {
+            let text = texts[other].as_ref().expect("the ID is in use");
             hasher.hash_one(&**text)
         });
-        number
+        id
     }
 
     /// Removes a string and frees its ID for reuse.
-    pub(crate) fn remove(&mut self, number: u32) {
-        let text = self.texts[number].take().expect("the number is in use");
+    pub(crate) fn remove(&mut self, id: u32) {
+        let text = self.texts[id].take().expect("the ID is in use");
         self.text_bytes -= arc_bytes(text.len());
         let hash = self.hasher.hash_one(&*text);
-        if let Ok(entry) = self.numbers.find_entry(hash, |&other| other == number) {
+        if let Ok(entry) = self.ids.find_entry(hash, |&other| other == id) {
             entry.remove();
         }
-        self.free.push(number);
+        self.free.push(id);
     }
 
     /// Heap usage in bytes.
     pub(crate) fn heap_bytes(&self) -> usize {
-        let table = self.numbers.allocation_size();
+        let table = self.ids.allocation_size();
         self.text_bytes + table + self.texts.heap_bytes() + vec_bytes(&self.free)
     }
 }
@@ -99,14 +99,14 @@ mod tests {
     fn ids_are_reused() {
         let mut interner = Interner::new(7);
         let empty = interner.heap_bytes();
-        let numbers: Vec<u32> =
+        let ids: Vec<u32> =
             (0..1000).map(|n| interner.add(format!("text {n}").into_bytes().into())).collect();
         assert!(interner.heap_bytes() > empty + 1000 * 24);
-        assert_eq!(interner.find(b"text 321"), Some(numbers[321]));
-        assert_eq!(interner.text(numbers[5]), b"text 5");
-        interner.remove(numbers[321]);
+        assert_eq!(interner.find(b"text 321"), Some(ids[321]));
+        assert_eq!(interner.text(ids[5]), b"text 5");
+        interner.remove(ids[321]);
         assert_eq!(interner.find(b"text 321"), None);
-        assert_eq!(interner.add(b"new"[..].into()), numbers[321]);
+        assert_eq!(interner.add(b"new"[..].into()), ids[321]);
         assert_eq!(interner.len(), 1000);
     }
 }

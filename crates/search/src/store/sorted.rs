@@ -80,7 +80,7 @@ impl<T: Copy> Sorted<T> {
     }
 
     /// Iterates from a position.
-    pub(crate) fn from(&self, position: Position) -> impl Iterator<Item = T> + '_ {
+    pub(crate) fn iter_from(&self, position: Position) -> impl Iterator<Item = T> + '_ {
         let first =
             self.chunks.get(position.chunk).map_or(&[][..], |chunk| &chunk[position.index..]);
         let others = self.chunks.get(position.chunk + 1..).unwrap_or_default();
@@ -132,12 +132,12 @@ impl<T: Copy> Sorted<T> {
             self.bytes -= vec_bytes(&self.chunks[at.chunk]);
             self.change_chunks(|chunks| drop(chunks.remove(at.chunk)));
         } else if len < CHUNK_MAX / 8 && at.chunk + 1 < self.chunks.len() {
-            self.join(at.chunk);
+            self.merge_with_next(at.chunk);
         }
     }
 
     /// Merges a chunk with the next if both are small, to bound the number of chunks.
-    fn join(&mut self, chunk: usize) {
+    fn merge_with_next(&mut self, chunk: usize) {
         if self.chunks[chunk].len() + self.chunks[chunk + 1].len() > CHUNK_MAX / 2 {
             return;
         }
@@ -190,7 +190,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn it_is_an_ordered_set_with_ranks(changes in prop::collection::vec((any::<bool>(), 0u32..3000), 0..6000)) {
+        fn behaves_like_an_ordered_set_with_ranks(changes in prop::collection::vec((any::<bool>(), 0u32..3000), 0..6000)) {
             let mut sorted = Sorted::default();
             let mut model = std::collections::BTreeSet::new();
             for (add_it, item) in changes {
@@ -203,13 +203,13 @@ mod tests {
                 }
             }
             prop_assert_eq!(sorted.len(), model.len());
-            prop_assert!(sorted.from(sorted.find(|_| false)).eq(model.iter().copied()));
+            prop_assert!(sorted.iter_from(sorted.find(|_| false)).eq(model.iter().copied()));
             let middle = sorted.find(|&other| other < 1500);
             for until in [1500, 1501, 1510, 1700, 2999, 3000] {
                 prop_assert_eq!(sorted.find_from(middle, |&other| other < until), sorted.find(|&other| other < until));
             }
             prop_assert_eq!(sorted.rank(middle), model.range(..1500).count());
-            prop_assert!(sorted.from(middle).eq(model.range(1500..).copied()));
+            prop_assert!(sorted.iter_from(middle).eq(model.range(1500..).copied()));
             prop_assert_eq!(sorted.heap_bytes(), measured(&sorted));
         }
     }

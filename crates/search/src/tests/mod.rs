@@ -34,7 +34,7 @@ impl Document for Hash {
 /// An index with its documents.
 pub(crate) struct Bench {
     pub(crate) index: Index,
-    hashes: Vec<(Hash, Option<DocNumber>)>,
+    hashes: Vec<(Hash, Option<DocId>)>,
 }
 
 pub(crate) fn words(text: &str) -> Vec<&[u8]> {
@@ -74,7 +74,7 @@ impl Bench {
     }
 
     /// A document's ID.
-    pub(crate) fn number(&self, key: &[u8]) -> Option<DocNumber> {
+    pub(crate) fn number(&self, key: &[u8]) -> Option<DocId> {
         self.hashes.iter().find(|(hash, _)| hash.key.as_bytes() == key)?.1
     }
 
@@ -310,7 +310,7 @@ fn vector_search_returns_distances() {
             }
         }
         if !linked {
-            while bench.index.work(100_000) {}
+            while bench.index.maintain(100_000) {}
         }
     }
 }

@@ -48,7 +48,7 @@ fn nearest(bench: &Bench, query: &str) -> Arc<Query> {
 }
 
 /// Normalizes rows for comparison: rounds numbers and sorts lists.
-fn shown(aggregation: &Aggregation, rows: &[Row]) -> Vec<String> {
+fn normalized(aggregation: &Aggregation, rows: &[Row]) -> Vec<String> {
     fn show(value: &Value) -> String {
         match value {
             Value::Number(number) => format!("{number:.6}"),
@@ -109,7 +109,7 @@ proptest! {
             whole.merge(received).unwrap();
         }
         let rows_of_three = finish(&mut whole);
-        prop_assert_eq!(shown(&alone, &rows_of_one), shown(&whole, &rows_of_three), "{}", steps);
+        prop_assert_eq!(normalized(&alone, &rows_of_one), normalized(&whole, &rows_of_three), "{}", steps);
     }
 }
 

@@ -65,12 +65,12 @@ fn each_document_is_found_once_while_all_change() {
                 bench.set(&format!("d{n}"), &format!("t=word then{step}")).unwrap();
             }
             bench.set(&format!("new{step}"), "t=word|n=1|g=a").unwrap();
-            while bench.index.work(100_000) {}
+            while bench.index.maintain(100_000) {}
         });
         let mut want: Vec<String> = (100..300).map(|n| format!("d{n}")).collect();
         want.sort();
         assert_eq!(found, want, "{query}");
-        while bench.index.work(100_000) {}
+        while bench.index.maintain(100_000) {}
     }
 }
 
@@ -81,7 +81,7 @@ fn ids_stay_bounded_under_updates() {
         for n in 0..200 {
             bench.set(&format!("d{n}"), &format!("t=same round{round} n{n}|g=g{round}")).unwrap();
         }
-        while bench.index.work(10_000) {}
+        while bench.index.maintain(10_000) {}
     }
     let highest = bench.hashes.iter().filter_map(|(_, number)| *number).max().unwrap();
     assert!(highest.0 < 2500, "{highest:?}");

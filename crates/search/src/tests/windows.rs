@@ -49,7 +49,7 @@ fn locator(number: u64) -> Locator {
 }
 
 /// An index with updated and deleted documents, and their IDs.
-fn filled() -> (Bench, Vec<Option<DocNumber>>) {
+fn filled() -> (Bench, Vec<Option<DocId>>) {
     let mut bench = Bench::new("SCHEMA t TEXT u TEXT WEIGHT 2 g TAG n NUMERIC INDEXMISSING");
     let put = |number| bench.index.put(None, locator(number), &hash(number, 0)).ok();
     let mut numbers: Vec<_> = (0..DOCUMENTS).map(put).collect();
@@ -57,7 +57,7 @@ fn filled() -> (Bench, Vec<Option<DocNumber>>) {
     (bench, numbers)
 }
 
-fn change(index: &mut Index, numbers: &mut [Option<DocNumber>], round: u64) {
+fn change(index: &mut Index, numbers: &mut [Option<DocId>], round: u64) {
     for number in
         (0..DOCUMENTS).filter(|number| mixed(number + round * DOCUMENTS).is_multiple_of(13))
     {
@@ -68,12 +68,12 @@ fn change(index: &mut Index, numbers: &mut [Option<DocNumber>], round: u64) {
             numbers[number as usize] = index.put(known, locator(number), &hash(number, round)).ok();
         }
     }
-    while index.work(100_000) {}
+    while index.maintain(100_000) {}
 }
 
-fn begin(bench: &Bench, query: &str, names: &[&[u8]], is_divided: bool) -> Run {
+fn begin(bench: &Bench, query: &str, names: &[&[u8]], is_partitioned: bool) -> Run {
     let mut run = Run::new(&bench.index, bench.query(query).unwrap(), names, Some(Scorer::Bm25Std));
-    if is_divided {
+    if is_partitioned {
         run.only_partitions([1, 4]);
     }
     run
@@ -89,12 +89,12 @@ fn all_rows(bench: &Bench, mut run: Run) -> Batch {
 #[test]
 fn windows_give_the_same_rows_and_scores() {
     let (bench, _) = filled();
-    for (query, is_divided) in QUERIES.iter().flat_map(|query| [(query, false), (query, true)]) {
-        let want = all_rows(&bench, begin(&bench, query, &[b"n"], is_divided));
+    for (query, is_partitioned) in QUERIES.iter().flat_map(|query| [(query, false), (query, true)]) {
+        let want = all_rows(&bench, begin(&bench, query, &[b"n"], is_partitioned));
         assert!(want.rows.len() > 50, "{query} has too few matches");
         let is_wanted = |(locator, _): &(Locator, f64)| [1, 4].contains(&locator.partition());
-        assert_eq!(want.rows.iter().all(is_wanted), is_divided);
-        let (mut run, mut batch) = (begin(&bench, query, &[b"n"], is_divided), Batch::default());
+        assert_eq!(want.rows.iter().all(is_wanted), is_partitioned);
+        let (mut run, mut batch) = (begin(&bench, query, &[b"n"], is_partitioned), Batch::default());
         // The first time slice ends in the middle of a window.
         let mut budget = 30;
         while run.step(&bench.index, budget, &mut batch) {

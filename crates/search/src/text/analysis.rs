@@ -53,7 +53,7 @@ impl Analysis {
     }
 
     /// Starts the next value of a multi-value field.
-    pub(crate) fn next_of_list(&mut self) {
+    pub(crate) fn next_value(&mut self) {
         self.position += LIST_GAP;
     }
 
@@ -92,7 +92,7 @@ impl Analysis {
     /// The document's highest term frequency.
     pub(crate) fn frequency_max(&self, options: IndexOptions) -> u32 {
         let each =
-            self.occurrences.chunk_by(is_same_term).map(|same| posting(0, same, options).frequency);
+            self.occurrences.chunk_by(is_same_term).map(|group| posting(0, group, options).frequency);
         each.max().unwrap_or(0)
     }
 
@@ -105,20 +105,20 @@ impl Analysis {
         self.within(kind, terms).iter().map(|occurrences| occurrences.term)
     }
 
-    /// Calls `take` with the ID, posting and positions of each term in this range.
+    /// Calls `visit` with the ID, posting and positions of each term in this range.
     pub(super) fn postings(
         &self,
         (kind, terms): (TermKind, &Range<u32>),
         (doc, options): (u32, IndexOptions),
         positions: &mut Vec<u32>,
-        mut take: impl FnMut(u32, Posting, &[u32]),
+        mut visit: impl FnMut(u32, Posting, &[u32]),
     ) {
-        for same in self.within(kind, terms).chunk_by(is_same_term) {
+        for group in self.within(kind, terms).chunk_by(is_same_term) {
             positions.clear();
             if !options.no_offsets {
-                positions.extend(same.iter().map(|occurrences| occurrences.position));
+                positions.extend(group.iter().map(|occurrences| occurrences.position));
             }
-            take(same[0].term, posting(doc, same, options), positions);
+            visit(group[0].term, posting(doc, group, options), positions);
         }
     }
 
@@ -133,9 +133,9 @@ fn is_same_term(one: &Occurrence, other: &Occurrence) -> bool {
     (one.kind, one.term) == (other.kind, other.term)
 }
 
-fn posting(doc: u32, same: &[Occurrence], options: IndexOptions) -> Posting {
-    let frequency = same.iter().fold(0, |sum: u32, found| sum.saturating_add(found.frequency));
-    let fields = same.iter().fold(0, |fields, found| fields | 1 << found.field);
+fn posting(doc: u32, group: &[Occurrence], options: IndexOptions) -> Posting {
+    let frequency = group.iter().fold(0, |sum: u32, found| sum.saturating_add(found.frequency));
+    let fields = group.iter().fold(0, |fields, found| fields | 1 << found.field);
     Posting {
         doc,
         frequency: if options.no_frequencies { 1 } else { frequency },

@@ -89,7 +89,7 @@ impl TextIndex {
     }
 
     /// Tokenizes a document's next text value.
-    pub(crate) fn read(
+    pub(crate) fn tokenize(
         &self,
         analysis: &mut Analysis,
         text: &str,
@@ -97,7 +97,7 @@ impl TextIndex {
         definition: &Definition,
     ) {
         let language = analysis.language;
-        let mut words = Tokenizer::of(text, language);
+        let mut words = Tokenizer::for_language(text, language);
         while let Some(word) = words.next() {
             if !definition.stop_words.contains(word) {
                 analysis.add_word(word, self.known_terms(word, field, language, definition), field);
@@ -124,11 +124,11 @@ impl TextIndex {
                 stem => Some(self.stems.terms.find(stem.as_bytes())?),
             },
         };
-        let sound = match field.phonetic.then(|| phonetic_code(word)).flatten() {
-            Some(sound) => Some(self.phonetic_codes.terms.find(sound.as_bytes())?),
+        let code = match field.phonetic.then(|| phonetic_code(word)).flatten() {
+            Some(code) => Some(self.phonetic_codes.terms.find(code.as_bytes())?),
             None => None,
         };
-        Some([Some(term), stem, sound])
+        Some([Some(term), stem, code])
     }
 
     /// Assigns IDs to a document's new terms.
@@ -144,9 +144,9 @@ impl TextIndex {
                 true if language == definition.language => self.cached_stem(term, &word, language),
                 true => self.find_stem(&word, language),
             };
-            let sound = field.phonetic.then(|| phonetic_code(&word)).flatten();
-            let sound = sound.map(|sound| self.phonetic_codes.find_or_add(sound.as_bytes()));
-            analysis.add_terms([Some(term), stem, sound], position, &field);
+            let code = field.phonetic.then(|| phonetic_code(&word)).flatten();
+            let code = code.map(|code| self.phonetic_codes.find_or_add(code.as_bytes()));
+            analysis.add_terms([Some(term), stem, code], position, &field);
         }
         analysis.sort();
     }
@@ -270,7 +270,7 @@ impl TextIndex {
     }
 
     /// Number of terms.
-    pub(crate) fn terms(&self) -> usize {
+    pub(crate) fn term_count(&self) -> usize {
         self.words.terms.len() + self.stems.terms.len() + self.phonetic_codes.terms.len()
     }
 
@@ -349,15 +349,15 @@ impl TermRange<'_> {
 
 impl Vocabulary {
     fn find_or_add(&mut self, term: &[u8]) -> u32 {
-        let (number, is_new) = self.terms.find_or_add(term, || term.into());
+        let (id, is_new) = self.terms.find_or_add(term, || term.into());
         if is_new {
-            let len = self.postings.len().max(number as usize + 1);
+            let len = self.postings.len().max(id as usize + 1);
             self.postings.resize_with(len, Postings::default);
             if let Some(trigrams) = &mut self.trigrams {
-                trigrams.insert(number, term);
+                trigrams.insert(id, term);
             }
         }
-        number
+        id
     }
 
     fn remove(&mut self, term: u32) {

@@ -22,9 +22,9 @@ use crate::store::vec_bytes;
 const BLOCK_MAX: u16 = 128;
 
 /// Typical upper bound on an entry's size, exceeded if the term has many positions.
-const ENTRY_BYTES_LIKELY: usize = 8;
+const TYPICAL_ENTRY_BYTES: usize = 8;
 
-const SAME_SHAPE: u64 = 1;
+const SAME_AS_FIRST: u64 = 1;
 const ONE_POSITION: u64 = 2;
 
 /// A term's occurrence in a document.
@@ -137,7 +137,7 @@ impl Postings {
                     if self.blocks.is_empty() {
                         self.blocks.reserve_exact(1);
                     }
-                    let block = Block::of(&[entry]);
+                    let block = Block::from_entries(&[entry]);
                     let added = vec_bytes(&block.bytes) as isize;
                     self.blocks.push(block);
                     full + added
@@ -149,15 +149,15 @@ impl Postings {
 
     /// Inserts out of order, as needed for a reused document ID.
     fn insert_out_of_order(&mut self, at: usize, entry: Entry<'_>) -> isize {
-        let old = std::mem::replace(&mut self.blocks[at], Block::of(&[entry]));
+        let old = std::mem::replace(&mut self.blocks[at], Block::from_entries(&[entry]));
         let mut entries: Vec<Entry<'_>> = old.entries().collect();
         let index = entries.partition_point(|other| other.posting.doc < entry.posting.doc);
         entries.insert(index, entry);
-        let half = if old.count < BLOCK_MAX { entries.len() } else { entries.len() / 2 };
-        self.blocks[at] = Block::of(&entries[..half]);
+        let split = if old.count < BLOCK_MAX { entries.len() } else { entries.len() / 2 };
+        self.blocks[at] = Block::from_entries(&entries[..split]);
         let mut added = vec_bytes(&self.blocks[at].bytes);
-        if half < entries.len() {
-            let upper = Block::of(&entries[half..]);
+        if split < entries.len() {
+            let upper = Block::from_entries(&entries[split..]);
             added += vec_bytes(&upper.bytes);
             self.blocks.insert(at + 1, upper);
         }
@@ -179,7 +179,7 @@ impl Postings {
             if kept.is_empty() {
                 return false;
             }
-            *block = Block::of(&kept);
+            *block = Block::from_entries(&kept);
             true
         });
         if self.blocks.len() < self.blocks.capacity() / 2 {
@@ -197,14 +197,14 @@ impl Postings {
     /// Returns a reader positioned at the first posting.
     pub(crate) fn reader(&self) -> Reader<'_> {
         let mut reader = Reader { blocks: &self.blocks, rest: &[], first: None, current: None };
-        reader.open();
+        reader.open_block();
         reader
     }
 }
 
 impl Block {
     /// Builds a block from at least one entry.
-    fn of(entries: &[Entry<'_>]) -> Block {
+    fn from_entries(entries: &[Entry<'_>]) -> Block {
         let first = entries[0].posting.doc;
         let mut block = Block { first, last: first, count: 0, bytes: Vec::new() };
         for &entry in entries {
@@ -220,8 +220,8 @@ impl Block {
         let first =
             (self.count > 0).then(|| read_entry(&mut &self.bytes[..], self.first, None).posting);
         // Most blocks never fill up, and doubling would waste a quarter on average.
-        if self.bytes.capacity() - self.bytes.len() < ENTRY_BYTES_LIKELY {
-            self.bytes.reserve_exact(ENTRY_BYTES_LIKELY.max(self.bytes.len() / 4));
+        if self.bytes.capacity() - self.bytes.len() < TYPICAL_ENTRY_BYTES {
+            self.bytes.reserve_exact(TYPICAL_ENTRY_BYTES.max(self.bytes.len() / 4));
         }
         write_entry(&mut self.bytes, self.last, first, entry);
         self.last = entry.posting.doc;
@@ -275,9 +275,9 @@ impl<'i> Reader<'i> {
             if self.blocks[0].last < target {
                 let next = self.blocks.partition_point(|block| block.last < target);
                 self.blocks = &self.blocks[next..];
-                self.open();
+                self.open_block();
             } else {
-                // The target is at most the last of this block, so there is another entry.
+                // The target is not past this block's last document, so another entry follows.
                 self.current = Some(read_entry(&mut self.rest, doc, self.first));
             }
         }
@@ -299,12 +299,12 @@ impl<'i> Reader<'i> {
                 return;
             }
             each(entry.posting.compact(field_mask));
-            let (mut rest, mut last, usual) =
+            let (mut rest, mut last, template) =
                 (self.rest, entry.posting.doc, first.compact(field_mask));
             while !rest.is_empty() {
                 let mut before = rest;
                 let compact =
-                    read_short(&mut rest, last, usual, field_mask as u8).unwrap_or_else(|| {
+                    read_short(&mut rest, last, template, field_mask as u8).unwrap_or_else(|| {
                         read_entry(&mut rest, last, self.first).posting.compact(field_mask)
                     });
                 if compact.doc >= docs.end {
@@ -316,12 +316,12 @@ impl<'i> Reader<'i> {
                 last = compact.doc;
             }
             self.blocks = &self.blocks[1..];
-            self.open();
+            self.open_block();
         }
     }
 
     /// Starts reading the first remaining block.
-    fn open(&mut self) {
+    fn open_block(&mut self) {
         self.current = self.blocks.first().map(|block| {
             self.rest = &block.bytes;
             read_entry(&mut self.rest, block.first, None)
@@ -336,7 +336,7 @@ fn read_entry<'b>(input: &mut &'b [u8], last: u32, first: Option<Posting>) -> En
     let head = read_varint(input);
     let doc = last + (head >> 2) as u32;
     let posting = match first {
-        Some(first) if head & SAME_SHAPE != 0 => Posting { doc, ..first },
+        Some(first) if head & SAME_AS_FIRST != 0 => Posting { doc, ..first },
         _ => {
             let frequency = read_varint(input) as u32;
             Posting { doc, frequency, fields: read_fields(input) }
@@ -361,9 +361,9 @@ fn read_short(
     first: CompactPosting,
     field_mask: u8,
 ) -> Option<CompactPosting> {
-    let &[head, frequency, fields, behind] = input.first_chunk()?;
-    let is_same = u64::from(head) & SAME_SHAPE != 0;
-    let next = select_unpredictable(is_same, frequency, behind);
+    let &[head, frequency, fields, fourth] = input.first_chunk()?;
+    let is_same = u64::from(head) & SAME_AS_FIRST != 0;
+    let next = select_unpredictable(is_same, frequency, fourth);
     // The lowest bit of the fields indicates that more follow.
     let shape = select_unpredictable(is_same, 0, frequency | fields | fields << 7);
     if (head | shape | next) >= 0x80 {
@@ -384,15 +384,15 @@ fn read_short(
 
 fn write_entry(out: &mut Vec<u8>, last: u32, first: Option<Posting>, entry: Entry<'_>) {
     let Entry { posting, positions } = entry;
-    let same = first == Some(Posting { doc: first.map_or(0, |first| first.doc), ..posting });
-    let one = positions.iter().filter(|&byte| byte & 0x80 == 0).count() == 1;
-    let flags = u64::from(same) * SAME_SHAPE + u64::from(one) * ONE_POSITION;
+    let is_same_as_first = first == Some(Posting { doc: first.map_or(0, |first| first.doc), ..posting });
+    let has_one_position = positions.iter().filter(|&byte| byte & 0x80 == 0).count() == 1;
+    let flags = u64::from(is_same_as_first) * SAME_AS_FIRST + u64::from(has_one_position) * ONE_POSITION;
     write_varint(out, u64::from(posting.doc - last) << 2 | flags);
-    if !same {
+    if !is_same_as_first {
         write_varint(out, u64::from(posting.frequency));
         write_fields(out, posting.fields);
     }
-    if !one {
+    if !has_one_position {
         write_varint(out, positions.len() as u64);
     }
     out.extend_from_slice(positions);
@@ -446,9 +446,9 @@ fn read_fields(input: &mut &[u8]) -> u128 {
 
 fn write_fields(out: &mut Vec<u8>, fields: u128) {
     const LOW: u128 = (1 << 63) - 1;
-    let more = fields > LOW;
-    write_varint(out, ((fields & LOW) as u64) << 1 | u64::from(more));
-    if more {
+    let has_high_bits = fields > LOW;
+    write_varint(out, ((fields & LOW) as u64) << 1 | u64::from(has_high_bits));
+    if has_high_bits {
         write_varint(out, (fields >> 63 & LOW) as u64);
         write_varint(out, (fields >> 126) as u64);
     }
@@ -473,7 +473,7 @@ mod tests {
     }
 
     #[test]
-    fn a_usual_posting_has_three_bytes() {
+    fn a_typical_posting_takes_three_bytes() {
         let mut postings = Postings::default();
         for doc in 0..128 {
             postings.insert(Posting { doc: doc * 3, frequency: 1, fields: 1 }, &[doc % 100]);

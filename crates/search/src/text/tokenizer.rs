@@ -41,7 +41,7 @@ impl<'t> Tokenizer<'t> {
     }
 
     /// Creates a tokenizer for this language.
-    pub(crate) fn of(text: &'t str, language: Language) -> Tokenizer<'t> {
+    pub(crate) fn for_language(text: &'t str, language: Language) -> Tokenizer<'t> {
         Tokenizer { is_chinese: language == Language::Chinese, ..Tokenizer::new(text) }
     }
 
@@ -147,7 +147,7 @@ mod tests {
 
     #[test]
     fn each_chinese_character_is_a_word() {
-        let mut words = Tokenizer::of("我爱Rust语言，café。", Language::Chinese);
+        let mut words = Tokenizer::for_language("我爱Rust语言，café。", Language::Chinese);
         let words: Vec<_> = std::iter::from_fn(|| words.next().map(str::to_owned)).collect();
         assert_eq!(words, ["我", "爱", "rust", "语", "言", "café"]);
     }

@@ -10,9 +10,9 @@ const LEVEL_MAX: u32 = 15;
 
 /// Divisor of the beam width in the upper layers. A width of one is not enough: on clustered data
 /// the search ends in the wrong cluster, which layer 0 links rarely leave.
-const SEARCH_NARROWING: usize = 3;
+const SEARCH_BEAM_DIVISOR: usize = 3;
 /// The divisor during insertion, which uses a much wider beam.
-const BUILD_NARROWING: usize = 12;
+const BUILD_BEAM_DIVISOR: usize = 12;
 
 /// Distances between rows.
 pub(super) trait Space {
@@ -69,12 +69,12 @@ impl Graph {
 
     // --- searching
 
-    /// Returns the approximate nearest accepted rows, with beam width `keep`. `visit_budget` bounds
-    /// the work: with a selective filter the search would otherwise visit every row.
+    /// Returns the approximate nearest accepted rows, up to `beam_width`. `visit_budget` bounds the
+    /// work: with a selective filter the search would otherwise visit every row.
     pub(super) fn search(
         &self,
         target: &dyn Target,
-        keep: usize,
+        beam_width: usize,
         visit_budget: &mut usize,
         accept: impl FnMut(u32) -> bool,
     ) -> Vec<Neighbour> {
@@ -82,9 +82,9 @@ impl Graph {
         let mut walk = Walk::new(self, target, entry);
         walk.distance_budget = *visit_budget;
         for layer in (1..=self.level(entry)).rev() {
-            walk.search_layer(layer, keep / SEARCH_NARROWING + 1, |_| true);
+            walk.search_layer(layer, beam_width / SEARCH_BEAM_DIVISOR + 1, |_| true);
         }
-        let found = walk.search_layer(0, keep, accept);
+        let found = walk.search_layer(0, beam_width, accept);
         *visit_budget = walk.distance_budget;
         found
     }
@@ -101,11 +101,11 @@ impl Graph {
     ) -> Placement {
         let mut placement = Placement { row, layers: Vec::new() };
         let Some(entry) = self.entry else { return placement };
-        let layers = self.layers_with_others(row);
+        let layers = self.shared_layers(row);
         let target = space.target_at(row);
         let mut walk = Walk::new(self, &*target, entry);
         for layer in (layers..=self.level(entry)).rev() {
-            walk.search_layer(layer, candidates / BUILD_NARROWING + 1, |_| true);
+            walk.search_layer(layer, candidates / BUILD_BEAM_DIVISOR + 1, |_| true);
         }
         for layer in (0..layers).rev() {
             let found = walk.search_layer(layer, candidates, |_| true);
@@ -118,13 +118,13 @@ impl Graph {
     }
 
     /// Number of layers that a new row shares with existing rows.
-    fn layers_with_others(&self, row: u32) -> usize {
+    fn shared_layers(&self, row: u32) -> usize {
         self.entry.map_or(0, |entry| self.new_level(row).min(self.level(entry)) + 1)
     }
 
     /// Whether an earlier placement still covers exactly the required layers.
     pub(super) fn is_current(&self, placement: &Placement) -> bool {
-        placement.layers.len() == self.layers_with_others(placement.row)
+        placement.layers.len() == self.shared_layers(placement.row)
     }
 
     /// Inserts and links a new or reused row. The placement must be current, and its rows must be

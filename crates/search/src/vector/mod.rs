@@ -25,7 +25,7 @@ use graph::{Graph, Placement};
 use space::Vectors;
 
 /// The document ID of an unused row.
-const NONE: u32 = u32::MAX;
+const NO_DOC: u32 = u32::MAX;
 
 /// A field's vectors and their nearest-neighbour index.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ pub(crate) struct VectorField {
 /// A placement and the removal count when it was computed.
 #[derive(Debug)]
 pub(crate) struct PendingLink {
-    place: Placement,
+    placement: Placement,
     removals: u64,
 }
 
@@ -94,9 +94,9 @@ impl VectorField {
     /// Replaces a document's vectors, given concatenated.
     pub(crate) fn set(&mut self, doc: u32, vectors: Option<&[u8]>) {
         let vectors = vectors.unwrap_or_default().chunks(self.options.bytes());
-        let is_kept = |(row, vector)| self.vectors.is_at(row, vector);
+        let is_unchanged = |(row, vector)| self.vectors.row_equals(row, vector);
         if self.rows_of(doc).count() == vectors.len()
-            && self.rows_of(doc).zip(vectors.clone()).all(is_kept)
+            && self.rows_of(doc).zip(vectors.clone()).all(is_unchanged)
         {
             return;
         }
@@ -132,7 +132,7 @@ impl VectorField {
 
     fn add(&mut self, vector: &[u8]) -> u32 {
         let row = self.free.pop().unwrap_or_else(|| {
-            self.docs.push(NONE);
+            self.docs.push(NO_DOC);
             self.docs.len() as u32 - 1
         });
         self.vectors.set(row, vector);
@@ -143,7 +143,7 @@ impl VectorField {
     }
 
     fn remove(&mut self, row: u32) {
-        self.docs[row as usize] = NONE;
+        self.docs[row as usize] = NO_DOC;
         self.free.push(row);
         self.removals += 1;
         let Some(graph) = &mut self.graph else { return };
@@ -153,7 +153,7 @@ impl VectorField {
         graph.remove(row, &*self.vectors);
         if graph.has_no_entry() {
             let (docs, unlinked) = (&self.docs, &self.unlinked);
-            let rows = (0..docs.len() as u32).filter(|row| docs[*row as usize] != NONE);
+            let rows = (0..docs.len() as u32).filter(|row| docs[*row as usize] != NO_DOC);
             graph.reset_entry_point(rows.filter(|row| !unlinked.contains(row)));
         }
     }
@@ -177,14 +177,14 @@ impl VectorField {
     /// Finds a row's neighbours, if it is still unlinked.
     pub(crate) fn place(&self, row: u32) -> Option<PendingLink> {
         let (hnsw, graph) = self.hnsw().filter(|_| self.unlinked.contains(&row))?;
-        let place = graph.placement(row, &*self.vectors, hnsw.build_candidates.max(hnsw.links));
-        Some(PendingLink { place, removals: self.removals })
+        let place = graph.placement(row, &*self.vectors, hnsw.ef_construction.max(hnsw.links));
+        Some(PendingLink { placement: place, removals: self.removals })
     }
 
     /// Links a vector unless its placement is stale. Returns whether it was linked.
-    pub(crate) fn link_at(&mut self, PendingLink { place, removals }: &PendingLink) -> bool {
+    pub(crate) fn link_at(&mut self, PendingLink { placement: place, removals }: &PendingLink) -> bool {
         let is_unchanged = |near: &Neighbour| {
-            self.docs[near.node as usize] != NONE
+            self.docs[near.node as usize] != NO_DOC
                 && !self.unlinked.contains(&near.node)
                 && self.vectors.between(place.row, near.node) == near.distance
         };

@@ -97,13 +97,13 @@ impl Float for Half {
     /// Branchless, so that it compiles to SIMD: computes all three cases and selects one.
     #[inline(always)]
     fn get(self) -> f32 {
-        let (size, sign) = (u32::from(self.0 & 0x7fff), u32::from(self.0 & 0x8000) << 16);
-        let normal = (size << 13) + (112 << 23);
+        let (magnitude, sign) = (u32::from(self.0 & 0x7fff), u32::from(self.0 & 0x8000) << 16);
+        let normal = (magnitude << 13) + (112 << 23);
         let infinite = normal | 0xff << 23;
         // Subnormal: units of 2^-24.
-        let tiny = (size.cast_signed() as f32 / 16_777_216.0).to_bits();
-        let finite = if size < 0x0400 { tiny } else { normal };
-        f32::from_bits(sign | if size < 0x7c00 { finite } else { infinite })
+        let subnormal = (magnitude.cast_signed() as f32 / 16_777_216.0).to_bits();
+        let finite = if magnitude < 0x0400 { subnormal } else { normal };
+        f32::from_bits(sign | if magnitude < 0x7c00 { finite } else { infinite })
     }
 }
 
@@ -128,16 +128,16 @@ impl Half {
 
     fn new(value: f32) -> Half {
         let sign = (value.to_bits() >> 16) as u16 & 0x8000;
-        let size = value.abs();
-        let bits = if size.is_nan() {
+        let magnitude = value.abs();
+        let bits = if magnitude.is_nan() {
             0x7e00
-        } else if size >= 65_520.0 {
+        } else if magnitude >= 65_520.0 {
             0x7c00
-        } else if size < 1.0 / f32::from(1u16 << 14) {
+        } else if magnitude < 1.0 / f32::from(1u16 << 14) {
             // Subnormal: units of 2^-24.
-            (size * f32::from(1u16 << 14) * 1024.0).round_ties_even() as u16
+            (magnitude * f32::from(1u16 << 14) * 1024.0).round_ties_even() as u16
         } else {
-            let (bits, half) = (size.to_bits(), 0xfff);
+            let (bits, half) = (magnitude.to_bits(), 0xfff);
             ((bits + half + (bits >> 13 & 1) - (112 << 23)) >> 13) as u16
         };
         Half(sign | bits)

@@ -5,7 +5,7 @@ use std::collections::BinaryHeap;
 use roaring::RoaringBitmap;
 use slotward_hnsw::{Neighbour, Target};
 
-use super::{NONE, VectorField};
+use super::{NO_DOC, VectorField};
 
 /// Maximum number of rows that a graph search visits before falling back to a time-sliced
 /// brute-force scan.
@@ -32,8 +32,8 @@ pub(crate) enum DocFilter {
 }
 
 impl DocFilter {
-    fn has(&self, doc: u32) -> bool {
-        doc != NONE
+    fn contains(&self, doc: u32) -> bool {
+        doc != NO_DOC
             && match self {
                 DocFilter::All => true,
                 DocFilter::Only(docs) => docs.contains(doc),
@@ -107,7 +107,7 @@ impl VectorSearch {
                     self.found.iter().map(|VectorHit(near)| near.node).collect();
                 known.sort_unstable();
                 let new = found.into_iter().filter(|near| known.binary_search(&near.node).is_err());
-                new.for_each(|near| self.take(field, target, near));
+                new.for_each(|near| self.offer(field, target, near));
                 return true;
             }
             self.found.clear();
@@ -156,7 +156,7 @@ impl VectorSearch {
     pub(crate) fn found(&self, field: &VectorField) -> Vec<(u32, f64)> {
         let found = self.found.clone().into_sorted_vec();
         let doc = |VectorHit(near)| (field.docs[near.node as usize], near.distance);
-        found.into_iter().map(doc).filter(|(doc, _)| self.accepted.has(*doc)).collect()
+        found.into_iter().map(doc).filter(|(doc, _)| self.accepted.contains(*doc)).collect()
     }
 
     /// Uses brute force for a selective filter, where a graph search would mostly visit rejected
@@ -169,8 +169,8 @@ impl VectorSearch {
         let Some((hnsw, _)) = field.hnsw() else { return ResumeAt::Doc(0) };
         let graph_visits = match self.goal {
             SearchGoal::Nearest { count, candidates } => {
-                let keep = candidates.unwrap_or(hnsw.search_candidates).max(count);
-                keep * hnsw.links * (field.len() / len.max(1) + 1)
+                let beam_width = candidates.unwrap_or(hnsw.ef_runtime).max(count);
+                beam_width * hnsw.links * (field.len() / len.max(1) + 1)
             }
             SearchGoal::Within { .. } => GRAPH_VISITS_MAX,
         };
@@ -182,52 +182,52 @@ impl VectorSearch {
         let (hnsw, graph) = field.hnsw()?;
         let mut visit_budget = GRAPH_VISITS_MAX;
         // Each row of the graph has a document.
-        let is_any = matches!(self.accepted, DocFilter::All);
-        let accept = |row: u32| is_any || self.accepted.has(field.docs[row as usize]);
+        let is_unfiltered = matches!(self.accepted, DocFilter::All);
+        let accept = |row: u32| is_unfiltered || self.accepted.contains(field.docs[row as usize]);
         match self.goal {
             SearchGoal::Nearest { count, candidates } => {
-                let mut keep = candidates.unwrap_or(hnsw.search_candidates).max(count);
+                let mut beam_width = candidates.unwrap_or(hnsw.ef_runtime).max(count);
                 loop {
-                    let mut found = graph.search(target, keep, &mut visit_budget, accept);
-                    let is_all = found.len() < keep;
+                    let mut found = graph.search(target, beam_width, &mut visit_budget, accept);
+                    let is_exhausted = found.len() < beam_width;
                     if !field.extra_rows.is_empty() {
                         let mut docs = RoaringBitmap::new();
                         found.retain(|near| docs.insert(field.docs[near.node as usize]));
                     }
-                    if visit_budget == 0 || is_all || found.len() >= count {
+                    if visit_budget == 0 || is_exhausted || found.len() >= count {
                         found.truncate(count);
                         return (visit_budget > 0).then_some(found);
                     }
-                    keep *= 4;
+                    beam_width *= 4;
                 }
             }
             SearchGoal::Within { radius, epsilon } => {
-                let edge = radius + radius.abs() * epsilon.unwrap_or(hnsw.epsilon);
-                let mut keep = hnsw.search_candidates.max(64);
+                let outer_radius = radius + radius.abs() * epsilon.unwrap_or(hnsw.epsilon);
+                let mut beam_width = hnsw.ef_runtime.max(64);
                 loop {
-                    let mut found = graph.search(target, keep, &mut visit_budget, accept);
+                    let mut found = graph.search(target, beam_width, &mut visit_budget, accept);
                     if visit_budget == 0 {
                         return None;
                     }
-                    if found.len() < keep || found.last().is_some_and(|last| last.distance > edge) {
+                    if found.len() < beam_width || found.last().is_some_and(|last| last.distance > outer_radius) {
                         found.retain(|near| near.distance <= radius);
                         return Some(found);
                     }
-                    keep *= 4;
+                    beam_width *= 4;
                 }
             }
         }
     }
 
     fn visit(&mut self, field: &VectorField, target: &dyn Target, row: u32) {
-        if self.accepted.has(field.docs[row as usize]) {
-            self.take(field, target, Neighbour { distance: target.distance(row), node: row });
+        if self.accepted.contains(field.docs[row as usize]) {
+            self.offer(field, target, Neighbour { distance: target.distance(row), node: row });
         }
     }
 
     /// Offers a row as a result, or the nearest row of a multi-vector document.
     #[inline]
-    fn take(&mut self, field: &VectorField, target: &dyn Target, near: Neighbour) {
+    fn offer(&mut self, field: &VectorField, target: &dyn Target, near: Neighbour) {
         let doc = field.docs[near.node as usize];
         if !field.extra_rows.contains_key(&doc) {
             self.keep(near);

@@ -16,7 +16,7 @@ pub(super) trait Vectors: Space + Debug + Send + Sync {
     /// Overwrites an existing row or appends the next one.
     fn set(&mut self, row: u32, vector: &[u8]);
     /// Whether the row holds exactly this vector.
-    fn is_at(&self, row: u32, vector: &[u8]) -> bool;
+    fn row_equals(&self, row: u32, vector: &[u8]) -> bool;
     /// Creates a search target for a query vector.
     fn target<'v>(&'v self, vector: &[u8]) -> Box<dyn Target + 'v>;
     /// Encodes numbers in the element type.
@@ -35,7 +35,7 @@ struct TypedVectors<N> {
 
 /// Creates the storage for a field's element type.
 pub(super) fn vectors(options: &VectorOptions) -> Box<dyn Vectors> {
-    match options.number {
+    match options.element_type {
         NumberType::Float32 => Box::new(TypedVectors::<f32>::new(options)),
         NumberType::Float64 => Box::new(TypedVectors::<f64>::new(options)),
         NumberType::Float16 => Box::new(TypedVectors::<Half>::new(options)),
@@ -52,12 +52,12 @@ impl<N: Number> TypedVectors<N> {
     }
 
     #[inline]
-    fn distance(&self, (a, a_length): (&[N], f64), (b, b_length): (&[N], f64)) -> f64 {
+    fn distance(&self, (a, a_norm): (&[N], f64), (b, b_norm): (&[N], f64)) -> f64 {
         match self.metric {
             Metric::L2 => N::square(a, b),
             Metric::InnerProduct => 1.0 - N::dot(a, b),
             Metric::Cosine => {
-                let norms = a_length * b_length;
+                let norms = a_norm * b_norm;
                 // A zero vector is treated as orthogonal to all others.
                 if norms == 0.0 { 1.0 } else { 1.0 - N::dot(a, b) / norms }
             }
@@ -70,7 +70,7 @@ impl<N: Number> TypedVectors<N> {
     }
 }
 
-fn length<N: Number>(vector: &[N]) -> f64 {
+fn norm<N: Number>(vector: &[N]) -> f64 {
     N::dot(vector, vector).sqrt()
 }
 
@@ -80,8 +80,8 @@ impl<N: Number> Space for TypedVectors<N> {
     }
 
     fn target_at(&self, row: u32) -> Box<dyn Target + '_> {
-        let (numbers, length) = self.at(row);
-        Box::new(QueryVector { storage: self, numbers: numbers.into(), length })
+        let (numbers, norm) = self.at(row);
+        Box::new(QueryVector { storage: self, numbers: numbers.into(), norm })
     }
 }
 
@@ -89,13 +89,13 @@ impl<N: Number> Space for TypedVectors<N> {
 struct QueryVector<'v, N: Number> {
     storage: &'v TypedVectors<N>,
     numbers: Cow<'v, [N]>,
-    length: f64,
+    norm: f64,
 }
 
 impl<N: Number> Target for QueryVector<'_, N> {
     #[inline]
     fn distance(&self, row: u32) -> f64 {
-        self.storage.distance((&self.numbers, self.length), self.storage.at(row))
+        self.storage.distance((&self.numbers, self.norm), self.storage.at(row))
     }
 
     fn distances(&self, rows: &[u32], out: &mut Vec<Neighbour>) {
@@ -117,7 +117,7 @@ impl<N: Number> Vectors for TypedVectors<N> {
         let numbers = N::read(vector);
         if self.metric == Metric::Cosine {
             self.norms.resize(self.norms.len().max(row as usize + 1), 0.0);
-            self.norms[row as usize] = length(&numbers);
+            self.norms[row as usize] = norm(&numbers);
         }
         if row as usize == self.rows.len() {
             self.rows.push(numbers);
@@ -126,7 +126,7 @@ impl<N: Number> Vectors for TypedVectors<N> {
         }
     }
 
-    fn is_at(&self, row: u32, vector: &[u8]) -> bool {
+    fn row_equals(&self, row: u32, vector: &[u8]) -> bool {
         let mut bytes = Vec::with_capacity(vector.len());
         self.rows.row(row as usize).iter().for_each(|number| number.write(&mut bytes));
         bytes == vector
@@ -134,8 +134,8 @@ impl<N: Number> Vectors for TypedVectors<N> {
 
     fn target<'v>(&'v self, vector: &[u8]) -> Box<dyn Target + 'v> {
         let numbers = N::read(vector);
-        let length = length(&numbers);
-        Box::new(QueryVector { storage: self, numbers: numbers.into(), length })
+        let norm = norm(&numbers);
+        Box::new(QueryVector { storage: self, numbers: numbers.into(), norm })
     }
 
     fn encode(&self, numbers: &[f64]) -> Vec<u8> {

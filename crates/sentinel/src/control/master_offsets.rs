@@ -26,8 +26,8 @@ pub(super) fn read(dir: &Path) -> MasterOffsets {
 }
 
 /// Replaces the stored offsets.
-pub(super) fn write(dir: &Path, reached: &MasterOffsets) -> io::Result<()> {
-    let body = postcard::to_stdvec(reached).map_err(io::Error::other)?;
+pub(super) fn write(dir: &Path, offsets: &MasterOffsets) -> io::Result<()> {
+    let body = postcard::to_stdvec(offsets).map_err(io::Error::other)?;
     disk::replace_unsynced(dir, FILE, &disk::seal(MAGIC, &body))
 }
 
@@ -47,9 +47,9 @@ mod tests {
         let folder = TempDir::new();
         let dir = folder.path();
         assert!(read(dir).is_empty());
-        let reached = MasterOffsets::from([(ShardId(1), (Epoch(7), ReplOffset(1 << 40)))]);
-        write(dir, &reached).unwrap();
-        assert_eq!(read(dir), reached);
+        let offsets = MasterOffsets::from([(ShardId(1), (Epoch(7), ReplOffset(1 << 40)))]);
+        write(dir, &offsets).unwrap();
+        assert_eq!(read(dir), offsets);
         std::fs::write(dir.join(FILE), b"torn").unwrap();
         assert!(read(dir).is_empty());
     }

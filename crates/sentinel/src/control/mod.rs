@@ -46,9 +46,9 @@ pub(crate) use voters::assign as assign_voters;
 /// Tick interval just after a stream has closed.
 const TICK_FAST: Duration = Duration::from_millis(10);
 /// Duration of fast ticking after a stream closes.
-const FAST_FOR: Duration = Duration::from_secs(3);
+const FAST_TICK_PERIOD: Duration = Duration::from_secs(3);
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(3);
-const RETRY_TIMING: Millis = Millis(1000);
+const TIMING_RETRY_INTERVAL: Millis = Millis(1000);
 const INBOX_CAPACITY: usize = 4096;
 /// Maximum number of messages queued for a node before its stream is closed.
 const OUTBOX_CAPACITY: usize = 256;
@@ -81,7 +81,7 @@ pub(crate) struct SentinelView {
     /// The group's name, once this sentinel belongs to one.
     pub(crate) name: Option<GroupId>,
     /// For each peer, the time since its last reply and whether it is considered down.
-    pub(crate) silence: BTreeMap<RaftId, (Duration, bool)>,
+    pub(crate) liveness: BTreeMap<RaftId, (Duration, bool)>,
     /// The cluster history.
     pub(crate) history: Arc<ClusterHistory>,
     /// Locally observed events, while the group cannot commit them.
@@ -92,7 +92,7 @@ impl SentinelView {
     /// Whether the leader and a majority of the voters are reachable. Having a leader is not
     /// enough: a partitioned leader still considers itself the leader.
     pub(crate) fn has_quorum(&self) -> bool {
-        let is_down = |id: &RaftId| self.silence.get(id).is_some_and(|(_, down)| *down);
+        let is_down = |id: &RaftId| self.liveness.get(id).is_some_and(|(_, down)| *down);
         let reachable = self.group.voters.iter().filter(|id| !is_down(id)).count();
         self.group.leader.is_some_and(|id| !is_down(&id)) && reachable > self.group.voters.len() / 2
     }
@@ -236,7 +236,7 @@ struct Task {
     /// The last logged leader.
     leader: Option<RaftId>,
     /// Earliest time to propose the configured timing again.
-    timing_at: Millis,
+    propose_timing_at: Millis,
 }
 
 /// Caches the last topology delta, since most nodes are at the same version.
@@ -247,7 +247,7 @@ struct DeltaCache {
 }
 
 impl DeltaCache {
-    fn of(&mut self, last_sent: Option<&Topology>, topology: &Arc<Topology>) -> SentinelMessage {
+    fn message_for(&mut self, last_sent: Option<&Topology>, topology: &Arc<Topology>) -> SentinelMessage {
         let Some(last_sent) = last_sent.filter(|last_sent| last_sent.version <= topology.version)
         else {
             let whole = ToNode::Topology(Arc::clone(topology));
@@ -255,7 +255,7 @@ impl DeltaCache {
         };
         let versions = Some((last_sent.version, topology.version));
         if self.versions != versions {
-            self.message = (&FromSentinel::Patch(Box::new(topology.since(last_sent)))).into();
+            self.message = (&FromSentinel::Patch(Box::new(topology.diff_from(last_sent)))).into();
             self.versions = versions;
         }
         self.message.clone()
@@ -264,7 +264,7 @@ impl DeltaCache {
 
 struct Stream {
     id: StreamId,
-    run: Incarnation,
+    incarnation: Incarnation,
     outbox: Outbox,
     /// The last topology sent on this stream.
     last_sent: Option<Arc<Topology>>,
@@ -280,7 +280,7 @@ pub(crate) async fn run(
     let config = SentinelConfig {
         id: SentinelId(context.group.raft_id()),
         revoked: context.revocations.initial(),
-        reached: context.revocations.initial_offsets(),
+        master_offsets: context.revocations.initial_offsets(),
         topology,
         log_end: context.group.log_end(),
     };
@@ -295,12 +295,12 @@ pub(crate) async fn run(
         is_voter: false,
         features: Features::NONE,
         leader: None,
-        timing_at: now,
+        propose_timing_at: now,
         context,
     };
     let mut status = task.context.group.watch();
     status.mark_changed();
-    let mut ticked = Instant::now();
+    let mut last_tick = Instant::now();
     loop {
         tokio::select! {
                     // The topologies first: see the invariant above.
@@ -314,8 +314,8 @@ pub(crate) async fn run(
                         Some(message) => task.on_message(message),
                         None => return,
                     },
-                    () = tokio::time::sleep_until(ticked + task.tick_interval()) => {
-                        ticked = Instant::now();
+                    () = tokio::time::sleep_until(last_tick + task.tick_interval()) => {
+                        last_tick = Instant::now();
                         task.step(SentinelEvent::Tick);
         task.update_features();
                         task.propose_timing(clock::now());
@@ -354,9 +354,9 @@ impl Task {
                 let open = self.streams.get(&node.node);
                 // An old incarnation must not replace the current one. Dropping its outbox closes
                 // its stream.
-                if open.is_none_or(|open| open.run <= node.incarnation) {
-                    let run = node.incarnation;
-                    let open = Stream { id: stream, run, outbox, last_sent: None };
+                if open.is_none_or(|open| open.incarnation <= node.incarnation) {
+                    let incarnation = node.incarnation;
+                    let open = Stream { id: stream, incarnation, outbox, last_sent: None };
                     self.streams.insert(node.node, open);
                     self.step(SentinelEvent::StreamOpened(stream, node));
                 }
@@ -374,7 +374,7 @@ impl Task {
             }
             Message::Record(event) => self.pending_events.add(clock::now(), event),
             Message::Recorded(is_committed) => self.pending_events.on_proposed(is_committed),
-            Message::RequestedBy(version, by) => self.pending_events.attribute(version, &by),
+            Message::RequestedBy(version, by) => self.pending_events.set_requester(version, &by),
             Message::SentinelView(reply) => {
                 // The caller may be gone.
                 let _ = reply.send(self.view());
@@ -392,13 +392,13 @@ impl Task {
     fn remove_unreachable(&self) {
         let (group, peers) = (self.context.group.clone(), &self.context.peers);
         let status = group.status();
-        let silent: BTreeSet<RaftId> =
-            status.members.keys().copied().filter(|id| peers.silence(*id).1).collect();
-        if !status.leading || silent.is_empty() {
+        let unreachable: BTreeSet<RaftId> =
+            status.members.keys().copied().filter(|id| peers.liveness_of(*id).1).collect();
+        if !status.leading || unreachable.is_empty() {
             return;
         }
         tokio::spawn(async move {
-            match timeout(PROPOSE_TIMEOUT, group.remove_members(silent)).await {
+            match timeout(PROPOSE_TIMEOUT, group.remove_members(unreachable)).await {
                 Ok(Ok(())) => {}
                 Ok(Err(error)) => tracing::warn!("cannot remove unreachable sentinels: {error}"),
                 Err(_) => {
@@ -410,7 +410,7 @@ impl Task {
 
     fn on_closed(&mut self, stream: StreamId) {
         self.streams.retain(|_, open| open.id != stream);
-        self.fast_until = clock::now() + Millis(FAST_FOR.as_millis() as u64);
+        self.fast_until = clock::now() + Millis(FAST_TICK_PERIOD.as_millis() as u64);
     }
 
     fn on_status(&mut self, status: &Status) {
@@ -440,11 +440,11 @@ impl Task {
     /// As leader, proposes the configured timing if it is not in effect.
     fn propose_timing(&mut self, now: Millis) {
         let Some(timing) = self.context.timing.clone() else { return };
-        let leads = self.leader == Some(self.context.group.raft_id());
-        if !leads || now < self.timing_at || self.machine.topology().timing == timing {
+        let is_leader = self.leader == Some(self.context.group.raft_id());
+        if !is_leader || now < self.propose_timing_at || self.machine.topology().timing == timing {
             return;
         }
-        self.timing_at = now + RETRY_TIMING;
+        self.propose_timing_at = now + TIMING_RETRY_INTERVAL;
         let group = self.context.group.clone();
         tokio::spawn(async move {
             match group.propose(Entry::SetTiming(timing), PROPOSE_TIMEOUT).await {
@@ -463,7 +463,7 @@ impl Task {
             None => Leader::Unknown,
         };
         let (group, control) = (self.context.group.clone(), self.context.control.clone());
-        let Some(events) = self.pending_events.due(clock::now(), leader, || group.history()) else {
+        let Some(events) = self.pending_events.next_batch(clock::now(), leader, || group.history()) else {
             return;
         };
         tokio::spawn(async move {
@@ -508,7 +508,7 @@ impl Task {
         let message = match message {
             ToNode::Topology(topology) => {
                 let last_sent = stream.last_sent.replace(Arc::clone(&topology));
-                self.deltas.of(last_sent.as_deref(), &topology)
+                self.deltas.message_for(last_sent.as_deref(), &topology)
             }
             message => SentinelMessage::from(&FromSentinel::Protocol(message)),
         };
@@ -533,9 +533,9 @@ impl Task {
         let topology = Arc::clone(self.machine.topology());
         let status = |&node: &NodeId| Some((node, self.machine.status(now, node)?));
         let group = self.context.group.status();
-        let silence = |&id: &RaftId| (id, self.context.peers.silence(id));
+        let liveness = |&id: &RaftId| (id, self.context.peers.liveness_of(id));
         let mut view = SentinelView {
-            silence: group.members.keys().map(silence).collect(),
+            liveness: group.members.keys().map(liveness).collect(),
             history: self.context.group.history(),
             uncommitted_events: Vec::new(),
             nodes: topology.nodes.keys().filter_map(status).collect(),

@@ -24,7 +24,7 @@ const HELLO_INTERVAL: Duration = Duration::from_millis(500);
 /// Longer than the interval, since a late reply still shows liveness.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of in-flight messages.
-const IN_FLIGHT: usize = 256;
+const IN_FLIGHT_MAX: usize = 256;
 
 /// Channels to the other sentinels and the time of each one's last reply. Shared by clones.
 #[derive(Clone)]
@@ -37,7 +37,7 @@ pub(crate) struct Peers {
 
 #[derive(Debug, Clone, Copy)]
 struct Liveness {
-    last: Instant,
+    last_reply: Instant,
     down: bool,
 }
 
@@ -48,13 +48,13 @@ impl Peers {
             connector,
             channels: Arc::default(),
             liveness: Arc::default(),
-            in_flight: Arc::new(Semaphore::new(IN_FLIGHT)),
+            in_flight: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
         }
     }
 
     /// Returns the shared channel to this address, or `None` if the address is invalid.
     pub(crate) fn channel(&self, grpc: &str) -> Option<Channel> {
-        let mut channels = self.channels.lock().expect("no holder of this lock panics");
+        let mut channels = self.channels.lock().expect("the lock is not poisoned");
         if let Some(channel) = channels.get(grpc) {
             return Some(channel.clone());
         }
@@ -86,11 +86,11 @@ impl Peers {
     }
 
     /// Returns the time since a peer's last reply, and whether it is considered down.
-    pub(crate) fn silence(&self, id: RaftId) -> (Duration, bool) {
-        let liveness = self.liveness.lock().expect("no holder of this lock panics");
+    pub(crate) fn liveness_of(&self, id: RaftId) -> (Duration, bool) {
+        let liveness = self.liveness.lock().expect("the lock is not poisoned");
         liveness
             .get(&id)
-            .map_or((Duration::ZERO, false), |liveness| (liveness.last.elapsed(), liveness.down))
+            .map_or((Duration::ZERO, false), |liveness| (liveness.last_reply.elapsed(), liveness.down))
     }
 
     /// Pings peers forever, and publishes an event when one goes down or recovers. The leader pings
@@ -108,7 +108,7 @@ impl Peers {
             let down_after = Duration::from_millis(view.topology.timing.down_after.0);
             self.liveness
                 .lock()
-                .expect("no holder panics")
+                .expect("the lock is not poisoned")
                 .retain(|id, _| members.contains_key(id));
             for (id, member) in members {
                 let down = self.is_down(id, down_after);
@@ -119,10 +119,10 @@ impl Peers {
     }
 
     fn is_down(&self, id: RaftId, down_after: Duration) -> bool {
-        let mut liveness = self.liveness.lock().expect("no holder of this lock panics");
+        let mut liveness = self.liveness.lock().expect("the lock is not poisoned");
         let liveness =
-            liveness.entry(id).or_insert_with(|| Liveness { last: Instant::now(), down: false });
-        liveness.last.elapsed() > down_after.max(HELLO_INTERVAL * 3)
+            liveness.entry(id).or_insert_with(|| Liveness { last_reply: Instant::now(), down: false });
+        liveness.last_reply.elapsed() > down_after.max(HELLO_INTERVAL * 3)
     }
 
     fn set_down(
@@ -133,7 +133,7 @@ impl Peers {
         member: &Member,
         down: bool,
     ) {
-        let mut liveness = self.liveness.lock().expect("no holder of this lock panics");
+        let mut liveness = self.liveness.lock().expect("the lock is not poisoned");
         let Some(liveness) = liveness.get_mut(&id) else { return };
         if liveness.down == down {
             return;
@@ -168,9 +168,9 @@ impl Peers {
         // A different id at the same address is a different sentinel.
         if remote.is_some_and(|remote| remote.is_ok_and(|remote| remote.id == member.id)) {
             group.record_rtt(id, sent_at.elapsed());
-            let mut liveness = self.liveness.lock().expect("no holder of this lock panics");
+            let mut liveness = self.liveness.lock().expect("the lock is not poisoned");
             if let Some(liveness) = liveness.get_mut(&id) {
-                liveness.last = Instant::now();
+                liveness.last_reply = Instant::now();
             }
         }
     }

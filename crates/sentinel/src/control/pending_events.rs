@@ -32,7 +32,7 @@ pub(super) struct PendingEvents {
     is_syncing: bool,
     /// Whether the last proposal of this term has been applied, and so everything before it.
     is_current: bool,
-    leads: bool,
+    is_leader: bool,
 }
 
 impl PendingEvents {
@@ -48,20 +48,20 @@ impl PendingEvents {
     }
 
     /// Sets the requester on the events of this topology version.
-    pub(super) fn attribute(&mut self, version: u64, by: &str) {
-        let made_it = |event: &&mut ClusterEvent| event.version == version;
+    pub(super) fn set_requester(&mut self, version: u64, by: &str) {
+        let is_of_version = |event: &&mut ClusterEvent| event.version == version;
         let pending = self.pending.iter_mut().map(|(_, event)| event);
-        pending.filter(made_it).for_each(|event| event.by = Some(by.to_owned()));
+        pending.filter(is_of_version).for_each(|event| event.by = Some(by.to_owned()));
     }
 
     /// Returns the batch to propose now, if any.
-    pub(super) fn due(
+    pub(super) fn next_batch(
         &mut self,
         now: Millis,
         leader: Leader,
         history: impl Fn() -> std::sync::Arc<ClusterHistory>,
     ) -> Option<Vec<ClusterEvent>> {
-        let led = std::mem::replace(&mut self.leads, leader == Leader::Me);
+        let was_leader = std::mem::replace(&mut self.is_leader, leader == Leader::Me);
         match leader {
             Leader::Me => {}
             Leader::Another => {
@@ -70,8 +70,8 @@ impl PendingEvents {
             }
             Leader::Unknown => return None,
         }
-        self.needs_dedup |= !led;
-        self.is_current &= led;
+        self.needs_dedup |= !was_leader;
+        self.is_current &= was_leader;
         let is_due = self.pending.front().is_some_and(|(at, _)| now.since(*at) >= BATCH_DELAY);
         if !is_due || self.is_syncing || !self.proposed.is_empty() {
             return None;
@@ -83,7 +83,7 @@ impl PendingEvents {
         }
         if std::mem::take(&mut self.needs_dedup) {
             let history = history();
-            self.pending.retain(|(_, event)| !history.has(event));
+            self.pending.retain(|(_, event)| !history.contains(event));
         }
         let count = self.pending.len().min(BATCH_MAX);
         self.proposed = self.pending.drain(..count).collect();
@@ -113,7 +113,7 @@ impl PendingEvents {
 pub(super) enum Leader {
     /// This sentinel.
     Me,
-    /// Another one.
+    /// Another sentinel.
     Another,
     /// No leader is known.
     Unknown,
@@ -143,10 +143,10 @@ mod tests {
         let mut notes = PendingEvents::default();
         let empty = || Arc::new(ClusterHistory::default());
         notes.add(Millis(0), silent("forgotten"));
-        assert_eq!(notes.due(Millis(10_000), Leader::Another, empty), None);
+        assert_eq!(notes.next_batch(Millis(10_000), Leader::Another, empty), None);
         notes.add(Millis(10_000), silent("a"));
         notes.add(Millis(10_001), silent("b"));
-        assert_eq!(notes.due(Millis(10_100), Leader::Unknown, empty), None);
+        assert_eq!(notes.next_batch(Millis(10_100), Leader::Unknown, empty), None);
         assert_eq!(
             notes.uncommitted().len(),
             2,
@@ -161,23 +161,23 @@ mod tests {
             Arc::new(history)
         };
         assert_eq!(
-            notes.due(Millis(10_300), Leader::Me, empty),
+            notes.next_batch(Millis(10_300), Leader::Me, empty),
             Some(Vec::new()),
             "it is not applied yet"
         );
         notes.on_proposed(true);
-        assert_eq!(texts(notes.due(Millis(10_400), Leader::Me, known)), ["b"]);
+        assert_eq!(texts(notes.next_batch(Millis(10_400), Leader::Me, known)), ["b"]);
         notes.add(Millis(10_500), silent("c"));
-        assert_eq!(notes.due(Millis(11_000), Leader::Me, known), None, "one after the other");
+        assert_eq!(notes.next_batch(Millis(11_000), Leader::Me, known), None, "one after the other");
         notes.on_proposed(false);
-        assert_eq!(notes.due(Millis(11_050), Leader::Me, known), Some(Vec::new()));
+        assert_eq!(notes.next_batch(Millis(11_050), Leader::Me, known), Some(Vec::new()));
         notes.on_proposed(true);
-        assert_eq!(texts(notes.due(Millis(11_100), Leader::Me, known)), ["b", "c"]);
+        assert_eq!(texts(notes.next_batch(Millis(11_100), Leader::Me, known)), ["b", "c"]);
         notes.on_proposed(true);
         assert!(notes.uncommitted().is_empty());
         // The same node once more, under the same leader.
         notes.add(Millis(12_000), silent("a"));
-        assert_eq!(texts(notes.due(Millis(13_000), Leader::Me, known)), ["a"]);
+        assert_eq!(texts(notes.next_batch(Millis(13_000), Leader::Me, known)), ["a"]);
     }
 
     #[test]
@@ -186,7 +186,7 @@ mod tests {
         let event = ClusterEvent { version: 7, ..ClusterEvent::new(EventKind::Users, "x") };
         notes.add(Millis(0), event);
         notes.add(Millis(0), ClusterEvent::new(EventKind::Silent, "y"));
-        notes.attribute(7, "alice");
+        notes.set_requester(7, "alice");
         let by: Vec<Option<String>> =
             notes.uncommitted().into_iter().map(|event| event.by).collect();
         assert_eq!(by, [Some("alice".to_owned()), None]);

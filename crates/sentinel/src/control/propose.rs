@@ -11,10 +11,10 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
 use super::Peers;
-use crate::raft::{Group, ProposeError, RaftOutcome, never_arrived};
+use crate::raft::{Group, ProposeError, RaftOutcome, is_connect_error};
 
 /// Time reserved for the leader's reply to a forwarded proposal.
-const MARGIN: Duration = Duration::from_millis(50);
+const REPLY_MARGIN: Duration = Duration::from_millis(50);
 
 /// Converts a Raft result to the state machines' outcome.
 pub(super) fn outcome(result: Result<RaftOutcome, ProposeError>) -> Outcome {
@@ -52,12 +52,12 @@ pub(super) async fn submit(
     let deadline = Instant::now() + limit;
     let mut status = group.watch();
     loop {
-        let now = status.borrow_and_update().clone();
-        let left = deadline.saturating_duration_since(Instant::now());
-        let leader = now.leader.and_then(|leader| now.members.get(&leader));
+        let current = status.borrow_and_update().clone();
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let leader = current.leader.and_then(|leader| current.members.get(&leader));
         let result = match leader {
-            _ if now.leading => propose_locally(group, entry.clone(), left).await,
-            Some(leader) if !forwarded => forward(peers, &leader.grpc, (&entry, by), left).await,
+            _ if current.leading => propose_locally(group, entry.clone(), remaining).await,
+            Some(leader) if !forwarded => forward(peers, &leader.grpc, (&entry, by), remaining).await,
             _ => None,
         };
         if let Some(reply) = result {
@@ -65,8 +65,8 @@ pub(super) async fn submit(
         }
         // Not accepted: wait for a new leader, but retry soon, since a dead leader is still
         // reported for a while.
-        let again = (Instant::now() + Duration::from_millis(100)).min(deadline);
-        let _ = timeout_at(again, status.changed()).await;
+        let retry_at = (Instant::now() + Duration::from_millis(100)).min(deadline);
+        let _ = timeout_at(retry_at, status.changed()).await;
         if Instant::now() >= deadline {
             return Err(Status::unavailable("no sentinel leads the group"));
         }
@@ -96,7 +96,7 @@ async fn forward(
     limit: Duration,
 ) -> Option<wire::ProposeReply> {
     let mut client = ControlClient::new(peers.channel(grpc)?);
-    let remaining_ms = limit.saturating_sub(MARGIN).as_millis() as u32;
+    let remaining_ms = limit.saturating_sub(REPLY_MARGIN).as_millis() as u32;
     let request = wire::ProposeRequest {
         entry: Some(entry.into()),
         timeout_ms: remaining_ms.max(1),
@@ -106,7 +106,7 @@ async fn forward(
     let unknown = |why: String| Some(wire::ProposeReply { outcome: Some(Reply::Unknown(why)) });
     match tokio::time::timeout(limit, client.propose(request)).await {
         Ok(Ok(reply)) => Some(reply.into_inner()),
-        Ok(Err(status)) if never_arrived(&status) => None,
+        Ok(Err(status)) if is_connect_error(&status) => None,
         Ok(Err(status)) if status.code() == tonic::Code::Unavailable && from_peer(&status) => None,
         Ok(Err(status)) => unknown(status.message().to_owned()),
         Err(_) => unknown("the leader did not reply in time".into()),

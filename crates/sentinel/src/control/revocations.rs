@@ -26,13 +26,13 @@ pub struct RevocationsError(#[from] io::Error);
 /// A write request.
 enum Job {
     Revoked(PersistId, Map),
-    Reached(MasterOffsets),
+    Offsets(MasterOffsets),
 }
 
 /// Writes revocations and master offsets on a dedicated thread.
 pub(crate) struct Revocations {
     initial: Map,
-    reached: MasterOffsets,
+    offsets: MasterOffsets,
     jobs: Sender<Job>,
 }
 
@@ -48,13 +48,13 @@ impl Revocations {
             Some(bytes) => decode(&bytes)?,
             None => Map::new(),
         };
-        let reached = master_offsets::read(dir);
+        let offsets = master_offsets::read(dir);
         let (jobs, queue) = channel();
         let dir = dir.to_owned();
         std::thread::Builder::new()
             .name("sentinel-disk".into())
             .spawn(move || write_all(&dir, &queue, &control, &failure))?;
-        Ok(Revocations { initial, reached, jobs })
+        Ok(Revocations { initial, offsets, jobs })
     }
 
     /// The revocations loaded at startup.
@@ -64,7 +64,7 @@ impl Revocations {
 
     /// The master offsets loaded at startup.
     pub(crate) fn initial_offsets(&self) -> MasterOffsets {
-        self.reached.clone()
+        self.offsets.clone()
     }
 
     /// Persists the revocations, then notifies the control task.
@@ -74,8 +74,8 @@ impl Revocations {
     }
 
     /// Stores the master offsets.
-    pub(crate) fn write_offsets(&self, reached: MasterOffsets) {
-        let _ = self.jobs.send(Job::Reached(reached));
+    pub(crate) fn write_offsets(&self, offsets: MasterOffsets) {
+        let _ = self.jobs.send(Job::Offsets(offsets));
     }
 }
 
@@ -83,8 +83,8 @@ fn write_all(dir: &Path, queue: &Receiver<Job>, control: &Control, failure: &Fai
     while let Ok(job) = queue.recv() {
         let (id, revoked) = match job {
             Job::Revoked(id, revoked) => (id, revoked),
-            Job::Reached(reached) => {
-                if let Err(error) = master_offsets::write(dir, &reached) {
+            Job::Offsets(offsets) => {
+                if let Err(error) = master_offsets::write(dir, &offsets) {
                     tracing::debug!("cannot write the masters' offsets: {error}");
                 }
                 continue;

@@ -35,7 +35,7 @@ const PROPOSE_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// Cap on reported round-trip times. Higher values indicate queueing, not distance.
 const ROUND_TRIP_MS_MAX: u32 = 1000;
 /// Maximum length of a requester's name. Longer names are truncated.
-const BY_CHARS_MAX: usize = 200;
+const REQUESTER_CHARS_MAX: usize = 200;
 
 /// Handles control requests from nodes and other sentinels.
 #[derive(Clone)]
@@ -63,16 +63,16 @@ impl ControlService {
     /// Whether the group needs no rebuild: it commits an entry that this sentinel applies, and its
     /// topology is not behind the node's. A responsive leader is not enough: it may have a restored
     /// log.
-    async fn is_healthy(&self, of_node: &Topology) -> bool {
+    async fn is_healthy(&self, node_topology: &Topology) -> bool {
         let (no_events, applied) = ((history_entry(&[]), ""), self.group.applied_index());
         let reply =
             propose::submit(&self.group, &self.peers, no_events, PROPOSE_TIMEOUT, false).await;
-        let Ok(ProposeReply { outcome: Some(Outcome::Applied(leaders)) }) = reply else {
+        let Ok(ProposeReply { outcome: Some(Outcome::Applied(leader_version)) }) = reply else {
             return false;
         };
         tokio::time::sleep(APPLY_WAIT).await;
         let is_current =
-            |view: SentinelView| leaders >= of_node.version && !view.topology.is_behind(of_node);
+            |view: SentinelView| leader_version >= node_topology.version && !view.topology.is_behind(node_topology);
         self.group.applied_index() > applied && self.control.view().await.is_some_and(is_current)
     }
 }
@@ -127,7 +127,7 @@ impl Service for ControlService {
             0 => PROPOSE_TIMEOUT,
             limit => Duration::from_millis(limit.into()).min(PROPOSE_TIMEOUT_MAX),
         };
-        let by: String = request.by.chars().take(BY_CHARS_MAX).collect();
+        let by: String = request.by.chars().take(REQUESTER_CHARS_MAX).collect();
         let (group, peers) = (&self.group, &self.peers);
         let reply = propose::submit(group, peers, (entry, &by), limit, request.forwarded).await?;
         if let Some(Outcome::Applied(version)) = reply.outcome

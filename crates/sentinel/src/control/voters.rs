@@ -40,7 +40,7 @@ pub(crate) async fn assign(group: Group, control: Control) {
 /// Selects the voters: reachable current voters first, then other reachable members.
 fn voters(view: &SentinelView, me: RaftId) -> BTreeSet<RaftId> {
     let is_reachable = |id: &RaftId| {
-        *id == me || view.silence.get(id).is_none_or(|(silent, _)| *silent < VOTER_TIMEOUT)
+        *id == me || view.liveness.get(id).is_none_or(|(elapsed, _)| *elapsed < VOTER_TIMEOUT)
     };
     let mut members: Vec<RaftId> = view.group.members.keys().copied().collect();
     members.sort_by_key(|id| (*id != me, !is_reachable(id), !view.group.voters.contains(id), *id));
@@ -72,7 +72,7 @@ mod tests {
             ("five of many", 9, &[1, 2, 4], &[2], &[1, 3, 4, 5, 6]),
             ("no voter is demoted just for ordering", 9, &[1, 6, 7, 8, 9], &[], &[1, 6, 7, 8, 9]),
         ];
-        for (why, members, voters, silent, want) in cases {
+        for (why, members, voters, elapsed, want) in cases {
             let member = |id: u64| {
                 let member = Member { id: String::new(), resp: String::new(), grpc: String::new() };
                 (id, member)
@@ -91,7 +91,7 @@ mod tests {
                 health: slotward_topology::Health::default(),
                 group: status,
                 name: None,
-                silence: silent.iter().map(silence).collect(),
+                liveness: elapsed.iter().map(silence).collect(),
                 history: std::sync::Arc::default(),
                 uncommitted_events: Vec::new(),
                 features: slotward_topology::Features::ALL,

@@ -27,7 +27,7 @@ pub(super) type Address = (String, u16);
 /// The last invitation sent to each address, and the time of the last replica scan.
 #[derive(Default)]
 pub(super) struct Invitations {
-    to: BTreeMap<Address, (Vec<String>, Instant)>,
+    sent: BTreeMap<Address, (Vec<String>, Instant)>,
     scanned_at: Option<Instant>,
 }
 
@@ -39,11 +39,11 @@ impl Discovery {
         monitor: &Monitor,
         view: &SentinelView,
         (shard, survey): (&Shard, Option<&Survey>),
-        announced: &mut Invitations,
+        invitations: &mut Invitations,
     ) -> io::Result<()> {
         let Some(group) = self.group.name() else { return Ok(()) };
         let sentinels = sentinels(view);
-        let nodes = nodes(monitor, &view.topology, (shard, survey), announced).await;
+        let nodes = nodes(monitor, &view.topology, (shard, survey), invitations).await;
         let mut addresses: Vec<(Address, &'static str)> =
             nodes.into_iter().map(|address| (address, "ATTEND")).collect();
         // A server at the configured address that is not in the shard has lost its data directory
@@ -55,7 +55,7 @@ impl Discovery {
             addresses.push((watched, "REJOIN"));
         }
         let is_due = |address: &Address| {
-            let before = announced.to.get(address);
+            let before = invitations.sent.get(address);
             before.is_none_or(|(list, at)| *list != sentinels || at.elapsed() > INVITE_INTERVAL)
         };
         // Concurrently, so that an unresponsive node does not delay the others.
@@ -68,17 +68,17 @@ impl Discovery {
                 (address, outcome)
             });
         }
-        let mut failed = Ok(());
+        let mut result = Ok(());
         for (address, outcome) in tasks.join_all().await {
             match outcome {
-                Ok(()) => drop(announced.to.insert(address, (sentinels.clone(), Instant::now()))),
+                Ok(()) => drop(invitations.sent.insert(address, (sentinels.clone(), Instant::now()))),
                 Err(error) => {
                     let (host, port) = address;
-                    failed = Err(io::Error::other(format!("{host}:{port}: {error}")));
+                    result = Err(io::Error::other(format!("{host}:{port}: {error}")));
                 }
             }
         }
-        failed
+        result
     }
 
     pub(super) async fn invite(
@@ -124,12 +124,12 @@ async fn nodes(
     monitor: &Monitor,
     topology: &Topology,
     (shard, survey): (&Shard, Option<&Survey>),
-    announced: &mut Invitations,
+    invitations: &mut Invitations,
 ) -> Vec<Address> {
-    let secured = monitor.tls.is_some();
-    let of =
-        |node| topology.nodes.get(&node).map(|node| (node.host.clone(), node.port_for(secured)));
-    let mut nodes: Vec<Address> = shard.members.iter().filter_map(|node| of(*node)).collect();
+    let uses_tls = monitor.tls.is_some();
+    let address_of =
+        |node| topology.nodes.get(&node).map(|node| (node.host.clone(), node.port_for(uses_tls)));
+    let mut nodes: Vec<Address> = shard.members.iter().filter_map(|node| address_of(*node)).collect();
     let mut add = |address: Address| {
         if !nodes.contains(&address) {
             nodes.push(address);
@@ -139,12 +139,12 @@ async fn nodes(
     // served could be promoted while empty.
     let known = survey.into_iter().flat_map(|survey| &survey.replicas);
     known.for_each(|replica| add((replica.host.clone(), replica.port)));
-    let due = announced.scanned_at.is_none_or(|at| at.elapsed() >= REPLICA_SCAN_INTERVAL);
-    if due
+    let is_scan_due = invitations.scanned_at.is_none_or(|at| at.elapsed() >= REPLICA_SCAN_INTERVAL);
+    if is_scan_due
         && shard.phase == Phase::Served
-        && let Some(master) = of(shard.master.node)
+        && let Some(master) = address_of(shard.master.node)
     {
-        announced.scanned_at = Some(Instant::now());
+        invitations.scanned_at = Some(Instant::now());
         let replicas = report_of(monitor, &master).await.map(|report| report.replicas);
         let replicas = replicas.unwrap_or_default().into_iter();
         replicas.for_each(|replica| add((replica.host, replica.port)));

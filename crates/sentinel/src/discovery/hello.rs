@@ -64,7 +64,7 @@ impl Hello {
         let id = id.parse::<NodeId>().ok()?.to_string();
         let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
         let sentinel = Member { id, resp: format!("{host}:{port}"), grpc: grpc.to_owned() };
-        if !sentinel.has_addresses() {
+        if !sentinel.has_valid_addresses() {
             return None;
         }
         Some(Hello {

@@ -33,7 +33,7 @@ use hello::Hello;
 /// Hello intervals before and after the Raft group has formed.
 const HELLO_INTERVAL: Duration = Duration::from_millis(300);
 const SETTLED_HELLO_INTERVAL: Duration = Duration::from_secs(2);
-const RECONNECT_AFTER: Duration = Duration::from_millis(500);
+const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 /// Retry delay for a server without `SLOTWARD HELLO`, which may be replaced later.
 const UNSUPPORTED_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Interval between checks for changes to the set of monitored groups.
@@ -71,7 +71,7 @@ impl Discovery {
                 }
                 is_running
             });
-            for monitor in self.watched.to_adopt() {
+            for monitor in self.watched.adoptable() {
                 if running.contains_key(&monitor.name) {
                     continue;
                 }
@@ -101,22 +101,22 @@ impl Discovery {
 
     async fn discover(self, monitor: Monitor, rendezvous: Rendezvous) {
         let mut log = RateLimitedLog::new(Duration::from_secs(30));
-        while self.watched.adopts(&monitor.name) {
+        while self.watched.is_adoptable(&monitor.name) {
             let Some(address) = self.address(&monitor, rendezvous) else {
                 tokio::time::sleep(SETTLED_HELLO_INTERVAL).await;
                 continue;
             };
-            let pause = match self.exchange_hellos(&monitor, rendezvous, &address).await {
-                Ok(pause) => pause,
+            let delay = match self.exchange_hellos(&monitor, rendezvous, &address).await {
+                Ok(delay) => delay,
                 Err(error) => {
                     let name = &monitor.name;
                     log.info(|| {
                         format!("cannot discover sentinels through {address} ({name}): {error}")
                     });
-                    RECONNECT_AFTER
+                    RECONNECT_DELAY
                 }
             };
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(delay).await;
         }
     }
 
@@ -129,7 +129,7 @@ impl Discovery {
         address: &Address,
     ) -> io::Result<Duration> {
         let mut link = link::open(&address.host, address.port, monitor).await?;
-        while self.watched.adopts(&monitor.name)
+        while self.watched.is_adoptable(&monitor.name)
             && self.address(monitor, rendezvous).as_ref() == Some(address)
         {
             let hello = self.hello(monitor).await.to_string();
@@ -147,12 +147,12 @@ impl Discovery {
                     self.group.on_rendezvous_reply();
                 }
             }
-            tokio::time::sleep(self.pause()).await;
+            tokio::time::sleep(self.hello_interval()).await;
         }
-        Ok(RECONNECT_AFTER)
+        Ok(RECONNECT_DELAY)
     }
 
-    fn pause(&self) -> Duration {
+    fn hello_interval(&self) -> Duration {
         if self.group.is_settled() { SETTLED_HELLO_INTERVAL } else { HELLO_INTERVAL }
     }
 

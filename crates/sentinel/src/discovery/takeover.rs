@@ -31,9 +31,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(300);
 /// Check interval during a takeover, while the group's clients are blocked.
 const FAST_CHECK_INTERVAL: Duration = Duration::from_millis(30);
 /// Time that a member must have had a leader before it treats its topology as current.
-const CATCH_UP: Duration = Duration::from_secs(1);
+const CATCH_UP_TIME: Duration = Duration::from_secs(1);
 /// Time allowed for peers to apply a claim, and for any replica they promoted to report its role.
-const SETTLE: Duration = Duration::from_millis(300);
+const SETTLE_TIME: Duration = Duration::from_millis(300);
 /// Base timeout for the master to register after accepting, excluding network latency.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Initial and maximum backoff after a failed claim. Doubles each time.
@@ -68,14 +68,14 @@ impl Ownership<'_> {
 
 /// The local state of a group's takeover.
 struct TakeoverState {
-    announced: Invitations,
+    invitations: Invitations,
     /// When a leader became known.
     leader_since: Option<Instant>,
     /// When this sentinel first saw the claim as leader, and when the master accepted.
-    claimed: Option<Instant>,
-    agreed: Option<Instant>,
+    claimed_at: Option<Instant>,
+    accepted_at: Option<Instant>,
     /// Earliest time of the next claim, and the next backoff.
-    claim_at: Instant,
+    next_claim_at: Instant,
     backoff: Duration,
 }
 
@@ -84,15 +84,15 @@ impl Discovery {
     pub(super) async fn manage(self, monitor: Monitor) {
         let mut log = RateLimitedLog::new(Duration::from_secs(30));
         let mut state = TakeoverState {
-            announced: Invitations::default(),
+            invitations: Invitations::default(),
             leader_since: None,
-            claimed: None,
-            agreed: None,
-            claim_at: Instant::now(),
+            claimed_at: None,
+            accepted_at: None,
+            next_claim_at: Instant::now(),
             backoff: CLAIM_BACKOFF.0,
         };
         while let Some(current) =
-            self.watched.to_adopt().into_iter().find(|one| one.name == monitor.name)
+            self.watched.adoptable().into_iter().find(|one| one.name == monitor.name)
         {
             let monitor =
                 Monitor { user: current.user, password: current.password, ..monitor.clone() };
@@ -120,25 +120,25 @@ impl Discovery {
         ownership: Ownership<'_>,
         state: &mut TakeoverState,
     ) -> io::Result<()> {
-        let (name, leads) = (&monitor.name, view.group.leading);
+        let (name, is_leader) = (&monitor.name, view.group.leading);
         state.leader_since = view
             .group
             .leader
             .and(state.leader_since)
             .or_else(|| view.group.leader.map(|_| Instant::now()));
         if !matches!(ownership, Ownership::Claimed) {
-            (state.claimed, state.agreed) = (None, None);
+            (state.claimed_at, state.accepted_at) = (None, None);
         }
-        if !leads || !matches!(ownership, Ownership::Shard(_)) {
-            state.announced = Invitations::default();
+        if !is_leader || !matches!(ownership, Ownership::Shard(_)) {
+            state.invitations = Invitations::default();
         }
         match ownership {
             Ownership::Shard(shard) => {
-                self.watched.hold(name, true);
+                self.watched.suspend_failover(name, true);
                 let survey = self.watched.survey(name);
-                let announced = if leads {
+                let invited = if is_leader {
                     let group = (shard, survey.as_ref());
-                    self.invite_all(monitor, view, group, &mut state.announced).await
+                    self.invite_all(monitor, view, group, &mut state.invitations).await
                 } else {
                     Ok(())
                 };
@@ -146,11 +146,11 @@ impl Discovery {
                 if survey.is_none_or(|survey| is_fully_adopted(shard, &survey)) {
                     self.watched.hand_over(name);
                 }
-                announced
+                invited
             }
             Ownership::Claimed => {
-                self.watched.hold(name, true);
-                if leads { self.take_over(monitor, view, state).await } else { Ok(()) }
+                self.watched.suspend_failover(name, true);
+                if is_leader { self.take_over(monitor, view, state).await } else { Ok(()) }
             }
             Ownership::Released => {
                 self.watched.hand_over(name);
@@ -160,7 +160,7 @@ impl Discovery {
             Ownership::Watched => {
                 // The local topology may lag behind the log.
                 let is_behind = self.group.name().is_some()
-                    && state.leader_since.is_none_or(|since| since.elapsed() < CATCH_UP);
+                    && state.leader_since.is_none_or(|since| since.elapsed() < CATCH_UP_TIME);
                 if is_behind {
                     return Ok(());
                 }
@@ -171,8 +171,8 @@ impl Discovery {
                         found.unwrap_or_else(|_| (monitor.host.clone(), monitor.port));
                     self.watched.watch_at(name, slotward_redis_sentinel::Address::new(host, port));
                 }
-                self.watched.hold(name, false);
-                if leads { self.claim(name, view, state).await } else { Ok(()) }
+                self.watched.suspend_failover(name, false);
+                if is_leader { self.claim(name, view, state).await } else { Ok(()) }
             }
         }
     }
@@ -184,7 +184,7 @@ impl Discovery {
         view: &SentinelView,
         state: &TakeoverState,
     ) -> io::Result<()> {
-        let Some(survey) = self.watched.survey(name).filter(|_| Instant::now() >= state.claim_at)
+        let Some(survey) = self.watched.survey(name).filter(|_| Instant::now() >= state.next_claim_at)
         else {
             return Ok(());
         };
@@ -214,21 +214,21 @@ impl Discovery {
         view: &SentinelView,
         state: &mut TakeoverState,
     ) -> io::Result<()> {
-        let waited = state.claimed.get_or_insert_with(Instant::now).elapsed();
+        let waited = state.claimed_at.get_or_insert_with(Instant::now).elapsed();
         let is_registering =
-            state.agreed.is_some_and(|since| since.elapsed() < self.register_timeout(view));
-        if waited < SETTLE || is_registering {
+            state.accepted_at.is_some_and(|since| since.elapsed() < self.register_timeout(view));
+        if waited < SETTLE_TIME || is_registering {
             return Ok(());
         }
-        let outcome = if state.agreed.is_some() {
+        let outcome = if state.accepted_at.is_some() {
             Err(io::Error::other("its master accepted adoption but did not register"))
         } else {
             self.invite_master(monitor, view).await
         };
         match outcome {
-            Ok(()) => state.agreed = Some(Instant::now()),
+            Ok(()) => state.accepted_at = Some(Instant::now()),
             Err(error) => {
-                state.claim_at = Instant::now() + state.backoff;
+                state.next_claim_at = Instant::now() + state.backoff;
                 state.backoff = (state.backoff * 2).min(CLAIM_BACKOFF.1);
                 let epoch = Default::default();
                 self.propose(Entry::Release { group: monitor.name.clone(), epoch }).await?;

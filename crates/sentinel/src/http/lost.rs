@@ -16,17 +16,17 @@ pub(super) struct LostBytes(Mutex<Option<BTreeMap<ShardId, (Epoch, u64)>>>);
 impl LostBytes {
     /// The bytes lost since the first call, by shard.
     pub(super) fn count(&self, topology: &Topology) -> BTreeMap<ShardId, u64> {
-        let mut known = self.0.lock().expect("no holder of this lock panics");
-        let is_first = known.is_none();
-        let known = known.get_or_insert_default();
-        known.retain(|id, _| topology.shards.contains_key(id));
+        let mut totals = self.0.lock().expect("the lock is not poisoned");
+        let is_first = totals.is_none();
+        let totals = totals.get_or_insert_default();
+        totals.retain(|id, _| topology.shards.contains_key(id));
         for (id, shard) in &topology.shards {
-            let (counted, sum) = known.entry(*id).or_default();
+            let (counted, sum) = totals.entry(*id).or_default();
             for takeover in shard.takeovers.iter().filter(|takeover| takeover.epoch > *counted) {
                 *sum += if is_first { 0 } else { takeover.cut.lost_bytes() };
             }
             *counted = shard.takeovers.iter().map(|it| it.epoch).max().unwrap_or(*counted);
         }
-        known.iter().map(|(id, (_, sum))| (*id, *sum)).collect()
+        totals.iter().map(|(id, (_, sum))| (*id, *sum)).collect()
     }
 }

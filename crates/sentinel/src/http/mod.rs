@@ -27,7 +27,7 @@ struct Http {
     server: Arc<Server>,
     security: Security,
     /// The accepted host names.
-    names: Vec<String>,
+    allowed_hosts: Vec<String>,
     lost: LostBytes,
     access: Access,
     console: Console,
@@ -49,20 +49,20 @@ pub(crate) async fn serve(
         seeds: Vec::new(),
         security: match config.links_tls() {
             Some(tls) => slotward_console::Security::Server(tls),
-            None => slotward_console::Security::Clear,
+            None => slotward_console::Security::Plaintext,
         },
         sentinel_password: Vec::new(),
-        open: false,
+        allow_remote: false,
         login: None,
-        page: None,
+        assets_dir: None,
     });
     let site = Arc::new(Http {
         server,
         security: Security {
             tls: config.tls_port().and(config.security.as_ref()).map(|it| Arc::clone(&it.tls)),
-            plain: config.tls_port() != Some(config.port),
+            allows_plaintext: config.tls_port() != Some(config.port),
         },
-        names: announced.into_iter().chain(&settings.http_hosts).cloned().collect(),
+        allowed_hosts: announced.into_iter().chain(&settings.http_hosts).cloned().collect(),
         lost: LostBytes::default(),
         access: Access::new(&config),
         console,
@@ -99,10 +99,10 @@ impl Site for Http {
     }
 
     fn allows_host(&self, host: &str) -> bool {
-        self.names.iter().any(|known| known.eq_ignore_ascii_case(host))
+        self.allowed_hosts.iter().any(|known| known.eq_ignore_ascii_case(host))
     }
 
     fn authorize(&self, request: &Request) -> Result<(), AccessDenied> {
-        resp::admit(&self.server, request.credentials.as_ref())
+        resp::authorize_http(&self.server, request.credentials.as_ref())
     }
 }

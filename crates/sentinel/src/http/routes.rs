@@ -40,7 +40,7 @@ async fn console(http: &Http, request: &Request) -> Response {
     if let Some(view) = http.server.control.view().await {
         http.console.set_seeds(scrape::addresses(http, &view));
     }
-    http.console.answer(request).await
+    http.console.handle(request).await
 }
 
 fn alive<'a>(_: &'a Http, _: &'a Request) -> ResponseFuture<'a> {

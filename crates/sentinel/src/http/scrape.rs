@@ -157,11 +157,11 @@ fn field<'f>(fields: &'f [(String, String)], name: &str) -> &'f str {
 
 impl Access {
     fn node(&self, node: &Node) -> Target {
-        let secured = node.port == 0 || (self.only_tls && node.tls_port != 0);
+        let uses_tls = node.port == 0 || (self.only_tls && node.tls_port != 0);
         Target {
             host: node.host.trim_matches(['[', ']']).to_owned(),
-            port: if secured { node.tls_port } else { node.port },
-            tls: self.tls.clone().filter(|_| secured),
+            port: if uses_tls { node.tls_port } else { node.port },
+            tls: self.tls.clone().filter(|_| uses_tls),
             login: self.login.clone(),
         }
     }

@@ -26,7 +26,7 @@ pub(super) struct AnnouncedFeatures {
     by_member: BTreeMap<RaftId, Features>,
     keys_serials: BTreeMap<RaftId, u64>,
     /// The last known features common to all members.
-    by_group: Features,
+    common: Features,
     on_disk: Features,
 }
 
@@ -36,11 +36,11 @@ impl AnnouncedFeatures {
         let text =
             disk::read(dir, FILE).ok().flatten().and_then(|bytes| String::from_utf8(bytes).ok());
         let stored = Features(text.and_then(|text| text.trim().parse().ok()).unwrap_or(0));
-        AnnouncedFeatures { by_group: stored, on_disk: stored, ..AnnouncedFeatures::default() }
+        AnnouncedFeatures { common: stored, on_disk: stored, ..AnnouncedFeatures::default() }
     }
 
-    fn of(&self, member: RaftId) -> Features {
-        self.by_member.get(&member).copied().unwrap_or(self.by_group)
+    fn for_member(&self, member: RaftId) -> Features {
+        self.by_member.get(&member).copied().unwrap_or(self.common)
     }
 }
 
@@ -51,10 +51,10 @@ impl Group {
     }
 
     fn announced(&self) -> MutexGuard<'_, AnnouncedFeatures> {
-        self.inner.announced.lock().expect("no holder of this lock panics")
+        self.inner.announced.lock().expect("the lock is not poisoned")
     }
 
-    /// This sentinel as it describes itself to others.
+    /// This sentinel's identity, features and key serial, as sent to peers.
     pub(crate) fn introduction(&self) -> Sentinel {
         let keys_serial = self.inner.network.connector.keyring.stored_serial();
         Sentinel { features: Features::ALL.0, keys_serial, ..self.me().into() }
@@ -75,7 +75,7 @@ impl Group {
         if self.name().is_some_and(|name| name.to_string() == reply.group) {
             self.note_term(reply.term);
             if reply.leader_id == sentinel.id {
-                self.announced().by_group = Features(reply.group_features);
+                self.announced().common = Features(reply.group_features);
             }
         }
     }
@@ -86,7 +86,7 @@ impl Group {
             return Some(self.introduction().keys_serial);
         }
         let announced = self.announced();
-        let is_supported = announced.of(member).includes(Features::MEMBER_AUTH);
+        let is_supported = announced.for_member(member).includes(Features::MEMBER_AUTH);
         announced.keys_serials.get(&member).copied().filter(|_| is_supported)
     }
 
@@ -97,7 +97,7 @@ impl Group {
             return Features::NONE;
         }
         let others = status.members.keys().filter(|id| **id != self.raft_id());
-        others.map(|id| announced.of(*id)).fold(Features::ALL, Features::intersection)
+        others.map(|id| announced.for_member(*id)).fold(Features::ALL, Features::intersection)
     }
 
     /// Converts the entry to the form to append to the log.
@@ -105,14 +105,14 @@ impl Group {
     /// # Errors
     /// When a member could not decode it.
     pub(super) fn negotiate(&self, entry: Entry) -> Result<Entry, Rejected> {
-        let (features, needs) = (self.features(), entry.required_features());
-        if !features.includes(needs) {
+        let (features, required) = (self.features(), entry.required_features());
+        if !features.includes(required) {
             let (members, announced) = (self.status().members, self.announced());
-            let lacks = |id: RaftId| id != self.raft_id() && !announced.of(id).includes(needs);
-            let old = members.into_iter().filter(|(id, _)| lacks(*id));
-            let old = old.map(|(_, member)| member.resp).collect::<Vec<_>>().join(", ");
+            let lacks = |id: RaftId| id != self.raft_id() && !announced.for_member(id).includes(required);
+            let outdated = members.into_iter().filter(|(id, _)| lacks(*id));
+            let outdated = outdated.map(|(_, member)| member.resp).collect::<Vec<_>>().join(", ");
             return Err(Rejected::Refused(format!(
-                "this needs the feature {needs}: upgrade the sentinels {old} first"
+                "this needs the feature {required}: upgrade the sentinels {outdated} first"
             )));
         }
         let may_patch = features.includes(Features::COMMON_DELTAS);
@@ -131,7 +131,7 @@ impl Group {
             if members.is_empty() {
                 return;
             }
-            announced.by_group = features;
+            announced.common = features;
             if announced.on_disk == features {
                 return;
             }

@@ -2,9 +2,9 @@
 //!
 //! Single-decree Paxos, as a state machine without I/O, time or randomness. The value is a
 //! [`Plan`]: the group's name and initial members. An acceptor keeps its promises in a [`Ledger`],
-//! which is persisted before it replies. A plan is chosen when `needed` sentinels have accepted it
+//! which is persisted before it replies. A plan is chosen when `quorum` sentinels have accepted it
 //! under one ballot. Any later attempt learns of it, since two quorums intersect as long as
-//! `needed` is a majority of all sentinels.
+//! `quorum` is a majority of all sentinels.
 //!
 //! **Invariant:** once a sentinel belongs to a group, by decision or by contact with a member, it
 //! replies to every attempt with that group and never leaves it.
@@ -48,9 +48,9 @@ pub(crate) struct Ballot {
 /// A proposed group.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Plan {
-    /// Its name.
+    /// The Raft group's name.
     pub(crate) group: GroupId,
-    /// Its initial members.
+    /// The Raft group's initial members.
     pub(crate) members: BTreeMap<RaftId, Member>,
 }
 
@@ -131,7 +131,7 @@ pub(crate) struct Formation {
 #[derive(Debug, Clone)]
 struct Attempt {
     ballot: Ballot,
-    needed: usize,
+    quorum: usize,
     /// The plan to propose if no acceptor has accepted one.
     preferred: Plan,
     promises: BTreeMap<RaftId, Option<(Ballot, Plan)>>,
@@ -151,7 +151,7 @@ impl Formation {
         &self.ledger
     }
 
-    /// The group that it belongs to.
+    /// The group that this sentinel belongs to.
     pub(crate) fn group(&self) -> Option<GroupId> {
         self.ledger.group
     }
@@ -188,11 +188,11 @@ impl Formation {
         }
     }
 
-    /// Starts an attempt with a quorum of `needed`, including this sentinel. Returns `None` if it
-    /// already belongs to a group.
-    pub(crate) fn begin(&mut self, needed: usize, preferred: Plan) -> Option<PaxosRequest> {
+    /// Starts an attempt that needs `quorum` acceptors, including this sentinel. Returns `None` if
+    /// it already belongs to a group.
+    pub(crate) fn begin(&mut self, quorum: usize, preferred: Plan) -> Option<PaxosRequest> {
         assert!(
-            needed > 0 && preferred.members.contains_key(&self.id),
+            quorum > 0 && preferred.members.contains_key(&self.id),
             "the proposer must be a member of its plan"
         );
         if self.ledger.group.is_some() {
@@ -201,9 +201,9 @@ impl Formation {
         let ballot = Ballot { round: self.ledger.promised.round + 1, by: self.id };
         let promises = BTreeMap::new();
         let accepted = BTreeSet::new();
-        self.attempt = Some(Attempt { ballot, needed, preferred, promises, plan: None, accepted });
-        let mine = self.on_request(PaxosRequest::Prepare(ballot));
-        let next = self.on_reply(self.id, mine);
+        self.attempt = Some(Attempt { ballot, quorum, preferred, promises, plan: None, accepted });
+        let local_reply = self.on_request(PaxosRequest::Prepare(ballot));
+        let next = self.on_reply(self.id, local_reply);
         Some(next.unwrap_or(PaxosRequest::Prepare(ballot)))
     }
 
@@ -215,7 +215,7 @@ impl Formation {
                 None
             }
             PaxosReply::Refused(ballot) => {
-                // The next attempt begins above it.
+                // The next attempt uses a higher ballot.
                 self.ledger.promised = self.ledger.promised.max(ballot);
                 self.attempt = None;
                 None
@@ -249,7 +249,7 @@ impl Formation {
             return None;
         }
         attempt.promises.insert(from, accepted);
-        if attempt.promises.len() < attempt.needed {
+        if attempt.promises.len() < attempt.quorum {
             return None;
         }
         // The plan accepted under the highest ballot may already be chosen.
@@ -258,9 +258,9 @@ impl Formation {
             accepted.max_by_key(|(ballot, _)| *ballot).map_or(&attempt.preferred, |(_, plan)| plan);
         let plan = plan.clone();
         attempt.plan = Some(plan.clone());
-        let mine = self.on_request(PaxosRequest::Accept(ballot, plan.clone()));
+        let local_reply = self.on_request(PaxosRequest::Accept(ballot, plan.clone()));
         // Abort if we have promised a higher ballot in the meantime.
-        let PaxosReply::Accepted(_) = mine else {
+        let PaxosReply::Accepted(_) = local_reply else {
             self.attempt = None;
             return None;
         };
@@ -272,7 +272,7 @@ impl Formation {
         let attempt = self.attempt.as_mut().filter(|attempt| attempt.ballot == ballot)?;
         let plan = attempt.plan.clone()?;
         attempt.accepted.insert(from);
-        if attempt.accepted.len() < attempt.needed {
+        if attempt.accepted.len() < attempt.quorum {
             return None;
         }
         let decided = self.bind_to_group(plan.group, Some(plan.clone()));

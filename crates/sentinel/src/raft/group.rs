@@ -22,7 +22,7 @@ use super::formation::{Formation, GroupId};
 use super::history::ClusterHistory;
 use super::log::LogStore;
 use super::machine::{OnApplied, StateMachine};
-use super::membership::{KnownPeers, runs_at};
+use super::membership::{KnownPeers, is_running};
 use super::network::Network;
 use super::{Member, Proposal, Raft, RaftId, RaftOutcome, TypeConfig, WalError, ledger};
 use crate::config::EmbeddedMode;
@@ -42,7 +42,7 @@ pub(crate) struct GroupConfig {
     /// Opens connections to other members.
     pub(crate) connector: Connector,
     /// Whether sentinels that are not among `peers` may belong to the group.
-    pub(crate) open: bool,
+    pub(crate) open_membership: bool,
     /// Set if this sentinel, and so every member, is embedded in a data node.
     pub(crate) embedded: Option<EmbeddedMode>,
     /// Whether there is a rendezvous server for peer discovery.
@@ -131,19 +131,19 @@ pub(super) struct Inner {
     raft_id: RaftId,
     pub(super) peers: BTreeSet<String>,
     pub(super) seeds: BTreeSet<String>,
-    pub(super) open: bool,
+    pub(super) open_membership: bool,
     pub(super) embedded: Option<EmbeddedMode>,
     pub(super) has_rendezvous: bool,
     pub(super) quorum: usize,
     pub(super) dir: PathBuf,
     /// The minimum election timeout.
-    pub(super) election: Duration,
+    pub(super) election_timeout: Duration,
     /// Operator-supplied member addresses that have not replied yet, with the time each was added.
     pub(super) introduced: Mutex<BTreeMap<String, Instant>>,
     pub(super) machine: StateMachine,
     /// The Paxos state. Locked while it is persisted.
     pub(super) formation: tokio::sync::Mutex<Formation>,
-    /// The group it belongs to, once it does.
+    /// The name of this sentinel's group, once it has one.
     pub(super) name: Arc<OnceLock<GroupId>>,
     pub(super) known_peers: Mutex<KnownPeers>,
     /// Times of the first and last join request from sentinels that are already members.
@@ -152,7 +152,7 @@ pub(super) struct Inner {
     /// The features of the other members.
     pub(super) announced: Mutex<AnnouncedFeatures>,
     /// Limits the warnings about a leader with a restored log.
-    pub(super) rolled_back: Mutex<RateLimitedLog>,
+    pub(super) rollback_log: Mutex<RateLimitedLog>,
     /// The highest term that another member has reported.
     pub(super) newest_term: AtomicU64,
     raft: Raft,
@@ -180,7 +180,7 @@ impl Group {
             name.get_or_init(|| group);
         }
         let log = LogStore::open(&config.dir)?;
-        let log_end = log.end();
+        let log_end = log.last_index();
         let machine = StateMachine::open(&config.dir, on_applied)
             .map_err(|source| GroupError::Snapshot { path: config.dir.clone(), source })?;
         let topology = machine.topology();
@@ -191,7 +191,7 @@ impl Group {
         let listed =
             log.member(raft_id).or_else(|| machine.membership().get_node(&raft_id).cloned());
         if let Some(before) = listed.filter(|before| before.grpc != config.me.grpc)
-            && runs_at(&network, &before).await
+            && is_running(&network, &before).await
         {
             return Err(GroupError::Cloned { dir: config.dir, original: before.resp });
         }
@@ -209,15 +209,15 @@ impl Group {
             raft_id,
             peers: config.peers,
             seeds: config.seeds,
-            open: config.open,
+            open_membership: config.open_membership,
             embedded: config.embedded,
             has_rendezvous: config.has_rendezvous,
             announced: Mutex::new(AnnouncedFeatures::read(&config.dir)),
             newest_term: AtomicU64::new(0),
-            rolled_back: Mutex::new(RateLimitedLog::new(Duration::from_secs(30))),
+            rollback_log: Mutex::new(RateLimitedLog::new(Duration::from_secs(30))),
             quorum: config.quorum,
             dir: config.dir,
-            election: Duration::from_millis(config.election_ms.0),
+            election_timeout: Duration::from_millis(config.election_ms.0),
             introduced: Mutex::default(),
             machine: applied,
             formation: tokio::sync::Mutex::new(formation),
@@ -308,9 +308,9 @@ impl Group {
         {
             let _ = self.raft().trigger().transfer_leader(successor).await;
             let mut changes = self.watch();
-            let gone = changes.wait_for(|status| !status.leading);
+            let stepped_down = changes.wait_for(|status| !status.leading);
             let limit = Duration::from_millis(500) + self.rtt(successor) * 4;
-            let _ = timeout(limit, gone).await;
+            let _ = timeout(limit, stepped_down).await;
         }
     }
 
@@ -324,7 +324,7 @@ impl Group {
 /// Derives the Raft id from a sentinel's id.
 pub(crate) fn raft_id(member: &Member) -> RaftId {
     let id: NodeId = member.id.parse().expect("a member's id is valid");
-    RaftId::from_be_bytes(id.as_bytes()[..8].try_into().expect("20 bytes hold 8"))
+    RaftId::from_be_bytes(id.as_bytes()[..8].try_into().expect("the slice has 8 bytes"))
 }
 
 fn raft_config(config: &GroupConfig) -> Result<Config, String> {

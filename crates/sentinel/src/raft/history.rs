@@ -29,7 +29,7 @@ const DEDUP_WINDOW: usize = 1000;
 
 /// Builds the log entry for these events.
 pub(crate) fn entry(events: &[ClusterEvent]) -> Entry {
-    Entry::history(serde_json::to_vec(events).expect("an event is plain data"))
+    Entry::history(serde_json::to_vec(events).expect("events serialize to JSON"))
 }
 
 /// Returns the events of a history entry, or `None` for other entries. An undecodable payload is
@@ -57,7 +57,7 @@ impl ClusterHistory {
     }
 
     /// Whether any sentinel has already recorded this event.
-    pub(crate) fn has(&self, event: &ClusterEvent) -> bool {
+    pub(crate) fn contains(&self, event: &ClusterEvent) -> bool {
         let recent = self.0.iter().rev().take(DEDUP_WINDOW);
         let mut near = recent.filter(|known| known.at_ms.abs_diff(event.at_ms) <= CLOCK_SKEW_MS);
         near.any(|known| known.is_same(event))
@@ -71,7 +71,7 @@ impl ClusterHistory {
         let all: Vec<&ClusterEvent> =
             self.0.iter().chain(uncommitted).skip_while(|event| event.at_ms < since_ms).collect();
         let shown = &all[all.len().saturating_sub(count)..];
-        serde_json::to_string(shown).expect("an event is plain data")
+        serde_json::to_string(shown).expect("events serialize to JSON")
     }
 
     /// Encodes the history for a snapshot.
@@ -148,9 +148,9 @@ mod tests {
     fn duplicate_events_are_detected() {
         let mut history = ClusterHistory::default();
         history.add(1, vec![event(50_000, "has been silent for 1200 ms")]);
-        assert!(history.has(&event(50_020, "has been silent for 1220 ms")));
-        assert!(!history.has(&event(90_000, "has been silent for 1200 ms")), "once more");
+        assert!(history.contains(&event(50_020, "has been silent for 1220 ms")));
+        assert!(!history.contains(&event(90_000, "has been silent for 1200 ms")), "once more");
         let other = ClusterEvent::new(EventKind::Heard, "").with_address("a:1");
-        assert!(!history.has(&ClusterEvent { at_ms: 50_000, ..other }));
+        assert!(!history.contains(&ClusterEvent { at_ms: 50_000, ..other }));
     }
 }

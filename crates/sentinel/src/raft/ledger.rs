@@ -15,13 +15,13 @@ const MAGIC: [u8; 4] = *b"SWFO";
 
 /// Reads the ledger in `dir`. Returns an empty one if there is no file.
 pub(super) fn read(dir: &Path) -> io::Result<Ledger> {
-    let at = |error: io::Error| {
+    let with_path = |error: io::Error| {
         let path = dir.join(FILE);
         io::Error::new(error.kind(), format!("{}: {error}", path.display()))
     };
-    let Some(bytes) = disk::read(dir, FILE).map_err(at)? else { return Ok(Ledger::default()) };
-    let body = disk::unseal(MAGIC, &bytes).map_err(at)?;
-    postcard::from_bytes(body).map_err(io::Error::other).map_err(at)
+    let Some(bytes) = disk::read(dir, FILE).map_err(with_path)? else { return Ok(Ledger::default()) };
+    let body = disk::unseal(MAGIC, &bytes).map_err(with_path)?;
+    postcard::from_bytes(body).map_err(io::Error::other).map_err(with_path)
 }
 
 /// Durably replaces the ledger.

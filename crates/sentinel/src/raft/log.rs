@@ -65,7 +65,7 @@ enum Completion {
     Flushed(IOFlushed<TypeConfig>),
     Durable(oneshot::Sender<io::Result<()>>),
     /// No waiter, and no fsync needed.
-    Unneeded,
+    NoSync,
 }
 
 impl LogStore {
@@ -100,7 +100,7 @@ impl LogStore {
     }
 
     /// The last log index, or 0 if the log is empty.
-    pub(crate) fn end(&self) -> u64 {
+    pub(crate) fn last_index(&self) -> u64 {
         let inner = self.lock();
         let last = inner.entries.last_key_value().map(|(index, _)| *index);
         last.or(inner.purged.map(|id| id.index())).unwrap_or(0)
@@ -129,14 +129,14 @@ impl LogStore {
     /// Flushes the queue and stops the writer thread.
     pub(crate) fn close(&self) {
         self.lock().jobs = None;
-        let thread = self.shared.writer.lock().expect("no holder panics").take();
+        let thread = self.shared.writer.lock().expect("the lock is not poisoned").take();
         if let Some(thread) = thread {
             let _ = thread.join();
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.shared.inner.lock().expect("no holder of the log's lock panics")
+        self.shared.inner.lock().expect("the lock is not poisoned")
     }
 
     /// Applies `change`, queues `record` and returns once it is durable.
@@ -173,8 +173,8 @@ impl Inner {
 
     /// Checks that the entries are contiguous, starting after the last purged one.
     fn check_contiguous(&self, dir: &Path) -> Result<(), WalError> {
-        let beginning = self.purged.map_or(0, |purged| purged.index() + 1);
-        let mut found = (beginning..).zip(self.entries.keys());
+        let first_index = self.purged.map_or(0, |purged| purged.index() + 1);
+        let mut found = (first_index..).zip(self.entries.keys());
         match found.find(|(wanted, first)| wanted != *first) {
             None => Ok(()),
             Some((wanted, &first)) => Err(WalError::Gap { path: dir.to_owned(), first, wanted }),
@@ -250,7 +250,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let record = Record { kind: Kind::Committed, index, payload: encode(&committed)? };
         let mut inner = self.lock();
         inner.committed = committed;
-        inner.send(Job { records: vec![record], done: Completion::Unneeded })
+        inner.send(Job { records: vec![record], done: Completion::NoSync })
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogIdOf<TypeConfig>>, io::Error> {
@@ -306,7 +306,7 @@ fn write_all(mut wal: Wal, queue: &Receiver<Job>) {
                 Completion::Flushed(callback) => callback.io_completed(outcome()),
                 // The receiver may have stopped waiting.
                 Completion::Durable(done) => drop(done.send(outcome())),
-                Completion::Unneeded => {}
+                Completion::NoSync => {}
             }
         }
     }
@@ -320,7 +320,7 @@ fn write_jobs(wal: &mut Wal, jobs: &[Job]) -> Result<(), WalError> {
     let mut needs_sync = false;
     for job in jobs {
         wal.append(&job.records)?;
-        needs_sync |= !matches!(job.done, Completion::Unneeded);
+        needs_sync |= !matches!(job.done, Completion::NoSync);
         purged |= job.records.iter().any(|record| record.kind == Kind::Purge);
     }
     if needs_sync {

@@ -35,7 +35,7 @@ pub(crate) type OnApplied = Arc<dyn Fn(Arc<Topology>) + Send + Sync>;
 pub(crate) struct StateMachine {
     state: Arc<Mutex<State>>,
     /// Held while a snapshot is written: one may be built while another is installed.
-    writing: Arc<tokio::sync::Mutex<()>>,
+    write_lock: Arc<tokio::sync::Mutex<()>>,
     dir: PathBuf,
     on_applied: OnApplied,
 }
@@ -65,7 +65,7 @@ impl StateMachine {
             state.restore(stored)?;
         }
         let state = Arc::new(Mutex::new(state));
-        Ok(StateMachine { state, writing: Arc::default(), dir: dir.to_owned(), on_applied })
+        Ok(StateMachine { state, write_lock: Arc::default(), dir: dir.to_owned(), on_applied })
     }
 
     /// The current topology.
@@ -89,7 +89,7 @@ impl StateMachine {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().expect("no holder of the state's lock panics")
+        self.state.lock().expect("the lock is not poisoned")
     }
 
     fn apply_one(&self, entry: &openraft::alias::EntryOf<TypeConfig>) -> RaftOutcome {
@@ -135,7 +135,7 @@ impl StateMachine {
     /// Persists and caches a snapshot, unless the current one is at least as new. Returns the one
     /// that is retained.
     pub(super) async fn store(&self, stored: StoredSnapshot) -> io::Result<StoredSnapshot> {
-        let _guard = self.writing.lock().await;
+        let _guard = self.write_lock.lock().await;
         let current = self.lock().snapshot.clone();
         if let Some(current) =
             current.filter(|current| current.meta.last_log_id >= stored.meta.last_log_id)

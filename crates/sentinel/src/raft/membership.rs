@@ -14,7 +14,7 @@ use tokio::time::timeout;
 
 use super::formation::{Formation, GroupId, PaxosReply, PaxosRequest, Plan};
 use super::group::{Group, ProposeError, propose_error, raft_id};
-use super::network::{Network, decode, encode, never_arrived};
+use super::network::{Network, decode, encode, is_connect_error};
 use super::{Member, RaftId, ledger};
 use crate::config::EmbeddedMode;
 use crate::report::RateLimitedLog;
@@ -28,7 +28,7 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The group is formed once no new peer has appeared for this long. Later peers join it.
 const SETTLED_AFTER: Duration = Duration::from_millis(700);
 /// Delay before forming a single-member group.
-const ALONE_AFTER: Duration = Duration::from_secs(5);
+const SINGLE_MEMBER_DELAY: Duration = Duration::from_secs(5);
 /// Extra delay per sentinel with a lower id, so that those propose first.
 const RANK_DELAY: Duration = Duration::from_millis(1500);
 /// Time after which an unseen peer is no longer counted or contacted.
@@ -52,7 +52,7 @@ pub(super) struct KnownPeers {
 
 #[derive(Debug)]
 struct KnownPeer {
-    at: Instant,
+    seen_at: Instant,
     member: Member,
     /// Whether the peer announced itself, to us or at a rendezvous. Peers known only from gossip
     /// are probed but neither counted nor gossiped, or a dead peer would circulate forever.
@@ -60,21 +60,21 @@ struct KnownPeer {
 }
 
 impl KnownPeers {
-    fn learn_of(&mut self, member: Member, is_direct: bool) {
+    fn record_peer(&mut self, member: Member, is_direct: bool) {
         if !is_direct && self.seen.contains_key(&member.grpc) {
             return;
         }
-        let seen = KnownPeer { at: Instant::now(), member, is_direct };
+        let seen = KnownPeer { seen_at: Instant::now(), member, is_direct };
         self.seen.insert(seen.member.grpc.clone(), seen);
         while self.seen.len() > KNOWN_PEERS_MAX {
-            let oldest = self.seen.iter().min_by_key(|(_, seen)| seen.at);
+            let oldest = self.seen.iter().min_by_key(|(_, seen)| seen.seen_at);
             let oldest = oldest.map(|(address, _)| address.clone()).expect("the map is not empty");
             self.seen.remove(&oldest);
         }
     }
 
-    fn forget(&mut self) {
-        self.seen.retain(|_, seen| seen.at.elapsed() < PEER_TTL);
+    fn remove_expired(&mut self) {
+        self.seen.retain(|_, seen| seen.seen_at.elapsed() < PEER_TTL);
     }
 }
 
@@ -92,7 +92,7 @@ struct Round {
 type Replies = BTreeMap<String, (Member, HelloReply)>;
 
 /// Whether a sentinel with this member's id answers at its address.
-pub(super) async fn runs_at(network: &Network, member: &Member) -> bool {
+pub(super) async fn is_running(network: &Network, member: &Member) -> bool {
     let Ok(channel) = network.channel(&member.grpc) else { return false };
     let mut client = RaftClient::new(channel);
     let reply = timeout(HELLO_TIMEOUT, client.hello(HelloRequest { from: None })).await;
@@ -108,18 +108,18 @@ impl Group {
 
     /// Records a peer that announced itself.
     pub(crate) fn meet(&self, member: Member) {
-        self.learn_of(member, true);
+        self.record_peer(member, true);
     }
 
-    fn learn_of(&self, member: Member, is_direct: bool) {
-        let one_of_us = self.inner.open || self.inner.peers.contains(&member.grpc);
-        if member.id != self.me().id && one_of_us {
-            self.lock_known_peers().learn_of(member, is_direct);
+    fn record_peer(&self, member: Member, is_direct: bool) {
+        let is_allowed = self.inner.open_membership || self.inner.peers.contains(&member.grpc);
+        if member.id != self.me().id && is_allowed {
+            self.lock_known_peers().record_peer(member, is_direct);
         }
     }
 
     fn lock_known_peers(&self) -> MutexGuard<'_, KnownPeers> {
-        self.inner.known_peers.lock().expect("no holder of this lock panics")
+        self.inner.known_peers.lock().expect("the lock is not poisoned")
     }
 
     /// Records a reply from a rendezvous server, which lists all peers that have used it.
@@ -130,9 +130,9 @@ impl Group {
     /// Returns the peers that announced themselves recently.
     pub(super) fn known_peers(&self) -> Vec<Member> {
         let mut known = self.lock_known_peers();
-        known.forget();
-        let spoke = known.seen.values().filter(|seen| seen.is_direct);
-        spoke.map(|seen| seen.member.clone()).collect()
+        known.remove_expired();
+        let direct = known.seen.values().filter(|seen| seen.is_direct);
+        direct.map(|seen| seen.member.clone()).collect()
     }
 
     /// Whether this sentinel is a full member under its current address.
@@ -197,7 +197,7 @@ impl Group {
             }
             return Ok(());
         }
-        if !self.inner.open && !self.inner.peers.contains(&member.grpc) {
+        if !self.inner.open_membership && !self.inner.peers.contains(&member.grpc) {
             let why = format!("{} is not among this group's peers", member.grpc);
             return Err(ProposeError::Unknown(why));
         }
@@ -216,27 +216,27 @@ impl Group {
             .collect();
         // Embedded sentinels join as learners. Voters are selected later.
         let votes = self.inner.embedded.is_none() || !predecessors.is_disjoint(&status.voters);
-        let stay = status.voters.difference(&predecessors).copied();
-        let voters: BTreeSet<RaftId> = stay.chain(votes.then_some(id)).collect();
+        let remaining = status.voters.difference(&predecessors).copied();
+        let voters: BTreeSet<RaftId> = remaining.chain(votes.then_some(id)).collect();
         if voters.len() > VOTERS_MAX {
             let why = format!("the group has {VOTERS_MAX} sentinels already");
             return Err(ProposeError::Unknown(why));
         }
         if status.members.contains_key(&id) {
             tracing::info!(sentinel = %member.resp, "updating a member's address");
-            self.change(ChangeMembers::SetNodes(BTreeMap::from([(id, member)]))).await?;
+            self.change_members(ChangeMembers::SetNodes(BTreeMap::from([(id, member)]))).await?;
         } else {
             tracing::info!(sentinel = %member.resp, "adding a sentinel to the group");
             self.raft().add_learner(id, member, true).await.map_err(propose_error)?;
         }
         if voters != status.voters {
-            self.change(ChangeMembers::ReplaceAllVoters(voters)).await?;
+            self.change_members(ChangeMembers::ReplaceAllVoters(voters)).await?;
         }
         // Predecessors that were only learners are still listed.
         let listed: BTreeSet<RaftId> =
             self.status().members.into_keys().filter(|old| predecessors.contains(old)).collect();
         if !listed.is_empty() {
-            self.change(ChangeMembers::RemoveNodes(listed)).await?;
+            self.change_members(ChangeMembers::RemoveNodes(listed)).await?;
         }
         Ok(())
     }
@@ -245,7 +245,7 @@ impl Group {
     /// the log. openraft's stream to a member that has moved can stall permanently, and only a new
     /// leader opens another.
     fn is_stalled(&self, id: RaftId) -> bool {
-        let mut joins = self.inner.repeated_joins.lock().expect("no holder of this lock panics");
+        let mut joins = self.inner.repeated_joins.lock().expect("the lock is not poisoned");
         joins.retain(|_, (_, last)| last.elapsed() < JOIN_GAP_MAX);
         let now = Instant::now();
         let (first, last) = joins.entry(id).or_insert((now, now));
@@ -264,13 +264,13 @@ impl Group {
             return Ok(());
         }
         tracing::info!(count = gone.len(), "removing unreachable sentinels from the group");
-        self.change(ChangeMembers::ReplaceAllVoters(voters)).await?;
+        self.change_members(ChangeMembers::ReplaceAllVoters(voters)).await?;
         let listed: BTreeSet<RaftId> =
             self.status().members.into_keys().filter(|id| gone.contains(id)).collect();
         if listed.is_empty() {
             Ok(())
         } else {
-            self.change(ChangeMembers::RemoveNodes(listed)).await
+            self.change_members(ChangeMembers::RemoveNodes(listed)).await
         }
     }
 
@@ -280,7 +280,7 @@ impl Group {
         self.raft().change_membership(change, true).await.map(drop).map_err(propose_error)
     }
 
-    async fn change(&self, change: ChangeMembers<RaftId, Member>) -> Result<(), ProposeError> {
+    async fn change_members(&self, change: ChangeMembers<RaftId, Member>) -> Result<(), ProposeError> {
         self.raft().change_membership(change, false).await.map(drop).map_err(propose_error)
     }
 
@@ -353,7 +353,7 @@ impl Group {
         }
         match groups.len() {
             0 => self.form_if_ready(round, replies).await,
-            1 => self.request_join(*groups.first().expect("there is one"), replies).await,
+            1 => self.request_join(*groups.first().expect("the set has one group"), replies).await,
             _ => round.conflict_log.warn(|| {
                 "the other sentinels belong to several groups; not joining any".to_owned()
             }),
@@ -362,7 +362,7 @@ impl Group {
 
     /// Adds an operator-supplied gRPC address of a possible member.
     pub(crate) fn introduce(&self, grpc: &str) {
-        let mut introduced = self.inner.introduced.lock().expect("no holder of this lock panics");
+        let mut introduced = self.inner.introduced.lock().expect("the lock is not poisoned");
         if introduced.len() < KNOWN_PEERS_MAX {
             introduced.insert(grpc.to_owned(), Instant::now());
         }
@@ -370,14 +370,14 @@ impl Group {
 
     /// Returns the operator-supplied addresses that have not replied yet.
     fn introduced(&self) -> Vec<String> {
-        let mut introduced = self.inner.introduced.lock().expect("no holder of this lock panics");
+        let mut introduced = self.inner.introduced.lock().expect("the lock is not poisoned");
         introduced.retain(|_, since| since.elapsed() < PEER_TTL);
         introduced.keys().cloned().collect()
     }
 
     /// Returns the embedded sentinels' addresses by their nodes' announced hostnames, which survive
     /// a change of all IP addresses.
-    fn by_name(&self) -> Vec<String> {
+    fn hostname_addresses(&self) -> Vec<String> {
         if self.inner.embedded.is_none() {
             return Vec::new();
         }
@@ -390,7 +390,7 @@ impl Group {
     pub(super) async fn broadcast_hello(&self) -> Replies {
         let mut addresses: BTreeSet<String> = self.inner.peers.clone();
         addresses.extend(self.introduced());
-        addresses.extend(self.by_name());
+        addresses.extend(self.hostname_addresses());
         addresses.extend(self.inner.seeds.iter().cloned());
         addresses.extend(self.lock_known_peers().seen.keys().cloned());
         addresses.extend(self.status().members.into_values().map(|member| member.grpc));
@@ -416,12 +416,12 @@ impl Group {
                 continue;
             }
             self.inner.network.met(raft_id(&member), &address);
-            self.inner.introduced.lock().expect("no holder panics").remove(&address);
+            self.inner.introduced.lock().expect("the lock is not poisoned").remove(&address);
             self.meet(member.clone());
             self.note_reply(&reply);
             for other in reply.known.iter().chain(&reply.members).take(KNOWN_PEERS_MAX) {
                 if let Ok(other) = Member::try_from(other.clone()) {
-                    self.learn_of(other, false);
+                    self.record_peer(other, false);
                 }
             }
             replies.insert(address, (member, reply));
@@ -432,21 +432,21 @@ impl Group {
     /// Sends a join request to the leader, because this sentinel is not yet a full member under its
     /// current address.
     async fn request_join(&self, group: GroupId, replies: &Replies) {
-        let mine = self.introduction();
+        let introduction = self.introduction();
         let is_current = |reply: &HelloReply| {
             GroupId::parse(&reply.group) == Some(group) && !self.is_superseded(reply.term)
         };
-        let of_group = || replies.iter().filter(|(_, (_, reply))| is_current(reply));
-        let leaders: BTreeSet<_> = of_group().map(|(_, (_, reply))| &reply.leader_id).collect();
+        let current_replies = || replies.iter().filter(|(_, (_, reply))| is_current(reply));
+        let leaders: BTreeSet<_> = current_replies().map(|(_, (_, reply))| &reply.leader_id).collect();
         let leads = |member: &Member| leaders.contains(&Sentinel::from(member).id);
-        let leader = of_group().find(|(_, (member, _))| leads(member));
+        let leader = current_replies().find(|(_, (member, _))| leads(member));
         let Some((address, (leader, _))) = leader else { return };
         let Ok(channel) = self.inner.network.channel(address) else { return };
         let mut client = RaftClient::new(channel);
         let leader = &leader.resp;
-        match timeout(JOIN_TIMEOUT, client.join(mine)).await {
+        match timeout(JOIN_TIMEOUT, client.join(introduction)).await {
             Ok(Ok(_)) => tracing::info!(%leader, %group, "joined the group"),
-            Ok(Err(status)) if never_arrived(&status) => {}
+            Ok(Err(status)) if is_connect_error(&status) => {}
             Ok(Err(status)) => {
                 tracing::info!(%leader, "cannot join the group yet: {}", status.message())
             }
@@ -456,7 +456,7 @@ impl Group {
 
     /// Returns the formation quorum: the configured quorum, and at least a majority of the known
     /// sentinels.
-    fn needed(&self, present: usize) -> usize {
+    fn formation_quorum(&self, present: usize) -> usize {
         let known = self.known_peers().iter().map(raft_id).collect::<BTreeSet<_>>().len() + 1;
         let all = known.max(self.inner.peers.len()).max(present);
         self.inner.quorum.max(all / 2 + 1)
@@ -477,58 +477,58 @@ impl Group {
             round.present = present;
             round.since = Instant::now();
         }
-        let needed = self.needed(members.len());
-        if members.len() < needed {
+        let quorum = self.formation_quorum(members.len());
+        if members.len() < quorum {
             round.wait_log.info(|| {
                 let count = members.len() - 1;
                 format!(
                     "waiting for peers to form the group: {count} reachable, {} needed",
-                    needed - 1
+                    quorum - 1
                 )
             });
             return;
         }
-        let alone = members.len() == 1 && self.inner.open;
-        let complete = !self.inner.open && members.len() == self.inner.peers.len();
+        let alone = members.len() == 1 && self.inner.open_membership;
+        let complete = !self.inner.open_membership && members.len() == self.inner.peers.len();
         let settle_time = match () {
             () if self.inner.embedded.is_some() => Duration::ZERO,
-            () if alone => ALONE_AFTER,
+            () if alone => SINGLE_MEMBER_DELAY,
             () if complete => Duration::ZERO,
             () => SETTLED_AFTER,
         };
-        let before_us = members.keys().filter(|id| **id < self.raft_id()).count() as u32;
+        let rank = members.keys().filter(|id| **id < self.raft_id()).count() as u32;
         let now = Instant::now();
         if now < round.not_before
-            || now.duration_since(round.since) < settle_time + RANK_DELAY * before_us
+            || now.duration_since(round.since) < settle_time + RANK_DELAY * rank
         {
             return;
         }
         // Before forming a group alone, check the rendezvous server for peers.
-        let met = self.lock_known_peers().rendezvous_at;
-        if alone && self.inner.has_rendezvous && met.is_none_or(|met| met < round.since) {
+        let rendezvous_at = self.lock_known_peers().rendezvous_at;
+        if alone && self.inner.has_rendezvous && rendezvous_at.is_none_or(|rendezvous_at| rendezvous_at < round.since) {
             round
                 .wait_log
                 .info(|| "waiting for the monitored server to list the other sentinels".to_owned());
             return;
         }
         round.not_before = now + RANK_DELAY / 2 + RANK_DELAY * members.len() as u32;
-        if let Err(error) = self.attempt(needed, members).await {
+        if let Err(error) = self.run_paxos(quorum, members).await {
             tracing::error!("cannot form the group: {error}");
         }
     }
 
-    async fn attempt(&self, needed: usize, members: BTreeMap<RaftId, Member>) -> io::Result<()> {
+    async fn run_paxos(&self, quorum: usize, members: BTreeMap<RaftId, Member>) -> io::Result<()> {
         let name = u128::from_le_bytes(slotward_system::random_bytes()?);
         let plan = Plan { group: GroupId(name), members: members.clone() };
-        let mut request = self.update_formation(|formation| formation.begin(needed, plan)).await?;
+        let mut request = self.update_formation(|formation| formation.begin(quorum, plan)).await?;
         while let Some(current) = request.take() {
             if let PaxosRequest::Decided(plan) = &current {
                 let names: Vec<&str> = plan.members.values().map(|m| m.resp.as_str()).collect();
                 tracing::info!(group = %plan.group, "formed the group of {}", names.join(", "));
             }
-            for (id, answer) in self.broadcast_paxos(&members, &current).await {
+            for (id, response) in self.broadcast_paxos(&members, &current).await {
                 let next =
-                    self.update_formation(|formation| formation.on_reply(id, answer)).await?;
+                    self.update_formation(|formation| formation.on_reply(id, response)).await?;
                 request = next.or(request);
             }
         }
@@ -550,8 +550,8 @@ impl Group {
             calls.spawn(async move {
                 let mut client = RaftClient::new(channel);
                 let reply = timeout(limit, client.form(message)).await.ok()?.ok()?;
-                let answer: PaxosReply = decode(&reply.get_ref().payload).ok()?;
-                answer.is_valid().then_some((to, answer))
+                let response: PaxosReply = decode(&reply.get_ref().payload).ok()?;
+                response.is_valid().then_some((to, response))
             });
         }
         calls.join_all().await.into_iter().flatten().collect()

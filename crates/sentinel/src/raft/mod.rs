@@ -36,7 +36,7 @@ pub use group::GroupError;
 use group::raft_id;
 pub(crate) use group::{Group, GroupConfig, ProposeError, Status};
 pub(crate) use history::{BATCH_MAX, ClusterHistory, entry as history_entry};
-pub(crate) use network::{never_arrived, open_channel};
+pub(crate) use network::{is_connect_error, open_channel};
 pub use wal::WalError;
 
 /// A sentinel's Raft id: the first eight bytes of its id.
@@ -45,7 +45,7 @@ pub(crate) type RaftId = u64;
 /// A member's id and addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Member {
-    /// Its id, 40 hexadecimal digits.
+    /// The member's id, 40 hexadecimal digits.
     pub(crate) id: String,
     /// The RESP address, `host:port`.
     pub(crate) resp: String,
@@ -61,7 +61,7 @@ impl Member {
     }
 
     /// Whether both addresses are well-formed.
-    pub(crate) fn has_addresses(&self) -> bool {
+    pub(crate) fn has_valid_addresses(&self) -> bool {
         is_address(&self.resp) && is_address(&self.grpc)
     }
 }
@@ -90,7 +90,7 @@ impl TryFrom<wire::Sentinel> for Member {
             resp: sentinel.resp_address,
             grpc: sentinel.grpc_address,
         };
-        if !member.has_addresses() {
+        if !member.has_valid_addresses() {
             return Err(InvalidMessage::Invalid("a sentinel's address"));
         }
         Ok(member)

@@ -75,11 +75,11 @@ impl Network {
     /// Records the gRPC address at which a member just replied. It overrides the address in the
     /// log, since addresses change on restart and updating the log requires connectivity.
     pub(crate) fn met(&self, id: RaftId, grpc: &str) {
-        self.met.lock().expect("no holder of this lock panics").insert(id, grpc.to_owned());
+        self.met.lock().expect("the lock is not poisoned").insert(id, grpc.to_owned());
     }
 
     fn address_of(&self, id: RaftId, node: &Member) -> String {
-        let met = self.met.lock().expect("no holder of this lock panics");
+        let met = self.met.lock().expect("the lock is not poisoned");
         met.get(&id).unwrap_or(&node.grpc).clone()
     }
 
@@ -89,7 +89,7 @@ impl Network {
     }
 
     fn channel_for(&self, grpc: &str, size: Size) -> Result<Channel, tonic::transport::Error> {
-        let mut channels = self.channels.lock().expect("no holder of this lock panics");
+        let mut channels = self.channels.lock().expect("the lock is not poisoned");
         let key = (grpc.to_owned(), size);
         if let Some(channel) = channels.get(&key) {
             return Ok(channel.clone());
@@ -113,7 +113,7 @@ pub(crate) fn open_channel(
 }
 
 /// Whether the call failed to connect, and so certainly had no effect.
-pub(crate) fn never_arrived(status: &Status) -> bool {
+pub(crate) fn is_connect_error(status: &Status) -> bool {
     let mut cause = status.source();
     while let Some(error) = cause {
         if error.is::<tonic::ConnectError>() {
@@ -139,16 +139,16 @@ pub(crate) struct Peer {
     node: Member,
 }
 
-type Fault = RPCError<TypeConfig>;
+type RpcError = RPCError<TypeConfig>;
 type RpcResult = Result<Response<RaftMessage>, Status>;
 
 impl Peer {
-    fn message<T: Serialize>(&self, value: &T) -> Result<RaftMessage, Fault> {
-        let payload = encode(value).map_err(fault)?;
+    fn message<T: Serialize>(&self, value: &T) -> Result<RaftMessage, RpcError> {
+        let payload = encode(value).map_err(network_error)?;
         Ok(RaftMessage { to: self.target, payload: payload.into(), group: self.group()? })
     }
 
-    fn client(&self, size: Size) -> Result<RaftClient<Channel>, Fault> {
+    fn client(&self, size: Size) -> Result<RaftClient<Channel>, RpcError> {
         let grpc = self.network.address_of(self.target, &self.node);
         let channel = self.network.channel_for(&grpc, size).map_err(|error| {
             let why = format!("{grpc} cannot be used as an address: {error}");
@@ -163,15 +163,15 @@ impl Peer {
         action: RPCTypes,
         value: &impl Serialize,
         call: impl AsyncFnOnce(&mut RaftClient<Channel>, RaftMessage) -> RpcResult,
-    ) -> Result<R, Fault> {
+    ) -> Result<R, RpcError> {
         let message = self.message(value)?;
         let bytes = message.payload.len();
         let mut client = self.client(Size::of(bytes))?;
         self.reply(action, (bytes, Duration::ZERO), call(&mut client, message)).await
     }
 
-    fn group(&self) -> Result<String, Fault> {
-        let group = self.network.group.get().ok_or_else(|| fault("not a member of a group yet"))?;
+    fn group(&self) -> Result<String, RpcError> {
+        let group = self.network.group.get().ok_or_else(|| network_error("not a member of a group yet"))?;
         Ok(group.to_string())
     }
 
@@ -181,14 +181,14 @@ impl Peer {
         action: RPCTypes,
         (bytes, extra): (usize, Duration),
         call: impl Future<Output = RpcResult>,
-    ) -> Result<R, Fault> {
-        let limit = rpc_timeout(bytes, self.network.rtts.to(self.target)) + extra;
+    ) -> Result<R, RpcError> {
+        let limit = rpc_timeout(bytes, self.network.rtts.get(self.target)) + extra;
         match tokio::time::timeout(limit, call).await {
-            Ok(Ok(reply)) => decode(&reply.get_ref().payload).map_err(fault),
-            Ok(Err(status)) if never_arrived(&status) => {
+            Ok(Ok(reply)) => decode(&reply.get_ref().payload).map_err(network_error),
+            Ok(Err(status)) if is_connect_error(&status) => {
                 Err(RPCError::Unreachable(Unreachable::from_string(status.message())))
             }
-            Ok(Err(status)) => Err(fault(status.message())),
+            Ok(Err(status)) => Err(network_error(status.message())),
             Err(_) => Err(RPCError::Timeout(Timeout {
                 action,
                 id: self.network.id,
@@ -206,7 +206,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, Fault> {
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
         self.unary(RPCTypes::AppendEntries, &rpc, RaftClient::append_entries).await
     }
 
@@ -214,7 +214,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         rpc: VoteRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, Fault> {
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         self.unary(RPCTypes::Vote, &rpc, RaftClient::vote).await
     }
 
@@ -222,7 +222,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         rpc: VoteRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, Fault> {
+    ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         self.unary(RPCTypes::Vote, &rpc, RaftClient::pre_vote).await
     }
 
@@ -235,7 +235,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let mut client = self.client(Size::Large)?;
         let size = (snapshot.snapshot.len(), INSTALL_TIMEOUT);
-        let head = encode(&(vote, snapshot.meta)).map_err(fault)?;
+        let head = encode(&(vote, snapshot.meta)).map_err(network_error)?;
         let pieces = pieces(self.target, &self.group()?, head, &snapshot.snapshot);
         let call = client.install_snapshot(Request::new(tokio_stream::iter(pieces)));
         tokio::select! {
@@ -248,7 +248,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
         _: RPCOption,
-    ) -> Result<TransferLeaderResponse<TypeConfig>, Fault> {
+    ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
         self.unary(RPCTypes::TransferLeader, &request, RaftClient::transfer_leader).await
     }
 
@@ -272,7 +272,7 @@ fn pieces(to: RaftId, group: &str, head: Vec<u8>, data: &[u8]) -> Vec<SnapshotPi
     pieces
 }
 
-fn fault(why: impl ToString) -> Fault {
+fn network_error(why: impl ToString) -> RpcError {
     RPCError::Network(NetworkError::from_string(why))
 }
 

@@ -37,9 +37,9 @@ impl Group {
     /// When the disk fails, or this sentinel is not elected afterwards.
     pub(crate) async fn rebuild(&self, from_nodes: Topology) -> Result<(), Status> {
         let replies = self.broadcast_hello().await;
-        let theirs = replies.values().find_map(|(_, reply)| GroupId::parse(&reply.group));
+        let peer_group = replies.values().find_map(|(_, reply)| GroupId::parse(&reply.group));
         let fresh = GroupId(u128::from_le_bytes(slotward_system::random_bytes()?));
-        let name = self.name().or(theirs).unwrap_or(fresh);
+        let name = self.name().or(peer_group).unwrap_or(fresh);
         self.bind_to_group(name).await?;
 
         let own = self.inner.machine.topology();
@@ -99,7 +99,7 @@ impl Group {
         let mut ids =
             request.prev_log_id.into_iter().chain(request.entries.iter().map(RaftEntry::log_id));
         if committed.is_some_and(|own| ids.any(|id| id.index() <= own.index() && id > own)) {
-            self.inner.rolled_back.lock().expect("no holder of this lock panics").warn(|| {
+            self.inner.rollback_log.lock().expect("the lock is not poisoned").warn(|| {
 "the leader lacks entries that the group has committed: most sentinels were restored from old directories. \
 Run `slotward cluster recover`".to_owned()
 });

@@ -14,49 +14,49 @@ const SAMPLES_MAX: usize = 8;
 /// The first sample includes connection setup.
 const SAMPLES_MIN: usize = 2;
 /// A member without a reply for this long is ignored.
-const SILENT_AFTER: Duration = Duration::from_secs(3);
+const SAMPLE_TTL: Duration = Duration::from_secs(3);
 /// Base timeout of every RPC, regardless of RTT: the peer's disk may be busy.
 const BASE_TIMEOUT: Duration = Duration::from_millis(500);
 /// TCP's initial congestion window, which doubles every round trip.
 const INITIAL_WINDOW_BYTES: usize = 14_000;
 /// The lowest supported throughput.
-const BYTES_PER_SECOND: usize = 256 << 10;
+const BYTES_PER_SECOND_MIN: usize = 256 << 10;
 
 /// RTT estimates by member. Shared by clones.
 #[derive(Clone, Default)]
 pub(super) struct RttTracker(Arc<Mutex<BTreeMap<RaftId, Samples>>>);
 
 struct Samples {
-    took: VecDeque<Duration>,
-    last: Instant,
+    rtts: VecDeque<Duration>,
+    updated_at: Instant,
 }
 
 impl Samples {
     fn rtt(&self) -> Option<Duration> {
-        self.took.iter().min().copied().filter(|_| self.took.len() >= SAMPLES_MIN)
+        self.rtts.iter().min().copied().filter(|_| self.rtts.len() >= SAMPLES_MIN)
     }
 }
 
 impl RttTracker {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<RaftId, Samples>> {
-        self.0.lock().expect("no holder of this lock panics")
+        self.0.lock().expect("the lock is not poisoned")
     }
 
     /// Records an RTT sample for a member.
-    pub(super) fn record_rtt(&self, id: RaftId, took: Duration) {
+    pub(super) fn record_rtt(&self, id: RaftId, rtt: Duration) {
         let mut all = self.lock();
         let samples = all
             .entry(id)
-            .or_insert_with(|| Samples { took: VecDeque::new(), last: Instant::now() });
-        samples.last = Instant::now();
-        samples.took.push_back(took);
-        if samples.took.len() > SAMPLES_MAX {
-            samples.took.pop_front();
+            .or_insert_with(|| Samples { rtts: VecDeque::new(), updated_at: Instant::now() });
+        samples.updated_at = Instant::now();
+        samples.rtts.push_back(rtt);
+        if samples.rtts.len() > SAMPLES_MAX {
+            samples.rtts.pop_front();
         }
     }
 
     /// Returns the RTT to this member, or zero if unknown.
-    pub(super) fn to(&self, id: RaftId) -> Duration {
+    pub(super) fn get(&self, id: RaftId) -> Duration {
         self.lock().get(&id).and_then(Samples::rtt).unwrap_or_default()
     }
 
@@ -68,7 +68,7 @@ impl RttTracker {
         voters: &BTreeSet<RaftId>,
     ) -> Option<(Duration, Duration)> {
         let mut all = self.lock();
-        all.retain(|_, samples| samples.last.elapsed() < SILENT_AFTER);
+        all.retain(|_, samples| samples.updated_at.elapsed() < SAMPLE_TTL);
         let others = voters.iter().filter(|id| **id != me);
         let mut rtts: Vec<Duration> =
             others.filter_map(|id| all.get(id).and_then(Samples::rtt)).collect();
@@ -80,13 +80,13 @@ impl RttTracker {
 
 impl Group {
     /// Records an RTT sample for a member.
-    pub(crate) fn record_rtt(&self, id: RaftId, took: Duration) {
-        self.inner.network.rtts.record_rtt(id, took);
+    pub(crate) fn record_rtt(&self, id: RaftId, rtt: Duration) {
+        self.inner.network.rtts.record_rtt(id, rtt);
     }
 
     /// Returns the RTT to a member, or zero if unknown.
     pub(crate) fn rtt(&self, id: RaftId) -> Duration {
-        self.inner.network.rtts.to(id)
+        self.inner.network.rtts.get(id)
     }
 
     /// Scales Raft's timeouts to the RTT between the voters.
@@ -94,7 +94,7 @@ impl Group {
         let voters = self.status().voters;
         let rtts = self.inner.network.rtts.of_voters(self.raft_id(), &voters);
         let Some((majority, all)) = rtts else { return };
-        let time_scale = TimeScale::for_rtts(majority, all, self.inner.election);
+        let time_scale = TimeScale::for_rtts(majority, all, self.inner.election_timeout);
         let before = time_scale.set();
         if (before.percent > 100) != (time_scale.percent > 100) {
             let (rtt, percent) = (majority.as_millis(), time_scale.percent);
@@ -108,8 +108,8 @@ impl Group {
 /// Returns the timeout for sending `bytes` and receiving the reply.
 pub(super) fn rpc_timeout(bytes: usize, rtt: Duration) -> Duration {
     let rounds = 2 + (bytes / INITIAL_WINDOW_BYTES + 1).ilog2();
-    let sending = Duration::from_millis((bytes * 1000 / BYTES_PER_SECOND) as u64);
-    BASE_TIMEOUT + rtt * rounds + sending
+    let transfer_time = Duration::from_millis((bytes * 1000 / BYTES_PER_SECOND_MIN) as u64);
+    BASE_TIMEOUT + rtt * rounds + transfer_time
 }
 
 #[cfg(test)]
@@ -125,18 +125,18 @@ mod tests {
         let distances = RttTracker::default();
         distances.record_rtt(2, ms(900));
         assert_eq!(
-            distances.to(2),
+            distances.get(2),
             ms(0),
             "the first sample is ignored: it includes connection setup"
         );
         for took in [301, 650, 300] {
             distances.record_rtt(2, ms(took));
         }
-        assert_eq!(distances.to(2), ms(300));
+        assert_eq!(distances.get(2), ms(300));
         (0..SAMPLES_MAX).for_each(|_| distances.record_rtt(2, ms(20)));
-        assert_eq!(distances.to(2), ms(20), "the RTT has fallen");
+        assert_eq!(distances.get(2), ms(20), "the RTT has fallen");
         (0..SAMPLES_MAX).for_each(|_| distances.record_rtt(2, ms(80)));
-        assert_eq!(distances.to(2), ms(80), "the RTT has risen");
+        assert_eq!(distances.get(2), ms(80), "the RTT has risen");
     }
 
     #[test]

@@ -24,7 +24,7 @@ const ORIGIN: Duration = Duration::from_secs(1 << 32);
 
 static CLOCK: LazyLock<RwLock<Clock>> = LazyLock::new(|| {
     let scale = TimeScale { percent: 100, rtt_margin: Duration::ZERO };
-    RwLock::new(Clock { set_at: Instant::now(), moment: ORIGIN, scale })
+    RwLock::new(Clock { set_at: Instant::now(), scaled_at_set: ORIGIN, scale })
 });
 
 /// The scaling of openraft's clock.
@@ -50,7 +50,7 @@ impl TimeScale {
     pub(super) fn set(self) -> TimeScale {
         let mut clock = CLOCK.write().unwrap_or_else(PoisonError::into_inner);
         let before = clock.scale;
-        *clock = clock.changed(self, Instant::now());
+        *clock = clock.with_scale(self, Instant::now());
         before
     }
 
@@ -68,17 +68,17 @@ impl TimeScale {
 #[derive(Debug, Clone, Copy)]
 struct Clock {
     set_at: Instant,
-    moment: Duration,
+    scaled_at_set: Duration,
     scale: TimeScale,
 }
 
 impl Clock {
-    fn changed(self, scale: TimeScale, now: Instant) -> Clock {
-        Clock { set_at: now, moment: self.at(now), scale }
+    fn with_scale(self, scale: TimeScale, now: Instant) -> Clock {
+        Clock { set_at: now, scaled_at_set: self.at(now), scale }
     }
 
     fn at(&self, now: Instant) -> Duration {
-        self.moment + now.saturating_duration_since(self.set_at) * 100 / self.scale.percent
+        self.scaled_at_set + now.saturating_duration_since(self.set_at) * 100 / self.scale.percent
     }
 }
 
@@ -227,9 +227,9 @@ mod tests {
     fn the_clock_is_monotonic() {
         let scale = |percent| TimeScale { percent, rtt_margin: Duration::ZERO };
         let began = Instant::now();
-        let clock = Clock { set_at: began, moment: ORIGIN, scale: scale(100) };
-        let slow = clock.changed(scale(300), began + ms(100));
-        let fast = slow.changed(scale(100), began + ms(400));
+        let clock = Clock { set_at: began, scaled_at_set: ORIGIN, scale: scale(100) };
+        let slow = clock.with_scale(scale(300), began + ms(100));
+        let fast = slow.with_scale(scale(100), began + ms(400));
         for (why, clock, after, shows) in [
             ("as it was", clock, 100, 100),
             ("it goes on from there", slow, 100, 100),

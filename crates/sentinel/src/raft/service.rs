@@ -34,7 +34,7 @@ impl Group {
     async fn check_group(&self, group: &str) -> Result<(), Status> {
         let group =
             GroupId::parse(group).ok_or_else(|| Status::invalid_argument("invalid group name"))?;
-        let belongs = self.bind_to_group(group).await.map_err(stopped)?;
+        let belongs = self.bind_to_group(group).await.map_err(internal_error)?;
         if belongs {
             return Ok(());
         }
@@ -53,7 +53,7 @@ fn respond<T: Serialize>(value: &T) -> RpcResult<RaftMessage> {
     Ok(Response::new(RaftMessage { to: 0, payload: payload.into(), group: String::new() }))
 }
 
-fn stopped(error: impl std::fmt::Display) -> Status {
+fn internal_error(error: impl std::fmt::Display) -> Status {
     Status::internal(error.to_string())
 }
 
@@ -63,19 +63,19 @@ impl RaftService for Group {
         let request: AppendEntriesRequest<TypeConfig> = self.request(request.get_ref()).await?;
         self.check_generation(&request.vote)?;
         self.check_not_rolled_back(&request)?;
-        respond(&self.raft().append_entries(request).await.map_err(stopped)?)
+        respond(&self.raft().append_entries(request).await.map_err(internal_error)?)
     }
 
     async fn vote(&self, request: Request<RaftMessage>) -> RpcResult<RaftMessage> {
         let request: VoteRequest<TypeConfig> = self.request(request.get_ref()).await?;
         self.check_generation(&request.vote)?;
-        respond(&self.raft().vote(request).await.map_err(stopped)?)
+        respond(&self.raft().vote(request).await.map_err(internal_error)?)
     }
 
     async fn pre_vote(&self, request: Request<RaftMessage>) -> RpcResult<RaftMessage> {
         let request: VoteRequest<TypeConfig> = self.request(request.get_ref()).await?;
         self.check_generation(&request.vote)?;
-        respond(&self.raft().pre_vote(request).await.map_err(stopped)?)
+        respond(&self.raft().pre_vote(request).await.map_err(internal_error)?)
     }
 
     async fn install_snapshot(
@@ -100,12 +100,12 @@ impl RaftService for Group {
             snapshot.extend_from_slice(&piece.data);
         }
         let snapshot = Snapshot { meta, snapshot };
-        respond(&self.raft().install_full_snapshot(vote, snapshot).await.map_err(stopped)?)
+        respond(&self.raft().install_full_snapshot(vote, snapshot).await.map_err(internal_error)?)
     }
 
     async fn transfer_leader(&self, request: Request<RaftMessage>) -> RpcResult<RaftMessage> {
         let request = self.request(request.get_ref()).await?;
-        respond(&self.raft().handle_transfer_leader(request).await.map_err(stopped)?)
+        respond(&self.raft().handle_transfer_leader(request).await.map_err(internal_error)?)
     }
 
     async fn form(&self, request: Request<RaftMessage>) -> RpcResult<RaftMessage> {
@@ -120,7 +120,7 @@ impl RaftService for Group {
             &self
                 .update_formation(|formation| formation.on_request(paxos_request))
                 .await
-                .map_err(stopped)?,
+                .map_err(internal_error)?,
         )
     }
 

@@ -16,33 +16,33 @@ use slotward_topology::{Features, Topology};
 use super::history::ClusterHistory;
 
 /// Tag of the unmanaged groups section.
-const VERSION: u8 = 1;
+const TAG_UNMANAGED: u8 = 1;
 /// Tag of the indexes section.
-const VERSION_WITH_INDEXES: u8 = 2;
+const TAG_INDEXES: u8 = 2;
 /// Tag of the features section.
-const VERSION_WITH_FEATURES: u8 = 4;
-const VERSION_WITH_AUTH_KEYS: u8 = 5;
+const TAG_FEATURES: u8 = 4;
+const TAG_AUTH_KEYS: u8 = 5;
 /// Tag of the history section, which comes last.
-const VERSION_WITH_HISTORY: u8 = 3;
+const TAG_HISTORY: u8 = 3;
 
 /// Encodes a topology and the cluster history.
 pub(super) fn encode(topology: &Topology, history: &ClusterHistory) -> io::Result<Vec<u8>> {
     let mut bytes = postcard::to_stdvec(topology).map_err(io::Error::other)?;
-    let later = postcard::to_stdvec(&(VERSION, &topology.unmanaged)).map_err(io::Error::other)?;
-    bytes.extend(later);
+    let section = postcard::to_stdvec(&(TAG_UNMANAGED, &topology.unmanaged)).map_err(io::Error::other)?;
+    bytes.extend(section);
     if topology.indexes.version > 0 {
-        let later = postcard::to_stdvec(&(VERSION_WITH_INDEXES, &topology.indexes));
-        bytes.extend(later.map_err(io::Error::other)?);
+        let section = postcard::to_stdvec(&(TAG_INDEXES, &topology.indexes));
+        bytes.extend(section.map_err(io::Error::other)?);
     }
     if topology.features_used != Features::NONE {
-        let later = (VERSION_WITH_FEATURES, topology.features_used, &topology.moves.open);
-        bytes.extend(postcard::to_stdvec(&later).map_err(io::Error::other)?);
+        let section = (TAG_FEATURES, topology.features_used, &topology.moves.open);
+        bytes.extend(postcard::to_stdvec(&section).map_err(io::Error::other)?);
     }
     if topology.auth_keys.version > 0 {
-        let later = (VERSION_WITH_AUTH_KEYS, &topology.auth_keys);
-        bytes.extend(postcard::to_stdvec(&later).map_err(io::Error::other)?);
+        let section = (TAG_AUTH_KEYS, &topology.auth_keys);
+        bytes.extend(postcard::to_stdvec(&section).map_err(io::Error::other)?);
     }
-    bytes.push(VERSION_WITH_HISTORY);
+    bytes.push(TAG_HISTORY);
     bytes.extend(history.encode()?);
     Ok(bytes)
 }
@@ -55,29 +55,29 @@ pub(super) fn decode(bytes: &[u8]) -> io::Result<(Topology, Option<ClusterHistor
     let newer = || io::Error::new(io::ErrorKind::InvalidData, text);
     let mut rest = match rest {
         [] => return Ok((topology, None)),
-        [VERSION, rest @ ..] => {
+        [TAG_UNMANAGED, rest @ ..] => {
             let (unmanaged, rest) = postcard::take_from_bytes(rest).map_err(invalid)?;
             topology.unmanaged = unmanaged;
             rest
         }
         _ => return Err(newer()),
     };
-    if let [VERSION_WITH_INDEXES, later @ ..] = rest {
-        (topology.indexes, rest) = postcard::take_from_bytes(later).map_err(invalid)?;
+    if let [TAG_INDEXES, section @ ..] = rest {
+        (topology.indexes, rest) = postcard::take_from_bytes(section).map_err(invalid)?;
     }
-    if let [VERSION_WITH_FEATURES, later @ ..] = rest {
+    if let [TAG_FEATURES, section @ ..] = rest {
         ((topology.features_used, topology.moves.open), rest) =
-            postcard::take_from_bytes(later).map_err(invalid)?;
+            postcard::take_from_bytes(section).map_err(invalid)?;
         if !Features::ALL.includes(topology.features_used) {
             return Err(newer());
         }
     }
-    if let [VERSION_WITH_AUTH_KEYS, later @ ..] = rest {
-        (topology.auth_keys, rest) = postcard::take_from_bytes(later).map_err(invalid)?;
+    if let [TAG_AUTH_KEYS, section @ ..] = rest {
+        (topology.auth_keys, rest) = postcard::take_from_bytes(section).map_err(invalid)?;
     }
     match rest {
         [] => Ok((topology, None)),
-        [VERSION_WITH_HISTORY, history @ ..] => Ok((topology, ClusterHistory::decode(history)?)),
+        [TAG_HISTORY, history @ ..] => Ok((topology, ClusterHistory::decode(history)?)),
         _ => Err(newer()),
     }
 }
@@ -105,7 +105,7 @@ mod tests {
         );
         let without = Topology { unmanaged: Default::default(), ..topology.clone() };
         assert_eq!(decode(&before).unwrap(), (without, None));
-        let unmanaged = postcard::to_stdvec(&(VERSION, &topology.unmanaged)).unwrap();
+        let unmanaged = postcard::to_stdvec(&(TAG_UNMANAGED, &topology.unmanaged)).unwrap();
         let no_history = [&before[..], &unmanaged].concat();
         assert_eq!(decode(&no_history).unwrap(), (topology.clone(), None));
         assert!(decode(&bytes[..bytes.len() - 1]).is_err(), "truncated");

@@ -102,7 +102,7 @@ async fn apply(machine: &mut StateMachine, index: u64, down_after: u64) -> LogId
 }
 
 #[tokio::test]
-async fn a_snapshot_that_took_long_does_not_replace_a_newer_one() {
+async fn a_slow_snapshot_does_not_replace_a_newer_one() {
     let (dir, elsewhere) = (TempDir::new(), TempDir::new());
     let open = |dir: &TempDir| StateMachine::open(dir.path(), Arc::new(|_| {})).unwrap();
     let mut leader = open(&elsewhere);
@@ -122,7 +122,7 @@ async fn a_snapshot_that_took_long_does_not_replace_a_newer_one() {
 }
 
 #[tokio::test]
-async fn a_snapshot_outlives_a_restart_and_damage_to_it_is_noticed() {
+async fn a_snapshot_survives_a_restart_and_corruption_is_detected() {
     let dir = TempDir::new();
     let open = || StateMachine::open(dir.path(), Arc::new(|_| {}));
     let mut machine = open().unwrap();

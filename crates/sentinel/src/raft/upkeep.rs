@@ -24,7 +24,7 @@ impl Group {
             self.store_features().await;
             self.compact().await;
             if self.status().leading {
-                // It is tried again in the next round.
+                // A timeout is retried in the next iteration.
                 let _unfinished = timeout(CHANGE_TIMEOUT, self.finish_membership_change()).await;
             }
         }
@@ -35,8 +35,8 @@ impl Group {
     async fn finish_membership_change(&self) {
         let stored = self.raft().metrics().borrow_watched().membership_config.clone();
         let membership = stored.membership();
-        let change = if let [_, .., wanted] = &membership.get_joint_config()[..] {
-            ChangeMembers::ReplaceAllVoters(wanted.clone())
+        let change = if let [_, .., new_voters] = &membership.get_joint_config()[..] {
+            ChangeMembers::ReplaceAllVoters(new_voters.clone())
         } else {
             // A learner at the address of a voter is the sentinel that this voter has replaced.
             let address = |id: &RaftId| membership.get_node(id).map(|member| &member.grpc);

@@ -82,7 +82,7 @@ pub(crate) struct Record {
     pub(crate) kind: Kind,
     /// The log index, or zero if not applicable.
     pub(crate) index: u64,
-    /// Its encoded content.
+    /// The record's encoded content.
     pub(crate) payload: Vec<u8>,
 }
 
@@ -143,7 +143,7 @@ impl Wal {
         let mut tail = Tail::Clean(0);
         for (position, &number) in numbers.iter().enumerate() {
             let path = segment_path(dir, number);
-            let bytes = fs::read(&path).map_err(at(&path))?;
+            let bytes = fs::read(&path).map_err(io_error(&path))?;
             let from = records.len();
             tail = read_segment(&path, number, &bytes, &mut records)?;
             let torn = !matches!(tail, Tail::Clean(_)) && !is_torn_seal(&bytes, tail.offset());
@@ -196,10 +196,10 @@ impl Wal {
             });
         };
         let path = segment_path(dir, last.number);
-        let file = OpenOptions::new().append(true).open(&path).map_err(at(&path))?;
-        if let Tail::Torn(offset) | Tail::Headless(offset) = tail {
+        let file = OpenOptions::new().append(true).open(&path).map_err(io_error(&path))?;
+        if let Tail::Torn(offset) | Tail::PartialHeader(offset) = tail {
             tracing::warn!(file = %path.display(), offset, "truncated the torn tail of the log");
-            file.set_len(offset).and_then(|()| file.sync_all()).map_err(at(&path))?;
+            file.set_len(offset).and_then(|()| file.sync_all()).map_err(io_error(&path))?;
         }
         let mut wal = Wal {
             dir: dir.to_owned(),
@@ -216,8 +216,8 @@ impl Wal {
             Tail::Clean(_) => {}
             // The truncated part may have included the records that must start a segment.
             Tail::Torn(_) => wal.rotate()?,
-            Tail::Headless(_) => {
-                fs::remove_file(&path).map_err(at(&path))?;
+            Tail::PartialHeader(_) => {
+                fs::remove_file(&path).map_err(io_error(&path))?;
                 (wal.file, wal.bytes) = create_segment(dir, last.number, &wal.carried)?;
                 wal.durable = wal.bytes;
             }
@@ -248,7 +248,7 @@ impl Wal {
             }
         }
         let path = segment_path(&self.dir, self.active.number);
-        self.file.write_all(&bytes).inspect_err(|_| self.poisoned = true).map_err(at(&path))?;
+        self.file.write_all(&bytes).inspect_err(|_| self.poisoned = true).map_err(io_error(&path))?;
         self.bytes += bytes.len() as u64;
         Ok(())
     }
@@ -257,7 +257,7 @@ impl Wal {
     pub(crate) fn sync(&mut self) -> Result<(), WalError> {
         self.refuse_if_poisoned()?;
         let path = segment_path(&self.dir, self.active.number);
-        self.file.sync_data().inspect_err(|_| self.poisoned = true).map_err(at(&path))?;
+        self.file.sync_data().inspect_err(|_| self.poisoned = true).map_err(io_error(&path))?;
         self.durable = self.bytes;
         Ok(())
     }
@@ -278,7 +278,7 @@ impl Wal {
                 break;
             }
             let path = segment_path(&self.dir, oldest.number);
-            fs::remove_file(&path).map_err(at(&path))?;
+            fs::remove_file(&path).map_err(io_error(&path))?;
             self.sealed.pop_front();
         }
         Ok(())
@@ -292,7 +292,7 @@ impl Wal {
         let mut seal = Vec::new();
         encode(&mut seal, &SEAL, self.durable);
         let written = self.file.write_all(&seal).and_then(|()| self.file.sync_data());
-        written.map_err(at(&path))?;
+        written.map_err(io_error(&path))?;
         self.sealed.push_back(self.active);
         self.active = Segment { number, index_max: None };
         self.file = file;
@@ -317,13 +317,13 @@ enum Tail {
     /// With a record that was being written when the process or machine died.
     Torn(u64),
     /// Before its header is complete.
-    Headless(u64),
+    PartialHeader(u64),
 }
 
 impl Tail {
     const fn offset(&self) -> u64 {
         match self {
-            Tail::Clean(offset) | Tail::Torn(offset) | Tail::Headless(offset) => *offset,
+            Tail::Clean(offset) | Tail::Torn(offset) | Tail::PartialHeader(offset) => *offset,
         }
     }
 }
@@ -335,7 +335,7 @@ fn read_segment(
     records: &mut Vec<Record>,
 ) -> Result<Tail, WalError> {
     if bytes.len() < SEGMENT_HEADER_BYTES {
-        return Ok(Tail::Headless(0));
+        return Ok(Tail::PartialHeader(0));
     }
     if bytes[..SEGMENT_HEADER_BYTES] != segment_header(number) {
         return Err(WalError::NotASegment { path: path.to_owned() });
@@ -362,8 +362,8 @@ fn is_torn_seal(bytes: &[u8], offset: u64) -> bool {
     let mut seal = Vec::new();
     encode(&mut seal, &SEAL, offset);
     let rest = &bytes[offset as usize..];
-    let begun = rest.iter().zip(&seal).take_while(|(a, b)| a == b).count();
-    rest.len() <= seal.len() && rest[begun..].iter().all(|byte| *byte == 0)
+    let matched = rest.iter().zip(&seal).take_while(|(a, b)| a == b).count();
+    rest.len() <= seal.len() && rest[matched..].iter().all(|byte| *byte == 0)
 }
 
 /// Whether a later record shows that the invalid one at `bad` was fsynced.
@@ -429,7 +429,7 @@ fn create_segment(
         slotward_system::sync_folder(dir)?;
         Ok(file)
     };
-    Ok((create().map_err(at(&path))?, bytes.len() as u64))
+    Ok((create().map_err(io_error(&path))?, bytes.len() as u64))
 }
 
 fn carry(carried: &mut [Option<Record>; 3], record: &Record) {
@@ -452,8 +452,8 @@ fn segment_path(dir: &Path, number: u64) -> PathBuf {
 
 fn segment_numbers(dir: &Path) -> Result<Vec<u64>, WalError> {
     let mut numbers = Vec::new();
-    for file in fs::read_dir(dir).map_err(at(dir))? {
-        let name = file.map_err(at(dir))?.file_name();
+    for file in fs::read_dir(dir).map_err(io_error(dir))? {
+        let name = file.map_err(io_error(dir))?.file_name();
         let digits = name.to_str().and_then(|name| name.strip_prefix("log-"));
         numbers.extend(digits.and_then(|digits| digits.parse::<u64>().ok()));
     }
@@ -466,7 +466,7 @@ fn segment_numbers(dir: &Path) -> Result<Vec<u64>, WalError> {
     Ok(numbers)
 }
 
-fn at(path: &Path) -> impl FnOnce(io::Error) -> WalError + use<> {
+fn io_error(path: &Path) -> impl FnOnce(io::Error) -> WalError + use<> {
     let path = path.to_owned();
     move |source| WalError::Io { path, source }
 }

@@ -19,14 +19,14 @@ fn now() -> UnixMillis {
 }
 
 impl Audit {
-    fn admits(&self, id: CommandId) -> bool {
-        self.0.lock().expect("no holder of this lock panics").should_log(id, now())
+    fn should_log(&self, id: CommandId) -> bool {
+        self.0.lock().expect("the lock is not poisoned").should_log(id, now())
     }
 
     /// Logs the number of suppressed lines. Call periodically.
     pub(super) fn tick(&self) {
         let suppressed =
-            self.0.lock().expect("no holder of this lock panics").take_suppressed(now());
+            self.0.lock().expect("the lock is not poisoned").take_suppressed(now());
         for (id, count) in suppressed {
             let command = TABLE.registry.full_name(id).replace('|', " ");
             tracing::info!(command, count, "audit: more of the same within a minute, left out");
@@ -35,9 +35,9 @@ impl Audit {
 }
 
 /// Logs an executed command if it is audited.
-pub(super) fn record(call: &Call<'_>, id: CommandId, done: &HandlerResult) {
+pub(super) fn record(call: &Call<'_>, id: CommandId, result: &HandlerResult) {
     let is_audited = TABLE.registry.command(id).flags.has(Flags::AUDITED) && !call.skip_audit;
-    if !is_audited || !call.server.audit.admits(id) {
+    if !is_audited || !call.server.audit.should_log(id) {
         return;
     }
     let session = &*call.session;
@@ -49,7 +49,7 @@ pub(super) fn record(call: &Call<'_>, id: CommandId, done: &HandlerResult) {
         address = session.address,
         name = session.name,
         error =
-            done.as_ref().err().map(|error| audited_error(&TABLE.registry, id, call.args, error)),
+            result.as_ref().err().map(|error| audited_error(&TABLE.registry, id, call.args, error)),
         "audit"
     );
 }

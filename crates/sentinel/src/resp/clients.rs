@@ -46,7 +46,7 @@ pub(super) static CLIENT: &[Row] = &[
 pub(crate) struct ClientInfo {
     pub(super) user: Option<Box<[u8]>>,
     is_subscribed: bool,
-    /// Its line in `CLIENT LIST`.
+    /// The client's line in `CLIENT LIST`.
     line: String,
 }
 
@@ -69,12 +69,12 @@ impl Client {
     }
 
     pub(super) fn info(&self) -> ClientInfo {
-        self.info.lock().expect("no holder of this lock panics").clone()
+        self.info.lock().expect("the lock is not poisoned").clone()
     }
 
     /// Refreshes the snapshot from the session.
     pub(super) fn update(&self, session: &Session) {
-        *self.info.lock().expect("no holder of this lock panics") = ClientInfo {
+        *self.info.lock().expect("the lock is not poisoned") = ClientInfo {
             user: session.user.clone(),
             is_subscribed: session.is_subscribed(),
             line: session.describe(),
@@ -179,7 +179,7 @@ fn kill(call: &mut Call<'_>) -> HandlerResult {
     let mut count = 0;
     for client in call.server.clients() {
         let info = client.info();
-        if !conditions.iter().all(|holds| holds(&client, &info)) {
+        if !conditions.iter().all(|condition| condition(&client, &info)) {
             continue;
         }
         if client.id != call.session.id {

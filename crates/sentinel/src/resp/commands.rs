@@ -11,7 +11,7 @@ use slotward_types::{Epoch, REDIS_VERSION, UnixMillis, slot_of};
 
 use super::server::Server;
 use super::session::Session;
-use super::table::{ADMIN, CHANGE, FAST, OPEN, PUBSUB, Row, TABLE};
+use super::table::{ADMIN, AUDITED, FAST, NO_AUTH, PUBSUB, Row, TABLE};
 use super::{audit, clients, sentinel, users, watched};
 use crate::control::{SentinelView, now};
 
@@ -65,13 +65,13 @@ const ABOUT_CLIENTS: (&str, &str) = ("2.4.0", "Manages client connections.");
 pub(super) static COMMANDS: &[Row] = &[
     Row::new("acl", -2, ADMIN, ("6.0.0", "Manages users and permissions."), container)
         .with_subcommands(users::ACL),
-    Row::new("auth", -2, OPEN, ("1.0.0", "Authenticates as a user."), users::auth),
+    Row::new("auth", -2, NO_AUTH, ("1.0.0", "Authenticates as a user."), users::auth),
     Row::new("client", -2, FAST, ABOUT_CLIENTS, container).with_subcommands(clients::CLIENT),
     Row::new("cluster", -2, FAST, ("3.0.0", "Inspects the cluster topology."), container)
         .with_subcommands(CLUSTER),
     Row::new("command", -1, FAST, ("2.8.13", "Describes the commands."), command)
         .with_subcommands(COMMAND),
-    Row::new("hello", -1, OPEN, ("6.0.0", "Negotiates the protocol version."), hello),
+    Row::new("hello", -1, NO_AUTH, ("6.0.0", "Negotiates the protocol version."), hello),
     Row::new("info", -1, FAST, ("1.0.0", "Returns the sentinel's state and statistics."), info),
     Row::new(
         "ping",
@@ -87,21 +87,21 @@ pub(super) static COMMANDS: &[Row] = &[
     Row::new(
         "quit",
         -1,
-        OPEN.and(Flags::WHILE_SUBSCRIBED),
+        NO_AUTH.and(Flags::WHILE_SUBSCRIBED),
         ("1.0.0", "Disconnects the client."),
         quit,
     ),
     Row::new(
         "reset",
         1,
-        OPEN.and(Flags::WHILE_SUBSCRIBED),
+        NO_AUTH.and(Flags::WHILE_SUBSCRIBED),
         ("6.2.0", "Restores the connection's initial state."),
         reset,
     ),
     Row::new("role", 1, FAST, ("2.8.12", "Returns the role and the monitored masters."), role),
     Row::new("sentinel", -2, ADMIN, ("2.8.4", "Manages monitored masters."), container)
         .with_subcommands(sentinel::SUBCOMMANDS),
-    Row::new("shutdown", -1, CHANGE, ("1.0.0", "Stops the sentinel."), shutdown),
+    Row::new("shutdown", -1, AUDITED, ("1.0.0", "Stops the sentinel."), shutdown),
     Row::new("subscribe", -2, PUBSUB, ("2.0.0", "Subscribes to event channels."), subscribe)
         .with_channels(AccessScope::channels(Channels::From(1))),
     Row::new("unsubscribe", -1, PUBSUB, ("2.0.0", "Unsubscribes from channels."), unsubscribe),
@@ -158,12 +158,12 @@ static COMMAND: &[Row] = &[
 /// Executes one command and writes its reply or error.
 pub(crate) fn execute(call: &mut Call<'_>) {
     let reply_start = call.reply.len();
-    let done = admit(call).and_then(|id| {
-        let done = TABLE.handler(id)(call);
-        audit::record(call, id, &done);
-        done
+    let result = admit(call).and_then(|id| {
+        let result = TABLE.handler(id)(call);
+        audit::record(call, id, &result);
+        result
     });
-    if let Err(error) = done {
+    if let Err(error) = result {
         call.reply.truncate(reply_start);
         call.reply.error(&error);
     }
@@ -347,7 +347,7 @@ fn publish(call: &mut Call<'_>) -> HandlerResult {
 fn subscribe(call: &mut Call<'_>) -> HandlerResult {
     for channel in call.args.from(1).iter() {
         call.session.channels.insert(channel.to_vec());
-        confirm(call, b"subscribe", Some(channel));
+        confirm_subscription(call, b"subscribe", Some(channel));
     }
     Ok(())
 }
@@ -355,7 +355,7 @@ fn subscribe(call: &mut Call<'_>) -> HandlerResult {
 fn psubscribe(call: &mut Call<'_>) -> HandlerResult {
     for pattern in call.args.from(1).iter() {
         call.session.patterns.insert(pattern.to_vec());
-        confirm(call, b"psubscribe", Some(pattern));
+        confirm_subscription(call, b"psubscribe", Some(pattern));
     }
     Ok(())
 }
@@ -367,10 +367,10 @@ fn unsubscribe(call: &mut Call<'_>) -> HandlerResult {
     };
     for channel in &named {
         call.session.channels.remove(channel);
-        confirm(call, b"unsubscribe", Some(channel));
+        confirm_subscription(call, b"unsubscribe", Some(channel));
     }
     if named.is_empty() {
-        confirm(call, b"unsubscribe", None);
+        confirm_subscription(call, b"unsubscribe", None);
     }
     Ok(())
 }
@@ -382,18 +382,18 @@ fn punsubscribe(call: &mut Call<'_>) -> HandlerResult {
     };
     for pattern in &named {
         call.session.patterns.remove(pattern);
-        confirm(call, b"punsubscribe", Some(pattern));
+        confirm_subscription(call, b"punsubscribe", Some(pattern));
     }
     if named.is_empty() {
-        confirm(call, b"punsubscribe", None);
+        confirm_subscription(call, b"punsubscribe", None);
     }
     Ok(())
 }
 
-fn confirm(call: &mut Call<'_>, kind: &[u8], what: Option<&[u8]>) {
+fn confirm_subscription(call: &mut Call<'_>, kind: &[u8], channel: Option<&[u8]>) {
     call.reply.push(3);
     call.reply.bulk(kind);
-    call.reply.bulk_or_null(what);
+    call.reply.bulk_or_null(channel);
     call.reply.integer(call.session.subscriptions() as i64);
 }
 
@@ -411,13 +411,13 @@ fn info(call: &mut Call<'_>) -> HandlerResult {
         ("cpu", info_cpu),
         ("sentinel", sentinel::info),
     ];
-    let wanted: Vec<String> =
+    let requested: Vec<String> =
         call.args.from(1).iter().map(|arg| printable(arg, 64).to_lowercase()).collect();
-    let all = wanted.is_empty()
-        || wanted.iter().any(|w| matches!(w.as_str(), "all" | "default" | "everything"));
+    let all = requested.is_empty()
+        || requested.iter().any(|w| matches!(w.as_str(), "all" | "default" | "everything"));
     let texts: Vec<String> = sections
         .iter()
-        .filter(|(name, _)| all || wanted.iter().any(|wanted| wanted == name))
+        .filter(|(name, _)| all || requested.iter().any(|requested| requested == name))
         .map(|(_, section)| section(call))
         .collect();
     call.reply.verbatim("txt", texts.join("\r\n").as_bytes());
@@ -438,8 +438,8 @@ fn info_server(call: &Call<'_>) -> String {
         ("uptime_in_seconds", uptime.to_string()),
         ("uptime_in_days", (uptime / 86_400).to_string()),
     ];
-    let rules = call.server.tls.as_ref().and_then(|tls| tls.configs());
-    let expiry = rules.map(|rules| ("slotward_tls_certificate_expires", rules.expires.to_string()));
+    let configs = call.server.tls.as_ref().and_then(|tls| tls.configs());
+    let expiry = configs.map(|configs| ("slotward_tls_certificate_expires", configs.expires.to_string()));
     section("Server", &fields.into_iter().chain(expiry).collect::<Vec<_>>())
 }
 

@@ -1,6 +1,6 @@
 //! Runs commands in-process for the HTTP endpoints, and authorizes HTTP requests.
 
-use slotward_acl::{AclRequest, DEFAULT};
+use slotward_acl::{AclRequest, DEFAULT_USER};
 use slotward_commands::CommandLookup;
 use slotward_http::{AccessDenied, Credentials};
 use slotward_resp::{Args, OwnedArgs, Reply, Span, Value, decode_value};
@@ -38,22 +38,22 @@ pub(crate) fn run_command(server: &Server, view: &SentinelView, words: &[&str]) 
 
 /// Checks that the request may run `INFO`. Missing or invalid credentials are treated as an
 /// unauthenticated client.
-pub(crate) fn admit(
+pub(crate) fn authorize_http(
     server: &Server,
     credentials: Option<&Credentials>,
 ) -> Result<(), AccessDenied> {
-    let known = |credentials: &Credentials| {
-        let name = if credentials.user.is_empty() { DEFAULT } else { &credentials.user };
+    let authenticate = |credentials: &Credentials| {
+        let name = if credentials.user.is_empty() { DEFAULT_USER } else { &credentials.user };
         let users = server.users();
         users
             .get(name)
             .filter(|user| user.accepts_password(&credentials.password))
             .map(|_| name.into())
     };
-    let name = credentials.and_then(known).or_else(|| users::initial_user(server));
+    let name = credentials.and_then(authenticate).or_else(|| users::initial_user(server));
     let name =
         name.ok_or(AccessDenied::Unauthenticated("a user who may run INFO has to log in"))?;
-    let id = TABLE.registry.by_name(b"info").expect("there is such a command");
+    let id = TABLE.registry.by_name(b"info").expect("INFO is registered");
     let spans = [Span { start: 0, len: 4 }];
     let argv = Args::new(b"info", &spans);
     let request = AclRequest { registry: &TABLE.registry, id, argv, db: 0, databases: 1 };

@@ -17,6 +17,6 @@ mod translate;
 mod users;
 mod watched;
 
-pub(crate) use internal::{admit, run_command};
+pub(crate) use internal::{authorize_http, run_command};
 pub(crate) use server::{Server, serve};
 pub(crate) use users::requires_login;

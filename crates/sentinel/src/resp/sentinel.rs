@@ -13,7 +13,7 @@ use slotward_types::glob_match;
 use slotward_types::host_port;
 
 use super::commands::{Call, FollowUp, HandlerResult, section, text};
-use super::table::{ADMIN, CHANGE, Row, TABLE};
+use super::table::{ADMIN, AUDITED, Row, TABLE};
 use super::watched;
 use crate::control::{SentinelView, now};
 use crate::raft::Member;
@@ -22,10 +22,10 @@ use crate::status;
 /// The subcommands.
 pub(super) static SUBCOMMANDS: &[Row] = &[
     Row::new("ckquorum", 3, ADMIN, ("2.8.4", "Checks whether a failover is possible."), ckquorum),
-    Row::new("config", -4, CHANGE, ("6.2.0", "Shows or changes settings."), watched::config)
+    Row::new("config", -4, AUDITED, ("6.2.0", "Shows or changes settings."), watched::config)
         .with_secrets(Secrets::After(&[("sentinel-pass", 1)])),
     Row::new("debug", -2, ADMIN, ("7.0.0", "Gets or sets internal timers."), watched::debug),
-    Row::new("failover", 3, CHANGE, ("2.8.4", "Starts a manual failover."), failover),
+    Row::new("failover", 3, AUDITED, ("2.8.4", "Starts a manual failover."), failover),
     Row::new("flushconfig", 2, ADMIN, ("2.8.4", "Saves the config file."), watched::save),
     Row::new(
         "get-master-addr-by-name",
@@ -51,7 +51,7 @@ pub(super) static SUBCOMMANDS: &[Row] = &[
     ),
     Row::new("master", 3, ADMIN, ("2.8.4", "Describes a master."), master),
     Row::new("masters", 2, ADMIN, ("2.8.4", "Describes every master."), masters),
-    Row::new("monitor", 6, CHANGE, ("2.8.4", "Adds a master to monitor."), watched::monitor),
+    Row::new("monitor", 6, AUDITED, ("2.8.4", "Adds a master to monitor."), watched::monitor),
     Row::new("myid", 2, ADMIN, ("6.2.0", "Returns this sentinel's ID."), |call| {
         call.reply.bulk(call.server.me.id.as_bytes());
         Ok(())
@@ -63,11 +63,11 @@ pub(super) static SUBCOMMANDS: &[Row] = &[
         ("2.8.4", "Lists running and queued scripts."),
         watched::pending_scripts,
     ),
-    Row::new("remove", 3, CHANGE, ("2.8.4", "Removes a monitored master."), watched::remove),
+    Row::new("remove", 3, AUDITED, ("2.8.4", "Removes a monitored master."), watched::remove),
     Row::new("replicas", 3, ADMIN, ("5.0.0", "Describes a master's replicas."), replicas),
-    Row::new("reset", 3, CHANGE, ("2.8.4", "Clears stale discovery state."), reset),
+    Row::new("reset", 3, AUDITED, ("2.8.4", "Clears stale discovery state."), reset),
     Row::new("sentinels", 3, ADMIN, ("2.8.4", "Describes the other sentinels."), sentinels),
-    Row::new("set", -5, CHANGE, ("2.8.4", "Sets a master's monitoring options."), watched::set)
+    Row::new("set", -5, AUDITED, ("2.8.4", "Sets a master's monitoring options."), watched::set)
         .with_secrets(Secrets::After(&[("auth-pass", 1), ("rename-command", 2)])),
     Row::new(
         "simulate-failure",
@@ -144,7 +144,7 @@ fn masters(call: &mut Call<'_>) -> HandlerResult {
         let master = call.server.watched.with(|state| state.monitor.master(now(), &name));
         entries.extend(master.map(|master| watched::translate_hosts(call, master)));
     }
-    list(call, &entries);
+    write_entries(call, &entries);
     Ok(())
 }
 
@@ -156,7 +156,7 @@ fn master(call: &mut Call<'_>) -> HandlerResult {
             watched::translate_hosts(call, master.unwrap_or_default())
         }
     };
-    entry(call, &fields);
+    write_entry(call, &fields);
     Ok(())
 }
 
@@ -168,7 +168,7 @@ fn replicas(call: &mut Call<'_>) -> HandlerResult {
             let replicas =
                 replicas.into_iter().flatten().map(|fields| watched::translate_hosts(call, fields));
             let replicas: Vec<Fields> = replicas.collect();
-            list(call, &replicas);
+            write_entries(call, &replicas);
             return Ok(());
         }
     };
@@ -176,14 +176,14 @@ fn replicas(call: &mut Call<'_>) -> HandlerResult {
     let nodes = shard.replicas().filter_map(|node| view.topology.nodes.get(&node));
     let nodes = nodes.filter(|node| !node.for_clients.hidden);
     let entries: Vec<Fields> = nodes.map(|node| replica_fields(view, shard, node)).collect();
-    list(call, &entries);
+    write_entries(call, &entries);
     Ok(())
 }
 
 fn sentinels(call: &mut Call<'_>) -> HandlerResult {
     if let MasterRef::Group(name) = lookup_master(call)? {
         let others = call.server.watched.with(|state| state.monitor.sentinels(now(), &name));
-        list(call, &others.unwrap_or_default());
+        write_entries(call, &others.unwrap_or_default());
         return Ok(());
     }
     let view = call.view;
@@ -194,7 +194,7 @@ fn sentinels(call: &mut Call<'_>) -> HandlerResult {
         .filter(|(_, member)| member.id != call.server.me.id)
         .map(|(id, member)| sentinel_fields(view, *id, member))
         .collect();
-    list(call, &entries);
+    write_entries(call, &entries);
     Ok(())
 }
 
@@ -269,7 +269,7 @@ fn reset(call: &mut Call<'_>) -> HandlerResult {
 }
 
 fn help(call: &mut Call<'_>) -> HandlerResult {
-    let container = TABLE.registry.by_name(b"sentinel").expect("this runs one of its subcommands");
+    let container = TABLE.registry.by_name(b"sentinel").expect("SENTINEL is registered");
     let subcommands = TABLE.registry.command(container).subcommands;
     slotward_commands::help("SENTINEL", subcommands, call.reply);
     Ok(())
@@ -282,9 +282,9 @@ pub(crate) fn info(call: &Call<'_>) -> String {
     let lines = shards.chain(watched::info_lines(call)).enumerate();
     let lines: Vec<(String, String)> =
         lines.map(|(index, line)| (format!("master{index}"), line)).collect();
-    let tilted = watched::tilted(call);
+    let tilted = watched::tilt_duration(call);
     let jobs = call.server.watched.jobs();
-    let running = jobs.iter().filter(|job| job.process.is_some()).count();
+    let running = jobs.iter().filter(|job| job.pid.is_some()).count();
     let crashes = call.server.watched.with(|state| *state.monitor.crashes());
     let crashes = u8::from(crashes.after_election) + 2 * u8::from(crashes.after_promotion);
     let seconds = tilted.map_or_else(|| "-1".to_owned(), |since| (since.0 / 1000).to_string());
@@ -329,7 +329,7 @@ enum MasterRef<'a> {
 fn lookup_master<'a>(call: &Call<'a>) -> Result<MasterRef<'a>, String> {
     match text(&call.args[2]).and_then(|name| call.view.topology.shard_named(name)) {
         Some(shard) => Ok(MasterRef::Shard(shard)),
-        None => watched::named(call).map(MasterRef::Group),
+        None => watched::group_name(call).map(MasterRef::Group),
     }
 }
 
@@ -339,7 +339,7 @@ fn majority(view: &SentinelView) -> usize {
 
 /// Counts the reachable voters, including this sentinel.
 fn usable(view: &SentinelView) -> usize {
-    let down = |id| view.silence.get(id).is_some_and(|(_, down)| *down);
+    let down = |id| view.liveness.get(id).is_some_and(|(_, down)| *down);
     view.group.voters.iter().filter(|id| !down(*id)).count()
 }
 
@@ -364,7 +364,7 @@ fn replica_fields(view: &SentinelView, shard: &Shard, node: &Node) -> Fields {
     let mut fields = common_fields(view, &name, node, "slave", status);
     let beat = status.and_then(|status| status.heartbeat.as_ref());
     let up = beat.is_some_and(|beat| matches!(beat.link, LinkState::Up | LinkState::Syncing));
-    let silence = status.map_or(0, |status| status.silence.0);
+    let silence = status.map_or(0, |status| status.since_heartbeat.0);
     let master = view.topology.nodes.get(&shard.master.node);
     fields.extend([
         ("master-link-down-time", if up { 0 } else { silence }.to_string()),
@@ -386,7 +386,7 @@ fn common_fields(
     kind: &str,
     status: Option<&NodeStatus>,
 ) -> Fields {
-    let silence = status.map_or(0, |status| status.silence.0).to_string();
+    let silence = status.map_or(0, |status| status.since_heartbeat.0).to_string();
     let sdown = status.is_some_and(|status| status.sdown);
     let mut fields = vec![
         ("name", name.to_owned()),
@@ -406,7 +406,7 @@ fn common_fields(
         ("last-ping-reply", silence.clone()),
     ]);
     let down_after = view.topology.timing.down_after.0;
-    let down_for = status.map_or(0, |status| status.silence.0.saturating_sub(down_after));
+    let down_for = status.map_or(0, |status| status.since_heartbeat.0.saturating_sub(down_after));
     if sdown {
         fields.push(("s-down-time", down_for.to_string()));
     }
@@ -447,7 +447,7 @@ fn flags(kind: &str, status: Option<&NodeStatus>) -> String {
 }
 
 fn sentinel_fields(view: &SentinelView, id: u64, member: &Member) -> Fields {
-    let (silence, down) = view.silence.get(&id).copied().unwrap_or_default();
+    let (silence, down) = view.liveness.get(&id).copied().unwrap_or_default();
     let (host, port) = host_port::split(&member.resp).unwrap_or((&member.resp, "0"));
     let silence = silence.as_millis().to_string();
     let leader = view.group.leader.and_then(|leader| view.group.members.get(&leader));
@@ -475,12 +475,12 @@ fn sentinel_fields(view: &SentinelView, id: u64, member: &Member) -> Fields {
     fields
 }
 
-fn list(call: &mut Call<'_>, entries: &[Fields]) {
+fn write_entries(call: &mut Call<'_>, entries: &[Fields]) {
     call.reply.array(entries.len());
-    entries.iter().for_each(|fields| entry(call, fields));
+    entries.iter().for_each(|fields| write_entry(call, fields));
 }
 
-fn entry(call: &mut Call<'_>, fields: &Fields) {
+fn write_entry(call: &mut Call<'_>, fields: &Fields) {
     call.reply.map(fields.len());
     for (name, value) in fields {
         call.reply.bulk(name.as_bytes());

@@ -34,7 +34,7 @@ use crate::watched::Watched;
 /// Request size limits. Sentinel commands are short.
 const LIMITS: Limits =
     Limits { bulk_bytes_max: 1 << 20, args_max: 1 << 10, inline_bytes_max: 64 << 10 };
-const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
+const MAX_CLIENTS_ERROR: &[u8] = b"-ERR max number of clients reached\r\n";
 /// Maximum number of connections still unauthenticated after [`AUTH_GRACE`]. The oldest are closed
 /// first.
 const UNAUTHENTICATED_MAX: usize = 256;
@@ -67,7 +67,7 @@ pub(crate) struct Server {
     idle_timeout: Option<Duration>,
     /// The idle timeout for unauthenticated clients.
     auth_timeout: Option<Duration>,
-    /// Its certificates.
+    /// The sentinel's certificates.
     pub(super) tls: Option<Arc<Tls>>,
     /// When the process started.
     pub(crate) started: Instant,
@@ -117,7 +117,7 @@ impl Server {
 
     /// Returns a snapshot of the ACL users.
     pub(crate) fn users(&self) -> Arc<Users> {
-        Arc::clone(&self.users.lock().expect("no holder of this lock panics"))
+        Arc::clone(&self.users.lock().expect("the lock is not poisoned"))
     }
 
     /// Updates the ACL users atomically.
@@ -125,7 +125,7 @@ impl Server {
         &self,
         edit: impl FnOnce(&mut Users) -> HandlerResult,
     ) -> HandlerResult {
-        let mut users = self.users.lock().expect("no holder of this lock panics");
+        let mut users = self.users.lock().expect("the lock is not poisoned");
         let mut changed = Users::clone(&users);
         edit(&mut changed)?;
         *users = Arc::new(changed);
@@ -134,20 +134,20 @@ impl Server {
 
     /// The connections, oldest first.
     pub(super) fn clients(&self) -> Vec<Arc<Client>> {
-        let clients = self.clients.lock().expect("no holder of this lock panics");
+        let clients = self.clients.lock().expect("the lock is not poisoned");
         clients.values().cloned().collect()
     }
 
     /// The number of connected clients.
     pub(super) fn client_count(&self) -> usize {
-        self.clients.lock().expect("no holder of this lock panics").len()
+        self.clients.lock().expect("the lock is not poisoned").len()
     }
 
     /// Closes the oldest unauthenticated connections among those with an id up to `last_id`.
     fn limit_unauthenticated(&self, last_id: u64) {
         let clients = self.clients().into_iter().rev();
-        let late = clients.filter(|client| client.id <= last_id && client.info().user.is_none());
-        late.skip(UNAUTHENTICATED_MAX.min(self.clients_max / 2))
+        let unauthenticated = clients.filter(|client| client.id <= last_id && client.info().user.is_none());
+        unauthenticated.skip(UNAUTHENTICATED_MAX.min(self.clients_max / 2))
             .for_each(|client| client.killed.notify_one());
     }
 
@@ -165,10 +165,10 @@ impl Server {
 /// Accepts connections until the sentinel stops.
 pub(crate) async fn serve(server: Arc<Server>, tls: Option<Arc<Tls>>, listener: TcpListener) {
     let mut log = RateLimitedLog::new(Duration::from_secs(5));
-    let mut spare = SpareDescriptor::default();
+    let mut spare_fd = SpareDescriptor::default();
     // A TLS client cannot be sent an error without a handshake.
-    let reply: &[u8] = if tls.is_some() { b"" } else { TOO_MANY };
-    let mut minute = tokio::time::interval(Duration::from_secs(60));
+    let reply: &[u8] = if tls.is_some() { b"" } else { MAX_CLIENTS_ERROR };
+    let mut audit_timer = tokio::time::interval(Duration::from_secs(60));
     let (mut grace, mut last_id) = (tokio::time::interval(AUTH_GRACE), 0);
     let mut handshakes = Handshakes::default();
     loop {
@@ -180,7 +180,7 @@ pub(crate) async fn serve(server: Arc<Server>, tls: Option<Arc<Tls>>, listener: 
                 continue;
             }
             accepted = listener.accept() => accepted,
-            _ = minute.tick() => {
+            _ = audit_timer.tick() => {
                 server.audit.tick();
                 continue;
             }
@@ -201,7 +201,7 @@ pub(crate) async fn serve(server: Arc<Server>, tls: Option<Arc<Tls>>, listener: 
                 handshakes.add(handshake.abort_handle());
             }
             Err(error)
-                if SpareDescriptor::is_needed(&error) && spare.refuse(&listener, reply) > 0 => {}
+                if SpareDescriptor::is_needed(&error) && spare_fd.refuse(&listener, reply) > 0 => {}
             Err(error) => {
                 log.warn(|| format!("cannot accept a connection: {error}"));
                 tokio::time::sleep(Duration::from_millis(50)).await;
@@ -236,7 +236,7 @@ impl Connection {
         let over_tls = matches!(wire, Wire::Secured(_));
         let (input, mut output) = tokio::io::split(wire);
         if server.client_count() >= server.clients_max {
-            return output.write_all(TOO_MANY).await;
+            return output.write_all(MAX_CLIENTS_ERROR).await;
         }
         let session = Session {
             id: server.total_connections.fetch_add(1, Ordering::Relaxed) + 1,
@@ -268,7 +268,7 @@ impl Connection {
             server
                 .shutdown_clients
                 .lock()
-                .expect("no holder of this lock panics")
+                .expect("the lock is not poisoned")
                 .push((input, output));
             server.stop.send_replace(true);
         }
@@ -442,7 +442,7 @@ struct Registration<'s>(&'s Server, u64);
 
 impl<'s> Registration<'s> {
     fn new(server: &'s Server, client: &Arc<Client>) -> Self {
-        let mut clients = server.clients.lock().expect("no holder of this lock panics");
+        let mut clients = server.clients.lock().expect("the lock is not poisoned");
         clients.insert(client.id, Arc::clone(client));
         Registration(server, client.id)
     }
@@ -450,7 +450,7 @@ impl<'s> Registration<'s> {
 
 impl Drop for Registration<'_> {
     fn drop(&mut self) {
-        let mut clients = self.0.clients.lock().expect("no holder of this lock panics");
+        let mut clients = self.0.clients.lock().expect("the lock is not poisoned");
         clients.remove(&self.1);
     }
 }

@@ -25,11 +25,11 @@ const ANYTIME: Flags = Flags::ANYTIME.and(Flags::NOSCRIPT);
 /// An admin command.
 pub(super) const ADMIN: Flags = ANYTIME.and(Flags::ADMIN);
 /// An audited admin command.
-pub(super) const CHANGE: Flags = ADMIN.and(Flags::AUDITED);
+pub(super) const AUDITED: Flags = ADMIN.and(Flags::AUDITED);
 /// A non-admin command.
 pub(super) const FAST: Flags = ANYTIME.and(Flags::FAST);
 /// Allowed before authentication.
-pub(super) const OPEN: Flags = FAST.and(Flags::NO_AUTH);
+pub(super) const NO_AUTH: Flags = FAST.and(Flags::NO_AUTH);
 /// Allowed on a subscribed RESP2 connection.
 pub(super) const PUBSUB: Flags = ANYTIME.and(Flags::PUBSUB).and(Flags::WHILE_SUBSCRIBED);
 
@@ -87,7 +87,7 @@ pub(super) static TABLE: LazyLock<Table> = LazyLock::new(|| {
     let handlers =
         commands::COMMANDS.iter().flat_map(|row| std::iter::once(row).chain(row.subcommands));
     let handlers = handlers.map(|row| row.run).collect();
-    Table { registry: Registry::of(commands::COMMANDS.iter().map(to_command)), handlers }
+    Table { registry: Registry::from_commands(commands::COMMANDS.iter().map(to_command)), handlers }
 });
 
 impl Table {

@@ -71,7 +71,7 @@ fn status(byte: u8, role: NodeRole, offset: u64) -> NodeStatus {
             rollback_files: 2,
             ahead: false,
         }),
-        silence: Millis(40),
+        since_heartbeat: Millis(40),
         connected: true,
         sdown: false,
         odown: false,
@@ -125,7 +125,7 @@ fn view() -> SentinelView {
             voters: BTreeSet::from([1, 2, 3]),
         },
         name: Some(crate::raft::GroupId(7)),
-        silence: BTreeMap::from([
+        liveness: BTreeMap::from([
             (2, (Duration::from_millis(5000), true)),
             (3, (Duration::from_millis(200), false)),
         ]),
@@ -253,7 +253,7 @@ fn a_master_that_is_down() {
     let mut client = Client::new();
     let master = client.view.nodes.get_mut(&id(1)).unwrap();
     (master.sdown, master.odown, master.connected) = (true, true, false);
-    (master.failing_over, master.silence) = (true, Millis(3200));
+    (master.failing_over, master.since_heartbeat) = (true, Millis(3200));
     expect![[r#"
         *46 name mymaster ip 10.0.0.1 port 6379 runid 0101010101010101010101010101010101010101 flags s_down,o_down,master,disconnected,failover_in_progress link-pending-commands 0 link-refcount 1 failover-state select_slave last-ping-sent 3200 last-ok-ping-reply 3200 last-ping-reply 3200 s-down-time 2000 o-down-time 2000 down-after-milliseconds 1200 info-refresh 3200 role-reported master role-reported-time 3200 config-epoch 3 num-slaves 1 num-other-sentinels 2 quorum 2 failover-timeout 180000 parallel-syncs 1
     "#]].assert_eq(&client.fields("SENTINEL master mymaster"));
@@ -331,7 +331,7 @@ fn miscellaneous_commands() {
 #[test]
 fn too_few_sentinels() {
     let mut client = Client::new();
-    client.view.silence.insert(3, (Duration::from_millis(5000), true));
+    client.view.liveness.insert(3, (Duration::from_millis(5000), true));
     let reply = client.raw_reply("SENTINEL ckquorum mymaster");
     assert!(reply.starts_with("-NOQUORUM 1 usable Sentinels. "), "{reply}");
 }

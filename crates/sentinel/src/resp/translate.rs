@@ -32,14 +32,14 @@ pub(super) fn event(view: &SentinelView, host: &str, message: &str) -> String {
         known.iter().any(|known| host_port::split(known) == Some((at, port)))
     };
     let words: Vec<&str> = message.split(' ').collect();
-    let mut shown: Vec<Cow<'_, str>> = Vec::with_capacity(words.len());
+    let mut translated: Vec<Cow<'_, str>> = Vec::with_capacity(words.len());
     for (index, &word) in words.iter().enumerate() {
         let next = words.get(index + 1).copied().unwrap_or_default();
-        shown.push(match host_port::split(word) {
+        translated.push(match host_port::split(word) {
             _ if is_known(word, next) => host.into(),
             Some((at, port)) if is_known(at, port) => format!("{host}:{port}").into(),
             _ => word.into(),
         });
     }
-    shown.join(" ")
+    translated.join(" ")
 }

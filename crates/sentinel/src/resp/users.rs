@@ -1,25 +1,25 @@
 //! Authentication and permissions, using the rules of the `acl` crate.
 
-use slotward_acl::{AclRequest, DEFAULT, Defaults, Denied, User, Users, valid_name};
-use slotward_commands::{CATEGORIES, CommandId, Secrets, category};
+use slotward_acl::{AclRequest, DEFAULT_USER, Defaults, Denied, User, Users, valid_name};
+use slotward_commands::{ACL_CATEGORIES, CommandId, Secrets, category};
 use slotward_config::Settings;
 
 use super::commands::{Call, HandlerResult, printable};
 use super::server::Server;
 use super::session::Session;
-use super::table::{ADMIN, CHANGE, FAST, Row, TABLE};
+use super::table::{ADMIN, AUDITED, FAST, Row, TABLE};
 
 /// `ACL` and its subcommands.
 pub(super) static ACL: &[Row] = &[
     Row::new("cat", -2, FAST, ("6.0.0", "Lists categories, or a category's commands."), cat),
-    Row::new("deluser", -3, CHANGE, ("6.0.0", "Removes users."), deluser),
+    Row::new("deluser", -3, AUDITED, ("6.0.0", "Removes users."), deluser),
     Row::new("list", 2, ADMIN, ("6.0.0", "Lists each user with its rules."), |call| {
         let users = call.server.users();
         call.reply.array(users.iter().len());
         users.iter().for_each(|(name, user)| call.reply.bulk(&user.line(name)));
         Ok(())
     }),
-    Row::new("setuser", -3, CHANGE, ("6.0.0", "Creates or changes a user."), setuser)
+    Row::new("setuser", -3, AUDITED, ("6.0.0", "Creates or changes a user."), setuser)
         .with_secrets(Secrets::Rules(2)),
     Row::new("users", 2, ADMIN, ("6.0.0", "Lists the usernames."), |call| {
         let users = call.server.users();
@@ -47,20 +47,20 @@ pub(super) fn from_settings(settings: &Settings) -> Result<Users, String> {
         .iter()
         .filter_map(|line| line.split_first())
         .map(|(name, rules)| (name.as_slice(), rules.iter().map(Vec::as_slice)));
-    Users::read(registry, Defaults::default(), default, users).map_err(|error| error.to_string())
+    Users::from_rules(registry, Defaults::default(), default, users).map_err(|error| error.to_string())
 }
 
 /// Whether these settings require clients to authenticate.
 pub(crate) fn requires_login(settings: &Settings) -> bool {
     let is_open = |user: &User| user.is_enabled() && user.is_nopass();
-    from_settings(settings).is_ok_and(|users| !users.get(DEFAULT).is_some_and(is_open))
+    from_settings(settings).is_ok_and(|users| !users.get(DEFAULT_USER).is_some_and(is_open))
 }
 
 /// Returns the user of a new connection: the default user, if it needs no password.
 pub(super) fn initial_user(server: &Server) -> Option<Box<[u8]>> {
     let users = server.users();
-    let default = users.get(DEFAULT)?;
-    (default.is_enabled() && default.is_nopass()).then(|| DEFAULT.into())
+    let default = users.get(DEFAULT_USER)?;
+    (default.is_enabled() && default.is_nopass()).then(|| DEFAULT_USER.into())
 }
 
 /// Whether the connection's user may run this command.
@@ -83,12 +83,12 @@ pub(super) fn check(call: &Call<'_>, id: CommandId) -> HandlerResult {
 
 pub(super) fn auth(call: &mut Call<'_>) -> HandlerResult {
     let (user, password) = match call.args.len() {
-        2 => (DEFAULT, &call.args[1]),
+        2 => (DEFAULT_USER, &call.args[1]),
         3 => (&call.args[1], &call.args[2]),
         _ => return Err("ERR syntax error".into()),
     };
     let users = call.server.users();
-    let open = users.get(DEFAULT).is_some_and(User::is_nopass);
+    let open = users.get(DEFAULT_USER).is_some_and(User::is_nopass);
     if call.args.len() == 2 && open {
         return Err("ERR AUTH <password> called without any password configured for the default \
                     user. Are you sure your configuration is correct?"
@@ -116,8 +116,8 @@ pub(super) fn log_in(
 fn cat(call: &mut Call<'_>) -> HandlerResult {
     let registry = &TABLE.registry;
     let Some(name) = call.args.get(2) else {
-        call.reply.array(CATEGORIES.len());
-        CATEGORIES.iter().for_each(|name| call.reply.bulk(name.as_bytes()));
+        call.reply.array(ACL_CATEGORIES.len());
+        ACL_CATEGORIES.iter().for_each(|name| call.reply.bulk(name.as_bytes()));
         return Ok(());
     };
     let category =
@@ -146,7 +146,7 @@ fn setuser(call: &mut Call<'_>) -> HandlerResult {
 
 fn deluser(call: &mut Call<'_>) -> HandlerResult {
     let names = call.args.from(2);
-    if names.iter().any(|name| name == DEFAULT) {
+    if names.iter().any(|name| name == DEFAULT_USER) {
         return Err("ERR The 'default' user cannot be removed".into());
     }
     let mut removed = 0;

@@ -1,7 +1,7 @@
 //! `SENTINEL` subcommands for groups monitored with the Redis Sentinel protocol, and for peer
 //! sentinels.
 
-use slotward_acl::{DEFAULT, Defaults};
+use slotward_acl::{DEFAULT_USER, Defaults};
 use slotward_config::{SentinelLines, bytes_of, text_of};
 use slotward_failover::Entry;
 use slotward_redis_sentinel::{Address, FailoverRefused, Fields, MasterDownReply};
@@ -24,7 +24,7 @@ pub(super) fn names(call: &Call<'_>) -> Vec<String> {
 }
 
 /// The group that a command names.
-pub(super) fn named(call: &Call<'_>) -> Result<String, String> {
+pub(super) fn group_name(call: &Call<'_>) -> Result<String, String> {
     text(&call.args[2])
         .filter(|name| call.server.watched.has_group(name))
         .map(str::to_owned)
@@ -45,8 +45,8 @@ pub(super) fn translate_hosts(call: &Call<'_>, mut fields: Fields) -> Fields {
 
 /// `SENTINEL FAILOVER` for a watched group.
 pub(super) fn failover(call: &mut Call<'_>, name: &str) -> HandlerResult {
-    let begun = call.server.watched.with(|state| state.monitor.fail_over(now(), name));
-    begun.map_err(|refused| match refused {
+    let started = call.server.watched.with(|state| state.monitor.fail_over(now(), name));
+    started.map_err(|refused| match refused {
         FailoverRefused::Unknown => "ERR No such master with that name".to_owned(),
         FailoverRefused::InProgress => "INPROG Failover already in progress".to_owned(),
         FailoverRefused::NoReplica => "NOGOODSLAVE No suitable replica to promote".to_owned(),
@@ -99,7 +99,7 @@ pub(super) fn monitor(call: &mut Call<'_>) -> HandlerResult {
             return Err("ERR Duplicate master name.".to_owned());
         }
         let lines = lines
-            .with(&["monitor", name, host, port, quorum])
+            .with_line(&["monitor", name, host, port, quorum])
             .map_err(|error| format!("ERR {error}"))?;
         state.config.set_sentinel(lines);
         state.exclude_from_adoption(name, true);
@@ -131,27 +131,27 @@ pub(super) fn remove(call: &mut Call<'_>) -> HandlerResult {
     } else if !call.server.watched.with(is_configured) {
         return Err("ERR No such master with that name".to_owned());
     }
-    forget(call.server, name);
+    remove_monitor(call.server, name);
     save(call)
 }
 
 /// Whether the master is down and a replica is about to be promoted.
 fn has_successor(view: &SentinelView, shard: &Shard) -> bool {
     let is_down = |node: &NodeId| view.nodes.get(node).is_some_and(|status| status.sdown);
-    let is_eligible = |run: &Member| {
-        let node = view.topology.nodes.get(&run.node);
-        *run != shard.master
-            && node.is_some_and(|node| node.member() == *run && node.priority > 0)
-            && !is_down(&run.node)
+    let is_eligible = |member: &Member| {
+        let node = view.topology.nodes.get(&member.node);
+        *member != shard.master
+            && node.is_some_and(|node| node.member() == *member && node.priority > 0)
+            && !is_down(&member.node)
     };
     is_down(&shard.master.node) && shard.in_sync.members.iter().any(is_eligible)
 }
 
-fn forget(server: &Server, name: &str) {
+fn remove_monitor(server: &Server, name: &str) {
     server.watched.with(|state| {
         state.monitor.remove(name);
         state.exclude_from_adoption(name, false);
-        let lines = state.config.settings().sentinel.without(name);
+        let lines = state.config.settings().sentinel.without_master(name);
         state.config.set_sentinel(lines);
     });
 }
@@ -159,9 +159,9 @@ fn forget(server: &Server, name: &str) {
 /// Releases a group from Raft management. Its nodes learn of it from any sentinel.
 pub(super) async fn release(server: &Server, group: &str, epoch: Epoch) -> Result<(), String> {
     server.control.propose(Entry::Release { group: group.to_owned(), epoch }).await?;
-    forget(server, group);
+    remove_monitor(server, group);
     // The release is committed even if the config file cannot be updated.
-    if let Err(error) = write(server) {
+    if let Err(error) = write_config(server) {
         tracing::warn!("{group} was released, but remains in the config file: {error}");
     }
     Ok(())
@@ -182,23 +182,23 @@ pub(super) async fn forget_release(server: &Server, group: String) {
 /// Rewrites the config file and replies. Implements `SENTINEL FLUSHCONFIG`, and runs after every
 /// change.
 pub(super) fn save(call: &mut Call<'_>) -> HandlerResult {
-    write(call.server)?;
+    write_config(call.server)?;
     call.reply.ok();
     Ok(())
 }
 
-fn write(server: &Server) -> Result<(), String> {
+fn write_config(server: &Server) -> Result<(), String> {
     let users = server.users();
     let changed = server.watched.with(|state| {
         let included: Vec<_> = state.included_users().bytes().collect();
-        let named = included.iter().filter_map(|line| line.split_first());
-        let named = named.map(|(name, rules)| (name.as_slice(), rules.iter().map(Vec::as_slice)));
-        let (own, changed) = users.without_included(&TABLE.registry, Defaults::default(), named);
+        let included_rules = included.iter().filter_map(|line| line.split_first());
+        let included_rules = included_rules.map(|(name, rules)| (name.as_slice(), rules.iter().map(Vec::as_slice)));
+        let (own, changed) = users.without_included(&TABLE.registry, Defaults::default(), included_rules);
         let lines = own.iter().map(|(name, user)| user.line(name)).map(|line| {
             let line = text_of(&line);
             line.split(' ').skip(1).map(str::to_owned).collect()
         });
-        let only_default = own.iter().len() == 1 && own.get(DEFAULT).is_some();
+        let only_default = own.iter().len() == 1 && own.get(DEFAULT_USER).is_some();
         if !only_default {
             state.config.set_users(lines.collect());
         }
@@ -226,7 +226,7 @@ pub(super) fn set(call: &mut Call<'_>) -> HandlerResult {
         if lines.monitor(name).is_none() {
             return Err("ERR No such master with that name".to_owned());
         }
-        let mut is_login = false;
+        let mut changes_auth = false;
         while let Some(option) = words.next().map(str::to_ascii_lowercase) {
             let values: Vec<&str> =
                 words.by_ref().take(if option == "rename-command" { 2 } else { 1 }).collect();
@@ -240,20 +240,20 @@ pub(super) fn set(call: &mut Call<'_>) -> HandlerResult {
                 }
                 _ => lines = with_option(&lines, name, &option, &values)?,
             }
-            is_login |= option.starts_with("auth-");
-            changes.push(format!("{option} {}", if is_login { "*" } else { values[0] }));
+            changes_auth |= option.starts_with("auth-");
+            changes.push(format!("{option} {}", if changes_auth { "*" } else { values[0] }));
         }
         let monitor = lines.monitor(name).expect("the monitor exists").clone();
         state.config.set_sentinel(lines);
-        state.monitor.set(name, state.defaults.settings_of(&monitor));
-        if is_login {
+        state.monitor.set_settings(name, state.defaults.settings_of(&monitor));
+        if changes_auth {
             state.monitor.reconnect(name);
         }
         // All Slotward nodes share one `down-after`.
         let monitors = &state.config.settings().sentinel.monitors;
         let down_after = monitors.iter().filter_map(|monitor| monitor.down_after_ms).max();
-        let is_timed = changes.iter().any(|change| change.starts_with("down-after"));
-        let timing = is_timed.then(|| timing(state.config.settings(), down_after));
+        let changes_timing = changes.iter().any(|change| change.starts_with("down-after"));
+        let timing = changes_timing.then(|| timing(state.config.settings(), down_after));
         Ok((state.monitor.master_address(name), timing))
     })?;
     let at = at.map_or_else(String::new, |at| format!("{} {}", at.host, at.port));
@@ -261,7 +261,7 @@ pub(super) fn set(call: &mut Call<'_>) -> HandlerResult {
         call.server.control.publish("+set", format!("master {name} {at} {change}"));
     }
     let topology = &call.view.topology;
-    let is_adopted = call.server.watched.adopts(name);
+    let is_adopted = call.server.watched.is_adoptable(name);
     let released = topology.unmanaged.released.get(name);
     if is_adopted && released.is_some_and(|released| released.master.is_some()) {
         call.follow_up = FollowUp::ForgetRelease(name.to_owned());
@@ -273,7 +273,7 @@ pub(super) fn set(call: &mut Call<'_>) -> HandlerResult {
     save(call)
 }
 
-/// The lines with one option of a group changed.
+/// Returns the directives with one option of a group changed.
 fn with_option(
     lines: &SentinelLines,
     name: &str,
@@ -286,9 +286,9 @@ fn with_option(
     let invalid = |_| format!("ERR Invalid argument '{value:.128}' for SENTINEL SET '{option}'");
     match (option, values) {
         ("quorum", _) => {
-            let monitor = lines.monitor(name).expect("it is watched");
+            let monitor = lines.monitor(name).expect("the monitor exists");
             let port = monitor.port.to_string();
-            lines.with(&["monitor", name, &monitor.host, &port, value]).map_err(invalid)
+            lines.with_line(&["monitor", name, &monitor.host, &port, value]).map_err(invalid)
         }
         ("notification-script" | "client-reconfig-script", _) => {
             if !lines.allow_scripts_reconfig {
@@ -303,10 +303,10 @@ fn with_option(
                 };
                 return Err(format!("ERR {kind} script seems non existing or non executable"));
             }
-            lines.with(&[option, name, value]).map_err(invalid)
+            lines.with_line(&[option, name, value]).map_err(invalid)
         }
-        ("rename-command", [own, theirs]) => {
-            lines.with(&[option, name, &own.to_ascii_uppercase(), theirs]).map_err(invalid)
+        ("rename-command", [command, alias]) => {
+            lines.with_line(&[option, name, &command.to_ascii_uppercase(), alias]).map_err(invalid)
         }
         (
             "down-after-milliseconds"
@@ -318,7 +318,7 @@ fn with_option(
             | "auth-user"
             | "adopt",
             _,
-        ) => lines.with(&[option, name, value]).map_err(invalid),
+        ) => lines.with_line(&[option, name, value]).map_err(invalid),
         _ => Err(unknown()),
     }
 }
@@ -354,13 +354,13 @@ pub(super) fn config(call: &mut Call<'_>) -> HandlerResult {
 
 fn config_get(call: &mut Call<'_>) -> HandlerResult {
     let patterns = call.args.from(3);
-    let is_wanted =
+    let is_match =
         |name: &str| patterns.iter().any(|pattern| glob_match_nocase(pattern, name.as_bytes()));
     let found: Vec<(&str, String)> = call.server.watched.with(|state| {
         let settings = state.config.settings();
         let rows = SETTINGS.iter().map(|(name, read)| (*name, read(&settings.sentinel)));
         let level = [(LOG_LEVEL, settings.loglevel.to_owned())];
-        rows.chain(level).filter(|(name, _)| is_wanted(name)).collect()
+        rows.chain(level).filter(|(name, _)| is_match(name)).collect()
     });
     call.reply.map(found.len());
     for (name, value) in found {
@@ -394,7 +394,7 @@ fn config_set(call: &mut Call<'_>) -> HandlerResult {
                 config.set(&[(LOG_LEVEL, value)], false).map_err(|_| invalid)?;
                 level = Some(config.settings().loglevel);
             } else {
-                let lines = config.settings().sentinel.with(&[&name, value]);
+                let lines = config.settings().sentinel.with_line(&[&name, value]);
                 config.set_sentinel(lines.map_err(|_| invalid)?);
             }
             seen_names.push(name);
@@ -463,11 +463,11 @@ pub(super) fn pending_scripts(call: &mut Call<'_>) -> HandlerResult {
     let jobs = call.server.watched.jobs();
     call.reply.array(jobs.len());
     for job in jobs {
-        let (state, time) = match job.process {
-            Some(_) => ("running", ("run-time", job.at.elapsed())),
+        let (state, time) = match job.pid {
+            Some(_) => ("running", ("run-time", job.start_at.elapsed())),
             None => (
                 "scheduled",
-                ("run-delay", job.at.saturating_duration_since(std::time::Instant::now())),
+                ("run-delay", job.start_at.saturating_duration_since(std::time::Instant::now())),
             ),
         };
         call.reply.map(5);
@@ -476,7 +476,7 @@ pub(super) fn pending_scripts(call: &mut Call<'_>) -> HandlerResult {
         job.argv.iter().for_each(|word| call.reply.bulk(word.as_bytes()));
         for (name, value) in [
             ("flags", state.to_owned()),
-            ("pid", job.process.unwrap_or(0).to_string()),
+            ("pid", job.pid.unwrap_or(0).to_string()),
             (time.0, time.1.as_millis().to_string()),
             ("retry-num", (job.retries + 1).to_string()),
         ] {
@@ -549,6 +549,6 @@ pub(super) fn info_lines(call: &Call<'_>) -> Vec<String> {
 }
 
 /// Returns the time since TILT mode was triggered, if it is active.
-pub(super) fn tilted(call: &Call<'_>) -> Option<Millis> {
-    call.server.watched.with(|state| state.monitor.tilted(now()))
+pub(super) fn tilt_duration(call: &Call<'_>) -> Option<Millis> {
+    call.server.watched.with(|state| state.monitor.tilt_elapsed(now()))
 }

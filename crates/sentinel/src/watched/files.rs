@@ -23,7 +23,7 @@ const STATE_FILE: &str = "watched";
 pub(crate) const REDIS_CONFIG_FILE: &str = "redis-sentinel.conf";
 const MAGIC: [u8; 4] = *b"SWwd";
 /// The directives that clients can change.
-const CHANGEABLE: &[&str] = &["sentinel", "loglevel", "user"];
+const MUTABLE_DIRECTIVES: &[&str] = &["sentinel", "loglevel", "user"];
 
 /// An error rewriting the config file.
 #[derive(Debug, thiserror::Error)]
@@ -34,7 +34,7 @@ pub(crate) struct SaveError(#[from] io::Error);
 pub(super) struct Files {
     dir: PathBuf,
     config: Option<PathBuf>,
-    last: Vec<u8>,
+    last_written: Vec<u8>,
 }
 
 /// The contents of the state file.
@@ -58,30 +58,30 @@ impl Files {
             Some(bytes) => serde_json::from_slice(disk::unseal(MAGIC, &bytes)?)?,
             None => StateFile::default(),
         };
-        Ok((Files { dir, config, last: Vec::new() }, stored))
+        Ok((Files { dir, config, last_written: Vec::new() }, stored))
     }
 
     /// Writes the state file if its contents have changed.
     pub(super) fn persist(
         &mut self,
-        memory: &PersistentState,
+        state: &PersistentState,
         lines: &SentinelLines,
-        kept_out: &BTreeSet<String>,
+        excluded: &BTreeSet<String>,
     ) -> io::Result<()> {
         let configured_address = |name: &String| {
             let monitor = lines.monitor(name)?;
             Some((name.clone(), Address::new(&monitor.host, monitor.port)))
         };
         let stored = StateFile {
-            memory: memory.clone(),
-            told: memory.groups.keys().filter_map(configured_address).collect(),
+            memory: state.clone(),
+            told: state.groups.keys().filter_map(configured_address).collect(),
             lines: self.config.is_none().then(|| lines.lines().to_vec()),
-            kept_out: kept_out.clone(),
+            kept_out: excluded.clone(),
         };
         let bytes = serde_json::to_vec(&stored)?;
-        if bytes != self.last {
+        if bytes != self.last_written {
             disk::replace(&self.dir, STATE_FILE, &disk::seal(MAGIC, &bytes))?;
-            self.last = bytes;
+            self.last_written = bytes;
         }
         Ok(())
     }
@@ -102,12 +102,12 @@ impl Files {
             };
             let Address { host, port } = group.master;
             let line = ["monitor", &name, &host, &port.to_string(), &quorum];
-            lines = lines.with(&line).map_err(io::Error::other)?;
+            lines = lines.with_line(&line).map_err(io::Error::other)?;
         }
         config.set_sentinel(lines);
         let Some(path) = &self.config else { return Ok(()) };
         let text = text_of(&fs::read(path)?);
-        let written = rewrite_only(&text, config, CHANGEABLE);
+        let written = rewrite_only(&text, config, MUTABLE_DIRECTIVES);
         if config.settings().has_secrets() {
             slotward_system::make_private(path);
         }

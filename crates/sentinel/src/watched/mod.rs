@@ -1,5 +1,5 @@
-//! Groups of servers that are no Slotward nodes, or are not to belong to the sentinels' log: the shell
-//! around [`slotward_redis_sentinel::Monitor`].
+//! The I/O driver of [`slotward_redis_sentinel::Monitor`], for groups whose servers are not
+//! Slotward nodes or are excluded from adoption.
 //!
 //! Client tasks, connections and the timer all go through [`Watched::with`], which executes the
 //! effects before releasing its lock. A vote is therefore durable before its reply is sent.
@@ -75,7 +75,7 @@ pub(crate) struct State {
     /// Defaults for per-group settings.
     pub(crate) defaults: Defaults,
     /// Groups that clients have excluded from adoption.
-    kept_out: BTreeSet<String>,
+    excluded: BTreeSet<String>,
     /// The default announced port.
     port: u16,
     files: Files,
@@ -97,7 +97,7 @@ impl Watched {
         let state = State {
             monitor: Monitor::new(now(), me, epoch, seed),
             defaults: Defaults::default(),
-            kept_out: stored.kept_out,
+            excluded: stored.kept_out,
             port,
             config,
             files,
@@ -118,13 +118,14 @@ impl Watched {
         watched.with(|state| state.announce());
         for monitor in &lines.monitors {
             let configured = Address::new(&monitor.host, monitor.port);
-            let known = stored.memory.groups.get(&monitor.name);
-            let known =
-                known.filter(|_| stored.told.get(&monitor.name) == Some(&configured)).cloned();
-            if known.is_some() || !watched.adopts(&monitor.name) {
-                watched.watch(&monitor.name, known);
-                // Hold until we know that the Raft group has not adopted it in the meantime.
-                watched.hold(&monitor.name, true);
+            let persisted = stored.memory.groups.get(&monitor.name);
+            let persisted =
+                persisted.filter(|_| stored.told.get(&monitor.name) == Some(&configured)).cloned();
+            if persisted.is_some() || !watched.is_adoptable(&monitor.name) {
+                watched.watch(&monitor.name, persisted);
+                // Suspend failover until we know that the Raft group has not adopted it in the
+                // meantime.
+                watched.suspend_failover(&monitor.name, true);
             }
         }
         watched.0.handle.spawn(watched.clone().tick());
@@ -142,7 +143,7 @@ impl Watched {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().expect("no holder of this lock panics")
+        self.0.state.lock().expect("the lock is not poisoned")
     }
 
     /// Feeds an event to the monitor.
@@ -150,57 +151,57 @@ impl Watched {
         self.with(|state| state.monitor.step(now(), event));
     }
 
-    /// Starts monitoring a configured group, from its `known` state if any.
-    pub(crate) fn watch(&self, name: &str, known: Option<PersistedGroup>) {
+    /// Starts monitoring a configured group, from its `persisted` state if any.
+    pub(crate) fn watch(&self, name: &str, persisted: Option<PersistedGroup>) {
         self.with(|state| {
             let lines = &state.config.settings().sentinel;
             let Some(monitor) = lines.monitor(name).filter(|_| !state.monitor.has_group(name))
             else {
                 return;
             };
-            let known = known
+            let persisted = persisted
                 .unwrap_or_else(|| settings::state_from_config(monitor, state.monitor.me().id));
             let settings = state.defaults.settings_of(monitor);
-            state.monitor.watch(now(), name, settings, known);
+            state.monitor.watch(now(), name, settings, persisted);
         });
         self.0.group_added.notify_one();
     }
 
     /// Starts monitoring a configured group with this master, unless it is already monitored.
     pub(crate) fn watch_at(&self, name: &str, master: Address) {
-        let known = {
+        let persisted = {
             let state = self.lock();
             let monitor = state.config.settings().sentinel.monitor(name);
             monitor.map(|monitor| settings::state_from_config(monitor, state.monitor.me().id))
         };
-        self.watch(name, known.map(|known| PersistedGroup { master, ..known }));
+        self.watch(name, persisted.map(|persisted| PersistedGroup { master, ..persisted }));
     }
 
     /// Returns the groups to adopt if their servers are Slotward nodes.
-    pub(crate) fn to_adopt(&self) -> Vec<crate::config::Monitor> {
+    pub(crate) fn adoptable(&self) -> Vec<crate::config::Monitor> {
         let state = self.lock();
         let monitors = state.config.settings().sentinel.monitors.iter();
-        let to_adopt = monitors.filter(|monitor| state.adopts(&monitor.name));
-        to_adopt.map(|monitor| crate::config::Monitor::of(monitor, self.0.tls.clone())).collect()
+        let adoptable = monitors.filter(|monitor| state.is_adoptable(&monitor.name));
+        adoptable.map(|monitor| crate::config::Monitor::from_settings(monitor, self.0.tls.clone())).collect()
     }
 
     /// Whether adoption is enabled for this group.
-    pub(crate) fn adopts(&self, name: &str) -> bool {
-        self.lock().adopts(name)
+    pub(crate) fn is_adoptable(&self, name: &str) -> bool {
+        self.lock().is_adoptable(name)
     }
 
     /// Suspends or resumes failover for an adoptable group.
-    pub(crate) fn hold(&self, name: &str, held: bool) {
+    pub(crate) fn suspend_failover(&self, name: &str, suspended: bool) {
         self.with(|state| {
-            if state.adopts(name) {
-                state.monitor.hold(now(), name, held);
+            if state.is_adoptable(name) {
+                state.monitor.set_suspended(now(), name, suspended);
             }
         });
     }
 
     /// Stops monitoring a group that Raft manages or has released.
     pub(crate) fn hand_over(&self, name: &str) {
-        self.with(|state| state.adopts(name) && state.monitor.hand_over(name));
+        self.with(|state| state.is_adoptable(name) && state.monitor.hand_over(name));
     }
 
     /// Returns a snapshot of a watched group.
@@ -271,7 +272,7 @@ impl Watched {
                 }
                 self.0.control.publish(channel, message);
             }
-            Effect::MasterChanged { group, leads, from, to } => {
+            Effect::MasterChanged { group, is_leader: leads, from, to } => {
                 let lines = &state.config.settings().sentinel;
                 let Some(monitor) = lines.monitor(&group) else { return };
                 let role = if leads { "leader" } else { "observer" };
@@ -287,18 +288,18 @@ impl Watched {
 }
 
 impl State {
-    fn adopts(&self, name: &str) -> bool {
+    fn is_adoptable(&self, name: &str) -> bool {
         let monitor = self.config.settings().sentinel.monitor(name);
-        monitor.is_some_and(|monitor| monitor.adopt) && !self.kept_out.contains(name)
+        monitor.is_some_and(|monitor| monitor.adopt) && !self.excluded.contains(name)
     }
 
     /// Disables or enables adoption of a group. Persisted with the next state change.
     pub(crate) fn exclude_from_adoption(&mut self, name: &str, is_excluded: bool) {
         if is_excluded {
-            self.kept_out.insert(name.to_owned());
-            self.monitor.hold(now(), name, false);
+            self.excluded.insert(name.to_owned());
+            self.monitor.set_suspended(now(), name, false);
         } else {
-            self.kept_out.remove(name);
+            self.excluded.remove(name);
         }
     }
 
@@ -317,7 +318,7 @@ impl State {
     /// Writes the state file.
     fn persist(&mut self) -> std::io::Result<()> {
         let lines = &self.config.settings().sentinel;
-        self.files.persist(&self.monitor.persistent_state(), lines, &self.kept_out)
+        self.files.persist(&self.monitor.persistent_state(), lines, &self.excluded)
     }
 
     /// Returns the users defined in included config files.

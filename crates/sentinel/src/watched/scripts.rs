@@ -8,7 +8,7 @@ const RUNNING_MAX: usize = 16;
 const JOBS_MAX: usize = 256;
 const RUN_TIME_MAX: Duration = Duration::from_secs(60);
 /// Initial retry delay. Doubles each time.
-const RETRY_AFTER: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_secs(30);
 const RETRIES_MAX: u32 = 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -18,9 +18,9 @@ pub(crate) struct Job {
     /// The program and its arguments.
     pub(crate) argv: Vec<String>,
     /// The process id, while running.
-    pub(crate) process: Option<u32>,
+    pub(crate) pid: Option<u32>,
     /// The start time, actual or scheduled.
-    pub(crate) at: Instant,
+    pub(crate) start_at: Instant,
     /// Number of retries so far.
     pub(crate) retries: u32,
 }
@@ -44,12 +44,12 @@ impl Scripts {
         }
         let mut argv = vec![program.to_owned()];
         argv.extend(arguments);
-        let mut queue = self.0.lock().expect("no holder of this lock panics");
+        let mut queue = self.0.lock().expect("the lock is not poisoned");
         if queue.jobs.len() >= JOBS_MAX {
             tracing::warn!("{program} was skipped: the script queue is full");
             return;
         }
-        queue.jobs.push((Job { argv, process: None, at: Instant::now(), retries: 0 }, None));
+        queue.jobs.push((Job { argv, pid: None, start_at: Instant::now(), retries: 0 }, None));
         if !queue.has_runner {
             let scripts = self.clone();
             let thread = std::thread::Builder::new().name("sentinel-script".into());
@@ -64,7 +64,7 @@ impl Scripts {
     }
 
     pub(super) fn jobs(&self) -> Vec<Job> {
-        let queue = self.0.lock().expect("no holder of this lock panics");
+        let queue = self.0.lock().expect("the lock is not poisoned");
         queue.jobs.iter().map(|(job, _)| job.clone()).collect()
     }
 
@@ -72,11 +72,11 @@ impl Scripts {
     fn run_queue(self) {
         loop {
             {
-                let mut queue = self.0.lock().expect("no holder of this lock panics");
+                let mut queue = self.0.lock().expect("the lock is not poisoned");
                 queue.jobs.retain_mut(|(job, child)| child.is_none() || !is_done(job, child));
                 let mut running = queue.jobs.iter().filter(|(_, child)| child.is_some()).count();
                 for (job, child) in &mut queue.jobs {
-                    if child.is_none() && running < RUNNING_MAX && job.at <= Instant::now() {
+                    if child.is_none() && running < RUNNING_MAX && job.start_at <= Instant::now() {
                         start(job, child);
                         running += 1;
                     }
@@ -94,9 +94,9 @@ impl Scripts {
 fn start(job: &mut Job, child: &mut Option<Child>) {
     let mut command = Command::new(&job.argv[0]);
     command.args(&job.argv[1..]).stdin(Stdio::null()).stdout(Stdio::null());
-    job.at = Instant::now();
+    job.start_at = Instant::now();
     match command.spawn() {
-        Ok(started) => (job.process, *child) = (Some(started.id()), Some(started)),
+        Ok(started) => (job.pid, *child) = (Some(started.id()), Some(started)),
         Err(error) => {
             tracing::warn!("cannot run {}: {error}", job.argv[0]);
             retry(job);
@@ -108,7 +108,7 @@ fn start(job: &mut Job, child: &mut Option<Child>) {
 fn is_done(job: &mut Job, child: &mut Option<Child>) -> bool {
     let Some(process) = child else { return true };
     let status = match process.try_wait() {
-        Ok(None) if job.at.elapsed() < RUN_TIME_MAX => return false,
+        Ok(None) if job.start_at.elapsed() < RUN_TIME_MAX => return false,
         Ok(None) => {
             tracing::warn!("{} timed out; killing it", job.argv[0]);
             // It may have just exited.
@@ -135,7 +135,7 @@ fn is_done(job: &mut Job, child: &mut Option<Child>) -> bool {
 }
 
 fn retry(job: &mut Job) {
-    job.process = None;
-    job.at = Instant::now() + RETRY_AFTER * 2_u32.pow(job.retries);
+    job.pid = None;
+    job.start_at = Instant::now() + RETRY_DELAY * 2_u32.pow(job.retries);
     job.retries += 1;
 }

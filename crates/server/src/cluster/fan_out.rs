@@ -30,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The delay before retrying slots that no reply covered.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Allowance for a reply's slot list, on top of its payload.
-const EXTRA_BYTES: usize = 1 << 20;
+const SLOT_LIST_BYTES_MAX: usize = 1 << 20;
 
 /// A query that each shard evaluates on its own slots.
 pub(crate) trait ShardQuery: Sized {
@@ -75,25 +75,25 @@ pub(crate) async fn query_all<Q: ShardQuery>(
     if !call.live.settings.cluster_enabled {
         return Ok(query.run_local(call, &SlotRanges::full()).await?.parts);
     }
-    if call.held.is_some() {
+    if call.locked.is_some() {
         return Err(CmdError::text(
             "ERR A cluster-wide command cannot run inside a transaction or a script",
         ));
     }
-    let (mut left, mut parts) = (SlotRanges::full(), Vec::new());
+    let (mut uncovered, mut parts) = (SlotRanges::full(), Vec::new());
     let deadline = Instant::now() + QUERY_TIMEOUT;
     loop {
-        let plan = Plan::new(call, &mut left)?;
+        let plan = Plan::new(call, &mut uncovered)?;
         let coordinator =
             Coordinator { node: call.node, worker: call.worker.index.into(), db: call.conn.db };
         let others = plan
-            .others
+            .remotes
             .into_iter()
             .map(|other| other.spawn_query(&coordinator, (Q::KIND, words), deadline));
         let others: Vec<_> = others.collect();
         let mut replies = Vec::new();
-        if !plan.own.is_empty() {
-            replies.push(query.run_local(call, &plan.own).await?);
+        if !plan.local.is_empty() {
+            replies.push(query.run_local(call, &plan.local).await?);
         }
         for other in others {
             // The task always replies unless the node is shutting down.
@@ -104,13 +104,13 @@ pub(crate) async fn query_all<Q: ShardQuery>(
         }
         for reply in replies {
             // Covered slots are never requested again, so none can be reported twice.
-            assert!(left.includes(&reply.slots), "a reply covers slots that were not requested");
-            left.remove(&reply.slots);
+            assert!(uncovered.includes(&reply.slots), "a reply covers slots that were not requested");
+            uncovered.remove(&reply.slots);
             parts.extend(reply.parts);
         }
-        let Some(first) = left.slots().next() else { return Ok(parts) };
+        let Some(first) = uncovered.slots().next() else { return Ok(parts) };
         if Instant::now() > deadline {
-            let count = left.count();
+            let count = uncovered.count();
             let text = format!("CLUSTERDOWN {count} slots are unavailable, including slot {first}");
             return Err(CmdError::Other(text.into()));
         }
@@ -151,8 +151,8 @@ struct Coordinator<'a> {
 
 /// The assignment of slots to nodes.
 struct Plan {
-    own: SlotRanges,
-    others: Vec<RemoteNode>,
+    local: SlotRanges,
+    remotes: Vec<RemoteNode>,
 }
 
 /// A remote node and the slots to query there.
@@ -171,7 +171,7 @@ impl Plan {
         let map = call.node.slot_map.load();
         let topology = map.topology();
         let (mut plan, mut owned) =
-            (Plan { own: SlotRanges::new(), others: Vec::new() }, SlotRanges::new());
+            (Plan { local: SlotRanges::new(), remotes: Vec::new() }, SlotRanges::new());
         for shard in topology.shards.values() {
             let wanted = shard.slots.intersection(slots);
             owned.extend(&wanted);
@@ -180,10 +180,10 @@ impl Plan {
             }
             let id = shard.master.node;
             if map.me() == Some(id) {
-                plan.own = wanted;
+                plan.local = wanted;
             } else if let Some(node) = topology.nodes.get(&id) {
                 let (host, port) = (node.host.clone(), node.port_for(settings.tls_cluster));
-                plan.others.push(RemoteNode { id, host, port, slots: wanted });
+                plan.remotes.push(RemoteNode { id, host, port, slots: wanted });
             }
         }
         if owned != *slots {
@@ -216,11 +216,11 @@ impl RemoteNode {
         words.extend(query.iter());
         encode_command(&mut out, words);
         let count = if password.is_empty() { 1 } else { 2 };
-        let bytes_max = live.data.string_bytes_max + EXTRA_BYTES;
+        let bytes_max = live.data.string_bytes_max + SLOT_LIST_BYTES_MAX;
         let (sender, receiver) = oneshot::channel();
         coordinator.node.spawn_on(coordinator.worker, move |worker| async move {
             let node = worker.node.clone();
-            let reply = self.reply(&node, (&out, count, bytes_max), deadline).await;
+            let reply = self.request(&node, (&out, count, bytes_max), deadline).await;
             let reply = reply.inspect_err(|error| {
                 tracing::debug!(%error, node = %self.id, "fan-out query failed");
             });
@@ -230,7 +230,7 @@ impl RemoteNode {
         receiver
     }
 
-    async fn reply(
+    async fn request(
         &self,
         node: &Arc<Node>,
         (out, count, bytes_max): (&[u8], usize, usize),
@@ -257,8 +257,8 @@ impl RemoteNode {
             };
             match self.while_master(node, exchange, deadline).await {
                 Ok((stream, mut replies)) => {
-                    sockets.keep(Purpose::FanOut, &self.host, self.port, stream);
-                    return self.read(replies.pop().expect("exchange returns all replies"));
+                    sockets.put(Purpose::FanOut, &self.host, self.port, stream);
+                    return self.parse_reply(replies.pop().expect("exchange returns all replies"));
                 }
                 // The cached connection may have been closed. Retry on a new one.
                 Err(error) if was_cached && error.kind() != io::ErrorKind::TimedOut => {}
@@ -291,7 +291,7 @@ impl RemoteNode {
         }
     }
 
-    fn read(&self, reply: Value) -> io::Result<(SlotRanges, Vec<u8>)> {
+    fn parse_reply(&self, reply: Value) -> io::Result<(SlotRanges, Vec<u8>)> {
         let reply = match reply {
             Value::Array(items) => <[Value; 2]>::try_from(items).ok(),
             Value::Error(text) => return Err(io::Error::other(text)),
@@ -335,7 +335,7 @@ pub(crate) async fn reply<Q: ShardQuery>(call: &mut NodeCall<'_>) -> CommandResu
 /// Whether this node replies for the slot. During a key-by-key migration, it reports the keys that
 /// it still has.
 pub(crate) fn is_served(node: &Node, slot: Slot) -> bool {
-    node.served.contains(slot)
+    node.served_slots.contains(slot)
         || node.open_slots.is_open(slot) && node.slot_map.load().is_mine(slot)
 }
 

@@ -38,22 +38,22 @@ pub(crate) struct OpenSlots {
     /// Slots of another shard that the last `DELSLOTS` here has named.
     disowned: Mutex<SlotRanges>,
     /// The last slot that changed its owner while it was migrating.
-    last_left: Mutex<Option<Slot>>,
+    last_migrated: Mutex<Option<Slot>>,
     in_flight: Mutex<BTreeSet<(DbIndex, Vec<u8>)>>,
 }
 
 /// A key that `MIGRATE` is sending. It counts as present even if a client deletes it: `ASK` would lead to the old copy.
-pub(crate) struct InFlight {
+pub(crate) struct InFlightKey {
     node: Arc<Node>,
     key: (DbIndex, Vec<u8>),
 }
 
-impl InFlight {
+impl InFlightKey {
     /// The caller must hold the lock of the key's slot.
-    pub(crate) fn new(node: &Arc<Node>, db: DbIndex, name: &[u8]) -> InFlight {
+    pub(crate) fn new(node: &Arc<Node>, db: DbIndex, name: &[u8]) -> InFlightKey {
         let key = (db, name.to_vec());
         node.open_slots.in_flight.lock().insert(key.clone());
-        InFlight { node: Arc::clone(node), key }
+        InFlightKey { node: Arc::clone(node), key }
     }
 
     /// False once another `MIGRATE` of the same key has ended.
@@ -62,7 +62,7 @@ impl InFlight {
     }
 }
 
-impl Drop for InFlight {
+impl Drop for InFlightKey {
     fn drop(&mut self) {
         self.node.open_slots.in_flight.lock().remove(&self.key);
     }
@@ -87,7 +87,7 @@ impl OpenSlots {
 
     /// Whether the slot is migrating or importing, or was the last to migrate away.
     pub(crate) fn is_or_was_open(&self, slot: Slot) -> bool {
-        self.is_open(slot) || *self.last_left.lock() == Some(slot)
+        self.is_open(slot) || *self.last_migrated.lock() == Some(slot)
     }
 
     /// Lets the next `ADDSLOTS` take these slots from their owner.
@@ -132,7 +132,7 @@ pub(crate) fn set(node: &Node, slot: Slot, open: Option<OpenSlotState>) {
     let map = node.slot_map.load();
     let is_migrating = matches!(open, Some(OpenSlotState::Migrating(_)));
     log_slots(node, &map, &slots);
-    node.served.put(slot, map.is_mine(slot) && !is_migrating && !is_down(node, &map));
+    node.served_slots.set_slot(slot, map.is_mine(slot) && !is_migrating && !is_down(node, &map));
 }
 
 /// Publishes which slots are served here.
@@ -151,14 +151,14 @@ pub(crate) fn publish(node: &Node, map: &SlotMap) {
     }
     slots.retain(|slot, (open, origin)| {
         if matches!(open, OpenSlotState::Migrating(_)) && !is_ours(slot) {
-            *node.open_slots.last_left.lock() = Some(*slot);
+            *node.open_slots.last_migrated.lock() = Some(*slot);
             node.moves.note_removal(*slot);
         }
         *origin == Origin::ThisNode && matches!(open, OpenSlotState::Migrating(_)) == is_ours(slot)
     });
     if let Some(shard) = shard.filter(|shard| Some(shard.master.node) == map.me()) {
         let master = |id| map.topology().shards.get(&id).map(|other| other.master.node);
-        slots.extend(map.topology().moves.open_at(shard.id).filter_map(|(slot, open)| {
+        slots.extend(map.topology().moves.open_slots_of(shard.id).filter_map(|(slot, open)| {
             let open = match open {
                 OpenSlot::Migrating(to) => OpenSlotState::Migrating(master(to)?),
                 OpenSlot::Importing(from) => OpenSlotState::Importing(master(from)?),
@@ -166,13 +166,13 @@ pub(crate) fn publish(node: &Node, map: &SlotMap) {
             Some((slot, (open, Origin::Topology)))
         }));
     }
-    let closed = node.moves.closed(map.topology(), shard.map(|shard| shard.id));
+    let unservable = node.moves.unservable_slots(map.topology(), shard.map(|shard| shard.id));
     let is_down = is_down(node, map);
     let is_served = |slot| {
-        !is_down && map.is_mine(slot) && !slots.contains_key(&slot) && !closed.contains(slot)
+        !is_down && map.is_mine(slot) && !slots.contains_key(&slot) && !unservable.contains(slot)
     };
     log_slots(node, map, &slots);
-    node.served.set(is_served);
+    node.served_slots.rebuild(is_served);
     node.observe.slot_costs.reset(|slot| !is_ours(&slot));
 }
 
@@ -220,7 +220,7 @@ impl ExecutionContext<'_> {
         slots: &[Slot],
     ) -> Result<(), CmdError> {
         match *slots {
-            [slot] if !self.node.served.contains(slot) && self.node.open_slots.is_open(slot) => {
+            [slot] if !self.node.served_slots.contains(slot) && self.node.open_slots.is_open(slot) => {
                 let Some(guard) = self.node.keyspace.try_lock(slot) else { return Ok(()) };
                 let (keys, is_asking) = (self.keys_of(id, argv), self.conn.asking);
                 self.route_keys(keys, flags, is_asking, slot, &mut Locked::from(guard))
@@ -239,7 +239,7 @@ impl ExecutionContext<'_> {
     ) -> Result<(), CmdError> {
         let is_asking = std::mem::take(&mut self.conn.asking);
         match *slots {
-            [slot] if !self.node.served.contains(slot) => {
+            [slot] if !self.node.served_slots.contains(slot) => {
                 let keys = queue.flat_map(|(id, argv)| self.keys_of(id, argv)).collect();
                 self.route_keys(keys, flags, is_asking, slot, locked)
             }
@@ -260,9 +260,9 @@ impl ExecutionContext<'_> {
         let Some(open) = self.node.open_slots.get(slot) else { return self.route(slot, flags) };
         keys.sort_unstable();
         keys.dedup();
-        let (node, view) = (self.node, self.admission);
-        let limits = &view.live.data.limits;
-        let mut db = Db::new(node.keyspace, locked, self.conn.db, view.now, view.policy, limits);
+        let (node, admission) = (self.node, self.admission);
+        let limits = &admission.live.data.limits;
+        let mut db = Db::new(node.keyspace, locked, self.conn.db, admission.now, admission.expiry_policy, limits);
         let exists = |key: &&&[u8]| {
             db.expires_at(&node.keyspace.key(key)).is_some()
                 || node.open_slots.in_flight.lock().contains(&(self.conn.db, key.to_vec()))
@@ -272,14 +272,14 @@ impl ExecutionContext<'_> {
         if found == 0 && matches!(open, OpenSlotState::Migrating(_)) && self.conn.awaits_in_sync {
             // `ASK` implies that the keys have migrated. A successor that still had them would undo
             // the client's next write.
-            self.conn.guard_in_slot(view.role);
-            self.conn.depend_on_log(Some(node.replication.end_of(slot)));
+            self.conn.pin_role_in_slot(admission.role);
+            self.conn.depend_on_log(Some(node.replication.slot_offset(slot)));
         }
         match open {
             OpenSlotState::Migrating(to) if found == 0 && !keys.is_empty() => {
                 let map = node.slot_map.load();
                 let target = map.topology().nodes.get(&to).ok_or(CmdError::text(TRY_AGAIN))?;
-                let client = self.conn.client.viewpoint(&view.live.settings);
+                let client = self.conn.client.viewpoint(&admission.live.settings);
                 Err(CmdError::Other(Route::ask(slot, target, &client).into()))
             }
             OpenSlotState::Importing(_) if !is_asking => self.route(slot, flags),

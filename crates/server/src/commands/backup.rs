@@ -19,8 +19,8 @@ use crate::platform::clock;
 pub(super) fn times(call: &mut NodeCall<'_>) -> CommandResult {
     let seconds = u64::try_from(call.int(2)?).map_err(|_| CmdError::NotAnInteger)?;
     let node = call.node;
-    let word = node.role.load();
-    if !word.is_master() || !node.role.holds_lease(word) || !node.replication.wants_writes() {
+    let role = node.role.load();
+    if !role.is_master() || !node.role.holds_lease(role) || !node.replication.wants_writes() {
         return Err(CmdError::text(
             "ERR This node is not currently writing to its replication log",
         ));
@@ -58,7 +58,7 @@ pub(super) fn record_backup_time(call: &mut NodeCall<'_>) -> CommandResult {
     if call.node.backed_up_at.fetch_max(at, Ordering::Relaxed) < at {
         call.node.spawn_on(0, |worker| async move {
             let node = Arc::clone(&worker.node);
-            drop(tokio::task::spawn_blocking(move || store_time(&node)));
+            drop(tokio::task::spawn_blocking(move || store_backup_time(&node)));
         });
     }
     call.reply.ok();
@@ -69,7 +69,7 @@ fn path(node: &Node) -> PathBuf {
     format!("slotward-last-backup-{}", node.live.load().settings.own_port()).into()
 }
 
-fn store_time(node: &Node) {
+fn store_backup_time(node: &Node) {
     static WRITING: Mutex<()> = Mutex::new(());
     let _guard = WRITING.lock();
     let text = format!("{}\n", node.backed_up_at.load(Ordering::Relaxed));
@@ -79,7 +79,7 @@ fn store_time(node: &Node) {
 }
 
 /// Loads the persisted time of the last backup.
-pub(crate) fn load_time(node: &Node) {
+pub(crate) fn load_backup_time(node: &Node) {
     let text = std::fs::read_to_string(path(node)).unwrap_or_default();
     node.backed_up_at.store(text.trim().parse().unwrap_or(0), Ordering::Relaxed);
 }

@@ -7,14 +7,14 @@ use super::client_filter::Filter;
 use super::{ADMIN, ANYTIME, NODE, container, row};
 use crate::execution::blocking::{self, UnblockMode};
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
-use crate::execution::conn::Replies;
-use crate::execution::in_sync::{NO_SET, WriteAcks};
+use crate::execution::conn::ReplyMode;
+use crate::execution::in_sync::{NO_IN_SYNC_SET, WriteAcks};
 use crate::platform::clock;
 use crate::services::clients::{Client, mark};
 use crate::services::pause::Paused;
 use crate::services::tracking;
 
-const fn sub(
+const fn subcommand(
     name: &'static str,
     arity: i16,
     flags: Flags,
@@ -42,15 +42,15 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
     container("client", Group::Connection, "2.4.0", "Inspects and manages client connections."),
     &[
         NodeCommand::new(
-            sub("id", 2, NODE, "5.0.0", "Returns the connection's ID.", &[]),
+            subcommand("id", 2, NODE, "5.0.0", "Returns the connection's ID.", &[]),
             Handler::Immediate(id),
         ),
         NodeCommand::new(
-            sub("getname", 2, NODE, "2.6.9", "Returns the connection's name.", &[]),
+            subcommand("getname", 2, NODE, "2.6.9", "Returns the connection's name.", &[]),
             Handler::Immediate(getname),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "setname",
                 3,
                 NODE,
@@ -62,7 +62,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(setname),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "setinfo",
                 4,
                 NODE,
@@ -74,12 +74,12 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(setinfo),
         ),
         NodeCommand::new(
-            sub("info", 2, NODE, "6.2.0", "Returns this connection's properties.", &[])
+            subcommand("info", 2, NODE, "6.2.0", "Returns this connection's properties.", &[])
                 .with_tips(&["nondeterministic_output"]),
             Handler::Immediate(info),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "list",
                 -2,
                 ADMIN,
@@ -95,7 +95,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(list),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "kill",
                 -3,
                 ADMIN,
@@ -106,7 +106,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(kill),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "reply",
                 3,
                 NODE,
@@ -120,7 +120,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(reply),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "no-evict",
                 3,
                 ADMIN,
@@ -131,7 +131,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(no_evict),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "no-touch",
                 3,
                 NODE,
@@ -142,7 +142,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(no_touch),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "max-staleness",
                 3,
                 NODE,
@@ -153,7 +153,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(max_staleness),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "write-acks",
                 3,
                 NODE,
@@ -171,7 +171,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(write_acks),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "pause",
                 -3,
                 ADMIN,
@@ -186,11 +186,11 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Exclusive(pause),
         ),
         NodeCommand::new(
-            sub("unpause", 2, ADMIN, "6.2.0", "Resumes paused clients.", &[]),
+            subcommand("unpause", 2, ADMIN, "6.2.0", "Resumes paused clients.", &[]),
             Handler::Immediate(unpause),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "unblock",
                 -3,
                 ADMIN,
@@ -201,7 +201,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(unblock),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "getredir",
                 2,
                 NODE,
@@ -212,7 +212,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(tracking::getredir),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "trackinginfo",
                 2,
                 NODE,
@@ -223,7 +223,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(tracking::trackinginfo),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "tracking",
                 -3,
                 NODE,
@@ -234,7 +234,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(tracking::tracking),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "caching",
                 3,
                 NODE,
@@ -245,7 +245,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(tracking::caching),
         ),
         NodeCommand::new(
-            sub("help", 2, ANYTIME, "5.0.0", "Lists the subcommands.", &[]),
+            subcommand("help", 2, ANYTIME, "5.0.0", "Lists the subcommands.", &[]),
             Handler::Immediate(help),
         ),
     ],
@@ -358,13 +358,13 @@ fn kill(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn reply(call: &mut NodeCall<'_>) -> CommandResult {
     if call.is_word(2, "ON") {
-        call.conn.replies = Replies::On;
+        call.conn.reply_mode = ReplyMode::On;
         call.reply.ok();
     } else if call.is_word(2, "OFF") {
-        call.conn.replies = Replies::Off;
+        call.conn.reply_mode = ReplyMode::Off;
     } else if call.is_word(2, "SKIP") {
-        if call.conn.replies != Replies::Off {
-            call.conn.replies = Replies::SkipNext;
+        if call.conn.reply_mode != ReplyMode::Off {
+            call.conn.reply_mode = ReplyMode::SkipNext;
         }
     } else {
         return Err(CmdError::Syntax);
@@ -384,14 +384,14 @@ fn on_or_off(call: &NodeCall<'_>) -> Result<bool, CmdError> {
 
 fn no_evict(call: &mut NodeCall<'_>) -> CommandResult {
     let on = on_or_off(call)?;
-    call.conn.client.mark(mark::NO_EVICT, on);
+    call.conn.client.set_flag(mark::NO_EVICT, on);
     call.reply.ok();
     Ok(())
 }
 
 fn no_touch(call: &mut NodeCall<'_>) -> CommandResult {
     let on = on_or_off(call)?;
-    call.conn.client.mark(mark::NO_TOUCH, on);
+    call.conn.client.set_flag(mark::NO_TOUCH, on);
     call.conn.no_touch = on;
     call.reply.ok();
     Ok(())
@@ -414,7 +414,7 @@ fn write_acks(call: &mut NodeCall<'_>) -> CommandResult {
     let chosen = words.into_iter().find(|(word, _)| call.is_word(2, word));
     let (_, acks) = chosen.ok_or(CmdError::Syntax)?;
     if acks == WriteAcks::InSync && !call.role.is_managed() {
-        return Err(CmdError::text(NO_SET));
+        return Err(CmdError::text(NO_IN_SYNC_SET));
     }
     call.conn.set_write_acks(call.node, acks);
     call.conn.refresh_ack_mode(call.role, call.live.in_sync);
@@ -428,14 +428,14 @@ fn pause(call: &mut NodeCall<'_>) -> CommandResult {
         .ok()
         .and_then(|ms| u64::try_from(ms).ok())
         .ok_or(CmdError::text("ERR timeout is not an integer or out of range"))?;
-    let what = match call.argv.len() {
+    let mode = match call.argv.len() {
         3 => Paused::Everything,
         4 if call.is_word(3, "ALL") => Paused::Everything,
         4 if call.is_word(3, "WRITE") => Paused::Writes,
         _ => return Err(CmdError::Syntax),
     };
     let until = clock::boot_now().0.saturating_add(timeout);
-    call.node.pause.begin(what, Millis(until));
+    call.node.pause.begin(mode, Millis(until));
     call.reply.ok();
     Ok(())
 }
@@ -454,10 +454,10 @@ fn unblock(call: &mut NodeCall<'_>) -> CommandResult {
         return Err(CmdError::text("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
     }
     let is_error = call.argv.len() == 4 && call.is_word(3, "ERROR");
-    let force = if is_error { UnblockMode::Error } else { UnblockMode::Timeout };
+    let mode = if is_error { UnblockMode::Error } else { UnblockMode::Timeout };
     let client = u64::try_from(id).ok().and_then(|id| call.node.clients.get(id));
-    let ended = client.is_some_and(|client| blocking::unblock(call.node, &client, force));
-    call.reply.integer(i64::from(ended));
+    let unblocked = client.is_some_and(|client| blocking::unblock(call.node, &client, mode));
+    call.reply.integer(i64::from(unblocked));
     Ok(())
 }
 

@@ -6,7 +6,7 @@ use slotward_commands::{CmdError, parse_integer};
 use slotward_types::host_port;
 
 use crate::execution::call::NodeCall;
-use crate::services::clients::{Client, LETTERS};
+use crate::services::clients::{Client, FLAG_LETTERS};
 
 /// One filter condition.
 enum Condition {
@@ -36,7 +36,7 @@ const OPTIONS: &[(&str, bool, ParseValue)] = &[
         let user = call.text(at);
         match call.node.acl.has_user(user.as_bytes()) {
             true => Ok(Condition::User(user)),
-            false => Err(other(format!("ERR No such user '{user}'"))),
+            false => Err(text_error(format!("ERR No such user '{user}'"))),
         }
     }),
     ("ADDR", true, |call, at| Ok(Condition::Address(call.text(at)))),
@@ -47,10 +47,10 @@ const OPTIONS: &[(&str, bool, ParseValue)] = &[
     ("LIB-VER", true, |call, at| Ok(Condition::LibVersion(call.text(at)))),
     ("FLAGS", true, |call, at| {
         let flags = call.text(at);
-        let is_known = |flag| flag == 'N' || LETTERS.iter().any(|(_, known)| *known == flag);
+        let is_known = |flag| flag == 'N' || FLAG_LETTERS.iter().any(|(_, known)| *known == flag);
         match flags.chars().all(is_known) {
             true => Ok(Condition::Flags(flags)),
-            false => Err(other(format!("ERR Unknown flags found in the provided filter: {flags}"))),
+            false => Err(text_error(format!("ERR Unknown flags found in the provided filter: {flags}"))),
         }
     }),
     ("DB", true, |call, at| {
@@ -61,20 +61,20 @@ const OPTIONS: &[(&str, bool, ParseValue)] = &[
             .ok()
             .filter(|db| *db < count)
             .map(Condition::Db)
-            .ok_or_else(|| other(format!("ERR DB number should be between 0 and {}", count - 1)))
+            .ok_or_else(|| text_error(format!("ERR DB number should be between 0 and {}", count - 1)))
     }),
     ("MAXAGE", false, |call, at| seconds(call, at, "maxage").map(Condition::AgeSeconds)),
     ("IDLE", false, |call, at| seconds(call, at, "idle").map(Condition::IdleSeconds)),
 ];
 
-fn other(text: String) -> CmdError {
+fn text_error(text: String) -> CmdError {
     CmdError::Other(text.into())
 }
 
 fn seconds(call: &NodeCall<'_>, at: usize, name: &str) -> Result<i64, CmdError> {
     parse_integer(call.arg(at))
         .filter(|seconds| *seconds > 0)
-        .ok_or_else(|| other(format!("ERR {name} is not an integer or out of range")))
+        .ok_or_else(|| text_error(format!("ERR {name} is not an integer or out of range")))
 }
 
 fn client_kind(call: &NodeCall<'_>, index: usize) -> Result<&'static str, CmdError> {
@@ -83,7 +83,7 @@ fn client_kind(call: &NodeCall<'_>, index: usize) -> Result<&'static str, CmdErr
         "master" | "primary" => Ok("master"),
         "replica" | "slave" => Ok("replica"),
         "pubsub" => Ok("pubsub"),
-        _ => Err(other(format!("ERR Unknown client type '{}'", call.text(index)))),
+        _ => Err(text_error(format!("ERR Unknown client type '{}'", call.text(index)))),
     }
 }
 
@@ -164,7 +164,7 @@ fn ids(call: &NodeCall<'_>, from: usize) -> Result<Vec<u64>, CmdError> {
 }
 
 fn matches_client(condition: &Condition, client: &Client, call: &NodeCall<'_>) -> bool {
-    let is_since = |ms: i64, seconds: i64| (call.now.0 - ms) / 1000 >= seconds;
+    let is_older_than = |ms: i64, seconds: i64| (call.now.0 - ms) / 1000 >= seconds;
     match condition {
         Condition::Ids(ids) => ids.contains(&client.id),
         Condition::Kind(kind) => client.kind() == *kind,
@@ -178,13 +178,13 @@ fn matches_client(condition: &Condition, client: &Client, call: &NodeCall<'_>) -
         Condition::LibName(name) => client.names.lock().lib_name == *name,
         Condition::LibVersion(version) => client.names.lock().lib_version == *version,
         Condition::Flags(flags) => {
-            let letters = client.letters();
+            let letters = client.flag_letters();
             flags.chars().all(|flag| letters.contains(flag))
         }
         Condition::Db(db) => client.db.load(Ordering::Relaxed) == *db,
-        Condition::AgeSeconds(seconds) => is_since(client.since.0, *seconds),
+        Condition::AgeSeconds(seconds) => is_older_than(client.connected_at.0, *seconds),
         Condition::IdleSeconds(seconds) => {
-            is_since(client.last_active.load(Ordering::Relaxed), *seconds)
+            is_older_than(client.last_active.load(Ordering::Relaxed), *seconds)
         }
     }
 }

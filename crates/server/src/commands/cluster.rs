@@ -443,7 +443,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     ),
 ];
 
-pub(super) fn needs_cluster(call: &NodeCall<'_>) -> CommandResult {
+pub(super) fn require_cluster_mode(call: &NodeCall<'_>) -> CommandResult {
     if call.live.settings.cluster_enabled {
         Ok(())
     } else {
@@ -460,7 +460,7 @@ fn view<R>(
     call: &mut NodeCall<'_>,
     show: impl FnOnce(&TopologyView<'_>, &mut NodeCall<'_>, &SlotMap) -> R,
 ) -> Result<R, CmdError> {
-    needs_cluster(call)?;
+    require_cluster_mode(call)?;
     let map = call.node.slot_map.load_full();
     let health = control::health(call.node);
     let client = call.conn.client.viewpoint(&call.live.settings);
@@ -470,24 +470,24 @@ fn view<R>(
 }
 
 fn asking(call: &mut NodeCall<'_>) -> CommandResult {
-    needs_cluster(call)?;
+    require_cluster_mode(call)?;
     call.conn.asking = true;
     call.reply.ok();
     Ok(())
 }
 
 fn readonly(call: &mut NodeCall<'_>) -> CommandResult {
-    needs_cluster(call)?;
+    require_cluster_mode(call)?;
     call.conn.readonly = true;
-    call.conn.client.mark(mark::READONLY, true);
+    call.conn.client.set_flag(mark::READONLY, true);
     call.reply.ok();
     Ok(())
 }
 
 fn readwrite(call: &mut NodeCall<'_>) -> CommandResult {
-    needs_cluster(call)?;
+    require_cluster_mode(call)?;
     call.conn.readonly = false;
-    call.conn.client.mark(mark::READONLY, false);
+    call.conn.client.set_flag(mark::READONLY, false);
     call.reply.ok();
     Ok(())
 }
@@ -522,7 +522,7 @@ fn shards(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn links(call: &mut NodeCall<'_>) -> CommandResult {
-    needs_cluster(call)?;
+    require_cluster_mode(call)?;
     slotward_topology::links(&call.node.pubsub.links.connected(), call.reply);
     Ok(())
 }
@@ -553,7 +553,7 @@ fn replicas(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn keyslot(call: &mut NodeCall<'_>) -> CommandResult {
-    needs_cluster(call)?;
+    require_cluster_mode(call)?;
     call.reply.integer(slot_of(call.arg(2)).get().into());
     Ok(())
 }
@@ -568,7 +568,7 @@ pub(super) fn slot(call: &NodeCall<'_>, index: usize) -> Result<Slot, CmdError> 
 
 fn countkeysinslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        needs_cluster(call)?;
+        require_cluster_mode(call)?;
         let slot = slot(call, 2).map_err(|_| CmdError::text("ERR Invalid slot"))?;
         let count = call.in_slot(slot, call.conn.db, |view, _| view.slot_len(slot)).await;
         call.reply.integer(count as i64);
@@ -578,7 +578,7 @@ fn countkeysinslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 
 fn getkeysinslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        needs_cluster(call)?;
+        require_cluster_mode(call)?;
         let invalid = || CmdError::text("ERR Invalid slot or number of keys");
         let slot = slot(call, 2).map_err(|_| invalid())?;
         let max = usize::try_from(call.int(3)?).map_err(|_| invalid())?;
@@ -606,14 +606,14 @@ fn getkeysinslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 }
 
 fn count_failure_reports(call: &mut NodeCall<'_>) -> CommandResult {
-    needs_cluster(call)?;
+    require_cluster_mode(call)?;
     node_id(call, 2)?;
     call.reply.integer(0);
     Ok(())
 }
 
 fn saveconfig(call: &mut NodeCall<'_>) -> CommandResult {
-    needs_cluster(call)?;
+    require_cluster_mode(call)?;
     // Nothing to do: essential state is persisted before the node acts on it.
     call.reply.ok();
     Ok(())
@@ -706,9 +706,9 @@ fn parse_change(call: &NodeCall<'_>) -> Result<ClusterChange, CmdError> {
 
 fn change<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        needs_cluster(call)?;
+        require_cluster_mode(call)?;
         let change = parse_change(call)?;
-        check_not_held(call)?;
+        check_no_slot_locks(call)?;
         let node = call.node.clone();
         if let ClusterChange::Meet { host, port, cport } = change {
             let reply = control::meet(&node, host, port, cport).await.map_err(text_error)?;
@@ -726,8 +726,8 @@ fn change<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 
 /// A transaction that holds slot locks cannot wait for the sentinels, and must not leave a change
 /// in flight.
-pub(super) fn check_not_held(call: &NodeCall<'_>) -> CommandResult {
-    match call.held.is_some() && control::has_sentinels(call.node) {
+pub(super) fn check_no_slot_locks(call: &NodeCall<'_>) -> CommandResult {
+    match call.locked.is_some() && control::has_sentinels(call.node) {
         true => Err(CmdError::text(
             "ERR A transaction that changes the topology may contain only CLUSTER commands",
         )),

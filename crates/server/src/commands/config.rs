@@ -102,10 +102,10 @@ fn set(call: &mut NodeCall<'_>) -> CommandResult {
     }
     let pairs: Vec<(&str, &str)> =
         words.chunks_exact(2).map(|pair| (pair[0].as_str(), pair[1].as_str())).collect();
-    let is_busy = |(name, _): &(&str, &str)| {
+    let affects_loading = |(name, _): &(&str, &str)| {
         NOT_WHILE_LOADING.iter().any(|busy| busy.eq_ignore_ascii_case(name))
     };
-    if call.node.loading.is_active() && pairs.iter().any(is_busy) {
+    if call.node.loading.is_active() && pairs.iter().any(affects_loading) {
         return Err(CmdError::text(LOADING));
     }
     let allow_protected = call.is_allowed(call.live.settings.enable_protected_configs);
@@ -130,7 +130,7 @@ fn set(call: &mut NodeCall<'_>) -> CommandResult {
     call.node.update_credentials();
     settings::shared::update_secrets(call.node, &call.conn.client, &pairs);
     // The new monitoring settings already apply to this command.
-    call.attention.set(call.node.observe.thresholds(call.node.live.load().log_thresholds));
+    call.log_thresholds.set(call.node.observe.thresholds(call.node.live.load().log_thresholds));
     call.reply.ok();
     Ok(())
 }
@@ -163,12 +163,12 @@ pub(super) fn rewrite_with(call: &mut NodeCall<'_>, render: Rewrite) -> CommandR
     let failed = |error: &dyn std::fmt::Display| {
         CmdError::Other(format!("ERR Rewriting config file: {error}").into())
     };
-    let changed = write_file(call.node, Path::new(path), render).map_err(|error| {
+    let skipped_users = write_file(call.node, Path::new(path), render).map_err(|error| {
         tracing::warn!("the configuration file {path} cannot be rewritten: {error}");
         failed(&error)
     })?;
-    if !changed.is_empty() {
-        let users = changed.join("', '");
+    if !skipped_users.is_empty() {
+        let users = skipped_users.join("', '");
         return Err(failed(&format!(
             "written except for the users '{users}', which are defined in an included file. Change them there"
         )));
@@ -189,7 +189,7 @@ fn write_file(node: &Node, path: &Path, render: Rewrite) -> io::Result<Vec<Strin
     };
     let mut config = node.config.lock().clone();
     let included = slotward_config::included_users(&text, &config);
-    let (users, changed) =
+    let (users, skipped_users) =
         acl::lines(&node.acl, node.commands.registry(), config.settings(), &included);
     config.set_users(users);
     let replace = if config.settings().has_secrets() {
@@ -198,7 +198,7 @@ fn write_file(node: &Node, path: &Path, render: Rewrite) -> io::Result<Vec<Strin
         slotward_system::replace
     };
     replace(path, &bytes_of(&render(&text, &config)))?;
-    Ok(changed)
+    Ok(skipped_users)
 }
 
 fn help(call: &mut NodeCall<'_>) -> CommandResult {

@@ -8,7 +8,7 @@ use super::module::reply_built_in;
 use super::{NODE, db_index, row};
 use crate::execution::admission::MISCONF;
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
-use crate::execution::conn::Replies;
+use crate::execution::conn::ReplyMode;
 use crate::execution::in_sync::WriteAcks;
 use crate::services::acl;
 use crate::services::clients::mark;
@@ -151,7 +151,7 @@ fn quit(call: &mut NodeCall<'_>) -> CommandResult {
 fn reset(call: &mut NodeCall<'_>) -> CommandResult {
     call.conn.end_transaction();
     call.conn.unsubscribe_all(call.worker);
-    call.conn.untrack(call.node);
+    call.conn.disable_tracking(call.node);
     call.node.observe.remove_monitor(&call.conn.client);
     call.conn.db = DbIndex::default();
     call.conn.readonly = false;
@@ -161,9 +161,9 @@ fn reset(call: &mut NodeCall<'_>) -> CommandResult {
     call.conn.staleness_max = None;
     call.conn.set_write_acks(call.node, WriteAcks::Default);
     call.conn.refresh_ack_mode(call.role, call.live.in_sync);
-    call.conn.replies = Replies::On;
-    call.conn.become_user(call.node.acl.implicit_account());
-    call.conn.client.mark(mark::READONLY | mark::NO_EVICT | mark::NO_TOUCH, false);
+    call.conn.reply_mode = ReplyMode::On;
+    call.conn.set_account(call.node.acl.implicit_account());
+    call.conn.client.set_flag(mark::READONLY | mark::NO_EVICT | mark::NO_TOUCH, false);
     call.conn.client.names.lock().name.clear();
     call.conn.set_protocol(Protocol::Resp2, call.reply);
     call.reply.simple("RESET");
@@ -172,7 +172,7 @@ fn reset(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn select(call: &mut NodeCall<'_>) -> CommandResult {
     let number = slotward_commands::parse_integer(&call.argv[1]).ok_or(CmdError::NotAnInteger)?;
-    if call.live.data.is_cluster_of_one_database() && number != 0 {
+    if call.live.data.is_single_db_cluster() && number != 0 {
         return Err(CmdError::text("ERR SELECT is not allowed in cluster mode"));
     }
     call.conn.db = db_index(call, 1)?;
@@ -185,18 +185,18 @@ const WRONG_PASSWORD: CmdError =
 
 fn auth(call: &mut NodeCall<'_>) -> CommandResult {
     let (name, password) = match call.argv.len() {
-        2 if call.node.acl.is_open() => {
+        2 if call.node.acl.is_default_nopass() => {
             return Err(CmdError::text(
                 "ERR AUTH <password> called without any password configured for the default user. \
                  Are you sure your configuration is correct?",
             ));
         }
-        2 => (slotward_acl::DEFAULT, &call.argv[1]),
+        2 => (slotward_acl::DEFAULT_USER, &call.argv[1]),
         3 => (&call.argv[1], &call.argv[2]),
         _ => return Err(CmdError::Syntax),
     };
     let account = acl::authenticate_user(call, name, password).ok_or(WRONG_PASSWORD)?;
-    call.conn.become_user(Some(account));
+    call.conn.set_account(Some(account));
     call.reply.ok();
     Ok(())
 }
@@ -244,7 +244,7 @@ fn hello(call: &mut NodeCall<'_>) -> CommandResult {
              select the RESP protocol version at the same time",
         ));
     }
-    call.conn.become_user(account);
+    call.conn.set_account(account);
     if let Some(name) = name {
         call.conn.client.names.lock().name = name;
     }

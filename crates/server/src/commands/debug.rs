@@ -26,7 +26,7 @@ const NOT_ALLOWED: &str = "ERR DEBUG command not allowed. If the enable-debug-co
     set to \"local\", you can run it from a local connection, otherwise you need to set this \
     option in the configuration file, and then restart the server.";
 
-const FORMS: &[&str] = &[
+const HELP_LINES: &[&str] = &[
     "SLEEP <seconds>",
     "OBJECT <key>",
     "DIGEST",
@@ -59,9 +59,9 @@ fn debug<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             ("digest", 2) => digest(call).await,
             ("examples", 2) => examples(call),
             ("digest-value", _) => digest_values(call).await,
-            ("set-active-expire", 3) => switch(call, |node| &node.active_expiry),
-            ("set-disable-deny-scripts", 3) => switch(call, |node| &node.scripts.allows_all),
-            ("pause-cron", 3) => switch(call, |node| &node.timers_paused),
+            ("set-active-expire", 3) => set_flag(call, |node| &node.active_expiry),
+            ("set-disable-deny-scripts", 3) => set_flag(call, |node| &node.scripts.allows_noscript),
+            ("pause-cron", 3) => set_flag(call, |node| &node.timers_paused),
             // No-ops needed by Redis's test suite. They control internals that do not exist here:
             // plain quicklist nodes, dict rehashing, a fixed-size reply buffer and cluster gossip.
             ("quicklist-packed-threshold" | "dict-resizing" | "client-enforce-reply-list", 3)
@@ -94,7 +94,7 @@ fn debug<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             ("reload", _) => debug_data::reload(call).await,
             ("populate", 3..=5) => debug_data::populate(call).await,
             ("help", 2) => {
-                super::help(call, "DEBUG", FORMS);
+                super::help(call, "DEBUG", HELP_LINES);
                 Ok(())
             }
             _ => Err(CmdError::Other(
@@ -120,21 +120,21 @@ fn examples(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 /// Sets a flag to on (1) or off (0).
-fn switch(call: &mut NodeCall<'_>, which: fn(&Node) -> &AtomicBool) -> CommandResult {
+fn set_flag(call: &mut NodeCall<'_>, flag: fn(&Node) -> &AtomicBool) -> CommandResult {
     let on = call.int(2)? != 0;
-    which(call.node).store(on, Ordering::Relaxed);
+    flag(call.node).store(on, Ordering::Relaxed);
     call.reply.ok();
     Ok(())
 }
 
 /// Blocks all command execution, to simulate a hung process.
 async fn sleep(call: &mut NodeCall<'_>) -> CommandResult {
-    const LONGEST: f64 = 24.0 * 3600.0;
+    const SECONDS_MAX: f64 = 24.0 * 3600.0;
     let seconds = slotward_commands::parse_double(call.arg(2))
-        .filter(|seconds| (0.0..=LONGEST).contains(seconds))
+        .filter(|seconds| (0.0..=SECONDS_MAX).contains(seconds))
         .ok_or(CmdError::NotAFloat)?;
     let pause = Duration::from_secs_f64(seconds);
-    if call.held.is_some() {
+    if call.locked.is_some() {
         std::thread::sleep(pause);
     } else {
         call.node.barrier.run(|| std::thread::sleep(pause)).await;
@@ -149,7 +149,7 @@ async fn object(call: &mut NodeCall<'_>) -> CommandResult {
     let db = call.conn.db;
     // An expired key stays visible here until it is accessed.
     let policy = ExpiryPolicy::Ignore;
-    let info = call.in_slot_under(policy, key.slot, db, |view, _| view.object_info(&key)).await;
+    let info = call.in_slot_with_policy(policy, key.slot, db, |view, _| view.object_info(&key)).await;
     let info = info.ok_or(CmdError::text("ERR no such key"))?;
     call.reply.simple(&format!(
         "Value at:0x0 refcount:{} encoding:{} serializedlength:{} lru:{} lru_seconds_idle:{}",

@@ -17,7 +17,7 @@ use crate::services::pause::Paused;
 use crate::{execution::script, persistence::saves};
 
 /// Maximum time that a reload pauses other clients.
-const RELOAD_MAX: Duration = Duration::from_secs(3600);
+const RELOAD_PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// Keys created between two yields.
 const KEYS_PER_TURN: i64 = 256;
 
@@ -39,7 +39,7 @@ pub(super) async fn reload(call: &mut NodeCall<'_>) -> CommandResult {
     }
     let node = call.node.clone();
     let _pause = PauseGuard::new(&node).await;
-    let saved_at = save.then(|| node.replication.written());
+    let saved_at = save.then(|| node.replication.last_write_offset());
     if save {
         saves::save(&node).await.map_err(|error| CmdError::Other(error.into()))?;
     }
@@ -58,7 +58,7 @@ struct PauseGuard(Arc<Node>);
 
 impl PauseGuard {
     async fn new(node: &Arc<Node>) -> PauseGuard {
-        let until = clock::boot_now() + Millis(RELOAD_MAX.as_millis() as u64);
+        let until = clock::boot_now() + Millis(RELOAD_PAUSE_MAX.as_millis() as u64);
         node.barrier.run(|| node.pause.hold(Paused::Everything, until)).await;
         PauseGuard(node.clone())
     }
@@ -77,37 +77,37 @@ async fn load_snapshot(
     saved_at: Option<slotward_types::ReplOffset>,
 ) -> anyhow::Result<Vec<Vec<u8>>> {
     let settings = node.live.load().settings.clone();
-    let (folder, name) = saves::file_of(&settings)?;
+    let (folder, name) = saves::rdb_location(&settings)?;
     let file = folder.open(&name)?;
     let (sender, receiver) = oneshot::channel();
     let loading = node.clone();
     std::thread::Builder::new().name("load".into()).spawn(move || {
-        let fresh = flush.then(|| loading.keyspace.new_staging());
-        let into: &Keyspace = fresh.as_ref().unwrap_or(loading.keyspace);
+        let staging = flush.then(|| loading.keyspace.new_staging());
+        let into: &Keyspace = staging.as_ref().unwrap_or(loading.keyspace);
         let live = loading.live.load_full();
         let loaded =
             load::load(file, (into, &live), (ExpiredKeyPolicy::Keep, 2), &LoadProgress::default());
         // The receiver may have been dropped.
-        let _gone = sender.send(loaded.map(|(about, ..)| (about.functions, fresh)));
+        let _gone = sender.send(loaded.map(|(metadata, ..)| (metadata.functions, staging)));
     })?;
-    let (functions, fresh) = receiver.await.map_err(|_| LoadError::Gone)??;
-    let Some(fresh) = fresh else { return Ok(functions) };
+    let (functions, staging) = receiver.await.map_err(|_| LoadError::ThreadExited)??;
+    let Some(staging) = staging else { return Ok(functions) };
     let old = node
         .barrier
         .run(|| {
             // The pause does not block the replication stream.
-            if saved_at.is_some_and(|offset| offset != node.replication.written()) {
+            if saved_at.is_some_and(|offset| offset != node.replication.last_write_offset()) {
                 tracing::warn!(
                     "DEBUG RELOAD keeps the data in memory: it has changed since the snapshot"
                 );
                 return None;
             }
-            let old = node.keyspace.replace(&fresh);
+            let old = node.keyspace.replace(&staging);
             node.tracking.flush();
             Some(old)
         })
         .await;
-    node.lazy_free.drop_later((old, fresh));
+    node.lazy_free.drop_later((old, staging));
     Ok(functions)
 }
 
@@ -135,7 +135,7 @@ pub(super) async fn populate(call: &mut NodeCall<'_>) -> CommandResult {
             }
         })
         .await;
-        if number % KEYS_PER_TURN == KEYS_PER_TURN - 1 && call.held.is_none() {
+        if number % KEYS_PER_TURN == KEYS_PER_TURN - 1 && call.locked.is_none() {
             tokio::task::yield_now().await;
         }
     }

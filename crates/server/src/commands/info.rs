@@ -1,4 +1,4 @@
-//! `INFO`: sections of fields, each a row of a table.
+//! `INFO`, generated from tables of sections and fields.
 
 use std::cell::OnceCell;
 use std::fmt::Write;
@@ -12,7 +12,7 @@ use slotward_topology::Viewpoint;
 use crate::commands::module::BUILT_IN;
 use crate::node::Node;
 use crate::persistence::saves::ActiveSave;
-use crate::platform::memory::{self, human};
+use crate::platform::memory::{self, human_bytes};
 use crate::search::commands::write_summary;
 use crate::services::cached_sockets::Purpose;
 use crate::services::clients::ClientTotals;
@@ -28,7 +28,7 @@ struct InfoSnapshot<'n> {
     totals: OnceCell<Totals>,
     memory: OnceCell<memory::Usage>,
     clients: OnceCell<ClientTotals>,
-    lifetimes: OnceCell<Vec<TtlSample>>,
+    ttl_samples: OnceCell<Vec<TtlSample>>,
 }
 
 impl InfoSnapshot<'_> {
@@ -46,8 +46,8 @@ impl InfoSnapshot<'_> {
     }
 
     /// Sampled TTL statistics, per database.
-    fn lifetimes(&self) -> &[TtlSample] {
-        self.lifetimes.get_or_init(|| {
+    fn ttl_samples(&self) -> &[TtlSample] {
+        self.ttl_samples.get_or_init(|| {
             let (keyspace, live, now) =
                 (self.node.keyspace, self.node.live.load(), clock::unix_now());
             let mut random = Random::new(clock::unix_micros() as u64);
@@ -58,9 +58,9 @@ impl InfoSnapshot<'_> {
     }
 
     /// Replication traffic in bytes, as [in, out].
-    fn replicated(&self) -> [u64; 2] {
-        let rare = &self.node.stats.shared;
-        [&rare.replication_in, &rare.replication_out].map(|bytes| bytes.load(Ordering::Relaxed))
+    fn replication_bytes(&self) -> [u64; 2] {
+        let shared = &self.node.stats.shared;
+        [&shared.replication_in, &shared.replication_out].map(|bytes| bytes.load(Ordering::Relaxed))
     }
 }
 
@@ -79,7 +79,7 @@ enum Body {
 struct Section {
     /// The section's name as an `INFO` argument.
     name: &'static str,
-    /// Its heading.
+    /// The section's heading.
     title: &'static str,
     /// Whether `INFO` without arguments includes it.
     by_default: bool,
@@ -137,12 +137,12 @@ const SECTIONS: &[Section] = &[
     },
     Section { name: "cluster", title: "Cluster", by_default: true, body: Body::Fields(CLUSTER) },
     Section { name: "keyspace", title: "Keyspace", by_default: true, body: Body::Lines(keyspace) },
-    Section { name: DEBUG, title: "Debug", by_default: false, body: Body::Fields(ROUNDS) },
+    Section { name: DEBUG, title: "Debug", by_default: false, body: Body::Fields(EVENT_LOOP) },
     Section {
         name: slotward_metrics::SECTION,
         title: "Metrics",
         by_default: false,
-        body: Body::Lines(for_metrics),
+        body: Body::Lines(metrics_fields),
     },
 ];
 
@@ -162,7 +162,7 @@ pub(crate) fn render(node: &Arc<Node>, requested: &[String]) -> String {
         totals: OnceCell::new(),
         memory: OnceCell::new(),
         clients: OnceCell::new(),
-        lifetimes: OnceCell::new(),
+        ttl_samples: OnceCell::new(),
     };
     if everything || by_default || has("memory") {
         // Sample before allocating the reply.
@@ -205,7 +205,7 @@ fn write_fields(fields: &[Field], info: &InfoSnapshot<'_>, out: &mut String) {
 /// Optional fields: the certificate's expiry time, and the time left while a shutdown waits for
 /// replicas.
 fn optional_server_fields(info: &InfoSnapshot<'_>, out: &mut String) {
-    if let Some(expires) = info.node.security.expires() {
+    if let Some(expires) = info.node.security.cert_expires_at() {
         let _infallible = write!(out, "slotward_tls_certificate_expires:{expires}\r\n");
     }
     if let Some(left) = info.node.shutdown.milliseconds_left() {
@@ -263,7 +263,7 @@ fn threads(info: &InfoSnapshot<'_>, out: &mut String) {
     }
 }
 
-const ROUNDS: &[Field] = &[
+const EVENT_LOOP: &[Field] = &[
     ("eventloop_duration_aof_sum", |_| "0".to_owned()),
     ("eventloop_duration_cron_sum", |info| info.node.stats.event_loop().timer_micros.to_string()),
     ("eventloop_duration_max", |info| info.node.stats.event_loop().longest_micros.to_string()),
@@ -296,18 +296,18 @@ const CLIENTS: &[Field] = &[
     ("total_blocking_keys", |info| info.node.keyspace.awaited_keys().0.to_string()),
     ("total_blocking_keys_on_nokey", |info| info.node.keyspace.awaited_keys().1.to_string()),
     ("paused_reason", |info| {
-        let is_paused = info.node.pause.now() != Paused::Nothing;
+        let is_paused = info.node.pause.client_mode() != Paused::Nothing;
         if is_paused { "client_pause" } else { "none" }.to_owned()
     }),
     ("paused_actions", |info| {
-        match info.node.pause.now() {
+        match info.node.pause.client_mode() {
             Paused::Nothing => "none",
             Paused::Writes => "write",
             Paused::Everything => "all",
         }
         .to_owned()
     }),
-    ("paused_timeout_milliseconds", |info| info.node.pause.left().0.to_string()),
+    ("paused_timeout_milliseconds", |info| info.node.pause.remaining().0.to_string()),
 ];
 
 fn peak(info: &InfoSnapshot<'_>) -> u64 {
@@ -324,7 +324,7 @@ fn vm_bytes(info: &InfoSnapshot<'_>) -> u64 {
 }
 
 fn function_source_bytes(info: &InfoSnapshot<'_>) -> u64 {
-    info.node.scripts.functions.load().texts().map(|text| text.len() as u64).sum()
+    info.node.scripts.functions.load().sources().map(|text| text.len() as u64).sum()
 }
 
 /// Memory used by the source code of scripts and functions.
@@ -334,11 +334,11 @@ fn source_bytes(info: &InfoSnapshot<'_>) -> u64 {
 
 const MEMORY: &[Field] = &[
     ("used_memory", |info| info.memory().allocated.to_string()),
-    ("used_memory_human", |info| human(info.memory().allocated)),
+    ("used_memory_human", |info| human_bytes(info.memory().allocated)),
     ("used_memory_rss", |info| info.memory().resident.to_string()),
-    ("used_memory_rss_human", |info| human(info.memory().resident)),
+    ("used_memory_rss_human", |info| human_bytes(info.memory().resident)),
     ("used_memory_peak", |info| peak(info).to_string()),
-    ("used_memory_peak_human", |info| human(peak(info))),
+    ("used_memory_peak_human", |info| human_bytes(peak(info))),
     ("used_memory_peak_time", |info| {
         info.node.memory_peak.at_s.load(Ordering::Relaxed).to_string()
     }),
@@ -356,12 +356,12 @@ const MEMORY: &[Field] = &[
     ("allocator_resident", |info| info.memory().mapped.to_string()),
     ("allocator_muzzy", |_| memory::muzzy_bytes().to_string()),
     ("total_system_memory", |_| memory::system_bytes().to_string()),
-    ("total_system_memory_human", |_| human(memory::system_bytes())),
+    ("total_system_memory_human", |_| human_bytes(memory::system_bytes())),
     ("slotward_transparent_huge_pages", |_| memory::huge_pages()),
     ("slotward_overcommit_memory", |_| memory::overcommit()),
     ("used_memory_lua", |info| vm_bytes(info).to_string()),
     ("used_memory_vm_eval", |info| vm_bytes(info).to_string()),
-    ("used_memory_lua_human", |info| human(vm_bytes(info))),
+    ("used_memory_lua_human", |info| human_bytes(vm_bytes(info))),
     ("used_memory_scripts_eval", |info| info.node.scripts.counts().1.to_string()),
     ("number_of_cached_scripts", |info| info.node.scripts.counts().0.to_string()),
     ("number_of_functions", |info| info.node.scripts.functions.load().count().to_string()),
@@ -369,12 +369,12 @@ const MEMORY: &[Field] = &[
     // Functions run in the same interpreters as scripts.
     ("used_memory_vm_functions", |_| "0".to_owned()),
     ("used_memory_vm_total", |info| vm_bytes(info).to_string()),
-    ("used_memory_vm_total_human", |info| human(vm_bytes(info))),
+    ("used_memory_vm_total_human", |info| human_bytes(vm_bytes(info))),
     ("used_memory_functions", |info| function_source_bytes(info).to_string()),
     ("used_memory_scripts", |info| source_bytes(info).to_string()),
-    ("used_memory_scripts_human", |info| human(source_bytes(info))),
+    ("used_memory_scripts_human", |info| human_bytes(source_bytes(info))),
     ("maxmemory", |info| info.node.live.load().settings.maxmemory.to_string()),
-    ("maxmemory_human", |info| human(info.node.live.load().settings.maxmemory)),
+    ("maxmemory_human", |info| human_bytes(info.node.live.load().settings.maxmemory)),
     ("maxmemory_policy", |info| info.node.live.load().settings.maxmemory_policy.to_owned()),
     ("allocator_frag_ratio", |info| ratio(info.memory().active, info.memory().allocated)),
     ("allocator_frag_bytes", |info| difference(info.memory().active, info.memory().allocated)),
@@ -389,11 +389,11 @@ const MEMORY: &[Field] = &[
     ("mem_total_replication_buffers", |info| info.node.replication.memory_bytes().to_string()),
     ("mem_replica_full_sync_buffer", |_| "0".to_owned()),
     ("mem_clients_slaves", |info| {
-        let has_some = !info.node.replication.replicas.all().is_empty();
-        if has_some { info.node.replica_bytes() } else { 0 }.to_string()
+        let has_replicas = !info.node.replication.replicas.all().is_empty();
+        if has_replicas { info.node.replica_bytes() } else { 0 }.to_string()
     }),
     ("mem_clients_normal", |info| info.clients().memory_bytes.to_string()),
-    ("mem_cluster_links", |info| info.node.pubsub.links.waiting_bytes().to_string()),
+    ("mem_cluster_links", |info| info.node.pubsub.links.buffer_bytes().to_string()),
     ("mem_aof_buffer", |_| "0".to_owned()),
     ("mem_allocator", |info| {
         // Another allocator (in tests) keeps no statistics.
@@ -402,21 +402,21 @@ const MEMORY: &[Field] = &[
     ("mem_overhead_db_hashtable_rehashing", |_| "0".to_owned()),
     ("active_defrag_running", |_| "0".to_owned()),
     ("lazyfree_pending_objects", |info| {
-        (info.node.lazy_free.pending() + info.node.keyspace.to_free_len() as u64).to_string()
+        (info.node.lazy_free.pending() + info.node.keyspace.lazy_free_len() as u64).to_string()
     }),
     ("lazyfreed_objects", |info| info.node.lazy_free.freed().to_string()),
 ];
 
-fn ratio(more: u64, less: u64) -> String {
-    format!("{:.2}", more as f64 / less.max(1) as f64)
+fn ratio(value: u64, base: u64) -> String {
+    format!("{:.2}", value as f64 / base.max(1) as f64)
 }
 
-fn difference(more: u64, less: u64) -> String {
-    (more as i64 - less as i64).to_string()
+fn difference(value: u64, base: u64) -> String {
+    (value as i64 - base as i64).to_string()
 }
 
 /// Formats a property of the save in progress, if any.
-fn saving(info: &InfoSnapshot<'_>, field: fn(&ActiveSave) -> String) -> Option<String> {
+fn active_save_field(info: &InfoSnapshot<'_>, field: fn(&ActiveSave) -> String) -> Option<String> {
     info.node.saves.state().running.as_ref().map(field)
 }
 
@@ -432,10 +432,10 @@ fn persistence(info: &InfoSnapshot<'_>, out: &mut String) {
 
 /// Fields shown only while loading.
 const LOADING: &[Field] = &[
-    ("loading_start_time", |info| (info.node.loading.current().begun_ms / 1000).to_string()),
+    ("loading_start_time", |info| (info.node.loading.current().started_at_ms / 1000).to_string()),
     ("loading_total_bytes", |info| info.node.loading.current().bytes_total.to_string()),
     ("loading_rdb_used_mem", |_| "0".to_owned()),
-    ("loading_loaded_bytes", |info| count(&info.node.loading.current().counts.bytes)),
+    ("loading_loaded_bytes", |info| count(&info.node.loading.current().progress.bytes)),
     ("loading_loaded_perc", |info| {
         format!("{:.2}", info.node.loading.current().fraction_done() * 100.0)
     }),
@@ -444,29 +444,29 @@ const LOADING: &[Field] = &[
 
 const PERSISTENCE: &[Field] = &[
     ("loading", |info| u8::from(info.node.loading.is_active()).to_string()),
-    ("async_loading", |info| u8::from(info.node.replication.is_receiving()).to_string()),
+    ("async_loading", |info| u8::from(info.node.replication.is_syncing()).to_string()),
     ("current_cow_peak", |info| {
-        saving(info, |save| count(&save.progress.ahead_bytes)).unwrap_or_else(|| "0".to_owned())
+        active_save_field(info, |save| count(&save.progress.ahead_bytes)).unwrap_or_else(|| "0".to_owned())
     }),
     ("current_cow_size", |info| {
-        saving(info, |save| count(&save.progress.ahead_bytes)).unwrap_or_else(|| "0".to_owned())
+        active_save_field(info, |save| count(&save.progress.ahead_bytes)).unwrap_or_else(|| "0".to_owned())
     }),
     ("current_cow_size_age", |_| "0".to_owned()),
     ("current_fork_perc", |info| {
-        let done = saving(info, |save| format!("{:.2}", save.progress.fraction_done() * 100.0));
+        let done = active_save_field(info, |save| format!("{:.2}", save.progress.fraction_done() * 100.0));
         done.unwrap_or_else(|| "0.00".to_owned())
     }),
     ("current_save_keys_processed", |info| {
-        saving(info, |save| count(&save.progress.keys)).unwrap_or_else(|| "0".to_owned())
+        active_save_field(info, |save| count(&save.progress.keys)).unwrap_or_else(|| "0".to_owned())
     }),
     ("current_save_keys_total", |info| {
-        saving(info, |save| count(&save.progress.keys_total)).unwrap_or_else(|| "0".to_owned())
+        active_save_field(info, |save| count(&save.progress.keys_total)).unwrap_or_else(|| "0".to_owned())
     }),
     ("rdb_changes_since_last_save", |info| {
         info.node.saves.unsaved(info.totals().changes).to_string()
     }),
     ("rdb_bgsave_in_progress", |info| {
-        let for_replicas = info.node.replication.is_making_snapshot();
+        let for_replicas = info.node.replication.is_snapshotting();
         u8::from(for_replicas || info.node.saves.state().running.is_some()).to_string()
     }),
     ("rdb_last_save_time", |info| info.node.saves.state().last_save_s.to_string()),
@@ -479,15 +479,15 @@ const PERSISTENCE: &[Field] = &[
     ("rdb_last_bgsave_status", |info| {
         if info.node.saves.has_failed() { "err" } else { "ok" }.to_owned()
     }),
-    ("rdb_last_bgsave_time_sec", |info| info.node.saves.state().last_took_s.to_string()),
+    ("rdb_last_bgsave_time_sec", |info| info.node.saves.state().last_duration_s.to_string()),
     ("rdb_current_bgsave_time_sec", |info| {
-        let since = saving(info, |save| (clock::unix_now().0 / 1000 - save.at_s).to_string());
+        let since = active_save_field(info, |save| (clock::unix_now().0 / 1000 - save.started_at_s).to_string());
         since.unwrap_or_else(|| "-1".to_owned())
     }),
     ("rdb_saves", |info| info.node.saves.state().count.to_string()),
     ("rdb_last_cow_size", |info| info.node.saves.state().last_ahead_bytes.to_string()),
-    ("rdb_last_load_keys_expired", |info| count(&info.node.loading.current().counts.expired)),
-    ("rdb_last_load_keys_loaded", |info| count(&info.node.loading.current().counts.keys)),
+    ("rdb_last_load_keys_expired", |info| count(&info.node.loading.current().progress.expired)),
+    ("rdb_last_load_keys_loaded", |info| count(&info.node.loading.current().progress.keys)),
     ("module_fork_in_progress", |_| "0".to_owned()),
     ("module_fork_last_cow_size", |_| "0".to_owned()),
 ];
@@ -502,10 +502,10 @@ const STATS: &[Field] = &[
     }),
     ("total_commands_processed", |info| info.totals().commands.to_string()),
     ("instantaneous_ops_per_sec", |info| format!("{:.0}", info.node.stats.per_second()[0])),
-    ("total_net_input_bytes", |info| (info.totals().bytes_in + info.replicated()[0]).to_string()),
-    ("total_net_output_bytes", |info| (info.totals().bytes_out + info.replicated()[1]).to_string()),
-    ("total_net_repl_input_bytes", |info| info.replicated()[0].to_string()),
-    ("total_net_repl_output_bytes", |info| info.replicated()[1].to_string()),
+    ("total_net_input_bytes", |info| (info.totals().bytes_in + info.replication_bytes()[0]).to_string()),
+    ("total_net_output_bytes", |info| (info.totals().bytes_out + info.replication_bytes()[1]).to_string()),
+    ("total_net_repl_input_bytes", |info| info.replication_bytes()[0].to_string()),
+    ("total_net_repl_output_bytes", |info| info.replication_bytes()[1].to_string()),
     ("instantaneous_input_kbps", |info| format!("{:.2}", info.node.stats.per_second()[1] / 1024.0)),
     ("instantaneous_output_kbps", |info| {
         format!("{:.2}", info.node.stats.per_second()[2] / 1024.0)
@@ -524,7 +524,7 @@ const STATS: &[Field] = &[
     ("sync_partial_err", |info| count(&info.node.replication.counters().refused)),
     ("expired_subkeys", |info| count(&info.node.stats.shared.expired_fields)),
     ("expired_keys", |info| count(&info.node.stats.shared.expired_keys)),
-    ("expired_stale_perc", |info| format!("{:.2}", TtlSample::expired_percent(info.lifetimes()))),
+    ("expired_stale_perc", |info| format!("{:.2}", TtlSample::expired_percent(info.ttl_samples()))),
     ("expired_time_cap_reached_count", |info| {
         count(&info.node.stats.shared.expiry_time_cap_reached)
     }),
@@ -574,8 +574,8 @@ const STATS: &[Field] = &[
     }),
     ("io_threaded_total_prefetch_batches", |info| info.totals().prefetched_groups.to_string()),
     ("io_threaded_total_prefetch_entries", |info| info.totals().prefetched.to_string()),
-    ("client_query_buffer_limit_disconnections", |info| count(&info.node.stats.inputs_exceeded)),
-    ("client_output_buffer_limit_disconnections", |info| count(&info.node.stats.outputs_exceeded)),
+    ("client_query_buffer_limit_disconnections", |info| count(&info.node.stats.input_limit_disconnects)),
+    ("client_output_buffer_limit_disconnections", |info| count(&info.node.stats.output_limit_disconnects)),
     ("reply_buffer_shrinks", |_| "0".to_owned()),
     ("reply_buffer_expands", |_| "0".to_owned()),
     ("eventloop_cycles", |info| info.node.stats.event_loop().count.to_string()),
@@ -664,25 +664,25 @@ fn error_stats(info: &InfoSnapshot<'_>, out: &mut String) {
 }
 
 /// Fields that `/metrics` needs and no other section has. Some mirror other commands' replies.
-fn for_metrics(info: &InfoSnapshot<'_>, out: &mut String) {
+fn metrics_fields(info: &InfoSnapshot<'_>, out: &mut String) {
     let (node, live) = (info.node, info.node.live.load());
     let mut line = |name: &str, value: &dyn std::fmt::Display| {
         let _infallible = write!(out, "{name}:{value}\r\n");
     };
     line("databases", &node.keyspace.databases());
-    let limits = slotward_config::find("client-output-buffer-limit").expect("it is a setting");
+    let limits = slotward_config::find("client-output-buffer-limit").expect("a known setting");
     line("client_output_buffer_limit", &limits.value(&live.settings));
     if let Some(left) = node.role.lease_left() {
         line("slotward_lease_left_ms", &left.0);
     }
     let now = clock::unix_now();
     let moves = node.moves.reports.all();
-    let began = moves.iter().filter(|report| report.ended.is_none()).map(|report| report.began.0);
+    let began = moves.iter().filter(|report| report.ended_at.is_none()).map(|report| report.started_at.0);
     let oldest = began.clone().min().unwrap_or(now.0);
     line("slotward_slot_moves", &began.count());
     line("slotward_slot_move_age_seconds", &((now.0 - oldest) / 1000));
     for (id, durations) in node.stats.durations() {
-        let steps = durations.steps();
+        let steps = durations.cumulative_buckets();
         let steps: Vec<String> = steps.iter().map(|(at, count)| format!("{at}={count}")).collect();
         let name = node.commands.registry().full_name(id);
         line(&format!("latency_histogram_{name}"), &steps.join(","));
@@ -708,7 +708,7 @@ fn keyspace(info: &InfoSnapshot<'_>, out: &mut String) {
         let keys = info.node.keyspace.dbsize(db);
         if keys > 0 {
             let volatile = info.node.keyspace.volatile_keys(db);
-            let mean_ms = info.lifetimes()[usize::from(db.0)].mean_ms();
+            let mean_ms = info.ttl_samples()[usize::from(db.0)].mean_ms();
             let hashes = info.node.keyspace.hashes_with_expiring_fields_in(db);
             let _infallible = write!(
                 out,

@@ -138,7 +138,7 @@ fn keys<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let at = call.reply.deferred_array();
         let mut count = 0;
         let mut next = Some(Slot::ZERO);
-        let mut turns = 0;
+        let mut slots_visited = 0;
         while let Some(slot) = next.and_then(|from| next_visible_slot(call.node, db, from)) {
             call.in_slot(slot, db, |view, call| {
                 let mut cursor = 0;
@@ -156,8 +156,8 @@ fn keys<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             })
             .await;
             next = Slot::new(u64::from(slot.get()) + 1).ok();
-            turns += 1;
-            if turns % SLOTS_PER_TURN == 0 && call.held.is_none() {
+            slots_visited += 1;
+            if slots_visited % SLOTS_PER_TURN == 0 && call.locked.is_none() {
                 tokio::task::yield_now().await;
             }
         }
@@ -172,7 +172,7 @@ fn random_slot(call: &NodeCall<'_>) -> Option<(Slot, u64)> {
         let mut source = call.worker.random.borrow_mut();
         (source.below(u64::from(Slot::COUNT)), source.next_u64())
     };
-    let start = Slot::new(start).expect("it is below the number of slots");
+    let start = Slot::new(start).expect("the number is a valid slot");
     let next = |from| next_visible_slot(call.node, call.conn.db, from);
     Some((next(start).or_else(|| next(Slot::ZERO))?, random))
 }
@@ -227,8 +227,8 @@ fn check_flush_args(call: &NodeCall<'_>) -> CommandResult {
 
 fn flush(call: &mut NodeCall<'_>, dbs: DbSet) -> CommandResult {
     check_flush_args(call)?;
-    let nothing = Locked::new();
-    let held = call.held.as_deref().unwrap_or(&nothing);
+    let no_locks = Locked::new();
+    let held = call.locked.as_deref().unwrap_or(&no_locks);
     call.node.moves.on_flush();
     let detached = call.node.keyspace.flush_holding(dbs, held);
     call.node.lazy_free.drop_later(detached);
@@ -252,18 +252,18 @@ fn swapdb(call: &mut NodeCall<'_>) -> CommandResult {
     if call.live.settings.cluster_enabled {
         return Err(CmdError::text("ERR SWAPDB is not allowed in cluster mode"));
     }
-    let index = |index: usize, which: &'static str| -> Result<DbIndex, CmdError> {
+    let index = |index: usize, error: &'static str| -> Result<DbIndex, CmdError> {
         match db_index(call, index) {
             Err(CmdError::DbOutOfRange) => Err(CmdError::DbOutOfRange),
-            Err(_) => Err(CmdError::text(which)),
+            Err(_) => Err(CmdError::text(error)),
             Ok(db) => Ok(db),
         }
     };
     let first = index(1, "ERR invalid first DB index")?;
     let second = index(2, "ERR invalid second DB index")?;
     if first != second {
-        let nothing = Locked::new();
-        let held = call.held.as_deref().unwrap_or(&nothing);
+        let no_locks = Locked::new();
+        let held = call.locked.as_deref().unwrap_or(&no_locks);
         call.node.keyspace.swap_dbs_holding(first, second, call.now, held);
     }
     call.effects.changed(1);

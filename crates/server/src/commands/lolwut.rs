@@ -33,10 +33,10 @@ const HEIGHT: usize = 16;
 fn lolwut(call: &mut NodeCall<'_>) -> CommandResult {
     let has_version = call.is_word(1, "VERSION") && call.argv.len() > 2;
     let sizes = call.argv.from(if has_version { 3 } else { 1 });
-    let size = |index: usize, otherwise: usize, most: usize| match sizes.get(index) {
-        None => Ok(otherwise),
+    let size = |index: usize, default: usize, max: usize| match sizes.get(index) {
+        None => Ok(default),
         Some(word) => parse_integer(word)
-            .map(|size| usize::try_from(size).unwrap_or(0).clamp(1, most))
+            .map(|size| usize::try_from(size).unwrap_or(0).clamp(1, max))
             .ok_or(CmdError::NotAnInteger),
     };
     let (width, height) = (size(0, WIDTH, 256)?, size(1, HEIGHT, 64)?);
@@ -54,13 +54,13 @@ fn picture(width: usize, height: usize, seed: u64) -> String {
     const SHADES: [char; 5] = ['·', '░', '▒', '▓', '█'];
     let part = |shift: u32| f64::from((seed >> shift) as u16) / f64::from(u16::MAX);
     let (slow, fast) = (0.05 + part(0) * 0.1, 0.2 + part(16) * 0.3);
-    let (turn, lean) = (part(32) * 6.3, part(48) * 0.6);
+    let (phase, skew) = (part(32) * 6.3, part(48) * 0.6);
     let mut out = String::new();
     for y in 0..height {
         for x in 0..width {
             let (x, y) = (x as f64, y as f64 * 2.0);
             let wave =
-                (x * slow + y * fast * lean + turn).sin() + (y * slow * 2.0 - x * fast).cos();
+                (x * slow + y * fast * skew + phase).sin() + (y * slow * 2.0 - x * fast).cos();
             let shade = ((wave + 2.0) / 4.0 * SHADES.len() as f64) as usize;
             out.push(SHADES[shade.min(SHADES.len() - 1)]);
         }

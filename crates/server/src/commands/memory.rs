@@ -140,14 +140,14 @@ impl StatValue {
 }
 
 /// The number of slots sampled. The rest are extrapolated.
-const MEASURED_SLOTS: usize = 1024;
+const SAMPLED_SLOTS: usize = 1024;
 
 /// Estimates a database's hash table overhead in bytes.
 fn table_bytes(call: &NodeCall<'_>, db: DbIndex) -> u64 {
     let keyspace = call.node.keyspace;
     let slots: Vec<_> = keyspace.used_slots(db).collect();
     let (mut bytes, mut measured) = (0, 0);
-    for slot in slots.iter().step_by(slots.len().div_ceil(MEASURED_SLOTS).max(1)) {
+    for slot in slots.iter().step_by(slots.len().div_ceil(SAMPLED_SLOTS).max(1)) {
         let Some(guard) = keyspace.try_lock(*slot) else { continue };
         let mut locked = Locked::from(guard);
         let limits = &call.live.data.limits;
@@ -171,7 +171,7 @@ fn stats(call: &mut NodeCall<'_>) -> CommandResult {
         .collect();
     let has_replicas = !node.replication.replicas.all().is_empty();
     let clients = node.clients.totals().memory_bytes;
-    let functions = node.scripts.functions.load().texts().map(|text| text.len() as u64).sum();
+    let functions = node.scripts.functions.load().sources().map(|text| text.len() as u64).sum();
     let before_tables = [
         ("peak.allocated", Bytes(peak)),
         ("total.allocated", Bytes(usage.allocated)),
@@ -181,7 +181,7 @@ fn stats(call: &mut NodeCall<'_>) -> CommandResult {
         ("replica.fullsync.buffer", Bytes(0)),
         ("clients.slaves", Bytes(if has_replicas { node.replica_bytes() } else { 0 })),
         ("clients.normal", Bytes(clients)),
-        ("cluster.links", Bytes(node.pubsub.links.waiting_bytes() as u64)),
+        ("cluster.links", Bytes(node.pubsub.links.buffer_bytes() as u64)),
         // The AOF is written directly from the replication log.
         ("aof.buffer", Bytes(0)),
         ("lua.caches", Bytes(node.scripts.counts().1 as u64)),

@@ -7,7 +7,7 @@ use slotward_types::Slot;
 
 use super::keyspace::next_visible_slot;
 use crate::execution::call::{HandlerFuture, NodeCall};
-use crate::platform::memory::{self, human};
+use crate::platform::memory::{self, human_bytes};
 use crate::services::clients::ClientTotals;
 
 /// Consumers below the used memory divided by this are not reported.
@@ -26,7 +26,7 @@ const KEYS_PER_LOCK: usize = 256;
 const BATCHES_PER_TURN: usize = 16;
 
 /// The node's memory usage by consumer.
-struct Findings {
+struct MemoryStats {
     usage: memory::Usage,
     peak: u64,
     clients: ClientTotals,
@@ -36,7 +36,7 @@ struct Findings {
     /// Script and function source code, plus interpreter memory.
     script_bytes: u64,
     /// Deleted values waiting to be freed in the background.
-    unfreed: u64,
+    lazyfree_pending: u64,
     largest: Option<LargeKey>,
 }
 
@@ -47,20 +47,20 @@ struct LargeKey {
 }
 
 /// A finding's title, and a check that returns its message if it applies.
-type Finding = (&'static str, fn(&Findings) -> Option<String>);
+type Finding = (&'static str, fn(&MemoryStats) -> Option<String>);
 
 const FINDINGS: &[Finding] = &[
     ("Big key", |stats| {
         stats.largest.as_ref().map(|key| {
             let name = key.name[..key.name.len().min(100)].escape_ascii();
-            let (bytes, db) = (human(key.bytes as u64), key.db.0);
+            let (bytes, db) = (human_bytes(key.bytes as u64), key.db.0);
             format!(
                 "\"{name}\" in database {db} holds {bytes}. Split it into smaller keys to spread it over shards."
             )
         })
     }),
     ("Client buffers", |stats| {
-        let (bytes, (most, id)) = (stats.clients.memory_bytes, stats.clients.largest);
+        let (bytes, (largest_bytes, id)) = (stats.clients.memory_bytes, stats.clients.largest);
         let is_significant =
             stats.is_significant(bytes) || bytes / stats.clients.all.max(1) > CLIENT_BYTES_MAX;
         is_significant.then(|| {
@@ -68,8 +68,8 @@ const FINDINGS: &[Finding] = &[
                 "{} connections hold {}, and the largest, id={id}, has {}. client-output-buffer-limit \
                  and maxmemory-clients set limits.",
                 stats.clients.all,
-                human(bytes),
-                human(most),
+                human_bytes(bytes),
+                human_bytes(largest_bytes),
             )
         })
     }),
@@ -77,7 +77,7 @@ const FINDINGS: &[Finding] = &[
         stats.is_significant(stats.replica_bytes).then(|| {
             format!(
                 "{} are buffered for replicas that are slow or have high latency.",
-                human(stats.replica_bytes)
+                human_bytes(stats.replica_bytes)
             )
         })
     }),
@@ -85,7 +85,7 @@ const FINDINGS: &[Finding] = &[
         stats.is_significant(stats.backlog_bytes).then(|| {
             format!(
                 "It holds {}, so that reconnecting replicas need no full sync. repl-backlog-size sets its size.",
-                human(stats.backlog_bytes)
+                human_bytes(stats.backlog_bytes)
             )
         })
     }),
@@ -97,24 +97,24 @@ const FINDINGS: &[Finding] = &[
                 "{} scripts and their interpreters hold {}. Pass values as arguments instead of \
                  embedding them in scripts. SCRIPT FLUSH clears the cache.",
                 stats.scripts,
-                human(stats.script_bytes)
+                human_bytes(stats.script_bytes)
             )
         })
     }),
     ("Lazy freeing", |stats| {
-        (stats.unfreed > 0).then(|| {
+        (stats.lazyfree_pending > 0).then(|| {
             format!(
                 "{} large deleted values are still being freed in the background.",
-                stats.unfreed
+                stats.lazyfree_pending
             )
         })
     }),
     ("Fragmentation", |stats| {
-        let lost = stats.usage.resident.saturating_sub(stats.usage.allocated);
-        (stats.is_significant(lost) && lost > stats.usage.allocated / 5 * 2).then(|| {
+        let overhead = stats.usage.resident.saturating_sub(stats.usage.allocated);
+        (stats.is_significant(overhead) && overhead > stats.usage.allocated / 5 * 2).then(|| {
             format!(
                 "RSS exceeds used memory by {}. MEMORY PURGE releases free pages; the rest is reused for new values.",
-                human(lost)
+                human_bytes(overhead)
             )
         })
     }),
@@ -122,14 +122,14 @@ const FINDINGS: &[Finding] = &[
         (stats.peak > stats.usage.allocated / 2 * 3).then(|| {
             format!(
                 "Usage peaked at {} and is now {}.",
-                human(stats.peak),
-                human(stats.usage.allocated)
+                human_bytes(stats.peak),
+                human_bytes(stats.usage.allocated)
             )
         })
     }),
 ];
 
-impl Findings {
+impl MemoryStats {
     fn is_significant(&self, bytes: u64) -> bool {
         bytes >= report_threshold(&self.usage)
     }
@@ -139,7 +139,7 @@ impl Findings {
             .iter()
             .filter_map(|(name, check)| Some(format!(" * {name}: {}\n\n", check(self)?)))
             .collect();
-        let used = human(self.usage.allocated);
+        let used = human_bytes(self.usage.allocated);
         if found.is_empty() {
             return format!("{used} are in use, and nothing needs attention.\n");
         }
@@ -161,10 +161,10 @@ pub(super) fn doctor<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             return Ok(());
         }
         let (scripts, texts, _) = node.scripts.counts();
-        let functions: usize = node.scripts.functions.load().texts().map(<[u8]>::len).sum();
+        let functions: usize = node.scripts.functions.load().sources().map(<[u8]>::len).sum();
         let interpreters = node.scripts.memory.load(Ordering::Relaxed);
         let has_replicas = !node.replication.replicas.all().is_empty();
-        let stats = Findings {
+        let stats = MemoryStats {
             usage,
             peak: node.memory_peak.bytes.load(Ordering::Relaxed).max(usage.allocated),
             clients: node.clients.totals(),
@@ -172,7 +172,7 @@ pub(super) fn doctor<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             backlog_bytes: node.replication.memory_bytes(),
             scripts,
             script_bytes: (texts + functions) as u64 + interpreters as u64,
-            unfreed: node.lazy_free.pending() + node.keyspace.to_free_len() as u64,
+            lazyfree_pending: node.lazy_free.pending() + node.keyspace.lazy_free_len() as u64,
             largest: largest_key(call, report_threshold(&usage)).await,
         };
         call.reply.verbatim("txt", stats.text().as_bytes());
@@ -180,29 +180,29 @@ pub(super) fn doctor<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-/// Returns the largest key if it exceeds `least` bytes. Scans all keys in batches.
-async fn largest_key(call: &mut NodeCall<'_>, least: u64) -> Option<LargeKey> {
+/// Returns the largest key if it exceeds `min_bytes`. Scans all keys in batches.
+async fn largest_key(call: &mut NodeCall<'_>, min_bytes: u64) -> Option<LargeKey> {
     let keyspace = call.node.keyspace;
-    if keyspace.memory_used() < least {
+    if keyspace.memory_used() < min_bytes {
         return None;
     }
-    let (mut largest, mut least, mut batches) = (None, least as usize, 0);
+    let (mut largest, mut min_bytes, mut batches) = (None, min_bytes as usize, 0);
     for db in (0..keyspace.databases()).map(DbIndex) {
         let (mut next, mut cursor) = (Some(Slot::ZERO), 0);
         while let Some(slot) = next.and_then(|from| next_visible_slot(call.node, db, from)) {
             let (found, at) = call
-                .in_slot_under(ExpiryPolicy::Ignore, slot, db, |view, _| {
-                    view.largest_in_slot(slot, cursor, KEYS_PER_LOCK, least)
+                .in_slot_with_policy(ExpiryPolicy::Ignore, slot, db, |view, _| {
+                    view.largest_in_slot(slot, cursor, KEYS_PER_LOCK, min_bytes)
                 })
                 .await;
             if let Some((name, bytes)) = found {
-                least = bytes;
+                min_bytes = bytes;
                 largest = Some(LargeKey { db, name, bytes });
             }
             cursor = at;
             next = if at == 0 { Slot::new(u64::from(slot.get()) + 1).ok() } else { Some(slot) };
             batches += 1;
-            if batches % BATCHES_PER_TURN == 0 && call.held.is_none() {
+            if batches % BATCHES_PER_TURN == 0 && call.locked.is_none() {
                 tokio::task::yield_now().await;
             }
         }
@@ -217,14 +217,14 @@ mod tests {
     const MB: u64 = 1 << 20;
 
     /// A node that uses 100 MB and has no large consumer.
-    fn healthy() -> Findings {
+    fn healthy() -> MemoryStats {
         let usage = memory::Usage {
             allocated: 100 * MB,
             active: 101 * MB,
             mapped: 102 * MB,
             resident: 105 * MB,
         };
-        Findings {
+        MemoryStats {
             usage,
             peak: 110 * MB,
             clients: ClientTotals {
@@ -237,14 +237,14 @@ mod tests {
             backlog_bytes: MB,
             scripts: 20,
             script_bytes: MB,
-            unfreed: 0,
+            lazyfree_pending: 0,
             largest: None,
         }
     }
 
     #[test]
     fn reports_large_consumers() {
-        type Change = fn(&mut Findings);
+        type Change = fn(&mut MemoryStats);
         let changes: [(Change, &str, &str); 8] = [
             (
                 |stats| {
@@ -262,7 +262,7 @@ mod tests {
             (|stats| stats.replica_bytes = 20 * MB, "Replica buffers", "20.00M"),
             (|stats| stats.backlog_bytes = 20 * MB, "Replication backlog", "20.00M"),
             (|stats| stats.scripts = 5000, "Scripts", "5000 scripts"),
-            (|stats| stats.unfreed = 2, "Lazy freeing", "2 large deleted values"),
+            (|stats| stats.lazyfree_pending = 2, "Lazy freeing", "2 large deleted values"),
             (|stats| stats.usage.resident = 150 * MB, "Fragmentation", "by 50.00M"),
             (|stats| stats.peak = 200 * MB, "Peak", "peaked at 200.00M"),
         ];

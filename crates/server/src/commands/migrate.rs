@@ -26,7 +26,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::new(
             Access::POP,
             &[
                 Keys::at(3, Access::POP),
-                Keys::from_after("KEYS", -2, Access::POP.and(Access::INCOMPLETE)),
+                Keys::all_after("KEYS", -2, Access::POP.and(Access::INCOMPLETE)),
             ],
         )],
         tips: &["nondeterministic_output"],
@@ -62,8 +62,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::new(
 
 /// Finds the key arguments: the single key or, if that is empty, those after `KEYS`.
 fn keys(argv: Args<'_>, found: &mut dyn FnMut(usize)) -> bool {
-    let is_one = argv.get(3).is_some_and(|key| !key.is_empty());
-    if is_one {
+    let is_single_key = argv.get(3).is_some_and(|key| !key.is_empty());
+    if is_single_key {
         found(3);
         return true;
     }
@@ -87,8 +87,8 @@ fn keys(argv: Args<'_>, found: &mut dyn FnMut(usize)) -> bool {
 
 #[derive(Debug, Default)]
 struct Options {
-    copies: bool,
-    replaces: bool,
+    copy: bool,
+    replace: bool,
     /// The optional username, and the password.
     login: Option<(Option<Vec<u8>>, Vec<u8>)>,
     keys: Vec<Vec<u8>>,
@@ -103,9 +103,9 @@ impl Options {
             let given =
                 |at: usize| argv.get(index + at).map(<[u8]>::to_vec).ok_or(CmdError::Syntax);
             if is(b"COPY") {
-                options.copies = true;
+                options.copy = true;
             } else if is(b"REPLACE") {
-                options.replaces = true;
+                options.replace = true;
             } else if is(b"AUTH") {
                 options.login = Some((None, given(1)?));
                 index += 1;
@@ -139,7 +139,7 @@ fn migrate<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             Ok(millis) if millis > 0 => Duration::from_millis(millis),
             _ => Duration::from_secs(1),
         };
-        let target = Target { host: call.text(1), port, db, timeout, blocks: call.held.is_some() };
+        let target = Target { host: call.text(1), port, db, timeout, blocking: call.locked.is_some() };
         let has_sent = transfer::run(call, &options, target).await?;
         call.reply.simple(if has_sent { "OK" } else { "NOKEY" });
         Ok(())

@@ -6,7 +6,7 @@ use super::{ANYTIME, row};
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
 use crate::persistence::saves;
 
-const OPERATOR: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_ASYNC_LOADING);
+const SAVE_FLAGS: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_ASYNC_LOADING);
 
 /// The command table rows of this module.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
@@ -16,7 +16,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ..row(
                 "save",
                 1,
-                OPERATOR.and(Flags::NO_MULTI),
+                SAVE_FLAGS.and(Flags::NO_MULTI),
                 Group::Server,
                 "1.0.0",
                 "Writes a snapshot to disk and waits for it.",
@@ -32,7 +32,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
             ..row(
                 "bgsave",
                 -1,
-                OPERATOR,
+                SAVE_FLAGS,
                 Group::Server,
                 "1.0.0",
                 "Writes a snapshot to disk in the background.",
@@ -73,7 +73,7 @@ fn bgsave<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             2 if call.is_word(1, "SCHEDULE") => {}
             _ => return Err(CmdError::Syntax),
         }
-        if call.held.is_some() {
+        if call.locked.is_some() {
             // A snapshot cannot start inside a transaction, so schedule it for right after.
             if call.node.saves.state().running.is_some() {
                 return Err(CmdError::text("ERR Background save already in progress"));

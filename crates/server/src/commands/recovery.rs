@@ -23,7 +23,7 @@ pub(super) fn topology<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 /// `SLOTWARD REBUILD`
 pub(super) fn rebuild<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        if call.held.is_some() {
+        if call.locked.is_some() {
             return Err(CmdError::text("ERR SLOTWARD REBUILD is not allowed in transactions"));
         }
         control::rebuild(call.node).await.map_err(text_error)?;
@@ -52,19 +52,19 @@ pub(super) fn rollback<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         let (node, settings) = (call.node.clone(), call.live.settings.clone());
         match (call.text(2).to_ascii_uppercase().as_str(), call.argv.len()) {
             ("LIST", 3) => {
-                let files = on_disk(move || rollback::list(&settings)).await?;
+                let files = run_blocking(move || rollback::list(&settings)).await?;
                 let shown = files.iter().map(|file| json!({"name": file.name, "bytes": file.bytes, "created_ms": file.created.0, "reason": file.reason}));
                 call.reply.bulk(serde_json::Value::from_iter(shown).to_string().as_bytes());
             }
             ("READ", 5) => {
                 let offset = u64::try_from(call.int(4)?).map_err(|_| CmdError::NotAnInteger)?;
                 let name = call.text(3);
-                let bytes = on_disk(move || rollback::read(&settings, &name, offset)).await?;
+                let bytes = run_blocking(move || rollback::read(&settings, &name, offset)).await?;
                 call.reply.bulk(&bytes);
             }
             ("DELETE", 4) => {
                 let name = call.text(3);
-                on_disk(move || node.rollbacks.delete(&settings, &name)).await?;
+                run_blocking(move || node.rollbacks.delete(&settings, &name)).await?;
                 call.reply.ok();
             }
             _ => return Err(CmdError::Syntax),
@@ -73,7 +73,7 @@ pub(super) fn rollback<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-async fn on_disk<T: Send + 'static>(
+async fn run_blocking<T: Send + 'static>(
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> Result<T, CmdError> {
     let done = tokio::task::spawn_blocking(work).await.map_err(std::io::Error::other).flatten();

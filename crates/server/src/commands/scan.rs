@@ -11,7 +11,7 @@ use slotward_keyspace::DbIndex;
 use slotward_topology::Route;
 use slotward_types::{Slot, glob_match, slot_of};
 
-use super::cluster::needs_cluster;
+use super::cluster::require_cluster_mode;
 use super::keyspace::{EXPIRED_PER_SLOT, next_visible_slot};
 use super::row;
 use crate::execution::call::{Handler, HandlerFuture, NodeCall, NodeCommand};
@@ -129,7 +129,7 @@ struct ScanResults {
 
 /// Scans a slot from `position` until `count` keys are examined. Returns the next position (0 at
 /// the end), or `None` if `may_read`, checked under the slot's lock, is false.
-async fn walk(
+async fn scan_slot(
     call: &mut NodeCall<'_>,
     scan: &ScanOptions,
     (slot, position): (Slot, u64),
@@ -148,10 +148,10 @@ async fn walk(
             position = view.scan_slot(slot, position, &mut |entry| {
                 found.visited += 1;
                 let is_kind = |kind: &String| kind.eq_ignore_ascii_case(entry.value.type_name());
-                let is_wanted =
+                let is_match =
                     scan.pattern.as_ref().is_none_or(|pattern| glob_match(pattern, entry.key))
                         && scan.kind.as_ref().is_none_or(is_kind);
-                if is_wanted {
+                if is_match {
                     found.keys.push(entry.key.to_vec());
                 }
             });
@@ -170,7 +170,7 @@ fn reply_results(call: &mut NodeCall<'_>, cursor: &str, found: &ScanResults) {
     found.keys.iter().for_each(|key| call.reply.bulk(key));
 }
 
-fn after(slot: Slot) -> Option<Slot> {
+fn next_slot(slot: Slot) -> Option<Slot> {
     Slot::new(u64::from(slot.get()) + 1).ok()
 }
 
@@ -190,10 +190,10 @@ fn scan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                     None => break 0,
                 }
             }
-            let walked = walk(call, &scan, (slot, position), &mut found, |_| true).await;
+            let walked = scan_slot(call, &scan, (slot, position), &mut found, |_| true).await;
             position = walked.expect("every slot is readable");
             if position == 0 {
-                match after(slot) {
+                match next_slot(slot) {
                     Some(next) => slot = next,
                     None => break 0,
                 }
@@ -230,7 +230,7 @@ impl<'a> ClusterCursor<'a> {
     }
 
     /// Formats a cursor. Position 0 is valid on every node, so it needs no fingerprint.
-    fn text(fingerprint: &str, slot: Slot, position: u64) -> String {
+    fn encode(fingerprint: &str, slot: Slot, position: u64) -> String {
         let tag = std::str::from_utf8(tag_of(slot)).expect("tags are letters and digits");
         let fingerprint = if position == 0 { "0" } else { fingerprint };
         format!("{fingerprint}-{{{tag}}}-{position}")
@@ -303,21 +303,21 @@ fn is_served(call: &NodeCall<'_>, slot: Slot) -> bool {
 
 fn clusterscan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        needs_cluster(call)?;
+        require_cluster_mode(call)?;
         let scan = ScanOptions::parse(call, true)?;
-        let only = scan.pattern.as_deref().and_then(slot_of_pattern);
-        let nothing = ScanResults::default();
+        let pattern_slot = scan.pattern.as_deref().and_then(slot_of_pattern);
+        let empty = ScanResults::default();
         // If `SLOT` and the pattern imply different slots, nothing can match.
-        if let (Some(slot), Some(only)) = (scan.slot, only)
-            && slot != only
+        if let (Some(slot), Some(pattern_slot)) = (scan.slot, pattern_slot)
+            && slot != pattern_slot
         {
-            reply_results(call, "0", &nothing);
+            reply_results(call, "0", &empty);
             return Ok(());
         }
-        let own = fingerprint(call);
+        let own_fingerprint = fingerprint(call);
         if call.arg(1) == b"0" {
-            let first = scan.slot.or(only).unwrap_or(Slot::ZERO);
-            reply_results(call, &ClusterCursor::text(&own, first, 0), &nothing);
+            let first = scan.slot.or(pattern_slot).unwrap_or(Slot::ZERO);
+            reply_results(call, &ClusterCursor::encode(&own_fingerprint, first, 0), &empty);
             return Ok(());
         }
         let cursor =
@@ -326,26 +326,26 @@ fn clusterscan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         if scan.slot.is_some_and(|requested| requested != slot) {
             return Err(CmdError::text("ERR Cursor slot mismatch with SLOT argument"));
         }
-        if let Some(only) = only
-            && only != slot
+        if let Some(pattern_slot) = pattern_slot
+            && pattern_slot != slot
         {
-            let next = if slot < only { ClusterCursor::text(&own, only, 0) } else { "0".into() };
-            reply_results(call, &next, &nothing);
+            let next = if slot < pattern_slot { ClusterCursor::encode(&own_fingerprint, pattern_slot, 0) } else { "0".into() };
+            reply_results(call, &next, &empty);
             return Ok(());
         }
         // Another process's position is meaningless here, so restart the slot.
-        let mut position = if cursor.fingerprint == own { cursor.position } else { 0 };
-        let is_single_slot = scan.slot.or(only).is_some();
+        let mut position = if cursor.fingerprint == own_fingerprint { cursor.position } else { 0 };
+        let is_single_slot = scan.slot.or(pattern_slot).is_some();
         let mut found = ScanResults::default();
         let next = loop {
             let may_read = |call: &NodeCall<'_>| is_served(call, slot);
-            match walk(call, &scan, (slot, position), &mut found, may_read).await {
+            match scan_slot(call, &scan, (slot, position), &mut found, may_read).await {
                 // The slot has moved. The client's next call is redirected.
-                None => break ClusterCursor::text(&own, slot, 0),
+                None => break ClusterCursor::encode(&own_fingerprint, slot, 0),
                 Some(0) => {}
-                Some(on) => break ClusterCursor::text(&own, slot, on),
+                Some(next_position) => break ClusterCursor::encode(&own_fingerprint, slot, next_position),
             }
-            let Some(following) = (if is_single_slot { None } else { after(slot) }) else {
+            let Some(following) = (if is_single_slot { None } else { next_slot(slot) }) else {
                 break "0".into();
             };
             position = 0;
@@ -354,7 +354,7 @@ fn clusterscan<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 None => break "0".into(),
             };
             if found.visited >= scan.count || !is_served(call, slot) {
-                break ClusterCursor::text(&own, slot, 0);
+                break ClusterCursor::encode(&own_fingerprint, slot, 0);
             }
         };
         reply_results(call, &next, &found);
@@ -370,7 +370,7 @@ fn next_relevant_slot(call: &NodeCall<'_>, from: Slot) -> Option<Slot> {
         if used == Some(at) || !is_served(call, at) {
             return Some(at);
         }
-        slot = after(at);
+        slot = next_slot(at);
     }
     None
 }
@@ -382,7 +382,7 @@ mod tests {
     #[test]
     fn tags_lead_to_their_slots() {
         for slot in Slot::all() {
-            let cursor = ClusterCursor::text("abc", slot, 5);
+            let cursor = ClusterCursor::encode("abc", slot, 5);
             assert_eq!(slot_of(cursor.as_bytes()), slot, "{cursor}");
         }
     }

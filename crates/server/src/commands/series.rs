@@ -99,10 +99,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     ),
 ];
 
-fn search<'a>(call: &'a mut NodeCall<'_>, form: SeriesQueryKind) -> HandlerFuture<'a> {
+fn search<'a>(call: &'a mut NodeCall<'_>, kind: SeriesQueryKind) -> HandlerFuture<'a> {
     Box::pin(async move {
         let rest = call.argv.from(1);
-        let words: OwnedArgs = std::iter::once(form.name().as_bytes()).chain(rest.iter()).collect();
+        let words: OwnedArgs = std::iter::once(kind.name().as_bytes()).chain(rest.iter()).collect();
         let search = SeriesSearch::parse(words.as_args())?;
         let mut found = query_all(call, &search, words.as_args()).await?;
         let may_read =
@@ -111,7 +111,7 @@ fn search<'a>(call: &'a mut NodeCall<'_>, form: SeriesQueryKind) -> HandlerFutur
             found.retain(may_read);
         } else if !found
             .iter()
-            .all(|series| call.requires(call.conn.db, Indirect::Read(series.key())))
+            .all(|series| call.check_access(call.conn.db, Indirect::Read(series.key())))
         {
             return Err(CmdError::text("NOPERM No permissions to access a key"));
         }
@@ -141,28 +141,28 @@ impl ShardQuery for SeriesSearch {
         let mut keys: Vec<(Slot, Arc<[u8]>)> =
             keys.into_iter().map(|key| (slot_of(&key), key)).collect();
         keys.sort_unstable_by_key(|(slot, _)| *slot);
-        let (mut parts, mut gone) = (Vec::new(), SlotRanges::new());
+        let (mut parts, mut moved) = (Vec::new(), SlotRanges::new());
         // Each master gets an equal share of the reply size limit.
         let masters = node.slot_map.load().topology().shards.len().max(1);
         let mut bytes_left = call.live.data.string_bytes_max / masters;
-        for (turn, of_slot) in keys.chunk_by(|(one, _), (next, _)| one == next).enumerate() {
-            let slot = of_slot[0].0;
+        for (turn, slot_keys) in keys.chunk_by(|(one, _), (next, _)| one == next).enumerate() {
+            let slot = slot_keys[0].0;
             if !slots.contains(slot) {
                 continue;
             }
-            let Some(found) = read_slot(self, call, of_slot, &mut bytes_left).await else {
-                gone.insert(slot);
+            let Some(found) = read_slot(self, call, slot_keys, &mut bytes_left).await else {
+                moved.insert(slot);
                 continue;
             };
             if bytes_left == 0 {
                 return Err(CmdError::ReplyTooLong);
             }
             parts.extend(found);
-            if turn % SLOTS_PER_TURN == SLOTS_PER_TURN - 1 && call.held.is_none() {
+            if turn % SLOTS_PER_TURN == SLOTS_PER_TURN - 1 && call.locked.is_none() {
                 tokio::task::yield_now().await;
             }
         }
-        slots.remove(&gone);
+        slots.remove(&moved);
         Ok(ShardReply { slots, parts })
     }
 
@@ -185,7 +185,7 @@ async fn read_slot(
 ) -> Option<Vec<SeriesMatch>> {
     let (slot, db) = (keys[0].0, call.conn.db);
     let mut latest = BTreeMap::new();
-    if search.wants_latest() {
+    if search.needs_latest() {
         let sources: Vec<(&[u8], Box<[u8]>)> = call
             .in_slot(slot, db, |view, _| {
                 let mut source = |key: &[u8]| {
@@ -197,15 +197,15 @@ async fn read_slot(
             .await;
         for (key, source) in sources {
             // Outside cluster mode, the source may be in another slot.
-            let filling = call.in_slot(slot_of(&source), db, |view, _| {
+            let latest_sample = call.in_slot(slot_of(&source), db, |view, _| {
                 let found = view.key(&source);
                 view.peek_series(&found)?.latest_for(key)
             });
-            latest.insert(key, filling.await);
+            latest.insert(key, latest_sample.await);
         }
     }
     call.in_slot(slot, db, |view, call| {
-        let mut look = |key: &[u8]| {
+        let mut evaluate = |key: &[u8]| {
             let found = view.key(key);
             let series = view.peek_series(&found)?;
             let latest = latest.get(key).copied().flatten();
@@ -213,7 +213,7 @@ async fn read_slot(
             *bytes_left = bytes_left.saturating_sub(found.size());
             Some(found)
         };
-        is_served(call.node, slot).then(|| keys.iter().filter_map(|(_, key)| look(key)).collect())
+        is_served(call.node, slot).then(|| keys.iter().filter_map(|(_, key)| evaluate(key)).collect())
     })
     .await
 }

@@ -192,8 +192,8 @@ fn shutdown<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             return Ok(());
         }
         tracing::warn!("User requested shutdown...");
-        audit::audit_beforehand(call);
-        if let Some(connection) = call.conn.client.copy_socket() {
+        audit::audit_before_run(call);
+        if let Some(connection) = call.conn.client.dup_socket() {
             call.node.shutdown.keep_open(connection);
         }
         call.node.shutdown.request(request);

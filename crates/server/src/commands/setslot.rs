@@ -8,7 +8,7 @@ use slotward_topology::OpenSlot;
 
 use slotward_types::{NodeId, Slot};
 
-use super::cluster::{needs_cluster, slot, text_error};
+use super::cluster::{require_cluster_mode, slot, text_error};
 use crate::cluster::control::{ClusterChange, has_keys_in};
 use crate::cluster::moves::flush::confirm_removals;
 use crate::cluster::open_slots::{self, OpenSlotState};
@@ -23,8 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// `CLUSTER SETSLOT slot IMPORTING|MIGRATING|NODE id`, `… STABLE`
 pub(super) fn setslot<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        super::cluster::check_not_held(call)?;
-        needs_cluster(call)?;
+        super::cluster::check_no_slot_locks(call)?;
+        require_cluster_mode(call)?;
         let (node, slot) = (call.node.clone(), slot(call, 2)?);
         let client = Arc::clone(&call.conn.client);
         let action = call.text(3).to_ascii_uppercase();
@@ -109,9 +109,9 @@ async fn become_master(node: &Node, by: &Client) -> Result<(), CmdError> {
     if node.slot_map.load().topology().shard_of(me).is_none() {
         change_cluster(node, by, ClusterChange::GiveSlots { slots: Vec::new(), to: me }).await?;
     }
-    let until = Instant::now() + PROMOTION_TIMEOUT;
+    let deadline = Instant::now() + PROMOTION_TIMEOUT;
     while !(node.role.load().is_master() && node.role.holds_lease(node.role.load())) {
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return Err(CmdError::text("ERR Please use SETSLOT only with masters."));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -121,9 +121,9 @@ async fn become_master(node: &Node, by: &Client) -> Result<(), CmdError> {
 
 /// Waits until any keys left from an earlier move of the slot are deleted.
 async fn wait_until_cleared(node: &Arc<Node>, slot: Slot) -> Result<(), CmdError> {
-    let until = Instant::now() + PROMOTION_TIMEOUT;
+    let deadline = Instant::now() + PROMOTION_TIMEOUT;
     while node.moves.hides(slot) {
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return Err(text_error(format!("ERR slot {slot} is being moved already")));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -7,7 +7,7 @@ use slotward_commands::CmdError;
 use slotward_topology::{MoveId, SlotRanges};
 use slotward_types::{NodeId, Slot};
 
-use super::cluster::{needs_cluster, text_error};
+use super::cluster::{require_cluster_mode, text_error};
 use super::setslot::{PROMOTION_TIMEOUT, change_cluster};
 use crate::cluster::control::ClusterChange;
 use crate::cluster::moves::Report;
@@ -41,12 +41,12 @@ fn ranges(call: &NodeCall<'_>, from: usize, to: usize) -> Result<SlotRanges, Cmd
 }
 
 /// Starts moving slots to a node, first making it a master if it is in no shard.
-async fn begin(node: &Node, by: &Client, slots: SlotRanges, to: NodeId) -> Result<(), CmdError> {
-    let is_known = || node.slot_map.load().topology().shard_of(to).is_some();
-    if !is_known() {
+async fn begin_move(node: &Node, by: &Client, slots: SlotRanges, to: NodeId) -> Result<(), CmdError> {
+    let is_in_shard = || node.slot_map.load().topology().shard_of(to).is_some();
+    if !is_in_shard() {
         change_cluster(node, by, ClusterChange::GiveSlots { slots: Vec::new(), to }).await?;
         let known = async {
-            while !is_known() {
+            while !is_in_shard() {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
@@ -59,8 +59,8 @@ async fn begin(node: &Node, by: &Client, slots: SlotRanges, to: NodeId) -> Resul
 /// `CLUSTER MIGRATESLOTS SLOTSRANGE start end [start end …] NODE id [SLOTSRANGE … NODE id …]`
 pub(super) fn migrateslots<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        super::cluster::check_not_held(call)?;
-        needs_cluster(call)?;
+        super::cluster::check_no_slot_locks(call)?;
+        require_cluster_mode(call)?;
         let mut moves = Vec::new();
         let (mut at, end) = (2, call.argv.len());
         while at < end {
@@ -76,7 +76,7 @@ pub(super) fn migrateslots<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> 
             at = node + 2;
         }
         for (slots, to) in moves {
-            begin(call.node, &call.conn.client, slots, to).await?;
+            begin_move(call.node, &call.conn.client, slots, to).await?;
         }
         call.reply.ok();
         Ok(())
@@ -87,7 +87,7 @@ pub(super) fn migrateslots<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> 
 async fn cancel(node: &Node, by: &Client, filter: impl Fn(&Report) -> bool) -> usize {
     let running = node.moves.reports.all().into_iter();
     let mut count = 0;
-    for report in running.filter(|report| report.ended.is_none() && filter(report)) {
+    for report in running.filter(|report| report.ended_at.is_none() && filter(report)) {
         // This fails if the move has already finished.
         let cancelled = change_cluster(node, by, ClusterChange::CancelMove(report.id)).await;
         count += usize::from(cancelled.is_ok());
@@ -98,8 +98,8 @@ async fn cancel(node: &Node, by: &Client, filter: impl Fn(&Report) -> bool) -> u
 /// `CLUSTER CANCELSLOTMIGRATIONS`: cancels this node's outgoing moves.
 pub(super) fn cancelslotmigrations<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        super::cluster::check_not_held(call)?;
-        needs_cluster(call)?;
+        super::cluster::check_no_slot_locks(call)?;
+        require_cluster_mode(call)?;
         cancel(call.node, &call.conn.client, |report| report.is_outgoing).await;
         call.reply.ok();
         Ok(())
@@ -118,18 +118,18 @@ fn name_of(id: MoveId) -> String {
 
 /// `CLUSTER GETSLOTMIGRATIONS`
 pub(super) fn getslotmigrations(call: &mut NodeCall<'_>) -> CommandResult {
-    needs_cluster(call)?;
+    require_cluster_mode(call)?;
     let mut reports = call.node.moves.reports.all();
     reports.reverse();
     call.reply.array(reports.len());
     for report in &reports {
-        let state = match (report.ended, report.is_committed) {
+        let state = match (report.ended_at, report.is_committed) {
             (None, _) => "migrating",
             (Some(_), true) => "success",
             (Some(_), false) => "cancelled",
         };
         let seconds = |time: slotward_types::UnixMillis| time.0 / 1000;
-        let last = seconds(report.ended.unwrap_or(call.now));
+        let last = seconds(report.ended_at.unwrap_or(call.now));
         let (done, total) = report.progress.keys();
         call.reply.map(13);
         let texts = [
@@ -146,7 +146,7 @@ pub(super) fn getslotmigrations(call: &mut NodeCall<'_>) -> CommandResult {
             call.reply.bulk(text.as_bytes());
         }
         let numbers = [
-            ("create_time", seconds(report.began)),
+            ("create_time", seconds(report.started_at)),
             ("last_update_time", last),
             ("last_ack_time", last),
             ("cow_size", 0),
@@ -165,28 +165,28 @@ pub(super) fn getslotmigrations(call: &mut NodeCall<'_>) -> CommandResult {
 pub(super) fn migration<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         if !call.is_word(2, "status") {
-            super::cluster::check_not_held(call)?;
+            super::cluster::check_no_slot_locks(call)?;
         }
-        needs_cluster(call)?;
+        require_cluster_mode(call)?;
         if call.is_word(2, "IMPORT") {
             return import(call).await;
         }
-        let wanted = match call.argv.len() {
+        let requested_id = match call.argv.len() {
             4 if call.is_word(3, "ALL") => None,
             5 if call.is_word(3, "ID") => Some(call.text(4)),
             _ => return Err(CmdError::Syntax),
         };
-        let is_wanted = |report: &Report| {
+        let is_selected = |report: &Report| {
             !report.is_outgoing
-                && wanted.as_ref().is_none_or(|wanted| *wanted == name_of(report.id))
+                && requested_id.as_ref().is_none_or(|requested_id| *requested_id == name_of(report.id))
         };
         if call.is_word(2, "CANCEL") {
-            let count = cancel(call.node, &call.conn.client, is_wanted).await;
+            let count = cancel(call.node, &call.conn.client, is_selected).await;
             call.reply.integer(count as i64);
         } else if call.is_word(2, "STATUS") {
             call.effects.set_query_only();
             let reports: Vec<Report> =
-                call.node.moves.reports.all().into_iter().filter(is_wanted).collect();
+                call.node.moves.reports.all().into_iter().filter(is_selected).collect();
             call.reply.array(reports.len());
             reports.iter().for_each(|report| reply_status(call, report));
         } else {
@@ -199,7 +199,7 @@ pub(super) fn migration<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 async fn import(call: &mut NodeCall<'_>) -> CommandResult {
     let slots = ranges(call, 3, call.argv.len())?;
     let me = call.node.slot_map.load().me().ok_or(CmdError::text("ERR this node has no id yet"))?;
-    begin(call.node, &call.conn.client, slots.clone(), me).await?;
+    begin_move(call.node, &call.conn.client, slots.clone(), me).await?;
     let map = call.node.slot_map.load();
     let running = &map.topology().moves.running;
     let begun = running.iter().rev().find(|(_, begun)| begun.slots == slots);
@@ -210,12 +210,12 @@ async fn import(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn reply_status(call: &mut NodeCall<'_>, report: &Report) {
-    let state = match (report.ended, report.is_committed) {
+    let state = match (report.ended_at, report.is_committed) {
         (None, _) => "running",
         (Some(_), true) => "completed",
         (Some(_), false) => "canceled",
     };
-    let ended = report.ended.unwrap_or_default();
+    let ended = report.ended_at.unwrap_or_default();
     let fields = [
         ("id", name_of(report.id)),
         ("slots", format_ranges(&report.slots)),
@@ -225,8 +225,8 @@ fn reply_status(call: &mut NodeCall<'_>, report: &Report) {
         ("state", state.to_owned()),
         ("last_error", String::new()),
         ("retries", "0".to_owned()),
-        ("create_time", report.began.0.to_string()),
-        ("start_time", report.began.0.to_string()),
+        ("create_time", report.started_at.0.to_string()),
+        ("start_time", report.started_at.0.to_string()),
         ("end_time", ended.0.to_string()),
     ];
     call.reply.map(fields.len());

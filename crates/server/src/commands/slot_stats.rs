@@ -7,7 +7,7 @@ use slotward_commands::{Arg, CmdError};
 use slotward_keyspace::{Db, DbIndex};
 use slotward_types::Slot;
 
-use super::cluster::{needs_cluster, slot, text_error};
+use super::cluster::{require_cluster_mode, slot, text_error};
 use super::keyspace::SLOTS_PER_TURN;
 use crate::execution::call::{HandlerFuture, NodeCall};
 use crate::platform::clock;
@@ -41,18 +41,18 @@ const MEMORY: usize = 4;
 const ENTRIES_PER_LOCK: usize = 1000;
 
 /// A slot and its [`METRICS`].
-type Line = (Slot, [u64; METRICS.len()]);
+type SlotRow = (Slot, [u64; METRICS.len()]);
 
 /// Selects the slots to report.
 #[derive(Debug)]
 struct Filter {
-    numbers: RangeInclusive<u16>,
+    slot_range: RangeInclusive<u16>,
     /// The sort metric, and whether the order is ascending.
     order: Option<(usize, bool)>,
     count: usize,
 }
 
-fn parse(call: &NodeCall<'_>, is_counted: bool) -> Result<Filter, CmdError> {
+fn parse(call: &NodeCall<'_>, stats_enabled: bool) -> Result<Filter, CmdError> {
     if call.is_word(2, "SLOTSRANGE") && call.argv.len() == 5 {
         let (first, last) = (slot(call, 3)?, slot(call, 4)?);
         if first > last {
@@ -60,8 +60,8 @@ fn parse(call: &NodeCall<'_>, is_counted: bool) -> Result<Filter, CmdError> {
                 format!("ERR Start slot number {first} is greater than end slot number {last}");
             return Err(text_error(text));
         }
-        let numbers = first.get()..=last.get();
-        return Ok(Filter { numbers, order: None, count: Slot::COUNT.into() });
+        let slot_range = first.get()..=last.get();
+        return Ok(Filter { slot_range, order: None, count: Slot::COUNT.into() });
     }
     if !call.is_word(2, "ORDERBY") {
         return Err(CmdError::text(
@@ -69,7 +69,7 @@ fn parse(call: &NodeCall<'_>, is_counted: bool) -> Result<Filter, CmdError> {
         ));
     }
     let metric = METRICS.iter().position(|metric| call.is_word(3, metric));
-    let metric = metric.filter(|metric| is_counted || [KEYS, MEMORY].contains(metric));
+    let metric = metric.filter(|metric| stats_enabled || [KEYS, MEMORY].contains(metric));
     let metric = metric.ok_or(CmdError::text("ERR Unrecognized sort metric for ORDERBY."))?;
     let (mut ascending, mut count) = (None, None);
     let mut at = 4;
@@ -93,17 +93,17 @@ fn parse(call: &NodeCall<'_>, is_counted: bool) -> Result<Filter, CmdError> {
         at += 1;
     }
     Ok(Filter {
-        numbers: 0..=Slot::COUNT,
+        slot_range: 0..=Slot::COUNT,
         order: Some((metric, ascending.unwrap_or(false))),
         count: count.unwrap_or(Slot::COUNT.into()),
     })
 }
 
 /// Sorts by a metric. The sort is stable.
-fn rank(lines: &mut [Line], metric: usize, ascending: bool) {
+fn rank(rows: &mut [SlotRow], metric: usize, ascending: bool) {
     match ascending {
-        true => lines.sort_by_key(|(_, metrics)| metrics[metric]),
-        false => lines.sort_by_key(|(_, metrics)| Reverse(metrics[metric])),
+        true => rows.sort_by_key(|(_, metrics)| metrics[metric]),
+        false => rows.sort_by_key(|(_, metrics)| Reverse(metrics[metric])),
     }
 }
 
@@ -129,7 +129,7 @@ async fn measure(call: &mut NodeCall<'_>, slot: Slot) -> u64 {
 }
 
 async fn maybe_yield(call: &NodeCall<'_>) {
-    if call.held.is_none() {
+    if call.locked.is_none() {
         tokio::task::yield_now().await;
     }
 }
@@ -137,16 +137,16 @@ async fn maybe_yield(call: &NodeCall<'_>) {
 /// `CLUSTER SLOT-STATS SLOTSRANGE start end | ORDERBY metric [LIMIT count] [ASC|DESC]`
 pub(super) fn slot_stats<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        needs_cluster(call)?;
-        let is_counted = call.live.settings.cluster_slot_stats_enabled;
-        let Filter { numbers, order, count } = parse(call, is_counted)?;
+        require_cluster_mode(call)?;
+        let stats_enabled = call.live.settings.cluster_slot_stats_enabled;
+        let Filter { slot_range, order, count } = parse(call, stats_enabled)?;
         let by_memory = matches!(order, Some((MEMORY, _)));
         let map = call.node.slot_map.load_full();
         let shard = map.me().and_then(|me| map.topology().shard_of(me));
         let is_ours = |slot: &Slot| shard.is_some_and(|shard| shard.slots.contains(*slot));
         let databases = call.node.keyspace.databases();
-        let mut lines: Vec<Line> = Vec::new();
-        for slot in Slot::all().filter(|slot| numbers.contains(&slot.get()) && is_ours(slot)) {
+        let mut rows: Vec<SlotRow> = Vec::new();
+        for slot in Slot::all().filter(|slot| slot_range.contains(&slot.get()) && is_ours(slot)) {
             let count = |view: &mut Db<'_>, _: &mut NodeCall<'_>| {
                 let in_database = |db| {
                     view.select(DbIndex(db));
@@ -157,23 +157,23 @@ pub(super) fn slot_stats<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             let keys = call.in_slot(slot, DbIndex(0), count).await;
             let bytes = if by_memory && keys > 0 { measure(call, slot).await } else { 0 };
             let [ticks, bytes_in, bytes_out] = call.node.observe.slot_costs.of(slot);
-            lines.push((slot, [keys, clock::ticks_to_micros(ticks), bytes_in, bytes_out, bytes]));
-            if lines.len().is_multiple_of(SLOTS_PER_TURN) {
+            rows.push((slot, [keys, clock::ticks_to_micros(ticks), bytes_in, bytes_out, bytes]));
+            if rows.len().is_multiple_of(SLOTS_PER_TURN) {
                 maybe_yield(call).await;
             }
         }
         if let Some((metric, ascending)) = order {
-            rank(&mut lines, metric, ascending);
+            rank(&mut rows, metric, ascending);
         }
-        lines.truncate(count);
+        rows.truncate(count);
         let is_shown = |metric: &usize| match *metric {
             KEYS => true,
             MEMORY => by_memory,
-            _ => is_counted,
+            _ => stats_enabled,
         };
         let shown: Vec<usize> = (0..METRICS.len()).filter(is_shown).collect();
-        call.reply.array(lines.len());
-        for (slot, metrics) in lines {
+        call.reply.array(rows.len());
+        for (slot, metrics) in rows {
             call.reply.array(2);
             call.reply.integer(slot.get().into());
             call.reply.map(shown.len());
@@ -193,11 +193,11 @@ mod tests {
     #[test]
     fn equal_slots_are_ranked_by_number() {
         let line = |slot, keys| (Slot::new(slot).unwrap(), [keys, 0, 0, 0, 0]);
-        let lines = [line(1, 5), line(2, 7), line(3, 5), line(4, 7)];
+        let rows = [line(1, 5), line(2, 7), line(3, 5), line(4, 7)];
         let ranked = |ascending| {
-            let mut lines = lines;
-            rank(&mut lines, 0, ascending);
-            lines.map(|(slot, _)| slot.get())
+            let mut rows = rows;
+            rank(&mut rows, 0, ascending);
+            rows.map(|(slot, _)| slot.get())
         };
         assert_eq!(ranked(false), [2, 4, 1, 3]);
         assert_eq!(ranked(true), [1, 3, 2, 4]);

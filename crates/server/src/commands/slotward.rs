@@ -20,7 +20,7 @@ use crate::search::commands::fan_out as search;
 use crate::services::pubsub::{Scope, relay};
 
 /// A command that only nodes, sentinels and operators' tools use.
-const fn sub(
+const fn subcommand(
     name: &'static str,
     arity: i16,
     summary: &'static str,
@@ -46,7 +46,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
     ),
     &[
         NodeCommand::new(
-            sub(
+            subcommand(
                 "fence",
                 5,
                 "Sets the fencing token for the keys that MIGRATE sends next.",
@@ -55,7 +55,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(super::migrate::fence),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "attend",
                 -6,
                 "Joins the given sentinel group, unless sentinels are configured.",
@@ -64,15 +64,15 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Async(attend),
         ),
         NodeCommand::new(
-            sub("rejoin", -6, "Like ATTEND, but fails on a master with its own data.", GROUP_ARGS),
+            subcommand("rejoin", -6, "Like ATTEND, but fails on a master with its own data.", GROUP_ARGS),
             Handler::Async(attend),
         ),
         NodeCommand::new(
-            sub("group", 2, "Returns this node's sentinel group and monitored name.", &[]),
+            subcommand("group", 2, "Returns this node's sentinel group and monitored name.", &[]),
             Handler::Async(group),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "release",
                 4,
                 "Leaves permanently lost sentinels, and replicates the given master or NO ONE.",
@@ -82,7 +82,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Async(release),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "meet",
                 -4,
                 "Performs the node-to-node handshake of CLUSTER MEET.",
@@ -95,13 +95,13 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
                     Arg::string("sentinel").optional().multiple(),
                 ],
             ),
-            Handler::Async(met),
+            Handler::Async(meet),
         ),
         NodeCommand::new(
             Command {
                 flags: ADMIN.and(Flags::NO_AUTH).and(Flags::ALLOW_BUSY),
                 secrets: Secrets::From(2),
-                ..sub(
+                ..subcommand(
                     "identify",
                     3,
                     "Proves this node's identity to another member.",
@@ -113,7 +113,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
         NodeCommand::new(
             Command {
                 secrets: Secrets::From(2),
-                ..sub(
+                ..subcommand(
                     "invite",
                     3,
                     "Sets a password for the sentinels that ATTEND names.",
@@ -123,11 +123,11 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(invite),
         ),
         NodeCommand::new(
-            sub("bus", 2, "Returns this node's ID and cluster bus port.", &[]),
+            subcommand("bus", 2, "Returns this node's ID and cluster bus port.", &[]),
             Handler::Immediate(bus),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "hello",
                 3,
                 "Stores a sentinel's hello and returns the other sentinels' hellos.",
@@ -136,7 +136,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(hello),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "publish",
                 4,
                 "Delivers a message from another node to local subscribers.",
@@ -145,7 +145,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(publish),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "spublish",
                 4,
                 "Like PUBLISH, for a shard channel.",
@@ -156,7 +156,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
         NodeCommand::new(
             Command {
                 flags: ADMIN.and(Flags::READ),
-                ..sub(
+                ..subcommand(
                     "ask",
                     -6,
                     "Runs another node's fan-out query on the local slots.",
@@ -171,7 +171,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Async(ask),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "takeslots",
                 7,
                 "Opens the stream of an incoming slot move.",
@@ -205,7 +205,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Async(settings),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "backup",
                 3,
                 "Records the time of the last backup, for INFO.",
@@ -214,7 +214,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(super::backup::record_backup_time),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "export",
                 3,
                 "Returns the commands that recreate the indexes or the shared settings, without secrets.",
@@ -223,11 +223,11 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Immediate(super::backup::export),
         ),
         NodeCommand::new(
-            sub("status", 2, "Returns the sentinels' view of all nodes, as JSON.", &[]),
+            subcommand("status", 2, "Returns the sentinels' view of all nodes, as JSON.", &[]),
             Handler::Async(status),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "topology",
                 2,
                 "Returns the version and the nodes of the last topology that the node \
@@ -237,7 +237,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Async(recovery::topology),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "rebuild",
                 2,
                 "Rebuilds the sentinel group from the node's topology, after its majority \
@@ -248,7 +248,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Async(recovery::rebuild),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "takeover",
                 2,
                 "Promotes this node, even from outside the in-sync set. \
@@ -259,7 +259,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Async(recovery::takeover),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "rollback",
                 -3,
                 "Lists, reads or deletes the node's rollback files.",
@@ -272,7 +272,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Async(recovery::rollback),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "history",
                 -2,
                 "Returns the cluster history as a JSON array, optionally limited by start time \
@@ -285,7 +285,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
             Handler::Async(history),
         ),
         NodeCommand::new(
-            sub(
+            subcommand(
                 "times",
                 3,
                 "Enables timestamps in a master's replication log for the given time, for `slotward backup --follow`.",
@@ -350,7 +350,7 @@ fn bus(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 fn hello(call: &mut NodeCall<'_>) -> CommandResult {
-    let others = call.node.meeting.hello(&call.text(2)).map_err(refused)?;
+    let others = call.node.sentinel_hellos.exchange(&call.text(2)).map_err(text_error)?;
     call.reply.array(others.len());
     others.iter().for_each(|text| call.reply.bulk(text.as_bytes()));
     Ok(())
@@ -366,13 +366,13 @@ fn spublish(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn attend<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        if call.held.is_some() {
+        if call.locked.is_some() {
             return Err(CmdError::text("ERR SLOTWARD ATTEND is not allowed in transactions"));
         }
         let words: Vec<String> = (2..call.argv.len()).map(|index| call.text(index)).collect();
-        let sentinel_group = SentinelGroup::from_args(&words).map_err(refused)?;
+        let sentinel_group = SentinelGroup::from_args(&words).map_err(text_error)?;
         let rejoins = call.is_word(1, "rejoin");
-        control::join_sentinels(call.node, sentinel_group, rejoins).await.map_err(refused)?;
+        control::join_sentinels(call.node, sentinel_group, rejoins).await.map_err(text_error)?;
         call.reply.ok();
         Ok(())
     })
@@ -389,7 +389,7 @@ fn group<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 
 fn status<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        let json = control::status(call.node).await.map_err(refused)?;
+        let json = control::status(call.node).await.map_err(text_error)?;
         call.reply.bulk(json.as_bytes());
         Ok(())
     })
@@ -412,7 +412,7 @@ fn history<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             *option = number.map_err(|_| CmdError::NotAnInteger)?;
             index += 2;
         }
-        let json = control::history(call.node, since, count).await.map_err(refused)?;
+        let json = control::history(call.node, since, count).await.map_err(text_error)?;
         call.reply.bulk(json.as_bytes());
         Ok(())
     })
@@ -420,7 +420,7 @@ fn history<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 
 fn release<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
-        if call.held.is_some() {
+        if call.locked.is_some() {
             return Err(CmdError::text("ERR SLOTWARD RELEASE is not allowed in transactions"));
         }
         let master = if call.is_word(2, "no") && call.is_word(3, "one") {
@@ -429,20 +429,20 @@ fn release<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             let port = u16::try_from(call.int(3)?).ok().filter(|port| *port > 0);
             Some((call.text(2), port.ok_or(CmdError::text("ERR Invalid master port"))?))
         };
-        control::leave(call.node, master).await.map_err(refused)?;
+        control::leave_sentinels(call.node, master).await.map_err(text_error)?;
         call.reply.ok();
         Ok(())
     })
 }
 
-fn met<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
+fn meet<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let by = call.text(2).parse().map_err(|_| CmdError::Syntax)?;
         let words: Vec<String> = (4..call.argv.len()).map(|index| call.text(index)).collect();
         let theirs = (!words.is_empty()).then(|| SentinelGroup::from_args(&words)).transpose();
-        let theirs = theirs.map_err(refused)?;
+        let theirs = theirs.map_err(text_error)?;
         let reply =
-            control::on_meet(call.node, by, &call.text(3), theirs).await.map_err(refused)?;
+            control::on_meet(call.node, by, &call.text(3), theirs).await.map_err(text_error)?;
         call.reply.simple(&reply);
         Ok(())
     })
@@ -453,7 +453,7 @@ fn settings<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let words: Vec<String> = call.argv.from(3).iter().map(text_of).collect();
         let to_error = |error: SetError| CmdError::Other(error.to_string().into());
-        if call.argv.len() > 2 && call.held.is_some() {
+        if call.argv.len() > 2 && call.locked.is_some() {
             return Err(CmdError::text("ERR Shared settings cannot be changed in transactions"));
         } else if call.is_word(2, "set") && words.len() >= 2 && words.len().is_multiple_of(2) {
             shared::change(call.node, &call.conn.client, |settings| {
@@ -484,6 +484,6 @@ fn settings<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     })
 }
 
-fn refused(text: String) -> CmdError {
+fn text_error(text: String) -> CmdError {
     CmdError::Other(text.into())
 }

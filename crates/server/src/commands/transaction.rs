@@ -6,7 +6,7 @@ use slotward_commands::{Access, Arg, CmdError, Command, Flags, Group, Keys};
 
 use super::{NODE, row};
 use crate::execution::call::{CommandResult, Handler, HandlerFuture, NodeCall, NodeCommand};
-use crate::execution::transaction::without_multi;
+use crate::execution::transaction::without_multi_error;
 use crate::services::clients::mark;
 
 const FLAGS: Flags = NODE.and(Flags::FAST).and(Flags::ALLOW_BUSY).and(Flags::NOT_QUEUED);
@@ -66,7 +66,7 @@ fn multi(call: &mut NodeCall<'_>) -> CommandResult {
         return Err(CmdError::text("ERR MULTI calls can not be nested"));
     }
     call.conn.transaction = Some(Box::default());
-    call.conn.client.mark(mark::MULTI, true);
+    call.conn.client.set_flag(mark::MULTI, true);
     call.conn.client.queued.store(0, Ordering::Relaxed);
     call.reply.ok();
     Ok(())
@@ -74,7 +74,7 @@ fn multi(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn exec(call: &mut NodeCall<'_>) -> CommandResult {
     if call.conn.transaction.is_none() {
-        return Err(without_multi("EXEC"));
+        return Err(without_multi_error("EXEC"));
     }
     call.conn.exec_requested = true;
     Ok(())
@@ -82,7 +82,7 @@ fn exec(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn discard(call: &mut NodeCall<'_>) -> CommandResult {
     if call.conn.transaction.is_none() {
-        return Err(without_multi("DISCARD"));
+        return Err(without_multi_error("DISCARD"));
     }
     call.conn.end_transaction();
     call.reply.ok();
@@ -112,7 +112,7 @@ fn watch<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
             // Delete an already expired key now, so that its later removal does not count as a
             // change.
             call.in_slot(key.slot, db, |view, _| view.exists(&key)).await;
-            let (_inside, guard) = call.worker.lock(key.slot).await;
+            let (_barrier_guard, guard) = call.worker.lock(key.slot).await;
             call.conn.watched.watch(db, bytes, || keyspace.watch(&guard, db, &key));
         }
         let count = u32::try_from(call.conn.watched.len()).unwrap_or(u32::MAX);

@@ -53,8 +53,8 @@ impl QueryBuffer {
     fn publish_size(&self, client: &Client) {
         let all = self.buffer.len();
         // For a large argument, only its received payload counts as pending, as in Redis.
-        let head = self.decoder.head_of_argument(&self.buffer);
-        client.note_input(all - head, self.buffer.capacity() - all + head);
+        let head = self.decoder.large_arg_offset(&self.buffer);
+        client.record_input(all - head, self.buffer.capacity() - all + head);
     }
 }
 
@@ -68,7 +68,7 @@ pub(crate) async fn serve(
     limiter.acquire(&worker).await;
     let node = worker.node.clone();
     let peer = accepted.peer();
-    node.clients.arriving.fetch_sub(1, Ordering::Relaxed);
+    node.clients.pending_count.fetch_sub(1, Ordering::Relaxed);
     let mut stream = match accepted.into_stream(ring.as_ref()) {
         Ok(stream) => stream,
         Err(error) => {
@@ -78,21 +78,21 @@ pub(crate) async fn serve(
     };
     let now = clock::unix_now();
     let client = node.clients.register(stream.as_raw_fd(), peer, now, worker.index);
-    if let Stream::Tls(secured) = &stream {
-        client.note_tls(secured.peer_name());
+    if let Stream::Tls(tls) = &stream {
+        client.record_tls(tls.peer_name());
     }
     node.stats.clients_peak.fetch_max(node.clients.count() as u64, Ordering::Relaxed);
     let live = node.live.load_full();
-    client.note_origin(&live.settings);
+    client.record_origin(&live.settings);
     // The waker is stable for the task's lifetime.
     let waker = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
-    let certified = node
+    let cert_account = node
         .acl
         .account_for_certificate(&live.settings, client.certificate_name.get().map(|name| &**name));
-    let account = certified.or_else(|| node.acl.implicit_account());
+    let account = cert_account.or_else(|| node.acl.implicit_account());
     let mut conn = Conn::new(client.clone(), account, waker);
     conn.pending_reply_count = worker.pending_replies.clone();
-    worker.local.borrow_mut().open(&conn.mailbox);
+    worker.subscribers.borrow_mut().register(&conn.mailbox);
     drop(live);
     let mut input = QueryBuffer::default();
     if stream.readable().await.is_ok() {
@@ -108,11 +108,11 @@ pub(crate) async fn serve(
     }
     conn.end_transaction();
     conn.unsubscribe_all(&worker);
-    conn.untrack(&node);
+    conn.disable_tracking(&node);
     conn.set_write_acks(&node, WriteAcks::Default);
     node.observe.remove_monitor(&client);
-    worker.local.borrow_mut().close(client.id);
-    let (takeover, handshake) = (conn.takeover.take(), conn.replica.take());
+    worker.subscribers.borrow_mut().unregister(client.id);
+    let (takeover, handshake) = (conn.takeover.take(), conn.replconf.take());
     drop(conn);
     let detached = DetachedConnection { stream, unread: input.buffer, client, worker, handshake };
     match (end, takeover) {
@@ -129,7 +129,7 @@ pub(crate) async fn serve(
 async fn hand_over(mut detached: DetachedConnection, takeover: Takeover) {
     let (node, client) = (detached.worker.node.clone(), detached.client.clone());
     // The socket is closed if it cannot be registered with the runtime.
-    client.forget_socket();
+    client.detach_socket();
     match detached.stream.leave_ring(&mut detached.unread).await {
         Ok(stream) => {
             client.set_socket(stream.as_raw_fd());
@@ -148,7 +148,7 @@ async fn hand_over(mut detached: DetachedConnection, takeover: Takeover) {
 /// immediately.
 fn unregister(node: &Node, client: &Client) {
     node.clients.unregister(client.id);
-    client.forget_socket();
+    client.detach_socket();
 }
 
 async fn request_loop(
@@ -161,35 +161,35 @@ async fn request_loop(
         let mut unblocked = None;
         if conn.blocked.is_some() {
             if conn.output_buffer.is_some()
-                && let Err(end) = Box::pin(output_buffer::drain(worker, stream, conn)).await
+                && let Err(reason) = Box::pin(output_buffer::drain(worker, stream, conn)).await
             {
-                return end;
+                return reason;
             }
             // Boxed to keep the connection's future small.
             match Box::pin(blocking::sleep(worker, stream, conn, &mut input.buffer)).await {
-                Ok(how) => unblocked = Some(how),
-                Err(end) => return end,
+                Ok(reply) => unblocked = Some(reply),
+                Err(reason) => return reason,
             }
         }
         let received = match unblocked {
             // Commands pipelined after the blocking one run immediately.
-            Some(_) => Ok(WakeEvent::Bytes(worker.lend())),
+            Some(_) => Ok(WakeEvent::Input(worker.take_scratch())),
             None => receive(worker, stream, conn, input).await,
         };
-        let lent = match received {
-            Ok(WakeEvent::Bytes(lent)) => lent,
+        let scratch = match received {
+            Ok(WakeEvent::Input(scratch)) => scratch,
             Ok(WakeEvent::Push) => match deliver_pushes(worker, stream, conn).await {
                 Ok(()) => continue,
-                Err(end) => return end,
+                Err(reason) => return reason,
             },
-            Ok(WakeEvent::End) => return CloseReason::Closed,
+            Ok(WakeEvent::Eof) => return CloseReason::Closed,
             Err(error) => {
                 tracing::debug!(client = conn.client.id, %error, "a connection broke");
                 return CloseReason::Closed;
             }
         };
-        if let Err(end) = serve_batch(worker, stream, conn, input, lent, unblocked).await {
-            return end;
+        if let Err(reason) = serve_batch(worker, stream, conn, input, scratch, unblocked).await {
+            return reason;
         }
         if conn.client.is_killed() {
             return CloseReason::Closed;
@@ -200,11 +200,11 @@ async fn request_loop(
 /// The event that woke a connection.
 enum WakeEvent {
     /// Input, in these buffers or appended to the partial command.
-    Bytes(PooledScratch),
+    Input(PooledScratch),
     /// A push message is pending.
     Push,
     /// The end of the stream.
-    End,
+    Eof,
 }
 
 /// Waits for input or a push message. Reads into lent buffers, or appends to the partial command.
@@ -226,8 +226,8 @@ async fn receive(
                 Poll::Ready(Err(_)) => return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
                 Poll::Pending => false,
             };
-        let mut lent = worker.lend();
-        let buffer = if input.buffer.is_empty() { &mut lent.read } else { &mut input.buffer };
+        let mut scratch = worker.take_scratch();
+        let buffer = if input.buffer.is_empty() { &mut scratch.read } else { &mut input.buffer };
         match poll_read_vec(stream, context, buffer) {
             Poll::Ready(Ok(mut read)) => {
                 // Read as much of a large argument as is available.
@@ -239,20 +239,20 @@ async fn receive(
                         _ => break,
                     }
                 }
-                Poll::Ready(Ok(Some((read, lent))))
+                Poll::Ready(Ok(Some((read, scratch))))
             }
             Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
             // Push messages must follow earlier replies.
-            Poll::Pending if is_written && conn.mailbox.has_mail() => Poll::Ready(Ok(None)),
+            Poll::Pending if is_written && conn.mailbox.has_messages() => Poll::Ready(Ok(None)),
             Poll::Pending => Poll::Pending,
         }
     })
     .await?;
-    let Some((read, lent)) = received else { return Ok(WakeEvent::Push) };
+    let Some((read, scratch)) = received else { return Ok(WakeEvent::Push) };
     worker.stats.bytes_in.add(read as u64);
     worker.stats.reads.add(1);
     conn.client.bytes_in.add(read as u64);
-    Ok(if read > 0 { WakeEvent::Bytes(lent) } else { WakeEvent::End })
+    Ok(if read > 0 { WakeEvent::Input(scratch) } else { WakeEvent::Eof })
 }
 
 /// Reserves capacity for the announced length, but at most about four times the bytes received,
@@ -261,7 +261,7 @@ fn reserve_input(input: &mut QueryBuffer) {
     let len = input.buffer.len();
     let max_growth = (3 * len).max(4 * INPUT_BYTES_STEP);
     // Reserve exactly for a large argument, and grow geometrically for many small ones.
-    let is_large = len >= 4 * INPUT_BYTES_STEP && input.decoder.head_of_argument(&input.buffer) > 0;
+    let is_large = len >= 4 * INPUT_BYTES_STEP && input.decoder.large_arg_offset(&input.buffer) > 0;
     let min_growth = if is_large { 1 } else { INPUT_BYTES_STEP.max(len / 4) };
     let missing = input.needed.saturating_sub(len).max(min_growth);
     if input.buffer.capacity() - len < INPUT_BYTES_STEP.min(missing) {
@@ -277,17 +277,17 @@ async fn serve_batch(
     stream: &mut Stream,
     conn: &mut Conn,
     input: &mut QueryBuffer,
-    mut lent: PooledScratch,
+    mut scratch: PooledScratch,
     unblocked: Option<UnblockReply>,
 ) -> Result<(), CloseReason> {
-    let owned = !input.buffer.is_empty();
-    let mut buffer = std::mem::take(if owned { &mut input.buffer } else { &mut lent.read });
-    lent.spans.append(&mut input.spans);
-    lent.reply.set_protocol(conn.protocol);
-    conn.client.note_input(buffer.len(), 0);
-    let mut batch = Batch::new(worker, conn, &mut lent, Admission::new(&worker.node));
+    let uses_query_buffer = !input.buffer.is_empty();
+    let mut buffer = std::mem::take(if uses_query_buffer { &mut input.buffer } else { &mut scratch.read });
+    scratch.spans.append(&mut input.spans);
+    scratch.reply.set_protocol(conn.protocol);
+    conn.client.record_input(buffer.len(), 0);
+    let mut batch = Batch::new(worker, conn, &mut scratch, Admission::new(&worker.node));
     batch.apply_conn_options();
-    batch.scratch.effects.set_wanted(batch.admission.live.data.notify);
+    batch.scratch.effects.set_event_mask(batch.admission.live.data.notify);
     if let Some(unblocked) = unblocked {
         batch.context().deliver(unblocked)?;
         if batch.conn.closing {
@@ -295,24 +295,24 @@ async fn serve_batch(
             return Err(CloseReason::Closed);
         }
     }
-    if batch.conn.listening {
+    if batch.conn.receives_pushes {
         batch.context().deliver_messages();
     }
     let result = batch.run(stream, &mut buffer, &mut input.decoder).await;
-    batch.publish();
-    let left = match result {
-        Ok(left) if !left.ended => left,
+    batch.publish_client_state();
+    let remainder = match result {
+        Ok(remainder) if !remainder.ends_connection => remainder,
         ended => {
-            if let (Ok(left), Some(_)) = (&ended, &conn.takeover) {
-                input.buffer = buffer.split_off(left.at);
+            if let (Ok(remainder), Some(_)) = (&ended, &conn.takeover) {
+                input.buffer = buffer.split_off(remainder.at);
             }
-            if !owned {
+            if !uses_query_buffer {
                 buffer.clear();
-                lent.read = buffer;
+                scratch.read = buffer;
             }
             let taken_over = conn.takeover.is_some();
             return Err(match ended {
-                Err(end) => end,
+                Err(reason) => reason,
                 Ok(_) if taken_over => CloseReason::TakenOver,
                 Ok(_) => CloseReason::Closed,
             });
@@ -321,23 +321,23 @@ async fn serve_batch(
     if conn.blocked.is_some() {
         // The remaining input is parsed again after unblocking.
         input.decoder = CommandDecoder::default();
-        lent.group.clear();
-        lent.spans.clear();
+        scratch.group.clear();
+        scratch.spans.clear();
     }
-    save_partial_command(input, &mut lent, buffer, owned, &left);
+    save_partial_command(input, &mut scratch, buffer, uses_query_buffer, &remainder);
     input.publish_size(&conn.client);
-    writing::finish_batch(worker, stream, conn, lent).await?;
+    writing::finish_batch(worker, stream, conn, scratch).await?;
     if conn.output_buffer.is_some() {
         worker.node.update_client_memory(&worker.node.live.load(), &conn.client);
     }
-    check_input(worker, conn, input)
+    check_query_buffer_limit(worker, conn, input)
 }
 
 /// Closes a client that exceeds `client-query-buffer-limit`.
-fn check_input(worker: &Worker, conn: &Conn, input: &QueryBuffer) -> Result<(), CloseReason> {
+fn check_query_buffer_limit(worker: &Worker, conn: &Conn, input: &QueryBuffer) -> Result<(), CloseReason> {
     let bytes = input.buffer.len() as u64;
     if bytes > 0 && bytes > worker.node.live.load().settings.client_query_buffer_limit {
-        worker.node.stats.inputs_exceeded.fetch_add(1, Ordering::Relaxed);
+        worker.node.stats.input_limit_disconnects.fetch_add(1, Ordering::Relaxed);
         tracing::warn!(
             client = conn.client.id,
             "closing a client that exceeded client-query-buffer-limit"
@@ -350,32 +350,32 @@ fn check_input(worker: &Worker, conn: &Conn, input: &QueryBuffer) -> Result<(), 
 /// Keeps the incomplete command at the end of a batch, if there is one.
 fn save_partial_command(
     input: &mut QueryBuffer,
-    lent: &mut PooledScratch,
+    scratch: &mut PooledScratch,
     mut buffer: Vec<u8>,
-    owned: bool,
-    left: &BatchRemainder,
+    uses_query_buffer: bool,
+    remainder: &BatchRemainder,
 ) {
     // Rebase the partial command's parsed arguments, which start at `at`.
-    let at = left.at as u32;
-    let from = lent.group.last().map_or(0, PreparedCommand::spans_end);
+    let at = remainder.at as u32;
+    let from = scratch.group.last().map_or(0, PreparedCommand::spans_end);
     input.spans.extend(
-        lent.spans[from..].iter().map(|span| Span { start: span.start - at, len: span.len }),
+        scratch.spans[from..].iter().map(|span| Span { start: span.start - at, len: span.len }),
     );
-    input.needed = left.needed - left.at;
-    if owned {
-        if left.at < buffer.len() {
-            buffer.drain(..left.at);
+    input.needed = remainder.needed - remainder.at;
+    if uses_query_buffer {
+        if remainder.at < buffer.len() {
+            buffer.drain(..remainder.at);
             input.buffer = buffer;
         }
     } else {
-        if left.at < buffer.len() {
-            let rest = &buffer[left.at..];
+        if remainder.at < buffer.len() {
+            let rest = &buffer[remainder.at..];
             let capacity = input.needed.clamp(rest.len(), rest.len() + INPUT_BYTES_STEP);
             input.buffer = Vec::with_capacity(capacity);
             input.buffer.extend_from_slice(rest);
         }
         buffer.clear();
-        lent.read = buffer;
+        scratch.read = buffer;
     }
 }
 

@@ -32,7 +32,7 @@ const BACKLOG_MIN: u32 = 4096;
 const ACCEPT_NICENESS: i32 = 10;
 
 const MAX_CLIENTS_REPLY: &[u8] = b"-ERR max number of clients reached\r\n";
-const PROTECTED: &[u8] = b"-DENIED Protected mode is on and no password is set, so only clients on \
+const PROTECTED_MODE_REPLY: &[u8] = b"-DENIED Protected mode is on and no password is set, so only clients on \
     this machine are served. Set requirepass, or protected-mode no where the network is trusted.\r\n";
 
 /// A listening socket.
@@ -104,8 +104,8 @@ pub(crate) fn serve(node: &Arc<Node>, listeners: Vec<Listener>) -> anyhow::Resul
     };
     for listener in listeners {
         match &listener {
-            Listener::Tcp(socket) => node.listening.register_tcp(socket),
-            Listener::Unix(_, path) => node.listening.register_unix(path),
+            Listener::Tcp(socket) => node.listen_sockets.register_tcp(socket),
+            Listener::Unix(_, path) => node.listen_sockets.register_unix(path),
             Listener::Tls(_) => {}
         }
         thread.spawn(accept(node.clone(), listener));
@@ -308,7 +308,7 @@ async fn accept_from<L: AsFd + AsRawFd>(
             // `CONFIG SET` has closed it.
             Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidInput => return Ok(()),
             Ok(Err(error)) => {
-                if refuse_all(node, &mut spare, listener.get_ref(), &error, MAX_CLIENTS_REPLY) {
+                if reject_if_out_of_fds(node, &mut spare, listener.get_ref(), &error, MAX_CLIENTS_REPLY) {
                     continue;
                 }
                 tracing::warn!(%error, "cannot accept a connection");
@@ -326,7 +326,7 @@ async fn accept_from<L: AsFd + AsRawFd>(
 }
 
 /// Rejects pending connections if `accept` failed for lack of file descriptors.
-pub(crate) fn refuse_all(
+pub(crate) fn reject_if_out_of_fds(
     node: &Node,
     spare: &mut SpareDescriptor,
     listener: impl AsFd,
@@ -355,26 +355,26 @@ pub(crate) fn admit(
     };
     let live = node.live.load();
     node.stats.connections.fetch_add(1, Ordering::Relaxed);
-    let more = if matches!(accepted, AcceptedSocket::Unix(..)) { UNIX_EXTRA_CLIENTS } else { 0 };
-    if node.clients.count() >= live.settings.maxclients as usize + more {
+    let extra = if matches!(accepted, AcceptedSocket::Unix(..)) { UNIX_EXTRA_CLIENTS } else { 0 };
+    if node.clients.count() >= live.settings.maxclients as usize + extra {
         return refuse(accepted, MAX_CLIENTS_REPLY);
     }
     if !may_connect(node, &live.settings, &accepted) {
-        return refuse(accepted, PROTECTED);
+        return refuse(accepted, PROTECTED_MODE_REPLY);
     }
     Some(accepted)
 }
 
 /// Sends a connection to the next worker.
 pub(crate) fn dispatch(node: &Node, accepted: AcceptedSocket) {
-    node.clients.arriving.fetch_add(1, Ordering::Relaxed);
+    node.clients.pending_count.fetch_add(1, Ordering::Relaxed);
     node.send(NEXT_WORKER.fetch_add(1, Ordering::Relaxed), Job::Serve(accepted));
 }
 
 /// Protected mode: without a password, only local clients are accepted.
 fn may_connect(node: &Node, settings: &Settings, accepted: &AcceptedSocket) -> bool {
     match accepted {
-        AcceptedSocket::Tcp(_, peer) if settings.protected_mode && node.acl.is_open() => {
+        AcceptedSocket::Tcp(_, peer) if settings.protected_mode && node.acl.is_default_nopass() => {
             peer.ip().to_canonical().is_loopback()
         }
         _ => true,

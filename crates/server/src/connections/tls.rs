@@ -35,15 +35,15 @@ pub(crate) fn on_settings(
     after: &Config,
     changed: &[&str],
 ) -> Result<(), (String, String)> {
-    let matters = |name: &&&str| is_tls_setting(name) || **name == "bind";
-    let Some(name) = changed.iter().find(matters) else { return Ok(()) };
+    let affects_tls = |name: &&&str| is_tls_setting(name) || **name == "bind";
+    let Some(name) = changed.iter().find(affects_tls) else { return Ok(()) };
     let (old, new) = (before.settings(), after.settings());
     let refuse = |why: String| ((*name).to_owned(), why);
-    node.security.rules.reload(new).map_err(|error| refuse(error.to_string()))?;
+    node.security.tls.reload(new).map_err(|error| refuse(error.to_string()))?;
     if old.tls_port == new.tls_port && old.bind == new.bind {
         return Ok(());
     }
-    let loops = |node: &Node| {
+    let take_loops = |node: &Node| {
         node.security
             .accept_runtime
             .lock()
@@ -55,13 +55,13 @@ pub(crate) fn on_settings(
         port => listen::open_port(settings, port).and_then(|listeners| serve(node, listeners)),
     };
     // Close first: the new addresses may overlap the old ones.
-    close(&loops(node).unwrap_or_default());
+    close(&take_loops(node).unwrap_or_default());
     if let Err(error) = open(new) {
         tracing::warn!("{error:#}");
         if let Err(error) = open(old) {
             tracing::error!("cannot reopen the previous TLS port: {error:#}");
         }
-        if let Err(error) = node.security.rules.reload(old) {
+        if let Err(error) = node.security.tls.reload(old) {
             tracing::error!("cannot reload the previous TLS files: {error}");
         }
         return Err(refuse("Unable to listen on this port. Check server logs.".to_owned()));
@@ -73,9 +73,9 @@ pub(crate) fn on_settings(
 /// rebound.
 pub(crate) fn close(loops: &[AbortHandle]) {
     loops.iter().for_each(AbortHandle::abort);
-    let begun = clock::boot_now();
+    let started_at = clock::boot_now();
     while loops.iter().any(|accepting| !accepting.is_finished())
-        && clock::boot_now().since(begun).0 < 1000
+        && clock::boot_now().since(started_at).0 < 1000
     {
         std::thread::sleep(Duration::from_micros(100));
     }
@@ -90,16 +90,16 @@ pub(crate) fn serve(node: &Arc<Node>, listeners: Vec<TcpListener>) -> anyhow::Re
     let accept_runtime = match &mut *accept_runtime {
         Some(accept_runtime) => accept_runtime,
         none => none.insert(AcceptRuntime {
-            thread: listen::start_thread(node, "handshakes")?,
+            handle: listen::start_thread(node, "handshakes")?,
             loops: Vec::new(),
         }),
     };
     for listener in listeners {
-        let _inside = accept_runtime.thread.enter();
+        let _guard = accept_runtime.handle.enter();
         let listener = tokio::net::TcpListener::from_std(listener)?;
         accept_runtime
             .loops
-            .push(accept_runtime.thread.spawn(accept(node.clone(), listener)).abort_handle());
+            .push(accept_runtime.handle.spawn(accept(node.clone(), listener)).abort_handle());
     }
     Ok(())
 }
@@ -116,7 +116,7 @@ async fn accept(node: Arc<Node>, listener: tokio::net::TcpListener) {
             Ok(accepted) => accepted,
             Err(error) => {
                 // No error reply is possible before the handshake.
-                if listen::refuse_all(&node, &mut spare, &listener, &error, b"") {
+                if listen::reject_if_out_of_fds(&node, &mut spare, &listener, &error, b"") {
                     continue;
                 }
                 tracing::warn!(%error, "cannot accept a connection");
@@ -152,9 +152,9 @@ async fn handshake(
     stream: std::net::TcpStream,
     peer: SocketAddr,
 ) -> io::Result<AcceptedSocket> {
-    let rules = node.security.rules.configs().ok_or_else(|| io::Error::other("TLS is off"))?;
+    let configs = node.security.tls.configs().ok_or_else(|| io::Error::other("TLS is off"))?;
     let stream = tokio::net::TcpStream::from_std(stream)?;
-    let mut session = Session::server(rules.server.clone()).map_err(io::Error::other)?;
+    let mut session = Session::server(configs.server.clone()).map_err(io::Error::other)?;
     timeout(HANDSHAKE_TIMEOUT, session.handshake(&stream)).await??;
     Ok(AcceptedSocket::Tls(stream.into_std()?, peer, Box::new(session)))
 }

@@ -17,13 +17,13 @@ pub(crate) struct Unauthenticated(BTreeMap<u64, Arc<Client>>);
 
 impl Unauthenticated {
     pub(crate) fn add(&mut self, client: Arc<Client>) {
-        if clock::unix_now().0 - client.since.0 > GRACE_MS {
+        if clock::unix_now().0 - client.connected_at.0 > GRACE_MS {
             self.0.insert(client.id, client);
         }
     }
 
     /// Closes the oldest connections in excess of the limit.
-    pub(crate) fn limit(&mut self, node: &Node) {
+    pub(crate) fn enforce_limit(&mut self, node: &Node) {
         self.0.retain(|id, client| {
             client.account.load().is_none() && node.clients.get(*id).is_some()
         });

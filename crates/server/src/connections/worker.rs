@@ -66,7 +66,7 @@ fn start(
 ) -> anyhow::Result<(JoinHandle<()>, Option<io::Result<()>>)> {
     let node = node.clone();
     // The caller waits for the worker to start.
-    let (started, has_started) = std::sync::mpsc::sync_channel(1);
+    let (started_tx, started_rx) = std::sync::mpsc::sync_channel(1);
     let thread = std::thread::Builder::new().name(format!("worker-{index}")).spawn(move || {
         // A thread-local runtime, since a `LocalSet` would schedule each task twice. It must be
         // built on its own thread.
@@ -77,18 +77,18 @@ fn start(
             .build_local(LocalOptions::default());
         let runtime = match runtime {
             Ok(runtime) => runtime,
-            Err(error) => return drop(started.send(Err(error))),
+            Err(error) => return drop(started_tx.send(Err(error))),
         };
         pin_to_cpus(&node.live.load().settings.server_cpulist);
         prefer_low_latency();
         runtime.block_on(async {
             let mut ring = None;
-            let outcome = wants_ring.then(|| Ring::start().map(|made| ring = Some(made)));
-            let _sent = started.send(Ok(outcome));
+            let outcome = wants_ring.then(|| Ring::start().map(|new_ring| ring = Some(new_ring)));
+            let _sent = started_tx.send(Ok(outcome));
             run(node, index, inbox, ring).await;
         });
     })?;
-    Ok((thread, has_started.recv()??))
+    Ok((thread, started_rx.recv()??))
 }
 
 async fn run(
@@ -102,7 +102,7 @@ async fn run(
     tokio::task::spawn_local(pubsub::run(worker.clone()));
     let waking = worker.clone();
     tokio::task::spawn_local(async move {
-        waking.node.held_replies.forward_wakeups(&waking.held).await
+        waking.node.held_replies.forward_wakeups(&waking.reply_waiters).await
     });
     loop {
         let job = tokio::select! {
@@ -130,7 +130,7 @@ async fn run(
 async fn finish_round(worker: &Worker) {
     const ROUNDS_MAX: usize = 16;
     for _ in 0..ROUNDS_MAX {
-        if worker.unwritten.get() == 0 && worker.pending_replies.is_zero() {
+        if worker.deferred_replies.get() == 0 && worker.pending_replies.is_zero() {
             return;
         }
         tokio::task::yield_now().await;

@@ -10,7 +10,7 @@ use slotward_config::Settings;
 use slotward_keyspace::ExpiryPolicy;
 use slotward_types::{Millis, UnixMillis};
 
-use crate::execution::in_sync::NO_SET;
+use crate::execution::in_sync::NO_IN_SYNC_SET;
 use crate::node::Node;
 use crate::node::live::LiveSettings;
 use crate::node::role::RoleWord;
@@ -28,7 +28,7 @@ pub(crate) struct Admission {
     /// The time.
     pub(crate) now: UnixMillis,
     /// The handling of expired keys.
-    pub(crate) policy: ExpiryPolicy,
+    pub(crate) expiry_policy: ExpiryPolicy,
     /// Whether a pause was in effect, during which expired keys are only hidden.
     paused: bool,
     /// The error reply for writes, if they are refused.
@@ -43,7 +43,7 @@ pub(crate) struct Admission {
     /// Whether commands that allocate must first enforce `maxmemory`.
     pub(crate) limits_memory: bool,
     /// Thresholds above which a command is inspected, e.g. for the slow log.
-    pub(crate) attention: Cell<LogThresholds>,
+    pub(crate) log_thresholds: Cell<LogThresholds>,
 }
 
 const READ_ONLY: &str = "READONLY You can't write against a read only replica.";
@@ -58,7 +58,7 @@ pub(crate) const MISCONF: &str = "MISCONF Redis is configured to save RDB snapsh
     details about the RDB error.";
 const STALE: &str =
     "MASTERDOWN Link with MASTER is down and replica-serve-stale-data is set to 'no'.";
-const TOO_OLD: &str = "STALE This replica may be further behind than CLIENT MAX-STALENESS allows";
+const MAX_STALENESS_EXCEEDED: &str = "STALE This replica may be further behind than CLIENT MAX-STALENESS allows";
 pub(crate) const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
 impl Admission {
@@ -67,15 +67,15 @@ impl Admission {
         let role = node.role.load();
         let live = node.live.load();
         let settings = &live.settings;
-        let leased = node.role.holds_lease(role);
-        let paused = node.pause.of_data() != Paused::Nothing;
+        let has_lease = node.role.holds_lease(role);
+        let paused = node.pause.data_mode() != Paused::Nothing;
         let is_stale = !role.is_master()
             && !settings.replica_serve_stale_data
-            && !node.replication.is_in_sync();
+            && !node.replication.is_link_up();
         let is_loading = node.loading.is_active();
         let read_refusal = if is_loading {
             Some(LOADING)
-        } else if !leased {
+        } else if !has_lease {
             Some(if settings.cluster_enabled { NO_LEASE_CLUSTER } else { NO_LEASE })
         } else if is_stale {
             Some(STALE)
@@ -91,18 +91,18 @@ impl Admission {
         {
             Some(NO_REPLICAS)
         } else if live.in_sync && !role.is_managed() {
-            Some(NO_SET)
+            Some(NO_IN_SYNC_SET)
         } else if role.is_master() && node.saves.refuses_writes(settings) {
             Some(MISCONF)
         } else if role.is_master() {
-            node.aof.refusal()
+            node.aof.write_error()
         } else {
             None
         };
         Admission {
             role,
             now: clock::unix_now(),
-            policy: node.expiry_policy_of(role, leased, paused),
+            expiry_policy: node.expiry_policy_of(role, has_lease, paused),
             paused,
             limits_memory: settings.maxmemory > 0
                 && (role.is_master() || !settings.replica_ignore_maxmemory),
@@ -111,7 +111,7 @@ impl Admission {
             read_refusal,
             is_stale,
             is_loading,
-            attention: Cell::new(node.observe.thresholds(live.log_thresholds)),
+            log_thresholds: Cell::new(node.observe.thresholds(live.log_thresholds)),
             live,
         }
     }
@@ -119,7 +119,7 @@ impl Admission {
     /// For replaying logged commands, which were already admitted.
     pub(crate) fn for_replay(node: &Node) -> Admission {
         Admission {
-            policy: ExpiryPolicy::Ignore,
+            expiry_policy: ExpiryPolicy::Ignore,
             write_refusal: None,
             read_refusal: None,
             busy: None,
@@ -135,8 +135,8 @@ impl Admission {
     #[inline]
     pub(crate) fn policy_for(&self, flags: Flags) -> ExpiryPolicy {
         let writes_on_replica =
-            self.policy == ExpiryPolicy::Hide && flags.has(Flags::WRITE) && !self.role.is_master();
-        if writes_on_replica { ExpiryPolicy::Delete } else { self.policy }
+            self.expiry_policy == ExpiryPolicy::Hide && flags.has(Flags::WRITE) && !self.role.is_master();
+        if writes_on_replica { ExpiryPolicy::Delete } else { self.expiry_policy }
     }
 
     /// The error reply for a command that touches no data, if it is refused.
@@ -155,7 +155,7 @@ impl Admission {
             && !self.role.is_master()
             && node.replication.staleness() > staleness_max
         {
-            self.read_refusal = self.read_refusal.or(Some(TOO_OLD));
+            self.read_refusal = self.read_refusal.or(Some(MAX_STALENESS_EXCEEDED));
         }
     }
 
@@ -168,7 +168,7 @@ impl Admission {
     /// pause would not propagate its deletion, and replicas would still have it.
     #[inline]
     pub(crate) fn is_outdated(&self, node: &Node) -> bool {
-        node.role.load() != self.role || (node.pause.of_data() != Paused::Nothing) != self.paused
+        node.role.load() != self.role || (node.pause.data_mode() != Paused::Nothing) != self.paused
     }
 
     /// The error reply for a command with these flags, if it is refused.

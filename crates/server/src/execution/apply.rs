@@ -34,7 +34,7 @@ pub(crate) struct ApplyError {
     name: String,
     why: String,
     /// Whether other commands in the same unit or after it were already applied.
-    pub(crate) is_midway: bool,
+    pub(crate) is_partial: bool,
 }
 
 /// Maximum length of an unknown command's name in an error message.
@@ -52,12 +52,12 @@ impl ApplyError {
                 argv.iter().take(words).map(word).collect::<Vec<_>>().join(" ")
             }
         };
-        ApplyError { name, why: why.to_owned(), is_midway: false }
+        ApplyError { name, why: why.to_owned(), is_partial: false }
     }
 
     /// The error for a command that failed during execution.
-    pub(crate) fn midway(node: &Node, argv: Args<'_>, why: &str) -> ApplyError {
-        ApplyError { is_midway: true, ..ApplyError::new(node, argv, why) }
+    pub(crate) fn partial(node: &Node, argv: Args<'_>, why: &str) -> ApplyError {
+        ApplyError { is_partial: true, ..ApplyError::new(node, argv, why) }
     }
 
     /// Validates commands before any is applied.
@@ -78,9 +78,9 @@ impl ApplyError {
     }
 }
 
-fn needs(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> LockRequirements {
+fn lock_requirements(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> LockRequirements {
     let table = &node.commands;
-    let mut needs = LockRequirements { slots: Vec::new(), whole: false, more: false };
+    let mut needs = LockRequirements { slots: Vec::new(), whole_keyspace: false, dynamic_slots: false };
     let mut indexes = Vec::new();
     for (_, argv) in commands {
         let CommandLookup::Command(id) = table.find_logged(*argv) else { continue };
@@ -89,9 +89,9 @@ fn needs(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> LockRequirements {
             needs.slots.extend(indexes.iter().map(|index| slot_of(&argv[*index])));
         }
         let info = table.info(id);
-        needs.whole |= info.exec.needs_whole_keyspace();
-        needs.more |= follows_cross_slot_rules(node, info.flags);
-        needs.more |= table.registry().may_need_more_slots(id) && !node.is_cluster();
+        needs.whole_keyspace |= info.exec.needs_whole_keyspace();
+        needs.dynamic_slots |= follows_cross_slot_rules(node, info.flags);
+        needs.dynamic_slots |= table.registry().may_need_more_slots(id) && !node.is_cluster();
     }
     needs.slots.sort_unstable();
     needs.slots.dedup();
@@ -105,7 +105,7 @@ pub(crate) fn slot_of_unit(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> Opt
     {
         return Some(key.slot);
     }
-    match needs(node, commands).slots[..] {
+    match lock_requirements(node, commands).slots[..] {
         [slot] => Some(slot),
         _ => None,
     }
@@ -115,18 +115,18 @@ pub(crate) fn slot_of_unit(node: &Node, commands: &[(DbIndex, Args<'_>)]) -> Opt
 pub(crate) struct Applier<'w> {
     worker: &'w Rc<Worker>,
     live: std::sync::Arc<LiveSettings>,
-    lent: PooledScratch,
+    scratch: PooledScratch,
     now: UnixMillis,
     /// The first command that failed.
     failure: Option<ApplyError>,
     /// Additional slots that the last command needs before it can run.
-    missing: Vec<Slot>,
+    missing_slots: Vec<Slot>,
     /// The time the last command ended, or the next one's slots were locked.
-    last: Ticks,
+    last_tick: Ticks,
 }
 
 /// Number of commands whose keys are prefetched together.
-pub(crate) const GROUP: usize = 32;
+pub(crate) const PREFETCH_GROUP: usize = 32;
 
 /// A data command of a kind that always has exactly one key.
 pub(crate) struct SingleKeyCommand<'a> {
@@ -138,7 +138,7 @@ pub(crate) struct SingleKeyCommand<'a> {
 
 impl<'a> SingleKeyCommand<'a> {
     /// Whether it may need slots besides its key's, which rules out parallel apply.
-    pub(crate) fn may_need_more(&self, node: &Node) -> bool {
+    pub(crate) fn may_need_more_slots(&self, node: &Node) -> bool {
         follows_cross_slot_rules(node, node.commands.info(self.id).flags)
     }
 
@@ -163,24 +163,24 @@ impl<'a> SingleKeyCommand<'a> {
 
 /// The key of a data command that always has exactly one.
 fn only_key<'a>(node: &Node, argv: Args<'a>) -> Option<Key<'a>> {
-    SingleKeyCommand::of(node, DbIndex(0), argv).map(|simple| simple.key)
+    SingleKeyCommand::of(node, DbIndex(0), argv).map(|command| command.key)
 }
 
 /// The locks that a unit of commands needs.
 struct LockRequirements {
     slots: Vec<Slot>,
     /// Whether a command affects the whole keyspace.
-    whole: bool,
+    whole_keyspace: bool,
     /// Whether a command may discover more slots while running.
-    more: bool,
+    dynamic_slots: bool,
 }
 
 impl<'w> Applier<'w> {
     /// Captures the current settings and time.
     pub(crate) fn new(worker: &'w Rc<Worker>) -> Self {
         let live = worker.node.live.load_full();
-        let (now, last) = (clock::unix_now(), Ticks::now());
-        Applier { worker, live, lent: worker.lend(), now, failure: None, missing: Vec::new(), last }
+        let (now, last_tick) = (clock::unix_now(), Ticks::now());
+        Applier { worker, live, scratch: worker.take_scratch(), now, failure: None, missing_slots: Vec::new(), last_tick }
     }
 
     /// Checks that all commands applied so far succeeded.
@@ -200,17 +200,17 @@ impl<'w> Applier<'w> {
     /// caller is inside the barrier and must check [`Applier::outcome`].
     pub(crate) fn apply_single_key(&mut self, commands: &[SingleKeyCommand<'_>]) -> usize {
         self.prefetch(commands);
-        self.last = Ticks::now();
+        self.last_tick = Ticks::now();
         for (at, command) in commands.iter().enumerate() {
             let Some(guard) = self.worker.node.keyspace.try_lock(command.key.slot) else {
                 return at;
             };
             let mut locked = Locked::from(guard);
             let key = Some(command.key);
-            if !self.run_found(command.id, command.db, command.argv, key, &mut locked) {
+            if !self.run_by_id(command.id, command.db, command.argv, key, &mut locked) {
                 return at;
             }
-            self.serve_waiting(&mut locked);
+            self.serve_blocked(&mut locked);
         }
         commands.len()
     }
@@ -223,12 +223,12 @@ impl<'w> Applier<'w> {
     ) {
         let (_inside, guard) = self.worker.lock(commands[0].key.slot).await;
         self.prefetch(commands);
-        self.last = Ticks::now();
+        self.last_tick = Ticks::now();
         let mut locked = Locked::from(guard);
         for command in commands {
-            self.run_found(command.id, command.db, command.argv, Some(command.key), &mut locked);
+            self.run_by_id(command.id, command.db, command.argv, Some(command.key), &mut locked);
         }
-        self.serve_waiting(&mut locked);
+        self.serve_blocked(&mut locked);
         after();
     }
 
@@ -244,19 +244,19 @@ impl<'w> Applier<'w> {
     pub(crate) async fn apply(&mut self, commands: &[(DbIndex, Args<'_>)], after: impl FnOnce()) {
         if let [(db, argv)] = commands
             && let Some(command) = SingleKeyCommand::of(&self.worker.node, *db, *argv)
-            && !command.may_need_more(&self.worker.node)
+            && !command.may_need_more_slots(&self.worker.node)
         {
             return self.apply_in_slot(&[command], after).await;
         }
-        let mut needs = needs(&self.worker.node, commands);
+        let mut needs = lock_requirements(&self.worker.node, commands);
         let node = &self.worker.node;
-        if needs.whole && needs.more {
+        if needs.whole_keyspace && needs.dynamic_slots {
             needs.slots = Slot::all().collect();
         }
-        if needs.more && !needs.whole {
+        if needs.dynamic_slots && !needs.whole_keyspace {
             return self.apply_with_dynamic_slots(commands, &needs.slots, after).await;
         }
-        if needs.whole {
+        if needs.whole_keyspace {
             let mut after = Some(after);
             node.barrier
                 .run_when(|| {
@@ -284,31 +284,31 @@ impl<'w> Applier<'w> {
         let multi_slot = MultiSlotGuard::exclusive(&worker.node.barrier).await;
         let (inside, mut locked) = locking::lock_under(&multi_slot, worker, slots).await;
         let mut inside = Some(inside);
-        self.last = Ticks::now();
+        self.last_tick = Ticks::now();
         for (db, argv) in commands {
             while !self.run(*db, *argv, None, &mut locked) {
-                for slot in std::mem::take(&mut self.missing) {
+                for slot in std::mem::take(&mut self.missing_slots) {
                     if !locked.holds(slot) {
                         locking::lock_one_more(worker, slot, &mut inside, &mut locked).await;
                     }
                 }
             }
         }
-        self.serve_waiting(&mut locked);
+        self.serve_blocked(&mut locked);
         after();
     }
 
     fn run_all(&mut self, commands: &[(DbIndex, Args<'_>)], locked: &mut Locked<'static>) {
-        self.last = Ticks::now();
+        self.last_tick = Ticks::now();
         for (db, argv) in commands {
             let is_done = self.run(*db, *argv, None, locked);
-            assert!(is_done, "a command that may need more slots is applied where it can get them");
+            assert!(is_done, "commands with dynamic slots use apply_with_dynamic_slots");
         }
-        self.serve_waiting(locked);
+        self.serve_blocked(locked);
     }
 
     /// Readers may wait on a replica too (`XREAD`).
-    fn serve_waiting(&self, locked: &mut Locked<'static>) {
+    fn serve_blocked(&self, locked: &mut Locked<'static>) {
         if self.worker.node.keyspace.has_ready() {
             // A blocked reader needs only its key's slot, so none remains unserved.
             drop(blocking::serve(self.worker, locked));
@@ -316,7 +316,7 @@ impl<'w> Applier<'w> {
     }
 
     /// Returns `false`, with nothing changed, if the command needs the additional slots in
-    /// `missing`.
+    /// `missing_slots`.
     fn run(
         &mut self,
         db: DbIndex,
@@ -329,10 +329,10 @@ impl<'w> Applier<'w> {
             self.failure.get_or_insert_with(|| ApplyError::new(node, argv, "unknown command"));
             return true;
         };
-        self.run_found(id, db, argv, first_key, locked)
+        self.run_by_id(id, db, argv, first_key, locked)
     }
 
-    fn run_found(
+    fn run_by_id(
         &mut self,
         id: CommandId,
         db: DbIndex,
@@ -343,7 +343,7 @@ impl<'w> Applier<'w> {
         let node = &self.worker.node;
         let info = *node.commands.info(id);
         let outcome = match info.exec {
-            Exec::Data(handler) => self.data(handler, db, argv, first_key, locked),
+            Exec::Data(handler) => self.run_data(handler, db, argv, first_key, locked),
             Exec::Node(Handler::Exclusive(run) | Handler::Immediate(run)) => {
                 self.node(run, db, argv, locked)
             }
@@ -352,30 +352,30 @@ impl<'w> Applier<'w> {
             Exec::Node(Handler::Async(_) | Handler::ImmediateOrAsync(..) | Handler::Script(_))
             | Exec::Container => Ok(()),
         };
-        if self.lent.effects.needs_more_slots() {
-            self.missing = self.lent.effects.take_needed_slots();
-            self.lent.reply.truncate(0);
+        if self.scratch.effects.needs_more_slots() {
+            self.missing_slots = self.scratch.effects.take_needed_slots();
+            self.scratch.reply.truncate(0);
             return false;
         }
         let has_failed = outcome.is_err();
         if let Err(error) = outcome {
             node.stats.shared.master_command_errors.fetch_add(1, Ordering::Relaxed);
             // The master executed it, so this replica has now diverged.
-            self.failure.get_or_insert_with(|| ApplyError::midway(node, argv, &error.to_string()));
+            self.failure.get_or_insert_with(|| ApplyError::partial(node, argv, &error.to_string()));
         }
-        self.count(id, has_failed);
-        self.worker.stats.changes.add(self.lent.effects.changes());
-        self.lent.reply.truncate(0);
-        self.lent.effects.clear();
+        self.record_stats(id, has_failed);
+        self.worker.stats.changes.add(self.scratch.effects.changes());
+        self.scratch.reply.truncate(0);
+        self.scratch.effects.clear();
         node.tracking.flush();
         true
     }
 
-    fn count(&mut self, id: CommandId, has_failed: bool) {
+    fn record_stats(&mut self, id: CommandId, has_failed: bool) {
         let stats = &self.worker.stats;
         let counters = stats.command(id.index());
         let now = Ticks::now();
-        let ticks = now.since(std::mem::replace(&mut self.last, now));
+        let ticks = now.since(std::mem::replace(&mut self.last_tick, now));
         counters.calls.add(1);
         counters.ticks.add(ticks);
         counters.failed.add(u64::from(has_failed));
@@ -386,7 +386,7 @@ impl<'w> Applier<'w> {
         }
     }
 
-    fn data(
+    fn run_data(
         &mut self,
         handler: fn(&mut Call<'_>) -> CommandResult,
         db: DbIndex,
@@ -395,10 +395,10 @@ impl<'w> Applier<'w> {
         locked: &mut Locked<'static>,
     ) -> CommandResult {
         let mut random = self.worker.random.borrow_mut();
-        let lent = &mut *self.lent;
+        let scratch = &mut *self.scratch;
         // A master propagates the resulting hashes, not fieldsets.
         let mut fieldsets = Fieldsets::default();
-        lent.effects.set_wanted(self.live.data.notify);
+        scratch.effects.set_event_mask(self.live.data.notify);
         let mut call = Call {
             argv,
             db: Db::new(
@@ -409,25 +409,25 @@ impl<'w> Applier<'w> {
                 ExpiryPolicy::Ignore,
                 &self.live.data.limits,
             ),
-            reply: &mut lent.reply,
+            reply: &mut scratch.reply,
             random: &mut random,
             settings: &self.live.replayed,
-            effects: &mut lent.effects,
+            effects: &mut scratch.effects,
             fieldsets: &mut fieldsets,
             first_key,
             allows: None,
         };
-        let wanted = self.live.data.notify;
-        if wanted.intersects(EventClass::IMPLICIT) {
+        let event_classes = self.live.data.notify;
+        if event_classes.intersects(EventClass::IMPLICIT) {
             call.db.enable_events();
         }
         let outcome = handler(&mut call);
-        let notes = call.db.take_events();
+        let db_events = call.db.take_events();
         drop(call);
         let node = &self.worker.node;
-        node.pubsub.notify_notes(wanted, notes, false);
-        for event in lent.effects.events() {
-            node.pubsub.notify(wanted, (event.class, event.name), event.db, &event.key);
+        node.pubsub.notify_db_events(event_classes, db_events, false);
+        for event in scratch.effects.events() {
+            node.pubsub.notify(event_classes, (event.class, event.name), event.db, &event.key);
         }
         outcome
     }
@@ -439,22 +439,22 @@ impl<'w> Applier<'w> {
         argv: Args<'_>,
         locked: &mut Locked<'static>,
     ) -> CommandResult {
-        let account = Some(self.worker.node.acl.node());
+        let account = Some(self.worker.node.acl.superuser());
         let mut conn = Conn::new(Client::for_master(), account, Waker::noop().clone());
         conn.db = db;
-        let lent = &mut *self.lent;
+        let scratch = &mut *self.scratch;
         run(&mut NodeCall {
             argv,
             conn: &mut conn,
             node: &self.worker.node,
             worker: self.worker,
             live: &self.live,
-            attention: &Cell::new(self.live.log_thresholds),
-            reply: &mut lent.reply,
-            effects: &mut lent.effects,
+            log_thresholds: &Cell::new(self.live.log_thresholds),
+            reply: &mut scratch.reply,
+            effects: &mut scratch.effects,
             now: self.now,
             role: self.worker.node.role.load(),
-            held: Some(locked),
+            locked: Some(locked),
         })
     }
 }

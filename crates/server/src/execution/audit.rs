@@ -19,7 +19,7 @@ impl ExecutionContext<'_> {
 }
 
 /// Logs a command before it runs, because it may never return.
-pub(crate) fn audit_beforehand(call: &NodeCall<'_>) {
+pub(crate) fn audit_before_run(call: &NodeCall<'_>) {
     if let CommandLookup::Command(id) = call.node.commands.find(call.argv) {
         let registry = call.node.commands.registry();
         call.node.observe.audit.record(registry, (id, call.argv), &call.conn.client, None);

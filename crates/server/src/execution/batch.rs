@@ -11,7 +11,7 @@ use crate::execution::conn::{CloseReason, Conn};
 use crate::execution::execute::{ExecutionContext, Flow};
 use crate::execution::output_buffer;
 use crate::execution::parked;
-use crate::execution::prepare::{self, GROUP, PreparedCommand};
+use crate::execution::prepare::{self, PREFETCH_GROUP, PreparedCommand};
 use crate::execution::worker::{Scratch, Worker, YieldPermit};
 use crate::execution::writing::{self, REPLY_FLUSH_BYTES, WriteTiming};
 use crate::platform::clock::{self, Ticks};
@@ -34,7 +34,7 @@ pub(crate) struct Batch<'b> {
     /// The admission state.
     pub(crate) admission: Admission,
     /// When the last command ended.
-    pub(crate) last: Ticks,
+    pub(crate) last_tick: Ticks,
     /// The buffered replies, if all are replies to queries.
     queries: Option<QueryReplies>,
 }
@@ -55,7 +55,7 @@ impl<'b> Batch<'b> {
         scratch: &'b mut Scratch,
         admission: Admission,
     ) -> Self {
-        Batch { worker, conn, scratch, admission, last: Ticks::now(), queries: None }
+        Batch { worker, conn, scratch, admission, last_tick: Ticks::now(), queries: None }
     }
 
     /// Executes all complete commands in the buffer.
@@ -69,24 +69,24 @@ impl<'b> Batch<'b> {
         decoder: &mut CommandDecoder,
     ) -> Result<BatchRemainder, CloseReason> {
         let mut at = 0;
-        let mut begun = self.last;
+        let mut slice_start = self.last_tick;
         loop {
             let found = self.decode_group(buffer, &mut at, decoder);
             prepare::prepare(&self.worker.node, self.conn.db, buffer, self.scratch);
             self.worker.stats.on_prefetch(self.scratch.group.len());
-            self.last = Ticks::now();
+            self.last_tick = Ticks::now();
             let ended_after = self.execute_group(stream, buffer).await?;
-            if std::mem::take(&mut self.conn.published) {
+            if std::mem::take(&mut self.conn.has_published) {
                 Box::pin(self.worker.node.pubsub.wait_for_capacity()).await;
             }
-            if self.worker.node.pressure.is_high() {
+            if self.worker.node.pressure.is_over_limit() {
                 let waited = Box::pin(self.worker.node.pressure.wait_for_capacity())
                     .await
                     .as_millis() as u64;
                 let (node, settings) = (&self.worker.node, &self.admission.live.settings);
                 node.observe.record_latency(settings, "snapshot-pressure", waited);
             }
-            if self.worker.node.search.pressure().is_high() {
+            if self.worker.node.search.pressure().is_over_limit() {
                 Box::pin(self.worker.node.search.pressure().wait_for_capacity()).await;
             }
             self.conn.client.commands.add(self.scratch.group.len() as u64);
@@ -97,38 +97,38 @@ impl<'b> Batch<'b> {
                 return Ok(BatchRemainder {
                     at: end,
                     needed: end,
-                    ended: self.conn.blocked.is_none(),
+                    ends_connection: self.conn.blocked.is_none(),
                 });
             }
             match found {
-                Ok(Group::Full) => {
+                Ok(DecodedGroup::Full) => {
                     if self.scratch.reply.len() > REPLY_FLUSH_BYTES {
                         self.flush(stream).await?;
                     }
-                    if self.last.since(begun) as f64 > TIME_SLICE_MICROS * clock::ticks_per_micro()
-                        && let Some(pause) = self.worker.yield_permit()
+                    if self.last_tick.since(slice_start) as f64 > TIME_SLICE_MICROS * clock::ticks_per_micro()
+                        && let Some(permit) = self.worker.yield_permit()
                     {
-                        Box::pin(self.yield_turn(pause)).await?;
-                        begun = self.last;
+                        Box::pin(self.yield_turn(permit)).await?;
+                        slice_start = self.last_tick;
                     }
                 }
-                Ok(Group::Last { needed }) => {
-                    return Ok(BatchRemainder { at, needed, ended: false });
+                Ok(DecodedGroup::Last { needed }) => {
+                    return Ok(BatchRemainder { at, needed, ends_connection: false });
                 }
                 Err(error) => {
                     self.worker.stats.on_error("ERR");
                     self.scratch.reply.error(&format!("ERR {error}"));
                     self.flush(stream).await?;
-                    return Ok(BatchRemainder { at, needed: at, ended: true });
+                    return Ok(BatchRemainder { at, needed: at, ends_connection: true });
                 }
             }
         }
     }
 
     /// Yields to the worker's other connections during a long batch.
-    async fn yield_turn(&mut self, _pause: YieldPermit<'_>) -> Result<(), CloseReason> {
+    async fn yield_turn(&mut self, _permit: YieldPermit<'_>) -> Result<(), CloseReason> {
         self.worker.yield_slice().await;
-        self.renew()
+        self.refresh_admission()
     }
 
     /// Finds up to a group of complete commands from `at` on, and leaves `at` after them.
@@ -137,7 +137,7 @@ impl<'b> Batch<'b> {
         buffer: &mut [u8],
         at: &mut usize,
         decoder: &mut CommandDecoder,
-    ) -> Result<Group, slotward_resp::ProtocolError> {
+    ) -> Result<DecodedGroup, slotward_resp::ProtocolError> {
         let Scratch { spans, group, slots, .. } = &mut *self.scratch;
         if !group.is_empty() {
             spans.clear();
@@ -146,7 +146,7 @@ impl<'b> Batch<'b> {
         slots.clear();
         // Before authentication, decode one command at a time: it may lift the limits for the next.
         let (limits, group_max) = match self.conn.account {
-            Some(_) => (&self.admission.live.limits, GROUP),
+            Some(_) => (&self.admission.live.limits, PREFETCH_GROUP),
             None => (&Limits::UNAUTHENTICATED, 1),
         };
         let mut from = 0;
@@ -154,20 +154,20 @@ impl<'b> Batch<'b> {
             // Inline commands are decoded in place and cannot be parsed twice, so none may follow a
             // command that might block.
             if !group.is_empty() && buffer.get(*at).is_some_and(|byte| *byte != b'*') {
-                return Ok(Group::Full);
+                return Ok(DecodedGroup::Full);
             }
             match decoder.decode(buffer, *at, spans, limits)? {
                 Decoded::Command { end } => {
                     if spans.len() > from {
-                        group.push(PreparedCommand::at(from, spans.len(), (*at, end)));
+                        group.push(PreparedCommand::new(from, spans.len(), (*at, end)));
                     }
                     *at = end;
                     from = spans.len();
                 }
-                Decoded::Incomplete { needed } => return Ok(Group::Last { needed }),
+                Decoded::Incomplete { needed } => return Ok(DecodedGroup::Last { needed }),
             }
         }
-        Ok(Group::Full)
+        Ok(DecodedGroup::Full)
     }
 
     /// Executes the group. Returns the index of the command that blocked or ended the connection,
@@ -181,23 +181,23 @@ impl<'b> Batch<'b> {
         while index < self.scratch.group.len() {
             match self.execute_some(buffer, &mut index) {
                 Flow::Next => {}
-                Flow::Outdated => self.renew()?,
+                Flow::Outdated => self.refresh_admission()?,
                 Flow::Wait(wait) => {
                     // Boxed to keep the connection's future small.
                     if Box::pin(parked::wait(self, stream, buffer, index, wait)).await? {
                         index += 1;
-                        if self.conn.listening {
-                            self.context().after_listener();
+                        if self.conn.receives_pushes {
+                            self.context().after_push_client_command();
                         }
                     }
                 }
             }
-            if !self.conn.unserved.is_empty() {
-                let slots = std::mem::take(&mut self.conn.unserved);
-                Box::pin(blocking::serve_waiting_in(self.worker, slots)).await;
-                self.renew()?;
+            if !self.conn.unserved_slots.is_empty() {
+                let slots = std::mem::take(&mut self.conn.unserved_slots);
+                Box::pin(blocking::serve_blocked_in(self.worker, slots)).await;
+                self.refresh_admission()?;
             }
-            if self.conn.stops() {
+            if self.conn.ends_batch() {
                 return Ok(Some(index - 1));
             }
             if self.conn.client.is_killed() {
@@ -220,10 +220,10 @@ impl<'b> Batch<'b> {
             admission: &self.admission,
             reply,
             effects,
-            last: &mut self.last,
+            last_tick: &mut self.last_tick,
             input: buffer,
         };
-        let output_max = self.admission.live.output.hard_bytes;
+        let output_max = self.admission.live.output_limit.hard_bytes;
         let mut flow = Flow::Next;
         while let Some(prepared) = group.get(*index) {
             flow = context.run(prepared, prepared.argv(buffer, spans), slots);
@@ -231,10 +231,10 @@ impl<'b> Batch<'b> {
                 break;
             }
             *index += 1;
-            if context.conn.listening {
-                context.after_listener();
+            if context.conn.receives_pushes {
+                context.after_push_client_command();
             }
-            if context.conn.stops() || !context.conn.unserved.is_empty() {
+            if context.conn.ends_batch() || !context.conn.unserved_slots.is_empty() {
                 break;
             }
             if output_max > 0 && context.reply.len() as u64 > output_max {
@@ -264,19 +264,19 @@ impl<'b> Batch<'b> {
             admission: &self.admission,
             reply: &mut self.scratch.reply,
             effects: &mut self.scratch.effects,
-            last: &mut self.last,
+            last_tick: &mut self.last_tick,
             input: &[],
         }
     }
 
     /// Refreshes role, settings and time. If replies from a previous managed role are pending, the
     /// connection is dropped.
-    pub(crate) fn renew(&mut self) -> Result<(), CloseReason> {
+    pub(crate) fn refresh_admission(&mut self) -> Result<(), CloseReason> {
         let role = self.admission.role;
         self.admission = Admission::new(&self.worker.node);
         self.apply_conn_options();
-        self.scratch.effects.set_wanted(self.admission.live.data.notify);
-        self.last = Ticks::now();
+        self.scratch.effects.set_event_mask(self.admission.live.data.notify);
+        self.last_tick = Ticks::now();
         let managed = role.is_managed() || self.admission.role.is_managed();
         if self.admission.role != role && self.conn.pending_replies.is_some() {
             if managed && !self.scratch.reply.is_empty() {
@@ -293,14 +293,14 @@ impl<'b> Batch<'b> {
         self.admission.limit_staleness(&self.worker.node, self.conn.staleness_max);
         // A large command requires a large input buffer.
         let bytes = self.conn.client.input_bytes.load(Ordering::Relaxed);
-        self.admission.attention.set(self.admission.attention.get().for_input(bytes as usize));
+        self.admission.log_thresholds.set(self.admission.log_thresholds.get().for_input(bytes as usize));
     }
 
     /// Writes the replies so far.
     #[inline]
     pub(crate) async fn flush(&mut self, stream: &Stream) -> Result<(), CloseReason> {
-        if self.conn.mailbox.has_mail() && self.conn.blocked.is_none() {
-            self.conn.mailbox.move_to(self.scratch.reply.buffer_mut());
+        if self.conn.mailbox.has_messages() && self.conn.blocked.is_none() {
+            self.conn.mailbox.drain_into(self.scratch.reply.buffer_mut());
         }
         let replies = self.scratch.reply.as_bytes();
         writing::write(self.worker, stream, self.conn, replies, WriteTiming::Immediately).await?;
@@ -313,12 +313,12 @@ impl<'b> Batch<'b> {
     /// query would add a fifth to their cost. Replies to writes are never delayed.
     pub(crate) async fn flush_before_query(&mut self, stream: &Stream) -> Result<(), CloseReason> {
         let (bytes, now) = (self.scratch.reply.len(), Ticks::now());
-        let may_wait = |queries: QueryReplies| {
+        let may_coalesce = |queries: QueryReplies| {
             let is_recent = (now.since(queries.since) as f64)
                 < QUERY_COALESCE_MICROS * clock::ticks_per_micro();
             is_recent && queries.bytes == bytes && bytes <= REPLY_FLUSH_BYTES
         };
-        if self.queries.is_some_and(may_wait) && !self.conn.awaits_in_sync {
+        if self.queries.is_some_and(may_coalesce) && !self.conn.awaits_in_sync {
             // Clear the pending-reply state as a flush would: a handover does not wait for queries.
             return writing::write(self.worker, stream, self.conn, &[], WriteTiming::Immediately)
                 .await;
@@ -329,14 +329,14 @@ impl<'b> Batch<'b> {
     }
 
     /// Records that a query's reply has been buffered.
-    pub(crate) fn note_query(&mut self) {
+    pub(crate) fn record_query_reply(&mut self) {
         if let Some(queries) = &mut self.queries {
             queries.bytes = self.scratch.reply.len();
         }
     }
 
     /// Publishes the connection state that the batch changed.
-    pub(crate) fn publish(&mut self) {
+    pub(crate) fn publish_client_state(&mut self) {
         let client = &self.conn.client;
         client.last_active.store(self.admission.now.0, Ordering::Relaxed);
         client.last_command.store(self.conn.last_command, Ordering::Relaxed);
@@ -349,7 +349,7 @@ impl<'b> Batch<'b> {
 }
 
 /// The result of [`Batch::decode_group`].
-enum Group {
+enum DecodedGroup {
     /// As many commands as fit into a group; there may be more.
     Full,
     /// The last complete commands in the buffer.
@@ -366,5 +366,5 @@ pub(crate) struct BatchRemainder {
     /// The buffer length needed to complete the next command.
     pub(crate) needed: usize,
     /// Whether the connection ends here.
-    pub(crate) ended: bool,
+    pub(crate) ends_connection: bool,
 }

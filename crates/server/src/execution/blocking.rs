@@ -2,7 +2,7 @@
 //!
 //! A command that finds no data registers a [`BlockedCommand`] on its keys, and its connection
 //! sleeps without buffers. A writer to one of the keys reruns the command before unlocking the slot
-//! ([`ExecutionContext::serve_waiting`]) and stores the reply. Clients are thus served in FIFO
+//! ([`ExecutionContext::serve_blocked`]) and stores the reply. Clients are thus served in FIFO
 //! order, and no other client sees the element in between. A timeout, `CLIENT UNBLOCK`, a role
 //! change or a disconnect ends the wait without running the command.
 //!
@@ -31,7 +31,7 @@ use slotward_types::{ReplOffset, Slot, UnixMillis, slot_of};
 
 use crate::execution::admission::Admission;
 use crate::execution::call::Exec;
-use crate::execution::conn::{CloseReason, Conn, Replies};
+use crate::execution::conn::{CloseReason, Conn, ReplyMode};
 use crate::execution::data_command::DataCall;
 use crate::execution::execute::ExecutionContext;
 use crate::execution::locking;
@@ -49,7 +49,7 @@ const READ_AHEAD_MAX: usize = 1 << 20;
 
 const ROLE_CHANGED: &str = "UNBLOCKED force unblock from blocking operation, instance state changed \
                             (master -> replica?)";
-const BY_COMMAND: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
+const CLIENT_UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
 
 /// The command of a blocked client.
 pub(crate) struct BlockedCommand {
@@ -58,11 +58,11 @@ pub(crate) struct BlockedCommand {
     args: OwnedArgs,
     db: DbIndex,
     protocol: Protocol,
-    until: Option<UnixMillis>,
+    deadline: Option<UnixMillis>,
     /// The slots of all its keys, ascending.
     slots: Vec<Slot>,
     /// The slots needed whichever key becomes ready.
-    needed: Vec<Slot>,
+    required_slots: Vec<Slot>,
     /// Set if it waits for acknowledgements of its writes instead of keys.
     ack_target: Option<AckTarget>,
     /// A replica may serve it: it only reads, and the client sent `READONLY`.
@@ -76,7 +76,7 @@ pub(crate) struct BlockedCommand {
 struct State {
     /// The wait has ended. The connection may already have taken the reply.
     ended: bool,
-    answer: Option<UnblockReply>,
+    reply: Option<UnblockReply>,
     waker: Option<Waker>,
 }
 
@@ -86,7 +86,7 @@ pub(crate) struct UnblockReply {
     /// The role it was produced in, if it exposes data.
     role: Option<RoleWord>,
     /// The log offset after the command's effect, if it was executed and thus counted.
-    executed: Option<ReplOffset>,
+    executed_offset: Option<ReplOffset>,
     /// Close the connection after this reply.
     closes: bool,
 }
@@ -110,30 +110,30 @@ impl BlockedCommand {
     /// Marks the client as blocked on this command.
     fn mark_blocked(self: &Arc<Self>) {
         let wait: Arc<dyn Any + Send + Sync> = self.clone();
-        self.client.set_blocked(Arc::downgrade(&wait), self.until.is_some());
+        self.client.set_blocked(Arc::downgrade(&wait), self.deadline.is_some());
     }
 
     /// The client's blocked command, if any.
     fn of(client: &Client) -> Option<Arc<BlockedCommand>> {
-        Some(client.blocked()?.downcast().expect("nothing else blocks clients"))
+        Some(client.blocked()?.downcast().expect("the wait is a BlockedCommand"))
     }
 
     /// Stores the reply and immediately marks the client as unblocked.
-    fn settle(&self, state: &mut State, answer: UnblockReply) -> Option<Waker> {
+    fn complete(&self, state: &mut State, reply: UnblockReply) -> Option<Waker> {
         assert!(!state.ended, "a wait ends once");
         state.ended = true;
-        state.answer = Some(answer);
+        state.reply = Some(reply);
         self.client.clear_blocked();
         state.waker.take()
     }
 
     /// Ends the wait. Returns `false` if it had already ended.
-    fn end(&self, answer: UnblockReply) -> bool {
+    fn end(&self, reply: UnblockReply) -> bool {
         let mut state = self.state.lock();
         if state.ended {
             return false;
         }
-        let waker = self.settle(&mut state, answer);
+        let waker = self.complete(&mut state, reply);
         drop(state);
         waker.into_iter().for_each(Waker::wake);
         true
@@ -164,26 +164,26 @@ impl BlockedCommand {
             },
             Some(ack_target) => ack_target.write(node, &mut reply),
         }
-        let executed = self.ack_target.map(|ack_target| ack_target.offset);
-        self.end(UnblockReply { bytes: reply.into_buffer(), role, executed, closes: false })
+        let executed_offset = self.ack_target.map(|ack_target| ack_target.offset);
+        self.end(UnblockReply { bytes: reply.into_buffer(), role, executed_offset, closes: false })
     }
 
-    fn refuse(&self, text: &str, closes: bool) -> bool {
+    fn fail(&self, text: &str, closes: bool) -> bool {
         let mut reply = Reply::new(Vec::new(), self.protocol);
         reply.error(text);
-        self.end(UnblockReply { bytes: reply.into_buffer(), role: None, executed: None, closes })
+        self.end(UnblockReply { bytes: reply.into_buffer(), role: None, executed_offset: None, closes })
     }
 
     /// The redirect or error reply if one of its slots is no longer served here.
     fn redirect(&self, node: &Node) -> Option<String> {
-        let lost = self.slots.iter().find(|slot| !node.served.contains(**slot))?;
+        let lost = self.slots.iter().find(|slot| !node.served_slots.contains(**slot))?;
         let settings = &node.live.load().settings;
         if !settings.cluster_enabled {
             return None;
         }
         let map = node.slot_map.load();
         let route = map.route(*lost, self.replica_ok, settings.cluster_require_full_coverage);
-        route.refusal(&self.client.viewpoint(settings))
+        route.error_reply(&self.client.viewpoint(settings))
     }
 }
 
@@ -218,7 +218,7 @@ impl ExecutionContext<'_> {
         let wait = Arc::new(BlockedCommand {
             client: self.conn.client.clone(),
             id: data.id,
-            needed: slots_of(&mut others.into_iter()),
+            required_slots: slots_of(&mut others.into_iter()),
             ack_target: None,
             replica_ok: self.conn.readonly
                 && data.flags.has(Flags::READ)
@@ -226,7 +226,7 @@ impl ExecutionContext<'_> {
             slots,
             db: self.conn.db,
             protocol: self.conn.protocol,
-            until: wait_for.until,
+            deadline: wait_for.deadline,
             partial_reply: Mutex::new(partial_reply),
             state: Mutex::default(),
             args: wait_for.retry_args.unwrap_or_else(|| data.argv.into()),
@@ -234,14 +234,14 @@ impl ExecutionContext<'_> {
         let keys: Vec<Key<'_>> =
             wait_for.keys.map(|index| keyspace.key(&data.argv[index])).collect();
         let waiter: Waiter = wait.clone();
-        let registration = keyspace.wait_for(locked, wait.db, &keys, wait_for.wanted, &waiter);
+        let registration = keyspace.wait_for(locked, wait.db, &keys, wait_for.wake_mask, &waiter);
         wait.mark_blocked();
-        // Pairs with the fence in `on_role`: either it sees this wait, or we see the role change.
+        // Pairs with the fence in `on_role_changed`: either it sees this wait, or we see the role change.
         fence(Ordering::SeqCst);
         if self.node.role.load() != self.admission.role {
-            wait.refuse(ROLE_CHANGED, true);
+            wait.fail(ROLE_CHANGED, true);
         } else if let Some(text) = wait.redirect(self.node) {
-            wait.refuse(&text, false);
+            wait.fail(&text, false);
         }
         self.conn.blocked = Some(Box::new(Blocked { wait, _registration: Some(registration) }));
     }
@@ -249,14 +249,14 @@ impl ExecutionContext<'_> {
     /// Serves, in order, the clients blocked on ready keys in the locked slots.
     ///
     /// # Errors
-    /// If a command needs another slot that is locked: see [`serve_waiting_in`].
+    /// If a command needs another slot that is locked: see [`serve_blocked_in`].
     #[cold]
-    pub(crate) fn serve_waiting(
+    pub(crate) fn serve_blocked(
         &mut self,
         locked: &mut Locked<'static>,
     ) -> Result<(), SlotContended> {
         assert!(
-            self.conn.propagated.is_none(),
+            self.conn.pending_effects.is_none(),
             "blocked clients are served only after a transaction ends"
         );
         // While a master refuses writes, the keys stay ready for later.
@@ -272,7 +272,7 @@ impl ExecutionContext<'_> {
             for (at, key) in ready.iter().enumerate() {
                 if let Err(slot) = self.serve_key(key, locked) {
                     let left = &ready[at..];
-                    left.iter().for_each(|key| keyspace.put_ready_back(key));
+                    left.iter().for_each(|key| keyspace.requeue_ready(key));
                     return Err(SlotContended {
                         slot,
                         ready: left.iter().map(|key| key.slot).collect(),
@@ -286,19 +286,19 @@ impl ExecutionContext<'_> {
         let node = self.node;
         let mut after = 0;
         loop {
-            let held = {
+            let kind = {
                 let (now, limits) = (self.admission.now, &self.admission.live.data.limits);
                 // Only peek: leave an expired key for others to delete.
                 let policy = ExpiryPolicy::Hide;
                 let mut db = Db::new(node.keyspace, locked, key.db, now, policy, limits);
                 db.kind(&db.key(&key.key))
             };
-            let Some((number, waiter)) = node.keyspace.next_waiter(key, after, held) else {
+            let Some((waiter_id, waiter)) = node.keyspace.next_waiter(key, after, kind) else {
                 return Ok(());
             };
-            after = number;
+            after = waiter_id;
             let wait =
-                waiter.downcast::<BlockedCommand>().expect("nothing else waits in this process");
+                waiter.downcast::<BlockedCommand>().expect("the waiter is a BlockedCommand");
             let mut state = wait.state.lock();
             let is_write = node.commands.info(wait.id).flags.has(Flags::WRITE);
             let refused = is_write && self.admission.refusal(Flags::WRITE).is_some();
@@ -310,16 +310,16 @@ impl ExecutionContext<'_> {
                     continue;
                 }
                 match node.keyspace.try_lock(slot) {
-                    Some(guard) => locked.insert_free(guard),
-                    None if wait.needed.contains(&slot) => return Err(slot),
+                    Some(guard) => locked.insert_unordered(guard),
+                    None if wait.required_slots.contains(&slot) => return Err(slot),
                     // Run without this key, which had no data for the command.
                     None => {}
                 }
             }
-            if let Some(answer) = self.run_for(&wait, locked, held.is_none()) {
-                let waker = wait.settle(&mut state, answer);
+            if let Some(reply) = self.run_blocked(&wait, locked, kind.is_none()) {
+                let waker = wait.complete(&mut state, reply);
                 drop(state);
-                node.keyspace.end_wait(key, number);
+                node.keyspace.end_wait(key, waiter_id);
                 waker.into_iter().for_each(Waker::wake);
             }
         }
@@ -327,25 +327,25 @@ impl ExecutionContext<'_> {
 
     /// Runs a blocked command. Returns `None` if it stays blocked. A command that accepts partial
     /// results stops waiting when its key is deleted.
-    fn run_for(
+    fn run_blocked(
         &mut self,
         wait: &BlockedCommand,
         locked: &mut Locked<'static>,
-        is_gone: bool,
+        is_deleted: bool,
     ) -> Option<UnblockReply> {
         let info = *self.node.commands.info(wait.id);
         let Exec::Data(run) = info.exec else { unreachable!("only data commands wait for keys") };
         let argv: Args<'_> = wait.args.as_args();
         let slot = if let [slot] = wait.slots[..] { Some(slot) } else { None };
         if let Some(text) = self.denial_for_blocked(&wait.client, wait.db.0, (wait.id, argv)) {
-            return Some(self.refuse_waiting(wait, &text));
+            return Some(self.reject_blocked(wait, &text));
         }
         let actor = wait.client.id;
         let data = DataCall { id: wait.id, flags: info.flags, run, argv, key: None, slot, actor };
         let db = std::mem::replace(&mut self.conn.db, wait.db);
-        let replies = std::mem::replace(&mut self.conn.replies, Replies::On);
+        let replies = std::mem::replace(&mut self.conn.reply_mode, ReplyMode::On);
         // Do not track its reads for this connection.
-        let listening = std::mem::replace(&mut self.conn.listening, false);
+        let listening = std::mem::replace(&mut self.conn.receives_pushes, false);
         // Attribute the command to the blocked client.
         let client = std::mem::replace(&mut self.conn.client, wait.client.clone());
         let last_write = self.conn.last_write;
@@ -357,73 +357,73 @@ impl ExecutionContext<'_> {
             admission: self.admission,
             reply: &mut reply,
             effects: &mut *self.effects,
-            last: &mut *self.last,
+            last_tick: &mut *self.last_tick,
             input: self.input,
         };
         let outcome = context.call_and_propagate(&data, locked);
         let wait_for = if outcome.is_ok() { context.effects.take_wait() } else { None };
-        let waits_on = wait_for.is_some_and(|wait_for| !(wait_for.accepts_partial && is_gone));
-        if !waits_on {
-            context.settle(wait.id, 0, outcome, argv);
+        let stays_blocked = wait_for.is_some_and(|wait_for| !(wait_for.accepts_partial && is_deleted));
+        if !stays_blocked {
+            context.finish_command(wait.id, 0, outcome, argv);
         }
-        let executed = Some(self.conn.last_write);
+        let executed_offset = Some(self.conn.last_write);
         self.conn.db = db;
-        self.conn.replies = replies;
-        self.conn.listening = listening;
+        self.conn.reply_mode = replies;
+        self.conn.receives_pushes = listening;
         self.conn.client = client;
         self.conn.last_write = last_write;
         let role = Some(self.admission.role);
-        if waits_on {
+        if stays_blocked {
             if let Some(partial_reply) = &mut *wait.partial_reply.lock() {
                 *partial_reply = reply.into_buffer();
             }
             return None;
         }
-        Some(UnblockReply { bytes: reply.into_buffer(), role, executed, closes: false })
+        Some(UnblockReply { bytes: reply.into_buffer(), role, executed_offset, closes: false })
     }
 
     /// Rejects a blocked command that is no longer permitted.
     #[cold]
-    fn refuse_waiting(&self, wait: &BlockedCommand, text: &str) -> UnblockReply {
+    fn reject_blocked(&self, wait: &BlockedCommand, text: &str) -> UnblockReply {
         let stats = &self.worker.stats;
         stats.command(wait.id.index()).rejected.add(1);
         stats.on_error(text);
         let mut reply = Reply::new(Vec::new(), wait.protocol);
         reply.error(text);
         // Mark it as counted, so that delivery does not count it again.
-        let executed = Some(ReplOffset(0));
-        UnblockReply { bytes: reply.into_buffer(), role: None, executed, closes: false }
+        let executed_offset = Some(ReplOffset(0));
+        UnblockReply { bytes: reply.into_buffer(), role: None, executed_offset, closes: false }
     }
 
     /// Writes the reply that ended the connection's wait.
     ///
     /// # Errors
     /// If the reply was produced in another role and may no longer be sent.
-    pub(crate) fn deliver(&mut self, answer: UnblockReply) -> Result<(), CloseReason> {
-        if let Some(role) = answer.role {
+    pub(crate) fn deliver(&mut self, reply: UnblockReply) -> Result<(), CloseReason> {
+        if let Some(role) = reply.role {
             if role.is_managed() && role != self.admission.role {
                 return Err(CloseReason::Dropped);
             }
-            self.conn.guard(self.admission.role);
+            self.conn.pin_role(self.admission.role);
         }
-        match answer.executed {
+        match reply.executed_offset {
             Some(offset) => self.conn.last_write = self.conn.last_write.max(offset),
-            None => self.count_unserved(&answer),
+            None => self.count_unserved(&reply),
         }
-        self.conn.closing |= answer.closes;
+        self.conn.closing |= reply.closes;
         let start = self.reply.len();
-        self.reply.raw(&answer.bytes);
+        self.reply.raw(&reply.bytes);
         self.suppress_reply(start);
         Ok(())
     }
 
     /// Updates the statistics for a command that was unblocked without being executed.
-    fn count_unserved(&mut self, answer: &UnblockReply) {
+    fn count_unserved(&mut self, reply: &UnblockReply) {
         let stats = &self.worker.stats;
         let counters = stats.command(usize::from(self.conn.last_command));
         stats.commands.add(1);
         counters.calls.add(1);
-        if let Some(error) = answer.bytes.strip_prefix(b"-") {
+        if let Some(error) = reply.bytes.strip_prefix(b"-") {
             counters.failed.add(1);
             stats.on_error(&String::from_utf8_lossy(error));
         }
@@ -431,16 +431,16 @@ impl ExecutionContext<'_> {
 }
 
 /// Blocks the connection until its writes have enough acknowledgements.
-pub(crate) fn wait_for_acks(conn: &mut Conn, ack_target: AckTarget, until: Option<UnixMillis>) {
+pub(crate) fn wait_for_acks(conn: &mut Conn, ack_target: AckTarget, deadline: Option<UnixMillis>) {
     let wait = Arc::new(BlockedCommand {
         client: conn.client.clone(),
         id: CommandId(conn.last_command),
         args: OwnedArgs::default(),
         db: conn.db,
         protocol: conn.protocol,
-        until,
+        deadline,
         slots: Vec::new(),
-        needed: Vec::new(),
+        required_slots: Vec::new(),
         ack_target: Some(ack_target),
         replica_ok: false,
         partial_reply: Mutex::default(),
@@ -453,38 +453,38 @@ pub(crate) fn wait_for_acks(conn: &mut Conn, ack_target: AckTarget, until: Optio
 /// Serves the clients blocked on ready keys in the locked slots, for callers without a connection.
 ///
 /// # Errors
-/// See [`ExecutionContext::serve_waiting`].
+/// See [`ExecutionContext::serve_blocked`].
 pub(crate) fn serve(
     worker: &Rc<Worker>,
     locked: &mut Locked<'static>,
 ) -> Result<(), SlotContended> {
-    let account = Some(worker.node.acl.node());
+    let account = Some(worker.node.acl.superuser());
     let mut conn = Conn::new(Client::for_master(), account, Waker::noop().clone());
-    let mut lent = worker.lend();
-    let lent = &mut *lent;
+    let mut scratch = worker.take_scratch();
+    let scratch = &mut *scratch;
     let result = ExecutionContext {
         node: &worker.node,
         worker,
         conn: &mut conn,
         admission: &Admission::new(&worker.node),
-        reply: &mut lent.reply,
-        effects: &mut lent.effects,
-        last: &mut Ticks::now(),
+        reply: &mut scratch.reply,
+        effects: &mut scratch.effects,
+        last_tick: &mut Ticks::now(),
         input: &[],
     }
-    .serve_waiting(locked);
+    .serve_blocked(locked);
     worker.node.tracking.flush();
     result
 }
 
 /// Serves the clients blocked on ready keys in these slots, waiting for all required locks.
-pub(crate) async fn serve_waiting_in(worker: &Rc<Worker>, slots: Vec<Slot>) {
+pub(crate) async fn serve_blocked_in(worker: &Rc<Worker>, slots: Vec<Slot>) {
     for slot in slots {
         let mut needed = vec![slot];
         loop {
             let (_multi_slot, _inside, mut locked) = locking::lock(worker, &needed).await;
-            let Err(missing) = serve(worker, &mut locked) else { break };
-            needed.push(missing.slot);
+            let Err(contended) = serve(worker, &mut locked) else { break };
+            needed.push(contended.slot);
             needed.sort_unstable();
             needed.dedup();
         }
@@ -493,7 +493,7 @@ pub(crate) async fn serve_waiting_in(worker: &Rc<Worker>, slots: Vec<Slot>) {
 }
 
 /// Waits until the blocked command is served, times out or is unblocked. Input received in the
-/// meantime goes to `sent_ahead`.
+/// meantime goes to `input`.
 ///
 /// # Errors
 /// If the client disconnects.
@@ -501,21 +501,21 @@ pub(crate) async fn sleep(
     worker: &Rc<Worker>,
     stream: &mut Stream,
     conn: &mut Conn,
-    sent_ahead: &mut Vec<u8>,
+    input: &mut Vec<u8>,
 ) -> Result<UnblockReply, CloseReason> {
     let node = &worker.node;
     let blocked = conn.blocked.take().expect("the connection is blocked");
     let wait = &blocked.wait;
-    let time_left = async {
-        match wait.until {
+    let timeout = async {
+        match wait.deadline {
             None => std::future::pending().await,
-            Some(until) => {
-                let millis = u64::try_from(until.0 - clock::unix_now().0).unwrap_or(0);
+            Some(deadline) => {
+                let millis = u64::try_from(deadline.0 - clock::unix_now().0).unwrap_or(0);
                 tokio::time::sleep(Duration::from_millis(millis)).await;
             }
         }
     };
-    let mut time_left = std::pin::pin!(time_left);
+    let mut timeout = std::pin::pin!(timeout);
     let acked = async {
         match wait.ack_target {
             None => std::future::pending().await,
@@ -523,56 +523,56 @@ pub(crate) async fn sleep(
         }
     };
     let mut acked = std::pin::pin!(acked);
-    let mut is_gone = false;
+    let mut is_disconnected = false;
     loop {
         tokio::select! {
             biased;
             () = wait.ended() => break,
-            () = conn.mailbox.arrived() => {
+            () = conn.mailbox.wait_for_message() => {
                 // Blocked clients still receive push messages. These precede a reply that arrives
                 // concurrently.
                 if let Err(end) = deliver_pushes(worker, stream, conn).await {
-                    wait.end(UnblockReply { bytes: Vec::new(), role: None, executed: None, closes: true });
+                    wait.end(UnblockReply { bytes: Vec::new(), role: None, executed_offset: None, closes: true });
                     return Err(end);
                 }
             }
             outcome = &mut acked => {
                 match outcome {
                     Ok(()) => wait.time_out(node),
-                    Err(refusal) => wait.refuse(refusal, false),
+                    Err(refusal) => wait.fail(refusal, false),
                 };
                 break;
             }
-            () = &mut time_left => {
+            () = &mut timeout => {
                 // No effect if the wait has just ended otherwise.
                 wait.time_out(node);
                 break;
             }
-            more = read_ahead(worker, stream, sent_ahead), if sent_ahead.len() < READ_AHEAD_MAX => {
-                if !more {
-                    is_gone = true;
+            is_open = read_ahead(worker, stream, input), if input.len() < READ_AHEAD_MAX => {
+                if !is_open {
+                    is_disconnected = true;
                     break;
                 }
             }
         }
     }
-    if is_gone {
-        let nothing = UnblockReply { bytes: Vec::new(), role: None, executed: None, closes: true };
-        wait.end(nothing);
+    if is_disconnected {
+        let no_reply = UnblockReply { bytes: Vec::new(), role: None, executed_offset: None, closes: true };
+        wait.end(no_reply);
         return Err(CloseReason::Closed);
     }
-    let answer = wait.state.lock().answer.take();
-    Ok(answer.expect("an ended wait has a reply"))
+    let reply = wait.state.lock().reply.take();
+    Ok(reply.expect("an ended wait has a reply"))
 }
 
 /// Buffers the client's input. Returns `false` on disconnect.
 async fn read_ahead(worker: &Rc<Worker>, stream: &mut Stream, into: &mut Vec<u8>) -> bool {
     let read = poll_fn(|context| {
-        let mut lent: PooledScratch = worker.lend();
-        let Poll::Ready(result) = poll_read_vec(stream, context, &mut lent.read) else {
+        let mut scratch: PooledScratch = worker.take_scratch();
+        let Poll::Ready(result) = poll_read_vec(stream, context, &mut scratch.read) else {
             return Poll::Pending;
         };
-        into.extend_from_slice(&lent.read);
+        into.extend_from_slice(&scratch.read);
         Poll::Ready(result)
     })
     .await;
@@ -595,27 +595,27 @@ pub(crate) fn unblock(node: &Node, client: &Client, mode: UnblockMode) -> bool {
     let Some(wait) = BlockedCommand::of(client) else { return false };
     match mode {
         UnblockMode::Timeout => wait.time_out(node),
-        UnblockMode::Error => wait.refuse(BY_COMMAND, false),
+        UnblockMode::Error => wait.fail(CLIENT_UNBLOCKED, false),
     }
 }
 
 /// Call after a role change. Unblocks all clients if the node is no longer a master.
-pub(crate) fn on_role(node: &Node) {
+pub(crate) fn on_role_changed(node: &Node) {
     fence(Ordering::SeqCst);
     if node.role.load().is_master() {
         return;
     }
     for wait in node.clients.all().iter().filter_map(|client| BlockedCommand::of(client)) {
-        wait.refuse(ROLE_CHANGED, true);
+        wait.fail(ROLE_CHANGED, true);
     }
 }
 
 /// Call after the served slots change. Redirects clients blocked on slots that moved away.
-pub(crate) fn on_slots(node: &Node) {
+pub(crate) fn on_slots_changed(node: &Node) {
     fence(Ordering::SeqCst);
     for wait in node.clients.all().iter().filter_map(|client| BlockedCommand::of(client)) {
         if let Some(text) = wait.redirect(node) {
-            wait.refuse(&text, false);
+            wait.fail(&text, false);
         }
     }
 }

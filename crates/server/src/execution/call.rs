@@ -81,7 +81,7 @@ pub(crate) struct NodeCall<'c> {
     /// The current settings.
     pub(crate) live: &'c LiveSettings,
     /// Thresholds above which a command is inspected, e.g. for the slow log.
-    pub(crate) attention: &'c Cell<LogThresholds>,
+    pub(crate) log_thresholds: &'c Cell<LogThresholds>,
     /// The reply buffer.
     pub(crate) reply: &'c mut Reply,
     /// The changes to propagate.
@@ -91,7 +91,7 @@ pub(crate) struct NodeCall<'c> {
     /// Role and epoch of the call.
     pub(crate) role: RoleWord,
     /// In a transaction, the locked slots: all of them if any command affects the whole keyspace.
-    pub(crate) held: Option<&'c mut Locked<'static>>,
+    pub(crate) locked: Option<&'c mut Locked<'static>>,
 }
 
 impl NodeCall<'_> {
@@ -106,8 +106,8 @@ impl NodeCall<'_> {
     }
 
     /// Whether the argument at `index` equals `word`, ignoring case.
-    pub(crate) fn is_word(&self, index: usize, role: &str) -> bool {
-        self.argv.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(role.as_bytes()))
+    pub(crate) fn is_word(&self, index: usize, word: &str) -> bool {
+        self.argv.get(index).is_some_and(|arg| arg.eq_ignore_ascii_case(word.as_bytes()))
     }
 
     /// The argument at `index` as an integer.
@@ -127,11 +127,11 @@ impl NodeCall<'_> {
         db: DbIndex,
         work: impl FnOnce(&mut Db<'_>, &mut Self) -> R,
     ) -> R {
-        self.in_slot_under(self.node.expiry_policy(), slot, db, work).await
+        self.in_slot_with_policy(self.node.expiry_policy(), slot, db, work).await
     }
 
     /// Like `in_slot`, with an explicit expiry policy.
-    pub(crate) async fn in_slot_under<R>(
+    pub(crate) async fn in_slot_with_policy<R>(
         &mut self,
         policy: ExpiryPolicy,
         slot: Slot,
@@ -141,12 +141,12 @@ impl NodeCall<'_> {
         let (node, now, live) = (self.node.clone(), self.now, self.live);
         let limits = &live.data.limits;
         // A transaction holds its slots, and is inside the barrier, already.
-        if let Some(locked) = self.held.take() {
+        if let Some(locked) = self.locked.take() {
             let mut view = Db::new(node.keyspace, locked, db, now, policy, limits);
             let result = work(&mut view, self);
             self.propagate_expired(&mut view);
             drop(view);
-            self.held = Some(locked);
+            self.locked = Some(locked);
             return result;
         }
         let worker = self.worker.clone();
@@ -160,7 +160,7 @@ impl NodeCall<'_> {
 
     /// Propagates the keys that this view has expired to replicas and the AOF.
     pub(crate) fn propagate_expired(&mut self, view: &mut Db<'_>) {
-        match &mut self.conn.propagated {
+        match &mut self.conn.pending_effects {
             // Keep them in order among the transaction's effects, since it may have swapped
             // databases.
             Some(pending) => {
@@ -207,10 +207,10 @@ pub(crate) struct CommandInfo {
     /// The key positions.
     pub(crate) shape: KeyShape,
     /// Argument index of the collection member to prefetch; 0 if none.
-    pub(crate) member: u16,
+    pub(crate) member_index: u16,
     /// The argument count at which the command touches one key in constant time, so that other
     /// slots may stay locked. 0 if there is none.
-    pub(crate) brief_argc: usize,
+    pub(crate) fast_argc: usize,
 }
 
 /// All commands of the node.
@@ -246,19 +246,19 @@ impl CommandTable {
                     Run::Container => Exec::Container,
                     Run::Node => match node_handler(families, registry.full_name(id)) {
                         None => Exec::Container,
-                        Some(Handler::Script(what)) => Exec::Script(what),
+                        Some(Handler::Script(invocation)) => Exec::Script(invocation),
                         Some(handler) => Exec::Node(handler),
                     },
                 };
                 let flags = registry.flags(id);
-                let member = registry.member_index(id).unwrap_or(0);
+                let member_index = registry.member_index(id).unwrap_or(0);
                 let shape = registry.key_shape(id);
-                let is_brief = flags.has(Flags::FAST) || flags.has(Flags::USUALLY_FAST);
-                let brief_argc = match (&exec, shape) {
-                    (Exec::Data(_), KeyShape::One(_)) if is_brief => row.arity.min(),
+                let is_fast = flags.has(Flags::FAST) || flags.has(Flags::USUALLY_FAST);
+                let fast_argc = match (&exec, shape) {
+                    (Exec::Data(_), KeyShape::One(_)) if is_fast => row.arity.min(),
                     _ => 0,
                 };
-                CommandInfo { exec, flags, arity: row.arity, shape, member, brief_argc }
+                CommandInfo { exec, flags, arity: row.arity, shape, member_index, fast_argc }
             })
             .collect();
         let renamed = Renamed::new(&registry, renamed)?;
@@ -277,7 +277,7 @@ impl CommandTable {
     }
 
     /// Whether these logged arguments name a known command.
-    pub(crate) fn knows(&self, argv: Args<'_>) -> bool {
+    pub(crate) fn is_known(&self, argv: Args<'_>) -> bool {
         matches!(self.registry.find(argv), CommandLookup::Command(_))
     }
 
@@ -318,8 +318,8 @@ fn with_subcommands(command: &'static NodeCommand) -> &'static Command {
 }
 
 fn node_handler(families: &[&'static [NodeCommand]], name: &str) -> Option<Handler> {
-    let (top, second) = match name.split_once('|') {
-        Some((top, second)) => (top, Some(second)),
+    let (top, sub_name) = match name.split_once('|') {
+        Some((top, sub_name)) => (top, Some(sub_name)),
         None => (name, None),
     };
     let command = families
@@ -327,8 +327,8 @@ fn node_handler(families: &[&'static [NodeCommand]], name: &str) -> Option<Handl
         .flat_map(|family| family.iter())
         .find(|command| command.row.name == top)
         .unwrap_or_else(|| panic!("{name} has a row and no handler"));
-    match second {
+    match sub_name {
         None => command.run,
-        Some(second) => command.subcommands.iter().find(|sub| sub.row.name == second)?.run,
+        Some(sub_name) => command.subcommands.iter().find(|sub| sub.row.name == sub_name)?.run,
     }
 }

@@ -21,7 +21,7 @@ use crate::execution::output_buffer::OutputBuffer;
 use crate::execution::pending_replies::{PendingReplies, PendingReplyCount};
 use crate::execution::script::{self, RunningScript};
 use crate::execution::transaction::Transaction;
-use crate::execution::watched::{NAME_BYTES, WatchedKeys};
+use crate::execution::watched::{ENTRY_OVERHEAD_BYTES, WatchedKeys};
 use crate::execution::worker::Worker;
 use crate::node::cluster_change::ClusterChange;
 use crate::node::role::RoleWord;
@@ -30,11 +30,11 @@ use crate::services::acl::{Account, CachedPermissions};
 use crate::services::clients::{Client, mark};
 use crate::services::fencing;
 use crate::services::pubsub::Mailbox;
-use crate::services::tracking::Tracked;
+use crate::services::tracking::TrackingState;
 
 /// Whether the client wants replies (`CLIENT REPLY`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Replies {
+pub(crate) enum ReplyMode {
     /// Send replies.
     On,
     /// Suppress all replies.
@@ -94,8 +94,8 @@ pub(crate) struct Conn {
     pub(crate) transaction: Option<Box<Transaction>>,
     /// Keys watched.
     pub(crate) watched: WatchedKeys,
-    /// Whether it wants replies.
-    pub(crate) replies: Replies,
+    /// The `CLIENT REPLY` mode.
+    pub(crate) reply_mode: ReplyMode,
     /// Set while unwritten replies expose data. They may be sent only under the role, epoch and
     /// lease they were produced in. Other replies (`INFO`, errors, role changes) can always be
     /// sent.
@@ -107,7 +107,7 @@ pub(crate) struct Conn {
     /// Hand the socket over after the replies are written.
     pub(crate) takeover: Option<Takeover>,
     /// The peer's `REPLCONF` options.
-    pub(crate) replica: Option<Box<Peer>>,
+    pub(crate) replconf: Option<Box<Peer>>,
     /// Maximum staleness of reads on a replica.
     pub(crate) staleness_max: Option<Millis>,
     /// The `CLIENT WRITE-ACKS` mode.
@@ -119,9 +119,9 @@ pub(crate) struct Conn {
     /// The log offset after its last write (`WAIT`).
     pub(crate) last_write: ReplOffset,
     /// The effects to propagate, collected while `EXEC` runs.
-    pub(crate) propagated: Option<Vec<(DbIndex, OwnedArgs)>>,
+    pub(crate) pending_effects: Option<Vec<(DbIndex, OwnedArgs)>>,
     /// The suspended script, if any.
-    pub(crate) running: Option<Box<RunningScript>>,
+    pub(crate) script: Option<Box<RunningScript>>,
     /// The script debugging state.
     pub(crate) debug: Option<script::Debug>,
     /// The time returned to the running script, in microseconds. Frozen for the script's duration.
@@ -137,23 +137,23 @@ pub(crate) struct Conn {
     /// Set while the last command is blocked.
     pub(crate) blocked: Option<Box<Blocked>>,
     /// Slots with ready keys whose clients could not be served with the command.
-    pub(crate) unserved: Vec<Slot>,
+    pub(crate) unserved_slots: Vec<Slot>,
     /// Fieldsets prepared for `HIMPORT`.
     pub(crate) fieldsets: Fieldsets,
     /// The queue of push messages.
     pub(crate) mailbox: Rc<Mailbox>,
     /// Has used Pub/Sub or client tracking, so push messages are checked between commands.
-    pub(crate) listening: bool,
+    pub(crate) receives_pushes: bool,
     /// The reply just written is a push message, which is never suppressed.
-    pub(crate) pushed: bool,
-    /// It has published something in this batch.
-    pub(crate) published: bool,
+    pub(crate) is_push_reply: bool,
+    /// Whether it has published a message in this batch.
+    pub(crate) has_published: bool,
     /// Reads do not update the keys' access statistics (`CLIENT NO-TOUCH`).
     pub(crate) no_touch: bool,
     /// Replies that the socket has not accepted yet.
     pub(crate) output_buffer: Option<Box<OutputBuffer>>,
     /// The client-side caching state.
-    pub(crate) tracked: Option<Box<Tracked>>,
+    pub(crate) tracking: Option<Box<TrackingState>>,
 }
 
 /// The reason the command loop ended.
@@ -175,18 +175,18 @@ impl Conn {
     /// If replies of another term are pending in the batch, since one lease check cannot cover
     /// both.
     #[inline]
-    pub(crate) fn guard(&mut self, role: RoleWord) {
-        self.guard_in_slot(role);
+    pub(crate) fn pin_role(&mut self, role: RoleWord) {
+        self.pin_role_in_slot(role);
         self.depend_on_log(None);
     }
 
-    /// Like `guard`, for a single-slot reply. The caller records the log offset it depends on.
+    /// Like `pin_role`, for a single-slot reply. The caller records the log offset it depends on.
     #[inline]
-    pub(crate) fn guard_in_slot(&mut self, role: RoleWord) {
+    pub(crate) fn pin_role_in_slot(&mut self, role: RoleWord) {
         if self
             .pending_replies
             .as_ref()
-            .is_none_or(|pending_replies| pending_replies.made_in != role)
+            .is_none_or(|pending_replies| pending_replies.role != role)
         {
             self.mark_pending(role);
         }
@@ -195,7 +195,7 @@ impl Conn {
     fn mark_pending(&mut self, role: RoleWord) {
         let before = self.pending_replies.replace(self.pending_reply_count.add(role));
         assert!(
-            before.is_none_or(|before| !before.made_in.is_managed()),
+            before.is_none_or(|before| !before.role.is_managed()),
             "replies of two terms in one batch"
         );
     }
@@ -215,19 +215,19 @@ impl Conn {
             fence: None,
             transaction: None,
             watched: WatchedKeys::default(),
-            replies: Replies::On,
+            reply_mode: ReplyMode::On,
             pending_replies: None,
             pending_reply_count: PendingReplyCount::default(),
             closing: false,
             takeover: None,
-            replica: None,
+            replconf: None,
             staleness_max: None,
             write_acks: WriteAcks::default(),
             awaits_in_sync: false,
             reply_offset: ReplOffset(0),
             last_write: ReplOffset(0),
-            propagated: None,
-            running: None,
+            pending_effects: None,
+            script: None,
             debug: None,
             script_micros: None,
             exec_requested: false,
@@ -235,22 +235,22 @@ impl Conn {
             cluster_change: None,
             last_command: u16::MAX,
             blocked: None,
-            unserved: Vec::new(),
+            unserved_slots: Vec::new(),
             fieldsets: Fieldsets::default(),
             mailbox,
-            listening: false,
-            pushed: false,
-            published: false,
+            receives_pushes: false,
+            is_push_reply: false,
+            has_published: false,
             no_touch: false,
             output_buffer: None,
-            tracked: None,
+            tracking: None,
         }
     }
 
     /// Whether it holds transaction, watch, subscription or tracking state.
     #[inline]
     pub(super) fn has_retained_state(&self) -> bool {
-        self.listening || self.transaction.is_some() || !self.watched.is_empty()
+        self.receives_pushes || self.transaction.is_some() || !self.watched.is_empty()
     }
 
     /// Publishes the memory used by state held between commands.
@@ -262,16 +262,16 @@ impl Conn {
             .client
             .subscriptions
             .iter()
-            .map(|count| u64::from(count.load(Ordering::Relaxed)) * NAME_BYTES)
+            .map(|count| u64::from(count.load(Ordering::Relaxed)) * ENTRY_OVERHEAD_BYTES)
             .sum();
-        let tracked = self.tracked.as_ref().map_or(0, |tracked| tracked.bytes());
+        let tracking = self.tracking.as_ref().map_or(0, |tracking| tracking.bytes());
         self.client.queued_bytes.store(queued, Ordering::Relaxed);
-        self.client.state_bytes.store(watched + subscriptions + tracked, Ordering::Relaxed);
+        self.client.state_bytes.store(watched + subscriptions + tracking, Ordering::Relaxed);
     }
 
     /// Whether no further command of the batch is to be executed.
     #[inline]
-    pub(super) fn stops(&self) -> bool {
+    pub(super) fn ends_batch(&self) -> bool {
         self.closing || self.takeover.is_some() || self.blocked.is_some()
     }
 
@@ -279,7 +279,7 @@ impl Conn {
     pub(crate) fn end_transaction(&mut self) {
         self.transaction = None;
         self.watched.clear();
-        self.client.mark(mark::MULTI | mark::DIRTY, false);
+        self.client.set_flag(mark::MULTI | mark::DIRTY, false);
         self.client.queued.store(-1, Ordering::Relaxed);
         self.client.watched.store(0, Ordering::Relaxed);
     }

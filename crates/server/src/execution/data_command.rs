@@ -1,6 +1,6 @@
 //! Executes data commands: locks slots, calls the handler, propagates effects.
 
-use slotward_commands::{Call, CommandId, CommandLookup, EventClass, Flags, take_removals};
+use slotward_commands::{Call, CommandId, CommandLookup, EventClass, Flags, take_expirations};
 use slotward_keyspace::{Db, Key, Locked};
 use slotward_resp::Args;
 use slotward_types::Slot;
@@ -20,13 +20,13 @@ pub(crate) struct DataCall<'a> {
     pub(crate) id: CommandId,
     /// The command flags.
     pub(crate) flags: Flags,
-    /// Its handler.
+    /// The command's handler.
     pub(crate) run: DataHandler,
-    /// Its arguments.
+    /// The command's arguments.
     pub(crate) argv: Args<'a>,
-    /// Its first key.
+    /// The command's first key.
     pub(crate) key: Option<Key<'a>>,
-    /// Its slot, if all its keys hash to the same one.
+    /// The command's slot, if all its keys hash to the same one.
     pub(crate) slot: Option<Slot>,
     /// The ID of the calling client.
     pub(crate) actor: u64,
@@ -44,9 +44,9 @@ impl ExecutionContext<'_> {
         slots: &[Slot],
     ) -> Flow {
         if let Some(refusal) = self.admission(info.flags) {
-            return self.refuse_routed(id, info.flags, prepared, refusal);
+            return self.redirect_or_reject(id, info.flags, prepared, refusal);
         }
-        if let Some(wait) = Self::pause_wait(self.node.pause.of_data(), info.flags) {
+        if let Some(wait) = Self::pause_wait(self.node.pause.data_mode(), info.flags) {
             return Flow::Wait(wait);
         }
         let key = prepared.key.map(|key| key.key(argv));
@@ -54,7 +54,7 @@ impl ExecutionContext<'_> {
         let mut data = DataCall { id, flags: info.flags, run, argv, key, slot: None, actor };
         match prepared.slots {
             Slots::One(slot) => {
-                let held = self.worker.staged.take(slot, prepared.input_range);
+                let held = self.worker.staged.take_lock(slot, prepared.input_range);
                 let Some(mut locked) =
                     held.or_else(|| self.node.keyspace.try_lock(slot).map(Locked::from))
                 else {
@@ -62,7 +62,7 @@ impl ExecutionContext<'_> {
                 };
                 data.slot = Some(slot);
                 let flow = self.data_in_slot(&data, slot, &mut locked);
-                self.worker.staged.keep(slot, locked);
+                self.worker.staged.keep_lock(slot, locked);
                 flow
             }
             Slots::None => self.call(&data, &mut Locked::new()),
@@ -78,7 +78,7 @@ impl ExecutionContext<'_> {
 
     /// Rejects a command. A redirect takes precedence, since another node may be able to serve it.
     #[cold]
-    fn refuse_routed(
+    fn redirect_or_reject(
         &mut self,
         id: CommandId,
         flags: Flags,
@@ -86,7 +86,7 @@ impl ExecutionContext<'_> {
         refusal: &'static str,
     ) -> Flow {
         // A handover is in progress: wait until the new master is known.
-        if self.node.pause.held() != Paused::Nothing {
+        if self.node.pause.hold_mode() != Paused::Nothing {
             return Flow::Wait(Wait::Pause(true));
         }
         if let Slots::One(slot) = prepared.slots
@@ -111,7 +111,7 @@ impl ExecutionContext<'_> {
         if data.flags.has(Flags::ASKING) && self.is_fenced() {
             return self.reject(data.id, fencing::OUTDATED);
         }
-        if !self.node.served.contains(slot)
+        if !self.node.served_slots.contains(slot)
             && let Err(error) = self.route_command((data.id, data.argv, data.flags), slot, locked)
         {
             return self.reject(data.id, &error.to_string());
@@ -142,18 +142,18 @@ impl ExecutionContext<'_> {
         slots: &[Slot],
         locked: &mut Locked<'static>,
     ) -> Flow {
-        let CommandLookup::Command(id) = prepared.found() else { return Flow::Next };
+        let CommandLookup::Command(id) = prepared.lookup() else { return Flow::Next };
         let info = *self.node.commands.info(id);
         let Exec::Data(run) = info.exec else { return Flow::Next };
         if let Some(refusal) = self.admission.refusal(info.flags) {
-            return self.refuse_routed(id, info.flags, prepared, refusal);
+            return self.redirect_or_reject(id, info.flags, prepared, refusal);
         }
         // Permissions may have been revoked while waiting for the slots.
         if self.conn.needs_acl_check(id, argv) && self.reject_if_denied(id, info.flags, argv) {
             return Flow::Next;
         }
         // A pause may have started in the meantime.
-        if let Some(wait) = Self::pause_wait(self.node.pause.of_data(), info.flags) {
+        if let Some(wait) = Self::pause_wait(self.node.pause.data_mode(), info.flags) {
             return Flow::Wait(wait);
         }
         let key = prepared.key.map(|key| key.key(argv));
@@ -185,11 +185,11 @@ impl ExecutionContext<'_> {
             self.reply.truncate(start);
             return Flow::Wait(Wait::MoreSlots);
         }
-        self.settle(data.id, start, outcome, data.argv);
+        self.finish_command(data.id, start, outcome, data.argv);
         if self.node.keyspace.has_ready() {
             self.end_staging();
-            if let Err(missing) = self.serve_waiting(locked) {
-                self.conn.unserved.extend(missing.ready);
+            if let Err(contended) = self.serve_blocked(locked) {
+                self.conn.unserved_slots.extend(contended.ready);
             }
         }
         self.node.tracking.flush();
@@ -206,10 +206,10 @@ impl ExecutionContext<'_> {
         self.effects.clear();
         // This changes only in a barrier action, so it is stable until the effects are appended.
         self.effects.set_propagating(self.node.replication.wants_writes());
-        self.conn.guard_in_slot(self.admission.role);
+        self.conn.pin_role_in_slot(self.admission.role);
         let admission = self.admission;
-        let wanted = admission.live.data.notify;
-        let (outcome, expired, notes, (hits, misses)) = {
+        let event_classes = admission.live.data.notify;
+        let (outcome, expired, db_events, (hits, misses)) = {
             let mut random = self.worker.random.borrow_mut();
             let (node, account, db) = (self.node, &self.conn.account, self.conn.db);
             let allows = |access: slotward_commands::Indirect<'_>| {
@@ -237,31 +237,31 @@ impl ExecutionContext<'_> {
             if self.conn.no_touch {
                 call.db.set_access_tracking(false);
             }
-            if wanted.intersects(EventClass::IMPLICIT) {
+            if event_classes.intersects(EventClass::IMPLICIT) {
                 call.db.enable_events();
             }
             let outcome = (data.run)(&mut call);
-            let expired = take_removals(&mut call.db, admission.live.data.lazy_free.expire);
-            (outcome, expired, call.db.take_events(), call.db.lookups())
+            let expired = take_expirations(&mut call.db, admission.live.data.lazy_free.expire);
+            (outcome, expired, call.db.take_events(), call.db.hits_and_misses())
         };
-        if self.conn.listening && data.flags.has(Flags::READ) {
+        if self.conn.receives_pushes && data.flags.has(Flags::READ) {
             self.track_read(data);
         }
         if data.flags.has(Flags::READ) {
             self.worker.stats.hits.add(hits.into());
             self.worker.stats.misses.add(misses.into());
         }
-        if !wanted.is_none() {
-            self.notify(wanted, data, &expired, notes);
+        if !event_classes.is_none() {
+            self.notify(event_classes, data, &expired, db_events);
         }
         if self.effects.changes() > 0 || self.effects.rewritten().is_some() || !expired.is_empty() {
             self.propagate(data.slot, data.argv, expired);
         }
         // Staged writes record the slot's log dependency when they are appended.
-        if self.conn.awaits_in_sync && !self.worker.staged.is_in_slot() {
+        if self.conn.awaits_in_sync && !self.worker.staged.slot_has_writes() {
             // The effects of a transaction or script are not in the log yet.
-            let slot = data.slot.filter(|_| self.conn.propagated.is_none());
-            self.conn.depend_on_log(slot.map(|slot| self.node.replication.end_of(slot)));
+            let slot = data.slot.filter(|_| self.conn.pending_effects.is_none());
+            self.conn.depend_on_log(slot.map(|slot| self.node.replication.slot_offset(slot)));
         }
         outcome
     }

@@ -11,7 +11,7 @@
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use slotward_commands::{EventClass, Random, deletion};
+use slotward_commands::{EventClass, Random, delete_command};
 use slotward_config::Settings;
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Locked};
 use slotward_resp::OwnedArgs;
@@ -48,22 +48,22 @@ type EvictableCounts = SmallVec<[(DbIndex, u64); 4]>;
 /// (`maxmemory-eviction-tenacity`) defers the rest and is not a failure.
 pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> bool {
     let (node, settings) = (&worker.node, &live.settings);
-    let policy = Policy::named(settings.maxmemory_policy);
+    let policy = Policy::from_name(settings.maxmemory_policy);
     // Evicting one key too many is cheaper than wrongly refusing a write.
-    let fresh_ms = if policy.is_some() { MEMORY_SAMPLE_AGE_MS } else { 1 };
-    if !node.exceeds_memory(settings.maxmemory, fresh_ms) {
+    let max_age_ms = if policy.is_some() { MEMORY_SAMPLE_AGE_MS } else { 1 };
+    if !node.exceeds_memory(settings.maxmemory, max_age_ms) {
         return true;
     }
     if node.expiry_policy() != ExpiryPolicy::Delete {
         // While deletions are not allowed, neither are writes.
         return policy.is_some();
     }
-    let (begun, time_limit) = (Instant::now(), time_limit(settings.maxmemory_eviction_tenacity));
+    let (started_at, time_limit) = (Instant::now(), time_limit(settings.maxmemory_eviction_tenacity));
     if expiry::reclaim_expired(worker, live, time_limit) == ReclaimOutcome::Reclaimed {
         return true;
     }
     let Some(policy) = policy else { return false };
-    let mut pool = worker.evictable.borrow_mut();
+    let mut pool = worker.eviction_pool.borrow_mut();
     let mut random = worker.random.borrow_mut();
     if pool.order != Some(policy.order) {
         *pool = Pool { order: Some(policy.order), ..Pool::default() };
@@ -76,8 +76,8 @@ pub(crate) fn enforce_maxmemory(worker: &Worker, live: &LiveSettings) -> bool {
         pool: &mut pool,
         random: &mut random,
     };
-    let can_allocate = evict_until_below_limit(worker, settings, &mut evictor, (begun, time_limit));
-    node.observe.record_cycle(settings, BackgroundBurst::Eviction, begun.elapsed());
+    let can_allocate = evict_until_below_limit(worker, settings, &mut evictor, (started_at, time_limit));
+    node.observe.record_cycle(settings, BackgroundBurst::Eviction, started_at.elapsed());
     can_allocate
 }
 
@@ -93,7 +93,7 @@ fn evict_until_below_limit(
     worker: &Worker,
     settings: &Settings,
     evictor: &mut Evictor<'_>,
-    (begun, time_limit): (Instant, Option<Duration>),
+    (started_at, time_limit): (Instant, Option<Duration>),
 ) -> bool {
     let node = &worker.node;
     let mut misses = 0;
@@ -109,7 +109,7 @@ fn evict_until_below_limit(
         if misses == MISSES_MAX {
             return false;
         }
-        if time_limit.is_some_and(|time_limit| begun.elapsed() > time_limit) {
+        if time_limit.is_some_and(|time_limit| started_at.elapsed() > time_limit) {
             return true;
         }
     }
@@ -139,18 +139,18 @@ struct Evictor<'a> {
 impl Evictor<'_> {
     /// Removes one key, if one is found.
     fn evict_one(&mut self) -> EvictOutcome {
-        let any = self.sample();
+        let has_evictable = self.sample();
         while let Some(candidate) = self.pool.candidates.pop() {
             if self.evict(&candidate) {
                 return EvictOutcome::Evicted;
             }
         }
-        if any { EvictOutcome::Missed } else { EvictOutcome::NoCandidates }
+        if has_evictable { EvictOutcome::Missed } else { EvictOutcome::NoCandidates }
     }
 
     /// Samples keys into the pool. Returns `false` if none is evictable.
     fn sample(&mut self) -> bool {
-        let wanted = match self.policy.order {
+        let samples = match self.policy.order {
             Order::Random => 1,
             _ => self.live.settings.maxmemory_samples as usize,
         };
@@ -166,47 +166,47 @@ impl Evictor<'_> {
             return false;
         }
         if total <= SPARSE_KEYS_PER_SLOT * Slot::COUNT as u64 {
-            self.sample_consecutive(&counts, total, wanted);
+            self.sample_consecutive(&counts, total, samples);
         } else {
-            self.sample_scattered(&counts, total, wanted);
+            self.sample_scattered(&counts, total, samples);
         }
         true
     }
 
     /// Samples all keys of consecutive slots, which needs fewer visits when slots are sparse.
-    fn sample_consecutive(&mut self, counts: &EvictableCounts, total: u64, wanted: usize) {
+    fn sample_consecutive(&mut self, counts: &EvictableCounts, total: u64, samples: usize) {
         let Some((db, mut slot)) = self.pick_slot(counts, total) else { return };
         let mut seen = 0;
         // A slot may be locked, or have no evictable keys by now.
-        for _ in 0..8 * wanted + 8 {
+        for _ in 0..8 * samples + 8 {
             // Skip the first slot, which is biased towards slots after a gap. The following ones
             // are not.
             let Some(next) = self.next_slot(db, slot.get() + 1) else { return };
             slot = next;
             let Some(guard) = self.node.keyspace.try_lock(slot) else { continue };
             let mut locked = Locked::from(guard);
-            let mut held = view(self.node, self.live, db, self.now, &mut locked);
-            let has_many = held.slot_len(slot) > SAMPLE_KEYS_MAX;
+            let mut db_view = view(self.node, self.live, db, self.now, &mut locked);
+            let has_many = db_view.slot_len(slot) > SAMPLE_KEYS_MAX;
             let random = if has_many { self.random.next_u64() } else { 0 };
             let (order, pool) = (self.policy.order, &mut *self.pool);
             seen +=
-                held.sample(slot, random, SAMPLE_KEYS_MAX, self.policy.volatile, &mut |sampled| {
+                db_view.sample(slot, random, SAMPLE_KEYS_MAX, self.policy.volatile, &mut |sampled| {
                     pool.offer_sampled(order, db, &sampled)
                 });
-            if seen >= wanted {
+            if seen >= samples {
                 return;
             }
         }
     }
 
     /// Samples a few keys from each of several random slots.
-    fn sample_scattered(&mut self, counts: &EvictableCounts, total: u64, wanted: usize) {
+    fn sample_scattered(&mut self, counts: &EvictableCounts, total: u64, samples: usize) {
         let mut seen = 0;
         let keys: u64 = self.dbs().map(|db| self.node.keyspace.dbsize(db)).sum();
-        let crowded = 4 * keys / Slot::COUNT as u64 + 2;
+        let slot_keys_max = 4 * keys / Slot::COUNT as u64 + 2;
         // A slot may be locked, or have no evictable keys by now.
-        for _ in 0..8 * wanted + 8 {
-            if seen >= wanted {
+        for _ in 0..8 * samples + 8 {
+            if seen >= samples {
                 return;
             }
             let Some((db, slot)) = self.pick_slot(counts, total) else { return };
@@ -214,17 +214,17 @@ impl Evictor<'_> {
             let mut locked = Locked::from(guard);
             let (order, pool) = (self.policy.order, &mut *self.pool);
             let random = self.random.next_u64();
-            let mut held = view(self.node, self.live, db, self.now, &mut locked);
+            let mut db_view = view(self.node, self.live, db, self.now, &mut locked);
             // Rejection sampling: slots are chosen uniformly, so skip small ones more often to give
             // every key the same chance.
-            let here = held.slot_len(slot) as u64;
-            if here > 0 && random % crowded >= here {
+            let key_count = db_view.slot_len(slot) as u64;
+            if key_count > 0 && random % slot_keys_max >= key_count {
                 continue;
             }
-            seen += held.sample(
+            seen += db_view.sample(
                 slot,
                 random >> 16,
-                (wanted - seen).min(here.div_ceil(8) as usize),
+                (samples - seen).min(key_count.div_ceil(8) as usize),
                 self.policy.volatile,
                 &mut |sampled| pool.offer_sampled(order, db, &sampled),
             );
@@ -238,9 +238,9 @@ impl Evictor<'_> {
     /// Picks a database with evictable keys, and a slot likely to hold some.
     fn pick_slot(&mut self, counts: &EvictableCounts, total: u64) -> Option<(DbIndex, Slot)> {
         let mut nth = self.random.below(total);
-        let (db, _) = counts.iter().find(|(_, here)| {
-            let found = nth < *here;
-            nth = nth.saturating_sub(*here);
+        let (db, _) = counts.iter().find(|(_, key_count)| {
+            let found = nth < *key_count;
+            nth = nth.saturating_sub(*key_count);
             found
         })?;
         let from = self.random.below(Slot::COUNT as u64) as u16;
@@ -261,8 +261,8 @@ impl Evictor<'_> {
             true => keyspace.next_volatile_slot(db, from),
             false => keyspace.next_used_slot(db, from),
         };
-        let behind = Slot::new(from.into()).ok().and_then(next);
-        behind.or_else(|| next(Slot::ZERO))
+        let following = Slot::new(from.into()).ok().and_then(next);
+        following.or_else(|| next(Slot::ZERO))
     }
 
     /// Evicts a candidate. Returns `false` if it is locked or no longer qualifies.
@@ -272,30 +272,30 @@ impl Evictor<'_> {
         let Some(guard) = keyspace.try_lock(key.slot) else { return false };
         let mut locked = Locked::from(guard);
         let order = self.policy.order;
-        let mut held = view(self.node, self.live, candidate.db, self.now, &mut locked);
-        let Some(info) = held.object_info(&key) else {
+        let mut db_view = view(self.node, self.live, candidate.db, self.now, &mut locked);
+        let Some(info) = db_view.object_info(&key) else {
             // If it expired, that also freed memory.
-            return self.node.propagate_expired(&mut held) > 0;
+            return self.node.propagate_expired(&mut db_view) > 0;
         };
-        let expires_at = held.expires_at(&key).flatten();
+        let expires_at = db_view.expires_at(&key).flatten();
         let idle = u32::try_from(info.idle_seconds).unwrap_or(u32::MAX);
-        let score = score(order, idle, info.use_count, expires_at);
+        let score = score(order, idle, info.lfu_count, expires_at);
         if score < candidate.score || (self.policy.volatile && expires_at.is_none()) {
             return false;
         }
-        let gone = held.remove(&key);
-        if gone && self.node.replication.wants_writes() {
+        let is_removed = db_view.remove(&key);
+        if is_removed && self.node.replication.wants_writes() {
             let command: OwnedArgs =
-                [deletion(self.live.data.lazy_free.eviction), key.bytes].into_iter().collect();
+                [delete_command(self.live.data.lazy_free.eviction), key.bytes].into_iter().collect();
             let effect = [(candidate.db, command.as_args())];
             self.node.replication.append(Some(key.slot), &effect);
         }
-        if gone {
+        if is_removed {
             let event = (EventClass::EVICTED, "evicted");
             self.node.pubsub.notify(self.live.data.notify, event, candidate.db, key.bytes);
             self.node.tracking.flush();
         }
-        gone
+        is_removed
     }
 }
 

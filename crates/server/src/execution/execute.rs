@@ -41,7 +41,7 @@ pub(crate) struct ExecutionContext<'t> {
     /// The command's effects.
     pub(crate) effects: &'t mut Effects,
     /// When the last command ended.
-    pub(crate) last: &'t mut Ticks,
+    pub(crate) last_tick: &'t mut Ticks,
     /// The buffer that the group was decoded from.
     pub(crate) input: &'t [u8],
 }
@@ -60,7 +60,7 @@ pub(crate) enum Flow {
 /// The reason a command is parked.
 #[derive(Debug)]
 pub(crate) enum Wait {
-    /// Its slot is locked.
+    /// The command's slot is locked.
     Slot(Slot),
     /// Several slots.
     Slots,
@@ -85,8 +85,8 @@ impl ExecutionContext<'_> {
         argv: Args<'_>,
         slots: &[Slot],
     ) -> Flow {
-        let CommandLookup::Command(id) = prepared.found() else {
-            return self.unknown(prepared.found(), argv);
+        let CommandLookup::Command(id) = prepared.lookup() else {
+            return self.reject_unknown(prepared.lookup(), argv);
         };
         let info = *self.node.commands.info(id);
         if !info.arity.accepts(argv.len()) {
@@ -95,7 +95,7 @@ impl ExecutionContext<'_> {
         if self.conn.needs_acl_check(id, argv) && self.reject_if_denied(id, info.flags, argv) {
             return Flow::Next;
         }
-        if self.conn.listening
+        if self.conn.receives_pushes
             && !info.flags.has(Flags::WHILE_SUBSCRIBED)
             && self.conn.is_in_subscriber_mode()
         {
@@ -108,7 +108,7 @@ impl ExecutionContext<'_> {
         }
         self.conn.last_command = id.0;
         self.worker.stats.last_command.store(id.0 + 1, Ordering::Relaxed);
-        if argv.len() != info.brief_argc {
+        if argv.len() != info.fast_argc {
             self.append_staged();
         }
         if self.conn.transaction.is_some() && !info.flags.has(Flags::NOT_QUEUED) {
@@ -122,10 +122,10 @@ impl ExecutionContext<'_> {
                 }
                 self.node_command(id, &info, handler, argv)
             }
-            Exec::Script(calls) => {
-                self.begin_script((id, &info, calls), slots_of(prepared, slots), argv, &mut None)
+            Exec::Script(invocation) => {
+                self.begin_script((id, &info, invocation), slots_of(prepared, slots), argv, &mut None)
             }
-            Exec::Container => self.container(id, argv),
+            Exec::Container => self.reject_container(id, argv),
         }
     }
 
@@ -159,7 +159,7 @@ impl ExecutionContext<'_> {
         {
             self.append_staged();
             let can_allocate = eviction::enforce_maxmemory(self.worker, &self.admission.live);
-            if self.conn.listening {
+            if self.conn.receives_pushes {
                 // Eviction messages precede the reply of the command that triggered them.
                 self.deliver_messages();
             }

@@ -46,11 +46,11 @@ const KEYS_PER_WAIT: usize = 512;
 /// Timeout for locking a slot, after which it is left for the next cycle.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(5);
 /// Number of slots that a worker claims at a time.
-const BLOCK: u16 = 256;
-const BLOCKS: u16 = Slot::COUNT / BLOCK;
+const BLOCK_SLOTS: u16 = 256;
+const BLOCKS: u16 = Slot::COUNT / BLOCK_SLOTS;
 
 // No slot is left out.
-const _: () = assert!(BLOCKS * BLOCK == Slot::COUNT && 65_536 % BLOCKS as u32 == 0);
+const _: () = assert!(BLOCKS * BLOCK_SLOTS == Slot::COUNT && 65_536 % BLOCKS as u32 == 0);
 
 type SlotBatch = SmallVec<[Slot; PREFETCH_SLOTS]>;
 
@@ -63,18 +63,18 @@ pub(crate) struct ExpiryCursor {
 impl ExpiryCursor {
     /// Claims the least recently visited block.
     fn next_block(&self) -> Range<u16> {
-        let first = self.next.fetch_add(1, Ordering::Relaxed) % BLOCKS * BLOCK;
-        first..first + BLOCK
+        let first = self.next.fetch_add(1, Ordering::Relaxed) % BLOCKS * BLOCK_SLOTS;
+        first..first + BLOCK_SLOTS
     }
 }
 
 /// Runs active expiry on this worker until shutdown.
 pub(crate) async fn run(worker: Rc<Worker>) {
-    let (mut pause, mut last_cycle, mut debt) = (PERIOD, Instant::now(), ExpiryDebt::default());
+    let (mut delay, mut last_cycle, mut debt) = (PERIOD, Instant::now(), ExpiryDebt::default());
     loop {
-        tokio::time::sleep(pause).await;
-        if !is_allowed(&worker.node) {
-            pause = PERIOD;
+        tokio::time::sleep(delay).await;
+        if !may_expire(&worker.node) {
+            delay = PERIOD;
             continue;
         }
         debt.grow(&worker.node);
@@ -82,13 +82,13 @@ pub(crate) async fn run(worker: Rc<Worker>) {
         // Nothing is due any more, whatever was written.
         debt.keys = 0;
         let left = volatile_count(&worker.node) / worker.node.worker_count() as u64;
-        pause = pause_after(last_cycle.elapsed(), removed, left);
+        delay = next_delay(last_cycle.elapsed(), removed, left);
         last_cycle = Instant::now();
     }
 }
 
 /// Only a master expires keys. Replicas get the deletions through the log.
-fn is_allowed(node: &Node) -> bool {
+fn may_expire(node: &Node) -> bool {
     node.active_expiry.load(Ordering::Relaxed)
         && !node.timers_paused.load(Ordering::Relaxed)
         && node.expiry_policy() == ExpiryPolicy::Delete
@@ -103,12 +103,12 @@ fn volatile_count(node: &Node) -> u64 {
 
 /// The delay before the next cycle, given that `removed` keys expired within `elapsed` and `left`
 /// volatile keys remain.
-fn pause_after(elapsed: Duration, removed: u64, left: u64) -> Duration {
+fn next_delay(elapsed: Duration, removed: u64, left: u64) -> Duration {
     let tolerated = (left / KEYS_PER_STALE).max(STALE_KEYS_MIN);
     let next = elapsed.as_secs_f64() * tolerated as f64 / removed.max(1) as f64;
     // Keys expire in bursts, so back off gradually after an empty cycle.
-    let longest = (2 * elapsed).clamp(PERIOD_MIN, PERIOD);
-    Duration::from_secs_f64(next.min(PERIOD.as_secs_f64())).clamp(PERIOD_MIN, longest)
+    let delay_max = (2 * elapsed).clamp(PERIOD_MIN, PERIOD);
+    Duration::from_secs_f64(next.min(PERIOD.as_secs_f64())).clamp(PERIOD_MIN, delay_max)
 }
 
 /// The number of keys a worker should expire before yielding. It grows as clients set TTLs; without
@@ -117,18 +117,18 @@ fn pause_after(elapsed: Duration, removed: u64, left: u64) -> Duration {
 struct ExpiryDebt {
     keys: u64,
     /// Volatile plus expired keys at the last update.
-    known: u64,
+    last_total: u64,
 }
 
 impl ExpiryDebt {
     /// Adds this worker's share of the volatile keys written since the last update.
     fn grow(&mut self, node: &Node) {
         let expired = node.stats.shared.expired_keys.load(Ordering::Relaxed);
-        let known = volatile_count(node) + expired;
-        let new = known.saturating_sub(self.known) / node.worker_count().max(1) as u64;
+        let total = volatile_count(node) + expired;
+        let new = total.saturating_sub(self.last_total) / node.worker_count().max(1) as u64;
         // Remove more than arrive, so that the backlog shrinks.
         self.keys += new + new / 4;
-        self.known = known;
+        self.last_total = total;
     }
 }
 
@@ -139,18 +139,18 @@ struct Cycle<'w> {
     debt: &'w mut ExpiryDebt,
     removed: u64,
     /// Start of the current time slice.
-    begun: Instant,
+    slice_start: Instant,
     slice: Duration,
     /// Maximum length of the current time slice.
-    longest: Duration,
+    slice_max: Duration,
 }
 
 impl<'w> Cycle<'w> {
     fn new(worker: &'w Rc<Worker>, debt: &'w mut ExpiryDebt) -> Cycle<'w> {
         let live = worker.node.live.load_full();
         let slice = SLICE_BASE + SLICE_PER_EFFORT * live.settings.active_expire_effort;
-        let longest = SLICE_MAX;
-        Cycle { worker, live, debt, removed: 0, begun: Instant::now(), slice, longest }
+        let slice_max = SLICE_MAX;
+        Cycle { worker, live, debt, removed: 0, slice_start: Instant::now(), slice, slice_max }
     }
 
     async fn run(mut self) -> u64 {
@@ -164,9 +164,9 @@ impl<'w> Cycle<'w> {
                 due.extend(node.keyspace.due_slots(now, slots.clone()).take(spare));
                 let Some(last) = due.last() else { break };
                 slots.start = slots.start.max(last.get() + 1);
-                let contended = self.visit(&mut due, now);
+                let contended = self.expire_batch(&mut due, now);
                 for slot in contended {
-                    self.wait_for(slot, now).await;
+                    self.expire_contended(slot, now).await;
                 }
                 if self.should_yield() {
                     self.yield_turn().await;
@@ -179,7 +179,7 @@ impl<'w> Cycle<'w> {
 
     /// Expires keys in these slots, leaving in `slots` the ones with more to do. Returns the slots
     /// that were locked.
-    fn visit(&mut self, slots: &mut SlotBatch, now: UnixMillis) -> SlotBatch {
+    fn expire_batch(&mut self, slots: &mut SlotBatch, now: UnixMillis) -> SlotBatch {
         let _inside = self.worker.participant.enter();
         let keyspace = self.worker.node.keyspace;
         let (mut held, mut contended) =
@@ -207,10 +207,10 @@ impl<'w> Cycle<'w> {
     }
 
     /// Queues for a contended slot, on which `try_lock` might never succeed.
-    async fn wait_for(&mut self, slot: Slot, now: UnixMillis) {
+    async fn expire_contended(&mut self, slot: Slot, now: UnixMillis) {
         self.end_slice();
         let held = tokio::time::timeout(LOCK_TIMEOUT, self.worker.lock(slot)).await;
-        self.begun = Instant::now();
+        self.slice_start = Instant::now();
         if let Ok((_inside, guard)) = held
             && let Some(removed) = expire(self.worker, &self.live, guard, KEYS_PER_WAIT, now)
         {
@@ -219,8 +219,8 @@ impl<'w> Cycle<'w> {
     }
 
     fn should_yield(&self) -> bool {
-        let elapsed = self.begun.elapsed();
-        elapsed > self.slice && (self.debt.keys == 0 || elapsed > self.longest)
+        let elapsed = self.slice_start.elapsed();
+        elapsed > self.slice && (self.debt.keys == 0 || elapsed > self.slice_max)
     }
 
     /// Yields to the worker's connections.
@@ -228,17 +228,17 @@ impl<'w> Cycle<'w> {
         self.worker.node.stats.shared.expiry_time_cap_reached.fetch_add(1, Ordering::Relaxed);
         self.end_slice();
         // Measure CPU time: while the worker was descheduled, clients were waiting too.
-        let cpu_before = clock::thread_time();
+        let cpu_before = clock::thread_cpu_time();
         self.worker.yield_slice().await;
-        self.begun = Instant::now();
-        self.longest = (clock::thread_time() - cpu_before).clamp(SLICE_MAX, SLICE_MATCHED_MAX);
+        self.slice_start = Instant::now();
+        self.slice_max = (clock::thread_cpu_time() - cpu_before).clamp(SLICE_MAX, SLICE_MATCHED_MAX);
         self.debt.grow(&self.worker.node);
     }
 
     fn end_slice(&self) {
-        let (took, settings) = (self.begun.elapsed(), &self.live.settings);
-        self.worker.stats.expiry_micros.add(took.as_micros() as u64);
-        self.worker.node.observe.record_cycle(settings, BackgroundBurst::Expiry, took);
+        let (elapsed, settings) = (self.slice_start.elapsed(), &self.live.settings);
+        self.worker.stats.expiry_micros.add(elapsed.as_micros() as u64);
+        self.worker.node.observe.record_cycle(settings, BackgroundBurst::Expiry, elapsed);
     }
 }
 
@@ -286,10 +286,10 @@ pub(crate) fn reclaim_expired(
     time_limit: Option<Duration>,
 ) -> ReclaimOutcome {
     let (node, now) = (&worker.node, clock::unix_now());
-    if !node.active_expiry.load(Ordering::Relaxed) || worker.nothing_due.get() == now {
+    if !node.active_expiry.load(Ordering::Relaxed) || worker.nothing_due_at.get() == now {
         return ReclaimOutcome::Exhausted;
     }
-    let (begun, mut is_contended) = (Instant::now(), false);
+    let (started_at, mut is_contended) = (Instant::now(), false);
     for _ in 0..BLOCKS {
         let mut slots = node.expiry.next_block();
         while let Some(slot) = node.keyspace.next_due_slot(now, slots.clone()) {
@@ -300,7 +300,7 @@ pub(crate) fn reclaim_expired(
                 slots.start = slot.get() + 1;
             }
             if node.memory_estimate() <= live.settings.maxmemory
-                || time_limit.is_some_and(|time_limit| begun.elapsed() > time_limit)
+                || time_limit.is_some_and(|time_limit| started_at.elapsed() > time_limit)
             {
                 return ReclaimOutcome::Reclaimed;
             }
@@ -310,7 +310,7 @@ pub(crate) fn reclaim_expired(
     if is_contended && !node.barrier.has_long_guards() {
         return ReclaimOutcome::Reclaimed;
     }
-    worker.nothing_due.set(now);
+    worker.nothing_due_at.set(now);
     ReclaimOutcome::Exhausted
 }
 
@@ -330,7 +330,7 @@ mod tests {
             ("fewer", ms(5), 625, 100_000, ms(8)),
             ("everything at once", ms(100), 1_000_000, 0, ms(1)),
         ] {
-            let next = pause_after(elapsed, removed, left);
+            let next = next_delay(elapsed, removed, left);
             assert!(next.abs_diff(want) < Duration::from_micros(10), "{why}: {next:?}");
         }
     }

@@ -34,7 +34,7 @@ const ASK_UNCONFIRMED: &[u8] =
     b"-TRYAGAIN not all in-sync replicas know yet that the keys have moved\r\n";
 
 /// The error for writes on an unmanaged node, which has no in-sync set.
-pub(crate) const NO_SET: &str =
+pub(crate) const NO_IN_SYNC_SET: &str =
     "ERR insync needs sentinels: they know who may succeed this master, and must have its writes";
 /// An offset that stands for the whole log.
 const WHOLE_LOG: ReplOffset = ReplOffset(u64::MAX);
@@ -59,7 +59,7 @@ pub(crate) struct InSync {
     /// Number of connections in this mode, plus other users of prompt acknowledgements.
     prompt_ack_users: AtomicUsize,
     /// Number of connections with held replies.
-    waiting: AtomicUsize,
+    waiters: AtomicUsize,
     /// Incremented to make waiters recheck their timeout and lease.
     ticks: AtomicU64,
     held_replies: Arc<HeldReplies>,
@@ -72,7 +72,7 @@ impl InSync {
             high_water: Mutex::default(),
             mark: AtomicU64::new(0),
             prompt_ack_users: AtomicUsize::new(0),
-            waiting: AtomicUsize::new(0),
+            waiters: AtomicUsize::new(0),
             ticks: AtomicU64::new(0),
             held_replies,
         }
@@ -86,19 +86,19 @@ impl InSync {
 
     /// Sets the members whose acknowledgements are required.
     pub(crate) fn set_awaited(&self, epoch: Epoch, members: Vec<Member>) {
-        self.change(|high_water| high_water.set_awaited(epoch, members));
+        self.update(|high_water| high_water.set_awaited(epoch, members));
     }
 
     /// Records a replica's acknowledgement, received on a link of this epoch.
     pub(crate) fn on_ack(&self, epoch: Epoch, from: Member, offset: ReplOffset) {
-        self.change(|high_water| high_water.on_ack(epoch, from, offset));
+        self.update(|high_water| high_water.on_ack(epoch, from, offset));
     }
 
-    fn change(&self, change: impl FnOnce(&mut HighWater)) {
+    fn update(&self, update: impl FnOnce(&mut HighWater)) {
         let mut high_water = self.high_water.lock();
-        change(&mut high_water);
+        update(&mut high_water);
         let mark = high_water.mark().0;
-        if self.mark.swap(mark, Ordering::SeqCst) < mark && self.waiting.load(Ordering::SeqCst) > 0
+        if self.mark.swap(mark, Ordering::SeqCst) < mark && self.waiters.load(Ordering::SeqCst) > 0
         {
             self.held_replies.wake_all();
         }
@@ -110,14 +110,14 @@ impl InSync {
         (high_water.mark().min(log_end), high_water.awaited().len())
     }
 
-    fn lacks(&self, reply_offset: ReplOffset) -> bool {
+    fn is_behind(&self, reply_offset: ReplOffset) -> bool {
         self.mark.load(Ordering::SeqCst) < reply_offset.0
     }
 
     /// Registers or unregisters a request for immediate acknowledgements, even with no waiting
     /// clients.
-    pub(crate) fn request_prompt_acks(&self, wanted: bool) {
-        if wanted {
+    pub(crate) fn request_prompt_acks(&self, enabled: bool) {
+        if enabled {
             self.prompt_ack_users.fetch_add(1, Ordering::SeqCst);
         } else {
             self.prompt_ack_users.fetch_sub(1, Ordering::SeqCst);
@@ -126,7 +126,7 @@ impl InSync {
 
     /// Wakes the waiters to check for a timeout or an expired lease.
     pub(crate) fn tick(&self) {
-        if self.waiting.load(Ordering::SeqCst) > 0 {
+        if self.waiters.load(Ordering::SeqCst) > 0 {
             self.ticks.fetch_add(1, Ordering::SeqCst);
             self.held_replies.wake_all();
         }
@@ -135,32 +135,32 @@ impl InSync {
 
 /// The log offset of each slot's last change, which replies about that slot depend on.
 pub(crate) struct SlotOffsets {
-    of_slot: Box<[AtomicU64]>,
+    per_slot: Box<[AtomicU64]>,
     /// The offset of the last multi-slot change, or the initial offset.
-    of_all: AtomicU64,
+    global: AtomicU64,
 }
 
 impl SlotOffsets {
     /// Initializes every slot to `end`.
     pub(crate) fn new(end: ReplOffset) -> SlotOffsets {
-        let of_slot = (0..Slot::COUNT).map(|_| AtomicU64::new(0)).collect();
-        SlotOffsets { of_slot, of_all: AtomicU64::new(end.0) }
+        let per_slot = (0..Slot::COUNT).map(|_| AtomicU64::new(0)).collect();
+        SlotOffsets { per_slot, global: AtomicU64::new(end.0) }
     }
 
     /// Records a change. Call with the affected slots locked.
     #[inline]
     pub(crate) fn record(&self, slot: Option<Slot>, end: ReplOffset) {
         match slot {
-            Some(slot) => self.of_slot[slot.index()].store(end.0, Ordering::Relaxed),
-            None => drop(self.of_all.fetch_max(end.0, Ordering::Relaxed)),
+            Some(slot) => self.per_slot[slot.index()].store(end.0, Ordering::Relaxed),
+            None => drop(self.global.fetch_max(end.0, Ordering::Relaxed)),
         }
     }
 
     /// The offset that a reply produced under this slot's lock depends on.
     #[inline]
     pub(crate) fn get(&self, slot: Slot) -> ReplOffset {
-        let of_slot = self.of_slot[slot.index()].load(Ordering::Relaxed);
-        ReplOffset(of_slot.max(self.of_all.load(Ordering::Relaxed)))
+        let per_slot = self.per_slot[slot.index()].load(Ordering::Relaxed);
+        ReplOffset(per_slot.max(self.global.load(Ordering::Relaxed)))
     }
 }
 
@@ -177,13 +177,13 @@ impl Conn {
     /// Recomputes whether replies wait for the in-sync set.
     #[inline]
     pub(crate) fn refresh_ack_mode(&mut self, role: RoleWord, by_default: bool) {
-        let wanted = match self.write_acks {
+        let enabled = match self.write_acks {
             WriteAcks::Default => by_default,
             WriteAcks::Async => false,
             WriteAcks::InSync => true,
         };
         // A replica may expose writes that its master has not acknowledged yet.
-        self.awaits_in_sync = wanted && role.is_managed() && role.is_master();
+        self.awaits_in_sync = enabled && role.is_managed() && role.is_master();
     }
 
     /// Records that a reply depends on the log up to `end`; `None` means all of it.
@@ -197,7 +197,7 @@ impl Conn {
     /// reply may outlast the role.
     pub(crate) fn depend_on_whole_log(&mut self, role: RoleWord) {
         if self.awaits_in_sync {
-            self.guard(role);
+            self.pin_role(role);
         }
     }
 
@@ -213,27 +213,27 @@ impl Conn {
         // we see its registration, or that read sees our write.
         fence(Ordering::SeqCst);
         Some(reply_offset.min(node.replication.offset()))
-            .filter(|reply_offset| node.in_sync.lacks(*reply_offset))
+            .filter(|reply_offset| node.in_sync.is_behind(*reply_offset))
     }
 }
 
 /// Waits until the in-sync set reaches `reply_offset`. Returns the replies to send, replaced by
-/// errors on timeout. `made_in` is the role they were produced in; the caller checks that it still
+/// errors on timeout. `reply_role` is the role they were produced in; the caller checks that it still
 /// holds.
 ///
 /// # Errors
 /// If the replies time out and cannot be replaced by errors.
-pub(crate) async fn confirmed<'r>(
+pub(crate) async fn wait_confirmed<'r>(
     worker: &Worker,
     reply_offset: ReplOffset,
-    made_in: Option<RoleWord>,
+    reply_role: Option<RoleWord>,
     replies: &'r [u8],
 ) -> Result<Cow<'r, [u8]>, CloseReason> {
-    let (node, begun) = (&worker.node, clock::boot_now());
-    node.in_sync.waiting.fetch_add(1, Ordering::SeqCst);
+    let (node, started_at) = (&worker.node, clock::boot_now());
+    node.in_sync.waiters.fetch_add(1, Ordering::SeqCst);
     let ticks = node.in_sync.ticks.load(Ordering::SeqCst);
     let verdict = || {
-        if !node.in_sync.lacks(reply_offset) || made_in.is_some_and(|role| node.role.load() != role)
+        if !node.in_sync.is_behind(reply_offset) || reply_role.is_some_and(|role| node.role.load() != role)
         {
             return Some(true);
         }
@@ -241,22 +241,22 @@ pub(crate) async fn confirmed<'r>(
         if node.in_sync.ticks.load(Ordering::SeqCst) == ticks {
             return None;
         }
-        if made_in.is_some_and(|role| !node.role.may_reply(role)) {
+        if reply_role.is_some_and(|role| !node.role.may_reply(role)) {
             return Some(true);
         }
         let timeout = Millis(node.live.load().settings.insync_timeout);
-        (clock::boot_now().since(begun) >= timeout).then_some(false)
+        (clock::boot_now().since(started_at) >= timeout).then_some(false)
     };
-    let is_confirmed = node.held_replies.wait_for(&worker.held, verdict).await;
-    node.in_sync.waiting.fetch_sub(1, Ordering::SeqCst);
+    let is_confirmed = node.held_replies.wait_for(&worker.reply_waiters, verdict).await;
+    node.in_sync.waiters.fetch_sub(1, Ordering::SeqCst);
     if is_confirmed {
         return Ok(Cow::Borrowed(replies));
     }
-    unconfirmed(replies).map(Cow::Owned).ok_or(CloseReason::Dropped)
+    replace_with_errors(replies).map(Cow::Owned).ok_or(CloseReason::Dropped)
 }
 
 /// Replaces each non-error reply with an error. Push messages are unchanged.
-fn unconfirmed(mut replies: &[u8]) -> Option<Vec<u8>> {
+fn replace_with_errors(mut replies: &[u8]) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     while !replies.is_empty() {
         let (_, len) = decode_value(replies).ok()??;
@@ -280,8 +280,8 @@ mod tests {
         let replies = b"+OK\r\n-WRONGTYPE x\r\n>1\r\n+m\r\n*2\r\n:1\r\n$1\r\na\r\n$-1\r\n";
         let error = format!("-{UNCONFIRMED}\r\n");
         let want = format!("{error}-WRONGTYPE x\r\n>1\r\n+m\r\n{error}{error}");
-        assert_eq!(unconfirmed(replies), Some(want.into_bytes()));
-        assert_eq!(unconfirmed(b"+half"), None);
+        assert_eq!(replace_with_errors(replies), Some(want.into_bytes()));
+        assert_eq!(replace_with_errors(b"+half"), None);
     }
 
     #[test]

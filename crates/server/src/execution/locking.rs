@@ -90,12 +90,12 @@ pub(crate) async fn lock_one_more<'w>(
     locked: &mut Locked<'static>,
 ) {
     // Release the worker's barrier flag, which its other connections use in the meantime.
-    let stay = worker.node.barrier.long_guard();
+    let long_guard = worker.node.barrier.long_guard();
     *inside = None;
     let (entered, guard) = worker.lock(slot).await;
     *inside = Some(entered);
-    drop(stay);
-    locked.insert_free(guard);
+    drop(long_guard);
+    locked.insert_unordered(guard);
 }
 
 /// Locks slots, given in ascending order, if all are free. The caller is inside the barrier.
@@ -115,13 +115,13 @@ pub(crate) fn try_lock(node: &Node, slots: &[Slot]) -> Option<(MultiSlotGuard, L
 /// # Panics
 /// If no barrier action is running.
 pub(crate) fn lock_in_action(node: &Node, slots: &[Slot]) -> Option<Locked<'static>> {
-    assert!(node.barrier.is_acting(), "must be called from a barrier action");
+    assert!(node.barrier.is_raised(), "must be called from a barrier action");
     try_lock_all(node, slots)
 }
 
 /// Locks slots, given in ascending order, from outside the barrier. This requires the multi-slot
 /// lock even for one slot.
-pub(crate) async fn lock_outside(
+pub(crate) async fn lock_outside_barrier(
     node: &Node,
     slots: impl Iterator<Item = Slot>,
 ) -> (MultiSlotGuard, Locked<'static>) {

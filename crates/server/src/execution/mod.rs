@@ -34,8 +34,8 @@ pub(crate) mod writing;
 use crate::node::Node;
 
 /// Call after the served slots change. Notifies affected blocked, tracking and subscribed clients.
-pub(crate) fn on_slots(node: &Node) {
-    blocking::on_slots(node);
-    node.tracking.on_slots(|slot| node.may_read(slot));
-    node.pubsub.on_slots(&node.slot_map.load());
+pub(crate) fn on_slots_changed(node: &Node) {
+    blocking::on_slots_changed(node);
+    node.tracking.on_slots_changed(|slot| node.may_read(slot));
+    node.pubsub.on_slots_changed(&node.slot_map.load());
 }

@@ -16,9 +16,9 @@ impl ExecutionContext<'_> {
         handler: Handler,
         argv: Args<'_>,
     ) -> Flow {
-        let of_data = info.flags.accesses_data();
+        let accesses_data = info.flags.accesses_data();
         let pause = &self.node.pause;
-        let paused = if of_data { pause.of_data() } else { pause.now() };
+        let paused = if accesses_data { pause.data_mode() } else { pause.client_mode() };
         if let Some(wait) = Self::pause_wait(paused, info.flags) {
             return Flow::Wait(wait);
         }
@@ -30,12 +30,12 @@ impl ExecutionContext<'_> {
             return self.reject(id, refusal);
         }
         let may_wait = !matches!(handler, Handler::Immediate(_));
-        if of_data || (may_wait && !info.flags.has(Flags::STALE)) {
-            self.conn.guard(self.admission.role);
+        if accesses_data || (may_wait && !info.flags.has(Flags::STALE)) {
+            self.conn.pin_role(self.admission.role);
         }
         match handler {
             Handler::Immediate(run) => {
-                self.node_now(id, run, argv);
+                self.run_immediate(id, run, argv);
                 if self.conn.exec_requested {
                     self.conn.exec_requested = false;
                     return Flow::Wait(Wait::Exec);
@@ -48,7 +48,7 @@ impl ExecutionContext<'_> {
                 let Some(outcome) = run(&mut self.node_call(argv, None)) else {
                     return Flow::Wait(Wait::Node(id));
                 };
-                self.settle_node(id, start, outcome, argv);
+                self.finish_node_command(id, start, outcome, argv);
                 Flow::Next
             }
             Handler::Exclusive(_) | Handler::Async(_) | Handler::Script(_) => {
@@ -58,7 +58,7 @@ impl ExecutionContext<'_> {
     }
 
     /// Runs a synchronous node handler.
-    pub(crate) fn node_now(
+    pub(crate) fn run_immediate(
         &mut self,
         id: CommandId,
         run: fn(&mut NodeCall<'_>) -> CommandResult,
@@ -71,14 +71,14 @@ impl ExecutionContext<'_> {
             // Its reply is yet to come.
             return;
         }
-        self.settle_node(id, start, outcome, argv);
+        self.finish_node_command(id, start, outcome, argv);
     }
 
     /// Builds the call context for a node handler.
     pub(crate) fn node_call<'c>(
         &'c mut self,
         argv: Args<'c>,
-        held: Option<&'c mut Locked<'static>>,
+        locked: Option<&'c mut Locked<'static>>,
     ) -> NodeCall<'c> {
         NodeCall {
             argv,
@@ -86,17 +86,17 @@ impl ExecutionContext<'_> {
             node: self.node,
             worker: self.worker,
             live: &self.admission.live,
-            attention: &self.admission.attention,
+            log_thresholds: &self.admission.log_thresholds,
             reply: &mut *self.reply,
             effects: &mut *self.effects,
             now: self.admission.now,
             role: self.admission.role,
-            held,
+            locked,
         }
     }
 
     /// Propagates, audits and counts a node command.
-    pub(crate) fn settle_node(
+    pub(crate) fn finish_node_command(
         &mut self,
         id: CommandId,
         start: usize,
@@ -104,7 +104,7 @@ impl ExecutionContext<'_> {
         argv: Args<'_>,
     ) {
         self.propagate_and_audit(id, &outcome, argv);
-        self.settle(id, start, outcome, argv);
+        self.finish_command(id, start, outcome, argv);
         self.node.tracking.flush();
     }
 

@@ -42,9 +42,9 @@ pub(crate) struct OutputBuffer {
     /// Total capacity of the chunks.
     allocated: usize,
     /// The role the replies were produced in, if they expose data.
-    made_in: Option<RoleWord>,
+    reply_role: Option<RoleWord>,
     /// The client accepted nothing within the stall timeout.
-    is_stuck: bool,
+    is_stalled: bool,
     /// The time buffering started.
     since: Option<Instant>,
 }
@@ -93,33 +93,33 @@ impl Conn {
     /// The output buffer limit of this connection's class.
     fn output_limit(&self, worker: &Worker) -> BufferLimit {
         let live = worker.node.live.load();
-        match self.client.is(mark::SUBSCRIBED) {
+        match self.client.has_flag(mark::SUBSCRIBED) {
             true => live.settings.client_output_buffer_limit.pubsub,
-            false => live.output,
+            false => live.output_limit,
         }
     }
 
     /// Writes buffered output without blocking. Returns whether the buffer is now empty.
     fn write_buffered(&mut self, worker: &Worker, stream: &Stream) -> Result<bool, CloseReason> {
         let Some(output) = &mut self.output_buffer else { return Ok(true) };
-        if output.made_in.is_some_and(|made_in| !worker.node.role.may_reply(made_in)) {
+        if output.reply_role.is_some_and(|reply_role| !worker.node.role.may_reply(reply_role)) {
             return Err(CloseReason::Dropped);
         }
         if output.write(worker, stream).map_err(|_| CloseReason::Closed)? {
-            output.is_stuck = false;
+            output.is_stalled = false;
         }
         let (left, since) = (output.bytes, output.since);
         self.client.output_bytes.store(output.allocated as u64, Ordering::Relaxed);
         if left == 0 {
             self.output_buffer = None;
-            note_wait(worker, since);
+            record_output_latency(worker, since);
             self.client.soft_limit_since.store(0, Ordering::Relaxed);
         }
         Ok(left == 0)
     }
 
     /// Closes a client that exceeds its output buffer limit.
-    fn check_buffered(&mut self, worker: &Worker) -> Result<(), CloseReason> {
+    fn check_output_limit(&mut self, worker: &Worker) -> Result<(), CloseReason> {
         let limit = self.output_limit(worker);
         if self.client.is_killed() {
             return Err(CloseReason::Closed);
@@ -128,8 +128,8 @@ impl Conn {
         if self.account.is_none() && unread > UNAUTHENTICATED_BYTES_MAX {
             return Err(CloseReason::Dropped);
         }
-        if self.client.exceeds(&limit) {
-            note_wait(worker, self.output_buffer.as_ref().and_then(|output| output.since));
+        if self.client.exceeds_output_limit(&limit) {
+            record_output_latency(worker, self.output_buffer.as_ref().and_then(|output| output.since));
             self.client.kill_for_output_limit(&worker.node.stats, "it does not read its replies");
             return Err(CloseReason::Closed);
         }
@@ -153,7 +153,7 @@ impl Conn {
 }
 
 /// Records how long replies waited for the client, as a latency event.
-fn note_wait(worker: &Worker, since: Option<Instant>) {
+fn record_output_latency(worker: &Worker, since: Option<Instant>) {
     let ms = since.map_or(0, |since| since.elapsed().as_millis() as u64);
     if ms > 0 {
         let node = &worker.node;
@@ -168,21 +168,21 @@ pub(crate) fn enqueue(
     stream: &Stream,
     conn: &mut Conn,
     replies: &[u8],
-    made_in: Option<RoleWord>,
+    reply_role: Option<RoleWord>,
 ) -> Result<(), CloseReason> {
     let output = conn.output_buffer.get_or_insert_default();
     output.since.get_or_insert_with(Instant::now);
-    if let (Some(before), Some(now)) = (output.made_in, made_in)
+    if let (Some(before), Some(now)) = (output.reply_role, reply_role)
         && before != now
         && before.is_managed()
     {
         return Err(CloseReason::Dropped);
     }
-    output.made_in = made_in.or(output.made_in);
+    output.reply_role = reply_role.or(output.reply_role);
     output.put(replies);
     match conn.write_buffered(worker, stream)? {
         true => Ok(()),
-        false => conn.check_buffered(worker),
+        false => conn.check_output_limit(worker),
     }
 }
 
@@ -194,7 +194,7 @@ pub(crate) async fn apply_backpressure(
     conn: &mut Conn,
 ) -> Result<(), CloseReason> {
     // Boxed to keep the connection's future small.
-    match conn.output_buffer.as_ref().is_some_and(|output| !output.is_stuck) {
+    match conn.output_buffer.as_ref().is_some_and(|output| !output.is_stalled) {
         true => Box::pin(drain_until_stalled(worker, stream, conn)).await,
         false => Ok(()),
     }
@@ -208,12 +208,12 @@ async fn drain_until_stalled(
     loop {
         match conn.wait_buffered(worker, stream, STALL_TIMEOUT).await? {
             Some(true) => return Ok(()),
-            Some(false) => conn.check_buffered(worker)?,
+            Some(false) => conn.check_output_limit(worker)?,
             None => {
-                conn.output_buffer.iter_mut().for_each(|output| output.is_stuck = true);
+                conn.output_buffer.iter_mut().for_each(|output| output.is_stalled = true);
                 // Record it now: the client may never read.
-                note_wait(worker, conn.output_buffer.as_ref().and_then(|output| output.since));
-                return conn.check_buffered(worker);
+                record_output_latency(worker, conn.output_buffer.as_ref().and_then(|output| output.since));
+                return conn.check_output_limit(worker);
             }
         }
     }
@@ -226,7 +226,7 @@ pub(crate) async fn drain(
     conn: &mut Conn,
 ) -> Result<(), CloseReason> {
     while conn.output_buffer.is_some() {
-        conn.check_buffered(worker)?;
+        conn.check_output_limit(worker)?;
         conn.wait_buffered(worker, stream, LIMIT_CHECK_INTERVAL).await?;
     }
     Ok(())

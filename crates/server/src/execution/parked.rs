@@ -47,17 +47,17 @@ pub(crate) async fn wait(
         }
         Wait::Slots => run_multi_slot(batch, buffer, index).await,
         Wait::MoreSlots => run_with_dynamic_slots(batch, buffer, index).await,
-        Wait::Script(before) => run_script(batch, buffer, index, before).await,
+        Wait::Script(reason) => run_script(batch, buffer, index, reason).await,
         Wait::Pause(writes) => {
             batch.flush(stream).await?;
-            batch.conn.client.mark(mark::BLOCKED, true);
+            batch.conn.client.set_flag(mark::BLOCKED, true);
             batch.worker.node.pause.wait(writes).await;
-            batch.conn.client.mark(mark::BLOCKED, false);
-            batch.renew()?;
+            batch.conn.client.set_flag(mark::BLOCKED, false);
+            batch.refresh_admission()?;
             Ok(false)
         }
         Wait::Exec => {
-            if batch.worker.node.pause.of_data() != Paused::Nothing {
+            if batch.worker.node.pause.data_mode() != Paused::Nothing {
                 batch.flush(stream).await?;
             }
             transaction::exec(batch).await?;
@@ -72,9 +72,9 @@ pub(crate) async fn wait(
                     true => batch.flush_before_query(stream).await?,
                     false => batch.flush(stream).await?,
                 }
-                batch.renew()?;
+                batch.refresh_admission()?;
                 is_done = node_command(batch, buffer, index, id).await;
-                batch.note_query();
+                batch.record_query_reply();
                 if flags.accesses_data() {
                     batch.conn.depend_on_whole_log(batch.admission.role);
                 }
@@ -82,9 +82,9 @@ pub(crate) async fn wait(
             // It may have changed anything (`SWAPDB`).
             let keyspace = batch.worker.node.keyspace;
             if keyspace.has_ready() {
-                batch.conn.unserved = keyspace.ready_slots();
+                batch.conn.unserved_slots = keyspace.ready_slots();
             }
-            batch.renew()?;
+            batch.refresh_admission()?;
             Ok(is_done)
         }
     }
@@ -94,13 +94,13 @@ async fn run_script(
     batch: &mut Batch<'_>,
     buffer: &[u8],
     index: usize,
-    before: script::ParkReason,
+    reason: script::ParkReason,
 ) -> Result<bool, CloseReason> {
     let prepared = batch.scratch.group[index];
     let spans = std::mem::take(&mut batch.scratch.spans);
     let slots = std::mem::take(&mut batch.scratch.slots);
     let argv = prepared.argv(buffer, &spans);
-    let done = script::run_parked(batch, &prepared, argv, &slots, before).await;
+    let done = script::run_parked(batch, &prepared, argv, &slots, reason).await;
     batch.scratch.spans = spans;
     batch.scratch.slots = slots;
     done
@@ -115,8 +115,8 @@ async fn run_multi_slot(
     let worker = batch.worker;
     let prepared = batch.scratch.group[index];
     let slots: Vec<Slot> = slots_of(&prepared, &batch.scratch.slots).to_vec();
-    let held = locking::lock(worker, &slots);
-    match or_busy(batch, index, Some(&slots), held).await {
+    let acquire = locking::lock(worker, &slots);
+    match or_busy(batch, index, Some(&slots), acquire).await {
         Some((_multi_slot, inside, mut locked)) => {
             resume(batch, buffer, index, inside, &mut locked).map(is_done)
         }
@@ -136,11 +136,11 @@ async fn or_busy<T>(
     wait: impl Future<Output = T>,
 ) -> Option<T> {
     let node = &batch.worker.node;
-    let CommandLookup::Command(id) = batch.scratch.group[index].found() else {
+    let CommandLookup::Command(id) = batch.scratch.group[index].lookup() else {
         return Some(wait.await);
     };
     match script::or_busy(node, slots, node.commands.info(id).flags, wait).await {
-        Ok(got) => Some(got),
+        Ok(value) => Some(value),
         Err(text) => {
             batch.context().reject(id, text);
             None
@@ -164,8 +164,8 @@ async fn run_with_dynamic_slots(
         slots.append(&mut batch.scratch.effects.take_needed_slots());
         slots.sort_unstable();
         slots.dedup();
-        let held = locking::lock_under(&multi_slot, worker, &slots);
-        let Some((inside, mut locked)) = or_busy(batch, index, Some(&slots), held).await else {
+        let acquire = locking::lock_under(&multi_slot, worker, &slots);
+        let Some((inside, mut locked)) = or_busy(batch, index, Some(&slots), acquire).await else {
             return Ok(true);
         };
         match resume(batch, buffer, index, inside, &mut locked)? {
@@ -182,7 +182,7 @@ fn resume(
     _inside: BarrierGuard<'_>,
     locked: &mut Locked<'static>,
 ) -> Result<Flow, CloseReason> {
-    batch.renew()?;
+    batch.refresh_admission()?;
     let prepared = batch.scratch.group[index];
     let spans = std::mem::take(&mut batch.scratch.spans);
     let slots = std::mem::take(&mut batch.scratch.slots);
@@ -199,7 +199,7 @@ async fn try_exclusive(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: C
     let info = node.commands.info(id);
     let Exec::Node(Handler::Exclusive(run)) = info.exec else { return false };
     let writes = info.flags.has(Flags::WRITE);
-    let of_data = info.flags.accesses_data();
+    let accesses_data = info.flags.accesses_data();
     let prepared = batch.scratch.group[index];
     let spans = std::mem::take(&mut batch.scratch.spans);
     let argv = prepared.argv(buffer, &spans);
@@ -207,14 +207,14 @@ async fn try_exclusive(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: C
     let start = batch.scratch.reply.len();
     let mut context = batch.context();
     let is_done = node.barrier.try_run(|| {
-        if of_data && node.pause.stops(writes) || node.role.load() != context.admission.role {
+        if accesses_data && node.pause.blocks(writes) || node.role.load() != context.admission.role {
             return false;
         }
         let outcome = run(&mut context.node_call(argv, None));
         // A cluster change needs the sentinels, so retry on the async path.
         let is_decided = context.conn.cluster_change.take().is_none();
         if is_decided {
-            context.settle_node(id, start, outcome, argv);
+            context.finish_node_command(id, start, outcome, argv);
         } else {
             context.reply.truncate(start);
         }
@@ -223,7 +223,7 @@ async fn try_exclusive(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: C
     batch.scratch.spans = spans;
     let is_done = is_done.unwrap_or(false);
     if is_done && writes {
-        node.saves.until_emptied().await;
+        node.saves.wait_for_flush_save().await;
     }
     is_done
 }
@@ -241,13 +241,13 @@ async fn node_command(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: Co
     let start = batch.scratch.reply.len();
     let mut is_done = true;
     match handler {
-        Handler::Immediate(run) => batch.context().node_now(id, run, argv),
-        Handler::Exclusive(run) => is_done = exclusive(batch, &node, (id, run), argv).await,
+        Handler::Immediate(run) => batch.context().run_immediate(id, run, argv),
+        Handler::Exclusive(run) => is_done = run_exclusive(batch, &node, (id, run), argv).await,
         Handler::Script(_) => unreachable!("scripts use Wait::Script"),
         Handler::Async(run) | Handler::ImmediateOrAsync(_, run) => {
             let mut context = batch.context();
             let outcome = run(&mut context.node_call(argv, None)).await;
-            context.settle_node(id, start, outcome, argv);
+            context.finish_node_command(id, start, outcome, argv);
         }
     }
     batch.scratch.spans = spans;
@@ -256,7 +256,7 @@ async fn node_command(batch: &mut Batch<'_>, buffer: &[u8], index: usize, id: Co
 
 /// Runs a command inside the worker barrier. If it requests a cluster change, waits for the
 /// decision and retries on conflict. Returns `false` if it must wait for a pause to end.
-async fn exclusive(
+async fn run_exclusive(
     batch: &mut Batch<'_>,
     node: &Arc<Node>,
     (id, run): (CommandId, fn(&mut NodeCall<'_>) -> CommandResult),
@@ -264,15 +264,15 @@ async fn exclusive(
 ) -> bool {
     let flags = node.commands.info(id).flags;
     let writes = flags.has(Flags::WRITE);
-    let of_data = flags.accesses_data();
+    let accesses_data = flags.accesses_data();
     let start = batch.scratch.reply.len();
-    let attempts = ConflictRetry::begin();
+    let retry = ConflictRetry::begin();
     loop {
         let mut context = batch.context();
         let mut is_paused = false;
         let action = node.barrier.run(|| {
             // Recheck: a pause also starts inside the barrier, and its initiator relies on it.
-            is_paused = of_data && node.pause.stops(writes);
+            is_paused = accesses_data && node.pause.blocks(writes);
             if is_paused {
                 return;
             }
@@ -284,7 +284,7 @@ async fn exclusive(
                 return;
             }
             let outcome = run(&mut context.node_call(argv, None));
-            context.settle_node(id, start, outcome, argv);
+            context.finish_node_command(id, start, outcome, argv);
         });
         if let Err(text) = script::or_busy(node, None, flags, action).await {
             batch.context().reject(id, text);
@@ -294,7 +294,7 @@ async fn exclusive(
         }
         let Some(change) = batch.conn.cluster_change.take() else {
             if writes {
-                node.saves.until_emptied().await;
+                node.saves.wait_for_flush_save().await;
             }
             return true;
         };
@@ -303,7 +303,7 @@ async fn exclusive(
             return true;
         };
         batch.scratch.reply.truncate(start);
-        if !attempts.should_retry(&refusal).await {
+        if !retry.should_retry(&refusal).await {
             batch.context().reject(id, &refusal.text);
             return true;
         }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use crate::node::role::RoleWord;
 
 /// Worker rounds to yield, so that runnable connections can write.
-const ROUNDS: usize = 16;
+const YIELD_ROUNDS: usize = 16;
 /// Maximum wait for the remaining connections. Commands are paused in the meantime.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -21,17 +21,17 @@ pub(crate) struct PendingReplyCount(Rc<Cell<usize>>);
 /// Counts one connection as having pending replies, until dropped.
 #[derive(Debug)]
 pub(crate) struct PendingReplies {
-    /// The role in which they were made.
-    pub(crate) made_in: RoleWord,
+    /// The role under which the replies were produced.
+    pub(crate) role: RoleWord,
     count: PendingReplyCount,
 }
 
 impl PendingReplyCount {
     /// Counts one more connection.
     #[inline]
-    pub(crate) fn add(&self, made_in: RoleWord) -> PendingReplies {
+    pub(crate) fn add(&self, role: RoleWord) -> PendingReplies {
         self.0.update(|count| count + 1);
-        PendingReplies { made_in, count: self.clone() }
+        PendingReplies { role, count: self.clone() }
     }
 
     /// Whether no replies are pending.
@@ -41,12 +41,12 @@ impl PendingReplyCount {
 
     /// Waits briefly until no replies are pending. The caller must have paused execution.
     pub(crate) async fn drained(&self) {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         for round in 0.. {
             match round {
                 _ if self.is_zero() => return,
-                ..ROUNDS => tokio::task::yield_now().await,
-                _ if begun.elapsed() >= DRAIN_TIMEOUT => return,
+                ..YIELD_ROUNDS => tokio::task::yield_now().await,
+                _ if started_at.elapsed() >= DRAIN_TIMEOUT => return,
                 _ => tokio::time::sleep(Duration::from_millis(1)).await,
             }
         }
@@ -77,7 +77,7 @@ mod tests {
         let owed = count.add(RoleView::new(true).load());
         run(async {
             tokio::task::spawn_local(async move {
-                for _ in 0..ROUNDS / 2 {
+                for _ in 0..YIELD_ROUNDS / 2 {
                     tokio::task::yield_now().await;
                 }
                 drop(owed);

@@ -11,20 +11,20 @@ use crate::execution::worker::Scratch;
 use crate::node::Node;
 
 /// Number of pipelined commands that are prefetched together.
-pub(crate) const GROUP: usize = 16;
+pub(crate) const PREFETCH_GROUP: usize = 16;
 
 /// A parsed and looked-up command. Its arguments remain in the input buffer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct PreparedCommand {
-    found: CommandLookup,
-    /// Its arguments' spans: from, to.
+    lookup: CommandLookup,
+    /// Start and end of the command's argument spans.
     spans: (u32, u32),
-    /// Its half-open byte range in the input.
+    /// The command's half-open byte range in the input.
     pub(super) input_range: (usize, usize),
     pub(super) key: Option<PreparedKey>,
     pub(super) slots: Slots,
-    /// See [`CommandInfo::member`].
-    member: u16,
+    /// See [`CommandInfo::member_index`].
+    member_index: u16,
 }
 
 /// A key's precomputed slot and hash.
@@ -46,21 +46,21 @@ pub(super) enum Slots {
 
 impl PreparedCommand {
     /// Creates a command from a range of the scratch's spans, before lookup.
-    pub(crate) fn at(from: usize, to: usize, input_range: (usize, usize)) -> PreparedCommand {
+    pub(crate) fn new(from: usize, to: usize, input_range: (usize, usize)) -> PreparedCommand {
         PreparedCommand {
-            found: CommandLookup::Unknown,
+            lookup: CommandLookup::Unknown,
             spans: (from as u32, to as u32),
             input_range,
             key: None,
             slots: Slots::None,
-            member: 0,
+            member_index: 0,
         }
     }
 
     /// The lookup result.
     #[inline]
-    pub(crate) fn found(&self) -> CommandLookup {
-        self.found
+    pub(crate) fn lookup(&self) -> CommandLookup {
+        self.lookup
     }
 
     /// Index of the first span after its own.
@@ -78,7 +78,7 @@ impl PreparedCommand {
     #[inline]
     fn shares_collection_with(&self, other: &PreparedCommand) -> bool {
         match (self.key, other.key) {
-            (Some(key), Some(other)) => self.member != 0 && key.hash == other.hash,
+            (Some(key), Some(other)) => self.member_index != 0 && key.hash == other.hash,
             _ => false,
         }
     }
@@ -88,12 +88,12 @@ impl PreparedCommand {
         &self,
         node: &Node,
     ) -> Option<(CommandId, CommandInfo, script::ScriptInvocation)> {
-        let CommandLookup::Command(id) = self.found else { return None };
+        let CommandLookup::Command(id) = self.lookup else { return None };
         let info = *node.commands.info(id);
-        if let Exec::Script(calls) = info.exec { Some((id, info, calls)) } else { None }
+        if let Exec::Script(invocation) = info.exec { Some((id, info, invocation)) } else { None }
     }
 
-    /// Its arguments.
+    /// The command's arguments.
     #[inline]
     pub(crate) fn argv<'a>(&self, buffer: &'a [u8], spans: &'a [Span]) -> Args<'a> {
         Args::new(buffer, &spans[self.spans.0 as usize..self.spans.1 as usize])
@@ -117,10 +117,10 @@ pub(crate) fn prepare(node: &Node, db: DbIndex, buffer: &[u8], scratch: &mut Scr
     let Scratch { group, spans, slots, keys, .. } = scratch;
     for prepared in group.iter_mut() {
         let argv = prepared.argv(buffer, spans);
-        prepared.found = node.commands.find(argv);
-        let CommandLookup::Command(id) = prepared.found else { continue };
+        prepared.lookup = node.commands.find(argv);
+        let CommandLookup::Command(id) = prepared.lookup else { continue };
         let info = node.commands.info(id);
-        prepared.member = info.member;
+        prepared.member_index = info.member_index;
         match info.shape {
             KeyShape::None => {}
             KeyShape::One(index) => {
@@ -166,9 +166,9 @@ fn prefetch_members(
     spans: &[Span],
     commands: &[PreparedCommand],
 ) {
-    let mut members = smallvec::SmallVec::<[&[u8]; GROUP]>::new();
+    let mut members = smallvec::SmallVec::<[&[u8]; PREFETCH_GROUP]>::new();
     for prepared in commands {
-        members.extend(prepared.argv(buffer, spans).get(prepared.member.into()));
+        members.extend(prepared.argv(buffer, spans).get(prepared.member_index.into()));
     }
     if let Some(key) = commands[0].key {
         let key = key.key(commands[0].argv(buffer, spans));

@@ -1,6 +1,6 @@
 //! Propagates a command's changes to subscribers and the replication log.
 
-use slotward_commands::{EventClass, Flags, Removal};
+use slotward_commands::{EventClass, Flags, Expiration};
 use slotward_keyspace::{DbEvents, DbIndex};
 use slotward_resp::{Args, OwnedArgs};
 use slotward_types::{ReplOffset, Slot};
@@ -14,22 +14,22 @@ impl ExecutionContext<'_> {
     #[cold]
     pub(super) fn notify(
         &mut self,
-        wanted: EventClass,
+        event_classes: EventClass,
         data: &DataCall<'_>,
-        expired: &[Removal],
-        notes: DbEvents,
+        expired: &[Expiration],
+        db_events: DbEvents,
     ) {
         let node = self.node;
-        expired.iter().for_each(|removal| node.pubsub.notify_removal(wanted, removal));
-        node.pubsub.notify_notes(wanted, notes, data.flags.has(Flags::READ));
+        expired.iter().for_each(|removal| node.pubsub.notify_removal(event_classes, removal));
+        node.pubsub.notify_db_events(event_classes, db_events, data.flags.has(Flags::READ));
         for event in self.effects.events() {
-            node.pubsub.notify(wanted, (event.class, event.name), event.db, &event.key);
+            node.pubsub.notify(event_classes, (event.class, event.name), event.db, &event.key);
         }
     }
 
     /// Appends the last command's effects: deletions of expired keys, then the rewritten or
     /// original command.
-    pub(crate) fn propagate(&mut self, slot: Option<Slot>, argv: Args<'_>, removed: Vec<Removal>) {
+    pub(crate) fn propagate(&mut self, slot: Option<Slot>, argv: Args<'_>, removed: Vec<Expiration>) {
         let changes = self.effects.changes();
         self.worker.stats.changes.add(changes);
         if !removed.is_empty() {
@@ -41,9 +41,9 @@ impl ExecutionContext<'_> {
             }
             return;
         }
-        let is_plain = removed.is_empty() && changes > 0 && self.effects.rewritten().is_none();
-        let is_staged = is_plain
-            && self.conn.propagated.is_none()
+        let is_verbatim = removed.is_empty() && changes > 0 && self.effects.rewritten().is_none();
+        let is_staged = is_verbatim
+            && self.conn.pending_effects.is_none()
             && !self.node.commands.has_renamed()
             && self.stage(slot, argv);
         if !is_staged {
@@ -53,12 +53,12 @@ impl ExecutionContext<'_> {
 
     /// The slow path, kept separate so that the common one stays short.
     #[inline(never)]
-    fn propagate_now(&mut self, slot: Option<Slot>, argv: Args<'_>, removed: Vec<Removal>) {
+    fn propagate_now(&mut self, slot: Option<Slot>, argv: Args<'_>, removed: Vec<Expiration>) {
         let changes = self.effects.changes();
         let original = self.node.commands.with_original_name(argv);
         let argv = original.as_ref().map_or(argv, OwnedArgs::as_args);
         let db = self.conn.db;
-        if let Some(pending) = &mut self.conn.propagated {
+        if let Some(pending) = &mut self.conn.pending_effects {
             // In a transaction, buffer the effects and append them atomically at the end.
             pending.extend(removed.into_iter().map(|removal| (removal.db, removal.command)));
             match self.effects.rewritten() {

@@ -61,14 +61,14 @@ pub(crate) async fn tick(worker: &Rc<Worker>) {
         node.replica_expiry.keys.lock().clear();
         return;
     }
-    let mut begun = Instant::now();
+    let mut slice_start = Instant::now();
     for (_, db, key) in node.replica_expiry.take_due(clock::unix_now()) {
         if let Some(at) = expire_if_due(worker, db, &key) {
             node.replica_expiry.keys.lock().insert((at, db, key));
         }
-        if begun.elapsed() > TIME_SLICE {
+        if slice_start.elapsed() > TIME_SLICE {
             tokio::task::yield_now().await;
-            begun = Instant::now();
+            slice_start = Instant::now();
         }
     }
 }

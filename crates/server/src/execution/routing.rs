@@ -8,7 +8,7 @@ use crate::execution::execute::ExecutionContext;
 use crate::platform::clock;
 
 /// The error for writes while the cluster is down but reads are allowed.
-const ONLY_READS: &str = "CLUSTERDOWN The cluster is down and only accepts read commands";
+const CLUSTER_DOWN_READ_ONLY: &str = "CLUSTERDOWN The cluster is down and only accepts read commands";
 
 impl ExecutionContext<'_> {
     /// Slow path for a slot outside the served set. Allows the command, or returns a redirect or
@@ -20,19 +20,19 @@ impl ExecutionContext<'_> {
             return Ok(());
         }
         let map = self.node.slot_map.load();
-        let of_shard_channel = flags.has(Flags::PUBSUB);
+        let is_shard_channel = flags.has(Flags::PUBSUB);
         let reads = flags.has(Flags::READ) && !flags.has(Flags::WRITE);
         let replica_reads =
-            of_shard_channel || (self.conn.readonly && reads && !self.may_lack_keys(&map, slot));
+            is_shard_channel || (self.conn.readonly && reads && !self.may_lack_keys(&map, slot));
         let full_coverage = settings.cluster_require_full_coverage
-            && !(of_shard_channel && settings.cluster_allow_pubsubshard_when_down)
+            && !(is_shard_channel && settings.cluster_allow_pubsubshard_when_down)
             && !(reads && settings.cluster_allow_reads_when_down);
         let route = map.route(slot, replica_reads, full_coverage);
         let is_down = route == Route::Down(ClusterDown::State);
         if is_down && !reads && settings.cluster_allow_reads_when_down {
-            return Err(CmdError::text(ONLY_READS));
+            return Err(CmdError::text(CLUSTER_DOWN_READ_ONLY));
         }
-        match route.refusal(&self.conn.client.viewpoint(settings)) {
+        match route.error_reply(&self.conn.client.viewpoint(settings)) {
             None => Ok(()),
             Some(refusal) => Err(CmdError::Other(refusal.into())),
         }
@@ -59,7 +59,7 @@ impl ExecutionContext<'_> {
     pub(crate) fn route_all(&self, slots: &[Slot], flags: Flags) -> Result<(), CmdError> {
         match slots {
             [] => Ok(()),
-            [slot] if self.node.served.contains(*slot) => Ok(()),
+            [slot] if self.node.served_slots.contains(*slot) => Ok(()),
             [slot] => self.route(*slot, flags),
             _ if self.admission.live.settings.cluster_enabled => {
                 Err(CmdError::text(slotward_topology::CROSS_SLOT))

@@ -4,35 +4,35 @@ use slotward_commands::{CmdError, CommandId, CommandLookup};
 use slotward_resp::Args;
 
 use crate::execution::call::CommandResult;
-use crate::execution::conn::Replies;
+use crate::execution::conn::ReplyMode;
 use crate::execution::execute::{ExecutionContext, Flow};
 use crate::platform::clock::Ticks;
 use crate::services::pubsub;
 
 impl ExecutionContext<'_> {
     #[cold]
-    pub(super) fn unknown(&mut self, found: CommandLookup, argv: Args<'_>) -> Flow {
+    pub(super) fn reject_unknown(&mut self, found: CommandLookup, argv: Args<'_>) -> Flow {
         let text = self.node.commands.registry().unknown_command_error(found, argv).to_string();
-        self.refuse(&text)
+        self.reply_error(&text)
     }
 
     #[cold]
-    pub(crate) fn container(&mut self, id: CommandId, argv: Args<'_>) -> Flow {
+    pub(crate) fn reject_container(&mut self, id: CommandId, argv: Args<'_>) -> Flow {
         if argv.len() < 2 {
             return self.reject(id, &self.node.commands.registry().arity_error(id).to_string());
         }
-        self.unknown(CommandLookup::UnknownSubcommand(id), argv)
+        self.reject_unknown(CommandLookup::UnknownSubcommand(id), argv)
     }
 
     /// Rejects a known command without executing it.
     #[cold]
     pub(crate) fn reject(&mut self, id: CommandId, text: &str) -> Flow {
         self.worker.stats.command(id.index()).rejected.add(1);
-        self.refuse(text)
+        self.reply_error(text)
     }
 
     #[cold]
-    fn refuse(&mut self, text: &str) -> Flow {
+    fn reply_error(&mut self, text: &str) -> Flow {
         if let Some(transaction) = &mut self.conn.transaction {
             transaction.abort();
         }
@@ -45,7 +45,7 @@ impl ExecutionContext<'_> {
 
     /// Completes a command: writes any error reply and updates the statistics.
     #[inline]
-    pub(crate) fn settle(
+    pub(crate) fn finish_command(
         &mut self,
         id: CommandId,
         start: usize,
@@ -55,7 +55,7 @@ impl ExecutionContext<'_> {
         let has_failed = outcome.is_err();
         if let Err(error) = outcome {
             self.reply.truncate(start);
-            if error == CmdError::ReplyTooLong && self.admission.live.output.hard_bytes > 0 {
+            if error == CmdError::ReplyTooLong && self.admission.live.output_limit.hard_bytes > 0 {
                 self.conn.client.kill_for_output_limit(
                     &self.node.stats,
                     "the requested reply exceeds the output buffer limit",
@@ -65,13 +65,13 @@ impl ExecutionContext<'_> {
             self.worker.stats.on_error(&text);
             self.reply.error(&text);
         }
-        self.count(id, start, has_failed, argv);
+        self.record_stats(id, start, has_failed, argv);
         self.suppress_reply(start);
     }
 
     /// Counts an executed command, and inspects it if it was slow or large.
     #[inline]
-    pub(crate) fn count(&mut self, id: CommandId, start: usize, has_failed: bool, argv: Args<'_>) {
+    pub(crate) fn record_stats(&mut self, id: CommandId, start: usize, has_failed: bool, argv: Args<'_>) {
         let stats = &self.worker.stats;
         let counters = stats.command(id.index());
         if has_failed {
@@ -80,16 +80,16 @@ impl ExecutionContext<'_> {
         stats.commands.add(1);
         counters.calls.add(1);
         let now = Ticks::now();
-        let ticks = now.since(*self.last);
+        let ticks = now.since(*self.last_tick);
         counters.ticks.add(ticks);
         stats.ticks.add(ticks);
-        *self.last = now;
+        *self.last_tick = now;
         if self.admission.live.tracks_latency {
             counters.durations.record(ticks);
         }
         let reply_bytes = self.reply.len() - start;
-        let attention = self.admission.attention.get();
-        if ticks >= attention.ticks || reply_bytes >= attention.reply_bytes {
+        let thresholds = self.admission.log_thresholds.get();
+        if ticks >= thresholds.ticks || reply_bytes >= thresholds.reply_bytes {
             self.observe_command(id, ticks, reply_bytes, argv);
         }
     }
@@ -98,43 +98,43 @@ impl ExecutionContext<'_> {
     #[cold]
     pub(crate) fn deliver_messages(&mut self) {
         pubsub::deliver_pending(self.worker);
-        if self.conn.mailbox.has_mail() {
-            self.conn.mailbox.move_to(self.reply.buffer_mut());
+        if self.conn.mailbox.has_messages() {
+            self.conn.mailbox.drain_into(self.reply.buffer_mut());
         }
     }
 
     /// Called after each command of a subscribed or tracking connection.
     #[cold]
-    pub(crate) fn after_listener(&mut self) {
-        if let Some(tracked) = &mut self.conn.tracked {
-            tracked.after_command(self.conn.transaction.is_some());
+    pub(crate) fn after_push_client_command(&mut self) {
+        if let Some(tracking) = &mut self.conn.tracking {
+            tracking.after_command(self.conn.transaction.is_some());
         }
-        self.conn.pushed = false;
+        self.conn.is_push_reply = false;
         self.deliver_messages();
     }
 
     /// Discards the reply under `CLIENT REPLY OFF|SKIP`.
     #[inline]
     pub(crate) fn suppress_reply(&mut self, start: usize) {
-        if self.conn.replies != Replies::On {
+        if self.conn.reply_mode != ReplyMode::On {
             self.suppress_reply_cold(start);
         }
     }
 
     #[cold]
     fn suppress_reply_cold(&mut self, start: usize) {
-        let start = if std::mem::take(&mut self.conn.pushed) { self.reply.len() } else { start };
-        match self.conn.replies {
-            Replies::On => {}
-            Replies::Off => self.reply.truncate(start),
+        let start = if std::mem::take(&mut self.conn.is_push_reply) { self.reply.len() } else { start };
+        match self.conn.reply_mode {
+            ReplyMode::On => {}
+            ReplyMode::Off => self.reply.truncate(start),
             // Neither `CLIENT REPLY SKIP` nor the next command gets a reply.
-            Replies::SkipNext => {
+            ReplyMode::SkipNext => {
                 self.reply.truncate(start);
-                self.conn.replies = Replies::Skip;
+                self.conn.reply_mode = ReplyMode::Skip;
             }
-            Replies::Skip => {
+            ReplyMode::Skip => {
                 self.reply.truncate(start);
-                self.conn.replies = Replies::On;
+                self.conn.reply_mode = ReplyMode::On;
             }
         }
     }

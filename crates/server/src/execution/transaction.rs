@@ -11,7 +11,7 @@ use slotward_types::Slot;
 use crate::execution::admission::Admission;
 use crate::execution::batch::Batch;
 use crate::execution::call::{CommandInfo, CommandResult, Exec, Handler};
-use crate::execution::conn::{CloseReason, Replies};
+use crate::execution::conn::{CloseReason, ReplyMode};
 use crate::execution::data_command::DataCall;
 use crate::execution::execute::{ExecutionContext, Flow};
 use crate::execution::locking;
@@ -69,32 +69,32 @@ struct LockRequirements {
     /// The slots to lock, ascending: `routed` plus those of watched keys.
     slots: Vec<Slot>,
     /// Whether a command affects the whole keyspace.
-    whole: bool,
+    whole_keyspace: bool,
     /// Whether one of its commands may have to wait: a script, or one that finds keys as it runs.
-    scripts: bool,
+    may_suspend: bool,
     /// Whether it has only cluster commands (`redis-cli --cluster fix`).
     only_cluster: bool,
     /// The union of its commands' flags, for admission.
     flags: Flags,
     /// Flags that all its commands share.
-    common: Flags,
+    common_flags: Flags,
 }
 
 /// Runs the queued commands and counts the `EXEC`.
 pub(crate) async fn exec(batch: &mut Batch<'_>) -> Result<(), CloseReason> {
     let id = CommandId(batch.conn.last_command);
-    let (begun, start) = (Ticks::now(), batch.scratch.reply.len());
+    let (started_at, start) = (Ticks::now(), batch.scratch.reply.len());
     exec_queued(batch).await?;
     if let Some(target) = batch.conn.deferred_replicaof.take() {
         let node = batch.worker.node.clone();
         node.replication.apply_replicaof(&node, target).await;
-        batch.renew()?;
+        batch.refresh_admission()?;
     }
     let has_failed = batch.scratch.reply.as_bytes().get(start) == Some(&b'-');
     let args: OwnedArgs = std::iter::once(&b"EXEC"[..]).collect();
     let mut context = batch.context();
-    *context.last = begun;
-    context.count(id, start, has_failed, args.as_args());
+    *context.last_tick = started_at;
+    context.record_stats(id, start, has_failed, args.as_args());
     Ok(())
 }
 
@@ -103,25 +103,25 @@ async fn exec_queued(batch: &mut Batch<'_>) -> Result<(), CloseReason> {
     let watched = std::mem::take(&mut batch.conn.watched);
     batch.conn.end_transaction();
     if transaction.is_aborted {
-        refuse(batch, ABORTED);
+        reply_error(batch, ABORTED);
         return Ok(());
     }
     let node = batch.worker.node.clone();
     loop {
-        let needs = needs(&node, &transaction, &watched);
+        let needs = lock_requirements(&node, &transaction, &watched);
         let writes = needs.flags.has(Flags::WRITE) || needs.flags.has(Flags::MAY_REPLICATE);
-        batch.conn.client.mark(mark::BLOCKED, true);
+        batch.conn.client.set_flag(mark::BLOCKED, true);
         node.pause.wait_if_paused(writes).await;
-        batch.conn.client.mark(mark::BLOCKED, false);
+        batch.conn.client.set_flag(mark::BLOCKED, false);
         if batch.admission.limits_memory && needs.flags.has(Flags::WRITE) {
             let worker = batch.worker;
             let _inside = worker.participant.enter();
             if let Some(text) = batch.context().admission(needs.flags) {
-                refuse(batch, &execabort_error(text));
+                reply_error(batch, &execabort_error(text));
                 return Ok(());
             }
         }
-        if attempt(batch, &transaction, &watched, &needs, writes).await? {
+        if try_exec(batch, &transaction, &watched, &needs, writes).await? {
             return Ok(());
         }
     }
@@ -129,7 +129,7 @@ async fn exec_queued(batch: &mut Batch<'_>) -> Result<(), CloseReason> {
 
 /// Locks and runs the transaction. Returns `false`, with nothing executed, if a pause has started
 /// or it now needs more locks.
-async fn attempt(
+async fn try_exec(
     batch: &mut Batch<'_>,
     transaction: &Transaction,
     watched: &WatchedKeys,
@@ -140,16 +140,16 @@ async fn attempt(
     if needs.only_cluster && transaction.len() > 0 {
         return exec_cluster_only(batch, transaction).await;
     }
-    if needs.scripts {
-        return attempt_with_scripts(batch, transaction, watched, needs, writes).await;
+    if needs.may_suspend {
+        return try_exec_suspendable(batch, transaction, watched, needs, writes).await;
     }
-    if needs.whole {
+    if needs.whole_keyspace {
         let all: Vec<Slot> = Slot::all().collect();
-        batch.renew()?;
+        batch.refresh_admission()?;
         let has_run = node
             .barrier
             .run_when(|| {
-                if node.pause.stops(writes) {
+                if node.pause.blocks(writes) {
                     return Some(false);
                 }
                 let mut locked = locking::lock_in_action(&node, &all)?;
@@ -157,22 +157,22 @@ async fn attempt(
                 Some(true)
             })
             .await;
-        batch.renew()?;
+        batch.refresh_admission()?;
         return Ok(has_run);
     }
     let worker = batch.worker;
-    let held = locking::lock(worker, &needs.slots);
-    let held = script::or_busy(&node, Some(&needs.slots), Flags::NONE, held).await;
-    let (_multi_slot, _inside, mut locked) = match held {
-        Ok(held) => held,
+    let locks = locking::lock(worker, &needs.slots);
+    let locks = script::or_busy(&node, Some(&needs.slots), Flags::NONE, locks).await;
+    let (_multi_slot, _inside, mut locked) = match locks {
+        Ok(locks) => locks,
         Err(text) => {
-            refuse(batch, &execabort_error(text));
+            reply_error(batch, &execabort_error(text));
             return Ok(true);
         }
     };
-    batch.renew()?;
+    batch.refresh_admission()?;
     // A pause starts in a barrier action, so none can start after this check.
-    if node.pause.stops(writes) || follows_cross_slot_rules(&node, needs.flags) {
+    if node.pause.blocks(writes) || follows_cross_slot_rules(&node, needs.flags) {
         return Ok(false);
     }
     run(batch, transaction, watched, needs, &mut locked);
@@ -186,7 +186,7 @@ async fn exec_cluster_only(
     transaction: &Transaction,
 ) -> Result<bool, CloseReason> {
     let node = batch.worker.node.clone();
-    batch.renew()?;
+    batch.refresh_admission()?;
     batch.scratch.reply.array(transaction.len());
     for (id, args) in &transaction.queue {
         let argv = args.as_args();
@@ -204,15 +204,15 @@ async fn exec_cluster_only(
         context.effects.clear();
         let outcome = run(&mut context.node_call(argv, None)).await;
         context.propagate_and_audit(*id, &outcome, argv);
-        context.settle_queued(*id, start, outcome, argv);
+        context.finish_queued(*id, start, outcome, argv);
     }
-    batch.renew()?;
+    batch.refresh_admission()?;
     Ok(true)
 }
 
-/// Like `attempt`, for a transaction with scripts. These may suspend, so it cannot be a barrier
+/// Like `try_exec`, for a transaction with scripts. These may suspend, so it cannot be a barrier
 /// action. The exclusive multi-slot lock plus all slots gives the same isolation.
-async fn attempt_with_scripts(
+async fn try_exec_suspendable(
     batch: &mut Batch<'_>,
     transaction: &Transaction,
     watched: &WatchedKeys,
@@ -220,23 +220,23 @@ async fn attempt_with_scripts(
     writes: bool,
 ) -> Result<bool, CloseReason> {
     let node = batch.worker.node.clone();
-    let all: Vec<Slot> = if needs.whole { Slot::all().collect() } else { Vec::new() };
-    let slots = if needs.whole { &all } else { &needs.slots };
-    let exclusive = needs.whole || !batch.admission.live.settings.cluster_enabled;
-    let hold = script::hold(batch.worker, slots, exclusive);
-    let (inside, held) = match script::or_busy(&node, Some(slots), Flags::NONE, hold).await {
-        Ok(held) => held,
+    let all: Vec<Slot> = if needs.whole_keyspace { Slot::all().collect() } else { Vec::new() };
+    let slots = if needs.whole_keyspace { &all } else { &needs.slots };
+    let exclusive = needs.whole_keyspace || !batch.admission.live.settings.cluster_enabled;
+    let acquire = script::acquire_locks(batch.worker, slots, exclusive);
+    let (inside, locks) = match script::or_busy(&node, Some(slots), Flags::NONE, acquire).await {
+        Ok(locks) => locks,
         Err(text) => {
-            refuse(batch, &execabort_error(text));
+            reply_error(batch, &execabort_error(text));
             return Ok(true);
         }
     };
-    batch.renew()?;
-    if node.pause.stops(writes) {
+    batch.refresh_admission()?;
+    if node.pause.blocks(writes) {
         return Ok(false);
     }
-    let (mut inside, mut held) = (Some(inside), Some(held));
-    let locked = script::locked(&mut held);
+    let (mut inside, mut locks) = (Some(inside), Some(locks));
+    let locked = script::locked(&mut locks);
     if !begin(batch, transaction, watched, needs, locked) {
         return Ok(true);
     }
@@ -245,13 +245,13 @@ async fn attempt_with_scripts(
         if batch.context().reject_queued_if_denied(*id, argv) {
             continue;
         }
-        if let Exec::Script(calls) = node.commands.info(*id).exec {
-            script::run_queued(batch, *id, calls, argv, &mut held, &mut inside).await;
+        if let Exec::Script(invocation) = node.commands.info(*id).exec {
+            script::run_queued(batch, *id, invocation, argv, &mut locks, &mut inside).await;
         } else {
-            run_queued(batch, *id, argv, script::locked(&mut held), &mut inside).await;
+            run_queued(batch, *id, argv, script::locked(&mut locks), &mut inside).await;
         }
     }
-    end(batch, script::locked(&mut held));
+    end(batch, script::locked(&mut locks));
     Ok(true)
 }
 
@@ -280,7 +280,7 @@ async fn run_queued<'w>(
     }
 }
 
-fn refuse(batch: &mut Batch<'_>, text: &str) {
+fn reply_error(batch: &mut Batch<'_>, text: &str) {
     batch.worker.stats.on_error(text);
     batch.scratch.reply.error(text);
 }
@@ -293,19 +293,19 @@ pub(crate) fn execabort_error(refusal: &str) -> String {
 /// Whether a command with these flags may need the destination slots of compaction rules. Stable
 /// while its keys' slots are locked.
 pub(crate) fn follows_cross_slot_rules(node: &Node, flags: Flags) -> bool {
-    flags.has(Flags::FOLLOWS_RULES) && node.keyspace.has_cross_slot_rules() && !node.is_cluster()
+    flags.has(Flags::FOLLOWS_COMPACTION_RULES) && node.keyspace.has_cross_slot_rules() && !node.is_cluster()
 }
 
-fn needs(node: &Node, transaction: &Transaction, watched: &WatchedKeys) -> LockRequirements {
+fn lock_requirements(node: &Node, transaction: &Transaction, watched: &WatchedKeys) -> LockRequirements {
     let registry = node.commands.registry();
     let mut needs = LockRequirements {
         routed: Vec::new(),
         slots: Vec::new(),
-        whole: false,
-        scripts: false,
+        whole_keyspace: false,
+        may_suspend: false,
         only_cluster: watched.is_empty(),
         flags: Flags::NONE,
-        common: Flags::STALE,
+        common_flags: Flags::STALE,
     };
     let is_cluster = node.is_cluster();
     let mut indexes = Vec::new();
@@ -319,17 +319,17 @@ fn needs(node: &Node, transaction: &Transaction, watched: &WatchedKeys) -> LockR
         }
         let info = node.commands.info(*id);
         let mut flags = info.flags;
-        if let Exec::Script(calls) = info.exec {
-            flags = script::flags_of(node, calls, argv, flags);
-            needs.scripts = true;
+        if let Exec::Script(invocation) = info.exec {
+            flags = script::flags_of(node, invocation, argv, flags);
+            needs.may_suspend = true;
         }
-        needs.scripts |= registry.may_need_more_slots(*id) && !is_cluster;
-        needs.scripts |= follows_cross_slot_rules(node, flags);
+        needs.may_suspend |= registry.may_need_more_slots(*id) && !is_cluster;
+        needs.may_suspend |= follows_cross_slot_rules(node, flags);
         needs.flags = needs.flags.and(flags);
         if !flags.has(Flags::STALE) {
-            needs.common = Flags::NONE;
+            needs.common_flags = Flags::NONE;
         }
-        needs.whole |= info.exec.needs_whole_keyspace();
+        needs.whole_keyspace |= info.exec.needs_whole_keyspace();
         needs.only_cluster = needs.only_cluster && registry.command(*id).group == Group::Cluster;
     }
     let watched = watched.iter().map(Watch::slot);
@@ -388,7 +388,7 @@ fn begin(
     let touches_data = is_write || needs.flags.has(Flags::READ);
     let refusal = match touches_data {
         true => context.admission.refusal(needs.flags),
-        false => context.admission.stale_refusal(needs.common),
+        false => context.admission.stale_refusal(needs.common_flags),
     };
     let queue = transaction.queue.iter().map(|(id, args)| (*id, args.as_args()));
     let flags = if is_write { Flags::WRITE } else { Flags::READ };
@@ -402,14 +402,14 @@ fn begin(
         return false;
     }
     context.reply.array(transaction.len());
-    context.conn.propagated = Some(Vec::new());
+    context.conn.pending_effects = Some(Vec::new());
     true
 }
 
 /// Appends the transaction's effects and serves blocked clients.
 fn end(batch: &mut Batch<'_>, locked: &mut Locked<'static>) {
     let context = batch.context();
-    let propagated = context.conn.propagated.take().expect("it was set before the first command");
+    let propagated = context.conn.pending_effects.take().expect("set when the transaction started");
     if !propagated.is_empty() {
         let commands: Vec<(DbIndex, _)> =
             propagated.iter().map(|(db, args)| (*db, args.as_args())).collect();
@@ -420,10 +420,10 @@ fn end(batch: &mut Batch<'_>, locked: &mut Locked<'static>) {
     }
     context.node.tracking.flush();
     if context.node.keyspace.has_ready() {
-        // It may have taken long.
+        // Refresh the time, since the transaction may have been slow.
         batch.admission.now = clock::unix_now();
-        if let Err(missing) = batch.context().serve_waiting(locked) {
-            batch.conn.unserved.extend(missing.ready);
+        if let Err(contended) = batch.context().serve_blocked(locked) {
+            batch.conn.unserved_slots.extend(contended.ready);
         }
     }
 }
@@ -437,7 +437,7 @@ fn expire_watched(batch: &Batch<'_>, watched: &WatchedKeys, locked: &mut Locked<
     let node = &batch.worker.node;
     let limits = &admission.live.data.limits;
     let mut db =
-        Db::new(node.keyspace, locked, DbIndex(0), admission.now, admission.policy, limits);
+        Db::new(node.keyspace, locked, DbIndex(0), admission.now, admission.expiry_policy, limits);
     for watch in watched.iter() {
         db.select(watch.db());
         let key = db.key(watch.key());
@@ -457,7 +457,7 @@ impl ExecutionContext<'_> {
         slots: &[Slot],
     ) -> Flow {
         if matches!(info.exec, Exec::Container) {
-            return self.container(id, argv);
+            return self.reject_container(id, argv);
         }
         if info.flags.has(Flags::NO_MULTI) {
             let text = "ERR Command not allowed inside a transaction";
@@ -468,7 +468,7 @@ impl ExecutionContext<'_> {
             return self.reject(id, &error.to_string());
         }
         let flags = match info.exec {
-            Exec::Script(calls) => script::flags_of(self.node, calls, argv, info.flags),
+            Exec::Script(invocation) => script::flags_of(self.node, invocation, argv, info.flags),
             _ => info.flags,
         };
         if (is_data || flags.has(Flags::WRITE))
@@ -505,7 +505,7 @@ impl ExecutionContext<'_> {
                 unreachable!("scripts are run where they may wait; containers are not queued")
             }
         };
-        self.settle_queued(id, start, outcome, argv);
+        self.finish_queued(id, start, outcome, argv);
     }
 
     fn call_queued_node(
@@ -531,22 +531,22 @@ impl ExecutionContext<'_> {
         outcome
     }
 
-    /// Like [`ExecutionContext::settle`], but never suppresses the reply, which is part of
+    /// Like [`ExecutionContext::finish_command`], but never suppresses the reply, which is part of
     /// `EXEC`'s.
-    fn settle_queued(
+    fn finish_queued(
         &mut self,
         id: CommandId,
         start: usize,
         outcome: CommandResult,
         argv: Args<'_>,
     ) {
-        let replies = std::mem::replace(&mut self.conn.replies, Replies::On);
-        self.settle(id, start, outcome, argv);
-        self.conn.replies = replies;
+        let replies = std::mem::replace(&mut self.conn.reply_mode, ReplyMode::On);
+        self.finish_command(id, start, outcome, argv);
+        self.conn.reply_mode = replies;
     }
 }
 
 /// `EXEC` and `DISCARD` need a transaction.
-pub(crate) fn without_multi(command: &str) -> CmdError {
+pub(crate) fn without_multi_error(command: &str) -> CmdError {
     CmdError::Other(format!("ERR {command} without MULTI").into())
 }

@@ -20,14 +20,14 @@ pub(crate) struct AckTarget {
     pub(crate) offset: ReplOffset,
     replicas: usize,
     /// For `WAITAOF`, the required local count. If set, only fsynced data counts.
-    on_disk: Option<usize>,
+    local_fsyncs: Option<usize>,
 }
 
 impl AckTarget {
     /// Returns the local and replica acknowledgement counts.
     fn count(&self, node: &Node) -> (usize, usize) {
         let replicas = &node.replication.replicas;
-        match self.on_disk {
+        match self.local_fsyncs {
             None => (0, replicas.count_acked(self.offset)),
             Some(_) => {
                 let local = node.aof.durable().is_some_and(|durable| durable >= self.offset);
@@ -38,19 +38,19 @@ impl AckTarget {
 
     fn is_met(&self, node: &Node) -> bool {
         let (local, remote) = self.count(node);
-        local >= self.on_disk.unwrap_or(0) && remote >= self.replicas
+        local >= self.local_fsyncs.unwrap_or(0) && remote >= self.replicas
     }
 
     /// The error reply if the target can never be met.
     fn refusal(&self, node: &Node) -> Option<&'static str> {
-        let wants_local = self.on_disk.is_some_and(|wanted| wanted > 0);
+        let wants_local = self.local_fsyncs.is_some_and(|wanted| wanted > 0);
         (wants_local && node.aof.is_off()).then_some(AOF_DISABLED)
     }
 
     /// Writes the current counts as the reply.
     pub(crate) fn write(&self, node: &Node, reply: &mut Reply) {
         let (local, remote) = self.count(node);
-        if self.on_disk.is_some() {
+        if self.local_fsyncs.is_some() {
             reply.array(2);
             reply.integer(local as i64);
         }
@@ -94,7 +94,7 @@ pub(crate) fn wait(call: &mut NodeCall<'_>) -> CommandResult {
         ));
     }
     let offset = call.conn.last_write;
-    wait_for(call, AckTarget { offset, replicas, on_disk: None }, until)
+    wait_for(call, AckTarget { offset, replicas, local_fsyncs: None }, until)
 }
 
 /// `WAITAOF numlocal numreplicas timeout`
@@ -113,7 +113,7 @@ pub(crate) fn waitaof(call: &mut NodeCall<'_>) -> CommandResult {
         ));
     }
     let offset = call.conn.last_write;
-    let target = AckTarget { offset, replicas, on_disk: Some(local) };
+    let target = AckTarget { offset, replicas, local_fsyncs: Some(local) };
     if let Some(refusal) = target.refusal(call.node) {
         return Err(CmdError::text(refusal));
     }
@@ -136,9 +136,9 @@ fn wait_for(
     until: Option<UnixMillis>,
 ) -> CommandResult {
     // Acknowledgements are valid only for the current term.
-    call.conn.guard(call.role);
+    call.conn.pin_role(call.role);
     // A transaction holds its slots, so it replies without blocking.
-    if target.is_met(call.node) || call.held.is_some() {
+    if target.is_met(call.node) || call.locked.is_some() {
         target.write(call.node, call.reply);
         return Ok(());
     }

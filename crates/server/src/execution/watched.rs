@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use slotward_keyspace::{DbIndex, Watch};
 
 /// Estimated table overhead per key or channel name.
-pub(crate) const NAME_BYTES: u64 = 128;
+pub(crate) const ENTRY_OVERHEAD_BYTES: u64 = 128;
 
 /// Watched keys, each once.
 #[derive(Default)]
@@ -31,7 +31,7 @@ impl WatchedKeys {
     /// Watches a key. If it is already watched, the first watch stays in effect.
     pub(crate) fn watch(&mut self, db: DbIndex, key: &[u8], begin: impl FnOnce() -> Watch) {
         self.watches.entry((db, key.into())).or_insert_with(|| {
-            self.bytes += key.len() as u64 + NAME_BYTES;
+            self.bytes += key.len() as u64 + ENTRY_OVERHEAD_BYTES;
             begin()
         });
     }

@@ -55,7 +55,7 @@ pub(crate) type Inbox = mpsc::UnboundedSender<Job>;
 pub(crate) struct Worker {
     /// The node.
     pub(crate) node: Arc<Node>,
-    /// Its part in the worker barrier. Entered for the length of a batch, never across an await.
+    /// The worker's part in the worker barrier. Entered for the length of a batch, never across an await.
     pub(crate) participant: Participant,
     /// The worker's statistics.
     pub(crate) stats: Arc<WorkerStats>,
@@ -64,21 +64,21 @@ pub(crate) struct Worker {
     /// The worker's index.
     pub(crate) index: u16,
     /// The queue of push messages for its connections.
-    pub(crate) post: Arc<PushQueue>,
-    /// Its connections' subscriptions.
-    pub(crate) local: RefCell<LocalSubscribers>,
+    pub(crate) push_queue: Arc<PushQueue>,
+    /// Subscriptions of the worker's connections.
+    pub(crate) subscribers: RefCell<LocalSubscribers>,
     /// The last time it found no expired key in any slot.
-    pub(crate) nothing_due: Cell<UnixMillis>,
+    pub(crate) nothing_due_at: Cell<UnixMillis>,
     /// The pool of eviction candidates.
-    pub(crate) evictable: RefCell<eviction::Pool>,
+    pub(crate) eviction_pool: RefCell<eviction::Pool>,
     /// Number of connections whose replies are deferred to the end of the round.
-    pub(crate) unwritten: Cell<usize>,
+    pub(crate) deferred_replies: Cell<usize>,
     /// Number of connections with unwritten replies that expose data.
     pub(crate) pending_replies: PendingReplyCount,
     /// The pool of Lua interpreters.
     pub(crate) interpreters: InterpreterPool,
     /// Connections whose replies are held back.
-    pub(crate) held: held_replies::ReplyWaiters,
+    pub(crate) reply_waiters: held_replies::ReplyWaiters,
     /// Writes of the current group that are not in the log yet.
     pub(crate) staged: Staged,
     /// Number of connections yielding in mid-batch.
@@ -86,7 +86,7 @@ pub(crate) struct Worker {
     /// Number of time slices started after a yield.
     slices: Cell<u64>,
     /// Buffers for replies that wait to be written.
-    replies: RefCell<Vec<Vec<u8>>>,
+    reply_pool: RefCell<Vec<Vec<u8>>>,
     // Boxed, so that lending moves a pointer.
     #[allow(clippy::vec_box)]
     pool: RefCell<Vec<Box<Scratch>>>,
@@ -161,25 +161,25 @@ impl Worker {
             stats: node.stats.worker(index),
             random: RefCell::new(Random::new(node.seed_for(index))),
             index: number,
-            post: Arc::clone(node.pubsub.push_queue(index)),
-            local: RefCell::default(),
-            nothing_due: Cell::new(UnixMillis(i64::MIN)),
-            evictable: RefCell::default(),
+            push_queue: Arc::clone(node.pubsub.push_queue(index)),
+            subscribers: RefCell::default(),
+            nothing_due_at: Cell::new(UnixMillis(i64::MIN)),
+            eviction_pool: RefCell::default(),
             pool: RefCell::default(),
-            unwritten: Cell::default(),
+            deferred_replies: Cell::default(),
             pending_replies: PendingReplyCount::default(),
             yielding: Cell::default(),
             slices: Cell::default(),
-            held: held_replies::ReplyWaiters::new(number),
+            reply_waiters: held_replies::ReplyWaiters::new(number),
             staged: Staged::default(),
-            replies: RefCell::default(),
+            reply_pool: RefCell::default(),
             interpreters: InterpreterPool::default(),
             node: node.clone(),
         })
     }
 
-    /// Lends a set of buffers, all empty.
-    pub(crate) fn lend(self: &Rc<Self>) -> PooledScratch {
+    /// Takes a set of empty buffers from the pool.
+    pub(crate) fn take_scratch(self: &Rc<Self>) -> PooledScratch {
         let scratch = self.pool.borrow_mut().pop().unwrap_or_else(|| {
             Box::new(Scratch {
                 read: Vec::with_capacity(READ_BYTES),
@@ -196,7 +196,7 @@ impl Worker {
 
     /// Returns a buffer from [`PooledScratch::take_replies`] to the pool.
     pub(crate) fn recycle_replies(&self, mut replies: Vec<u8>) {
-        let mut reply_pool = self.replies.borrow_mut();
+        let mut reply_pool = self.reply_pool.borrow_mut();
         if reply_pool.len() < REPLY_POOL_MAX {
             replies.clear();
             reply_pool.push(replies);
@@ -214,9 +214,9 @@ impl Worker {
             }
         }
         self.stats.parked.add(1);
-        let begun = clock::boot_now();
+        let started_at = clock::boot_now();
         let mut wait = std::pin::pin!(keyspace.lock(slot));
-        let held = std::future::poll_fn(|context| {
+        let guards = std::future::poll_fn(|context| {
             let inside = self.participant.enter();
             match wait.as_mut().poll(context) {
                 Poll::Ready(guard) => Poll::Ready((inside, guard)),
@@ -224,18 +224,18 @@ impl Worker {
             }
         })
         .await;
-        let ms = clock::boot_now().since(begun).0;
+        let ms = clock::boot_now().since(started_at).0;
         if ms > 0 {
             self.node.observe.record_latency(&self.node.live.load().settings, "slot-wait", ms);
         }
-        held
+        guards
     }
 }
 
 impl PooledScratch {
     /// Takes the reply buffer, so that the other buffers can be returned.
     pub(crate) fn take_replies(&mut self) -> Vec<u8> {
-        let empty = self.worker.replies.borrow_mut().pop().unwrap_or_default();
+        let empty = self.worker.reply_pool.borrow_mut().pop().unwrap_or_default();
         std::mem::replace(self.reply.buffer_mut(), empty)
     }
 }
@@ -243,19 +243,19 @@ impl PooledScratch {
 impl Deref for PooledScratch {
     type Target = Scratch;
     fn deref(&self) -> &Scratch {
-        self.scratch.as_ref().expect("the buffers are here until the drop")
+        self.scratch.as_ref().expect("present until drop")
     }
 }
 
 impl DerefMut for PooledScratch {
     fn deref_mut(&mut self) -> &mut Scratch {
-        self.scratch.as_mut().expect("the buffers are here until the drop")
+        self.scratch.as_mut().expect("present until drop")
     }
 }
 
 impl Drop for PooledScratch {
     fn drop(&mut self) {
-        let mut scratch = self.scratch.take().expect("the buffers are here until the drop");
+        let mut scratch = self.scratch.take().expect("present until drop");
         let mut pool = self.worker.pool.borrow_mut();
         // Do not pool a set whose read buffer was taken.
         if pool.len() >= SCRATCH_POOL_MAX || scratch.read.capacity() < READ_BYTES {

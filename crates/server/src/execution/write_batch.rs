@@ -13,7 +13,7 @@ use slotward_types::Slot;
 use smallvec::SmallVec;
 
 use crate::execution::execute::ExecutionContext;
-use crate::execution::prepare::GROUP;
+use crate::execution::prepare::PREFETCH_GROUP;
 
 /// Larger commands are appended immediately, to keep the log's lock hold times short.
 const COMMAND_BYTES_MAX: usize = 1 << 10;
@@ -30,11 +30,11 @@ struct Writes {
     /// blocked clients come from other buffers.
     input_range: (usize, usize),
     /// The current command's slot has staged writes.
-    is_in_slot: bool,
+    slot_has_writes: bool,
     /// The slot and input range of each staged command.
-    commands: SmallVec<[(Slot, Range<usize>); GROUP]>,
+    commands: SmallVec<[(Slot, Range<usize>); PREFETCH_GROUP]>,
     /// The locked slots, except the current command's.
-    held: SmallVec<[(Slot, Locked<'static>); GROUP]>,
+    held: SmallVec<[(Slot, Locked<'static>); PREFETCH_GROUP]>,
 }
 
 impl Staged {
@@ -44,28 +44,28 @@ impl Staged {
     }
 
     /// Starts the command at `input_range`. Returns its slot's lock if staged writes hold it; give
-    /// it back with [`Staged::keep`].
+    /// it back with [`Staged::keep_lock`].
     #[inline]
-    pub(crate) fn take(&self, slot: Slot, input_range: (usize, usize)) -> Option<Locked<'static>> {
+    pub(crate) fn take_lock(&self, slot: Slot, input_range: (usize, usize)) -> Option<Locked<'static>> {
         let writes = &mut *self.0.borrow_mut();
         writes.input_range = input_range;
         let index = writes.held.iter().position(|(held, _)| *held == slot)?;
-        writes.is_in_slot = true;
+        writes.slot_has_writes = true;
         Some(writes.held.swap_remove(index).1)
     }
 
     /// Whether the current command's slot has staged writes.
     #[inline]
-    pub(crate) fn is_in_slot(&self) -> bool {
-        self.0.borrow().is_in_slot
+    pub(crate) fn slot_has_writes(&self) -> bool {
+        self.0.borrow().slot_has_writes
     }
 
     /// Keeps the last command's slot locked if it has staged writes.
     #[inline]
-    pub(crate) fn keep(&self, slot: Slot, locked: Locked<'static>) {
+    pub(crate) fn keep_lock(&self, slot: Slot, locked: Locked<'static>) {
         let writes = &mut *self.0.borrow_mut();
         writes.input_range = (0, 0);
-        if std::mem::take(&mut writes.is_in_slot) {
+        if std::mem::take(&mut writes.slot_has_writes) {
             writes.held.push((slot, locked));
         }
     }
@@ -82,7 +82,7 @@ impl Staged {
             return false;
         }
         writes.commands.push((slot, from..to));
-        writes.is_in_slot = true;
+        writes.slot_has_writes = true;
         true
     }
 }
@@ -126,6 +126,6 @@ impl ExecutionContext<'_> {
         }
         writes.commands.clear();
         writes.held.clear();
-        writes.is_in_slot = false;
+        writes.slot_has_writes = false;
     }
 }

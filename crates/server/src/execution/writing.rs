@@ -38,28 +38,28 @@ pub(crate) async fn finish_batch(
     worker: &Rc<Worker>,
     stream: &Stream,
     conn: &mut Conn,
-    mut lent: PooledScratch,
+    mut scratch: PooledScratch,
 ) -> Result<(), CloseReason> {
     // Pending push messages follow the replies. While blocked, leave them queued so that they stay
     // ordered with the reply.
-    if conn.mailbox.has_mail() && conn.blocked.is_none() {
-        conn.mailbox.move_to(lent.reply.buffer_mut());
+    if conn.mailbox.has_messages() && conn.blocked.is_none() {
+        conn.mailbox.drain_into(scratch.reply.buffer_mut());
     }
-    if lent.reply.is_empty() || lent.reply.len() > DEFERRED_BYTES_MAX {
-        write(worker, stream, conn, lent.reply.as_bytes(), WriteTiming::Immediately).await?;
-        drop(lent);
+    if scratch.reply.is_empty() || scratch.reply.len() > DEFERRED_BYTES_MAX {
+        write(worker, stream, conn, scratch.reply.as_bytes(), WriteTiming::Immediately).await?;
+        drop(scratch);
         return output_buffer::apply_backpressure(worker, stream, conn).await;
     }
-    let replies = lent.take_replies();
-    drop(lent);
-    worker.unwritten.update(|count| count + 1);
+    let replies = scratch.take_replies();
+    drop(scratch);
+    worker.deferred_replies.update(|count| count + 1);
     // The ring defers to the end of the round by itself, but waking log readers should be deferred
     // too.
     if !matches!(stream, Stream::Ring(_)) || worker.node.replication.wants_writes() {
         RoundEnd::default().await;
     }
     let written = write(worker, stream, conn, &replies, WriteTiming::RoundEnd).await;
-    worker.unwritten.update(|count| count - 1);
+    worker.deferred_replies.update(|count| count - 1);
     written?;
     worker.recycle_replies(replies);
     output_buffer::apply_backpressure(worker, stream, conn).await
@@ -78,13 +78,13 @@ pub(crate) async fn write(
     let node = &worker.node;
     node.replication.wake();
     let awaited = conn.awaited_offset(node);
-    if node.aof.holds(node.replication.offset()) && !replies.is_empty() {
+    if node.aof.holds_replies(node.replication.offset()) && !replies.is_empty() {
         // Boxed to keep the connection's future small.
         Box::pin(node.aof.wait_until_released(worker, conn.last_write)).await?;
     }
     // Kept until the replies are with the kernel.
     let pending = conn.pending_replies.take();
-    let made_in = pending.as_ref().map(|pending| pending.made_in);
+    let reply_role = pending.as_ref().map(|pending| pending.role);
     if replies.is_empty() {
         return Ok(());
     }
@@ -92,29 +92,29 @@ pub(crate) async fn write(
     let replies = match awaited {
         Some(reply_offset) => {
             confirmed =
-                Box::pin(in_sync::confirmed(worker, reply_offset, made_in, replies)).await?;
+                Box::pin(in_sync::wait_confirmed(worker, reply_offset, reply_role, replies)).await?;
             &*confirmed
         }
         None => replies,
     };
-    if made_in.is_some_and(|made_in| !node.role.may_reply(made_in)) {
+    if reply_role.is_some_and(|reply_role| !node.role.may_reply(reply_role)) {
         return Err(CloseReason::Dropped);
     }
     let stats = &worker.stats;
     stats.writes.add(1);
     if conn.output_buffer.is_some() || replies.len() > DEFERRED_BYTES_MAX {
-        let limit = node.live.load().output.hard_bytes;
+        let limit = node.live.load().output_limit.hard_bytes;
         if limit > 0 && replies.len() as u64 > limit {
             conn.client.kill_for_output_limit(&node.stats, "a reply exceeds the limit");
             return Err(CloseReason::Closed);
         }
     }
     if conn.output_buffer.is_some() {
-        return output_buffer::enqueue(worker, stream, conn, replies, made_in);
+        return output_buffer::enqueue(worker, stream, conn, replies, reply_role);
     }
     let written = match stream {
         Stream::Ring(socket) if timing == WriteTiming::RoundEnd => {
-            socket.write_in_round(replies).await
+            socket.write_batched(replies).await
         }
         _ => stream.try_write(replies),
     };
@@ -126,7 +126,7 @@ pub(crate) async fn write(
     stats.bytes_out.add(written as u64);
     conn.client.bytes_out.add(written as u64);
     match written < replies.len() {
-        true => output_buffer::enqueue(worker, stream, conn, &replies[written..], made_in),
+        true => output_buffer::enqueue(worker, stream, conn, &replies[written..], reply_role),
         false => Ok(()),
     }
 }
@@ -138,10 +138,10 @@ pub(crate) async fn deliver_pushes(
     conn: &Conn,
 ) -> Result<(), CloseReason> {
     let mailbox = &conn.mailbox;
-    while mailbox.has_mail() {
+    while mailbox.has_messages() {
         let written = {
-            let mut lent = worker.lend();
-            let bytes = lent.reply.buffer_mut();
+            let mut scratch = worker.take_scratch();
+            let bytes = scratch.reply.buffer_mut();
             mailbox.copy_to(bytes, REPLY_FLUSH_BYTES);
             stream.try_write(bytes)
         };

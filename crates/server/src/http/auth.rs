@@ -6,13 +6,13 @@ use crate::node::Node;
 use crate::services::acl::HttpLogin;
 
 /// Checks that the request's user may run `INFO`.
-pub(super) fn admit(node: &Node, request: &Request) -> Result<(), AccessDenied> {
+pub(super) fn authorize(node: &Node, request: &Request) -> Result<(), AccessDenied> {
     let live = node.live.load();
     let settings = &live.settings;
     let account = match &request.credentials {
         Some(credentials) => {
             let user =
-                if credentials.user.is_empty() { slotward_acl::DEFAULT } else { &credentials.user };
+                if credentials.user.is_empty() { slotward_acl::DEFAULT_USER } else { &credentials.user };
             let login = HttpLogin { from: request.peer, user, password: &credentials.password };
             let account = node.acl.log_in(&login, settings);
             account.ok_or(AccessDenied::Unauthenticated(

@@ -34,7 +34,7 @@ impl CheckResult {
 
 /// The node state that health checks depend on.
 #[derive(Debug, Clone)]
-pub(super) struct Condition {
+pub(super) struct HealthState {
     /// Loading progress in percent, while loading.
     loading: Option<f64>,
     /// Whether the node is managed by sentinels but in no shard.
@@ -42,36 +42,36 @@ pub(super) struct Condition {
     /// Whether the node is a master.
     master: bool,
     /// Whether it holds a valid lease.
-    leased: bool,
+    has_lease: bool,
     /// Whether its replication link is up.
-    linked: bool,
+    link_up: bool,
     /// An upper bound on its data's staleness; `None` before the first sync.
-    age: Option<Millis>,
+    staleness: Option<Millis>,
 }
 
 /// Samples the node's current state.
-pub(super) fn of(node: &Node) -> Condition {
-    let (word, map) = (node.role.load(), node.slot_map.load());
+pub(super) fn sample(node: &Node) -> HealthState {
+    let (role, map) = (node.role.load(), node.slot_map.load());
     let shard = map.me().and_then(|me| map.topology().shard_of(me));
-    Condition {
+    HealthState {
         loading: node.loading.is_active().then(|| node.loading.current().fraction_done() * 100.0),
-        unassigned: word.is_managed() && shard.is_none(),
-        master: word.is_master(),
-        leased: node.role.holds_lease(word),
-        linked: node.replication.is_in_sync(),
-        age: node.replication.age(),
+        unassigned: role.is_managed() && shard.is_none(),
+        master: role.is_master(),
+        has_lease: node.role.holds_lease(role),
+        link_up: node.replication.is_link_up(),
+        staleness: node.replication.data_age(),
     }
 }
 
-impl Condition {
+impl HealthState {
     /// Whether clients may be sent here.
     pub(super) fn ready(&self) -> CheckResult {
         if let Some(percent) = self.loading {
             return CheckResult::fail(format!("loading data: {percent:.0} %"));
         }
         match self {
-            Condition { unassigned: true, .. } => CheckResult::fail("in no shard yet"),
-            Condition { master: false, age: None, .. } => {
+            HealthState { unassigned: true, .. } => CheckResult::fail("in no shard yet"),
+            HealthState { master: false, staleness: None, .. } => {
                 CheckResult::fail("the initial sync with the master has not finished")
             }
             _ => CheckResult::pass("ready"),
@@ -81,30 +81,30 @@ impl Condition {
     /// Whether writes may be sent here.
     pub(super) fn master(&self) -> CheckResult {
         match self {
-            Condition { master: false, .. } => CheckResult::fail("not a master"),
-            Condition { loading: Some(_), .. } => {
+            HealthState { master: false, .. } => CheckResult::fail("not a master"),
+            HealthState { loading: Some(_), .. } => {
                 CheckResult::fail("a master that is loading data")
             }
-            Condition { leased: false, .. } => CheckResult::fail("a master without a lease"),
+            HealthState { has_lease: false, .. } => CheckResult::fail("a master without a lease"),
             _ => CheckResult::pass("master"),
         }
     }
 
     /// Whether replica reads may be sent here. `lag` is the maximum staleness.
     pub(super) fn replica(&self, lag: Option<&str>) -> CheckResult {
-        let Some(limit_ms) = lag.map_or(Some(u64::MAX), milliseconds) else {
+        let Some(limit_ms) = lag.map_or(Some(u64::MAX), parse_millis) else {
             let reason = "lag must be a duration: 500ms, 2s, 1m";
             return CheckResult { status: Status::BAD_REQUEST, reason: reason.to_owned() };
         };
         match self {
-            Condition { master: true, .. } => CheckResult::fail("not a replica"),
-            Condition { loading: Some(_), .. } => {
+            HealthState { master: true, .. } => CheckResult::fail("not a replica"),
+            HealthState { loading: Some(_), .. } => {
                 CheckResult::fail("a replica that is loading data")
             }
-            Condition { linked: false, .. } => {
+            HealthState { link_up: false, .. } => {
                 CheckResult::fail("a replica without a link to its master")
             }
-            Condition { age: Some(Millis(age_ms)), .. } if *age_ms > limit_ms => {
+            HealthState { staleness: Some(Millis(age_ms)), .. } if *age_ms > limit_ms => {
                 CheckResult::fail(format!("a replica with data that may be {age_ms} ms old"))
             }
             _ => CheckResult::pass("replica"),
@@ -112,7 +112,7 @@ impl Condition {
     }
 }
 
-fn milliseconds(text: &str) -> Option<u64> {
+fn parse_millis(text: &str) -> Option<u64> {
     let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let factor = match &text[digits.len()..] {
         "ms" => 1,
@@ -127,30 +127,30 @@ fn milliseconds(text: &str) -> Option<u64> {
 mod tests {
     use super::*;
 
-    const MASTER: Condition = Condition {
+    const MASTER: HealthState = HealthState {
         loading: None,
         unassigned: false,
         master: true,
-        leased: true,
-        linked: false,
-        age: None,
+        has_lease: true,
+        link_up: false,
+        staleness: None,
     };
-    const REPLICA: Condition =
-        Condition { master: false, linked: true, age: Some(Millis(700)), ..MASTER };
+    const REPLICA: HealthState =
+        HealthState { master: false, link_up: true, staleness: Some(Millis(700)), ..MASTER };
 
     #[test]
     fn check_results_for_each_state() {
         let loading = Some(45.0);
         for (reason, condition, want) in [
             ("a master", MASTER, [200, 200, 503]),
-            ("that lost its lease", Condition { leased: false, ..MASTER }, [200, 503, 503]),
-            ("that loads", Condition { loading, ..MASTER }, [503, 503, 503]),
+            ("that lost its lease", HealthState { has_lease: false, ..MASTER }, [200, 503, 503]),
+            ("that loads", HealthState { loading, ..MASTER }, [503, 503, 503]),
             ("a replica", REPLICA, [200, 503, 200]),
-            ("whose master is gone", Condition { linked: false, ..REPLICA }, [200, 503, 503]),
-            ("that is new", Condition { linked: false, age: None, ..REPLICA }, [503, 503, 503]),
+            ("whose master is gone", HealthState { link_up: false, ..REPLICA }, [200, 503, 503]),
+            ("that is new", HealthState { link_up: false, staleness: None, ..REPLICA }, [503, 503, 503]),
             (
                 "that is not in a shard",
-                Condition { unassigned: true, linked: false, age: None, ..REPLICA },
+                HealthState { unassigned: true, link_up: false, staleness: None, ..REPLICA },
                 [503, 503, 503],
             ),
         ] {

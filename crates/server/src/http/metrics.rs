@@ -32,17 +32,17 @@ impl Metrics {
     /// Returns the metrics, from the cache if it is fresh.
     pub(super) async fn respond(&self, node: &Arc<Node>) -> Response {
         // Concurrent requests wait for one refresh.
-        let mut last = self.0.lock().await;
-        if let Some(text) = last.as_ref().filter(|text| Instant::now() < text.expires_at) {
+        let mut cache = self.0.lock().await;
+        if let Some(text) = cache.as_ref().filter(|text| Instant::now() < text.expires_at) {
             return Response::ok(slotward_metrics::CONTENT_TYPE, text.text.clone());
         }
         let (sender, receiver) = oneshot::channel();
         let task_node = Arc::clone(node);
         node.spawn_on_applier(move |_| async move {
-            let begun = Instant::now();
+            let started = Instant::now();
             let sections = ["everything", slotward_metrics::SECTION].map(str::to_owned);
             // The request may have been cancelled.
-            let _ = sender.send((info::render(&task_node, &sections), begun.elapsed()));
+            let _ = sender.send((info::render(&task_node, &sections), started.elapsed()));
         });
         let Ok(Ok((info, collect_time))) = tokio::time::timeout(COLLECT_TIMEOUT, receiver).await
         else {
@@ -51,12 +51,12 @@ impl Metrics {
                 "the node is busy or shutting down",
             );
         };
-        let begun = Instant::now();
+        let started = Instant::now();
         let text = slotward_metrics::node(&info, clock::unix_now().0 as f64 / 1000.0).render();
         let text = Bytes::from(text);
         let now = Instant::now();
-        let expires_at = now + (collect_time + (now - begun)) * CACHE_TTL_FACTOR;
-        *last = Some(CachedMetrics { text: text.clone(), expires_at });
+        let expires_at = now + (collect_time + (now - started)) * CACHE_TTL_FACTOR;
+        *cache = Some(CachedMetrics { text: text.clone(), expires_at });
         Response::ok(slotward_metrics::CONTENT_TYPE, text)
     }
 }

@@ -35,7 +35,7 @@ struct Http {
 #[derive(Default)]
 struct HttpThread {
     thread: Option<Handle>,
-    loops: Vec<AbortHandle>,
+    accept_loops: Vec<AbortHandle>,
 }
 
 /// Serves the configured port, and rebinds when the settings change.
@@ -60,25 +60,25 @@ fn console(node: &Node) -> Console {
     let host = host.into_iter().next().unwrap_or_else(|| "127.0.0.1".to_owned());
     let (port, security) = match settings.port {
         0 => {
-            let rules = Arc::clone(&node.security.rules);
+            let rules = Arc::clone(&node.security.tls);
             (settings.tls_port, slotward_console::Security::Server(rules))
         }
-        port => (port, slotward_console::Security::Clear),
+        port => (port, slotward_console::Security::Plaintext),
     };
     Console::new(slotward_console::Options {
         seeds: vec![format!("{host}:{port}")],
         security,
         sentinel_password: Vec::new(),
         // The `Site` implementation has already enforced protected mode.
-        open: true,
+        allow_remote: true,
         login: None,
-        page: None,
+        assets_dir: None,
     })
 }
 
 fn open(site: &Arc<Http>, serving: &mut HttpThread, settings: &Settings) -> anyhow::Result<()> {
     // Close first: the new addresses may overlap the old ones.
-    tls::close(&std::mem::take(&mut serving.loops));
+    tls::close(&std::mem::take(&mut serving.accept_loops));
     if settings.http_port == 0 {
         return Ok(());
     }
@@ -91,7 +91,7 @@ fn open(site: &Arc<Http>, serving: &mut HttpThread, settings: &Settings) -> anyh
     for listener in listeners {
         let listener = tokio::net::TcpListener::from_std(listener)?;
         let accepting = thread.spawn(slotward_http::serve(Arc::clone(site), listener));
-        serving.loops.push(accepting.abort_handle());
+        serving.accept_loops.push(accepting.abort_handle());
     }
     tracing::info!(
         "metrics, health and the console are served over HTTP (port {})",
@@ -108,10 +108,10 @@ impl Site for Http {
     /// Mirrors the client ports: `port` enables plaintext, and `tls-port` enables TLS.
     fn security(&self) -> Security {
         let live = self.node.live.load();
-        let secured = live.settings.tls_port != 0;
+        let has_tls = live.settings.tls_port != 0;
         Security {
-            tls: secured.then(|| Arc::clone(&self.node.security.rules)),
-            plain: !secured || live.settings.port != 0,
+            tls: has_tls.then(|| Arc::clone(&self.node.security.tls)),
+            allows_plaintext: !has_tls || live.settings.port != 0,
         }
     }
 
@@ -121,7 +121,7 @@ impl Site for Http {
 
     fn allows_peer(&self, peer: IpAddr) -> bool {
         !self.node.live.load().settings.protected_mode
-            || !self.node.acl.is_open()
+            || !self.node.acl.is_default_nopass()
             || peer.is_loopback()
     }
 
@@ -139,6 +139,6 @@ impl Site for Http {
     }
 
     fn authorize(&self, request: &Request) -> Result<(), AccessDenied> {
-        auth::admit(&self.node, request)
+        auth::authorize(&self.node, request)
     }
 }

@@ -15,7 +15,7 @@ pub(super) const ROUTES: &[Route<Http>] = &[
     Route {
         path: "/console/*",
         access: Access::Console,
-        handler: |http, request| Box::pin(http.console.answer(request)),
+        handler: |http, request| Box::pin(http.console.handle(request)),
     },
     Route {
         path: "/health",
@@ -25,18 +25,18 @@ pub(super) const ROUTES: &[Route<Http>] = &[
     Route {
         path: "/health/ready",
         access: Access::Public,
-        handler: |http, _| health_response(http, health::of(&http.node).ready()),
+        handler: |http, _| health_response(http, health::sample(&http.node).ready()),
     },
     Route {
         path: "/health/master",
         access: Access::Public,
-        handler: |http, _| health_response(http, health::of(&http.node).master()),
+        handler: |http, _| health_response(http, health::sample(&http.node).master()),
     },
     Route {
         path: "/health/replica",
         access: Access::Public,
         handler: |http, request| {
-            health_response(http, health::of(&http.node).replica(request.query_param("lag")))
+            health_response(http, health::sample(&http.node).replica(request.query_param("lag")))
         },
     },
 ];

@@ -100,8 +100,8 @@ impl ConflictRetry {
 
     /// Whether to retry after this error. Sleeps first, so that this node can learn of the
     /// conflicting change.
-    pub(crate) async fn should_retry(&self, refusal: &ClusterChangeError) -> bool {
-        if !refusal.is_conflict || Instant::now() >= self.0 {
+    pub(crate) async fn should_retry(&self, error: &ClusterChangeError) -> bool {
+        if !error.is_conflict || Instant::now() >= self.0 {
             return false;
         }
         tokio::time::sleep(CONFLICT_RETRY_INTERVAL).await;

@@ -34,7 +34,7 @@ pub(crate) struct LiveSettings {
     /// Whether replies wait for the in-sync set, unless the connection overrides this.
     pub(crate) in_sync: bool,
     /// The output buffer limit of normal clients.
-    pub(crate) output: BufferLimit,
+    pub(crate) output_limit: BufferLimit,
 }
 
 impl LiveSettings {
@@ -45,14 +45,14 @@ impl LiveSettings {
             replayed: DataSettings { string_bytes_max: data.stored_bytes_max(), ..data.clone() },
             data,
             limits: Limits {
-                bulk_bytes_max: bytes(settings.proto_max_bulk_len),
+                bulk_bytes_max: to_usize(settings.proto_max_bulk_len),
                 ..Limits::default()
             },
             log_thresholds: LogThresholds::of(&settings),
             tracks_latency: settings.latency_tracking,
-            client_memory_max: settings.maxmemory_clients.of(settings.maxmemory),
+            client_memory_max: settings.maxmemory_clients.to_bytes(settings.maxmemory),
             in_sync: settings.write_acks == "insync",
-            output: settings.client_output_buffer_limit.normal,
+            output_limit: settings.client_output_buffer_limit.normal,
             settings,
         }
     }
@@ -63,31 +63,31 @@ pub(crate) fn database_count(settings: &Settings) -> u32 {
     if settings.cluster_enabled { settings.cluster_databases } else { settings.databases }
 }
 
-fn bytes(number: u64) -> usize {
+fn to_usize(number: u64) -> usize {
     usize::try_from(number).unwrap_or(usize::MAX)
 }
 
 fn data_settings(settings: &Settings) -> DataSettings {
     DataSettings {
         limits: EncodingLimits {
-            hash_max_listpack_entries: bytes(settings.hash_max_listpack_entries),
-            hash_max_listpack_value: bytes(settings.hash_max_listpack_value),
-            set_max_intset_entries: bytes(settings.set_max_intset_entries),
-            set_max_listpack_entries: bytes(settings.set_max_listpack_entries),
-            set_max_listpack_value: bytes(settings.set_max_listpack_value),
-            zset_max_listpack_entries: bytes(settings.zset_max_listpack_entries),
-            zset_max_listpack_value: bytes(settings.zset_max_listpack_value),
+            hash_max_listpack_entries: to_usize(settings.hash_max_listpack_entries),
+            hash_max_listpack_value: to_usize(settings.hash_max_listpack_value),
+            set_max_intset_entries: to_usize(settings.set_max_intset_entries),
+            set_max_listpack_entries: to_usize(settings.set_max_listpack_entries),
+            set_max_listpack_value: to_usize(settings.set_max_listpack_value),
+            zset_max_listpack_entries: to_usize(settings.zset_max_listpack_entries),
+            zset_max_listpack_value: to_usize(settings.zset_max_listpack_value),
             list_max_listpack_size: settings.list_max_listpack_size.into(),
             list_compress_depth: settings.list_compress_depth as usize,
-            stream_node_max_bytes: bytes(settings.stream_node_max_bytes),
-            stream_node_max_entries: bytes(settings.stream_node_max_entries),
+            stream_node_max_bytes: to_usize(settings.stream_node_max_bytes),
+            stream_node_max_entries: to_usize(settings.stream_node_max_entries),
         },
-        string_bytes_max: bytes(settings.proto_max_bulk_len),
-        hll_sparse_bytes_max: bytes(settings.hll_sparse_max_bytes),
+        string_bytes_max: to_usize(settings.proto_max_bulk_len),
+        hll_sparse_bytes_max: to_usize(settings.hll_sparse_max_bytes),
         notify: pubsub::classes(settings),
         databases: u16::try_from(database_count(settings)).unwrap_or(u16::MAX),
         cluster_enabled: settings.cluster_enabled,
-        counts_accesses: settings.maxmemory_policy.ends_with("lfu"),
+        is_lfu: settings.maxmemory_policy.ends_with("lfu"),
         lazy_free: LazyFree {
             expire: settings.lazyfree_lazy_expire,
             server_del: settings.lazyfree_lazy_server_del,
@@ -95,9 +95,9 @@ fn data_settings(settings: &Settings) -> DataSettings {
             eviction: settings.lazyfree_lazy_eviction,
         },
         sketches: SketchDefaults {
-            bloom_error: settings.bf_error_rate.0,
+            bloom_error_rate: settings.bf_error_rate.0,
             bloom_capacity: settings.bf_initial_size,
-            bloom_growth: settings.bf_expansion_factor,
+            bloom_expansion: settings.bf_expansion_factor,
             cuckoo: CuckooParams {
                 capacity: settings.cf_initial_size,
                 bucket_size: u8::try_from(settings.cf_bucket_size).unwrap_or(u8::MAX),

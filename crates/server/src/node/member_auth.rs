@@ -40,18 +40,18 @@ impl Node {
             passwords,
             is_restricted: has_secret || !self.acl.grants_everything(b""),
             mode: Mode::named(settings.cluster_auth),
-            protected_mode: settings.protected_mode && self.acl.is_open() && !settings.tls_cluster,
+            protected_mode: settings.protected_mode && self.acl.is_default_nopass() && !settings.tls_cluster,
         });
     }
 
     /// Connects to a node of the topology and verifies its identity.
     pub(crate) async fn connect_member(
         &self,
-        secured: bool,
+        use_tls: bool,
         host: &str,
         port: u16,
     ) -> io::Result<Stream> {
-        self.verify_member(self.connect(secured, host, port).await?, host, port).await
+        self.verify_member(self.connect(use_tls, host, port).await?, host, port).await
     }
 
     /// Fails if authentication is enforced and the peer is not the node that has registered this address.
@@ -72,7 +72,7 @@ impl Node {
             let challenge = Challenge::new(keyring, node.id.as_bytes());
             let reply =
                 client.request(&[&b"SLOTWARD"[..], b"IDENTIFY", &challenge.request]).await?;
-            if reply.as_bytes().is_some_and(|proof| challenge.is_met_by(proof)) {
+            if reply.as_bytes().is_some_and(|proof| challenge.verify(proof)) {
                 return Ok(client.into_parts().0);
             }
         }

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use slotward_client::RespClient;
-use slotward_commands::Removal;
+use slotward_commands::Expiration;
 use slotward_config::{Config, Settings};
 use slotward_keyspace::{Db, ExpiredFields, ExpiryPolicy, Keyspace};
 use slotward_topology::SlotMap;
@@ -98,7 +98,7 @@ pub(crate) struct Node {
     /// Role, epoch and lease.
     pub(crate) role: RoleView,
     /// Slots served without consulting the slot map.
-    pub(crate) served: ServedSlots,
+    pub(crate) served_slots: ServedSlots,
     /// Slots in the `MIGRATING` or `IMPORTING` state.
     pub(crate) open_slots: OpenSlots,
     /// Slot moves in progress.
@@ -135,16 +135,16 @@ pub(crate) struct Node {
     pub(crate) expiry: ExpiryCursor,
     /// Expiry of keys that clients wrote to a replica.
     pub(crate) replica_expiry: ReplicaExpiry,
-    /// The log, the replicas, the master.
+    /// Replication state: the log, the replicas and the master link.
     pub(crate) replication: Replication,
     /// The control plane, once it runs.
     pub(crate) control: OnceLock<ControlHandle>,
-    /// The sentinels of this node; held while that changes.
+    /// This node's sentinel group. The lock is held while the group changes.
     pub(crate) sentinel_group: tokio::sync::Mutex<Option<SentinelGroup>>,
     /// The embedded sentinel.
-    pub(crate) hosting: SentinelHost,
+    pub(crate) sentinel_host: SentinelHost,
     /// Lets the sentinels monitoring this node discover each other.
-    pub(crate) meeting: SentinelHellos,
+    pub(crate) sentinel_hellos: SentinelHellos,
     /// Shutdown state.
     pub(crate) shutdown: Shutdown,
     /// Whether active expiry is enabled (`DEBUG SET-ACTIVE-EXPIRE`).
@@ -172,7 +172,7 @@ pub(crate) struct Node {
     /// Peak memory usage.
     pub(crate) memory_peak: Peak,
     /// The client listeners.
-    pub(crate) listening: ListenSockets,
+    pub(crate) listen_sockets: ListenSockets,
     /// The HTTP listener for metrics and health checks.
     pub(crate) http_port: HttpPort,
     /// The runtime that accepts connections, once started.
@@ -215,7 +215,7 @@ pub(crate) struct NodeParams {
     pub(crate) config_file: String,
     /// The number of workers.
     pub(crate) workers: usize,
-    /// Random bits: for hashing, for ids.
+    /// Random seed for hashing and IDs.
     pub(crate) seed: [u64; 4],
     /// The initial slot ownership.
     pub(crate) slot_map: SlotMap,
@@ -256,7 +256,7 @@ impl Node {
             search: Search::new(keyspace, lazy_free.clone(), seed[3]),
             lazy_free,
             role: RoleView::new(managed),
-            served: ServedSlots::new(!settings.cluster_enabled),
+            served_slots: ServedSlots::new(!settings.cluster_enabled),
             open_slots: OpenSlots::default(),
             moves: Moves::default(),
             slot_map: ArcSwap::from_pointee(params.slot_map),
@@ -280,8 +280,8 @@ impl Node {
             control: OnceLock::new(),
             sentinel_group: tokio::sync::Mutex::new(params.sentinel_group),
             set_log_level: params.host.set_log_level,
-            hosting: SentinelHost::new(params.host.sentinel),
-            meeting: SentinelHellos::default(),
+            sentinel_host: SentinelHost::new(params.host.sentinel),
+            sentinel_hellos: SentinelHellos::default(),
             shutdown: Shutdown::default(),
             active_expiry: AtomicBool::new(true),
             timers_paused: AtomicBool::new(false),
@@ -297,7 +297,7 @@ impl Node {
             memory_peak: Peak::default(),
             memory_overhead: AtomicI64::new(0),
             memory_measured_at: AtomicU64::new(0),
-            listening: ListenSockets::default(),
+            listen_sockets: ListenSockets::default(),
             http_port: HttpPort::default(),
             accept_runtime: OnceLock::new(),
             workers: OnceLock::new(),
@@ -307,13 +307,13 @@ impl Node {
     }
 
     fn into_shared(self) -> Arc<Node> {
-        self.listen_to_keys();
+        self.register_key_listeners();
         self.measure_memory();
         Arc::new(self)
     }
 
     /// Subscribes client tracking and search indexing to key changes.
-    fn listen_to_keys(&self) {
+    fn register_key_listeners(&self) {
         self.keyspace.set_listener(self.tracking.clone());
         self.keyspace.set_observer(self.search.clone());
     }
@@ -329,11 +329,11 @@ impl Node {
         self.workers.get().map_or(0, Vec::len)
     }
 
-    /// Sends a job to worker `turn`, modulo the number of workers.
-    pub(crate) fn send(&self, turn: usize, job: Job) {
+    /// Sends a job to worker `index`, modulo the number of workers.
+    pub(crate) fn send(&self, index: usize, job: Job) {
         let workers = self.workers.get().expect("the workers have started");
         // Inboxes close at shutdown; later jobs are dropped.
-        let _closed = workers[turn % workers.len()].send(job);
+        let _closed = workers[index % workers.len()].send(job);
     }
 
     /// Spawns a task on a worker's thread. It runs until completion or shutdown.
@@ -361,7 +361,7 @@ impl Node {
 
     /// Runs a task on each worker, and waits for all of them.
     async fn on_each_worker<F: Future<Output = ()> + 'static>(&self, task: fn(Rc<Worker>) -> F) {
-        let reached = (0..self.worker_count()).map(|worker| {
+        let receivers = (0..self.worker_count()).map(|worker| {
             let (sender, receiver) = tokio::sync::oneshot::channel();
             self.spawn_on(worker, move |worker| async move {
                 task(worker).await;
@@ -370,7 +370,7 @@ impl Node {
             });
             receiver
         });
-        for receiver in reached.collect::<Vec<_>>() {
+        for receiver in receivers.collect::<Vec<_>>() {
             let _ended = receiver.await;
         }
     }
@@ -400,20 +400,20 @@ impl Node {
     /// began.
     #[inline]
     pub(crate) fn expiry_policy(&self) -> ExpiryPolicy {
-        let word = self.role.load();
-        let paused = self.pause.of_data() != Paused::Nothing;
-        self.expiry_policy_of(word, self.role.holds_lease(word), paused)
+        let role = self.role.load();
+        let paused = self.pause.data_mode() != Paused::Nothing;
+        self.expiry_policy_of(role, self.role.holds_lease(role), paused)
     }
 
     /// Like [`Node::expiry_policy`], for callers that have already read the lease and pause state.
     #[inline]
     pub(crate) fn expiry_policy_of(
         &self,
-        word: RoleWord,
-        leased: bool,
+        role: RoleWord,
+        has_lease: bool,
         paused: bool,
     ) -> ExpiryPolicy {
-        if word.is_master() && leased && !paused {
+        if role.is_master() && has_lease && !paused {
             ExpiryPolicy::Delete
         } else {
             ExpiryPolicy::Hide
@@ -443,9 +443,9 @@ impl Node {
     }
 
     /// Like [`Node::propagate_expired`], but leaves replication to the caller.
-    pub(crate) fn take_expired(&self, db: &mut Db<'_>) -> Vec<Removal> {
+    pub(crate) fn take_expired(&self, db: &mut Db<'_>) -> Vec<Expiration> {
         let live = self.live.load();
-        let removed = slotward_commands::take_removals(db, live.data.lazy_free.expire);
+        let removed = slotward_commands::take_expirations(db, live.data.lazy_free.expire);
         // Keys that expire during loading are counted separately.
         if !removed.is_empty() && !self.loading.is_active() {
             self.stats.shared.on_removed(&removed);
@@ -467,17 +467,17 @@ impl Node {
 
     /// Whether this node, as master or replica, serves reads of the slot's keys and shard channels.
     pub(crate) fn may_read(&self, slot: Slot) -> bool {
-        self.served.contains(slot)
+        self.served_slots.contains(slot)
             || self.slot_map.load().route(slot, true, false) == slotward_topology::Route::Serve
     }
 
-    /// Connects to another server, under TLS if `secured`.
+    /// Connects to another server, over TLS if `use_tls`.
     ///
     /// # Errors
     /// If the connection or the TLS handshake fails.
-    pub(crate) async fn connect(&self, secured: bool, host: &str, port: u16) -> io::Result<Stream> {
+    pub(crate) async fn connect(&self, use_tls: bool, host: &str, port: u16) -> io::Result<Stream> {
         let source = self.live.load().settings.bind_source_addr.clone();
-        self.security.connect(&source, secured, (host, port)).await
+        self.security.connect(&source, use_tls, (host, port)).await
     }
 
     /// Wraps a connection to another node in a client, and authenticates with the inter-node
@@ -515,7 +515,7 @@ impl Node {
         self.keyspace.set_access_rule(eviction::access_rule(config.settings()));
         self.measure_memory();
         self.replication.on_settings(config.settings());
-        self.tracking.limit(config.settings().tracking_table_max_keys);
+        self.tracking.enforce_limit(config.settings().tracking_table_max_keys);
         self.evict_clients();
     }
 
@@ -532,18 +532,18 @@ impl Node {
     /// Estimates memory usage, including buffers: the tracked dataset size plus the last measured
     /// overhead.
     pub(crate) fn memory_estimate(&self) -> u64 {
-        let rest = self.memory_overhead.load(Ordering::Relaxed);
-        self.keyspace.memory_used().saturating_add_signed(rest)
+        let overhead = self.memory_overhead.load(Ordering::Relaxed);
+        self.keyspace.memory_used().saturating_add_signed(overhead)
     }
 
     /// Whether memory usage exceeds `limit`. Measures again before returning true, unless it did so
-    /// within `fresh_ms`, since measuring is slow.
-    pub(crate) fn exceeds_memory(&self, limit: u64, fresh_ms: u64) -> bool {
+    /// within `max_age_ms`, since measuring is slow.
+    pub(crate) fn exceeds_memory(&self, limit: u64, max_age_ms: u64) -> bool {
         if self.memory_estimate() <= limit {
             return false;
         }
         let now = clock::boot_now().0;
-        if now.saturating_sub(self.memory_measured_at.load(Ordering::Relaxed)) >= fresh_ms {
+        if now.saturating_sub(self.memory_measured_at.load(Ordering::Relaxed)) >= max_age_ms {
             self.memory_measured_at.store(now, Ordering::Relaxed);
             self.measure_memory();
         }
@@ -553,7 +553,7 @@ impl Node {
     /// Log bytes retained beyond the backlog for lagging replicas. They do not count towards
     /// eviction, which would only grow the log.
     pub(crate) fn replica_bytes(&self) -> u64 {
-        self.replication.bytes_beyond(self.live.load().settings.repl_backlog_size)
+        self.replication.bytes_beyond_backlog(self.live.load().settings.repl_backlog_size)
     }
 
     /// Measures the memory in use outside the dataset.

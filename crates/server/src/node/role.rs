@@ -12,28 +12,28 @@ use slotward_types::{Epoch, Millis, Slot};
 
 use crate::platform::clock;
 
-const MASTER: u64 = 1 << 63;
-const MANAGED: u64 = 1 << 62;
-const EPOCH: u64 = MANAGED - 1;
+const MASTER_BIT: u64 = 1 << 63;
+const MANAGED_BIT: u64 = 1 << 62;
+const EPOCH_MASK: u64 = MANAGED_BIT - 1;
 
 /// Role and epoch, packed into one atomic word. Equal words mean the same role in the same epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RoleWord(u64);
 
 impl RoleWord {
-    /// Whether the node is master (else it is a replica, or nothing yet).
+    /// Whether the node is master. Otherwise it is a replica or has no role yet.
     pub(crate) const fn is_master(self) -> bool {
-        self.0 & MASTER != 0
+        self.0 & MASTER_BIT != 0
     }
 
     /// Whether sentinels decide the role, so that a master needs a lease.
     pub(crate) const fn is_managed(self) -> bool {
-        self.0 & MANAGED != 0
+        self.0 & MANAGED_BIT != 0
     }
 
     /// The shard's epoch in which the node has this role.
     pub(crate) const fn epoch(self) -> Epoch {
-        Epoch(self.0 & EPOCH)
+        Epoch(self.0 & EPOCH_MASK)
     }
 }
 
@@ -49,7 +49,7 @@ impl RoleView {
     /// serves nothing until they do).
     pub(crate) fn new(managed: bool) -> Self {
         RoleView {
-            word: AtomicU64::new(if managed { MANAGED } else { MASTER }),
+            word: AtomicU64::new(if managed { MANAGED_BIT } else { MASTER_BIT }),
             lease_until: AtomicU64::new(if managed { 0 } else { u64::MAX }),
         }
     }
@@ -58,13 +58,13 @@ impl RoleView {
     /// Call inside the worker barrier, so that earlier commands have completed.
     pub(crate) fn manage(&self) {
         self.lease_until.store(0, Ordering::SeqCst);
-        self.word.store(MANAGED, Ordering::SeqCst);
+        self.word.store(MANAGED_BIT, Ordering::SeqCst);
     }
 
     /// Ends sentinel control of the role: a master no longer needs a lease. Call inside the worker
     /// barrier, after earlier commands have been replied to.
     pub(crate) fn release(&self, master: bool) {
-        self.word.store(if master { MASTER } else { 0 }, Ordering::SeqCst);
+        self.word.store(if master { MASTER_BIT } else { 0 }, Ordering::SeqCst);
         self.lease_until.store(u64::MAX, Ordering::SeqCst);
     }
 
@@ -82,12 +82,12 @@ impl RoleView {
     /// Epochs are per shard, so they can decrease when the node moves to another shard.
     pub(crate) fn set_role(&self, master: bool, epoch: Epoch) {
         let before = self.load();
-        assert!(epoch.0 <= EPOCH, "epoch {epoch} is out of range");
+        assert!(epoch.0 <= EPOCH_MASK, "epoch {epoch} is out of range");
         if before.is_managed() {
             self.lease_until.store(0, Ordering::SeqCst);
         }
-        let role = if master { MASTER } else { 0 };
-        self.word.store(role | (before.0 & MANAGED) | epoch.0, Ordering::SeqCst);
+        let role = if master { MASTER_BIT } else { 0 };
+        self.word.store(role | (before.0 & MANAGED_BIT) | epoch.0, Ordering::SeqCst);
     }
 
     /// Sets the lease's expiry time on the monotonic clock. It may move backwards: a master with no
@@ -97,7 +97,7 @@ impl RoleView {
     }
 
     /// Drops the lease immediately.
-    pub(crate) fn end_lease(&self) {
+    pub(crate) fn drop_lease(&self) {
         self.lease_until.store(0, Ordering::SeqCst);
     }
 
@@ -156,7 +156,7 @@ impl ServedSlots {
     }
 
     /// Sets whether one slot is served.
-    pub(crate) fn put(&self, slot: Slot, served: bool) {
+    pub(crate) fn set_slot(&self, slot: Slot, served: bool) {
         let (word, bit) = (&self.bits[slot.index() / 64], 1 << (slot.index() % 64));
         if served {
             word.fetch_or(bit, Ordering::SeqCst);
@@ -166,7 +166,7 @@ impl ServedSlots {
     }
 
     /// Recomputes the whole bitmap.
-    pub(crate) fn set(&self, served: impl Fn(Slot) -> bool) {
+    pub(crate) fn rebuild(&self, served: impl Fn(Slot) -> bool) {
         let mut words = vec![0u64; self.bits.len()];
         for slot in Slot::all().filter(|slot| served(*slot)) {
             words[slot.index() / 64] |= 1 << (slot.index() % 64);
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_leave_only_in_the_term_they_were_made_in() {
+    fn replies_require_unchanged_role_and_epoch() {
         let view = RoleView::new(true);
         let nothing = view.load();
         assert!(!nothing.is_master(), "a managed node starts without a role");
@@ -196,14 +196,14 @@ mod tests {
         view.set_role(true, Epoch(4));
         view.set_lease(clock::boot_now() + Millis(60_000));
         assert!(!view.may_reply(word), "executed in an older epoch");
-        view.end_lease();
+        view.drop_lease();
         assert!(!view.may_reply(view.load()), "the lease was given up");
         view.set_role(false, Epoch(4));
         assert!(view.may_reply(view.load()), "a replica needs no lease to answer reads");
     }
 
     #[test]
-    fn a_standalone_master_that_is_taken_over_serves_nothing_until_it_has_a_lease() {
+    fn newly_managed_master_needs_a_lease() {
         let view = RoleView::new(false);
         let alone = view.load();
         view.manage();
@@ -236,7 +236,7 @@ mod tests {
     #[test]
     fn served_slots_reflect_updates() {
         let served = ServedSlots::new(false);
-        served.set(|slot| slot.get() % 3 == 0);
+        served.rebuild(|slot| slot.get() % 3 == 0);
         for slot in Slot::all() {
             assert_eq!(served.contains(slot), slot.get() % 3 == 0);
         }

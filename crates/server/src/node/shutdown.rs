@@ -47,7 +47,7 @@ pub(crate) struct Shutdown(
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct ReplicaCatchUp {
     /// The offset that replicas must reach.
-    pub(crate) end: ReplOffset,
+    pub(crate) target_offset: ReplOffset,
     /// The deadline, on the monotonic clock.
     pub(crate) deadline: Millis,
 }
@@ -72,7 +72,7 @@ impl Shutdown {
     }
 
     /// Leaks these connections, so that only process exit closes them.
-    pub(crate) fn leave_open(&self) {
+    pub(crate) fn leak_connections(&self) {
         std::mem::forget(std::mem::take(&mut *self.3.lock()));
     }
 
@@ -119,17 +119,17 @@ impl Shutdown {
 
     /// Waits until shutdown is requested.
     pub(crate) async fn requested(&self) {
-        self.until(|stage| stage >= Stage::Requested).await;
+        self.wait_for_stage(|stage| stage >= Stage::Requested).await;
     }
 
     /// Waits until an immediate shutdown is requested.
     pub(crate) async fn immediate_requested(&self) {
-        self.until(|stage| stage >= Stage::Immediate).await;
+        self.wait_for_stage(|stage| stage >= Stage::Immediate).await;
     }
 
     /// Waits until the request is cancelled.
     pub(crate) async fn cancelled(&self) {
-        self.until(|stage| stage == Stage::Running).await;
+        self.wait_for_stage(|stage| stage == Stage::Running).await;
     }
 
     /// Begins the shutdown: workers stop.
@@ -149,13 +149,13 @@ impl Shutdown {
 
     /// Waits until shutdown begins.
     pub(crate) async fn begun(&self) {
-        self.until(|stage| stage == Stage::Begun).await;
+        self.wait_for_stage(|stage| stage == Stage::Begun).await;
     }
 
-    async fn until(&self, holds: impl Fn(Stage) -> bool) {
+    async fn wait_for_stage(&self, predicate: impl Fn(Stage) -> bool) {
         // Cannot fail: `self` owns the sender.
         let mut stages = self.0.subscribe();
-        let _here = stages.wait_for(|stage| holds(*stage)).await;
+        let _infallible = stages.wait_for(|stage| predicate(*stage)).await;
     }
 }
 

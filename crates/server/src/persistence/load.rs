@@ -10,7 +10,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use slotward_keyspace::{Db, DbIndex, ExpiryPolicy, Key, Keyspace, Locked};
 use slotward_rdb::{
-    Entry, Event, ModuleData, RawEntries, RdbError, RdbItem, ReadLimits, Reader, StreamAux,
+    Entry, Event, ModuleData, RawEntries, RdbError, RdbItem, ReadLimits, Reader, ReplicationAux,
 };
 use slotward_types::{ReplId, ReplOffset, Slot, UnixMillis};
 use smallvec::SmallVec;
@@ -70,7 +70,7 @@ impl LoadProgress {
 #[derive(Debug, Default)]
 pub(crate) struct RdbMetadata {
     /// The replication position.
-    pub(crate) stream: Option<StreamAux>,
+    pub(crate) stream: Option<ReplicationAux>,
     /// Auxiliary fields, by name.
     pub(crate) aux: BTreeMap<String, String>,
     /// Source code of function libraries.
@@ -98,7 +98,7 @@ pub(crate) enum LoadError {
     #[error("a search index cannot be loaded: {0}")]
     Search(String),
     #[error("the loader thread exited")]
-    Gone,
+    ThreadExited,
     #[error("loading was cancelled")]
     Stopped,
 }
@@ -123,7 +123,7 @@ impl LoadError {
         match self {
             LoadError::Rdb { error, .. } => error.is_permanent(),
             LoadError::NoSuchDatabase(_) | LoadError::Function(_) | LoadError::Search(_) => true,
-            LoadError::Gone | LoadError::Stopped => false,
+            LoadError::ThreadExited | LoadError::Stopped => false,
         }
     }
 }
@@ -134,7 +134,7 @@ pub(crate) fn load<R: Read>(
     source: R,
     (keyspace, live): (&Keyspace, &LiveSettings),
     (expired_policy, threads): (ExpiredKeyPolicy, usize),
-    counts: &LoadProgress,
+    progress: &LoadProgress,
 ) -> Result<(RdbMetadata, R, Vec<u8>), LoadError> {
     let loader = Loader {
         keyspace,
@@ -142,7 +142,7 @@ pub(crate) fn load<R: Read>(
         limits: ReadLimits::NONE,
         drop_expired: AtomicBool::new(expired_policy == ExpiredKeyPolicy::Drop),
         now: clock::unix_now(),
-        counts,
+        progress,
         failure: Mutex::new(None),
     };
     let mut reader = Reader::new(source, &live.data.limits, loader.limits);
@@ -161,14 +161,14 @@ pub(crate) fn load<R: Read>(
             .collect();
         let outcome = loader.distribute(&mut reader, &mut metadata, &helpers);
         if outcome.is_err() {
-            loader.counts.stop();
+            loader.progress.stop();
         }
         outcome
     })?;
     if let Some(failure) = loader.failure.into_inner() {
         return Err(failure);
     }
-    loader.counts.report();
+    loader.progress.log_skipped();
     let (source, rest) = reader.into_rest();
     Ok((metadata, source, rest))
 }
@@ -182,14 +182,14 @@ struct Loader<'l> {
     limits: ReadLimits,
     drop_expired: AtomicBool,
     now: UnixMillis,
-    counts: &'l LoadProgress,
+    progress: &'l LoadProgress,
     /// The first error on a helper thread.
     failure: Mutex<Option<LoadError>>,
 }
 
 impl<'l> Loader<'l> {
     fn is_stopped(&self) -> bool {
-        self.counts.stopped.load(Ordering::Relaxed)
+        self.progress.stopped.load(Ordering::Relaxed)
     }
 
     fn distribute<R: Read>(
@@ -198,20 +198,20 @@ impl<'l> Loader<'l> {
         metadata: &mut RdbMetadata,
         helpers: &[Helper],
     ) -> Result<(), LoadError> {
-        let (mut db, mut turn, mut yielder) = (DbIndex(0), 0, Yielder::new());
+        let (mut db, mut last_helper, mut yielder) = (DbIndex(0), 0, Yielder::new());
         loop {
             yielder.maybe_yield();
             let next = reader.next_item();
             let position = reader.position();
-            self.counts.bytes.store(position, Ordering::Relaxed);
+            self.progress.bytes.store(position, Ordering::Relaxed);
             if self.is_stopped() {
                 return Err(self.failure.lock().take().unwrap_or(LoadError::Stopped));
             }
             match next.map_err(|error| LoadError::Rdb { error, position })? {
                 RdbItem::RawEntries(entries) => {
-                    if let Some(entries) = try_dispatch(helpers, &mut turn, (db, entries)) {
+                    if let Some(entries) = try_dispatch(helpers, &mut last_helper, (db, entries)) {
                         // All helpers are busy.
-                        self.load_part(db, entries)?;
+                        self.load_chunk(db, entries)?;
                     }
                 }
                 RdbItem::Event(Event::Select(number)) => {
@@ -240,7 +240,7 @@ impl<'l> Loader<'l> {
                 }
             }
             Event::Function(text) => metadata.functions.push(text),
-            Event::Skipped { key, module } => self.counts.on_skipped(&key, module.as_deref()),
+            Event::Skipped { key, module } => self.progress.on_skipped(&key, module.as_deref()),
             Event::SkippedModuleData(module) => self.on_skipped_module_data(&module),
             Event::ModuleData(_)
             | Event::Resize { .. }
@@ -251,7 +251,7 @@ impl<'l> Loader<'l> {
     }
 
     fn on_skipped_module_data(&self, module: &str) {
-        self.counts.module_records.fetch_add(1, Ordering::Relaxed);
+        self.progress.module_records.fetch_add(1, Ordering::Relaxed);
         tracing::warn!("skipping auxiliary data of module type {module}");
     }
 
@@ -273,14 +273,14 @@ impl<'l> Loader<'l> {
             if self.is_stopped() {
                 continue;
             }
-            if let Err(error) = self.load_part(db, entries) {
+            if let Err(error) = self.load_chunk(db, entries) {
                 self.failure.lock().get_or_insert(error);
-                self.counts.stop();
+                self.progress.stop();
             }
         }
     }
 
-    fn load_part(&self, db: DbIndex, entries: RawEntries) -> Result<(), LoadError> {
+    fn load_chunk(&self, db: DbIndex, entries: RawEntries) -> Result<(), LoadError> {
         let mut reader = entries.into_reader(&self.live.data.limits, self.limits);
         let (mut batch, mut yielder) = (Vec::with_capacity(INSERT_BATCH), Yielder::new());
         loop {
@@ -295,7 +295,7 @@ impl<'l> Loader<'l> {
                         yielder.maybe_yield();
                     }
                 }
-                Event::Skipped { key, module } => self.counts.on_skipped(&key, module.as_deref()),
+                Event::Skipped { key, module } => self.progress.on_skipped(&key, module.as_deref()),
                 Event::End => {
                     self.insert(db, &mut batch);
                     return Ok(());
@@ -311,9 +311,9 @@ impl<'l> Loader<'l> {
             let before = entries.len();
             entries.retain(|entry| entry.expires_at.is_none_or(|at| at >= self.now));
             let expired = (before - entries.len()) as u64;
-            self.counts.expired.fetch_add(expired, Ordering::Relaxed);
+            self.progress.expired.fetch_add(expired, Ordering::Relaxed);
         }
-        self.counts.keys.fetch_add(entries.len() as u64, Ordering::Relaxed);
+        self.progress.keys.fetch_add(entries.len() as u64, Ordering::Relaxed);
         let delay = self.live.settings.key_load_delay;
         if delay > 0 {
             std::thread::sleep(Duration::from_micros(delay as u64 * entries.len() as u64));
@@ -360,13 +360,13 @@ impl<'l> Loader<'l> {
 /// Sends a chunk to a helper with queue capacity. Returns it if there is none.
 fn try_dispatch(
     helpers: &[Helper],
-    turn: &mut usize,
+    last_helper: &mut usize,
     part: (DbIndex, RawEntries),
 ) -> Option<RawEntries> {
     let mut part = part;
     for _ in helpers {
-        *turn = (*turn + 1) % helpers.len();
-        match helpers[*turn].try_send(part) {
+        *last_helper = (*last_helper + 1) % helpers.len();
+        match helpers[*last_helper].try_send(part) {
             Ok(()) => return None,
             Err(TrySendError::Full(back) | TrySendError::Disconnected(back)) => part = back,
         }
@@ -375,11 +375,11 @@ fn try_dispatch(
 }
 
 /// Parses the replication position from the auxiliary fields, if complete.
-fn stream_of(aux: &BTreeMap<String, String>) -> Option<StreamAux> {
+fn stream_of(aux: &BTreeMap<String, String>) -> Option<ReplicationAux> {
     let id: ReplId = aux.get("repl-id")?.parse().ok()?;
     let offset = ReplOffset(aux.get("repl-offset")?.parse().ok()?);
     let db = aux.get("repl-stream-db").and_then(|db| db.parse().ok());
-    Some(StreamAux { id, offset, db })
+    Some(ReplicationAux { id, offset, db })
 }
 
 impl LoadProgress {
@@ -398,7 +398,7 @@ impl LoadProgress {
         }
     }
 
-    fn report(&self) {
+    fn log_skipped(&self) {
         let empty = self.empty.load(Ordering::Relaxed);
         if empty > 0 {
             tracing::info!("empty keys skipped: {empty}");

@@ -37,23 +37,23 @@ pub(crate) struct Loading {
 #[derive(Debug, Default)]
 pub(crate) struct CurrentLoad {
     /// The start time, in Unix milliseconds.
-    pub(crate) begun_ms: i64,
+    pub(crate) started_at_ms: i64,
     /// Total bytes to read.
     pub(crate) bytes_total: u64,
     /// Progress counters.
-    pub(crate) counts: LoadProgress,
+    pub(crate) progress: LoadProgress,
 }
 
 impl CurrentLoad {
     /// The fraction read, from 0 to 1.
     pub(crate) fn fraction_done(&self) -> f64 {
-        let bytes = self.counts.bytes.load(Ordering::Relaxed);
+        let bytes = self.progress.bytes.load(Ordering::Relaxed);
         (bytes as f64 / self.bytes_total.max(1) as f64).min(1.0)
     }
 
     /// Estimated seconds remaining at the average rate so far.
     pub(crate) fn seconds_left(&self) -> u64 {
-        let elapsed = (clock::unix_now().0 - self.begun_ms).max(0) as f64 / 1000.0;
+        let elapsed = (clock::unix_now().0 - self.started_at_ms).max(0) as f64 / 1000.0;
         let fraction_done = self.fraction_done();
         if fraction_done == 0.0 {
             0
@@ -71,7 +71,7 @@ impl CurrentLoad {
             tokio::select! {
                 outcome = &mut part => return outcome,
                 _ = ticks.tick() => tracing::info!(
-                    keys = self.counts.keys.load(Ordering::Relaxed),
+                    keys = self.progress.keys.load(Ordering::Relaxed),
                     "loading: {:.0} %, about {} s left", self.fraction_done() * 100.0, self.seconds_left()
                 ),
             }
@@ -93,9 +93,9 @@ impl Loading {
 
     /// Starts a load. Clients get `LOADING` until [`Loading::end`].
     pub(crate) fn begin(&self, bytes_total: u64) -> Arc<CurrentLoad> {
-        let begun_ms = clock::unix_now().0;
+        let started_at_ms = clock::unix_now().0;
         let current =
-            Arc::new(CurrentLoad { begun_ms, bytes_total, counts: LoadProgress::default() });
+            Arc::new(CurrentLoad { started_at_ms, bytes_total, progress: LoadProgress::default() });
         self.current.store(current.clone());
         self.active.store(true, Ordering::Release);
         current
@@ -125,18 +125,18 @@ pub(crate) async fn load_rdb(
     current: &Arc<CurrentLoad>,
 ) -> Result<LoadedRdb, LoadError> {
     let (sender, receiver) = oneshot::channel();
-    let (loading, counting) = (node.clone(), current.clone());
+    let (thread_node, thread_load) = (node.clone(), current.clone());
     let spawned = std::thread::Builder::new().name("load".into()).spawn(move || {
-        let live = loading.live.load_full();
+        let live = thread_node.live.load_full();
         let threads = std::thread::available_parallelism().map_or(1, usize::from);
-        let into = (loading.keyspace, &*live);
-        let outcome = load::load(file, into, (expired_policy, threads), &counting.counts);
+        let into = (thread_node.keyspace, &*live);
+        let outcome = load::load(file, into, (expired_policy, threads), &thread_load.progress);
         // The receiver is gone if the process is shutting down.
         let _sent = sender.send(outcome);
     });
-    spawned.map_err(|_| LoadError::Gone)?;
+    spawned.map_err(|_| LoadError::ThreadExited)?;
     let outcome = current.with_progress_log(receiver).await;
-    let (metadata, file, rest) = outcome.map_err(|_| LoadError::Gone)??;
+    let (metadata, file, rest) = outcome.map_err(|_| LoadError::ThreadExited)??;
     install_functions(node, metadata.functions.clone(), metadata.scripts.clone()).await?;
     let search = node.search.apply_loaded(&metadata.search);
     search.map_err(|error| LoadError::Search(error.to_string()))?;
@@ -146,19 +146,19 @@ pub(crate) async fn load_rdb(
 /// Replaces the function libraries with the loaded ones, and caches the loaded scripts.
 async fn install_functions(
     node: &Arc<Node>,
-    texts: Vec<Vec<u8>>,
+    sources: Vec<Vec<u8>>,
     scripts: Vec<Vec<u8>>,
 ) -> Result<(), LoadError> {
     let (sender, receiver) = oneshot::channel();
     node.spawn_on_applier(move |worker| async move {
         script::cache_scripts(&worker, &scripts);
-        let functions = Functions::from_rdb(&worker, &texts).map_err(LoadError::Function);
-        let kept =
+        let functions = Functions::from_rdb(&worker, &sources).map_err(LoadError::Function);
+        let result =
             functions.map(|libraries| worker.node.scripts.install_loaded(Arc::new(libraries)));
         // The receiver is gone if the process is shutting down.
-        let _sent = sender.send(kept);
+        let _sent = sender.send(result);
     });
-    receiver.await.map_err(|_| LoadError::Gone)?
+    receiver.await.map_err(|_| LoadError::ThreadExited)?
 }
 
 /// Loads the AOF or snapshot of the previous run, if any.
@@ -177,7 +177,7 @@ pub(crate) async fn load_persisted(node: &Arc<Node>) -> anyhow::Result<()> {
 /// Removes temporary files left by crashes. Each can be as large as the data set.
 fn remove_temp_files(node: &Node) {
     let settings = node.live.load().settings.clone();
-    let snapshots = saves::file_of(&settings)
+    let snapshots = saves::rdb_location(&settings)
         .and_then(|(folder, _)| snapshot::remove_temp_files(&folder, settings.port));
     let log = if settings.appendonly { aof::remove_temp_files(&settings) } else { Ok(()) };
     // The config and ACL files are also written through temporary files.
@@ -198,7 +198,7 @@ pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
     let fatal = |error: &dyn std::fmt::Display| {
         anyhow::anyhow!("Fatal error loading the DB {}: {error}. Exiting.", settings.dbfilename)
     };
-    let (disk, name) = saves::file_of(&settings).map_err(|error| fatal(&error))?;
+    let (disk, name) = saves::rdb_location(&settings).map_err(|error| fatal(&error))?;
     let file = match disk.open(&name) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         opened => opened.map_err(|error| fatal(&error))?,
@@ -215,7 +215,7 @@ pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
         let advice = error.advice();
         anyhow::anyhow!("{}{advice}", fatal(&error))
     })?;
-    if current.counts.has_skipped_modules() {
+    if current.progress.has_skipped_modules() {
         keep_original(Path::new(&settings.dir), &settings.dbfilename)?;
     }
     if let Some(stream) = loaded.metadata.stream {
@@ -224,14 +224,14 @@ pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
         node.replication.set_history(snapshot::history_of(&loaded.metadata.aux));
         if is_master {
             // Replicas that partially resync still hold these keys, so propagate their expiry.
-            current.counts.expired.fetch_add(remove_expired(node), Ordering::Relaxed);
+            current.progress.expired.fetch_add(remove_expired(node), Ordering::Relaxed);
         }
     }
-    let seconds = (clock::unix_now().0 - current.begun_ms) as f64 / 1000.0;
+    let seconds = (clock::unix_now().0 - current.started_at_ms) as f64 / 1000.0;
     tracing::info!(
         "Done loading RDB, keys loaded: {}, keys expired: {}.",
-        current.counts.keys.load(Ordering::Relaxed),
-        current.counts.expired.load(Ordering::Relaxed)
+        current.progress.keys.load(Ordering::Relaxed),
+        current.progress.expired.load(Ordering::Relaxed)
     );
     tracing::info!("DB loaded from disk: {seconds:.3} seconds");
     node.saves.mark_saved(node.stats.changes());
@@ -246,14 +246,14 @@ pub(crate) async fn load_snapshot(node: &Arc<Node>) -> anyhow::Result<()> {
 pub(crate) fn keep_original(folder: &Path, name: &str) -> anyhow::Result<()> {
     let path = folder.join(name);
     let keep = || {
-        let changed = fs::metadata(&path)?.modified()?.duration_since(UNIX_EPOCH);
+        let mtime = fs::metadata(&path)?.modified()?.duration_since(UNIX_EPOCH);
         // The same file gets the same name at each start.
-        let kept = format!("{name}.with-modules-{}", changed.map_or(0, |since| since.as_secs()));
-        let other = folder.join(&kept);
-        if !other.exists() && fs::hard_link(&path, &other).is_err() {
+        let kept = format!("{name}.with-modules-{}", mtime.map_or(0, |since| since.as_secs()));
+        let backup_path = folder.join(&kept);
+        if !backup_path.exists() && fs::hard_link(&path, &backup_path).is_err() {
             // Not every file system has links.
-            fs::copy(&path, &other)?;
-            fs::File::open(&other)?.sync_all()?;
+            fs::copy(&path, &backup_path)?;
+            fs::File::open(&backup_path)?.sync_all()?;
         }
         Folder::new(folder).sync_dir()?;
         Ok::<String, io::Error>(kept)

@@ -1,4 +1,4 @@
-//! Writing rollback files, before the node discards data that no other node is known to have.
+//! Writes rollback files before the node discards data that no other node is known to have.
 //!
 //! **Invariant:** a function here returns `Ok` only when the file is on disk, or none is needed. After an error the
 //! caller keeps the data.
@@ -15,7 +15,7 @@ use slotward_system::Folder;
 use slotward_topology::{OpenSlot, SlotRanges};
 use slotward_types::Slot;
 
-use super::snapshot::{SaveTarget, begin_save_of};
+use super::snapshot::{SaveTarget, begin_save_slots};
 use crate::execution::apply::slot_of_unit;
 use crate::node::Node;
 use crate::platform::clock;
@@ -52,7 +52,7 @@ impl MoveFilter {
             leaving.clone_from(&shard.slots);
             current.shards.get(&shard.id).into_iter().for_each(|now| leaving.remove(&now.slots));
             for (slot, open) in
-                topology.moves.open_at(shard.id).chain(current.moves.open_at(shard.id))
+                topology.moves.open_slots_of(shard.id).chain(current.moves.open_slots_of(shard.id))
             {
                 match open {
                     OpenSlot::Importing(_) => own.insert(slot),
@@ -85,7 +85,7 @@ impl MoveFilter {
 impl RollbackWriter {
     /// Adds a command or a transaction of a replication stream.
     pub(crate) fn add(&mut self, unit: &Unit<'_>) -> io::Result<()> {
-        if unit.is_signal {
+        if unit.is_control {
             return Ok(());
         }
         let (mut bytes, is_transaction) = (Vec::new(), unit.commands().count() > 1);
@@ -200,10 +200,10 @@ async fn save_keys(
         return Ok(());
     };
     let target =
-        SaveTarget { disk, name: name.clone(), is_log_base: false, progress: Arc::default() };
+        SaveTarget { disk, name: name.clone(), is_aof_base: false, progress: Arc::default() };
     let progress = Arc::clone(&target.progress);
-    let saving = begin_save_of(node, target, slots, || ()).await.context(WRITE_FAILED)?;
-    saving.running.finish().await.context(WRITE_FAILED)?;
+    let saving = begin_save_slots(node, target, slots, || ()).await.context(WRITE_FAILED)?;
+    saving.handle.finish().await.context(WRITE_FAILED)?;
     let keys = progress.keys.load(std::sync::atomic::Ordering::Relaxed);
     report(node, &name, &format!("{keys} keys {description}"));
     Ok(())

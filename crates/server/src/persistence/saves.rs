@@ -19,11 +19,11 @@ use crate::platform::clock;
 use crate::services::pause::Paused;
 
 /// Seconds after a failure before save points trigger again.
-const RETRY_S: i64 = 5;
+const RETRY_DELAY_S: i64 = 5;
 /// Poll interval while waiting for a cancelled save to exit.
-const STOP_WAIT: Duration = Duration::from_millis(10);
+const CANCEL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Poll interval while `FLUSHALL` waits for the empty snapshot.
-const EMPTY_WAIT: Duration = Duration::from_millis(1);
+const FLUSH_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Interval between measurements of free disk space.
 const DISK_INTERVAL: Duration = Duration::from_secs(2);
 const STOPPING: &str = "ERR the node is stopping";
@@ -35,7 +35,7 @@ pub(crate) struct Saves {
     /// Whether the last save failed.
     failed: AtomicBool,
     /// Whether an empty snapshot is being written after `FLUSHALL`.
-    emptying: AtomicBool,
+    saving_after_flush: AtomicBool,
 }
 
 /// The save status reported by `INFO`.
@@ -48,7 +48,7 @@ pub(crate) struct SaveStatus {
     /// Start time of the last attempt.
     last_try_s: i64,
     /// Duration of the last save; negative if there was none.
-    pub(crate) last_took_s: i64,
+    pub(crate) last_duration_s: i64,
     /// Number of successful saves.
     pub(crate) count: u64,
     /// The node's change count as of the saved snapshot.
@@ -63,7 +63,7 @@ pub(crate) struct SaveStatus {
 #[derive(Debug, Clone)]
 pub(crate) struct ActiveSave {
     /// The start time, in Unix seconds.
-    pub(crate) at_s: i64,
+    pub(crate) started_at_s: i64,
     /// Progress counters.
     pub(crate) progress: Arc<Progress>,
 }
@@ -83,7 +83,7 @@ impl Default for Saves {
             running: None,
             last_save_s: now_s(),
             last_try_s: 0,
-            last_took_s: -1,
+            last_duration_s: -1,
             count: 0,
             saved_changes: 0,
             last_ahead_bytes: 0,
@@ -92,7 +92,7 @@ impl Default for Saves {
         Saves {
             state: Mutex::new(state),
             failed: AtomicBool::new(false),
-            emptying: AtomicBool::new(false),
+            saving_after_flush: AtomicBool::new(false),
         }
     }
 }
@@ -104,9 +104,9 @@ fn now_s() -> i64 {
 impl Saves {
     /// Waits for the empty snapshot after `FLUSHALL`, so that a crash after the reply restores no
     /// data.
-    pub(crate) async fn until_emptied(&self) {
-        while self.emptying.load(Ordering::Acquire) {
-            tokio::time::sleep(EMPTY_WAIT).await;
+    pub(crate) async fn wait_for_flush_save(&self) {
+        while self.saving_after_flush.load(Ordering::Acquire) {
+            tokio::time::sleep(FLUSH_POLL_INTERVAL).await;
         }
     }
 
@@ -151,7 +151,7 @@ impl Saves {
         }
         let progress = Arc::<Progress>::default();
         state.last_try_s = now_s();
-        state.running = Some(ActiveSave { at_s: state.last_try_s, progress: progress.clone() });
+        state.running = Some(ActiveSave { started_at_s: state.last_try_s, progress: progress.clone() });
         Ok(progress)
     }
 
@@ -162,7 +162,7 @@ impl Saves {
         match outcome {
             Ok(changes) => {
                 state.last_save_s = now_s();
-                state.last_took_s = state.last_save_s - begun.at_s;
+                state.last_duration_s = state.last_save_s - begun.started_at_s;
                 state.count += 1;
                 state.saved_changes = changes;
                 self.failed.store(false, Ordering::Relaxed);
@@ -173,25 +173,25 @@ impl Saves {
     }
 
     /// The save point that is due, given the node's total change count.
-    fn due(&self, points: &[SavePoint], changes: u64) -> Option<SavePoint> {
+    fn due_save_point(&self, points: &[SavePoint], changes: u64) -> Option<SavePoint> {
         let unsaved = self.unsaved(changes);
         let state = self.state.lock();
-        if state.running.is_some() || (self.has_failed() && now_s() - state.last_try_s <= RETRY_S) {
+        if state.running.is_some() || (self.has_failed() && now_s() - state.last_try_s <= RETRY_DELAY_S) {
             return None;
         }
-        due(points, unsaved, now_s() - state.last_save_s)
+        due_save_point(points, unsaved, now_s() - state.last_save_s)
     }
 }
 
 /// The first save point reached by `changes` and `seconds`.
-fn due(points: &[SavePoint], changes: u64, seconds: i64) -> Option<SavePoint> {
+fn due_save_point(points: &[SavePoint], changes: u64, seconds: i64) -> Option<SavePoint> {
     let reached = |point: &&SavePoint| changes >= point.changes && seconds > point.seconds as i64;
     points.iter().find(reached).copied()
 }
 
 /// The directory and name of the snapshot file, after resolving symbolic links.
-pub(crate) fn file_of(settings: &Settings) -> io::Result<(Folder, String)> {
-    Folder::of(&Path::new(&settings.dir).join(&settings.dbfilename))
+pub(crate) fn rdb_location(settings: &Settings) -> io::Result<(Folder, String)> {
+    Folder::split_path(&Path::new(&settings.dir).join(&settings.dbfilename))
 }
 
 /// Starts a save of the state at some instant during this call. Returns a receiver for the result.
@@ -199,22 +199,22 @@ pub(crate) async fn begin(
     node: &Arc<Node>,
 ) -> Result<oneshot::Receiver<Result<(), String>>, SaveRefused> {
     let settings = node.live.load().settings.clone();
-    let (folder, name) = file_of(&settings).map_err(SaveError::Io)?;
+    let (folder, name) = rdb_location(&settings).map_err(SaveError::Io)?;
     let progress = node.saves.reserve()?;
-    let target = SaveTarget { disk: Arc::new(folder), name, is_log_base: false, progress };
+    let target = SaveTarget { disk: Arc::new(folder), name, is_aof_base: false, progress };
     let begun = snapshot::begin_save(node, target, || node.stats.changes()).await;
     let saving = begun.inspect_err(|error| {
         tracing::error!("cannot begin to save the data set: {error}");
         node.saves.on_ended(Err(error));
     })?;
-    let (result_tx, ended) = oneshot::channel();
-    let saved = node.clone();
+    let (result_tx, result_rx) = oneshot::channel();
+    let task_node = node.clone();
     // Use a separate task, since the requesting client may disconnect.
     node.spawn_on_applier(move |_| async move {
-        let outcome = finish(&saved, saving).await;
+        let outcome = finish(&task_node, saving).await;
         let _sent = result_tx.send(outcome);
     });
-    Ok(ended)
+    Ok(result_rx)
 }
 
 /// Like [`begin`], but first waits for the background save of a `FLUSHALL`, which clients should
@@ -222,12 +222,12 @@ pub(crate) async fn begin(
 pub(crate) async fn begin_for_client(
     node: &Arc<Node>,
 ) -> Result<oneshot::Receiver<Result<(), String>>, SaveRefused> {
-    node.saves.until_emptied().await;
+    node.saves.wait_for_flush_save().await;
     begin(node).await
 }
 
 async fn finish(node: &Node, saving: StartedSave<u64>) -> Result<(), String> {
-    match saving.running.finish().await {
+    match saving.handle.finish().await {
         Ok(bytes) => {
             node.saves.on_ended(Ok(saving.at_start));
             tracing::info!(bytes, "DB saved on disk");
@@ -255,8 +255,8 @@ async fn finish(node: &Node, saving: StartedSave<u64>) -> Result<(), String> {
 /// # Errors
 /// The error reply if the save failed.
 pub(crate) async fn save(node: &Arc<Node>) -> Result<(), String> {
-    let ended = begin_for_client(node).await.map_err(|refused| refused.to_string())?;
-    ended.await.unwrap_or_else(|_| Err(STOPPING.to_owned()))
+    let result_rx = begin_for_client(node).await.map_err(|refused| refused.to_string())?;
+    result_rx.await.unwrap_or_else(|_| Err(STOPPING.to_owned()))
 }
 
 /// Starts a save if a save point is due. Called periodically.
@@ -265,7 +265,7 @@ pub(crate) fn tick(node: &Arc<Node>) {
     if live.settings.save.is_empty() || node.loading.is_active() {
         return;
     }
-    if let Some(point) = node.saves.due(&live.settings.save, node.stats.changes()) {
+    if let Some(point) = node.saves.due_save_point(&live.settings.save, node.stats.changes()) {
         tracing::info!("{} changes in {} seconds. Saving...", point.changes, point.seconds);
         let node = node.clone();
         node.clone().spawn_on_applier(move |_| async move {
@@ -297,26 +297,26 @@ pub(crate) fn on_flush_all(node: &Arc<Node>) {
     }
     // The removal counts as a change after this.
     node.saves.mark_saved(node.stats.changes() + 1);
-    node.saves.emptying.store(true, Ordering::Release);
+    node.saves.saving_after_flush.store(true, Ordering::Release);
     let node = node.clone();
     node.clone().spawn_on_applier(move |_| async move {
         if save_after_others(&node).await.is_err() {
             // Retry at the next save point.
             node.saves.mark_saved(0);
         }
-        node.saves.emptying.store(false, Ordering::Release);
+        node.saves.saving_after_flush.store(false, Ordering::Release);
     });
 }
 
 /// Like [`save`], but waits for a running save first.
 async fn save_after_others(node: &Arc<Node>) -> Result<(), String> {
-    let ended = loop {
+    let result_rx = loop {
         match begin(node).await {
-            Err(SaveRefused::Busy) => tokio::time::sleep(STOP_WAIT).await,
+            Err(SaveRefused::Busy) => tokio::time::sleep(CANCEL_POLL_INTERVAL).await,
             begun => break begun.map_err(|refused| refused.to_string())?,
         }
     };
-    ended.await.unwrap_or_else(|_| Err(STOPPING.to_owned()))
+    result_rx.await.unwrap_or_else(|_| Err(STOPPING.to_owned()))
 }
 
 /// Saves before shutdown, if required. Returns `false` if shutdown must be aborted. Command
@@ -363,7 +363,7 @@ mod tests {
             ("much, lately", 100, 61, Some(60)),
             ("many changes, just saved", 1_000_000, 60, None),
         ] {
-            assert_eq!(due(&points, changes, seconds).map(|point| point.seconds), want, "{why}");
+            assert_eq!(due_save_point(&points, changes, seconds).map(|point| point.seconds), want, "{why}");
         }
     }
 
@@ -378,7 +378,7 @@ mod tests {
         saves.reserve().unwrap();
         saves.on_ended(Err(&SaveError::Io(std::io::ErrorKind::StorageFull.into())));
         assert!(saves.refuses_writes(&settings));
-        assert_eq!(saves.due(&[SavePoint { seconds: 0, changes: 0 }], 1), None, "not at once");
+        assert_eq!(saves.due_save_point(&[SavePoint { seconds: 0, changes: 0 }], 1), None, "not at once");
         saves.reserve().unwrap();
         saves.on_ended(Ok(7));
         assert!(!saves.refuses_writes(&settings));

@@ -21,7 +21,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, RwLock};
 
 /// Maximum time an attempt waits for participants before it backs off.
-const WINDOW: Duration = Duration::from_millis(1);
+const ATTEMPT_WINDOW: Duration = Duration::from_millis(1);
 
 /// One flag per cache line: a participant writes its own with every batch.
 #[repr(align(128))]
@@ -110,11 +110,11 @@ impl Barrier {
                     return result;
                 }
                 // Participants get at least as much time as the attempt took from them.
-                tokio::time::sleep(WINDOW).await;
+                tokio::time::sleep(ATTEMPT_WINDOW).await;
             }
             // A suspended script may take long. Let multi-slot operations proceed meanwhile.
             drop(exclusive);
-            tokio::time::sleep(WINDOW).await;
+            tokio::time::sleep(ATTEMPT_WINDOW).await;
         }
     }
 
@@ -129,8 +129,8 @@ impl Barrier {
         self.long_guards.load(Ordering::Relaxed) > 0
     }
 
-    /// Whether an action runs.
-    pub(crate) fn is_acting(&self) -> bool {
+    /// Whether an action is running or being attempted.
+    pub(crate) fn is_raised(&self) -> bool {
         self.raised.load(Ordering::SeqCst)
     }
 
@@ -147,7 +147,7 @@ impl Barrier {
         // SeqCst here and in `Participant::enter`: each side stores its flag and then loads the
         // other's, so at least one sees the other.
         self.raised.store(true, Ordering::SeqCst);
-        let deadline = Instant::now() + WINDOW;
+        let deadline = Instant::now() + ATTEMPT_WINDOW;
         let are_clear = || flags.iter().all(|flag| flag.clears_before(deadline));
         // Check twice: a thread may have set a second flag before clearing its first. After the
         // first pass it cannot set another.

@@ -29,7 +29,7 @@ pub(crate) fn boot_now() -> Millis {
 }
 
 /// CPU time used by this thread.
-pub(crate) fn thread_time() -> Duration {
+pub(crate) fn thread_cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
@@ -120,7 +120,7 @@ pub(crate) fn cpu_seconds() -> CpuSeconds {
 
 /// CPU time used by a thread of this process, at the kernel's tick resolution; 0 if there is no
 /// such thread.
-pub(crate) fn thread_seconds(thread: i32) -> CpuSeconds {
+pub(crate) fn thread_cpu_seconds(thread: i32) -> CpuSeconds {
     // SAFETY: `sysconf` takes no pointers and has no memory effects.
     let per_second = unsafe { libc::sysconf(libc::_SC_CLK_TCK) }.max(1) as f64;
     let stat =

@@ -14,14 +14,14 @@ fn raise_limit(settings: &Settings, workers: usize) -> u32 {
     let clients = settings.maxclients;
     let http_fds = if settings.http_port == 0 { 0 } else { slotward_http::CONNECTIONS_MAX as u64 };
     let reserved = RESERVED_FDS + http_fds + RESERVED_FDS_PER_WORKER * workers as u64;
-    let permitted = slotward_system::raise_open_files(u64::from(clients) + reserved);
-    u32::try_from(clients_within(permitted, reserved)).map_or(clients, |most| most.min(clients))
+    let fd_limit = slotward_system::raise_open_files(u64::from(clients) + reserved);
+    u32::try_from(clients_within(fd_limit, reserved)).map_or(clients, |client_limit| client_limit.min(clients))
 }
 
 /// The reserve is generous, so clients get a quarter of the descriptors even under a very low
 /// limit. Excess connections are rejected individually.
-fn clients_within(permitted: u64, reserved: u64) -> u64 {
-    permitted.saturating_sub(reserved).max(permitted / 4).max(1)
+fn clients_within(fd_limit: u64, reserved: u64) -> u64 {
+    fd_limit.saturating_sub(reserved).max(fd_limit / 4).max(1)
 }
 
 /// Lowers `maxclients` to what the system permits, and logs a warning.
@@ -29,14 +29,14 @@ fn clients_within(permitted: u64, reserved: u64) -> u64 {
 /// # Errors
 /// When the setting cannot be changed.
 pub(crate) fn limit_clients(config: &mut Config, workers: usize) -> Result<(), BadValue> {
-    let wanted = config.settings().maxclients;
-    let most = raise_limit(config.settings(), workers);
-    if most < wanted {
+    let configured = config.settings().maxclients;
+    let client_limit = raise_limit(config.settings(), workers);
+    if client_limit < configured {
         tracing::warn!(
-            "maxclients has been reduced from {wanted} to {most} to compensate for low ulimit. If you \
+            "maxclients has been reduced from {configured} to {client_limit} to compensate for low ulimit. If you \
              need higher maxclients increase 'ulimit -n'."
         );
-        config.resolve("maxclients", &most.to_string())?;
+        config.force_set("maxclients", &client_limit.to_string())?;
     }
     Ok(())
 }
@@ -46,11 +46,11 @@ pub(crate) fn limit_clients(config: &mut Config, workers: usize) -> Result<(), B
 /// # Errors
 /// Returns the error reply if it does not.
 pub(crate) fn check(settings: &Settings, workers: usize) -> Result<(), String> {
-    let most = raise_limit(settings, workers);
-    if most < settings.maxclients {
+    let client_limit = raise_limit(settings, workers);
+    if client_limit < settings.maxclients {
         return Err(format!(
             "ERR CONFIG SET failed (possibly related to argument 'maxclients') - The operating system is \
-             not able to handle the specified number of clients, try with {most}"
+             not able to handle the specified number of clients, try with {client_limit}"
         ));
     }
     Ok(())
@@ -61,11 +61,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_have_what_the_process_does_not_need() {
-        for (permitted, reserved, want) in
+    fn clients_get_the_unreserved_descriptors() {
+        for (fd_limit, reserved, want) in
             [(10_100, 100, 10_000), (200, 100, 100), (100, 100, 25), (2, 100, 1)]
         {
-            assert_eq!(clients_within(permitted, reserved), want, "{permitted}");
+            assert_eq!(clients_within(fd_limit, reserved), want, "{fd_limit}");
         }
     }
 }

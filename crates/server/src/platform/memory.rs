@@ -148,7 +148,7 @@ pub(crate) fn report() -> String {
 }
 
 /// Formats a byte count in human-readable form, as in `INFO`.
-pub(crate) fn human(bytes: u64) -> String {
+pub(crate) fn human_bytes(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "K", "M", "G", "T"];
     let mut value = bytes as f64;
     let mut unit = 0;
@@ -164,11 +164,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_shown_as_redis_shows_them() {
+    fn byte_formatting_matches_redis() {
         for (bytes, want) in
             [(0, "0B"), (1023, "1023B"), (1024, "1.00K"), (1 << 20, "1.00M"), (3 << 29, "1.50G")]
         {
-            assert_eq!(human(bytes), want);
+            assert_eq!(human_bytes(bytes), want);
         }
     }
 }

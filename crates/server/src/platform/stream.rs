@@ -90,7 +90,7 @@ impl Stream {
     /// `unread`.
     pub(crate) async fn leave_ring(self, unread: &mut Vec<u8>) -> io::Result<Stream> {
         let Stream::Ring(socket) = self else { return Ok(self) };
-        let (stream, received) = socket.leave().await;
+        let (stream, received) = socket.detach().await;
         unread.extend_from_slice(&received);
         tokio::net::TcpStream::from_std(stream).map(Stream::Tcp)
     }
@@ -250,7 +250,7 @@ pub(crate) async fn connect_from(
         return tokio::net::TcpStream::connect((host, port)).await;
     }
     let source: std::net::IpAddr = source.parse().map_err(io::Error::other)?;
-    let mut last =
+    let mut last_error =
         io::Error::other(format!("{host} has no address in the same family as {source}"));
     for address in tokio::net::lookup_host((host, port)).await? {
         if address.is_ipv4() != source.is_ipv4() {
@@ -263,10 +263,10 @@ pub(crate) async fn connect_from(
         socket.bind(SocketAddr::new(source, 0))?;
         match socket.connect(address).await {
             Ok(stream) => return Ok(stream),
-            Err(error) => last = error,
+            Err(error) => last_error = error,
         }
     }
-    Err(last)
+    Err(last_error)
 }
 
 /// Reads into the spare capacity of `buffer`, which must not be empty.

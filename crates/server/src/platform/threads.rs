@@ -12,8 +12,8 @@ pub(crate) fn pin_to_cpus(cpus: &CpuList) {
         return;
     }
     let mut set = CpuSet::new();
-    let known = cpus.numbers.iter().filter(|number| **number < CpuSet::MAX_CPU);
-    known.for_each(|number| set.set(*number));
+    let valid = cpus.numbers.iter().filter(|number| **number < CpuSet::MAX_CPU);
+    valid.for_each(|number| set.set(*number));
     if let Err(error) = sched_setaffinity(None, &set) {
         tracing::warn!(%error, "cannot set a thread's CPU affinity");
     }
@@ -57,8 +57,8 @@ fn set_time_slice(slice: Duration) {
     let mut attributes: libc::sched_attr = unsafe { std::mem::zeroed() };
     let size = size_of::<libc::sched_attr>();
     // SAFETY: the kernel writes at most `size` bytes to `attributes`, which lives in this frame.
-    let known = unsafe { libc::syscall(libc::SYS_sched_getattr, 0, &raw mut attributes, size, 0) };
-    if known == 0 {
+    let status = unsafe { libc::syscall(libc::SYS_sched_getattr, 0, &raw mut attributes, size, 0) };
+    if status == 0 {
         attributes.sched_runtime = slice.as_nanos() as u64;
         // Best effort.
         // SAFETY: the kernel reads `attributes.size` bytes, a size that it has just set itself.
@@ -92,21 +92,21 @@ impl Yielder {
         /// The thread runs for this fraction of the time it yielded before yielding again, so it
         /// makes progress even when the CPUs are saturated.
         const RUN_TIME_DIVISOR: u32 = 8;
-        let begun = Instant::now();
-        if begun < self.next_yield_at {
+        let yielded_at = Instant::now();
+        if yielded_at < self.next_yield_at {
             return;
         }
         std::thread::yield_now();
-        let back = Instant::now();
+        let resumed_at = Instant::now();
         self.next_yield_at =
-            back + ((back - begun) / RUN_TIME_DIVISOR).clamp(self.run_time_min, BACKGROUND_SLICE);
+            resumed_at + ((resumed_at - yielded_at) / RUN_TIME_DIVISOR).clamp(self.run_time_min, BACKGROUND_SLICE);
     }
 
     /// Yields after a step of a keyspace walk.
-    pub(crate) fn after_walk(&mut self, walked: WalkStep) {
+    pub(crate) fn after_walk(&mut self, step: WalkStep) {
         /// Roughly the time a worker needs for one round of requests.
         const BACKOFF: Duration = Duration::from_micros(50);
-        if walked == WalkStep::Contended {
+        if step == WalkStep::Contended {
             std::thread::sleep(BACKOFF);
         } else {
             self.maybe_yield();

@@ -22,28 +22,28 @@ impl Default for ReconnectBackoff {
 }
 
 impl ReconnectBackoff {
-    /// The delay after a link failure. `was_up` is whether it reached streaming; `took` is the
+    /// The delay after a link failure. `was_up` is whether it reached streaming; `elapsed` is the
     /// attempt's duration.
-    pub(super) fn after_disconnect(&mut self, was_up: bool, took: Duration) -> Duration {
-        if was_up || took > DISCONNECT_DELAY.1 {
+    pub(super) fn after_disconnect(&mut self, was_up: bool, elapsed: Duration) -> Duration {
+        if was_up || elapsed > DISCONNECT_DELAY.1 {
             self.after_disconnect = DISCONNECT_DELAY.0;
         }
         next_delay(&mut self.after_disconnect, DISCONNECT_DELAY.1)
     }
 
     /// The delay after rejecting the master's data, given the link's uptime.
-    pub(super) fn after_refusal(&mut self, up_for: Duration) -> Duration {
-        if up_for > self.after_refusal {
+    pub(super) fn after_refusal(&mut self, uptime: Duration) -> Duration {
+        if uptime > self.after_refusal {
             self.after_refusal = REFUSAL_DELAY.0;
         }
         next_delay(&mut self.after_refusal, REFUSAL_DELAY.1)
     }
 }
 
-/// Returns the current delay and doubles it, up to `longest`.
-fn next_delay(delay: &mut Duration, longest: Duration) -> Duration {
+/// Returns the current delay and doubles it, up to `delay_max`.
+fn next_delay(delay: &mut Duration, delay_max: Duration) -> Duration {
     let current = *delay;
-    *delay = (current * 2).min(longest);
+    *delay = (current * 2).min(delay_max);
     current
 }
 

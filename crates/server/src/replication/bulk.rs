@@ -23,15 +23,15 @@ const IO_BYTES: usize = 64 << 10;
 const POLL_TIMEOUT: Timespec = Timespec { tv_sec: 0, tv_nsec: 100_000_000 };
 
 /// A thread that writes to a socket. It exits soon after this is dropped.
-pub(super) struct Outbound {
+pub(super) struct RdbSender {
     chunks: mpsc::Sender<Arc<Vec<u8>>>,
     outcome: oneshot::Receiver<io::Result<()>>,
 }
 
-impl Outbound {
+impl RdbSender {
     /// Starts the thread, which must be the socket's only writer until it finishes. It fails with
     /// `TimedOut` if the peer accepts nothing for `stall_timeout`.
-    pub(super) fn start(socket: BorrowedFd<'_>, stall_timeout: Duration) -> io::Result<Outbound> {
+    pub(super) fn start(socket: BorrowedFd<'_>, stall_timeout: Duration) -> io::Result<RdbSender> {
         let socket = socket.try_clone_to_owned()?;
         let (chunks, received) = mpsc::channel(1);
         let (mut result_tx, outcome) = oneshot::channel();
@@ -41,7 +41,7 @@ impl Outbound {
             // The receiver is gone if the link has closed.
             let _sent = result_tx.send(written);
         })?;
-        Ok(Outbound { chunks, outcome })
+        Ok(RdbSender { chunks, outcome })
     }
 
     /// Queues the next chunk, waiting for capacity.
@@ -59,8 +59,8 @@ impl Outbound {
     }
 }
 
-async fn outcome(awaited: &mut oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
-    awaited.await.unwrap_or_else(|_| Err(io::Error::other("the RDB sender thread exited")))
+async fn outcome(result_rx: &mut oneshot::Receiver<io::Result<()>>) -> io::Result<()> {
+    result_rx.await.unwrap_or_else(|_| Err(io::Error::other("the RDB sender thread exited")))
 }
 
 fn write_all(
@@ -100,7 +100,7 @@ fn wait(socket: &OwnedFd, events: PollFlags) -> io::Result<()> {
 pub(super) type TransferResult = Result<Vec<u8>, LinkError>;
 
 /// Reads the RDB from the master's socket on the loader thread, as its only reader.
-pub(super) struct Inbound {
+pub(super) struct RdbReceiver {
     node: Arc<Node>,
     socket: OwnedFd,
     payload: Payload,
@@ -110,7 +110,7 @@ pub(super) struct Inbound {
     result_tx: Option<oneshot::Sender<TransferResult>>,
 }
 
-impl Inbound {
+impl RdbReceiver {
     /// Starts with the bytes already received. The returned receiver is notified on completion or
     /// failure.
     pub(super) fn new(
@@ -118,10 +118,10 @@ impl Inbound {
         socket: BorrowedFd<'_>,
         payload: Payload,
         received: Vec<u8>,
-    ) -> io::Result<(Inbound, oneshot::Receiver<TransferResult>)> {
-        let (result_tx, loaded) = oneshot::channel();
+    ) -> io::Result<(RdbReceiver, oneshot::Receiver<TransferResult>)> {
+        let (result_tx, result_rx) = oneshot::channel();
         let socket = socket.try_clone_to_owned()?;
-        Ok((Inbound { node, socket, payload, received, result_tx: Some(result_tx) }, loaded))
+        Ok((RdbReceiver { node, socket, payload, received, result_tx: Some(result_tx) }, result_rx))
     }
 
     /// The next, possibly empty, chunk of the RDB; `None` at the end.
@@ -151,7 +151,7 @@ impl Inbound {
 
     /// Blocks until more data arrives.
     fn read(&mut self, result_tx: &mut oneshot::Sender<TransferResult>) -> Result<(), LinkError> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         self.received.resize(IO_BYTES, 0);
         while !result_tx.is_closed() {
             match recv(&self.socket, &mut *self.received, RecvFlags::empty()) {
@@ -167,7 +167,7 @@ impl Inbound {
                 Err(error) => return Err(LinkError::Io(error.into())),
             }
             let stall_timeout = self.node.live.load().settings.repl_timeout;
-            if begun.elapsed() > Duration::from_secs(stall_timeout) {
+            if started_at.elapsed() > Duration::from_secs(stall_timeout) {
                 return Err(LinkError::TimedOut);
             }
         }
@@ -199,7 +199,7 @@ mod tests {
             theirs.read_to_end(&mut all).unwrap();
             all
         });
-        let mut outbound = Outbound::start(ours.as_fd(), TIMEOUT).unwrap();
+        let mut outbound = RdbSender::start(ours.as_fd(), TIMEOUT).unwrap();
         for byte in 0..20 {
             outbound.send(Arc::new(vec![byte; 3 * IO_BYTES + 1])).await.unwrap();
         }
@@ -212,7 +212,7 @@ mod tests {
     #[tokio::test]
     async fn stalled_writer_exits_on_drop() {
         let (ours, mut theirs) = pair();
-        let mut outbound = Outbound::start(ours.as_fd(), TIMEOUT).unwrap();
+        let mut outbound = RdbSender::start(ours.as_fd(), TIMEOUT).unwrap();
         outbound.send(Arc::new(vec![1; 100 * IO_BYTES])).await.unwrap();
         drop((outbound, ours));
         let mut all = Vec::new();
@@ -231,7 +231,7 @@ mod tests {
                 std::thread::sleep(TIMEOUT / 40);
             }
         });
-        let mut outbound = Outbound::start(ours.as_fd(), TIMEOUT).unwrap();
+        let mut outbound = RdbSender::start(ours.as_fd(), TIMEOUT).unwrap();
         outbound.send(Arc::new(vec![1; 50 * IO_BYTES])).await.unwrap();
         outbound.finish().await.unwrap();
         reading.join().unwrap();
@@ -240,7 +240,7 @@ mod tests {
     #[tokio::test]
     async fn stalled_socket_times_out() {
         let (ours, _theirs) = pair();
-        let mut outbound = Outbound::start(ours.as_fd(), Duration::ZERO).unwrap();
+        let mut outbound = RdbSender::start(ours.as_fd(), Duration::ZERO).unwrap();
         outbound.send(Arc::new(vec![1; 100 * IO_BYTES])).await.unwrap();
         assert_eq!(outbound.finish().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
     }
@@ -249,7 +249,7 @@ mod tests {
     async fn closed_socket_is_reported() {
         let (ours, theirs) = pair();
         drop(theirs);
-        let mut outbound = Outbound::start(ours.as_fd(), TIMEOUT).unwrap();
+        let mut outbound = RdbSender::start(ours.as_fd(), TIMEOUT).unwrap();
         outbound.send(Arc::new(vec![1])).await.unwrap();
         assert_eq!(outbound.finish().await.unwrap_err().kind(), io::ErrorKind::BrokenPipe);
     }

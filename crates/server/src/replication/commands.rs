@@ -18,12 +18,12 @@ use crate::replication::info;
 use crate::replication::link::ReplicationTarget;
 use crate::replication::session::{self, SyncRequest};
 
-const FOLLOW: Flags = Flags::ADMIN
+const REPLICAOF_FLAGS: Flags = Flags::ADMIN
     .and(Flags::STALE)
     .and(Flags::NOSCRIPT)
     .and(Flags::NO_ASYNC_LOADING)
     .and(Flags::AUDITED);
-const LINK: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_MULTI);
+const SYNC_FLAGS: Flags = Flags::ADMIN.and(Flags::NOSCRIPT).and(Flags::NO_MULTI);
 
 /// The replication commands.
 pub(crate) const COMMANDS: &[NodeCommand] = &[
@@ -32,7 +32,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Command {
             name: "replicaof",
             arity: Arity::Exactly(3),
-            flags: FOLLOW,
+            flags: REPLICAOF_FLAGS,
             group: Group::Server,
             args: &[Arg::string("host"), Arg::string("port")],
             since: "5.0.0",
@@ -46,7 +46,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Command {
             name: "slaveof",
             arity: Arity::Exactly(3),
-            flags: FOLLOW,
+            flags: REPLICAOF_FLAGS,
             group: Group::Server,
             args: &[Arg::string("host"), Arg::string("port")],
             since: "1.0.0",
@@ -125,7 +125,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Command {
             name: "psync",
             arity: Arity::AtLeast(3),
-            flags: LINK.and(Flags::NO_ASYNC_LOADING),
+            flags: SYNC_FLAGS.and(Flags::NO_ASYNC_LOADING),
             group: Group::Server,
             args: &[
                 Arg::string("replicationid"),
@@ -143,7 +143,7 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Command {
             name: "sync",
             arity: Arity::Exactly(1),
-            flags: LINK.and(Flags::NO_ASYNC_LOADING),
+            flags: SYNC_FLAGS.and(Flags::NO_ASYNC_LOADING),
             group: Group::Server,
             since: "1.0.0",
             summary: "Starts a replication link with a full sync. Internal.",
@@ -173,10 +173,10 @@ fn replicaof<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                 port.map_err(|_| CmdError::text("ERR Invalid master port"))?,
             )
         };
-        if call.held.is_some() {
+        if call.locked.is_some() {
             // Defer it: stopping the old link may need the transaction's locks.
             let follows = matches!(target, ReplicaOf::Master(..));
-            call.node.replication.announce(follows);
+            call.node.replication.announce_replica(follows);
             call.conn.deferred_replicaof = Some(target);
             call.reply.ok();
             return Ok(());
@@ -208,20 +208,20 @@ impl Replication {
 pub(crate) async fn replicate_from(node: &Node, host: String, port: u16) -> bool {
     let target = ReplicationTarget { host, port, members: None };
     let replication = &node.replication;
-    let _switching = replication.switching.lock().await;
+    let _switching = replication.role_change_lock.lock().await;
     if replication.link.current().is_some_and(|current| *current == target) {
         return false;
     }
     record_master(node, &format!("{} {}", target.host, target.port));
     node.role.set_role(false, Epoch(0));
-    blocking::on_role(node);
+    blocking::on_role_changed(node);
     replication.begin_following(node, target).await;
     true
 }
 
 /// Promotes an unmanaged node to master, unless it is one.
 pub(super) async fn become_master(node: &Node) {
-    let _switching = node.replication.switching.lock().await;
+    let _switching = node.replication.role_change_lock.lock().await;
     if node.replication.is_following() {
         record_master(node, "");
         node.replication.end_following(node).await;
@@ -232,15 +232,15 @@ pub(super) async fn become_master(node: &Node) {
 
 /// Updates the `replicaof` setting for `CONFIG GET` and `CONFIG REWRITE`.
 pub(super) fn record_master(node: &Node, master: &str) {
-    control::on_master(node, master);
-    if let Err(error) = node.config.lock().resolve("replicaof", master) {
+    control::persist_master(node, master);
+    if let Err(error) = node.config.lock().force_set("replicaof", master) {
         tracing::warn!(master, "cannot store the master's address in the configuration: {error}");
     }
 }
 
 fn replconf(call: &mut NodeCall<'_>) -> CommandResult {
     let identity = *call.node.replication.identity.lock();
-    let peer = call.conn.replica.get_or_insert_default();
+    let peer = call.conn.replconf.get_or_insert_default();
     match peer.on_replconf(call.argv.from(1), identity.as_ref()) {
         Replconf::Reply(line) => {
             match line.strip_prefix('-') {
@@ -271,23 +271,23 @@ fn psync<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
                     "ERR PSYNC FAILOVER: the sentinels decide who is master.",
                 ));
             }
-            if resume.map(|resume| resume.id) != Some(node.replication.data_plane().0) {
+            if resume.map(|resume| resume.id) != Some(node.replication.id_and_offset().0) {
                 return Err(CmdError::text("ERR PSYNC FAILOVER replid must match my replid."));
             }
             tracing::info!("the master hands its role over");
             become_master(&node).await;
         }
-        become_link(call, SyncRequest { resume, psync: true });
+        start_replica_link(call, SyncRequest { resume, psync: true });
         Ok(())
     })
 }
 
 fn sync(call: &mut NodeCall<'_>) -> CommandResult {
-    become_link(call, SyncRequest { resume: None, psync: false });
+    start_replica_link(call, SyncRequest { resume: None, psync: false });
     Ok(())
 }
 
-fn become_link(call: &mut NodeCall<'_>, request: SyncRequest) {
+fn start_replica_link(call: &mut NodeCall<'_>, request: SyncRequest) {
     call.conn.takeover = Some(Box::new(move |detached: Rc<DetachedConnection>| {
         Box::pin(session::serve(detached, request))
     }));

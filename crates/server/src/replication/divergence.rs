@@ -27,9 +27,9 @@ enum Divergence {
 /// Writes the data that the master lacks to a rollback file. `master` is the position of its
 /// snapshot.
 pub(super) async fn save(node: &Arc<Node>, master: Resume) -> anyhow::Result<()> {
-    let own = node.replication.log.resume();
-    let label = format!("{:.8}-{}", own.id.to_string(), own.next);
-    match divergence(node, own, master) {
+    let local = node.replication.log.resume_position();
+    let label = format!("{:.8}-{}", local.id.to_string(), local.next);
+    match divergence(node, local, master) {
         Divergence::None => return Ok(()),
         Divergence::Tail(from) => {
             let in_memory =
@@ -38,7 +38,7 @@ pub(super) async fn save(node: &Arc<Node>, master: Resume) -> anyhow::Result<()>
                 return Ok(());
             }
             let on_disk = move |node: &Node, out: &mut RollbackWriter| {
-                aof::read_tail(node, from, own.next, |unit| out.add(unit))
+                aof::read_tail(node, from, local.next, |unit| out.add(unit))
             };
             if aof::flush(node).await && rollback::save_commands(node, &label, on_disk).await? {
                 return Ok(());
@@ -50,8 +50,8 @@ pub(super) async fn save(node: &Arc<Node>, master: Resume) -> anyhow::Result<()>
     if has_keys { rollback::save_data_set(node, &label).await } else { Ok(()) }
 }
 
-fn divergence(node: &Node, own: Resume, master: Resume) -> Divergence {
-    if own.id == master.id && own.next <= master.next {
+fn divergence(node: &Node, local: Resume, master: Resume) -> Divergence {
+    if local.id == master.id && local.next <= master.next {
         return Divergence::None;
     }
     let map = node.slot_map.load();
@@ -62,20 +62,20 @@ fn divergence(node: &Node, own: Resume, master: Resume) -> Divergence {
     let has_new_master = shard.last_takeover().is_some_and(|takeover| takeover.epoch > epoch);
     // Under the same master the history would have the same ID. Offset 0 means that the files
     // recorded no position.
-    if (is_member && !has_new_master) || own.next == ReplOffset(0) {
+    if (is_member && !has_new_master) || local.next == ReplOffset(0) {
         return Divergence::Whole;
     }
-    let shared = shard.shared_with(epoch, own.next);
-    if node.replication.written() > shared { Divergence::Tail(shared) } else { Divergence::None }
+    let common_offset = shard.common_offset(epoch, local.next);
+    if node.replication.last_write_offset() > common_offset { Divergence::Tail(common_offset) } else { Divergence::None }
 }
 
 /// Copies the commands from `from` on. False if the backlog does not have them, or their database is not known.
 fn from_backlog(node: &Node, from: ReplOffset, out: &mut RollbackWriter) -> anyhow::Result<bool> {
     let log = &node.replication.log;
-    let (own, mut bytes) = (log.resume(), Vec::new());
+    let (local, mut bytes) = (log.resume_position(), Vec::new());
     let reader = log
-        .attach(Resume { id: own.id, next: from })
-        .filter(|_| own.next.0 - from.0 <= TAIL_BYTES_MAX);
+        .attach(Resume { id: local.id, next: from })
+        .filter(|_| local.next.0 - from.0 <= TAIL_BYTES_MAX);
     if reader.is_none_or(|mut reader| reader.read(usize::MAX, &mut bytes).is_err()) {
         return Ok(false);
     }
@@ -93,5 +93,5 @@ fn from_backlog(node: &Node, from: ReplOffset, out: &mut RollbackWriter) -> anyh
     while let Ok(Some(unit)) = parser.next_unit() {
         out.add(&unit)?;
     }
-    Ok(parser.offset() == own.next)
+    Ok(parser.offset() == local.next)
 }

@@ -16,7 +16,7 @@ use crate::services::pause::Paused;
 const TICK: Duration = Duration::from_millis(100);
 
 /// Share of the timeout reserved for the handover, in thousandths.
-const HANDOVER_SHARE: u64 = 200;
+const HANDOVER_PERMILLE: u64 = 200;
 
 /// The replicas that must catch up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +32,7 @@ enum DrainScope {
 pub(crate) async fn drain_for_shutdown(node: &Node, leave: impl Future<Output = ()>) {
     let seconds = node.live.load().settings.shutdown_timeout;
     let is_managed = node.role.load().is_managed();
-    let millis_per_second = if is_managed { 1000 - HANDOVER_SHARE } else { 1000 };
+    let millis_per_second = if is_managed { 1000 - HANDOVER_PERMILLE } else { 1000 };
     let deadline = clock::boot_now() + Millis(seconds.saturating_mul(millis_per_second));
     if is_managed {
         wait(node, deadline, DrainScope::Successor).await;
@@ -51,7 +51,7 @@ pub(crate) fn cancel_drain(node: &Node) {
 }
 
 async fn wait(node: &Node, deadline: Millis, scope: DrainScope) {
-    if clock::boot_now() >= deadline || followers(node).is_empty() {
+    if clock::boot_now() >= deadline || awaited_replicas(node).is_empty() {
         return;
     }
     let replication = &node.replication;
@@ -60,7 +60,7 @@ async fn wait(node: &Node, deadline: Millis, scope: DrainScope) {
         .run(|| {
             node.pause.hold(Paused::Writes, Millis(u64::MAX));
             let end = replication.offset();
-            node.shutdown.set_catch_up(Some(ReplicaCatchUp { end, deadline }));
+            node.shutdown.set_catch_up(Some(ReplicaCatchUp { target_offset: end, deadline }));
             // Without a lease nothing is appended: a successor may have begun where the log ends.
             if node.role.holds_lease(node.role.load()) {
                 replication.request_acks();
@@ -83,7 +83,7 @@ async fn wait(node: &Node, deadline: Millis, scope: DrainScope) {
 }
 
 /// The replicas to wait for. Empty on a replica, whose master has all its data.
-fn followers(node: &Node) -> Vec<std::sync::Arc<Replica>> {
+fn awaited_replicas(node: &Node) -> Vec<std::sync::Arc<Replica>> {
     if node.replication.is_following() {
         return Vec::new();
     }
@@ -93,9 +93,9 @@ fn followers(node: &Node) -> Vec<std::sync::Arc<Replica>> {
 }
 
 fn is_caught_up(node: &Node, end: ReplOffset, scope: DrainScope) -> bool {
-    let followers = followers(node);
+    let replicas = awaited_replicas(node);
     match scope {
-        DrainScope::All => followers.iter().all(|replica| replica.acked() >= end),
+        DrainScope::All => replicas.iter().all(|replica| replica.acked() >= end),
         DrainScope::Successor => {
             let map = node.slot_map.load();
             let identity = *node.replication.identity.lock();
@@ -106,19 +106,19 @@ fn is_caught_up(node: &Node, end: ReplOffset, scope: DrainScope) -> bool {
                     members.is_some_and(|set| set.iter().any(|it| it.node == member.node))
                 })
             };
-            let has_all = |replica: &&std::sync::Arc<Replica>| replica.acked() >= end;
-            followers.is_empty() || followers.iter().filter(has_all).any(|it| is_promotable(it))
+            let has_acked = |replica: &&std::sync::Arc<Replica>| replica.acked() >= end;
+            replicas.is_empty() || replicas.iter().filter(has_acked).any(|it| is_promotable(it))
         }
     }
 }
 
 /// Logs how far each replica lags at shutdown.
 pub(crate) fn report_lag(node: &Node) {
-    let followers = followers(node);
+    let replicas = awaited_replicas(node);
     // Later log entries are not client writes.
-    let end = node.shutdown.catch_up().map_or(node.replication.offset(), |awaited| awaited.end);
+    let end = node.shutdown.catch_up().map_or(node.replication.offset(), |awaited| awaited.target_offset);
     let mut in_sync = 0;
-    for replica in &followers {
+    for replica in &replicas {
         let behind = end.0.saturating_sub(replica.acked().0);
         if behind == 0 {
             in_sync += 1;
@@ -132,8 +132,8 @@ pub(crate) fn report_lag(node: &Node) {
             replica.state().name()
         );
     }
-    if !followers.is_empty() {
-        let count = followers.len();
+    if !replicas.is_empty() {
+        let count = replicas.len();
         tracing::info!("{in_sync} of {count} replicas are in sync when shutting down.");
     }
 }

@@ -27,7 +27,7 @@ use crate::persistence::load::LoadError;
 use crate::platform::clock;
 use crate::platform::random::random_id;
 use crate::replication::backoff::ReconnectBackoff;
-use crate::replication::bulk::Inbound;
+use crate::replication::bulk::RdbReceiver;
 use crate::replication::link::{LinkPhase, MasterLink, ReplicationTarget, VersionedTarget};
 use crate::replication::load::{self, LoadReceiver};
 use crate::replication::stream::Streaming;
@@ -88,8 +88,8 @@ pub(crate) async fn manage(worker: Rc<Worker>) {
     let link = &node.replication.link;
     let mut targets = link.targets.subscribe();
     loop {
-        let VersionedTarget { number, target } = targets.borrow_and_update().clone();
-        link.begun.send_replace(number);
+        let VersionedTarget { version, target } = targets.borrow_and_update().clone();
+        link.active_version.send_replace(version);
         match target {
             None => {
                 link.set_phase(LinkPhase::None);
@@ -131,64 +131,64 @@ impl Follower {
         let mut backoff = ReconnectBackoff::default();
         loop {
             self.link().set_phase(LinkPhase::Connect);
-            let begun = Instant::now();
-            let broken = self.attempt(targets).await;
+            let started_at = Instant::now();
+            let error = self.attempt(targets).await;
             let phase = self.link().phase();
-            let (was_up, up_for) = (phase == LinkPhase::Up, self.link().up_for());
+            let (was_up, up_for) = (phase == LinkPhase::Up, self.link().uptime());
             self.link().set_phase(LinkPhase::Connect);
-            if matches!(broken, LinkError::Replaced) {
+            if matches!(error, LinkError::Replaced) {
                 return;
             }
-            let closed = was_up && is_close(&broken);
+            let closed = was_up && is_closed_by_peer(&error);
             self.node.replication.emit_event(NodeEvent::LinkDown { closed });
-            *self.link().error.lock() = Some(broken.to_string());
-            let pause = match broken.is_refusal() {
+            *self.link().error.lock() = Some(error.to_string());
+            let delay = match error.is_refusal() {
                 true => backoff.after_refusal(up_for),
-                false => backoff.after_disconnect(was_up, begun.elapsed()),
+                false => backoff.after_disconnect(was_up, started_at.elapsed()),
             };
-            match (phase, &broken) {
-                _ if broken.is_refusal() => {
+            match (phase, &error) {
+                _ if error.is_refusal() => {
                     tracing::error!(
                         host,
                         port,
-                        "== CRITICAL == the link to the master is given up for {} s: {broken}",
-                        pause.as_secs()
+                        "== CRITICAL == the link to the master is given up for {} s: {error}",
+                        delay.as_secs()
                     );
-                    *self.link().refusal.lock() = Some(broken.to_string());
+                    *self.link().refusal.lock() = Some(error.to_string());
                 }
                 (LinkPhase::Connecting | LinkPhase::Handshake, LinkError::TimedOut) => {
                     tracing::warn!(host, port, "Timeout connecting to the MASTER...");
                 }
                 (LinkPhase::Syncing, _) => {
-                    tracing::warn!(host, port, "the master's data set ended early: {broken}");
+                    tracing::warn!(host, port, "the master's data set ended early: {error}");
                 }
-                _ => tracing::info!(host, port, was_up, "the link to the master ended: {broken}"),
+                _ => tracing::info!(host, port, was_up, "the link to the master ended: {error}"),
             }
             tokio::select! {
                 _ = targets.changed() => return,
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(delay) => {}
             }
         }
     }
 
     /// Runs one connection until it fails or the target changes.
     async fn attempt(&self, targets: &mut TargetReceiver) -> LinkError {
-        let begun = tokio::select! {
+        let synced = tokio::select! {
             biased;
             _ = targets.changed() => return LinkError::Replaced,
-            begun = self.begin() => begun,
+            synced = self.connect_and_sync() => synced,
         };
-        match begun {
+        match synced {
             Ok(streaming) => match streaming.run(targets).await {
                 Ok(never) => match never {},
-                Err(broken) => broken,
+                Err(error) => error,
             },
-            Err(broken) => broken,
+            Err(error) => error,
         }
     }
 
     /// Connects, handshakes and syncs. Cancel safe: the data and the log stay unchanged.
-    async fn begin(&self) -> Result<Streaming<'_>, LinkError> {
+    async fn connect_and_sync(&self) -> Result<Streaming<'_>, LinkError> {
         self.link().set_phase(LinkPhase::Connecting);
         // A node stalled in the barrier must not reconnect.
         drop(self.worker.participant.enter());
@@ -225,11 +225,11 @@ impl Follower {
 
     async fn connect(&self) -> Result<Wire, LinkError> {
         let ReplicationTarget { host, port, .. } = &*self.target;
-        let secured = self.node.live.load().settings.tls_replication;
+        let use_tls = self.node.live.load().settings.tls_replication;
         let connecting = async {
             match self.target.members {
-                Some(_) => self.node.connect_member(secured, host, *port).await,
-                None => self.node.connect(secured, host, *port).await,
+                Some(_) => self.node.connect_member(use_tls, host, *port).await,
+                None => self.node.connect(use_tls, host, *port).await,
             }
         };
         let connect_timeout = repl_timeout(&self.node);
@@ -240,7 +240,7 @@ impl Follower {
 
     async fn handshake(&self, wire: &mut Wire) -> Result<SyncGrant, LinkError> {
         let settings = self.node.live.load().settings.clone();
-        let filled = |bytes: &[u8]| (!bytes.is_empty()).then(|| bytes.to_vec());
+        let non_empty = |bytes: &[u8]| (!bytes.is_empty()).then(|| bytes.to_vec());
         let (user, password) = match self.target.members {
             Some(_) => settings.member_login(),
             None => (&settings.masteruser[..], &settings.masterauth[..]),
@@ -248,8 +248,8 @@ impl Follower {
         let announced = settings.replica_announce_port;
         let handover = &self.node.replication.handover;
         let params = HandshakeParams {
-            user: filled(user),
-            password: filled(password),
+            user: non_empty(user),
+            password: non_empty(password),
             listening_port: match announced {
                 0 if settings.tls_replication && settings.tls_port != 0 => settings.tls_port,
                 0 => settings.own_port(),
@@ -262,9 +262,9 @@ impl Follower {
                 let log = &self.node.replication.log;
                 let can_resume =
                     log.is_active() && !self.link().needs_full_sync.load(Ordering::Relaxed);
-                can_resume.then(|| log.resume())
+                can_resume.then(|| log.resume_position())
             },
-            hands_over: handover.is_promoting(),
+            requests_failover: handover.is_promoting(),
             is_copy: false,
         };
         let mut out = Vec::new();
@@ -289,7 +289,7 @@ impl Follower {
 
     fn partial_resync(&self, id: Option<ReplId>) -> StreamParser {
         let replication = &self.node.replication;
-        let before = replication.log.resume();
+        let before = replication.log.resume_position();
         if let Some(id) = id.filter(|id| *id != before.id) {
             replication.log.adopt(id);
             // Sub-replicas must reconnect to learn the new ID before receiving data under it.
@@ -310,7 +310,7 @@ impl Follower {
     pub(super) async fn on_apply_error(&self, error: &ApplyError) {
         let (node, replication) = (&self.node, &self.node.replication);
         self.link().needs_full_sync.store(true, Ordering::Relaxed);
-        if !error.is_midway {
+        if !error.is_partial {
             // The data matches the master's state before that command, so a newer version could
             // resume from here.
             return;
@@ -318,11 +318,11 @@ impl Follower {
         // The data matches no state of the master. Assign a new ID so that no node resumes from it,
         // not even this one after a restart.
         let id = random_id();
-        let rename = || {
+        let assign_new_id = || {
             let (end, db) = (replication.log.end(), replication.log.db());
             replication.log.restart(id, end, db);
         };
-        node.barrier.run(rename).await;
+        node.barrier.run(assign_new_id).await;
         replication.replicas.disconnect_all();
     }
 
@@ -351,7 +351,7 @@ impl Follower {
         let outcome = match wire.stream.plain_socket() {
             Some(socket) => {
                 let received = std::mem::take(&mut wire.received);
-                let (mut inbound, rest) = Inbound::new(node.clone(), socket, payload, received)?;
+                let (mut inbound, rest) = RdbReceiver::new(node.clone(), socket, payload, received)?;
                 let outcome = self.load(move || inbound.next())?;
                 let Ok(rest) = with_keepalive(wire, rest).await? else {
                     return Err(load_error(outcome).await);
@@ -362,7 +362,7 @@ impl Follower {
             // Only the worker can decrypt it.
             None => self.receive(wire, payload).await?,
         };
-        let loaded = with_keepalive(wire, outcome).await?.map_err(|_| LoadError::Gone)??;
+        let loaded = with_keepalive(wire, outcome).await?.map_err(|_| LoadError::ThreadExited)??;
         let keys = loaded.keys;
         let db = loaded.stream_db;
         let functions = Functions::from_rdb(&self.worker, &loaded.functions);
@@ -435,11 +435,11 @@ impl Follower {
 }
 
 /// Awaits a slow operation while sending keepalives to the master.
-async fn with_keepalive<T>(wire: &Wire, awaited: impl Future<Output = T>) -> Result<T, LinkError> {
-    let (mut awaited, mut ticks) = (std::pin::pin!(awaited), interval(TICK));
+async fn with_keepalive<T>(wire: &Wire, future: impl Future<Output = T>) -> Result<T, LinkError> {
+    let (mut future, mut ticks) = (std::pin::pin!(future), interval(TICK));
     loop {
         tokio::select! {
-            result = &mut awaited => return Ok(result),
+            result = &mut future => return Ok(result),
             _ = ticks.tick() => wire.write(KEEPALIVE).await?,
         }
     }
@@ -450,12 +450,12 @@ async fn load_error(outcome: LoadReceiver) -> LinkError {
     match outcome.await {
         Ok(Ok(_)) => LinkError::TrailingData,
         Ok(Err(error)) => error.into(),
-        Err(_) => LoadError::Gone.into(),
+        Err(_) => LoadError::ThreadExited.into(),
     }
 }
 
 /// Whether the peer closed the link, as happens when its process dies.
-fn is_close(broken: &LinkError) -> bool {
+fn is_closed_by_peer(broken: &LinkError) -> bool {
     match broken {
         LinkError::Closed => true,
         LinkError::Io(error) => {

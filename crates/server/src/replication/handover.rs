@@ -94,9 +94,9 @@ impl Handover {
     }
 
     /// Records the new master's reply.
-    pub(crate) fn on_reply(&self, agrees: bool) {
+    pub(crate) fn on_reply(&self, accepted: bool) {
         if let Some(attempt) = &*self.current.lock() {
-            attempt.is_refused.store(!agrees, Ordering::Release);
+            attempt.is_refused.store(!accepted, Ordering::Release);
             attempt.replied.notify_one();
         }
     }
@@ -115,7 +115,7 @@ struct FailoverRequest {
 
 impl FailoverRequest {
     /// Whether this replica is an acceptable target.
-    fn is_for(&self, replica: &Replica) -> bool {
+    fn matches(&self, replica: &Replica) -> bool {
         let has_address = |(host, port): &(String, u16)| {
             replica.ip.eq_ignore_ascii_case(host) && replica.peer.listening_port == *port
         };
@@ -155,7 +155,7 @@ fn failover(call: &mut NodeCall<'_>) -> CommandResult {
         return Err(CmdError::text("ERR FAILOVER requires connected replicas."));
     }
     if request.to.is_some() {
-        let target = replicas.iter().find(|replica| request.is_for(replica));
+        let target = replicas.iter().find(|replica| request.matches(replica));
         let target =
             target.ok_or(CmdError::text("ERR FAILOVER target HOST and PORT is not a replica."))?;
         if target.state() != ReplicaState::Online {
@@ -209,7 +209,7 @@ async fn run(node: &Arc<Node>, attempt: &Attempt, request: FailoverRequest) {
     let ready = tokio::select! {
         biased;
         () = attempt.aborted.notified() => None,
-        ready = caught_up(node, &request) => Some(ready),
+        ready = wait_for_catch_up(node, &request) => Some(ready),
         () = tokio::time::sleep(timeout) => {
             let outcome = if request.is_forced { "failing over" } else { "aborting" };
             tracing::info!("Replica never caught up before timeout: time out exceeded, {outcome}.");
@@ -225,7 +225,7 @@ async fn run(node: &Arc<Node>, attempt: &Attempt, request: FailoverRequest) {
 }
 
 /// Waits for a replica to catch up and returns its address.
-async fn caught_up(node: &Node, request: &FailoverRequest) -> (String, u16) {
+async fn wait_for_catch_up(node: &Node, request: &FailoverRequest) -> (String, u16) {
     let replicas = &node.replication.replicas;
     node.replication.request_acks();
     loop {
@@ -235,7 +235,7 @@ async fn caught_up(node: &Node, request: &FailoverRequest) -> (String, u16) {
         let all = replicas.all();
         let mut online = all.iter().filter(|replica| replica.state() == ReplicaState::Online);
         if let Some(ready) =
-            online.find(|replica| request.is_for(replica) && replica.acked() >= end)
+            online.find(|replica| request.matches(replica) && replica.acked() >= end)
         {
             return (ready.ip.clone(), ready.peer.listening_port);
         }

@@ -18,7 +18,7 @@ pub(crate) fn info(node: &Node, out: &mut String) {
     line(out, "role", if is_master { "master" } else { "slave" });
     // A node about to follow has no link yet, but clients expect these fields on every replica.
     if !is_master || replication.is_following() {
-        following(node, out);
+        write_master_link(node, out);
     }
     replicas(node, out);
     let status = replication.log.status();
@@ -30,7 +30,7 @@ pub(crate) fn info(node: &Node, out: &mut String) {
         None => line(out, "master_replid2", NO_ID),
     }
     line(out, "master_repl_offset", status.end);
-    // Redis counts from one here: the first byte that is not of the second history.
+    // Redis reports the 1-based offset of the first byte after the previous history.
     let second_offset = second.map_or(-1, |second| second.next.0 as i64 + 1);
     line(out, "second_repl_offset", second_offset);
     line(out, "repl_backlog_active", u8::from(status.active));
@@ -42,9 +42,9 @@ pub(crate) fn info(node: &Node, out: &mut String) {
     if let Some(identity) = *replication.identity.lock() {
         line(out, "slotward_shard_epoch", identity.epoch);
         if node.role.load().is_master() {
-            let (held, others) = node.in_sync.status(status.end);
+            let (in_sync_offset, others) = node.in_sync.status(status.end);
             line(out, "slotward_in_sync_replicas", others);
-            line(out, "slotward_in_sync_offset", held);
+            line(out, "slotward_in_sync_offset", in_sync_offset);
         }
         last_failover(node, identity.node, out);
     }
@@ -67,7 +67,7 @@ fn line(out: &mut String, name: &str, value: impl std::fmt::Display) {
     write!(out, "{name}:{value}\r\n").expect("writing to a String cannot fail");
 }
 
-fn following(node: &Node, out: &mut String) {
+fn write_master_link(node: &Node, out: &mut String) {
     let (link, settings) = (&node.replication.link, node.live.load().settings.clone());
     let target = link.current();
     let (host, port) =
@@ -77,8 +77,8 @@ fn following(node: &Node, out: &mut String) {
     line(out, "master_host", host);
     line(out, "master_port", port);
     line(out, "master_link_status", if is_up { "up" } else { "down" });
-    let silent = if is_up { link.last_io_seconds() as i64 } else { -1 };
-    line(out, "master_last_io_seconds_ago", silent);
+    let idle_seconds = if is_up { link.last_io_seconds() as i64 } else { -1 };
+    line(out, "master_last_io_seconds_ago", idle_seconds);
     // Staleness is undefined before the first sync.
     let staleness = if link.was_synchronised() { link.staleness().0 as i64 } else { -1 };
     line(out, "slotward_staleness_ms", staleness);
@@ -125,7 +125,7 @@ fn replicas(node: &Node, out: &mut String) {
     let replicas = node.replication.replicas.all();
     line(out, "connected_slaves", replicas.len());
     if settings.min_replicas_to_write > 0 {
-        let good = node.replication.replicas.good(settings.min_replicas_max_lag);
+        let good = node.replication.replicas.count_good(settings.min_replicas_max_lag);
         line(out, "min_slaves_good_slaves", good);
     }
     for (index, replica) in replicas.iter().enumerate() {

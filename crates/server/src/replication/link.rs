@@ -66,7 +66,7 @@ impl LinkPhase {
 /// A replication target with its sequence number.
 #[derive(Debug, Clone, Default)]
 pub(super) struct VersionedTarget {
-    pub(super) number: u64,
+    pub(super) version: u64,
     pub(super) target: Option<Arc<ReplicationTarget>>,
 }
 
@@ -74,16 +74,16 @@ pub(super) struct VersionedTarget {
 pub(crate) struct MasterLink {
     pub(super) targets: watch::Sender<VersionedTarget>,
     /// Sequence number of the target in effect. All older links have stopped.
-    pub(super) begun: watch::Sender<u64>,
+    pub(super) active_version: watch::Sender<u64>,
     phase: AtomicU8,
     /// Monotonic time of the last data from the master.
     last_io_at: AtomicU64,
     /// Monotonic time as of which the data is known to be current.
-    pub(super) as_of: AtomicU64,
+    pub(super) fresh_as_of: AtomicU64,
     /// The time the link went down.
     pub(super) down_since: AtomicU64,
     /// Total downtime in milliseconds before the link last came up.
-    down_before_ms: AtomicU64,
+    total_down_ms: AtomicU64,
     /// Sync attempts since the link was last up, and in total.
     attempts: [AtomicU64; 2],
     /// Bytes of the data set received so far.
@@ -105,12 +105,12 @@ impl Default for MasterLink {
     fn default() -> Self {
         MasterLink {
             targets: watch::Sender::default(),
-            begun: watch::Sender::default(),
+            active_version: watch::Sender::default(),
             phase: AtomicU8::new(LinkPhase::None as u8),
             last_io_at: AtomicU64::new(0),
-            as_of: AtomicU64::new(0),
+            fresh_as_of: AtomicU64::new(0),
             down_since: AtomicU64::new(0),
-            down_before_ms: AtomicU64::new(0),
+            total_down_ms: AtomicU64::new(0),
             attempts: Default::default(),
             received: AtomicU64::new(0),
             up_since: AtomicU64::new(0),
@@ -131,20 +131,20 @@ impl MasterLink {
 
     /// Stops replicating. Returns once all received data has been applied and the link has stopped.
     pub(crate) async fn halt(&self) {
-        let number = self.set_target(None);
-        let mut begun = self.begun.subscribe();
+        let version = self.set_target(None);
+        let mut active_version = self.active_version.subscribe();
         // The sender lives in `self`, so this cannot fail.
-        let _ended = begun.wait_for(|begun| *begun >= number).await;
+        let _ended = active_version.wait_for(|active_version| *active_version >= version).await;
     }
 
     fn set_target(&self, target: Option<Arc<ReplicationTarget>>) -> u64 {
-        let mut number = 0;
-        self.targets.send_modify(|numbered| {
-            numbered.number += 1;
-            numbered.target = target;
-            number = numbered.number;
+        let mut version = 0;
+        self.targets.send_modify(|versioned| {
+            versioned.version += 1;
+            versioned.target = target;
+            version = versioned.version;
         });
-        number
+        version
     }
 
     /// The current replication target.
@@ -169,12 +169,12 @@ impl MasterLink {
 
     /// Whether the node has ever been in sync with its master.
     pub(crate) fn was_synchronised(&self) -> bool {
-        self.as_of.load(Ordering::Relaxed) > 0
+        self.fresh_as_of.load(Ordering::Relaxed) > 0
     }
 
     /// Upper bound on the age of the local data.
     pub(crate) fn staleness(&self) -> Millis {
-        clock::boot_now().since(Millis(self.as_of.load(Ordering::Relaxed)))
+        clock::boot_now().since(Millis(self.fresh_as_of.load(Ordering::Relaxed)))
     }
 
     /// Seconds for which the link has not been up.
@@ -193,7 +193,7 @@ impl MasterLink {
             LinkPhase::None | LinkPhase::Up => 0,
             _ => clock::boot_now().since(Millis(self.down_since.load(Ordering::Relaxed))).0,
         };
-        (self.down_before_ms.load(Ordering::Relaxed) + now) / 1000
+        (self.total_down_ms.load(Ordering::Relaxed) + now) / 1000
     }
 
     /// Sync attempts since the link was last up, and in total.
@@ -235,7 +235,7 @@ impl MasterLink {
             self.attempts[0].store(0, Ordering::Relaxed);
         } else if is_up && !was_up {
             let since = Millis(self.down_since.load(Ordering::Relaxed));
-            self.down_before_ms.fetch_add(clock::boot_now().since(since).0, Ordering::Relaxed);
+            self.total_down_ms.fetch_add(clock::boot_now().since(since).0, Ordering::Relaxed);
         }
         if phase == LinkPhase::Up {
             self.up_since.store(clock::boot_now().0, Ordering::Relaxed);
@@ -244,7 +244,7 @@ impl MasterLink {
     }
 
     /// The link's uptime; zero while it is down.
-    pub(super) fn up_for(&self) -> Duration {
+    pub(super) fn uptime(&self) -> Duration {
         match self.phase() {
             LinkPhase::Up => {
                 let since = Millis(self.up_since.load(Ordering::Relaxed));

@@ -33,7 +33,7 @@ use parking_lot::{Mutex, RwLock};
 use slotward_config::Settings;
 use slotward_failover::{LeaseAck, LeasePing, NodeEvent};
 use slotward_keyspace::DbIndex;
-use slotward_rdb::StreamAux;
+use slotward_rdb::ReplicationAux;
 use slotward_replication::{
     Batch, FrameReader, Log, LogReader, Member, Retention, StreamPoint, Target,
 };
@@ -84,7 +84,7 @@ pub(crate) struct Replication {
     link: MasterLink,
     handover: Handover,
     /// Held while `REPLICAOF` changes role and link, which takes several steps.
-    switching: tokio::sync::Mutex<()>,
+    role_change_lock: tokio::sync::Mutex<()>,
     /// This node's identity in a managed shard.
     identity: Mutex<Option<Member>>,
     /// In a managed shard, the shard that the data belongs to and its newest epoch.
@@ -93,7 +93,7 @@ pub(crate) struct Replication {
     slot_offsets: OnceLock<SlotOffsets>,
     events: RwLock<Option<EventSink>>,
     counters: SyncCounters,
-    times: LogTimestamps,
+    timestamps: LogTimestamps,
 }
 
 /// Sync counters for `INFO stats`.
@@ -106,13 +106,13 @@ pub(crate) struct SyncCounters {
     /// Partial resyncs denied.
     pub(crate) refused: AtomicU64,
     /// Whether any sync was ever served.
-    any: AtomicBool,
+    has_served: AtomicBool,
 }
 
 impl SyncCounters {
     fn on_sync_served(&self, counter: &AtomicU64) {
         counter.fetch_add(1, Ordering::Relaxed);
-        self.any.store(true, Ordering::Relaxed);
+        self.has_served.store(true, Ordering::Relaxed);
     }
 
     /// Resets the counters.
@@ -147,13 +147,13 @@ impl Replication {
             full_syncs: FullSyncs::default(),
             link: MasterLink::default(),
             handover: Handover::default(),
-            switching: tokio::sync::Mutex::default(),
+            role_change_lock: tokio::sync::Mutex::default(),
             identity: Mutex::new(None),
             history: Mutex::new(None),
             slot_offsets: OnceLock::new(),
             events: RwLock::default(),
             counters: SyncCounters::default(),
-            times: LogTimestamps::default(),
+            timestamps: LogTimestamps::default(),
         }
     }
 
@@ -225,7 +225,7 @@ impl Replication {
 
     /// The offset of the slot's last change, or the log's end if unknown. The caller holds the
     /// slot.
-    pub(crate) fn end_of(&self, slot: Slot) -> ReplOffset {
+    pub(crate) fn slot_offset(&self, slot: Slot) -> ReplOffset {
         self.slot_offsets.get().map_or_else(|| self.offset(), |slot_offsets| slot_offsets.get(slot))
     }
 
@@ -242,7 +242,7 @@ impl Replication {
             // Stay in the selected database, or use 0 if there is none.
             let db = self.log.db().unwrap_or(0);
             batch.command(db, Target::Barrier, words.iter().copied());
-            self.log.append_signal(&batch);
+            self.log.append_control(&batch);
             self.log.wake();
         }
     }
@@ -256,7 +256,7 @@ impl Replication {
     ///
     /// A replica resumes from there. A master accepts partial resyncs only up to there, since
     /// replicas may hold later writes from its previous run under the old ID.
-    pub(crate) fn restore_position(&self, stream: StreamAux, is_master: bool) {
+    pub(crate) fn restore_position(&self, stream: ReplicationAux, is_master: bool) {
         self.log.restart(stream.id, stream.offset, stream.db);
         if is_master {
             self.log.promote(random_id());
@@ -279,17 +279,17 @@ impl Replication {
     /// sync. The old value stays while the node waits for another shard's data.
     pub(crate) fn advance_history(&self, next: Option<(ShardId, Epoch)>) {
         let mut history = self.history.lock();
-        let stays = history.zip(next).is_some_and(|((shard, epoch), (to, at))| {
+        let keep_old = history.zip(next).is_some_and(|((shard, epoch), (to, at))| {
             at == Epoch(0) || (shard == to && at < epoch)
         });
-        if !stays {
+        if !keep_old {
             *history = next;
         }
     }
 
     /// Whether any other node has or had this stream.
     pub(crate) fn is_shared(&self) -> bool {
-        self.is_following() || self.counters.any.load(Ordering::Relaxed)
+        self.is_following() || self.counters.has_served.load(Ordering::Relaxed)
     }
 
     /// Requests an acknowledgement from all replicas.
@@ -325,7 +325,7 @@ impl Replication {
         to: ReplOffset,
         out: &mut Vec<(ReplOffset, ReplOffset)>,
     ) {
-        self.log.signals(from, to, out);
+        self.log.control_ranges(from, to, out);
     }
 
     /// Offset after the last byte of the log.
@@ -340,14 +340,14 @@ impl Replication {
 
     /// Memory beyond the configured `backlog`: data not yet read by or sent to replicas, and spare
     /// capacity.
-    pub(crate) fn bytes_beyond(&self, backlog: u64) -> u64 {
+    pub(crate) fn bytes_beyond_backlog(&self, backlog: u64) -> u64 {
         let log = self.log.status();
-        let unwritten = self.replicas.all().iter().map(|replica| replica.unwritten()).sum::<u64>();
+        let unwritten = self.replicas.all().iter().map(|replica| replica.output_bytes()).sum::<u64>();
         log.memory_bytes + unwritten - backlog.min(log.end.0 - log.first.0)
     }
 
     /// Whether a snapshot for replicas is being made.
-    pub(crate) fn is_making_snapshot(&self) -> bool {
+    pub(crate) fn is_snapshotting(&self) -> bool {
         self.full_syncs.is_running()
     }
 
@@ -367,17 +367,17 @@ impl Replication {
     }
 
     /// As a replica: the staleness of the data, or `None` before the first sync.
-    pub(crate) fn age(&self) -> Option<Millis> {
+    pub(crate) fn data_age(&self) -> Option<Millis> {
         self.link.was_synchronised().then(|| self.link.staleness())
     }
 
     /// As a replica: whether the link to the master is up.
-    pub(crate) fn is_in_sync(&self) -> bool {
+    pub(crate) fn is_link_up(&self) -> bool {
         self.link.is_up()
     }
 
     /// As a replica: whether a full sync is in progress. The old data is served in the meantime.
-    pub(crate) fn is_receiving(&self) -> bool {
+    pub(crate) fn is_syncing(&self) -> bool {
         self.link.phase() == LinkPhase::Syncing
     }
 
@@ -388,7 +388,7 @@ impl Replication {
 
     /// As a master: whether `min-replicas-to-write` is satisfied.
     pub(crate) fn has_good_replicas(&self, settings: &Settings) -> bool {
-        let good = self.replicas.good(settings.min_replicas_max_lag);
+        let good = self.replicas.count_good(settings.min_replicas_max_lag);
         good >= settings.min_replicas_to_write as usize
     }
 
@@ -438,14 +438,14 @@ impl Replication {
     }
 
     /// The current replication ID and log offset (on a replica, the applied offset).
-    pub(crate) fn data_plane(&self) -> (ReplId, ReplOffset) {
-        let resume = self.log.resume();
+    pub(crate) fn id_and_offset(&self) -> (ReplId, ReplOffset) {
+        let resume = self.log.resume_position();
         (resume.id, resume.next)
     }
 
     /// Offset after the last data change.
-    pub(crate) fn written(&self) -> ReplOffset {
-        self.log.written()
+    pub(crate) fn last_write_offset(&self) -> ReplOffset {
+        self.log.last_write_offset()
     }
 
     /// Replicates from the master of a managed shard. Returns the offset at which local appends
@@ -532,7 +532,7 @@ impl Replication {
 
     /// Reports the node as a replica immediately when a transaction has deferred a
     /// `REPLICAOF host port`.
-    fn announce(&self, follows: bool) {
+    fn announce_replica(&self, follows: bool) {
         if follows {
             self.following.store(true, Ordering::Release);
         }

@@ -32,8 +32,8 @@ use crate::persistence::snapshot::PreparedSnapshot;
 use crate::platform::clock;
 use crate::platform::random::random_id;
 use crate::platform::stream::Stream;
-use crate::replication::bulk::Outbound;
-use crate::replication::snapshot::{Body, Chunk, StartedSnapshot, new_mark};
+use crate::replication::bulk::RdbSender;
+use crate::replication::snapshot::{Body, Chunk, StartedSnapshot, new_eof_mark};
 use crate::services::clients::mark;
 
 /// Maximum log bytes copied and written at a time.
@@ -88,9 +88,9 @@ pub(crate) struct Replica {
     /// Monotonic time of the last acknowledgement.
     acked_at: AtomicU64,
     /// Capacity of its output buffer.
-    unwritten: AtomicU64,
+    output_bytes: AtomicU64,
     /// The master's clock and lease that are to be sent next.
-    ping: Mutex<Option<(u64, u64)>>,
+    pending_ping: Mutex<Option<(u64, u64)>>,
     must_disconnect: AtomicBool,
     notify: Notify,
 }
@@ -115,8 +115,8 @@ impl Replica {
     }
 
     /// Memory used by its output buffer.
-    pub(crate) fn unwritten(&self) -> u64 {
-        self.unwritten.load(Ordering::Relaxed)
+    pub(crate) fn output_bytes(&self) -> u64 {
+        self.output_bytes.load(Ordering::Relaxed)
     }
 
     /// The fsynced offset, if it has an AOF.
@@ -138,7 +138,7 @@ impl Replica {
 /// All replicas of this node.
 #[derive(Debug, Default)]
 pub(crate) struct Replicas {
-    known: RwLock<Vec<Arc<Replica>>>,
+    connected: RwLock<Vec<Arc<Replica>>>,
     /// Notified of every acknowledgement.
     acked: Notify,
 }
@@ -146,7 +146,7 @@ pub(crate) struct Replicas {
 impl Replicas {
     /// All replicas, in connection order.
     pub(crate) fn all(&self) -> Vec<Arc<Replica>> {
-        self.known.read().clone()
+        self.connected.read().clone()
     }
 
     fn online(&self) -> Vec<Arc<Replica>> {
@@ -156,7 +156,7 @@ impl Replicas {
     }
 
     /// Number of online replicas that acknowledged within `lag_seconds_max`.
-    pub(crate) fn good(&self, lag_seconds_max: u64) -> usize {
+    pub(crate) fn count_good(&self, lag_seconds_max: u64) -> usize {
         self.online().iter().filter(|replica| replica.lag_seconds() <= lag_seconds_max).count()
     }
 
@@ -177,7 +177,7 @@ impl Replicas {
 
     /// Disconnects all replicas, forcing a new handshake.
     pub(crate) fn disconnect_all(&self) {
-        for replica in self.known.read().iter() {
+        for replica in self.connected.read().iter() {
             replica.must_disconnect.store(true, Ordering::Release);
             replica.notify.notify_one();
         }
@@ -185,15 +185,15 @@ impl Replicas {
 
     /// Sends the master's clock to every replica that is a member of the shard in this epoch.
     pub(crate) fn ping(&self, ping: &LeasePing) {
-        for replica in self.known.read().iter() {
+        for replica in self.connected.read().iter() {
             if replica.peer.member.is_some_and(|member| member.epoch == ping.epoch) {
-                *replica.ping.lock() = Some((ping.sent.0, ping.lease.0));
+                *replica.pending_ping.lock() = Some((ping.sent.0, ping.lease.0));
                 replica.notify.notify_one();
             }
         }
     }
 
-    fn enter(&self, detached: &DetachedConnection, peer: Peer, psync: bool) -> Arc<Replica> {
+    fn register(&self, detached: &DetachedConnection, peer: Peer, psync: bool) -> Arc<Replica> {
         let address = detached.client.address();
         let ip = host_port::host(address);
         let ip = peer.ip.clone().unwrap_or_else(|| host_port::unbracket(ip).to_owned());
@@ -206,22 +206,22 @@ impl Replicas {
             acked: AtomicU64::new(0),
             durable: AtomicU64::new(0),
             acked_at: AtomicU64::new(clock::boot_now().0),
-            unwritten: AtomicU64::new(0),
-            ping: Mutex::new(None),
+            output_bytes: AtomicU64::new(0),
+            pending_ping: Mutex::new(None),
             must_disconnect: AtomicBool::new(false),
             notify: Notify::new(),
         });
-        self.known.write().push(replica.clone());
+        self.connected.write().push(replica.clone());
         replica
     }
 
-    fn leave(&self, replica: &Replica) {
-        self.known.write().retain(|other| other.client_id != replica.client_id);
+    fn unregister(&self, replica: &Replica) {
+        self.connected.write().retain(|other| other.client_id != replica.client_id);
     }
 
-    /// Whether one of them waits for a snapshot.
+    /// Whether any replica is waiting for a snapshot.
     fn is_any_waiting(&self) -> bool {
-        self.known.read().iter().any(|replica| replica.state() == ReplicaState::Waiting)
+        self.connected.read().iter().any(|replica| replica.state() == ReplicaState::Waiting)
     }
 }
 
@@ -248,7 +248,7 @@ enum SessionError {
     #[error("the replica timed out")]
     TimedOut,
     #[error("the replica fell too far behind")]
-    Behind,
+    TooFarBehind,
     #[error("the replica sent an invalid command")]
     Protocol,
     #[error(
@@ -261,7 +261,7 @@ enum SessionError {
 }
 
 impl SessionError {
-    fn of_outbound(error: io::Error) -> SessionError {
+    fn from_outbound(error: io::Error) -> SessionError {
         if error.kind() == io::ErrorKind::TimedOut {
             SessionError::TimedOut
         } else {
@@ -274,8 +274,8 @@ impl SessionError {
 pub(crate) async fn serve(detached: Rc<DetachedConnection>, request: SyncRequest) {
     let node = detached.worker.node.clone();
     let peer = detached.handshake.as_deref().cloned().unwrap_or_default();
-    detached.client.mark(mark::REPLICA, true);
-    let replica = node.replication.replicas.enter(&detached, peer, request.psync);
+    detached.client.set_flag(mark::REPLICA, true);
+    let replica = node.replication.replicas.register(&detached, peer, request.psync);
     tracing::info!(
         replica = replica.ip,
         port = replica.peer.listening_port,
@@ -303,7 +303,7 @@ pub(crate) async fn serve(detached: Rc<DetachedConnection>, request: SyncRequest
             "the link to a replica ended: {ended}"
         );
     }
-    node.replication.replicas.leave(&replica);
+    node.replication.replicas.unregister(&replica);
     if !node.replication.replicas.is_any_waiting() {
         node.replication.full_syncs.stop();
     }
@@ -344,7 +344,7 @@ struct Session {
 enum Event {
     Received,
     Writable,
-    More,
+    LogReady,
     Notified,
     Tick,
 }
@@ -354,7 +354,7 @@ impl Session {
         self.admit().await?;
         let reader = match self.resume() {
             Some(reader) => {
-                let id = self.node.replication.data_plane().0;
+                let id = self.node.replication.id_and_offset().0;
                 let line = if self.replica.peer.supports_psync2 {
                     format!("+CONTINUE {id}\r\n")
                 } else {
@@ -381,7 +381,7 @@ impl Session {
     /// Rejects the replica if this node cannot serve it.
     async fn admit(&mut self) -> Result<(), SessionError> {
         let replication = &self.node.replication;
-        let refusal = if replication.is_following() && !replication.is_in_sync() {
+        let refusal = if replication.is_following() && !replication.is_link_up() {
             Some("-NOMASTERLINK Can't SYNC while not connected with my master\r\n".to_owned())
         } else {
             let ours = *replication.identity.lock();
@@ -422,16 +422,16 @@ impl Session {
         let node = self.node.clone();
         node.replication.counters.on_sync_served(&node.replication.counters.full);
         if self.replica.peer.rdb_filter != RdbFilter::Everything {
-            return self.without_keys().await;
+            return self.sync_without_keys().await;
         }
         let replica = self.replica.clone();
         let mut started = std::pin::pin!(node.replication.full_syncs.join(&node, &replica.peer));
         let started = self.keep_alive_until(started.as_mut()).await?;
         let started = started.map_err(|error| SessionError::Snapshot(error.to_string()))?;
-        self.grant(&started.point).await?;
+        self.send_fullresync(&started.point).await?;
         let StartedSnapshot { reader, body, .. } = started;
         match body {
-            Body::Marked { mark, mut chunks } => {
+            Body::Streamed { mark, mut chunks } => {
                 self.write_all(&[b"$EOF:", &mark[..], b"\r\n"].concat()).await?;
                 let mut outbound = self.outbound()?;
                 while let Some(chunk) = self.next_chunk(&mut chunks, &reader).await? {
@@ -456,7 +456,7 @@ impl Session {
         Ok(reader)
     }
 
-    async fn grant(&self, point: &StreamPoint) -> Result<(), SessionError> {
+    async fn send_fullresync(&self, point: &StreamPoint) -> Result<(), SessionError> {
         if self.request.psync {
             let line = format!("+FULLRESYNC {} {}\r\n", point.id, point.offset);
             self.write_all(line.as_bytes()).await?;
@@ -465,7 +465,7 @@ impl Session {
     }
 
     /// Sends an RDB without keys (`rdb-filter-only`), which is ready immediately.
-    async fn without_keys(&mut self) -> Result<LogReader, SessionError> {
+    async fn sync_without_keys(&mut self) -> Result<LogReader, SessionError> {
         let node = self.node.clone();
         let mut prepared = PreparedSnapshot::new(&node, Arc::default());
         let with_functions = self.replica.peer.rdb_filter == RdbFilter::Functions;
@@ -477,9 +477,9 @@ impl Session {
                 (reader, point, prepared.without_keys(point, with_functions))
             })
             .await;
-        self.grant(&point).await?;
+        self.send_fullresync(&point).await?;
         if self.replica.peer.supports_eof {
-            let mark = new_mark();
+            let mark = new_eof_mark();
             self.write_all(&[b"$EOF:", &mark[..], b"\r\n", &data[..], &mark[..]].concat()).await?;
             self.wait_for_ack().await?;
         } else {
@@ -529,7 +529,7 @@ impl Session {
                 }
                 _ = self.ticks.tick() => {
                     if reader.is_lost() {
-                        return Err(SessionError::Behind);
+                        return Err(SessionError::TooFarBehind);
                     }
                 }
             }
@@ -551,28 +551,28 @@ impl Session {
     }
 
     /// A thread that sends the data set, unless the worker has to encrypt it.
-    fn outbound(&self) -> Result<Option<Outbound>, SessionError> {
-        let start = |socket| Outbound::start(socket, self.repl_timeout());
+    fn outbound(&self) -> Result<Option<RdbSender>, SessionError> {
+        let start = |socket| RdbSender::start(socket, self.repl_timeout());
         Ok(self.detached.stream.plain_socket().map(start).transpose()?)
     }
 
     async fn send(
         &self,
-        outbound: &mut Option<Outbound>,
+        outbound: &mut Option<RdbSender>,
         chunk: Arc<Vec<u8>>,
     ) -> Result<(), SessionError> {
         match outbound {
             Some(outbound) => {
                 self.on_written(chunk.len());
-                outbound.send(chunk).await.map_err(SessionError::of_outbound)
+                outbound.send(chunk).await.map_err(SessionError::from_outbound)
             }
             None => self.write_all(&chunk).await,
         }
     }
 
-    async fn finish(&self, outbound: Option<Outbound>) -> Result<(), SessionError> {
+    async fn finish(&self, outbound: Option<RdbSender>) -> Result<(), SessionError> {
         match outbound {
-            Some(outbound) => outbound.finish().await.map_err(SessionError::of_outbound),
+            Some(outbound) => outbound.finish().await.map_err(SessionError::from_outbound),
             None => Ok(()),
         }
     }
@@ -640,12 +640,12 @@ impl Session {
                 out.clear();
                 written = 0;
                 self.fill(&mut reader, framed, &mut out)?;
-                self.replica.unwritten.store(out.capacity() as u64, Ordering::Relaxed);
+                self.replica.output_bytes.store(out.capacity() as u64, Ordering::Relaxed);
             }
             match self.next_event(&reader, written < out.len()).await? {
                 Event::Received => self.receive()?,
                 Event::Writable => written += self.write_some(&out[written..])?,
-                Event::More => {
+                Event::LogReady => {
                     yield_to_coalesce(&reader, &mut lag_before, self.ack_requested.is_some()).await
                 }
                 Event::Notified => self.check_disconnect()?,
@@ -661,7 +661,7 @@ impl Session {
         framed: bool,
         out: &mut Vec<u8>,
     ) -> Result<(), SessionError> {
-        if framed && let Some((sent, lease)) = self.replica.ping.lock().take() {
+        if framed && let Some((sent, lease)) = self.replica.pending_ping.lock().take() {
             let role = &self.node.role;
             let end = if role.holds_lease(role.load()) {
                 self.node.replication.log.end()
@@ -675,7 +675,7 @@ impl Session {
             return Ok(());
         }
         let frame = framed.then(|| begin_stream_frame(out));
-        let read = reader.read(CHUNK_BYTES, out).map_err(|_| SessionError::Behind)?;
+        let read = reader.read(CHUNK_BYTES, out).map_err(|_| SessionError::TooFarBehind)?;
         // Bytes of a new history must not reach a replica that has only the old ID, or it could not
         // resume.
         self.check_disconnect()?;
@@ -705,7 +705,7 @@ impl Session {
     async fn next_event(
         &mut self,
         reader: &LogReader,
-        unwritten: bool,
+        has_pending_output: bool,
     ) -> Result<Event, SessionError> {
         let stream = &self.detached.stream;
         let coalesce_until = self.coalesce_until(reader);
@@ -714,16 +714,16 @@ impl Session {
                 tokio::time::sleep_until(until).await;
             }
             std::future::poll_fn(|context| {
-                if unwritten { Poll::Pending } else { reader.poll_ready(context) }
+                if has_pending_output { Poll::Pending } else { reader.poll_ready(context) }
             })
             .await;
         };
         tokio::select! {
             ready = stream.readable() => ready.map(|()| Event::Received).map_err(SessionError::Io),
-            ready = stream.writable(), if unwritten => {
+            ready = stream.writable(), if has_pending_output => {
                 ready.map(|()| Event::Writable).map_err(SessionError::Io)
             }
-            () = more => Ok(Event::More),
+            () = more => Ok(Event::LogReady),
             () = self.replica.notify.notified() => Ok(Event::Notified),
             _ = self.ticks.tick() => Ok(Event::Tick),
         }
@@ -742,9 +742,9 @@ impl Session {
         reader: &LogReader,
         over_since: &mut Option<Instant>,
     ) -> Result<(), SessionError> {
-        let silent = Duration::from_secs(self.replica.lag_seconds()) > self.repl_timeout();
+        let timed_out = Duration::from_secs(self.replica.lag_seconds()) > self.repl_timeout();
         // A `SYNC` client sends no acknowledgements.
-        if self.request.psync && silent {
+        if self.request.psync && timed_out {
             return Err(SessionError::TimedOut);
         }
         let (limit, backlog_bytes) = {
@@ -758,7 +758,7 @@ impl Session {
         }
         let since = over_since.get_or_insert_with(Instant::now);
         if since.elapsed() > Duration::from_secs(limit.soft_seconds) {
-            return Err(SessionError::Behind);
+            return Err(SessionError::TooFarBehind);
         }
         Ok(())
     }
@@ -871,13 +871,13 @@ impl Session {
         let epoch = member.epoch;
         let from = slotward_topology::Member { node: member.node, incarnation: member.incarnation };
         let on_disk = self.node.live.load().settings.insync_durable;
-        let held = if on_disk { ReplOffset(durable.saturating_sub(1)) } else { offset };
-        self.node.in_sync.on_ack(epoch, from, held);
+        let effective_offset = if on_disk { ReplOffset(durable.saturating_sub(1)) } else { offset };
+        self.node.in_sync.on_ack(epoch, from, effective_offset);
         if let Some(sent) = stamp {
             // A replica with a stalled disk lags, and leaves the in-sync set.
-            let has_log = self.replica.durable().is_some();
+            let has_aof = self.replica.durable().is_some();
             let offset =
-                if has_log && self.node.in_sync.is_used(&self.node) { held } else { offset };
+                if has_aof && self.node.in_sync.is_used(&self.node) { effective_offset } else { offset };
             let ack = LeaseAck { from, epoch, sent: Millis(sent), offset };
             self.node.replication.emit_event(NodeEvent::LeaseAck(ack));
         }
@@ -888,9 +888,9 @@ impl Session {
 /// Yields so that other connections' writes are coalesced into the next send. Yields only once if
 /// clients wait for the replica, and not at all if a large lag is growing.
 async fn yield_to_coalesce(reader: &LogReader, lag_before: &mut u64, is_awaited: bool) {
-    let is_near = |lag| lag < CHUNK_BYTES as u64;
+    let is_small = |lag| lag < CHUNK_BYTES as u64;
     let mut lag = reader.lag_bytes();
-    if !is_near(lag) {
+    if !is_small(lag) {
         if lag < *lag_before {
             *lag_before = lag;
             tokio::task::yield_now().await;
@@ -902,7 +902,7 @@ async fn yield_to_coalesce(reader: &LogReader, lag_before: &mut u64, is_awaited:
     loop {
         tokio::task::yield_now().await;
         let now = reader.lag_bytes();
-        if is_awaited || now == lag || !is_near(now) || begin.elapsed() > COALESCE_WINDOW {
+        if is_awaited || now == lag || !is_small(now) || begin.elapsed() > COALESCE_WINDOW {
             return;
         }
         lag = now;
@@ -922,7 +922,7 @@ fn try_write(stream: &Stream, bytes: &[u8]) -> io::Result<usize> {
 pub(crate) async fn keep_alive(worker: Rc<Worker>) {
     let node = worker.node.clone();
     let mut ticks = ticks();
-    let (mut last, mut alone_since) = (Instant::now(), Instant::now());
+    let (mut last_ping, mut no_replicas_since) = (Instant::now(), Instant::now());
     loop {
         ticks.tick().await;
         let (period, ttl) = {
@@ -930,14 +930,14 @@ pub(crate) async fn keep_alive(worker: Rc<Worker>) {
             (settings.repl_ping_replica_period, settings.repl_backlog_ttl)
         };
         if !node.replication.replicas.all().is_empty() {
-            alone_since = Instant::now();
-        } else if ttl > 0 && alone_since.elapsed() > Duration::from_secs(ttl) {
+            no_replicas_since = Instant::now();
+        } else if ttl > 0 && no_replicas_since.elapsed() > Duration::from_secs(ttl) {
             node.replication.free_backlog(&node).await;
         }
-        if last.elapsed() < Duration::from_secs(period) {
+        if last_ping.elapsed() < Duration::from_secs(period) {
             continue;
         }
-        last = Instant::now();
+        last_ping = Instant::now();
         if node.replication.wants_writes() && !node.replication.replicas.online().is_empty() {
             let _inside = worker.participant.enter();
             // Without a lease nothing is appended: a successor may have begun where the log ends.

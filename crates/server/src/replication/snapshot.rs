@@ -22,13 +22,13 @@ use crate::platform::random::{random_bytes, random_id};
 use crate::platform::threads::lower_priority;
 
 /// Chunks queued per replica before the walk blocks.
-const CHUNKS_AHEAD: usize = 8;
+const QUEUED_CHUNKS_MAX: usize = 8;
 /// Poll interval while waiting for the slowest replica.
 const SEND_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Chunk size for sending spilled data.
 const SPILLED_CHUNK_BYTES: usize = 256 << 10;
 /// Below this key count a full sync is quick, so the default delay is skipped.
-const KEYS_WORTH_WAITING: u64 = 1_000_000;
+const DELAY_KEYS_MIN: u64 = 1_000_000;
 /// The default `repl-diskless-sync-delay`, in seconds.
 const DEFAULT_DELAY_S: u64 = 5;
 /// Poll interval during the delay.
@@ -42,13 +42,13 @@ type Spool = Result<(Arc<File>, u64), String>;
 /// How a replica gets its data set.
 pub(crate) enum Body {
     /// Streamed as it is generated, and terminated by a marker.
-    Marked {
+    Streamed {
         /// Forty random characters.
         mark: [u8; 40],
         /// The RDB chunks.
         chunks: mpsc::Receiver<Chunk>,
     },
-    /// In a file, once that is complete.
+    /// Spooled to a file, and sent once complete.
     Spooled(oneshot::Receiver<Spool>),
 }
 
@@ -56,7 +56,7 @@ pub(crate) enum Body {
 pub(crate) struct StartedSnapshot {
     /// The snapshot's position in the stream.
     pub(crate) point: StreamPoint,
-    /// Reads the stream from there.
+    /// Reads the log from that position.
     pub(crate) reader: LogReader,
     /// The data set.
     pub(crate) body: Body,
@@ -72,7 +72,7 @@ struct WaitingReplica {
 #[derive(Default)]
 pub(crate) struct FullSyncs {
     waiting: Mutex<Vec<WaitingReplica>>,
-    /// Snapshots for replicas that are being made.
+    /// Snapshots in progress.
     running: Mutex<Vec<Arc<Progress>>>,
 }
 
@@ -131,21 +131,21 @@ fn should_delay(node: &Node, keys: u64, waited: Duration) -> bool {
     let waiting = node.replication.full_syncs.waiting_count();
     let is_full = replicas_max > 0 && waiting >= replicas_max;
     // A second snapshot is cheap, so by default only a large data set is worth the delay.
-    let is_worth_it = delay != DEFAULT_DELAY_S || keys > KEYS_WORTH_WAITING;
+    let delay_applies = delay != DEFAULT_DELAY_S || keys > DELAY_KEYS_MIN;
     settings.repl_diskless_sync
         && waiting > 0
         && !is_full
         && !node.replication.full_syncs.needs_spool()
-        && is_worth_it
+        && delay_applies
         && waited < Duration::from_secs(delay)
 }
 
-/// Gives others time to join, then begins the snapshot for all of them.
+/// Waits for more replicas to join, then starts one snapshot for all of them.
 async fn start_shared_snapshot(node: Arc<Node>) {
     let keys: u64 =
         (0..node.keyspace.databases()).map(|db| node.keyspace.dbsize(DbIndex(db))).sum();
-    let begun = Instant::now();
-    while should_delay(&node, keys, begun.elapsed()) {
+    let started_at = Instant::now();
+    while should_delay(&node, keys, started_at.elapsed()) {
         tokio::time::sleep(DELAY_POLL_INTERVAL).await;
     }
     let mut waiting = std::mem::take(&mut *node.replication.full_syncs.waiting.lock());
@@ -189,7 +189,7 @@ async fn start_shared_snapshot(node: Arc<Node>) {
     }
 }
 
-/// A snapshot that is being made, until this is dropped.
+/// Keeps a snapshot registered as running until dropped.
 struct RunningSnapshot {
     node: Arc<Node>,
     progress: Arc<Progress>,
@@ -216,9 +216,9 @@ struct ReplicaSinks {
 impl ReplicaSinks {
     fn open(&mut self, supports_eof: bool) -> Body {
         if supports_eof {
-            let (sender, chunks) = mpsc::channel(CHUNKS_AHEAD);
+            let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS_MAX);
             self.streams.push(sender);
-            Body::Marked { mark: new_mark(), chunks }
+            Body::Streamed { mark: new_eof_mark(), chunks }
         } else {
             let (sender, spooled) = oneshot::channel();
             self.spools.push(sender);
@@ -232,7 +232,7 @@ impl ReplicaSinks {
 }
 
 /// A random 40-character EOF marker, with a negligible chance of occurring in the data.
-pub(super) fn new_mark() -> [u8; 40] {
+pub(super) fn new_eof_mark() -> [u8; 40] {
     let mut mark = [0; 40];
     for (pair, byte) in mark.chunks_exact_mut(2).zip(random_bytes::<20>()) {
         pair.copy_from_slice(format!("{byte:02x}").as_bytes());
@@ -243,9 +243,9 @@ pub(super) fn new_mark() -> [u8; 40] {
 /// Generates the snapshot on this thread, for all waiting replicas.
 fn run(running: &RunningSnapshot, snapshot: Snapshot, mut sinks: ReplicaSinks) {
     lower_priority();
-    let begun = clock::boot_now();
+    let started_at = clock::boot_now();
     let outcome = sinks.serve(&running.node, snapshot);
-    let took = clock::boot_now().since(begun).0;
+    let took = clock::boot_now().since(started_at).0;
     match outcome {
         Ok(bytes) => {
             let (replicas, took_ms) = (sinks.served, took);
@@ -291,7 +291,7 @@ impl ReplicaSinks {
     fn stream(&mut self, chunk: Vec<u8>, pressure: &Pressure, dir: &str) -> io::Result<()> {
         while self.spill.is_none() && self.streams.iter().any(|stream| stream.capacity() == 0) {
             self.streams.retain(|stream| !stream.is_closed());
-            if pressure.is_rising() {
+            if pressure.is_half_full() {
                 tracing::info!("replicas are slow: the rest of their data set goes through a file");
                 self.spill = Some(spool_file(dir)?);
             } else {
@@ -329,7 +329,7 @@ impl ReplicaSinks {
 
 /// Creates an unlinked temporary file, which is freed when the last replica is done.
 fn spool_file(dir: &str) -> io::Result<File> {
-    let suffix: String = new_mark()[..16].iter().map(|byte| char::from(*byte)).collect();
+    let suffix: String = new_eof_mark()[..16].iter().map(|byte| char::from(*byte)).collect();
     let path = std::path::Path::new(dir).join(format!("temp-sync-{suffix}.rdb"));
     let file = File::options().read(true).write(true).create_new(true).open(&path)?;
     std::fs::remove_file(&path)?;

@@ -13,7 +13,7 @@ use slotward_types::{Millis, ReplOffset};
 use smallvec::SmallVec;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use crate::execution::apply::{Applier, ApplyError, GROUP, ParallelApplier, SingleKeyCommand};
+use crate::execution::apply::{Applier, ApplyError, PREFETCH_GROUP, ParallelApplier, SingleKeyCommand};
 use crate::execution::script;
 use crate::node::Node;
 use crate::platform::clock;
@@ -78,7 +78,7 @@ impl Streaming<'_> {
                 }
                 ready = self.wire.stream.readable() => {
                     ready?;
-                    if self.wire.read_now()? {
+                    if self.wire.try_read()? {
                         last_io = Instant::now();
                         link.record_io();
                         self.apply_received().await?;
@@ -94,11 +94,11 @@ impl Streaming<'_> {
         tokio::task::yield_now().await;
         let deadline = Instant::now() + DRAIN_TIMEOUT;
         while Instant::now() < deadline {
-            match self.wire.read_now() {
+            match self.wire.try_read() {
                 Ok(true) => {
-                    if let Err(broken) = self.apply_received().await {
+                    if let Err(error) = self.apply_received().await {
                         tracing::warn!(
-                            "the rest of the master's stream cannot be applied: {broken}"
+                            "the rest of the master's stream cannot be applied: {error}"
                         );
                         return;
                     }
@@ -146,12 +146,12 @@ impl Streaming<'_> {
         self.wire.received = received;
         self.wire.received.clear();
         match self.apply_units(is_behind).await {
-            Ok(is_wanted) => ack_wanted |= is_wanted,
-            Err(broken) => {
-                if let LinkError::Apply(unapplied) = &broken {
-                    self.follower.on_apply_error(unapplied).await;
+            Ok(requested) => ack_wanted |= requested,
+            Err(error) => {
+                if let LinkError::Apply(apply_error) = &error {
+                    self.follower.on_apply_error(apply_error).await;
                 }
-                return Err(broken);
+                return Err(error);
             }
         }
         self.follower.node.replication.wake();
@@ -160,7 +160,7 @@ impl Streaming<'_> {
             Some(_) => self.freshness.on_applied(self.follower.node.replication.log.end()),
         };
         if let Some(as_of) = as_of {
-            self.follower.link().as_of.store(as_of.0, Ordering::Relaxed);
+            self.follower.link().fresh_as_of.store(as_of.0, Ordering::Relaxed);
         }
         if ack_wanted {
             self.acknowledge(None).await?;
@@ -178,10 +178,10 @@ impl Streaming<'_> {
         let mut applier = Applier::new(worker);
         // While the replica keeps up, one thread suffices and uses less CPU time.
         let mut parallel = is_behind.then(|| ParallelApplier::new(worker));
-        let mut applied = AppliedBytes::default();
+        let mut pending = PendingLogBytes::default();
         let mut ack_wanted = false;
         loop {
-            let units = self.parser.next_units(GROUP)?;
+            let units = self.parser.next_units(PREFETCH_GROUP)?;
             if units.is_empty() {
                 break;
             }
@@ -192,18 +192,18 @@ impl Streaming<'_> {
             };
             applier.outcome()?;
             for unit in units.iter().skip(done) {
-                ack_wanted |= unit.ack_wanted;
+                ack_wanted |= unit.ack_requested;
                 let commands: SmallVec<[(DbIndex, Args<'_>); 4]> =
                     unit.commands().map(|(db, args)| (DbIndex(db), args)).collect();
                 if let Some(parallel) = &mut parallel {
-                    let is_taken = parallel.try_queue(&commands);
-                    if is_taken {
-                        applied.add(&unit);
+                    let is_queued = parallel.try_queue(&commands);
+                    if is_queued {
+                        pending.add(&unit);
                     }
-                    if !is_taken || parallel.is_full() {
-                        parallel.finish(|| applied.append_to_log(node)).await?;
+                    if !is_queued || parallel.is_full() {
+                        parallel.finish(|| pending.append_to_log(node)).await?;
                     }
-                    if is_taken {
+                    if is_queued {
                         continue;
                     }
                 }
@@ -224,7 +224,7 @@ impl Streaming<'_> {
             }
         }
         if let Some(mut parallel) = parallel {
-            parallel.finish(|| applied.append_to_log(node)).await?;
+            parallel.finish(|| pending.append_to_log(node)).await?;
         }
         Ok(ack_wanted)
     }
@@ -271,18 +271,18 @@ async fn run_scripts(
 
 /// Applies the leading units that are single-key commands. Returns their count.
 fn apply_single_key_units(applier: &mut Applier<'_>, node: &Node, units: &Units<'_>) -> usize {
-    let mut simple = SmallVec::<[SingleKeyCommand<'_>; GROUP]>::new();
+    let mut batch = SmallVec::<[SingleKeyCommand<'_>; PREFETCH_GROUP]>::new();
     for unit in units.iter() {
         let mut commands = unit.commands();
         let (Some((db, argv)), None) = (commands.next(), commands.next()) else { break };
         let Some(command) = SingleKeyCommand::of(node, DbIndex(db), argv) else { break };
-        simple.push(command);
+        batch.push(command);
     }
-    if simple.is_empty() {
+    if batch.is_empty() {
         return 0;
     }
     let _inside = applier.worker().participant.enter();
-    let count = applier.apply_single_key(&simple);
+    let count = applier.apply_single_key(&batch);
     if let Some(last) = count.checked_sub(1).and_then(|last| units.iter().nth(last)) {
         let log = &node.replication.log;
         let end = log.append_verbatim(units.bytes(0..count), last.db, Target::Barrier);
@@ -291,15 +291,15 @@ fn apply_single_key_units(applier: &mut Applier<'_>, node: &Node, units: &Units<
     count
 }
 
-/// Bytes of the stream that several threads apply.
+/// Stream bytes that are appended to the log once their parallel apply finishes.
 #[derive(Default)]
-struct AppliedBytes {
+struct PendingLogBytes {
     bytes: Vec<u8>,
     db: u16,
     end: ReplOffset,
 }
 
-impl AppliedBytes {
+impl PendingLogBytes {
     fn add(&mut self, unit: &Unit<'_>) {
         self.bytes.extend_from_slice(unit.bytes());
         self.db = unit.db;
@@ -317,10 +317,10 @@ impl AppliedBytes {
 /// Appends a unit's bytes to our log verbatim.
 fn append_unit(node: &Node, unit: &Unit<'_>, target: Target) {
     let log = &node.replication.log;
-    let end = match unit.is_signal {
+    let end = match unit.is_control {
         true => {
-            unit.second.into_iter().for_each(|second| node.replication.on_second(second));
-            log.append_verbatim_signal(unit.bytes(), unit.db)
+            unit.timestamp_s.into_iter().for_each(|second| node.replication.on_master_timestamp(second));
+            log.append_verbatim_control(unit.bytes(), unit.db)
         }
         false => log.append_verbatim(unit.bytes(), unit.db, target),
     };

@@ -17,12 +17,12 @@ use super::Replication;
 /// Timestamps are disabled.
 const NEVER: i64 = i64::MAX;
 /// A promoted replica keeps writing timestamps for this long after its old master's last one.
-const INHERITED: Millis = Millis(60_000);
+const PROMOTION_GRACE: Millis = Millis(60_000);
 
 /// The schedule of timestamps.
 #[derive(Debug)]
 pub(super) struct LogTimestamps {
-    next: AtomicI64,
+    next_due_ms: AtomicI64,
     until: AtomicI64,
     marks: Mutex<Marks>,
 }
@@ -38,7 +38,7 @@ struct Marks {
 impl Default for LogTimestamps {
     fn default() -> Self {
         LogTimestamps {
-            next: AtomicI64::new(NEVER),
+            next_due_ms: AtomicI64::new(NEVER),
             until: AtomicI64::new(0),
             marks: Mutex::default(),
         }
@@ -50,13 +50,13 @@ impl LogTimestamps {
     fn enable_until(&self, until: UnixMillis) {
         self.until.fetch_max(until.0, Ordering::AcqRel);
         // If disabled, make a timestamp due immediately; otherwise keep the schedule.
-        let _other = self.next.compare_exchange(NEVER, 0, Ordering::AcqRel, Ordering::Relaxed);
+        let _other = self.next_due_ms.compare_exchange(NEVER, 0, Ordering::AcqRel, Ordering::Relaxed);
     }
 
-    /// Whether it is time for a mark.
+    /// Whether a timestamp is due.
     #[inline]
     fn is_due(&self, now: UnixMillis) -> bool {
-        now.0 >= self.next.load(Ordering::Acquire)
+        now.0 >= self.next_due_ms.load(Ordering::Acquire)
     }
 
     /// Appends a timestamp unless another thread just did. Every writer that finds one due calls
@@ -68,7 +68,7 @@ impl LogTimestamps {
             return;
         }
         if now.0 > self.until.load(Ordering::Acquire) {
-            self.next.store(NEVER, Ordering::Release);
+            self.next_due_ms.store(NEVER, Ordering::Release);
             return;
         }
         let second = now.0.div_euclid(1000);
@@ -78,7 +78,7 @@ impl LogTimestamps {
         if std::mem::replace(&mut marks.second, second) != second {
             append(&second.to_string());
         }
-        self.next.store((second + 1) * 1000, Ordering::Release);
+        self.next_due_ms.store((second + 1) * 1000, Ordering::Release);
     }
 }
 
@@ -86,31 +86,31 @@ impl Replication {
     /// Appends a timestamp if due. Call before appending a command read at `now` or earlier.
     #[inline]
     pub(crate) fn append_timestamp(&self, now: UnixMillis) {
-        if self.times.is_due(now) {
-            self.times.append_if_due(now, |mark| self.append_signal(&[b"PING", mark.as_bytes()]));
+        if self.timestamps.is_due(now) {
+            self.timestamps.append_if_due(now, |mark| self.append_signal(&[b"PING", mark.as_bytes()]));
         }
     }
 
     /// Enables timestamps for this duration. The caller is inside the barrier and may append.
     pub(crate) fn enable_timestamps_for(&self, now: UnixMillis, millis: Millis) {
-        self.times.enable_until(UnixMillis(now.0.saturating_add_unsigned(millis.0)));
+        self.timestamps.enable_until(UnixMillis(now.0.saturating_add_unsigned(millis.0)));
         self.append_timestamp(now);
     }
 
     /// Call this before new slots are served, and before the keys of former ones are removed.
     pub(crate) fn on_slots(&self, version: u64, owned: &SlotRanges, importing: &SlotRanges) {
-        let mut marks = self.times.marks.lock();
+        let mut marks = self.timestamps.marks.lock();
         marks.slots = format!("slots {version};{owned};{importing}");
-        if self.times.next.load(Ordering::Acquire) != NEVER {
-            self.times.next.store(0, Ordering::Release);
+        if self.timestamps.next_due_ms.load(Ordering::Acquire) != NEVER {
+            self.timestamps.next_due_ms.store(0, Ordering::Release);
         }
     }
 
     /// Records a timestamp from the master, so that this node continues them if promoted.
-    pub(super) fn on_second(&self, second: i64) {
-        let marks = second.saturating_mul(1000);
-        self.times.enable_until(UnixMillis(marks.saturating_add_unsigned(INHERITED.0)));
-        self.times.next.store(marks.saturating_add(1000), Ordering::Release);
+    pub(super) fn on_master_timestamp(&self, second: i64) {
+        let timestamp_ms = second.saturating_mul(1000);
+        self.timestamps.enable_until(UnixMillis(timestamp_ms.saturating_add_unsigned(PROMOTION_GRACE.0)));
+        self.timestamps.next_due_ms.store(timestamp_ms.saturating_add(1000), Ordering::Release);
     }
 }
 

@@ -31,12 +31,12 @@ struct ClientEntry {
 }
 
 impl ClientEntry {
-    fn enter(worker: &Worker, stream: &Stream) -> io::Result<ClientEntry> {
+    fn register(worker: &Worker, stream: &Stream) -> io::Result<ClientEntry> {
         let node = worker.node.clone();
         let (peer, _) = stream.addresses()?;
         let (socket, now) = (stream.as_raw_fd(), clock::unix_now());
         let client = node.clients.register(socket, Peer::Tcp(peer), now, worker.index);
-        client.mark(mark::MASTER, true);
+        client.set_flag(mark::MASTER, true);
         Ok(ClientEntry { node, client })
     }
 }
@@ -44,7 +44,7 @@ impl ClientEntry {
 impl Drop for ClientEntry {
     fn drop(&mut self) {
         self.node.clients.unregister(self.client.id);
-        self.client.forget_socket();
+        self.client.detach_socket();
     }
 }
 
@@ -61,7 +61,7 @@ pub(super) struct Wire {
 impl Wire {
     /// Registers the connection in the client list.
     pub(super) fn new(worker: &Worker, stream: Stream) -> io::Result<Wire> {
-        let client = ClientEntry::enter(worker, &stream)?;
+        let client = ClientEntry::register(worker, &stream)?;
         Ok(Wire { client, stream, received: Vec::new(), chunk: vec![0; READ_BYTES].into() })
     }
 
@@ -77,22 +77,22 @@ impl Wire {
 
     /// Waits for bytes and appends them to `received`.
     pub(super) async fn read(&mut self) -> Result<(), LinkError> {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
             match timeout(TICK, self.stream.readable()).await {
                 Ok(ready) => ready?,
                 // The setting may change meanwhile.
-                Err(_) if begun.elapsed() < self.repl_timeout() => continue,
+                Err(_) if started_at.elapsed() < self.repl_timeout() => continue,
                 Err(_) => return Err(LinkError::TimedOut),
             }
-            if self.read_now()? {
+            if self.try_read()? {
                 return Ok(());
             }
         }
     }
 
     /// Reads without blocking. Returns `false` if nothing was available.
-    pub(super) fn read_now(&mut self) -> Result<bool, LinkError> {
+    pub(super) fn try_read(&mut self) -> Result<bool, LinkError> {
         match self.stream.try_read(&mut self.chunk) {
             Ok(0) => Err(LinkError::Closed),
             Ok(read) => {

@@ -13,7 +13,7 @@ pub(super) struct Sources {
     /// Hash field names or JSON paths, sorted.
     names: Vec<Box<[u8]>>,
     /// Copy all fields, because the index's filter may refer to any.
-    all: bool,
+    copy_all: bool,
 }
 
 impl Sources {
@@ -23,14 +23,14 @@ impl Sources {
             fields.chain(definition.metadata_sources().map(Box::from)).collect();
         names.sort_unstable();
         names.dedup();
-        let all = definition.filter.is_some() && definition.key_type == KeyType::Hash;
-        Sources { key_type: definition.key_type, names, all }
+        let copy_all = definition.filter.is_some() && definition.key_type == KeyType::Hash;
+        Sources { key_type: definition.key_type, names, copy_all }
     }
 
     /// Copies the needed fields. `None` if the value has the wrong type for this index.
     pub(super) fn copy(&self, key: &[u8], value: &ValueRef<'_>) -> Option<DocumentCopy> {
         let fields = match (self.key_type, value) {
-            (KeyType::Hash, ValueRef::Hash(hash)) if self.all => {
+            (KeyType::Hash, ValueRef::Hash(hash)) if self.copy_all => {
                 let field = |text: Vec<u8>| Content::One(Item::Text(Cow::Owned(text)));
                 let pairs = hash.iter().map(|(name, text)| (name.to_vec(), field(text.to_vec())));
                 let mut fields: Vec<(Box<[u8]>, _)> =
@@ -88,7 +88,7 @@ fn borrow_item<'a>(item: &'a Item<'static>) -> Item<'a> {
 }
 
 /// To `FT.*` the path `$name` means `$.name`, as in Redis. To `JSON.*` it is the member `$name`.
-pub(super) fn with_dot(path: &str) -> Cow<'_, str> {
+pub(super) fn normalize_path(path: &str) -> Cow<'_, str> {
     match path.strip_prefix('$') {
         Some(rest) if Path::is_legacy_text(path) => Cow::Owned(format!("$.{rest}")),
         _ => Cow::Borrowed(path),
@@ -97,7 +97,7 @@ pub(super) fn with_dot(path: &str) -> Cow<'_, str> {
 
 /// The values that a path matches. Empty if the path is invalid or too expensive.
 pub(super) fn path_matches<'d>(document: &'d Json, path: &[u8]) -> Vec<Value<'d>> {
-    let text = std::str::from_utf8(path).ok().map(with_dot);
+    let text = std::str::from_utf8(path).ok().map(normalize_path);
     let path = text.as_deref().and_then(|text| Path::parse(text).ok());
     let found = path.and_then(|path| path.find(document).ok()).unwrap_or_default();
     found.into_iter().map(|position| document.at(position)).collect()

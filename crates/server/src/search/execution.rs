@@ -18,7 +18,7 @@ use crate::execution::call::NodeCall;
 use crate::platform::barrier::Participant;
 
 /// Query steps per time slice.
-const STEPS: u32 = 4096;
+const STEPS_PER_SLICE: u32 = 4096;
 
 /// Converts a search error to a command error.
 pub(super) fn command_error(error: SearchError) -> CmdError {
@@ -27,7 +27,7 @@ pub(super) fn command_error(error: SearchError) -> CmdError {
 
 /// Yields to other clients, unless a transaction or script blocks them anyway.
 pub(super) async fn yield_to_clients(call: &NodeCall<'_>) {
-    if call.held.is_none() {
+    if call.locked.is_none() {
         call.worker.yield_slice().await;
     }
 }
@@ -35,25 +35,25 @@ pub(super) async fn yield_to_clients(call: &NodeCall<'_>) {
 /// Indexes all earlier writes before a query on this index.
 pub(super) async fn catch_up(call: &mut NodeCall<'_>, index: &SearchIndex) {
     let search = call.node.search.clone();
-    let (until, begun) = (search.watermark(), Instant::now());
+    let (watermark, started) = (search.watermark(), Instant::now());
     loop {
-        let scans = search.wants_help(index, begun.elapsed());
-        if let Some(locked) = &mut call.held {
+        let helps_scan = search.should_help_scan(index, started.elapsed());
+        if let Some(locked) = &mut call.locked {
             // A transaction holds all slots, so no other thread can make progress.
-            if let IndexProgress::More = step(&search, Some(locked), until, scans) {
+            if let IndexProgress::More = step(&search, Some(locked), watermark, helps_scan) {
                 continue;
             }
             return;
         }
         let worker = call.worker.clone();
         let progress = {
-            let _inside = worker.participant.enter();
-            step(&search, None, until, scans)
+            let _barrier_guard = worker.participant.enter();
+            step(&search, None, watermark, helps_scan)
         };
         let progress = match progress {
             IndexProgress::Blocked(slot) => {
-                let (_inside, guard) = worker.lock(slot).await;
-                step(&search, Some(&mut Locked::from(guard)), until, scans)
+                let (_barrier_guard, guard) = worker.lock(slot).await;
+                step(&search, Some(&mut Locked::from(guard)), watermark, helps_scan)
             }
             progress => progress,
         };
@@ -67,11 +67,11 @@ pub(super) async fn catch_up(call: &mut NodeCall<'_>, index: &SearchIndex) {
 fn step(
     search: &Search,
     mut held: Option<&mut Locked<'static>>,
-    until: u64,
-    scans: bool,
+    watermark: u64,
+    helps_scan: bool,
 ) -> IndexProgress {
-    match search.feed(held.as_deref_mut(), until) {
-        IndexProgress::Done if scans => search.scan(held, None),
+    match search.index_pending(held.as_deref_mut(), watermark) {
+        IndexProgress::Done if helps_scan => search.scan(held, None),
         progress => progress,
     }
 }
@@ -93,14 +93,14 @@ pub(super) struct RunningQuery {
     run: Run,
     loader: Loader,
     timeout: Option<Duration>,
-    begun: Instant,
+    started: Instant,
     /// More documents may match.
     has_more: bool,
     /// The query timed out before visiting all documents.
     pub(super) timed_out: bool,
     /// The index was still being built during the query.
     was_incomplete: bool,
-    pub(super) spent: QueryTimings,
+    pub(super) timings: QueryTimings,
 }
 
 impl RunningQuery {
@@ -118,17 +118,17 @@ impl RunningQuery {
         }
         let loader = Loader::new(&index.definition(), run.columns(), names, dialect);
         let timeout = (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
-        let (begun, spent) = (Instant::now(), QueryTimings::default());
+        let (started, timings) = (Instant::now(), QueryTimings::default());
         RunningQuery {
             index,
             run,
             loader,
             timeout,
-            begun,
+            started,
             has_more: true,
             timed_out: false,
             was_incomplete: false,
-            spent,
+            timings,
         }
     }
 
@@ -140,7 +140,7 @@ impl RunningQuery {
 
     /// Restarts the timeout.
     pub(super) fn restart_timeout(&mut self) {
-        (self.begun, self.timed_out) = (Instant::now(), false);
+        (self.started, self.timed_out) = (Instant::now(), false);
     }
 
     /// Whether more documents may match and the query has not timed out.
@@ -162,12 +162,12 @@ impl RunningQuery {
     /// yields if there is more to do.
     pub(super) async fn step(&mut self, call: &mut NodeCall<'_>, batch: &mut Batch) {
         if !self.is_loading() {
-            self.find(&call.node.search, batch);
+            self.search_slice(&call.node.search, batch);
         }
         if self.is_loading() {
-            let begun = Instant::now();
+            let started = Instant::now();
             self.load(call, batch).await;
-            self.spent.loads += begun.elapsed();
+            self.timings.loads += started.elapsed();
         }
         if self.can_continue() {
             yield_to_clients(call).await;
@@ -183,31 +183,31 @@ impl RunningQuery {
         batch: &mut Batch,
     ) -> bool {
         if !self.is_loading() {
-            self.find(search, batch);
+            self.search_slice(search, batch);
             return true;
         }
-        let begun = Instant::now();
-        let was_free = self.loader.try_some(search, &participant.enter(), batch);
-        self.spent.loads += begun.elapsed();
+        let started = Instant::now();
+        let was_free = self.loader.try_load_slice(search, &participant.enter(), batch);
+        self.timings.loads += started.elapsed();
         was_free
     }
 
     /// Searches the index for one time slice, filling an empty batch.
-    fn find(&mut self, search: &Search, batch: &mut Batch) {
+    fn search_slice(&mut self, search: &Search, batch: &mut Batch) {
         self.was_incomplete |= search.is_scanning(&self.index);
-        let begun = Instant::now();
+        let started = Instant::now();
         self.index.read(|content| {
-            self.has_more = self.run.step(&content.index, STEPS, batch);
+            self.has_more = self.run.step(&content.index, STEPS_PER_SLICE, batch);
             if self.loader.is_needed() {
                 let keys = batch.rows.iter().map(|row| content.key(row.0).map(Box::from));
                 self.loader.begin(keys.collect());
             }
         });
         let now = Instant::now();
-        self.spent.index += now - begun;
-        self.spent.documents += batch.rows.len() as u64;
-        self.spent.loaded += self.loader.pending().len() as u64;
-        self.timed_out = self.has_more && self.timeout.is_some_and(|max| now - self.begun > max);
+        self.timings.index += now - started;
+        self.timings.documents += batch.rows.len() as u64;
+        self.timings.loaded += self.loader.pending().len() as u64;
+        self.timed_out = self.has_more && self.timeout.is_some_and(|max| now - self.started > max);
     }
 
     /// Loads the values of all pending rows.
@@ -216,10 +216,10 @@ impl RunningQuery {
             prepare_loads(call, self.loader.pending(), number).await;
             match self.loader.next_slot() {
                 Some(slot) => {
-                    call.in_slot(slot, DbIndex(0), |view, _| self.loader.put(Some(view), batch))
+                    call.in_slot(slot, DbIndex(0), |view, _| self.loader.load_next(Some(view), batch))
                         .await;
                 }
-                None => self.loader.put(None, batch),
+                None => self.loader.load_next(None, batch),
             }
         }
     }
@@ -227,11 +227,11 @@ impl RunningQuery {
 
 /// Call before loading each document, with the remaining keys (starting with its own) and the
 /// number already loaded. Periodically yields and prefetches the next documents.
-pub(super) async fn prepare_loads(call: &NodeCall<'_>, keys: &[Option<Box<[u8]>>], before: usize) {
-    if !before.is_multiple_of(LOADS_PER_SLICE) || call.held.is_some() {
+pub(super) async fn prepare_loads(call: &NodeCall<'_>, keys: &[Option<Box<[u8]>>], loaded: usize) {
+    if !loaded.is_multiple_of(LOADS_PER_SLICE) || call.locked.is_some() {
         return;
     }
-    if before > 0 {
+    if loaded > 0 {
         yield_to_clients(call).await;
     }
     prefetch(call.node.keyspace, &call.worker.participant.enter(), keys);

@@ -18,7 +18,7 @@ use super::Search;
 use super::copied::DocumentCopy;
 use super::helpers::IndexingPool;
 use super::index::SearchIndex;
-use super::linking::link_many;
+use super::linking::link_vector_backlog;
 use crate::platform::barrier::Participant;
 use crate::platform::clock;
 use crate::platform::threads::{Yielder, lower_priority};
@@ -28,12 +28,12 @@ pub(super) const TIME_SLICE: Duration = Duration::from_micros(250);
 /// Inbox length that wakes the indexer thread.
 const KEYS_TO_WAKE: usize = 256;
 /// The indexer's polling interval, which backs off exponentially while it is not woken.
-const PERIOD: Duration = Duration::from_millis(10);
-const PERIOD_MAX: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(500);
 /// Delay before retrying a locked slot.
 const LOCK_RETRY_DELAY: Duration = Duration::from_micros(50);
 /// Steps of deferred index work per lock acquisition.
-const STEPS: u32 = 2000;
+const STEPS_PER_LOCK: u32 = 2000;
 
 /// The outcome of an indexing time slice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,13 +52,13 @@ type DocumentCopies = Vec<(Arc<SearchIndex>, Option<DocumentCopy>)>;
 impl Search {
     /// Indexes keys changed before `until` ([`Search::watermark`]), for one time slice. The caller
     /// is inside the barrier and may hold slots.
-    pub(crate) fn feed(&self, mut held: Option<&mut Locked<'static>>, until: u64) -> IndexProgress {
-        if !self.inbox.is_behind(until) && self.in_flight.try_read().is_some() {
+    pub(crate) fn index_pending(&self, mut held: Option<&mut Locked<'static>>, until: u64) -> IndexProgress {
+        if !self.inbox.has_pending_before(until) && self.in_flight.try_read().is_some() {
             return IndexProgress::Done;
         }
-        let _feeding = (self.feeding.lock(), self.in_flight.write());
-        let begun = Instant::now();
-        while self.inbox.is_behind(until) {
+        let _feeding = (self.indexing.lock(), self.in_flight.write());
+        let started = Instant::now();
+        while self.inbox.has_pending_before(until) {
             let Some(key) = self.inbox.take() else { break };
             let slot = self.keyspace.key(&key).slot;
             let copies = match &mut held {
@@ -72,7 +72,7 @@ impl Search {
                 },
             };
             self.put(&key, copies);
-            if begun.elapsed() > TIME_SLICE {
+            if started.elapsed() > TIME_SLICE {
                 return IndexProgress::More;
             }
         }
@@ -111,17 +111,17 @@ impl Search {
     /// Runs deferred index work for one time slice. Returns whether more remains.
     fn run_deferred_work(&self) -> bool {
         let indexes: Vec<_> = self.catalog.read().indexes.values().cloned().collect();
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut has_more = false;
         for index in indexes {
             if !self.is_scanning(&index) && index.read(|content| content.failed_keys.capacity() > 0)
             {
                 index.content.write().failed_keys = HashSet::new();
             }
-            has_more |= link_many(&index, || self.has_documents_waiting());
+            has_more |= link_vector_backlog(&index, || self.has_documents_waiting());
             // Release the lock between steps, so that readers can run.
-            while index.content.write().index.work(STEPS) {
-                if begun.elapsed() > TIME_SLICE {
+            while index.content.write().index.maintain(STEPS_PER_LOCK) {
+                if started.elapsed() > TIME_SLICE {
                     has_more = true;
                     break;
                 }
@@ -150,15 +150,15 @@ impl Search {
 pub(crate) fn start(search: Arc<Search>, participant: Participant) -> std::io::Result<()> {
     let run = move || {
         lower_priority();
-        let (mut period, mut yielder) = (PERIOD, Yielder::new());
-        let helpers = LazyCell::new(IndexingPool::start);
+        let (mut period, mut yielder) = (POLL_INTERVAL, Yielder::new());
+        let pool = LazyCell::new(IndexingPool::start);
         loop {
             let progress = {
-                let _inside = participant.enter();
-                match search.feed(None, u64::MAX) {
+                let _barrier_guard = participant.enter();
+                match search.index_pending(None, u64::MAX) {
                     IndexProgress::Done if search.is_any_scanning() => {
                         let progress =
-                            search.scan(None, helpers.as_ref().map(|all| all as &dyn Threads));
+                            search.scan(None, pool.as_ref().map(|all| all as &dyn Threads));
                         search.thread_scanned_at.store(clock::boot_now().0, Ordering::Relaxed);
                         progress
                     }
@@ -171,9 +171,9 @@ pub(crate) fn start(search: Arc<Search>, participant: Participant) -> std::io::R
                 IndexProgress::Done if search.run_deferred_work() => yielder.maybe_yield(),
                 IndexProgress::Done => {
                     search.cursors.remove_expired();
-                    let is_used = !search.catalog.read().indexes.is_empty();
-                    let was_notified = search.wakeup.wait(is_used.then_some(period));
-                    period = if was_notified { PERIOD } else { (period * 2).min(PERIOD_MAX) };
+                    let has_indexes = !search.catalog.read().indexes.is_empty();
+                    let was_notified = search.wakeup.wait(has_indexes.then_some(period));
+                    period = if was_notified { POLL_INTERVAL } else { (period * 2).min(POLL_INTERVAL_MAX) };
                 }
             }
         }

@@ -10,7 +10,7 @@ use crate::services::pressure::Pressure;
 
 /// Backpressure weight of a key in addition to its length. Limits the backlog to about 16,000 keys,
 /// since the next query waits for all of them.
-const KEY_BYTES: u64 = 4 << 10;
+const KEY_WEIGHT_BYTES: u64 = 4 << 10;
 
 /// The deduplicated queue of keys to index.
 #[derive(Default)]
@@ -25,54 +25,54 @@ pub(super) struct Inbox {
 #[derive(Default)]
 struct Queue {
     keys: VecDeque<Arc<[u8]>>,
-    known: HashSet<Arc<[u8]>>,
+    queued: HashSet<Arc<[u8]>>,
 }
 
 impl Inbox {
     /// Queues a changed key and returns the queue length. The key's slot must be locked.
     pub(super) fn add(&self, key: &[u8]) -> usize {
         let mut queue = self.queue.lock();
-        if !queue.known.contains(key) {
+        if !queue.queued.contains(key) {
             let key: Arc<[u8]> = key.into();
-            queue.known.insert(key.clone());
-            self.pressure.add(bytes(&key));
+            queue.queued.insert(key.clone());
+            self.pressure.add(weight(&key));
             queue.keys.push_back(key);
             self.added.fetch_add(1, Ordering::Release);
         }
         queue.keys.len()
     }
 
-    /// The sequence number after the last change: see [`Inbox::is_behind`].
+    /// The sequence number after the last change: see [`Inbox::has_pending_before`].
     pub(super) fn end(&self) -> u64 {
         self.added.load(Ordering::Acquire)
     }
 
     /// Whether keys added before `end` are still queued. The last dequeued key must already be
     /// indexed.
-    pub(super) fn is_behind(&self, end: u64) -> bool {
+    pub(super) fn has_pending_before(&self, end: u64) -> bool {
         let queue = self.queue.lock();
         self.end() - (queue.keys.len() as u64) < end
     }
 
     /// Whether a key is queued.
     pub(super) fn has(&self, key: &[u8]) -> bool {
-        self.queue.lock().known.contains(key)
+        self.queue.lock().queued.contains(key)
     }
 
     /// Dequeues the oldest key.
     pub(super) fn take(&self) -> Option<Arc<[u8]>> {
         let mut queue = self.queue.lock();
         let key = queue.keys.pop_front()?;
-        queue.known.remove(&key);
-        self.pressure.take(bytes(&key));
+        queue.queued.remove(&key);
+        self.pressure.sub(weight(&key));
         Some(key)
     }
 
     /// Returns a key that could not be indexed to the front, even if it has been queued again.
     pub(super) fn put_back(&self, key: Arc<[u8]>) {
         let mut queue = self.queue.lock();
-        self.pressure.add(bytes(&key));
-        queue.known.insert(key.clone());
+        self.pressure.add(weight(&key));
+        queue.queued.insert(key.clone());
         queue.keys.push_front(key);
     }
 
@@ -91,8 +91,8 @@ impl Inbox {
     }
 }
 
-fn bytes(key: &[u8]) -> u64 {
-    KEY_BYTES + key.len() as u64
+fn weight(key: &[u8]) -> u64 {
+    KEY_WEIGHT_BYTES + key.len() as u64
 }
 
 #[cfg(test)]
@@ -107,17 +107,17 @@ mod tests {
         }
         let end = inbox.end();
         inbox.add(b"c");
-        assert_eq!((inbox.len(), inbox.is_behind(end)), (3, true));
+        assert_eq!((inbox.len(), inbox.has_pending_before(end)), (3, true));
         let first = inbox.take().unwrap();
         inbox.add(b"a");
         inbox.put_back(first);
         let mut taken = Vec::new();
-        while inbox.is_behind(end) {
+        while inbox.has_pending_before(end) {
             taken.push(inbox.take().unwrap());
         }
         assert_eq!(taken, [Arc::from(&b"a"[..]), Arc::from(&b"b"[..])]);
         assert_eq!(inbox.len(), 2, "what came later is not waited for");
         inbox.clear();
-        assert!(!inbox.is_behind(inbox.end()));
+        assert!(!inbox.has_pending_before(inbox.end()));
     }
 }

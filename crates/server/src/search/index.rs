@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Instant;
 
 use parking_lot::{Mutex, RwLock};
-use slotward_search::{Definition, Dialect, DocNumber, Index, Locator, SearchError, Threads};
+use slotward_search::{Definition, Dialect, DocId, Index, Locator, SearchError, Threads};
 use slotward_types::Slot;
 
 use super::copied::{DocumentCopy, Sources};
@@ -38,7 +38,7 @@ pub(crate) struct SearchIndex {
     /// Whether it has been dropped.
     pub(crate) dropped: AtomicBool,
     /// Held while the definition changes.
-    pub(super) changing: Mutex<()>,
+    pub(super) alter_lock: Mutex<()>,
 }
 
 /// An index and the keys of its documents.
@@ -69,7 +69,7 @@ impl SearchIndex {
             used_at: AtomicU64::new(clock::boot_now().0),
             indexing_micros: AtomicU64::new(0),
             dropped: AtomicBool::new(false),
-            changing: Mutex::default(),
+            alter_lock: Mutex::default(),
         }
     }
 
@@ -80,9 +80,9 @@ impl SearchIndex {
 
     /// Runs `change` under the write lock, and counts it as indexing time.
     pub(super) fn change(&self, change: impl FnOnce(&mut Content)) {
-        let begun = Instant::now();
+        let started = Instant::now();
         change(&mut self.content.write());
-        self.indexing_micros.fetch_add(begun.elapsed().as_micros() as u64, Ordering::Relaxed);
+        self.indexing_micros.fetch_add(started.elapsed().as_micros() as u64, Ordering::Relaxed);
     }
 
     /// The index definition.
@@ -105,7 +105,7 @@ impl SearchIndex {
 
     /// Adds fields from `FT.ALTER` arguments.
     pub(super) fn extend(&self, arguments: &[&[u8]]) -> Result<(), SearchError> {
-        let _changing = self.changing.lock();
+        let _changing = self.alter_lock.lock();
         let mut content = self.content.write();
         content.index.extend(arguments)?;
         *self.sources.write() = Sources::of(content.index.definition());
@@ -118,11 +118,11 @@ impl SearchIndex {
         &self,
         group: &[u8],
         words: &[&[u8]],
-        for_all: bool,
+        include_existing: bool,
     ) -> Result<(), SearchError> {
-        let _changing = self.changing.lock();
+        let _changing = self.alter_lock.lock();
         let mut content = self.content.write();
-        content.index.update_synonyms(group, words, for_all)?;
+        content.index.update_synonyms(group, words, include_existing)?;
         *self.definition.write() = Arc::new(content.index.definition().clone());
         Ok(())
     }
@@ -182,7 +182,7 @@ impl Content {
                 others.push(document);
             }
         }
-        let numbers = threads.map(|threads| self.index.put_new(&new, threads)).unwrap_or_default();
+        let numbers = threads.map(|threads| self.index.insert_batch(&new, threads)).unwrap_or_default();
         for ((locator, document), number) in new.into_iter().zip(numbers) {
             match number {
                 Some(number) => self.keys.set_number(locator, number),
@@ -200,7 +200,7 @@ impl Content {
     }
 
     /// The number of the document at a key.
-    pub(crate) fn number(&self, key: &[u8]) -> Option<DocNumber> {
+    pub(crate) fn number(&self, key: &[u8]) -> Option<DocId> {
         self.keys.number(key)
     }
 

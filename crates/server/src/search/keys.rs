@@ -4,7 +4,7 @@ use std::hash::BuildHasher;
 
 use foldhash::quality::FixedState;
 use hashbrown::HashTable;
-use slotward_search::{DocNumber, Locator};
+use slotward_search::{DocId, Locator};
 use slotward_types::slot_of;
 
 /// Distinguishes successive keys in one entry: a suspended query may resume with the locator of a
@@ -15,7 +15,7 @@ type Generation = u16;
 const _: () = assert!(32 + Generation::BITS <= Locator::PARTITION_SHIFT);
 
 /// Keys up to this length are stored inline.
-const SHORT_BYTES: usize = 16;
+const INLINE_BYTES_MAX: usize = 16;
 /// Sentinel for "no document number". No index grows this large.
 const NO_NUMBER: u32 = u32::MAX;
 
@@ -31,7 +31,7 @@ pub(super) struct Keys {
 
 /// A key and its metadata. Both variants have the same size.
 enum Entry {
-    Short { number: u32, generation: Generation, len: u8, key: [u8; SHORT_BYTES] },
+    Short { number: u32, generation: Generation, len: u8, key: [u8; INLINE_BYTES_MAX] },
     Long { number: u32, generation: Generation, key: Box<[u8]> },
 }
 
@@ -39,7 +39,7 @@ const _: () = assert!(size_of::<Entry>() == 24);
 
 impl Entry {
     fn new(text: &[u8], generation: Generation) -> Entry {
-        let mut key = [0; SHORT_BYTES];
+        let mut key = [0; INLINE_BYTES_MAX];
         let Some(inline) = key.get_mut(..text.len()) else {
             return Entry::Long { number: NO_NUMBER, generation, key: text.into() };
         };
@@ -54,9 +54,9 @@ impl Entry {
         }
     }
 
-    fn number(&self) -> Option<DocNumber> {
+    fn number(&self) -> Option<DocId> {
         let (Entry::Short { number, .. } | Entry::Long { number, .. }) = self;
-        (*number != NO_NUMBER).then_some(DocNumber(*number))
+        (*number != NO_NUMBER).then_some(DocId(*number))
     }
 
     fn heap_bytes(&self) -> usize {
@@ -94,7 +94,7 @@ impl Keys {
     }
 
     /// The document's number, if there is such a document.
-    pub(super) fn number(&self, key: &[u8]) -> Option<DocNumber> {
+    pub(super) fn number(&self, key: &[u8]) -> Option<DocId> {
         self.entries[self.find(key)? as usize].number()
     }
 
@@ -123,14 +123,14 @@ impl Keys {
     }
 
     /// Sets the document number for a locator.
-    pub(super) fn set_number(&mut self, Locator(locator): Locator, new: DocNumber) {
+    pub(super) fn set_number(&mut self, Locator(locator): Locator, new: DocId) {
         let (Entry::Short { number, .. } | Entry::Long { number, .. }) =
             &mut self.entries[locator as u32 as usize];
         *number = new.0;
     }
 
     /// Removes a key and returns its document number.
-    pub(super) fn remove(&mut self, key: &[u8]) -> Option<DocNumber> {
+    pub(super) fn remove(&mut self, key: &[u8]) -> Option<DocId> {
         let Keys { by_key, entries, free, long_bytes, hasher } = self;
         let is_match = |index: &u32| entries[*index as usize].key() == key;
         let (index, _) = by_key.find_entry(hasher.hash_one(key), is_match).ok()?.remove();
@@ -173,11 +173,11 @@ mod tests {
         let mut keys = Keys::new(3);
         let locators: Vec<Locator> = (0..100u32).map(|n| keys.add(&n.to_le_bytes())).collect();
         for (number, locator) in (0u32..).zip(&locators) {
-            keys.set_number(*locator, DocNumber(number));
+            keys.set_number(*locator, DocId(number));
             assert_eq!(keys.key(*locator), Some(&number.to_le_bytes()[..]));
             assert_eq!(keys.add(&number.to_le_bytes()), *locator, "it is there already");
         }
-        assert_eq!(keys.remove(&7u32.to_le_bytes()), Some(DocNumber(7)));
+        assert_eq!(keys.remove(&7u32.to_le_bytes()), Some(DocId(7)));
         assert_eq!(keys.remove(&7u32.to_le_bytes()), None);
         let new = keys.add(b"new");
         assert_eq!(new.0 as u32, locators[7].0 as u32, "the position is reused");

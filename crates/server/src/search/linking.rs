@@ -15,9 +15,9 @@ const VECTORS_MIN: usize = 256;
 /// Maximum vectors per pass, after which the threads exit and other work can run.
 const VECTORS_MAX: usize = 2048;
 
-/// Links pending vectors if there are enough, stopping early when `is_urgent`. Returns whether it
+/// Links pending vectors if there are enough, until `should_stop` returns true. Returns whether it
 /// ran.
-pub(super) fn link_many(index: &SearchIndex, is_urgent: impl Fn() -> bool + Sync) -> bool {
+pub(super) fn link_vector_backlog(index: &SearchIndex, should_stop: impl Fn() -> bool + Sync) -> bool {
     let vectors: Vec<_> = index.content.read().index.new_vectors().take(VECTORS_MAX).collect();
     if vectors.len() < VECTORS_MIN {
         return false;
@@ -30,7 +30,7 @@ pub(super) fn link_many(index: &SearchIndex, is_urgent: impl Fn() -> bool + Sync
             if let Some(placement) = placement {
                 index.content.write().index.link_vector(&placement);
             }
-            if is_urgent() || index.dropped.load(Ordering::Relaxed) {
+            if should_stop() || index.dropped.load(Ordering::Relaxed) {
                 break;
             }
             yielder.maybe_yield();

@@ -55,7 +55,7 @@ impl Loader {
 
     /// Loads the next row from its document. After the last row, removes the rows whose document is
     /// missing.
-    pub(super) fn put(&mut self, view: Option<&mut Db<'_>>, batch: &mut Batch) {
+    pub(super) fn load_next(&mut self, view: Option<&mut Db<'_>>, batch: &mut Batch) {
         let key = self.pending.next().flatten();
         let values = &mut batch.values[self.found.len() * self.width..];
         let read = key.zip(view).and_then(|(key, view)| {
@@ -81,20 +81,20 @@ impl Loader {
     }
 
     /// Loads some rows without blocking. Returns false at a locked slot.
-    pub(super) fn try_some(
+    pub(super) fn try_load_slice(
         &mut self,
         search: &Search,
-        inside: &BarrierGuard<'_>,
+        barrier_guard: &BarrierGuard<'_>,
         batch: &mut Batch,
     ) -> bool {
-        prefetch(search.keyspace, inside, self.pending());
+        prefetch(search.keyspace, barrier_guard, self.pending());
         for _ in 0..self.pending().len().min(LOADS_PER_SLICE) {
             match self.next_slot().map(|slot| search.keyspace.try_lock(slot)) {
                 Some(Some(guard)) => {
-                    self.put(Some(&mut search.view(&mut Locked::from(guard))), batch)
+                    self.load_next(Some(&mut search.view(&mut Locked::from(guard))), batch)
                 }
                 Some(None) => return false,
-                None => self.put(None, batch),
+                None => self.load_next(None, batch),
             }
         }
         true

@@ -51,12 +51,12 @@ pub(crate) struct Search {
     catalog: RwLock<Catalog>,
     inbox: Inbox,
     /// Held by the thread that is indexing.
-    feeding: Mutex<Scan>,
+    indexing: Mutex<Scan>,
     /// Held as well while a key has left the inbox and is not indexed yet.
     in_flight: RwLock<()>,
     /// The scan's current and target positions, counted in slots.
-    scanned: AtomicU64,
-    scan_until: AtomicU64,
+    scan_position: AtomicU64,
+    scan_target: AtomicU64,
     /// Time of the indexer thread's last scan step, on the monotonic clock.
     thread_scanned_at: AtomicU64,
     wakeup: Wakeup,
@@ -122,10 +122,10 @@ impl Search {
             lazy_free,
             catalog: RwLock::new(Catalog::new(seed)),
             inbox: Inbox::default(),
-            feeding: Mutex::default(),
+            indexing: Mutex::default(),
             in_flight: RwLock::default(),
-            scanned: AtomicU64::new(0),
-            scan_until: AtomicU64::new(0),
+            scan_position: AtomicU64::new(0),
+            scan_target: AtomicU64::new(0),
             thread_scanned_at: AtomicU64::new(0),
             wakeup: Wakeup::default(),
             query_threads: Arc::default(),
@@ -186,7 +186,7 @@ impl Search {
     }
 
     /// The `TEMPORARY` indexes that have passed their idle timeout.
-    pub(crate) fn unused(&self, now_ms: u64) -> Vec<Box<[u8]>> {
+    pub(crate) fn expired_indexes(&self, now_ms: u64) -> Vec<Box<[u8]>> {
         let catalog = self.catalog.read();
         let is_expired = |index: &&Arc<SearchIndex>| {
             let used_at = index.used_at.load(Ordering::Relaxed);
@@ -200,12 +200,12 @@ impl Search {
 
     /// Whether the index's initial scan is in progress.
     pub(crate) fn is_scanning(&self, index: &SearchIndex) -> bool {
-        !index.is_scanned(self.scanned.load(Ordering::Relaxed))
+        !index.is_scanned(self.scan_position.load(Ordering::Relaxed))
     }
 
     /// Progress of the index's initial scan, from 0 to 1.
     pub(crate) fn scan_progress(&self, index: &SearchIndex) -> f64 {
-        index.scan_progress(self.scanned.load(Ordering::Relaxed))
+        index.scan_progress(self.scan_position.load(Ordering::Relaxed))
     }
 
     /// Adds an index. Returns false if the name is taken. Call in a barrier action.
@@ -221,7 +221,7 @@ impl Search {
     fn put_index(&self, name: &[u8], definition: Definition, scans: bool) {
         let index = Arc::new(SearchIndex::new(name, definition, self.seed));
         if scans {
-            self.scan_for(&index);
+            self.schedule_scan(&index);
         }
         let before = self.catalog.write().insert(index);
         self.discard(before);
@@ -231,11 +231,11 @@ impl Search {
 
     /// Schedules a full scan for this index. The current slot may be half done, so it is scanned
     /// last.
-    fn scan_for(&self, index: &SearchIndex) {
-        let end = self.scanned.load(Ordering::Relaxed) + u64::from(Slot::COUNT) + 1;
+    fn schedule_scan(&self, index: &SearchIndex) {
+        let end = self.scan_position.load(Ordering::Relaxed) + u64::from(Slot::COUNT) + 1;
         index.complete_at.store(end, Ordering::Relaxed);
         index.is_slow_to_build.store(false, Ordering::Relaxed);
-        self.scan_until.fetch_max(end, Ordering::Relaxed);
+        self.scan_target.fetch_max(end, Ordering::Relaxed);
     }
 
     /// Adds fields to an index. Call in a barrier action.
@@ -250,7 +250,7 @@ impl Search {
     ) -> Result<(), SearchError> {
         index.extend(fields)?;
         if scans {
-            self.scan_for(index);
+            self.schedule_scan(index);
             self.wakeup.notify();
         }
         Ok(())

@@ -104,7 +104,7 @@ fn all_fields(document: &ValueRef<'_>, dialect: Dialect) -> Vec<ReplyField> {
 }
 
 /// Like [`all_fields`], without index metadata fields such as the score.
-pub(super) fn content(
+pub(super) fn visible_fields(
     document: &ValueRef<'_>,
     definition: &Definition,
     dialect: Dialect,

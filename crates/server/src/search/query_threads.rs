@@ -16,7 +16,7 @@ use crate::platform::threads::{Yielder, prefer_low_latency};
 
 /// A query's time slice.
 const TIME_SLICE: Duration = Duration::from_micros(250);
-const IDLE_MAX: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs one step of work. Returns whether more remains.
 type Job = Box<dyn FnMut(&Participant) -> bool + Send>;
@@ -54,11 +54,11 @@ impl QueryThreads {
             if !self.ensure_thread(&mut state, barrier) {
                 return work;
             }
-            let mut own = Some((work, sender));
+            let mut pending = Some((work, sender));
             state.jobs.push_back(Box::new(move |participant| {
-                let ended =
-                    own.take_if(|(work, sender)| sender.is_closed() || !step(work, participant));
-                ended.map(|(work, sender)| sender.send(work)).is_none()
+                let finished =
+                    pending.take_if(|(work, sender)| sender.is_closed() || !step(work, participant));
+                finished.map(|(work, sender)| sender.send(work)).is_none()
             }));
         }
         self.has_jobs.notify_one();
@@ -87,7 +87,7 @@ impl QueryThreads {
         let (mut state, mut yielder) = (self.state.lock(), Yielder::low_latency());
         loop {
             let Some(mut job) = state.jobs.pop_front() else {
-                if self.has_jobs.wait_for(&mut state, IDLE_MAX).timed_out() && state.jobs.is_empty()
+                if self.has_jobs.wait_for(&mut state, IDLE_TIMEOUT).timed_out() && state.jobs.is_empty()
                 {
                     state.threads -= 1;
                     return;
@@ -96,10 +96,10 @@ impl QueryThreads {
             };
             state.running += 1;
             let unfinished = MutexGuard::unlocked(&mut state, || {
-                let until = Instant::now() + TIME_SLICE;
+                let deadline = Instant::now() + TIME_SLICE;
                 while job(participant) {
                     yielder.maybe_yield();
-                    if Instant::now() >= until {
+                    if Instant::now() >= deadline {
                         return Some(job);
                     }
                 }

@@ -20,7 +20,7 @@ use crate::platform::clock;
 const PARALLEL_TIME_SLICE: Duration = Duration::from_micros(800);
 const BATCH_SIZE_MAX: usize = 4096;
 /// Maximum time a query spends helping to scan for its index.
-const HELP_MAX: Duration = Duration::from_millis(50);
+const HELP_TIME_MAX: Duration = Duration::from_millis(50);
 /// The scan thread counts as starved of CPU if it has not run for this long.
 const STARVED_MS: u64 = 3;
 
@@ -35,11 +35,11 @@ pub(super) struct Scan {
 /// Documents to index, by index name.
 #[derive(Default)]
 struct DocumentsByIndex {
-    by_index: BTreeMap<Box<[u8]>, ForIndex>,
+    by_index: BTreeMap<Box<[u8]>, IndexBatch>,
     len: usize,
 }
 
-type ForIndex = (Arc<SearchIndex>, Vec<DocumentCopy>);
+type IndexBatch = (Arc<SearchIndex>, Vec<DocumentCopy>);
 
 impl Search {
     /// Indexes pre-existing keys for one time slice. The caller is inside the barrier and may hold
@@ -52,17 +52,17 @@ impl Search {
         if !self.is_any_scanning() {
             return IndexProgress::Done;
         }
-        let mut scan = self.feeding.lock();
-        let begun = Instant::now();
+        let mut scan = self.indexing.lock();
+        let started = Instant::now();
         loop {
-            let wanted = if threads.is_some() { scan.batch_size.max(1) } else { 1 };
+            let batch_size = if threads.is_some() { scan.batch_size.max(1) } else { 1 };
             let (mut copies, mut position) =
-                (DocumentsByIndex::default(), self.scanned.load(Ordering::Relaxed));
+                (DocumentsByIndex::default(), self.scan_position.load(Ordering::Relaxed));
             let mut progress = IndexProgress::More;
-            while progress == IndexProgress::More && copies.len < wanted {
+            while progress == IndexProgress::More && copies.len < batch_size {
                 progress =
                     self.copy_next(held.as_deref_mut(), &mut position, &mut scan, &mut copies);
-                if begun.elapsed() > TIME_SLICE {
+                if started.elapsed() > TIME_SLICE {
                     break;
                 }
             }
@@ -71,13 +71,13 @@ impl Search {
                 index.change(|content| content.put_scanned(&documents, threads));
             }
             // Advance the position only after the copied documents are indexed.
-            self.scanned.store(position, Ordering::Relaxed);
+            self.scan_position.store(position, Ordering::Relaxed);
             if threads.is_some() && count > 0 {
-                let fitting =
+                let ideal_size =
                     count as f64 * PARALLEL_TIME_SLICE.div_duration_f64(copied_at.elapsed());
-                scan.batch_size = (fitting as usize).min(2 * wanted).min(BATCH_SIZE_MAX);
+                scan.batch_size = (ideal_size as usize).min(2 * batch_size).min(BATCH_SIZE_MAX);
             }
-            if progress != IndexProgress::More || begun.elapsed() > TIME_SLICE {
+            if progress != IndexProgress::More || started.elapsed() > TIME_SLICE {
                 return progress;
             }
         }
@@ -86,11 +86,11 @@ impl Search {
     /// Whether a query that has run for `elapsed` should help with the scan. The first one does, so
     /// a small index completes immediately. Later ones help only while the scan thread is starved
     /// of CPU.
-    pub(super) fn wants_help(&self, index: &SearchIndex, elapsed: Duration) -> bool {
+    pub(super) fn should_help_scan(&self, index: &SearchIndex, elapsed: Duration) -> bool {
         if !self.is_scanning(index) {
             return false;
         }
-        if elapsed > HELP_MAX {
+        if elapsed > HELP_TIME_MAX {
             index.is_slow_to_build.store(true, Ordering::Relaxed);
             return false;
         }
@@ -100,7 +100,7 @@ impl Search {
 
     /// Whether any initial scan is in progress.
     pub(super) fn is_any_scanning(&self) -> bool {
-        self.scanned.load(Ordering::Relaxed) < self.scan_until.load(Ordering::Relaxed)
+        self.scan_position.load(Ordering::Relaxed) < self.scan_target.load(Ordering::Relaxed)
     }
 
     /// Copies some documents from the next non-empty slot. `position` counts completed slots.
@@ -111,22 +111,22 @@ impl Search {
         scan: &mut Scan,
         copies: &mut DocumentsByIndex,
     ) -> IndexProgress {
-        if *position >= self.scan_until.load(Ordering::Relaxed) {
+        if *position >= self.scan_target.load(Ordering::Relaxed) {
             return IndexProgress::Done;
         }
         let at = (*position % u64::from(Slot::COUNT)) as u16;
-        let at = Slot::new(at.into()).expect("it is below the number of slots");
+        let at = Slot::new(at.into()).expect("the remainder is a valid slot");
         let next = self.keyspace.next_used_slot(DbIndex(0), at);
-        let passed = next.map_or(usize::from(Slot::COUNT), Slot::index) - at.index();
-        if passed > 0 {
-            (*position, scan.cursor) = (*position + passed as u64, 0);
+        let skipped = next.map_or(usize::from(Slot::COUNT), Slot::index) - at.index();
+        if skipped > 0 {
+            (*position, scan.cursor) = (*position + skipped as u64, 0);
             return IndexProgress::More;
         }
         let from = (at, *position, scan.cursor);
         scan.cursor = match held {
-            Some(locked) if locked.holds(at) => self.copy_some(from, locked, copies),
+            Some(locked) if locked.holds(at) => self.copy_batch(from, locked, copies),
             _ => match self.keyspace.try_lock(at) {
-                Some(guard) => self.copy_some(from, &mut Locked::from(guard), copies),
+                Some(guard) => self.copy_batch(from, &mut Locked::from(guard), copies),
                 None => return IndexProgress::Blocked(at),
             },
         };
@@ -136,7 +136,7 @@ impl Search {
 
     /// Copies some documents of a locked slot for the indexes that need them. Returns the next
     /// cursor.
-    fn copy_some(
+    fn copy_batch(
         &self,
         (slot, position, cursor): (Slot, u64, u64),
         locked: &mut Locked<'static>,

@@ -20,8 +20,8 @@ use super::{Search, SearchIndex};
 /// Format version of the cluster payload.
 const PAYLOAD_VERSION: u8 = 1;
 
-const INDEXES: (&str, u64) = ("ft_index0", 23);
-const DICTIONARIES: (&str, u64) = ("scdtype00", 1);
+const INDEX_MODULE_TYPE: (&str, u64) = ("ft_index0", 23);
+const DICT_MODULE_TYPE: (&str, u64) = ("scdtype00", 1);
 
 /// Languages, indexed by their serialized ID.
 const LANGUAGES: &[&str] = &[
@@ -102,7 +102,7 @@ const NO_SORT_INDEX: u64 = u64::MAX;
 /// The timeout of an index that is not `TEMPORARY`.
 const NO_TIMEOUT: u64 = (-1000i64).cast_unsigned();
 /// The initial vector capacity that Redis reserves.
-const CAPACITY: u64 = 1024;
+const VECTOR_CAPACITY: u64 = 1024;
 
 /// An index as it was stored.
 #[derive(Debug, Clone, PartialEq)]
@@ -165,10 +165,10 @@ pub(crate) enum Change<'a> {
         group: &'a [u8],
         words: &'a [&'a [u8]],
         /// Also applies to existing documents. Stored synonyms always do.
-        for_all: bool,
+        include_existing: bool,
     },
     /// Adds or removes dictionary terms.
-    Words {
+    Dictionary {
         name: &'a [u8],
         words: &'a [&'a [u8]],
         adds: bool,
@@ -213,7 +213,7 @@ impl StoredSearch {
                     index.synonyms.extend(more);
                 }
             }
-            Change::Words { name, words, adds } => {
+            Change::Dictionary { name, words, adds } => {
                 let found = self.dictionaries.iter().position(|(known, _)| known == name);
                 let at = found.unwrap_or_else(|| {
                     self.dictionaries.push((name.to_vec(), Vec::new()));
@@ -249,9 +249,9 @@ impl StoredSearch {
     fn from_payload(payload: &[u8]) -> Option<StoredSearch> {
         type Words = Vec<Vec<u8>>;
         type Lists = Vec<(Vec<u8>, Words)>;
-        type Form = (Vec<(Vec<u8>, Words, Words, Lists)>, Lists);
+        type Payload = (Vec<(Vec<u8>, Words, Words, Lists)>, Lists);
         let [PAYLOAD_VERSION, rest @ ..] = payload else { return None };
-        let (indexes, dictionaries): Form = postcard::from_bytes(rest).ok()?;
+        let (indexes, dictionaries): Payload = postcard::from_bytes(rest).ok()?;
         let index =
             |(name, words, aliases, synonyms)| StoredIndex { name, words, aliases, synonyms };
         Some(StoredSearch { indexes: indexes.into_iter().map(index).collect(), dictionaries })
@@ -265,10 +265,10 @@ impl StoredSearch {
         if data.is_empty() {
             return Ok(());
         }
-        if data.type_name == DICTIONARIES.0 {
+        if data.type_name == DICT_MODULE_TYPE.0 {
             return self.read_dictionaries(&mut data);
         }
-        if data.version != INDEXES.1 {
+        if data.version != INDEX_MODULE_TYPE.1 {
             return Err(InvalidParts("indexes of another version of Redis's search"));
         }
         self.read_indexes(&mut data)
@@ -337,7 +337,7 @@ fn text<R: ReadParts>(parts: &mut R) -> Result<Vec<u8>, R::Error> {
 }
 
 /// Reads an optional string.
-fn text_if_any<R: ReadParts>(parts: &mut R) -> Result<Option<Vec<u8>>, R::Error> {
+fn read_optional_text<R: ReadParts>(parts: &mut R) -> Result<Option<Vec<u8>>, R::Error> {
     if parts.number()? == 0 { Ok(None) } else { text(parts).map(Some) }
 }
 
@@ -357,7 +357,7 @@ fn read_index<R: ReadParts>(parts: &mut R) -> Result<StoredIndex, R::Error> {
     let prefixes = (0..count).map(|_| text(parts)).collect::<Result<Vec<_>, _>>()?;
     list(&mut words, "PREFIX", prefixes);
     for name in ["FILTER", "LANGUAGE_FIELD", "SCORE_FIELD", "PAYLOAD_FIELD"] {
-        if let Some(value) = text_if_any(parts)? {
+        if let Some(value) = read_optional_text(parts)? {
             words.extend([name.as_bytes().to_vec(), value]);
         }
     }
@@ -402,7 +402,7 @@ fn read_index<R: ReadParts>(parts: &mut R) -> Result<StoredIndex, R::Error> {
 
 fn read_field<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<(), R::Error> {
     let name = text(parts)?;
-    let source = text_if_any(parts)?.unwrap_or_else(|| name.clone());
+    let source = read_optional_text(parts)?.unwrap_or_else(|| name.clone());
     words.extend([source, b"AS".to_vec(), name]);
     let (kind, options, _sort_index) = (parts.number()?, parts.number()?, parts.number()?);
     let mut push_arg = |word: &str| words.push(word.as_bytes().to_vec());
@@ -457,7 +457,7 @@ fn read_field<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<(
     Ok(())
 }
 
-const NUMBERS: &[NumberType] = &[
+const NUMBER_TYPES: &[NumberType] = &[
     NumberType::Float32,
     NumberType::Float64,
     NumberType::BFloat16,
@@ -474,7 +474,7 @@ fn read_vector<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<
         algorithm = parts.number()?;
         let _mode = parts.number()?;
     }
-    let number = usize::try_from(parts.number()?).ok().and_then(|at| NUMBERS.get(at));
+    let number = usize::try_from(parts.number()?).ok().and_then(|at| NUMBER_TYPES.get(at));
     let dimensions = parts.number()?;
     let metric = usize::try_from(parts.number()?).ok().and_then(|at| METRICS.get(at));
     let (Some(number), Some(metric)) = (number, metric) else {
@@ -505,14 +505,14 @@ fn read_vector<R: ReadParts>(parts: &mut R, words: &mut Vec<Vec<u8>>) -> Result<
 // --- writing
 
 /// Writes a NUL-terminated string.
-fn put(out: &mut dyn WriteParts, text: &[u8]) {
+fn write_text(out: &mut dyn WriteParts, text: &[u8]) {
     out.string(&[text, b"\0"].concat());
 }
 
-fn put_if_any(out: &mut dyn WriteParts, text: Option<&[u8]>) {
+fn write_optional_text(out: &mut dyn WriteParts, text: Option<&[u8]>) {
     out.number(u64::from(text.is_some()));
     if let Some(text) = text {
-        put(out, text);
+        write_text(out, text);
     }
 }
 
@@ -521,19 +521,19 @@ impl Search {
     pub(crate) fn save(&self, writer: &mut Writer) {
         let catalog = self.catalog.read();
         if !catalog.indexes.is_empty() {
-            writer.module_data(INDEXES, false, |out| write_indexes(out, &catalog));
+            writer.module_data(INDEX_MODULE_TYPE, false, |out| write_indexes(out, &catalog));
         }
         if catalog.dictionaries.names().next().is_some() {
-            writer.module_data(DICTIONARIES, true, |out| catalog.dictionaries.save(out));
+            writer.module_data(DICT_MODULE_TYPE, true, |out| catalog.dictionaries.save(out));
         }
     }
 
     /// All definitions.
     pub(crate) fn stored(&self) -> StoredSearch {
         let catalog = self.catalog.read();
-        let mut indexes = ModuleData::new(INDEXES);
+        let mut indexes = ModuleData::new(INDEX_MODULE_TYPE);
         write_indexes(&mut indexes, &catalog);
-        let mut dictionaries = ModuleData::new(DICTIONARIES);
+        let mut dictionaries = ModuleData::new(DICT_MODULE_TYPE);
         catalog.dictionaries.save(&mut dictionaries);
         let mut stored = StoredSearch::default();
         for data in [indexes, dictionaries] {
@@ -565,12 +565,12 @@ impl Search {
             Change::Unalias(alias) => {
                 self.catalog.write().aliases.remove(alias);
             }
-            Change::Synonyms { name, group, words, for_all } => {
+            Change::Synonyms { name, group, words, include_existing } => {
                 if let Some(index) = self.find(name) {
-                    index.update_synonyms(group, words, for_all)?;
+                    index.update_synonyms(group, words, include_existing)?;
                 }
             }
-            Change::Words { name, words, adds } => {
+            Change::Dictionary { name, words, adds } => {
                 let mut catalog = self.catalog.write();
                 if adds {
                     catalog.dictionaries.add(name, words);
@@ -717,20 +717,20 @@ fn index_flags(definition: &Definition) -> u64 {
 }
 
 fn write_index(out: &mut dyn WriteParts, name: &[u8], definition: &Definition, aliases: &[&[u8]]) {
-    put(out, name);
+    write_text(out, name);
     out.number(index_flags(definition));
     out.number(definition.fields.len() as u64);
-    let (mut texts, mut sorted) = (0, 0);
+    let (mut text_fields, mut sortable_fields) = (0, 0);
     for field in &definition.fields {
-        write_field(out, field, &mut texts, &mut sorted);
+        write_field(out, field, &mut text_fields, &mut sortable_fields);
     }
-    put(out, if definition.key_type == KeyType::Json { b"JSON" } else { b"HASH" });
+    write_text(out, if definition.key_type == KeyType::Json { b"JSON" } else { b"HASH" });
     out.number(definition.prefixes.len() as u64);
-    definition.prefixes.iter().for_each(|prefix| put(out, prefix));
-    put_if_any(out, definition.filter.as_deref());
-    put_if_any(out, definition.language_field.as_deref());
-    put_if_any(out, definition.score_field.as_deref());
-    put_if_any(out, definition.payload_field.as_deref());
+    definition.prefixes.iter().for_each(|prefix| write_text(out, prefix));
+    write_optional_text(out, definition.filter.as_deref());
+    write_optional_text(out, definition.language_field.as_deref());
+    write_optional_text(out, definition.score_field.as_deref());
+    write_optional_text(out, definition.payload_field.as_deref());
     out.double(definition.score);
     let language = definition.language.name();
     let number = LANGUAGES.iter().position(|known| *known == language);
@@ -744,21 +744,21 @@ fn write_index(out: &mut dyn WriteParts, name: &[u8], definition: &Definition, a
         out.number(synonyms.len() as u64);
         for (word, groups) in synonyms {
             let groups: Vec<&[u8]> = groups.collect();
-            put(out, word.as_bytes());
+            write_text(out, word.as_bytes());
             out.number(groups.len() as u64);
-            groups.iter().for_each(|group| put(out, group));
+            groups.iter().for_each(|group| write_text(out, group));
         }
     }
     out.number(
         definition.temporary_seconds.map_or(NO_TIMEOUT, |seconds| seconds.saturating_mul(1000)),
     );
     out.number(aliases.len() as u64);
-    aliases.iter().for_each(|alias| put(out, alias));
+    aliases.iter().for_each(|alias| write_text(out, alias));
 }
 
-fn write_field(out: &mut dyn WriteParts, field: &Field, texts: &mut u64, sorted: &mut u64) {
-    put(out, &field.name);
-    put_if_any(out, (field.name != field.source).then_some(&*field.source));
+fn write_field(out: &mut dyn WriteParts, field: &Field, text_fields: &mut u64, sortable_fields: &mut u64) {
+    write_text(out, &field.name);
+    write_optional_text(out, (field.name != field.source).then_some(&*field.source));
     let is_phonetic = matches!(&field.kind, FieldKind::Text(options) if options.phonetic);
     let (kind, no_stem, suffixes) = match &field.kind {
         FieldKind::Text(options) => (kind::TEXT, options.no_stem, options.suffixes),
@@ -781,16 +781,16 @@ fn write_field(out: &mut dyn WriteParts, field: &Field, texts: &mut u64, sorted:
     ];
     out.number(bits.into_iter().filter(|(_, is_set)| *is_set).map(|(bit, _)| bit).sum());
     if field.sortable {
-        out.number(*sorted);
-        *sorted += 1;
+        out.number(*sortable_fields);
+        *sortable_fields += 1;
     } else {
         out.number(NO_SORT_INDEX);
     }
     match &field.kind {
         FieldKind::Text(options) => {
-            out.number(*texts);
+            out.number(*text_fields);
             out.double(options.weight);
-            *texts += 1;
+            *text_fields += 1;
         }
         FieldKind::Tag(options) => {
             // The other bits make Redis trim whitespace, which it always does.
@@ -805,20 +805,20 @@ fn write_field(out: &mut dyn WriteParts, field: &Field, texts: &mut u64, sorted:
 
 fn write_vector(out: &mut dyn WriteParts, options: &VectorOptions) {
     let to_id = |found: Option<usize>| found.expect("every kind has a number") as u64;
-    let number = to_id(NUMBERS.iter().position(|known| *known == options.number));
+    let number = to_id(NUMBER_TYPES.iter().position(|known| *known == options.element_type));
     let metric = to_id(METRICS.iter().position(|known| *known == options.metric));
-    out.number((options.dimensions * options.number.bytes()) as u64);
+    out.number((options.dimensions * options.element_type.bytes()) as u64);
     match &options.algorithm {
         VectorAlgorithm::Flat => out.number(0),
         VectorAlgorithm::Hnsw(_) => [2, 1, 0].into_iter().for_each(|number| out.number(number)),
     }
-    for part in [number, options.dimensions as u64, metric, 0, CAPACITY] {
+    for part in [number, options.dimensions as u64, metric, 0, VECTOR_CAPACITY] {
         out.number(part);
     }
     match &options.algorithm {
-        VectorAlgorithm::Flat => out.number(CAPACITY),
+        VectorAlgorithm::Flat => out.number(VECTOR_CAPACITY),
         VectorAlgorithm::Hnsw(hnsw) => {
-            for part in [hnsw.links, hnsw.build_candidates, hnsw.search_candidates] {
+            for part in [hnsw.links, hnsw.ef_construction, hnsw.ef_runtime] {
                 out.number(part as u64);
             }
         }

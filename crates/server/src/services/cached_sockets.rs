@@ -35,7 +35,7 @@ struct CachedSocket {
     host: String,
     port: u16,
     stream: std::net::TcpStream,
-    since: Instant,
+    idle_since: Instant,
 }
 
 impl CachedSockets {
@@ -46,11 +46,11 @@ impl CachedSockets {
         }
         let mut idle = self.idle.lock();
         self.remove_expired(&mut idle);
-        idle.iter().filter(|link| link.purpose == purpose).count()
+        idle.iter().filter(|socket| socket.purpose == purpose).count()
     }
 
     fn remove_expired(&self, idle: &mut Vec<CachedSocket>) {
-        idle.retain(|link| link.since.elapsed() < IDLE_TIMEOUT);
+        idle.retain(|socket| socket.idle_since.elapsed() < IDLE_TIMEOUT);
         self.count.store(idle.len(), Ordering::Relaxed);
     }
 
@@ -59,22 +59,22 @@ impl CachedSockets {
         let mut idle = self.idle.lock();
         self.remove_expired(&mut idle);
         let is_match =
-            |link: &CachedSocket| link.purpose == purpose && link.host == host && link.port == port;
+            |socket: &CachedSocket| socket.purpose == purpose && socket.host == host && socket.port == port;
         let index = idle.iter().position(is_match)?;
-        let link = idle.swap_remove(index);
+        let socket = idle.swap_remove(index);
         self.count.store(idle.len(), Ordering::Relaxed);
-        TcpStream::from_std(link.stream).ok().map(Wire::Plain)
+        TcpStream::from_std(socket.stream).ok().map(Wire::Plain)
     }
 
     /// Returns a connection to the pool.
-    pub(crate) fn keep(&self, purpose: Purpose, host: &str, port: u16, stream: Wire) {
+    pub(crate) fn put(&self, purpose: Purpose, host: &str, port: u16, stream: Wire) {
         // A TLS session is tied to the thread that started it.
         let Wire::Plain(stream) = stream else { return };
         let Ok(stream) = stream.into_std() else { return };
         let mut idle = self.idle.lock();
         if idle.len() < CACHED_MAX {
-            let (host, since) = (host.to_owned(), Instant::now());
-            idle.push(CachedSocket { purpose, host, port, stream, since });
+            let (host, idle_since) = (host.to_owned(), Instant::now());
+            idle.push(CachedSocket { purpose, host, port, stream, idle_since });
         }
         self.remove_expired(&mut idle);
     }

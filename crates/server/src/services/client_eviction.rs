@@ -44,19 +44,19 @@ pub(crate) fn add_mailbox_bytes(clients: &Clients, stats: &Stats, limit: Option<
 /// Recomputes client memory and evicts the largest clients until the total is within the limit.
 pub(crate) fn evict(clients: &Clients, stats: &Stats, limit: u64) {
     // Skip if another thread is already evicting.
-    let Some(_guard) = clients.evicting.try_lock() else { return };
-    let mut known: Vec<(u64, Arc<Client>)> = clients
+    let Some(_guard) = clients.eviction_lock.try_lock() else { return };
+    let mut candidates: Vec<(u64, Arc<Client>)> = clients
         .all()
         .into_iter()
         .filter(|client| !client.is_killed() && matches!(client.kind(), "normal" | "pubsub"))
         .map(|client| (client.memory_bytes(), client))
         .collect();
-    let mut sum: u64 = known.iter().map(|(bytes, _)| *bytes).sum();
+    let mut sum: u64 = candidates.iter().map(|(bytes, _)| *bytes).sum();
     if sum > limit {
-        known.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
+        candidates.sort_by_key(|(bytes, _)| std::cmp::Reverse(*bytes));
     }
-    for (bytes, client) in &known {
-        if sum > limit && !client.is(mark::NO_EVICT) {
+    for (bytes, client) in &candidates {
+        if sum > limit && !client.has_flag(mark::NO_EVICT) {
             tracing::info!(client = client.id, bytes, "closing a client: maxmemory-clients");
             stats.clients_evicted.fetch_add(1, Ordering::Relaxed);
             client.accounted_bytes.store(0, Ordering::Relaxed);
@@ -77,7 +77,7 @@ pub(crate) fn enforce_soft_limit(stats: &Stats, client: &Client, settings: &Sett
         return;
     }
     let limits = &settings.client_output_buffer_limit;
-    let limit = if client.is(mark::SUBSCRIBED) { &limits.pubsub } else { &limits.normal };
+    let limit = if client.has_flag(mark::SUBSCRIBED) { &limits.pubsub } else { &limits.normal };
     let timeout_ms = limit.soft_seconds.saturating_mul(1000);
     if limit.soft_bytes > 0 && clock::boot_now().since(Millis(since)).0 >= timeout_ms {
         client.kill_for_output_limit(stats, "it has not read its replies for too long");
@@ -100,7 +100,7 @@ mod tests {
             client
         };
         let (small, large, largest) = (holding(1 << 10), holding(1 << 20), holding(2 << 20));
-        largest.mark(mark::NO_EVICT, true);
+        largest.set_flag(mark::NO_EVICT, true);
         update_usage(&clients, &stats, None, &large);
         assert!(!large.is_killed(), "there is no limit");
         let all: u64 = clients.all().iter().map(|client| client.memory_bytes()).sum();

@@ -25,7 +25,7 @@ use crate::platform::stream::Peer;
 use crate::services::acl::Account;
 use crate::services::stats::{Counter, Stats};
 
-/// Connection flags visible to other threads; bits of [`Client::marks`].
+/// Connection flags visible to other threads; bits of [`Client::flags`].
 pub(crate) mod mark {
     /// Queues commands after `MULTI`.
     pub(crate) const MULTI: u32 = 1;
@@ -55,7 +55,7 @@ pub(crate) mod mark {
     pub(crate) const BROADCAST: u32 = 1 << 12;
     /// Gets no invalidations for its own writes (`NOLOOP`).
     pub(crate) const NO_LOOP: u32 = 1 << 13;
-    /// Its tracking redirect target has disconnected.
+    /// The client's tracking redirect target has disconnected.
     pub(crate) const REDIRECT_BROKEN: u32 = 1 << 14;
     /// In `MONITOR` mode.
     pub(crate) const MONITOR: u32 = 1 << 16;
@@ -67,8 +67,8 @@ pub(crate) mod mark {
     pub(crate) const TIMED: u32 = 1 << 18;
 }
 
-/// Letters that `CLIENT LIST` shows for marks.
-pub(crate) const LETTERS: &[(u32, char)] = &[
+/// The letter that `CLIENT LIST` shows for each flag.
+pub(crate) const FLAG_LETTERS: &[(u32, char)] = &[
     (mark::MONITOR, 'O'),
     (mark::REPLICA, 'S'),
     (mark::MASTER, 'M'),
@@ -89,23 +89,23 @@ pub(crate) const LETTERS: &[(u32, char)] = &[
 /// The state of a connection that is visible to the rest of the node.
 #[derive(Debug)]
 pub(crate) struct Client {
-    /// Never used twice by one process.
+    /// The client ID, unique within the process.
     pub(crate) id: u64,
     peer: Peer,
     /// The formatted addresses, computed lazily.
     address: OnceLock<Box<str>>,
     local: OnceLock<Box<str>>,
     /// When it connected.
-    pub(crate) since: UnixMillis,
+    pub(crate) connected_at: UnixMillis,
     /// Cleared before the socket is closed, so that a reused descriptor is never shut down by
     /// mistake.
     socket: Mutex<Option<RawFd>>,
     killed: AtomicBool,
     /// See [`mark`].
-    pub(crate) marks: AtomicU32,
+    pub(crate) flags: AtomicU32,
     /// The database it has selected.
     pub(crate) db: AtomicU16,
-    /// 2 or 3.
+    /// The RESP version: 2 or 3.
     pub(crate) protocol: AtomicU8,
     /// ID of the last command; `u16::MAX` before the first.
     pub(crate) last_command: AtomicU16,
@@ -134,7 +134,7 @@ pub(crate) struct Client {
     /// Reply bytes not yet written to the socket.
     pub(crate) output_bytes: AtomicU64,
     /// Bytes of queued push messages.
-    pub(crate) mail_bytes: AtomicU64,
+    pub(crate) mailbox_bytes: AtomicU64,
     /// Subscription counts, by `Scope::index`.
     pub(crate) subscriptions: [AtomicU32; 3],
     /// ID of the client that receives its invalidations; 0 for itself.
@@ -170,20 +170,20 @@ impl Client {
         /// Overhead of the task and the registry entry.
         const TASK_BYTES: u64 = 2048;
         /// Input up to this size is in buffers borrowed from the worker.
-        const LENT_BYTES: u64 = 16 << 10;
+        const BORROWED_INPUT_BYTES: u64 = 16 << 10;
         let input = u64::from(self.input_bytes.load(Ordering::Relaxed))
             + u64::from(self.input_spare.load(Ordering::Relaxed));
-        (if input > LENT_BYTES { input } else { 0 })
+        (if input > BORROWED_INPUT_BYTES { input } else { 0 })
             + self.queued_bytes.load(Ordering::Relaxed)
             + self.state_bytes.load(Ordering::Relaxed)
             + self.output_bytes.load(Ordering::Relaxed)
-            + self.mail_bytes.load(Ordering::Relaxed)
+            + self.mailbox_bytes.load(Ordering::Relaxed)
             + size_of::<Client>() as u64
             + TASK_BYTES
     }
 
     /// Whether pending output exceeds the hard limit, or has exceeded the soft limit for too long.
-    pub(crate) fn exceeds(&self, limit: &BufferLimit) -> bool {
+    pub(crate) fn exceeds_output_limit(&self, limit: &BufferLimit) -> bool {
         let bytes = self.output_bytes.load(Ordering::Relaxed);
         if limit.hard_bytes > 0 && bytes > limit.hard_bytes {
             return true;
@@ -204,7 +204,7 @@ impl Client {
     /// Disconnects the client for exceeding its output buffer limit.
     pub(crate) fn kill_for_output_limit(&self, stats: &Stats, reason: &str) {
         tracing::warn!(client = self.id, "closing a client: {reason}");
-        stats.outputs_exceeded.fetch_add(1, Ordering::Relaxed);
+        stats.output_limit_disconnects.fetch_add(1, Ordering::Relaxed);
         self.kill();
     }
 
@@ -214,10 +214,10 @@ impl Client {
             peer,
             address: OnceLock::new(),
             local: OnceLock::new(),
-            since: now,
+            connected_at: now,
             socket: Mutex::new(socket),
             killed: AtomicBool::new(false),
-            marks: AtomicU32::new(0),
+            flags: AtomicU32::new(0),
             db: AtomicU16::new(0),
             protocol: AtomicU8::new(2),
             last_command: AtomicU16::new(u16::MAX),
@@ -234,7 +234,7 @@ impl Client {
             bytes_out: Counter::default(),
             commands: Counter::default(),
             output_bytes: AtomicU64::new(0),
-            mail_bytes: AtomicU64::new(0),
+            mailbox_bytes: AtomicU64::new(0),
             subscriptions: Default::default(),
             redirect: AtomicU64::new(0),
             worker,
@@ -249,7 +249,7 @@ impl Client {
     /// An unlisted pseudo-client that represents the master while its stream is applied.
     pub(crate) fn for_master() -> Arc<Client> {
         let client = Client::new(0, None, Peer::Named("".into()), UnixMillis(0), 0);
-        client.mark(mark::MASTER, true);
+        client.set_flag(mark::MASTER, true);
         Arc::new(client)
     }
 
@@ -281,7 +281,7 @@ impl Client {
     }
 
     /// Duplicates the socket. The connection stays open until the duplicate is closed too.
-    pub(crate) fn copy_socket(&self) -> Option<OwnedFd> {
+    pub(crate) fn dup_socket(&self) -> Option<OwnedFd> {
         self.with_socket(|socket| socket.try_clone_to_owned().ok())
     }
 
@@ -295,23 +295,23 @@ impl Client {
     pub(crate) fn is_local(&self) -> bool {
         match self.peer {
             Peer::Tcp(peer) => peer.ip().to_canonical().is_loopback(),
-            Peer::Named(_) => self.is(mark::UNIX),
+            Peer::Named(_) => self.has_flag(mark::UNIX),
         }
     }
 
     /// Records that the connection uses TLS, and the name in its certificate.
-    pub(crate) fn note_tls(&self, certificate_name: Option<String>) {
-        self.mark(mark::TLS, true);
+    pub(crate) fn record_tls(&self, certificate_name: Option<String>) {
+        self.set_flag(mark::TLS, true);
         if let Some(name) = certificate_name {
             self.certificate_name.get_or_init(|| name.into());
         }
     }
 
     /// Records the client's address family and the host to announce to it.
-    pub(crate) fn note_origin(&self, settings: &Settings) {
+    pub(crate) fn record_origin(&self, settings: &Settings) {
         let Peer::Tcp(peer) = self.peer else { return };
         let from = peer.ip();
-        self.mark(mark::IPV6, from.to_canonical().is_ipv6());
+        self.set_flag(mark::IPV6, from.to_canonical().is_ipv6());
         if let Some(host) = settings.announce_to.host_for(from) {
             self.announced_host.get_or_init(|| host.clone());
         }
@@ -321,8 +321,8 @@ impl Client {
     pub(crate) fn viewpoint(&self, settings: &Settings) -> Viewpoint {
         Viewpoint {
             host: self.announced_host.get().cloned(),
-            over_tls: self.is(mark::TLS),
-            over_ipv6: self.is(mark::IPV6),
+            over_tls: self.has_flag(mark::TLS),
+            over_ipv6: self.has_flag(mark::IPV6),
             endpoint_type: match settings.cluster_preferred_endpoint_type {
                 "hostname" => EndpointType::Hostname,
                 "unknown-endpoint" => EndpointType::Unknown,
@@ -331,36 +331,36 @@ impl Client {
         }
     }
 
-    /// Whether all bits of `wanted` are set.
-    pub(crate) fn is(&self, wanted: u32) -> bool {
-        self.marks.load(Ordering::Relaxed) & wanted == wanted
+    /// Whether all of `bits` are set.
+    pub(crate) fn has_flag(&self, bits: u32) -> bool {
+        self.flags.load(Ordering::Relaxed) & bits == bits
     }
 
     /// Sets or clears bits.
-    pub(crate) fn mark(&self, bits: u32, on: bool) {
+    pub(crate) fn set_flag(&self, bits: u32, on: bool) {
         if on {
-            self.marks.fetch_or(bits, Ordering::Relaxed);
+            self.flags.fetch_or(bits, Ordering::Relaxed);
         } else {
-            self.marks.fetch_and(!bits, Ordering::Relaxed);
+            self.flags.fetch_and(!bits, Ordering::Relaxed);
         }
     }
 
     /// The client's blocking wait, if it is blocked.
     pub(crate) fn blocked(&self) -> Option<Arc<dyn Any + Send + Sync>> {
-        if self.is(mark::BLOCKED) { self.blocked.lock().as_ref()?.upgrade() } else { None }
+        if self.has_flag(mark::BLOCKED) { self.blocked.lock().as_ref()?.upgrade() } else { None }
     }
 
     /// Marks the client as blocked until [`Client::clear_blocked`]. `is_timed` means the wait has a
     /// timeout.
     pub(crate) fn set_blocked(&self, wait: Weak<dyn Any + Send + Sync>, is_timed: bool) {
         *self.blocked.lock() = Some(wait);
-        self.mark(mark::TIMED, is_timed);
-        self.mark(mark::BLOCKED, true);
+        self.set_flag(mark::TIMED, is_timed);
+        self.set_flag(mark::BLOCKED, true);
     }
 
     /// Marks the client as no longer blocked.
     pub(crate) fn clear_blocked(&self) {
-        self.mark(mark::BLOCKED | mark::TIMED, false);
+        self.set_flag(mark::BLOCKED | mark::TIMED, false);
     }
 
     /// Kills the connection from another task by shutting its socket down; its own task then reads
@@ -380,7 +380,7 @@ impl Client {
 
     /// Records the input buffer's unprocessed bytes and spare capacity.
     #[inline]
-    pub(crate) fn note_input(&self, bytes: usize, spare: usize) {
+    pub(crate) fn record_input(&self, bytes: usize, spare: usize) {
         self.input_bytes.store(u32::try_from(bytes).unwrap_or(u32::MAX), Ordering::Relaxed);
         self.input_spare.store(u32::try_from(spare).unwrap_or(u32::MAX), Ordering::Relaxed);
     }
@@ -400,22 +400,22 @@ impl Client {
     }
 
     /// Call this before the socket is closed.
-    pub(crate) fn forget_socket(&self) {
+    pub(crate) fn detach_socket(&self) {
         self.socket.lock().take();
     }
 
     /// The reply to `CLIENT GETREDIR`: -1 without tracking.
     pub(crate) fn redirection(&self) -> i64 {
-        if self.is(mark::TRACKING) { self.redirect.load(Ordering::Relaxed) as i64 } else { -1 }
+        if self.has_flag(mark::TRACKING) { self.redirect.load(Ordering::Relaxed) as i64 } else { -1 }
     }
 
     /// The client type for `CLIENT LIST TYPE` and `CLIENT KILL TYPE`.
     pub(crate) fn kind(&self) -> &'static str {
-        if self.is(mark::MASTER) {
+        if self.has_flag(mark::MASTER) {
             "master"
-        } else if self.is(mark::REPLICA) {
+        } else if self.has_flag(mark::REPLICA) {
             "replica"
-        } else if self.is(mark::SUBSCRIBED) {
+        } else if self.has_flag(mark::SUBSCRIBED) {
             "pubsub"
         } else {
             "normal"
@@ -423,25 +423,25 @@ impl Client {
     }
 
     /// The flag letters of `CLIENT LIST`.
-    pub(crate) fn letters(&self) -> String {
+    pub(crate) fn flag_letters(&self) -> String {
         let letters: String =
-            LETTERS.iter().filter(|(bit, _)| self.is(*bit)).map(|(_, letter)| *letter).collect();
+            FLAG_LETTERS.iter().filter(|(bit, _)| self.has_flag(*bit)).map(|(_, letter)| *letter).collect();
         if letters.is_empty() { "N".to_owned() } else { letters }
     }
 
     /// The username; `default` for an unauthenticated client.
     pub(crate) fn user(&self) -> String {
         let account = self.account.load();
-        account.as_ref().map_or_else(|| "default".to_owned(), |account| account.shown_name())
+        account.as_ref().map_or_else(|| "default".to_owned(), |account| account.display_name())
     }
 
-    /// Its line of `CLIENT LIST`.
+    /// The client's line of `CLIENT LIST`.
     pub(crate) fn describe(&self, now: UnixMillis, command: &str) -> String {
         let names = self.names.lock().clone();
         let seconds = |since: i64| (now.0 - since).max(0) / 1000;
         let input = self.input_bytes.load(Ordering::Relaxed);
         let output =
-            self.output_bytes.load(Ordering::Relaxed) + self.mail_bytes.load(Ordering::Relaxed);
+            self.output_bytes.load(Ordering::Relaxed) + self.mailbox_bytes.load(Ordering::Relaxed);
         let [received, sent, commands] =
             [&self.bytes_in, &self.bytes_out, &self.commands].map(Counter::get);
         let [channels, patterns, shard_channels] =
@@ -457,9 +457,9 @@ impl Client {
             self.local(),
             self.socket.lock().unwrap_or(-1),
             names.name,
-            seconds(self.since.0),
+            seconds(self.connected_at.0),
             seconds(self.last_active.load(Ordering::Relaxed)),
-            self.letters(),
+            self.flag_letters(),
             self.db.load(Ordering::Relaxed),
             self.queued.load(Ordering::Relaxed),
             self.input_spare.load(Ordering::Relaxed),
@@ -485,12 +485,12 @@ pub(crate) struct Clients {
     /// Running total of client memory.
     pub(crate) memory: AtomicU64,
     /// Held during client eviction.
-    pub(crate) evicting: Mutex<()>,
+    pub(crate) eviction_lock: Mutex<()>,
     registered: RwLock<BTreeMap<u64, Arc<Client>>>,
     /// The number of registered clients, which the acceptor can read without a lock.
     registered_count: AtomicUsize,
     /// Connections accepted but not yet registered.
-    pub(crate) arriving: AtomicUsize,
+    pub(crate) pending_count: AtomicUsize,
     /// Whether workers serve them through `io_uring`.
     pub(crate) uses_io_uring: AtomicBool,
 }
@@ -507,7 +507,7 @@ impl Clients {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed) + 1;
         let is_unix = matches!(peer, Peer::Named(_));
         let client = Arc::new(Client::new(id, Some(socket), peer, now, worker));
-        client.mark(mark::UNIX, is_unix);
+        client.set_flag(mark::UNIX, is_unix);
         self.registered.write().insert(id, client.clone());
         self.registered_count.fetch_add(1, Ordering::Relaxed);
         client
@@ -535,7 +535,7 @@ impl Clients {
 
     /// The number of connections.
     pub(crate) fn count(&self) -> usize {
-        self.registered_count.load(Ordering::Relaxed) + self.arriving.load(Ordering::Relaxed)
+        self.registered_count.load(Ordering::Relaxed) + self.pending_count.load(Ordering::Relaxed)
     }
 
     /// All clients, oldest first.
@@ -545,12 +545,12 @@ impl Clients {
 
     /// Returns up to `limit` clients with IDs above the cursor `after`, and advances it. The cursor
     /// wraps to 0 at the end.
-    pub(crate) fn next(&self, after: &mut u64, limit: usize) -> Vec<Arc<Client>> {
+    pub(crate) fn next_batch(&self, after: &mut u64, limit: usize) -> Vec<Arc<Client>> {
         let registered = self.registered.read();
-        let part: Vec<_> =
+        let batch: Vec<_> =
             registered.range(*after + 1..).take(limit).map(|(_, client)| client.clone()).collect();
-        *after = part.last().filter(|_| part.len() == limit).map_or(0, |client| client.id);
-        part
+        *after = batch.last().filter(|_| batch.len() == limit).map_or(0, |client| client.id);
+        batch
     }
 
     /// Aggregates statistics over all clients.
@@ -592,7 +592,7 @@ pub(crate) struct ClientTotals {
 
 impl ClientTotals {
     fn add(&mut self, client: &Client) {
-        let is = |bits| u64::from(client.is(bits));
+        let is = |bits| u64::from(client.has_flag(bits));
         let watched = u64::from(client.watched.load(Ordering::Relaxed));
         self.all += 1;
         self.clients += u64::from(!client.is_killed() && is(mark::REPLICA) + is(mark::MASTER) == 0);
@@ -626,10 +626,10 @@ mod tests {
         }
         clients.unregister(4);
         let mut after = 0;
-        let mut part =
-            || -> Vec<u64> { clients.next(&mut after, 2).iter().map(|client| client.id).collect() };
-        assert_eq!([part(), part(), part()], [vec![1, 2], vec![3, 5], vec![]]);
-        assert_eq!(part(), [1, 2], "and again");
+        let mut batch =
+            || -> Vec<u64> { clients.next_batch(&mut after, 2).iter().map(|client| client.id).collect() };
+        assert_eq!([batch(), batch(), batch()], [vec![1, 2], vec![3, 5], vec![]]);
+        assert_eq!(batch(), [1, 2], "and again");
         assert_eq!(clients.totals().clients, 4);
     }
 
@@ -638,15 +638,15 @@ mod tests {
         let clients = Clients::default();
         let peer = Peer::Tcp("1.2.3.4:5".parse().unwrap());
         let client = clients.register(7, peer, UnixMillis(1000), 0);
-        client.mark(mark::MULTI | mark::READONLY, true);
+        client.set_flag(mark::MULTI | mark::READONLY, true);
         client.names.lock().name = "joe".into();
         let line = client.describe(UnixMillis(3500), "client|list");
-        for part in ["id=1 ", " addr=1.2.3.4:5 ", " name=joe ", " age=2 ", " flags=xr ", " fd=7 "] {
-            assert!(line.contains(part), "{part} in {line}");
+        for batch in ["id=1 ", " addr=1.2.3.4:5 ", " name=joe ", " age=2 ", " flags=xr ", " fd=7 "] {
+            assert!(line.contains(batch), "{batch} in {line}");
         }
-        client.mark(mark::MULTI | mark::READONLY, false);
-        assert_eq!(client.letters(), "N");
-        client.forget_socket();
+        client.set_flag(mark::MULTI | mark::READONLY, false);
+        assert_eq!(client.flag_letters(), "N");
+        client.detach_socket();
         client.kill();
         assert!(client.is_killed());
         clients.unregister(1);
@@ -657,8 +657,8 @@ mod tests {
     fn ipv6_clients_are_normal_clients() {
         let peer = Peer::Tcp("[2001:db8::1]:5".parse().unwrap());
         let client = Clients::default().register(7, peer, UnixMillis(0), 0);
-        client.note_origin(slotward_config::Config::new().settings());
-        assert!(client.is(mark::IPV6));
-        assert_eq!(client.letters(), "N");
+        client.record_origin(slotward_config::Config::new().settings());
+        assert!(client.has_flag(mark::IPV6));
+        assert_eq!(client.flag_letters(), "N");
     }
 }

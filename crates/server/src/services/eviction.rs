@@ -17,7 +17,7 @@ pub(crate) enum Order {
     /// Least recently used or modified, depending on the access rule in effect.
     Idle,
     /// Least frequently used.
-    Count,
+    Frequency,
     /// The next to expire.
     Expiry,
     /// Random.
@@ -34,11 +34,11 @@ pub(crate) struct Policy {
 
 impl Policy {
     /// Parses a policy name; `None` for `noeviction`.
-    pub(crate) fn named(name: &str) -> Option<Policy> {
+    pub(crate) fn from_name(name: &str) -> Option<Policy> {
         let (scope, order) = name.split_once('-')?;
         let order = match order {
             "lru" | "lrm" => Order::Idle,
-            "lfu" => Order::Count,
+            "lfu" => Order::Frequency,
             "ttl" => Order::Expiry,
             _ => Order::Random,
         };
@@ -85,13 +85,13 @@ impl Pool {
         if full && score <= self.candidates[0].score {
             return;
         }
-        if self.candidates.iter().any(|known| known.db == db && *known.key == *key) {
+        if self.candidates.iter().any(|candidate| candidate.db == db && *candidate.key == *key) {
             return;
         }
         if full {
             self.candidates.remove(0);
         }
-        let at = self.candidates.partition_point(|known| known.score < score);
+        let at = self.candidates.partition_point(|candidate| candidate.score < score);
         self.candidates.insert(at, Candidate { score, db, key: key.into() });
     }
 
@@ -105,10 +105,10 @@ impl Pool {
 /// Eviction time limit per command. As in Redis: 0.5 ms at tenacity 10, growing by 15 % per unit
 /// above that, and unlimited at 100.
 pub(crate) fn time_limit(tenacity: u32) -> Option<Duration> {
-    const AT_TEN_US: f64 = 500.0;
+    const BASE_LIMIT_US: f64 = 500.0;
     let us = match tenacity {
-        0..=10 => AT_TEN_US * f64::from(tenacity) / 10.0,
-        11..=99 => AT_TEN_US * 1.15f64.powi(tenacity as i32 - 10),
+        0..=10 => BASE_LIMIT_US * f64::from(tenacity) / 10.0,
+        11..=99 => BASE_LIMIT_US * 1.15f64.powi(tenacity as i32 - 10),
         _ => return None,
     };
     Some(Duration::from_micros(us as u64))
@@ -123,7 +123,7 @@ pub(crate) fn score(
 ) -> u64 {
     match order {
         Order::Idle => idle_seconds.into(),
-        Order::Count => u64::from(u8::MAX - count),
+        Order::Frequency => u64::from(u8::MAX - count),
         Order::Expiry => u64::MAX - expires_at.map_or(i64::MAX as u64, |at| at.0.max(0) as u64),
         Order::Random => 0,
     }
@@ -155,9 +155,9 @@ mod tests {
 
     #[test]
     fn policies_by_name() {
-        assert!(Policy::named("noeviction").is_none());
-        let policy = Policy::named("volatile-lrm").unwrap();
+        assert!(Policy::from_name("noeviction").is_none());
+        let policy = Policy::from_name("volatile-lrm").unwrap();
         assert!(policy.volatile && policy.order == Order::Idle);
-        assert_eq!(Policy::named("allkeys-random").unwrap().order, Order::Random);
+        assert_eq!(Policy::from_name("allkeys-random").unwrap().order, Order::Random);
     }
 }

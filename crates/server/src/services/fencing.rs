@@ -14,7 +14,7 @@ use slotward_types::{Epoch, NodeId};
 pub(crate) const OUTDATED: &str =
     "TRYAGAIN the source has failed over or timed out since it sent this key";
 
-/// Which node sent some keys, and when.
+/// A fencing token: the source node, epoch and attempt of a `MIGRATE` request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Token {
     pub(crate) source: NodeId,
@@ -36,7 +36,7 @@ impl Fencing {
         self.attempt.load(Ordering::Relaxed)
     }
 
-    /// A request of this node got no reply, and may still arrive.
+    /// Records that a request got no reply and may still arrive.
     pub(crate) fn on_timeout(&self) {
         self.attempt.fetch_add(1, Ordering::Relaxed);
     }
@@ -44,9 +44,9 @@ impl Fencing {
     /// Whether keys with this token may be stored. Those from another cluster always may.
     pub(crate) fn admits(&self, topology: &Topology, token: Token) -> bool {
         let Some(shard) = topology.shard_of(token.source) else { return true };
-        let mut all = self.newest.lock();
-        let (newest, own) = (all.entry(shard.id).or_default(), (token.epoch, token.attempt));
-        *newest = own.max(*newest).max((shard.epoch, 0));
-        *newest == own
+        let mut by_shard = self.newest.lock();
+        let (newest, offered) = (by_shard.entry(shard.id).or_default(), (token.epoch, token.attempt));
+        *newest = offered.max(*newest).max((shard.epoch, 0));
+        *newest == offered
     }
 }

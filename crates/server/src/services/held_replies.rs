@@ -56,15 +56,15 @@ impl HeldReplies {
     /// Waits until `verdict` returns `Some`, re-evaluating it on every wakeup.
     pub(crate) async fn wait_for<T>(
         &self,
-        held: &ReplyWaiters,
+        waiters: &ReplyWaiters,
         verdict: impl Fn() -> Option<T>,
     ) -> T {
         poll_fn(|context| {
             if let Some(verdict) = verdict() {
                 return Poll::Ready(verdict);
             }
-            held.connections.borrow_mut().push(context.waker().clone());
-            self.0[usize::from(held.worker)].has_waiters.store(true, Ordering::SeqCst);
+            waiters.connections.borrow_mut().push(context.waker().clone());
+            self.0[usize::from(waiters.worker)].has_waiters.store(true, Ordering::SeqCst);
             match verdict() {
                 Some(verdict) => Poll::Ready(verdict),
                 None => Poll::Pending,
@@ -74,11 +74,11 @@ impl HeldReplies {
     }
 
     /// Forwards wakeups to a worker's connections. Runs for the life of the worker.
-    pub(crate) async fn forward_wakeups(&self, held: &ReplyWaiters) {
-        let signal = &self.0[usize::from(held.worker)];
+    pub(crate) async fn forward_wakeups(&self, waiters: &ReplyWaiters) {
+        let signal = &self.0[usize::from(waiters.worker)];
         loop {
             signal.notify.notified().await;
-            let connections = std::mem::take(&mut *held.connections.borrow_mut());
+            let connections = std::mem::take(&mut *waiters.connections.borrow_mut());
             connections.into_iter().for_each(Waker::wake);
         }
     }
@@ -92,10 +92,10 @@ mod tests {
     #[test]
     fn waiters_recheck_when_woken() {
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-        let (held_replies, held, news) =
+        let (held_replies, waiters, news) =
             (HeldReplies::new(2), ReplyWaiters::new(1), Cell::new(None));
         runtime.block_on(async {
-            let passed = held_replies.wait_for(&held, || news.get());
+            let passed = held_replies.wait_for(&waiters, || news.get());
             let notifier = async {
                 tokio::task::yield_now().await;
                 held_replies.wake_all();
@@ -106,7 +106,7 @@ mod tests {
             };
             tokio::select! {
                 verdict = passed => assert_eq!(verdict, 7),
-                () = held_replies.forward_wakeups(&held) => unreachable!("it lasts as long as the worker"),
+                () = held_replies.forward_wakeups(&waiters) => unreachable!("it lasts as long as the worker"),
                 () = notifier => unreachable!("the notifier does not finish first"),
             }
         });

@@ -30,13 +30,13 @@ pub(crate) struct Pause {
     state: AtomicU8,
     until: AtomicU64,
     held_until: AtomicU64,
-    ended: Notify,
+    changed: Notify,
 }
 
 impl Pause {
     /// The `CLIENT PAUSE` mode in effect.
     #[inline]
-    pub(crate) fn now(&self) -> Paused {
+    pub(crate) fn client_mode(&self) -> Paused {
         match self.state.load(Ordering::Relaxed) & CLIENT_PAUSE_MASK {
             0 => Paused::Nothing,
             state => self.check(state),
@@ -44,8 +44,8 @@ impl Pause {
     }
 
     /// Time left in the `CLIENT PAUSE`.
-    pub(crate) fn left(&self) -> Millis {
-        match self.now() {
+    pub(crate) fn remaining(&self) -> Millis {
+        match self.client_mode() {
             Paused::Nothing => Millis(0),
             _ => Millis(self.until.load(Ordering::Acquire)).since(clock::boot_now()),
         }
@@ -53,16 +53,16 @@ impl Pause {
 
     /// The pause in effect for data commands, including the hold.
     #[inline]
-    pub(crate) fn of_data(&self) -> Paused {
+    pub(crate) fn data_mode(&self) -> Paused {
         match self.state.load(Ordering::Relaxed) {
             0 => Paused::Nothing,
-            _ => self.now().max(self.held()),
+            _ => self.client_mode().max(self.hold_mode()),
         }
     }
 
     /// Whether a data command must wait, given whether it writes.
-    pub(crate) fn stops(&self, writes: bool) -> bool {
-        match self.of_data() {
+    pub(crate) fn blocks(&self, writes: bool) -> bool {
+        match self.data_mode() {
             Paused::Nothing => false,
             Paused::Writes => writes,
             Paused::Everything => true,
@@ -85,7 +85,7 @@ impl Pause {
 
     /// The data commands that are held until the shard's master is known.
     #[cold]
-    pub(crate) fn held(&self) -> Paused {
+    pub(crate) fn hold_mode(&self) -> Paused {
         Self::unless_expired(self.state.load(Ordering::Acquire) >> HELD_SHIFT, &self.held_until)
     }
 
@@ -98,29 +98,29 @@ impl Pause {
     /// Releases held commands once the master is known.
     pub(crate) fn release_hold(&self) {
         if self.state.fetch_and(CLIENT_PAUSE_MASK, Ordering::AcqRel) & !CLIENT_PAUSE_MASK != 0 {
-            self.ended.notify_waiters();
+            self.changed.notify_waiters();
         }
     }
 
     /// Starts or extends a pause; the stricter mode wins. Call inside the worker barrier, so that
     /// no command is still executing afterwards.
     pub(crate) fn begin(&self, state: Paused, until: Millis) {
-        let running = self.now();
-        let until = if running == Paused::Nothing {
+        let current = self.client_mode();
+        let until = if current == Paused::Nothing {
             until.0
         } else {
             until.0.max(self.until.load(Ordering::Acquire))
         };
         self.until.store(until, Ordering::Release);
-        self.set(running.max(state));
+        self.set(current.max(state));
         // Make existing waiters pick up the new deadline.
-        self.ended.notify_waiters();
+        self.changed.notify_waiters();
     }
 
     /// Ends the pause.
     pub(crate) fn end(&self) {
         self.set(Paused::Nothing);
-        self.ended.notify_waiters();
+        self.changed.notify_waiters();
     }
 
     fn set(&self, state: Paused) {
@@ -131,7 +131,7 @@ impl Pause {
 
     /// Like [`Pause::wait`], with a fast path when nothing is paused.
     pub(crate) async fn wait_if_paused(&self, writes: bool) {
-        if self.of_data() != Paused::Nothing {
+        if self.data_mode() != Paused::Nothing {
             self.wait(writes).await;
         }
     }
@@ -139,15 +139,15 @@ impl Pause {
     /// Waits until a command can run, given whether it writes.
     pub(crate) async fn wait(&self, writes: bool) {
         loop {
-            let changed = self.ended.notified();
-            if !self.stops(writes) {
+            let changed = self.changed.notified();
+            if !self.blocks(writes) {
                 return;
             }
-            let is_held = self.held() > if writes { Paused::Nothing } else { Paused::Writes };
+            let is_held = self.hold_mode() > if writes { Paused::Nothing } else { Paused::Writes };
             let until = if is_held { &self.held_until } else { &self.until };
-            let left = Millis(until.load(Ordering::Acquire)).since(clock::boot_now());
-            let left = std::time::Duration::from_millis(left.0 + 1);
-            let _either = tokio::time::timeout(left, changed).await;
+            let remaining = Millis(until.load(Ordering::Acquire)).since(clock::boot_now());
+            let remaining = std::time::Duration::from_millis(remaining.0 + 1);
+            let _either = tokio::time::timeout(remaining, changed).await;
         }
     }
 }
@@ -159,16 +159,16 @@ mod tests {
     #[test]
     fn the_longer_and_the_stricter_pause_holds() {
         let pause = Pause::default();
-        assert_eq!(pause.now(), Paused::Nothing);
+        assert_eq!(pause.client_mode(), Paused::Nothing);
         let soon = clock::boot_now() + Millis(100_000);
         pause.begin(Paused::Everything, soon + Millis(100_000));
         pause.begin(Paused::Writes, soon);
-        assert_eq!(pause.now(), Paused::Everything, "a weaker pause does not weaken");
+        assert_eq!(pause.client_mode(), Paused::Everything, "a weaker pause does not weaken");
         assert_eq!(pause.until.load(Ordering::Relaxed), soon.0 + 100_000, "nor shorten");
         pause.end();
-        assert_eq!(pause.now(), Paused::Nothing);
+        assert_eq!(pause.client_mode(), Paused::Nothing);
         pause.begin(Paused::Writes, Millis(0));
-        assert_eq!(pause.now(), Paused::Nothing, "a pause expires");
+        assert_eq!(pause.client_mode(), Paused::Nothing, "a pause expires");
     }
 
     #[test]
@@ -177,14 +177,14 @@ mod tests {
         let soon = clock::boot_now() + Millis(100_000);
         pause.begin(Paused::Writes, soon);
         pause.hold(Paused::Everything, soon);
-        assert_eq!((pause.now(), pause.of_data()), (Paused::Writes, Paused::Everything));
+        assert_eq!((pause.client_mode(), pause.data_mode()), (Paused::Writes, Paused::Everything));
         pause.end();
-        assert_eq!((pause.now(), pause.of_data()), (Paused::Nothing, Paused::Everything));
+        assert_eq!((pause.client_mode(), pause.data_mode()), (Paused::Nothing, Paused::Everything));
         pause.begin(Paused::Writes, soon);
         pause.release_hold();
-        assert_eq!((pause.now(), pause.of_data()), (Paused::Writes, Paused::Writes));
+        assert_eq!((pause.client_mode(), pause.data_mode()), (Paused::Writes, Paused::Writes));
         pause.end();
         pause.hold(Paused::Everything, Millis(0));
-        assert_eq!(pause.of_data(), Paused::Nothing, "a hold expires");
+        assert_eq!(pause.data_mode(), Paused::Nothing, "a hold expires");
     }
 }

@@ -18,25 +18,25 @@ impl Pressure {
         self.0.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn take(&self, bytes: u64) {
+    pub(crate) fn sub(&self, bytes: u64) {
         self.0.fetch_sub(bytes, Ordering::Relaxed);
     }
 
     /// Whether the backlog exceeds half the limit.
-    pub(crate) fn is_rising(&self) -> bool {
+    pub(crate) fn is_half_full(&self) -> bool {
         self.0.load(Ordering::Relaxed) > BYTES_MAX / 2
     }
 
     /// Whether the backlog exceeds the limit.
     #[inline]
-    pub(crate) fn is_high(&self) -> bool {
+    pub(crate) fn is_over_limit(&self) -> bool {
         self.0.load(Ordering::Relaxed) > BYTES_MAX
     }
 
     /// Waits up to [`WAIT_MAX`] for the backlog to fall to the limit. Returns the time waited.
     pub(crate) async fn wait_for_capacity(&self) -> Duration {
         let mut waited = Duration::ZERO;
-        while self.is_high() && waited < WAIT_MAX {
+        while self.is_over_limit() && waited < WAIT_MAX {
             tokio::time::sleep(WAIT_STEP).await;
             waited += WAIT_STEP;
         }

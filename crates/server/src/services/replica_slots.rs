@@ -24,7 +24,7 @@ struct Slots {
 
 impl ReplicaSlots {
     /// Records contact with a sentinel, which means the topology is current.
-    pub(crate) fn on_sentinel(&self, now: Millis) {
+    pub(crate) fn on_sentinel_contact(&self, now: Millis) {
         self.last_contact.store(now.0, Ordering::Relaxed);
     }
 
@@ -53,10 +53,10 @@ impl ReplicaSlots {
         let shard = map.me().and_then(|me| topology.shard_of(me));
         let is_migrating =
             shard.is_some_and(|shard| topology.moves.open.contains_key(&(shard.id, slot.get())));
-        let silence = now.since(Millis(self.last_contact.load(Ordering::Relaxed)));
+        let since_contact = now.since(Millis(self.last_contact.load(Ordering::Relaxed)));
         let slots = self.slots.lock();
-        let is_arriving = age > now.since(slots.gained_at) && slots.gained.contains(slot);
-        is_migrating || is_arriving || silence > limit.max(topology.timing.down_after)
+        let is_newly_gained = age > now.since(slots.gained_at) && slots.gained.contains(slot);
+        is_migrating || is_newly_gained || since_contact > limit.max(topology.timing.down_after)
     }
 }
 
@@ -70,7 +70,7 @@ mod tests {
         let lacks = |now, age| {
             slots.may_lack_keys(Millis(now), (Millis(age), Millis(8000)), &map, Slot::ZERO)
         };
-        slots.on_sentinel(Millis(10_000));
+        slots.on_sentinel_contact(Millis(10_000));
         slots.on_topology(Millis(10_000), Millis(0), &SlotRanges::full());
         assert!(lacks(11_000, 1500), "the data are from before the slot came");
         assert!(!lacks(11_000, 500));

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicU16, AtomicU64, Ordering};
 
 use parking_lot::Mutex;
-use slotward_commands::{CommandId, Removal};
+use slotward_commands::{CommandId, Expiration};
 use slotward_types::Millis;
 
 use crate::platform::clock::{self, CpuSeconds};
@@ -51,7 +51,7 @@ pub(crate) struct CommandCounters {
 #[repr(align(128))]
 #[derive(Debug)]
 pub(crate) struct WorkerStats {
-    /// One more than the id of the last command that it began.
+    /// The ID of the last command started, plus one.
     pub(crate) last_command: AtomicU16,
     /// Commands executed.
     pub(crate) commands: Counter,
@@ -267,8 +267,8 @@ impl SharedCounters {
 
     /// Counts these expirations.
     #[cold]
-    pub(crate) fn on_removed(&self, removals: &[Removal]) {
-        let fields: usize = removals.iter().map(Removal::fields).sum();
+    pub(crate) fn on_removed(&self, removals: &[Expiration]) {
+        let fields: usize = removals.iter().map(Expiration::fields).sum();
         let keys = removals.iter().filter(|removal| removal.fields() == 0).count();
         self.on_expired(keys, fields);
     }
@@ -293,8 +293,8 @@ pub(crate) struct Stats {
     /// Clients evicted by `maxmemory-clients`.
     pub(crate) clients_evicted: AtomicU64,
     /// Clients disconnected for exceeding the output or query buffer limit.
-    pub(crate) outputs_exceeded: AtomicU64,
-    pub(crate) inputs_exceeded: AtomicU64,
+    pub(crate) output_limit_disconnects: AtomicU64,
+    pub(crate) input_limit_disconnects: AtomicU64,
     /// Peak number of connections.
     pub(crate) clients_peak: AtomicU64,
     pub(crate) shared: SharedCounters,
@@ -338,8 +338,8 @@ impl Stats {
             connections: AtomicU64::new(0),
             connections_refused: AtomicU64::new(0),
             clients_evicted: AtomicU64::new(0),
-            outputs_exceeded: AtomicU64::new(0),
-            inputs_exceeded: AtomicU64::new(0),
+            output_limit_disconnects: AtomicU64::new(0),
+            input_limit_disconnects: AtomicU64::new(0),
             clients_peak: AtomicU64::new(0),
             shared: SharedCounters::default(),
             memory_exceeded_since: AtomicU64::new(0),
@@ -381,7 +381,7 @@ impl Stats {
 
     fn all_durations(&self) -> Vec<(CommandId, Durations)> {
         let count = self.workers.first().map_or(0, |stats| stats.by_command.len());
-        let ids = (0..count).map(|index| CommandId(u16::try_from(index).expect("few commands")));
+        let ids = (0..count).map(|index| CommandId(u16::try_from(index).expect("command IDs fit in a u16")));
         // Most commands are never used, and each has hundreds of buckets.
         let is_used = |id: &CommandId| {
             self.workers.iter().any(|w| w.by_command[id.index()].durations.is_used())
@@ -407,8 +407,8 @@ impl Stats {
             &self.connections,
             &self.connections_refused,
             &self.clients_evicted,
-            &self.outputs_exceeded,
-            &self.inputs_exceeded,
+            &self.output_limit_disconnects,
+            &self.input_limit_disconnects,
         ] {
             counter.store(0, Ordering::Relaxed);
         }
@@ -438,7 +438,7 @@ impl Stats {
     }
 
     /// Records whether memory usage still exceeds the limit after eviction.
-    pub(crate) fn on_memory(&self, exceeds: bool) {
+    pub(crate) fn set_memory_exceeded(&self, exceeds: bool) {
         let now = clock::boot_now().0.max(1);
         let since = self.memory_exceeded_since.load(Ordering::Relaxed);
         if exceeds && since == 0 {
@@ -458,14 +458,14 @@ impl Stats {
     }
 
     /// Registers the calling thread as the timer thread.
-    pub(crate) fn on_main_thread(&self) {
+    pub(crate) fn register_main_thread(&self) {
         let id = rustix::thread::gettid().as_raw_nonzero().get();
         self.main_thread.store(id, Ordering::Relaxed);
     }
 
     /// CPU time of the timer thread.
     pub(crate) fn main_thread_seconds(&self) -> CpuSeconds {
-        clock::thread_seconds(self.main_thread.load(Ordering::Relaxed))
+        clock::thread_cpu_seconds(self.main_thread.load(Ordering::Relaxed))
     }
 
     /// Rates as of the last [`Stats::sample`]: commands, total bytes in and out, replication bytes
@@ -481,14 +481,14 @@ impl Stats {
         };
         let event_loop = self.event_loop();
         let micros = event_loop.command_micros + event_loop.timer_micros;
-        let replicated = [&self.shared.replication_in, &self.shared.replication_out];
-        let [copied_in, copied_out] = replicated.map(|bytes| bytes.load(Ordering::Relaxed));
+        let repl_bytes = [&self.shared.replication_in, &self.shared.replication_out];
+        let [repl_in, repl_out] = repl_bytes.map(|bytes| bytes.load(Ordering::Relaxed));
         let counts = [
             sum(|s| &s.commands),
-            sum(|s| &s.bytes_in) + copied_in,
-            sum(|s| &s.bytes_out) + copied_out,
-            copied_in,
-            copied_out,
+            sum(|s| &s.bytes_in) + repl_in,
+            sum(|s| &s.bytes_out) + repl_out,
+            repl_in,
+            repl_out,
             event_loop.count,
             micros,
         ];
@@ -499,9 +499,9 @@ impl Stats {
             let each = rates.per_second.iter_mut().zip(counts).zip(last);
             for ((per_second, count), last) in each {
                 // The counts start over with CONFIG RESETSTAT.
-                let fresh = count.saturating_sub(last) as f64 * 1000.0 / elapsed_ms as f64;
+                let rate = count.saturating_sub(last) as f64 * 1000.0 / elapsed_ms as f64;
                 // Smooth with a moving average over a second or two.
-                *per_second = *per_second * 0.9 + fresh * 0.1;
+                *per_second = *per_second * 0.9 + rate * 0.1;
             }
         }
         rates.last = counts;

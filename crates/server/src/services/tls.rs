@@ -23,7 +23,7 @@ const LOG_INTERVAL_MS: u64 = 10_000;
 #[derive(Debug)]
 pub(crate) struct Security {
     /// The active TLS configuration.
-    pub(crate) rules: Arc<Tls>,
+    pub(crate) tls: Arc<Tls>,
     /// The handshake thread, once started, and its accept loops.
     pub(crate) accept_runtime: Mutex<Option<AcceptRuntime>>,
     pub(crate) failures: HandshakeFailures,
@@ -36,7 +36,7 @@ pub(crate) struct Security {
 /// The runtime that performs TLS handshakes.
 #[derive(Debug)]
 pub(crate) struct AcceptRuntime {
-    pub(crate) thread: Handle,
+    pub(crate) handle: Handle,
     pub(crate) loops: Vec<AbortHandle>,
 }
 
@@ -49,8 +49,8 @@ pub(crate) struct HandshakeFailures {
 
 impl Security {
     /// The earliest certificate expiry time, in Unix seconds; `None` if TLS is off.
-    pub(crate) fn expires(&self) -> Option<u64> {
-        Some(self.rules.configs()?.expires)
+    pub(crate) fn cert_expires_at(&self) -> Option<u64> {
+        Some(self.tls.configs()?.expires)
     }
 
     /// Loads the TLS configuration from the settings.
@@ -60,7 +60,7 @@ impl Security {
     pub(crate) fn new(settings: &Settings) -> anyhow::Result<Security> {
         let reloader = Mutex::new(Reloader::new(settings));
         Ok(Security {
-            rules: Tls::new(settings)?,
+            tls: Tls::new(settings)?,
             accept_runtime: Mutex::default(),
             failures: HandshakeFailures::default(),
             reloader,
@@ -71,7 +71,7 @@ impl Security {
 
     /// The TLS configuration for connections to sentinels, if they use TLS.
     pub(crate) fn cluster_tls(&self, settings: &Settings) -> Option<Arc<Tls>> {
-        settings.tls_cluster.then(|| self.rules.clone())
+        settings.tls_cluster.then(|| self.tls.clone())
     }
 
     /// Opens connections to sentinels.
@@ -81,27 +81,27 @@ impl Security {
 
     /// Reloads changed files, if a check is due.
     pub(crate) fn tick(&self, settings: &Settings) {
-        self.reloader.lock().tick(&self.rules, settings);
+        self.reloader.lock().tick(&self.tls, settings);
     }
 
-    /// Connects to another server, under TLS if `secured`, from the address `source` if
-    /// that is not empty.
+    /// Connects to another server, over TLS if `use_tls`, from the address `source` if that is not
+    /// empty.
     ///
     /// # Errors
     /// If the connection or the TLS handshake fails.
     pub(crate) async fn connect(
         &self,
         source: &str,
-        secured: bool,
+        use_tls: bool,
         (host, port): (&str, u16),
     ) -> io::Result<Stream> {
         let stream = connect_from(source, (host, port)).await?;
         stream.set_nodelay(true)?;
-        if !secured {
+        if !use_tls {
             return Ok(Stream::Tcp(stream));
         }
-        let rules = self.rules.configs().ok_or_else(|| io::Error::other("TLS is off"))?;
-        let mut session = Session::client(rules.client.clone(), host).map_err(io::Error::other)?;
+        let configs = self.tls.configs().ok_or_else(|| io::Error::other("TLS is off"))?;
+        let mut session = Session::client(configs.client.clone(), host).map_err(io::Error::other)?;
         session.handshake(&stream).await?;
         Ok(Stream::Tls(Box::new(TlsSocket::new(stream, session))))
     }

@@ -18,7 +18,7 @@ pub(crate) struct TtlSample {
     /// Keys that have not expired.
     unexpired: u64,
     /// The sum of their remaining TTLs, in milliseconds.
-    left_ms: i128,
+    total_ttl_ms: i128,
     /// Keys that have expired but are not yet removed.
     expired: u64,
 }
@@ -31,15 +31,15 @@ impl TtlSample {
         (now, limits): (UnixMillis, &EncodingLimits),
         random: &mut Random,
     ) -> TtlSample {
-        let mut found = TtlSample::default();
+        let mut sampled = TtlSample::default();
         if keyspace.volatile_keys(db) == 0 {
-            return found;
+            return sampled;
         }
-        let (begun, keys) = (Instant::now(), keyspace.dbsize(db).max(1));
-        let from = Slot::new(random.below(Slot::COUNT.into())).expect("below the count");
+        let (started_at, keys) = (Instant::now(), keyspace.dbsize(db).max(1));
+        let from = Slot::new(random.below(Slot::COUNT.into())).expect("the slot is in range");
         for (seen, slot) in keyspace.volatile_slots(db, from).enumerate() {
-            if found.unexpired + found.expired >= SAMPLE_KEYS
-                || seen >= SLOTS_MIN && begun.elapsed() > TIME_LIMIT
+            if sampled.unexpired + sampled.expired >= SAMPLE_KEYS
+                || seen >= SLOTS_MIN && started_at.elapsed() > TIME_LIMIT
             {
                 break;
             }
@@ -49,17 +49,17 @@ impl TtlSample {
             // Sample each slot in proportion to its key count.
             let share = (SAMPLE_KEYS * view.slot_len(slot) as u64).div_ceil(keys);
             view.sample(slot, random.next_u64(), share as usize, true, &mut |key| {
-                found.add(key.expires_at, now);
+                sampled.add(key.expires_at, now);
             });
         }
-        found
+        sampled
     }
 
     fn add(&mut self, expires_at: Option<UnixMillis>, now: UnixMillis) {
         match expires_at.map(|at| i128::from(at.0) - i128::from(now.0)) {
             None => {}
             Some(left @ 1..) => {
-                (self.unexpired, self.left_ms) = (self.unexpired + 1, self.left_ms + left)
+                (self.unexpired, self.total_ttl_ms) = (self.unexpired + 1, self.total_ttl_ms + left)
             }
             Some(_) => self.expired += 1,
         }
@@ -67,13 +67,13 @@ impl TtlSample {
 
     /// The mean remaining TTL, in milliseconds.
     pub(crate) fn mean_ms(&self) -> i128 {
-        self.left_ms / i128::from(self.unexpired.max(1))
+        self.total_ttl_ms / i128::from(self.unexpired.max(1))
     }
 
     /// The percentage of keys with a TTL that have already expired.
     pub(crate) fn expired_percent(all: &[TtlSample]) -> f64 {
-        let expired: u64 = all.iter().map(|found| found.expired).sum();
-        let unexpired: u64 = all.iter().map(|found| found.unexpired).sum();
+        let expired: u64 = all.iter().map(|sampled| sampled.expired).sum();
+        let unexpired: u64 = all.iter().map(|sampled| sampled.unexpired).sum();
         expired as f64 * 100.0 / (expired + unexpired).max(1) as f64
     }
 }

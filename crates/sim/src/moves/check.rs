@@ -24,20 +24,20 @@ impl World {
             let Admission::Execute(_) = node.machine.admit(to_slot(slot)) else { continue };
             let owner = self.owner_of(slot);
             if owner != node.shard {
-                let what = format!(
+                let violation = format!(
                     "slot {slot} has two owners: shard {owner}, and n{index} that executes"
                 );
-                return self.violated(what);
+                return self.violated(violation);
             }
             let live = node.live.get(&slot);
-            let lacks = self.acked.get(&slot).and_then(|acked| {
+            let missing = self.acked.get(&slot).and_then(|acked| {
                 acked.iter().find(|write| live.is_none_or(|live| !live.contains(write)))
             });
-            if let Some(&write) = lacks {
-                let what = format!(
+            if let Some(&write) = missing {
+                let violation = format!(
                     "write {write} was acknowledged, and n{index} serves slot {slot} without it"
                 );
-                return self.violated(what);
+                return self.violated(violation);
             }
         }
     }
@@ -53,27 +53,27 @@ impl World {
         }
         for slot in slots.slots().map(Slot::get).filter(|&slot| slot < SLOTS) {
             let Some(acked) = self.acked.get(&slot) else { continue };
-            let lacks: Vec<u64> =
-                acked.iter().copied().filter(|&write| !self.will_have(to, slot, write)).collect();
-            for write in lacks {
+            let missing: Vec<u64> =
+                acked.iter().copied().filter(|&write| !self.has_write(to, slot, write)).collect();
+            for write in missing {
                 if self.in_sync {
                     self.violated(format!(
                         "n{to} may be promoted without write {write} of slot {slot}"
                     ));
                 }
-                self.report.lost_with_tail += 1;
+                self.report.lost_writes += 1;
                 self.acked.entry(slot).or_default().remove(&write);
             }
         }
     }
 
     /// Whether a node has a write, served or staged.
-    fn will_have(&self, index: usize, slot: u16, write: u64) -> bool {
+    fn has_write(&self, index: usize, slot: u16, write: u64) -> bool {
         self.nodes[index].live.get(&slot).is_some_and(|writes| writes.contains(&write))
     }
 
     /// Returns the reason the world has not converged, if any.
-    pub(super) fn unsettled(&self) -> Option<String> {
+    pub(super) fn convergence_blocker(&self) -> Option<String> {
         if let Some(id) = self.topology.moves.running.keys().next() {
             return Some(format!("move {id} never ends"));
         }
@@ -93,10 +93,10 @@ impl World {
                 return Some(format!("n{index} keeps slot {slot}"));
             }
         }
-        let served = (0..SLOTS).find(|&slot| {
+        let unserved = (0..SLOTS).find(|&slot| {
             let master = &self.nodes[self.master_of(self.owner_of(slot))];
             !matches!(master.machine.admit(to_slot(slot)), Admission::Execute(_))
         });
-        served.map(|slot| format!("slot {slot} is not served"))
+        unserved.map(|slot| format!("slot {slot} is not served"))
     }
 }

@@ -53,8 +53,8 @@ pub const PLANTS: &[Plant] = &[
 pub fn run(seed: u64) -> Result<Report, String> {
     catching_panics(|| {
         let mut random = Random::new(seed);
-        let mut world = world_of(&mut random);
-        walk(&mut world, &mut random);
+        let mut world = random_world(&mut random);
+        random_walk(&mut world, &mut random);
         finish(&mut world)
     })
 }
@@ -62,10 +62,10 @@ pub fn run(seed: u64) -> Result<Report, String> {
 /// Runs one seed, and returns its trace and result.
 pub fn trace(seed: u64) -> (Vec<String>, Result<Report, String>) {
     let mut random = Random::new(seed);
-    let mut world = world_of(&mut random);
+    let mut world = random_world(&mut random);
     world.trace = Some(Vec::new());
     let outcome = catching_panics(|| {
-        walk(&mut world, &mut random);
+        random_walk(&mut world, &mut random);
         finish(&mut world)
     });
     (world.trace.unwrap_or_default(), outcome)
@@ -80,7 +80,7 @@ fn catching_panics(run: impl FnOnce() -> Result<Report, String>) -> Result<Repor
     })
 }
 
-fn world_of(random: &mut Random) -> World {
+fn random_world(random: &mut Random) -> World {
     let shards = random.one_of(&[2, 2, 3]);
     let per_shard = random.one_of(&[2, 3]);
     World::new(shards, per_shard, random.chance(500))
@@ -91,10 +91,10 @@ fn finish(world: &mut World) -> Result<Report, String> {
     if world.violation.is_none() {
         world.heal();
         let mut rounds = 0;
-        while let Some(what) = world.unsettled() {
+        while let Some(violation) = world.convergence_blocker() {
             rounds += 1;
             if rounds > ROUNDS_MAX {
-                world.violated(what);
+                world.violated(violation);
                 break;
             }
             let shards: Vec<ShardId> = world.topology.shards.keys().copied().collect();
@@ -109,18 +109,18 @@ fn finish(world: &mut World) -> Result<Report, String> {
     world.finish();
     match world.violation.take() {
         None => Ok(world.report),
-        Some(what) => Err(what),
+        Some(violation) => Err(violation),
     }
 }
 
-fn walk(world: &mut World, random: &mut Random) {
+fn random_walk(world: &mut World, random: &mut Random) {
     // Vary the fault rate: in some runs, hardly any move completes.
-    let calm = random.one_of(&[0, 500, 900, 970]);
+    let fault_skip_rate = random.one_of(&[0, 500, 900, 970]);
     for _ in 0..20 {
         world.round(&|_| false);
     }
     for _ in 0..STEPS {
-        random_step(world, random, calm);
+        random_step(world, random, fault_skip_rate);
         if world.violation.is_some() {
             return;
         }
@@ -128,16 +128,16 @@ fn walk(world: &mut World, random: &mut Random) {
 }
 
 /// Executes one random step.
-fn random_step(world: &mut World, random: &mut Random, calm: u64) {
+fn random_step(world: &mut World, random: &mut Random, fault_skip_rate: u64) {
     let any_node =
         |world: &World, random: &mut Random| random.below(world.nodes.len() as u64) as usize;
-    let what = random.below(1000);
-    let what = if what >= 965 && random.chance(calm) { what % 550 } else { what };
-    match what {
+    let roll = random.below(1000);
+    let roll = if roll >= 965 && random.chance(fault_skip_rate) { roll % 550 } else { roll };
+    match roll {
         0..550 => deliver_random(world, random),
         550..680 => {
-            let (node, most) = (any_node(world, random), 1 + random.below(4) as usize);
-            world.pull(node, most);
+            let (node, upper_bound) = (any_node(world, random), 1 + random.below(4) as usize);
+            world.pull(node, upper_bound);
         }
         680..790 => {
             let streams: Vec<(usize, MoveId)> = (0..world.nodes.len())
@@ -145,12 +145,12 @@ fn random_step(world: &mut World, random: &mut Random, calm: u64) {
                 .collect();
             if !streams.is_empty() {
                 let (node, id) = random.one_of(&streams);
-                world.pump(node, id, 1 + random.below(4) as usize);
+                world.send_next_piece(node, id, 1 + random.below(4) as usize);
             }
         }
         790..870 => {
-            let most = if random.chance(20) { 400 } else { 12 };
-            world.now += random.below(most);
+            let upper_bound = if random.chance(20) { 400 } else { 12 };
+            world.now += random.below(upper_bound);
             let node = any_node(world, random);
             world.tick(node);
         }
@@ -160,7 +160,7 @@ fn random_step(world: &mut World, random: &mut Random, calm: u64) {
             let node = if random.chance(800) { owner } else { any_node(world, random) };
             world.write(node, slot);
         }
-        945..965 => begin(world, random),
+        945..965 => begin_random_move(world, random),
         965..969 => {
             let running: Vec<MoveId> = world.topology.moves.running.keys().copied().collect();
             if !running.is_empty() {
@@ -203,7 +203,7 @@ fn in_sync(world: &World, shard: ShardId) -> Vec<usize> {
         .collect()
 }
 
-fn begin(world: &mut World, random: &mut Random) {
+fn begin_random_move(world: &mut World, random: &mut Random) {
     let (source, target) = (any_shard(world, random), any_shard(world, random));
     let owned: Vec<u16> = (0..SLOTS).filter(|&slot| world.owner_of(slot) == source).collect();
     let slots: Vec<u16> = owned.into_iter().filter(|_| random.chance(500)).collect();
@@ -274,11 +274,11 @@ mod tests {
             total.committed += report.committed;
             total.failovers += report.failovers;
             total.acknowledged += report.acknowledged;
-            total.lost_with_tail += report.lost_with_tail;
+            total.lost_writes += report.lost_writes;
         }
         assert!(total.begun > 1_000 && total.committed > 300, "dull: {total:?}");
         assert!(total.failovers > 500 && total.acknowledged > 3_000, "dull: {total:?}");
-        assert!(total.lost_with_tail > 0, "nothing was ever left behind: {total:?}");
+        assert!(total.lost_writes > 0, "nothing was ever left behind: {total:?}");
     }
 
     #[test]

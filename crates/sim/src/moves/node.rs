@@ -50,7 +50,7 @@ pub(super) struct Outgoing {
 pub(super) struct Reply {
     pub(super) slot: u16,
     pub(super) write: u64,
-    /// Its log index.
+    /// The write's log index.
     pub(super) at: usize,
     pub(super) epoch: Epoch,
 }
@@ -74,11 +74,11 @@ pub(super) struct Node {
     pub(super) disk_full: bool,
     pub(super) flushing: bool,
     /// The newest epoch whose role it has applied, and the epoch in which it is master.
-    pub(super) seen: Epoch,
-    pub(super) acting: Option<Epoch>,
+    pub(super) role_epoch: Epoch,
+    pub(super) master_epoch: Option<Epoch>,
     pub(super) following: Option<(Epoch, usize)>,
     /// As master: the in-sync replicas and their acknowledged positions.
-    pub(super) set: BTreeSet<usize>,
+    pub(super) in_sync_replicas: BTreeSet<usize>,
     pub(super) acked: BTreeMap<usize, usize>,
     pub(super) high_water: usize,
     /// The log length at the start of its epoch. Any of that may have been acknowledged.
@@ -102,10 +102,10 @@ impl Node {
             log: Vec::new(),
             live: Data::new(),
             staged: BTreeMap::new(),
-            seen: Epoch(0),
-            acting: None,
+            role_epoch: Epoch(0),
+            master_epoch: None,
             following: None,
-            set: BTreeSet::new(),
+            in_sync_replicas: BTreeSet::new(),
             acked: BTreeMap::new(),
             high_water: 0,
             inherited: 0,
@@ -117,7 +117,7 @@ impl Node {
         node
     }
 
-    pub(super) fn awake(&self) -> bool {
+    pub(super) fn is_running(&self) -> bool {
         self.up && !self.frozen
     }
 
@@ -126,19 +126,19 @@ impl Node {
     }
 
     /// The log length acknowledged by all in-sync replicas.
-    pub(super) fn held(&self) -> usize {
+    pub(super) fn replicated(&self) -> usize {
         let acked = |node| self.acked.get(node).copied().unwrap_or(0);
-        self.set.iter().map(acked).min().unwrap_or(self.log.len())
+        self.in_sync_replicas.iter().map(acked).min().unwrap_or(self.log.len())
     }
 
     pub(super) fn data(&mut self) -> MoveOffsets {
-        let held = if self.acting.is_some() { self.held() } else { 0 };
-        self.high_water = self.high_water.max(held);
+        let replicated = if self.master_epoch.is_some() { self.replicated() } else { 0 };
+        self.high_water = self.high_water.max(replicated);
         if !self.disk_full && std::mem::take(&mut self.flushing) {
             self.saved = self.log.len();
         }
         let saved = ReplOffset(self.saved as u64);
-        MoveOffsets { end: self.end(), held: ReplOffset(held as u64), saved, synced: saved }
+        MoveOffsets { end: self.end(), replicated: ReplOffset(replicated as u64), saved, synced: saved }
     }
 
     /// Appends and applies a record.
@@ -196,7 +196,7 @@ impl Node {
     }
 
     /// Takes a snapshot and starts sending it.
-    pub(super) fn open(&mut self, key: StageKey, attempt: u32, to: usize, slots: SlotRanges) {
+    pub(super) fn open_stream(&mut self, key: StageKey, attempt: u32, to: usize, slots: SlotRanges) {
         let inside: Data = self
             .live
             .iter()
@@ -213,8 +213,8 @@ impl Node {
         self.streams.insert(key.id, outgoing);
     }
 
-    /// Returns a move's next piece, with at most `most` log records.
-    pub(super) fn next_piece(&mut self, id: MoveId, most: usize) -> Option<(Piece, Arc<Data>)> {
+    /// Returns a move's next piece, with at most `records_max` log records.
+    pub(super) fn next_piece(&mut self, id: MoveId, records_max: usize) -> Option<(Piece, Arc<Data>)> {
         let end = self.log.len();
         let out = self.streams.get_mut(&id)?;
         let offset = |index: usize| ReplOffset(index as u64);
@@ -224,7 +224,7 @@ impl Node {
             let last = (out.next_part == out.parts.len()).then_some(offset(out.at));
             return Some((Piece::Part(number as u32, last), Arc::clone(&out.parts[number])));
         }
-        let upto = out.end.unwrap_or(end).min(out.sent.saturating_add(most));
+        let upto = out.end.unwrap_or(end).min(out.sent.saturating_add(records_max));
         if upto > out.sent {
             let from = out.sent;
             out.sent = upto;

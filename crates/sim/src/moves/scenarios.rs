@@ -82,14 +82,14 @@ impl World {
     }
 
     /// Removes the matching pending events, for later delivery.
-    fn intercept(&mut self, what: &dyn Fn(&InFlight) -> bool) -> Vec<InFlight> {
-        let (caught, rest) = std::mem::take(&mut self.in_flight).into_iter().partition(what);
+    fn intercept(&mut self, predicate: &dyn Fn(&InFlight) -> bool) -> Vec<InFlight> {
+        let (caught, rest) = std::mem::take(&mut self.in_flight).into_iter().partition(predicate);
         self.in_flight = rest;
         caught
     }
 
     /// Runs until the target proposes the commit, which is held back.
-    fn up_to_commit(&mut self) {
+    fn run_until_commit(&mut self) {
         self.begin_one();
         self.run_rounds(20, &is_commit);
         assert!(self.in_flight.iter().any(is_commit), "the target never proposed the commit");
@@ -122,7 +122,7 @@ fn is_topology_for(node: usize) -> impl Fn(&InFlight) -> bool {
 }
 
 #[test]
-fn a_move_without_faults_takes_the_data_along() {
+fn a_fault_free_move_transfers_the_data() {
     assert_passes(|world| {
         (0..5).for_each(|_| world.write_through(0));
         world.begin_one();
@@ -134,7 +134,7 @@ fn a_move_without_faults_takes_the_data_along() {
         assert!(!world.nodes[0].live.contains_key(&0), "the source keeps nothing");
         world.write_through(0);
         // And back.
-        world.begin(&[0], shard(2), shard(1)).expect("it is there");
+        world.begin(&[0], shard(2), shard(1)).expect("the move back can start");
         world.run_rounds(30, &|_| false);
         assert_eq!(world.nodes[0].live[&0].len(), 7);
     });
@@ -144,7 +144,7 @@ fn a_move_without_faults_takes_the_data_along() {
 fn the_source_stays_paused_until_commit_or_cancel() {
     let script: Script = |world| {
         world.write_through(0);
-        world.up_to_commit();
+        world.run_until_commit();
         world.now += 1_000;
         world.run_rounds(4, &is_proposal);
         // Its timeout has long expired, but it may only propose a cancellation.
@@ -176,7 +176,7 @@ fn a_copy_may_take_longer_than_a_stall() {
 }
 
 #[test]
-fn a_timeout_ends_in_a_cancel_and_the_source_goes_on() {
+fn a_timeout_cancels_the_move_and_the_source_resumes() {
     assert_passes(|world| {
         world.begin_one();
         world.run_rounds(8, &|flight| is_final(flight) || is_proposal(flight));
@@ -192,7 +192,7 @@ fn a_timeout_ends_in_a_cancel_and_the_source_goes_on() {
 fn a_commit_from_before_the_sources_failover_comes_too_late() {
     let script: Script = |world| {
         world.write_through(0);
-        world.up_to_commit();
+        world.run_until_commit();
         let late = world.intercept(&is_commit);
         world.fail_over(shard(1), 1);
         world.run_rounds(4, &is_commit);
@@ -204,10 +204,10 @@ fn a_commit_from_before_the_sources_failover_comes_too_late() {
 }
 
 #[test]
-fn a_commit_settles_no_other_move() {
+fn a_commit_applies_only_to_its_own_move() {
     let script: Script = |world| {
         world.write_through(0);
-        world.up_to_commit();
+        world.run_until_commit();
         let late = world.intercept(&is_commit);
         let id = MoveId(world.topology.moves.ever);
         world.deliver(InFlight::Propose(Entry::CancelMove { id }));
@@ -326,7 +326,7 @@ fn a_deposed_sources_entries_are_rejected() {
         // The copy of the new source is exactly as long as the old source's history was.
         let stages = world.nodes[2].machine.stages();
         let key = StageKey { id: MoveId(2), source_epoch: Epoch(2) };
-        let upto = stages.get(key).and_then(|stage| stage.upto).expect("the snapshot is there");
+        let upto = stages.get(key).and_then(|stage| stage.upto).expect("the snapshot is staged");
         world.write(1, 0);
         world.intercept(&is_execution).into_iter().for_each(|write| world.deliver(write));
         late.into_iter().for_each(|piece| world.deliver(at_offset(piece, upto)));
@@ -374,7 +374,7 @@ fn a_reelected_master_drops_replies_of_earlier_epochs() {
             world.deliver(write);
         });
         let reply = world.intercept(&|flight| matches!(flight, InFlight::Reply { .. }));
-        assert_eq!(reply.len(), 1, "it is executed");
+        assert_eq!(reply.len(), 1, "the write was executed");
         world.nodes[1].frozen = false;
         world.fail_over(shard(1), 1);
         world.run_rounds(6, &|_| false);
@@ -395,18 +395,18 @@ fn a_reelected_master_drops_replies_of_earlier_epochs() {
 fn the_targets_failover_before_the_commit_cancels() {
     assert_passes(|world| {
         world.write_through(0);
-        world.up_to_commit();
+        world.run_until_commit();
         world.fail_over(shard(2), 3);
         assert!(world.topology.moves.running.is_empty());
         world.run_rounds(6, &|_| false);
-        assert!(world.executes(0), "the source goes on");
-        assert!(!world.nodes[3].live.contains_key(&0), "and nothing is left of the copy");
+        assert!(world.executes(0), "the source resumes");
+        assert!(!world.nodes[3].live.contains_key(&0), "the staged copy is dropped");
         world.write_through(0);
     });
 }
 
 #[test]
-fn a_source_that_restarts_is_no_source() {
+fn a_source_restart_cancels_the_move() {
     assert_passes(|world| {
         world.write_through(0);
         world.begin_one();
@@ -423,12 +423,12 @@ fn a_source_that_restarts_is_no_source() {
 }
 
 #[test]
-fn several_moves_run_at_once_and_end_apart() {
+fn concurrent_moves_finish_independently() {
     assert_passes(|world| {
         (0..6).for_each(|slot| world.write_through(slot));
         let first = world.begin_one();
-        let second = world.begin(&[1], shard(1), shard(2)).expect("another slot");
-        let back = world.begin(&[3, 4], shard(2), shard(1)).expect("the other way");
+        let second = world.begin(&[1], shard(1), shard(2)).expect("a second move can start");
+        let back = world.begin(&[3, 4], shard(2), shard(1)).expect("a move in the opposite direction can start");
         assert!(world.begin(&[0, 2], shard(1), shard(2)).is_none(), "slot 0 moves already");
         world.run_rounds(2, &|_| false);
         world.deliver(InFlight::Propose(Entry::CancelMove { id: second }));
@@ -440,10 +440,10 @@ fn several_moves_run_at_once_and_end_apart() {
 }
 
 /// Moves slot 0 under writes. After `steps` steps (a delivery or a node's turn), fails over the
-/// shards in `sides`, crashing their masters if `dying`. Returns whether the move had already
-/// finished.
-fn fail_over_after(steps: u32, sides: &[u64], dying: bool, in_sync: bool) -> Result<bool, String> {
-    let mut was_over = false;
+/// shards in `sides`, crashing their masters if `crashes` is set. Returns whether the move had
+/// already finished.
+fn fail_over_after(steps: u32, sides: &[u64], crashes: bool, in_sync: bool) -> Result<bool, String> {
+    let mut had_finished = false;
     catching_panics(|| {
         let mut world = World::new(2, 2, in_sync);
         world.run_rounds(20, &|_| false);
@@ -455,10 +455,10 @@ fn fail_over_after(steps: u32, sides: &[u64], dying: bool, in_sync: bool) -> Res
             world.write(owner, 0);
             world.part_of_round(&mut left);
         }
-        was_over = world.topology.moves.running.is_empty();
+        had_finished = world.topology.moves.running.is_empty();
         for &side in sides {
             let (master, replica) = if side == 1 { (0, 1) } else { (2, 3) };
-            if dying {
+            if crashes {
                 world.crash(master);
             }
             world.fail_over(shard(side), replica);
@@ -467,16 +467,16 @@ fn fail_over_after(steps: u32, sides: &[u64], dying: bool, in_sync: bool) -> Res
         world.write_through(0);
         finish(&mut world)
     })?;
-    Ok(was_over)
+    Ok(had_finished)
 }
 
 /// Tries one kind of failover at every step of the move, and returns the first violation.
-fn breaks_at_a_step(sides: &[u64], dying: bool, in_sync: bool) -> Result<(), String> {
+fn fail_over_at_every_step(sides: &[u64], crashes: bool, in_sync: bool) -> Result<(), String> {
     let describe =
-        |steps| format!("{sides:?} after {steps} steps, dying: {dying}, in sync: {in_sync}");
+        |steps| format!("{sides:?} after {steps} steps, dying: {crashes}, in sync: {in_sync}");
     let mut steps = 0;
-    while !fail_over_after(steps, sides, dying, in_sync)
-        .map_err(|broken| format!("{}: {broken}", describe(steps)))?
+    while !fail_over_after(steps, sides, crashes, in_sync)
+        .map_err(|violation| format!("{}: {violation}", describe(steps)))?
     {
         steps += 1;
     }
@@ -487,12 +487,12 @@ fn breaks_at_a_step(sides: &[u64], dying: bool, in_sync: bool) -> Result<(), Str
 #[test]
 fn either_side_may_fail_over_at_every_step() {
     for sides in [&[1][..], &[2], &[1, 2]] {
-        for (dying, in_sync) in [(false, false), (false, true), (true, false), (true, true)] {
-            assert_eq!(breaks_at_a_step(sides, dying, in_sync), Ok(()));
+        for (crashes, in_sync) in [(false, false), (false, true), (true, false), (true, true)] {
+            assert_eq!(fail_over_at_every_step(sides, crashes, in_sync), Ok(()));
         }
     }
     plant(Some(Plant::MoveCommitWithoutEpochs));
-    let found = breaks_at_a_step(&[1], true, true);
+    let found = fail_over_at_every_step(&[1], true, true);
     plant(None);
     assert!(found.is_err(), "the bug was not detected");
 }

@@ -111,7 +111,7 @@ pub struct Report {
     /// Writes acknowledged.
     pub acknowledged: u64,
     /// Acknowledged writes that were lost, as asynchronous replication allows.
-    pub lost_with_tail: u64,
+    pub lost_writes: u64,
 }
 
 /// The record of an executed write.
@@ -171,7 +171,7 @@ impl World {
             world.register(index);
             let (by, host) = (node_id(0), "h".to_owned());
             let port = 7000 + index as u16;
-            world.commit(&Entry::Meet { by, host, port }).expect("it has registered");
+            world.commit(&Entry::Meet { by, host, port }).expect("the node is registered");
         }
         let share = SLOTS / shards as u16;
         for number in 0..shards {
@@ -185,13 +185,13 @@ impl World {
             for replica in 1..per_shard {
                 let node = world.nodes[number * per_shard + replica].member;
                 let master = master.node;
-                world.commit(&Entry::Replicate { node, master }).expect("a master");
+                world.commit(&Entry::Replicate { node, master }).expect("the target is a master");
                 members.insert(node);
             }
             let by = master;
-            world.commit(&Entry::Serve { shard: id, epoch, by }).expect("its master");
+            world.commit(&Entry::Serve { shard: id, epoch, by }).expect("the proposer is the shard's master");
             let set = Entry::SetInSync { shard: id, epoch, version: 1, by, members };
-            world.commit(&set).expect("its members");
+            world.commit(&set).expect("all are members of the shard");
         }
         world.in_flight.clear();
         for index in 0..world.nodes.len() {
@@ -218,9 +218,9 @@ impl World {
         self.trace = Some(trace);
     }
 
-    pub(super) fn violated(&mut self, what: String) {
-        self.trace_line(|_| format!("VIOLATION {what}"));
-        self.violation.get_or_insert(what);
+    pub(super) fn violated(&mut self, violation: String) {
+        self.trace_line(|_| format!("VIOLATION {violation}"));
+        self.violation.get_or_insert(violation);
     }
 
     fn register(&mut self, index: usize) {
@@ -235,7 +235,7 @@ impl World {
             priority: 100,
             for_clients: ClientEndpoints::default(),
         };
-        self.commit(&Entry::Register(registration)).expect("a new run");
+        self.commit(&Entry::Register(registration)).expect("the incarnation is new");
     }
 
     fn send_topology(&mut self, to: usize) {
@@ -277,7 +277,7 @@ impl World {
         self.topology
             .shards
             .get(&node.shard)
-            .is_some_and(|shard| node.acting == Some(shard.epoch) && shard.master == node.member)
+            .is_some_and(|shard| node.master_epoch == Some(shard.epoch) && shard.master == node.member)
     }
 
     /// Feeds an event to a node's state machine. `data` is a piece's payload, and `peer` its
@@ -333,7 +333,7 @@ impl World {
             }
             MoveEffect::OpenStream { key, attempt, to, slots } => {
                 let to = index_of(to.node);
-                node.open(key, attempt, to, slots);
+                node.open_stream(key, attempt, to, slots);
                 self.in_flight.push(InFlight::Open { from: me, to, key, attempt });
             }
             MoveEffect::CloseStream { id } => {
@@ -353,10 +353,10 @@ impl World {
                 let event = MoveEvent::StreamDown { id, attempt };
                 self.in_flight.push(InFlight::Notify { to: peer.0, run: peer.1, event });
             }
-            MoveEffect::ReportStaged { id, attempt, to, upto, held } => {
+            MoveEffect::ReportStaged { id, attempt, to, upto, replicated: held } => {
                 let to = index_of(to.node);
                 let (run, event) =
-                    (self.nodes[to].run, MoveEvent::Staged { id, attempt, upto, held });
+                    (self.nodes[to].run, MoveEvent::Staged { id, attempt, upto, replicated: held });
                 self.in_flight.push(InFlight::Notify { to, run, event });
             }
         }
@@ -370,18 +370,18 @@ impl World {
     /// Delivers an event.
     pub(super) fn deliver(&mut self, flight: InFlight) {
         let none = Arc::default();
-        let runs = |world: &World, to: usize, run| world.nodes[to].up && world.nodes[to].run == run;
+        let is_current_run = |world: &World, to: usize, run| world.nodes[to].up && world.nodes[to].run == run;
         match flight {
             InFlight::Propose(entry) => drop(self.commit(&entry)),
-            InFlight::Topology { to, run, topology } if runs(self, to, run) => {
+            InFlight::Topology { to, run, topology } if is_current_run(self, to, run) => {
                 let epoch = topology.shards[&self.nodes[to].shard].epoch;
                 self.step(to, MoveEvent::Topology(topology), &none, (to, run));
-                if epoch > self.nodes[to].seen {
+                if epoch > self.nodes[to].role_epoch {
                     self.in_flight.push(InFlight::Role { to, run, epoch });
                 }
             }
-            InFlight::Role { to, run, epoch } if runs(self, to, run) => self.take_role(to, epoch),
-            InFlight::Barrier { to, run, id } if runs(self, to, run) => {
+            InFlight::Role { to, run, epoch } if is_current_run(self, to, run) => self.apply_role(to, epoch),
+            InFlight::Barrier { to, run, id } if is_current_run(self, to, run) => {
                 let end = self.nodes[to].end();
                 self.step(to, MoveEvent::Paused { id, end }, &none, (to, run));
             }
@@ -394,13 +394,13 @@ impl World {
                 let empty = matches!(piece, Piece::Entries(..)) && data.is_empty();
                 self.step(to, MoveEvent::Piece { key, attempt, piece, empty }, &data, from);
             }
-            InFlight::Notify { to, run, event } if runs(self, to, run) => {
+            InFlight::Notify { to, run, event } if is_current_run(self, to, run) => {
                 self.step(to, event, &none, (to, run));
             }
-            InFlight::Execute { to, run, slot, write, routed } if runs(self, to, run) => {
+            InFlight::Execute { to, run, slot, write, routed } if is_current_run(self, to, run) => {
                 self.execute(to, slot, write, routed);
             }
-            InFlight::Reply { to, run, reply } if runs(self, to, run) => {
+            InFlight::Reply { to, run, reply } if is_current_run(self, to, run) => {
                 self.send_reply(to, run, reply)
             }
             _ => {}
@@ -409,25 +409,25 @@ impl World {
 
     /// Models the role change that the node's `failover` state machine makes once the epoch is
     /// durable.
-    fn take_role(&mut self, index: usize, epoch: Epoch) {
-        if epoch <= self.nodes[index].seen {
+    fn apply_role(&mut self, index: usize, epoch: Epoch) {
+        if epoch <= self.nodes[index].role_epoch {
             return;
         }
         // An epoch's master is the one that the promotion named, whatever happened since.
         let Some((master, set)) = self.promotion(index, epoch) else { return };
         let run = self.nodes[index].run;
         let node = &mut self.nodes[index];
-        node.seen = epoch;
+        node.role_epoch = epoch;
         node.streams.clear();
         let event = if master == node.member {
-            (node.acting, node.following) = (Some(epoch), None);
-            node.set = set.into_iter().filter(|&other| other != index).collect();
+            (node.master_epoch, node.following) = (Some(epoch), None);
+            node.in_sync_replicas = set.into_iter().filter(|&other| other != index).collect();
             node.acked.clear();
             node.high_water = 0;
             node.inherited = node.log.len();
             MoveEvent::BecameMaster(epoch)
         } else {
-            (node.acting, node.following) = (None, Some((epoch, index_of(master.node))));
+            (node.master_epoch, node.following) = (None, Some((epoch, index_of(master.node))));
             MoveEvent::NotMaster
         };
         self.step(index, event, &Arc::default(), (index, run));
@@ -442,7 +442,7 @@ impl World {
 
     /// A client's write reaches a node: the owner is looked up, the lock not taken yet.
     pub(super) fn write(&mut self, to: usize, slot: u16) {
-        if !self.nodes[to].awake() {
+        if !self.nodes[to].is_running() {
             return;
         }
         let routed = self.nodes[to].machine.admit(to_slot(slot));
@@ -455,9 +455,9 @@ impl World {
 
     /// Under the slot's lock, rechecks ownership and logs the write.
     fn execute(&mut self, index: usize, slot: u16, write: u64, routed: Admission) {
-        let now = self.nodes[index].machine.admit(to_slot(slot));
-        let admitted = if planted(Plant::MoveOwnerBeforeLock) { routed } else { now };
-        let (Admission::Execute(_), Some(epoch)) = (admitted, self.nodes[index].acting) else {
+        let current = self.nodes[index].machine.admit(to_slot(slot));
+        let admitted = if planted(Plant::MoveOwnerBeforeLock) { routed } else { current };
+        let (Admission::Execute(_), Some(epoch)) = (admitted, self.nodes[index].master_epoch) else {
             return;
         };
         let by_owner = self.owner_of(slot) == self.nodes[index].shard && self.has_lease(index);
@@ -475,8 +475,8 @@ impl World {
     /// Rule 10: a reply is sent only under the lease, in the epoch of its execution.
     fn send_reply(&mut self, to: usize, run: u64, reply: Reply) {
         let node = &self.nodes[to];
-        let same_epoch = node.acting == Some(reply.epoch);
-        if !(same_epoch || planted(Plant::MoveReplyOfOlderEpoch) && node.acting.is_some()) {
+        let same_epoch = node.master_epoch == Some(reply.epoch);
+        if !(same_epoch || planted(Plant::MoveReplyOfOlderEpoch) && node.master_epoch.is_some()) {
             // Replies from an earlier epoch are dropped, unless the bug is planted.
             if planted(Plant::MoveReplyOfOlderEpoch) {
                 self.in_flight.push(InFlight::Reply { to, run, reply });
@@ -489,7 +489,7 @@ impl World {
             }
             return;
         }
-        if self.in_sync && node.held() <= reply.at {
+        if self.in_sync && node.replicated() <= reply.at {
             self.in_flight.push(InFlight::Reply { to, run, reply });
             return;
         }
@@ -506,10 +506,10 @@ impl World {
     }
 
     /// A replica acknowledges its position and fetches more records.
-    pub(super) fn pull(&mut self, index: usize, most: usize) {
+    pub(super) fn pull(&mut self, index: usize, records_max: usize) {
         let Some((epoch, master)) = self.nodes[index].following else { return };
-        let linked = self.nodes[master].awake() && self.nodes[master].acting == Some(epoch);
-        if !linked || !self.nodes[index].awake() {
+        let linked = self.nodes[master].is_running() && self.nodes[master].master_epoch == Some(epoch);
+        if !linked || !self.nodes[index].is_running() {
             return;
         }
         if !self.nodes[index].is_prefix_of(&self.nodes[master].log) {
@@ -522,23 +522,23 @@ impl World {
             node.saved = 0;
             return;
         }
-        let has = self.nodes[index].log.len();
-        self.nodes[master].acked.insert(index, has);
-        let upto = self.nodes[master].log.len().min(has.saturating_add(most));
-        let records = self.nodes[master].log[has..upto].to_vec();
+        let log_len = self.nodes[index].log.len();
+        self.nodes[master].acked.insert(index, log_len);
+        let upto = self.nodes[master].log.len().min(log_len.saturating_add(records_max));
+        let records = self.nodes[master].log[log_len..upto].to_vec();
         for record in records {
             self.nodes[index].append(record);
         }
     }
 
     /// A source sends its next piece.
-    pub(super) fn pump(&mut self, index: usize, id: MoveId, most: usize) {
-        if !self.nodes[index].awake() {
+    pub(super) fn send_next_piece(&mut self, index: usize, id: MoveId, records_max: usize) {
+        if !self.nodes[index].is_running() {
             return;
         }
         let node = &mut self.nodes[index];
         let from = (index, node.run);
-        if let Some((piece, data)) = node.next_piece(id, most) {
+        if let Some((piece, data)) = node.next_piece(id, records_max) {
             let out = &node.streams[&id];
             let (to, key, attempt) = (out.to, out.key, out.attempt);
             let is_copy = matches!(piece, Piece::Part(..));
@@ -550,7 +550,7 @@ impl World {
     }
 
     pub(super) fn tick(&mut self, index: usize) {
-        if self.nodes[index].awake() {
+        if self.nodes[index].is_running() {
             let run = self.nodes[index].run;
             self.step(index, MoveEvent::Tick, &Arc::default(), (index, run));
         }
@@ -588,7 +588,7 @@ impl World {
         let basis = if confirmed { PromotionBasis::Confirmed } else { PromotionBasis::RanOut };
         let epoch = self.topology.shards[&shard].epoch;
         let entry = Entry::Promote { shard, epoch, to: member, basis, cut: None };
-        self.commit(&entry).expect("a member in sync");
+        self.commit(&entry).expect("the candidate is in sync");
         self.report.failovers += 1;
     }
 
@@ -597,12 +597,12 @@ impl World {
     pub(super) fn update_in_sync_set(&mut self, shard: ShardId, out: Option<usize>) {
         let master = self.master_of(shard);
         let node = &self.nodes[master];
-        let Some(epoch) = node.acting.filter(|_| node.awake() && self.has_lease(master)) else {
+        let Some(epoch) = node.master_epoch.filter(|_| node.is_running() && self.has_lease(master)) else {
             return;
         };
         let known = &self.topology.shards[&shard];
-        let held = node.high_water.max(node.inherited).max(node.held());
-        let fits = |index: usize| {
+        let held = node.high_water.max(node.inherited).max(node.replicated());
+        let is_caught_up = |index: usize| {
             let replica = &self.nodes[index];
             replica.up
                 && replica.following == Some((epoch, master))
@@ -617,7 +617,7 @@ impl World {
             .filter(|&index| {
                 let member = self.nodes[index].member;
                 let stays = known.in_sync.members.contains(&member) && self.nodes[index].up;
-                index == master || Some(index) != out && (stays || fits(index))
+                index == master || Some(index) != out && (stays || is_caught_up(index))
             })
             .map(|index| self.nodes[index].member)
             .collect();
@@ -629,7 +629,7 @@ impl World {
         let set: BTreeSet<usize> = set.filter(|&index| index != master).collect();
         // Rule 3 is tested elsewhere. Here the master and the log change atomically.
         if self.commit(&Entry::SetInSync { shard, epoch, version, by, members }).is_ok() {
-            self.nodes[master].set = set;
+            self.nodes[master].in_sync_replicas = set;
         }
     }
 
@@ -652,12 +652,12 @@ impl World {
 
     /// Runs one fault-free round, delivering all events that are not held back.
     pub(super) fn round(&mut self, held_back: &dyn Fn(&InFlight) -> bool) {
-        let (back, now) = std::mem::take(&mut self.in_flight).into_iter().partition(held_back);
-        self.in_flight = back;
-        let (asleep, now): (Vec<InFlight>, Vec<InFlight>) =
-            now.into_iter().partition(|flight| flight.to().is_some_and(|to| self.nodes[to].frozen));
-        self.in_flight.extend(asleep);
-        for flight in now {
+        let (delayed, ready) = std::mem::take(&mut self.in_flight).into_iter().partition(held_back);
+        self.in_flight = delayed;
+        let (for_frozen, ready): (Vec<InFlight>, Vec<InFlight>) =
+            ready.into_iter().partition(|flight| flight.to().is_some_and(|to| self.nodes[to].frozen));
+        self.in_flight.extend(for_frozen);
+        for flight in ready {
             self.deliver(flight);
         }
         for index in 0..self.nodes.len() {
@@ -671,7 +671,7 @@ impl World {
         self.pull(index, usize::MAX);
         let streams: Vec<MoveId> = self.nodes[index].streams.keys().copied().collect();
         for id in streams {
-            self.pump(index, id, usize::MAX);
+            self.send_next_piece(index, id, usize::MAX);
         }
         self.tick(index);
     }
@@ -724,7 +724,7 @@ pub(super) fn index_of(node: NodeId) -> usize {
 }
 
 pub(super) fn to_slot(slot: u16) -> Slot {
-    Slot::new(u64::from(slot)).expect("a small number")
+    Slot::new(u64::from(slot)).expect("the slot is in range")
 }
 
 fn brief(event: &MoveEvent) -> String {

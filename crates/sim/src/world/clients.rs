@@ -29,7 +29,7 @@ pub(super) struct Op {
     value: u64,
     mark: Mark,
     /// Whether the lease was actually held at the check after execution.
-    tested: bool,
+    lease_held: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -40,8 +40,8 @@ enum Stage {
     /// Executed in this role; the lease must be rechecked.
     Executed(WorkerRole),
     /// The recheck passed; the reply is pending.
-    Tested(WorkerRole),
-    Over,
+    Rechecked(WorkerRole),
+    Done,
 }
 
 impl World {
@@ -74,10 +74,10 @@ impl World {
                 stage: Stage::Sent,
                 value: id,
                 mark: Mark::default(),
-                tested: false,
+                lease_held: false,
             });
             let after = 50 + self.random.below(MS);
-            self.due(after, target, Event::Op(id));
+            self.schedule_local(after, target, Event::Op(id));
         }
     }
 
@@ -95,7 +95,7 @@ impl World {
                 self.schedule_op(proc, id);
             }
             Stage::Sent => {
-                self.op(id).stage = Stage::Over;
+                self.op(id).stage = Stage::Done;
                 let shard = self.op(id).shard;
                 self.clients[shard].target = None;
             }
@@ -106,25 +106,25 @@ impl World {
             }
             Stage::Admitted(_) => self.execute(proc, id, role),
             Stage::Executed(before) => {
-                let may = before == role && self.holds_lease(proc);
-                if may || planted(Plant::ReplyWithoutTest) {
-                    self.op(id).tested = may;
-                    self.op(id).stage = Stage::Tested(before);
+                let has_lease = before == role && self.holds_lease(proc);
+                if has_lease || planted(Plant::ReplyWithoutTest) {
+                    self.op(id).lease_held = has_lease;
+                    self.op(id).stage = Stage::Rechecked(before);
                     self.schedule_op(proc, id);
                 } else {
                     // The connection is closed without a reply.
-                    self.op(id).stage = Stage::Over;
+                    self.op(id).stage = Stage::Done;
                 }
             }
-            Stage::Tested(role) => self.reply(proc, id, role),
-            Stage::Over => {}
+            Stage::Rechecked(role) => self.reply(proc, id, role),
+            Stage::Done => {}
         }
     }
 
     fn schedule_op(&mut self, proc: Proc, id: u64) {
-        let most = if self.random.chance(self.faults.stall) { 1500 * MS } else { 300 };
-        let after = 1 + self.random.below(most);
-        self.due(after, proc, Event::Op(id));
+        let delay_max = if self.random.chance(self.faults.stall) { 1500 * MS } else { 300 };
+        let after = 1 + self.random.below(delay_max);
+        self.schedule_local(after, proc, Event::Op(id));
     }
 
     fn execute(&mut self, proc: Proc, id: u64, role: WorkerRole) {
@@ -142,7 +142,7 @@ impl World {
         op.mark = mark;
         op.stage = Stage::Executed(role);
         if in_sync {
-            self.procs[proc].plane.waiting.push(id);
+            self.procs[proc].plane.held_replies.push(id);
             self.release_waiting(proc);
         } else {
             self.schedule_op(proc, id);
@@ -152,16 +152,16 @@ impl World {
     /// Releases the held replies that the replicas have acknowledged.
     pub(super) fn release_waiting(&mut self, proc: Proc) {
         let role = self.procs[proc].plane.role;
-        let held = self.procs[proc].plane.high_water.mark();
-        let waiting = std::mem::take(&mut self.procs[proc].plane.waiting);
+        let replicated = self.procs[proc].plane.high_water.mark();
+        let waiting = std::mem::take(&mut self.procs[proc].plane.held_replies);
         for id in waiting {
             let op = &mut self.ops[id as usize - 1];
             let required = op.mark.len() as u64 * crate::history::WRITE_BYTES;
             match op.stage {
                 // Demotion drops all pending replies.
-                Stage::Executed(before) if before != role => op.stage = Stage::Over,
-                Stage::Executed(_) if held.0 >= required => self.schedule_op(proc, id),
-                Stage::Executed(_) => self.procs[proc].plane.waiting.push(id),
+                Stage::Executed(before) if before != role => op.stage = Stage::Done,
+                Stage::Executed(_) if replicated.0 >= required => self.schedule_op(proc, id),
+                Stage::Executed(_) => self.procs[proc].plane.held_replies.push(id),
                 _ => {}
             }
         }
@@ -171,11 +171,11 @@ impl World {
         let now = self.now;
         let op = self.op(id);
         op.ended = now;
-        op.stage = Stage::Over;
-        let (shard, mark, in_sync, tested) = (op.shard, op.mark, op.in_sync, op.tested);
+        op.stage = Stage::Done;
+        let (shard, mark, in_sync, lease_held) = (op.shard, op.mark, op.in_sync, op.lease_held);
         self.clients[shard].target = Some(proc);
         self.checker.replies += 1;
-        if !tested {
+        if !lease_held {
             let text = format!(
                 "{} acknowledges an operation of epoch {} without holding its lease (rule 10)",
                 self.name(proc),
@@ -188,8 +188,8 @@ impl World {
 
     /// Aborts the in-flight operations after all in-sync data was lost.
     pub(super) fn abandon_ops(&mut self, shard: usize) {
-        for op in self.ops.iter_mut().filter(|op| op.shard == shard && op.stage != Stage::Over) {
-            op.stage = Stage::Over;
+        for op in self.ops.iter_mut().filter(|op| op.shard == shard && op.stage != Stage::Done) {
+            op.stage = Stage::Done;
         }
     }
 

@@ -5,7 +5,7 @@ use super::{MS, Proc, World};
 impl World {
     /// Backs up the node's persisted state.
     pub(crate) fn copy_folder(&mut self, proc: Proc) {
-        self.procs[proc].disk.copy = self.procs[proc].disk.state;
+        self.procs[proc].disk.backup = self.procs[proc].disk.state;
     }
 
     /// Kills the node and restarts it from the backup with `kept_per_mille` of its data. Later
@@ -13,8 +13,8 @@ impl World {
     pub(crate) fn restore_folder(&mut self, proc: Proc, kept_per_mille: u64) {
         self.kill(proc);
         self.trace_line(|world| format!("{} is restored from a backup", world.name(proc)));
-        self.procs[proc].disk.state = self.procs[proc].disk.copy;
-        self.checker.acted.remove(&proc);
+        self.procs[proc].disk.state = self.procs[proc].disk.backup;
+        self.checker.highest_epochs.remove(&proc);
         self.start_with(proc, kept_per_mille);
     }
 
@@ -32,7 +32,7 @@ impl World {
         clone.incarnation.0 += 1;
         self.sentinels().all(|sentinel| match &self.procs[sentinel].machine {
             Some(super::Machine::Sentinel(machine)) => {
-                machine.has_other_live_incarnation(self.local(sentinel), clone)
+                machine.has_other_live_incarnation(self.local_time(sentinel), clone)
             }
             _ => false,
         })

@@ -47,12 +47,12 @@ impl Group {
     }
 
     pub(super) fn newest(&self) -> &Arc<Topology> {
-        self.versions.last().expect("there is a first one")
+        self.versions.last().expect("the initial topology exists")
     }
 
     /// Returns the topology that a sentinel recovers at startup: `behind` versions before the last
     /// one it applied.
-    pub(super) fn on_disk(&mut self, sentinel: Proc, behind: usize) -> Arc<Topology> {
+    pub(super) fn recover_topology(&mut self, sentinel: Proc, behind: usize) -> Arc<Topology> {
         let applied = &mut self.applied[sentinel];
         *applied = applied.saturating_sub(behind).max(1);
         Arc::clone(&self.versions[*applied - 1])
@@ -61,11 +61,11 @@ impl Group {
 
 impl World {
     fn leads_majority(&self, leader: Proc) -> bool {
-        let reach = self
+        let reachable = self
             .sentinels()
-            .filter(|&s| self.usable(s) && (s == leader || self.net.both_ways(s, leader)))
+            .filter(|&s| self.is_running(s) && (s == leader || self.net.is_connected(s, leader)))
             .count();
-        self.usable(leader) && reach > self.plan.sentinels / 2
+        self.is_running(leader) && reachable > self.plan.sentinels / 2
     }
 
     pub(super) fn elect(&mut self) {
@@ -85,14 +85,14 @@ impl World {
         for sentinel in self.sentinels() {
             if self.alive(sentinel) {
                 let after = 50 * MS + self.random.below(150 * MS);
-                self.due(after, sentinel, Event::Elected);
+                self.schedule_local(after, sentinel, Event::Elected);
             }
         }
     }
 
     pub(super) fn propose(&mut self, from: Proc, id: ProposalId, entry: Entry) {
         let leader = self.group.leader;
-        let reachable = from == leader || self.net.both_ways(from, leader);
+        let reachable = from == leader || self.net.is_connected(from, leader);
         let not_leading = self.is_sentinel(from) && from != leader;
         let lost = self.random.chance(self.faults.loss);
         if !reachable || not_leading || lost || !self.leads_majority(leader) {
@@ -113,7 +113,7 @@ impl World {
         } else {
             Event::Node(NodeEvent::Proposed(id, outcome))
         };
-        self.due(after, to, event);
+        self.schedule_local(after, to, event);
     }
 
     pub(super) fn commit(&mut self, proposal: Proposal) {
@@ -134,7 +134,7 @@ impl World {
             Err(rejected) => Outcome::Rejected(rejected),
         };
         self.trace_line(|world| {
-            format!("log {}: {}", world.group.index, view_entry(world, &entry, &outcome))
+            format!("log {}: {}", world.group.index, describe_outcome(world, &entry, &outcome))
         });
         if outcome == Outcome::Applied && topology.version == self.group.index {
             self.checker.on_topology(self.group.newest(), &topology);
@@ -144,9 +144,9 @@ impl World {
                 self.on_promoted(*shard, *basis);
             }
         }
-        let known = !self.random.chance(self.faults.loss);
+        let is_outcome_known = !self.random.chance(self.faults.loss);
         if same_run {
-            let outcome = if known { outcome } else { Outcome::Unknown };
+            let outcome = if is_outcome_known { outcome } else { Outcome::Unknown };
             let after = 50 + self.random.below(self.faults.delay_max.max(MS));
             self.send_outcome(after, from, id, outcome);
         }
@@ -164,22 +164,22 @@ impl World {
             let name = &self.topology().shards[&shard].name;
             let lost = (0..self.plan.shards.len()).find(|&s| World::group_name(s) == *name);
             let lost = lost.expect("every shard was planned");
-            self.checker.forget(lost, self.now);
+            self.checker.reset_guarantees(lost, self.now);
             self.abandon_ops(lost);
         }
     }
 
     /// Applies the next committed entry, or all of them, on a sentinel.
     pub(super) fn catch_up_log(&mut self, sentinel: Proc) {
-        let (have, committed) = (self.group.applied[sentinel], self.group.versions.len());
+        let (applied_before, committed) = (self.group.applied[sentinel], self.group.versions.len());
         let leader = self.group.leader;
-        let reachable = sentinel == leader || self.net.both_ways(sentinel, leader);
-        if have == committed || !reachable || !self.usable(sentinel) || !self.leads_majority(leader)
+        let reachable = sentinel == leader || self.net.is_connected(sentinel, leader);
+        if applied_before == committed || !reachable || !self.is_running(sentinel) || !self.leads_majority(leader)
         {
             return;
         }
         let all = sentinel == leader || self.random.chance(500);
-        let applied = if all { committed } else { have + 1 };
+        let applied = if all { committed } else { applied_before + 1 };
         self.group.applied[sentinel] = applied;
         let topology = Arc::clone(&self.group.versions[applied - 1]);
         self.step_sentinel(sentinel, SentinelEvent::Applied(topology));
@@ -194,7 +194,7 @@ impl World {
             Err(rejected) => Outcome::Rejected(rejected),
         };
         self.trace_line(|world| {
-            format!("log {}: {}", world.group.index, view_entry(world, entry, &outcome))
+            format!("log {}: {}", world.group.index, describe_outcome(world, entry, &outcome))
         });
         if topology.version == self.group.index {
             self.group.versions.push(Arc::new(topology));
@@ -209,7 +209,7 @@ impl World {
 
     /// Notifies a sentinel of the leader and the voters.
     pub(crate) fn notify_membership(&mut self, sentinel: Proc) {
-        self.due(100, sentinel, Event::Elected);
+        self.schedule_local(100, sentinel, Event::Elected);
     }
 
     /// The Raft leader.
@@ -218,7 +218,7 @@ impl World {
     }
 }
 
-fn view_entry(world: &World, entry: &Entry, outcome: &Outcome) -> String {
+fn describe_outcome(world: &World, entry: &Entry, outcome: &Outcome) -> String {
     let text = world.describe_entry(entry);
     match outcome {
         Outcome::Applied => text,

@@ -53,7 +53,7 @@ impl Meter {
         (self.clock)()
     }
 
-    pub(super) fn sent(&mut self, from: Proc, to: Proc, event: &Event) {
+    pub(super) fn record_message(&mut self, from: Proc, to: Proc, event: &Event) {
         let (kind, bytes) = match event {
             Event::ToSentinel(_, message) => {
                 let kind = match message {
@@ -73,10 +73,10 @@ impl Meter {
                     let bytes = match (last_sent, self.last_topology) {
                         (_, (known, bytes)) if known == versions => bytes,
                         (Some(last_sent), _) => {
-                            let changes = FromSentinel::Patch(Box::new(topology.since(&last_sent)));
+                            let changes = FromSentinel::Patch(Box::new(topology.diff_from(&last_sent)));
                             size(&control::SentinelMessage::from(&changes))
                         }
-                        (None, _) => size_down(message),
+                        (None, _) => size_to_node(message),
                     };
                     self.last_topology = (versions, bytes);
                     ("topologies", bytes)
@@ -84,12 +84,12 @@ impl Meter {
                 ToNode::Health(health) => {
                     let known = Arc::as_ptr(health).addr();
                     if self.last_health.0 != known {
-                        self.last_health = (known, size_down(message));
+                        self.last_health = (known, size_to_node(message));
                     }
                     ("health", self.last_health.1)
                 }
-                ToNode::Ack(_) => ("acknowledgements", size_down(message)),
-                ToNode::Prepare(_) => ("other", size_down(message)),
+                ToNode::Ack(_) => ("acknowledgements", size_to_node(message)),
+                ToNode::Prepare(_) => ("other", size_to_node(message)),
             },
             _ => return,
         };
@@ -101,9 +101,9 @@ impl Meter {
         }
     }
 
-    pub(super) fn spent(&mut self, proc: Proc, since: Duration) {
-        let spent = self.now() - since;
-        *self.busy.entry(proc).or_default() += spent;
+    pub(super) fn record_cpu_time(&mut self, proc: Proc, since: Duration) {
+        let elapsed = self.now() - since;
+        *self.busy.entry(proc).or_default() += elapsed;
     }
 }
 
@@ -111,6 +111,6 @@ fn size(message: &impl Message) -> u64 {
     message.encoded_len() as u64
 }
 
-fn size_down(message: &ToNode) -> u64 {
+fn size_to_node(message: &ToNode) -> u64 {
     size(&control::SentinelMessage::from(&FromSentinel::Protocol(message.clone())))
 }

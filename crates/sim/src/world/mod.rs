@@ -34,14 +34,14 @@ pub use meter::{Meter, RealClock};
 use net::{ConnId, Net, Tcp};
 use plane::{LinkMessage, Plane};
 
-/// A process: sentinels first, then the nodes, shard after shard.
+/// A process index. Sentinels come first, then the nodes in shard order.
 pub type Proc = usize;
 
 /// A millisecond.
 pub(crate) const MS: u64 = 1000;
 
 const TICK: u64 = 10 * MS;
-const MAINTAIN: u64 = 10 * MS;
+const MAINTENANCE_INTERVAL: u64 = 10 * MS;
 
 /// A world's configuration.
 #[derive(Debug, Clone)]
@@ -89,11 +89,11 @@ struct Disk {
     revoked: Revocations,
     state: NodeState,
     /// The state at the last backup.
-    copy: NodeState,
+    backup: NodeState,
     /// Increases on every start, even after a restore: the server derives it from the clock.
     incarnation: u64,
     /// In-flight writes, in order.
-    writing: VecDeque<DiskWrite>,
+    pending_writes: VecDeque<DiskWrite>,
     free_at: u64,
 }
 
@@ -117,13 +117,13 @@ struct Process {
     frozen: bool,
     clock: Clock,
     disk: Disk,
-    /// Events that came while it was frozen.
+    /// Events received while the process was frozen.
     waiting: VecDeque<Event>,
     /// Open streams: a node's to sentinels, or a sentinel's to nodes.
     streams: BTreeMap<Proc, ConnId>,
     /// Time of the last message from each peer.
     last_received: BTreeMap<Proc, u64>,
-    /// A node's data; idle in a sentinel.
+    /// A node's data plane. Unused in a sentinel.
     plane: Plane,
 }
 
@@ -135,14 +135,14 @@ enum Event {
     Sentinel(SentinelEvent),
     Node(NodeEvent),
     Written(PersistId),
-    /// On a stream.
+    /// A message on a stream between a node and a sentinel.
     ToSentinel(ConnId, ToSentinel),
     ToNode(ConnId, ToNode),
     /// A role change has completed.
     RoleChangeDone(u64),
-    /// On a replication link.
+    /// A message on a replication link.
     LinkMessage(ConnId, LinkMessage),
-    /// The other end closed it.
+    /// The peer closed the connection.
     Closed(ConnId),
     /// The next step of a client operation.
     Op(u64),
@@ -196,8 +196,8 @@ pub struct World {
     plan: Plan,
     queue: BinaryHeap<Reverse<(u64, u64, usize)>>,
     scheduled: Vec<Option<Scheduled>>,
-    spare: Vec<usize>,
-    order: u64,
+    free_indexes: Vec<usize>,
+    sequence: u64,
     procs: Vec<Process>,
     net: Net,
     group: Group,
@@ -248,8 +248,8 @@ impl World {
             faults: Faults::none(),
             queue: BinaryHeap::new(),
             scheduled: Vec::new(),
-            spare: Vec::new(),
-            order: 0,
+            free_indexes: Vec::new(),
+            sequence: 0,
             procs,
             net: Net::default(),
             group: Group::new(plan.timing.clone(), plan.sentinels, plan.voters),
@@ -308,7 +308,7 @@ impl World {
         proc < self.plan.sentinels
     }
 
-    /// The shard, counted from 0, that the node belongs to.
+    /// Returns the zero-based index of the node's shard.
     pub(crate) fn shard_index(&self, node: Proc) -> usize {
         let mut first = self.plan.sentinels;
         for (index, nodes) in self.plan.shards.iter().enumerate() {
@@ -327,7 +327,7 @@ impl World {
     }
 
     pub(crate) fn group_name(shard: usize) -> String {
-        format!("shard-{}", letters(shard))
+        format!("shard-{}", shard_label(shard))
     }
 
     fn proc_of(&self, node: NodeId) -> Proc {
@@ -342,7 +342,7 @@ impl World {
         } else {
             let shard = self.shard_index(proc);
             let index = proc - self.shard_nodes(shard).start + 1;
-            format!("{}{index}", letters(shard))
+            format!("{}{index}", shard_label(shard))
         }
     }
 
@@ -351,11 +351,11 @@ impl World {
         self.procs[proc].machine.is_some()
     }
 
-    fn usable(&self, proc: Proc) -> bool {
+    fn is_running(&self, proc: Proc) -> bool {
         self.alive(proc) && !self.procs[proc].frozen
     }
 
-    fn local(&self, proc: Proc) -> Millis {
+    fn local_time(&self, proc: Proc) -> Millis {
         let clock = self.procs[proc].clock;
         Millis(
             (clock.offset
@@ -373,8 +373,8 @@ impl World {
     // --- time
 
     fn schedule(&mut self, after: u64, item: Scheduled) {
-        self.order += 1;
-        let index = match self.spare.pop() {
+        self.sequence += 1;
+        let index = match self.free_indexes.pop() {
             Some(index) => {
                 self.scheduled[index] = Some(item);
                 index
@@ -384,11 +384,11 @@ impl World {
                 self.scheduled.len() - 1
             }
         };
-        self.queue.push(Reverse((self.now + after, self.order, index)));
+        self.queue.push(Reverse((self.now + after, self.sequence, index)));
     }
 
     /// Schedules a process-local event.
-    fn due(&mut self, after: u64, to: Proc, event: Event) {
+    fn schedule_local(&mut self, after: u64, to: Proc, event: Event) {
         let run = self.procs[to].run;
         self.schedule(after, Scheduled::Due { to, run, event });
     }
@@ -401,7 +401,7 @@ impl World {
             self.queue.pop();
             self.now = at;
             let item = self.scheduled[index].take().expect("a queued event exists");
-            self.spare.push(index);
+            self.free_indexes.push(index);
             self.events += 1;
             self.dispatch(item);
         }
@@ -410,9 +410,9 @@ impl World {
 
     /// Starts a new cost measurement and returns the previous one.
     pub fn measure(&mut self, clock: RealClock) -> Meter {
-        let mut counted = self.meter.take().unwrap_or_else(|| Meter::new(clock));
-        self.meter = Some(counted.next());
-        counted
+        let mut previous = self.meter.take().unwrap_or_else(|| Meter::new(clock));
+        self.meter = Some(previous.next());
+        previous
     }
 
     /// Runs for `ms` milliseconds.
@@ -429,7 +429,7 @@ impl World {
         holds(self)
     }
 
-    /// Milliseconds since the beginning.
+    /// Elapsed simulated time, in milliseconds.
     pub fn now_ms(&self) -> u64 {
         self.now / MS
     }
@@ -438,7 +438,7 @@ impl World {
         match item {
             Scheduled::Due { to, run, event } => self.deliver(to, run, event),
             Scheduled::Arrive { from, to, run, event } => {
-                if self.net.passes(from, to) {
+                if self.net.is_reachable(from, to) {
                     self.receive(from, to, run, event);
                 } else {
                     self.net.hold_back(from, to, run, event);
@@ -447,7 +447,7 @@ impl World {
             Scheduled::Commit(proposal) => self.commit(proposal),
             Scheduled::Maintain => {
                 self.maintain();
-                self.schedule(MAINTAIN, Scheduled::Maintain);
+                self.schedule(MAINTENANCE_INTERVAL, Scheduled::Maintain);
             }
             Scheduled::Clients => {
                 self.clients();
@@ -464,7 +464,7 @@ impl World {
         }
         if self.procs[to].frozen {
             if matches!(event, Event::Tick) {
-                self.due(TICK, to, event);
+                self.schedule_local(TICK, to, event);
             } else {
                 self.procs[to].waiting.push_back(event);
             }
@@ -479,11 +479,11 @@ impl World {
         }
         match event {
             Event::Tick => {
-                self.due(TICK, proc, Event::Tick);
+                self.schedule_local(TICK, proc, Event::Tick);
                 if self.is_sentinel(proc) {
                     self.step_sentinel(proc, SentinelEvent::Tick);
                 } else {
-                    let now = self.local(proc);
+                    let now = self.local_time(proc);
                     let is_due = |machine: &Machine| matches!(machine, Machine::Node(node) if node.idle_until() <= now);
                     if self.procs[proc].machine.as_ref().is_some_and(is_due) {
                         self.step_node(proc, NodeEvent::Tick);
@@ -499,7 +499,7 @@ impl World {
             }
             Event::Sentinel(event) => self.step_sentinel(proc, event),
             Event::Node(event) => self.step_node(proc, event),
-            Event::Written(id) => self.written(proc, id),
+            Event::Written(id) => self.on_written(proc, id),
             Event::ToSentinel(conn, message) => {
                 let stream = slotward_failover::StreamId(conn.0);
                 self.step_sentinel(proc, SentinelEvent::FromNode(stream, message));
@@ -522,7 +522,7 @@ impl World {
 
     /// Starts a sentinel whose topology is `changes` versions behind.
     pub(crate) fn start_behind(&mut self, sentinel: Proc, changes: usize) {
-        self.group.on_disk(sentinel, changes);
+        self.group.recover_topology(sentinel, changes);
         self.start(sentinel);
     }
 
@@ -540,14 +540,14 @@ impl World {
         };
         self.procs[proc].machine = Some(machine);
         if self.is_sentinel(proc) {
-            self.due(MS, proc, Event::Elected);
+            self.schedule_local(MS, proc, Event::Elected);
         }
-        self.due(MS, proc, Event::Tick);
+        self.schedule_local(MS, proc, Event::Tick);
     }
 
     /// Kills the process. The kernel closes its connections, so reachable peers notice.
     pub fn kill(&mut self, proc: Proc) {
-        if self.end(proc) {
+        if self.terminate(proc) {
             self.trace_line(|world| format!("{} is killed", world.name(proc)));
             for (other, conn) in std::mem::take(&mut self.procs[proc].streams) {
                 self.close_to(proc, other, conn);
@@ -560,7 +560,7 @@ impl World {
 
     /// Simulates a power failure: peers are not notified.
     pub fn power_off(&mut self, proc: Proc) {
-        if self.end(proc) {
+        if self.terminate(proc) {
             self.trace_line(|world| format!("{} loses its power", world.name(proc)));
             self.procs[proc].streams.clear();
             self.procs[proc].plane.take_links();
@@ -568,25 +568,25 @@ impl World {
         }
     }
 
-    fn end(&mut self, proc: Proc) -> bool {
+    fn terminate(&mut self, proc: Proc) -> bool {
         if self.procs[proc].machine.take().is_none() {
             return false;
         }
         self.procs[proc].frozen = false;
         // An in-flight write may or may not have reached the disk.
-        while let Some(write) = self.procs[proc].disk.writing.pop_front() {
+        while let Some(write) = self.procs[proc].disk.pending_writes.pop_front() {
             if !self.random.chance(500) {
                 break;
             }
             self.apply_write(proc, write);
         }
-        self.procs[proc].disk.writing.clear();
+        self.procs[proc].disk.pending_writes.clear();
         true
     }
 
     /// Simulates `SIGSTOP` or a paused machine. Incoming events are queued.
     pub fn freeze(&mut self, proc: Proc) {
-        if self.usable(proc) {
+        if self.is_running(proc) {
             self.trace_line(|world| format!("{} freezes", world.name(proc)));
             self.procs[proc].frozen = true;
         }
@@ -605,7 +605,7 @@ impl World {
         let (first, second) =
             if self.random.chance(500) { (workers, control) } else { (control, workers) };
         for event in first.into_iter().chain(second) {
-            if self.usable(proc) {
+            if self.is_running(proc) {
                 self.handle(proc, event);
             }
         }
@@ -674,12 +674,12 @@ impl World {
     // --- disks
 
     fn persist(&mut self, proc: Proc, id: PersistId, write: DiskWrite) {
-        let took = self.random.below(self.faults.disk_max.max(MS)) + 200;
+        let latency = self.random.below(self.faults.disk_max.max(MS)) + 200;
         let disk = &mut self.procs[proc].disk;
-        disk.writing.push_back(write);
-        disk.free_at = disk.free_at.max(self.now) + took;
+        disk.pending_writes.push_back(write);
+        disk.free_at = disk.free_at.max(self.now) + latency;
         let after = disk.free_at - self.now;
-        self.due(after, proc, Event::Written(id));
+        self.schedule_local(after, proc, Event::Written(id));
     }
 
     /// Stalls the process's disk for `ms` milliseconds.
@@ -687,8 +687,8 @@ impl World {
         self.procs[proc].disk.free_at = self.now + ms * MS;
     }
 
-    fn written(&mut self, proc: Proc, id: PersistId) {
-        let write = self.procs[proc].disk.writing.pop_front().expect("it was being written");
+    fn on_written(&mut self, proc: Proc, id: PersistId) {
+        let write = self.procs[proc].disk.pending_writes.pop_front().expect("a write is in flight");
         self.apply_write(proc, write);
         if self.is_sentinel(proc) {
             self.step_sentinel(proc, SentinelEvent::Persisted(id));
@@ -715,7 +715,7 @@ impl World {
     }
 
     fn can_connect(&self, from: Proc, to: Proc) -> bool {
-        self.alive(to) && self.net.both_ways(from, to)
+        self.alive(to) && self.net.is_connected(from, to)
     }
 
     /// The topology as committed.
@@ -736,7 +736,7 @@ impl World {
 }
 
 /// A shard's label: `a` to `z`, then numbers.
-fn letters(shard: usize) -> String {
+fn shard_label(shard: usize) -> String {
     match u8::try_from(shard) {
         Ok(index @ 0..26) => char::from(b'a' + index).to_string(),
         _ => shard.to_string(),
@@ -746,12 +746,12 @@ fn letters(shard: usize) -> String {
 /// Picks a clock rate within the drift margin. Each extreme is as likely as all other rates
 /// combined.
 fn clock_rate(random: &mut Random, drift_percent: u64) -> u64 {
-    let most = drift_percent * 10_000;
+    let drift_max = drift_percent * 10_000;
     1_000_000
         + match random.below(3) {
             0 => 0,
-            1 => most,
-            _ => random.below(most + 1),
+            1 => drift_max,
+            _ => random.below(drift_max + 1),
         }
 }
 

@@ -18,7 +18,7 @@ pub(super) struct ConnId(pub(super) u64);
 pub(super) struct Tcp;
 
 /// Idle time after which a node drops its connection to a sentinel.
-const KEEP_ALIVE: u64 = 2_000 * MS;
+const IDLE_TIMEOUT: u64 = 2_000 * MS;
 
 #[derive(Default)]
 pub(super) struct Net {
@@ -27,7 +27,7 @@ pub(super) struct Net {
     /// Powered-off machines, which do not even send resets.
     pub(super) powered_off: BTreeSet<Proc>,
     /// When the last message of a connection arrives, per direction.
-    last: BTreeMap<(ConnId, Proc), u64>,
+    last_arrival: BTreeMap<(ConnId, Proc), u64>,
     /// Messages waiting for a partition to heal.
     held: BTreeMap<(Proc, Proc), VecDeque<(u64, Event)>>,
     /// Earliest delivery time per direction (for scenarios).
@@ -36,12 +36,12 @@ pub(super) struct Net {
 }
 
 impl Net {
-    pub(super) fn passes(&self, from: Proc, to: Proc) -> bool {
+    pub(super) fn is_reachable(&self, from: Proc, to: Proc) -> bool {
         !self.cuts.contains(&(from, to))
     }
 
-    pub(super) fn both_ways(&self, one: Proc, other: Proc) -> bool {
-        self.passes(one, other) && self.passes(other, one)
+    pub(super) fn is_connected(&self, one: Proc, other: Proc) -> bool {
+        self.is_reachable(one, other) && self.is_reachable(other, one)
     }
 
     pub(super) fn hold_back(&mut self, from: Proc, to: Proc, run: u64, event: Event) {
@@ -68,7 +68,7 @@ impl World {
     /// Sends on a connection: reliable and in order.
     pub(super) fn send_on(&mut self, conn: ConnId, from: Proc, to: Proc, event: Event) {
         if let Some(meter) = &mut self.meter {
-            meter.sent(from, to, &event);
+            meter.record_message(from, to, &event);
         }
         let mut after = self.delay();
         let on_stream = matches!(event, Event::ToSentinel(..) | Event::ToNode(..));
@@ -81,35 +81,35 @@ impl World {
         }
         let mut at = self.not_before(from, to, self.now + after);
         if !is_datagram {
-            let last = self.net.last.entry((conn, to)).or_default();
+            let last = self.net.last_arrival.entry((conn, to)).or_default();
             at = at.max(*last);
             *last = at;
         } else if self.random.chance(self.faults.duplicate) {
             let later = at + self.delay() - self.now;
-            self.arrive(later, from, to, event.clone());
+            self.schedule_arrival(later, from, to, event.clone());
         }
-        self.arrive(at - self.now, from, to, event);
+        self.schedule_arrival(at - self.now, from, to, event);
     }
 
     /// Sends a datagram between sentinels.
     pub(super) fn send_datagram(&mut self, from: Proc, to: Proc, event: Event) {
-        if !self.net.passes(from, to) || self.random.chance(self.faults.loss) {
+        if !self.net.is_reachable(from, to) || self.random.chance(self.faults.loss) {
             return;
         }
         if self.random.chance(self.faults.duplicate) {
             let after = self.delay();
-            self.arrive(after, from, to, event.clone());
+            self.schedule_arrival(after, from, to, event.clone());
         }
         let after = self.delay();
         let at = self.not_before(from, to, self.now + after);
-        self.arrive(at - self.now, from, to, event);
+        self.schedule_arrival(at - self.now, from, to, event);
     }
 
     fn not_before(&self, from: Proc, to: Proc, at: u64) -> u64 {
         self.net.slow.get(&(from, to)).map_or(at, |&slow| at.max(slow))
     }
 
-    fn arrive(&mut self, after: u64, from: Proc, to: Proc, event: Event) {
+    fn schedule_arrival(&mut self, after: u64, from: Proc, to: Proc, event: Event) {
         let run = self.procs[to].run;
         self.schedule(after, Scheduled::Arrive { from, to, run, event });
     }
@@ -177,16 +177,16 @@ impl World {
     /// Keeps a stream open from every node to every sentinel, and drops those that time out.
     pub(super) fn open_streams(&mut self) {
         for node in self.nodes() {
-            if !self.usable(node) {
+            if !self.is_running(node) {
                 continue;
             }
             for sentinel in self.sentinels() {
                 match self.procs[node].streams.get(&sentinel).copied() {
                     Some(conn) => {
-                        let heard =
+                        let received_at =
                             self.procs[node].last_received.get(&sentinel).copied().unwrap_or(0);
-                        let silent = self.now - heard > KEEP_ALIVE;
-                        if silent || self.random.chance(self.faults.reset) {
+                        let timed_out = self.now - received_at > IDLE_TIMEOUT;
+                        if timed_out || self.random.chance(self.faults.reset) {
                             self.procs[node].streams.remove(&sentinel);
                             self.close_to(node, sentinel, conn);
                             self.stream_ended(node, sentinel, conn);
@@ -199,8 +199,8 @@ impl World {
     }
 
     fn open_stream(&mut self, node: Proc, sentinel: Proc) {
-        let soon = self.random.chance(600);
-        if !soon || !self.usable(sentinel) || !self.net.both_ways(node, sentinel) {
+        let connects_now = self.random.chance(600);
+        if !connects_now || !self.is_running(sentinel) || !self.net.is_connected(node, sentinel) {
             return;
         }
         let conn = self.net.new_conn();

@@ -42,15 +42,15 @@ impl World {
             history_epoch,
             lag_bytes_max: LAG_BYTES_MAX,
             stop_wait: Millis(5000),
-            followers: 0,
+            replica_count: 0,
             last_topology: None,
         };
-        NodeMachine::new(self.local(proc), config)
+        NodeMachine::new(self.local_time(proc), config)
     }
 
     pub(super) fn step_node(&mut self, proc: Proc, event: NodeEvent) {
-        let now = self.local(proc);
-        let resume = self.procs[proc].plane.log.resume();
+        let now = self.local_time(proc);
+        let resume = self.procs[proc].plane.log.resume_position();
         let data = DataPlane {
             repl_id: resume.id,
             offset: resume.next,
@@ -63,17 +63,17 @@ impl World {
             self.procs[proc].plane.high_water.on_ack(ack.epoch, ack.from, ack.offset);
         }
         let mut effects = Vec::new();
-        let begun = self.meter.as_ref().map(Meter::now);
+        let started = self.meter.as_ref().map(Meter::now);
         if let Some(Machine::Node(machine)) = &mut self.procs[proc].machine {
             machine.step(now, data, event, &mut effects);
         }
-        if let (Some(meter), Some(begun)) = (&mut self.meter, begun) {
-            meter.spent(proc, begun);
+        if let (Some(meter), Some(started)) = (&mut self.meter, started) {
+            meter.record_cpu_time(proc, started);
         }
         for effect in effects {
             self.perform_node(proc, effect);
         }
-        if !self.procs[proc].plane.waiting.is_empty() {
+        if !self.procs[proc].plane.held_replies.is_empty() {
             self.release_waiting(proc);
         }
     }
@@ -83,26 +83,26 @@ impl World {
             NodeEffect::Persist(id, state) => self.persist(proc, id, DiskWrite::State(state)),
             NodeEffect::Broadcast(message) => {
                 for (to, conn) in self.procs[proc].streams.clone() {
-                    self.send_up(proc, to, conn, message.clone());
+                    self.send_on_stream(proc, to, conn, message.clone());
                 }
             }
             NodeEffect::Send(to, message) => {
                 let to = to.0 as usize;
                 if let Some(&conn) = self.procs[proc].streams.get(&to) {
-                    self.send_up(proc, to, conn, message);
+                    self.send_on_stream(proc, to, conn, message);
                 }
             }
             NodeEffect::Propose(id, entry) => self.propose(proc, id, entry),
             NodeEffect::Follow { epoch, master, .. } => {
                 let to = self.proc_of(master.node);
-                self.order(proc, RoleChange::Follow { epoch, master, proc: to });
+                self.queue_role_change(proc, RoleChange::Follow { epoch, master, proc: to });
             }
             NodeEffect::BecomeMaster { epoch } => {
-                self.order(proc, RoleChange::BecomeMaster { epoch })
+                self.queue_role_change(proc, RoleChange::BecomeMaster { epoch })
             }
-            NodeEffect::Detach => self.order(proc, RoleChange::Detach),
+            NodeEffect::Detach => self.queue_role_change(proc, RoleChange::Detach),
             NodeEffect::Release(_) => unreachable!("no operator releases a group in this world"),
-            NodeEffect::Halt(id) => self.order(proc, RoleChange::Halt(id)),
+            NodeEffect::Halt(id) => self.queue_role_change(proc, RoleChange::Halt(id)),
             NodeEffect::AcceptWrites { epoch, until } => {
                 self.trace_line(|world| {
                     format!("{} accepts writes in epoch {epoch}", world.name(proc))
@@ -125,17 +125,17 @@ impl World {
                 let reached = self.can_connect(proc, usize::from(port));
                 let after = MS + self.random.below(20 * MS);
                 let event = Event::Node(NodeEvent::MasterProbed { epoch, reached });
-                self.due(after, proc, event);
+                self.schedule_local(after, proc, event);
             }
             NodeEffect::Stop => {
                 self.trace_line(|world| format!("{} may stop", world.name(proc)));
                 self.stops.insert(proc);
-                self.due(MS, proc, Event::Exit);
+                self.schedule_local(MS, proc, Event::Exit);
             }
         }
     }
 
-    fn send_up(&mut self, proc: Proc, to: Proc, conn: ConnId, message: ToSentinel) {
+    fn send_on_stream(&mut self, proc: Proc, to: Proc, conn: ConnId, message: ToSentinel) {
         self.send_on(conn, proc, to, Event::ToSentinel(conn, message));
     }
 
@@ -154,7 +154,7 @@ impl World {
 
     /// Sends an event to a node if it is running and not frozen.
     pub(crate) fn send_if_running(&mut self, node: Proc, event: NodeEvent) {
-        if self.usable(node) {
+        if self.is_running(node) {
             self.trace_line(|world| format!("{} receives: {event:?}", world.name(node)));
             self.step_node(node, event);
         }

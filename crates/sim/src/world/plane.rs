@@ -87,7 +87,7 @@ struct Session {
     replica: Proc,
     peer: Peer,
     /// Number of writes sent, once streaming has started.
-    online: Option<usize>,
+    writes_sent: Option<usize>,
     last_received: u64,
 }
 
@@ -99,11 +99,11 @@ pub(super) struct Plane {
     pub(super) lease_until: Millis,
     granted_lease: Option<(Epoch, Millis)>,
     role_changes: VecDeque<RoleChange>,
-    busy: Option<u64>,
+    running_change: Option<u64>,
     /// The epoch in which it was master before the current role change.
     former_epoch: Option<Epoch>,
-    order_number: u64,
-    us: Option<LinkMember>,
+    role_change_seq: u64,
+    identity: Option<LinkMember>,
     following: bool,
     follow: Option<Follow>,
     link: Option<ReplicaLink>,
@@ -111,7 +111,7 @@ pub(super) struct Plane {
     pending_ack: Option<LeaseAck>,
     sessions: BTreeMap<ConnId, Session>,
     /// Operations whose replies wait for every replica.
-    pub(super) waiting: Vec<u64>,
+    pub(super) held_replies: Vec<u64>,
     /// The offset that all replicas have acknowledged.
     pub(super) high_water: HighWater,
 }
@@ -139,17 +139,17 @@ impl Plane {
             lease_until: Millis(0),
             granted_lease: None,
             role_changes: VecDeque::new(),
-            busy: None,
+            running_change: None,
             former_epoch: None,
-            order_number: 0,
-            us: None,
+            role_change_seq: 0,
+            identity: None,
             following: false,
             follow: None,
             link: None,
             retry_at: 0,
             pending_ack: None,
             sessions: BTreeMap::new(),
-            waiting: Vec::new(),
+            held_replies: Vec::new(),
             high_water: HighWater::default(),
         }
     }
@@ -158,7 +158,7 @@ impl Plane {
     pub(super) fn restarted(proc: Proc, random: &mut Random, before: &Plane, len: usize) -> Plane {
         let mut plane = Plane::new(proc, random);
         if len > 0 {
-            let (id, mut history) = (before.log.resume().id, before.history.clone());
+            let (id, mut history) = (before.log.resume_position().id, before.history.clone());
             history.truncate(len);
             plane.log.restart(id, history.offset(), Some(0));
             plane.history = history;
@@ -228,26 +228,26 @@ impl World {
     /// Whether the workers would send replies as master now.
     pub(super) fn holds_lease(&self, proc: Proc) -> bool {
         let plane = &self.procs[proc].plane;
-        self.alive(proc) && plane.role.master && self.local(proc) < plane.lease_until
+        self.alive(proc) && plane.role.master && self.local_time(proc) < plane.lease_until
     }
 
     // --- role changes
 
-    pub(super) fn order(&mut self, proc: Proc, order: RoleChange) {
-        self.procs[proc].plane.role_changes.push_back(order);
+    pub(super) fn queue_role_change(&mut self, proc: Proc, change: RoleChange) {
+        self.procs[proc].plane.role_changes.push_back(change);
         self.start_role_change(proc);
     }
 
     fn start_role_change(&mut self, proc: Proc) {
         let plane = &mut self.procs[proc].plane;
-        if plane.busy.is_some() {
+        if plane.running_change.is_some() {
             return;
         }
-        let Some(order) = plane.role_changes.front().cloned() else { return };
-        plane.order_number += 1;
-        let number = plane.order_number;
-        plane.busy = Some(number);
-        match order {
+        let Some(change) = plane.role_changes.front().cloned() else { return };
+        plane.role_change_seq += 1;
+        let number = plane.role_change_seq;
+        plane.running_change = Some(number);
+        match change {
             RoleChange::Follow { epoch, .. } => {
                 let before = self.procs[proc].plane.role;
                 self.procs[proc].plane.former_epoch = before.master.then_some(before.epoch);
@@ -255,30 +255,30 @@ impl World {
             }
             RoleChange::BecomeMaster { epoch } => {
                 let me = self.member(proc);
-                let us = LinkMember { node: me.node, incarnation: me.incarnation, epoch };
-                self.procs[proc].plane.us = Some(us);
+                let identity = LinkMember { node: me.node, incarnation: me.incarnation, epoch };
+                self.procs[proc].plane.identity = Some(identity);
             }
             RoleChange::Detach | RoleChange::Halt(_) => {}
         }
-        let most = if self.random.chance(self.faults.stall * 10) { 80 * MS } else { 2 * MS };
-        let after = 50 + self.random.below(most);
-        self.due(after, proc, Event::RoleChangeDone(number));
+        let delay_max = if self.random.chance(self.faults.stall * 10) { 80 * MS } else { 2 * MS };
+        let after = 50 + self.random.below(delay_max);
+        self.schedule_local(after, proc, Event::RoleChangeDone(number));
     }
 
     pub(super) fn role_change_done(&mut self, proc: Proc, number: u64) {
-        assert_eq!(self.procs[proc].plane.busy, Some(number), "role changes complete in order");
-        self.procs[proc].plane.busy = None;
-        let order = self.procs[proc].plane.role_changes.pop_front().expect("it was under way");
+        assert_eq!(self.procs[proc].plane.running_change, Some(number), "role changes complete in order");
+        self.procs[proc].plane.running_change = None;
+        let change = self.procs[proc].plane.role_changes.pop_front().expect("a role change is in progress");
         self.trace_line(|world| {
-            format!("{} carries out {}", world.name(proc), world.describe_role_change(&order))
+            format!("{} carries out {}", world.name(proc), world.describe_role_change(&change))
         });
-        match order {
+        match change {
             RoleChange::Follow { epoch, master, proc: to } => {
                 let me = self.member(proc);
                 self.disconnect_replicas(proc);
                 self.drop_link(proc);
                 let plane = &mut self.procs[proc].plane;
-                plane.us = Some(LinkMember { node: me.node, incarnation: me.incarnation, epoch });
+                plane.identity = Some(LinkMember { node: me.node, incarnation: me.incarnation, epoch });
                 plane.following = true;
                 plane.follow = Some(Follow { epoch, master, proc: to });
                 plane.retry_at = 0;
@@ -295,7 +295,7 @@ impl World {
                 self.set_role(proc, true, epoch);
             }
             RoleChange::Detach => {
-                self.procs[proc].plane.us = None;
+                self.procs[proc].plane.identity = None;
                 self.end_following(proc);
                 self.disconnect_replicas(proc);
                 self.set_role(proc, true, Epoch(0));
@@ -373,7 +373,7 @@ impl World {
         let introduction = HandshakeParams {
             listening_port: 1,
             member: Some((member(me), member(follow.master))),
-            resume: Some(self.procs[proc].plane.log.resume()),
+            resume: Some(self.procs[proc].plane.log.resume_position()),
             ..HandshakeParams::default()
         };
         let mut out = Vec::new();
@@ -387,7 +387,7 @@ impl World {
             last_received: self.now,
         });
         let session =
-            Session { replica: proc, peer: Peer::default(), online: None, last_received: self.now };
+            Session { replica: proc, peer: Peer::default(), writes_sent: None, last_received: self.now };
         self.procs[follow.proc].plane.sessions.insert(conn, session);
         self.send_on(conn, proc, follow.proc, Event::LinkMessage(conn, LinkMessage::Commands(out)));
     }
@@ -423,8 +423,8 @@ impl World {
         match message {
             LinkMessage::Commands(bytes) => self.handle_handshake(proc, conn, bytes),
             LinkMessage::Lines(lines) => self.on_lines(proc, conn, &lines),
-            LinkMessage::Sending(part, whole) => self.send_copy(proc, conn, part, whole),
-            LinkMessage::Copy(part, whole) => self.on_copy(proc, part, &whole),
+            LinkMessage::Sending(part, snapshot) => self.send_copy(proc, conn, part, snapshot),
+            LinkMessage::Copy(part, snapshot) => self.on_copy(proc, part, &snapshot),
             LinkMessage::Data(from, writes) => {
                 let plane = &mut self.procs[proc].plane;
                 assert_eq!(plane.history.len(), from, "a link has no gaps");
@@ -472,16 +472,16 @@ impl World {
     }
 
     fn resume_partial_sync(&mut self, proc: Proc, epoch: Epoch, id: Option<ReplId>) {
-        let before = self.procs[proc].plane.log.resume().id;
+        let before = self.procs[proc].plane.log.resume_position().id;
         if let Some(id) = id.filter(|id| *id != before) {
             self.procs[proc].plane.log.adopt(id);
             self.disconnect_replicas(proc);
         }
-        self.checker.partial += 1;
+        self.checker.partial_syncs += 1;
         self.link_up(proc, epoch);
     }
 
-    fn on_copy(&mut self, proc: Proc, part: u32, whole: &Arc<History>) {
+    fn on_copy(&mut self, proc: Proc, part: u32, snapshot: &Arc<History>) {
         let plane = &mut self.procs[proc].plane;
         let Some(ReplicaLink { state: LinkState::Syncing { id, offset }, epoch, .. }) = &plane.link
         else {
@@ -491,11 +491,11 @@ impl World {
             return;
         }
         let (id, offset, epoch) = (*id, *offset, *epoch);
-        assert_eq!(whole.offset(), offset, "the snapshot matches the announced offset");
-        plane.history = History::clone(whole);
+        assert_eq!(snapshot.offset(), offset, "the snapshot matches the announced offset");
+        plane.history = History::clone(snapshot);
         plane.log.restart(id, offset, Some(0));
         self.disconnect_replicas(proc);
-        self.checker.full += 1;
+        self.checker.full_syncs += 1;
         self.link_up(proc, epoch);
     }
 
@@ -528,7 +528,7 @@ impl World {
         {
             // A planted bug acknowledges on behalf of another node.
             let after = self.random.below(MS);
-            self.due(after, to, Event::Node(NodeEvent::LeaseAck(ack)));
+            self.schedule_local(after, to, Event::Node(NodeEvent::LeaseAck(ack)));
         }
     }
 
@@ -586,14 +586,14 @@ impl World {
             at = end;
             let args = Args::new(&bytes, &spans);
             let plane = &mut self.procs[proc].plane;
-            let mut us = plane.us;
-            if let (true, Some(us)) = (planted(Plant::StaleEpochLink), &mut us) {
-                us.epoch = announced_epoch(args).unwrap_or(us.epoch);
+            let mut identity = plane.identity;
+            if let (true, Some(identity)) = (planted(Plant::StaleEpochLink), &mut identity) {
+                identity.epoch = announced_epoch(args).unwrap_or(identity.epoch);
             }
             let Some(session) = plane.sessions.get_mut(&conn) else { return };
             match &args[0] {
                 b"PING" => lines.push("+PONG".to_owned()),
-                b"REPLCONF" => match session.peer.on_replconf(args.from(1), us.as_ref()) {
+                b"REPLCONF" => match session.peer.on_replconf(args.from(1), identity.as_ref()) {
                     Replconf::Reply(line) => lines.push(line),
                     other => panic!("{other:?} in a handshake"),
                 },
@@ -615,7 +615,7 @@ impl World {
         let plane = &self.procs[proc].plane;
         let session = &plane.sessions[&conn];
         let to = session.replica;
-        let ours = plane.us.map(|us| us.epoch);
+        let ours = plane.identity.map(|identity| identity.epoch);
         let in_sync = plane.link.as_ref().is_some_and(|link| matches!(link.state, LinkState::Up));
         let stale = session.peer.member.is_some_and(|member| ours != Some(member.epoch));
         let refusal = if plane.following && !in_sync {
@@ -644,31 +644,31 @@ impl World {
         }
         let plane = &self.procs[proc].plane;
         let attached = resume.filter(|from| {
-            let blind = planted(Plant::OffsetOnlyResync) && from.next <= plane.log.end();
-            blind || plane.log.attach(*from).is_some()
+            let by_offset_only = planted(Plant::OffsetOnlyResync) && from.next <= plane.log.end();
+            by_offset_only || plane.log.attach(*from).is_some()
         });
-        let id = plane.log.resume().id;
+        let id = plane.log.resume_position().id;
         let lines = match attached {
             Some(from) => {
                 self.check_prefix(proc, to, from);
                 let session = self.session(proc, conn);
-                session.online = Some((from.next.0 / WRITE_BYTES) as usize);
+                session.writes_sent = Some((from.next.0 / WRITE_BYTES) as usize);
                 vec![format!("+CONTINUE {id}")]
             }
             None => {
-                let whole = Arc::new(plane.history.clone());
+                let snapshot = Arc::new(plane.history.clone());
                 let offset = plane.log.end();
-                let sending = Event::LinkMessage(conn, LinkMessage::Sending(1, whole));
-                self.due(MS, proc, sending);
+                let sending = Event::LinkMessage(conn, LinkMessage::Sending(1, snapshot));
+                self.schedule_local(MS, proc, sending);
                 vec![format!("+FULLRESYNC {id} {offset}"), "$8".to_owned()]
             }
         };
         self.send_on(conn, proc, to, Event::LinkMessage(conn, LinkMessage::Lines(lines)));
-        self.pump(proc);
+        self.feed_replicas(proc);
     }
 
     fn session(&mut self, proc: Proc, conn: ConnId) -> &mut Session {
-        self.procs[proc].plane.sessions.get_mut(&conn).expect("the link is there")
+        self.procs[proc].plane.sessions.get_mut(&conn).expect("the session exists")
     }
 
     fn check_prefix(&mut self, master: Proc, replica: Proc, from: Resume) {
@@ -684,39 +684,39 @@ impl World {
         }
     }
 
-    fn send_copy(&mut self, proc: Proc, conn: ConnId, part: u32, whole: Arc<History>) {
+    fn send_copy(&mut self, proc: Proc, conn: ConnId, part: u32, snapshot: Arc<History>) {
         let to = self.session(proc, conn).replica;
-        let copy = LinkMessage::Copy(part, whole.clone());
+        let copy = LinkMessage::Copy(part, snapshot.clone());
         self.send_on(conn, proc, to, Event::LinkMessage(conn, copy));
         if part < COPY_PARTS {
             let after = MS + self.random.below(60 * MS);
-            self.due(after, proc, Event::LinkMessage(conn, LinkMessage::Sending(part + 1, whole)));
+            self.schedule_local(after, proc, Event::LinkMessage(conn, LinkMessage::Sending(part + 1, snapshot)));
         } else {
-            self.session(proc, conn).online = Some(whole.len());
-            self.pump(proc);
+            self.session(proc, conn).writes_sent = Some(snapshot.len());
+            self.feed_replicas(proc);
         }
     }
 
     /// Sends new writes to every replica.
-    pub(super) fn pump(&mut self, proc: Proc) {
+    pub(super) fn feed_replicas(&mut self, proc: Proc) {
         let plane = &mut self.procs[proc].plane;
         let len = plane.history.len();
         let mut out = Vec::new();
         for (&conn, session) in &mut plane.sessions {
-            if let Some(sent) = session.online.filter(|sent| *sent < len) {
-                session.online = Some(len);
+            if let Some(sent) = session.writes_sent.filter(|sent| *sent < len) {
+                session.writes_sent = Some(len);
                 out.push((conn, session.replica, sent));
             }
         }
         for (conn, to, sent) in out {
-            let writes = self.procs[proc].plane.history.from(sent).to_vec();
+            let writes = self.procs[proc].plane.history.writes_from(sent).to_vec();
             self.send_on(conn, proc, to, Event::LinkMessage(conn, LinkMessage::Data(sent, writes)));
         }
     }
 
     pub(super) fn ping_replicas(&mut self, proc: Proc, ping: LeasePing) {
         let of_epoch = |session: &&Session| {
-            session.online.is_some()
+            session.writes_sent.is_some()
                 && session.peer.member.is_some_and(|member| member.epoch == ping.epoch)
         };
         let sessions = self.procs[proc].plane.sessions.iter();
@@ -747,7 +747,7 @@ impl World {
     /// A master executes a write.
     pub(super) fn execute_write(&mut self, proc: Proc, write: Write) {
         self.procs[proc].plane.push(write);
-        self.pump(proc);
+        self.feed_replicas(proc);
     }
 
     /// Closes a master's links to one replica (for scenarios).

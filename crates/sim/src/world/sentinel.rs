@@ -13,22 +13,22 @@ impl World {
         let config = SentinelConfig {
             id: SentinelId(proc as u64),
             revoked: self.procs[proc].disk.revoked.clone(),
-            reached: MasterOffsets::new(),
-            topology: self.group.on_disk(proc, behind),
+            master_offsets: MasterOffsets::new(),
+            topology: self.group.recover_topology(proc, behind),
             log_end: 0,
         };
-        SentinelMachine::new(self.local(proc), config)
+        SentinelMachine::new(self.local_time(proc), config)
     }
 
     pub(super) fn step_sentinel(&mut self, proc: Proc, event: SentinelEvent) {
-        let now = self.local(proc);
+        let now = self.local_time(proc);
         let mut effects = Vec::new();
-        let begun = self.meter.as_ref().map(Meter::now);
+        let started = self.meter.as_ref().map(Meter::now);
         if let Some(Machine::Sentinel(machine)) = &mut self.procs[proc].machine {
             machine.step(now, event, &mut effects);
         }
-        if let (Some(meter), Some(begun)) = (&mut self.meter, begun) {
-            meter.spent(proc, begun);
+        if let (Some(meter), Some(started)) = (&mut self.meter, started) {
+            meter.record_cpu_time(proc, started);
         }
         for effect in effects {
             self.perform_sentinel(proc, effect);
@@ -60,7 +60,7 @@ impl World {
                 let reached = self.can_connect(proc, to);
                 let after = MS + self.random.below(20 * MS);
                 let event = Event::Sentinel(SentinelEvent::Probed(node, reached));
-                self.due(after, proc, event);
+                self.schedule_local(after, proc, event);
             }
             SentinelEffect::Publish { channel, message } => {
                 if proc == 0 {

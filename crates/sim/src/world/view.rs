@@ -8,7 +8,7 @@ use super::{Event, MS, Machine, Proc, World};
 use crate::history::Mark;
 
 impl World {
-    pub(crate) fn announce(&mut self, text: &str) {
+    pub(crate) fn trace_text(&mut self, text: &str) {
         self.trace_line(|_| text.to_owned());
     }
 
@@ -29,29 +29,29 @@ impl World {
     }
 
     /// The node's current incarnation.
-    pub(crate) fn run_of(&self, node: Proc) -> slotward_topology::Member {
+    pub(crate) fn member_of(&self, node: Proc) -> slotward_topology::Member {
         self.member(node)
     }
 
     /// The shard's master according to the topology.
-    pub(crate) fn appointed(&self, shard: usize) -> Proc {
-        let shard = self.topology().shard_named(&World::group_name(shard)).expect("it has formed");
+    pub(crate) fn topology_master(&self, shard: usize) -> Proc {
+        let shard = self.topology().shard_named(&World::group_name(shard)).expect("the shard has formed");
         self.proc_of(shard.master.node)
     }
 
-    /// Whether this run of the node may be promoted.
-    pub(crate) fn in_set(&self, node: Proc) -> bool {
+    /// Whether the node's current incarnation is in the in-sync set.
+    pub(crate) fn is_in_sync(&self, node: Proc) -> bool {
         let shard = World::group_name(self.shard_index(node));
         let shard = self.topology().shard_named(&shard);
         shard.is_some_and(|shard| shard.in_sync.members.contains(&self.member(node)))
     }
 
-    /// Whether its replication link is up.
+    /// Whether the node's replication link is up.
     pub(crate) fn is_linked(&self, node: Proc) -> bool {
         self.procs[node].plane.is_linked()
     }
 
-    /// Whether it is in a full sync.
+    /// Whether the node is in a full sync.
     pub(crate) fn is_syncing(&self, node: Proc) -> bool {
         self.procs[node].plane.is_syncing()
     }
@@ -63,7 +63,7 @@ impl World {
 
     /// The node that accepts writes of the shard now.
     pub fn master(&self, shard: usize) -> Option<Proc> {
-        self.shard_nodes(shard).find(|&node| self.usable(node) && self.holds_lease(node))
+        self.shard_nodes(shard).find(|&node| self.is_running(node) && self.holds_lease(node))
     }
 
     /// Whether every shard has one master with all replicas in sync, and no promise or revocation
@@ -87,7 +87,7 @@ impl World {
                 && plane.history.is_prefix_of(history)
         };
         shard.in_sync.members.len() == self.shard_nodes(index).len()
-            && self.shard_nodes(index).all(|node| self.usable(node) && settled(node))
+            && self.shard_nodes(index).all(|node| self.is_running(node) && settled(node))
             && self.shard_nodes(index).filter(|&node| node != master).all(follows)
     }
 
@@ -118,12 +118,12 @@ impl World {
         let mut text = format!("leader {}\n", self.name(self.group.leader));
         for shard in self.topology().shards.values() {
             let set: Vec<String> =
-                shard.in_sync.members.iter().map(|m| self.run_name(*m)).collect();
+                shard.in_sync.members.iter().map(|m| self.member_name(*m)).collect();
             text.push_str(&format!(
                 "{}: epoch {} master {} set {} (version {}) {:?}\n",
                 shard.name,
                 shard.epoch,
-                self.run_name(shard.master),
+                self.member_name(shard.master),
                 set.join(" "),
                 shard.in_sync.version,
                 shard.phase,
@@ -156,36 +156,36 @@ impl World {
         text
     }
 
-    fn run_name(&self, member: slotward_topology::Member) -> String {
+    fn member_name(&self, member: slotward_topology::Member) -> String {
         format!("{}#{}", self.name(self.proc_of(member.node)), member.incarnation.0)
     }
 
     pub(super) fn describe_entry(&self, entry: &Entry) -> String {
         match entry {
-            Entry::Register(new) => format!("{} registers", self.run_name(new.member)),
+            Entry::Register(new) => format!("{} registers", self.member_name(new.member)),
             Entry::Serve { shard, epoch, by } => {
-                format!("shard {shard} begins to serve, {} in epoch {epoch}", self.run_name(*by))
+                format!("shard {shard} begins to serve, {} in epoch {epoch}", self.member_name(*by))
             }
             Entry::SetInSync { shard, epoch, version, by, members } => {
-                let names: Vec<String> = members.iter().map(|m| self.run_name(*m)).collect();
+                let names: Vec<String> = members.iter().map(|m| self.member_name(*m)).collect();
                 format!(
                     "{} sets the in-sync set of shard {shard}, epoch {epoch}, version {version}: {}",
-                    self.run_name(*by),
+                    self.member_name(*by),
                     names.join(" ")
                 )
             }
             Entry::Promote { shard, epoch, to, basis, .. } => format!(
                 "{} becomes master of shard {shard} after epoch {epoch}: {basis:?}",
-                self.run_name(*to)
+                self.member_name(*to)
             ),
             other => format!("{other:?}"),
         }
     }
 
-    pub(super) fn describe_role_change(&self, order: &RoleChange) -> String {
-        match order {
+    pub(super) fn describe_role_change(&self, change: &RoleChange) -> String {
+        match change {
             RoleChange::Follow { epoch, master, .. } => {
-                format!("'follow {} in epoch {epoch}'", self.run_name(*master))
+                format!("'follow {} in epoch {epoch}'", self.member_name(*master))
             }
             RoleChange::BecomeMaster { epoch } => format!("'become master in epoch {epoch}'"),
             RoleChange::Detach => "'detach'".to_owned(),
@@ -200,7 +200,7 @@ impl World {
             Event::Written(_) => format!("{me} completes a disk write"),
             Event::ToSentinel(_, ToSentinel::Prepared(p)) => format!(
                 "{me} receives: {} has promised epoch {}, is at {} of epoch {}{}",
-                self.run_name(p.from),
+                self.member_name(p.from),
                 p.epoch,
                 p.history.offset,
                 p.history.epoch,

@@ -47,11 +47,11 @@ impl<'a> Follower<'a> {
             copier,
             queue,
             log_bytes_max: SEGMENT_BYTES_MAX
-                .min(QUEUE_BYTES_MAX / 8 / queue.state.lock().pieces.len()),
+                .min(QUEUE_BYTES_MAX / 8 / queue.state.lock().segments.len()),
             loss_detector: LossDetector::new(second),
             claim: None,
             second,
-            closed: second,
+            closed_until: second,
             number: 1,
             segment: LogSegment {
                 from: point.offset.0,
@@ -67,15 +67,15 @@ impl<'a> Follower<'a> {
         Follower {
             link,
             parser,
-            received: Resume { id: point.history, next: point.offset },
+            received: Resume { id: point.repl_id, next: point.offset },
             segmenter,
         }
     }
 
-    /// Runs until the chain ends. `ahead` holds bytes already received.
-    pub(in crate::backup) fn run(mut self, ahead: Vec<u8>) {
-        if let Err(error) = self.follow(ahead) {
-            self.segmenter.queue.end_at(self.segmenter.closed, Some(error));
+    /// Runs until the chain ends. `buffered` holds bytes already received.
+    pub(in crate::backup) fn run(mut self, buffered: Vec<u8>) {
+        if let Err(error) = self.follow(buffered) {
+            self.segmenter.queue.end_at(self.segmenter.closed_until, Some(error));
         }
     }
 
@@ -88,7 +88,7 @@ impl<'a> Follower<'a> {
             while let Some(unit) = self.parser.next_unit()? {
                 self.segmenter.add(&unit)?;
             }
-            if self.segmenter.second >= queue.last() {
+            if self.segmenter.second >= queue.end_second() {
                 return self.segmenter.finish();
             }
             if !std::mem::take(&mut bytes).is_empty() {
@@ -112,7 +112,7 @@ impl<'a> Follower<'a> {
         let (Segmenter { copier, queue, .. }, started) = (&self.segmenter, Instant::now());
         let (shard, mut failed_at) = (copier.index + 1, started);
         loop {
-            let is_over = started.elapsed() > RECONNECT_TIMEOUT
+            let must_give_up = started.elapsed() > RECONNECT_TIMEOUT
                 || queue.is_ending()
                 || copier.cancelled.load(Ordering::Relaxed);
             match self.resume() {
@@ -123,11 +123,11 @@ impl<'a> Follower<'a> {
                 Ok(Some(_)) => bail!(
                     "the log of shard {shard} does not continue where the backup ends (repl-backlog-size)"
                 ),
-                Ok(None) if is_over || failed_at.elapsed() > SEARCH_TIMEOUT => {
+                Ok(None) if must_give_up || failed_at.elapsed() > SEARCH_TIMEOUT => {
                     bail!("no node continues the log of shard {shard}")
                 }
                 Ok(None) => {}
-                Err(error) if is_over => return Err(error),
+                Err(error) if must_give_up => return Err(error),
                 Err(_) => failed_at = Instant::now(),
             }
             std::thread::sleep(Duration::from_millis(200));
@@ -137,7 +137,7 @@ impl<'a> Follower<'a> {
     /// Returns `None` if all masters reply but none has the history received so far.
     fn resume(&self) -> anyhow::Result<Option<(NodeStream, SyncGrant)>> {
         let Copier { access, cancelled: given_up, .. } = self.segmenter.copier;
-        let continues = |address: &str| {
+        let has_history = |address: &str| {
             let info = access.connect(address)?.text(&["INFO", "replication"])?;
             let offset = field(&info, "master_repl_offset").and_then(|text| text.parse().ok());
             anyhow::Ok(
@@ -148,14 +148,14 @@ impl<'a> Follower<'a> {
         let (shards, mut outcome) =
             (self.segmenter.queue.state.lock().topology.shards.clone(), Ok(None));
         for shard in shards {
-            match continues(&shard.master) {
+            match has_history(&shard.master) {
                 Ok(true) => {
                     let open =
                         |node: &str| NodeStream::open(access, node, Some(self.received), given_up);
                     let replica = access.best_source(&shard);
                     // A replica that has just restarted has no backlog.
                     if replica != shard.master
-                        && continues(&replica).unwrap_or(false)
+                        && has_history(&replica).unwrap_or(false)
                         && let Ok(link @ (_, SyncGrant::Continue { .. })) = open(&replica)
                     {
                         return Ok(Some(link));
@@ -177,10 +177,10 @@ struct Segmenter<'a> {
     log_bytes_max: usize,
     loss_detector: LossDetector,
     claim: Option<Claim>,
-    /// The last second that the log has marked.
+    /// The last timestamp seen in the log, in seconds.
     second: i64,
     /// The second at which the previous segment ends.
-    closed: i64,
+    closed_until: i64,
     number: u32,
     segment: LogSegment,
     log: Vec<u8>,
@@ -192,11 +192,11 @@ impl Segmenter<'_> {
     fn add(&mut self, unit: &Unit<'_>) -> anyhow::Result<()> {
         self.append(unit.bytes()).context("cannot write the log")?;
         self.segment.to = unit.end.0;
-        self.has_commands |= !unit.is_signal;
+        self.has_commands |= !unit.is_control;
         if !self.is_moved_slot_cleanup(unit) {
             self.loss_detector.observe(unit);
         }
-        if let Some(new) = Claim::of(unit, self.second)
+        if let Some(new) = Claim::from_unit(unit, self.second)
             && self
                 .claim
                 .as_ref()
@@ -204,9 +204,9 @@ impl Segmenter<'_> {
         {
             self.segment.claims.push(self.claim.insert(new).clone());
         }
-        if let Some(second) = unit.second {
+        if let Some(second) = unit.timestamp_s {
             self.second = self.second.max(second);
-            self.queue.state.lock().claiming[self.copier.index] = Some(self.claim.is_some());
+            self.queue.state.lock().reports_slots[self.copier.index] = Some(self.claim.is_some());
         }
         // The clock may have crossed several segment boundaries at once.
         while self.second >= self.next_end() {
@@ -216,7 +216,7 @@ impl Segmenter<'_> {
     }
 
     fn next_end(&self) -> i64 {
-        self.queue.first + i64::from(self.number - 1) * self.queue.period
+        self.queue.first_end + i64::from(self.number - 1) * self.queue.period
     }
 
     /// Whether `unit` deletes keys that another shard now owns, which is not data loss.
@@ -256,11 +256,11 @@ impl Segmenter<'_> {
             if std::mem::take(&mut self.has_commands) { self.log.clone() } else { Vec::new() };
         self.log.clear();
         self.queue.push(self.copier.index, PendingSegment { until, segment, log });
-        (self.closed, self.number) = (until, self.number + 1);
+        (self.closed_until, self.number) = (until, self.number + 1);
         self.queue.check_capacity()
     }
 
     fn finish(&mut self) -> anyhow::Result<()> {
-        if self.closed < self.queue.last() { self.close(self.second) } else { Ok(()) }
+        if self.closed_until < self.queue.end_second() { self.close(self.second) } else { Ok(()) }
     }
 }

@@ -1,7 +1,7 @@
 //! `backup --follow`: turns the shards' logs into increments.
 //!
 //! ```text
-//! a follower for each shard ── pieces of its log ──►┐
+//! a follower for each shard ── its log segments ───►┐
 //! the monitor ── verified seconds, changed state ──►┴ Queue ──► the uploader
 //! ```
 //!
@@ -33,7 +33,7 @@ const QUEUE_BYTES_MAX: usize = 512 << 20;
 struct PendingSegment {
     until: i64,
     segment: LogSegment,
-    /// Its log, unless that is in the store already or has no commands.
+    /// The segment's log, unless that is in the store already or has no commands.
     log: Vec<u8>,
 }
 
@@ -46,7 +46,7 @@ impl PendingSegment {
 /// State shared by the threads.
 pub(super) struct Queue {
     /// The first increment ends at this second.
-    first: i64,
+    first_end: i64,
     period: i64,
     /// How far the masters' clocks are ahead of ours.
     clock_offset_ms: i64,
@@ -54,16 +54,16 @@ pub(super) struct Queue {
 }
 
 struct State {
-    pieces: Vec<VecDeque<PendingSegment>>,
+    segments: Vec<VecDeque<PendingSegment>>,
     changes: VecDeque<(i64, Kind, Vec<u8>)>,
     bytes: usize,
-    /// Whether each shard's log reports its slots, once that is known. Those of version 0.2 do not.
-    claiming: Vec<Option<bool>>,
+    /// Whether each shard's log reports its slots, if known. Version 0.2 logs do not.
+    reports_slots: Vec<Option<bool>>,
     topology: Topology,
     /// Before this second, the followed shards held all data.
-    verified: i64,
+    verified_until: i64,
     /// The second at which the chain ends, and why.
-    last: i64,
+    end_second: i64,
     failure: Option<anyhow::Error>,
 }
 
@@ -71,17 +71,17 @@ impl Queue {
     pub(super) fn new(cut: &Cut, topology: &Topology, period: u32) -> Queue {
         let clock_ms = cut.points.iter().map(|point| point.clock_ms).max().unwrap_or_default();
         let state = State {
-            pieces: cut.points.iter().map(|_| VecDeque::new()).collect(),
+            segments: cut.points.iter().map(|_| VecDeque::new()).collect(),
             changes: VecDeque::new(),
             bytes: 0,
-            claiming: vec![None; cut.points.len()],
+            reports_slots: vec![None; cut.points.len()],
             topology: topology.clone(),
-            verified: clock_ms / 1000,
-            last: i64::MAX,
+            verified_until: clock_ms / 1000,
+            end_second: i64::MAX,
             failure: None,
         };
         Queue {
-            first: clock_ms / 1000 + i64::from(period.max(2)),
+            first_end: clock_ms / 1000 + i64::from(period.max(2)),
             period: period.into(),
             clock_offset_ms: clock_ms - cut.at.as_millisecond() - cut.paused.as_millis() as i64,
             state: Mutex::new(state),
@@ -93,27 +93,27 @@ impl Queue {
         Timestamp::now().as_millisecond() + self.clock_offset_ms
     }
 
-    fn last(&self) -> i64 {
-        self.state.lock().last
+    fn end_second(&self) -> i64 {
+        self.state.lock().end_second
     }
 
     fn is_ending(&self) -> bool {
-        self.last() != i64::MAX
+        self.end_second() != i64::MAX
     }
 
     /// Ends the chain at this second, or earlier.
     fn end_at(&self, second: i64, failure: Option<anyhow::Error>) {
         let mut state = self.state.lock();
-        if second < state.last {
-            state.last = second;
+        if second < state.end_second {
+            state.end_second = second;
             state.failure = state.failure.take().or(failure);
         }
     }
 
-    fn push(&self, shard: usize, piece: PendingSegment) {
+    fn push(&self, shard: usize, segment: PendingSegment) {
         let mut state = self.state.lock();
-        state.bytes += piece.memory();
-        state.pieces[shard].push_back(piece);
+        state.bytes += segment.memory();
+        state.segments[shard].push_back(segment);
     }
 
     fn check_capacity(&self) -> anyhow::Result<()> {

@@ -36,19 +36,19 @@ pub(in crate::backup) struct Monitor<'a> {
     pool: Pool<'a>,
     state: State,
     /// The replication ids of the followed shards.
-    histories: BTreeSet<String>,
+    repl_ids: BTreeSet<String>,
     slots: Vec<Vec<(u16, u16)>>,
 }
 
 impl<'a> Monitor<'a> {
     pub(in crate::backup) fn new(access: &'a Access, cut: &Cut, state: State) -> Monitor<'a> {
-        let histories = cut.points.iter().map(|point| point.history.to_string()).collect();
+        let repl_ids = cut.points.iter().map(|point| point.repl_id.to_string()).collect();
         let slots = cut.claims.iter().map(|claim| claim.owned.ranges().to_vec()).collect();
-        Monitor { pool: Pool::new(access), state, histories, slots }
+        Monitor { pool: Pool::new(access), state, repl_ids, slots }
     }
 
     pub(in crate::backup) fn run(mut self, queue: &Queue, cancelled: &AtomicBool) {
-        let (mut succeeded, mut warned) = (Instant::now(), None);
+        let (mut last_success, mut warned) = (Instant::now(), None);
         let wait_until = |ms: i64| {
             thread::sleep(Duration::from_millis((ms - queue.now_ms()).clamp(0, 1000) as u64))
         };
@@ -58,24 +58,24 @@ impl<'a> Monitor<'a> {
             let polled = self.poll_state(queue);
             wait_until(second_ms + 5);
             let outcome = self.verify(queue).and_then(|second| polled.map(|()| second));
-            let is_late = succeeded.elapsed() > MARKS_TIMEOUT;
+            let is_late = last_success.elapsed() > MARKS_TIMEOUT;
             let error = match outcome {
                 Ok(_) if is_late => anyhow!("the masters may not have marked every second"),
                 Ok(second) => {
-                    (queue.state.lock().verified, succeeded) = (second, Instant::now());
-                    if second > queue.last() { return } else { continue }
+                    (queue.state.lock().verified_until, last_success) = (second, Instant::now());
+                    if second > queue.end_second() { return } else { continue }
                 }
                 Err(error) if is_late || error.is::<CoverageLost>() || queue.is_ending() => error,
                 Err(error) => {
-                    if succeeded.elapsed() > WARN_AFTER
-                        && warned.replace(succeeded) != Some(succeeded)
+                    if last_success.elapsed() > WARN_AFTER
+                        && warned.replace(last_success) != Some(last_success)
                     {
                         crate::backup::warn(&format!("{error:#}; retrying"));
                     }
                     continue;
                 }
             };
-            let verified = queue.state.lock().verified;
+            let verified = queue.state.lock().verified_until;
             return queue.end_at(verified, Some(error));
         }
     }
@@ -114,7 +114,7 @@ impl<'a> Monitor<'a> {
             CoverageLost("a master has left the cluster".to_owned())
         );
         if !self.has_same_slots(&topology) {
-            let claiming = &queue.state.lock().claiming;
+            let claiming = &queue.state.lock().reports_slots;
             let why = "slots have moved, and a shard's log does not report its slots";
             ensure!(!claiming.contains(&Some(false)), CoverageLost(why.to_owned()));
             // A follower that still copies its snapshot has seen no mark yet, so this is retried.
@@ -127,8 +127,8 @@ impl<'a> Monitor<'a> {
     fn verify_master(&mut self, master: &str, has_slots: bool) -> anyhow::Result<Option<i64>> {
         let info =
             self.pool.with(master, |client| client.text(&["INFO", "replication", "keyspace"]))?;
-        if replication_ids(&info).any(|id| self.histories.contains(id)) {
-            self.histories.extend(replication_ids(&info).take(1).map(str::to_owned));
+        if replication_ids(&info).any(|id| self.repl_ids.contains(id)) {
+            self.repl_ids.extend(replication_ids(&info).take(1).map(str::to_owned));
             return Ok(Some(self.pool.with(master, request_marks)?));
         }
         ensure!(

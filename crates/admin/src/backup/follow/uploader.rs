@@ -44,20 +44,20 @@ impl<'a> Uploader<'a> {
 
     /// Runs until the chain ends. Returns `Ok` if the stop was requested and nothing is missing.
     pub(in crate::backup) fn run(mut self) -> anyhow::Result<()> {
-        let mut progressed = Instant::now();
-        while self.until < self.queue.last() {
+        let mut last_progress = Instant::now();
+        while self.until < self.queue.end_second() {
             if !self.queue.is_ending() {
-                progressed = Instant::now();
+                last_progress = Instant::now();
             }
             if stop::is_requested() {
                 self.queue.end_at((self.queue.now_ms() + 500) / 1000 + 1, None);
             }
-            if let Some((until, pieces)) = self.next() {
-                self.upload(until, pieces)?;
-                progressed = Instant::now();
+            if let Some((until, segments)) = self.next_segments() {
+                self.upload(until, segments)?;
+                last_progress = Instant::now();
             } else {
                 ensure!(
-                    progressed.elapsed() < END_TIMEOUT,
+                    last_progress.elapsed() < END_TIMEOUT,
                     "timed out waiting for a shard's log: the last seconds are missing"
                 );
                 thread::sleep(POLL_INTERVAL);
@@ -68,28 +68,28 @@ impl<'a> Uploader<'a> {
     }
 
     /// Returns the next increment's segments, once every shard has one and its end is verified.
-    fn next(&self) -> Option<(i64, Vec<PendingSegment>)> {
+    fn next_segments(&self) -> Option<(i64, Vec<PendingSegment>)> {
         let mut state = self.queue.state.lock();
         let until = state
-            .pieces
+            .segments
             .iter()
-            .try_fold(state.last, |until, pieces| Some(until.min(pieces.front()?.until)))?;
-        if until > state.verified || until <= self.until {
+            .try_fold(state.end_second, |until, segments| Some(until.min(segments.front()?.until)))?;
+        if until > state.verified_until || until <= self.until {
             return None;
         }
-        let pieces: Vec<PendingSegment> =
-            state.pieces.iter_mut().filter_map(std::collections::VecDeque::pop_front).collect();
-        state.bytes -= pieces.iter().map(PendingSegment::memory).sum::<usize>();
-        Some((until, pieces))
+        let segments: Vec<PendingSegment> =
+            state.segments.iter_mut().filter_map(std::collections::VecDeque::pop_front).collect();
+        state.bytes -= segments.iter().map(PendingSegment::memory).sum::<usize>();
+        Some((until, segments))
     }
 
-    fn upload(&mut self, until: i64, mut pieces: Vec<PendingSegment>) -> anyhow::Result<()> {
+    fn upload(&mut self, until: i64, mut segments: Vec<PendingSegment>) -> anyhow::Result<()> {
         let (archive, number) = (self.archive, self.head.number + 1);
-        Self::retry(|| upload_logs(archive, number, &mut pieces))?;
+        Self::retry(|| upload_logs(archive, number, &mut segments))?;
         let increment = Increment {
             format: FORMAT,
             until,
-            shards: pieces.into_iter().map(|piece| piece.segment).collect(),
+            shards: segments.into_iter().map(|shard| shard.segment).collect(),
             functions: None,
             changes: self.upload_changes(number, until)?,
             previous: self.head.checksum.clone(),
@@ -134,10 +134,10 @@ impl<'a> Uploader<'a> {
     /// the uploads.
     fn announce(&mut self) {
         let state = self.queue.state.lock();
-        if state.pieces[0].is_empty() || self.until >= state.last {
+        if state.segments[0].is_empty() || self.until >= state.end_second {
             let topology = state.topology.clone();
             drop(state);
-            self.pool.announce(&topology, self.until);
+            self.pool.report_backup_time(&topology, self.until);
         }
     }
 
@@ -170,18 +170,18 @@ impl<'a> Uploader<'a> {
 fn upload_logs(
     archive: Archive<'_>,
     number: u32,
-    pieces: &mut [PendingSegment],
+    segments: &mut [PendingSegment],
 ) -> anyhow::Result<()> {
-    let upload = move |index: usize, piece: &mut PendingSegment| {
-        piece.segment.log =
-            Some(archive.put(&shard_file(Some(number), index, "aof"), &piece.log, false)?);
-        piece.log = Vec::new();
+    let upload = move |index: usize, shard: &mut PendingSegment| {
+        shard.segment.log =
+            Some(archive.put(&shard_file(Some(number), index, "aof"), &shard.log, false)?);
+        shard.log = Vec::new();
         anyhow::Ok(())
     };
     thread::scope(|scope| {
-        let pending = pieces.iter_mut().enumerate().filter(|(_, piece)| !piece.log.is_empty());
+        let pending = segments.iter_mut().enumerate().filter(|(_, shard)| !shard.log.is_empty());
         let threads: Vec<_> =
-            pending.map(|(index, piece)| scope.spawn(move || upload(index, piece))).collect();
-        threads.into_iter().try_for_each(|thread| thread.join().expect("an upload does not panic"))
+            pending.map(|(index, shard)| scope.spawn(move || upload(index, shard))).collect();
+        threads.into_iter().try_for_each(|thread| thread.join().expect("upload thread panicked"))
     })
 }

@@ -19,7 +19,7 @@ use crate::{on_disk, stop};
 /// Maximum number of pipelined bytes per node before waiting for replies.
 const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 const SEND_BYTES: usize = 256 << 10;
-/// A large value may take long.
+/// Long enough to restore a large value.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(300);
 /// Sentinels may have to elect a leader first.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(30);
@@ -66,7 +66,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// The current and the former replication id of the first shard. They identify the target across a failover.
-    pub(super) fn history(&self) -> [String; 2] {
+    pub(super) fn repl_ids(&self) -> [String; 2] {
         ["master_replid", "master_replid2"]
             .map(|name| field(&self.masters[0].info, name).unwrap_or_default().to_owned())
     }
@@ -76,7 +76,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Writes everything and waits until it is on disk. Returns a summary.
-    pub(super) fn fill(
+    pub(super) fn restore(
         &mut self,
         dataset: &Dataset,
         definitions: &mut Definitions,
@@ -99,7 +99,7 @@ impl<'a> Cluster<'a> {
             self.drop_keys(definitions, options)?;
         }
         let replaces = options.replace || scratch.has_begun();
-        scratch.begin(&self.history()[0])?;
+        scratch.mark_started(&self.repl_ids()[0])?;
         for master in &mut self.masters {
             master.info = master.client.text(&["INFO", "stats"])?;
             if !definitions.function_dump.is_empty() {
@@ -116,13 +116,13 @@ impl<'a> Cluster<'a> {
             let owner = self.owner(&entry.key);
             let master = &mut self.masters[owner];
             if std::mem::replace(&mut master.db, db) != db {
-                master.add(&[b"SELECT", db.to_string().as_bytes()])?;
+                master.enqueue(&[b"SELECT", db.to_string().as_bytes()])?;
             }
             let (expiry, value) = (
                 entry.expires_at.map_or(0, |at| at.0).to_string(),
                 dump_for(master.dialect, &entry.value.as_ref()),
             );
-            master.add(&[b"RESTORE", &entry.key, expiry.as_bytes(), &value, b"REPLACE", b"ABSTTL"])
+            master.enqueue(&[b"RESTORE", &entry.key, expiry.as_bytes(), &value, b"REPLACE", b"ABSTTL"])
         })?;
         for master in &mut self.masters {
             let evicted = master.finish()?;
@@ -134,7 +134,7 @@ impl<'a> Cluster<'a> {
             definitions.omitted.extend((evicted > 0).then_some(what));
         }
         report("All keys were sent. Waiting until they are on disk.");
-        let written = on_disk::write(self.access, &self.topology.shards)?;
+        let written = on_disk::persist(self.access, &self.topology.shards)?;
         ensure!(
             self.access.topology()?.owners().eq(self.topology.owners()),
             "slots have changed their master meanwhile"
@@ -174,19 +174,19 @@ impl<'a> Cluster<'a> {
     }
 
     fn set_settings(&mut self, settings: &[Argv]) -> anyhow::Result<()> {
-        let with = |head: &str| -> Argv {
+        let build_command = |head: &str| -> Argv {
             let pairs = settings.iter().flat_map(|words| words[2..].to_vec());
             head.split(' ').map(Vec::from).chain(pairs).collect()
         };
         if settings.is_empty() {
             return Ok(());
         }
-        match call_with_quorum(&mut self.masters[0].client, &with("SLOTWARD SETTINGS SET")) {
+        match call_with_quorum(&mut self.masters[0].client, &build_command("SLOTWARD SETTINGS SET")) {
             Err(ClientError::Refused(_, text))
                 if text.contains("has no sentinels") || text.contains("unknown command") =>
             {
                 for node in self.access.live_nodes()? {
-                    self.access.connect(&node)?.call_bytes(&with("CONFIG SET"))?;
+                    self.access.connect(&node)?.call_bytes(&build_command("CONFIG SET"))?;
                 }
                 Ok(())
             }
@@ -259,8 +259,8 @@ fn set_indexes(
             .drain(..)
             .try_for_each(|name| call_with_quorum(client, &[&b"FT.DROPINDEX"[..], &name]))?;
         // Other servers cannot list their dictionaries.
-        let left = Kind::Indexes.commands(&Kind::Indexes.fetch(client).unwrap_or_default())?;
-        for words in left.iter().filter(|words| words[0] == b"FT.DICTADD") {
+        let remaining = Kind::Indexes.commands(&Kind::Indexes.fetch(client).unwrap_or_default())?;
+        for words in remaining.iter().filter(|words| words[0] == b"FT.DICTADD") {
             if words.len() > 2 && !definitions.indexes.contains(words) {
                 call_with_quorum(client, &[&[b"FT.DICTDEL".to_vec()], &words[1..]].concat())?;
             }
@@ -307,11 +307,11 @@ impl Master {
     }
 
     /// A number in `info`; 0 if it is missing.
-    pub(super) fn number(&self, name: &str) -> u64 {
+    pub(super) fn info_number(&self, name: &str) -> u64 {
         field(&self.info, name).and_then(|text| text.parse().ok()).unwrap_or(0)
     }
 
-    fn add(&mut self, words: &[&[u8]]) -> anyhow::Result<()> {
+    fn enqueue(&mut self, words: &[&[u8]]) -> anyhow::Result<()> {
         let before = self.outgoing.len();
         encode_command(&mut self.outgoing, words.iter().copied());
         let bytes = self.outgoing.len() - before;
@@ -335,8 +335,8 @@ impl Master {
     /// Waits for all replies. Returns how many keys were evicted meanwhile.
     fn finish(&mut self) -> anyhow::Result<u64> {
         self.flush(0)?;
-        let before = self.number("evicted_keys");
+        let before = self.info_number("evicted_keys");
         self.info = self.client.text(&["INFO", "stats"])?;
-        Ok(self.number("evicted_keys").saturating_sub(before))
+        Ok(self.info_number("evicted_keys").saturating_sub(before))
     }
 }

@@ -13,7 +13,7 @@ use slotward_replication::StreamParser;
 use slotward_resp::encode_command;
 use slotward_types::{ReplOffset, slot_of};
 
-use super::engine::Engine;
+use super::engine::ScratchNode;
 use super::plan::{Extent, Plan};
 use super::scratch::Scratch;
 use crate::backup::archive::Corruption;
@@ -22,32 +22,32 @@ use crate::backup::{STREAM_LIMITS, progress_bar};
 use crate::stop;
 
 const BUFFER_BYTES: usize = 1 << 20;
-const BASE: &str = "appendonly.aof.1.base.rdb";
-const INCREMENT: &str = "appendonly.aof.1.incr.aof";
+const BASE_FILE: &str = "appendonly.aof.1.base.rdb";
+const INCR_FILE: &str = "appendonly.aof.1.incr.aof";
 
 pub(in crate::backup) struct Dataset {
-    parts: Vec<(SlotSource, PathBuf)>,
+    sources: Vec<(SlotSource, PathBuf)>,
     /// Keys that the last scan found in slots which their shard did not serve.
     pub(super) unserved: Cell<u64>,
 }
 
 impl Dataset {
-    /// Fetches and replays all parts.
+    /// Fetches and replays every slot source.
     pub(in crate::backup) fn fetch(plan: &Plan<'_>, scratch: &Scratch) -> anyhow::Result<Dataset> {
-        let mut parts = Vec::new();
-        for (number, part) in plan.parts()?.into_iter().enumerate() {
+        let mut sources = Vec::new();
+        for (number, part) in plan.slot_sources()?.into_iter().enumerate() {
             let path = scratch.path().join(format!("part-{number}.rdb"));
             if !scratch.can_reuse(&path) {
                 fs::rename(replay(plan, &part, &scratch.work_folder()?)?, &path)?;
             }
-            parts.push((part, path));
+            sources.push((part, path));
         }
-        Ok(Dataset { parts, unserved: Cell::new(0) })
+        Ok(Dataset { sources, unserved: Cell::new(0) })
     }
 
     /// Returns the indexes and dictionaries, which are identical on every shard.
     pub(super) fn module_data(&self) -> anyhow::Result<Vec<ModuleData>> {
-        self.parts
+        self.sources
             .first()
             .map_or(Ok(Vec::new()), |(_, path)| read_snapshot(path, "reading", |_, _| Ok(())))
     }
@@ -67,7 +67,7 @@ impl Dataset {
             visit(db, entry)
         };
         self.unserved.set(0);
-        let importers = || self.parts.iter().filter(|(part, _)| !part.importing.is_empty());
+        let importers = || self.sources.iter().filter(|(part, _)| !part.importing.is_empty());
         let mut imported = BTreeSet::new();
         for (part, path) in importers() {
             read_snapshot(path, label, |db, entry| {
@@ -77,7 +77,7 @@ impl Dataset {
                 Ok(())
             })?;
         }
-        for (part, path) in &self.parts {
+        for (part, path) in &self.sources {
             read_snapshot(path, &format!("{label} shard {}", part.shard + 1), |db, entry| {
                 if part.owned.contains(slot_of(&entry.key)) {
                     visit(db, &entry)?;
@@ -91,9 +91,9 @@ impl Dataset {
         let has_imported = !imported.is_empty();
         for (part, path) in importers().filter(|_| has_imported) {
             read_snapshot(path, label, |db, entry| {
-                let counts = part.importing.contains(slot_of(&entry.key))
+                let is_restored = part.importing.contains(slot_of(&entry.key))
                     && imported.remove(&(db, entry.key.clone()));
-                if counts { visit(db, &entry) } else { Ok(()) }
+                if is_restored { visit(db, &entry) } else { Ok(()) }
             })?;
         }
         Ok(count)
@@ -144,13 +144,13 @@ fn replay(plan: &Plan<'_>, part: &SlotSource, folder: &Path) -> anyhow::Result<P
         File::create(log_folder.join(name))
             .map(|file| BufWriter::with_capacity(BUFFER_BYTES, ScratchFile(file)))
     };
-    let mut out = create(BASE)?;
+    let mut out = create(BASE_FILE)?;
     plan.archive.read(&shard.base, |source| Ok(io::copy(&mut bar.wrap_read(source), &mut out)?))?;
     out.flush()?;
     if logs.is_empty() {
-        return Ok(log_folder.join(BASE));
+        return Ok(log_folder.join(BASE_FILE));
     }
-    let (mut out, mut select) = (create(INCREMENT)?, Vec::new());
+    let (mut out, mut select) = (create(INCR_FILE)?, Vec::new());
     encode_command(
         &mut select,
         [&b"SELECT"[..], shard.database.unwrap_or(0).to_string().as_bytes()],
@@ -170,9 +170,9 @@ fn replay(plan: &Plan<'_>, part: &SlotSource, folder: &Path) -> anyhow::Result<P
     out.flush()?;
     fs::write(
         log_folder.join("appendonly.aof.manifest"),
-        format!("file {BASE} seq 1 type b\nfile {INCREMENT} seq 1 type i\n"),
+        format!("file {BASE_FILE} seq 1 type b\nfile {INCR_FILE} seq 1 type i\n"),
     )?;
-    Engine::start(folder)?.save()
+    ScratchNode::start(folder)?.save()
 }
 
 /// A file whose errors mention the scratch directory, so that they are not mistaken for store
@@ -203,7 +203,7 @@ fn copy_log(source: &mut impl Read, extent: Extent, out: &mut impl Write) -> any
         ensure!(read > 0, "the log has no time mark for that second");
         parser.feed(&buffer[..read]);
         while let Some(unit) = parser.next_unit()? {
-            if unit.second >= Some(second) {
+            if unit.timestamp_s >= Some(second) {
                 return Ok(());
             }
             out.write_all(unit.bytes())?;

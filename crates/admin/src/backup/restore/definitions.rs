@@ -6,7 +6,7 @@ use anyhow::{Context, bail};
 use slotward_rdb::{ModuleData, ReadLimits, restore_functions};
 
 use super::dataset::{Dataset, read_snapshot};
-use super::engine::Engine;
+use super::engine::ScratchNode;
 use super::plan::Plan;
 use super::scratch::Scratch;
 use crate::backup::state::{Argv, Kind};
@@ -27,14 +27,14 @@ pub(in crate::backup) struct Definitions {
 }
 
 impl Definitions {
-    /// Reads every kind for which `omits` returns `None`.
+    /// Reads every kind for which `skip_reason` returns `None`.
     pub(in crate::backup) fn read(
         plan: &Plan<'_>,
-        omits: impl Fn(Kind) -> Option<&'static str>,
+        skip_reason: impl Fn(Kind) -> Option<&'static str>,
     ) -> anyhow::Result<Definitions> {
         let mut all = Definitions::default();
         for kind in Kind::all() {
-            match (kind, plan.state_file(kind), omits(kind)) {
+            match (kind, plan.state_file(kind), skip_reason(kind)) {
                 (Kind::Users | Kind::Settings, None, None) => {
                     bail!("the backup holds no {}", kind.name())
                 }
@@ -95,11 +95,11 @@ impl Definitions {
                 );
             }
         }
-        self.indexes = condensed(&self.indexes);
+        self.indexes = normalize_index_commands(&self.indexes);
         if self.indexes.is_empty() && self.libraries.is_empty() && self.users.len() <= 1 {
             return Ok(());
         }
-        let mut engine = Engine::start(&scratch.work_folder()?)?;
+        let mut engine = ScratchNode::start(&scratch.work_folder()?)?;
         for library in &self.libraries {
             engine
                 .client
@@ -142,8 +142,8 @@ impl Definitions {
 
 /// Merges each synonym group into one command, and drops empty dictionaries and aliases shadowed by
 /// an index.
-fn condensed(commands: &[Argv]) -> Vec<Argv> {
-    const OPTION: &[u8] = b"SKIPINITIALSCAN";
+fn normalize_index_commands(commands: &[Argv]) -> Vec<Argv> {
+    const SKIP_SCAN: &[u8] = b"SKIPINITIALSCAN";
     let is_index =
         |name: &[u8]| commands.iter().any(|words| words[0] == b"FT.CREATE" && words[1] == name);
     let (mut kept, mut groups) = (Vec::new(), BTreeMap::<_, Argv>::new());
@@ -158,8 +158,8 @@ fn condensed(commands: &[Argv]) -> Vec<Argv> {
         }
     }
     for (head, mut terms) in groups {
-        if terms.first().is_some_and(|term| term.eq_ignore_ascii_case(OPTION)) {
-            terms.insert(0, OPTION.to_vec());
+        if terms.first().is_some_and(|term| term.eq_ignore_ascii_case(SKIP_SCAN)) {
+            terms.insert(0, SKIP_SCAN.to_vec());
         }
         kept.push([head, &terms].concat());
     }

@@ -35,15 +35,15 @@ impl Drop for Process {
     }
 }
 
-pub(super) struct Engine {
+pub(super) struct ScratchNode {
     pub(super) client: Client,
     snapshot: PathBuf,
     _process: Process,
 }
 
-impl Engine {
+impl ScratchNode {
     /// Starts the node and waits until it has loaded the AOF in `folder`, if any.
-    pub(super) fn start(folder: &Path) -> anyhow::Result<Engine> {
+    pub(super) fn start(folder: &Path) -> anyhow::Result<ScratchNode> {
         let output = File::create(folder.join("log"))?;
         // `SLOTWARD_*` variables are meant for this host's real nodes.
         let environment = std::env::vars_os()
@@ -77,7 +77,7 @@ impl Engine {
                     Client::from_stream("the node that loads the backup", Box::new(stream));
                 match client.call(&["DBSIZE"]) {
                     Ok(_) => {
-                        return Ok(Engine {
+                        return Ok(ScratchNode {
                             client,
                             snapshot: folder.join("dump.rdb"),
                             _process: process,

@@ -15,7 +15,7 @@ use slotward_types::{Slot, UnixMillis, slot_of};
 
 use super::{Dataset, Definitions};
 use crate::backup::warn;
-use crate::cluster::form::share;
+use crate::cluster::form::slot_share;
 
 /// Default names of the files that a node loads at startup.
 const SNAPSHOT: &str = "dump.rdb";
@@ -40,10 +40,10 @@ pub(super) fn check(folders: &[PathBuf], replace: bool) -> anyhow::Result<()> {
         ensure!(replace || !holds_data, "{name} holds data: --replace drops them");
         for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
             let file = entry.file_name().to_string_lossy().into_owned();
-            let is_other_log =
+            let is_other_aof =
                 file != AOF_DIR && entry.path().join("appendonly.aof.manifest").exists();
             ensure!(
-                !is_other_log
+                !is_other_aof
                     && !file.starts_with("slotward-topology-")
                     && !file.starts_with("slotward-sentinel"),
                 "{name} holds {file}, which would bring older data back: use empty directories \
@@ -55,7 +55,7 @@ pub(super) fn check(folders: &[PathBuf], replace: bool) -> anyhow::Result<()> {
 }
 
 /// Writes a snapshot to each directory, splitting the slots evenly. Returns a summary.
-pub(super) fn fill(
+pub(super) fn write_snapshots(
     folders: &[PathBuf],
     dataset: &Dataset,
     definitions: &Definitions,
@@ -64,7 +64,7 @@ pub(super) fn fill(
         |index: usize| move || format!("cannot write to {}", folders[index].display());
     let (mut snapshots, mut owners) = (Vec::new(), vec![0; usize::from(Slot::COUNT)]);
     for (index, folder) in folders.iter().enumerate() {
-        share(index, folders.len()).for_each(|slot| owners[usize::from(slot)] = index);
+        slot_share(index, folders.len()).for_each(|slot| owners[usize::from(slot)] = index);
         let begin = |()| {
             Replacement::begin(Arc::new(Folder::new(folder)), &format!("{SNAPSHOT}.unfinished"))
         };

@@ -94,7 +94,7 @@ fn parse_time(text: &str) -> Result<Timestamp, String> {
 
 impl Options {
     /// Returns the reason to skip this kind, if any.
-    fn omits(&self, kind: Kind) -> Option<&'static str> {
+    fn skip_reason(&self, kind: Kind) -> Option<&'static str> {
         match kind {
             Kind::Functions => None,
             Kind::Indexes => self.skip_indexes.then_some("--skip-indexes"),
@@ -118,19 +118,19 @@ fn open_scratch(
     let source = &checksum(&serde_json::json!([plan.manifest.checksum, plan.second]))[..12];
     let target =
         &checksum(&serde_json::json!([access.seeds(), format!("{:?}", options.folders)]))[..8];
-    let mut begun = None;
+    let mut interrupted_id = None;
     if options.resume && access.has_seeds() {
-        begun = Scratch::find_begun(parent, source, &Cluster::connect(access, true)?.history());
-        if begun.is_none() {
+        interrupted_id = Scratch::find_interrupted(parent, source, &Cluster::connect(access, true)?.repl_ids());
+        if interrupted_id.is_none() {
             report("No earlier run has written keys to this target.");
         }
     }
-    let scratch = match &begun {
+    let scratch = match &interrupted_id {
         _ if options.dry_run => Scratch::temporary(parent)?,
-        Some(id) => Scratch::open(parent, id, true)?.continued(),
+        Some(id) => Scratch::open(parent, id, true)?.resumed(),
         None => Scratch::open(parent, &format!("{source}-{target}"), options.resume)?,
     };
-    Ok((scratch, begun.is_some()))
+    Ok((scratch, interrupted_id.is_some()))
 }
 
 /// Restores a backup.
@@ -161,14 +161,14 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
         false => folders::check(&options.folders, options.replace)?,
     }
     let mut definitions =
-        Definitions::read(&plan, |kind| options.omits(kind)).context(UNCHANGED)?;
+        Definitions::read(&plan, |kind| options.skip_reason(kind)).context(UNCHANGED)?;
     let dataset = Dataset::fetch(&plan, &scratch).context(UNCHANGED)?;
     definitions.verify(&dataset, &scratch).context(UNCHANGED)?;
     let result = if access.has_seeds() {
         let mut cluster = Cluster::connect(access, may_hold_keys)?;
         preflight::check(&mut cluster, &dataset, &mut definitions, options).context(UNCHANGED)?;
-        let fill = || cluster.fill(&dataset, &mut definitions, &mut scratch, options);
-        (!options.dry_run).then(fill).transpose().with_context(|| {
+        let restore = || cluster.restore(&dataset, &mut definitions, &mut scratch, options);
+        (!options.dry_run).then(restore).transpose().with_context(|| {
             let time = plan.second.and_then(|_| plan.restore_point().ok()).map(|time| format!(" --to-time {time}"));
             let (time, files) = (time.unwrap_or_default(), scratch.path().display());
             format!("the restore is incomplete; continue with --resume --name {name}{time}, or remove {files}")
@@ -176,7 +176,7 @@ pub(crate) fn run(access: &Access, options: &Options) -> anyhow::Result<()> {
     } else if options.dry_run {
         dataset.scan("verifying", |_, _| Ok(())).map(|_| None)?
     } else {
-        Some(folders::fill(&options.folders, &dataset, &definitions)?)
+        Some(folders::write_snapshots(&options.folders, &dataset, &definitions)?)
     };
     scratch.finish();
     if let count @ 1.. = dataset.unserved.get() {

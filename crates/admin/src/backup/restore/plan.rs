@@ -21,12 +21,12 @@ use crate::backup::warn;
 pub(super) fn choose(store: &dyn Store, options: &Options) -> anyhow::Result<(String, Manifest)> {
     const UNKNOWN: &str = "cannot determine which backup is the newest; choose one with --name";
     let keys = &Keys::default();
-    let none = || catalog::no_backup_message(store, &options.store, options.name.as_deref());
+    let not_found = || catalog::no_backup_message(store, &options.store, options.name.as_deref());
     if let Some(name) = &options.name {
         let name = name.trim_end_matches('/');
         return Ok((
             name.to_owned(),
-            Manifest::read(Archive { store, name, keys })?.with_context(none)?,
+            Manifest::read(Archive { store, name, keys })?.with_context(not_found)?,
         ));
     }
     let (mut backups, mut orphans) = (Vec::new(), Vec::new());
@@ -55,7 +55,7 @@ pub(super) fn choose(store: &dyn Store, options: &Options) -> anyhow::Result<(St
         Some(_) => (1, manifest.at),
     };
     let best = backups.into_iter().max_by_key(|(latest, _, _, manifest)| rank(*latest, manifest));
-    let (_, age, name, manifest) = best.with_context(none)?;
+    let (_, age, name, manifest) = best.with_context(not_found)?;
     if let Some((_, orphan)) =
         orphans.iter().find(|(other, _)| options.to_time.is_none() && *other <= age)
     {
@@ -93,7 +93,7 @@ impl<'a> Plan<'a> {
         );
         let mut chain = Chain::read(archive, &manifest, requested)?;
         if options.accept_gap {
-            chain.truncate_at_corruption(archive, |kind| options.omits(kind).is_some())?;
+            chain.truncate_at_corruption(archive, |kind| options.skip_reason(kind).is_some())?;
         }
         let second = chain.increments.last().map(|last| last.until);
         let mut plan = Plan { archive, manifest, increments: chain.increments, second };
@@ -116,7 +116,7 @@ impl<'a> Plan<'a> {
         Some(second) < self.second
     }
 
-    pub(super) fn parts(&self) -> anyhow::Result<Vec<SlotSource>> {
+    pub(super) fn slot_sources(&self) -> anyhow::Result<Vec<SlotSource>> {
         let mut claims = Vec::new();
         for (index, shard) in self.manifest.shards.iter().enumerate() {
             let mut owned = SlotRanges::new();
@@ -134,17 +134,17 @@ impl<'a> Plan<'a> {
                     .collect(),
             );
         }
-        Ok(ownership::parts(&claims))
+        Ok(ownership::slot_sources(&claims))
     }
 
     /// Returns the logs to replay on a slot source's snapshot, in order.
-    pub(super) fn logs(&self, part: &SlotSource) -> Vec<(&FileDigest, Extent)> {
+    pub(super) fn logs(&self, source: &SlotSource) -> Vec<(&FileDigest, Extent)> {
         const ALL: Extent = Extent::Bytes(u64::MAX);
         let mut logs =
-            Vec::from_iter(self.manifest.shards[part.shard].log.iter().map(|log| (log, ALL)));
+            Vec::from_iter(self.manifest.shards[source.shard].log.iter().map(|log| (log, ALL)));
         for increment in &self.increments {
-            let segment = &increment.shards[part.shard];
-            let extent = match (part.end, self.second) {
+            let segment = &increment.shards[source.shard];
+            let extent = match (source.end, self.second) {
                 (Some(end), _) => Extent::Bytes(end.saturating_sub(segment.from)),
                 (None, Some(second)) if second <= increment.until => Extent::UntilSecond(second),
                 _ => ALL,
@@ -168,11 +168,11 @@ impl<'a> Plan<'a> {
                 .changes
                 .iter()
                 .rfind(|change| change.kind == kind && self.includes(change.second));
-            let of_format_1 = increment
+            let legacy_functions = increment
                 .functions
                 .as_ref()
                 .filter(|_| is_functions && self.includes(increment.until - 1));
-            change.map(|change| &change.file).or(of_format_1)
+            change.map(|change| &change.file).or(legacy_functions)
         });
         changed.or(self.manifest.state.get(&kind)).or(self
             .manifest

@@ -16,14 +16,14 @@ use crate::backup::state::{Argv, strings};
 use crate::client::{Client, ClientError};
 
 /// Per-key memory overhead in Slotward and in other servers.
-const ENTRY_BYTES: (u64, u64) = (16, 40);
+const KEY_OVERHEAD_BYTES: (u64, u64) = (16, 40);
 /// Every server since Redis 7.0 reads RDB types up to this number, except module types.
 const LAST_COMMON_TYPE: u8 = 19;
 const MODULE_TYPE: u8 = 7;
 /// A probe of this size fits in a connection's usual buffer.
 const PROBE_BYTES: usize = 16 << 10;
 /// Errors that do not depend on a command's arguments.
-const REFUSALS: [&str; 6] =
+const FATAL_ERRORS: [&str; 6] =
     ["NOPERM", "ERR unknown", "READONLY", "NOREPLICAS", "MISCONF", "CLUSTERDOWN"];
 
 /// A key and its payload.
@@ -78,7 +78,7 @@ pub(super) fn check(
     definitions: &mut Definitions,
     options: &Options,
 ) -> anyhow::Result<()> {
-    adapt(cluster, definitions)?;
+    adapt_definitions(cluster, definitions)?;
     if definitions.libraries.is_empty() && !options.replace {
         definitions.function_dump.clear();
     }
@@ -91,27 +91,27 @@ pub(super) fn check(
             "{address} is migrating a slot: finish that first (redis-cli --cluster fix)"
         );
     }
-    let (mut shares, mut has_all_keys) = (Vec::new(), true);
+    let (mut per_master, mut may_write_any_key) = (Vec::new(), true);
     for index in 0..cluster.masters.len() {
         check_commands(&mut cluster.masters[index], definitions, options)?;
         let key = unused_key(cluster, index, b"");
-        has_all_keys &= check_key(&mut cluster.masters[index].client, &key).is_ok();
-        shares.push(MasterStats::default());
+        may_write_any_key &= check_key(&mut cluster.masters[index].client, &key).is_ok();
+        per_master.push(MasterStats::default());
     }
     dataset.scan("verifying", |db, entry| {
         let index = cluster.owner(&entry.key);
         let master = &mut cluster.masters[index];
-        shares[index].add(db, entry, dump_for(master.dialect, &entry.value.as_ref()));
-        if has_all_keys { Ok(()) } else { check_key(&mut master.client, &entry.key) }
+        per_master[index].add(db, entry, dump_for(master.dialect, &entry.value.as_ref()));
+        if may_write_any_key { Ok(()) } else { check_key(&mut master.client, &entry.key) }
     })?;
-    for (index, share) in shares.iter().enumerate() {
-        check_limits(&mut cluster.masters[index], share)?;
-        check_types(cluster, index, share)?;
+    for (index, stats) in per_master.iter().enumerate() {
+        check_limits(&mut cluster.masters[index], stats)?;
+        check_types(cluster, index, stats)?;
         if !options.allow_eviction {
-            check_memory(&cluster.masters[index], share, &definitions.settings)?;
+            check_memory(&cluster.masters[index], stats, &definitions.settings)?;
         }
     }
-    let rules: usize = shares.iter().map(|share| share.cross_slot_rules).sum();
+    let rules: usize = per_master.iter().map(|stats| stats.cross_slot_rules).sum();
     if cluster.topology.is_cluster && rules > 0 {
         definitions.omitted.push(format!(
             "{rules} compaction rules (a cluster does not support cross-slot rules)"
@@ -122,7 +122,7 @@ pub(super) fn check(
 
 /// Drops definitions that would lock out the restore or the replicas, or that cluster mode does not
 /// support.
-fn adapt(cluster: &mut Cluster<'_>, definitions: &mut Definitions) -> anyhow::Result<()> {
+fn adapt_definitions(cluster: &mut Cluster<'_>, definitions: &mut Definitions) -> anyhow::Result<()> {
     if !definitions.users.is_empty() {
         let member = strings(&cluster.masters[0].client.call(&["CONFIG", "GET", "masteruser"])?)
             .pop()
@@ -167,7 +167,7 @@ fn adapt(cluster: &mut Cluster<'_>, definitions: &mut Definitions) -> anyhow::Re
 fn probe(client: &mut Client, words: &[impl AsRef<[u8]>]) -> Result<(), ClientError> {
     match client.call_bytes(words) {
         Err(ClientError::Refused(_, text))
-            if !REFUSALS.iter().any(|code| text.starts_with(code)) =>
+            if !FATAL_ERRORS.iter().any(|code| text.starts_with(code)) =>
         {
             Ok(())
         }
@@ -227,8 +227,8 @@ fn unused_key(cluster: &Cluster<'_>, index: usize, prefix: &[u8]) -> Vec<u8> {
 
 /// Probes type support by restoring already expired values, which a server parses but does not
 /// store.
-fn check_types(cluster: &mut Cluster<'_>, index: usize, share: &MasterStats) -> anyhow::Result<()> {
-    if let Some(key) = &share.nan_rule {
+fn check_types(cluster: &mut Cluster<'_>, index: usize, stats: &MasterStats) -> anyhow::Result<()> {
+    if let Some(key) = &stats.nan_rule {
         let info = &cluster.masters[index].info;
         let version = field(info, "redis_version")
             .unwrap_or_default()
@@ -240,14 +240,14 @@ fn check_types(cluster: &mut Cluster<'_>, index: usize, share: &MasterStats) -> 
             key.escape_ascii()
         );
     }
-    for ((name, _), (key, payload)) in &share.samples {
+    for ((name, _), (key, payload)) in &stats.samples {
         if payload[0] != MODULE_TYPE && payload[0] <= LAST_COMMON_TYPE {
             continue;
         }
         let unused = unused_key(cluster, index, key);
         let master = &mut cluster.masters[index];
         let is_slotward = field(&master.info, "slotward_version").is_some();
-        let (limit, used) = (master.number("maxmemory"), master.number("used_memory"));
+        let (limit, used) = (master.info_number("maxmemory"), master.info_number("used_memory"));
         ensure!(
             is_slotward
                 || limit == 0
@@ -267,9 +267,9 @@ fn check_types(cluster: &mut Cluster<'_>, index: usize, share: &MasterStats) -> 
     Ok(())
 }
 
-fn check_limits(master: &mut Master, share: &MasterStats) -> anyhow::Result<()> {
-    if share.databases.iter().any(|db| *db != 0) {
-        for db in share.databases.iter().chain([&0]) {
+fn check_limits(master: &mut Master, stats: &MasterStats) -> anyhow::Result<()> {
+    if stats.databases.iter().any(|db| *db != 0) {
+        for db in stats.databases.iter().chain([&0]) {
             master
                 .client
                 .call(&["SELECT", &db.to_string()])
@@ -282,7 +282,7 @@ fn check_limits(master: &mut Master, share: &MasterStats) -> anyhow::Result<()> 
             .call(&["CONFIG", "GET", name])
             .ok()
             .and_then(|reply| strings(&reply).pop());
-        let (bytes, key) = &share.largest;
+        let (bytes, key) = &stats.largest;
         if value.and_then(|value| parse_size(&value)).is_some_and(|limit| *bytes as u64 > limit) {
             bail!(
                 "the key {} has {bytes} bytes: raise {name} on {}",
@@ -299,26 +299,26 @@ fn parse_size(text: &[u8]) -> Option<u64> {
     let mut config = slotward_config::Config::new();
     let mut shared = slotward_config::SharedSettings::parse("");
     shared.set("maxmemory", str::from_utf8(text).ok()?).ok()?;
-    let _problems = config.share(&shared);
+    let _problems = config.apply_shared(&shared);
     Some(config.settings().maxmemory)
 }
 
-fn check_memory(master: &Master, share: &MasterStats, settings: &[Argv]) -> anyhow::Result<()> {
+fn check_memory(master: &Master, stats: &MasterStats, settings: &[Argv]) -> anyhow::Result<()> {
     let restored = settings
         .iter()
         .find(|words| words[2] == b"maxmemory")
         .and_then(|words| parse_size(&words[3]));
-    let (name, limit) = match restored.unwrap_or_else(|| master.number("maxmemory")) {
-        0 => ("memory", master.number("total_system_memory")),
+    let (name, limit) = match restored.unwrap_or_else(|| master.info_number("maxmemory")) {
+        0 => ("memory", master.info_number("total_system_memory")),
         limit => ("maxmemory", limit),
     };
     let entry = if field(&master.info, "slotward_version").is_some() {
-        ENTRY_BYTES.0
+        KEY_OVERHEAD_BYTES.0
     } else {
-        ENTRY_BYTES.1
+        KEY_OVERHEAD_BYTES.1
     };
-    let empty = if master.holds_keys() { "used_memory_startup" } else { "used_memory" };
-    let needed = master.number(empty) + share.bytes + share.keys * entry;
+    let baseline_field = if master.holds_keys() { "used_memory_startup" } else { "used_memory" };
+    let needed = master.info_number(baseline_field) + stats.bytes + stats.keys * entry;
     ensure!(
         limit == 0 || needed <= limit,
         "{} needs about {} MB for its keys, and has {} MB of {name} (--allow-eviction tries anyway)",

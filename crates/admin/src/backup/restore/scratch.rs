@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 
 const PREFIX: &str = "slotward-restore-";
 /// Marker file, created once the target holds only data written by this restore.
-const BEGUN: &str = "begun";
+const STARTED_MARKER: &str = "begun";
 
 pub(in crate::backup) struct Scratch {
     path: PathBuf,
@@ -54,7 +54,7 @@ impl Scratch {
             path.display()
         );
         Ok(Scratch {
-            is_kept: resumes || path.join(BEGUN).exists(),
+            is_kept: resumes || path.join(STARTED_MARKER).exists(),
             path,
             resumes,
             has_begun: false,
@@ -66,7 +66,7 @@ impl Scratch {
         &self.path
     }
 
-    /// Creates an empty directory for an engine.
+    /// Creates an empty directory for a scratch node.
     pub(super) fn work_folder(&self) -> anyhow::Result<PathBuf> {
         let folder = self.path.join("work");
         let _missing = fs::remove_dir_all(&folder);
@@ -85,7 +85,7 @@ impl Scratch {
     }
 
     /// The id of an interrupted restore of this source, into a target with one of these replication ids.
-    pub(super) fn find_begun(
+    pub(super) fn find_interrupted(
         parent: Option<&Path>,
         source: &str,
         ids: &[String],
@@ -94,13 +94,13 @@ impl Scratch {
         entries.flatten().find_map(|entry| {
             let id = entry.file_name().to_str()?.strip_prefix(PREFIX)?.to_owned();
             (id.starts_with(source)
-                && ids.contains(&fs::read_to_string(entry.path().join(BEGUN)).ok()?))
+                && ids.contains(&fs::read_to_string(entry.path().join(STARTED_MARKER)).ok()?))
             .then_some(id)
         })
     }
 
-    /// Marks this as the directory returned by [`Scratch::find_begun`].
-    pub(super) fn continued(mut self) -> Scratch {
+    /// Marks this as the directory returned by [`Scratch::find_interrupted`].
+    pub(super) fn resumed(mut self) -> Scratch {
         self.has_begun = true;
         self
     }
@@ -109,8 +109,8 @@ impl Scratch {
         self.is_kept = true;
     }
 
-    pub(super) fn begin(&self, target: &str) -> anyhow::Result<()> {
-        Ok(fs::write(self.path.join(BEGUN), target)?)
+    pub(super) fn mark_started(&self, target: &str) -> anyhow::Result<()> {
+        Ok(fs::write(self.path.join(STARTED_MARKER), target)?)
     }
 
     pub(super) fn finish(mut self) {

@@ -12,7 +12,7 @@ use slotward_system::{Folder, sync_folder};
 use super::{Store, StoredObject, Upload};
 
 /// Suffix of a file until it is complete. No finished backup file has it.
-pub(in crate::backup) const UNFINISHED: &str = ".unfinished";
+pub(in crate::backup) const UNFINISHED_SUFFIX: &str = ".unfinished";
 
 /// A directory with one subdirectory per backup.
 pub(super) struct FolderStore(PathBuf);
@@ -67,15 +67,15 @@ fn make_folder(path: &Path) -> io::Result<()> {
 impl Store for FolderStore {
     fn create(&self, name: &str, _bytes_expected: u64) -> anyhow::Result<Box<dyn Upload>> {
         let path = self.0.join(name);
-        let text = || format!("cannot write {}", path.display());
+        let context = || format!("cannot write {}", path.display());
         let folder = path.parent().expect("the path is inside the store");
-        make_folder(folder).with_context(text)?;
-        let name = path.file_name().and_then(|name| name.to_str()).with_context(text)?.to_owned();
+        make_folder(folder).with_context(context)?;
+        let name = path.file_name().and_then(|name| name.to_str()).with_context(context)?.to_owned();
         let disk: Arc<dyn Disk> = Arc::new(Folder::new(folder));
-        let file = Replacement::begin(disk, &format!("{name}{UNFINISHED}")).with_context(text)?;
+        let file = Replacement::begin(disk, &format!("{name}{UNFINISHED_SUFFIX}")).with_context(context)?;
         Ok(Box::new(FolderUpload {
             file,
-            unfinished: folder.join(format!("{name}{UNFINISHED}")),
+            unfinished: folder.join(format!("{name}{UNFINISHED_SUFFIX}")),
             name,
         }))
     }

@@ -12,7 +12,7 @@ use anyhow::Context;
 use clap::Args;
 
 use folder::FolderStore;
-pub(super) use folder::UNFINISHED;
+pub(super) use folder::UNFINISHED_SUFFIX;
 use s3::S3Store;
 
 /// S3 connection options. Credentials and unset options come from the standard AWS variables and

@@ -120,8 +120,8 @@ impl Executor<'_> {
         mut request: impl FnMut(&[NodeLine]) -> anyhow::Result<()>,
     ) -> anyhow::Result<()> {
         let mut requested_at: Option<Instant> = None;
-        let mut refused_since: Option<Instant> = None;
-        let mut refusal = None;
+        let mut failing_since: Option<Instant> = None;
+        let mut last_error = None;
         let (started, what) = (Instant::now(), &wait.what);
         let (mut stall, mut seen) = (StallDetector::new(), Vec::new());
         loop {
@@ -137,7 +137,7 @@ impl Executor<'_> {
                 if requested_at.is_none_or(|at| at.elapsed() >= RETRY_INTERVAL) {
                     requested_at = Some(Instant::now());
                     request(&seen)?;
-                    refused_since = None;
+                    failing_since = None;
                 }
                 Ok(false)
             });
@@ -145,11 +145,11 @@ impl Executor<'_> {
                 Ok(true) => return Ok(()),
                 Ok(false) => {}
                 Err(error) => {
-                    let since = *refused_since.get_or_insert_with(Instant::now);
+                    let since = *failing_since.get_or_insert_with(Instant::now);
                     if since.elapsed() > ERROR_TIMEOUT || Instant::now() > self.deadline {
                         bail!("gave up waiting for {what}: {error:#}. {ADVICE}");
                     }
-                    refusal = Some(format!("{error:#}"));
+                    last_error = Some(format!("{error:#}"));
                 }
             }
             stall.probe(&self.access, &seen, wait.nodes);
@@ -161,7 +161,7 @@ impl Executor<'_> {
                     .then(|| format!("no progress for {seconds} s (--stall-timeout-s)"))
             };
             if let Some(why) = why {
-                let why = [vec![why], Vec::from_iter(refused_since.and(refusal)), stall.failures]
+                let why = [vec![why], Vec::from_iter(failing_since.and(last_error)), stall.failures]
                     .concat()
                     .join("; ");
                 bail!("gave up waiting for {what}: {why}. {ADVICE}");
@@ -224,9 +224,9 @@ impl Executor<'_> {
     }
 
     fn move_slots(&self, to: &str, slots: &[u16]) -> anyhow::Result<()> {
-        for part in slots.chunks(SLOTS_PER_BATCH) {
-            self.move_batch(to, part)?;
-            self.progress.done(&format!("slots {}-{} are at {to}", part[0], part[part.len() - 1]));
+        for batch in slots.chunks(SLOTS_PER_BATCH) {
+            self.move_batch(to, batch)?;
+            self.progress.done(&format!("slots {}-{} are at {to}", batch[0], batch[batch.len() - 1]));
         }
         Ok(())
     }
@@ -261,13 +261,13 @@ impl Executor<'_> {
             client.call(&command.iter().map(String::as_str).collect::<Vec<_>>())?;
             Ok(())
         };
-        let ends = |lines: &[NodeLine]| {
+        let endpoints = |lines: &[NodeLine]| {
             let owners =
                 lines.iter().filter(|line| slots.iter().any(|slot| owns_slot(line, *slot)));
-            let ends = owners.cloned().chain(target(lines).ok()).map(|line| line.address);
-            ends.collect::<BTreeSet<String>>().into_iter().collect()
+            let endpoints = owners.cloned().chain(target(lines).ok()).map(|line| line.address);
+            endpoints.collect::<BTreeSet<String>>().into_iter().collect()
         };
-        self.retry_until(&self.wait(format!("slots to arrive at {to}"), &ends), is_done, request).map_err(|error| {
+        self.retry_until(&self.wait(format!("slots to arrive at {to}"), &endpoints), is_done, request).map_err(|error| {
             if stop::is_requested() {
                 return error;
             }
@@ -295,13 +295,13 @@ impl Executor<'_> {
 
     fn forget(&mut self, node: &str) -> anyhow::Result<()> {
         let lines = self.access.nodes()?;
-        let gone = self.find(&lines, node)?.id.clone();
-        let others = lines.iter().filter(|line| line.id != gone).map(|line| line.address.clone());
+        let removed_id = self.find(&lines, node)?.id.clone();
+        let others = lines.iter().filter(|line| line.id != removed_id).map(|line| line.address.clone());
         // A removed node keeps reporting its stale topology.
         self.access = self.access.with_seeds(others.collect());
-        let is_done = |lines: &[NodeLine]| Ok(lines.iter().all(|line| line.id != gone));
+        let is_done = |lines: &[NodeLine]| Ok(lines.iter().all(|line| line.id != removed_id));
         let request = |_: &[NodeLine]| {
-            self.access.connect_any()?.0.call(&["CLUSTER", "FORGET", &gone])?;
+            self.access.connect_any()?.0.call(&["CLUSTER", "FORGET", &removed_id])?;
             Ok(())
         };
         self.retry_until(
@@ -314,11 +314,11 @@ impl Executor<'_> {
     }
 
     fn restart(&self, node: &str, command: &str) -> anyhow::Result<()> {
-        let run = || {
+        let run_id = || {
             let info = self.access.connect(node)?.text(&["INFO", "server"])?;
             anyhow::Ok(field(&info, "run_id").map(str::to_owned))
         };
-        let before = run().ok();
+        let before = run_id().ok();
         let mut shell = process::Command::new("sh")
             .args(["-c", command])
             .stdin(Stdio::null())
@@ -335,7 +335,7 @@ impl Executor<'_> {
         }
         let status = shell.wait().context("waiting for the shell")?;
         ensure!(status.success(), "the command for {node} failed ({status}): {command}");
-        let is_done = |_: &[NodeLine]| Ok(run().is_ok_and(|now| Some(now) != before));
+        let is_done = |_: &[NodeLine]| Ok(run_id().is_ok_and(|now| Some(now) != before));
         let wait = Wait {
             what: format!("{node} to come back"),
             nodes: &|_| vec![node.to_owned()],
@@ -362,8 +362,8 @@ impl Executor<'_> {
         shards.retain(|shard| {
             shard.slots.iter().any(|(first, last)| moved.range(first..=last).next().is_some())
         });
-        let warnings = match on_disk::write_until(&self.access, &shards, Some(self.deadline)) {
-            Ok(written) => written.behind,
+        let warnings = match on_disk::persist_until(&self.access, &shards, Some(self.deadline)) {
+            Ok(written) => written.warnings,
             Err(error) => vec![format!("{error:#}")],
         };
         warnings.iter().for_each(|why| self.progress.note(&format!("Warning: {why}")));

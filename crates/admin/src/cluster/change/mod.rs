@@ -210,7 +210,7 @@ impl From<Vec<Step>> for Plan {
 }
 
 /// Finds a node by address or ID prefix.
-fn find<'l>(lines: &'l [NodeLine], name: &str) -> anyhow::Result<&'l NodeLine> {
+fn find_node<'l>(lines: &'l [NodeLine], name: &str) -> anyhow::Result<&'l NodeLine> {
     let mut named = lines.iter().filter(|line| line.address == name || line.id.starts_with(name));
     match (named.next(), named.next()) {
         (Some(line), None) if !name.is_empty() => Ok(line),
@@ -244,8 +244,8 @@ impl BalanceOptions {
         mut owners: Vec<Owner>,
         tolerance: f64,
     ) -> anyhow::Result<Plan> {
-        let observed = Duration::from_secs(self.observe_s);
-        let loads = weigh::weigh(self.by, access, lines, observed)?;
+        let sample_period = Duration::from_secs(self.observe_s);
+        let loads = weigh::slot_loads(self.by, access, lines, sample_period)?;
         let before: Vec<f64> = owners.iter().map(|owner| owner.load(&loads)).collect();
         let steps = plan::balance(&mut owners, &loads, tolerance)?;
         let share = |(owner, before): (&Owner, f64)| Share {
@@ -296,7 +296,7 @@ pub(crate) fn rebalance(access: &Access, options: &Rebalance) -> anyhow::Result<
     let lines = access.nodes()?;
     let mut owners = owners(&lines);
     for Weight(name, weight) in weights {
-        let node = find(&lines, name)?;
+        let node = find_node(&lines, name)?;
         let owner = owners.iter_mut().find(|owner| owner.address == node.address);
         owner.with_context(|| format!("{} is not a master", node.address))?.weight = *weight;
     }
@@ -308,7 +308,7 @@ pub(crate) fn reshard(access: &Access, options: &Reshard) -> anyhow::Result<()> 
     stop::listen()?;
     let Reshard { common, to, slots, from, ranges } = options;
     let lines = access.nodes()?;
-    let to = find(&lines, to)?;
+    let to = find_node(&lines, to)?;
     ensure!(to.has_flag("master"), "{} is not a master", to.address);
     let steps = match slots {
         Some(count) => {
@@ -316,17 +316,17 @@ pub(crate) fn reshard(access: &Access, options: &Reshard) -> anyhow::Result<()> 
             sources.retain(|owner| owner.address != to.address);
             if !from.is_empty() {
                 let named =
-                    from.iter().map(|name| find(&lines, name)).collect::<Result<Vec<_>, _>>()?;
+                    from.iter().map(|name| find_node(&lines, name)).collect::<Result<Vec<_>, _>>()?;
                 sources.retain(|owner| named.iter().any(|line| line.address == owner.address));
             }
-            plan::take(&sources, &to.address, *count)?
+            plan::move_count(&sources, &to.address, *count)?
         }
         None => {
             let mut slots: Vec<u16> =
                 ranges.iter().flat_map(|Range(first, last)| *first..=*last).collect();
             slots.sort_unstable();
             slots.dedup();
-            plan::take_slots(&owners(&lines), &to.address, &slots)?
+            plan::move_slots(&owners(&lines), &to.address, &slots)?
         }
     };
     common.run(access, &steps.into())
@@ -339,27 +339,27 @@ pub(crate) fn add(access: &Access, options: &Add) -> anyhow::Result<()> {
     guard::refuse_lost_shard(access)?;
     let (mut lines, node) = (access.nodes()?, node.address());
     let (mut first_steps, mut old_master) = (Vec::new(), None);
-    if let Some(old) = predecessor(access, &lines, &node)? {
-        old_master = find(&lines, &old)?.master.clone();
+    if let Some(old) = previous_node_id(access, &lines, &node)? {
+        old_master = find_node(&lines, &old)?.master.clone();
         lines.retain(|line| line.id != old);
         first_steps.push(Step::Forget { node: old });
     }
     if !master {
         let master = replica_of.as_ref().or(old_master.as_ref());
-        let master = master.map(|name| find(&lines, name)).transpose()?;
+        let master = master.map(|name| find_node(&lines, name)).transpose()?;
         first_steps.extend(plan::add_replica(&lines, &node, master, zone(access))?);
         return common.run(access, &first_steps.into());
     }
     let mut owners = owners(&lines);
-    owners.iter_mut().for_each(|owner| owner.takes = false);
+    owners.iter_mut().for_each(|owner| owner.can_receive = false);
     match owners.iter_mut().find(|owner| owner.address == node) {
-        Some(owner) => owner.takes = true,
+        Some(owner) => owner.can_receive = true,
         None => owners.push(Owner {
             address: node.clone(),
             weight: 1.0,
             slots: Vec::new(),
-            gives: false,
-            takes: true,
+            can_donate: false,
+            can_receive: true,
         }),
     }
     let mut plan = sharing.plan_balance(access, &lines, owners, 0.0)?;
@@ -372,7 +372,7 @@ pub(crate) fn add(access: &Access, options: &Add) -> anyhow::Result<()> {
 
 /// Returns the previous node ID at this address, if the node there has lost its data directory and
 /// with it that ID.
-fn predecessor(
+fn previous_node_id(
     access: &Access,
     lines: &[NodeLine],
     address: &str,
@@ -411,13 +411,13 @@ pub(crate) fn remove(access: &Access, options: &Remove) -> anyhow::Result<()> {
     if guard::remove_lost_master(access, node, common.dry_run, common.json)? {
         return Ok(());
     }
-    let node = find(&lines, node)?;
+    let node = find_node(&lines, node)?;
     let mut plan = Plan::from(Vec::new());
     if !node.slots.is_empty() {
         let mut owners = owners(&lines);
         for owner in &mut owners {
             let leaves = owner.address == node.address;
-            owner.gives = leaves;
+            owner.can_donate = leaves;
             owner.weight = if leaves { 0.0 } else { 1.0 };
         }
         plan = sharing.plan_balance(access, &lines, owners, 0.0)?;
@@ -431,9 +431,9 @@ pub(crate) fn failover(access: &Access, options: &Failover) -> anyhow::Result<()
     stop::listen()?;
     let Failover { common, node } = options;
     let lines = access.nodes()?;
-    let node = find(&lines, node)?;
+    let node = find_node(&lines, node)?;
     let (node, from) = match &node.master {
-        Some(master) => (node.address.clone(), find(&lines, master)?.address.clone()),
+        Some(master) => (node.address.clone(), find_node(&lines, master)?.address.clone()),
         None => {
             let replicas = node.replicas(&lines).filter(|line| !line.has_flag("fail"));
             let replicas = replicas.map(|line| line.address.clone());

@@ -71,7 +71,7 @@ pub(super) fn balance(
 ///
 /// # Errors
 /// Fails if the sources have too few slots.
-pub(super) fn take(from: &[Owner], to: &str, count: usize) -> anyhow::Result<Vec<Step>> {
+pub(super) fn move_count(from: &[Owner], to: &str, count: usize) -> anyhow::Result<Vec<Step>> {
     let all: usize = from.iter().map(|owner| owner.slots.len()).sum();
     ensure!(count <= all, "{count} slots were requested, but there are only {all}");
     let (mut seen, mut taken) = (0, 0);
@@ -93,15 +93,15 @@ pub(super) fn take(from: &[Owner], to: &str, count: usize) -> anyhow::Result<Vec
 ///
 /// # Errors
 /// Fails if one of the slots has no master.
-pub(super) fn take_slots(owners: &[Owner], to: &str, slots: &[u16]) -> anyhow::Result<Vec<Step>> {
+pub(super) fn move_slots(owners: &[Owner], to: &str, slots: &[u16]) -> anyhow::Result<Vec<Step>> {
     let mut left = slots.len();
     let mut steps = Vec::new();
     for owner in owners {
-        let its: Vec<u16> =
+        let owned: Vec<u16> =
             owner.slots.iter().copied().filter(|slot| slots.contains(slot)).collect();
-        left -= its.len();
-        if owner.address != to && !its.is_empty() {
-            let (from, slots) = (owner.address.clone(), to_ranges(its.into_iter()));
+        left -= owned.len();
+        if owner.address != to && !owned.is_empty() {
+            let (from, slots) = (owner.address.clone(), to_ranges(owned.into_iter()));
             steps.push(Step::Move { from, to: to.to_owned(), slots });
         }
     }
@@ -118,14 +118,14 @@ pub(super) fn add_replica(
 ) -> anyhow::Result<Vec<Step>> {
     let known = lines.iter().find(|line| line.address == node);
     ensure!(known.is_none_or(|line| line.slots.is_empty()), "{node} has slots: it is a master");
-    let newcomer = known.cloned().unwrap_or_else(|| NodeLine::new_node(node));
-    let follows = known.and_then(|line| line.master.as_ref());
-    if follows.is_some_and(|follows| master.is_none_or(|master| master.id == *follows)) {
+    let new_node = known.cloned().unwrap_or_else(|| NodeLine::new_node(node));
+    let current_master = known.and_then(|line| line.master.as_ref());
+    if current_master.is_some_and(|current_master| master.is_none_or(|master| master.id == *current_master)) {
         return Ok(Vec::new());
     }
     let master = match master {
         Some(master) => master,
-        None => placement::masters_for(&[newcomer], lines, zone)?[0],
+        None => placement::masters_for(&[new_node], lines, zone)?[0],
     };
     let follow = Step::Follow { node: node.to_owned(), master: master.address.clone() };
     let meet = known.is_none().then(|| Step::Meet { node: node.to_owned() });

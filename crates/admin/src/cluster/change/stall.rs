@@ -59,13 +59,13 @@ impl Activity {
         }
     }
 
-    /// Returns whether there was progress since `mark`, and updates `mark`.
-    fn advances(self, mark: &mut Activity) -> bool {
-        let has_grown = self.memory >= mark.memory.saturating_add(GROWTH_BYTES);
-        let restarts = mark.restarts + u32::from(self.keys_moved < mark.keys_moved);
-        let has_copied = self.keys_moved > mark.keys_moved && restarts <= RESTARTS_MAX;
-        let memory = if has_grown { self.memory } else { mark.memory };
-        *mark = Activity { memory, restarts, ..self };
+    /// Returns whether there was progress since `baseline`, and updates `baseline`.
+    fn progressed_since(self, baseline: &mut Activity) -> bool {
+        let has_grown = self.memory >= baseline.memory.saturating_add(GROWTH_BYTES);
+        let restarts = baseline.restarts + u32::from(self.keys_moved < baseline.keys_moved);
+        let has_copied = self.keys_moved > baseline.keys_moved && restarts <= RESTARTS_MAX;
+        let memory = if has_grown { self.memory } else { baseline.memory };
+        *baseline = Activity { memory, restarts, ..self };
         self.is_busy || has_grown || has_copied
     }
 }
@@ -86,9 +86,9 @@ fn entry<'v>(map: &'v Value, name: &str) -> Option<&'v Value> {
 
 /// Measures for how long a wait has made no progress.
 pub(super) struct StallDetector {
-    progressed: Instant,
-    probed: Instant,
-    marks: BTreeMap<String, Activity>,
+    last_progress: Instant,
+    last_probe: Instant,
+    baselines: BTreeMap<String, Activity>,
     /// Errors from the last probe.
     pub(super) failures: Vec<String>,
 }
@@ -97,7 +97,7 @@ impl StallDetector {
     /// Starts tracking a wait.
     pub(super) fn new() -> StallDetector {
         let now = Instant::now();
-        StallDetector { progressed: now, probed: now, marks: BTreeMap::new(), failures: Vec::new() }
+        StallDetector { last_progress: now, last_probe: now, baselines: BTreeMap::new(), failures: Vec::new() }
     }
 
     /// Probes the nodes if due. Progress means that all of them reply and that one of them or of
@@ -108,11 +108,11 @@ impl StallDetector {
         lines: &[NodeLine],
         nodes: &dyn Fn(&[NodeLine]) -> Vec<String>,
     ) {
-        if self.probed.elapsed() < PROBE_INTERVAL {
+        if self.last_probe.elapsed() < PROBE_INTERVAL {
             return;
         }
         self.failures.clear();
-        let mut has_worked = false;
+        let mut has_progressed = false;
         let required = nodes(lines);
         let masters = lines.iter().filter(|line| required.contains(&line.address));
         let replicas =
@@ -121,21 +121,21 @@ impl StallDetector {
         for node in required.iter().chain(replicas) {
             match Activity::query(access, node) {
                 Ok(now) => {
-                    has_worked |= now.advances(self.marks.entry(node.clone()).or_insert(now))
+                    has_progressed |= now.progressed_since(self.baselines.entry(node.clone()).or_insert(now))
                 }
                 Err(error) if required.contains(node) => self.failures.push(error.to_string()),
                 Err(_) => {}
             }
         }
-        self.probed = Instant::now();
-        if has_worked && self.failures.is_empty() {
-            self.progressed = self.probed;
+        self.last_probe = Instant::now();
+        if has_progressed && self.failures.is_empty() {
+            self.last_progress = self.last_probe;
         }
     }
 
     /// The time from the last progress to the last probe.
     pub(super) fn duration(&self) -> Duration {
-        self.probed - self.progressed
+        self.last_probe - self.last_progress
     }
 }
 
@@ -160,17 +160,17 @@ mod tests {
             ("slave0:state=send_bulk\r\n", Value::Null, true),
             ("used_memory:99000000\r\n", Value::Null, true),
         ] {
-            let mut mark = Activity { keys_moved: 5, memory: 1000, ..Activity::default() };
-            assert_eq!(Activity::of(info, &moves).advances(&mut mark), want, "{info} {moves:?}");
+            let mut baseline = Activity { keys_moved: 5, memory: 1000, ..Activity::default() };
+            assert_eq!(Activity::of(info, &moves).progressed_since(&mut baseline), want, "{info} {moves:?}");
         }
     }
 
     #[test]
-    fn a_move_that_keeps_starting_over_is_stuck() {
-        let mut mark = Activity::default();
+    fn restarting_move_counts_as_stalled() {
+        let mut baseline = Activity::default();
         let mut attempt = || {
-            Activity::default().advances(&mut mark);
-            Activity::of("", &moves("migrating", 9)).advances(&mut mark)
+            Activity::default().progressed_since(&mut baseline);
+            Activity::of("", &moves("migrating", 9)).progressed_since(&mut baseline)
         };
         assert!((0..=RESTARTS_MAX).all(|_| attempt()));
         assert!(!attempt());

@@ -46,11 +46,11 @@ const SETTING: &str = "cluster-slot-stats-enabled";
 ///
 /// # Errors
 /// Fails if a master does not report its statistics.
-pub(super) fn weigh(
+pub(super) fn slot_loads(
     by: Measure,
     access: &Access,
     lines: &[NodeLine],
-    observed: Duration,
+    sample_period: Duration,
 ) -> anyhow::Result<Vec<f64>> {
     if by == Measure::Slots {
         return Ok(vec![1.0; Slot::COUNT.into()]);
@@ -60,17 +60,17 @@ pub(super) fn weigh(
         .map(|line| access.connect(&line.address))
         .collect::<Result<Vec<Client>, ClientError>>()?;
     match by {
-        Measure::Slots | Measure::Keys => read(&mut clients, "key-count"),
-        Measure::Memory => read(&mut clients, "memory-bytes"),
+        Measure::Slots | Measure::Keys => read_metric(&mut clients, "key-count"),
+        Measure::Memory => read_metric(&mut clients, "memory-bytes"),
         Measure::Load => {
             let mut guard = SlotStatsGuard { clients, enabled: Vec::new() };
             guard.enable()?;
-            let before = read(&mut guard.clients, "cpu-usec")?;
-            for _ in 0..observed.as_secs().max(1) {
+            let before = read_metric(&mut guard.clients, "cpu-usec")?;
+            for _ in 0..sample_period.as_secs().max(1) {
                 stop::check()?;
                 thread::sleep(Duration::from_secs(1));
             }
-            let after = read(&mut guard.clients, "cpu-usec")?;
+            let after = read_metric(&mut guard.clients, "cpu-usec")?;
             // The difference is negative if a slot's counter was reset.
             Ok(after.iter().zip(before).map(|(after, before)| (after - before).max(0.0)).collect())
         }
@@ -108,7 +108,7 @@ impl Drop for SlotStatsGuard {
 }
 
 /// One metric of `CLUSTER SLOT-STATS` for every slot of these masters.
-fn read(clients: &mut [Client], metric: &str) -> anyhow::Result<Vec<f64>> {
+fn read_metric(clients: &mut [Client], metric: &str) -> anyhow::Result<Vec<f64>> {
     let mut loads = vec![0.0; Slot::COUNT.into()];
     for client in clients {
         let reply = client.call(&["CLUSTER", "SLOT-STATS", "ORDERBY", metric])?;

@@ -26,16 +26,16 @@ const SAMPLE_KEYS: usize = 200;
 const LARGE_KEYS: usize = 5;
 
 /// Maps `work` over the items in parallel, preserving their order.
-pub(super) fn parallel_map<T: Sync, R: Send>(all: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
+pub(super) fn parallel_map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let next = AtomicUsize::new(0);
-    let results = Mutex::new(Vec::with_capacity(all.len()));
+    let results = Mutex::new(Vec::with_capacity(items.len()));
     thread::scope(|scope| {
-        for _ in 0..all.len().min(CONCURRENCY) {
+        for _ in 0..items.len().min(CONCURRENCY) {
             scope.spawn(|| {
                 loop {
                     let index = next.fetch_add(1, Ordering::Relaxed);
-                    let Some(one) = all.get(index) else { return };
-                    let result = work(one);
+                    let Some(item) = items.get(index) else { return };
+                    let result = work(item);
                     results.lock().push((index, result));
                 }
             });
@@ -64,13 +64,13 @@ pub(super) fn facts(access: &Access, options: &SentinelOptions) -> anyhow::Resul
     }
     let source = options.source(access);
     let sentinels = parallel_map(&sentinels, |address| {
-        let reply = source.at(std::slice::from_ref(address)).report(REPLY_TIMEOUT);
+        let reply = source.with_addresses(std::slice::from_ref(address)).report(REPLY_TIMEOUT);
         Sentinel { address: address.clone(), reply: reply.map_err(|error| format!("{error:#}")) }
     });
     // Sentinels may be embedded in the nodes, or reachable only from them.
     let relays = nodes.iter().filter(|node| node.diagnostics().is_some()).take(RELAYS);
     let relays: Vec<String> = relays.map(|node| node.address.clone()).collect();
-    let relayed = source.at(&relays).newest_report(REPLY_TIMEOUT).ok();
+    let relayed = source.with_addresses(&relays).newest_report(REPLY_TIMEOUT).ok();
     let direct = sentinels.iter().filter_map(|sentinel| sentinel.reply.as_ref().ok());
     let reports = direct.chain(&relayed).filter(|report| report.has_sentinels());
     let status = reports.max_by_key(|report| report.recency()).cloned();
@@ -112,7 +112,7 @@ fn unqueried(address: &str, master: Option<&str>) -> Node {
 /// Returns whether cluster mode is enabled, and all nodes.
 fn nodes(access: &Access) -> anyhow::Result<(bool, Vec<Node>)> {
     match access.nodes() {
-        Ok(lines) => return Ok((true, Facts::of_cluster(&lines))),
+        Ok(lines) => return Ok((true, Facts::cluster_nodes(&lines))),
         Err(error) => match error.downcast_ref() {
             Some(ClientError::Refused(_, text)) if text.contains("cluster support disabled") => {}
             _ => return Err(error),
@@ -162,11 +162,11 @@ fn query_node(access: &Access, node: &Node, is_cluster: bool) -> Result<Diagnost
     let mut client = access.connect_with_timeout(&node.address, REPLY_TIMEOUT)?;
     let mut reply = Diagnostics::default();
     let started = Instant::now();
-    let time = pipeline(&mut client, &[words("TIME")], &mut reply.refused)?;
-    let took = started.elapsed().as_millis() as i64;
-    if let Some(there) = read_time(&time[0]) {
+    let time = pipeline(&mut client, &[words("TIME")], &mut reply.permission_errors)?;
+    let rtt_ms = started.elapsed().as_millis() as i64;
+    if let Some(node_time_ms) = read_time(&time[0]) {
         // The clock was read at some point during the round trip.
-        reply.clock = (there - (now_ms() - took / 2), took / 2 + 1);
+        reply.clock_offset = (node_time_ms - (now_ms() - rtt_ms / 2), rtt_ms / 2 + 1);
     }
     let mut settings = words("CONFIG GET");
     settings.extend(rules::settings().chain(ports::SETTINGS).map(str::as_bytes));
@@ -181,17 +181,17 @@ fn query_node(access: &Access, node: &Node, is_cluster: bool) -> Result<Diagnost
     if is_master && is_cluster {
         commands.extend([words("CLUSTER NODES"), words("CLUSTER GETSLOTMIGRATIONS")]);
     }
-    let mut replies = pipeline(&mut client, &commands, &mut reply.refused)?.into_iter();
+    let mut replies = pipeline(&mut client, &commands, &mut reply.permission_errors)?.into_iter();
     let mut next = || replies.next().unwrap_or(Value::Null);
     reply.info = read_info(next().as_str().unwrap_or_default());
     reply.settings = pairs(&next()).into_iter().filter_map(as_texts).collect();
-    reply.slow = next().as_array().into_iter().flatten().filter_map(read_slow).collect();
-    reply.delays = next().as_array().into_iter().flatten().filter_map(read_delay).collect();
+    reply.slowlog = next().as_array().into_iter().flatten().filter_map(read_slowlog_entry).collect();
+    reply.latency_events = next().as_array().into_iter().flatten().filter_map(read_latency_event).collect();
     reply.hot_keys = read_hot_keys(&next());
     reply.open_slots = read_open_slots(next().as_str().unwrap_or_default());
     reply.moves = next().as_array().into_iter().flatten().filter_map(read_move).collect();
     if is_master {
-        reply.large_keys = large_keys(&mut client, &mut reply.refused)?;
+        reply.large_keys = large_keys(&mut client, &mut reply.permission_errors)?;
     }
     Ok(reply)
 }
@@ -258,7 +258,7 @@ fn read_info(text: &str) -> std::collections::BTreeMap<String, String> {
     fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
 }
 
-fn read_slow(value: &Value) -> Option<SlowlogEntry> {
+fn read_slowlog_entry(value: &Value) -> Option<SlowlogEntry> {
     let [_, at_s, micros, args, ..] = value.as_array()? else { return None };
     let command = args.as_array()?.first()?.as_bytes()?;
     Some(SlowlogEntry {
@@ -268,7 +268,7 @@ fn read_slow(value: &Value) -> Option<SlowlogEntry> {
     })
 }
 
-fn read_delay(value: &Value) -> Option<LatencyEvent> {
+fn read_latency_event(value: &Value) -> Option<LatencyEvent> {
     let [event, at_s, ms, ..] = value.as_array()? else { return None };
     Some(LatencyEvent {
         event: event.as_str()?.to_owned(),
@@ -337,25 +337,25 @@ mod tests {
             Value::Array(vec![bulk("KEYS"), bulk("*")]),
             bulk("h:1"),
         ]);
-        let slow = read_slow(&slow).unwrap();
+        let slow = read_slowlog_entry(&slow).unwrap();
         assert_eq!((slow.at_s, slow.micros, slow.command.as_str()), (2, 3, "keys"));
         for (operation, state, want) in [
             ("EXPORT", "migrating", Some(("1-2".to_owned(), 9))),
             ("IMPORT", "migrating", None),
             ("EXPORT", "success", None),
         ] {
-            let one = map(&[
+            let item = map(&[
                 ("operation", bulk(operation)),
                 ("state", bulk(state)),
                 ("slot_ranges", bulk("1-2")),
                 ("create_time", Value::Integer(9)),
             ]);
-            assert_eq!(read_move(&one), want, "{operation} {state}");
+            assert_eq!(read_move(&item), want, "{operation} {state}");
         }
     }
 
     #[test]
-    fn hot_keys_have_shares_of_all_time() {
+    fn hot_keys_report_share_of_cpu_time() {
         let session = |all| {
             Value::Array(vec![map(&[
                 ("sample-ratio", Value::Integer(10)),

@@ -34,11 +34,11 @@ pub(super) struct Facts {
 pub(super) struct Node {
     /// Host and port.
     pub(super) address: String,
-    /// Its master's address, or `None` for a master.
+    /// Address of the node's master, or `None` for a master.
     pub(super) master: Option<String>,
-    /// Its slots, as inclusive ranges.
+    /// The node's slots, as inclusive ranges.
     pub(super) slots: Vec<(u16, u16)>,
-    /// Its diagnostics, or the query error.
+    /// The node's diagnostics, or the query error.
     pub(super) reply: Result<Diagnostics, String>,
 }
 
@@ -49,12 +49,12 @@ pub(super) struct Diagnostics {
     pub(super) info: BTreeMap<String, String>,
     /// `CONFIG GET`.
     pub(super) settings: BTreeMap<String, String>,
-    /// Its clock's offset from ours and the uncertainty of that, in milliseconds.
-    pub(super) clock: (i64, i64),
-    /// Its slow log.
-    pub(super) slow: Vec<SlowlogEntry>,
+    /// The node's clock offset from ours and its uncertainty, in milliseconds.
+    pub(super) clock_offset: (i64, i64),
+    /// The node's slow log.
+    pub(super) slowlog: Vec<SlowlogEntry>,
     /// `LATENCY LATEST`.
-    pub(super) delays: Vec<LatencyEvent>,
+    pub(super) latency_events: Vec<LatencyEvent>,
     /// The largest sampled keys and their sizes in bytes.
     pub(super) large_keys: Vec<(String, u64)>,
     /// Keys found by `HOTKEYS`, with their percentage of CPU time.
@@ -64,7 +64,7 @@ pub(super) struct Diagnostics {
     /// Running slot moves: the slots and the start time in Unix seconds.
     pub(super) moves: Vec<(String, i64)>,
     /// Permission errors returned for the queries.
-    pub(super) refused: Vec<String>,
+    pub(super) permission_errors: Vec<String>,
 }
 
 /// An entry of the slow log.
@@ -85,7 +85,7 @@ pub(super) struct LatencyEvent {
     pub(super) event: String,
     /// Time of the latest occurrence, in Unix seconds.
     pub(super) at_s: i64,
-    /// Its latency, in milliseconds.
+    /// The event's latency, in milliseconds.
     pub(super) ms: u64,
 }
 
@@ -94,7 +94,7 @@ pub(super) struct LatencyEvent {
 pub(super) struct Sentinel {
     /// The queried address.
     pub(super) address: String,
-    /// Its status, or the query error.
+    /// The sentinel's status, or the query error.
     pub(super) reply: Result<Report, String>,
 }
 
@@ -116,12 +116,12 @@ impl Diagnostics {
 }
 
 impl Node {
-    /// Its host.
+    /// The node's host.
     pub(super) fn host(&self) -> &str {
         host_port::host(&self.address)
     }
 
-    /// Its diagnostics, if it replied.
+    /// The node's diagnostics, if it replied.
     pub(super) fn diagnostics(&self) -> Option<&Diagnostics> {
         self.reply.as_ref().ok()
     }
@@ -134,7 +134,7 @@ impl Node {
 
 impl Facts {
     /// Builds the cluster's nodes, not yet queried.
-    pub(super) fn of_cluster(lines: &[NodeLine]) -> Vec<Node> {
+    pub(super) fn cluster_nodes(lines: &[NodeLine]) -> Vec<Node> {
         let address_of = |id: &String| {
             let line = lines.iter().find(|line| line.id == *id);
             line.map(|line| line.address.clone())

@@ -81,12 +81,12 @@ fn print_findings(facts: &Facts, as_json: bool) -> anyhow::Result<usize> {
         let report = Report { nodes: facts.nodes.len(), serious, findings: &findings };
         print_line(&serde_json::to_string(&report)?)?;
     } else {
-        print_line(&text(facts.nodes.len(), &findings, std::io::stdout().is_terminal()))?;
+        print_line(&render_findings(facts.nodes.len(), &findings, std::io::stdout().is_terminal()))?;
     }
     Ok(serious)
 }
 
-fn text(nodes: usize, findings: &[Finding], in_colour: bool) -> String {
+fn render_findings(nodes: usize, findings: &[Finding], in_colour: bool) -> String {
     let plural = |count: usize| if count == 1 { "" } else { "s" };
     if findings.is_empty() {
         return format!("{nodes} node{} checked: nothing is wrong.", plural(nodes));

@@ -28,7 +28,7 @@ pub(super) struct Ports {
 pub(super) fn probe(facts: &Facts, uses_tls: bool) -> Ports {
     let addresses: Vec<String> = tls_addresses(facts, uses_tls).into_iter().collect();
     let expiry = |address: &String| {
-        Some((address.clone(), client::served_expiry(address, TIMEOUT)?.cast_signed()))
+        Some((address.clone(), client::certificate_expiry(address, TIMEOUT)?.cast_signed()))
     };
     let mut sentinels: BTreeSet<&String> = facts.sentinels.iter().map(|one| &one.address).collect();
     if !facts.is_cluster && sentinels.is_empty() {

@@ -72,13 +72,13 @@ const RULES: &[(&str, Rule)] = &[
     ("slow-move", slow_move),
     ("backup", backup),
     ("slow-commands", slow_commands),
-    ("delays", delays),
+    ("delays", latency_spikes),
     ("hot-keys", hot_keys),
     ("large-keys", large_keys),
     ("settings-differ", settings_differ),
     ("versions-differ", versions_differ),
     ("clocks", clocks),
-    ("unequal", unequal),
+    ("unequal", memory_imbalance),
     ("idle-master", idle_master),
     ("system", system),
     ("not-told", missing_permissions),
@@ -86,13 +86,13 @@ const RULES: &[(&str, Rule)] = &[
 
 /// Evaluates all rules. Returns the findings, most severe first.
 pub(super) fn evaluate(facts: &Facts) -> Vec<Finding> {
-    let found = RULES.iter().flat_map(|(rule, check)| {
+    let findings = RULES.iter().flat_map(|(rule, check)| {
         let finding = |(level, what, nodes, advice)| Finding { rule, level, what, nodes, advice };
         check(facts).into_iter().map(finding)
     });
-    let mut found: Vec<Finding> = found.collect();
-    found.sort_by_key(|finding| finding.level);
-    found
+    let mut findings: Vec<Finding> = findings.collect();
+    findings.sort_by_key(|finding| finding.level);
+    findings
 }
 
 /// Advice for when starting the missing processes does not help.
@@ -102,7 +102,7 @@ const HOUR_S: i64 = 3600;
 const DAY_S: i64 = 24 * HOUR_S;
 const MIB: u64 = 1 << 20;
 
-fn found(
+fn hit_if_any(
     level: Level,
     what: impl Into<String>,
     nodes: Vec<String>,
@@ -167,17 +167,17 @@ fn sentinels_behind(facts: &Facts) -> Vec<RuleHit> {
     if status.sentinels_empty && nodes.is_empty() {
         nodes.extend(facts.nodes.iter().map(|node| node.address.clone()));
     }
-    found(Level::Serious, what, nodes, advice).into_iter().collect()
+    hit_if_any(Level::Serious, what, nodes, advice).into_iter().collect()
 }
 
 fn rollback_files(facts: &Facts) -> Vec<RuleHit> {
     let nodes = facts.status.iter().flat_map(Report::nodes);
-    let keeping = nodes.filter(|node| node.rollback_files.is_some_and(|count| count > 0));
+    let with_files = nodes.filter(|node| node.rollback_files.is_some_and(|count| count > 0));
     let what =
         "rollback files hold data that a node has discarded, and that no other node may have";
     let advice = "slotward cluster rollback lists them (docs/operate/recovery.md).";
-    let nodes = keeping.map(|node| node.address.clone()).collect();
-    found(Level::Warning, what, nodes, advice).into_iter().collect()
+    let nodes = with_files.map(|node| node.address.clone()).collect();
+    hit_if_any(Level::Warning, what, nodes, advice).into_iter().collect()
 }
 
 fn unreachable(facts: &Facts) -> Vec<RuleHit> {
@@ -188,10 +188,10 @@ fn unreachable(facts: &Facts) -> Vec<RuleHit> {
             if is_master { (Level::Serious, "master") } else { (Level::Warning, "replica") };
         let what = format!("a {role} does not answer: {why}");
         // Without a reachable master, this node's data directory may hold the only copy.
-        let is_spare = !is_master
+        let is_redundant = !is_master
             && node.master.as_ref().is_none_or(|master| facts.reachable().any(|(it, _)| it.address == *master));
         let start = "Start it with its data directory, or see why it cannot be reached. If it is gone for good";
-        let advice = match (is_spare, facts.status.is_some()) {
+        let advice = match (is_redundant, facts.status.is_some()) {
             (true, _) => format!("{start}: slotward cluster remove."),
             (false, true) => format!("{start}, {RECOVER_ADVICE}"),
             (false, false) => "See why it cannot be reached. Do not start a master without its data: its replicas \
@@ -204,13 +204,13 @@ fn unreachable(facts: &Facts) -> Vec<RuleHit> {
 }
 
 /// Whether its replication link is up.
-fn follows(node: &Node) -> bool {
+fn is_link_up(node: &Node) -> bool {
     node.diagnostics().is_some_and(|reply| reply.text("master_link_status") == "up")
 }
 
 fn no_replica(facts: &Facts) -> Vec<RuleHit> {
-    let alone = facts.shards().filter(|(_, replicas)| !replicas.iter().any(|node| follows(node)));
-    // A master that is down has a finding of its own.
+    let alone = facts.shards().filter(|(_, replicas)| !replicas.iter().any(|node| is_link_up(node)));
+    // A master that is down is reported separately.
     let alone = alone.filter(|(master, _)| master.diagnostics().is_some());
     let alone: Vec<String> = alone.map(|(master, _)| master.address.clone()).collect();
     // A standalone server is presumably intentional.
@@ -219,7 +219,7 @@ fn no_replica(facts: &Facts) -> Vec<RuleHit> {
         "no replica follows this master: if it fails, its data is unavailable until it returns";
     let advice = "Add an empty node: slotward cluster add HOST:PORT --replica-of MASTER. If there is one, see why it \
                   does not follow.";
-    found(level, what, alone, advice).into_iter().collect()
+    hit_if_any(level, what, alone, advice).into_iter().collect()
 }
 
 fn sentinels(facts: &Facts) -> Vec<RuleHit> {
@@ -236,7 +236,7 @@ fn sentinels(facts: &Facts) -> Vec<RuleHit> {
     let refusing = sentinels_matching(&|reply| reply.as_ref().is_err_and(is_refusal));
     let mut down = &sentinels_matching(&Result::is_err) - &refusing;
     let what = "a sentinel refuses the password, and was not checked";
-    all.extend(found(
+    all.extend(hit_if_any(
         Level::Hint,
         what,
         Vec::from_iter(refusing),
@@ -257,11 +257,11 @@ fn sentinels(facts: &Facts) -> Vec<RuleHit> {
     }
     let what = "a sentinel does not answer";
     let advice = "Start it with its data directory: failovers need a majority of all sentinels.";
-    all.extend(found(Level::Warning, what, down.difference(&empty).cloned().collect(), advice));
+    all.extend(hit_if_any(Level::Warning, what, down.difference(&empty).cloned().collect(), advice));
     let what = "a sentinel is in no group: it is new, or has lost its data directory";
     let advice =
         "It joins by itself while a majority of the group is up. If it does not, its log says why.";
-    all.extend(found(Level::Warning, what, empty.into_iter().collect(), advice));
+    all.extend(hit_if_any(Level::Warning, what, empty.into_iter().collect(), advice));
     if (1..3).contains(&count) {
         let what = format!("{count} sentinels: losing one makes failover impossible");
         let advice = "Run three, each on a host of its own.";
@@ -283,21 +283,21 @@ fn disk_full(facts: &Facts) -> Vec<RuleHit> {
     let is_full = |it: &Diagnostics| {
         it.text("slotward_disk_free_bytes").parse().is_ok_and(|free: u64| free < 1 << 20)
     };
-    found(Level::Serious, "the disk is full", nodes_matching(facts, is_full), FREE_DISK_ADVICE)
+    hit_if_any(Level::Serious, "the disk is full", nodes_matching(facts, is_full), FREE_DISK_ADVICE)
         .into_iter()
         .collect()
 }
 
 fn save_failed(facts: &Facts) -> Vec<RuleHit> {
-    let of = |field: &'static str, what: &str, advice: &str| {
-        found(Level::Serious, what, nodes_matching(facts, |it| it.text(field) == "err"), advice)
+    let check_status = |field: &'static str, what: &str, advice: &str| {
+        hit_if_any(Level::Serious, what, nodes_matching(facts, |it| it.text(field) == "err"), advice)
     };
     let log = FREE_DISK_ADVICE;
     let snapshot_advice = &format!("{log} Then BGSAVE.");
     let failures = [
-        of("rdb_last_bgsave_status", "the last snapshot failed", snapshot_advice),
-        of("aof_last_write_status", "the AOF cannot be written", log),
-        of(
+        check_status("rdb_last_bgsave_status", "the last snapshot failed", snapshot_advice),
+        check_status("aof_last_write_status", "the AOF cannot be written", log),
+        check_status(
             "aof_last_bgrewrite_status",
             "the last AOF rewrite failed, so the AOF keeps growing",
             log,
@@ -318,9 +318,9 @@ fn memory_full(facts: &Facts) -> Vec<RuleHit> {
     let near = nodes_matching(facts, |it| refuses(it) && (85..95).contains(&percent(it)));
     let advice = "Raise maxmemory, or add masters: slotward cluster add --master.";
     let full =
-        found(Level::Serious, "memory is used up: writes are refused, or will be", full, advice);
+        hit_if_any(Level::Serious, "memory is used up: writes are refused, or will be", full, advice);
     let near =
-        found(Level::Warning, "memory is nearly used up; then writes are refused", near, advice);
+        hit_if_any(Level::Warning, "memory is nearly used up; then writes are refused", near, advice);
     full.into_iter().chain(near).collect()
 }
 
@@ -378,20 +378,20 @@ fn open_control_plane(facts: &Facts) -> Vec<RuleHit> {
     };
     let has_passwords = states.contains(&"enforced") || states.contains(&"pending");
     [
-        found(
+        hit_if_any(
             Level::Serious,
             "the control plane is open: its gRPC ports require no password or secret",
             ports_if(&["open"]),
             "Set a password with slotward cluster password, or set cluster-secret (docs/operate/security.md).",
         ),
-        found(
+        hit_if_any(
             Level::Serious,
             "the control plane is open: authentication is not enforced yet",
             ports_if(&["pending", ""]),
             "Every node and sentinel must be upgraded and running, or be removed. Nodes need masterauth or \
              cluster-secret, and cluster-auth must not be optional (docs/operate/security.md).",
         ),
-        found(
+        hit_if_any(
             Level::Serious,
             "the nodes have a password, but sentinels accept administrative commands without one",
             if has_passwords { facts.ports.open_sentinels.clone() } else { Vec::new() },
@@ -407,7 +407,7 @@ fn masterauth(facts: &Facts) -> Vec<RuleHit> {
     let what = "masterauth is refused: replication stops at the next reconnect or failover";
     let advice =
         "Set the current password on all nodes: slotward cluster config masterauth=PASSWORD.";
-    found(Level::Serious, what, facts.ports.refused_replicas.clone(), advice).into_iter().collect()
+    hit_if_any(Level::Serious, what, facts.ports.refused_replicas.clone(), advice).into_iter().collect()
 }
 
 fn certificate(facts: &Facts) -> Vec<RuleHit> {
@@ -429,9 +429,9 @@ fn certificate(facts: &Facts) -> Vec<RuleHit> {
     let advice = "Replace the certificate files; nodes and sentinels reload them, unless \
                   tls-auto-reload-interval is 0.";
     [
-        found(Level::Serious, "the TLS certificate has expired", within(i64::MIN..0), advice),
-        found(Level::Serious, "the TLS certificate expires within a week", within(0..7), advice),
-        found(
+        hit_if_any(Level::Serious, "the TLS certificate has expired", within(i64::MIN..0), advice),
+        hit_if_any(Level::Serious, "the TLS certificate expires within a week", within(0..7), advice),
+        hit_if_any(
             Level::Warning,
             "the TLS certificate expires within three weeks",
             within(7..21),
@@ -450,38 +450,38 @@ fn one_host(facts: &Facts) -> Vec<RuleHit> {
         |node: &Node| node.diagnostics().map_or("", |it| it.text("availability_zone")).to_owned();
     let zones: BTreeSet<String> =
         facts.nodes.iter().map(zone).filter(|zone| !zone.is_empty()).collect();
-    let together = |of: &dyn Fn(&Node) -> String| {
-        let is_together = |(master, replicas): &(&Node, Vec<&Node>)| {
-            let domain = of(master);
+    let colocated = |domain_of: &dyn Fn(&Node) -> String| {
+        let is_colocated = |(master, replicas): &(&Node, Vec<&Node>)| {
+            let domain = domain_of(master);
             !domain.is_empty()
                 && !replicas.is_empty()
-                && replicas.iter().all(|node| of(node) == domain)
+                && replicas.iter().all(|node| domain_of(node) == domain)
         };
-        let shards = facts.shards().filter(is_together);
+        let shards = facts.shards().filter(is_colocated);
         shards.map(|(master, _)| master.address.clone()).collect::<Vec<String>>()
     };
     let advice = "Give it a replica elsewhere: slotward cluster add HOST:PORT --replica-of MASTER.";
     let same_host =
-        if hosts.len() > 1 { together(&|node| node.host().to_owned()) } else { Vec::new() };
-    let same_zone = if zones.len() > 1 { together(&zone) } else { Vec::new() };
+        if hosts.len() > 1 { colocated(&|node| node.host().to_owned()) } else { Vec::new() };
+    let same_zone = if zones.len() > 1 { colocated(&zone) } else { Vec::new() };
     let same_zone = same_zone.into_iter().filter(|master| !same_host.contains(master)).collect();
     let what = "this master and all its replicas run on one host";
     let by_zone = "this master and all its replicas run in one zone";
-    found(Level::Serious, what, same_host, advice)
+    hit_if_any(Level::Serious, what, same_host, advice)
         .into_iter()
-        .chain(found(Level::Warning, by_zone, same_zone, advice))
+        .chain(hit_if_any(Level::Warning, by_zone, same_zone, advice))
         .collect()
 }
 
 // --- replicas
 
 fn link_down(facts: &Facts) -> Vec<RuleHit> {
-    let down = facts.reachable().filter(|(node, _)| node.master.is_some() && !follows(node));
+    let down = facts.reachable().filter(|(node, _)| node.master.is_some() && !is_link_up(node));
     down.filter_map(|(node, reply)| {
         let nodes = vec![node.address.clone()];
         if reply.text("master_sync_in_progress") == "1" {
             let what = "a replica is in a full sync with its master";
-            return found(
+            return hit_if_any(
                 Level::Hint,
                 what,
                 nodes,
@@ -492,20 +492,20 @@ fn link_down(facts: &Facts) -> Vec<RuleHit> {
         let reason = reasons.map(|name| reply.text(name)).into_iter().find(|why| !why.is_empty());
         let why = reason.map(|why| format!(": {why}")).unwrap_or_default();
         let what = format!("a replica does not follow its master{why}");
-        found(Level::Warning, what, nodes, "Its log says why. See docs/operate/troubleshooting.md.")
+        hit_if_any(Level::Warning, what, nodes, "Its log says why. See docs/operate/troubleshooting.md.")
     })
     .collect()
 }
 
 fn replica_behind(facts: &Facts) -> Vec<RuleHit> {
     const STALE_MS: u64 = 10_000;
-    const BEHIND: u64 = 32 * MIB;
+    const LAG_BYTES_MAX: u64 = 32 * MIB;
     let behind = facts.shards().flat_map(|(master, replicas)| {
         let end = master.diagnostics().map_or(0, |reply| reply.number("master_repl_offset"));
         let is_behind = move |node: &&Node| {
             node.diagnostics().is_some_and(|reply| {
-                follows(node)
-                    && (end.saturating_sub(reply.number("slave_repl_offset")) > BEHIND
+                is_link_up(node)
+                    && (end.saturating_sub(reply.number("slave_repl_offset")) > LAG_BYTES_MAX
                         || reply.number("slotward_staleness_ms") > STALE_MS)
             })
         };
@@ -513,7 +513,7 @@ fn replica_behind(facts: &Facts) -> Vec<RuleHit> {
     });
     let what = "a replica is far behind its master: a failover would lose what it lacks";
     let advice = "Check whether its CPU, its disk or the network between them is at its limit.";
-    found(Level::Warning, what, behind.collect(), advice).into_iter().collect()
+    hit_if_any(Level::Warning, what, behind.collect(), advice).into_iter().collect()
 }
 
 // --- settings
@@ -538,7 +538,7 @@ fn not_saved(facts: &Facts) -> Vec<RuleHit> {
     let lost = lost.map(|(master, _)| master.address.clone()).collect();
     let what = "neither this master nor a replica saves its data: a power failure loses all of it";
     let advice = "CONFIG SET appendonly yes, or save '3600 1 300 100'; then CONFIG REWRITE.";
-    found(Level::Warning, what, lost, advice).into_iter().collect()
+    hit_if_any(Level::Warning, what, lost, advice).into_iter().collect()
 }
 
 fn no_fsync(facts: &Facts) -> Vec<RuleHit> {
@@ -547,7 +547,7 @@ fn no_fsync(facts: &Facts) -> Vec<RuleHit> {
     });
     let what = "appendfsync is no: a power failure loses 30 seconds of writes or more";
     let advice = "CONFIG SET appendfsync everysec costs little and loses one second at most.";
-    found(Level::Warning, what, nodes, advice).into_iter().collect()
+    hit_if_any(Level::Warning, what, nodes, advice).into_iter().collect()
 }
 
 fn policy_without_limit(facts: &Facts) -> Vec<RuleHit> {
@@ -557,7 +557,7 @@ fn policy_without_limit(facts: &Facts) -> Vec<RuleHit> {
     });
     let what = "maxmemory-policy is set, but there is no maxmemory: nothing is ever evicted";
     let advice = "If these keys are a cache and may be evicted, set maxmemory. If not, set maxmemory-policy noeviction.";
-    found(Level::Warning, what, nodes, advice).into_iter().collect()
+    hit_if_any(Level::Warning, what, nodes, advice).into_iter().collect()
 }
 
 /// Settings that should match on all nodes, since any of them may become master.
@@ -592,11 +592,11 @@ fn settings_differ(facts: &Facts) -> Vec<RuleHit> {
             }
         }
         if values.len() > 1 {
-            let most = values.values().map(Vec::len).max().unwrap_or(0);
+            let max_count = values.values().map(Vec::len).max().unwrap_or(0);
             // On a tie, the first value counts as the usual one and all other nodes are listed.
-            let usual =
-                values.iter().find(|(_, nodes)| nodes.len() == most).map(|(value, _)| *value);
-            let others = values.iter().filter(|(value, _)| Some(**value) != usual);
+            let majority =
+                values.iter().find(|(_, nodes)| nodes.len() == max_count).map(|(value, _)| *value);
+            let others = values.iter().filter(|(value, _)| Some(**value) != majority);
             outliers
                 .extend(others.flat_map(|(_, nodes)| nodes.iter().map(|node| (*node).to_owned())));
             let shown: Vec<String> =
@@ -607,7 +607,7 @@ fn settings_differ(facts: &Facts) -> Vec<RuleHit> {
     let what = format!("settings differ from the other nodes': {}", differing.join(", "));
     let advice = "Any replica may become master. slotward cluster config NAME=VALUE sets them on all nodes: choose the \
          value that keeps more data, such as the higher maxmemory.";
-    found(Level::Warning, what, outliers.into_iter().collect(), advice).into_iter().collect()
+    hit_if_any(Level::Warning, what, outliers.into_iter().collect(), advice).into_iter().collect()
 }
 
 fn versions_differ(facts: &Facts) -> Vec<RuleHit> {
@@ -621,7 +621,7 @@ fn versions_differ(facts: &Facts) -> Vec<RuleHit> {
     let what =
         format!("nodes run different versions: {}", Vec::from_iter(versions.clone()).join(", "));
     let advice = "Finish the upgrade: slotward cluster upgrade.";
-    found(Level::Warning, what, others, advice).into_iter().collect()
+    hit_if_any(Level::Warning, what, others, advice).into_iter().collect()
 }
 
 // --- load
@@ -636,7 +636,7 @@ fn clients(facts: &Facts) -> Vec<RuleHit> {
     let what = "the number of clients is near maxclients; more will be refused";
     let advice = "CLIENT LIST shows the clients and their idle times. Close unused connections \
                   (timeout 300), or raise maxclients.";
-    found(Level::Warning, what, nodes, advice).into_iter().collect()
+    hit_if_any(Level::Warning, what, nodes, advice).into_iter().collect()
 }
 
 fn open_slots(facts: &Facts) -> Vec<RuleHit> {
@@ -646,7 +646,7 @@ fn open_slots(facts: &Facts) -> Vec<RuleHit> {
     let what = format!("slots are still open from a manual migration: {}", slots.join(" "));
     let advice = "Their keys may be on two nodes. If no move is running, and once all masters answer, finish it: \
                   redis-cli --cluster fix HOST:PORT.";
-    found(Level::Warning, what, nodes, advice).into_iter().collect()
+    hit_if_any(Level::Warning, what, nodes, advice).into_iter().collect()
 }
 
 fn slow_move(facts: &Facts) -> Vec<RuleHit> {
@@ -662,15 +662,15 @@ fn slow_move(facts: &Facts) -> Vec<RuleHit> {
     let what = format!("slots have been moving for a long time: {}", moves.join(", "));
     let advice = "CLUSTER GETSLOTMIGRATIONS shows the moves, CLUSTER CANCELSLOTMIGRATIONS cancels them; the \
                   keys stay at the source.";
-    found(Level::Warning, what, nodes, advice).into_iter().collect()
+    hit_if_any(Level::Warning, what, nodes, advice).into_iter().collect()
 }
 
 fn backup(facts: &Facts) -> Vec<RuleHit> {
     // With `--backups`, expect daily backups. The time recorded on the nodes may come from a weekly
     // schedule.
     let last = facts.reachable().map(|(_, reply)| reply.number("slotward_last_backup_time")).max();
-    let remembered = last.filter(|at_s| *at_s > 0).map(|at_s| facts.now_s - at_s as i64);
-    let what = match (facts.backup_age_s, remembered) {
+    let recorded_age = last.filter(|at_s| *at_s > 0).map(|at_s| facts.now_s - at_s as i64);
+    let what = match (facts.backup_age_s, recorded_age) {
         (Some(None), _) => "there is no backup".to_owned(),
         (Some(Some(age)), _) if age > 25 * HOUR_S => {
             format!("the newest backup is {} hours old", age / HOUR_S)
@@ -693,17 +693,17 @@ fn backup(facts: &Facts) -> Vec<RuleHit> {
 fn slow_commands(facts: &Facts) -> Vec<RuleHit> {
     const LONG_MICROS: u64 = 200_000;
     /// Admin commands wait for consensus without blocking other clients.
-    const WAITING: &[&str] = &["acl", "cluster", "slotward"];
+    const NON_BLOCKING_COMMANDS: &[&str] = &["acl", "cluster", "slotward"];
     let mut by_command: BTreeMap<&str, (u64, u64, u64, BTreeSet<String>)> = BTreeMap::new();
     for (node, reply) in facts.reachable() {
-        for slow in reply.slow.iter().filter(|slow| facts.now_s - slow.at_s < HOUR_S) {
+        for slow in reply.slowlog.iter().filter(|slow| facts.now_s - slow.at_s < HOUR_S) {
             let (count, sum, longest, nodes) = by_command.entry(&slow.command).or_default();
             (*count, *sum, *longest) = (*count + 1, *sum + slow.micros, slow.micros.max(*longest));
             nodes.insert(node.address.clone());
         }
     }
     by_command
-        .retain(|command, (.., longest, _)| *longest >= LONG_MICROS && !WAITING.contains(command));
+        .retain(|command, (.., longest, _)| *longest >= LONG_MICROS && !NON_BLOCKING_COMMANDS.contains(command));
     let nodes: BTreeSet<String> =
         by_command.values().flat_map(|(.., nodes)| nodes.clone()).collect();
     let mut worst: Vec<_> = by_command.into_iter().collect();
@@ -714,10 +714,10 @@ fn slow_commands(facts: &Facts) -> Vec<RuleHit> {
     let what = format!("slow commands in the last hour: {}", shown.collect::<Vec<_>>().join(", "));
     let advice =
         "SLOWLOG GET shows their arguments. Read large collections in parts: SCAN, HSCAN, ranges.";
-    found(Level::Warning, what, nodes.into_iter().collect(), advice).into_iter().collect()
+    hit_if_any(Level::Warning, what, nodes.into_iter().collect(), advice).into_iter().collect()
 }
 
-fn delays(facts: &Facts) -> Vec<RuleHit> {
+fn latency_spikes(facts: &Facts) -> Vec<RuleHit> {
     let mut events: BTreeMap<&str, u64> = BTreeMap::new();
     let mut nodes = BTreeSet::new();
     for (node, reply) in facts.reachable() {
@@ -725,7 +725,7 @@ fn delays(facts: &Facts) -> Vec<RuleHit> {
         let is_new = |delay: &&super::facts::LatencyEvent| {
             facts.now_s - delay.at_s < HOUR_S && !delay.event.ends_with("command")
         };
-        for delay in reply.delays.iter().filter(is_new) {
+        for delay in reply.latency_events.iter().filter(is_new) {
             let longest = events.entry(&delay.event).or_default();
             *longest = delay.ms.max(*longest);
             nodes.insert(node.address.clone());
@@ -734,12 +734,12 @@ fn delays(facts: &Facts) -> Vec<RuleHit> {
     let shown = events.iter().map(|(event, ms)| format!("{event} ({ms} ms)"));
     let what = format!("latency spikes in the last hour: {}", shown.collect::<Vec<_>>().join(", "));
     let advice = "LATENCY DOCTOR on these nodes suggests remedies.";
-    found(Level::Warning, what, nodes.into_iter().collect(), advice).into_iter().collect()
+    hit_if_any(Level::Warning, what, nodes.into_iter().collect(), advice).into_iter().collect()
 }
 
 fn hot_keys(facts: &Facts) -> Vec<RuleHit> {
     const HOT_PERCENT: u64 = 20;
-    keys(
+    keys_over_threshold(
         facts,
         |reply| &reply.hot_keys,
         HOT_PERCENT,
@@ -751,7 +751,7 @@ fn hot_keys(facts: &Facts) -> Vec<RuleHit> {
 
 fn large_keys(facts: &Facts) -> Vec<RuleHit> {
     const LARGE_BYTES: u64 = 32 * MIB;
-    keys(
+    keys_over_threshold(
         facts,
         |reply| &reply.large_keys,
         LARGE_BYTES,
@@ -762,7 +762,7 @@ fn large_keys(facts: &Facts) -> Vec<RuleHit> {
 }
 
 /// Reports the keys whose metric reaches `threshold`.
-fn keys(
+fn keys_over_threshold(
     facts: &Facts,
     of: fn(&Diagnostics) -> &Vec<(String, u64)>,
     threshold: u64,
@@ -782,7 +782,7 @@ fn keys(
     let nodes: BTreeSet<String> = all.iter().map(|(node, _)| node.address.clone()).collect();
     let shown = all.iter().map(|(_, (key, amount))| format!("'{key}' ({})", show(*amount)));
     let what = format!("{what}: {}", shown.collect::<Vec<_>>().join(", "));
-    found(Level::Warning, what, nodes.into_iter().collect(), advice).into_iter().collect()
+    hit_if_any(Level::Warning, what, nodes.into_iter().collect(), advice).into_iter().collect()
 }
 
 // --- cluster-wide
@@ -790,31 +790,31 @@ fn keys(
 /// Reports clock skew beyond the measurement uncertainty and a tolerance.
 fn clocks(facts: &Facts) -> Vec<RuleHit> {
     const SKEW_MS_MAX: i64 = 500;
-    let earliest = facts.reachable().map(|(_, reply)| reply.clock.0 + reply.clock.1).min();
+    let earliest = facts.reachable().map(|(_, reply)| reply.clock_offset.0 + reply.clock_offset.1).min();
     let Some(earliest) = earliest else { return Vec::new() };
     let ahead =
-        nodes_matching(facts, |reply| reply.clock.0 - reply.clock.1 - earliest > SKEW_MS_MAX);
-    let most = facts.reachable().map(|(_, reply)| reply.clock.0 - reply.clock.1 - earliest).max();
-    let what = format!("clocks differ by {} ms: these are ahead", most.unwrap_or(0));
+        nodes_matching(facts, |reply| reply.clock_offset.0 - reply.clock_offset.1 - earliest > SKEW_MS_MAX);
+    let max_skew = facts.reachable().map(|(_, reply)| reply.clock_offset.0 - reply.clock_offset.1 - earliest).max();
+    let what = format!("clocks differ by {} ms: these are ahead", max_skew.unwrap_or(0));
     let advice = "Synchronise them with NTP or chrony: key expiry and point-in-time restore use \
         each shard's own clock.";
-    found(Level::Warning, what, ahead, advice).into_iter().collect()
+    hit_if_any(Level::Warning, what, ahead, advice).into_iter().collect()
 }
 
-fn unequal(facts: &Facts) -> Vec<RuleHit> {
-    const DIFFERENCE: u64 = 256 * MIB;
+fn memory_imbalance(facts: &Facts) -> Vec<RuleHit> {
+    const IMBALANCE_BYTES_MIN: u64 = 256 * MIB;
     let used = |node: &Node| node.diagnostics().map(|reply| reply.number("used_memory_dataset"));
     let shards: Vec<(&Node, u64)> =
         facts.shards().filter_map(|(master, _)| Some((master, used(master)?))).collect();
     let mean = shards.iter().map(|(_, bytes)| bytes).sum::<u64>() / shards.len().max(1) as u64;
-    let is_large = |bytes: u64| bytes > 2 * mean && bytes - mean > DIFFERENCE;
+    let is_large = |bytes: u64| bytes > 2 * mean && bytes - mean > IMBALANCE_BYTES_MIN;
     let large = shards.iter().filter(|(_, bytes)| is_large(*bytes));
     let what = format!(
         "this master has more than twice the data of an average one ({})",
         format_bytes(mean)
     );
     let advice = "slotward cluster rebalance --by memory";
-    found(Level::Hint, what, large.map(|(node, _)| node.address.clone()).collect(), advice)
+    hit_if_any(Level::Hint, what, large.map(|(node, _)| node.address.clone()).collect(), advice)
         .into_iter()
         .collect()
 }
@@ -830,14 +830,14 @@ fn idle_master(facts: &Facts) -> Vec<RuleHit> {
     let what = "this node has no slots and is not a replica";
     let advice = "If it has no keys (DBSIZE), slotward cluster rebalance gives it its share, or slotward cluster add \
                   makes it a replica.";
-    found(Level::Hint, what, idle, advice).into_iter().collect()
+    hit_if_any(Level::Hint, what, idle, advice).into_iter().collect()
 }
 
 fn system(facts: &Facts) -> Vec<RuleHit> {
     // Huge pages matter only where much memory was used and then freed.
     let is_fragmented = |it: &Diagnostics| {
-        let (used, held) = (it.number("used_memory"), it.number("used_memory_rss"));
-        held > 2 * used && held - used > 512 * MIB
+        let (used, rss) = (it.number("used_memory"), it.number("used_memory_rss"));
+        rss > 2 * used && rss - used > 512 * MIB
     };
     let pages = nodes_matching(facts, |it| {
         is_fragmented(it) && it.text("slotward_transparent_huge_pages") == "always"
@@ -847,17 +847,17 @@ fn system(facts: &Facts) -> Vec<RuleHit> {
     let advice = "echo madvise > /sys/kernel/mm/transparent_hugepage/enabled";
     let strict_what = "vm.overcommit_memory is 2: the system may refuse memory that is free";
     let strict_advice = "sysctl vm.overcommit_memory=1";
-    found(Level::Hint, what, pages, advice)
+    hit_if_any(Level::Hint, what, pages, advice)
         .into_iter()
-        .chain(found(Level::Hint, strict_what, strict, strict_advice))
+        .chain(hit_if_any(Level::Hint, strict_what, strict, strict_advice))
         .collect()
 }
 
 fn missing_permissions(facts: &Facts) -> Vec<RuleHit> {
     let refused: BTreeSet<&str> =
-        facts.reachable().flat_map(|(_, reply)| reply.refused.iter().map(String::as_str)).collect();
-    let nodes = nodes_matching(facts, |reply| !reply.refused.is_empty());
+        facts.reachable().flat_map(|(_, reply)| reply.permission_errors.iter().map(String::as_str)).collect();
+    let nodes = nodes_matching(facts, |reply| !reply.permission_errors.is_empty());
     let what = format!("some checks were not permitted: {}", Vec::from_iter(refused).join("; "));
     let advice = "Use a user with +@read +@fast +info +cluster +config|get +slowlog|get +latency|latest +hotkeys|get.";
-    found(Level::Hint, what, nodes, advice).into_iter().collect()
+    hit_if_any(Level::Hint, what, nodes, advice).into_iter().collect()
 }

@@ -2,14 +2,14 @@
 
 use super::facts::{Diagnostics, Facts, LatencyEvent, Node, Sentinel, SlowlogEntry};
 use super::rules::{Level, evaluate};
-use super::text;
+use super::render_findings;
 use crate::cluster::status::{NodeReport, Report, SentinelReport, ShardReport};
 
 const NOW: i64 = 1_800_000_000;
 const GIB: u64 = 1 << 30;
 
-fn answer(master: Option<&str>) -> Diagnostics {
-    let mut answer = Diagnostics::default();
+fn healthy_diagnostics(master: Option<&str>) -> Diagnostics {
+    let mut healthy_diagnostics = Diagnostics::default();
     for (name, value) in [
         ("slotward_version", "1.0.0"),
         ("used_memory", "1000000000"),
@@ -26,17 +26,17 @@ fn answer(master: Option<&str>) -> Diagnostics {
         ("slotward_transparent_huge_pages", "always"),
         ("slotward_overcommit_memory", "0"),
     ] {
-        answer.info.insert(name.to_owned(), value.to_owned());
+        healthy_diagnostics.info.insert(name.to_owned(), value.to_owned());
     }
     if master.is_some() {
         for (name, value) in [("master_link_status", "up"), ("slave_repl_offset", "4000")] {
-            answer.info.insert(name.to_owned(), value.to_owned());
+            healthy_diagnostics.info.insert(name.to_owned(), value.to_owned());
         }
     }
     for (name, value) in [("appendonly", "no"), ("save", "3600 1"), ("maxmemory", "4000000000")] {
-        answer.settings.insert(name.to_owned(), value.to_owned());
+        healthy_diagnostics.settings.insert(name.to_owned(), value.to_owned());
     }
-    answer
+    healthy_diagnostics
 }
 
 fn node(address: &str, master: Option<&str>, slots: &[(u16, u16)]) -> Node {
@@ -44,11 +44,11 @@ fn node(address: &str, master: Option<&str>, slots: &[(u16, u16)]) -> Node {
         address: address.to_owned(),
         master: master.map(str::to_owned),
         slots: slots.to_vec(),
-        reply: Ok(answer(master)),
+        reply: Ok(healthy_diagnostics(master)),
     }
 }
 
-/// Two masters and their replicas on hosts of their own, and three sentinels.
+/// Two masters and their replicas on separate hosts, and three sentinels.
 fn healthy() -> Facts {
     let member = |number| SentinelReport {
         address: format!("s{number}:1"),
@@ -108,7 +108,7 @@ type Plant = fn(&mut Facts);
 const FAULTS: &[(&str, Level, Plant)] = &[
     ("slots-without-master", Level::Serious, |it| it.nodes[0].slots[0].1 = 8190),
     ("unreachable", Level::Warning, |it| {
-        // Its master has another one.
+        // Its master has another replica.
         it.nodes.push(node("e:1", Some("b:1"), &[]));
         it.nodes[4].reply = Err("connection refused".to_owned());
     }),
@@ -174,18 +174,18 @@ const FAULTS: &[(&str, Level, Plant)] = &[
     ("backup", Level::Warning, |it| it.backup_age_s = Some(Some(100_000))),
     ("backup", Level::Warning, |it| set(it, 1, "slotward_last_backup_time", NOW - 9 * 86_400)),
     ("slow-commands", Level::Warning, |it| {
-        at(it, 1).slow =
+        at(it, 1).slowlog =
             vec![SlowlogEntry { at_s: NOW - 60, micros: 220_000, command: "keys".to_owned() }];
     }),
     ("delays", Level::Warning, |it| {
         let event = "eviction-storm".to_owned();
-        at(it, 1).delays = vec![LatencyEvent { event, at_s: NOW - 60, ms: 400 }];
+        at(it, 1).latency_events = vec![LatencyEvent { event, at_s: NOW - 60, ms: 400 }];
     }),
     ("hot-keys", Level::Warning, |it| at(it, 1).hot_keys = vec![("k".to_owned(), 60)]),
     ("large-keys", Level::Warning, |it| at(it, 1).large_keys = vec![("k".to_owned(), GIB)]),
     ("settings-differ", Level::Warning, |it| setting(it, 1, "maxmemory", "5000000000")),
     ("versions-differ", Level::Warning, |it| set(it, 1, "slotward_version", "1.1.0")),
-    ("clocks", Level::Warning, |it| at(it, 1).clock = (900, 3)),
+    ("clocks", Level::Warning, |it| at(it, 1).clock_offset = (900, 3)),
     ("unequal", Level::Hint, |it| {
         it.nodes.extend([node("e:1", None, &[]), node("f:1", Some("e:1"), &[])]);
         it.nodes[0].slots = vec![(0, 8000)];
@@ -195,13 +195,13 @@ const FAULTS: &[(&str, Level, Plant)] = &[
     ("idle-master", Level::Hint, |it| it.nodes.push(node("e:1", None, &[]))),
     ("system", Level::Hint, |it| set(it, 1, "used_memory_rss", 3_000_000_000u64)),
     ("system", Level::Hint, |it| set(it, 1, "slotward_overcommit_memory", 2)),
-    ("not-told", Level::Hint, |it| at(it, 1).refused = vec!["NOPERM".to_owned()]),
+    ("not-told", Level::Hint, |it| at(it, 1).permission_errors = vec!["NOPERM".to_owned()]),
 ];
 
 #[test]
-fn nothing_is_wrong_with_a_healthy_cluster() {
+fn healthy_cluster_has_no_findings() {
     assert_eq!(evaluate(&healthy()), []);
-    assert!(text(4, &[], false).contains("nothing is wrong"));
+    assert!(render_findings(4, &[], false).contains("nothing is wrong"));
 }
 
 #[test]
@@ -227,17 +227,17 @@ fn benign_states_are_not_reported() {
         }),
         ("what was slow yesterday", |it| {
             let command = "keys".to_owned();
-            at(it, 1).slow = vec![SlowlogEntry { at_s: NOW - 86_400, micros: 9_000_000, command }];
+            at(it, 1).slowlog = vec![SlowlogEntry { at_s: NOW - 86_400, micros: 9_000_000, command }];
         }),
         ("a cluster that was just formed", |it| {
             let command = "cluster".to_owned();
-            at(it, 1).slow = vec![SlowlogEntry { at_s: NOW - 60, micros: 426_000, command }];
+            at(it, 1).slowlog = vec![SlowlogEntry { at_s: NOW - 60, micros: 426_000, command }];
         }),
         ("what every slow log has", |it| {
             let slow = SlowlogEntry { at_s: NOW - 60, micros: 20_000, command: "keys".to_owned() };
-            all(it, |it, index| at(it, index).slow = vec![slow.clone(); 64]);
+            all(it, |it, index| at(it, index).slowlog = vec![slow.clone(); 64]);
         }),
-        ("a clock that was read over a slow link", |it| at(it, 1).clock = (900, 600)),
+        ("a clock that was read over a slow link", |it| at(it, 1).clock_offset = (900, 600)),
         ("a backup of tonight", |it| it.backup_age_s = Some(Some(40_000))),
     ];
     for (why, plant) in harmless {
@@ -273,7 +273,7 @@ fn no_advice_loses_data() {
 }
 
 #[test]
-fn a_node_that_may_have_the_only_copy_is_not_to_be_removed() {
+fn never_advises_removing_the_only_copy() {
     let mut facts = healthy();
     for index in [0, 2] {
         facts.nodes[index].reply = Err("connection refused".to_owned());
@@ -295,7 +295,7 @@ fn findings_are_sorted_and_node_lists_truncated() {
     let levels: Vec<Level> = found.iter().map(|finding| finding.level).collect();
     assert_eq!(levels, [Level::Serious, Level::Warning, Level::Hint]);
     found[0].nodes = (0..100).map(|number| format!("n{number}:1")).collect();
-    let text = text(100, &found, false);
+    let text = render_findings(100, &found, false);
     assert!(text.starts_with("SERIOUS  the last snapshot failed\n"), "{text}");
     assert!(text.contains("on n0:1 n1:1 n2:1 n3:1 n4:1 n5:1 and 94 more\n"), "{text}");
     assert!(text.ends_with("1 serious, 1 warning, 1 hint."), "{text}");

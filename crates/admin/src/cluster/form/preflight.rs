@@ -16,7 +16,7 @@ const START_GRACE: Duration = Duration::from_secs(5);
 /// Time allowed for a newly started node to learn its shard.
 const TOPOLOGY_GRACE: Duration = Duration::from_secs(2);
 /// Commands in one pipeline.
-const PIPELINE: usize = 1024;
+const PIPELINE_DEPTH: usize = 1024;
 
 impl FormationSpec<'_> {
     /// Rejects states in which forming would lose data or hang, and rebuilds a sentinel group that
@@ -29,8 +29,8 @@ impl FormationSpec<'_> {
         let access = self.access.with_seeds(self.nodes.iter().map(NodeAddress::address).collect());
         let started = Instant::now();
         if !dry_run {
-            self.retry_step(|forming| {
-                let ids = forming.ids();
+            self.retry_step(|spec| {
+                let ids = spec.ids();
                 if ids.is_err() && started.elapsed() > START_GRACE {
                     guard::rebuild_if_behind(&access, self.deadline, false)?;
                     guard::refuse_lost_shard(&access)?;
@@ -62,7 +62,7 @@ impl FormationSpec<'_> {
         if with_keys.is_empty() {
             return Ok(());
         }
-        let (lines, assigned) = (self.all_lines()?, self.missing_slots()?);
+        let (lines, assigned) = (self.merged_view()?, self.missing_slots()?);
         let mut problems = Vec::new();
         for (index, node, mut client) in with_keys {
             let (id, address) = (self.id(node)?, node.address());
@@ -78,9 +78,9 @@ impl FormationSpec<'_> {
                 problems.push(format!("{address} holds keys and would become a replica"));
                 continue;
             };
-            let gets =
+            let will_own =
                 |slot: &u16| ranges.iter().any(|(first, last)| (first..=last).contains(&slot));
-            let others: Vec<u16> = (0..Slot::COUNT).filter(|slot| !gets(slot)).collect();
+            let others: Vec<u16> = (0..Slot::COUNT).filter(|slot| !will_own(slot)).collect();
             let keys = count_keys(&mut client, &others)?;
             if keys > 0 {
                 problems
@@ -100,7 +100,7 @@ impl FormationSpec<'_> {
 
 fn count_keys(client: &mut Client, slots: &[u16]) -> Result<i64, ClientError> {
     let mut keys = 0;
-    for batch in slots.chunks(PIPELINE) {
+    for batch in slots.chunks(PIPELINE_DEPTH) {
         let mut commands = Vec::new();
         for slot in batch.iter().map(u16::to_string) {
             encode_command(&mut commands, [&b"CLUSTER"[..], b"COUNTKEYSINSLOT", slot.as_bytes()]);

@@ -43,8 +43,8 @@ pub(super) fn rebuild(access: &Access, node: &str) -> anyhow::Result<String> {
     )?;
     let mut survey = Survey::default();
     wait_until(Instant::now() + TIMEOUT, || {
-        survey = Survey::take(access);
-        let joined = survey.stored.iter().all(|(_, stored)| stored.quorum && !stored.ahead);
+        survey = Survey::collect(access);
+        let joined = survey.topologies.iter().all(|(_, stored)| stored.quorum && !stored.ahead);
         stop::is_requested() || (joined && survey.has_quorum())
     });
     stop::check()?;
@@ -112,7 +112,7 @@ impl Executor<'_> {
             |status| status.shard_of(&node.id).is_some_and(|shard| shard.serves()),
             |_| call(&mut self.access.connect(&endpoint)?, &["SLOTWARD", "TAKEOVER"]).map(drop),
         )?;
-        let now = after.shard_of(&node.id).expect("it serves");
+        let now = after.shard_of(&node.id).expect("promoted node has a shard");
         let records = || now.takeovers.iter().filter(|record| record.epoch > shard.epoch);
         let bytes: u64 = records().map(|record| record.lost_bytes).sum();
         let loss = match (bytes, records().all(|record| record.exact)) {

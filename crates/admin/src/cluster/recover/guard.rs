@@ -29,10 +29,10 @@ fn observe(access: &Access) -> Option<(Status, Probes)> {
 
 /// Fails if a shard has slots but no live node, since a change would wait for it forever.
 pub(crate) fn refuse_lost_shard(access: &Access) -> anyhow::Result<()> {
-    observe(access).map_or(Ok(()), |(status, probes)| refuse(&status, &probes))
+    observe(access).map_or(Ok(()), |(status, probes)| refuse_if_lost(&status, &probes))
 }
 
-fn refuse(status: &Status, probes: &Probes) -> anyhow::Result<()> {
+fn refuse_if_lost(status: &Status, probes: &Probes) -> anyhow::Result<()> {
     let Some(shard) = status.shards.iter().find(|shard| is_lost(shard, probes)) else {
         return Ok(());
     };
@@ -66,7 +66,7 @@ pub(crate) fn remove_lost_master(
         }
         _ => None,
     };
-    let Some(shard) = shard else { return refuse(&status, &probes).map(|()| false) };
+    let Some(shard) = shard else { return refuse_if_lost(&status, &probes).map(|()| false) };
     let step =
         plan::recreations(&status, &probes, &[shard]).remove(0).map_err(anyhow::Error::msg)?;
     print_line(&if json { json!({"steps": [step]}).to_string() } else { step.to_string() })?;
@@ -88,7 +88,7 @@ pub(crate) fn rebuild_if_behind(
 ) -> anyhow::Result<bool> {
     let mut newer_since = None;
     let survey = loop {
-        let survey = Survey::take(access);
+        let survey = Survey::collect(access);
         let Some((_, newest)) = survey.newest() else { return Ok(false) };
         let is_newer = survey.has_quorum() && survey.is_newer(newest);
         newer_since = is_newer.then(|| newer_since.unwrap_or_else(Instant::now));
@@ -105,15 +105,15 @@ pub(crate) fn rebuild_if_behind(
         );
         thread::sleep(POLL_INTERVAL);
     };
-    let (node, newest) = survey.newest().expect("the loop ends with one");
-    let is_silent = |address: &String| survey.stored.iter().all(|(other, _)| other != address);
+    let (node, newest) = survey.newest().expect("survey has a topology");
+    let is_unresponsive = |address: &String| survey.topologies.iter().all(|(other, _)| other != address);
     let endpoints = newest.nodes.iter().map(|node| node.endpoint(access));
-    let silent: Vec<String> = endpoints.filter(is_silent).collect();
+    let unresponsive: Vec<String> = endpoints.filter(is_unresponsive).collect();
     ensure!(
-        silent.is_empty(),
+        unresponsive.is_empty(),
         "the sentinels are behind the nodes, and these nodes return no topology: {}. Start them, or run \
          `slotward cluster recover`",
-        silent.join(", ")
+        unresponsive.join(", ")
     );
     note(&format!("The sentinels are behind the nodes: their group is rebuilt from {node}."));
     if !dry_run {

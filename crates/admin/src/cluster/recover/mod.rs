@@ -117,7 +117,7 @@ impl Recovery<'_> {
         }
         if !self.options.yes {
             confirm()?;
-            let now = plan::plan(&Survey::take(self.access));
+            let now = plan::plan(&Survey::collect(self.access));
             ensure!(
                 now.actions().eq(plan.actions()),
                 "the cluster has changed meanwhile: run this command again"
@@ -145,8 +145,8 @@ impl Recovery<'_> {
 fn settled_plan(access: &Access) -> anyhow::Result<(Plan, String)> {
     let started = Instant::now();
     loop {
-        let survey = Survey::take(access);
-        let best = survey.stored.iter().max_by_key(|(_, stored)| (stored.quorum, stored.version));
+        let survey = Survey::collect(access);
+        let best = survey.topologies.iter().max_by_key(|(_, stored)| (stored.quorum, stored.version));
         let Some((contact, _)) = best else {
             bail!("no node returns a topology: {}", survey.errors());
         };

@@ -214,11 +214,11 @@ pub(super) fn is_lost(shard: &Shard, probes: &Probes) -> bool {
 /// Whether another node has this one's address, which means that its data directory is gone.
 pub(super) fn is_replaced(node: &Node, status: &Status, probes: &Probes) -> bool {
     let registered = status.nodes().filter(|other| other.address == node.address);
-    let answering = probes.get(&node.address).and_then(|probe| probe.id.as_ref());
+    let probed_id = probes.get(&node.address).and_then(|probe| probe.id.as_ref());
     registered
         .filter(|other| other.is_live())
         .map(|other| &other.id)
-        .chain(answering)
+        .chain(probed_id)
         .any(|id| *id != node.id)
 }
 
@@ -231,11 +231,11 @@ fn best_copy(shard: &Shard) -> Option<&Node> {
 fn promotion(shard: &Shard, best: &Node, detached: Option<&Node>) -> Step {
     let absent = || shard.members.iter().filter(|node| !node.is_live());
     let offset = best.offset.unwrap_or(0);
-    let behind = absent()
+    let lag_bytes = absent()
         .filter(|node| node.history_epoch >= best.history_epoch)
         .filter_map(|node| node.offset?.checked_sub(offset))
         .max();
-    let mut loses = match (absent().next(), behind) {
+    let mut loses = match (absent().next(), lag_bytes) {
         (None, _) => "No member has newer data.".to_owned(),
         _ if offset == 0 => "It reports offset 0: all keys of the shard may be lost.".to_owned(),
         (_, Some(bytes @ 1..)) => format!("At least {bytes} bytes of writes are lost."),
@@ -339,13 +339,13 @@ fn recreation(
 
 /// Slots that were leaving key by key go to their targets, which have some of the keys. Also returns the other slots.
 fn split_imported(status: &Status, slots: &[(u16, u16)]) -> (Vec<SlotAssignment>, Ranges) {
-    let (mut heirs, mut rest) = (Vec::new(), expand_ranges(slots).collect::<Vec<_>>());
+    let (mut importers, mut rest) = (Vec::new(), expand_ranges(slots).collect::<Vec<_>>());
     for shard in status.shards.iter().filter(|shard| shard.serves()) {
         let slots = to_ranges(rest.extract_if(.., |slot| shard.importing.contains(slot)));
         let master = shard.members.first().filter(|_| !slots.is_empty());
-        heirs.extend(master.map(|master| SlotAssignment { node: master.into(), slots }));
+        importers.extend(master.map(|master| SlotAssignment { node: master.into(), slots }));
     }
-    (heirs, to_ranges(rest.into_iter()))
+    (importers, to_ranges(rest.into_iter()))
 }
 
 /// Splits slots evenly across the serving masters.
@@ -354,11 +354,11 @@ fn spread(status: &Status, slots: &[(u16, u16)]) -> Vec<SlotAssignment> {
     let masters: Vec<&Node> = serving.filter_map(|shard| shard.members.first()).collect();
     let slots: Vec<u16> = expand_ranges(slots).collect();
     let parts = slots.chunks(slots.len().div_ceil(masters.len().max(1)).max(1));
-    let heir = |(node, part): (&Node, &[u16])| SlotAssignment {
+    let assignment = |(node, part): (&Node, &[u16])| SlotAssignment {
         node: node.into(),
         slots: to_ranges(part.iter().copied()),
     };
-    masters.into_iter().zip(parts).map(heir).collect()
+    masters.into_iter().zip(parts).map(assignment).collect()
 }
 
 #[cfg(test)]

@@ -149,7 +149,7 @@ pub(crate) struct Unreachable {
 #[derive(Debug, Default)]
 pub(super) struct Survey {
     /// The nodes that have a topology, with their addresses.
-    pub(super) stored: Vec<(String, StoredTopology)>,
+    pub(super) topologies: Vec<(String, StoredTopology)>,
     pub(super) unreachable: Vec<Unreachable>,
     pub(super) status: Option<Status>,
     /// Probe results by address. Unreachable addresses are absent.
@@ -158,10 +158,10 @@ pub(super) struct Survey {
 
 impl Survey {
     /// Queries the seed nodes and every node they know.
-    pub(super) fn take(access: &Access) -> Survey {
+    pub(super) fn collect(access: &Access) -> Survey {
         let mut survey = Survey::discover(access);
-        let mut order: Vec<_> = survey.stored.iter().collect();
-        order.sort_by_key(|(_, stored)| std::cmp::Reverse((stored.quorum, stored.version)));
+        let mut order: Vec<_> = survey.topologies.iter().collect();
+        order.sort_by_key(|(_, topologies)| std::cmp::Reverse((topologies.quorum, topologies.version)));
         survey.status = status(access, order.iter().take(3).map(|(address, _)| address)).ok();
         survey.probes = survey.status.iter().flat_map(|status| probes(access, status)).collect();
         survey
@@ -176,19 +176,19 @@ impl Survey {
         while !next.is_empty() {
             let replies = in_parallel(&next, |address| stored(access, address));
             for (address, reply) in std::mem::take(&mut next).into_iter().zip(replies) {
-                let reply = reply.and_then(|stored| {
+                let reply = reply.and_then(|topologies| {
                     // The address may have gone to a node of another cluster.
-                    let related = stored.nodes.iter().any(|node| ids.contains(&node.id));
-                    let named = access.seeds().contains(&address);
-                    ensure!(related || named, "{address} is not a node of this cluster any more");
-                    Ok(stored)
+                    let related = topologies.nodes.iter().any(|node| ids.contains(&node.id));
+                    let is_seed = access.seeds().contains(&address);
+                    ensure!(related || is_seed, "{address} is not a node of this cluster any more");
+                    Ok(topologies)
                 });
                 match reply {
-                    Ok(stored) => {
-                        ids.extend(stored.nodes.iter().map(|node| node.id.clone()));
-                        let endpoints = stored.nodes.iter().map(|node| node.endpoint(access));
+                    Ok(topologies) => {
+                        ids.extend(topologies.nodes.iter().map(|node| node.id.clone()));
+                        let endpoints = topologies.nodes.iter().map(|node| node.endpoint(access));
                         next.extend(endpoints.filter(|address| seen.insert(address.clone())));
-                        survey.stored.push((address, stored));
+                        survey.topologies.push((address, topologies));
                     }
                     Err(error) => {
                         let error = format!("{error:#}");
@@ -201,24 +201,24 @@ impl Survey {
     }
 
     pub(super) fn has_quorum(&self) -> bool {
-        self.stored.iter().any(|(_, stored)| stored.quorum)
+        self.topologies.iter().any(|(_, topologies)| topologies.quorum)
     }
 
     pub(super) fn is_ahead(&self) -> bool {
-        self.stored.iter().any(|(_, stored)| stored.ahead)
+        self.topologies.iter().any(|(_, topologies)| topologies.ahead)
     }
 
     /// Whether this topology is newer than the sentinels'. That shows before the node reports `ahead`.
-    pub(super) fn is_newer(&self, stored: &StoredTopology) -> bool {
-        self.status.as_ref().is_some_and(|status| stored.version > status.version)
+    pub(super) fn is_newer(&self, topologies: &StoredTopology) -> bool {
+        self.status.as_ref().is_some_and(|status| topologies.version > status.version)
     }
 
     /// The node with the newest topology, the first on a tie. Versions from a group that restarted
     /// empty do not count.
     pub(super) fn newest(&self) -> Option<&(String, StoredTopology)> {
         let rank =
-            |stored: &StoredTopology| (stored.ahead || self.is_newer(stored), stored.version);
-        self.stored.iter().rev().max_by_key(|(_, stored)| rank(stored))
+            |topologies: &StoredTopology| (topologies.ahead || self.is_newer(topologies), topologies.version);
+        self.topologies.iter().rev().max_by_key(|(_, topologies)| rank(topologies))
     }
 
     /// The errors of the unreachable nodes.
@@ -230,7 +230,7 @@ impl Survey {
 
 /// The addresses of the seed nodes and of every node they know.
 pub(crate) fn addresses(access: &Access) -> Vec<String> {
-    let Survey { stored, unreachable, .. } = Survey::discover(access);
+    let Survey { topologies: stored, unreachable, .. } = Survey::discover(access);
     let stored = stored.into_iter().map(|(address, _)| address);
     stored.chain(unreachable.into_iter().map(|node| node.address)).collect()
 }
@@ -243,7 +243,7 @@ pub(crate) fn in_parallel<T: Send>(
     let batch = |batch: &[String]| {
         thread::scope(|scope| {
             let threads: Vec<_> = batch.iter().map(|one| scope.spawn(|| query(one))).collect();
-            threads.into_iter().map(|one| one.join().expect("no panic")).collect::<Vec<_>>()
+            threads.into_iter().map(|one| one.join().expect("query thread panicked")).collect::<Vec<_>>()
         })
     };
     addresses.chunks(CONCURRENCY).flat_map(batch).collect()

@@ -72,7 +72,7 @@ pub(crate) fn rollback(access: &Access, options: &Rollback) -> anyhow::Result<()
     if let Some(name) = &options.replay {
         return replay_file(access, name, options);
     }
-    let listing = Listing::take(access)?;
+    let listing = Listing::fetch(access)?;
     if let Some(name) = &options.delete {
         let RollbackFile { node, name, .. } = listing.find(name)?;
         if !options.dry_run {
@@ -94,15 +94,15 @@ pub(crate) fn rollback(access: &Access, options: &Rollback) -> anyhow::Result<()
 }
 
 impl Listing {
-    fn take(access: &Access) -> anyhow::Result<Listing> {
+    fn fetch(access: &Access) -> anyhow::Result<Listing> {
         let addresses = survey::addresses(access);
         let replies = survey::in_parallel(&addresses, |address| list(access, address));
-        let (mut listing, mut runs) = (Listing::default(), BTreeSet::new());
+        let (mut listing, mut run_ids) = (Listing::default(), BTreeSet::new());
         for (address, reply) in addresses.into_iter().zip(replies) {
             match reply {
                 // Deduplicate by run ID: a seed address may differ from the announced one.
                 Ok((run, files)) => {
-                    if runs.insert(run) {
+                    if run_ids.insert(run) {
                         let at_node = |file| RollbackFile { node: address.clone(), ..file };
                         listing.files.extend(files.into_iter().map(at_node));
                     }
@@ -112,7 +112,7 @@ impl Listing {
                 }
             }
         }
-        ensure!(!runs.is_empty(), "{}", listing.errors());
+        ensure!(!run_ids.is_empty(), "{}", listing.errors());
         listing.files.sort_by_key(|file| file.created_ms);
         Ok(listing)
     }
@@ -166,11 +166,11 @@ fn replay_file(access: &Access, name: &str, options: &Rollback) -> anyhow::Resul
         true => None,
         false => {
             let listing =
-                Listing::take(access).with_context(|| format!("'{name}' is not a local file"))?;
+                Listing::fetch(access).with_context(|| format!("'{name}' is not a local file"))?;
             Some(listing.find(name)?.clone())
         }
     };
-    let format = Format::of(name)?;
+    let format = Format::from_name(name)?;
     let open = || -> anyhow::Result<Box<dyn Read>> {
         Ok(match &remote {
             None => Box::new(File::open(name).with_context(|| format!("cannot open {name}"))?),

@@ -30,7 +30,7 @@ pub(super) enum Format {
 }
 
 impl Format {
-    pub(super) fn of(name: &str) -> anyhow::Result<Format> {
+    pub(super) fn from_name(name: &str) -> anyhow::Result<Format> {
         match name.rsplit_once('.') {
             Some((_, "aof")) => Ok(Format::Aof),
             Some((_, "rdb")) => Ok(Format::Rdb),
@@ -63,8 +63,8 @@ impl Summary {
         }
     }
 
-    fn record(&mut self, format: Format, request: &Request, refusal: ErrorReply) {
-        match refusal {
+    fn record(&mut self, format: Format, request: &Request, error: ErrorReply) {
+        match error {
             None => self.applied += 1,
             Some(text) if format == Format::Rdb && text.starts_with("BUSYKEY") => {
                 self.existing += 1
@@ -137,7 +137,7 @@ fn read_commands(
 ) -> anyhow::Result<()> {
     let mut parser = StreamParser::new(ReplOffset(0), 0, LIMITS);
     let (mut chunk, mut bytes, mut intact) = (vec![0; CHUNK_BYTES], 0, 0);
-    let mut is_marked = false;
+    let mut is_slot_move = false;
     loop {
         let read = source.read(&mut chunk)?;
         if read == 0 {
@@ -156,11 +156,11 @@ fn read_commands(
             let commands: Vec<(u16, Vec<&[u8]>)> =
                 unit.commands().map(|(db, args)| (db, args.iter().collect())).collect();
             if commands.is_empty() {
-                is_marked |= unit.bytes() == SLOT_MOVE_MARK;
+                is_slot_move |= unit.bytes() == SLOT_MOVE_MARK;
                 continue;
             }
             summary.total += 1;
-            if std::mem::take(&mut is_marked) {
+            if std::mem::take(&mut is_slot_move) {
                 summary.slot_moves += 1;
                 continue;
             }
@@ -211,9 +211,9 @@ fn restore_keys(
     replace: bool,
 ) -> anyhow::Result<()> {
     let mut flush = |summary: &mut Summary, batch: &mut Vec<Request>| {
-        let refusals = router.send_all(batch)?;
-        for (request, refusal) in batch.drain(..).zip(refusals) {
-            summary.record(Format::Rdb, &request, refusal);
+        let errors = router.send_all(batch)?;
+        for (request, error) in batch.drain(..).zip(errors) {
+            summary.record(Format::Rdb, &request, error);
         }
         anyhow::Ok(())
     };

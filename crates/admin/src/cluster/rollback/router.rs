@@ -27,7 +27,7 @@ pub(super) struct Request {
     slot: usize,
     encoded: Vec<u8>,
     commands: usize,
-    /// Its first command and argument, for messages.
+    /// The request's first command and argument, for messages.
     pub(super) label: String,
 }
 
@@ -194,7 +194,7 @@ impl Router {
         for (index, request) in requests.iter().enumerate() {
             by_master.entry(self.owners[request.slot].clone()).or_default().push(index);
         }
-        let mut refusals = vec![Some("TRYAGAIN".to_owned()); requests.len()];
+        let mut errors = vec![Some("TRYAGAIN".to_owned()); requests.len()];
         for (address, indexes) in by_master {
             let Ok(connection) = self.connection(&address) else { continue };
             if connection.select(requests[0].db).is_err() {
@@ -203,15 +203,15 @@ impl Router {
             let encoded: Vec<&[u8]> = indexes.iter().map(|at| &requests[*at].encoded[..]).collect();
             connection.client.send(&encoded.concat())?;
             for index in indexes {
-                refusals[index] = connection.receive()?;
+                errors[index] = connection.receive()?;
             }
         }
-        for (request, refusal) in requests.iter().zip(&mut refusals) {
-            if refusal.as_deref().is_some_and(is_retryable) {
-                *refusal = self.send(request)?;
+        for (request, error_reply) in requests.iter().zip(&mut errors) {
+            if error_reply.as_deref().is_some_and(is_retryable) {
+                *error_reply = self.send(request)?;
             }
         }
-        Ok(refusals)
+        Ok(errors)
     }
 }
 

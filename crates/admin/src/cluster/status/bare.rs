@@ -87,9 +87,9 @@ fn member(access: &Access, address: &str) -> Value {
 }
 
 /// Merges a node's view of the shards into the status of sentinels that have none.
-pub(super) fn add_shards(document: &mut Value, mut of_node: Value) {
+pub(super) fn add_shards(document: &mut Value, mut node_view: Value) {
     let mut unassigned = document["unassigned"].as_array().cloned().unwrap_or_default();
-    let shards = of_node["shards"].as_array_mut().into_iter().flatten();
+    let shards = node_view["shards"].as_array_mut().into_iter().flatten();
     for member in shards.filter_map(|shard| shard["members"].as_array_mut()).flatten() {
         let Some(at) = unassigned.iter().position(|node| node["id"] == member["id"]) else {
             continue;
@@ -102,7 +102,7 @@ pub(super) fn add_shards(document: &mut Value, mut of_node: Value) {
         }
     }
     document["unassigned"] = unassigned.into();
-    document["shards"] = of_node["shards"].take();
-    document["slots_assigned"] = of_node["slots_assigned"].take();
+    document["shards"] = node_view["shards"].take();
+    document["slots_assigned"] = node_view["slots_assigned"].take();
     document["sentinels_empty"] = true.into();
 }

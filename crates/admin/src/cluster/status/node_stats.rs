@@ -46,7 +46,7 @@ pub(crate) struct NodeStats {
 
 impl NodeStats {
     /// Parses `INFO`.
-    fn of(info: &str) -> NodeStats {
+    fn from_info(info: &str) -> NodeStats {
         let number = |name| field(info, name).and_then(|text| text.parse::<u64>().ok());
         let keys = |line: &str| {
             let (name, rest) = line.split_once(":keys=")?;
@@ -78,7 +78,7 @@ impl NodeStats {
         let reported =
             access.connect_with_timeout(address, timeout).and_then(|mut node| node.text(&["INFO"]));
         match reported {
-            Ok(info) => NodeStats::of(&info),
+            Ok(info) => NodeStats::from_info(&info),
             Err(error) => NodeStats { silent: Some(error.to_string()), ..NodeStats::default() },
         }
     }
@@ -149,8 +149,8 @@ mod tests {
             link_error: Some("refused: -NOAUTH".to_owned()),
             ..NodeStats::default()
         };
-        assert_eq!(NodeStats::of(info), want);
+        assert_eq!(NodeStats::from_info(info), want);
         let up = info.replace("status:down", "status:up");
-        assert_eq!(NodeStats::of(&up).link_error, None, "it is over");
+        assert_eq!(NodeStats::from_info(&up).link_error, None, "it is over");
     }
 }

@@ -40,9 +40,9 @@ pub(crate) struct Report {
 /// A sentinel, as one of them sees it.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct SentinelReport {
-    /// Its client address.
+    /// The sentinel's client address.
     pub(crate) address: String,
-    /// Its gRPC address, used by nodes and sentinels.
+    /// The sentinel's gRPC address, used by nodes and sentinels.
     #[serde(default)]
     pub(crate) grpc_address: String,
     /// Whether it is unreachable.
@@ -55,17 +55,17 @@ pub(crate) struct SentinelReport {
 /// A shard.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct ShardReport {
-    /// Its name.
+    /// The shard's name.
     pub(crate) name: String,
-    /// Its state.
+    /// The shard's state.
     pub(crate) state: String,
-    /// Its epoch.
+    /// The shard's epoch.
     pub(crate) epoch: u64,
-    /// Its slots, as inclusive ranges.
+    /// The shard's slots, as inclusive ranges.
     pub(crate) slots: Vec<(u16, u16)>,
-    /// Its nodes, the master first.
+    /// The shard's nodes, the master first.
     pub(crate) members: Vec<NodeReport>,
-    /// Its most recent failovers.
+    /// The shard's most recent failovers.
     #[serde(default)]
     pub(crate) takeovers: Vec<TakeoverReport>,
 }
@@ -73,7 +73,7 @@ pub(crate) struct ShardReport {
 /// A change of a shard's master, and the writes lost in it.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct TakeoverReport {
-    /// Its epoch.
+    /// The failover's epoch.
     pub(crate) epoch: u64,
     /// The old master.
     pub(crate) from: String,
@@ -103,20 +103,20 @@ pub(crate) struct MoveReport {
 /// A node.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct NodeReport {
-    /// Its id.
+    /// The node's id.
     pub(crate) id: String,
-    /// Its client address.
+    /// The node's client address.
     pub(crate) address: String,
-    /// Its role.
+    /// The node's role.
     #[serde(default)]
     pub(crate) role: String,
-    /// Its state.
+    /// The node's state.
     pub(crate) state: String,
     /// The state of its replication link.
     pub(crate) link: Option<String>,
-    /// Its replication offset.
+    /// The node's replication offset.
     pub(crate) offset: Option<u64>,
-    /// Its replication lag in bytes.
+    /// The node's replication lag in bytes.
     pub(crate) lag: Option<u64>,
     /// Whether it accepts writes.
     pub(crate) serving: bool,
@@ -128,7 +128,7 @@ pub(crate) struct NodeReport {
     /// Whether it is a cluster member. Nodes that have not joined or have left are ignored.
     #[serde(default = "yes")]
     pub(crate) met: bool,
-    /// Its TLS port, if it has one.
+    /// The node's TLS port, if it has one.
     pub(crate) tls_port: Option<u16>,
     /// Number of rollback files. Older versions do not report it.
     pub(crate) rollback_files: Option<u64>,
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quorum_is_a_leader_and_most_voters() {
+    fn quorum_needs_a_leader_and_a_majority() {
         assert_eq!(group(1, &[false, false, true]).problems(), [""; 0]);
         assert_eq!(Report::default().no_quorum(), None, "a server without sentinels");
         let lost = group(1, &[false, true, true, false, false]).no_quorum();

@@ -62,7 +62,7 @@ impl SentinelOptions {
     /// Connects to a sentinel.
     pub(crate) fn connect(&self, access: &Access, address: &str) -> anyhow::Result<Client> {
         let mut client = crate::client::connect(address, CALL_TIMEOUT)?;
-        if matches!(client.call(&["PING"]), Err(error) if is_refusal(&error, &["NOAUTH"])) {
+        if matches!(client.call(&["PING"]), Err(error) if is_error_reply(&error, &["NOAUTH"])) {
             self.source(access).log_in(&mut client)?;
         }
         Ok(client)
@@ -93,7 +93,7 @@ struct StatusReply {
 
 impl Source {
     /// Returns a copy with these addresses.
-    pub(crate) fn at(&self, addresses: &[String]) -> Source {
+    pub(crate) fn with_addresses(&self, addresses: &[String]) -> Source {
         Source { addresses: addresses.to_vec(), ..self.clone() }
     }
 
@@ -146,7 +146,7 @@ impl Source {
         // The cluster is new, or this sentinel has lost its data directory. Older nodes relay an
         // arbitrary sentinel's reply.
         let sentinels = self.sentinels_of(&address, timeout).unwrap_or_default();
-        if let Ok(other) = self.at(&sentinels).newest(timeout)
+        if let Ok(other) = self.with_addresses(&sentinels).newest(timeout)
             && !other.report.shards.is_empty()
         {
             return Ok(other.document);
@@ -154,9 +154,9 @@ impl Source {
         let registered = report.unassigned.iter().filter(|node| node.state == "online").take(1);
         let registered = registered.map(|node| node.endpoint(self.access.uses_tls()));
         let query = |node| bare::document(&self.access.with_seeds(vec![node])).ok();
-        let of_node = [address].into_iter().chain(registered).find_map(query);
-        if let Some(of_node) = of_node.filter(|it| it["slots_assigned"] != 0) {
-            bare::add_shards(&mut document, of_node);
+        let node_view = [address].into_iter().chain(registered).find_map(query);
+        if let Some(node_view) = node_view.filter(|it| it["slots_assigned"] != 0) {
+            bare::add_shards(&mut document, node_view);
         }
         Ok(document)
     }
@@ -172,7 +172,7 @@ impl Source {
     fn newest(&self, timeout: Duration) -> anyhow::Result<StatusReply> {
         let (sender, receiver) = mpsc::channel();
         for (index, address) in self.addresses.iter().cloned().enumerate() {
-            let (source, sender) = (self.at(&[]), sender.clone());
+            let (source, sender) = (self.with_addresses(&[]), sender.clone());
             let query = move || {
                 let reply = source.query(&address, timeout).and_then(|document| {
                     let report = Report::deserialize(&document);
@@ -190,7 +190,7 @@ impl Source {
         let (mut results, mut deadline) = (Vec::new(), None::<Instant>);
         // Each thread ends by its own timeouts.
         while let Some((index, reply)) = match deadline {
-            Some(at) => receiver.recv_timeout(at.saturating_duration_since(Instant::now())).ok(),
+            Some(with_addresses) => receiver.recv_timeout(with_addresses.saturating_duration_since(Instant::now())).ok(),
             None => receiver.recv().ok(),
         } {
             if reply.as_ref().is_ok_and(|reply| !reply.report.shards.is_empty()) {
@@ -222,23 +222,23 @@ impl Source {
         &self.addresses
     }
 
-    /// Sends `at_sentinel` or `at_node`, depending on what runs at the address.
+    /// Sends `sentinel_command` or `node_command`, depending on what runs at the address.
     pub(crate) fn text(
         &self,
         address: &str,
         timeout: Duration,
-        at_sentinel: &[&str],
-        at_node: &[&str],
+        sentinel_command: &[&str],
+        node_command: &[&str],
     ) -> Result<String, ClientError> {
         let mut client = crate::client::connect(address, timeout)?;
-        let mut reply = client.text(at_sentinel);
-        if matches!(&reply, Err(error) if is_refusal(error, &["NOAUTH"])) {
+        let mut reply = client.text(sentinel_command);
+        if matches!(&reply, Err(error) if is_error_reply(error, &["NOAUTH"])) {
             self.log_in(&mut client)?;
-            reply = client.text(at_sentinel);
+            reply = client.text(sentinel_command);
         }
-        if matches!(&reply, Err(error) if is_refusal(error, &["ERR unknown command"])) {
+        if matches!(&reply, Err(error) if is_error_reply(error, &["ERR unknown command"])) {
             self.access.log_in(&mut client)?;
-            reply = client.text(at_node);
+            reply = client.text(node_command);
         }
         reply
     }
@@ -248,12 +248,12 @@ impl Source {
         let commands = (["SENTINEL", "SLOTWARD-STATUS"], ["SLOTWARD", "STATUS"]);
         let reply = self.text(address, timeout, &commands.0, &commands.1);
         // Non-Slotward servers, standalone nodes, and nodes whose sentinels are down.
-        let alone = ["ERR unknown", "ERR this node has no sentinels", "NOQUORUM"];
+        let no_sentinel_errors = ["ERR unknown", "ERR this node has no sentinels", "NOQUORUM"];
         if let Err(error) = &reply
-            && is_refusal(error, &alone)
+            && is_error_reply(error, &no_sentinel_errors)
         {
             let mut document = bare::document(&self.access.with_seeds(vec![address.to_owned()]))?;
-            document["sentinels_silent"] = is_refusal(error, &["NOQUORUM"]).into();
+            document["sentinels_silent"] = is_error_reply(error, &["NOQUORUM"]).into();
             return Ok(document);
         }
         serde_json::from_str(&reply?)
@@ -285,7 +285,7 @@ pub(crate) fn sentinel_addresses(setting: &str) -> impl Iterator<Item = String> 
 }
 
 /// Whether this is an error reply with one of these prefixes.
-fn is_refusal(error: &ClientError, prefixes: &[&str]) -> bool {
+fn is_error_reply(error: &ClientError, prefixes: &[&str]) -> bool {
     let ClientError::Refused(_, text) = error else { return false };
     prefixes.iter().any(|prefix| text.starts_with(prefix))
 }

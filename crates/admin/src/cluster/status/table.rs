@@ -61,7 +61,7 @@ pub(super) fn render(report: &Report, wide: bool, now: u64) -> String {
     let (shards, slots) = (report.shards.len(), report.slots_assigned);
     let plural = if shards == 1 { "shard" } else { "shards" };
     let lines: String = notes(report, now).iter().flat_map(|line| [line.as_str(), "\n"]).collect();
-    format!("{table}\n{lines}{shards} {plural}, {slots} slots; {}", group(report))
+    format!("{table}\n{lines}{shards} {plural}, {slots} slots; {}", sentinel_summary(report))
 }
 
 /// Returns the notes printed below the table.
@@ -104,12 +104,12 @@ fn last_failover(shard: &ShardReport) -> Option<String> {
     };
     let name = &shard.name;
     if from == to {
-        let who = short(to);
+        let node = short_id(to);
         return Some(format!(
-            "{name}: restarted as a whole, epoch {epoch}, from {who}'s disk: {lost}"
+            "{name}: restarted as a whole, epoch {epoch}, from {node}'s disk: {lost}"
         ));
     }
-    let (from, to) = (short(from), short(to));
+    let (from, to) = (short_id(from), short_id(to));
     Some(format!("{name}: last failover, epoch {epoch}, {from} to {to}: {lost}"))
 }
 
@@ -129,12 +129,12 @@ fn node_cells(node: &NodeReport, role: &str, now: u64) -> Vec<String> {
     };
     let lease = if node.serving { format!("{} ms", node.lease_ms_left) } else { String::new() };
     let lag = if role == "replica" { number(node.lag) } else { String::new() };
-    let figures = &node.figures;
-    let memory = match (figures.memory_bytes, figures.memory_limit_bytes) {
+    let stats = &node.figures;
+    let memory = match (stats.memory_bytes, stats.memory_limit_bytes) {
         (Some(used), Some(limit @ 1..)) => format!("{} of {}", bytes(used), bytes(limit)),
         (used, _) => used.map_or_else(String::new, bytes),
     };
-    let saved = match (figures.last_save_ok, figures.last_save) {
+    let saved = match (stats.last_save_ok, stats.last_save) {
         (Some(false), _) => "failed".to_owned(),
         (_, Some(at @ 1..)) => duration(now.saturating_sub(at)),
         _ => String::new(),
@@ -146,12 +146,12 @@ fn node_cells(node: &NodeReport, role: &str, now: u64) -> Vec<String> {
         number(node.offset),
         lag,
         memory,
-        number(figures.keys),
-        number(figures.ops_per_second),
-        number(figures.evicted_keys),
+        number(stats.keys),
+        number(stats.ops_per_second),
+        number(stats.evicted_keys),
         saved,
         lease,
-        short(&node.id).to_owned(),
+        short_id(&node.id).to_owned(),
     ]
 }
 
@@ -176,7 +176,7 @@ fn duration(seconds: u64) -> String {
 }
 
 /// Abbreviates a node ID.
-fn short(id: &str) -> &str {
+fn short_id(id: &str) -> &str {
     id.get(..8).unwrap_or(id)
 }
 
@@ -192,7 +192,7 @@ fn slot_ranges(slots: &[(u16, u16)]) -> String {
     ranges.join(" ")
 }
 
-fn group(report: &Report) -> String {
+fn sentinel_summary(report: &Report) -> String {
     if report.sentinels_silent {
         return "no sentinel answers: no failover or topology change is possible".to_owned();
     }

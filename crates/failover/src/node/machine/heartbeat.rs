@@ -33,7 +33,7 @@ impl NodeMachine {
         }
         self.heartbeat_due = false;
         self.next_heartbeat_at = now + self.timing.heartbeat;
-        if let RoleState::Master(master) = &self.acting {
+        if let RoleState::Master(master) = &self.role_state {
             effects.push(NodeEffect::PingReplicas(LeasePing {
                 from: self.member(),
                 epoch: master.epoch,
@@ -45,15 +45,15 @@ impl NodeMachine {
             return;
         }
         self.seq += 1;
-        self.sent.push_back((self.seq, self.epoch(), now));
-        if self.sent.len() > SENT_MAX {
-            self.sent.pop_front();
+        self.sent_heartbeats.push_back((self.seq, self.epoch(), now));
+        if self.sent_heartbeats.len() > SENT_MAX {
+            self.sent_heartbeats.pop_front();
         }
         effects.push(NodeEffect::Broadcast(ToSentinel::Heartbeat(self.heartbeat(now, data))));
     }
 
     fn heartbeat(&self, now: Millis, data: DataPlane) -> Heartbeat {
-        let link = match (&self.acting, &self.lost_link) {
+        let link = match (&self.role_state, &self.lost_link) {
             (RoleState::Replica { link, .. }, _) => *link,
             (RoleState::Halted { .. }, Some(loss)) if loss.gone => LinkState::Gone,
             _ => LinkState::None,
@@ -71,7 +71,7 @@ impl NodeMachine {
             written: data.written,
             link,
             lease: self.timing.lease,
-            serving: self.announced.is_some(),
+            serving: self.announced_lease.is_some(),
             features: Features::ALL,
             stale_failover: data.stale_failover,
             rollback_files: data.rollback_files,

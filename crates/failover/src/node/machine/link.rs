@@ -7,15 +7,15 @@ use crate::message::LinkState;
 use crate::node::NodeEffect;
 
 impl NodeMachine {
-    pub(super) fn on_link(&mut self, at: Epoch, state: LinkState) {
-        let RoleState::Replica { epoch, link, .. } = &mut self.acting else { return };
-        if at != *epoch {
+    pub(super) fn on_link(&mut self, link_epoch: Epoch, state: LinkState) {
+        let RoleState::Replica { epoch, link, .. } = &mut self.role_state else { return };
+        if link_epoch != *epoch {
             return;
         }
         *link = state;
         self.lost_link = None;
         if state == LinkState::Up {
-            self.history_epoch = at;
+            self.history_epoch = link_epoch;
             self.heartbeat_due = true;
         }
     }
@@ -26,7 +26,7 @@ impl NodeMachine {
         closed: bool,
         effects: &mut Vec<NodeEffect>,
     ) {
-        let RoleState::Replica { epoch, link, host, port, .. } = &mut self.acting else { return };
+        let RoleState::Replica { epoch, link, host, port, .. } = &mut self.role_state else { return };
         let was_up = *link == LinkState::Up;
         *link = LinkState::Down;
         if closed && was_up {
@@ -36,8 +36,8 @@ impl NodeMachine {
                 epoch,
                 host,
                 port,
-                closed: now,
-                probed: now,
+                closed_at: now,
+                probed_at: now,
                 reached: false,
                 gone: false,
             };
@@ -52,16 +52,16 @@ impl NodeMachine {
         let Some(lost_link) = self.lost_link.as_mut().filter(|lost_link| !lost_link.gone) else {
             return;
         };
-        if lost_link.reached && now.since(lost_link.probed) >= Millis(wait.0 / 2) {
-            lost_link.probed = now;
+        if lost_link.reached && now.since(lost_link.probed_at) >= Millis(wait.0 / 2) {
+            lost_link.probed_at = now;
             let (epoch, host, port) = (lost_link.epoch, lost_link.host.clone(), lost_link.port);
             effects.push(NodeEffect::ProbeMaster { epoch, host, port });
         } else if !lost_link.reached
-            && now.since(lost_link.closed) >= wait
-            && now.since(lost_link.probed) >= Millis(wait.0 / 2)
+            && now.since(lost_link.closed_at) >= wait
+            && now.since(lost_link.probed_at) >= Millis(wait.0 / 2)
         {
             lost_link.gone = true;
-            if let RoleState::Replica { epoch, link, .. } = &mut self.acting
+            if let RoleState::Replica { epoch, link, .. } = &mut self.role_state
                 && *epoch == lost_link.epoch
             {
                 *link = LinkState::Gone;

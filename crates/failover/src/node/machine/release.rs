@@ -32,13 +32,13 @@ impl NodeMachine {
         let Some(released) = self.released().cloned() else { return };
         let is_master =
             released.master.as_ref().is_some_and(|master| master.member.node == self.me());
-        if is_master && self.announced.is_none() && now < self.promises_end(released.epoch) {
+        if is_master && self.announced_lease.is_none() && now < self.promises_end(released.epoch) {
             self.halt(effects);
             return;
         }
         // The I/O layer replies to the commands executed under the lease before giving it up.
-        self.announced = None;
-        self.acting = RoleState::Released;
+        self.announced_lease = None;
+        self.role_state = RoleState::Released;
         effects.push(NodeEffect::Release(released));
     }
 }
@@ -91,16 +91,16 @@ mod tests {
             history_epoch: Epoch(0),
             lag_bytes_max: 0,
             stop_wait: Millis(0),
-            followers: 0,
+            replica_count: 0,
             last_topology: None,
         }
     }
 
     /// Test fixture: node 2, in a group with the given master.
-    struct Case(NodeMachine, Topology, u64);
+    struct Fixture(NodeMachine, Topology, u64);
 
-    impl Case {
-        fn new(master: u8) -> Case {
+    impl Fixture {
+        fn new(master: u8) -> Fixture {
             let mut topology = Topology::default();
             let others = [run(master), run(2), run(1)];
             let entries = others.map(|member| Entry::Register(registration(member)));
@@ -111,9 +111,9 @@ mod tests {
                 crate::apply(&mut topology, version, &entry).unwrap();
             }
             let config = config(NodeState::default());
-            let mut case = Case(NodeMachine::new(Millis(1000), config), topology, 1000);
+            let mut case = Fixture(NodeMachine::new(Millis(1000), config), topology, 1000);
             case.step(NodeEvent::SentinelUp(SentinelId(1)));
-            case.learn();
+            case.deliver_topology();
             case
         }
 
@@ -131,7 +131,7 @@ mod tests {
             effects
         }
 
-        fn learn(&mut self) -> Vec<NodeEffect> {
+        fn deliver_topology(&mut self) -> Vec<NodeEffect> {
             let topology = ToNode::Topology(Arc::new(self.1.clone()));
             self.step(NodeEvent::FromSentinel(SentinelId(1), topology))
         }
@@ -150,10 +150,10 @@ mod tests {
 
     #[test]
     fn serving_master_continues_without_a_pause() {
-        let mut case = Case::new(2);
+        let mut case = Fixture::new(2);
         assert!(case.0.serving().is_some());
         let released = case.release(2);
-        let effects = case.learn();
+        let effects = case.deliver_topology();
         let stops =
             |effect: &NodeEffect| matches!(effect, NodeEffect::RefuseWrites | NodeEffect::Halt(_));
         assert!(!effects.iter().any(stops), "{effects:?}");
@@ -163,14 +163,14 @@ mod tests {
 
     #[test]
     fn node_promoted_and_released_at_once_keeps_its_promises() {
-        let mut case = Case::new(1);
+        let mut case = Fixture::new(1);
         let ping =
             LeasePing { from: run(1), epoch: Epoch(1), sent: Millis(1), lease: Millis(1000) };
         case.step(NodeEvent::LeasePing(ping));
         let released = case.release(2);
         let is_left =
             |effects: &[NodeEffect]| effects.contains(&NodeEffect::Release(released.clone()));
-        assert!(!is_left(&case.learn()), "the old master may still serve");
+        assert!(!is_left(&case.deliver_topology()), "the old master may still serve");
         case.step(NodeEvent::LeasePing(ping));
         case.2 += 1099;
         assert!(!is_left(&case.step(NodeEvent::Tick)));
@@ -184,8 +184,8 @@ mod tests {
             let mut topology = Topology { version: 7, ..Topology::default() };
             topology.unmanaged.claimed.insert(NAME.to_owned());
             let state = NodeState { shard, epoch: Epoch(3) };
-            let mut case = Case(NodeMachine::new(Millis(1000), config(state)), topology, 1000);
-            case.learn();
+            let mut case = Fixture(NodeMachine::new(Millis(1000), config(state)), topology, 1000);
+            case.deliver_topology();
             let effects = case.step(NodeEvent::SentinelUp(SentinelId(1)));
             let proposes = |effect: &NodeEffect| matches!(effect, NodeEffect::Propose(..));
             assert_eq!(effects.iter().any(proposes), registers, "{shard:?}");
@@ -194,8 +194,8 @@ mod tests {
 
     #[test]
     fn a_replica_leaves_at_once() {
-        let mut case = Case::new(1);
+        let mut case = Fixture::new(1);
         let released = case.release(1);
-        assert_eq!(case.learn().last(), Some(&NodeEffect::Release(released)));
+        assert_eq!(case.deliver_topology().last(), Some(&NodeEffect::Release(released)));
     }
 }

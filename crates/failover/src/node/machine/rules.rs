@@ -11,7 +11,7 @@ use crate::plant::{Plant, planted};
 impl NodeMachine {
     /// Rule 1: whether the current state is durable.
     pub(super) fn is_durable(&self) -> bool {
-        self.durable == self.wanted || planted(Plant::EpochNotDurable)
+        self.durable == self.desired || planted(Plant::EpochNotDurable)
     }
 
     /// Rule 4: a restarted master is not the master, even if the topology still names its node id.
@@ -39,21 +39,21 @@ impl NodeMachine {
 
     /// Rule 7: a newer epoch, promised or seen, ends this one before it is even on disk.
     pub(super) fn is_current(&self, state: NodeState) -> bool {
-        self.wanted == state || planted(Plant::ConsentWithdrawn)
+        self.desired == state || planted(Plant::ConsentWithdrawn)
     }
 
     /// Rule 7: whether this node has promised an epoch newer than the shard's and must wait for it.
     pub(super) fn awaits_newer(&self, shard: &Shard) -> bool {
         let withdrawn = planted(Plant::ConsentWithdrawn) && shard.master == self.member();
-        self.wanted.shard == Some(shard.id) && self.wanted.epoch > shard.epoch && !withdrawn
+        self.desired.shard == Some(shard.id) && self.desired.epoch > shard.epoch && !withdrawn
     }
 
     /// Whether `state` is new and must be persisted.
     pub(super) fn must_persist(&self, state: NodeState) -> bool {
         let withdrawn = planted(Plant::ConsentWithdrawn)
-            && self.wanted.shard == state.shard
-            && self.wanted.epoch > state.epoch;
-        self.wanted != state && !withdrawn
+            && self.desired.shard == state.shard
+            && self.desired.epoch > state.epoch;
+        self.desired != state && !withdrawn
     }
 
     /// Rule 8: a replica acknowledges only for itself. The planted bug also acknowledges for all

@@ -9,7 +9,7 @@ use crate::message::{FailoverMode, FailoverRequest, ToSentinel};
 use crate::node::{NodeEffect, ProposalId};
 
 /// Maximum time that a stopping replica waits to be removed from the in-sync set.
-const STEP_BACK_WAIT: Millis = Millis(1000);
+const LEAVE_SET_TIMEOUT: Millis = Millis(1000);
 
 /// A graceful shutdown in progress.
 #[derive(Debug, Clone, Copy)]
@@ -22,12 +22,12 @@ pub(super) struct GracefulStop {
 /// The step that must complete before the node can stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum StopPrecondition {
-    /// Nothing.
+    /// The node can stop now.
     Nothing,
     /// Promotion of a successor. The node is a master, or has just consented to the handover.
     HandOver(ShardId, Epoch),
     /// Removal from the in-sync set.
-    StepBack,
+    LeaveInSyncSet,
 }
 
 impl NodeMachine {
@@ -42,7 +42,7 @@ impl NodeMachine {
             StopPrecondition::Nothing => {
                 // Stop announcing leases. The data plane gives up its current lease as part of
                 // stopping.
-                self.announced = None;
+                self.announced_lease = None;
                 self.stopped = true;
                 effects.push(NodeEffect::Stop);
                 return;
@@ -53,7 +53,7 @@ impl NodeMachine {
                 let request = FailoverRequest { shard, epoch, to: None, mode };
                 NodeEffect::Broadcast(ToSentinel::Failover(request))
             }
-            StopPrecondition::StepBack => {
+            StopPrecondition::LeaveInSyncSet => {
                 let id = ProposalId(self.next_id());
                 NodeEffect::Propose(id, Entry::StepBack { node: self.member() })
             }
@@ -69,14 +69,14 @@ impl NodeMachine {
         };
         if shard.master != self.member() {
             let listed = shard.in_sync.members.contains(&self.member());
-            let reachable = !self.sentinels.is_empty() && waited < STEP_BACK_WAIT;
+            let reachable = !self.sentinels.is_empty() && waited < LEAVE_SET_TIMEOUT;
             return if listed && reachable {
-                StopPrecondition::StepBack
+                StopPrecondition::LeaveInSyncSet
             } else {
                 StopPrecondition::Nothing
             };
         }
-        let successor = match &self.acting {
+        let can_hand_over = match &self.role_state {
             // A promotion requires a majority of sentinels.
             RoleState::Master(master) => {
                 self.sentinels.len() >= self.majority()
@@ -86,7 +86,7 @@ impl NodeMachine {
             RoleState::Halted { .. } => true,
             RoleState::Replica { .. } | RoleState::Unassigned | RoleState::Released => false,
         };
-        if successor && waited < self.config.stop_wait {
+        if can_hand_over && waited < self.config.stop_wait {
             StopPrecondition::HandOver(shard.id, shard.epoch)
         } else {
             StopPrecondition::Nothing

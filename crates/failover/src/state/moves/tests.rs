@@ -109,20 +109,20 @@ fn a_commit_changes_the_owner() {
     assert!(log.0.moves.running.is_empty());
     assert!(!log.0.shards[&A].slots.intersects(&ranges(10, 19)));
     assert!(log.0.shards[&B].slots.includes(&ranges(10, 19)));
-    assert_eq!(log.0.moves.arrived_at(MoveId(1), B), Some(&ranges(10, 19)));
+    assert_eq!(log.0.moves.received_slots(MoveId(1), B), Some(&ranges(10, 19)));
     let twice = log.commit(1, A, B);
     assert_eq!(log.apply(twice), Err(Rejected::UnknownMove(MoveId(1))));
 
     // Half of the slots move again, and leave the first move's arrival record.
     log.ok(log.begin(ranges(10, 14), B, A));
     log.ok(log.commit(2, B, A));
-    assert_eq!(log.0.moves.arrived_at(MoveId(1), B), Some(&ranges(15, 19)));
-    assert_eq!(log.0.moves.arrived_at(MoveId(2), A), Some(&ranges(10, 14)));
+    assert_eq!(log.0.moves.received_slots(MoveId(1), B), Some(&ranges(15, 19)));
+    assert_eq!(log.0.moves.received_slots(MoveId(2), A), Some(&ranges(10, 14)));
     log.ok(Entry::DelSlots {
         node: run(2),
         slots: ranges(0, 199).intersection(&log.0.shards[&B].slots),
     });
-    assert_eq!(log.0.moves.arrived_at(MoveId(1), B), None, "given up altogether");
+    assert_eq!(log.0.moves.received_slots(MoveId(1), B), None, "given up altogether");
 }
 
 #[test]

@@ -24,7 +24,7 @@ impl Clone for Large {
     fn clone(&self) -> Large {
         let slices = self.slices.clone();
         // A clone does not inherit the original's spare capacity.
-        let bytes = slices.values().map(|slice| slice.own_bytes() + slice.text_bytes()).sum();
+        let bytes = slices.values().map(|slice| slice.own_bytes() + slice.element_bytes()).sum();
         Large { slices, count: self.count, bytes }
     }
 }
@@ -101,7 +101,7 @@ impl Large {
         let (mut removed, mut text_bytes) = (0, 0);
         let mut next = first;
         while let Some((&number, _)) = self.slices.range(next..=last).next() {
-            let slice = self.slices.remove(&number).expect("found just now");
+            let slice = self.slices.remove(&number).expect("found above");
             self.bytes -= slice.own_bytes();
             let from = if number == first { low_offset } else { 0 };
             let to = if number == last { high_offset } else { SLICE_SIZE as u16 - 1 };
@@ -147,7 +147,7 @@ impl Large {
     /// Recomputes the expected memory usage from scratch.
     #[cfg(test)]
     pub(super) fn recount_bytes(&self) -> usize {
-        let of = |slice: &Slice| slice.own_bytes() + slice.text_bytes();
+        let of = |slice: &Slice| slice.own_bytes() + slice.element_bytes();
         size_of::<Large>()
             + self.slices.len() * SLICE_BYTES
             + self.slices.values().map(of).sum::<usize>()

@@ -194,7 +194,7 @@ impl Array {
     }
 
     /// Calls `visit` on all elements in ascending order.
-    pub fn each<'s>(&'s self, mut visit: impl FnMut(u64, ArrayElement<'s>)) {
+    pub fn for_each<'s>(&'s self, mut visit: impl FnMut(u64, ArrayElement<'s>)) {
         let _ = self.visit(0, Array::INDEX_MAX, &mut |index, element| {
             visit(index, element);
             ControlFlow::Continue(())
@@ -287,7 +287,7 @@ impl Array {
             }
             Repr::Large(large) => {
                 for slice in large.slices() {
-                    match slice.window() {
+                    match slice.dense_len() {
                         Some(size) => {
                             layout.dense_slices += 1;
                             cells += size;
@@ -301,11 +301,11 @@ impl Array {
                 }
             }
         }
-        let per = |sum: usize, count: f64| if count == 0.0 { 0.0 } else { sum as f64 / count };
+        let average = |sum: usize, count: f64| if count == 0.0 { 0.0 } else { sum as f64 / count };
         layout.slices = layout.dense_slices + layout.sparse_slices;
-        layout.dense_size = per(cells, layout.dense_slices as f64);
-        layout.dense_fill = per(dense, cells as f64);
-        layout.sparse_size = per(sparse, layout.sparse_slices as f64);
+        layout.dense_size = average(cells, layout.dense_slices as f64);
+        layout.dense_fill = average(dense, cells as f64);
+        layout.sparse_size = average(sparse, layout.sparse_slices as f64);
         layout
     }
 

@@ -15,9 +15,9 @@ use super::word::Word;
 pub(super) const SLICE_SIZE: u64 = 4096;
 
 /// A sparse slice becomes dense when at least one in this many cells would be occupied.
-const DENSE_FROM: usize = 2;
+const DENSE_RATIO: usize = 2;
 /// A dense slice becomes sparse when fewer than one in this many cells are occupied.
-const SPARSE_BEYOND: usize = 5;
+const SPARSE_RATIO: usize = 5;
 
 /// A non-empty slice in one of three encodings.
 #[derive(Debug, Clone)]
@@ -59,7 +59,7 @@ impl Slice {
     }
 
     /// Number of cells, if the slice is dense.
-    pub(super) fn window(&self) -> Option<usize> {
+    pub(super) fn dense_len(&self) -> Option<usize> {
         match self {
             Slice::Dense(dense) => Some(dense.cells.len()),
             _ => None,
@@ -124,13 +124,13 @@ impl Slice {
         // A dense or single-element slice grows: check whether the new span is dense enough.
         let (first, last) = self.bounds();
         let span = usize::from(last.max(offset) - first.min(offset)) + 1;
-        let is_window = matches!(self, Slice::Dense(_));
-        let factor = if is_window { SPARSE_BEYOND } else { DENSE_FROM };
+        let was_dense = matches!(self, Slice::Dense(_));
+        let factor = if was_dense { SPARSE_RATIO } else { DENSE_RATIO };
         if span > factor * (self.count() + 1) {
             self.make_sparse();
             return self.set(offset, word);
         }
-        if !is_window {
+        if !was_dense {
             self.make_dense();
         }
         let Slice::Dense(dense) = self else { unreachable!("converted to dense above") };
@@ -269,7 +269,7 @@ impl Slice {
     }
 
     /// Heap bytes owned by the elements.
-    pub(super) fn text_bytes(&self) -> usize {
+    pub(super) fn element_bytes(&self) -> usize {
         match self {
             Slice::One(_, word) => word.heap_bytes(),
             Slice::Sparse(sparse) => sparse.words.iter().map(Word::heap_bytes).sum(),
@@ -288,7 +288,7 @@ impl Slice {
                 }
             }
             Slice::Dense(_) => {
-                if self.count() == 1 || self.span() > SPARSE_BEYOND * self.count() {
+                if self.count() == 1 || self.span() > SPARSE_RATIO * self.count() {
                     self.make_sparse_or_single();
                 }
             }
@@ -348,13 +348,13 @@ impl Slice {
 
 /// Whether `count` elements over `span` indexes should be stored densely.
 fn is_dense(span: usize, count: usize) -> bool {
-    span <= DENSE_FROM * count
+    span <= DENSE_RATIO * count
 }
 
-/// Reserves capacity for `more` elements, growing by at least a quarter.
-fn reserve<T>(items: &mut Vec<T>, more: usize) {
-    if items.capacity() - items.len() < more {
-        items.reserve_exact(more.max(4).max(items.len() / 4));
+/// Reserves capacity for `additional` elements, growing by at least a quarter.
+fn reserve<T>(items: &mut Vec<T>, additional: usize) {
+    if items.capacity() - items.len() < additional {
+        items.reserve_exact(additional.max(4).max(items.len() / 4));
     }
 }
 
@@ -395,14 +395,14 @@ impl Dense {
     /// Extends the window to cover `offset`, which is outside it.
     fn extend_to(&mut self, offset: u16) {
         if offset < self.base {
-            let more = usize::from(self.base - offset);
-            reserve(&mut self.cells, more);
-            self.cells.splice(..0, std::iter::repeat_with(|| None).take(more));
+            let additional = usize::from(self.base - offset);
+            reserve(&mut self.cells, additional);
+            self.cells.splice(..0, std::iter::repeat_with(|| None).take(additional));
             self.base = offset;
         } else {
-            let more = usize::from(offset + 1 - self.end());
-            reserve(&mut self.cells, more);
-            self.cells.resize_with(self.cells.len() + more, || None);
+            let additional = usize::from(offset + 1 - self.end());
+            reserve(&mut self.cells, additional);
+            self.cells.resize_with(self.cells.len() + additional, || None);
         }
     }
 

@@ -22,7 +22,7 @@ use super::super::item::Item;
 use super::super::one_of::Taggable;
 use super::element::{ArrayElement, Decimal};
 
-const TAG: u64 = 0b11;
+const TAG_MASK: u64 = 0b11;
 const TAG_INT: u64 = 0b01;
 const TAG_DECIMAL: u64 = 0b10;
 const TAG_TEXT: u64 = 0b11;
@@ -69,7 +69,7 @@ impl Word {
             return Word::from_bits(u64::from_ne_bytes(bytes));
         }
         let bits = Blob::copy_of(text).into_word();
-        assert!(bits.addr().get() as u64 & TAG == 0, "blob pointer must have clear tag bits");
+        assert!(bits.addr().get() as u64 & TAG_MASK == 0, "blob pointer must have clear tag bits");
         Word { bits, owns: PhantomData }
     }
 
@@ -85,7 +85,7 @@ impl Word {
     /// The blob, if it owns one.
     fn blob(&self) -> Option<&Blob> {
         // SAFETY: this tag denotes a blob pointer, and the borrow does not outlive the word.
-        (self.bits() & TAG == 0).then(|| unsafe { Blob::lend(&self.bits) })
+        (self.bits() & TAG_MASK == 0).then(|| unsafe { Blob::lend(&self.bits) })
     }
 
     /// Borrows the element.
@@ -94,7 +94,7 @@ impl Word {
             return ArrayElement::Bytes(blob);
         }
         let bits = self.bits();
-        match bits & TAG {
+        match bits & TAG_MASK {
             TAG_INT => ArrayElement::Int(bits as i64 >> 2),
             TAG_DECIMAL => {
                 let places = (bits >> 2 & ((1 << SCALE_BITS) - 1)) as u8 + 1;
@@ -170,7 +170,7 @@ mod tests {
             ("all places behind the point", "0.1234567890123456", "decimal"),
             ("one more place", "0.12345678901234567", "apart"),
             ("a negative zero", "-0.0", "inline"),
-            ("an empty text", "", "inline"),
+            ("an empty string", "", "inline"),
             ("seven bytes", "seven b", "inline"),
             ("eight bytes", "eight by", "apart"),
             ("no digit before the point", ".5", "inline"),

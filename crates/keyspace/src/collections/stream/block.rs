@@ -29,42 +29,42 @@ struct BlockHeader {
     fields_at: usize,
 }
 
-fn int(bytes: &[u8], at: usize) -> (i64, usize) {
+fn read_int(bytes: &[u8], at: usize) -> (i64, usize) {
     let (item, next) = codec::read_bare(bytes, at);
     (item.as_int().expect("this element of a block is a number"), next)
 }
 
-fn head(pack: &Pack) -> BlockHeader {
+fn header(pack: &Pack) -> BlockHeader {
     let bytes = pack.raw_bytes();
-    let (live, at) = int(bytes, pack.start());
-    let (deleted, at) = int(bytes, at);
-    let (fields, fields_at) = int(bytes, at);
+    let (live, at) = read_int(bytes, pack.start());
+    let (deleted, at) = read_int(bytes, at);
+    let (fields, fields_at) = read_int(bytes, at);
     BlockHeader { live: live as u64, deleted: deleted as u64, fields: fields as usize, fields_at }
 }
 
 /// Offset of the first entry.
-fn entries_at(pack: &Pack, head: &BlockHeader) -> usize {
+fn entries_at(pack: &Pack, header: &BlockHeader) -> usize {
     // One more for the zero that ends the common fields.
-    (0..=head.fields).fold(head.fields_at, |at, _| pack.skip(at))
+    (0..=header.fields).fold(header.fields_at, |at, _| pack.skip(at))
 }
 
 /// Number of live entries.
 pub(super) fn live(pack: &Pack) -> u64 {
-    head(pack).live
+    header(pack).live
 }
 
 /// Number of entries, including tombstones.
-pub(super) fn entries(pack: &Pack) -> u64 {
-    let head = head(pack);
-    head.live + head.deleted
+pub(super) fn entry_count(pack: &Pack) -> u64 {
+    let header = header(pack);
+    header.live + header.deleted
 }
 
 /// Creates a block with one entry. `fields` alternates fields and values.
 pub(super) fn new(fields: &[&[u8]]) -> Pack {
     let mut pack = Pack::new();
     let names = fields.iter().step_by(2).map(|field| Item::of(field));
-    let head = [Item::Int(1), Item::Int(0), Item::Int(names.len() as i64)];
-    pack.append(head.into_iter().chain(names).chain([Item::Int(0)]));
+    let header = [Item::Int(1), Item::Int(0), Item::Int(names.len() as i64)];
+    pack.append(header.into_iter().chain(names).chain([Item::Int(0)]));
     push(&mut pack, SAME_FIELDS, StreamId::MIN, StreamId::MIN, fields);
     pack
 }
@@ -77,32 +77,32 @@ pub(super) fn append(
     id: StreamId,
     fields: &[&[u8]],
 ) -> (usize, usize) {
-    let head = head(pack);
-    let mut at = head.fields_at;
-    let same = fields.len() / 2 == head.fields
+    let header = header(pack);
+    let mut at = header.fields_at;
+    let same_fields = fields.len() / 2 == header.fields
         && fields.iter().step_by(2).all(|field| {
             let (common, next) = pack.read(at);
             at = next;
             Needle::new(field).matches(common)
         });
-    let (live, more) = (Item::Int(head.live as i64), Item::Int(head.live as i64 + 1));
+    let (live, more) = (Item::Int(header.live as i64), Item::Int(header.live as i64 + 1));
     pack.replace(pack.start(), more);
     let offset = pack.end();
-    let pushed = push(pack, if same { SAME_FIELDS } else { 0 }, first, id, fields);
+    let pushed = push(pack, if same_fields { SAME_FIELDS } else { 0 }, first, id, fields);
     (codec::encoded_len(more) - codec::encoded_len(live) + pushed, offset)
 }
 
 fn push(pack: &mut Pack, flags: i64, first: StreamId, id: StreamId, fields: &[&[u8]]) -> usize {
     let (ms, seq) = (id.ms.wrapping_sub(first.ms), id.seq.wrapping_sub(first.seq));
     let count = fields.len() / 2;
-    let head = [Item::Int(flags), Item::Int(ms as i64), Item::Int(seq as i64)].into_iter();
+    let header = [Item::Int(flags), Item::Int(ms as i64), Item::Int(seq as i64)].into_iter();
     if flags & SAME_FIELDS != 0 {
         let values = fields.iter().skip(1).step_by(2).map(|value| Item::of(value));
-        pack.append(head.chain(values).chain([Item::Int(count as i64 + 3)]))
+        pack.append(header.chain(values).chain([Item::Int(count as i64 + 3)]))
     } else {
         let pairs = fields.iter().map(|text| Item::of(text));
-        let head = head.chain([Item::Int(count as i64)]);
-        pack.append(head.chain(pairs).chain([Item::Int(2 * count as i64 + 4)]))
+        let header = header.chain([Item::Int(count as i64)]);
+        pack.append(header.chain(pairs).chain([Item::Int(2 * count as i64 + 4)]))
     }
 }
 
@@ -131,11 +131,11 @@ impl<'a> StreamEntry<'a> {
 
     /// Iterates over fields and values.
     pub fn iter(&self) -> impl Iterator<Item = (Item<'a>, Item<'a>)> + use<'a> {
-        let (bytes, same) = (self.bytes, self.flags & SAME_FIELDS != 0);
+        let (bytes, same_fields) = (self.bytes, self.flags & SAME_FIELDS != 0);
         let (mut field_at, mut value_at) = (self.fields_at, self.data_at);
         (0..self.pairs).map(move |_| {
-            let (field, after) = codec::read_bare(bytes, if same { field_at } else { value_at });
-            let (value, next) = codec::read_bare(bytes, if same { value_at } else { after });
+            let (field, after) = codec::read_bare(bytes, if same_fields { field_at } else { value_at });
+            let (value, next) = codec::read_bare(bytes, if same_fields { value_at } else { after });
             (field_at, value_at) = (after, next);
             (field, value)
         })
@@ -152,8 +152,8 @@ impl<'a> StreamEntry<'a> {
 
     /// The entry's end offset.
     fn end(&self) -> usize {
-        let own = if self.flags & SAME_FIELDS != 0 { self.pairs } else { 2 * self.pairs };
-        (0..=own).fold(self.data_at, |at, _| codec::skip_bare(self.bytes, at))
+        let data_elements = if self.flags & SAME_FIELDS != 0 { self.pairs } else { 2 * self.pairs };
+        (0..=data_elements).fold(self.data_at, |at, _| codec::skip_bare(self.bytes, at))
     }
 }
 
@@ -169,7 +169,7 @@ impl std::fmt::Debug for StreamEntry<'_> {
 pub(super) struct Cursor<'a> {
     bytes: &'a [u8],
     first: StreamId,
-    head: BlockHeader,
+    header: BlockHeader,
     /// Start and end offsets of the remaining entries.
     front: usize,
     end: usize,
@@ -177,27 +177,27 @@ pub(super) struct Cursor<'a> {
 
 impl<'a> Cursor<'a> {
     pub(super) fn new(first: StreamId, pack: &'a Pack) -> Cursor<'a> {
-        let head = head(pack);
+        let header = header(pack);
         Cursor {
             bytes: pack.raw_bytes(),
             first,
-            head,
-            front: entries_at(pack, &head),
+            header,
+            front: entries_at(pack, &header),
             end: pack.end(),
         }
     }
 
     fn read(&self, at: usize) -> StreamEntry<'a> {
-        let (flags, next) = int(self.bytes, at);
-        let (ms, next) = int(self.bytes, next);
-        let (seq, next) = int(self.bytes, next);
+        let (flags, next) = read_int(self.bytes, at);
+        let (ms, next) = read_int(self.bytes, next);
+        let (seq, next) = read_int(self.bytes, next);
         let first = self.first;
         let id =
             StreamId::new(first.ms.wrapping_add(ms as u64), first.seq.wrapping_add(seq as u64));
         let (pairs, fields_at, data_at) = if flags & SAME_FIELDS != 0 {
-            (self.head.fields, self.head.fields_at, next)
+            (self.header.fields, self.header.fields_at, next)
         } else {
-            let (pairs, data_at) = int(self.bytes, next);
+            let (pairs, data_at) = read_int(self.bytes, next);
             (pairs as usize, data_at, data_at)
         };
         StreamEntry { id, bytes: self.bytes, at, flags, pairs, fields_at, data_at }
@@ -228,7 +228,7 @@ impl<'a> Cursor<'a> {
 
     /// Offsets of the remaining live entries.
     fn offsets(mut self) -> Vec<u32> {
-        let mut offsets = Vec::with_capacity((self.head.live as usize).min(256));
+        let mut offsets = Vec::with_capacity((self.header.live as usize).min(256));
         while let Some(entry) = self.next() {
             offsets.push(entry.at as u32);
         }
@@ -282,9 +282,9 @@ pub(super) fn find(first: StreamId, pack: &Pack, id: StreamId) -> Option<usize> 
 
 /// Marks the live entries at `offsets` (ascending) as deleted.
 pub(super) fn remove(pack: &mut Pack, offsets: &[usize]) {
-    let before = head(pack);
+    let before = header(pack);
     for &at in offsets {
-        let (flags, _) = int(pack.raw_bytes(), at);
+        let (flags, _) = read_int(pack.raw_bytes(), at);
         debug_assert_eq!(flags & DELETED, 0, "an entry is removed once");
         // All flags fit in one byte, so no offset shifts.
         pack.replace(at, Item::Int(flags | DELETED));
@@ -332,14 +332,14 @@ pub(super) fn check(first: StreamId, pack: &Pack) -> Result<StreamId, InvalidPac
         let (seq, next) = number(next)?;
         let ms = first.ms.checked_add(ms.cast_unsigned());
         let id = StreamId::new(ms.ok_or(InvalidPack)?, first.seq.wrapping_add(seq as u64));
-        let (own, expected_lp_count, next) = if flags & SAME_FIELDS != 0 {
+        let (data_elements, expected_lp_count, next) = if flags & SAME_FIELDS != 0 {
             (fields, fields.checked_add(3), next)
         } else {
             let (pairs, next) = count_at(next)?;
-            let own = pairs.checked_mul(2).ok_or(InvalidPack)?;
-            (own, own.checked_add(4), next)
+            let data_elements = pairs.checked_mul(2).ok_or(InvalidPack)?;
+            (data_elements, data_elements.checked_add(4), next)
         };
-        let (lp_count, next) = count_at(skip(own, next)?)?;
+        let (lp_count, next) = count_at(skip(data_elements, next)?)?;
         let in_order = if last.is_none() { id >= first } else { Some(id) > last };
         if !(0..=3).contains(&flags) || Some(lp_count) != expected_lp_count || !in_order {
             return Err(InvalidPack);

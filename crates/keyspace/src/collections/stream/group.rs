@@ -97,10 +97,10 @@ pub struct StreamGroup {
     pending: BTreeMap<StreamId, Pending>,
     /// Pending entries in redelivery order, built on first use.
     redelivery_queue: Option<BTreeSet<DeliveryOrder>>,
-    released: u32,
+    release_seq: u32,
     /// Indexed by `Owner::Consumer`; `None` marks a free index.
     consumers: Vec<Option<StreamConsumer>>,
-    free: Vec<u32>,
+    free_indexes: Vec<u32>,
     names: BTreeMap<Box<[u8]>, u32>,
     name_bytes: usize,
 }
@@ -146,7 +146,7 @@ impl StreamGroup {
             active_at: None,
             pending: BTreeSet::new(),
         };
-        let number = self.free.pop().unwrap_or_else(|| {
+        let number = self.free_indexes.pop().unwrap_or_else(|| {
             self.consumers.push(None);
             u32::try_from(self.consumers.len() - 1).expect("fewer than 2^32 consumers")
         });
@@ -161,7 +161,7 @@ impl StreamGroup {
         let number = self.names.remove(name)?;
         self.name_bytes -= name.len();
         let consumer = self.consumers[number as usize].take().expect("consumer index is valid");
-        self.free.push(number);
+        self.free_indexes.push(number);
         for id in &consumer.pending {
             let pending =
                 self.pending.remove(id).expect("consumer PEL is a subset of the group PEL");
@@ -244,8 +244,8 @@ impl StreamGroup {
     /// Releases an entry for any consumer to claim, queued after earlier releases.
     pub fn release(&mut self, id: StreamId, at: UnixMillis, deliveries: u64) {
         // Saturation only loses the release order.
-        self.released = self.released.saturating_add(1);
-        let owner = Owner::Released { order: self.released };
+        self.release_seq = self.release_seq.saturating_add(1);
+        let owner = Owner::Released { order: self.release_seq };
         let new = Pending { owner, delivered_at: at, deliveries };
         let old = self.put(id, new).and_then(|old| old.consumer());
         if let Some(old) = old {

@@ -45,7 +45,7 @@ pub struct StreamLog {
     length: u64,
     /// Reported length minus actual length. A Redis 5.0 release candidate miscounted when trimming,
     /// and later versions preserve the stored length.
-    miscounted: u64,
+    length_excess: u64,
     first_id: StreamId,
     last_id: StreamId,
     max_deleted_id: StreamId,
@@ -62,7 +62,7 @@ struct Tail {
     /// The block's size as a listpack, which determines when it is full.
     listpack_len: usize,
     /// Offset of the last entry, which is live.
-    last: usize,
+    last_offset: usize,
 }
 
 impl Clone for StreamLog {
@@ -83,12 +83,12 @@ impl StreamLog {
     /// The length reported to clients and written to files. Exceeds the actual length if the stream
     /// was loaded with an inflated count.
     pub fn reported_len(&self) -> u64 {
-        self.length + self.miscounted
+        self.length + self.length_excess
     }
 
     /// Sets the reported length to the loaded count. An empty stream always reports 0.
     pub fn set_reported_len(&mut self, reported: u64) {
-        self.miscounted = if self.length == 0 { 0 } else { reported.saturating_sub(self.length) };
+        self.length_excess = if self.length == 0 { 0 } else { reported.saturating_sub(self.length) };
     }
 
     /// Whether the stream has no entries.
@@ -123,7 +123,7 @@ impl StreamLog {
     }
 
     /// The auto-generated ID for an entry added at `now_ms`, or `None` if IDs are exhausted.
-    pub fn id_at(&self, now_ms: u64) -> Option<StreamId> {
+    pub fn next_id_at(&self, now_ms: u64) -> Option<StreamId> {
         if now_ms > self.last_id.ms { Some(StreamId::new(now_ms, 0)) } else { self.last_id.next() }
     }
 
@@ -142,10 +142,10 @@ impl StreamLog {
     ) -> Result<(), StreamTooLong> {
         assert!(id > self.last_id, "{id} is not above {}", self.last_id);
         assert!(fields.len().is_multiple_of(2), "each field has a value");
-        let text: usize = fields.iter().map(|part| part.len()).sum();
+        let payload_bytes: usize = fields.iter().map(|part| part.len()).sum();
         // Count the fields twice: a block's first entry also puts its field names in the header.
-        let packed_max = 2 * text + (fields.len() + 8) * 2 * ELEMENT_OVERHEAD;
-        if text + (fields.len() + 8) * ELEMENT_OVERHEAD > PACK_BYTES_MAX / 2 {
+        let packed_max = 2 * payload_bytes + (fields.len() + 8) * 2 * ELEMENT_OVERHEAD;
+        if payload_bytes + (fields.len() + 8) * ELEMENT_OVERHEAD > PACK_BYTES_MAX / 2 {
             return Err(StreamTooLong);
         }
         let bytes_max = match limits.stream_node_max_bytes {
@@ -156,15 +156,15 @@ impl StreamLog {
             let (first, pack) = (*tail.key(), tail.get_mut());
             let stored = self.tail.map_or_else(|| pack.listpack_len(), |tail| tail.listpack_len);
             let entries_max = limits.stream_node_max_entries;
-            let is_full = stored + text >= bytes_max
+            let is_full = stored + payload_bytes >= bytes_max
                 || stored + packed_max > PACK_BYTES_MAX
-                || (entries_max > 0 && block::entries(pack) >= entries_max as u64);
+                || (entries_max > 0 && block::entry_count(pack) >= entries_max as u64);
             if !is_full {
                 self.block_bytes -= pack.allocated();
                 let (more, last) = block::append(pack, first, id, fields);
                 self.block_bytes += pack.allocated();
-                self.tail = Some(Tail { listpack_len: stored + more, last });
-                self.added(id);
+                self.tail = Some(Tail { listpack_len: stored + more, last_offset: last });
+                self.record_append(id);
                 return Ok(());
             }
         }
@@ -172,11 +172,11 @@ impl StreamLog {
         self.tail = None;
         self.block_bytes += pack.allocated();
         self.blocks.insert(id, pack);
-        self.added(id);
+        self.record_append(id);
         Ok(())
     }
 
-    fn added(&mut self, id: StreamId) {
+    fn record_append(&mut self, id: StreamId) {
         self.length += 1;
         self.entries_added = self.entries_added.saturating_add(1).min(i64::MAX as u64);
         self.last_id = id;
@@ -229,7 +229,7 @@ impl StreamLog {
 
     fn refresh_first_id(&mut self) {
         if self.length == 0 {
-            self.miscounted = 0;
+            self.length_excess = 0;
         }
         let first = self.range(StreamId::MIN, StreamId::MAX).next();
         self.first_id = first.map_or(StreamId::MIN, |entry| entry.id);
@@ -340,8 +340,8 @@ impl StreamLog {
     /// The entries in `start..=end`, in reverse order.
     pub fn range_back(&self, start: StreamId, end: StreamId) -> EntriesBack<'_> {
         let reaches_tail = self.blocks.last_key_value().is_some_and(|(first, _)| *first <= end);
-        let last = self.tail.filter(|_| reaches_tail).map(|tail| tail.last);
-        EntriesBack { blocks: self.range(start, end).blocks, current: None, last, start, end }
+        let last = self.tail.filter(|_| reaches_tail).map(|tail| tail.last_offset);
+        EntriesBack { blocks: self.range(start, end).blocks, current: None, last_offset: last, start, end }
     }
 
     /// The number of entries ever added up to `id`, if it can be determined.
@@ -355,13 +355,13 @@ impl StreamLog {
         if self.length == 0 || id == self.last_id {
             return Some(self.entries_added);
         }
-        let whole_from_first =
+        let has_no_gaps =
             self.max_deleted_id == StreamId::MIN || self.max_deleted_id < self.first_id;
         match id.cmp(&self.first_id) {
-            std::cmp::Ordering::Less if whole_from_first => {
+            std::cmp::Ordering::Less if has_no_gaps => {
                 Some(self.entries_added.saturating_sub(self.reported_len()))
             }
-            std::cmp::Ordering::Equal if whole_from_first => {
+            std::cmp::Ordering::Equal if has_no_gaps => {
                 Some(self.entries_added.saturating_sub(self.reported_len()) + 1)
             }
             _ => None,
@@ -447,7 +447,7 @@ pub struct EntriesBack<'a> {
     blocks: btree_map::Range<'a, StreamId, Pack>,
     current: Option<CursorBack<'a>>,
     /// Offset of the last entry in the first block visited, if known.
-    last: Option<usize>,
+    last_offset: Option<usize>,
     start: StreamId,
     end: StreamId,
 }
@@ -466,7 +466,7 @@ impl<'a> Iterator for EntriesBack<'a> {
                 }
             }
             let (first, pack) = self.blocks.next_back()?;
-            self.current = Some(Cursor::new(*first, pack).backwards(self.last.take()));
+            self.current = Some(Cursor::new(*first, pack).backwards(self.last_offset.take()));
         }
     }
 }

@@ -31,7 +31,7 @@ pub enum References {
     /// Remove the references (`DELREF`).
     Remove,
     /// Delete the entry only if every group has read and acknowledged it (`ACKED`).
-    Respect,
+    Acked,
 }
 
 /// A stream. See the module.
@@ -122,8 +122,8 @@ impl Stream {
         match references {
             References::Keep => {}
             References::Remove => remove_from_pels(&mut self.groups, &mut self.group_bytes, id),
-            References::Respect if self.is_referenced(id) => return false,
-            References::Respect => {}
+            References::Acked if self.is_referenced(id) => return false,
+            References::Acked => {}
         }
         self.log.remove(id)
     }
@@ -140,7 +140,7 @@ impl Stream {
                     true
                 }),
             ),
-            References::Respect => self.trim_acknowledged(trim).0,
+            References::Acked => self.trim_acknowledged(trim).0,
         }
     }
 
@@ -181,8 +181,8 @@ impl Stream {
 
     /// Estimated heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
-        let names = self.idempotency.as_ref().map_or(0, |names| names.heap_bytes());
-        self.log.heap_bytes() + self.group_bytes + names
+        let idempotency = self.idempotency.as_ref().map_or(0, |idempotency| idempotency.heap_bytes());
+        self.log.heap_bytes() + self.group_bytes + idempotency
     }
 }
 

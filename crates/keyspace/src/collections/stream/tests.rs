@@ -204,7 +204,7 @@ fn reference_policy_controls_deletion() {
     for (why, references, left, pending) in [
         ("all go, one stays pending", References::Keep, &[][..], 1),
         ("all go, with what is known of them", References::Remove, &[], 0),
-        ("pending and unread ones stay", References::Respect, &[2, 4], 1),
+        ("pending and unread ones stay", References::Acked, &[2, 4], 1),
     ] {
         let mut stream = filled();
         let trim = Trim { to: TrimTo::Length(0), approximate: false, limit: 0 };

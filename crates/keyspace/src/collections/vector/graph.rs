@@ -15,13 +15,13 @@ const UPPER_LAYER_EF_DIVISOR: usize = 12;
 impl VectorSet {
     /// Number of layers whose links are stored in rows instead of lists: 1 (layer 0) or 0.
     pub(super) fn row_layers(&self) -> usize {
-        usize::from(self.base.is_some())
+        usize::from(self.base_links.is_some())
     }
 
     /// A node's neighbours in `layer`, which must contain the node.
     #[inline]
     pub(super) fn links_at(&self, node: u32, layer: usize) -> &[u32] {
-        match &self.base {
+        match &self.base_links {
             Some(base) if layer == 0 => {
                 let row = base.row(node as usize);
                 &row[1..=row[0] as usize]
@@ -32,7 +32,7 @@ impl VectorSet {
 
     fn links_mut(&mut self, node: u32, layer: usize) -> &mut [u32] {
         let lists_from = self.row_layers();
-        match &mut self.base {
+        match &mut self.base_links {
             Some(base) if layer == 0 => {
                 let row = base.row_mut(node as usize);
                 let count = row[0] as usize;
@@ -45,7 +45,7 @@ impl VectorSet {
     /// Truncates a node's links to `count`.
     fn truncate(&mut self, node: u32, layer: usize, count: usize) {
         let lists_from = self.row_layers();
-        match &mut self.base {
+        match &mut self.base_links {
             Some(base) if layer == 0 => base.row_mut(node as usize)[0] = count as u32,
             _ => {
                 let list = &mut self.nodes.row_mut(node as usize)[0].lists[layer - lists_from];
@@ -92,7 +92,7 @@ impl VectorSet {
         candidates: usize,
         accept: impl FnMut(u32) -> bool,
     ) -> Vec<Neighbour> {
-        let Some(entry) = self.entry else { return Vec::new() };
+        let Some(entry) = self.entry_point else { return Vec::new() };
         let mut starts = vec![self.near(query, entry)];
         let query = Query { set: self, row: query };
         let mut walk = Walk::new(self, &query, entry);
@@ -108,7 +108,7 @@ impl VectorSet {
     }
 
     /// Exact brute-force search for the nearest `keep` accepted nodes.
-    pub(super) fn search_all(
+    pub(super) fn search_exact(
         &self,
         query: RowRef<'_>,
         keep: usize,
@@ -131,10 +131,10 @@ impl VectorSet {
     // --- insertion
 
     /// Links a new node, which has its vector and its rows but no links, in all its layers.
-    pub(super) fn connect(&mut self, node: u32, effort: usize) {
+    pub(super) fn connect(&mut self, node: u32, ef: usize) {
         let level = self.level_at(node);
-        let Some(entry) = self.entry else {
-            self.entry = Some(node);
+        let Some(entry) = self.entry_point else {
+            self.entry_point = Some(node);
             return;
         };
         let top = level.min(self.level_at(entry));
@@ -142,7 +142,7 @@ impl VectorSet {
         let mut walk = Walk::new(self, &query, self.descend(query.row, entry, top).node);
         let mut layers = Vec::with_capacity(top + 1);
         for layer in (0..=top).rev() {
-            let found = walk.search_layer(layer, effort, |_| true);
+            let found = walk.search_layer(layer, ef, |_| true);
             if layer > 0 {
                 walk.restart(&found);
             }
@@ -154,7 +154,7 @@ impl VectorSet {
             hnsw::connect(self, node, layer, &selected, &found, distance);
         }
         if level > self.level_at(entry) {
-            self.entry = Some(node);
+            self.entry_point = Some(node);
         }
     }
 
@@ -165,8 +165,8 @@ impl VectorSet {
         for layer in 0..=self.level_at(node) {
             hnsw::disconnect(self, node, layer, distance);
         }
-        if self.entry == Some(node) {
-            self.entry = self.entry_point_excluding(node);
+        if self.entry_point == Some(node) {
+            self.entry_point = self.entry_point_excluding(node);
         }
     }
 
@@ -200,7 +200,7 @@ impl LinksMut for VectorSet {
 
     fn add_one_way(&mut self, from: u32, to: u32, layer: usize) {
         let lists_from = self.row_layers();
-        match &mut self.base {
+        match &mut self.base_links {
             Some(base) if layer == 0 => {
                 let row = base.row_mut(from as usize);
                 row[0] += 1;

@@ -140,7 +140,7 @@ impl VectorSetLoader {
             return Err(InvalidVectors);
         }
         set.added = set.added.max(set.len() as u64);
-        set.entry = set.entry_point_excluding(u32::MAX);
+        set.entry_point = set.entry_point_excluding(u32::MAX);
         Ok(self.set)
     }
 }

@@ -91,11 +91,11 @@ pub struct VectorQuery(Row);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VectorSearch {
     /// Exact brute-force scan.
-    All,
+    Exact,
     /// Approximate HNSW search.
     Graph {
-        /// Beam width (`ef`). Higher values improve recall.
-        effort: usize,
+        /// Beam width. Higher values improve recall.
+        ef: usize,
         /// Maximum number of candidates to examine.
         candidates: usize,
     },
@@ -110,14 +110,14 @@ pub struct VectorSet {
     nodes: Rows<Node>,
     levels: Rows<u8>,
     /// Layer 0 links, each row prefixed by its count. `None` if `M` exceeds `ROW_LINKS_MAX`.
-    base: Option<Rows<u32>>,
+    base_links: Option<Rows<u32>>,
     names: BTreeMap<Arc<[u8]>, u32>,
     /// The search entry point: the lowest-indexed node on the top level.
-    entry: Option<u32>,
+    entry_point: Option<u32>,
     /// Total number of inserts, including replacements.
     added: u64,
     /// Number of elements with attributes.
-    attributed: usize,
+    attributed_len: usize,
     /// Heap bytes of the nodes, excluding their rows.
     node_bytes: usize,
     /// Identifies the set within this process.
@@ -130,7 +130,7 @@ impl VectorSet {
     /// # Panics
     /// If the shape is invalid or does not match the projection's output dimension.
     pub fn new(shape: VectorShape, projection: Option<Projection>) -> VectorSet {
-        static IDS: AtomicU64 = AtomicU64::new(0);
+        static NEXT_ID: AtomicU64 = AtomicU64::new(0);
         assert!(shape.is_valid(), "invalid vector set shape");
         assert!(projection.as_ref().is_none_or(|projection| projection.output_dim() == shape.dim));
         VectorSet {
@@ -139,13 +139,13 @@ impl VectorSet {
             vectors: Vectors::new(shape.dim, shape.quantization),
             nodes: Rows::new(1),
             levels: Rows::new(1),
-            base: (shape.links_max <= ROW_LINKS_MAX).then(|| Rows::new(2 * shape.links_max + 1)),
+            base_links: (shape.links_max <= ROW_LINKS_MAX).then(|| Rows::new(2 * shape.links_max + 1)),
             names: BTreeMap::new(),
-            entry: None,
+            entry_point: None,
             added: 0,
-            attributed: 0,
+            attributed_len: 0,
             node_bytes: 0,
-            id: IDS.fetch_add(1, Ordering::Relaxed) + 1,
+            id: NEXT_ID.fetch_add(1, Ordering::Relaxed) + 1,
         }
     }
 
@@ -178,7 +178,7 @@ impl VectorSet {
 
     /// Number of elements with attributes.
     pub fn attributed_len(&self) -> usize {
-        self.attributed
+        self.attributed_len
     }
 
     /// Total number of inserts, including replacements.
@@ -193,13 +193,13 @@ impl VectorSet {
 
     /// The highest layer that has an element.
     pub fn level_max(&self) -> usize {
-        self.entry.map_or(0, |entry| self.level_at(entry))
+        self.entry_point.map_or(0, |entry_point| self.level_at(entry_point))
     }
 
     /// Estimated heap usage in bytes.
     pub fn heap_bytes(&self) -> usize {
-        let base = self.base.as_ref().map_or(0, Rows::heap_bytes);
-        let rows = self.nodes.heap_bytes() + self.levels.heap_bytes() + base;
+        let base_links = self.base_links.as_ref().map_or(0, Rows::heap_bytes);
+        let rows = self.nodes.heap_bytes() + self.levels.heap_bytes() + base_links;
         let projection = self.projection.as_ref().map_or(0, Projection::heap_bytes);
         self.vectors.heap_bytes() + rows + projection + self.node_bytes
     }
@@ -311,9 +311,9 @@ impl VectorSet {
     ) -> Vec<(u32, f32)> {
         let query = query.0.as_ref();
         let mut found = match search {
-            VectorSearch::All => self.search_all(query, count, accept),
-            VectorSearch::Graph { effort, candidates } => {
-                self.search_graph(query, effort.max(count), candidates, accept)
+            VectorSearch::Exact => self.search_exact(query, count, accept),
+            VectorSearch::Graph { ef, candidates } => {
+                self.search_graph(query, ef.max(count), candidates, accept)
             }
         };
         found.truncate(count);
@@ -322,13 +322,12 @@ impl VectorSet {
 
     // --- mutation
 
-    /// Inserts an element or replaces its vector, and returns `true` if it is new. `effort` is the
-    /// beam width (`efConstruction`). The vector must have [`VectorSet::input_dim`] finite
-    /// components.
+    /// Inserts an element or replaces its vector, and returns `true` if it is new. `ef` is the beam
+    /// width (`efConstruction`). The vector must have [`VectorSet::input_dim`] finite components.
     ///
     /// # Panics
     /// On a dimension mismatch.
-    pub fn insert(&mut self, name: &[u8], vector: &[f32], effort: usize) -> bool {
+    pub fn insert(&mut self, name: &[u8], vector: &[f32], ef: usize) -> bool {
         assert_eq!(vector.len(), self.input_dim(), "vector dimension mismatch");
         let (unit, norm) = normalize(&self.projected(vector));
         let old = self.find(name).map(|node| self.take(node));
@@ -338,7 +337,7 @@ impl VectorSet {
         let attributes = old.and_then(|node| node.attributes);
         let node = self.push(name, attributes, norm, row, level);
         self.added = self.added.saturating_add(1);
-        self.connect(node, effort.max(1));
+        self.connect(node, ef.max(1));
         is_new
     }
 
@@ -353,9 +352,9 @@ impl VectorSet {
     pub fn set_attributes(&mut self, element: u32, attributes: Option<&[u8]>) {
         let node = &mut self.nodes.row_mut(element as usize)[0];
         self.node_bytes -= node.heap_bytes();
-        self.attributed -= usize::from(node.attributes.is_some());
+        self.attributed_len -= usize::from(node.attributes.is_some());
         node.attributes = attributes.map(Box::from);
-        self.attributed += usize::from(node.attributes.is_some());
+        self.attributed_len += usize::from(node.attributes.is_some());
         self.node_bytes += node.heap_bytes();
     }
 
@@ -387,12 +386,12 @@ impl VectorSet {
         let lists = vec![Vec::new(); level + 1 - self.row_layers()].into_boxed_slice();
         let node = Node { name: name.into(), attributes, lists, norm };
         self.node_bytes += node.heap_bytes();
-        self.attributed += usize::from(node.attributes.is_some());
+        self.attributed_len += usize::from(node.attributes.is_some());
         self.names.insert(Arc::clone(&node.name), number);
         self.vectors.push(row);
         self.levels.push([level as u8]);
-        if let Some(base) = &mut self.base {
-            base.push(std::iter::repeat_n(0, 2 * self.shape.links_max + 1));
+        if let Some(base_links) = &mut self.base_links {
+            base_links.push(std::iter::repeat_n(0, 2 * self.shape.links_max + 1));
         }
         self.nodes.push([node]);
         number
@@ -403,12 +402,12 @@ impl VectorSet {
         self.disconnect(number);
         let node = self.node(number).clone();
         self.node_bytes -= node.heap_bytes();
-        self.attributed -= usize::from(node.attributes.is_some());
+        self.attributed_len -= usize::from(node.attributes.is_some());
         self.names.remove(&node.name);
         self.vectors.swap_remove(number);
         self.levels.swap_remove(number as usize);
-        if let Some(base) = &mut self.base {
-            base.swap_remove(number as usize);
+        if let Some(base_links) = &mut self.base_links {
+            base_links.swap_remove(number as usize);
         }
         self.nodes.swap_remove(number as usize);
         let last = self.len() as u32;
@@ -416,11 +415,11 @@ impl VectorSet {
             let name = Arc::clone(&self.node(number).name);
             *self.names.get_mut(&name).expect("every node has its name in the index") = number;
             self.renumber(last, number);
-            self.entry = self.entry.map(|entry| match entry {
-                entry if entry == last => number,
+            self.entry_point = self.entry_point.map(|entry_point| match entry_point {
+                entry_point if entry_point == last => number,
                 // The moved node may now precede the entry point, which must be first on its level.
-                entry if number < entry && self.level_at(number) == self.level_at(entry) => number,
-                entry => entry,
+                entry_point if number < entry_point && self.level_at(number) == self.level_at(entry_point) => number,
+                entry_point => entry_point,
             });
         }
         node

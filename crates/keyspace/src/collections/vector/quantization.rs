@@ -42,7 +42,7 @@ impl Row {
         match quantization {
             Quantization::None => Row::F32(unit.to_vec()),
             Quantization::Int8 => {
-                let range = unit.iter().fold(0f32, |most, x| most.max(x.abs()));
+                let range = unit.iter().fold(0f32, |max, x| max.max(x.abs()));
                 let scale = if range > 0.0 { CODE_MAX / range } else { 0.0 };
                 let codes = unit.iter().map(|x| (x * scale).round() as i8);
                 Row::Int8(range_bytes(range).into_iter().chain(codes).collect())

@@ -41,13 +41,13 @@ fn set_of(count: usize, shape: VectorShape, seed: u64) -> VectorSet {
 }
 
 /// Mean recall@10 over many queries.
-fn recall(set: &VectorSet, effort: usize, seed: u64) -> f64 {
+fn recall(set: &VectorSet, ef: usize, seed: u64) -> f64 {
     let mut noise = TestRng(seed);
     let (mut found, mut all) = (0, 0);
     for _ in 0..50 {
         let query = set.query(&noise.vector(set.input_dim()));
-        let exact = set.search(&query, 10, VectorSearch::All, |_| true);
-        let graph = VectorSearch::Graph { effort, candidates: usize::MAX };
+        let exact = set.search(&query, 10, VectorSearch::Exact, |_| true);
+        let graph = VectorSearch::Graph { ef, candidates: usize::MAX };
         let near = set.search(&query, 10, graph, |_| true);
         // Binary quantization has many ties; any equally close result counts.
         let farthest = exact.last().map_or(0.0, |(_, distance)| *distance);
@@ -76,8 +76,8 @@ fn check(set: &VectorSet) {
         }
     }
     assert_eq!(set.names.len(), set.len());
-    assert_eq!((set.attributed, set.node_bytes), (attributed, node_bytes));
-    assert_eq!(set.entry, set.entry_point_excluding(u32::MAX));
+    assert_eq!((set.attributed_len, set.node_bytes), (attributed, node_bytes));
+    assert_eq!(set.entry_point, set.entry_point_excluding(u32::MAX));
 }
 
 /// Serializes and reloads the set.
@@ -165,7 +165,7 @@ fn clusters_stay_connected() {
     }
     check(&set);
     for (number, centre) in centres.iter().enumerate() {
-        let search = VectorSearch::Graph { effort: 50, candidates: usize::MAX };
+        let search = VectorSearch::Graph { ef: 50, candidates: usize::MAX };
         let found = set.search(&set.query(centre), 10, search, |_| true);
         for (element, _) in found {
             let name: usize = std::str::from_utf8(set.name(element)).unwrap().parse().unwrap();
@@ -181,7 +181,7 @@ fn equal_vectors_are_all_found() {
         set.insert(format!("{number}").as_bytes(), &[1.0, 2.0, 3.0], 50);
     }
     check(&set);
-    let search = VectorSearch::Graph { effort: 300, candidates: usize::MAX };
+    let search = VectorSearch::Graph { ef: 300, candidates: usize::MAX };
     let found = set.search(&set.query(&[1.0, 2.0, 3.0]), 300, search, |_| true);
     assert!(found.len() >= 295, "{}", found.len());
 }
@@ -191,11 +191,11 @@ fn only_accepted_elements_are_found() {
     let set = set_of(500, shape(8, Quantization::Int8, 8), 10);
     let query = set.query(&TestRng(11).vector(8));
     let is_wanted = |node: u32| node.is_multiple_of(50);
-    let exact = set.search(&query, 5, VectorSearch::All, is_wanted);
-    let all = VectorSearch::Graph { effort: 20, candidates: usize::MAX };
+    let exact = set.search(&query, 5, VectorSearch::Exact, is_wanted);
+    let all = VectorSearch::Graph { ef: 20, candidates: usize::MAX };
     assert_eq!(set.search(&query, 5, all, is_wanted), exact);
     let mut filter_calls = 0;
-    let few = VectorSearch::Graph { effort: 20, candidates: 30 };
+    let few = VectorSearch::Graph { ef: 20, candidates: 30 };
     set.search(&query, 5, few, |node| {
         filter_calls += 1;
         is_wanted(node)
@@ -235,7 +235,7 @@ fn projection_preserves_neighbours() {
     }
     for (number, vector) in vectors.iter().enumerate() {
         let near: Vec<f32> = vector.iter().map(|x| x + noise.number() * 0.1).collect();
-        let found = set.search(&set.query(&near), 1, VectorSearch::All, |_| true);
+        let found = set.search(&set.query(&near), 1, VectorSearch::Exact, |_| true);
         assert_eq!(set.name(found[0].0), format!("{number}").as_bytes());
     }
     for (why, input, output) in
@@ -387,7 +387,7 @@ proptest! {
         for name in names.keys() {
             set.remove(name.as_bytes());
         }
-        prop_assert!(set.is_empty() && set.node_bytes == 0 && set.entry.is_none());
+        prop_assert!(set.is_empty() && set.node_bytes == 0 && set.entry_point.is_none());
     }
 }
 
@@ -404,7 +404,7 @@ fn the_right_one_of_many_clusters_is_found() {
         assert!(set.insert(format!("e{number}").as_bytes(), &point(number), 24));
     }
     let is_found = |number: &usize| {
-        let graph = VectorSearch::Graph { effort: 36, candidates: usize::MAX };
+        let graph = VectorSearch::Graph { ef: 36, candidates: usize::MAX };
         let found = set.search(&set.query(&point(*number)), 1, graph, |_| true);
         found[0].0 as usize % centres.len() == number % centres.len()
     };

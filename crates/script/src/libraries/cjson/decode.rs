@@ -218,7 +218,7 @@ impl Reader<'_> {
             b':' => Token::Colon,
             b'"' => return self.string(),
             b'-' | b'0'..=b'9' => return self.number(),
-            b't' | b'f' | b'n' | b'N' | b'i' | b'I' | b'+' => return self.word(),
+            b't' | b'f' | b'n' | b'N' | b'i' | b'I' | b'+' => return self.keyword(),
             0 => return Token::End,
             _ => return self.invalid("invalid token"),
         };
@@ -236,7 +236,7 @@ impl Reader<'_> {
         Token::Invalid(message)
     }
 
-    fn word(&mut self) -> Token {
+    fn keyword(&mut self) -> Token {
         let rest = &self.input[self.position..];
         let (len, scalar) = if rest.starts_with(b"true") {
             self.stack.push_boolean(true);
@@ -248,7 +248,7 @@ impl Reader<'_> {
             self.stack.push_null();
             (4, Scalar::Null)
         } else if self.settings.decode_invalid_numbers && is_invalid_number(rest) {
-            return self.any_number();
+            return self.strtod_number();
         } else {
             return self.invalid("invalid token");
         };
@@ -261,13 +261,13 @@ impl Reader<'_> {
         if !self.settings.decode_invalid_numbers && is_invalid_number(rest) {
             return self.invalid("invalid number");
         }
-        let Some((number, len)) = plain_number(rest) else { return self.any_number() };
+        let Some((number, len)) = parse_short_decimal(rest) else { return self.strtod_number() };
         self.stack.push_number(number);
         self.position += len;
         Token::Scalar(Scalar::Number)
     }
 
-    fn any_number(&mut self) -> Token {
+    fn strtod_number(&mut self) -> Token {
         let (number, len) = parse_number(&self.input[self.position..]);
         if len == 0 {
             return self.invalid("invalid number");
@@ -345,7 +345,7 @@ impl Reader<'_> {
 }
 
 /// Fast path for short decimals that convert exactly. Returns `None` if `strtod` is needed.
-fn plain_number(text: &[u8]) -> Option<(f64, usize)> {
+fn parse_short_decimal(text: &[u8]) -> Option<(f64, usize)> {
     /// Up to this many digits, both the mantissa and the power of ten are exact.
     const DIGITS_MAX: usize = 15;
     let digits = text.strip_prefix(b"-").unwrap_or(text);
@@ -372,22 +372,22 @@ fn plain_number(text: &[u8]) -> Option<(f64, usize)> {
     if count == 0 || point.is_some() && decimals == 0 {
         return None;
     }
-    let number = value as f64 / POWERS[decimals];
+    let number = value as f64 / POWERS_OF_TEN[decimals];
     let negative = digits.len() < text.len();
     Some((if negative { -number } else { number }, len + usize::from(negative)))
 }
 
-const POWERS: [f64; 16] =
+const POWERS_OF_TEN: [f64; 16] =
     [1e0, 1e1, 1e2, 1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9, 1e10, 1e11, 1e12, 1e13, 1e14, 1e15];
 
 /// Whether `text` starts with a number that C accepts but JSON does not.
 fn is_invalid_number(text: &[u8]) -> bool {
     let digits = text.strip_prefix(b"-").unwrap_or(text);
-    let begins =
+    let has_prefix =
         |word: &[u8]| digits.get(..3).is_some_and(|start| start.eq_ignore_ascii_case(word));
     match digits {
         _ if text.starts_with(b"+") => true,
         [b'0', next, ..] => matches!(next, b'x' | b'X' | b'0'..=b'9'),
-        _ => begins(b"inf") || begins(b"nan"),
+        _ => has_prefix(b"inf") || has_prefix(b"nan"),
     }
 }

@@ -81,7 +81,7 @@ impl Writer<'_> {
         }
         let level = match self.list_len() {
             Some(len) if len > 0 => Level::List { next: 1, len },
-            Some(0) if is_marked(self.stack) => Level::List { next: 1, len: 0 },
+            Some(0) if is_marked_array(self.stack) => Level::List { next: 1, len: 0 },
             _ => {
                 self.stack.push_nil();
                 Level::Object { first: true }
@@ -159,7 +159,7 @@ impl Writer<'_> {
 }
 
 /// Whether the metatable of the empty table on top marks it as an array.
-fn is_marked(stack: Stack<'_>) -> bool {
+fn is_marked_array(stack: Stack<'_>) -> bool {
     if !stack.get_metatable(-1) {
         return false;
     }
@@ -201,7 +201,7 @@ fn number(stack: Stack<'_>, index: c_int, settings: Settings, text: &mut Buffer<
             InvalidNumbers::Write => {}
         }
     }
-    if settings.precision == PRECISION && short_number(number, text) {
+    if settings.precision == PRECISION && write_short_decimal(number, text) {
         return;
     }
     let mut digits = [0; NUMBER_BYTES_MAX];
@@ -211,7 +211,7 @@ fn number(stack: Stack<'_>, index: c_int, settings: Settings, text: &mut Buffer<
 
 /// Fast path for numbers with few decimals; the output matches C's. Returns false for other
 /// numbers.
-fn short_number(number: f64, text: &mut Buffer<'_, u8>) -> bool {
+fn write_short_decimal(number: f64, text: &mut Buffer<'_, u8>) -> bool {
     // C uses exponent notation below 1e-4, and zero may be negative.
     if number.abs() < 1e-4 && number.to_bits() != 0 {
         return false;

@@ -14,22 +14,22 @@ const FUNCTIONS: &[Entry] = &[
     (c"encode_sparse_array", function(encode_sparse_array)),
     (
         c"encode_max_depth",
-        function(|stack| depth(stack, |settings| &mut settings.encode_depth_max)),
+        function(|stack| depth_setting(stack, |settings| &mut settings.encode_depth_max)),
     ),
     (
         c"decode_max_depth",
-        function(|stack| depth(stack, |settings| &mut settings.decode_depth_max)),
+        function(|stack| depth_setting(stack, |settings| &mut settings.decode_depth_max)),
     ),
     (c"encode_number_precision", function(encode_number_precision)),
-    (c"encode_keep_buffer", function(|stack| switch(stack, |settings| &mut settings.keep_buffer))),
+    (c"encode_keep_buffer", function(|stack| bool_setting(stack, |settings| &mut settings.keep_buffer))),
     (c"encode_invalid_numbers", function(encode_invalid_numbers)),
     (
         c"decode_invalid_numbers",
-        function(|stack| switch(stack, |settings| &mut settings.decode_invalid_numbers)),
+        function(|stack| bool_setting(stack, |settings| &mut settings.decode_invalid_numbers)),
     ),
     (
         c"decode_array_with_array_mt",
-        function(|stack| switch(stack, |settings| &mut settings.mark_arrays)),
+        function(|stack| bool_setting(stack, |settings| &mut settings.mark_arrays)),
     ),
 ];
 
@@ -171,7 +171,7 @@ fn settings_for(stack: Stack<'_>, count: c_int) -> Settings {
 fn encode_sparse_array(stack: Stack<'_>) -> c_int {
     let mut settings = settings_for(stack, 3);
     // Apply one at a time: arguments before an invalid one still take effect.
-    set_switch(stack, 1, &mut settings.sparse_convert);
+    set_bool(stack, 1, &mut settings.sparse_convert);
     stack.set_userdata(SETTINGS, settings);
     set_integer(stack, 2, &mut settings.sparse_ratio, 0, c_int::MAX);
     stack.set_userdata(SETTINGS, settings);
@@ -180,9 +180,9 @@ fn encode_sparse_array(stack: Stack<'_>) -> c_int {
     3
 }
 
-fn depth(stack: Stack<'_>, which: fn(&mut Settings) -> &mut c_int) -> c_int {
+fn depth_setting(stack: Stack<'_>, field: fn(&mut Settings) -> &mut c_int) -> c_int {
     let mut settings = settings_for(stack, 1);
-    set_integer(stack, 1, which(&mut settings), 1, c_int::MAX);
+    set_integer(stack, 1, field(&mut settings), 1, c_int::MAX);
     stack.set_userdata(SETTINGS, settings);
     1
 }
@@ -194,9 +194,9 @@ fn encode_number_precision(stack: Stack<'_>) -> c_int {
     1
 }
 
-fn switch(stack: Stack<'_>, which: fn(&mut Settings) -> &mut bool) -> c_int {
+fn bool_setting(stack: Stack<'_>, field: fn(&mut Settings) -> &mut bool) -> c_int {
     let mut settings = settings_for(stack, 1);
-    set_switch(stack, 1, which(&mut settings));
+    set_bool(stack, 1, field(&mut settings));
     stack.set_userdata(SETTINGS, settings);
     1
 }
@@ -214,7 +214,7 @@ fn encode_invalid_numbers(stack: Stack<'_>) -> c_int {
                 b"off" => InvalidNumbers::Refuse,
                 b"on" => InvalidNumbers::Write,
                 b"null" => InvalidNumbers::Null,
-                _ => raise_choice(stack, 1),
+                _ => raise_invalid_option(stack, 1),
             };
         }
     }
@@ -240,7 +240,7 @@ fn set_integer(stack: Stack<'_>, argument: c_int, setting: &mut c_int, min: c_in
 }
 
 /// Like [`set_integer`] for a boolean, which may also be "on" or "off".
-fn set_switch(stack: Stack<'_>, argument: c_int, setting: &mut bool) {
+fn set_bool(stack: Stack<'_>, argument: c_int, setting: &mut bool) {
     match stack.kind(argument) {
         Kind::Nil => {}
         Kind::Boolean => *setting = stack.is_truthy(argument),
@@ -248,14 +248,14 @@ fn set_switch(stack: Stack<'_>, argument: c_int, setting: &mut bool) {
             *setting = match stack.check_text(argument) {
                 b"off" => false,
                 b"on" => true,
-                _ => raise_choice(stack, argument),
+                _ => raise_invalid_option(stack, argument),
             };
         }
     }
     stack.push_boolean(*setting);
 }
 
-fn raise_choice(stack: Stack<'_>, argument: c_int) -> ! {
+fn raise_invalid_option(stack: Stack<'_>, argument: c_int) -> ! {
     let text = stack.check_text(argument);
     stack.raise_argument(argument, format_args!("invalid option '{}'", text.escape_ascii()))
 }

@@ -106,9 +106,9 @@ impl World {
         self.wire.push(message);
     }
 
-    fn send_all(&mut self, from: usize, ask: &PaxosRequest) {
+    fn send_all(&mut self, from: usize, request: &PaxosRequest) {
         for to in (0..self.hosts.len()).filter(|to| *to != from) {
-            self.send(from, to, Body::Ask(ask.clone()));
+            self.send(from, to, Body::Ask(request.clone()));
         }
     }
 
@@ -138,8 +138,8 @@ impl World {
         }
         let Some(formation) = host.running.as_mut() else { return };
         match message.body {
-            Body::Ask(ask) => {
-                let answer = formation.on_request(ask);
+            Body::Ask(request) => {
+                let answer = formation.on_request(request);
                 if self.persist(message.to) {
                     self.send(message.to, message.from_host, Body::Answer(answer));
                 }
@@ -147,9 +147,9 @@ impl World {
             Body::Answer(answer) => {
                 let next = formation.on_reply(super::super::raft_id(&message.from), answer);
                 if self.persist(message.to)
-                    && let Some(ask) = next
+                    && let Some(request) = next
                 {
-                    self.send_all(message.to, &ask);
+                    self.send_all(message.to, &request);
                 }
             }
         }
@@ -165,10 +165,10 @@ impl World {
         let members = others.iter().chain([&host]).map(|at| self.hosts[*at].member.clone());
         let members = members.map(|m| (super::super::raft_id(&m), m)).collect();
         let Some(formation) = self.hosts[host].running.as_mut() else { return };
-        if let Some(ask) = formation.begin(self.needed, Plan { group, members })
+        if let Some(request) = formation.begin(self.needed, Plan { group, members })
             && self.persist(host)
         {
-            self.send_all(host, &ask);
+            self.send_all(host, &request);
         }
     }
 
@@ -203,7 +203,7 @@ impl World {
 
     /// Counts the groups that could elect a leader: a majority of their initial members belong to
     /// them, with their original disks.
-    fn could_work(&self) -> usize {
+    fn viable_groups(&self) -> usize {
         let belongs = |id: RaftId, group| {
             let found = self.hosts.iter().find(|host| super::super::raft_id(&host.member) == id);
             found.is_some_and(|host| host.disk.group == Some(group))
@@ -223,7 +223,7 @@ impl World {
 }
 
 #[test]
-fn at_most_one_group_is_ever_decided_and_in_the_end_there_is_one() {
+fn exactly_one_group_is_eventually_decided() {
     let mut contested = 0;
     for seed in 0..3000 {
         let hosts = [2, 3, 3, 3, 5][(seed % 5) as usize];
@@ -252,7 +252,7 @@ fn at_most_one_group_is_ever_decided_and_in_the_end_there_is_one() {
 }
 
 #[test]
-fn of_groups_decided_around_lost_disks_only_one_can_ever_elect_a_leader() {
+fn only_one_group_can_elect_a_leader_after_disk_loss() {
     let (mut lost, mut several) = (0, 0);
     for seed in 0..3000 {
         let mut world = World::new(seed, 3, true);
@@ -263,7 +263,7 @@ fn of_groups_decided_around_lost_disks_only_one_can_ever_elect_a_leader() {
         several += usize::from(world.decided.len() > 1);
         // Disk loss during formation may cause a second plan to be chosen, as it would fork a Raft
         // log. But a sentinel belongs to one group, and three hosts hold only one majority.
-        assert!(world.could_work() <= 1, "seed {seed}: {:?}", world.decided);
+        assert!(world.viable_groups() <= 1, "seed {seed}: {:?}", world.decided);
     }
     assert!(lost > 300, "{lost} disks were lost");
     assert!(several > 0, "the case occurred");
@@ -281,7 +281,7 @@ fn with_less_than_a_majority_there_would_be_two_groups() {
 }
 
 #[test]
-fn a_latecomer_learns_of_the_group_and_takes_part_in_no_other() {
+fn a_late_sentinel_joins_only_the_decided_group() {
     let [a, b, c] = [0, 1, 2].map(|host| member(host, 0));
     let [ida, idb, idc] = [&a, &b, &c].map(super::super::raft_id);
     let wish = |group, of: &[(RaftId, &Member)]| {

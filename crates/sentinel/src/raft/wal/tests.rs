@@ -27,7 +27,7 @@ fn records_come_back_in_order() {
 }
 
 #[test]
-fn a_write_torn_at_any_byte_costs_only_what_was_not_synced() {
+fn a_torn_write_loses_only_unsynced_records() {
     let dir = TempDir::new();
     let (mut wal, _) = Wal::open(dir.path()).unwrap();
     wal.append(&[entry(1, b"kept")]).unwrap();
@@ -152,7 +152,7 @@ fn records_of(bytes: &[u8]) -> Result<Vec<Record>, WalError> {
 }
 
 #[test]
-fn a_log_cut_anywhere_gives_the_whole_records_before_the_cut() {
+fn a_truncated_log_keeps_its_complete_records() {
     let dir = TempDir::new();
     let (whole, synced, all) = log_with_a_tail(&dir);
     let mut ends = Vec::new();
@@ -236,7 +236,7 @@ fn three_segments(dir: &TempDir) -> Vec<Record> {
 }
 
 #[test]
-fn a_lost_segment_is_noticed_wherever_it_was() {
+fn any_missing_segment_is_detected() {
     let dir = TempDir::new();
     three_segments(&dir);
     for (lost, named) in [(2, 2), (3, 3)] {

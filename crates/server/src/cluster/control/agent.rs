@@ -80,7 +80,7 @@ pub(super) enum Input {
     /// Republishes the slot map to the data plane.
     Republish,
     /// The outcome of a change. The client gets its reply once this node has that topology version.
-    Settled(Waiter),
+    ChangeDone(Waiter),
     /// The settings changed, and possibly this node's registration with the given sentinel group.
     /// The sender is dropped once the change is visible locally.
     Announce(Option<SentinelGroup>, std::sync::mpsc::Sender<()>),
@@ -100,11 +100,11 @@ pub(super) enum Input {
 #[derive(Debug)]
 pub(super) struct Waiter {
     version: u64,
-    until: Instant,
+    deadline: Instant,
     /// Whether to flush the node's data after it has left its shard.
-    then_empty: bool,
+    then_flush: bool,
     reply: Result<String, ClusterChangeError>,
-    to: oneshot::Sender<Result<String, ClusterChangeError>>,
+    reply_tx: oneshot::Sender<Result<String, ClusterChangeError>>,
 }
 
 /// The agent's startup parameters.
@@ -128,17 +128,17 @@ struct Agent {
     /// The task that maintains each sentinel's stream, by address.
     stream_tasks: BTreeMap<Arc<str>, tokio::task::AbortHandle>,
     health: Arc<ArcSwap<Health>>,
-    to_self: mpsc::UnboundedSender<Input>,
+    inbox_tx: mpsc::UnboundedSender<Input>,
     streams: BTreeMap<SentinelId, Stream>,
     orders: mpsc::UnboundedSender<Order>,
-    disk: mpsc::UnboundedSender<(PersistId, slotward_failover::NodeState)>,
+    persist_tx: mpsc::UnboundedSender<(PersistId, slotward_failover::NodeState)>,
     data_plane: Rc<DataPlaneControl>,
     waiters: Vec<Waiter>,
-    stopping: Vec<oneshot::Sender<()>>,
-    emptied: EmptyShardTracker,
+    stop_waiters: Vec<oneshot::Sender<()>>,
+    empty_shard: EmptyShardTracker,
     orphans: Orphans,
     /// The time of the last check for orphaned masters.
-    orphans_at: Millis,
+    orphans_checked_at: Millis,
     effects: Vec<NodeEffect>,
     file: Arc<StateFile>,
     topology_path: PathBuf,
@@ -164,15 +164,15 @@ pub(super) async fn run(params: AgentParams) {
         myself,
         sentinels,
         health,
-        inbox: (to_self, mut inbox),
+        inbox: (inbox_tx, mut inbox),
     } = params;
     let me = file.member();
     let data_plane = DataPlaneControl::new(Arc::clone(&node), me);
     let (orders, order_rx) = mpsc::unbounded_channel();
-    let (disk, state_rx) = mpsc::unbounded_channel();
-    tokio::task::spawn_local(orders::run(Rc::clone(&data_plane), order_rx, to_self.clone()));
+    let (persist_tx, state_rx) = mpsc::unbounded_channel();
+    tokio::task::spawn_local(orders::run(Rc::clone(&data_plane), order_rx, inbox_tx.clone()));
     let file = Arc::new(file);
-    tokio::task::spawn_local(write_states(Arc::clone(&file), state_rx, to_self.clone()));
+    tokio::task::spawn_local(write_states(Arc::clone(&file), state_rx, inbox_tx.clone()));
     let (accepted, topology_rx) = watch::channel(config.last_topology.clone().unwrap_or_default());
     tokio::task::spawn_local(topology_file::run_writer(topology_path.clone(), topology_rx));
     let mut agent = Agent {
@@ -188,21 +188,21 @@ pub(super) async fn run(params: AgentParams) {
         sentinels: Vec::new(),
         stream_tasks: BTreeMap::new(),
         health,
-        to_self,
+        inbox_tx,
         streams: BTreeMap::new(),
         orders,
-        disk,
+        persist_tx,
         data_plane,
         waiters: Vec::new(),
-        stopping: Vec::new(),
+        stop_waiters: Vec::new(),
         orphans: Orphans::default(),
-        emptied: EmptyShardTracker::default(),
-        orphans_at: Millis(0),
+        empty_shard: EmptyShardTracker::default(),
+        orphans_checked_at: Millis(0),
         effects: Vec::new(),
         is_released: false,
     };
     agent.connect_to(sentinels);
-    let mut ticked = Instant::now();
+    let mut last_tick = Instant::now();
     loop {
         // Pause while a worker is stuck, so that sentinels and replicas see the node as hung.
         while agent.node.stalls.is_stuck() {
@@ -213,8 +213,8 @@ pub(super) async fn run(params: AgentParams) {
                 Some(Input::Released) | None => return,
                 Some(input) => agent.on_input(input),
             },
-            () = tokio::time::sleep_until(agent.next_tick(ticked)) => {
-                ticked = Instant::now();
+            () = tokio::time::sleep_until(agent.next_tick(last_tick)) => {
+                last_tick = Instant::now();
                 agent.on_tick();
             }
             () = agent.node.shutdown.begun() => return,
@@ -267,8 +267,8 @@ impl Agent {
     fn on_tick(&mut self) {
         self.step(NodeEvent::Tick);
         let now = clock::boot_now();
-        if now.since(self.orphans_at) >= ORPHAN_CHECK_INTERVAL {
-            self.orphans_at = now;
+        if now.since(self.orphans_checked_at) >= ORPHAN_CHECK_INTERVAL {
+            self.orphans_checked_at = now;
             self.reassign_if_needed(now);
             self.report_ahead();
             self.maintain_rollbacks();
@@ -295,7 +295,7 @@ impl Agent {
         }
         let (me, barrier) = (self.myself.member.node, settings.cluster_migration_barrier as usize);
         let view = (&**topology, &**self.health.load());
-        let new_owner = || self.emptied.migration_target(now, me, topology);
+        let new_owner = || self.empty_shard.migration_target(now, me, topology);
         let new_owner = || new_owner().filter(|_| self.node.open_slots.is_empty());
         let orphan = self.orphans.migration_target(now, me, view, barrier);
         if let Some(master) = orphan.or_else(new_owner) {
@@ -350,16 +350,16 @@ impl Agent {
                 });
             }
             Input::Republish => self.data_plane.republish(),
-            Input::Settled(waiter) => {
+            Input::ChangeDone(waiter) => {
                 self.waiters.push(waiter);
                 self.reply_to_waiters();
             }
             Input::Stop(done) => {
-                self.stopping.push(done);
+                self.stop_waiters.push(done);
                 self.step(NodeEvent::StopRequested);
             }
             Input::StopCancelled => {
-                self.stopping.clear();
+                self.stop_waiters.clear();
                 self.step(NodeEvent::StopCancelled);
             }
             Input::Release(released, to) => drop(to.send(self.release(released))),
@@ -386,7 +386,7 @@ impl Agent {
     /// Passes an event to the state machine, after handling the parts that concern the agent.
     fn on_event(&mut self, event: NodeEvent) {
         if let NodeEvent::FromSentinel(..) = event {
-            self.node.moves.replica_slots.on_sentinel(clock::boot_now());
+            self.node.moves.replica_slots.on_sentinel_contact(clock::boot_now());
         }
         if let NodeEvent::FromSentinel(_, ToNode::Health(health)) = &event {
             let before = self.health.swap(self.adjusted_health(health));
@@ -438,7 +438,7 @@ impl Agent {
         }
         let me = self.machine.member();
         for sentinel in &sentinels {
-            let (sentinel, inbox) = (sentinel.clone(), self.to_self.clone());
+            let (sentinel, inbox) = (sentinel.clone(), self.inbox_tx.clone());
             self.stream_tasks.entry(Arc::clone(sentinel.name())).or_insert_with(|| {
                 tokio::task::spawn_local(sentinel.maintain_stream(me, inbox)).abort_handle()
             });
@@ -450,9 +450,9 @@ impl Agent {
         if self.is_released {
             return;
         }
-        let (repl_id, offset) = self.node.replication.data_plane();
+        let (repl_id, offset) = self.node.replication.id_and_offset();
         let in_sync = self.node.in_sync.is_used(&self.node);
-        let written = self.node.replication.written();
+        let written = self.node.replication.last_write_offset();
         let stale_failover = self.node.live.load().settings.stale_replica_failover;
         let rollback_files = self.node.rollbacks.count();
         let data = DataPlane { repl_id, offset, written, in_sync, stale_failover, rollback_files };
@@ -472,7 +472,7 @@ impl Agent {
         match effect {
             NodeEffect::Persist(id, state) => {
                 // The writer exits only after the agent's inbox has closed.
-                let _ended = self.disk.send((id, state));
+                let _ended = self.persist_tx.send((id, state));
             }
             NodeEffect::Broadcast(message) => {
                 for stream in self.streams.values_mut() {
@@ -484,14 +484,14 @@ impl Agent {
                     stream.send(message);
                 }
             }
-            NodeEffect::Propose(id, entry) if self.blames_replica(&entry) => {
-                drop(self.to_self.send(Input::Event(NodeEvent::Proposed(id, Outcome::Unknown))));
+            NodeEffect::Propose(id, entry) if self.evicts_while_blocked(&entry) => {
+                drop(self.inbox_tx.send(Input::Event(NodeEvent::Proposed(id, Outcome::Unknown))));
             }
             NodeEffect::Propose(id, entry) => self.propose(id, entry),
             NodeEffect::Follow { epoch, master, host, port } => {
-                let secured = self.node.live.load().settings.tls_replication;
+                let use_tls = self.node.live.load().settings.tls_replication;
                 let known = self.machine.topology().and_then(|all| all.nodes.get(&master.node));
-                let port = known.map_or(port, |known| known.port_for(secured));
+                let port = known.map_or(port, |known| known.port_for(use_tls));
                 tracing::info!(%epoch, master = %master.node, host, port, "starting replication from master");
                 self.order(Order::Follow { epoch, master, host, port });
             }
@@ -530,7 +530,7 @@ impl Agent {
                     }
                     NodeRole::Replica | NodeRole::Unassigned => {}
                 }
-                let done = std::mem::take(&mut self.stopping);
+                let done = std::mem::take(&mut self.stop_waiters);
                 self.order(Order::Stop(done));
             }
         }
@@ -562,8 +562,8 @@ impl Agent {
         // Must precede any order to serve.
         for kind in CommonKind::ALL {
             // Outside cluster mode, these are replicated with the data.
-            let of_data = matches!(kind, CommonKind::Functions | CommonKind::Indexes);
-            let is_common = !of_data || self.node.is_cluster();
+            let is_data = matches!(kind, CommonKind::Functions | CommonKind::Indexes);
+            let is_common = !is_data || self.node.is_cluster();
             if is_common && self.data_plane.update_version(kind, &topology) {
                 self.order(Order::ApplyCommon(kind, topology.common(kind).clone()));
             }
@@ -573,7 +573,7 @@ impl Agent {
         self.keep_for_rollback(previous);
         let me = self.myself.member;
         self.was_registered |= topology.nodes.get(&me.node).is_some_and(|node| node.member() == me);
-        self.emptied.on_topology(clock::boot_now(), self.myself.member.node, &topology);
+        self.empty_shard.on_topology(clock::boot_now(), self.myself.member.node, &topology);
         let shown = orders::with_myself(topology.clone(), &self.myself);
         self.data_plane.publish(&shown);
         self.node.moves.notify(MoveEvent::Topology(topology));
@@ -596,13 +596,13 @@ impl Agent {
         }
         let known = self.machine.topology().map_or(0, |topology| topology.version);
         let now = Instant::now();
-        let is_complete = self.data_plane.is_complete();
+        let is_complete = self.data_plane.is_common_applied();
         let due =
-            |waiter: &mut Waiter| (waiter.version <= known && is_complete) || waiter.until <= now;
+            |waiter: &mut Waiter| (waiter.version <= known && is_complete) || waiter.deadline <= now;
         for waiter in self.waiters.extract_if(.., due).collect::<Vec<_>>() {
-            let Waiter { then_empty, reply, to, .. } = waiter;
-            if then_empty && reply.is_ok() {
-                self.order(Order::Empty { reply, to });
+            let Waiter { then_flush, reply, reply_tx: to, .. } = waiter;
+            if then_flush && reply.is_ok() {
+                self.order(Order::FlushData { reply, to });
             } else {
                 // The client may have disconnected.
                 drop(to.send(reply));
@@ -612,7 +612,7 @@ impl Agent {
 
     /// Whether the entry shrinks the in-sync set while a worker is blocked. The replica may in fact
     /// have acknowledged, and is needed as a successor.
-    fn blames_replica(&self, entry: &Entry) -> bool {
+    fn evicts_while_blocked(&self, entry: &Entry) -> bool {
         let Entry::SetInSync { shard, members, .. } = entry else { return false };
         let shard = self.machine.topology().and_then(|topology| topology.shards.get(shard));
         self.node.stalls.is_blocked()
@@ -620,7 +620,7 @@ impl Agent {
     }
 
     fn propose(&self, id: ProposalId, entry: Entry) {
-        let (sentinels, inbox) = (self.sentinels_connected_first(), self.to_self.clone());
+        let (sentinels, inbox) = (self.sentinels_connected_first(), self.inbox_tx.clone());
         tokio::task::spawn_local(async move {
             let outcome =
                 match streams::propose(&sentinels, (&entry, ""), streams::REQUEST_TIMEOUT).await {
@@ -659,7 +659,7 @@ impl Agent {
     }
 
     fn probe(&self, epoch: Epoch, host: String, port: u16) {
-        let inbox = self.to_self.clone();
+        let inbox = self.inbox_tx.clone();
         tokio::task::spawn_local(async move {
             let connecting = tokio::net::TcpStream::connect((host.as_str(), port));
             let reached =
@@ -675,7 +675,7 @@ impl Agent {
         &mut self,
         change: ClusterChange,
         by: String,
-        to: oneshot::Sender<Result<String, ClusterChangeError>>,
+        reply_tx: oneshot::Sender<Result<String, ClusterChangeError>>,
     ) {
         let view = changes::ChangeContext {
             node: &self.node,
@@ -685,24 +685,24 @@ impl Agent {
             features: self.machine.features(),
         };
         match changes::plan(&view, change) {
-            Err(refusal) => drop(to.send(Err(refusal.into()))),
+            Err(refusal) => drop(reply_tx.send(Err(refusal.into()))),
             Ok(changes::Plan::Failover(_)) if !self.has_sentinel_quorum() => {
-                drop(to.send(Err(NO_MAJORITY.into())))
+                drop(reply_tx.send(Err(NO_MAJORITY.into())))
             }
             Ok(changes::Plan::Failover(mode)) => {
                 self.step(NodeEvent::FailoverRequested(mode));
-                drop(to.send(Ok("OK".to_owned())));
+                drop(reply_tx.send(Ok("OK".to_owned())));
             }
-            Ok(changes::Plan::Done(reply)) => drop(to.send(Ok(reply))),
-            Ok(changes::Plan::Propose { entry, reply, then_empty }) => {
-                let (sentinels, inbox) = (self.sentinels_connected_first(), self.to_self.clone());
+            Ok(changes::Plan::Done(reply)) => drop(reply_tx.send(Ok(reply))),
+            Ok(changes::Plan::Propose { entry, reply, then_flush }) => {
+                let (sentinels, inbox) = (self.sentinels_connected_first(), self.inbox_tx.clone());
                 let me = self.myself.member.node;
                 tokio::task::spawn_local(async move {
                     let (version, reply) =
                         propose_with_retry(&sentinels, me, (&entry, &by), reply).await;
-                    let until = Instant::now() + PROPAGATION_TIMEOUT;
-                    let waiter = Waiter { version, until, then_empty, reply, to };
-                    drop(inbox.send(Input::Settled(waiter)));
+                    let deadline = Instant::now() + PROPAGATION_TIMEOUT;
+                    let waiter = Waiter { version, deadline, then_flush, reply, reply_tx };
+                    drop(inbox.send(Input::ChangeDone(waiter)));
                 });
             }
         }
@@ -724,7 +724,7 @@ pub(super) async fn propose_with_retry(
             match streams::propose(sentinels, (entry, by), CLIENT_PROPOSAL_TIMEOUT).await {
                 None => "ERR no sentinel is accepting changes; nothing was changed".into(),
                 Some((Outcome::Applied, version)) => return (version, Ok(reply)),
-                Some((Outcome::Rejected(rejected), _)) if is_early(&rejected, me) => {
+                Some((Outcome::Rejected(rejected), _)) if awaits_registration(&rejected, me) => {
                     rejected.into()
                 }
                 Some((Outcome::Rejected(rejected), _)) => return (0, Err(rejected.into())),
@@ -742,7 +742,7 @@ pub(super) async fn propose_with_retry(
 }
 
 /// Whether a pending registration could resolve this rejection.
-fn is_early(rejected: &Rejected, me: NodeId) -> bool {
+fn awaits_registration(rejected: &Rejected, me: NodeId) -> bool {
     match rejected {
         Rejected::UnknownNode(node) => *node == me,
         Rejected::UnknownAddress { .. } | Rejected::StaleIncarnation => true,

@@ -24,8 +24,8 @@ pub(super) struct ChangeContext<'a> {
 /// The action to take for a change.
 #[derive(Debug)]
 pub(super) enum Plan {
-    /// Propose `entry` and send `reply` once it is applied. `then_empty` also flushes the data.
-    Propose { entry: Box<Entry>, reply: String, then_empty: bool },
+    /// Propose `entry` and send `reply` once it is applied. `then_flush` also flushes the data.
+    Propose { entry: Box<Entry>, reply: String, then_flush: bool },
     /// Request a failover.
     Failover(FailoverMode),
     /// There is nothing to do.
@@ -33,29 +33,29 @@ pub(super) enum Plan {
 }
 
 fn propose(entry: Entry) -> Result<Plan, String> {
-    Ok(Plan::Propose { entry: Box::new(entry), reply: "OK".to_owned(), then_empty: false })
+    Ok(Plan::Propose { entry: Box::new(entry), reply: "OK".to_owned(), then_flush: false })
 }
 
 /// Translates a change into an entry, or rejects it based on local state.
-pub(super) fn plan(view: &ChangeContext<'_>, change: ClusterChange) -> Result<Plan, String> {
-    let node = view.me;
+pub(super) fn plan(ctx: &ChangeContext<'_>, change: ClusterChange) -> Result<Plan, String> {
+    let node = ctx.me;
     match change {
         ClusterChange::Meet { host, port, cport: _ } => {
-            let known = view.topology.and_then(|topology| known_host(topology, &host, port));
+            let known = ctx.topology.and_then(|topology| known_host(topology, &host, port));
             let host = known.unwrap_or(host);
             propose(Entry::Meet { by: node.node, host, port })
         }
-        ClusterChange::AddSlots(slots) => add_slots(view, to_ranges(slots)),
-        ClusterChange::DelSlots(slots) => del_slots(view, to_ranges(slots)),
-        ClusterChange::OpenSlot { slot, open } => open_slot(view, slot, open),
-        ClusterChange::FlushSlots => flush_slots(view),
+        ClusterChange::AddSlots(slots) => add_slots(ctx, to_ranges(slots)),
+        ClusterChange::DelSlots(slots) => del_slots(ctx, to_ranges(slots)),
+        ClusterChange::OpenSlot { slot, open } => open_slot(ctx, slot, open),
+        ClusterChange::FlushSlots => flush_slots(ctx),
         ClusterChange::GiveSlots { slots, to } => {
             propose(Entry::GiveSlots { by: node, slots: to_ranges(slots), to })
         }
-        ClusterChange::MoveSlots { slots, to } => move_slots(view, slots, to),
+        ClusterChange::MoveSlots { slots, to } => move_slots(ctx, slots, to),
         ClusterChange::CancelMove(id) => propose(Entry::CancelMove { id }),
         ClusterChange::Replicate(master) => {
-            if view.role != NodeRole::Replica && has_keys(view.node) {
+            if ctx.role != NodeRole::Replica && has_keys(ctx.node) {
                 return Err(
                     "ERR To set a master the node must be empty and without assigned slots."
                         .to_owned(),
@@ -63,16 +63,16 @@ pub(super) fn plan(view: &ChangeContext<'_>, change: ClusterChange) -> Result<Pl
             }
             propose(Entry::Replicate { node, master })
         }
-        ClusterChange::Forget(other) => forget(view, other),
-        ClusterChange::Reset { hard: _ } => reset(view),
-        ClusterChange::BumpEpoch => bump_epoch(view),
+        ClusterChange::Forget(other) => forget(ctx, other),
+        ClusterChange::Reset { hard: _ } => reset(ctx),
+        ClusterChange::BumpEpoch => bump_epoch(ctx),
         ClusterChange::SetConfigEpoch(epoch) => {
             propose(Entry::SetConfigEpoch { node, epoch: Epoch(epoch) })
         }
         ClusterChange::SetCommon { kind, version, payload } => {
             propose(Entry::SetCommon { kind, version, payload })
         }
-        ClusterChange::Failover { force, takeover: _ } => failover(view, force),
+        ClusterChange::Failover { force, takeover: _ } => failover(ctx, force),
     }
 }
 
@@ -98,34 +98,34 @@ pub(super) fn known_host(topology: &Topology, host: &str, port: u16) -> Option<S
 /// `DELSLOTS`. In Redis it clears any slot's owner locally, and `redis-cli --cluster fix` relies on
 /// that for a lost shard's slots and for partially migrated ones. Here, such slots keep their owner
 /// until an `ADDSLOTS` on this node takes them.
-fn del_slots(view: &ChangeContext<'_>, slots: SlotRanges) -> Result<Plan, String> {
+fn del_slots(ctx: &ChangeContext<'_>, slots: SlotRanges) -> Result<Plan, String> {
     let owner = slots
         .slots()
         .next()
-        .zip(view.topology)
+        .zip(ctx.topology)
         .and_then(|(first, topology)| topology.owner_of(first));
     let foreign = owner
-        .filter(|owner| owner.slots.includes(&slots) && !owner.members.contains(&view.me.node));
-    let Some(owner) = foreign else { return propose(Entry::DelSlots { node: view.me, slots }) };
-    let is_lost = owner.is_lost(&super::health(view.node));
-    let run = view.topology.and_then(|topology| topology.nodes.get(&owner.master.node));
-    if is_lost && run.is_some_and(|run| run.member() == owner.master) {
+        .filter(|owner| owner.slots.includes(&slots) && !owner.members.contains(&ctx.me.node));
+    let Some(owner) = foreign else { return propose(Entry::DelSlots { node: ctx.me, slots }) };
+    let is_lost = owner.is_lost(&super::health(ctx.node));
+    let master_node = ctx.topology.and_then(|topology| topology.nodes.get(&owner.master.node));
+    if is_lost && master_node.is_some_and(|master_node| master_node.member() == owner.master) {
         return propose(Entry::DelSlots { node: owner.master, slots });
     }
     let is_half_moved =
-        |slot| view.node.open_slots.is_or_was_open(slot) || has_keys_in(view.node, slot);
-    if is_lost || (view.role != NodeRole::Replica && slots.slots().all(is_half_moved)) {
-        view.node.open_slots.disown(&slots);
+        |slot| ctx.node.open_slots.is_or_was_open(slot) || has_keys_in(ctx.node, slot);
+    if is_lost || (ctx.role != NodeRole::Replica && slots.slots().all(is_half_moved)) {
+        ctx.node.open_slots.disown(&slots);
         return Ok(Plan::Done("OK".to_owned()));
     }
-    propose(Entry::DelSlots { node: view.me, slots })
+    propose(Entry::DelSlots { node: ctx.me, slots })
 }
 
-fn add_slots(view: &ChangeContext<'_>, slots: SlotRanges) -> Result<Plan, String> {
-    if view.node.open_slots.take_disowned(&slots) {
-        return propose(Entry::GiveSlots { by: view.me, slots, to: view.me.node });
+fn add_slots(ctx: &ChangeContext<'_>, slots: SlotRanges) -> Result<Plan, String> {
+    if ctx.node.open_slots.take_disowned(&slots) {
+        return propose(Entry::GiveSlots { by: ctx.me, slots, to: ctx.me.node });
     }
-    propose(Entry::AddSlots { node: view.me, slots })
+    propose(Entry::AddSlots { node: ctx.me, slots })
 }
 
 /// Whether the node holds keys of this slot, in any database.
@@ -135,56 +135,56 @@ pub(crate) fn has_keys_in(node: &Node, slot: Slot) -> bool {
 }
 
 /// With older sentinels, the slot's state is kept only on this node.
-fn open_slot(view: &ChangeContext<'_>, slot: Slot, open: Option<OpenSlot>) -> Result<Plan, String> {
-    if open.is_some() && !view.features.includes(Features::OPEN_SLOTS) {
+fn open_slot(ctx: &ChangeContext<'_>, slot: Slot, open: Option<OpenSlot>) -> Result<Plan, String> {
+    if open.is_some() && !ctx.features.includes(Features::OPEN_SLOTS) {
         return Ok(Plan::Done("OK".to_owned()));
     }
-    propose(Entry::SetOpenSlot { by: view.me, slot: slot.get(), open })
+    propose(Entry::SetOpenSlot { by: ctx.me, slot: slot.get(), open })
 }
 
 /// Refuses to forget a live master that is importing a slot: it has the only copy of the migrated
 /// keys.
-fn forget(view: &ChangeContext<'_>, other: NodeId) -> Result<Plan, String> {
-    let imported = view.topology.and_then(|topology| {
+fn forget(ctx: &ChangeContext<'_>, other: NodeId) -> Result<Plan, String> {
+    let imported = ctx.topology.and_then(|topology| {
         let shard = topology.shard_of(other).filter(|shard| shard.master.node == other)?;
-        topology.moves.open_at(shard.id).find(|(_, open)| matches!(open, OpenSlot::Importing(_)))
+        topology.moves.open_slots_of(shard.id).find(|(_, open)| matches!(open, OpenSlot::Importing(_)))
     });
     match imported {
-        Some((slot, _)) if super::health(view.node).of(other).liveness != Liveness::Failed => {
+        Some((slot, _)) if super::health(ctx.node).of(other).liveness != Liveness::Failed => {
             Err(format!(
                 "ERR The node is importing slot {slot}: finish that with redis-cli --cluster fix"
             ))
         }
-        _ => propose(Entry::Forget { by: view.me.node, node: other }),
+        _ => propose(Entry::Forget { by: ctx.me.node, node: other }),
     }
 }
 
-fn flush_slots(view: &ChangeContext<'_>) -> Result<Plan, String> {
-    if has_keys(view.node) {
+fn flush_slots(ctx: &ChangeContext<'_>) -> Result<Plan, String> {
+    if has_keys(ctx.node) {
         return Err("ERR DB must be empty to perform CLUSTER FLUSHSLOTS.".to_owned());
     }
-    let shard = view.topology.and_then(|topology| topology.shard_of(view.me.node));
-    match shard.filter(|shard| shard.master == view.me && !shard.slots.is_empty()) {
-        Some(shard) => propose(Entry::DelSlots { node: view.me, slots: shard.slots.clone() }),
+    let shard = ctx.topology.and_then(|topology| topology.shard_of(ctx.me.node));
+    match shard.filter(|shard| shard.master == ctx.me && !shard.slots.is_empty()) {
+        Some(shard) => propose(Entry::DelSlots { node: ctx.me, slots: shard.slots.clone() }),
         None => Ok(Plan::Done("OK".to_owned())),
     }
 }
 
-fn reset(view: &ChangeContext<'_>) -> Result<Plan, String> {
+fn reset(ctx: &ChangeContext<'_>) -> Result<Plan, String> {
     // A just-forgotten replica is in no shard, but its data is still only a copy.
     let is_forgotten =
-        view.role == NodeRole::Unassigned && view.node.replication.history().is_some();
-    if view.role != NodeRole::Replica && !is_forgotten && has_keys(view.node) {
+        ctx.role == NodeRole::Unassigned && ctx.node.replication.history().is_some();
+    if ctx.role != NodeRole::Replica && !is_forgotten && has_keys(ctx.node) {
         return Err(
             "ERR CLUSTER RESET can't be called with master nodes containing keys".to_owned()
         );
     }
-    let entry = Box::new(Entry::Reset { node: view.me });
-    Ok(Plan::Propose { entry, reply: "OK".to_owned(), then_empty: true })
+    let entry = Box::new(Entry::Reset { node: ctx.me });
+    Ok(Plan::Propose { entry, reply: "OK".to_owned(), then_flush: true })
 }
 
-fn move_slots(view: &ChangeContext<'_>, slots: SlotRanges, to: NodeId) -> Result<Plan, String> {
-    let topology = view.topology.ok_or("ERR this node has no cluster topology yet")?;
+fn move_slots(ctx: &ChangeContext<'_>, slots: SlotRanges, to: NodeId) -> Result<Plan, String> {
+    let topology = ctx.topology.ok_or("ERR this node has no cluster topology yet")?;
     let first = slots.slots().next().ok_or("ERR no slots to move")?;
     let source = topology.owner_of(first);
     let source = source.ok_or_else(|| format!("ERR Slot {first} has no node served"))?;
@@ -198,35 +198,35 @@ fn move_slots(view: &ChangeContext<'_>, slots: SlotRanges, to: NodeId) -> Result
     })
 }
 
-fn bump_epoch(view: &ChangeContext<'_>) -> Result<Plan, String> {
-    let Some(topology) = view.topology else {
+fn bump_epoch(ctx: &ChangeContext<'_>) -> Result<Plan, String> {
+    let Some(topology) = ctx.topology else {
         return Err("ERR this node has no cluster topology yet".to_owned());
     };
     let highest = topology.current_epoch();
     let has_highest = |shard: &&Shard| topology.config_epoch(shard) == highest;
     let alone = topology.shards.values().filter(has_highest).count() == 1;
-    if alone && topology.shard_of(view.me.node).is_some_and(|shard| has_highest(&shard)) {
+    if alone && topology.shard_of(ctx.me.node).is_some_and(|shard| has_highest(&shard)) {
         return Ok(Plan::Done(format!("STILL {highest}")));
     }
     let reply = format!("BUMPED {}", highest.next());
     // A replica has the epoch of its master.
-    let node = topology.shard_of(view.me.node).map_or(view.me, |shard| shard.master);
+    let node = topology.shard_of(ctx.me.node).map_or(ctx.me, |shard| shard.master);
     let entry = Box::new(Entry::BumpEpoch { node });
-    Ok(Plan::Propose { entry, reply, then_empty: false })
+    Ok(Plan::Propose { entry, reply, then_flush: false })
 }
 
-fn failover(view: &ChangeContext<'_>, force: bool) -> Result<Plan, String> {
-    let shard = view.topology.and_then(|topology| topology.shard_of(view.me.node));
+fn failover(ctx: &ChangeContext<'_>, force: bool) -> Result<Plan, String> {
+    let shard = ctx.topology.and_then(|topology| topology.shard_of(ctx.me.node));
     let is_halted =
-        view.role == NodeRole::Halted && shard.is_some_and(|shard| shard.master != view.me);
-    if view.role != NodeRole::Replica && !is_halted {
+        ctx.role == NodeRole::Halted && shard.is_some_and(|shard| shard.master != ctx.me);
+    if ctx.role != NodeRole::Replica && !is_halted {
         return Err("ERR You should send CLUSTER FAILOVER to a replica".to_owned());
     }
-    let is_outside = shard.is_some_and(|shard| !shard.in_sync.members.contains(&view.me));
-    if force && is_outside && !view.features.includes(Features::FORCED_PROMOTION) {
+    let is_out_of_sync = shard.is_some_and(|shard| !shard.in_sync.members.contains(&ctx.me));
+    if force && is_out_of_sync && !ctx.features.includes(Features::FORCED_PROMOTION) {
         return Err("ERR this node is not in the in-sync set, and promoting it needs the feature forced-promotion: upgrade all sentinels first".to_owned());
     }
-    if !force && !view.node.replication.is_in_sync() {
+    if !force && !ctx.node.replication.is_link_up() {
         return Err("ERR Master is down or failed, please use CLUSTER FAILOVER FORCE".to_owned());
     }
     Ok(Plan::Failover(agent::mode(force)))

@@ -88,8 +88,8 @@ async fn shares_group(
     port: u16,
 ) -> bool {
     let request = async {
-        let secured = node.live.load().settings.tls_replication;
-        let stream = node.connect(secured, host, port).await?;
+        let use_tls = node.live.load().settings.tls_replication;
+        let stream = node.connect(use_tls, host, port).await?;
         node.log_in(stream).await?.request_text(&["SLOTWARD", "GROUP"]).await
     };
     let reply = timeout(QUERY_TIMEOUT, request).await;

@@ -12,7 +12,7 @@ const EMPTY_GRACE: Millis = Millis(1000);
 pub(super) struct EmptyShardTracker {
     /// The shard's last non-empty slot set.
     last_slots: Option<(ShardId, SlotRanges)>,
-    since: Option<Millis>,
+    empty_since: Option<Millis>,
 }
 
 impl EmptyShardTracker {
@@ -22,11 +22,11 @@ impl EmptyShardTracker {
             Some(shard) if !shard.slots.is_empty() => {
                 *self = EmptyShardTracker {
                     last_slots: Some((shard.id, shard.slots.clone())),
-                    since: None,
+                    empty_since: None,
                 };
             }
             Some(shard) if self.new_owner(shard, topology).is_some() => {
-                self.since.get_or_insert(now);
+                self.empty_since.get_or_insert(now);
             }
             // Forget slots that became unassigned: any shard may take them later.
             _ => *self = EmptyShardTracker::default(),
@@ -40,7 +40,7 @@ impl EmptyShardTracker {
         me: NodeId,
         topology: &Topology,
     ) -> Option<NodeId> {
-        let grace_elapsed = self.since.is_some_and(|since| now.since(since) >= EMPTY_GRACE);
+        let grace_elapsed = self.empty_since.is_some_and(|empty_since| now.since(empty_since) >= EMPTY_GRACE);
         let shard =
             topology.shard_of(me).filter(|shard| grace_elapsed && shard.master.node == me)?;
         let is_importing = topology.moves.running.values().any(|begun| begun.target == shard.id);
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     /// Shards 1 and 2; the first had two slots.
-    fn before() -> Topology {
+    fn two_shards() -> Topology {
         let mut topology =
             Topology { shards: [shard(1, &[1, 3]), shard(2, &[2])].into(), ..Topology::default() };
         topology.shards.get_mut(&ShardId(1)).unwrap().slots = ranges(8, 9);
@@ -78,14 +78,14 @@ mod tests {
     }
 
     /// The migrations of nodes 1 to 3, 0.9 s and 1 s after shard 2 took these slots from shard 1.
-    fn follow(taken: SlotRanges, change: impl Fn(&mut Topology)) -> (Vec<u8>, Vec<(u8, u8)>) {
-        let (before, mut after) = (before(), before());
+    fn migrations(taken: SlotRanges, change: impl Fn(&mut Topology)) -> (Vec<u8>, Vec<(u8, u8)>) {
+        let (two_shards, mut after) = (two_shards(), two_shards());
         after.shards.get_mut(&ShardId(1)).unwrap().slots.remove(&ranges(8, 9));
         after.shards.get_mut(&ShardId(2)).unwrap().slots.extend(&taken);
         change(&mut after);
         let follows = |me: u8, at| {
             let mut emptied = EmptyShardTracker::default();
-            emptied.on_topology(Millis(1), id(me), &before);
+            emptied.on_topology(Millis(1), id(me), &two_shards);
             emptied.on_topology(Millis(5000), id(me), &after);
             emptied.on_topology(Millis(5500), id(me), &after);
             Some((me, emptied.migration_target(Millis(at), id(me), &after)?.as_bytes()[0]))
@@ -97,20 +97,20 @@ mod tests {
     #[test]
     fn emptied_master_replicates_the_new_owner() {
         let nothing = |_: &mut Topology| {};
-        assert_eq!(follow(ranges(8, 9), nothing), (vec![], vec![(1, 2)]));
-        assert_eq!(follow(ranges(9, 9), nothing).1, [(1, 2)], "one slot is unassigned");
-        assert_eq!(follow(SlotRanges::default(), nothing).1, [], "they were given up");
+        assert_eq!(migrations(ranges(8, 9), nothing), (vec![], vec![(1, 2)]));
+        assert_eq!(migrations(ranges(9, 9), nothing).1, [(1, 2)], "one slot is unassigned");
+        assert_eq!(migrations(SlotRanges::default(), nothing).1, [], "they were given up");
         let refill = |after: &mut Topology| {
             let (source, target) = (ShardId(2), ShardId(1));
             let (source_epoch, target_epoch) = (Epoch(2), Epoch(1));
             let begun = Move { slots: ranges(2, 2), source, source_epoch, target, target_epoch };
             after.moves.running.insert(Default::default(), begun);
         };
-        assert_eq!(follow(ranges(8, 9), refill).1, [], "it gets others");
+        assert_eq!(migrations(ranges(8, 9), refill).1, [], "it gets others");
         let promoted = |after: &mut Topology| {
             let shard = after.shards.get_mut(&ShardId(1)).unwrap();
             shard.master.node = id(3);
         };
-        assert_eq!(follow(ranges(8, 9), promoted).1, [(3, 2)], "its successor knows it too");
+        assert_eq!(migrations(ranges(8, 9), promoted).1, [(3, 2)], "its successor knows it too");
     }
 }

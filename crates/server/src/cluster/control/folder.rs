@@ -32,16 +32,16 @@ const PER_PORT_FILES: [(&str, &str); 9] = [
 
 type FilePattern = (&'static str, &'static str);
 
-fn name((before, after): FilePattern, port: u16) -> String {
-    format!("{before}{port}{after}")
+fn name((prefix, suffix): FilePattern, port: u16) -> String {
+    format!("{prefix}{port}{suffix}")
 }
 
 /// Returns the ports that have a file of this kind.
-fn ports(dir: &Path, (before, after): FilePattern) -> std::io::Result<Vec<u16>> {
+fn ports(dir: &Path, (prefix, suffix): FilePattern) -> std::io::Result<Vec<u16>> {
     let mut ports = Vec::new();
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
-        let number = name.to_str().and_then(|name| name.strip_prefix(before)?.strip_suffix(after));
+        let number = name.to_str().and_then(|name| name.strip_prefix(prefix)?.strip_suffix(suffix));
         ports.extend(number.and_then(|number| number.parse::<u16>().ok()));
     }
     ports.sort_unstable();
@@ -66,9 +66,9 @@ pub(super) fn rename_for_port(dir: &Path, settings: &Settings) -> std::io::Resul
         if own.exists() {
             continue;
         }
-        let left: Vec<u16> =
+        let orphaned: Vec<u16> =
             ports(dir, kind)?.into_iter().filter(|other| !states.contains(other)).collect();
-        if let [other] = left[..] {
+        if let [other] = orphaned[..] {
             fs::rename(dir.join(name(kind, other)), own)?;
         }
     }
@@ -79,15 +79,15 @@ pub(super) fn rename_for_port(dir: &Path, settings: &Settings) -> std::io::Resul
 /// is a new node.
 fn adopt_identity(dir: &Path, settings: &Settings) -> std::io::Result<bool> {
     let port = settings.own_port();
-    let mut free = Vec::new();
+    let mut stopped = Vec::new();
     for other in ports(dir, STATE)? {
         let lock = File::create(dir.join(name(LOCK, other)))?;
         // A running node holds the lock.
         if lock.try_lock().is_ok() {
-            free.push((other, lock));
+            stopped.push((other, lock));
         }
     }
-    match &free[..] {
+    match &stopped[..] {
         [] => Ok(false),
         [(other, _locked)]
             if has_same_mode(dir, *other, settings) && !has_other_data(dir, settings)? =>
@@ -98,7 +98,7 @@ fn adopt_identity(dir: &Path, settings: &Settings) -> std::io::Result<bool> {
             Ok(true)
         }
         _ => {
-            let ports: Vec<String> = free.iter().map(|(port, _)| port.to_string()).collect();
+            let ports: Vec<String> = stopped.iter().map(|(port, _)| port.to_string()).collect();
             tracing::warn!(
                 "this directory holds other nodes (ports {}) and none with port {port}: starting as a new node",
                 ports.join(", ")
@@ -143,7 +143,7 @@ mod tests {
         fn new(name: &str, files: &[&str]) -> Self {
             let path = std::env::temp_dir().join(format!("slotward-{name}-{}", std::process::id()));
             fs::create_dir_all(&path).unwrap();
-            files.iter().for_each(|file| fs::write(path.join(file), IN_A_GROUP).unwrap());
+            files.iter().for_each(|file| fs::write(path.join(file), GROUP_FILE).unwrap());
             Folder(path)
         }
 
@@ -153,8 +153,8 @@ mod tests {
 
         fn start_as(&self, cluster: &str, port: u16) -> Vec<String> {
             let mut config = Config::new();
-            config.resolve("cluster-enabled", cluster).unwrap();
-            config.resolve("port", &port.to_string()).unwrap();
+            config.force_set("cluster-enabled", cluster).unwrap();
+            config.force_set("port", &port.to_string()).unwrap();
             rename_for_port(&self.0, config.settings()).unwrap();
             let names = fs::read_dir(&self.0).unwrap();
             let mut names: Vec<String> =
@@ -170,8 +170,8 @@ mod tests {
         }
     }
 
-    const IN_A_GROUP: &str = "group 0a\nname cluster\nhost \nsentinel s:1\n";
-    const WHOLE: [&str; 7] = [
+    const GROUP_FILE: &str = "group 0a\nname cluster\nhost \nsentinel s:1\n";
+    const ALL_FILES: [&str; 7] = [
         "dump.rdb",
         "slotward-node-7000.lock",
         "slotward-node-7000.state",
@@ -183,7 +183,7 @@ mod tests {
 
     #[test]
     fn port_change_keeps_all_files() {
-        let folder = Folder::new("moved", &WHOLE);
+        let folder = Folder::new("moved", &ALL_FILES);
         let moved = [
             "dump.rdb",
             "slotward-node-7005.state",
@@ -209,17 +209,17 @@ mod tests {
             ("two nodes could be meant", "slotward-node-7001.state", 7005),
             ("it has a state of its own", "slotward-node-7005.state", 7005),
         ] {
-            let folder = Folder::new("several", &WHOLE);
+            let folder = Folder::new("several", &ALL_FILES);
             fs::write(folder.0.join(more), "").unwrap();
             let names = folder.start(port);
             assert!(names.iter().any(|name| name == "slotward-sentinels-7000"), "{why}: {names:?}");
         }
-        let folder = Folder::new("running", &WHOLE);
-        let lock = File::create(folder.0.join(WHOLE[1])).unwrap();
+        let folder = Folder::new("running", &ALL_FILES);
+        let lock = File::create(folder.0.join(ALL_FILES[1])).unwrap();
         lock.try_lock().unwrap();
-        assert_eq!(folder.start(7005), WHOLE, "the node runs");
+        assert_eq!(folder.start(7005), ALL_FILES, "the node runs");
         drop(lock);
-        assert_eq!(folder.start_as("no", 7005), WHOLE, "a non-cluster server inspects the data");
+        assert_eq!(folder.start_as("no", 7005), ALL_FILES, "a non-cluster server inspects the data");
         fs::rename(folder.0.join("dump.rdb"), folder.0.join("dump-7000.rdb")).unwrap();
         let names = folder.start(7005);
         assert!(

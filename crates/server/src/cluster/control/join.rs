@@ -86,19 +86,19 @@ pub type SentinelLauncher = Arc<
 
 /// Manages this node's embedded sentinel, if any.
 pub(crate) struct SentinelHost {
-    host: Option<SentinelLauncher>,
+    launcher: Option<SentinelLauncher>,
     running: Mutex<Option<EmbeddedSentinel>>,
     /// Reserves the sentinel's port until it starts, so that no outgoing connection takes it.
-    port: Mutex<Option<Socket>>,
+    reserved_port: Mutex<Option<Socket>>,
     /// The group's name and voters.
     voters: watch::Sender<Option<(String, Vec<String>)>>,
 }
 
 impl SentinelHost {
-    /// Creates the manager. `host` starts the sentinel when needed.
-    pub(crate) fn new(host: Option<SentinelLauncher>) -> SentinelHost {
+    /// Creates the manager. `launcher` starts the sentinel when needed.
+    pub(crate) fn new(launcher: Option<SentinelLauncher>) -> SentinelHost {
         let voters = watch::Sender::new(None);
-        SentinelHost { host, running: Mutex::default(), port: Mutex::default(), voters }
+        SentinelHost { launcher, running: Mutex::default(), reserved_port: Mutex::default(), voters }
     }
 
     /// Reserves a port for a future sentinel.
@@ -109,7 +109,7 @@ impl SentinelHost {
             Ok(socket)
         });
         match result {
-            Ok(socket) => *self.port.lock() = Some(socket),
+            Ok(socket) => *self.reserved_port.lock() = Some(socket),
             Err(error) => tracing::warn!("cannot reserve cluster bus port {port}: {error}"),
         }
     }
@@ -212,8 +212,8 @@ async fn join_with(
     (host, port, cport): (&str, u16, Option<u16>),
 ) -> Result<JoinOutcome, JoinError> {
     let mut own_group = node.sentinel_group.lock().await;
-    let secured = node.live.load().settings.tls_cluster;
-    let connecting = timeout(CONNECT_TIMEOUT, node.connect(secured, host, port));
+    let use_tls = node.live.load().settings.tls_cluster;
+    let connecting = timeout(CONNECT_TIMEOUT, node.connect(use_tls, host, port));
     let stream = connecting.await.map_err(std::io::Error::from)??;
     let refused = |error: std::io::Error| JoinError::Refused(error.to_string());
     let ip = stream.addresses()?.1.ip().to_string();
@@ -234,7 +234,7 @@ async fn join_with(
     let reply = other.request_text(&["SLOTWARD", "BUS"]).await.unwrap_or_default();
     let (id, bus) = reply.split_once(' ').unwrap_or_default();
     if let Some(bus) = cport.or_else(|| bus.parse().ok()).or_else(|| port.checked_add(10_000)) {
-        node.hosting.introduce(host, bus);
+        node.sentinel_host.introduce(host, bus);
     }
     let map = node.slot_map.load();
     let known = id.parse().ok().and_then(|id: NodeId| map.topology().nodes.get(&id));
@@ -294,14 +294,14 @@ async fn bootstrap_group(
 ) -> Result<(), String> {
     let settings = node.live.load().settings.clone();
     let peer = SentinelAddress { host: own_ip.to_owned(), port: 1, grpc_port: 1 };
-    let mut voters = node.hosting.voters.subscribe();
-    host_sentinel(node, announced_host(&settings, "", &[peer]), Vec::new()).await?;
+    let mut voters = node.sentinel_host.voters.subscribe();
+    spawn_sentinel(node, announced_host(&settings, "", &[peer]), Vec::new()).await?;
     let formed = timeout(BOOTSTRAP_TIMEOUT, voters.wait_for(Option::is_some)).await;
     let (group, voters) = formed
         .ok()
         .and_then(|known| known.ok()?.clone())
         .ok_or("ERR timed out forming the sentinel group")?;
-    enter(node, own_group, SentinelGroup::of_cluster(group, &voters)?).await
+    enter_group(node, own_group, SentinelGroup::of_cluster(group, &voters)?).await
 }
 
 /// Joins another node's group, and starts an embedded sentinel if the group uses them.
@@ -321,10 +321,10 @@ async fn join(
     if let Some(refusal) = refusal {
         return Err(format!("ERR the new node cannot join the sentinels: {refusal}"));
     }
-    enter(node, own_group, theirs.clone()).await?;
+    enter_group(node, own_group, theirs.clone()).await?;
     if theirs.is_embedded() {
         let host = announced_host(&node.live.load().settings, "", &theirs.sentinels);
-        host_sentinel(node, host, theirs.sentinels).await?;
+        spawn_sentinel(node, host, theirs.sentinels).await?;
     }
     Ok(())
 }
@@ -339,7 +339,7 @@ pub(super) fn resume(node: &Arc<Node>, sentinel_group: &SentinelGroup) -> anyhow
     Ok(())
 }
 
-async fn host_sentinel(
+async fn spawn_sentinel(
     node: &Arc<Node>,
     host: String,
     seeds: Vec<SentinelAddress>,
@@ -356,13 +356,13 @@ fn start_sentinel(
     seeds: Vec<SentinelAddress>,
 ) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
-    let mut running = node.hosting.running.lock();
+    let mut running = node.sentinel_host.running.lock();
     if running.is_some() {
         return Ok(());
     }
-    let start = node.hosting.host.as_ref().context("this build has no embedded sentinel")?;
+    let start = node.sentinel_host.launcher.as_ref().context("this build has no embedded sentinel")?;
     let port = settings.own_port();
-    let voters = node.hosting.voters.clone();
+    let voters = node.sentinel_host.voters.clone();
     let config = EmbeddedSentinelConfig {
         dir: Path::new(DIR).join(format!("slotward-sentinel-{port}")),
         host,
@@ -376,7 +376,7 @@ fn start_sentinel(
             voters.send_replace(Some((group.to_owned(), members.to_vec())));
         }),
     };
-    drop(node.hosting.port.lock().take());
+    drop(node.sentinel_host.reserved_port.lock().take());
     *running = Some(start(&settings, config)?);
     let following = Arc::clone(node);
     node.spawn_on(0, move |_| follow_voters(following));
@@ -385,7 +385,7 @@ fn start_sentinel(
 
 /// Keeps the node connected to the current voters.
 async fn follow_voters(node: Arc<Node>) {
-    let mut voters = node.hosting.voters.subscribe();
+    let mut voters = node.sentinel_host.voters.subscribe();
     voters.mark_changed();
     while voters.changed().await.is_ok() {
         let Some((group, members)) = voters.borrow_and_update().clone() else { continue };
@@ -406,7 +406,7 @@ async fn follow_voters(node: Arc<Node>) {
 
 /// Transfers authority from the node to this group, after writing its local state to the group's
 /// log.
-async fn enter(
+async fn enter_group(
     node: &Arc<Node>,
     own_group: &mut Option<SentinelGroup>,
     sentinel_group: SentinelGroup,
@@ -442,7 +442,7 @@ async fn transfer_authority(
         agent::propose_with_retry(&sentinels, id, (&entry, ""), String::new()).await.1
     };
     propose(Entry::Register(registration.clone())).await.map_err(|refusal| refusal.text)?;
-    let (epoch, slots) = local.owned();
+    let (epoch, slots) = local.epoch_and_slots();
     if epoch > Epoch(0) {
         // If the epoch is already in use, the group assigns another.
         let _epoch = propose(Entry::SetConfigEpoch { node: me, epoch }).await;

@@ -102,7 +102,7 @@ impl LocalAuthority {
         let map = SlotMap::new(Arc::new(topology.clone()), Some(self.me.node));
         open_slots::publish(node, &map);
         node.slot_map.store(Arc::new(map));
-        execution::on_slots(node);
+        execution::on_slots_changed(node);
     }
 
     /// This node's id and incarnation.
@@ -112,7 +112,7 @@ impl LocalAuthority {
 
     /// Returns the shard's epoch and slots. Without a shard, the epoch is the configured one, or
     /// zero.
-    pub(super) fn owned(&self) -> (Epoch, SlotRanges) {
+    pub(super) fn epoch_and_slots(&self) -> (Epoch, SlotRanges) {
         let (topology, me) = (self.topology.lock(), self.me.node);
         match topology.shard_of(me) {
             Some(shard) => (shard.epoch, shard.slots.clone()),
@@ -160,19 +160,19 @@ impl LocalAuthority {
             return Err(Rejected::UnknownNode(master).into());
         }
         let topology = Arc::new(self.topology.lock().clone());
-        let view = changes::ChangeContext {
+        let ctx = changes::ChangeContext {
             node,
             topology: Some(&topology),
             me: self.me,
             role: NodeRole::Master,
             features: slotward_topology::Features::NONE,
         };
-        match changes::plan(&view, change)? {
+        match changes::plan(&ctx, change)? {
             changes::Plan::Done(reply) => Ok(reply),
             changes::Plan::Failover(_) => Err("ERR there is no node to fail over to".into()),
-            changes::Plan::Propose { entry, reply, then_empty } => {
+            changes::Plan::Propose { entry, reply, then_flush } => {
                 self.commit(node, &entry)?;
-                if then_empty {
+                if then_flush {
                     changes::flush_data(node).await;
                 }
                 Ok(reply)

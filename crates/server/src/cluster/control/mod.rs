@@ -52,7 +52,7 @@ pub use join::{EmbeddedSentinel, EmbeddedSentinelConfig, GroupCallback, Sentinel
 pub(crate) use join::{SentinelHost, bus, meet, on_meet};
 use local::LocalAuthority;
 use orders::DataPlaneControl;
-pub(crate) use release::{has_release_marker, is_released, leave, on_master, restore_released};
+pub(crate) use release::{has_release_marker, is_released, leave_sentinels, persist_master, restore_released};
 pub(crate) use sentinel_group::{SentinelGroup, SentinelHellos};
 use state_file::StateFile;
 use streams::Sentinel;
@@ -219,11 +219,11 @@ pub(crate) async fn rebuild(node: &Node) -> Result<(), String> {
 pub(crate) fn health(node: &Node) -> Health {
     let mut health =
         node.control.get().map(|control| Health::clone(&control.health.load())).unwrap_or_default();
-    let (map, word) = (node.slot_map.load(), node.role.load());
-    if let Some(me) = map.me().filter(|_| word.is_managed()) {
+    let (map, role) = (node.slot_map.load(), node.role.load());
+    if let Some(me) = map.me().filter(|_| role.is_managed()) {
         let mastered = map.topology().shard_of(me).filter(|shard| shard.master.node == me);
         let serves =
-            |epoch| word.is_master() && word.epoch() == epoch && node.role.holds_lease(word);
+            |epoch| role.is_master() && role.epoch() == epoch && node.role.holds_lease(role);
         health.0.entry(me).or_default().waiting =
             mastered.is_some_and(|shard| !serves(shard.epoch));
     }
@@ -253,23 +253,23 @@ pub(crate) fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     if let Some(sentinel_group) = &sentinel_group {
         join::resume(node, sentinel_group)?;
     }
-    begin(node, sentinel_group.as_ref())
+    start_authority(node, sentinel_group.as_ref())
 }
 
-fn begin(node: &Arc<Node>, sentinel_group: Option<&SentinelGroup>) -> anyhow::Result<()> {
+fn start_authority(node: &Arc<Node>, sentinel_group: Option<&SentinelGroup>) -> anyhow::Result<()> {
     let settings = node.live.load().settings.clone();
     let (dir, port) = (Path::new(DIR), settings.own_port());
     let file = StateFile::open(dir, port, random_node_id()?)?;
     let registration = registration(&settings, file.member(), sentinel_group);
     // A released node that is taken over again already has a handle.
-    let before = node.control.get();
-    let health = before.map_or_else(Arc::default, |control| control.health.clone());
+    let existing = node.control.get();
+    let health = existing.map_or_else(Arc::default, |control| control.health.clone());
     let authority = match sentinel_group {
         None => {
             let path = dir.join(format!("slotward-topology-{port}.bin"));
             let local = Box::new(LocalAuthority::start(node, file, path, registration)?);
             if let Some(port) = settings.bus_port().filter(|_| settings.cluster_enabled) {
-                node.hosting.reserve_port(port);
+                node.sentinel_host.reserve_port(port);
             }
             Authority::Local(local)
         }
@@ -279,7 +279,7 @@ fn begin(node: &Arc<Node>, sentinel_group: Option<&SentinelGroup>) -> anyhow::Re
             Authority::Sentinels(connect(node, sentinels, file, registration, health.clone())?)
         }
     };
-    if let Some(control) = before {
+    if let Some(control) = existing {
         control.authority.store(Arc::new(authority));
         return Ok(());
     }
@@ -341,7 +341,7 @@ pub(crate) async fn join_sentinels(
         // Keep the replicated data unchanged until a master is assigned.
         node.replication.halt(node).await;
         let (starting, with) = (Arc::clone(node), sentinel_group.clone());
-        let begun = tokio::task::spawn_blocking(move || begin(&starting, Some(&with))).await;
+        let begun = tokio::task::spawn_blocking(move || start_authority(&starting, Some(&with))).await;
         begun
             .map_err(anyhow::Error::from)
             .flatten()
@@ -420,13 +420,13 @@ fn connect(
         drop(events.send(Input::Event(event)));
     }));
     let myself = registration.clone();
-    let alone = orders::with_myself(Arc::new(Topology::default()), &myself);
+    let initial_topology = orders::with_myself(Arc::new(Topology::default()), &myself);
     if node.is_cluster() {
         node.moves.start(node, file.member());
     }
     // A master without a lease serves nothing, as required until the sentinels assign a role.
     node.role.set_role(true, Epoch(0));
-    DataPlaneControl::new(Arc::clone(node), file.member()).publish(&alone);
+    DataPlaneControl::new(Arc::clone(node), file.member()).publish(&initial_topology);
     // Epochs of another shard are meaningless in this one.
     let saved = node.replication.history().filter(|(shard, _)| Some(*shard) == file.state().shard);
     let topology_path = topology_file::path(node.live.load().settings.own_port());
@@ -444,7 +444,7 @@ fn connect(
         history_epoch: saved.map_or(Epoch(0), |(_, epoch)| epoch),
         lag_bytes_max: LAG_BYTES_MAX,
         stop_wait: Millis(HANDOVER_TIMEOUT.as_millis() as u64),
-        followers: if node.is_cluster() { 0 } else { node.replication.replicas.all().len() },
+        replica_count: if node.is_cluster() { 0 } else { node.replication.replicas.all().len() },
     };
     let connector = node.security.connector(&node.live.load().settings);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -457,12 +457,12 @@ fn connect(
     };
     let node = Arc::clone(node);
     let inbox = (to_agent.clone(), inbox);
-    let parts = AgentParams { node, file, topology_path, config, myself, sentinels, health, inbox };
+    let params = AgentParams { node, file, topology_path, config, myself, sentinels, health, inbox };
     std::thread::Builder::new()
         .name("control".to_owned())
         .spawn(move || {
             let tasks = tokio::task::LocalSet::new();
-            tasks.block_on(&runtime, agent::run(parts));
+            tasks.block_on(&runtime, agent::run(params));
         })
         .context("cannot start the control thread")?;
     Ok(to_agent)

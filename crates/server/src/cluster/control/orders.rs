@@ -50,7 +50,7 @@ pub(super) enum Order {
     /// Applies new cluster-wide state.
     ApplyCommon(CommonKind, Common),
     /// Flushes the data after the node has left its shard, then replies to the client.
-    Empty {
+    FlushData {
         reply: Result<String, ClusterChangeError>,
         to: oneshot::Sender<Result<String, ClusterChangeError>>,
     },
@@ -65,7 +65,7 @@ pub(super) struct DataPlaneControl {
     /// Whether the data belongs to a master rather than being a replica's copy.
     was_master: Cell<bool>,
     /// The last ordered version of each kind of cluster-wide state.
-    common: [Cell<u64>; CommonKind::ALL.len()],
+    ordered_versions: [Cell<u64>; CommonKind::ALL.len()],
 }
 
 impl DataPlaneControl {
@@ -75,7 +75,7 @@ impl DataPlaneControl {
             me,
             lease: Cell::new(None),
             was_master: Cell::new(false),
-            common: Default::default(),
+            ordered_versions: Default::default(),
         })
     }
 
@@ -85,10 +85,10 @@ impl DataPlaneControl {
         self.lease.set(lease);
         let role = &self.node.role;
         match lease {
-            None => role.end_lease(),
+            None => role.drop_lease(),
             Some((epoch, until)) => {
-                let word = role.load();
-                if word.is_master() && word.epoch() == epoch {
+                let role_word = role.load();
+                if role_word.is_master() && role_word.epoch() == epoch {
                     role.set_lease(until);
                     self.node.pause.release_hold();
                 }
@@ -100,13 +100,13 @@ impl DataPlaneControl {
     /// must order it applied.
     pub(super) fn update_version(&self, kind: CommonKind, topology: &Topology) -> bool {
         let version = topology.common(kind).version;
-        self.common[kind as usize].replace(version) != version
+        self.ordered_versions[kind as usize].replace(version) != version
     }
 
     /// Whether all ordered cluster-wide state is in effect.
-    pub(super) fn is_complete(&self) -> bool {
+    pub(super) fn is_common_applied(&self) -> bool {
         let is_applied = |kind| {
-            super::versions::applied_version(&self.node, kind) == self.common[kind as usize].get()
+            super::versions::applied_version(&self.node, kind) == self.ordered_versions[kind as usize].get()
         };
         CommonKind::ALL.into_iter().all(is_applied)
     }
@@ -115,17 +115,17 @@ impl DataPlaneControl {
     /// shard's current epoch.
     pub(super) fn publish(&self, topology: &Arc<Topology>) {
         let map = SlotMap::new(Arc::clone(topology), Some(self.me.node));
-        let word = self.node.role.load();
-        let appointed = topology.shard_of(self.me.node).map(|shard| shard.epoch);
-        let acts = word.is_master() && appointed == Some(word.epoch());
-        let map = if acts { map } else { map.not_yet_master() };
+        let role_word = self.node.role.load();
+        let shard_epoch = topology.shard_of(self.me.node).map(|shard| shard.epoch);
+        let is_acting_master = role_word.is_master() && shard_epoch == Some(role_word.epoch());
+        let map = if is_acting_master { map } else { map.not_yet_master() };
         let has_lost = topology.has_lost_shard(&control::health(&self.node));
         let map = if has_lost { map.with_a_lost_shard() } else { map };
         if self.node.is_cluster() {
             open_slots::publish(&self.node, &map);
         }
         self.node.slot_map.store(Arc::new(map));
-        execution::on_slots(&self.node);
+        execution::on_slots_changed(&self.node);
     }
 
     pub(super) fn republish(&self) {
@@ -138,7 +138,7 @@ impl DataPlaneControl {
             self.was_master.set(master);
         }
         self.node.role.set_role(master, epoch);
-        blocking::on_role(&self.node);
+        blocking::on_role_changed(&self.node);
         self.node.in_sync.tick();
         self.republish();
         self.set_lease(self.lease.get());
@@ -176,7 +176,7 @@ impl DataPlaneControl {
                 node.pause.release_hold();
             }
             Order::ApplyCommon(kind, common) => self.apply_common(kind, common).await,
-            Order::Empty { reply, to } => {
+            Order::FlushData { reply, to } => {
                 let reply = self.flush_data().await.and(reply);
                 // The client may have disconnected.
                 drop(to.send(reply));
@@ -249,11 +249,11 @@ impl DataPlaneControl {
         node.barrier.run(|| node.pause.hold(Paused::Everything, until)).await;
         // Replies still pending after this are dropped with the lease.
         node.replies_written().await;
-        let word = node.role.load();
-        if word.is_master() {
-            node.role.end_lease();
+        let role_word = node.role.load();
+        if role_word.is_master() {
+            node.role.drop_lease();
             // Keep a lease of a later epoch: it belongs to a subsequent order.
-            if self.lease.get().is_some_and(|(epoch, _)| epoch == word.epoch()) {
+            if self.lease.get().is_some_and(|(epoch, _)| epoch == role_word.epoch()) {
                 self.lease.set(None);
             }
         }

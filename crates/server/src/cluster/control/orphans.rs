@@ -44,11 +44,11 @@ impl Orphans {
         }
         let orphan =
             orphans.iter().find(|shard| now.since(self.since[&shard.id]) >= ORPHAN_GRACE)?;
-        let most = topology.shards.values().map(replicas).max()?;
-        if most < 2 || most <= barrier {
+        let most_replicas = topology.shards.values().map(replicas).max()?;
+        if most_replicas < 2 || most_replicas <= barrier {
             return None;
         }
-        let donors = topology.shards.values().filter(|shard| replicas(shard) == most);
+        let donors = topology.shards.values().filter(|shard| replicas(shard) == most_replicas);
         let zone = |node: &NodeId| topology.nodes.get(node).map_or("", |node| &node.zone);
         let (orphan_zone, replicas) = (zone(&orphan.master.node), donors.flat_map(Shard::replicas));
         let is_same_zone = |node: &NodeId| !orphan_zone.is_empty() && zone(node) == orphan_zone;
@@ -88,12 +88,12 @@ pub(super) mod tests {
         (shard.id, shard)
     }
 
-    fn moves(shards: &[&[u8]], failed: &[u8], barrier: usize) -> Vec<(u8, u8)> {
-        moves_among(BTreeMap::new(), shards, failed, barrier)
+    fn migrations(shards: &[&[u8]], failed: &[u8], barrier: usize) -> Vec<(u8, u8)> {
+        migrations_among(BTreeMap::new(), shards, failed, barrier)
     }
 
     /// The migrations five seconds after the nodes in `failed` went down.
-    fn moves_among(
+    fn migrations_among(
         nodes: BTreeMap<NodeId, Node>,
         shards: &[&[u8]],
         failed: &[u8],
@@ -118,17 +118,17 @@ pub(super) mod tests {
     fn one_replica_migrates_to_an_orphaned_master() {
         let shards: &[&[u8]] = &[&[1, 2], &[3, 4, 5], &[6, 7, 8]];
         for (why, failed, barrier, want) in [
-            ("all have one", &[][..], 1, vec![]),
+            ("every master has a replica", &[][..], 1, vec![]),
             ("the lowest id in the largest shards", &[2], 1, vec![(4, 1)]),
             ("a failed replica does not migrate", &[2, 4], 1, vec![(7, 1)]),
-            ("all would have one only", &[2, 4, 7], 1, vec![]),
+            ("no shard has a spare replica", &[2, 4, 7], 1, vec![]),
             ("each keeps two", &[2], 2, vec![]),
-            ("one that keeps none still needs a second", &[2, 4, 7], 0, vec![]),
-            ("a master that is gone itself", &[1, 2], 1, vec![]),
+            ("a donor needs two replicas even with barrier 0", &[2, 4, 7], 0, vec![]),
+            ("the master has failed too", &[1, 2], 1, vec![]),
         ] {
-            assert_eq!(moves(shards, failed, barrier), want, "{why}");
+            assert_eq!(migrations(shards, failed, barrier), want, "{why}");
         }
-        assert_eq!(moves(&[&[1], &[3, 4, 5]], &[], 1), [], "it never had one");
+        assert_eq!(migrations(&[&[1], &[3, 4, 5]], &[], 1), [], "the master never had a replica");
     }
 
     #[test]
@@ -151,7 +151,7 @@ pub(super) mod tests {
             let zones = (1..).zip(zones.split("").filter(|zone| !zone.is_empty()));
             let nodes = zones.map(|(number, zone)| (id(number), node(number, zone.trim())));
             let shards: &[&[u8]] = &[&[1, 2], &[3, 4, 5, 6]];
-            assert_eq!(moves_among(nodes.collect(), shards, &[2], 1), [(want, 1)]);
+            assert_eq!(migrations_among(nodes.collect(), shards, &[2], 1), [(want, 1)]);
         }
     }
 }

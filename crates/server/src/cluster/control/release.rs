@@ -85,7 +85,7 @@ pub(crate) fn restore_released(config: &mut Config) -> Result<(), String> {
     };
     let master = marker.replicaof.filter(|_| settings.replicaof.is_none());
     let mut resolve =
-        |name: &str, value: &str| config.resolve(name, value).map_err(|error| error.to_string());
+        |name: &str, value: &str| config.force_set(name, value).map_err(|error| error.to_string());
     resolve("sentinels", "")?;
     match master {
         Some(master) => {
@@ -97,7 +97,7 @@ pub(crate) fn restore_released(config: &mut Config) -> Result<(), String> {
 }
 
 /// Persists a `REPLICAOF` change if the node was released.
-pub(crate) fn on_master(node: &Node, master: &str) {
+pub(crate) fn persist_master(node: &Node, master: &str) {
     let port = node.live.load().settings.own_port();
     let Some(marker) = ReleaseMarker::read(Path::new(DIR), port) else { return };
     let replicaof = Some(master.to_owned()).filter(|master| !master.is_empty());
@@ -139,7 +139,7 @@ pub(super) async fn become_unmanaged(node: &Arc<Node>, me: NodeId, released: Rel
     }
     node.config.lock().keep_shared();
     // The sentinels no longer choose the master, and `sentinels` conflicts with `replicaof`.
-    if let Err(error) = node.config.lock().resolve("sentinels", "") {
+    if let Err(error) = node.config.lock().force_set("sentinels", "") {
         tracing::warn!("the configuration still names sentinels: {error}");
     }
     node.slot_map.store(Arc::new(SlotMap::new(Arc::new(Topology::default()), None)));
@@ -148,7 +148,7 @@ pub(super) async fn become_unmanaged(node: &Arc<Node>, me: NodeId, released: Rel
         control.authority.store(Arc::new(Authority::Unmanaged));
     }
     *node.sentinel_group.lock().await = None;
-    crate::execution::blocking::on_role(node);
+    crate::execution::blocking::on_role_changed(node);
     node.in_sync.tick();
     node.pause.release_hold();
 }
@@ -163,7 +163,7 @@ pub(super) fn sentinel_reachable_error(name: &str) -> String {
 ///
 /// # Errors
 /// Returns the error reply.
-pub(crate) async fn leave(node: &Node, master: Option<(String, u16)>) -> Result<(), String> {
+pub(crate) async fn leave_sentinels(node: &Node, master: Option<(String, u16)>) -> Result<(), String> {
     if node.is_cluster() {
         return Err("ERR a cluster node cannot be released from its sentinels".to_owned());
     }

@@ -17,9 +17,9 @@ pub(super) fn next_step(me: NodeId, topology: &Topology, health: &Health) -> Opt
             && (&node.host, node.port) == (&myself.host, myself.port)
             && health.of(node.id).liveness == Liveness::Failed
     };
-    let before = topology.nodes.values().find(was_me)?;
-    let Some(shard) = topology.shard_of(before.id) else {
-        return Some(ClusterChange::Forget(before.id));
+    let predecessor = topology.nodes.values().find(was_me)?;
+    let Some(shard) = topology.shard_of(predecessor.id) else {
+        return Some(ClusterChange::Forget(predecessor.id));
     };
     let master = topology.nodes.get(&shard.master.node)?;
     // A failed master cannot be replicated. A failover may be in progress.
@@ -27,7 +27,7 @@ pub(super) fn next_step(me: NodeId, topology: &Topology, health: &Health) -> Opt
         return None;
     }
     if topology.shard_of(me).is_some() {
-        return Some(ClusterChange::Forget(before.id));
+        return Some(ClusterChange::Forget(predecessor.id));
     }
     Some(match myself.met {
         true => ClusterChange::Replicate(master.id),
@@ -43,12 +43,12 @@ mod tests {
     use super::super::orphans::tests::{id, shard};
     use super::*;
 
-    /// Nodes 1 (master), 2 and 3 of a shard, and 4, which has the address of number `of`.
-    fn cluster(of: u8, met: bool) -> (Topology, Health) {
+    /// Nodes 1 (master), 2 and 3 of a shard, and 4, which has the address of node `replaced`.
+    fn cluster(replaced: u8, met: bool) -> (Topology, Health) {
         let mut topology =
             Topology { shards: [shard(1, &[1, 2, 3])].into(), ..Topology::default() };
         for number in 1..=4 {
-            let port = 7000 + u16::from(if number == 4 { of } else { number });
+            let port = 7000 + u16::from(if number == 4 { replaced } else { number });
             let node = Node {
                 id: id(number),
                 incarnation: Incarnation(1),
@@ -66,7 +66,7 @@ mod tests {
             topology.nodes.insert(id(number), node);
         }
         let failed = NodeHealth { liveness: Liveness::Failed, ..NodeHealth::default() };
-        (topology, Health([(id(of), failed)].into()))
+        (topology, Health([(id(replaced), failed)].into()))
     }
 
     #[test]

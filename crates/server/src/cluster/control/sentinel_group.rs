@@ -44,7 +44,7 @@ pub(crate) struct SentinelGroup {
 }
 
 /// The group name used for statically configured sentinels.
-const BY_SETTINGS: &str = "settings";
+const STATIC_GROUP: &str = "settings";
 /// The monitored name used by cluster nodes, in place of a shard name.
 const CLUSTER: &str = "cluster";
 
@@ -62,12 +62,12 @@ impl SentinelGroup {
     /// Whether the group manages cluster nodes.
     pub(super) fn is_cluster(&self) -> bool {
         // Only cluster nodes inherit another node's configured sentinels.
-        self.name == CLUSTER || self.group == BY_SETTINGS
+        self.name == CLUSTER || self.group == STATIC_GROUP
     }
 
     /// Whether each cluster node runs an embedded sentinel.
     pub(super) fn is_embedded(&self) -> bool {
-        self.group != BY_SETTINGS
+        self.group != STATIC_GROUP
     }
 
     /// The inverse of [`SentinelGroup::from_args`].
@@ -85,11 +85,11 @@ impl SentinelGroup {
         let [group, name, host, sentinels @ ..] = words else {
             return Err("ERR wrong number of arguments".to_owned());
         };
-        let plain = |text: &str, least: usize, bytes: &[u8]| {
-            (least..=256).contains(&text.len())
+        let is_valid_name = |text: &str, min_len: usize, bytes: &[u8]| {
+            (min_len..=256).contains(&text.len())
                 && text.bytes().all(|b| b.is_ascii_alphanumeric() || bytes.contains(&b))
         };
-        if !plain(group, 1, b"") || !plain(name, 1, b"-_.") || !plain(host, 0, b"-_.:[]%") {
+        if !is_valid_name(group, 1, b"") || !is_valid_name(name, 1, b"-_.") || !is_valid_name(host, 0, b"-_.:[]%") {
             return Err("ERR not a valid group, shard or host name".to_owned());
         }
         if sentinels.is_empty() || sentinels.len() > SENTINELS_MAX {
@@ -106,7 +106,7 @@ impl SentinelGroup {
     /// The statically configured group, if any.
     pub(super) fn from_settings(settings: &Settings) -> Option<SentinelGroup> {
         (!settings.sentinels.is_empty()).then(|| SentinelGroup {
-            group: BY_SETTINGS.to_owned(),
+            group: STATIC_GROUP.to_owned(),
             name: settings.shard_name.clone(),
             host: String::new(),
             sentinels: settings.sentinels.clone(),
@@ -170,7 +170,7 @@ impl SentinelHellos {
     ///
     /// # Errors
     /// Returns the error reply.
-    pub(crate) fn hello(&self, text: &str) -> Result<Vec<String>, String> {
+    pub(crate) fn exchange(&self, text: &str) -> Result<Vec<String>, String> {
         let sender_id = sender_id(text).filter(|_| text.len() <= HELLO_BYTES_MAX);
         let Some(sender_id) = sender_id else {
             return Err("ERR not a sentinel's hello".to_owned());
@@ -239,14 +239,14 @@ mod tests {
     fn hello_returns_the_other_sentinels() {
         let meeting = SentinelHellos::default();
         let hello = |id: usize, port| format!("10.0.0.1,{port},{id:040},0,m,h,1,0,10.0.0.1:5,-");
-        assert_eq!(meeting.hello(&hello(1, 26379)).unwrap(), [""; 0]);
-        assert_eq!(meeting.hello(&hello(2, 26380)).unwrap(), [hello(1, 26379)]);
-        assert_eq!(meeting.hello(&hello(2, 26381)).unwrap(), [hello(1, 26379)], "not of itself");
-        assert_eq!(meeting.hello(&hello(1, 26379)).unwrap(), [hello(2, 26381)], "the newest");
-        assert!(meeting.hello("hello").is_err());
-        assert!(meeting.hello(&hello(3, 1).replace(",h,", &"x".repeat(2000))).is_err());
+        assert_eq!(meeting.exchange(&hello(1, 26379)).unwrap(), [""; 0]);
+        assert_eq!(meeting.exchange(&hello(2, 26380)).unwrap(), [hello(1, 26379)]);
+        assert_eq!(meeting.exchange(&hello(2, 26381)).unwrap(), [hello(1, 26379)], "not of itself");
+        assert_eq!(meeting.exchange(&hello(1, 26379)).unwrap(), [hello(2, 26381)], "the newest");
+        assert!(meeting.exchange("hello").is_err());
+        assert!(meeting.exchange(&hello(3, 1).replace(",h,", &"x".repeat(2000))).is_err());
         for id in 10..200 {
-            assert!(meeting.hello(&hello(id, 1)).unwrap().len() < HELLOS_MAX);
+            assert!(meeting.exchange(&hello(id, 1)).unwrap().len() < HELLOS_MAX);
         }
     }
 }

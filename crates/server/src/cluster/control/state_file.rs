@@ -91,7 +91,7 @@ impl StateFile {
             self.member.node, incarnation.0, state.epoch
         );
         match slotward_system::replace(&self.path, text.as_bytes()) {
-            Err(error) if is_full(&error) && self.path.exists() => self.overwrite(text),
+            Err(error) if is_disk_full(&error) && self.path.exists() => self.overwrite(text),
             replaced => replaced,
         }
     }
@@ -107,7 +107,7 @@ impl StateFile {
     }
 }
 
-fn is_full(error: &std::io::Error) -> bool {
+fn is_disk_full(error: &std::io::Error) -> bool {
     matches!(error.kind(), std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded)
 }
 

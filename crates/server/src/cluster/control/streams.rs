@@ -30,7 +30,7 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(3);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// Initial and maximum reconnect backoff. The first retry falls within the fast path's reconnect
 /// wait.
-const RETRY: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
+const RECONNECT_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(500));
 /// Being refused for this long indicates a live duplicate process: one that has exited times out
 /// sooner.
 const DUPLICATE_AFTER: Duration = Duration::from_secs(3);
@@ -43,10 +43,10 @@ const LARGE_BYTES: usize = 16 << 10;
 /// A proposal's timeout grows by one second per this many bytes.
 const BYTES_PER_SECOND: usize = 64 << 10;
 /// Maximum number of unacknowledged heartbeats tracked.
-const SENT_MAX: usize = 64;
+const UNACKED_MAX: usize = 64;
 const RTT_SAMPLES: usize = 8;
 
-const CLOSED: &str = "it closed the connection. If this persists, check masterauth, cluster-secret, tls-cluster and \
+const CLOSED_HINT: &str = "it closed the connection. If this persists, check masterauth, cluster-secret, tls-cluster and \
                       its protected-mode; its log has the cause";
 
 /// An open stream to a sentinel.
@@ -68,7 +68,7 @@ impl Stream {
     pub(super) fn send(&mut self, message: ToSentinel) {
         if let ToSentinel::Heartbeat(beat) = &message {
             self.sent.push_back((beat.seq, Instant::now()));
-            if self.sent.len() > SENT_MAX {
+            if self.sent.len() > UNACKED_MAX {
                 self.sent.pop_front();
             }
         }
@@ -96,7 +96,7 @@ impl Stream {
 pub(super) struct Sentinel {
     channel: Channel,
     /// A separate, lazily opened connection for large requests that would delay heartbeats.
-    large: Channel,
+    bulk_channel: Channel,
     name: Arc<str>,
     keyring: Arc<Keyring>,
 }
@@ -116,20 +116,20 @@ impl Sentinel {
         let open = || endpoint.connect_with_connector_lazy(connector.clone());
         Ok(Sentinel {
             channel: open(),
-            large: open(),
+            bulk_channel: open(),
             name: name.into(),
             keyring: connector.keyring,
         })
     }
 
-    /// Its gRPC address.
+    /// The sentinel's gRPC address.
     pub(super) fn name(&self) -> &Arc<str> {
         &self.name
     }
 
     /// Maintains a stream to the sentinel until `inbox` is closed.
     pub(super) async fn maintain_stream(self, member: Member, inbox: mpsc::UnboundedSender<Input>) {
-        let mut pause = RETRY.0;
+        let mut backoff = RECONNECT_BACKOFF.0;
         let mut logged_errors = BTreeSet::new();
         let mut refused_since = None;
         while !inbox.is_closed() {
@@ -143,12 +143,12 @@ impl Sentinel {
             match ended {
                 Ok(()) => {
                     tracing::info!("the stream to sentinel {} ended", self.name);
-                    pause = RETRY.0;
+                    backoff = RECONNECT_BACKOFF.0;
                     logged_errors.clear();
                 }
                 Err(status) => {
                     let why = match status.code() {
-                        tonic::Code::Unknown | tonic::Code::Cancelled => CLOSED,
+                        tonic::Code::Unknown | tonic::Code::Cancelled => CLOSED_HINT,
                         _ => status.message(),
                     };
                     if logged_errors.insert(why.to_owned()) {
@@ -156,8 +156,8 @@ impl Sentinel {
                     }
                 }
             }
-            tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(RETRY.1);
+            tokio::time::sleep(backoff).await;
+            backoff = (backoff * 2).min(RECONNECT_BACKOFF.1);
         }
     }
 
@@ -171,7 +171,7 @@ impl Sentinel {
         outbox.try_send((&FromNode::Open(member)).into()).expect("the outbox is empty");
         let mut client = ControlClient::new(self.channel.clone());
         let opening =
-            client.attach(ReceiverStream::new(outgoing).map(announcing(Arc::clone(&self.keyring))));
+            client.attach(ReceiverStream::new(outgoing).map(key_announcer(Arc::clone(&self.keyring))));
         let timed_out = |_| tonic::Status::deadline_exceeded("timed out");
         let reply = tokio::time::timeout(OPEN_TIMEOUT, opening).await.map_err(timed_out)??;
         let mut incoming = reply.into_inner();
@@ -238,7 +238,7 @@ impl Sentinel {
             Entry::SetCommon { payload, .. } => payload.len(),
             _ => 0,
         };
-        let channel = if bytes > LARGE_BYTES { &self.large } else { &self.channel };
+        let channel = if bytes > LARGE_BYTES { &self.bulk_channel } else { &self.channel };
         let timeout = timeout + Duration::from_secs((bytes / BYTES_PER_SECOND) as u64);
         let mut client = ControlClient::new(channel.clone());
         let request = ProposeRequest {
@@ -264,7 +264,7 @@ impl Sentinel {
 }
 
 /// Adds the node's keys to a message of the stream whenever they have changed.
-fn announcing(keyring: Arc<Keyring>) -> impl FnMut(NodeMessage) -> NodeMessage {
+fn key_announcer(keyring: Arc<Keyring>) -> impl FnMut(NodeMessage) -> NodeMessage {
     let (mut is_open, mut sent) = (false, None);
     move |mut message| {
         if std::mem::replace(&mut is_open, true)
@@ -318,7 +318,7 @@ pub(super) async fn rebuild(sentinels: &[Sentinel], topology: &Topology) -> Resu
         if sentinel.status(REQUEST_TIMEOUT).await.is_none() {
             continue;
         }
-        let mut client = ControlClient::new(sentinel.large.clone());
+        let mut client = ControlClient::new(sentinel.bulk_channel.clone());
         let request = client.rebuild(RebuildRequest { topology: Some(topology.into()) });
         return match tokio::time::timeout(REBUILD_TIMEOUT, request).await {
             Ok(Ok(_)) => Ok(()),

@@ -18,7 +18,7 @@ use crate::node::{Node, NodeParams};
 fn config(settings: &[(&str, &str)]) -> Config {
     let mut config = Config::new();
     for (name, value) in settings {
-        config.resolve(name, value).unwrap();
+        config.force_set(name, value).unwrap();
     }
     config
 }
@@ -78,10 +78,10 @@ fn a_cluster_of_one_serves_at_once_and_after_a_restart() {
     let slot = Slot::new(5).unwrap();
     let first = node();
     let authority = folder.authority(&first);
-    assert!(!first.served.contains(slot), "it owns nothing yet");
+    assert!(!first.served_slots.contains(slot), "it owns nothing yet");
     let add = || ClusterChange::AddSlots(Slot::all().collect());
     assert_eq!(change(&first, &authority, add()), Ok("OK".to_owned()));
-    assert!(first.served.contains(slot));
+    assert!(first.served_slots.contains(slot));
     assert_eq!(first.slot_map.load().route(slot, false, true), Route::Serve);
     let busy = change(&first, &authority, add());
     assert_eq!(busy, Err("ERR Slot 0 is already busy".to_owned()));
@@ -91,13 +91,13 @@ fn a_cluster_of_one_serves_at_once_and_after_a_restart() {
 
     let second = node();
     let authority = folder.authority(&second);
-    assert!(second.served.contains(slot), "what was decided is on its disk");
+    assert!(second.served_slots.contains(slot), "what was decided is on its disk");
     let map = second.slot_map.load_full();
     let shard = map.topology().shard_of(me().node).unwrap();
     assert_eq!((shard.master, shard.epoch), (map.topology().nodes[&me().node].member(), Epoch(2)));
     let reset = ClusterChange::Reset { hard: false };
     assert_eq!(change(&second, &authority, reset), Ok("OK".to_owned()));
-    assert!(!second.served.contains(slot));
+    assert!(!second.served_slots.contains(slot));
 }
 
 #[test]

@@ -77,7 +77,7 @@ impl ShardQuery for HasVersion {
     ) -> Result<ShardReply<()>, CmdError> {
         let deadline = Instant::now() + PROPAGATION_TIMEOUT;
         while applied_version(call.node, self.kind) < self.version {
-            if call.held.is_some() || Instant::now() > deadline {
+            if call.locked.is_some() || Instant::now() > deadline {
                 return Err(CmdError::text("TRYAGAIN This node does not have that version yet"));
             }
             tokio::time::sleep(POLL_INTERVAL).await;

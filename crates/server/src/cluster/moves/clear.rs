@@ -29,7 +29,7 @@ pub(super) async fn run(worker: Rc<Worker>) {
     let moves = &worker.node.moves;
     let mut removals = 0;
     loop {
-        moves.leave.notified().await;
+        moves.clear_wakeup.notified().await;
         let stranded = moves.unserved.lock().stranded.clone();
         if !stranded.is_empty() {
             match rollback::save_slots(&worker.node, &stranded).await {
@@ -42,7 +42,7 @@ pub(super) async fn run(worker: Rc<Worker>) {
                 Err(error) => {
                     tracing::error!("cannot remove keys of slots owned by other shards: {error:#}");
                     tokio::time::sleep(ROLLBACK_RETRY).await;
-                    moves.leave.notify_one();
+                    moves.clear_wakeup.notify_one();
                 }
             }
         }
@@ -96,8 +96,8 @@ async fn remove_batch(
     if !may_append(node).await {
         return false;
     }
-    let (_inside, guard) = worker.lock(slot).await;
-    if node.served.contains(slot) || node.open_slots.is_open(slot) || !may_remove() {
+    let (_barrier_guard, guard) = worker.lock(slot).await;
+    if node.served_slots.contains(slot) || node.open_slots.is_open(slot) || !may_remove() {
         return false;
     }
     let (mut locked, live) = (Locked::from(guard), node.live.load());
@@ -127,11 +127,11 @@ async fn remove_batch(
 /// Whether this node may still append to its log; waits while it has no lease.
 pub(super) async fn may_append(node: &Node) -> bool {
     loop {
-        let word = node.role.load();
-        if !word.is_master() || node.moves.stepping_down.load(Ordering::SeqCst) {
+        let role = node.role.load();
+        if !role.is_master() || node.moves.stepping_down.load(Ordering::SeqCst) {
             return false;
         }
-        if node.role.holds_lease(word) {
+        if node.role.holds_lease(role) {
             return true;
         }
         tokio::time::sleep(LEASE_POLL_INTERVAL).await;

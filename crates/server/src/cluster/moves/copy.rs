@@ -22,11 +22,11 @@ use crate::platform::threads::{Yielder, lower_priority};
 /// Target size of one snapshot part.
 const PART_BYTES: usize = 256 << 10;
 /// Maximum number of queued parts before backpressure blocks the scan.
-const PARTS_AHEAD: usize = 8;
+const QUEUED_PARTS_MAX: usize = 8;
 /// Entries scanned between barrier checks.
 const WALK_ENTRIES: usize = 128;
 /// The prefix of an encoded transaction.
-const TRANSACTION: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
+const MULTI_PREFIX: &[u8] = b"*1\r\n$5\r\nMULTI\r\n";
 /// Maximum elements and bytes of a large value per command.
 const ELEMENTS_MAX: usize = 512;
 const ELEMENT_BYTES_MAX: usize = 64 << 10;
@@ -54,18 +54,18 @@ pub(super) async fn begin(
     let participant = node.barrier.participant();
     let begin = || (node.keyspace.begin_snapshot(sink.clone()), node.replication.read_frames());
     let (id, changes) = node.barrier.run(begin).await;
-    let (parts, receiver) = mpsc::channel(PARTS_AHEAD);
-    let walking = node.clone();
+    let (parts, receiver) = mpsc::channel(QUEUED_PARTS_MAX);
+    let scan_node = node.clone();
     let walk = move || {
         lower_priority();
-        let (keyspace, mut cursor) = (walking.keyspace, WalkCursor::within(slots));
+        let (keyspace, mut cursor) = (scan_node.keyspace, WalkCursor::within(slots));
         let (mut walked, mut yielder) = (WalkStep::More, Yielder::new());
         // The receiver may have been dropped.
         let mut send_part = |part: Vec<u8>| parts.blocking_send(part).is_ok();
         let mut is_open = true;
         while is_open && walked != WalkStep::Done {
             walked = {
-                let _inside = participant.enter();
+                let _barrier_guard = participant.enter();
                 keyspace.walk_snapshot(id, &mut cursor, WALK_ENTRIES)
             };
             is_open = sink
@@ -117,7 +117,7 @@ impl Sink {
     /// receiver is gone.
     fn send_part(&self, bytes_min: usize, send_part: &mut impl FnMut(Vec<u8>) -> bool) -> bool {
         for entry in std::mem::take(&mut *self.large.lock()) {
-            if !self.out.lock().large(&entry, send_part) {
+            if !self.out.lock().append_large(&entry, send_part) {
                 return false;
             }
         }
@@ -145,10 +145,10 @@ impl Commands {
 
     /// Appends an encoded command or transaction for `db`. A transaction may select another
     /// database.
-    pub(super) fn verbatim(&mut self, db: DbIndex, commands: &[u8]) {
+    pub(super) fn append_encoded(&mut self, db: DbIndex, commands: &[u8]) {
         self.select(db);
         self.bytes.extend_from_slice(commands);
-        if commands.starts_with(TRANSACTION) {
+        if commands.starts_with(MULTI_PREFIX) {
             self.db = None;
         }
     }
@@ -189,7 +189,7 @@ impl Commands {
     }
 
     /// Splits a large value into multiple commands. Returns false if the receiver is gone.
-    fn large(&mut self, entry: &LargeEntry, send_part: &mut impl FnMut(Vec<u8>) -> bool) -> bool {
+    fn append_large(&mut self, entry: &LargeEntry, send_part: &mut impl FnMut(Vec<u8>) -> bool) -> bool {
         let (db, key) = (entry.db, entry.key.as_slice());
         let mut writer = LargeValueWriter { commands: self, send_part, db, key, is_open: true };
         match &entry.value {

@@ -23,9 +23,9 @@ fn needs_snapshot(node: &Node) -> bool {
 }
 
 /// `MoveOffsets::saved` and `MoveOffsets::synced` for a log that ends at `end`.
-pub(super) fn on_disk(node: &Node, end: ReplOffset) -> (ReplOffset, ReplOffset) {
+pub(super) fn durable_offsets(node: &Node, end: ReplOffset) -> (ReplOffset, ReplOffset) {
     let synced = node.aof.durable().unwrap_or(end);
-    let saved = needs_snapshot(node).then(|| ReplOffset(node.moves.saved.load(Ordering::Acquire)));
+    let saved = needs_snapshot(node).then(|| ReplOffset(node.moves.saved_offset.load(Ordering::Acquire)));
     (saved.unwrap_or(synced), synced)
 }
 
@@ -34,11 +34,11 @@ pub(super) async fn flush(node: &Arc<Node>, whole: bool) -> bool {
     if !node.aof.is_off() {
         return node.aof.phase() == aof::Phase::Starting || aof::flush(node).await;
     }
-    let (role, wanted) = (node.role.load(), node.replication.offset());
+    let (role, target) = (node.role.load(), node.replication.offset());
     // Concurrent moves share a snapshot.
     while whole
         && node.role.load() == role
-        && on_disk(node, wanted).0 < wanted
+        && durable_offsets(node, target).0 < target
         && needs_snapshot(node)
     {
         if node.saves.state().running.is_some() {
@@ -47,11 +47,11 @@ pub(super) async fn flush(node: &Arc<Node>, whole: bool) -> bool {
         }
         let at = node.replication.offset();
         let is_saved = match saves::begin_for_client(node).await {
-            Ok(ended) => matches!(ended.await, Ok(Ok(()))),
+            Ok(result_rx) => matches!(result_rx.await, Ok(Ok(()))),
             Err(_) => false,
         };
         if is_saved && node.role.load() == role {
-            node.moves.saved.fetch_max(at.0, Ordering::AcqRel);
+            node.moves.saved_offset.fetch_max(at.0, Ordering::AcqRel);
         } else if node.saves.has_failed() {
             return false;
         } else {
@@ -65,7 +65,7 @@ pub(super) async fn flush(node: &Arc<Node>, whole: bool) -> bool {
 /// imported key by key: the next master would mistake them for imported keys. Returns false if that
 /// cannot be confirmed.
 pub(crate) async fn confirm_removals(node: &Arc<Node>, slot: Slot) -> bool {
-    let (slots, end) = (node.moves.removed.lock().clone(), node.replication.offset());
+    let (slots, end) = (node.moves.unconfirmed_removals.lock().clone(), node.replication.offset());
     if !slots.contains(slot) {
         return true;
     }
@@ -79,6 +79,6 @@ pub(crate) async fn confirm_removals(node: &Arc<Node>, slot: Slot) -> bool {
         }
         tokio::time::sleep(SAVE_RETRY).await;
     }
-    node.moves.removed.lock().remove(&slots);
+    node.moves.unconfirmed_removals.lock().remove(&slots);
     true
 }

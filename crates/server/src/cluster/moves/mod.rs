@@ -35,7 +35,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::cluster::control;
-use crate::execution::apply::{Applier, ApplyError, GROUP, SingleKeyCommand, slot_of_unit};
+use crate::execution::apply::{Applier, ApplyError, PREFETCH_GROUP, SingleKeyCommand, slot_of_unit};
 use crate::execution::locking::{self, MultiSlotGuard};
 use crate::execution::worker::Worker;
 use crate::node::Node;
@@ -90,15 +90,15 @@ pub(crate) struct Moves {
     inbox: OnceLock<mpsc::UnboundedSender<Event>>,
     unserved: Mutex<UnservedSlots>,
     /// Wakes the task that clears slots.
-    leave: Notify,
+    clear_wakeup: Notify,
     /// Aborts long-running work because the node is stepping down.
     stepping_down: AtomicBool,
     /// The number of database flushes.
     flushes: AtomicU64,
     /// The log offset covered by the last snapshot that a move requested in this epoch.
-    saved: AtomicU64,
+    saved_offset: AtomicU64,
     /// Slots whose old keys a replica or the disk may still have.
-    removed: Mutex<SlotRanges>,
+    unconfirmed_removals: Mutex<SlotRanges>,
     /// Fencing tokens of `MIGRATE`.
     pub(crate) fencing: Fencing,
     /// Slots that may be incomplete on a replica.
@@ -139,7 +139,7 @@ impl Moves {
 
     /// Records that keys were deleted from a slot that is not served here.
     pub(crate) fn note_removal(&self, slot: Slot) {
-        self.removed.lock().insert(slot);
+        self.unconfirmed_removals.lock().insert(slot);
     }
 
     /// Called before a database flush, which also deletes staged data.
@@ -148,16 +148,16 @@ impl Moves {
     }
 
     /// The slots that this shard must not serve, regardless of ownership.
-    pub(crate) fn closed(&self, topology: &Topology, shard: Option<ShardId>) -> SlotRanges {
+    pub(crate) fn unservable_slots(&self, topology: &Topology, shard: Option<ShardId>) -> SlotRanges {
         let unserved = self.unserved.lock();
-        let mut closed = unserved.leaving.clone();
-        closed.extend(&unserved.stranded);
+        let mut unservable = unserved.leaving.clone();
+        unservable.extend(&unserved.stranded);
         for (id, slots) in &unserved.staged {
-            if shard.is_none_or(|shard| topology.moves.arrived_at(*id, shard).is_none()) {
-                closed.extend(slots);
+            if shard.is_none_or(|shard| topology.moves.received_slots(*id, shard).is_none()) {
+                unservable.extend(slots);
             }
         }
-        closed
+        unservable
     }
 
     /// Whether the slot's data must be hidden from clients.
@@ -205,7 +205,7 @@ struct MoveDriver {
     /// The last observed flush count.
     flushes: u64,
     /// Copies made incomplete by a flush. They must restart and are never committed.
-    torn: BTreeSet<MoveId>,
+    invalidated: BTreeSet<MoveId>,
     /// The payload of the piece being processed.
     commands: Vec<u8>,
     was_busy: bool,
@@ -233,7 +233,7 @@ async fn run(worker: Rc<Worker>, me: Member, mut events: mpsc::UnboundedReceiver
         acks: BTreeMap::new(),
         staged: BTreeMap::new(),
         flushes: 0,
-        torn: BTreeSet::new(),
+        invalidated: BTreeSet::new(),
         commands: Vec::new(),
         was_busy: false,
     };
@@ -296,7 +296,7 @@ impl MoveDriver {
     fn check_flushes(&mut self) {
         let flushes = self.node.moves.flushes.load(Ordering::SeqCst);
         if flushes != std::mem::replace(&mut self.flushes, flushes) {
-            self.torn = self.staged.keys().map(|key| key.id).collect();
+            self.invalidated = self.staged.keys().map(|key| key.id).collect();
             // This closes the sources' connections.
             self.acks.clear();
         }
@@ -315,8 +315,8 @@ impl MoveDriver {
                 _ => {}
             }
             let end = self.node.replication.offset();
-            let (saved, synced) = flush::on_disk(&self.node, end);
-            let data = MoveOffsets { end, held: self.node.in_sync.status(end).0, saved, synced };
+            let (saved, synced) = flush::durable_offsets(&self.node, end);
+            let data = MoveOffsets { end, replicated: self.node.in_sync.status(end).0, saved, synced };
             let mut effects = Vec::new();
             self.machine.step(clock::boot_now(), data, event, &mut effects);
             for effect in effects {
@@ -329,9 +329,9 @@ impl MoveDriver {
     /// slots since.
     fn reset_epoch_state(&mut self) {
         self.staged.clear();
-        self.torn.clear();
-        *self.node.moves.removed.lock() = SlotRanges::full();
-        self.node.moves.saved.store(0, Ordering::Release);
+        self.invalidated.clear();
+        *self.node.moves.unconfirmed_removals.lock() = SlotRanges::full();
+        self.node.moves.saved_offset.store(0, Ordering::Release);
         *self.node.moves.unserved.lock() = UnservedSlots::default();
         control::republish(&self.node);
     }
@@ -354,9 +354,9 @@ impl MoveDriver {
     /// Executes an effect, and returns any resulting event for the state machine.
     async fn perform(&mut self, effect: MoveEffect) -> Option<MoveEvent> {
         match effect {
-            MoveEffect::Propose(Entry::CommitMove { id, .. }) if self.torn.contains(&id) => {}
+            MoveEffect::Propose(Entry::CommitMove { id, .. }) if self.invalidated.contains(&id) => {}
             MoveEffect::Propose(entry) => control::propose(&self.node, entry),
-            MoveEffect::Append(record) => return self.record(record).await,
+            MoveEffect::Append(record) => return self.apply_record(record).await,
             MoveEffect::OpenStream { key, attempt, to, slots } => {
                 let job = Job { key, attempt, from: self.me, to, slots };
                 self.outgoing.insert(key.id, OutgoingCopy::start(&self.worker, job));
@@ -371,7 +371,7 @@ impl MoveDriver {
             }
             // `pause` already gave the sender the final offset.
             MoveEffect::SendFinal { .. } => {}
-            MoveEffect::Flush { id, whole } => {
+            MoveEffect::Flush { id, needs_snapshot: whole } => {
                 let node = Arc::clone(&self.node);
                 tokio::task::spawn_local(async move {
                     let is_on_disk = flush::flush(&node, whole).await;
@@ -391,7 +391,7 @@ impl MoveDriver {
             MoveEffect::RefuseStream { id, attempt } => {
                 self.acks.remove(&(id, attempt));
             }
-            MoveEffect::ReportStaged { id, attempt, to: _, upto, held } => {
+            MoveEffect::ReportStaged { id, attempt, to: _, upto, replicated: held } => {
                 if let Some(acks) = self.acks.get(&(id, attempt)) {
                     // The source may have disconnected.
                     let _gone = acks.send(StageAck { upto, held });
@@ -403,7 +403,7 @@ impl MoveDriver {
 
     /// Locks the slots. On timeout, no locks are held and no final offset was sent.
     async fn pause(&mut self, id: MoveId, slots: &SlotRanges) -> Option<MoveEvent> {
-        let taking = locking::lock_outside(&self.node, slots.slots());
+        let taking = locking::lock_outside_barrier(&self.node, slots.slots());
         let Ok((multi_slot, locked)) = timeout(LOCK_TIMEOUT, taking).await else {
             let attempt = self.outgoing.get(&id)?.attempt;
             tracing::warn!("slot move {id}: a command holds one of the slots for too long");
@@ -418,9 +418,9 @@ impl MoveDriver {
         Some(MoveEvent::Paused { id, end })
     }
 
-    async fn record(&mut self, record: MoveRecord) -> Option<MoveEvent> {
+    async fn apply_record(&mut self, record: MoveRecord) -> Option<MoveEvent> {
         match record {
-            MoveRecord::Begin { key, slots, attempt: _ } => return self.begin(key, slots).await,
+            MoveRecord::Begin { key, slots, attempt: _ } => return self.begin_staging(key, slots).await,
             MoveRecord::Discard { slots } => self.discard(&slots),
             MoveRecord::Piece { key, piece } => {
                 let commands = std::mem::take(&mut self.commands);
@@ -428,7 +428,7 @@ impl MoveDriver {
                     return Some(MoveEvent::StageFailed(key.id));
                 }
                 if let Err(error) = self.execute(&commands).await {
-                    self.torn.insert(key.id);
+                    self.invalidated.insert(key.id);
                     tracing::error!("slot move {}: its copy cannot be stored: {error:#}", key.id);
                     return Some(MoveEvent::StageFailed(key.id));
                 }
@@ -436,7 +436,7 @@ impl MoveDriver {
                     tokio::time::sleep(YIELD_PAUSE).await;
                 }
             }
-            MoveRecord::Install { key, slots: _ } => self.settled(key),
+            MoveRecord::Install { key, slots: _ } => self.unstage(key),
             MoveRecord::Drop { key } => {
                 match self.staged.get(&key).cloned() {
                     Some(slots) if self.have_live_owner(&slots) => {
@@ -445,11 +445,11 @@ impl MoveDriver {
                     Some(slots) => self.discard(&slots),
                     None => {}
                 }
-                self.settled(key);
+                self.unstage(key);
             }
             MoveRecord::Leave { slots } => {
                 self.node.moves.unserved.lock().leaving.extend(&slots);
-                self.node.moves.leave.notify_one();
+                self.node.moves.clear_wakeup.notify_one();
             }
         }
         None
@@ -459,7 +459,7 @@ impl MoveDriver {
     fn discard(&self, slots: &SlotRanges) {
         let stranded = clear::with_keys(&self.node, slots);
         self.node.moves.unserved.lock().stranded.extend(&stranded);
-        self.node.moves.leave.notify_one();
+        self.node.moves.clear_wakeup.notify_one();
     }
 
     /// Whether an online master owns these slots. If not, a staged copy may be the only one.
@@ -472,7 +472,7 @@ impl MoveDriver {
 
     /// Clears the slots for a new copy. Keys that are not left over from a move go to a rollback
     /// file first.
-    async fn begin(&mut self, key: StageKey, slots: SlotRanges) -> Option<MoveEvent> {
+    async fn begin_staging(&mut self, key: StageKey, slots: SlotRanges) -> Option<MoveEvent> {
         let mut stranded = clear::with_keys(&self.node, &slots);
         stranded.remove(&stranded.intersection(&self.node.moves.unserved.lock().leaving));
         if !stranded.is_empty()
@@ -480,7 +480,7 @@ impl MoveDriver {
             && let Err(error) = rollback::save_slots(&self.node, &stranded).await
         {
             tracing::error!("slot move {}: the slots hold other keys here: {error:#}", key.id);
-            self.torn.insert(key.id);
+            self.invalidated.insert(key.id);
             return Some(MoveEvent::StageFailed(key.id));
         }
         {
@@ -489,13 +489,13 @@ impl MoveDriver {
             unserved.stranded.remove(&slots);
             unserved.staged.insert(key.id, slots.clone());
         }
-        self.torn.remove(&key.id);
+        self.invalidated.remove(&key.id);
         clear::clear(&self.worker, &slots).await;
         self.staged.insert(key, slots);
         None
     }
 
-    fn settled(&mut self, key: StageKey) {
+    fn unstage(&mut self, key: StageKey) {
         self.staged.remove(&key);
         self.node.moves.unserved.lock().staged.remove(&key.id);
         control::republish(&self.node);
@@ -510,20 +510,20 @@ impl MoveDriver {
         parser.feed(commands);
         let mut applier = Applier::new(&self.worker);
         loop {
-            let units = parser.next_units(GROUP)?;
+            let units = parser.next_units(PREFETCH_GROUP)?;
             let mut at = 0;
             while at < units.len() {
                 anyhow::ensure!(clear::may_append(node).await, "this node is no longer master");
-                at += match in_one_slot(node, &units, at)[..] {
+                at += match same_slot_batch(node, &units, at)[..] {
                     [] => {
                         execute_unit(&mut applier, &units.get(at)).await?;
                         1
                     }
                     ref batch => {
-                        let ((slot, db), which) = (batch[0].slot_and_db(), at..at + batch.len());
+                        let ((slot, db), range) = (batch[0].slot_and_db(), at..at + batch.len());
                         let append = || {
                             node.replication.append_timestamp(clock::unix_now());
-                            node.replication.append_encoded(Some(slot), db, units.bytes(which));
+                            node.replication.append_encoded(Some(slot), db, units.bytes(range));
                         };
                         applier.apply_in_slot(batch, append).await;
                         batch.len()
@@ -542,11 +542,11 @@ impl MoveDriver {
 
 /// The consecutive commands starting at `from` that target the same slot, as nearly all of a copy's
 /// do.
-fn in_one_slot<'u>(
+fn same_slot_batch<'u>(
     node: &Node,
     units: &Units<'u>,
     from: usize,
-) -> SmallVec<[SingleKeyCommand<'u>; GROUP]> {
+) -> SmallVec<[SingleKeyCommand<'u>; PREFETCH_GROUP]> {
     let simple = |unit: Unit<'u>| match unit.len() {
         1 => unit
             .commands()
@@ -554,9 +554,9 @@ fn in_one_slot<'u>(
             .and_then(|(db, argv)| SingleKeyCommand::of(node, DbIndex(db), argv)),
         _ => None,
     };
-    let mut place = None;
+    let mut slot_and_db = None;
     let simple = units.iter().skip(from).map_while(simple);
-    simple.take_while(|one| *place.get_or_insert(one.slot_and_db()) == one.slot_and_db()).collect()
+    simple.take_while(|one| *slot_and_db.get_or_insert(one.slot_and_db()) == one.slot_and_db()).collect()
 }
 
 /// Executes one command, or one transaction.

@@ -21,10 +21,10 @@ pub(crate) struct Report {
     pub(crate) target: NodeId,
     /// Whether this shard is the source.
     pub(crate) is_outgoing: bool,
-    /// When this node learned of it.
-    pub(crate) began: UnixMillis,
-    /// When it learned of its end.
-    pub(crate) ended: Option<UnixMillis>,
+    /// When this node learned of the move.
+    pub(crate) started_at: UnixMillis,
+    /// When this node learned that the move ended.
+    pub(crate) ended_at: Option<UnixMillis>,
     /// Whether the move was committed.
     pub(crate) is_committed: bool,
     /// The progress of the latest copy. Tracked only on the source's master.
@@ -79,11 +79,11 @@ impl Reports {
         let mut reports = self.0.lock();
         let running = &topology.moves.running;
         let ended =
-            |report: &&mut Report| report.ended.is_none() && !running.contains_key(&report.id);
+            |report: &&mut Report| report.ended_at.is_none() && !running.contains_key(&report.id);
         for report in reports.iter_mut().filter(ended) {
-            report.ended = Some(now);
+            report.ended_at = Some(now);
             let target = before.moves.running.get(&report.id).map(|begun| begun.target);
-            let arrived = |target| topology.moves.arrived_at(report.id, target).is_some();
+            let arrived = |target| topology.moves.received_slots(report.id, target).is_some();
             report.is_committed = target.is_some_and(arrived);
         }
         let Some(mine) = topology.shard_of(me).map(|shard| shard.id) else { return };
@@ -95,15 +95,15 @@ impl Reports {
                 && (begun.source == mine || begun.target == mine)
             {
                 let (slots, is_outgoing) = (begun.slots.clone(), begun.source == mine);
-                let (began, ended, is_committed, progress) = (now, None, false, Arc::default());
+                let (started_at, ended, is_committed, progress) = (now, None, false, Arc::default());
                 let report = Report {
                     id,
                     slots,
                     source,
                     target,
                     is_outgoing,
-                    began,
-                    ended,
+                    started_at,
+                    ended_at: ended,
                     is_committed,
                     progress,
                 };

@@ -53,17 +53,17 @@ pub(super) struct OutgoingCopy {
 impl OutgoingCopy {
     /// Starts sending. Failures are reported to the state machine.
     pub(super) fn start(worker: &Rc<Worker>, job: Job) -> OutgoingCopy {
-        let (end, ends) = watch::channel(None);
+        let (end, end_rx) = watch::channel(None);
         let (alive, stopped) = oneshot::channel();
         let worker = worker.clone();
         let (id, attempt) = (job.key.id, job.attempt);
         tokio::task::spawn_local(async move {
-            let ended = tokio::select! {
+            let result = tokio::select! {
                 biased;
                 _ = stopped => return,
-                ended = send_slots(&worker, &job, ends) => ended,
+                result = send_slots(&worker, &job, end_rx) => result,
             };
-            let Err(error) = ended;
+            let Err(error) = result;
             tracing::warn!("slot move {id}, attempt {attempt}: {error:#}");
             worker.node.moves.notify(MoveEvent::StreamDown { id, attempt });
         });
@@ -84,7 +84,7 @@ async fn count_keys(worker: &Worker, slots: &[Slot]) -> u64 {
     let mut keys = 0;
     for db in (0..keyspace.databases()).map(DbIndex).filter(|db| keyspace.dbsize(*db) > 0) {
         for &slot in slots {
-            let (_inside, guard) = worker.lock(slot).await;
+            let (_barrier_guard, guard) = worker.lock(slot).await;
             let (mut locked, policy) = (Locked::from(guard), worker.node.expiry_policy());
             keys += Db::new(keyspace, &mut locked, db, now, policy, &live.data.limits)
                 .slot_len(slot) as u64;
@@ -96,7 +96,7 @@ async fn count_keys(worker: &Worker, slots: &[Slot]) -> u64 {
 async fn send_slots(
     worker: &Worker,
     job: &Job,
-    mut ends: watch::Receiver<Option<ReplOffset>>,
+    mut end_rx: watch::Receiver<Option<ReplOffset>>,
 ) -> anyhow::Result<Infallible> {
     let node = &worker.node;
     let mut link = TargetConnection::open(node, job).await?;
@@ -106,7 +106,7 @@ async fn send_slots(
     let at = copy.changes.position();
     let (id, attempt) = (job.key.id, job.attempt);
     let report_progress = || node.moves.notify(MoveEvent::CopyProgress { id, attempt });
-    let mut throttle = Throttle { sent: 0.0, since: Instant::now() };
+    let mut throttle = Throttle { excess_bytes: 0.0, since: Instant::now() };
     for number in 0u32.. {
         let part = copy.parts.recv().await.context("the copy ended early")?;
         let is_last = part.is_empty();
@@ -115,7 +115,7 @@ async fn send_slots(
         if is_last {
             break;
         }
-        throttle.sent += part.len() as f64;
+        throttle.excess_bytes += part.len() as f64;
         while let Some(wait) = throttle.wait(node) {
             report_progress();
             tokio::time::sleep(wait).await;
@@ -125,13 +125,13 @@ async fn send_slots(
     let mut filter =
         SlotFilter { node, slots, commands: Commands::default(), cross_slot_command: None };
     let mut sent_to = at;
-    let mut is_over = false;
+    let mut final_sent = false;
     loop {
         link.read_replies(node, job)?;
         // Do not await between here and updating `sent_to`: see `OutgoingCopy::end_at`.
-        let limit = *ends.borrow_and_update();
+        let limit = *end_rx.borrow_and_update();
         let upto =
-            copy.changes.read(CHUNK_BYTES, limit, |frame, bytes| filter.take(frame, bytes))?;
+            copy.changes.read(CHUNK_BYTES, limit, |frame, bytes| filter.on_frame(frame, bytes))?;
         if let Some(command) = filter.cross_slot_command.take() {
             bail!("{command} also affects other slots: restarting the copy");
         }
@@ -142,14 +142,14 @@ async fn send_slots(
             link.send(&[b"ENTRIES", from.as_bytes(), to.as_bytes(), &commands]).await?;
             continue;
         }
-        if limit == Some(sent_to) && !is_over {
-            is_over = true;
+        if limit == Some(sent_to) && !final_sent {
+            final_sent = true;
             link.send(&[b"FINAL", sent_to.to_string().as_bytes()]).await?;
         }
         let more = std::future::poll_fn(|context| copy.changes.poll_ready(context));
         tokio::select! {
             ready = link.stream.readable() => ready?,
-            changed = ends.changed() => changed?,
+            changed = end_rx.changed() => changed?,
             () = more, if limit.is_none() => {}
         }
     }
@@ -158,7 +158,7 @@ async fn send_slots(
 /// Limits a copy to the configured rate.
 struct Throttle {
     /// Bytes sent in excess of the rate's allowance.
-    sent: f64,
+    excess_bytes: f64,
     since: Instant,
 }
 
@@ -170,8 +170,8 @@ impl Throttle {
         let now = Instant::now();
         let allowed =
             rate * now.duration_since(std::mem::replace(&mut self.since, now)).as_secs_f64();
-        self.sent = if rate == 0.0 { 0.0 } else { (self.sent - allowed).max(0.0) };
-        (self.sent > 0.0).then(|| THROTTLE_SLEEP_MAX.min(Duration::from_secs_f64(self.sent / rate)))
+        self.excess_bytes = if rate == 0.0 { 0.0 } else { (self.excess_bytes - allowed).max(0.0) };
+        (self.excess_bytes > 0.0).then(|| THROTTLE_SLEEP_MAX.min(Duration::from_secs_f64(self.excess_bytes / rate)))
     }
 }
 
@@ -189,7 +189,7 @@ impl SlotFilter<'_> {
         self.slots.binary_search(&slot).is_ok()
     }
 
-    fn take(&mut self, frame: &Frame, bytes: &[u8]) {
+    fn on_frame(&mut self, frame: &Frame, bytes: &[u8]) {
         match frame.target {
             Target::Slot(slot) if self.has(slot) => self.keep(frame, bytes),
             Target::Slot(_) => {}
@@ -198,7 +198,7 @@ impl SlotFilter<'_> {
     }
 
     fn keep(&mut self, frame: &Frame, bytes: &[u8]) {
-        self.commands.verbatim(DbIndex(frame.db), bytes);
+        self.commands.append_encoded(DbIndex(frame.db), bytes);
     }
 
     /// Inspects a frame that is not limited to one slot, command by command.
@@ -241,11 +241,11 @@ struct TargetConnection {
 
 impl TargetConnection {
     async fn open(node: &Node, job: &Job) -> anyhow::Result<TargetConnection> {
-        let secured = node.live.load().settings.tls_cluster;
+        let use_tls = node.live.load().settings.tls_cluster;
         let map = node.slot_map.load_full();
         let to = map.topology().nodes.get(&job.to.node).context("the target is not known")?;
-        let (host, port) = (&to.host, to.port_for(secured));
-        let stream = timeout(IO_TIMEOUT, node.connect_member(secured, host, port)).await??;
+        let (host, port) = (&to.host, to.port_for(use_tls));
+        let stream = timeout(IO_TIMEOUT, node.connect_member(use_tls, host, port)).await??;
         let mut target = node.log_in(stream).await?;
         let words = [
             "SLOTWARD".to_owned(),
@@ -286,7 +286,7 @@ impl TargetConnection {
             let (upto, held) = line.split_once(' ').context("invalid reply from the target")?;
             let (upto, held) = (ReplOffset(upto.parse()?), held == "1");
             let (id, attempt) = (job.key.id, job.attempt);
-            node.moves.notify(MoveEvent::Staged { id, attempt, upto, held });
+            node.moves.notify(MoveEvent::Staged { id, attempt, upto, replicated: held });
         }
         ensure!(self.replies.len() <= REPLY_BYTES_MAX, "the target's reply is too long");
         Ok(())

@@ -133,10 +133,10 @@ mod tests {
             match want {
                 None => assert!(next_piece(&mut bytes).is_err(), "{words:?}"),
                 Some((piece, commands)) => {
-                    let found = next_piece(&mut bytes).expect("it is a piece");
+                    let found = next_piece(&mut bytes).expect("a valid piece");
                     assert_eq!(found, Some((piece, commands.as_bytes().to_vec(), end)));
                     let half = &mut bytes[..end - 1];
-                    assert_eq!(next_piece(half).expect("it is the beginning of one"), None);
+                    assert_eq!(next_piece(half).expect("a valid prefix"), None);
                 }
             }
         }

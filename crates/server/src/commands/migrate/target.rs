@@ -25,11 +25,11 @@ pub(super) struct Target {
     pub(super) db: i64,
     pub(super) timeout: Duration,
     /// Whether to block the worker thread, as required in a transaction or script.
-    pub(super) blocks: bool,
+    pub(super) blocking: bool,
 }
 
 /// Wraps an error reply from the target.
-pub(super) fn refused(text: &str) -> CmdError {
+pub(super) fn target_error(text: &str) -> CmdError {
     CmdError::Other(format!("ERR Target instance replied with error: {text}").into())
 }
 
@@ -47,10 +47,10 @@ impl Target {
         // Ignore the reply to the fencing token: older nodes do not support it.
         let first_key = preamble + usize::from(token.is_some());
         let exchange = || self.exchange(node, &request, first_key + keys.len());
-        let mut replies = if self.blocks { block_on(exchange) } else { exchange().await }?;
+        let mut replies = if self.blocking { block_on(exchange) } else { exchange().await }?;
         for reply in &replies[..preamble] {
             if let Value::Error(text) = reply {
-                return Err(refused(text));
+                return Err(target_error(text));
             }
         }
         Ok(replies.split_off(first_key))
@@ -63,7 +63,7 @@ impl Target {
         replies: usize,
     ) -> Result<Vec<Value>, CmdError> {
         // Cached sockets belong to the runtimes of the workers.
-        let cache = Some(&node.cached_sockets).filter(|_| !self.blocks);
+        let cache = Some(&node.cached_sockets).filter(|_| !self.blocking);
         let mut cached =
             cache.and_then(|cache| cache.take(Purpose::Migrate, &self.host, self.port));
         loop {
@@ -75,7 +75,7 @@ impl Target {
             match timeout(self.timeout, client.pipeline(request, replies)).await {
                 Ok(Ok(replies)) => {
                     if let Some(cache) = cache {
-                        cache.keep(Purpose::Migrate, &self.host, self.port, client.into_parts().0);
+                        cache.put(Purpose::Migrate, &self.host, self.port, client.into_parts().0);
                     }
                     return Ok(replies);
                 }
@@ -139,7 +139,7 @@ impl Target {
             // A key that was deleted is restored with an expiry time in the past, which deletes the copy.
             let ttl = dumped.ttl.unwrap_or(1).to_string();
             let mut words = vec![name, &dumped.key.name, ttl.as_bytes(), &dumped.payload];
-            words.extend((options.replaces || dumped.key.was_sent).then_some(&b"REPLACE"[..]));
+            words.extend((options.replace || dumped.key.was_sent).then_some(&b"REPLACE"[..]));
             words.extend(dumped.ttl.is_none().then_some(&b"ABSTTL"[..]));
             encode_command(&mut out, words);
         }

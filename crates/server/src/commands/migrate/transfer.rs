@@ -14,8 +14,8 @@ use slotward_resp::{OwnedArgs, Value};
 use slotward_types::slot_of;
 
 use super::Options;
-use super::target::{Target, refused};
-use crate::cluster::open_slots::InFlight;
+use super::target::{Target, target_error};
+use crate::cluster::open_slots::InFlightKey;
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::platform::clock;
 
@@ -25,16 +25,16 @@ const UNLOCKED_ATTEMPTS: usize = 3;
 const LOCKED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A key that has yet to move.
-pub(super) struct Pending {
+pub(super) struct PendingKey {
     pub(super) name: Vec<u8>,
     /// Whether the target has an older copy.
     pub(super) was_sent: bool,
-    in_flight: Option<InFlight>,
+    in_flight: Option<InFlightKey>,
 }
 
 /// A serialized snapshot of a key.
 pub(super) struct SerializedKey {
-    pub(super) key: Pending,
+    pub(super) key: PendingKey,
     pub(super) payload: Vec<u8>,
     /// In milliseconds, 0 if it does not expire. `None` if the key was deleted after it had been sent.
     pub(super) ttl: Option<i64>,
@@ -49,12 +49,12 @@ struct Transfer<'o> {
     target: Target,
     has_sent: bool,
     /// The target's first error reply.
-    refusal: Option<String>,
+    first_error: Option<String>,
 }
 
-impl Pending {
-    fn new(name: Vec<u8>) -> Pending {
-        Pending { name, was_sent: false, in_flight: None }
+impl PendingKey {
+    fn new(name: Vec<u8>) -> PendingKey {
+        PendingKey { name, was_sent: false, in_flight: None }
     }
 }
 
@@ -64,12 +64,12 @@ pub(super) async fn run(
     options: &Options,
     target: Target,
 ) -> Result<bool, CmdError> {
-    let mut transfer = Transfer { options, target, has_sent: false, refusal: None };
+    let mut transfer = Transfer { options, target, has_sent: false, first_error: None };
     let names: BTreeSet<&Vec<u8>> = options.keys.iter().collect();
-    let mut keys: Vec<Pending> = names.into_iter().cloned().map(Pending::new).collect();
-    if let Some(locked) = call.held.take() {
+    let mut keys: Vec<PendingKey> = names.into_iter().cloned().map(PendingKey::new).collect();
+    if let Some(locked) = call.locked.take() {
         let sent = transfer.send_locked(call, locked, keys).await;
-        call.held = Some(locked);
+        call.locked = Some(locked);
         sent?;
     } else {
         let mut linked = Vec::new();
@@ -79,13 +79,13 @@ pub(super) async fn run(
         transfer.target.timeout = transfer.target.timeout.min(LOCKED_TIMEOUT);
         let worker = call.worker;
         for key in keys.into_iter().chain(linked) {
-            let (inside, guard) = worker.lock(slot_of(&key.name)).await;
-            let _stay = worker.node.barrier.long_guard();
-            drop(inside);
+            let (barrier_guard, guard) = worker.lock(slot_of(&key.name)).await;
+            let _long_guard = worker.node.barrier.long_guard();
+            drop(barrier_guard);
             transfer.send_locked(call, &mut Locked::from(guard), vec![key]).await?;
         }
     }
-    transfer.refusal.map_or(Ok(transfer.has_sent), |text| Err(refused(&text)))
+    transfer.first_error.map_or(Ok(transfer.has_sent), |text| Err(target_error(&text)))
 }
 
 impl Transfer<'_> {
@@ -94,21 +94,21 @@ impl Transfer<'_> {
     async fn send_unlocked(
         &mut self,
         call: &mut NodeCall<'_>,
-        keys: Vec<Pending>,
-        linked: &mut Vec<Pending>,
-    ) -> Result<Vec<Pending>, CmdError> {
-        let (worker, mut all, mut changed) = (call.worker, Vec::new(), Vec::new());
+        keys: Vec<PendingKey>,
+        linked: &mut Vec<PendingKey>,
+    ) -> Result<Vec<PendingKey>, CmdError> {
+        let (worker, mut batch, mut changed) = (call.worker, Vec::new(), Vec::new());
         for key in keys {
-            let (_inside, guard) = worker.lock(slot_of(&key.name)).await;
+            let (_barrier_guard, guard) = worker.lock(slot_of(&key.name)).await;
             match self.dump(call, &mut Locked::from(guard), key) {
                 Some(dumped) if !dumped.linked.is_empty() => linked.push(dumped.key),
-                dumped => all.extend(dumped),
+                dumped => batch.extend(dumped),
             }
         }
-        for dumped in self.send(call, all).await? {
-            let (_inside, guard) = worker.lock(slot_of(&dumped.key.name)).await;
+        for dumped in self.send(call, batch).await? {
+            let (_barrier_guard, guard) = worker.lock(slot_of(&dumped.key.name)).await;
             if dumped.watch.is_dirty() {
-                changed.push(Pending { was_sent: true, ..dumped.key });
+                changed.push(PendingKey { was_sent: true, ..dumped.key });
             } else {
                 remove(call, &mut Locked::from(guard), dumped.key)?;
             }
@@ -121,18 +121,18 @@ impl Transfer<'_> {
         &mut self,
         call: &mut NodeCall<'_>,
         locked: &mut Locked<'static>,
-        mut keys: Vec<Pending>,
+        mut keys: Vec<PendingKey>,
     ) -> CommandResult {
         let mut names: BTreeSet<Vec<u8>> = keys.iter().map(|key| key.name.clone()).collect();
-        let mut all = Vec::new();
+        let mut batch = Vec::new();
         while let Some(key) = keys.pop() {
             let Some(mut dumped) = self.dump(call, locked, key) else { continue };
             keys.extend(
-                dumped.linked.drain(..).filter(|name| names.insert(name.clone())).map(Pending::new),
+                dumped.linked.drain(..).filter(|name| names.insert(name.clone())).map(PendingKey::new),
             );
-            all.push(dumped);
+            batch.push(dumped);
         }
-        self.send(call, all)
+        self.send(call, batch)
             .await?
             .into_iter()
             .try_for_each(|dumped| remove(call, locked, dumped.key))
@@ -142,17 +142,17 @@ impl Transfer<'_> {
     async fn send(
         &mut self,
         call: &NodeCall<'_>,
-        all: Vec<SerializedKey>,
+        batch: Vec<SerializedKey>,
     ) -> Result<Vec<SerializedKey>, CmdError> {
-        if all.is_empty() {
-            return Ok(all);
+        if batch.is_empty() {
+            return Ok(batch);
         }
-        let (replies, mut moved) = (self.target.send(call, self.options, &all).await?, Vec::new());
+        let (replies, mut moved) = (self.target.send(call, self.options, &batch).await?, Vec::new());
         self.has_sent = true;
-        for (dumped, reply) in all.into_iter().zip(replies) {
+        for (dumped, reply) in batch.into_iter().zip(replies) {
             match reply {
-                Value::Error(text) => _ = self.refusal.get_or_insert(text),
-                _ if self.options.copies => {}
+                Value::Error(text) => _ = self.first_error.get_or_insert(text),
+                _ if self.options.copy => {}
                 _ => moved.push(dumped),
             }
         }
@@ -164,32 +164,32 @@ impl Transfer<'_> {
         &self,
         call: &mut NodeCall<'_>,
         locked: &mut Locked<'static>,
-        mut key: Pending,
+        mut key: PendingKey,
     ) -> Option<SerializedKey> {
         let (node, db) = (call.node, call.conn.db);
-        let found = node.keyspace.key(&key.name);
-        let is_moving = !self.options.copies && node.open_slots.is_open(found.slot);
+        let hashed_key = node.keyspace.key(&key.name);
+        let is_moving = !self.options.copy && node.open_slots.is_open(hashed_key.slot);
         let watch =
-            node.keyspace.watch(locked.guard(found.slot).expect("the slot is locked"), db, &found);
+            node.keyspace.watch(locked.guard(hashed_key.slot).expect("the slot is locked"), db, &hashed_key);
         let (now, policy) = (clock::unix_now(), node.expiry_policy());
         let mut view = Db::new(node.keyspace, locked, db, now, policy, &call.live.data.limits);
-        let ttl = view.expires_at(&found).map(|at| at.map_or(0, |at| (at.0 - now.0).max(1)));
-        let value = view.peek(&found).unwrap_or(ValueRef::String(Str::Int(0)));
+        let ttl = view.expires_at(&hashed_key).map(|at| at.map_or(0, |at| (at.0 - now.0).max(1)));
+        let value = view.peek(&hashed_key).unwrap_or(ValueRef::String(Str::Int(0)));
         let (payload, mut linked) = (slotward_rdb::dump(&value, true), Vec::new());
         if let (ValueRef::Series(series), true) = (value, is_moving) {
-            let ends = series.rules().iter().map(|rule| &*rule.dest).chain(series.source());
-            linked.extend(ends.filter(|name| slot_of(name) == found.slot).map(<[u8]>::to_vec));
+            let linked_names = series.rules().iter().map(|rule| &*rule.dest).chain(series.source());
+            linked.extend(linked_names.filter(|name| slot_of(name) == hashed_key.slot).map(<[u8]>::to_vec));
         }
         linked.retain(|name| view.peek_series(&node.keyspace.key(name)).is_some());
         call.propagate_expired(&mut view);
         // If the key is missing because it was moved by other means, the target's copy may be the
         // only one.
         let deletes_copy = key.was_sent
-            && key.in_flight.as_ref().is_some_and(InFlight::is_exclusive)
+            && key.in_flight.as_ref().is_some_and(InFlightKey::is_exclusive)
             && node.role.load() == call.role
-            && (is_moving || node.served.contains(found.slot));
-        if !self.options.copies {
-            key.in_flight.get_or_insert_with(|| InFlight::new(node, db, &key.name));
+            && (is_moving || node.served_slots.contains(hashed_key.slot));
+        if !self.options.copy {
+            key.in_flight.get_or_insert_with(|| InFlightKey::new(node, db, &key.name));
         }
         (ttl.is_some() || deletes_copy).then_some(SerializedKey {
             key,
@@ -202,7 +202,7 @@ impl Transfer<'_> {
 }
 
 /// Deletes a key that the target has stored.
-fn remove(call: &mut NodeCall<'_>, locked: &mut Locked<'static>, moved: Pending) -> CommandResult {
+fn remove(call: &mut NodeCall<'_>, locked: &mut Locked<'static>, moved: PendingKey) -> CommandResult {
     let (node, db) = (call.node, call.conn.db);
     if node.role.load() != call.role {
         return Err(CmdError::text("UNBLOCKED this node's role changed while the keys were sent"));
@@ -213,7 +213,7 @@ fn remove(call: &mut NodeCall<'_>, locked: &mut Locked<'static>, moved: Pending)
     if view.remove(&key) {
         call.worker.stats.changes.add(1);
         let command: OwnedArgs = [&b"DEL"[..], key.bytes].into_iter().collect();
-        if let Some(effects) = &mut call.conn.propagated {
+        if let Some(effects) = &mut call.conn.pending_effects {
             effects.push((db, command));
         } else {
             node.replication.append_timestamp(now);

@@ -61,7 +61,7 @@ const EFFECTS: &[Effect] = &[
         "tcp-keepalive",
         |old, new| old.tcp_keepalive != new.tcp_keepalive,
         |node, new| {
-            node.listening
+            node.listen_sockets
                 .set_keepalive(new)
                 .map_err(|_| "The operating system rejected the value.")
         },
@@ -160,7 +160,7 @@ fn apply(node: &Arc<Node>, old: &Settings, new: &Settings) -> Result<(), Rejecte
 /// Rebinds to the configured addresses. The old listeners are closed first, because the addresses
 /// may overlap.
 fn rebind(node: &Arc<Node>, settings: &Settings) -> anyhow::Result<()> {
-    node.listening.close();
+    node.listen_sockets.close();
     let listeners = listen::open_tcp(settings).inspect_err(|error| tracing::warn!("{error:#}"))?;
     listen::serve(node, listeners)
 }
@@ -172,20 +172,20 @@ static ORIGINAL_OOM_SCORE: AtomicI32 = AtomicI32::new(i32::MIN);
 pub(crate) fn set_oom_score(settings: &Settings, is_master: bool) -> std::io::Result<()> {
     const PATH: &str = "/proc/self/oom_score_adj";
     let before = ORIGINAL_OOM_SCORE.load(Ordering::Relaxed);
-    let is_ours = settings.oom_score_adj != "no";
-    if !is_ours && before == i32::MIN {
+    let is_enabled = settings.oom_score_adj != "no";
+    if !is_enabled && before == i32::MIN {
         return Ok(());
     }
     let base = match before {
         i32::MIN => fs::read_to_string(PATH)?.trim().parse().unwrap_or(0),
         known => known,
     };
-    ORIGINAL_OOM_SCORE.store(if is_ours { base } else { i32::MIN }, Ordering::Relaxed);
-    let wanted = settings.oom_score_adj_values.0[usize::from(!is_master)];
+    ORIGINAL_OOM_SCORE.store(if is_enabled { base } else { i32::MIN }, Ordering::Relaxed);
+    let configured = settings.oom_score_adj_values.0[usize::from(!is_master)];
     let score = match settings.oom_score_adj {
         "no" => base,
-        "relative" => base + wanted,
-        _ => wanted,
+        "relative" => base + configured,
+        _ => configured,
     };
     fs::write(PATH, format!("{}\n", score.clamp(-1000, 1000)))
         .inspect_err(|error| tracing::warn!(%error, "cannot write {PATH}"))

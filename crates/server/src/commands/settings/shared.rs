@@ -45,7 +45,7 @@ pub(crate) async fn change(
         let (version, mut shared) = current(node);
         edit(&mut shared)?;
         // Validate locally: a value that is invalid here is probably invalid everywhere.
-        let (_, problems) = node.config.lock().clone().share(&shared);
+        let (_, problems) = node.config.lock().clone().apply_shared(&shared);
         match problems.first() {
             Some(problem) => Err(CmdError::Other(problem.to_string().into())),
             None => Ok((version, shared.to_text().into_bytes(), ())),
@@ -94,7 +94,7 @@ pub(crate) async fn apply_from_cluster(node: &Arc<Node>, common: Common) {
 
 fn apply_shared(worker: &Rc<Worker>, shared: &SharedSettings) {
     let done = super::change(worker, |config| {
-        let (changed, problems) = config.share(shared);
+        let (changed, problems) = config.apply_shared(shared);
         problems.iter().for_each(|problem| tracing::error!("invalid shared setting: {problem}"));
         Ok(changed)
     });
@@ -120,6 +120,6 @@ pub(crate) fn remove_cached(node: &Node) {
 /// Loads the cached shared settings at startup.
 pub(crate) fn load_cached(config: &mut Config) {
     let Ok(text) = fs::read_to_string(path(config.settings())) else { return };
-    let (_, problems) = config.share(&SharedSettings::parse(&text));
+    let (_, problems) = config.apply_shared(&SharedSettings::parse(&text));
     problems.iter().for_each(|problem| tracing::error!("invalid shared setting: {problem}"));
 }

@@ -12,10 +12,10 @@ use slotward_resp::{Args, Span};
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
-use super::{Applier, ApplyError, GROUP, SingleKeyCommand};
+use super::{Applier, ApplyError, PREFETCH_GROUP, SingleKeyCommand};
 use crate::execution::worker::Worker;
 
-/// Commands for each thread: a fraction of a millisecond.
+/// Number of commands per thread in a batch: a fraction of a millisecond of work.
 const LANE_COMMANDS: usize = 1024;
 
 /// The commands assigned to one thread.
@@ -47,8 +47,8 @@ impl Lane {
         let mut applier = Applier::new(worker);
         let mut at = 0;
         while at < self.commands.len() {
-            let group: SmallVec<[SingleKeyCommand<'_>; GROUP]> =
-                (at..self.commands.len().min(at + GROUP))
+            let group: SmallVec<[SingleKeyCommand<'_>; PREFETCH_GROUP]> =
+                (at..self.commands.len().min(at + PREFETCH_GROUP))
                     .map(|at| {
                         let (db, argv) = self.command(at);
                         SingleKeyCommand::of(&worker.node, db, argv)
@@ -103,7 +103,7 @@ impl<'w> ParallelApplier<'w> {
         let [(db, argv)] = commands else { return false };
         let Some(command) = SingleKeyCommand::of(node, *db, *argv) else { return false };
         let row = node.commands.registry().command(command.id);
-        if command.may_need_more(node) || (self.has_restore && row.flags.has(Flags::FOLLOWS_RULES))
+        if command.may_need_more_slots(node) || (self.has_restore && row.flags.has(Flags::FOLLOWS_COMPACTION_RULES))
         {
             return false;
         }
@@ -127,29 +127,29 @@ impl<'w> ParallelApplier<'w> {
             return Ok(());
         }
         let node = &self.worker.node;
-        let _stay = {
+        let _long_guard = {
             let _inside = self.worker.participant.enter();
             node.barrier.long_guard()
         };
-        let mut others = Vec::new();
+        let mut receivers = Vec::new();
         for (at, lane) in self.lanes.iter_mut().enumerate().skip(1) {
             let (lane, (sender, receiver)) = (std::mem::take(lane), oneshot::channel());
             node.spawn_on(at - 1, move |worker| async move {
                 // The coordinator is gone only during shutdown.
                 let _ended = sender.send(lane.apply(&worker).await);
             });
-            others.push((at, receiver));
+            receivers.push((at, receiver));
         }
         let (lane, mut outcome) = std::mem::take(&mut self.lanes[0]).apply(self.worker).await;
         self.lanes[0] = lane;
-        for (at, receiver) in others {
-            let (lane, its_outcome) = match receiver.await {
+        for (at, receiver) in receivers {
+            let (lane, lane_outcome) = match receiver.await {
                 Ok(applied) => applied,
                 // Shutting down: never expose a partially applied batch.
                 Err(_) => std::future::pending().await,
             };
             self.lanes[at] = lane;
-            outcome = outcome.and(its_outcome);
+            outcome = outcome.and(lane_outcome);
         }
         after();
         outcome

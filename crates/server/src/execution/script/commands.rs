@@ -315,7 +315,7 @@ const FUNCTION: &[NodeCommand] = &[
     ),
 ];
 
-fn other(text: impl Into<String>) -> CmdError {
+fn error_reply(text: impl Into<String>) -> CmdError {
     CmdError::Other(text.into().into())
 }
 
@@ -325,10 +325,10 @@ fn with_interpreter<R>(
     work: impl FnOnce(&mut Interpreter, &mut NodeCall<'_>) -> Result<R, String>,
 ) -> Result<R, CmdError> {
     let worker = call.worker;
-    let mut interpreter = worker.interpreters.take(worker, true).expect("there is no limit");
+    let mut interpreter = worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
     let outcome = work(&mut interpreter, call);
     worker.interpreters.release(call.node, interpreter);
-    outcome.map_err(other)
+    outcome.map_err(error_reply)
 }
 
 fn script_load(call: &mut NodeCall<'_>) -> CommandResult {
@@ -348,7 +348,7 @@ fn script_exists(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-fn is_flush(call: &NodeCall<'_>) -> bool {
+fn has_valid_flush_args(call: &NodeCall<'_>) -> bool {
     match call.argv.len() {
         2 => true,
         3 => call.is_word(2, "ASYNC") || call.is_word(2, "SYNC"),
@@ -357,12 +357,12 @@ fn is_flush(call: &NodeCall<'_>) -> bool {
 }
 
 fn script_flush(call: &mut NodeCall<'_>) -> CommandResult {
-    if !is_flush(call) {
+    if !has_valid_flush_args(call) {
         return Err(CmdError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
     call.node.scripts.flush();
     for worker in 0..call.node.worker_count() {
-        call.node.spawn_on(worker, |worker| async move { worker.interpreters.tidy(&worker.node) });
+        call.node.spawn_on(worker, |worker| async move { worker.interpreters.collect_garbage(&worker.node) });
     }
     call.reply.ok();
     Ok(())
@@ -397,18 +397,18 @@ fn script_help(call: &mut NodeCall<'_>) -> CommandResult {
 
 /// Installs an updated function set. In a cluster it is shared by all nodes, so the reply waits
 /// until the sentinels commit it.
-fn store(call: &mut NodeCall<'_>, functions: Functions) -> CommandResult {
+fn install_functions(call: &mut NodeCall<'_>, functions: Functions) -> CommandResult {
     if !control::shares_functions(call.node) {
         call.node.scripts.functions.store(Arc::new(functions));
         call.effects.changed(1);
         return Ok(());
     }
-    if call.held.is_some() {
+    if call.locked.is_some() {
         return Err(CmdError::text(
             "ERR The functions of a cluster cannot be changed inside a transaction",
         ));
     }
-    let payload = dump_functions(functions.texts(), true);
+    let payload = dump_functions(functions.sources(), true);
     let version = functions.cluster_version;
     let kind = CommonKind::Functions;
     call.conn.cluster_change = Some(Box::new(ClusterChange::SetCommon { kind, version, payload }));
@@ -420,16 +420,16 @@ fn function_load(call: &mut NodeCall<'_>) -> CommandResult {
     let mut replace = false;
     for index in 2..last {
         if !call.is_word(index, "REPLACE") {
-            return Err(other(format!("ERR Unknown option given: {}", call.text(index))));
+            return Err(error_reply(format!("ERR Unknown option given: {}", call.text(index))));
         }
         replace = true;
     }
     // A replica applies its master's load without a timeout.
-    let limited = call.role.is_master();
-    let known = call.node.scripts.functions.load_full();
+    let has_timeout = call.role.is_master();
+    let current = call.node.scripts.functions.load_full();
     if control::shares_functions(call.node)
         && let Ok((name, _)) = slotward_script::library_name(&call.argv[last])
-        && let Some(library) = known.libraries.get(name.as_str())
+        && let Some(library) = current.libraries.get(name.as_str())
         && library.text == call.argv[last]
     {
         // Clients written for Redis load a library on every master. Here the first load reached
@@ -441,13 +441,13 @@ fn function_load(call: &mut NodeCall<'_>) -> CommandResult {
         let text = &call.argv[last];
         let (name, _) =
             slotward_script::library_name(text).map_err(|text| format!("ERR {text}"))?;
-        if known.libraries.get(name.as_str()).is_some() && !replace {
+        if current.libraries.get(name.as_str()).is_some() && !replace {
             return Err(format!("ERR Library '{name}' already exists"));
         }
-        let library = interpreter.new_library(text, limited)?;
-        Ok((name, known.with(library, replace)?))
+        let library = interpreter.new_library(text, has_timeout)?;
+        Ok((name, current.with(library, replace)?))
     })?;
-    store(call, functions)?;
+    install_functions(call, functions)?;
     call.reply.bulk(name.as_bytes());
     Ok(())
 }
@@ -463,18 +463,18 @@ fn function_list(call: &mut NodeCall<'_>) -> CommandResult {
             let name = call.argv.get(index);
             pattern = Some(name.ok_or(CmdError::text("ERR library name argument was not given"))?);
         } else {
-            return Err(other(format!("ERR Unknown argument {}", call.text(index))));
+            return Err(error_reply(format!("ERR Unknown argument {}", call.text(index))));
         }
         index += 1;
     }
     let functions = call.node.scripts.functions.load_full();
-    let fits = |library: &&Arc<Library>| {
+    let matches_pattern = |library: &&Arc<Library>| {
         pattern.is_none_or(|pattern| {
             glob_match(&pattern.to_ascii_lowercase(), library.name.to_ascii_lowercase().as_bytes())
         })
     };
     let libraries: Vec<_> =
-        functions.libraries.into_iter().map(|(_, library)| library).filter(fits).collect();
+        functions.libraries.into_iter().map(|(_, library)| library).filter(matches_pattern).collect();
     call.reply.array(libraries.len());
     for library in libraries {
         write_library(call, library, with_code);
@@ -509,12 +509,12 @@ fn write_library(call: &mut NodeCall<'_>, library: &Library, with_code: bool) {
 }
 
 fn function_delete(call: &mut NodeCall<'_>) -> CommandResult {
-    let (name, known) = (call.text(2), call.node.scripts.functions.load_full());
-    match known.without(&name) {
-        Some(functions) => store(call, functions)?,
+    let (name, current) = (call.text(2), call.node.scripts.functions.load_full());
+    match current.without(&name) {
+        Some(functions) => install_functions(call, functions)?,
         // Clients written for Redis delete a library on every master. Here the first delete reached
         // all, so repeats succeed.
-        None if control::shares_functions(call.node) && known.was_deleted(&name) => {}
+        None if control::shares_functions(call.node) && current.was_deleted(&name) => {}
         None => return Err(CmdError::text("ERR Library not found")),
     }
     call.reply.ok();
@@ -523,13 +523,13 @@ fn function_delete(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn function_dump(call: &mut NodeCall<'_>) -> CommandResult {
     let functions = call.node.scripts.functions.load();
-    call.reply.bulk(&dump_functions(functions.texts(), call.live.settings.rdbcompression));
+    call.reply.bulk(&dump_functions(functions.sources(), call.live.settings.rdbcompression));
     Ok(())
 }
 
 fn usage_error(call: &NodeCall<'_>) -> CmdError {
     let word = call.text(1);
-    other(format!(
+    error_reply(format!(
         "ERR unknown subcommand or wrong number of arguments for '{word}'. Try FUNCTION HELP."
     ))
 }
@@ -558,11 +558,11 @@ fn function_restore(call: &mut NodeCall<'_>) -> CommandResult {
         RdbError::NotAFunction => CmdError::text("ERR given type is not a function"),
         _ => CmdError::text("ERR failed loading the given functions payload"),
     })?;
-    let known = call.node.scripts.functions.load();
-    let known = if flush { known.emptied() } else { Functions::clone(&known) };
+    let current = call.node.scripts.functions.load();
+    let current = if flush { current.emptied() } else { Functions::clone(&current) };
     if control::shares_functions(call.node) && !texts.is_empty() && !flush {
         // As with FUNCTION LOAD, the client may already have sent this to another master.
-        texts.retain(|text| !known.texts().any(|other| other == text));
+        texts.retain(|text| !current.sources().any(|other| other == text));
         if texts.is_empty() {
             call.reply.ok();
             return Ok(());
@@ -570,8 +570,8 @@ fn function_restore(call: &mut NodeCall<'_>) -> CommandResult {
     }
     let options = (replace, call.role.is_master());
     let functions =
-        with_interpreter(call, |interpreter, _| known.with_all(interpreter, &texts, options))?;
-    store(call, functions)?;
+        with_interpreter(call, |interpreter, _| current.with_all(interpreter, &texts, options))?;
+    install_functions(call, functions)?;
     call.reply.ok();
     Ok(())
 }
@@ -580,36 +580,36 @@ fn function_flush(call: &mut NodeCall<'_>) -> CommandResult {
     if call.argv.len() > 3 {
         return Err(usage_error(call));
     }
-    if !is_flush(call) {
+    if !has_valid_flush_args(call) {
         return Err(CmdError::text("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
     }
     let functions = call.node.scripts.functions.load().emptied();
-    store(call, functions)?;
+    install_functions(call, functions)?;
     call.reply.ok();
     Ok(())
 }
 
 fn function_stats(call: &mut NodeCall<'_>) -> CommandResult {
-    let running = call.node.scripts.longest();
-    if running.as_ref().is_some_and(|ticket| !ticket.is_function && ticket.is_busy()) {
+    let running = call.node.scripts.longest_running();
+    if running.as_ref().is_some_and(|handle| !handle.is_function && handle.is_busy()) {
         return Err(CmdError::text(BUSY_SCRIPT));
     }
     let functions = call.node.scripts.functions.load();
     let reply = &mut *call.reply;
     reply.map(2);
     reply.bulk(b"running_script");
-    match running.filter(|ticket| ticket.is_function) {
+    match running.filter(|handle| handle.is_function) {
         None => reply.null(),
-        Some(ticket) => {
+        Some(handle) => {
             reply.map(3);
             reply.bulk(b"name");
-            reply.bulk(ticket.name.as_bytes());
+            reply.bulk(handle.name.as_bytes());
             reply.bulk(b"command");
-            let command = ticket.command.as_args();
+            let command = handle.command.as_args();
             reply.array(command.len());
             command.iter().for_each(|arg| reply.bulk(arg));
             reply.bulk(b"duration_ms");
-            reply.integer(ticket.running_for().as_millis() as i64);
+            reply.integer(handle.running_for().as_millis() as i64);
         }
     }
     reply.bulk(b"engines");

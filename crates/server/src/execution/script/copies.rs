@@ -5,13 +5,13 @@
 
 use std::collections::HashSet;
 
-use slotward_commands::{Call, CommandId, Effects, EventClass, Fieldsets, Flags, take_removals};
+use slotward_commands::{Call, CommandId, Effects, EventClass, Fieldsets, Flags, take_expirations};
 use slotward_keyspace::{Db, DbIndex, EntryRef, ExpiryPolicy, Keyspace, Locked};
 use slotward_rdb::ReadLimits;
 use slotward_resp::{Args, Reply};
 use slotward_types::{Slot, UnixMillis};
 
-use super::host::{ScriptHost, ScriptWait, Stop};
+use super::host::{ScriptHost, ScriptWait, CallError};
 use crate::execution::call::{CommandInfo, CommandResult, Exec, Handler};
 use crate::execution::data_command::DataHandler;
 use crate::execution::execute::ExecutionContext;
@@ -89,7 +89,7 @@ impl DebugSandbox {
                 allows: Some(&allows),
             };
             let outcome = run(&mut call);
-            take_removals(&mut call.db, false);
+            take_expirations(&mut call.db, false);
             drop(call);
             drop(locked);
             if !effects.needs_more_slots() {
@@ -143,9 +143,9 @@ impl DebugSandbox {
     fn insert(&mut self, context: &ExecutionContext<'_>, dumped: &DumpedKey) {
         let limits = &context.admission.live.data.limits;
         // The value is already in memory, so no size limit applies.
-        let any = ReadLimits::NONE;
+        let no_limits = ReadLimits::NONE;
         let value =
-            slotward_rdb::restore(&dumped.dump, limits, any).expect("a fresh dump can be restored");
+            slotward_rdb::restore(&dumped.dump, limits, no_limits).expect("a fresh dump can be restored");
         let key = self.keyspace.key(&dumped.key);
         let mut locked = Locked::from(self.keyspace.lock_blocking(key.slot));
         let (db, now, policy) = (context.conn.db, context.admission.now, ExpiryPolicy::Ignore);
@@ -184,16 +184,16 @@ impl ScriptHost<'_, '_> {
         info: &CommandInfo,
         argv: Args<'_>,
         reply: &mut Reply,
-    ) -> Result<bool, Stop> {
+    ) -> Result<bool, CallError> {
         let ScriptHost { context, session } = self;
-        let copies = session.sandbox.as_mut().expect("checked by the caller");
+        let sandbox = session.sandbox.as_mut().expect("checked by the caller");
         let start = reply.len();
         let data_flags = [Flags::READ, Flags::WRITE, Flags::MAY_REPLICATE];
         match info.exec {
             Exec::Data(run) => {
-                let Ok(outcome) = copies.run(context, (id, run), argv, reply) else {
-                    session.need = Some(ScriptWait::Retry);
-                    return Err(Stop::Waits);
+                let Ok(outcome) = sandbox.run(context, (id, run), argv, reply) else {
+                    session.waiting_for = Some(ScriptWait::Retry);
+                    return Err(CallError::WouldBlock);
                 };
                 if let Err(error) = outcome {
                     reply.truncate(start);

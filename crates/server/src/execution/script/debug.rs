@@ -18,7 +18,7 @@ use super::copies::DebugSandbox;
 use super::host::ScriptLocks;
 use super::machines::Interpreter;
 use super::running::{RunningScript, check_busy, run_to_completion};
-use super::start::hold;
+use super::start::acquire_locks;
 use super::{ParkReason, ScriptInvocation, ScriptSource};
 use crate::execution::admission::Admission;
 use crate::execution::batch::Batch;
@@ -38,22 +38,22 @@ const ABORT_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// A connection's debugging state.
 pub(crate) enum Debug {
     /// The next script is to be debugged, optionally in a sandbox.
-    Next { on_copies: bool },
+    Requested { is_sandboxed: bool },
     /// A session is in progress.
-    Open(Box<DebugSession>),
+    Active(Box<DebugSession>),
 }
 
 /// A debugged script's interpreter and optional sandbox.
-type Debugged = (Box<Interpreter>, Option<Box<DebugSandbox>>);
+type Debuggee = (Box<Interpreter>, Option<Box<DebugSandbox>>);
 
 /// A debugging session.
 pub(crate) struct DebugSession {
     detached: Rc<DetachedConnection>,
     input: Vec<u8>,
     /// The interpreter and sandbox, until the script starts.
-    debugged: Option<Debugged>,
+    debugged: Option<Debuggee>,
     /// The time the script last resumed.
-    since: Instant,
+    resumed_at: Instant,
     /// Debugger output between the last stop and the end of the script.
     final_log: Vec<Vec<u8>>,
 }
@@ -61,9 +61,9 @@ pub(crate) struct DebugSession {
 /// The script to debug, and its client's state.
 struct DebugRequest {
     id: CommandId,
-    calls: ScriptInvocation,
+    invocation: ScriptInvocation,
     argv: OwnedArgs,
-    on_copies: bool,
+    is_sandboxed: bool,
     db: slotward_keyspace::DbIndex,
     protocol: Protocol,
     account: Option<Arc<Account>>,
@@ -75,8 +75,8 @@ pub(super) fn script_debug(call: &mut NodeCall<'_>) -> CommandResult {
     }
     call.conn.debug = match call.argv[2].to_ascii_uppercase().as_slice() {
         b"NO" => None,
-        b"YES" => Some(Debug::Next { on_copies: true }),
-        b"SYNC" => Some(Debug::Next { on_copies: false }),
+        b"YES" => Some(Debug::Requested { is_sandboxed: true }),
+        b"SYNC" => Some(Debug::Requested { is_sandboxed: false }),
         _ => return Err(CmdError::text("ERR Use SCRIPT DEBUG YES/SYNC/NO")),
     };
     call.reply.ok();
@@ -88,11 +88,11 @@ impl ExecutionContext<'_> {
     pub(super) fn start_debugging(
         &mut self,
         id: CommandId,
-        calls: ScriptInvocation,
+        invocation: ScriptInvocation,
         argv: Args<'_>,
     ) -> Option<Flow> {
-        let Some(Debug::Next { on_copies }) = self.conn.debug else { return None };
-        match calls.source {
+        let Some(Debug::Requested { is_sandboxed }) = self.conn.debug else { return None };
+        match invocation.source {
             ScriptSource::Function => return None,
             ScriptSource::Digest => {
                 let text = "ERR Please use EVAL instead of EVALSHA for debugging";
@@ -103,26 +103,26 @@ impl ExecutionContext<'_> {
         let Conn { db, protocol, .. } = *self.conn;
         let account = self.conn.account.clone();
         let request =
-            DebugRequest { id, calls, argv: argv.into(), on_copies, db, protocol, account };
+            DebugRequest { id, invocation, argv: argv.into(), is_sandboxed, db, protocol, account };
         self.conn.takeover =
             Some(Box::new(move |detached| Box::pin(run_session(detached, request))));
         Some(Flow::Next)
     }
 
     /// Takes an interpreter for a new script, if available, along with any debug sandbox.
-    pub(super) fn take_interpreter(&mut self, in_transaction: bool) -> Option<Debugged> {
+    pub(super) fn take_interpreter(&mut self, in_transaction: bool) -> Option<Debuggee> {
         match &mut self.conn.debug {
-            Some(Debug::Open(console)) => console.debugged.take(),
+            Some(Debug::Active(session)) => session.debugged.take(),
             _ => Some((self.worker.interpreters.take(self.worker, in_transaction)?, None)),
         }
     }
 
     /// Saves the remaining debugger output of a finished script.
     pub(super) fn save_final_log(&mut self, interpreter: &mut Interpreter) {
-        if let Some(Debug::Open(console)) = &mut self.conn.debug
+        if let Some(Debug::Active(session)) = &mut self.conn.debug
             && interpreter.machine.is_debugged()
         {
-            console.final_log = interpreter.machine.take_log();
+            session.final_log = interpreter.machine.take_log();
         }
     }
 }
@@ -131,20 +131,20 @@ async fn run_session(detached: Rc<DetachedConnection>, request: DebugRequest) {
     let worker = &detached.worker.clone();
     let waker = std::future::poll_fn(|context| Poll::Ready(context.waker().clone())).await;
     let mut conn = Conn::new(detached.client.clone(), request.account.clone(), waker);
-    let mut scratch = worker.lend();
+    let mut scratch = worker.take_scratch();
     conn.db = request.db;
     conn.set_protocol(request.protocol, &mut scratch.reply);
     let mut batch = Batch::new(worker, &mut conn, &mut scratch, Admission::new(&worker.node));
-    batch.conn.debug = Some(Debug::Open(Box::new(DebugSession {
+    batch.conn.debug = Some(Debug::Active(Box::new(DebugSession {
         input: detached.unread.clone(),
         detached: detached.clone(),
         debugged: None,
-        since: Instant::now(),
+        resumed_at: Instant::now(),
         final_log: Vec::new(),
     })));
     run(&mut batch, &request).await;
     let mut log = match batch.conn.debug.take() {
-        Some(Debug::Open(console)) => console.final_log,
+        Some(Debug::Active(session)) => session.final_log,
         _ => Vec::new(),
     };
     log.push(b"<endsession>".to_vec());
@@ -169,27 +169,27 @@ async fn run(batch: &mut Batch<'_>, request: &DebugRequest) {
     slots.dedup();
     let mut exclusive = false;
     loop {
-        let held = match request.on_copies {
-            true => (None, ScriptLocks::nothing()),
+        let locks = match request.is_sandboxed {
+            true => (None, ScriptLocks::none()),
             false => {
-                let (inside, held) =
-                    hold(worker, if exclusive { &[] } else { &slots }, exclusive).await;
-                (Some(inside), held)
+                let (inside, locks) =
+                    acquire_locks(worker, if exclusive { &[] } else { &slots }, exclusive).await;
+                (Some(inside), locks)
             }
         };
-        if batch.renew().is_err() {
+        if batch.refresh_admission().is_err() {
             return;
         }
-        let (inside, mut held) = (held.0, Some(held.1));
-        if let Some(Debug::Open(console)) = &mut batch.conn.debug {
+        let (inside, mut locks) = (locks.0, Some(locks.1));
+        if let Some(Debug::Active(session)) = &mut batch.conn.debug {
             let Ok(debugged) = debugged(worker, request) else {
                 batch.scratch.reply.error("ERR not enough memory to debug a script");
                 return;
             };
-            console.debugged = Some(debugged);
+            session.debugged = Some(debugged);
         }
-        let script = (request.id, &info, request.calls);
-        let flow = batch.context().begin_script(script, &slots, argv, &mut held);
+        let script = (request.id, &info, request.invocation);
+        let flow = batch.context().begin_script(script, &slots, argv, &mut locks);
         drop(inside);
         match flow {
             Flow::Next => return,
@@ -199,55 +199,55 @@ async fn run(batch: &mut Batch<'_>, request: &DebugRequest) {
             Flow::Wait(_) | Flow::Outdated => {}
         }
     }
-    let mut running = batch.conn.running.take().expect("the script is suspended");
+    let mut running = batch.conn.script.take().expect("the script is suspended");
     prompt(batch, &mut running).await;
     drop(run_to_completion(batch, running, argv).await);
 }
 
 /// Creates an interpreter that stops at the first line. Fails if that exceeds
 /// `script-memory-limit`.
-fn debugged(worker: &Worker, request: &DebugRequest) -> anyhow::Result<Debugged> {
+fn debugged(worker: &Worker, request: &DebugRequest) -> anyhow::Result<Debuggee> {
     let mut interpreter = Interpreter::new(worker);
-    let begun = interpreter.machine.debug(&request.argv.as_args()[1]);
-    begun.map_err(|error| anyhow::anyhow!("{error}"))?;
-    let copies = request.on_copies.then(|| {
+    let attached = interpreter.machine.attach_debugger(&request.argv.as_args()[1]);
+    attached.map_err(|error| anyhow::anyhow!("{error}"))?;
+    let sandbox = request.is_sandboxed.then(|| {
         let seed = worker.random.borrow_mut().next_u64();
         Box::new(DebugSandbox::new(worker.node.keyspace.databases(), seed))
     });
-    Ok((interpreter, copies))
+    Ok((interpreter, sandbox))
 }
 
 /// Sends a stopped script's output and waits for the next debugger command.
 pub(super) async fn prompt(batch: &mut Batch<'_>, running: &mut RunningScript) {
-    let Some(Debug::Open(mut console)) = batch.conn.debug.take() else {
+    let Some(Debug::Active(mut session)) = batch.conn.debug.take() else {
         unreachable!("only debugged scripts stop")
     };
     let log = running.interpreter.machine.take_log();
     // A failure means that the client disconnected, which the next read detects.
-    let _gone = console.detached.stream.write_all(&encode_log(&log)).await;
+    let _gone = session.detached.stream.write_all(&encode_log(&log)).await;
     let request = loop {
         tokio::select! {
-            request = console.next_command() => break request,
+            request = session.next_command() => break request,
             () = tokio::time::sleep(ABORT_CHECK_INTERVAL) => {
                 if running.session.must_abort(&batch.context()) {
                     break None;
                 }
-                running.session.ticket.iter().for_each(|ticket| check_busy(batch, ticket));
+                running.session.handle.iter().for_each(|handle| check_busy(batch, handle));
             }
         }
     };
     running.interpreter.machine.set_debug_command(request);
-    console.since = Instant::now();
-    batch.conn.debug = Some(Debug::Open(console));
+    session.resumed_at = Instant::now();
+    batch.conn.debug = Some(Debug::Active(session));
 }
 
 /// Stops a debugged script that has run for `busy-reply-threshold` since it resumed.
-pub(super) fn interrupt(batch: &mut Batch<'_>, running: &mut RunningScript, step: Step) {
+pub(super) fn interrupt_if_slow(batch: &mut Batch<'_>, running: &mut RunningScript, step: Step) {
     let threshold = Duration::from_millis(batch.admission.live.settings.busy_reply_threshold);
-    if let Some(Debug::Open(console)) = &batch.conn.debug
+    if let Some(Debug::Active(session)) = &batch.conn.debug
         && step == Step::Paused
         && !threshold.is_zero()
-        && console.since.elapsed() >= threshold
+        && session.resumed_at.elapsed() >= threshold
     {
         running.interpreter.machine.interrupt();
     }

@@ -25,7 +25,7 @@ use crate::execution::worker::Worker;
 use crate::node::Node;
 
 /// Timeout for a library to register its functions.
-const LOAD_TIME_MAX: Duration = Duration::from_millis(500);
+const LOAD_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Maximum number of deleted library names to remember.
 const DELETED_MAX: usize = 1000;
@@ -52,7 +52,7 @@ pub(crate) struct Library {
     id: u64,
     pub(super) name: Arc<str>,
     pub(super) text: Vec<u8>,
-    code_at: usize,
+    code_offset: usize,
     pub(super) functions: Vec<Function>,
 }
 
@@ -78,14 +78,14 @@ fn next_library_id() -> u64 {
 
 impl Functions {
     /// No libraries.
-    pub(crate) fn none() -> Functions {
+    pub(crate) fn empty() -> Functions {
         Functions::default()
     }
 
     /// A copy with all libraries removed.
     pub(super) fn emptied(&self) -> Functions {
         let removals = self.removals + self.libraries.len() as u64;
-        Functions { cluster_version: self.cluster_version, removals, ..Functions::none() }
+        Functions { cluster_version: self.cluster_version, removals, ..Functions::empty() }
     }
 
     /// Whether this library was deleted from the cluster.
@@ -97,8 +97,8 @@ impl Functions {
     fn with_deletions_since(mut self, before: &Functions) -> Functions {
         let names = before.libraries.into_iter().map(|(name, _)| name);
         let known = before.deleted.iter().chain(names);
-        let gone = known.filter(|name| self.libraries.get(*name).is_none());
-        self.deleted = Arc::new(gone.take(DELETED_MAX).cloned().collect());
+        let removed = known.filter(|name| self.libraries.get(*name).is_none());
+        self.deleted = Arc::new(removed.take(DELETED_MAX).cloned().collect());
         self
     }
 
@@ -119,7 +119,7 @@ impl Functions {
     }
 
     /// The source of all libraries.
-    pub(crate) fn texts(&self) -> impl Iterator<Item = &[u8]> {
+    pub(crate) fn sources(&self) -> impl Iterator<Item = &[u8]> {
         self.libraries.into_iter().map(|(_, library)| library.text.as_slice())
     }
 
@@ -148,11 +148,11 @@ impl Functions {
     pub(super) fn with_all(
         mut self,
         interpreter: &mut Interpreter,
-        texts: &[Vec<u8>],
-        (replace, limited): (bool, bool),
+        sources: &[Vec<u8>],
+        (replace, has_timeout): (bool, bool),
     ) -> Result<Functions, String> {
-        for text in texts {
-            let library = interpreter.new_library(text, limited)?;
+        for text in sources {
+            let library = interpreter.new_library(text, has_timeout)?;
             if !replace && self.libraries.get(&library.name).is_some() {
                 // Without the quotes of `FUNCTION LOAD`, as in Redis.
                 return Err(format!("ERR Library {} already exists", library.name));
@@ -181,7 +181,7 @@ impl Functions {
 /// The minimal host used while a library is loading.
 struct Loader {
     reply: Reply,
-    until: Option<Instant>,
+    deadline: Option<Instant>,
 }
 
 impl Host for Loader {
@@ -191,7 +191,7 @@ impl Host for Loader {
     }
 
     fn tick(&mut self) -> Tick {
-        if self.until.is_some_and(|until| Instant::now() > until) {
+        if self.deadline.is_some_and(|deadline| Instant::now() > deadline) {
             Tick::Kill
         } else {
             Tick::Continue
@@ -218,18 +218,18 @@ impl Host for Loader {
 }
 
 /// Runs a library's code and returns the functions it registers.
-fn load(machine: &mut Machine, code: &[u8], limited: bool) -> Result<Vec<LoadedFunction>, String> {
-    let until = limited.then(|| Instant::now() + LOAD_TIME_MAX);
-    let mut loader = Loader { reply: Reply::default(), until };
+fn load(machine: &mut Machine, code: &[u8], has_timeout: bool) -> Result<Vec<LoadedFunction>, String> {
+    let deadline = has_timeout.then(|| Instant::now() + LOAD_TIMEOUT);
+    let mut loader = Loader { reply: Reply::default(), deadline };
     let step = machine.load(code, &mut loader);
     assert!(step == Step::Done, "a library is loaded without a pause");
-    let functions = machine.loaded();
+    let functions = machine.take_loaded();
     match machine.take_outcome() {
         ScriptOutcome::Replied => Ok(functions),
         ScriptOutcome::Failed { text, .. } => {
             machine.release_functions(&functions);
             // The hook's own error message refers to scripts.
-            Err(if limited && loader.until.is_some_and(|until| Instant::now() > until) {
+            Err(if has_timeout && loader.deadline.is_some_and(|deadline| Instant::now() > deadline) {
                 "ERR FUNCTION LOAD timeout".into()
             } else {
                 text
@@ -239,10 +239,10 @@ fn load(machine: &mut Machine, code: &[u8], limited: bool) -> Result<Vec<LoadedF
 }
 
 impl Interpreter {
-    /// Builds a library from source. `limited` applies the load timeout.
-    pub(super) fn new_library(&mut self, text: &[u8], limited: bool) -> Result<Library, String> {
-        let (name, code_at) = library_name(text).map_err(|text| format!("ERR {text}"))?;
-        let loaded = load(&mut self.machine, &text[code_at..], limited)?;
+    /// Builds a library from source. `has_timeout` applies the load timeout.
+    pub(super) fn new_library(&mut self, text: &[u8], has_timeout: bool) -> Result<Library, String> {
+        let (name, code_offset) = library_name(text).map_err(|text| format!("ERR {text}"))?;
+        let loaded = load(&mut self.machine, &text[code_offset..], has_timeout)?;
         if loaded.is_empty() {
             return Err("ERR No functions registered".into());
         }
@@ -256,7 +256,7 @@ impl Interpreter {
             id,
             name: name.into(),
             text: text.to_vec(),
-            code_at,
+            code_offset,
             functions: functions.collect(),
         };
         self.machine.insert_library(id, loaded);
@@ -266,8 +266,8 @@ impl Interpreter {
     /// Unloads deleted libraries once they are a significant fraction of those loaded, to amortize
     /// the scan.
     fn prune_libraries(&mut self, functions: &Functions) {
-        let gone = functions.removals.abs_diff(self.removals_seen);
-        if gone > self.machine.library_count() as u64 / 16 {
+        let removed = functions.removals.abs_diff(self.removals_seen);
+        if removed > self.machine.library_count() as u64 / 16 {
             let known = functions.libraries.into_iter().map(|(_, library)| library.id);
             let known: HashSet<u64> = known.collect();
             self.machine.retain_libraries(|id| known.contains(&id));
@@ -292,7 +292,7 @@ impl ExecutionContext<'_> {
         interpreter.prune_libraries(&functions);
         if !interpreter.machine.has_library(library.id) {
             // Loading succeeded before, but may be nondeterministic.
-            let loaded = load(&mut interpreter.machine, &library.text[library.code_at..], false)?;
+            let loaded = load(&mut interpreter.machine, &library.text[library.code_offset..], false)?;
             interpreter.machine.insert_library(library.id, loaded);
         }
         let function = &library.functions[*index];
@@ -307,13 +307,13 @@ impl ExecutionContext<'_> {
 /// `merge` allows overwriting libraries of the same name.
 pub(crate) fn reload_functions(
     worker: &Worker,
-    texts: &[Vec<u8>],
+    sources: &[Vec<u8>],
     (flush, merge): (bool, bool),
 ) -> Result<(), String> {
     let scripts = &worker.node.scripts;
-    let known = if flush { Functions::none() } else { Functions::clone(&scripts.functions.load()) };
-    let mut interpreter = worker.interpreters.take(worker, true).expect("there is no limit");
-    let functions = known.with_all(&mut interpreter, texts, (merge, false));
+    let known = if flush { Functions::empty() } else { Functions::clone(&scripts.functions.load()) };
+    let mut interpreter = worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
+    let functions = known.with_all(&mut interpreter, sources, (merge, false));
     worker.interpreters.release(&worker.node, interpreter);
     scripts.install_loaded(Arc::new(functions?));
     Ok(())
@@ -322,7 +322,7 @@ pub(crate) fn reload_functions(
 /// Serializes the node's functions for cluster storage; `None` if there are none.
 pub(crate) fn stored_functions(node: &Node) -> Option<Vec<u8>> {
     let functions = node.scripts.functions.load();
-    (functions.libraries() > 0).then(|| dump_functions(functions.texts(), true))
+    (functions.libraries() > 0).then(|| dump_functions(functions.sources(), true))
 }
 
 /// Replaces the node's functions with the cluster's.
@@ -331,11 +331,11 @@ pub(crate) async fn install_cluster_functions(node: &Arc<Node>, functions: Commo
     node.spawn_on_applier(move |worker| async move {
         let scripts = &worker.node.scripts;
         match restore_functions(&functions.payload, ReadLimits::default()) {
-            Ok(texts) => {
-                let taken = Functions::from_cluster(&worker, &texts);
-                let taken = Functions { cluster_version: functions.version, ..taken };
+            Ok(sources) => {
+                let loaded = Functions::from_cluster(&worker, &sources);
+                let loaded = Functions { cluster_version: functions.version, ..loaded };
                 let before = scripts.functions.load_full();
-                scripts.functions.store(Arc::new(taken.with_deletions_since(&before)));
+                scripts.functions.store(Arc::new(loaded.with_deletions_since(&before)));
             }
             Err(error) => tracing::error!(%error, "the cluster's functions cannot be read"),
         }
@@ -350,22 +350,22 @@ impl Functions {
     ///
     /// # Errors
     /// If any library fails to load, since the data set would be incomplete.
-    pub(crate) fn from_rdb(worker: &Worker, texts: &[Vec<u8>]) -> Result<Functions, String> {
-        let mut interpreter = worker.interpreters.take(worker, true).expect("there is no limit");
-        let functions = Functions::none().with_all(&mut interpreter, texts, (false, false));
+    pub(crate) fn from_rdb(worker: &Worker, sources: &[Vec<u8>]) -> Result<Functions, String> {
+        let mut interpreter = worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
+        let functions = Functions::empty().with_all(&mut interpreter, sources, (false, false));
         worker.interpreters.release(&worker.node, interpreter);
         functions
     }
 
     /// Loads the cluster's libraries. One that fails is logged and skipped; the sentinels still
     /// store it.
-    fn from_cluster(worker: &Worker, texts: &[Vec<u8>]) -> Functions {
-        let mut functions = Functions::none();
-        let mut interpreter = worker.interpreters.take(worker, true).expect("there is no limit");
-        for text in texts {
+    fn from_cluster(worker: &Worker, sources: &[Vec<u8>]) -> Functions {
+        let mut functions = Functions::empty();
+        let mut interpreter = worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
+        for text in sources {
             let library = interpreter.new_library(text, false);
             match library.and_then(|library| functions.with(library, false)) {
-                Ok(more) => functions = more,
+                Ok(updated) => functions = updated,
                 Err(error) => tracing::error!(%error, "a library of the cluster cannot be loaded"),
             }
         }

@@ -20,7 +20,7 @@ use crate::execution::locking::MultiSlotGuard;
 use crate::node::Node;
 use crate::platform::barrier::LongBarrierGuard;
 use crate::platform::clock::{self, Ticks};
-use crate::services::tracking::Pending;
+use crate::services::tracking::PendingInvalidations;
 
 /// A script's time slice. Yielding costs a microsecond or two.
 pub(super) const SLICE_MICROS: f64 = 100.0;
@@ -49,22 +49,22 @@ pub(super) enum ScriptWait {
 pub(crate) struct ScriptLocks {
     pub(super) locked: Locked<'static>,
     pub(super) multi_slot: MultiSlotGuard,
-    pub(super) stay: Option<LongBarrierGuard>,
+    pub(super) long_guard: Option<LongBarrierGuard>,
 }
 
 impl ScriptLocks {
     /// No locks.
-    pub(super) fn nothing() -> ScriptLocks {
-        ScriptLocks { locked: Locked::new(), multi_slot: MultiSlotGuard::None, stay: None }
+    pub(super) fn none() -> ScriptLocks {
+        ScriptLocks { locked: Locked::new(), multi_slot: MultiSlotGuard::None, long_guard: None }
     }
 }
 
 /// The locks and state of a running script.
 pub(super) struct Session {
-    pub(super) held: ScriptLocks,
-    pub(super) need: Option<ScriptWait>,
+    pub(super) locks: ScriptLocks,
+    pub(super) waiting_for: Option<ScriptWait>,
     /// Acquiring the multi-slot lock timed out.
-    pub(super) multi_slot_refused: bool,
+    pub(super) multi_slot_timed_out: bool,
     pub(super) flags: Option<ScriptFlags>,
     pub(super) read_only: bool,
     /// `maxmemory` was exceeded when the script started.
@@ -72,13 +72,13 @@ pub(super) struct Session {
     pub(super) has_written: bool,
     /// Propagation is currently disabled.
     pub(super) skips_propagation: bool,
-    pub(super) slice_from: Ticks,
+    pub(super) slice_start: Ticks,
     pub(super) slice_ticks: u64,
-    pub(super) ticket: Option<Arc<ScriptHandle>>,
+    pub(super) handle: Option<Arc<ScriptHandle>>,
     /// Pending tracking invalidations, saved while suspended.
-    pub(super) pending: Option<Box<Pending>>,
+    pub(super) invalidations: Option<Box<PendingInvalidations>>,
     /// During a manual slot migration, the keys known to be on this node.
-    pub(super) only_keys: Option<Vec<Vec<u8>>>,
+    pub(super) local_keys: Option<Vec<Vec<u8>>>,
     /// Scratch buffer for key indexes.
     pub(super) indexes: Vec<usize>,
     /// The debug sandbox, used instead of the real data.
@@ -87,21 +87,21 @@ pub(super) struct Session {
 
 impl Session {
     /// Creates the state of a script that starts at `now`.
-    pub(super) fn new(held: ScriptLocks, now: Ticks) -> Session {
+    pub(super) fn new(locks: ScriptLocks, now: Ticks) -> Session {
         Session {
-            held,
-            need: None,
-            multi_slot_refused: false,
+            locks,
+            waiting_for: None,
+            multi_slot_timed_out: false,
             flags: None,
             read_only: false,
             is_out_of_memory: false,
             has_written: false,
             skips_propagation: false,
-            slice_from: now,
+            slice_start: now,
             slice_ticks: (SLICE_MICROS * clock::ticks_per_micro()) as u64,
-            ticket: None,
-            pending: None,
-            only_keys: None,
+            handle: None,
+            invalidations: None,
+            local_keys: None,
             indexes: Vec::new(),
             sandbox: None,
         }
@@ -110,12 +110,12 @@ impl Session {
     /// Whether the script should yield.
     #[inline]
     fn is_slice_over(&self, now: Ticks, node: &Node) -> bool {
-        let ticks = now.since(self.slice_from);
+        let ticks = now.since(self.slice_start);
         // While a barrier action is pending, let short scripts finish without suspending. Otherwise
         // the action could starve.
         ticks >= self.slice_ticks
             && (ticks >= self.slice_ticks * BARRIER_GRACE_SLICES
-                || self.ticket.is_some()
+                || self.handle.is_some()
                 || !node.barrier.has_pending_action())
     }
 
@@ -127,30 +127,30 @@ impl Session {
     }
 
     fn is_killed(&self) -> bool {
-        self.ticket.as_ref().is_some_and(|ticket| ticket.is_killed())
+        self.handle.as_ref().is_some_and(|handle| handle.is_killed())
     }
 
     /// Publishes the locks that the script holds.
     pub(super) fn publish_locks(&self) {
-        if let Some(ticket) = &self.ticket {
-            let several = !matches!(self.held.multi_slot, MultiSlotGuard::None);
-            *ticket.holds.lock() =
-                HeldLocks { slots: self.held.locked.slots().collect(), multi_slot: several };
+        if let Some(handle) = &self.handle {
+            let has_multi_slot = !matches!(self.locks.multi_slot, MultiSlotGuard::None);
+            *handle.locks.lock() =
+                HeldLocks { slots: self.locks.locked.slots().collect(), multi_slot: has_multi_slot };
         }
     }
 }
 
 /// Why a command was not run.
-pub(super) enum Stop {
+pub(super) enum CallError {
     /// It was rejected.
     Refused(Cow<'static, str>),
     /// The script must wait first.
-    Waits,
+    WouldBlock,
 }
 
-impl From<&'static str> for Stop {
-    fn from(text: &'static str) -> Stop {
-        Stop::Refused(text.into())
+impl From<&'static str> for CallError {
+    fn from(text: &'static str) -> CallError {
+        CallError::Refused(text.into())
     }
 }
 
@@ -167,8 +167,8 @@ impl Host for ScriptHost<'_, '_> {
         let (id, text) = match node.commands.find(argv) {
             CommandLookup::Command(id) => match self.run(id, argv, reply) {
                 Ok(()) => return CallOutcome::Replied,
-                Err(Stop::Waits) => return CallOutcome::WouldBlock,
-                Err(Stop::Refused(text)) => (Some(id), text),
+                Err(CallError::WouldBlock) => return CallOutcome::WouldBlock,
+                Err(CallError::Refused(text)) => (Some(id), text),
             },
             _ => (None, "ERR Unknown Redis command called from script".into()),
         };
@@ -217,18 +217,18 @@ impl Host for ScriptHost<'_, '_> {
 
 impl ScriptHost<'_, '_> {
     #[inline]
-    fn run(&mut self, id: CommandId, argv: Args<'_>, reply: &mut Reply) -> Result<(), Stop> {
+    fn run(&mut self, id: CommandId, argv: Args<'_>, reply: &mut Reply) -> Result<(), CallError> {
         let info = *self.context.node.commands.info(id);
         self.admit(&info, argv)?;
         if let Some(text) = self.context.denial_in_script(id, argv) {
-            return Err(Stop::Refused(text.into()));
+            return Err(CallError::Refused(text.into()));
         }
         if self.session.sandbox.is_some() && self.run_in_sandbox(id, &info, argv, reply)? {
             return Ok(());
         }
-        let key = self.hold_keys(id, &info, argv)?;
+        let key = self.lock_keys(id, &info, argv)?;
         let ScriptHost { context, session } = self;
-        let propagated_len = context.conn.propagated.as_ref().map_or(0, Vec::len);
+        let propagated_len = context.conn.pending_effects.as_ref().map_or(0, Vec::len);
         let start = reply.len();
         let mut inner = ExecutionContext {
             node: context.node,
@@ -237,25 +237,25 @@ impl ScriptHost<'_, '_> {
             admission: context.admission,
             reply,
             effects: &mut *context.effects,
-            last: &mut *context.last,
+            last_tick: &mut *context.last_tick,
             input: context.input,
         };
         if let Exec::Data(run) = info.exec {
             let actor = inner.conn.client.id;
             let data = DataCall { id, flags: info.flags, run, argv, key, slot: None, actor };
-            let outcome = inner.call_and_propagate(&data, &mut session.held.locked);
+            let outcome = inner.call_and_propagate(&data, &mut session.locks.locked);
             if inner.effects.needs_more_slots() {
                 let more = inner.effects.take_needed_slots();
                 reply.truncate(start);
-                more.into_iter().try_for_each(|slot| self.hold(slot, info.flags))?;
+                more.into_iter().try_for_each(|slot| self.lock_slot(slot, info.flags))?;
                 return self.run(id, argv, reply);
             }
-            inner.settle(id, start, outcome, argv);
+            inner.finish_command(id, start, outcome, argv);
         } else {
-            inner.run_queued(id, argv, &mut session.held.locked);
+            inner.run_queued(id, argv, &mut session.locks.locked);
         }
         if session.skips_propagation
-            && let Some(propagated) = &mut context.conn.propagated
+            && let Some(propagated) = &mut context.conn.pending_effects
         {
             propagated.truncate(propagated_len);
         }
@@ -264,13 +264,13 @@ impl ScriptHost<'_, '_> {
 
     /// Admission checks for a command called from a script.
     #[inline]
-    fn admit(&mut self, info: &CommandInfo, argv: Args<'_>) -> Result<(), Stop> {
+    fn admit(&mut self, info: &CommandInfo, argv: Args<'_>) -> Result<(), CallError> {
         let ScriptHost { context, session } = self;
         let flags = info.flags;
         if !info.arity.accepts(argv.len()) || matches!(info.exec, Exec::Container) {
             return Err("ERR Wrong number of args calling Redis command from script".into());
         }
-        if (flags.has(Flags::NOSCRIPT) && !context.node.scripts.allows_all.load(Ordering::Relaxed))
+        if (flags.has(Flags::NOSCRIPT) && !context.node.scripts.allows_noscript.load(Ordering::Relaxed))
             || matches!(info.exec, Exec::Script(_))
         {
             return Err("ERR This Redis command is not allowed from script".into());
@@ -293,14 +293,14 @@ impl ScriptHost<'_, '_> {
             }
         }
         // Check the time slice here too: a few Lua instructions can run slow commands.
-        if session.is_slice_over(*context.last, context.node) {
+        if session.is_slice_over(*context.last_tick, context.node) {
             if session.is_killed() {
                 return Err(KILLED.into());
             }
-            return Err(Stop::Waits);
+            return Err(CallError::WouldBlock);
         }
         if writes && !session.has_written {
-            if session.ticket.as_ref().is_some_and(|ticket| !ticket.may_write()) {
+            if session.handle.as_ref().is_some_and(|handle| !handle.try_mark_written()) {
                 return Err(KILLED.into());
             }
             session.has_written = true;
@@ -310,24 +310,24 @@ impl ScriptHost<'_, '_> {
 
     /// Locks the slots of a command's keys. Returns the key of a single-key command.
     #[inline]
-    fn hold_keys<'k>(
+    fn lock_keys<'k>(
         &mut self,
         id: CommandId,
         info: &CommandInfo,
         argv: Args<'k>,
-    ) -> Result<Option<Key<'k>>, Stop> {
+    ) -> Result<Option<Key<'k>>, CallError> {
         let node = self.context.node;
-        if self.session.only_keys.is_some() {
+        if self.session.local_keys.is_some() {
             self.check_open_slot(id, argv)?;
         }
-        if info.exec.needs_whole_keyspace() && !names_keys(node, id) {
-            return self.hold_all().map(|()| None);
+        if info.exec.needs_whole_keyspace() && !has_key_args(node, id) {
+            return self.lock_all_slots().map(|()| None);
         }
         match info.shape {
             KeyShape::One(index) => {
                 let Some(bytes) = argv.get(index.into()) else { return Ok(None) };
                 let key = node.keyspace.key(bytes);
-                self.hold(key.slot, info.flags)?;
+                self.lock_slot(key.slot, info.flags)?;
                 Ok(Some(key))
             }
             KeyShape::None => Ok(None),
@@ -338,7 +338,7 @@ impl ScriptHost<'_, '_> {
                 let found = node.commands.registry().keys_of(id, argv, &mut indexes).is_ok();
                 let slots = indexes.iter().map(|index| slotward_types::slot_of(&argv[*index]));
                 let held = if found {
-                    slots.into_iter().try_for_each(|slot| self.hold(slot, info.flags))
+                    slots.into_iter().try_for_each(|slot| self.lock_slot(slot, info.flags))
                 } else {
                     Ok(())
                 };
@@ -350,16 +350,16 @@ impl ScriptHost<'_, '_> {
 
     /// While a slot moves key by key, an undeclared key that is absent here may be on the other node.
     #[cold]
-    fn check_open_slot(&mut self, id: CommandId, argv: Args<'_>) -> Result<(), Stop> {
+    fn check_open_slot(&mut self, id: CommandId, argv: Args<'_>) -> Result<(), CallError> {
         let ScriptHost { context, session } = self;
-        let (node, view, known) =
-            (context.node, context.admission, session.only_keys.get_or_insert_default());
-        let (locked, limits) = (&mut session.held.locked, &view.live.data.limits);
+        let (node, admission, known) =
+            (context.node, context.admission, session.local_keys.get_or_insert_default());
+        let (locked, limits) = (&mut session.locks.locked, &admission.live.data.limits);
         let mut db =
-            Db::new(node.keyspace, locked, context.conn.db, view.now, ExpiryPolicy::Hide, limits);
+            Db::new(node.keyspace, locked, context.conn.db, admission.now, ExpiryPolicy::Hide, limits);
         for name in context.keys_of(id, argv) {
             let key = node.keyspace.key(name);
-            if node.served.contains(key.slot) || known.iter().any(|known| known == name) {
+            if node.served_slots.contains(key.slot) || known.iter().any(|known| known == name) {
                 continue;
             }
             if !db.holds(key.slot) || db.expires_at(&key).is_none() {
@@ -371,19 +371,19 @@ impl ScriptHost<'_, '_> {
     }
 
     #[inline]
-    fn hold(&mut self, slot: Slot, flags: Flags) -> Result<(), Stop> {
-        if self.session.held.locked.holds(slot) { Ok(()) } else { self.acquire_slot(slot, flags) }
+    fn lock_slot(&mut self, slot: Slot, flags: Flags) -> Result<(), CallError> {
+        if self.session.locks.locked.holds(slot) { Ok(()) } else { self.acquire_slot(slot, flags) }
     }
 
     #[cold]
-    fn acquire_slot(&mut self, slot: Slot, flags: Flags) -> Result<(), Stop> {
+    fn acquire_slot(&mut self, slot: Slot, flags: Flags) -> Result<(), CallError> {
         let ScriptHost { context, session } = self;
         if session.is_killed() {
             return Err(KILLED.into());
         }
         let is_cluster = context.admission.live.settings.cluster_enabled;
         if is_cluster
-            && !context.node.served.contains(slot)
+            && !context.node.served_slots.contains(slot)
             && (context.node.open_slots.is_open(slot) || context.route(slot, flags).is_err())
         {
             return Err(NOT_LOCAL.into());
@@ -391,57 +391,57 @@ impl ScriptHost<'_, '_> {
         // In a cluster, a script holds one slot without the multi-slot lock. Otherwise a script
         // that may use undeclared keys already holds it; this is the fallback if that analysis was
         // wrong.
-        let is_second = session.held.locked.slots().next().is_some();
-        if (is_second || !is_cluster) && !session.held.multi_slot.is_exclusive() {
+        let holds_other_slot = session.locks.locked.slots().next().is_some();
+        if (holds_other_slot || !is_cluster) && !session.locks.multi_slot.is_exclusive() {
             let may_cross =
                 !is_cluster || session.flags.is_none_or(|flags| flags.has(ScriptFlags::CROSS_SLOT));
-            if !may_cross || session.multi_slot_refused {
+            if !may_cross || session.multi_slot_timed_out {
                 return Err(CROSS_SLOT.into());
             }
             match MultiSlotGuard::try_exclusive(&context.node.barrier) {
-                Some(multi_slot) => session.held.multi_slot = multi_slot,
+                Some(multi_slot) => session.locks.multi_slot = multi_slot,
                 None => {
-                    session.need = Some(ScriptWait::MultiSlotLock);
-                    return Err(Stop::Waits);
+                    session.waiting_for = Some(ScriptWait::MultiSlotLock);
+                    return Err(CallError::WouldBlock);
                 }
             }
         }
         match context.node.keyspace.try_lock(slot) {
             Some(guard) => {
-                session.held.locked.insert_free(guard);
+                session.locks.locked.insert_unordered(guard);
                 Ok(())
             }
             None => {
-                session.need = Some(ScriptWait::Slot(slot));
-                Err(Stop::Waits)
+                session.waiting_for = Some(ScriptWait::Slot(slot));
+                Err(CallError::WouldBlock)
             }
         }
     }
 
-    fn hold_all(&mut self) -> Result<(), Stop> {
+    fn lock_all_slots(&mut self) -> Result<(), CallError> {
         let ScriptHost { context, session } = self;
-        if session.held.locked.slots().count() == usize::from(Slot::COUNT) {
+        if session.locks.locked.slots().count() == usize::from(Slot::COUNT) {
             return Ok(());
         }
-        if !session.held.multi_slot.is_exclusive() {
-            if session.multi_slot_refused {
+        if !session.locks.multi_slot.is_exclusive() {
+            if session.multi_slot_timed_out {
                 return Err(CROSS_SLOT.into());
             }
             match MultiSlotGuard::try_exclusive(&context.node.barrier) {
-                Some(multi_slot) => session.held.multi_slot = multi_slot,
+                Some(multi_slot) => session.locks.multi_slot = multi_slot,
                 None => {
-                    session.need = Some(ScriptWait::MultiSlotLock);
-                    return Err(Stop::Waits);
+                    session.waiting_for = Some(ScriptWait::MultiSlotLock);
+                    return Err(CallError::WouldBlock);
                 }
             }
         }
-        session.need = Some(ScriptWait::All);
-        Err(Stop::Waits)
+        session.waiting_for = Some(ScriptWait::All);
+        Err(CallError::WouldBlock)
     }
 }
 
 /// Whether the arguments of a command name keys. A node command without any may look at every slot.
-fn names_keys(node: &Node, id: CommandId) -> bool {
+fn has_key_args(node: &Node, id: CommandId) -> bool {
     node.commands.registry().command(id).keys.iter().any(|keys| !keys.access.has(Access::NOT_KEY))
 }
 

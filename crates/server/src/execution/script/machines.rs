@@ -21,9 +21,9 @@ const SOURCE_CACHE_SIZE: usize = 128;
 pub(crate) struct InterpreterPool {
     #[allow(clippy::vec_box)] // Boxed, so that lending moves a pointer.
     free: RefCell<Vec<Box<Interpreter>>>,
-    lent: Cell<usize>,
+    in_use: Cell<usize>,
     returned: Notify,
-    texts: RefCell<Vec<Option<Arc<Script>>>>,
+    source_cache: RefCell<Vec<Option<Arc<Script>>>>,
     hasher: RandomState,
 }
 
@@ -42,10 +42,10 @@ impl InterpreterPool {
     /// Takes an interpreter. Returns `None` if too many are in use, unless the caller holds locks
     /// that their scripts may be waiting for.
     pub(super) fn take(&self, worker: &Worker, holds_locks: bool) -> Option<Box<Interpreter>> {
-        if self.lent.get() >= INTERPRETERS_MAX && !holds_locks {
+        if self.in_use.get() >= INTERPRETERS_MAX && !holds_locks {
             return None;
         }
-        self.lent.set(self.lent.get() + 1);
+        self.in_use.set(self.in_use.get() + 1);
         let free = self.free.borrow_mut().pop();
         let mut interpreter = free.unwrap_or_else(|| Interpreter::new(worker));
         let flushes = worker.node.scripts.flushes();
@@ -62,25 +62,25 @@ impl InterpreterPool {
             return;
         }
         interpreter.machine.trim();
-        interpreter.count_memory(node);
+        interpreter.report_memory(node);
         self.free.borrow_mut().push(interpreter);
-        if self.lent.replace(self.lent.get() - 1) >= INTERPRETERS_MAX {
+        if self.in_use.replace(self.in_use.get() - 1) >= INTERPRETERS_MAX {
             self.returned.notify_waiters();
         }
     }
 
     /// Drops removed scripts from idle interpreters.
-    pub(crate) fn tidy(&self, node: &Node) {
+    pub(crate) fn collect_garbage(&self, node: &Node) {
         for interpreter in self.free.borrow_mut().iter_mut() {
             interpreter.flushes = node.scripts.flushes();
             interpreter.machine.collect_garbage();
-            interpreter.count_memory(node);
+            interpreter.report_memory(node);
         }
     }
 
     /// Waits until an interpreter is available.
     pub(super) async fn wait(&self) {
-        while self.lent.get() >= INTERPRETERS_MAX {
+        while self.in_use.get() >= INTERPRETERS_MAX {
             self.returned.notified().await;
         }
     }
@@ -91,16 +91,16 @@ impl InterpreterPool {
         text: &[u8],
         found: impl FnOnce(&Arc<Script>) -> R,
     ) -> Option<R> {
-        let texts = self.texts.borrow();
-        let script = texts.get(self.cache_index(text))?.as_ref()?;
+        let source_cache = self.source_cache.borrow();
+        let script = source_cache.get(self.cache_index(text))?.as_ref()?;
         (script.text() == text && !script.is_removed()).then(|| found(script))
     }
 
     /// Caches a script by its source.
     pub(super) fn cache(&self, script: &Arc<Script>) {
-        let mut texts = self.texts.borrow_mut();
-        texts.resize(SOURCE_CACHE_SIZE, None);
-        texts[self.cache_index(script.text())] = Some(script.clone());
+        let mut source_cache = self.source_cache.borrow_mut();
+        source_cache.resize(SOURCE_CACHE_SIZE, None);
+        source_cache[self.cache_index(script.text())] = Some(script.clone());
     }
 
     fn cache_index(&self, text: &[u8]) -> usize {
@@ -125,7 +125,7 @@ impl Interpreter {
     }
 
     /// Reports memory usage to the node if it changed significantly.
-    fn count_memory(&mut self, node: &Node) {
+    fn report_memory(&mut self, node: &Node) {
         const STEP: usize = 16 << 10;
         let used = self.machine.memory_used();
         if used.abs_diff(self.memory) >= STEP {

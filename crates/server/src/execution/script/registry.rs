@@ -35,7 +35,7 @@ pub(crate) struct Scripts {
     /// Number of times the script cache was flushed.
     flushes: AtomicU64,
     /// Lets scripts run `NOSCRIPT` commands (set by `DEBUG`, for tests).
-    pub(crate) allows_all: AtomicBool,
+    pub(crate) allows_noscript: AtomicBool,
     /// The functions. Commands that change them run one at a time.
     pub(crate) functions: ArcSwap<Functions>,
     running: Mutex<Vec<Arc<ScriptHandle>>>,
@@ -104,7 +104,7 @@ impl Scripts {
     fn evict_lru(&self, cache: &mut ScriptCache) {
         let oldest = cache.evaluated.values().min_by_key(|script| script.last_use());
         let sha = *oldest.expect("the cache is not empty").sha();
-        let script = cache.evaluated.remove(&sha).expect("it was found");
+        let script = cache.evaluated.remove(&sha).expect("the script is cached");
         script.mark_removed();
         cache.bytes -= script.text().len();
         self.evicted.fetch_add(1, Ordering::Relaxed);
@@ -138,25 +138,25 @@ impl Scripts {
     }
 
     /// Registers a long-running script.
-    pub(super) fn enter(&self, ticket: Arc<ScriptHandle>) {
-        self.running.lock().push(ticket);
+    pub(super) fn register(&self, handle: Arc<ScriptHandle>) {
+        self.running.lock().push(handle);
     }
 
     /// Unregisters a finished script.
-    pub(super) fn leave(&self, ticket: &Arc<ScriptHandle>) {
-        self.running.lock().retain(|other| !Arc::ptr_eq(other, ticket));
-        if ticket.busy.load(Ordering::Relaxed) {
+    pub(super) fn unregister(&self, handle: &Arc<ScriptHandle>) {
+        self.running.lock().retain(|other| !Arc::ptr_eq(other, handle));
+        if handle.busy.load(Ordering::Relaxed) {
             self.busy.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
     /// Marks a script as past the threshold. Commands waiting for its locks get `BUSY`.
-    pub(super) fn on_busy(&self, ticket: &ScriptHandle) {
-        if !ticket.busy.swap(true, Ordering::Relaxed) {
+    pub(super) fn on_busy(&self, handle: &ScriptHandle) {
+        if !handle.busy.swap(true, Ordering::Relaxed) {
             self.busy.fetch_add(1, Ordering::Relaxed);
             tracing::warn!(
-                script = %ticket.name,
-                millis = ticket.since.elapsed().as_millis() as u64,
+                script = %handle.name,
+                millis = handle.started_at.elapsed().as_millis() as u64,
                 "Slow script detected: SCRIPT KILL or FUNCTION KILL ends it if it has not written"
             );
         }
@@ -170,12 +170,12 @@ impl Scripts {
             return None;
         }
         let running = self.running.lock();
-        running.iter().find(|ticket| ticket.is_busy()).map(|ticket| ticket.refusal())
+        running.iter().find(|handle| handle.is_busy()).map(|handle| handle.busy_error())
     }
 
     /// Resolves to the `BUSY` error once a script past the threshold holds one of these slots
     /// (`None` means all). Otherwise stays pending.
-    pub(crate) async fn refusal(&self, slots: Option<&[Slot]>, flags: Flags) -> &'static str {
+    pub(crate) async fn wait_for_busy(&self, slots: Option<&[Slot]>, flags: Flags) -> &'static str {
         if flags.has(Flags::ALLOW_BUSY) {
             std::future::pending::<()>().await;
         }
@@ -183,9 +183,9 @@ impl Scripts {
             let mut changed = std::pin::pin!(self.changed.notified());
             changed.as_mut().enable();
             if self.busy.load(Ordering::Relaxed) > 0
-                && let Some(ticket) = self.running.lock().iter().find(|other| other.blocks(slots))
+                && let Some(handle) = self.running.lock().iter().find(|other| other.blocks(slots))
             {
-                return ticket.refusal();
+                return handle.busy_error();
             }
             changed.await;
         }
@@ -198,37 +198,37 @@ impl Scripts {
     pub(crate) fn kill(&self, function: bool) -> Result<(), &'static str> {
         let running = self.running.lock();
         let mut matching =
-            running.iter().filter(|ticket| ticket.is_function == function).peekable();
+            running.iter().filter(|handle| handle.is_function == function).peekable();
         if matching.peek().is_none() {
-            return Err(running.first().map_or(NOT_BUSY, |other| other.refusal()));
+            return Err(running.first().map_or(NOT_BUSY, |other| other.busy_error()));
         }
         let mut matching: Vec<&Arc<ScriptHandle>> = matching.collect();
-        matching.sort_by_key(|ticket| ticket.since);
-        let killed = matching.iter().find(|ticket| ticket.decide(KILLED)).ok_or(UNKILLABLE)?;
-        killed.woken.notify_one();
+        matching.sort_by_key(|handle| handle.started_at);
+        let killed = matching.iter().find(|handle| handle.try_set_state(KILLED)).ok_or(UNKILLABLE)?;
+        killed.kill_notify.notify_one();
         Ok(())
     }
 
     /// The function, or else the script, that has run longest.
-    pub(crate) fn longest(&self) -> Option<Arc<ScriptHandle>> {
+    pub(crate) fn longest_running(&self) -> Option<Arc<ScriptHandle>> {
         let running = self.running.lock();
-        running.iter().min_by_key(|ticket| (!ticket.is_function, ticket.since)).cloned()
+        running.iter().min_by_key(|handle| (!handle.is_function, handle.started_at)).cloned()
     }
 }
 
 /// Shared state of a long-running script.
 pub(crate) struct ScriptHandle {
-    /// Its digest, or the function's name.
+    /// The script's digest, or the function's name.
     pub(super) name: String,
     /// The command that runs it.
     pub(super) command: OwnedArgs,
     pub(super) is_function: bool,
-    pub(super) since: Instant,
-    pub(super) holds: Mutex<HeldLocks>,
+    pub(super) started_at: Instant,
+    pub(super) locks: Mutex<HeldLocks>,
     busy: AtomicBool,
     /// It has written, or was killed: whichever came first.
     kill_state: AtomicU8,
-    woken: Notify,
+    kill_notify: Notify,
 }
 
 const WRITTEN: u8 = 1;
@@ -243,26 +243,26 @@ pub(super) struct HeldLocks {
 }
 
 impl ScriptHandle {
-    pub(super) fn new(name: String, command: OwnedArgs, is_function: bool, since: Instant) -> Self {
+    pub(super) fn new(name: String, command: OwnedArgs, is_function: bool, started_at: Instant) -> Self {
         ScriptHandle {
             name,
             command,
             is_function,
-            since,
-            holds: Mutex::default(),
+            started_at,
+            locks: Mutex::default(),
             busy: AtomicBool::new(false),
             kill_state: AtomicU8::new(0),
-            woken: Notify::new(),
+            kill_notify: Notify::new(),
         }
     }
 
-    fn decide(&self, kill_state: u8) -> bool {
+    fn try_set_state(&self, kill_state: u8) -> bool {
         self.kill_state.compare_exchange(0, kill_state, Ordering::AcqRel, Ordering::Acquire).is_ok()
     }
 
     /// Call before the first write. Returns `false` if the script was already killed.
-    pub(super) fn may_write(&self) -> bool {
-        self.decide(WRITTEN) || !self.is_killed()
+    pub(super) fn try_mark_written(&self) -> bool {
+        self.try_set_state(WRITTEN) || !self.is_killed()
     }
 
     pub(super) fn is_killed(&self) -> bool {
@@ -272,20 +272,20 @@ impl ScriptHandle {
     /// Completes when the script is killed.
     pub(super) async fn killed(&self) {
         while !self.is_killed() {
-            self.woken.notified().await;
+            self.kill_notify.notified().await;
         }
     }
 
     fn blocks(&self, slots: Option<&[Slot]>) -> bool {
-        let holds = self.holds.lock();
+        let locks = self.locks.lock();
         self.busy.load(Ordering::Relaxed)
             && slots.is_none_or(|slots| {
-                (holds.multi_slot && slots.len() > 1)
-                    || slots.iter().any(|slot| holds.slots.contains(slot))
+                (locks.multi_slot && slots.len() > 1)
+                    || slots.iter().any(|slot| locks.slots.contains(slot))
             })
     }
 
-    fn refusal(&self) -> &'static str {
+    fn busy_error(&self) -> &'static str {
         if self.is_function { BUSY_FUNCTION } else { BUSY_SCRIPT }
     }
 
@@ -295,7 +295,7 @@ impl ScriptHandle {
     }
 
     pub(super) fn running_for(&self) -> Duration {
-        self.since.elapsed()
+        self.started_at.elapsed()
     }
 }
 

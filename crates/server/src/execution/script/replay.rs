@@ -7,7 +7,7 @@ use slotward_commands::CommandLookup;
 use slotward_keyspace::DbIndex;
 use slotward_resp::Args;
 
-use super::start::{add_script, hold, is_missing, run_queued};
+use super::start::{add_script, acquire_locks, is_missing, run_queued};
 use crate::execution::admission::Admission;
 use crate::execution::apply::ApplyError;
 use crate::execution::batch::Batch;
@@ -31,7 +31,7 @@ pub(crate) fn cache_scripts(worker: &Worker, texts: &[Vec<u8>]) {
     if texts.is_empty() {
         return;
     }
-    let mut interpreter = worker.interpreters.take(worker, true).expect("there is no limit");
+    let mut interpreter = worker.interpreters.take(worker, true).expect("the pool limit is bypassed");
     for text in texts {
         let added = add_script(&worker.node, &mut interpreter, text, true, clock::unix_now());
         if let Err(error) = added {
@@ -55,29 +55,29 @@ pub(crate) async fn replay(
 ) -> Result<(), ApplyError> {
     let node = worker.node.clone();
     let CommandLookup::Command(id) = node.commands.find_logged(argv) else { return Ok(()) };
-    let Exec::Script(calls) = node.commands.info(id).exec else { return Ok(()) };
-    let account = Some(node.acl.node());
+    let Exec::Script(invocation) = node.commands.info(id).exec else { return Ok(()) };
+    let account = Some(node.acl.superuser());
     let mut conn = Conn::new(Client::for_master(), account, Waker::noop().clone());
-    (conn.db, conn.propagated) = (db, Some(Vec::new()));
+    (conn.db, conn.pending_effects) = (db, Some(Vec::new()));
     // Its source was in a part of the log that this node does not have.
-    let is_missing = is_missing(&node, calls, argv);
-    let mut lent = worker.lend();
-    let mut batch = Batch::new(worker, &mut conn, &mut lent, Admission::for_replay(&node));
-    let (inside, held) = hold(worker, &[], true).await;
-    let (mut inside, mut held) = (Some(inside), Some(held));
-    run_queued(&mut batch, id, calls, argv, &mut held, &mut inside).await;
+    let is_missing = is_missing(&node, invocation, argv);
+    let mut scratch = worker.take_scratch();
+    let mut batch = Batch::new(worker, &mut conn, &mut scratch, Admission::for_replay(&node));
+    let (inside, locks) = acquire_locks(worker, &[], true).await;
+    let (mut inside, mut locks) = (Some(inside), Some(locks));
+    run_queued(&mut batch, id, invocation, argv, &mut locks, &mut inside).await;
     after();
-    drop((held, inside));
+    drop((locks, inside));
     let mut outcome = Ok(());
-    if lent.reply.as_bytes().starts_with(b"-") {
-        let text = String::from_utf8_lossy(lent.reply.as_bytes());
+    if scratch.reply.as_bytes().starts_with(b"-") {
+        let text = String::from_utf8_lossy(scratch.reply.as_bytes());
         let text = text.trim_start_matches('-').trim_end();
         if is_missing {
-            outcome = Err(ApplyError::midway(&node, argv, text));
+            outcome = Err(ApplyError::partial(&node, argv, text));
         } else {
             tracing::warn!("a script in the log failed: {text}");
         }
     }
-    lent.reply.truncate(0);
+    scratch.reply.truncate(0);
     outcome
 }

@@ -16,7 +16,7 @@ use super::registry::ScriptHandle;
 use super::thread::{OFFLOAD_AFTER, ScriptThread};
 use crate::execution::batch::Batch;
 use crate::execution::call::CommandResult;
-use crate::execution::conn::Replies;
+use crate::execution::conn::ReplyMode;
 use crate::execution::execute::ExecutionContext;
 use crate::execution::locking::MultiSlotGuard;
 use crate::platform::clock::Ticks;
@@ -36,13 +36,13 @@ pub(crate) struct RunningScript {
     pub(super) saved: SavedConnState,
     pub(super) started: Ticks,
     /// Start index of its reply.
-    pub(super) start: usize,
+    pub(super) reply_start: usize,
 }
 
 /// Connection state that a script overrides while it runs.
 pub(super) struct SavedConnState {
     db: DbIndex,
-    replies: Replies,
+    reply_mode: ReplyMode,
     /// It is part of a transaction, which propagates its effects.
     in_transaction: bool,
 }
@@ -52,10 +52,10 @@ impl SavedConnState {
         let conn = &mut *context.conn;
         let saved = SavedConnState {
             db: conn.db,
-            replies: std::mem::replace(&mut conn.replies, Replies::On),
-            in_transaction: conn.propagated.is_some(),
+            reply_mode: std::mem::replace(&mut conn.reply_mode, ReplyMode::On),
+            in_transaction: conn.pending_effects.is_some(),
         };
-        conn.propagated.get_or_insert_default();
+        conn.pending_effects.get_or_insert_default();
         context.effects.set_scripted(true);
         saved
     }
@@ -64,32 +64,32 @@ impl SavedConnState {
 impl RunningScript {
     /// Runs until the script finishes or is suspended again.
     fn resume(&mut self, context: &mut ExecutionContext<'_>) -> Step {
-        self.session.slice_from = Ticks::now();
-        *context.last = self.session.slice_from;
-        tracking::restore_pending(self.session.pending.take());
-        let mut caller = ScriptHost { context, session: &mut self.session };
-        let step = self.interpreter.machine.resume(&mut caller);
+        self.session.slice_start = Ticks::now();
+        *context.last_tick = self.session.slice_start;
+        tracking::restore_pending(self.session.invalidations.take());
+        let mut host = ScriptHost { context, session: &mut self.session };
+        let step = self.interpreter.machine.resume(&mut host);
         if step != Step::Done {
-            self.session.pending = context.node.tracking.take_pending();
+            self.session.invalidations = context.node.tracking.take_pending();
         }
         step
     }
 
     /// Registers the script as long-running, on its first suspension.
-    pub(super) fn enter(mut self, context: &ExecutionContext<'_>, argv: Args<'_>) -> RunningScript {
+    pub(super) fn register(mut self, context: &ExecutionContext<'_>, argv: Args<'_>) -> RunningScript {
         if self.session.sandbox.is_none() {
-            self.session.held.stay.get_or_insert_with(|| context.node.barrier.long_guard());
+            self.session.locks.long_guard.get_or_insert_with(|| context.node.barrier.long_guard());
         }
         let name = String::from_utf8_lossy(self.interpreter.machine.name()).into_owned();
         let since = Instant::now() - Duration::from_micros(SLICE_MICROS as u64);
-        let ticket =
+        let handle =
             Arc::new(ScriptHandle::new(name, OwnedArgs::from(argv), self.is_function, since));
         if self.session.has_written {
-            ticket.may_write();
+            handle.try_mark_written();
         }
-        context.node.scripts.enter(ticket.clone());
-        self.session.ticket = Some(ticket);
-        self.session.pending = context.node.tracking.take_pending();
+        context.node.scripts.register(handle.clone());
+        self.session.handle = Some(handle);
+        self.session.invalidations = context.node.tracking.take_pending();
         self.session.publish_locks();
         self
     }
@@ -99,53 +99,53 @@ impl ExecutionContext<'_> {
     /// Finishes a script: appends its effects, replies, and serves clients blocked on its keys.
     /// Returns its locks.
     pub(super) fn end_script(&mut self, running: RunningScript, argv: Args<'_>) -> ScriptLocks {
-        let RunningScript { mut interpreter, mut session, id, saved, started, start, .. } = running;
-        let ending = interpreter.machine.take_outcome();
+        let RunningScript { mut interpreter, mut session, id, saved, started, reply_start: start, .. } = running;
+        let script_outcome = interpreter.machine.take_outcome();
         self.conn.db = saved.db;
         self.effects.set_scripted(false);
         self.conn.script_micros = None;
         if !saved.in_transaction {
             self.append_script(&session);
         }
-        let outcome = match ending {
+        let outcome = match script_outcome {
             ScriptOutcome::Replied => Ok(()),
             ScriptOutcome::Failed { text, counted } => self.fail_script(id, start, text, counted),
         };
-        *self.last = started;
+        *self.last_tick = started;
         if saved.in_transaction {
-            self.settle(id, start, outcome, argv);
-            self.conn.replies = saved.replies;
+            self.finish_command(id, start, outcome, argv);
+            self.conn.reply_mode = saved.reply_mode;
         } else {
-            self.conn.replies = saved.replies;
-            self.settle(id, start, outcome, argv);
+            self.conn.reply_mode = saved.reply_mode;
+            self.finish_command(id, start, outcome, argv);
             if self.node.keyspace.has_ready()
-                && let Err(missing) = self.serve_waiting(&mut session.held.locked)
+                && let Err(contended) = self.serve_blocked(&mut session.locks.locked)
             {
-                self.conn.unserved.extend(missing.ready);
+                self.conn.unserved_slots.extend(contended.ready);
             }
         }
         self.node.tracking.flush();
-        if let Some(ticket) = session.ticket.take() {
-            let ms = ticket.running_for().as_millis() as u64;
+        if let Some(handle) = session.handle.take() {
+            let ms = handle.running_for().as_millis() as u64;
             self.node.observe.record_latency(&self.admission.live.settings, "script", ms);
-            self.node.scripts.leave(&ticket);
+            self.node.scripts.unregister(&handle);
         }
         self.save_final_log(&mut interpreter);
         self.worker.interpreters.release(self.node, interpreter);
-        session.held
+        session.locks
     }
 
     fn append_script(&mut self, session: &Session) {
-        let propagated = self.conn.propagated.take().expect("set when the script started");
+        let propagated = self.conn.pending_effects.take().expect("set when the script started");
         if propagated.is_empty() {
             return;
         }
         let commands: smallvec::SmallVec<[(DbIndex, Args<'_>); 4]> =
             propagated.iter().map(|(db, args)| (*db, args.as_args())).collect();
-        let mut slots = session.held.locked.slots();
-        let only = slots.next().filter(|_| slots.next().is_none());
+        let mut slots = session.locks.locked.slots();
+        let single_slot = slots.next().filter(|_| slots.next().is_none());
         self.node.replication.append_timestamp(self.admission.now);
-        self.conn.last_write = self.node.replication.append(only, &commands);
+        self.conn.last_write = self.node.replication.append(single_slot, &commands);
     }
 
     /// Reports a script's failure. Errors raised by commands were already counted.
@@ -181,7 +181,7 @@ pub(crate) async fn run_to_completion(
             {
                 (running.interpreter, step) = thread.run(running.interpreter).await;
                 if step == Step::Done {
-                    tracking::restore_pending(running.session.pending.take());
+                    tracking::restore_pending(running.session.invalidations.take());
                 }
                 step
             }
@@ -193,20 +193,20 @@ pub(crate) async fn run_to_completion(
         running.session.publish_locks();
         match step {
             Step::Stopped => debug::prompt(batch, &mut running).await,
-            _ => debug::interrupt(batch, &mut running, step),
+            _ => debug::interrupt_if_slow(batch, &mut running, step),
         }
-        let ticket = running.session.ticket.as_ref().expect("a suspended script is registered");
-        if step == Step::Paused && thread.is_none() && ticket.running_for() >= OFFLOAD_AFTER {
-            thread = ScriptThread::new(ticket.clone());
+        let handle = running.session.handle.as_ref().expect("a suspended script is registered");
+        if step == Step::Paused && thread.is_none() && handle.running_for() >= OFFLOAD_AFTER {
+            thread = ScriptThread::new(handle.clone());
         }
     }
 }
 
 /// Marks the script as busy once it exceeds `busy-reply-threshold`.
-pub(super) fn check_busy(batch: &Batch<'_>, ticket: &Arc<ScriptHandle>) {
+pub(super) fn check_busy(batch: &Batch<'_>, handle: &Arc<ScriptHandle>) {
     let threshold = Duration::from_millis(batch.admission.live.settings.busy_reply_threshold);
-    if !threshold.is_zero() && ticket.running_for() >= threshold {
-        batch.worker.node.scripts.on_busy(ticket);
+    if !threshold.is_zero() && handle.running_for() >= threshold {
+        batch.worker.node.scripts.on_busy(handle);
     }
 }
 
@@ -214,36 +214,36 @@ pub(super) fn check_busy(batch: &Batch<'_>, ticket: &Arc<ScriptHandle>) {
 async fn wait(batch: &mut Batch<'_>, session: &mut Session) {
     let worker = batch.worker;
     let node = &worker.node;
-    let ticket = session.ticket.clone().expect("a suspended script is registered");
-    check_busy(batch, &ticket);
-    match session.need.take() {
+    let handle = session.handle.clone().expect("a suspended script is registered");
+    check_busy(batch, &handle);
+    match session.waiting_for.take() {
         None => tokio::task::yield_now().await,
         Some(ScriptWait::Retry) => tokio::time::sleep(Duration::from_millis(1)).await,
         Some(ScriptWait::Slot(slot)) => {
             tokio::select! {
                 biased;
-                (_inside, guard) = worker.lock(slot) => session.held.locked.insert_free(guard),
+                (_inside, guard) = worker.lock(slot) => session.locks.locked.insert_unordered(guard),
                 // The command is retried, and then rejected.
-                () = ticket.killed() => {}
+                () = handle.killed() => {}
             }
         }
         Some(ScriptWait::All) => {
             for slot in Slot::all() {
-                if !session.held.locked.holds(slot) {
+                if !session.locks.locked.holds(slot) {
                     let (_inside, guard) = worker.lock(slot).await;
-                    session.held.locked.insert_free(guard);
+                    session.locks.locked.insert_unordered(guard);
                 }
             }
         }
         Some(ScriptWait::MultiSlotLock) => {
             for _ in 0..MULTI_SLOT_ATTEMPTS {
                 if let Some(multi_slot) = MultiSlotGuard::try_exclusive(&node.barrier) {
-                    session.held.multi_slot = multi_slot;
+                    session.locks.multi_slot = multi_slot;
                     return;
                 }
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
-            session.multi_slot_refused = true;
+            session.multi_slot_timed_out = true;
         }
     }
 }

@@ -32,7 +32,7 @@ const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
 /// A script that is ready to run in an interpreter.
 struct Callee {
-    which: CalleeId,
+    target: CalleeId,
     flags: Option<ScriptFlags>,
     uses_declared_keys: bool,
 }
@@ -46,7 +46,7 @@ enum CalleeId {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ParkReason {
     /// An interpreter.
-    Machine,
+    Interpreter,
     /// The slots of its keys.
     Keys,
     /// The exclusive multi-slot lock.
@@ -56,74 +56,74 @@ pub(crate) enum ParkReason {
 }
 
 impl ExecutionContext<'_> {
-    /// Runs a script as far as possible without waiting. `held` has any locks already acquired.
+    /// Runs a script as far as possible without waiting. `locks` has any already acquired.
     pub(crate) fn begin_script(
         &mut self,
-        (id, info, calls): (CommandId, &CommandInfo, ScriptInvocation),
+        (id, info, invocation): (CommandId, &CommandInfo, ScriptInvocation),
         keys: &[Slot],
         argv: Args<'_>,
-        held: &mut Option<ScriptLocks>,
+        locks: &mut Option<ScriptLocks>,
     ) -> Flow {
         let worker = self.worker;
-        let in_transaction = self.conn.propagated.is_some();
-        if !in_transaction && let Some(flow) = self.start_debugging(id, calls, argv) {
+        let in_transaction = self.conn.pending_effects.is_some();
+        if !in_transaction && let Some(flow) = self.start_debugging(id, invocation, argv) {
             return flow;
         }
-        let Some((mut interpreter, copies)) = self.take_interpreter(in_transaction) else {
-            return Flow::Wait(Wait::Script(ParkReason::Machine));
+        let Some((mut interpreter, sandbox)) = self.take_interpreter(in_transaction) else {
+            return Flow::Wait(Wait::Script(ParkReason::Interpreter));
         };
         let start = self.reply.len();
-        let split = split_args(calls, argv);
+        let split = split_args(invocation, argv);
         let callee =
-            split.and_then(|split| Ok((split, self.find_script(&mut interpreter, calls, argv)?)));
+            split.and_then(|split| Ok((split, self.find_script(&mut interpreter, invocation, argv)?)));
         let ((key_args, args), callee) = match callee {
             Ok(found) => found,
             Err(text) => {
                 worker.interpreters.release(self.node, interpreter);
                 self.feed_script_to_monitors(id, argv);
-                self.settle(id, start, Err(CmdError::Other(text.into())), argv);
+                self.finish_command(id, start, Err(CmdError::Other(text.into())), argv);
                 return Flow::Next;
             }
         };
         let flags = effective_flags(info.flags, callee.flags);
-        let begun = self.may_begin(id, flags, &callee, calls, keys).and_then(|is_out_of_memory| {
-            if held.is_none() {
-                *held = Some(self.hold(keys, &callee)?);
+        let admitted = self.admit_script(id, flags, &callee, invocation, keys).and_then(|is_out_of_memory| {
+            if locks.is_none() {
+                *locks = Some(self.try_lock_script(keys, &callee)?);
             }
             // A transaction has already done these checks.
             if !in_transaction {
                 if self.admission.is_outdated(self.node) {
                     return Err(Flow::Outdated);
                 }
-                self.route_script((id, argv, info.flags), keys, held)
+                self.route_script((id, argv, info.flags), keys, locks)
                     .map_err(|error| self.reject(id, &error.to_string()))?;
             }
             Ok(is_out_of_memory)
         });
         // A script rejected because of its declared flags is still shown to monitors.
-        let is_refused = matches!(begun, Err(Flow::Next)) && callee.flags.is_some();
-        if begun.is_ok() || is_refused {
+        let is_refused = matches!(admitted, Err(Flow::Next)) && callee.flags.is_some();
+        if admitted.is_ok() || is_refused {
             self.feed_script_to_monitors(id, argv);
         }
-        let is_out_of_memory = match begun {
-            Ok(begun) => begun,
+        let is_out_of_memory = match admitted {
+            Ok(admitted) => admitted,
             Err(flow) => {
                 worker.interpreters.release(self.node, interpreter);
                 return flow;
             }
         };
-        let mut session = Session::new(held.take().expect("it was taken above"), *self.last);
-        session.sandbox = copies;
+        let mut session = Session::new(locks.take().expect("the locks were acquired above"), *self.last_tick);
+        session.sandbox = sandbox;
         session.flags = callee.flags;
         session.is_out_of_memory = is_out_of_memory;
         session.read_only =
-            calls.read_only || callee.flags.is_some_and(|flags| flags.has(ScriptFlags::NO_WRITES));
-        let (running, step) = self.start(id, interpreter, &callee.which, (key_args, args), session);
+            invocation.read_only || callee.flags.is_some_and(|flags| flags.has(ScriptFlags::NO_WRITES));
+        let (running, step) = self.start(id, interpreter, &callee.target, (key_args, args), session);
         if step == Step::Done {
-            *held = Some(self.end_script(running, argv));
+            *locks = Some(self.end_script(running, argv));
             return Flow::Next;
         }
-        self.conn.running = Some(Box::new(running.enter(self, argv)));
+        self.conn.script = Some(Box::new(running.register(self, argv)));
         Flow::Wait(Wait::Script(ParkReason::Suspended))
     }
 
@@ -138,11 +138,11 @@ impl ExecutionContext<'_> {
         &mut self,
         command: (CommandId, Args<'_>, Flags),
         keys: &[Slot],
-        held: &mut Option<ScriptLocks>,
+        locks: &mut Option<ScriptLocks>,
     ) -> Result<(), CmdError> {
-        match (keys, held) {
-            ([slot], Some(held)) if !self.node.served.contains(*slot) => {
-                self.route_command(command, *slot, &mut held.locked)
+        match (keys, locks) {
+            ([slot], Some(locks)) if !self.node.served_slots.contains(*slot) => {
+                self.route_command(command, *slot, &mut locks.locked)
             }
             _ => self.route_all(keys, command.2),
         }
@@ -154,37 +154,37 @@ impl ExecutionContext<'_> {
         &mut self,
         id: CommandId,
         mut interpreter: Box<Interpreter>,
-        which: &CalleeId,
+        target: &CalleeId,
         (keys, args): (Args<'_>, Args<'_>),
         mut session: Session,
     ) -> (RunningScript, Step) {
-        let (started, start) = (session.slice_from, self.reply.len());
-        let is_open = |slot| !self.node.served.contains(slot) && self.node.open_slots.is_open(slot);
-        if session.held.locked.slots().any(is_open) {
-            session.only_keys = Some(keys.iter().map(<[u8]>::to_vec).collect());
+        let (started, start) = (session.slice_start, self.reply.len());
+        let is_open = |slot| !self.node.served_slots.contains(slot) && self.node.open_slots.is_open(slot);
+        if session.locks.locked.slots().any(is_open) {
+            session.local_keys = Some(keys.iter().map(<[u8]>::to_vec).collect());
         }
         let saved = SavedConnState::begin(self);
         let step = {
-            let mut caller = ScriptHost { context: self, session: &mut session };
+            let mut host = ScriptHost { context: self, session: &mut session };
             let machine = &mut interpreter.machine;
-            match which {
-                CalleeId::Script(sha) => machine.run(sha, keys, args, &mut caller),
+            match target {
+                CalleeId::Script(sha) => machine.run(sha, keys, args, &mut host),
                 CalleeId::Function(function) => {
-                    machine.run_function(function.library, &function.name, keys, args, &mut caller)
+                    machine.run_function(function.library, &function.name, keys, args, &mut host)
                 }
             }
         };
-        let is_function = matches!(which, CalleeId::Function(_));
-        (RunningScript { interpreter, session, id, is_function, saved, started, start }, step)
+        let is_function = matches!(target, CalleeId::Function(_));
+        (RunningScript { interpreter, session, id, is_function, saved, started, reply_start: start }, step)
     }
 
     /// Checks that the script may run now. Returns whether `maxmemory` is exceeded.
-    fn may_begin(
+    fn admit_script(
         &mut self,
         id: CommandId,
         flags: Flags,
         callee: &Callee,
-        calls: ScriptInvocation,
+        invocation: ScriptInvocation,
         keys: &[Slot],
     ) -> Result<bool, Flow> {
         if let Some(declared) = callee.flags {
@@ -193,7 +193,7 @@ impl ExecutionContext<'_> {
                 let text = "ERR Can not run script on cluster, 'no-cluster' flag is set.";
                 return Err(self.reject(id, text));
             }
-            if calls.read_only && !declared.has(ScriptFlags::NO_WRITES) {
+            if invocation.read_only && !declared.has(ScriptFlags::NO_WRITES) {
                 let text = "ERR Can not execute a script with write flag using *_ro command.";
                 return Err(self.reject(id, text));
             }
@@ -208,8 +208,8 @@ impl ExecutionContext<'_> {
         };
         if let Some(refusal) = refusal {
             // A handover is in progress: wait until the new master is known.
-            let is_held = self.node.pause.held() != Paused::Nothing;
-            if is_held && self.conn.propagated.is_none() {
+            let is_held = self.node.pause.hold_mode() != Paused::Nothing;
+            if is_held && self.conn.pending_effects.is_none() {
                 return Err(Flow::Wait(Wait::Pause(true)));
             }
             if !self.admission.role.is_master()
@@ -219,38 +219,38 @@ impl ExecutionContext<'_> {
             }
             return Err(self.reject(id, refusal));
         }
-        match Self::pause_wait(self.node.pause.of_data(), flags) {
+        match Self::pause_wait(self.node.pause.data_mode(), flags) {
             // A transaction has already waited out the pause.
-            Some(wait) if self.conn.propagated.is_none() => Err(Flow::Wait(wait)),
+            Some(wait) if self.conn.pending_effects.is_none() => Err(Flow::Wait(wait)),
             _ => Ok(is_out_of_memory),
         }
     }
 
     /// Tries to take the script's locks without waiting.
-    fn hold(&self, keys: &[Slot], callee: &Callee) -> Result<ScriptLocks, Flow> {
+    fn try_lock_script(&self, keys: &[Slot], callee: &Callee) -> Result<ScriptLocks, Flow> {
         let wait = |reason| Flow::Wait(Wait::Script(reason));
         if !callee.uses_declared_keys && !self.admission.live.settings.cluster_enabled {
             let multi_slot = MultiSlotGuard::try_exclusive(&self.node.barrier)
                 .ok_or(wait(ParkReason::MultiSlotLock))?;
-            return Ok(ScriptLocks { locked: Locked::new(), multi_slot, stay: None });
+            return Ok(ScriptLocks { locked: Locked::new(), multi_slot, long_guard: None });
         }
         let (multi_slot, locked) =
             locking::try_lock(self.node, keys).ok_or(wait(ParkReason::Keys))?;
-        Ok(ScriptLocks { locked, multi_slot, stay: None })
+        Ok(ScriptLocks { locked, multi_slot, long_guard: None })
     }
 
     /// Finds the command's script and compiles it in the interpreter.
     fn find_script(
         &mut self,
         interpreter: &mut Interpreter,
-        calls: ScriptInvocation,
+        invocation: ScriptInvocation,
         argv: Args<'_>,
     ) -> Result<Callee, String> {
-        match calls.source {
+        match invocation.source {
             ScriptSource::Function => {
                 let function = self.find_function(interpreter, &argv[1])?;
                 let flags = Some(function.flags);
-                Ok(Callee { which: CalleeId::Function(function), flags, uses_declared_keys: false })
+                Ok(Callee { target: CalleeId::Function(function), flags, uses_declared_keys: false })
             }
             ScriptSource::Digest => {
                 let sha = Sha::parse(&argv[1]).ok_or(NO_SCRIPT)?;
@@ -262,8 +262,8 @@ impl ExecutionContext<'_> {
             }
             ScriptSource::Text => {
                 let text = &argv[1];
-                let recalled = self.worker.interpreters.get_cached(text, |script| *script.sha());
-                if let Some(sha) = recalled
+                let cached = self.worker.interpreters.get_cached(text, |script| *script.sha());
+                if let Some(sha) = cached
                     && interpreter.machine.compiled(&sha).is_some()
                 {
                     return Ok(self.callee(interpreter, &sha));
@@ -276,14 +276,14 @@ impl ExecutionContext<'_> {
     }
 
     fn callee(&self, interpreter: &Interpreter, sha: &Sha) -> Callee {
-        let script = interpreter.machine.compiled(sha).expect("it was compiled");
+        let script = interpreter.machine.compiled(sha).expect("the script is compiled");
         // Read before writing, to avoid contention with other workers running it.
         let seconds = self.admission.now.0 as u64 / 1000;
         if script.last_use() != seconds {
             script.record_use(seconds);
         }
         let uses_declared_keys = script.uses_only_declared_keys();
-        Callee { which: CalleeId::Script(*sha), flags: script.flags(), uses_declared_keys }
+        Callee { target: CalleeId::Script(*sha), flags: script.flags(), uses_declared_keys }
     }
 }
 
@@ -315,8 +315,8 @@ fn compile(interpreter: &mut Interpreter, script: &Arc<Script>) -> Result<(), St
 }
 
 /// The keys and the other arguments.
-fn split_args(calls: ScriptInvocation, argv: Args<'_>) -> Result<(Args<'_>, Args<'_>), String> {
-    let count = parse_integer(&argv[2]).ok_or(match calls.source {
+fn split_args(invocation: ScriptInvocation, argv: Args<'_>) -> Result<(Args<'_>, Args<'_>), String> {
+    let count = parse_integer(&argv[2]).ok_or(match invocation.source {
         ScriptSource::Function => "ERR Bad number of keys provided",
         _ => "ERR value is not an integer or out of range",
     })?;
@@ -348,12 +348,12 @@ fn effective_flags(command: Flags, declared: Option<ScriptFlags>) -> Flags {
 /// Looks up a script's declared flags, falling back to its command's.
 pub(crate) fn flags_of(
     node: &Node,
-    calls: ScriptInvocation,
+    invocation: ScriptInvocation,
     argv: Args<'_>,
     command: Flags,
 ) -> Flags {
     let scripts = &node.scripts;
-    let declared = match calls.source {
+    let declared = match invocation.source {
         ScriptSource::Function => scripts.functions.load().flags(&argv[1]),
         ScriptSource::Digest => Sha::parse(&argv[1]).and_then(|sha| scripts.get(&sha)?.flags()),
         ScriptSource::Text if argv[1].starts_with(b"#!") => {
@@ -365,25 +365,25 @@ pub(crate) fn flags_of(
 }
 
 /// Whether a command names a script by a digest that is not known here.
-pub(super) fn is_missing(node: &Node, calls: ScriptInvocation, argv: Args<'_>) -> bool {
+pub(super) fn is_missing(node: &Node, invocation: ScriptInvocation, argv: Args<'_>) -> bool {
     let known = || Sha::parse(argv.get(1)?).and_then(|sha| node.scripts.get(&sha));
-    calls.source == ScriptSource::Digest && known().is_none()
+    invocation.source == ScriptSource::Digest && known().is_none()
 }
 
 /// Locks slots. Also takes the multi-slot lock if there are several, or exclusively if `exclusive`
 /// is set.
-pub(crate) async fn hold<'w>(
+pub(crate) async fn acquire_locks<'w>(
     worker: &'w Worker,
     slots: &[Slot],
     exclusive: bool,
 ) -> (BarrierGuard<'w>, ScriptLocks) {
     if !exclusive {
         let (multi_slot, inside, locked) = locking::lock(worker, slots).await;
-        return (inside, ScriptLocks { locked, multi_slot, stay: None });
+        return (inside, ScriptLocks { locked, multi_slot, long_guard: None });
     }
     let multi_slot = MultiSlotGuard::exclusive(&worker.node.barrier).await;
     let (inside, locked) = locking::lock_under(&multi_slot, worker, slots).await;
-    (inside, ScriptLocks { locked, multi_slot, stay: None })
+    (inside, ScriptLocks { locked, multi_slot, long_guard: None })
 }
 
 /// Awaits `wait`, or returns the `BUSY` error if a script past the threshold blocks it.
@@ -395,27 +395,27 @@ pub(crate) async fn or_busy<T>(
 ) -> Result<T, &'static str> {
     tokio::select! {
         biased;
-        got = wait => Ok(got),
-        text = node.scripts.refusal(slots, flags) => Err(text),
+        value = wait => Ok(value),
+        text = node.scripts.wait_for_busy(slots, flags) => Err(text),
     }
 }
 
 /// The slots that are held.
-pub(crate) fn locked(held: &mut Option<ScriptLocks>) -> &mut Locked<'static> {
-    &mut held.as_mut().expect("a script returns its locks").locked
+pub(crate) fn locked(locks: &mut Option<ScriptLocks>) -> &mut Locked<'static> {
+    &mut locks.as_mut().expect("a script returns its locks").locked
 }
 
 /// Runs a script inside a transaction, using the transaction's locks.
 pub(crate) async fn run_queued(
     batch: &mut Batch<'_>,
     id: CommandId,
-    calls: ScriptInvocation,
+    invocation: ScriptInvocation,
     argv: Args<'_>,
-    held: &mut Option<ScriptLocks>,
+    locks: &mut Option<ScriptLocks>,
     inside: &mut Option<BarrierGuard<'_>>,
 ) {
     let info = *batch.worker.node.commands.info(id);
-    let flow = batch.context().begin_script((id, &info, calls), &[], argv, held);
+    let flow = batch.context().begin_script((id, &info, invocation), &[], argv, locks);
     if let Flow::Wait(wait) = flow {
         assert!(
             matches!(wait, Wait::Script(ParkReason::Suspended)),
@@ -423,8 +423,8 @@ pub(crate) async fn run_queued(
         );
         // The script now stays inside the barrier with its own flag.
         *inside = None;
-        let running = batch.conn.running.take().expect("the script is suspended");
-        *held = Some(run_to_completion(batch, running, argv).await);
+        let running = batch.conn.script.take().expect("the script is suspended");
+        *locks = Some(run_to_completion(batch, running, argv).await);
     }
 }
 
@@ -435,31 +435,31 @@ pub(crate) async fn run_parked(
     prepared: &PreparedCommand,
     argv: Args<'_>,
     slots: &[Slot],
-    before: ParkReason,
+    reason: ParkReason,
 ) -> Result<bool, CloseReason> {
     let worker = batch.worker;
     let node = worker.node.clone();
-    let Some((id, info, calls)) = prepared.as_script(&node) else { return Ok(true) };
-    if before == ParkReason::Machine {
+    let Some((id, info, invocation)) = prepared.as_script(&node) else { return Ok(true) };
+    if reason == ParkReason::Interpreter {
         worker.interpreters.wait().await;
-        batch.renew()?;
+        batch.refresh_admission()?;
         return Ok(false);
     }
-    if before != ParkReason::Suspended {
+    if reason != ParkReason::Suspended {
         let keys = slots_of(prepared, slots);
         // With the exclusive multi-slot lock, slots are locked on demand.
-        let exclusive = before == ParkReason::MultiSlotLock;
+        let exclusive = reason == ParkReason::MultiSlotLock;
         let waits_for = if exclusive { None } else { Some(keys) };
-        let held = hold(worker, if exclusive { &[] } else { keys }, exclusive);
-        let (inside, held) = match or_busy(&node, waits_for, info.flags, held).await {
-            Ok(held) => held,
+        let locks = acquire_locks(worker, if exclusive { &[] } else { keys }, exclusive);
+        let (inside, locks) = match or_busy(&node, waits_for, info.flags, locks).await {
+            Ok(locks) => locks,
             Err(text) => {
                 batch.context().reject(id, text);
                 return Ok(true);
             }
         };
-        batch.renew()?;
-        let flow = batch.context().begin_script((id, &info, calls), keys, argv, &mut Some(held));
+        batch.refresh_admission()?;
+        let flow = batch.context().begin_script((id, &info, invocation), keys, argv, &mut Some(locks));
         drop(inside);
         match flow {
             Flow::Next => return Ok(true),
@@ -467,8 +467,8 @@ pub(crate) async fn run_parked(
             _ => return Ok(false),
         }
     }
-    let running = batch.conn.running.take().expect("the script is suspended");
+    let running = batch.conn.script.take().expect("the script is suspended");
     drop(run_to_completion(batch, running, argv).await);
-    batch.renew()?;
+    batch.refresh_admission()?;
     Ok(true)
 }

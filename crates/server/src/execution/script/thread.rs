@@ -28,17 +28,17 @@ pub(super) struct ScriptThread {
 impl ScriptThread {
     /// Spawns a thread that exits when this is dropped. Returns `None` on failure; the script then
     /// stays on its worker.
-    pub(super) fn new(ticket: Arc<ScriptHandle>) -> Option<ScriptThread> {
-        let (to_thread, sent) = channel::<Box<Interpreter>>();
-        let (returned, from_thread) = unbounded_channel();
+    pub(super) fn new(handle: Arc<ScriptHandle>) -> Option<ScriptThread> {
+        let (to_thread, from_worker) = channel::<Box<Interpreter>>();
+        let (to_worker, from_thread) = unbounded_channel();
         let thread = std::thread::Builder::new().name("script".into()).stack_size(256 << 10);
         let spawned = thread.spawn(move || {
             lower_priority();
-            for mut interpreter in sent {
-                let until = Instant::now() + OFFLOAD_SLICE;
-                let should_continue = || !ticket.is_killed() && Instant::now() < until;
+            for mut interpreter in from_worker {
+                let deadline = Instant::now() + OFFLOAD_SLICE;
+                let should_continue = || !handle.is_killed() && Instant::now() < deadline;
                 let step = interpreter.machine.resume_detached(&should_continue);
-                if returned.send((interpreter, step)).is_err() {
+                if to_worker.send((interpreter, step)).is_err() {
                     return;
                 }
             }

@@ -19,12 +19,12 @@ pub(super) fn write(
     base: &str,
     live: &LiveSettings,
 ) -> anyhow::Result<u64> {
-    let written = transcribe(disk, snapshot, base, live);
+    let written = rdb_to_commands(disk, snapshot, base, live);
     disk.remove(snapshot)?;
     written
 }
 
-fn transcribe(
+fn rdb_to_commands(
     disk: &Arc<dyn Disk>,
     snapshot: &str,
     base: &str,

@@ -18,9 +18,9 @@ const PROBE_INTERVAL: u32 = 64;
 /// Tracks how many clients to wait for before the next fsync.
 #[derive(Debug, Default)]
 pub(super) struct GroupCommit {
-    begun: Option<Instant>,
+    started: Option<Instant>,
     /// The arrival count at the start of each of the last two fsyncs.
-    before: [u64; 2],
+    recent_arrivals: [u64; 2],
     /// The deadline and the arrival count to wait for.
     expected: Option<(Instant, u64)>,
     misses: u32,
@@ -28,26 +28,26 @@ pub(super) struct GroupCommit {
 
 impl GroupCommit {
     /// Called when an fsync starts. It covers all current waiters.
-    pub(super) fn on_begin(&mut self, aof: &Aof) {
-        self.before = [self.before[1], aof.arrivals()];
-        self.begun = Some(Instant::now());
+    pub(super) fn on_fsync_start(&mut self, aof: &Aof) {
+        self.recent_arrivals = [self.recent_arrivals[1], aof.arrivals()];
+        self.started = Some(Instant::now());
     }
 
     /// Called when an fsync ends. The clients it released are expected to write again soon.
-    pub(super) fn on_end(&mut self, aof: &Aof) {
-        let served = self.before[1] - self.before[0];
-        let took = self.begun.take().map_or(Duration::ZERO, |begun| begun.elapsed());
-        let is_worth_it = self.misses < MISSES_MAX || self.misses.is_multiple_of(PROBE_INTERVAL);
-        if served > 1 && is_worth_it {
-            let wait = (took / WAIT_DIVISOR).min(WAIT_MAX);
+    pub(super) fn on_fsync_end(&mut self, aof: &Aof) {
+        let served = self.recent_arrivals[1] - self.recent_arrivals[0];
+        let fsync_time = self.started.take().map_or(Duration::ZERO, |started| started.elapsed());
+        let should_wait = self.misses < MISSES_MAX || self.misses.is_multiple_of(PROBE_INTERVAL);
+        if served > 1 && should_wait {
+            let wait = (fsync_time / WAIT_DIVISOR).min(WAIT_MAX);
             self.expected = Some((Instant::now() + wait, aof.arrivals() + served));
         } else {
-            self.misses = self.misses.wrapping_add(u32::from(!is_worth_it));
+            self.misses = self.misses.wrapping_add(u32::from(!should_wait));
         }
     }
 
     /// Waits for the expected clients, if any.
-    pub(super) fn gather(&mut self, aof: &Aof) {
+    pub(super) fn wait_for_clients(&mut self, aof: &Aof) {
         let Some((until, count)) = self.expected.take() else { return };
         aof.wake_writer_at(count);
         while aof.arrivals() < count {

@@ -59,13 +59,13 @@ const FIELDS: &[Field] = &[
     ("aof_last_bgrewrite_status", |node| status(!node.aof.rewrites.lock().has_failed)),
     ("aof_rewrites", |node| node.aof.rewrites.lock().count.to_string()),
     ("aof_rewrites_consecutive_failures", |node| node.aof.rewrites.lock().failures().to_string()),
-    ("aof_last_write_status", |node| status(node.aof.refusal().is_none())),
+    ("aof_last_write_status", |node| status(node.aof.write_error().is_none())),
     // Nothing is copied for a rewrite.
     ("aof_last_cow_size", |_| "0".to_owned()),
 ];
 
 /// Fields reported only while the AOF is enabled.
-const FIELDS_ON: &[Field] = &[
+const ENABLED_FIELDS: &[Field] = &[
     ("aof_current_size", |node| node.aof.stats.sizes().0.to_string()),
     ("aof_base_size", |node| node.aof.stats.sizes().1.to_string()),
     ("aof_pending_rewrite", |node| flag(node.aof.rewrites.lock().is_scheduled())),
@@ -79,6 +79,6 @@ const FIELDS_ON: &[Field] = &[
 
 /// The current fields and values.
 pub(crate) fn fields(node: &Node) -> impl Iterator<Item = (&'static str, String)> {
-    let more = if node.aof.phase() == Phase::Off { &[] } else { FIELDS_ON };
-    FIELDS.iter().chain(more).map(move |(name, value)| (*name, value(node)))
+    let extra = if node.aof.phase() == Phase::Off { &[] } else { ENABLED_FIELDS };
+    FIELDS.iter().chain(extra).map(move |(name, value)| (*name, value(node)))
 }

@@ -52,8 +52,8 @@ pub(crate) async fn start(node: &Arc<Node>) -> anyhow::Result<()> {
         loading::load_snapshot(node).await?;
         tracing::info!("Creating AOF base file on server start");
         node.aof.set_phase(Phase::Starting);
-        let begun = rewrite::begin(node, rewrite::RewriteKind::Restart);
-        let succeeded = begun.expect("nothing else runs yet").await?;
+        let started = rewrite::begin(node, rewrite::RewriteKind::Restart);
+        let succeeded = started.expect("no rewrite is running at startup").await?;
         ensure!(succeeded, "Fatal error: cannot create the AOF, see above");
         return Ok(());
     }
@@ -66,7 +66,7 @@ pub(crate) async fn start(node: &Arc<Node>) -> anyhow::Result<()> {
     let reader = node.barrier.run(|| node.replication.attach_reader(new_id).0).await;
     let resumed = node
         .aof
-        .call_writer(node, move |writer| writer.resume(journal, reader, tracker.counts()))
+        .call_writer(node, move |writer| writer.resume(journal, reader, tracker.is_tracking()))
         .await?;
     resumed.map_err(|error| anyhow!("Can't open the append-only file: {}", os_error_text(&error)))
 }
@@ -97,7 +97,7 @@ fn migrate_legacy_file(settings: &Settings, journal: &mut Journal) -> anyhow::Re
 
 /// Waits until the AOF matches the data set. After a full sync it holds the old data until the new
 /// base is complete.
-async fn until_complete(node: &Arc<Node>) -> anyhow::Result<()> {
+async fn wait_until_complete(node: &Arc<Node>) -> anyhow::Result<()> {
     let until = Instant::now() + BASE_WAIT_TIMEOUT;
     loop {
         let at = node.replication.offset();
@@ -116,7 +116,7 @@ async fn until_complete(node: &Arc<Node>) -> anyhow::Result<()> {
 
 /// `DEBUG LOADAOF`: drops the data set and reloads it from the AOF.
 pub(crate) async fn reload_aof(node: &Arc<Node>) -> anyhow::Result<()> {
-    until_complete(node).await?;
+    wait_until_complete(node).await?;
     let settings = node.live.load().settings.clone();
     // Nothing is executed for clients from here on.
     let at = node
@@ -135,7 +135,7 @@ pub(crate) async fn reload_aof(node: &Arc<Node>) -> anyhow::Result<()> {
         let empty = node.keyspace.new_staging();
         let replace = || {
             let old = node.keyspace.replace(&empty);
-            node.scripts.install_loaded(Arc::new(Functions::none()));
+            node.scripts.install_loaded(Arc::new(Functions::empty()));
             node.search.clear();
             node.tracking.flush();
             old
@@ -156,7 +156,7 @@ async fn load(
     journal: &Journal,
     settings: &Settings,
 ) -> anyhow::Result<PositionTracker> {
-    let begun = Instant::now();
+    let started = Instant::now();
     let disk = folder(settings);
     let mut files = Vec::new();
     for part in journal.manifest().parts() {
@@ -184,11 +184,11 @@ async fn load(
     }
     let base = files.first().filter(|_| loader.has_base).map_or(0, |(_, len)| *len);
     let last = if files.len() > usize::from(loader.has_base) { files.last() } else { None };
-    let numbers = &node.aof.stats;
-    numbers.base_bytes.store(base, Ordering::Relaxed);
-    numbers.other_bytes.store(total - last.map_or(0, |(_, len)| *len), Ordering::Relaxed);
+    let stats = &node.aof.stats;
+    stats.base_bytes.store(base, Ordering::Relaxed);
+    stats.other_bytes.store(total - last.map_or(0, |(_, len)| *len), Ordering::Relaxed);
     node.saves.mark_saved(node.stats.changes());
-    tracing::info!("DB loaded from append only file: {:.3} seconds", begun.elapsed().as_secs_f64());
+    tracing::info!("DB loaded from append only file: {:.3} seconds", started.elapsed().as_secs_f64());
     Ok(position)
 }
 
@@ -228,7 +228,7 @@ impl Loader<'_> {
         is_first: bool,
         is_last: bool,
     ) -> anyhow::Result<PositionTracker> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut source = self.disk.open(name)?;
         let mut from = 0;
         if has_rdb_magic(&mut *source)? {
@@ -243,7 +243,7 @@ impl Loader<'_> {
                     "Error reading the RDB base file {name}, AOF loading aborted: {error}.{advice}"
                 )
             })?;
-            if self.current_load.counts.has_skipped_modules() {
+            if self.current_load.progress.has_skipped_modules() {
                 let folder = Path::new(&self.settings.dir).join(&self.settings.appenddirname);
                 loading::keep_original(&folder, name)?;
             }
@@ -257,12 +257,12 @@ impl Loader<'_> {
         };
         let file = CommandFile::new(source, from, self.node.keyspace.databases())?;
         let (sender, receiver) = oneshot::channel();
-        let (current_load, before, known) =
+        let (current_load, before, file_name) =
             (self.current_load.clone(), self.bytes_before, name.to_owned());
         self.node.spawn_on_applier(move |worker| async move {
             // The receiver is gone if the process is shutting down.
             let _sent =
-                sender.send(replay(worker, file, &known, tail_limit, &current_load, before).await);
+                sender.send(replay(worker, file, &file_name, tail_limit, &current_load, before).await);
         });
         let end = self
             .current_load
@@ -280,7 +280,7 @@ impl Loader<'_> {
             self.truncate_torn(name, at, is_last)?;
         }
         let kind = if is_first && self.has_base { "base" } else { "incr" };
-        let seconds = begun.elapsed().as_secs_f64();
+        let seconds = started.elapsed().as_secs_f64();
         tracing::info!("DB loaded from {kind} file {name}: {seconds:.3} seconds");
         Ok(end.position)
     }
@@ -323,7 +323,7 @@ impl CorruptTailLimit {
         self.file_bytes.saturating_sub(offset)
     }
 
-    fn may_begin_at(self, offset: u64) -> bool {
+    fn may_discard_from(self, offset: u64) -> bool {
         self.bytes_from(offset) <= self.tail_bytes_max
     }
 
@@ -356,7 +356,7 @@ fn check_commands_known(
     commands: &[(DbIndex, Args<'_>)],
     name: &str,
 ) -> anyhow::Result<()> {
-    let unknown = commands.iter().find(|(_, args)| !node.commands.knows(*args));
+    let unknown = commands.iter().find(|(_, args)| !node.commands.is_known(*args));
     let Some((_, args)) = unknown else { return Ok(()) };
     let command = String::from_utf8_lossy(&args[0]);
     bail!("Unknown command '{command}' reading the append only file {name}")
@@ -384,7 +384,7 @@ async fn replay(
                 Err(StreamError::BadDatabase(db)) if db.parse::<u16>().is_ok() => {
                     bail!("The append only file {name} uses database {db}: raise `databases`")
                 }
-                Err(_) if tail_limit.may_begin_at(at.0) => {
+                Err(_) if tail_limit.may_discard_from(at.0) => {
                     parallel.finish(|| ()).await.with_context(context)?;
                     let damaged_at = Some(at.0);
                     return Ok(ReplayOutcome { damaged_at, torn_at: None, position, history });
@@ -400,11 +400,11 @@ async fn replay(
             let failed = |error: ApplyError| {
                 anyhow!("Error reading the append only file {name}, near offset {at}: {error}")
             };
-            let is_taken = parallel.try_queue(&commands);
-            if !is_taken || parallel.is_full() {
+            let is_queued = parallel.try_queue(&commands);
+            if !is_queued || parallel.is_full() {
                 parallel.finish(|| ()).await.map_err(failed)?;
             }
-            if is_taken || commands.is_empty() {
+            if is_queued || commands.is_empty() {
                 continue;
             }
             ApplyError::check(&worker.node, &commands).map_err(failed)?;
@@ -426,7 +426,7 @@ async fn replay(
         }
         parallel.finish(|| ()).await.with_context(context)?;
         let read = bytes_before + file.parser().offset().0;
-        current_load.counts.bytes.store(read, Ordering::Relaxed);
+        current_load.progress.bytes.store(read, Ordering::Relaxed);
         tokio::task::yield_now().await;
     }
     Ok(ReplayOutcome { damaged_at: None, torn_at: file.torn_at(), position, history })

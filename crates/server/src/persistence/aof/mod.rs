@@ -85,11 +85,11 @@ pub(crate) struct Aof {
     /// The write time of the oldest unsynced byte; 0 if there is none.
     unsynced_since: AtomicU64,
     has_failed: AtomicBool,
-    refusal: Mutex<&'static str>,
+    write_error: Mutex<&'static str>,
     held_replies: Arc<HeldReplies>,
     /// Total number of waits for the disk, and the count at which to wake the writer.
     arrivals: AtomicU64,
-    wake_at: AtomicU64,
+    wake_at_arrivals: AtomicU64,
     /// Notified after an fsync, or when the AOF is closed.
     synced: Notify,
     writer_handle: OnceLock<WriterHandle>,
@@ -109,10 +109,10 @@ impl Aof {
             durable: AtomicU64::new(0),
             unsynced_since: AtomicU64::new(0),
             has_failed: AtomicBool::new(false),
-            refusal: Mutex::new(""),
+            write_error: Mutex::new(""),
             held_replies,
             arrivals: AtomicU64::new(0),
-            wake_at: AtomicU64::new(0),
+            wake_at_arrivals: AtomicU64::new(0),
             synced: Notify::new(),
             writer_handle: OnceLock::new(),
             stats: info::AofStats::default(),
@@ -155,14 +155,14 @@ impl Aof {
 
     /// The error reply for writes, if the disk has failed.
     #[inline]
-    pub(crate) fn refusal(&self) -> Option<&'static str> {
-        self.has_failed.load(Ordering::Relaxed).then(|| *self.refusal.lock())
+    pub(crate) fn write_error(&self) -> Option<&'static str> {
+        self.has_failed.load(Ordering::Relaxed).then(|| *self.write_error.lock())
     }
 
     /// Records a disk failure. Until [`Aof::recover`], writes are refused and no reply waits for
     /// the disk.
     fn fail(&self, error: &std::io::Error) {
-        *self.refusal.lock() = refusal_text(error);
+        *self.write_error.lock() = write_error_text(error);
         self.has_failed.store(true, Ordering::SeqCst);
         self.held_replies.wake_all();
     }
@@ -324,17 +324,17 @@ pub(crate) fn on_settings(node: &Arc<Node>) {
         (true, Phase::Off) => rewrite::enable(node),
         (false, Phase::Starting | Phase::On) => rewrite::disable(node),
         // The fsync policy or the retention of old files may have changed.
-        _ if node.aof.writer_handle.get().is_some() => rewrite::collect(node),
+        _ if node.aof.writer_handle.get().is_some() => rewrite::remove_obsolete_files(node),
         _ => {}
     }
 }
 
 /// The error reply for refused writes. Interned and leaked, since there are few distinct disk
 /// errors.
-fn refusal_text(error: &std::io::Error) -> &'static str {
-    static KNOWN: Mutex<Vec<&'static str>> = Mutex::new(Vec::new());
+fn write_error_text(error: &std::io::Error) -> &'static str {
+    static INTERNED: Mutex<Vec<&'static str>> = Mutex::new(Vec::new());
     let text = format!("MISCONF Errors writing to the AOF file: {}", os_error_text(error));
-    let mut known = KNOWN.lock();
+    let mut known = INTERNED.lock();
     match known.iter().find(|other| **other == text) {
         Some(known) => known,
         None => {

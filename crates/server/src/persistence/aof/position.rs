@@ -1,7 +1,7 @@
 //! AOF annotations that record the replication position. Redis ignores them.
 //!
 //! ```text
-//! #AT:<history>:<offset>:<database, or nothing>     where it ends in the replication stream: its last line,
+//! #AT:<history>:<offset>:<database, or nothing>     the file's final replication position; written last,
 //!                                                   if the node shut down cleanly
 //! #EPOCH:<shard>:<epoch>                            in a managed shard: the epoch of the following commands
 //! #POS:<history>:<offset>                           in a managed shard: the commands that follow are the stream's
@@ -12,48 +12,48 @@
 //! recover its position after a crash, wherever the file ends. Version 0.2 ignores these lines; it
 //! writes `#EPOCH` before its own first command.
 
-use slotward_rdb::StreamAux;
+use slotward_rdb::ReplicationAux;
 use slotward_replication::{StreamPoint, Unit};
 use slotward_topology::ShardId;
 use slotward_types::{Epoch, ReplId, ReplOffset};
 
-const PREFIX: &str = "#AT:";
+const AT_PREFIX: &str = "#AT:";
 const EPOCH: &str = "#EPOCH:";
 
-const MARK: &str = "#POS:";
+const POS_PREFIX: &str = "#POS:";
 /// Marks the following commands as having an unknown position.
-pub(super) const NO_MARK: &str = "#POS:\r\n";
+pub(super) const UNKNOWN_POS_LINE: &str = "#POS:\r\n";
 
 /// The annotation for the stream position of the next command.
-pub(super) fn mark_line(id: ReplId, offset: ReplOffset) -> String {
-    format!("{MARK}{id}:{offset}\r\n")
+pub(super) fn pos_line(id: ReplId, offset: ReplOffset) -> String {
+    format!("{POS_PREFIX}{id}:{offset}\r\n")
 }
 
-fn parse_mark(mark: &[u8], db: u16) -> Option<StreamAux> {
+fn parse_pos(mark: &[u8], db: u16) -> Option<ReplicationAux> {
     let (id, offset) = std::str::from_utf8(mark).ok()?.trim_end().split_once(':')?;
-    Some(StreamAux { id: id.parse().ok()?, offset: ReplOffset(offset.parse().ok()?), db: Some(db) })
+    Some(ReplicationAux { id: id.parse().ok()?, offset: ReplOffset(offset.parse().ok()?), db: Some(db) })
 }
 
 /// Tracks the stream position while a file is read.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct PositionTracker {
-    position: Option<StreamAux>,
-    /// Whether commands advance it.
-    counts: bool,
+    position: Option<ReplicationAux>,
+    /// Whether commands advance the position.
+    is_tracking: bool,
 }
 
 impl PositionTracker {
     /// Processes the next unit of the file.
     pub(super) fn on_unit(&mut self, unit: &Unit<'_>) {
         let bytes = unit.bytes();
-        if let Some(mark) = bytes.strip_prefix(MARK.as_bytes()) {
-            self.position = parse_mark(mark, unit.db);
-            self.counts = self.position.is_some();
-        } else if !self.counts
-            || bytes.starts_with(PREFIX.as_bytes())
+        if let Some(mark) = bytes.strip_prefix(POS_PREFIX.as_bytes()) {
+            self.position = parse_pos(mark, unit.db);
+            self.is_tracking = self.position.is_some();
+        } else if !self.is_tracking
+            || bytes.starts_with(AT_PREFIX.as_bytes())
             || bytes.starts_with(EPOCH.as_bytes())
         {
-            *self = PositionTracker { position: position_of(bytes), counts: false };
+            *self = PositionTracker { position: position_of(bytes), is_tracking: false };
         } else if let Some(position) = self.position.as_mut().filter(|_| !bytes.starts_with(b"#")) {
             position.offset.0 = position.offset.0.saturating_add(bytes.len() as u64);
             position.db = Some(unit.db);
@@ -61,13 +61,13 @@ impl PositionTracker {
     }
 
     /// The stream position after the units read so far, if known.
-    pub(super) fn position(&self) -> Option<StreamAux> {
+    pub(super) fn position(&self) -> Option<ReplicationAux> {
         self.position
     }
 
-    /// Whether a command appended to the file would be counted.
-    pub(super) fn counts(&self) -> bool {
-        self.counts
+    /// Whether a command appended to the file would advance the position.
+    pub(super) fn is_tracking(&self) -> bool {
+        self.is_tracking
     }
 
     /// Combines this with the next file's tracker. A file left by a failed rewrite holds only its
@@ -75,22 +75,22 @@ impl PositionTracker {
     pub(super) fn then(self, next: PositionTracker) -> PositionTracker {
         let is_older =
             self.position.zip(next.position).is_some_and(|(own, next)| next.offset < own.offset);
-        if is_older && self.counts { self } else { next }
+        if is_older && self.is_tracking { self } else { next }
     }
 }
 
 /// The `#AT` annotation for this point.
-pub(super) fn line_of(point: &StreamPoint) -> String {
+pub(super) fn at_line(point: &StreamPoint) -> String {
     let db = point.db.map(|db| db.to_string()).unwrap_or_default();
-    format!("{PREFIX}{}:{}:{db}\r\n", point.id, point.offset)
+    format!("{AT_PREFIX}{}:{}:{db}\r\n", point.id, point.offset)
 }
 
 /// Parses an `#AT` annotation.
-fn position_of(line: &[u8]) -> Option<StreamAux> {
-    let mut fields = std::str::from_utf8(line).ok()?.strip_prefix(PREFIX)?.trim_end().split(':');
+fn position_of(line: &[u8]) -> Option<ReplicationAux> {
+    let mut fields = std::str::from_utf8(line).ok()?.strip_prefix(AT_PREFIX)?.trim_end().split(':');
     let id = fields.next()?.parse().ok()?;
     let offset = ReplOffset(fields.next()?.parse().ok()?);
-    Some(StreamAux { id, offset, db: fields.next()?.parse().ok() })
+    Some(ReplicationAux { id, offset, db: fields.next()?.parse().ok() })
 }
 
 /// The `#EPOCH` annotation for the following data.
@@ -114,7 +114,7 @@ mod tests {
     fn position_round_trips() {
         for db in [None, Some(3)] {
             let point = StreamPoint { id: ReplId::from_bytes([7; 20]), offset: ReplOffset(99), db };
-            let read = position_of(line_of(&point).as_bytes()).expect("it is one");
+            let read = position_of(at_line(&point).as_bytes()).expect("a valid annotation");
             assert_eq!((read.id, read.offset, read.db), (point.id, point.offset, point.db));
         }
         assert!(

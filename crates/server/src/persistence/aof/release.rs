@@ -12,7 +12,7 @@ use crate::node::Node;
 impl Aof {
     /// Whether replies made now have to wait.
     #[inline]
-    pub(crate) fn holds(&self, log_end: ReplOffset) -> bool {
+    pub(crate) fn holds_replies(&self, log_end: ReplOffset) -> bool {
         self.released.load(Ordering::Relaxed) < log_end.0
     }
 
@@ -23,7 +23,7 @@ impl Aof {
 
     /// Sets the arrival count at which to wake the writer.
     pub(super) fn wake_writer_at(&self, arrivals: u64) {
-        self.wake_at.store(arrivals, Ordering::SeqCst);
+        self.wake_at_arrivals.store(arrivals, Ordering::SeqCst);
     }
 
     /// Waits until the replies produced so far may be sent.
@@ -38,20 +38,20 @@ impl Aof {
     ) -> Result<(), CloseReason> {
         let node = &worker.node;
         let reply_offset = node.replication.offset().0;
-        if self.verdict(node, reply_offset, last_write.0).is_none() {
+        if self.check_release(node, reply_offset, last_write.0).is_none() {
             self.on_arrival();
         }
         node.held_replies
-            .wait_for(&worker.held, || self.verdict(node, reply_offset, last_write.0))
+            .wait_for(&worker.reply_waiters, || self.check_release(node, reply_offset, last_write.0))
             .await
     }
 
     fn on_arrival(&self) {
         let arrivals = self.arrivals.fetch_add(1, Ordering::SeqCst) + 1;
-        if arrivals == self.wake_at.load(Ordering::SeqCst)
-            && let Some(desk) = self.writer_handle.get()
+        if arrivals == self.wake_at_arrivals.load(Ordering::SeqCst)
+            && let Some(writer) = self.writer_handle.get()
         {
-            desk.waker.wake_by_ref();
+            writer.waker.wake_by_ref();
         }
     }
 
@@ -64,7 +64,7 @@ impl Aof {
 
     /// Whether replies that depend on the log up to `reply_offset` may be sent; `None` if
     /// undecided. `written` is the end offset of the connection's last write.
-    fn verdict(
+    fn check_release(
         &self,
         node: &Node,
         reply_offset: u64,
@@ -81,7 +81,7 @@ impl Aof {
             return None;
         }
         // No reply is correct for a write of unknown durability.
-        let is_known = written <= self.durable.load(Ordering::SeqCst);
-        Some(if is_known { Ok(()) } else { Err(CloseReason::Dropped) })
+        let is_durable = written <= self.durable.load(Ordering::SeqCst);
+        Some(if is_durable { Ok(()) } else { Err(CloseReason::Dropped) })
     }
 }

@@ -84,7 +84,7 @@ impl Rewrites {
             return (now >= self.restart_at).then_some(RewriteKind::Restart);
         }
         if std::mem::take(&mut self.is_scheduled) {
-            return Some(kind_in(aof.phase()));
+            return Some(kind_for_phase(aof.phase()));
         }
         let limits = GrowthLimits {
             percentage: settings.auto_aof_rewrite_percentage,
@@ -112,7 +112,7 @@ impl Rewrites {
     }
 }
 
-fn kind_in(phase: Phase) -> RewriteKind {
+fn kind_for_phase(phase: Phase) -> RewriteKind {
     match phase {
         Phase::On => RewriteKind::Continue,
         Phase::Starting => RewriteKind::Restart,
@@ -121,7 +121,7 @@ fn kind_in(phase: Phase) -> RewriteKind {
 }
 
 impl Aof {
-    /// Whether a rewrite is under way.
+    /// Whether a rewrite is in progress.
     pub(crate) fn is_rewriting(&self) -> bool {
         self.rewrites.lock().running.is_some()
     }
@@ -148,7 +148,7 @@ pub(crate) fn tick(node: &Arc<Node>) {
 
 /// Starts a requested rewrite. Returns `false` if one is in progress.
 pub(super) fn request(node: &Arc<Node>) -> bool {
-    let kind = kind_in(node.aof.phase());
+    let kind = kind_for_phase(node.aof.phase());
     node.aof.rewrites.lock().retries = RewriteBackoff::default();
     begin(node, kind).is_some()
 }
@@ -193,7 +193,7 @@ pub(super) fn begin(node: &Arc<Node>, kind: RewriteKind) -> Option<oneshot::Rece
         rewrites.needs_restart &= kind != RewriteKind::Restart;
         rewrites.count += 1;
     }
-    let (result_tx, ended) = oneshot::channel();
+    let (result_tx, result_rx) = oneshot::channel();
     let task_node = node.clone();
     node.spawn_on_applier(move |_| async move {
         let node = task_node;
@@ -207,11 +207,11 @@ pub(super) fn begin(node: &Arc<Node>, kind: RewriteKind) -> Option<oneshot::Rece
         // Most callers drop the receiver.
         let _sent = result_tx.send(outcome.is_ok());
     });
-    Some(ended)
+    Some(result_rx)
 }
 
 fn on_end(node: &Arc<Node>, kind: RewriteKind, succeeded: bool) {
-    let is_wanted = node.live.load().settings.appendonly;
+    let is_enabled = node.live.load().settings.appendonly;
     let mut rewrites = node.aof.rewrites.lock();
     let running = rewrites.running.take();
     rewrites.last_seconds = running.map(|running| running.since.elapsed().as_secs());
@@ -222,7 +222,7 @@ fn on_end(node: &Arc<Node>, kind: RewriteKind, succeeded: bool) {
     }
     if succeeded {
         rewrites.restart_delay_ms = 0;
-    } else if is_wanted {
+    } else if is_enabled {
         let delay = (rewrites.restart_delay_ms * 2).clamp(RETRY_DELAY_MS.0, RETRY_DELAY_MS.1);
         rewrites.restart_delay_ms = delay;
         rewrites.restart_at = Millis(clock::boot_now().0 + delay);
@@ -260,13 +260,13 @@ async fn write_and_install(
         BaseFormat::Rdb => base.name.clone(),
         BaseFormat::Commands => format!("temp-{}.rdb", base.name),
     };
-    let target = SaveTarget { disk: disk.clone(), name: name.clone(), is_log_base: true, progress };
+    let target = SaveTarget { disk: disk.clone(), name: name.clone(), is_aof_base: true, progress };
     let new_id = random_id();
     let (result_tx, switched) = oneshot::channel();
-    let saving = begin_save(node, target, || switch(node, kind, new_id, result_tx)).await?;
+    let saving = begin_save(node, target, || switch_file(node, kind, new_id, result_tx)).await?;
     let from = switched.await??;
     tracing::info!("Background append only file rewriting started");
-    let mut bytes = saving.running.finish().await?;
+    let mut bytes = saving.handle.finish().await?;
     if format == BaseFormat::Commands {
         let (base, live) = (base.name.clone(), node.live.load_full());
         let written = move || commands_base::write(&disk, &name, &base, &live);
@@ -276,7 +276,7 @@ async fn write_and_install(
 }
 
 /// Switches the AOF to a new file at the current offset. Runs inside the worker barrier.
-fn switch(
+fn switch_file(
     node: &Arc<Node>,
     kind: RewriteKind,
     new_id: slotward_types::ReplId,
@@ -319,11 +319,11 @@ async fn remove(node: &Arc<Node>, parts: Vec<AofPart>) -> anyhow::Result<()> {
         Ok(parts)
     })
     .await??;
-    node.aof.call_writer(node, move |w| w.journal()?.forget(&parts).map_err(Into::into)).await?
+    node.aof.call_writer(node, move |w| w.journal()?.prune_history(&parts).map_err(Into::into)).await?
 }
 
 /// Removes obsolete files, in case `aof-disable-auto-gc` was turned off.
-pub(super) fn collect(node: &Arc<Node>) {
+pub(super) fn remove_obsolete_files(node: &Arc<Node>) {
     let task_node = node.clone();
     node.spawn_on_applier(move |_| async move {
         let parts = task_node

@@ -15,7 +15,7 @@ use slotward_topology::ShardId;
 use slotward_types::{Epoch, Millis, ReplId, ReplOffset, UnixMillis};
 
 use super::group_commit::GroupCommit;
-use super::position::{NO_MARK, epoch_line, line_of, mark_line};
+use super::position::{UNKNOWN_POS_LINE, epoch_line, at_line, pos_line};
 use super::{LAG_BYTES_MAX, Phase, RELEASE_ALL, managed_history, open_journal, os_error_text};
 use crate::node::Node;
 use crate::platform::clock;
@@ -50,12 +50,12 @@ pub(super) struct Writer {
     history: Option<(ShardId, Epoch)>,
     /// Whether the file's commands advance its tracked position, and the position at its end if
     /// that is current.
-    counts: bool,
-    marked: Option<(ReplId, ReplOffset)>,
-    stamps: Timestamps,
+    tracks_position: bool,
+    file_position: Option<(ReplId, ReplOffset)>,
+    timestamps: Timestamps,
     error_logged_at: Option<Millis>,
     waker: Waker,
-    has_ended: bool,
+    is_stopped: bool,
 }
 
 /// Timestamp annotations (`aof-timestamp-enabled`).
@@ -105,12 +105,12 @@ pub(super) fn start(node: &Arc<Node>) -> (Option<JoinHandle<()>>, Waker) {
             has_unsynced: false,
             group_commit: GroupCommit::default(),
             history: None,
-            counts: false,
-            marked: None,
-            stamps: Timestamps::default(),
+            tracks_position: false,
+            file_position: None,
+            timestamps: Timestamps::default(),
             error_logged_at: None,
             waker,
-            has_ended: false,
+            is_stopped: false,
         }
         .run();
     });
@@ -129,21 +129,21 @@ pub(super) fn start(node: &Arc<Node>) -> (Option<JoinHandle<()>>, Waker) {
 
 /// The header of a new increment. It selects the current database, which a replica's stream does
 /// not repeat.
-fn head(point: &StreamPoint, history: Option<(ShardId, Epoch)>) -> Vec<u8> {
-    let mut head = Vec::new();
+fn increment_header(point: &StreamPoint, history: Option<(ShardId, Epoch)>) -> Vec<u8> {
+    let mut header = Vec::new();
     if let Some(db) = point.db {
-        encode_command(&mut head, [&b"SELECT"[..], db.to_string().as_bytes()]);
+        encode_command(&mut header, [&b"SELECT"[..], db.to_string().as_bytes()]);
     }
     if let Some(history) = history {
-        head.extend(epoch_line(history).bytes().chain(mark_line(point.id, point.offset).bytes()));
+        header.extend(epoch_line(history).bytes().chain(pos_line(point.id, point.offset).bytes()));
     }
-    head
+    header
 }
 
 impl Writer {
     fn run(mut self) {
         loop {
-            self.group_commit.gather(&self.node.aof);
+            self.group_commit.wait_for_clients(&self.node.aof);
             // Read the offset before taking the tasks, so that a task queued at some offset runs
             // before any later bytes are read.
             let now = clock::unix_now();
@@ -151,7 +151,7 @@ impl Writer {
             let handle = self.node.aof.writer_handle.get();
             let tasks = handle.map(|handle| std::mem::take(&mut *handle.tasks.lock()));
             tasks.into_iter().flatten().for_each(|task| task(&mut self));
-            if self.has_ended {
+            if self.is_stopped {
                 return;
             }
             let settings = self.node.live.load().settings.clone();
@@ -180,12 +180,12 @@ impl Writer {
         }
         let journal =
             self.journal.as_mut().expect("the journal is open while a reader is attached");
-        let begun = clock::boot_now();
+        let started = clock::boot_now();
         if let Err(error) = journal.append(&self.pending) {
             self.on_error(&error);
             return false;
         }
-        let ms = clock::boot_now().since(begun).0;
+        let ms = clock::boot_now().since(started).0;
         self.node.observe.record_latency(settings, "aof-write", ms);
         self.pending.clear();
         self.pending.shrink_to(RETAINED_CAPACITY);
@@ -197,7 +197,7 @@ impl Writer {
         if Self::policy(settings) != SyncPolicy::Always && !self.is_provisional() {
             aof.recover();
         }
-        self.count_bytes();
+        self.update_size_stats();
         true
     }
 
@@ -206,17 +206,17 @@ impl Writer {
         let from = reader.position();
         let unread = usize::try_from(end.0.saturating_sub(from.0)).unwrap_or(usize::MAX);
         if settings.aof_timestamp_enabled && unread > 0 {
-            self.pending.extend_from_slice(self.stamps.line(now).as_bytes());
+            self.pending.extend_from_slice(self.timestamps.line(now).as_bytes());
         }
         // Load these before the bytes: if the data set is replaced in between, the read fails.
-        let (history, (id, _)) = (managed_history(&self.node), self.node.replication.data_plane());
+        let (history, (id, _)) = (managed_history(&self.node), self.node.replication.id_and_offset());
         let is_new_epoch = unread > 0 && history != self.history;
         if is_new_epoch {
-            (self.history, self.marked) = (history, None);
+            (self.history, self.file_position) = (history, None);
             self.pending.extend(history.map(epoch_line).unwrap_or_default().bytes());
         }
-        if unread > 0 && history.is_none() && std::mem::take(&mut self.counts) {
-            self.pending.extend(NO_MARK.bytes());
+        if unread > 0 && history.is_none() && std::mem::take(&mut self.tracks_position) {
+            self.pending.extend(UNKNOWN_POS_LINE.bytes());
         }
         let start = self.pending.len();
         if reader.read(unread, &mut self.pending).is_err() {
@@ -225,12 +225,12 @@ impl Writer {
             self.node.aof.set_phase(Phase::Starting);
             return false;
         }
-        self.stamps.caught_up_at = settings.aof_timestamp_enabled.then_some(now);
+        self.timestamps.caught_up_at = settings.aof_timestamp_enabled.then_some(now);
         self.pending_end = reader.position();
         let id = Some(id).filter(|_| history.is_some() && unread > 0);
         self.drop_signals(start, from, id);
         if let Some(id) = id {
-            self.mark(start, (id, from), is_new_epoch);
+            self.annotate_position(start, (id, from), is_new_epoch);
         }
         unread > 0
     }
@@ -241,34 +241,34 @@ impl Writer {
         self.node.replication.signals(from, self.pending_end, &mut self.signals);
         for (first, end) in self.signals.iter().rev() {
             let index = |offset: &ReplOffset| start + (offset.0 - from.0) as usize;
-            let mark = id.filter(|_| *end < self.pending_end).map(|id| mark_line(id, *end));
-            self.pending.splice(index(first)..index(end), mark.unwrap_or_default().into_bytes());
+            let annotation = id.filter(|_| *end < self.pending_end).map(|id| pos_line(id, *end));
+            self.pending.splice(index(first)..index(end), annotation.unwrap_or_default().into_bytes());
         }
     }
 
     /// Annotates the stream position of the bytes from `start`, unless it is already implied.
     /// Control commands alone write nothing, so an idle node's file does not grow.
-    fn mark(&mut self, start: usize, from: (ReplId, ReplOffset), is_new_epoch: bool) {
+    fn annotate_position(&mut self, start: usize, from: (ReplId, ReplOffset), is_new_epoch: bool) {
         let begins_with_data = self.signals.first().is_none_or(|(first, _)| *first > from.1);
-        if self.marked != Some(from) && (begins_with_data || is_new_epoch) {
-            self.pending.splice(start..start, mark_line(from.0, from.1).into_bytes());
+        if self.file_position != Some(from) && (begins_with_data || is_new_epoch) {
+            self.pending.splice(start..start, pos_line(from.0, from.1).into_bytes());
         }
         let ends_with_data = self.signals.last().is_none_or(|(_, end)| *end < self.pending_end);
-        self.marked = ends_with_data.then_some((from.0, self.pending_end));
-        self.counts = true;
+        self.file_position = ends_with_data.then_some((from.0, self.pending_end));
+        self.tracks_position = true;
     }
 
-    /// Records that a new file starts with the [`head`] for these arguments.
-    fn on_head(&mut self, point: &StreamPoint, history: Option<(ShardId, Epoch)>) {
-        (self.history, self.counts) = (history, history.is_some());
-        self.marked = history.map(|_| (point.id, point.offset));
+    /// Records that a new file starts with the [`increment_header`] for these arguments.
+    fn on_header(&mut self, point: &StreamPoint, history: Option<(ShardId, Epoch)>) {
+        (self.history, self.tracks_position) = (history, history.is_some());
+        self.file_position = history.map(|_| (point.id, point.offset));
     }
 
     fn is_provisional(&self) -> bool {
         self.journal.as_ref().is_some_and(Journal::is_provisional)
     }
 
-    fn count_bytes(&self) {
+    fn update_size_stats(&self) {
         let bytes = self.journal.as_ref().map_or(0, Journal::increment_bytes);
         self.node.aof.stats.increment_bytes.store(bytes, Ordering::Relaxed);
     }
@@ -293,10 +293,10 @@ impl Writer {
     /// Fsyncs the file. Returns whether it succeeded.
     fn sync(&mut self) -> bool {
         let Some(journal) = &mut self.journal else { return false };
-        self.group_commit.on_begin(&self.node.aof);
-        let begun = clock::boot_now();
+        self.group_commit.on_fsync_start(&self.node.aof);
+        let started = clock::boot_now();
         let synced = journal.sync();
-        self.group_commit.on_end(&self.node.aof);
+        self.group_commit.on_fsync_end(&self.node.aof);
         self.last_sync = clock::boot_now();
         let settings = &self.node.live.load().settings;
         let event = match Self::policy(settings) {
@@ -304,7 +304,7 @@ impl Writer {
             // This fsync delays the next write, but not clients.
             _ => "aof-write-pending-fsync",
         };
-        self.node.observe.record_latency(settings, event, self.last_sync.since(begun).0);
+        self.node.observe.record_latency(settings, event, self.last_sync.since(started).0);
         match synced {
             Ok(()) => {
                 self.on_synced();
@@ -337,8 +337,8 @@ impl Writer {
         let aof = &self.node.aof;
         let always = Self::policy(settings) == SyncPolicy::Always;
         // After a failure, replies to earlier writes are held until those are durable.
-        let counts = aof.phase() == Phase::On || aof.refusal().is_some();
-        if always && counts && !self.node.aof.is_fsync_suspended(settings) {
+        let is_active = aof.phase() == Phase::On || aof.write_error().is_some();
+        if always && is_active && !self.node.aof.is_fsync_suspended(settings) {
             aof.release_to(aof.durable.load(Ordering::Relaxed));
         } else if self.lag_bytes() <= LAG_BYTES_MAX {
             aof.release_to(RELEASE_ALL);
@@ -435,18 +435,18 @@ impl Writer {
         &mut self,
         mut journal: Journal,
         reader: LogReader,
-        counts: bool,
+        tracks_position: bool,
     ) -> io::Result<()> {
-        self.counts = counts;
+        self.tracks_position = tracks_position;
         journal.resume()?;
         self.journal = Some(journal);
-        self.follow(reader);
+        self.attach(reader);
         self.on_complete();
-        self.count_bytes();
+        self.update_size_stats();
         Ok(())
     }
 
-    fn follow(&mut self, reader: LogReader) {
+    fn attach(&mut self, reader: LogReader) {
         reader.exempt_from_lag_limit();
         let aof = &self.node.aof;
         aof.written.store(reader.position().0, Ordering::Release);
@@ -454,7 +454,7 @@ impl Writer {
         self.pending.clear();
         self.has_unsynced = false;
         self.reader = Some(reader);
-        self.stamps = Timestamps::default();
+        self.timestamps = Timestamps::default();
     }
 
     /// Marks the AOF as complete.
@@ -472,11 +472,11 @@ impl Writer {
         point: &StreamPoint,
         history: Option<(ShardId, Epoch)>,
     ) -> anyhow::Result<()> {
-        self.journal()?.begin_provisional(&head(point, history))?;
-        self.on_head(point, history);
-        self.follow(reader);
+        self.journal()?.begin_provisional(&increment_header(point, history))?;
+        self.on_header(point, history);
+        self.attach(reader);
         self.node.aof.set_phase(Phase::Starting);
-        self.count_bytes();
+        self.update_size_stats();
         Ok(())
     }
 
@@ -491,13 +491,13 @@ impl Writer {
         let journal =
             self.journal.as_mut().expect("the journal is open while a reader is attached");
         let bytes_before = journal.increment_bytes();
-        match journal.begin_increment(&head(point, history)) {
+        match journal.begin_increment(&increment_header(point, history)) {
             Ok(number) => {
-                self.on_head(point, history);
+                self.on_header(point, history);
                 self.node.aof.stats.other_bytes.fetch_add(bytes_before, Ordering::Relaxed);
-                self.stamps.last = 0;
+                self.timestamps.last = 0;
                 self.on_synced();
-                self.count_bytes();
+                self.update_size_stats();
                 Ok(number)
             }
             Err(error) => {
@@ -556,7 +556,7 @@ impl Writer {
         if let Some(journal) = &mut self.journal {
             journal.close();
         }
-        self.count_bytes();
+        self.update_size_stats();
     }
 
     /// Writes the log up to `at`, its offset when the task was queued. Returns whether all of it
@@ -578,7 +578,7 @@ impl Writer {
     fn write_position(&mut self) -> bool {
         let point = self.node.replication.point().filter(|_| self.node.replication.is_shared());
         let (Some(point), Some(journal)) = (point, &mut self.journal) else { return true };
-        journal.append(line_of(&point).as_bytes()).and_then(|()| journal.sync()).is_ok()
+        journal.append(at_line(&point).as_bytes()).and_then(|()| journal.sync()).is_ok()
     }
 
     /// Flushes the AOF and stops the thread.
@@ -587,6 +587,6 @@ impl Writer {
             tracing::error!("the end of the AOF could not be written");
         }
         self.close();
-        self.has_ended = true;
+        self.is_stopped = true;
     }
 }

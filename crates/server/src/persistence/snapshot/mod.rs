@@ -16,7 +16,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use slotward_config::Settings;
 use slotward_keyspace::{DbIndex, EntryRef, SnapshotId, SnapshotSink, WalkCursor, WalkStep};
-use slotward_rdb::{Dialect, LargeEntry, Preamble, RdbOptions, Section, StreamAux, Writer};
+use slotward_rdb::{Dialect, LargeEntry, Preamble, RdbOptions, Section, ReplicationAux, Writer};
 use slotward_replication::StreamPoint;
 use slotward_topology::ShardId;
 use slotward_types::{Epoch, Slot, slot_of};
@@ -27,7 +27,7 @@ use crate::platform::clock;
 use crate::platform::threads::Yielder;
 pub(crate) use crate::services::pressure::Pressure;
 pub(crate) use save::{
-    SaveError, SaveTarget, StartedSave, begin_save, begin_save_of, remove_temp_files,
+    SaveError, SaveTarget, StartedSave, begin_save, begin_save_slots, remove_temp_files,
     temporary_name,
 };
 
@@ -36,7 +36,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// Entries walked between barrier checks: a fraction of a millisecond.
 const WALK_ENTRIES: usize = 128;
 /// Entries per step when `rdb-key-save-delay` is set.
-const WALK_ENTRIES_SLOWLY: usize = 8;
+const DELAYED_WALK_ENTRIES: usize = 8;
 /// Number of side buffers for entries encoded ahead of the walk; a writer takes the first unlocked
 /// one. Other snapshots' threads add a lot of data, and may be preempted while holding one.
 const SIDE_BUFFERS: usize = 4;
@@ -80,7 +80,7 @@ pub(crate) struct PreparedSnapshot {
     node: Arc<Node>,
     participant: Participant,
     preamble: Preamble,
-    form: RdbOptions,
+    options: RdbOptions,
     progress: Arc<Progress>,
     /// The slots to include, ascending; `None` for all.
     slots: Option<Arc<[Slot]>>,
@@ -98,33 +98,33 @@ impl PreparedSnapshot {
 
             ..Preamble::default()
         };
-        let form = RdbOptions {
+        let options = RdbOptions {
             compress: settings.rdbcompression,
             checksum: settings.rdbchecksum,
             dialect: dialect(settings),
             ..RdbOptions::default()
         };
         let participant = node.barrier.participant();
-        PreparedSnapshot { node: node.clone(), participant, preamble, form, progress, slots: None }
+        PreparedSnapshot { node: node.clone(), participant, preamble, options, progress, slots: None }
     }
 
     /// Sets the RDB dialect used for hashes with field TTLs.
     pub(crate) fn set_dialect(&mut self, dialect: Dialect) {
-        self.form.dialect = dialect;
+        self.options.dialect = dialect;
     }
 
     /// Marks the snapshot as an AOF base.
-    pub(crate) fn set_log_base(&mut self) {
+    pub(crate) fn set_aof_base(&mut self) {
         self.preamble.is_aof_base = true;
     }
 
     /// Returns a complete RDB with no keys, optionally with functions. Call inside a barrier
     /// action; `point` is the log position.
     pub(crate) fn without_keys(&mut self, point: StreamPoint, with_functions: bool) -> Vec<u8> {
-        self.preamble.stream = Some(StreamAux { id: point.id, offset: point.offset, db: point.db });
-        let mut writer = Writer::new(&self.preamble, self.form);
+        self.preamble.replication = Some(ReplicationAux { id: point.id, offset: point.offset, db: point.db });
+        let mut writer = Writer::new(&self.preamble, self.options);
         if with_functions {
-            self.node.scripts.functions.load().texts().for_each(|text| writer.function(text));
+            self.node.scripts.functions.load().sources().for_each(|text| writer.function(text));
         }
         [writer.take(), writer.finish()].concat()
     }
@@ -132,25 +132,25 @@ impl PreparedSnapshot {
     /// Starts the snapshot. Call inside a barrier action; `point` is the log position.
     pub(crate) fn begin(mut self, point: Option<StreamPoint>) -> Snapshot {
         let keyspace = self.node.keyspace;
-        self.preamble.stream =
-            point.map(|point| StreamAux { id: point.id, offset: point.offset, db: point.db });
+        self.preamble.replication =
+            point.map(|point| ReplicationAux { id: point.id, offset: point.offset, db: point.db });
         self.preamble.extra_aux =
             self.node.replication.history().map(history_aux).into_iter().collect();
-        self.form.field_ttls = keyspace.has_expiring_fields();
+        self.options.field_ttls = keyspace.has_expiring_fields();
         let keys = (0..keyspace.databases()).map(|db| keyspace.dbsize(DbIndex(db))).sum();
         let progress = self.progress;
         progress.keys_total.store(keys, Ordering::Relaxed);
-        let section = || Section::new(RdbOptions { compress: false, ..self.form });
-        let mut writer = Writer::new(&self.preamble, self.form);
-        self.node.scripts.functions.load().texts().for_each(|text| writer.function(text));
+        let section = || Section::new(RdbOptions { compress: false, ..self.options });
+        let mut writer = Writer::new(&self.preamble, self.options);
+        self.node.scripts.functions.load().sources().for_each(|text| writer.function(text));
         self.node.search.save(&mut writer);
         let sink = Arc::new(Sink {
             pressure: self.node.pressure.clone(),
             slots: self.slots,
             writer: Mutex::new(writer),
-            walked: Mutex::new(Section::new(self.form)),
-            ahead: std::array::from_fn(|_| Mutex::new(section())),
-            full: Mutex::default(),
+            walked: Mutex::new(Section::new(self.options)),
+            side_buffers: std::array::from_fn(|_| Mutex::new(section())),
+            full_buffers: Mutex::default(),
             large: Mutex::default(),
             progress: progress.clone(),
         });
@@ -161,15 +161,15 @@ impl PreparedSnapshot {
 
 /// Auxiliary field with the data's shard and epoch. After a whole shard restarts, the newest epoch
 /// determines which node is ahead.
-const HISTORY: &str = "slotward-history";
+const HISTORY_AUX: &str = "slotward-history";
 
 fn history_aux((shard, epoch): (ShardId, Epoch)) -> (&'static str, String) {
-    (HISTORY, format!("{shard} {epoch}"))
+    (HISTORY_AUX, format!("{shard} {epoch}"))
 }
 
 /// Parses the shard and epoch from the auxiliary fields.
 pub(crate) fn history_of(aux: &BTreeMap<String, String>) -> Option<(ShardId, Epoch)> {
-    let (shard, epoch) = aux.get(HISTORY)?.split_once(' ')?;
+    let (shard, epoch) = aux.get(HISTORY_AUX)?.split_once(' ')?;
     Some((ShardId(shard.parse().ok()?), Epoch(epoch.parse().ok()?)))
 }
 
@@ -185,9 +185,9 @@ struct Sink {
     walked: Mutex<Section>,
     /// Side buffers for entries encoded ahead of the walk. Uncompressed, since the volume can be
     /// high.
-    ahead: [Mutex<Section>; SIDE_BUFFERS],
+    side_buffers: [Mutex<Section>; SIDE_BUFFERS],
     /// Full side buffers awaiting output.
-    full: Mutex<Vec<Section>>,
+    full_buffers: Mutex<Vec<Section>>,
     /// Large values, frozen on delivery so that the walk can encode them without a slot lock.
     large: Mutex<Vec<LargeEntry>>,
     progress: Arc<Progress>,
@@ -208,27 +208,27 @@ impl SnapshotSink for Sink {
     }
 
     fn group_ahead(&self, db: DbIndex, entries: &mut dyn Iterator<Item = EntryRef<'_>>) {
-        let free = self.ahead.iter().find_map(Mutex::try_lock);
-        let mut ahead = free.unwrap_or_else(|| self.ahead[0].lock());
-        let before = ahead.len();
+        let free = self.side_buffers.iter().find_map(Mutex::try_lock);
+        let mut buffer = free.unwrap_or_else(|| self.side_buffers[0].lock());
+        let before = buffer.len();
         for entry in entries {
             if !self.skip_or_defer(db, &entry) {
-                ahead.entry(db, &entry);
+                buffer.entry(db, &entry);
             }
         }
-        let more = (ahead.len() - before) as u64;
-        if ahead.len() >= SIDE_BUFFER_BYTES {
-            self.full.lock().push(ahead.take());
+        let added = (buffer.len() - before) as u64;
+        if buffer.len() >= SIDE_BUFFER_BYTES {
+            self.full_buffers.lock().push(buffer.take());
         }
-        self.progress.ahead_bytes.fetch_add(more, Ordering::Relaxed);
-        self.pressure.add(more);
+        self.progress.ahead_bytes.fetch_add(added, Ordering::Relaxed);
+        self.pressure.add(added);
     }
 }
 
 impl Drop for Sink {
     fn drop(&mut self) {
-        let (buffers, full) = (self.ahead.iter_mut().map(Mutex::get_mut), self.full.get_mut());
-        self.pressure.take(buffers.chain(full).map(|section| section.len() as u64).sum());
+        let (buffers, full_buffers) = (self.side_buffers.iter_mut().map(Mutex::get_mut), self.full_buffers.get_mut());
+        self.pressure.sub(buffers.chain(full_buffers).map(|section| section.len() as u64).sum());
     }
 }
 
@@ -253,17 +253,17 @@ impl Sink {
         let mut writer = self.writer.lock();
         writer.append(&mut self.walked.lock());
         while writer.pending_bytes() < CHUNK_BYTES {
-            let mut section = self.full.lock().pop()?;
-            self.pressure.take(section.len() as u64);
+            let mut section = self.full_buffers.lock().pop()?;
+            self.pressure.sub(section.len() as u64);
             writer.append(&mut section);
         }
         Some(writer.take())
     }
 
     /// Queues the remaining side buffers for output. Call after deliveries have stopped.
-    fn end_ahead(&self) {
-        let rest = self.ahead.iter().map(|buffer| buffer.lock().take());
-        self.full.lock().extend(rest);
+    fn flush_side_buffers(&self) {
+        let rest = self.side_buffers.iter().map(|buffer| buffer.lock().take());
+        self.full_buffers.lock().extend(rest);
     }
 }
 
@@ -293,21 +293,21 @@ impl Snapshot {
         };
         loop {
             let delay_us = self.node.live.load().settings.rdb_key_save_delay;
-            let entries = if delay_us > 0 { WALK_ENTRIES_SLOWLY } else { WALK_ENTRIES };
+            let entries = if delay_us > 0 { DELAYED_WALK_ENTRIES } else { WALK_ENTRIES };
             let walked = {
-                let _inside = self.participant.enter();
+                let _barrier_guard = self.participant.enter();
                 self.node.keyspace.walk_snapshot(self.id, &mut cursor, entries)
             };
             let large = std::mem::take(&mut *self.sink.large.lock());
             for entry in large {
-                self.sink.writer.lock().large(&entry, &mut emit)?;
+                self.sink.writer.lock().large_entry(&entry, &mut emit)?;
             }
             self.emit_chunks(&mut yielder, &mut emit)?;
             yielder.after_walk(walked);
             let keys = self.sink.writer.lock().entries();
-            let more = keys - self.progress.keys.swap(keys, Ordering::Relaxed);
+            let added = keys - self.progress.keys.swap(keys, Ordering::Relaxed);
             if delay_us > 0 {
-                self.sleep_save_delay(Duration::from_micros(delay_us as u64 * more));
+                self.sleep_save_delay(Duration::from_micros(delay_us as u64 * added));
             }
             if self.progress.is_stopped() {
                 return Err(io::Error::other("the snapshot was cancelled"));
@@ -318,7 +318,7 @@ impl Snapshot {
         }
         // From here on nothing is delivered.
         self.node.keyspace.end_snapshot(self.id);
-        self.sink.end_ahead();
+        self.sink.flush_side_buffers();
         self.emit_chunks(&mut yielder, &mut emit)?;
         self.progress.keys.store(self.sink.writer.lock().entries(), Ordering::Relaxed);
         let last = self.sink.writer.lock().finish();
@@ -340,10 +340,10 @@ impl Snapshot {
 
     /// Sleeps for `rdb-key-save-delay`. Interruptible, since there is no child process to kill.
     fn sleep_save_delay(&self, mut left: Duration) {
-        let is_wanted = || {
+        let is_delayed = || {
             self.node.live.load().settings.rdb_key_save_delay > 0 && !self.node.shutdown.has_begun()
         };
-        while !left.is_zero() && !self.progress.is_stopped() && is_wanted() {
+        while !left.is_zero() && !self.progress.is_stopped() && is_delayed() {
             let step = left.min(SLEEP_MAX);
             std::thread::sleep(step);
             left -= step;

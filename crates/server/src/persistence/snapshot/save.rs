@@ -12,7 +12,7 @@ use crate::node::Node;
 use crate::platform::threads::{Yielder, lower_priority, pin_to_cpus};
 
 /// Chunks queued for the disk before the walk blocks.
-const CHUNKS_AHEAD: usize = 8;
+const QUEUED_CHUNKS_MAX: usize = 8;
 /// Bytes between incremental fsyncs, which keep the final one short.
 const SYNC_BYTES: usize = 32 << 20;
 /// Bytes per write call. Small, because the kernel may not preempt a write.
@@ -25,7 +25,7 @@ pub(crate) struct SaveTarget {
     /// The file name. An existing file stays until the new one is complete and durable.
     pub(crate) name: String,
     /// Whether the file is an AOF base.
-    pub(crate) is_log_base: bool,
+    pub(crate) is_aof_base: bool,
     /// Progress counters and the cancellation flag.
     pub(crate) progress: Arc<Progress>,
 }
@@ -45,7 +45,7 @@ pub(crate) struct StartedSave<T> {
     /// The return value of `at_start`.
     pub(crate) at_start: T,
     /// The handle for awaiting the result.
-    pub(crate) running: SaveHandle,
+    pub(crate) handle: SaveHandle,
 }
 
 /// Handle to a running save. Dropping it cancels the save.
@@ -75,11 +75,11 @@ pub(crate) async fn begin_save<T>(
     target: SaveTarget,
     at_start: impl FnOnce() -> T,
 ) -> Result<StartedSave<T>, SaveError> {
-    begin_save_of(node, target, None, at_start).await
+    begin_save_slots(node, target, None, at_start).await
 }
 
 /// Like [`begin_save`], optionally limited to `slots` (ascending).
-pub(crate) async fn begin_save_of<T>(
+pub(crate) async fn begin_save_slots<T>(
     node: &Arc<Node>,
     target: SaveTarget,
     slots: Option<Arc<[slotward_types::Slot]>>,
@@ -88,39 +88,39 @@ pub(crate) async fn begin_save_of<T>(
     let is_partial = slots.is_some();
     let mut prepared =
         PreparedSnapshot { slots, ..PreparedSnapshot::new(node, target.progress.clone()) };
-    if target.is_log_base {
-        prepared.set_log_base();
+    if target.is_aof_base {
+        prepared.set_aof_base();
     }
     let (snapshot, at_start) = node
         .barrier
         .run(|| {
             // An AOF base is followed by its increments, not by a master's stream.
             let point =
-                if target.is_log_base || is_partial { None } else { node.replication.point() };
+                if target.is_aof_base || is_partial { None } else { node.replication.point() };
             (prepared.begin(point), at_start())
         })
         .await;
     let temporary = temporary_name(node.live.load().settings.port);
     let progress = target.progress.clone();
     let (result_tx, outcome) = oneshot::channel();
-    let stopping = progress.clone();
+    let thread_progress = progress.clone();
     let settings = &node.live.load().settings;
     let cpus =
-        if target.is_log_base { &settings.aof_rewrite_cpulist } else { &settings.bgsave_cpulist }
+        if target.is_aof_base { &settings.aof_rewrite_cpulist } else { &settings.bgsave_cpulist }
             .clone();
     std::thread::Builder::new().name("snapshot".into()).spawn(move || {
         // The disk thread inherits this priority and affinity.
         lower_priority();
         pin_to_cpus(&cpus);
         let written =
-            write(snapshot, &target, &temporary).map_err(|error| match stopping.is_stopped() {
+            write(snapshot, &target, &temporary).map_err(|error| match thread_progress.is_stopped() {
                 true => SaveError::Stopped,
                 false => SaveError::Io(error),
             });
         // The receiver is gone if the save was cancelled.
         let _sent = result_tx.send(written);
     })?;
-    Ok(StartedSave { at_start, running: SaveHandle { progress, outcome } })
+    Ok(StartedSave { at_start, handle: SaveHandle { progress, outcome } })
 }
 
 /// The prefix of this node's temporary files.
@@ -146,7 +146,7 @@ pub(crate) fn remove_temp_files(disk: &dyn Disk, port: u16) -> io::Result<()> {
 /// Walks on this thread while another one writes.
 fn write(snapshot: Snapshot, target: &SaveTarget, temporary: &str) -> io::Result<u64> {
     let file = Replacement::begin(target.disk.clone(), temporary)?;
-    let (chunks, received) = mpsc::sync_channel(CHUNKS_AHEAD);
+    let (chunks, received) = mpsc::sync_channel(QUEUED_CHUNKS_MAX);
     let writer = std::thread::Builder::new()
         .name("snapshot-disk".into())
         .spawn(move || write_chunks(file, &received))?;

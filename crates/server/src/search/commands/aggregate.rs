@@ -15,11 +15,11 @@ use super::super::execution::{
 };
 use super::collect::collect;
 use super::fan_out::{self, IndexRequest, PartialResult};
-use super::lines::{self, Fields, ReplyRow, ReplyRows, fields_of, loads_all};
+use super::lines::{self, Fields, ReplyRow, ReplyRows, load_fields, loads_all};
 use super::profile::{self, Profile, Profiler};
 use super::settings::{check_timeout, client_defaults, defaults};
 use super::warnings::Warnings;
-use super::{cursors, find};
+use super::{cursors, find_index};
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// Rows processed per time slice.
@@ -31,7 +31,7 @@ pub(super) struct Pipeline {
     running: Option<RunningQuery>,
     /// `None` once all rows have been produced.
     steps: Option<Aggregation>,
-    lines: ReplyRows,
+    reply_rows: ReplyRows,
     /// The row count before `LIMIT`, if known.
     total: Option<u64>,
     pub(super) warnings: Warnings,
@@ -40,31 +40,31 @@ pub(super) struct Pipeline {
 
 impl Pipeline {
     /// Creates a pipeline whose steps already have all their input.
-    pub(super) fn new(steps: Option<Aggregation>, lines: ReplyRows) -> Pipeline {
+    pub(super) fn new(steps: Option<Aggregation>, reply_rows: ReplyRows) -> Pipeline {
         let (warnings, timings) = Default::default();
-        Pipeline { running: None, steps, lines, total: None, warnings, timings }
+        Pipeline { running: None, steps, reply_rows, total: None, warnings, timings }
     }
 
     /// Whether there are no more rows.
     pub(super) fn is_exhausted(&self) -> bool {
-        self.steps.is_none() && self.lines.len() == 0
+        self.steps.is_none() && self.reply_rows.len() == 0
     }
 
     /// Writes a reply with these rows and the total row count.
-    pub(super) fn reply(&self, reply: &mut Reply, lines: &[ReplyRow], total: u64) {
-        lines::reply(reply, lines, total, self.warnings, self.lines.form);
+    pub(super) fn reply(&self, reply: &mut Reply, reply_rows: &[ReplyRow], total: u64) {
+        lines::reply(reply, reply_rows, total, self.warnings, self.reply_rows.format);
     }
 
     /// Returns all rows. On timeout, they are computed from the documents found so far.
-    pub(super) async fn all(&mut self, call: &mut NodeCall<'_>) -> Result<Vec<ReplyRow>, CmdError> {
+    pub(super) async fn all_rows(&mut self, call: &mut NodeCall<'_>) -> Result<Vec<ReplyRow>, CmdError> {
         self.fill(call, usize::MAX).await?;
         self.running = None;
-        self.next(call, usize::MAX).await
+        self.next_rows(call, usize::MAX).await
     }
 
     /// Returns `count` rows, or fewer at the end or on timeout. After a timeout, the next call
     /// resumes.
-    pub(super) async fn next(
+    pub(super) async fn next_rows(
         &mut self,
         call: &mut NodeCall<'_>,
         count: usize,
@@ -72,7 +72,7 @@ impl Pipeline {
         self.fill(call, count).await?;
         // Produce one extra row to detect whether more follow.
         while let (None, Some(steps)) = (&self.running, &mut self.steps)
-            && self.lines.len() <= count
+            && self.reply_rows.len() <= count
         {
             let mut rows = Vec::new();
             if steps.finish(ROWS_PER_SLICE, &mut rows).map_err(command_error)? {
@@ -81,9 +81,9 @@ impl Pipeline {
                 self.total = self.total.or(steps.total());
                 self.steps = None;
             }
-            self.lines.add(call, rows).await?;
+            self.reply_rows.add(call, rows).await?;
         }
-        Ok(self.lines.take(count))
+        Ok(self.reply_rows.take(count))
     }
 
     /// Feeds documents through the steps until more than `count` rows are ready or the query times
@@ -92,11 +92,11 @@ impl Pipeline {
         let Some(mut running) = self.running.take() else { return Ok(()) };
         let mut steps = self.steps.take().expect("the steps outlive the query");
         running.restart_timeout();
-        while running.can_continue() && steps.wants_more() && self.lines.len() <= count {
+        while running.can_continue() && steps.wants_more() && self.reply_rows.len() <= count {
             (running, steps) = collect(call, running, steps).await?;
-            self.lines.add(call, steps.ready().collect()).await?;
+            self.reply_rows.add(call, steps.ready().collect()).await?;
         }
-        (self.warnings, self.timings) = (running.warnings(), running.spent);
+        (self.warnings, self.timings) = (running.warnings(), running.timings);
         let has_more = running.timed_out || running.can_continue() && steps.wants_more();
         (self.running, self.steps) = (has_more.then_some(running), Some(steps));
         Ok(())
@@ -131,7 +131,7 @@ fn parse(
 }
 
 /// Starts the query that feeds an aggregation.
-async fn begin(
+async fn start_query(
     call: &mut NodeCall<'_>,
     index: &Arc<SearchIndex>,
     request: &AggregateRequest,
@@ -149,8 +149,8 @@ async fn begin(
         request.aggregation.sources().iter().map(|source| source.field.clone()).collect();
     // Cursors are for large results, and a shard computes its part in one go, so by default only
     // memory limits it.
-    let is_whole_cursor = slots.is_some() && request.cursor.is_some();
-    let default_timeout = if is_whole_cursor { 0 } else { call.live.settings.search_timeout };
+    let is_shard_cursor = slots.is_some() && request.cursor.is_some();
+    let default_timeout = if is_shard_cursor { 0 } else { call.live.settings.search_timeout };
     let query_options =
         (request.options.dialect, request.options.timeout_ms.unwrap_or(default_timeout));
     RunningQuery::new(index.clone(), run, &names, query_options, slots)
@@ -160,7 +160,7 @@ impl PartialResult for PartialAggregate {
     const KIND: &'static str = "steps";
 
     /// Runs the shard-local steps over this node's documents in the requested slots.
-    async fn find(
+    async fn compute(
         call: &mut NodeCall<'_>,
         request: IndexRequest<'_>,
     ) -> Result<PartialAggregate, CmdError> {
@@ -176,10 +176,10 @@ async fn aggregate_locally(
     call: &mut NodeCall<'_>,
     IndexRequest { index, words, slots, is_profiled }: IndexRequest<'_>,
 ) -> Result<PartialAggregate, CmdError> {
-    let (mut partial, begun) = (PartialAggregate::default(), Instant::now());
+    let (mut partial, started) = (PartialAggregate::default(), Instant::now());
     let request = parse(call, index, words, &defaults(call))?;
-    let profiler = is_profiled.then(|| Profiler::new(begun, &request.query, &request.options));
-    let mut running = begin(call, index, &request, slots).await;
+    let profiler = is_profiled.then(|| Profiler::new(started, &request.query, &request.options));
+    let mut running = start_query(call, index, &request, slots).await;
     let (loads_all, dialect) = (loads_all(&request), request.options.dialect);
     let mut steps = request.aggregation.into_shard();
     // Split the reply size limit evenly among the masters.
@@ -200,7 +200,7 @@ async fn aggregate_locally(
         for row in rows {
             if let Some(locator) = row.locator.filter(|_| loads_all) {
                 // The document may have been deleted meanwhile.
-                let Some(fields) = fields_of(call, index, locator, dialect).await else { continue };
+                let Some(fields) = load_fields(call, index, locator, dialect).await else { continue };
                 let each = fields.iter().map(|(name, text)| name.len() + text.len() + 8);
                 field_bytes += each.sum::<usize>();
                 partial.fields.push(fields);
@@ -214,7 +214,7 @@ async fn aggregate_locally(
     partial.total = steps.total().unwrap_or_default();
     partial.warnings = running.warnings();
     if let Some(profiler) = profiler {
-        let done = (running.spent, partial.warnings);
+        let done = (running.timings, partial.warnings);
         partial.profile = Some(profiler.finish(call, index, slots, done).await?);
     }
     Ok(partial)
@@ -222,7 +222,7 @@ async fn aggregate_locally(
 
 /// `FT.AGGREGATE name query …`
 pub(super) async fn aggregate(call: &mut NodeCall<'_>) -> CommandResult {
-    let index = find(call, call.arg(1))?;
+    let index = find_index(call, call.arg(1))?;
     let words = call.argv.from(2);
     run(call, index, words, false).await
 }
@@ -234,38 +234,38 @@ pub(super) async fn run(
     words: Args<'_>,
     is_profiled: bool,
 ) -> CommandResult {
-    let begun = Instant::now();
+    let started = Instant::now();
     let request = parse(call, &index, words, &client_defaults(call))?;
     let cursor = request.cursor;
     if cursor.is_some() && is_profiled {
         return Err(CmdError::text("FT.PROFILE does not support cursor"));
     }
     index.record_dialect(request.options.dialect);
-    let lines = ReplyRows::new(&request, &index, call.live.data.string_bytes_max);
+    let reply_rows = ReplyRows::new(&request, &index, call.live.data.string_bytes_max);
     let (mut profiles, mut profiler) = (Vec::new(), None);
     let mut pipeline = if call.live.settings.cluster_enabled {
         let mut partials =
             fan_out::query_shards::<PartialAggregate>(call, &index, words, is_profiled).await?;
         profiles.extend(partials.iter_mut().filter_map(|partial| partial.profile.take()));
-        merge(call, request, lines, partials).await?
+        merge(call, request, reply_rows, partials).await?
     } else {
-        profiler = is_profiled.then(|| Profiler::new(begun, &request.query, &request.options));
-        let running = Some(begin(call, &index, &request, None).await);
-        Pipeline { running, ..Pipeline::new(Some(request.aggregation.nearest_first()), lines) }
+        profiler = is_profiled.then(|| Profiler::new(started, &request.query, &request.options));
+        let running = Some(start_query(call, &index, &request, None).await);
+        Pipeline { running, ..Pipeline::new(Some(request.aggregation.sort_by_distance()), reply_rows) }
     };
     if let Some(options) = cursor {
         return cursors::open(call, &index, pipeline, options).await;
     }
-    let lines = pipeline.all(call).await?;
+    let reply_rows = pipeline.all_rows(call).await?;
     check_timeout(call, pipeline.warnings.timed_out && !is_profiled)?;
     if let Some(profiler) = profiler {
         profiles.push(
             profiler.finish(call, &index, None, (pipeline.timings, pipeline.warnings)).await?,
         );
     }
-    let total = pipeline.total.unwrap_or(lines.len() as u64);
-    let profiles = (&profiles[..], begun, "Steps");
-    profile::reply(call.reply, profiles, |out| pipeline.reply(out, &lines, total));
+    let total = pipeline.total.unwrap_or(reply_rows.len() as u64);
+    let profiles = (&profiles[..], started, "Steps");
+    profile::reply(call.reply, profiles, |out| pipeline.reply(out, &reply_rows, total));
     Ok(())
 }
 
@@ -273,7 +273,7 @@ pub(super) async fn run(
 async fn merge(
     call: &mut NodeCall<'_>,
     request: AggregateRequest,
-    mut lines: ReplyRows,
+    mut reply_rows: ReplyRows,
     partials: Vec<PartialAggregate>,
 ) -> Result<Pipeline, CmdError> {
     const UNKNOWN_FORMAT: &str = "ERR Another node replied in an unknown format";
@@ -292,8 +292,8 @@ async fn merge(
             }
             let mut row = Row::read(&mut input).ok_or(CmdError::text(UNKNOWN_FORMAT))?;
             if loads_all {
-                row.locator = Some(Locator(lines.preloaded.len() as u64));
-                lines.preloaded.push(fields.next().ok_or(CmdError::text(UNKNOWN_FORMAT))?);
+                row.locator = Some(Locator(reply_rows.preloaded.len() as u64));
+                reply_rows.preloaded.push(fields.next().ok_or(CmdError::text(UNKNOWN_FORMAT))?);
             }
             steps.merge([row]).map_err(command_error)?;
             if number % ROWS_PER_SLICE == 0 {
@@ -303,5 +303,5 @@ async fn merge(
     }
     // For sorted, ungrouped rows, each master sent only its top rows.
     let total = (total > 0 && !steps.is_grouped()).then_some(total);
-    Ok(Pipeline { total, warnings, ..Pipeline::new(Some(steps), lines) })
+    Ok(Pipeline { total, warnings, ..Pipeline::new(Some(steps), reply_rows) })
 }

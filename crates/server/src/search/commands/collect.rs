@@ -16,24 +16,24 @@ use crate::platform::barrier::Participant;
 const OFFLOAD_THRESHOLD: Duration = Duration::from_micros(250);
 /// Consecutive failed slot locks before a query thread returns the query to its worker. Most locks
 /// are released quickly.
-const TRIES_MAX: u32 = 16;
+const LOCK_FAILURES_MAX: u32 = 16;
 
 /// A consumer of a query's matches.
 pub(super) trait Collector: Send + 'static {
     /// Drains the batch. Returns true if it wants more and has no output for the caller to handle
     /// first.
-    fn take(&mut self, batch: &mut Batch) -> Result<bool, SearchError>;
+    fn consume(&mut self, batch: &mut Batch) -> Result<bool, SearchError>;
 }
 
 impl Collector for Hits {
-    fn take(&mut self, batch: &mut Batch) -> Result<bool, SearchError> {
+    fn consume(&mut self, batch: &mut Batch) -> Result<bool, SearchError> {
         self.add(batch);
         Ok(self.wants_more())
     }
 }
 
 impl Collector for Aggregation {
-    fn take(&mut self, batch: &mut Batch) -> Result<bool, SearchError> {
+    fn consume(&mut self, batch: &mut Batch) -> Result<bool, SearchError> {
         self.add(batch)?;
         Ok(self.wants_more() && !self.has_ready())
     }
@@ -48,13 +48,13 @@ struct Collection<C> {
     /// Whether to fetch more matches.
     should_continue: Result<bool, SearchError>,
     /// Consecutive time slices that ended at a locked slot.
-    tries: u32,
+    lock_failures: u32,
 }
 
 impl<C: Collector> Collection<C> {
     /// Passes the batch to the collector.
     fn flush_batch(&mut self) {
-        let wants_more = self.collector.take(&mut self.batch);
+        let wants_more = self.collector.consume(&mut self.batch);
         self.should_continue =
             wants_more.map(|wants_more| wants_more && self.running.can_continue());
     }
@@ -66,24 +66,24 @@ impl<C: Collector> Collection<C> {
     /// Runs one time slice on a query thread. Returns whether to continue there.
     fn run_slice(&mut self, participant: &Participant) -> bool {
         let was_free = self.running.try_step(&self.search, participant, &mut self.batch);
-        self.tries = if was_free { 0 } else { self.tries + 1 };
+        self.lock_failures = if was_free { 0 } else { self.lock_failures + 1 };
         if !self.running.is_loading() {
             self.flush_batch();
         }
-        self.should_continue() && self.tries < TRIES_MAX
+        self.should_continue() && self.lock_failures < LOCK_FAILURES_MAX
     }
 }
 
 /// Detects long-running queries.
 struct LongQueryDetector {
-    begun: Instant,
+    started: Instant,
     /// The end of the last time slice, and the progress at that point.
     last: (Instant, f64),
 }
 
 impl LongQueryDetector {
     fn new(now: Instant) -> LongQueryDetector {
-        LongQueryDetector { begun: now, last: (now, 0.0) }
+        LongQueryDetector { started: now, last: (now, 0.0) }
     }
 
     /// Whether the query is long already, or will be at the rate of its last time slice. The first
@@ -91,7 +91,7 @@ impl LongQueryDetector {
     fn is_long(&mut self, now: Instant, progress: f64) -> bool {
         let (at, before) = std::mem::replace(&mut self.last, (now, progress));
         let left = || (now - at).as_secs_f64() * (1.0 - progress) / (progress - before);
-        now - self.begun >= OFFLOAD_THRESHOLD
+        now - self.started >= OFFLOAD_THRESHOLD
             || 0.0 < before && before < progress && left() >= OFFLOAD_THRESHOLD.as_secs_f64()
     }
 }
@@ -107,24 +107,24 @@ pub(super) async fn collect<C: Collector>(
     collector: C,
 ) -> Result<(RunningQuery, C), CmdError> {
     let (search, batch) = (call.node.search.clone(), Batch::default());
-    let mut all =
-        Collection { search, running, batch, collector, should_continue: Ok(true), tries: 0 };
+    let mut collection =
+        Collection { search, running, batch, collector, should_continue: Ok(true), lock_failures: 0 };
     let mut detector = LongQueryDetector::new(Instant::now());
     // Let the collector indicate up front whether it needs rows at all.
-    all.flush_batch();
-    while all.should_continue() {
-        all.running.step(call, &mut all.batch).await;
-        all.flush_batch();
-        if all.should_continue()
-            && call.held.is_none()
-            && detector.is_long(Instant::now(), all.running.progress())
+    collection.flush_batch();
+    while collection.should_continue() {
+        collection.running.step(call, &mut collection.batch).await;
+        collection.flush_batch();
+        if collection.should_continue()
+            && call.locked.is_none()
+            && detector.is_long(Instant::now(), collection.running.progress())
         {
             let (threads, barrier) = (&call.node.search.query_threads, &call.node.barrier);
-            all = threads.run(barrier, all, Collection::run_slice).await;
+            collection = threads.run(barrier, collection, Collection::run_slice).await;
         }
     }
-    all.should_continue.map_err(command_error)?;
-    Ok((all.running, all.collector))
+    collection.should_continue.map_err(command_error)?;
+    Ok((collection.running, collection.collector))
 }
 
 #[cfg(test)]

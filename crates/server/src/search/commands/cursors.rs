@@ -9,7 +9,7 @@ use slotward_search::CursorOptions;
 
 use super::super::SearchIndex;
 use super::aggregate::Pipeline;
-use super::find;
+use super::find_index;
 use super::settings::check_timeout;
 use crate::execution::call::{CommandResult, NodeCall};
 
@@ -36,7 +36,7 @@ struct Cursor {
     index: Box<[u8]>,
     pipeline: Pipeline,
     count: usize,
-    idle_max: Duration,
+    idle_timeout: Duration,
     read_at: Instant,
 }
 
@@ -44,7 +44,7 @@ impl Cursors {
     /// Removes cursors past their idle timeout, since they pin old documents in their indexes.
     /// Returns the number removed.
     pub(crate) fn remove_expired(&self) -> usize {
-        let is_expired = |_: &u64, cursor: &mut Cursor| cursor.read_at.elapsed() >= cursor.idle_max;
+        let is_expired = |_: &u64, cursor: &mut Cursor| cursor.read_at.elapsed() >= cursor.idle_timeout;
         let expired: Vec<_> = self.0.lock().cursors.extract_if(.., is_expired).collect();
         expired.len()
     }
@@ -77,20 +77,20 @@ impl Cursors {
             index: index.name.clone(),
             pipeline,
             count: options.count.unwrap_or(DEFAULT_PAGE_ROWS),
-            idle_max: options.max_idle_ms.map_or(IDLE_MAX, Duration::from_millis).min(IDLE_MAX),
+            idle_timeout: options.max_idle_ms.map_or(IDLE_MAX, Duration::from_millis).min(IDLE_MAX),
             read_at: Instant::now(),
         };
         let mut table = self.0.lock();
         table.last_id += 1;
-        let number = table.last_id;
-        table.cursors.insert(number, cursor);
-        Ok(number)
+        let cursor_id = table.last_id;
+        table.cursors.insert(cursor_id, cursor);
+        Ok(cursor_id)
     }
 
-    fn take(&self, index: &SearchIndex, number: u64) -> Option<Cursor> {
+    fn take(&self, index: &SearchIndex, cursor_id: u64) -> Option<Cursor> {
         let cursors = &mut self.0.lock().cursors;
-        cursors.get(&number).filter(|cursor| cursor.index == index.name)?;
-        cursors.remove(&number).filter(|cursor| cursor.read_at.elapsed() < cursor.idle_max)
+        cursors.get(&cursor_id).filter(|cursor| cursor.index == index.name)?;
+        cursors.remove(&cursor_id).filter(|cursor| cursor.read_at.elapsed() < cursor.idle_timeout)
     }
 }
 
@@ -103,9 +103,9 @@ pub(super) async fn open(
 ) -> CommandResult {
     let has_more =
         reply_rows(call, &mut pipeline, options.count.unwrap_or(DEFAULT_PAGE_ROWS)).await?;
-    let number =
+    let cursor_id =
         if has_more { call.node.search.cursors.insert(index, pipeline, options)? } else { 0 };
-    call.reply.unsigned(number);
+    call.reply.unsigned(cursor_id);
     Ok(())
 }
 
@@ -113,21 +113,21 @@ pub(super) async fn open(
 /// it does after every full page.
 async fn reply_rows(
     call: &mut NodeCall<'_>,
-    from: &mut Pipeline,
+    pipeline: &mut Pipeline,
     count: usize,
 ) -> Result<bool, CmdError> {
-    let lines = from.next(call, count).await?;
-    check_timeout(call, from.warnings.timed_out)?;
+    let rows = pipeline.next_rows(call, count).await?;
+    check_timeout(call, pipeline.warnings.timed_out)?;
     call.reply.array(2);
-    from.reply(call.reply, &lines, lines.len() as u64);
-    Ok(lines.len() == count || !from.is_exhausted())
+    pipeline.reply(call.reply, &rows, rows.len() as u64);
+    Ok(rows.len() == count || !pipeline.is_exhausted())
 }
 
 /// `FT.CURSOR READ|DEL|GC name number [COUNT rows]`
 pub(super) async fn cursor(call: &mut NodeCall<'_>) -> CommandResult {
-    let index = find(call, call.arg(2))?;
-    let number = call.int(3).ok().and_then(|number| u64::try_from(number).ok());
-    let number = number.ok_or(CmdError::text("Bad cursor ID"))?;
+    let index = find_index(call, call.arg(2))?;
+    let cursor_id = call.int(3).ok().and_then(|cursor_id| u64::try_from(cursor_id).ok());
+    let cursor_id = cursor_id.ok_or(CmdError::text("Bad cursor ID"))?;
     if call.is_word(1, "GC") {
         call.reply.unsigned(call.node.search.cursors.remove_expired() as u64);
         return Ok(());
@@ -145,16 +145,16 @@ pub(super) async fn cursor(call: &mut NodeCall<'_>) -> CommandResult {
     };
     let search = call.node.search.clone();
     let unknown = if is_read { "Cursor not found" } else { "Cursor does not exist" };
-    let mut cursor = search.cursors.take(&index, number).ok_or(CmdError::text(unknown))?;
+    let mut cursor = search.cursors.take(&index, cursor_id).ok_or(CmdError::text(unknown))?;
     if !is_read {
         call.reply.ok();
         return Ok(());
     }
     let has_more = reply_rows(call, &mut cursor.pipeline, count.unwrap_or(cursor.count)).await?;
-    call.reply.unsigned(if has_more { number } else { 0 });
+    call.reply.unsigned(if has_more { cursor_id } else { 0 });
     if has_more {
         let cursor = Cursor { read_at: Instant::now(), ..cursor };
-        search.cursors.0.lock().cursors.insert(number, cursor);
+        search.cursors.0.lock().cursors.insert(cursor_id, cursor);
     }
     Ok(())
 }

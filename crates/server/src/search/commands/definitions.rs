@@ -12,12 +12,12 @@ use slotward_resp::{Args, OwnedArgs};
 use slotward_search::{Definition, Field, KeyType, SearchError};
 use slotward_topology::CommonKind;
 
-use super::super::copied::with_dot;
+use super::super::copied::normalize_path;
 use super::super::execution::command_error;
 use super::super::stored::Change;
 use super::documents::Deleted;
 use super::fan_out;
-use super::{check_database, check_may_change, check_may_read, find, no_index};
+use super::{check_database, check_may_change, check_may_read, find_index, index_not_found};
 use crate::cluster::control::{self, ClusterChange, change_common};
 use crate::execution::call::{CommandResult, NodeCall};
 use crate::node::Node;
@@ -38,7 +38,7 @@ pub(super) fn change(call: &mut NodeCall<'_>, change: &Change<'_>) -> CommandRes
         Change::Alias { alias, name } => {
             check_may_change(call, alias).and(check_may_change(call, name))?
         }
-        Change::Words { .. } => {}
+        Change::Dictionary { .. } => {}
     }
     let search = &call.node.search;
     if !control::shares_functions(call.node) {
@@ -46,7 +46,7 @@ pub(super) fn change(call: &mut NodeCall<'_>, change: &Change<'_>) -> CommandRes
         call.effects.changed(1);
         return Ok(());
     }
-    if call.held.is_some() {
+    if call.locked.is_some() {
         return Err(CmdError::text(
             "ERR The indexes of a cluster cannot be changed inside a transaction",
         ));
@@ -91,7 +91,7 @@ fn check_paths(definition: &Definition, fields: &[Field]) -> Result<(), SearchEr
     }
     for field in fields {
         let text = String::from_utf8_lossy(&field.source);
-        if let Err(error) = Path::parse(&with_dot(&text)) {
+        if let Err(error) = Path::parse(&normalize_path(&text)) {
             let name = String::from_utf8_lossy(&field.name);
             return Err(SearchError::new(format!(
                 "Invalid JSONPath '{text}' in attribute '{name}' in index: {error}"
@@ -104,10 +104,10 @@ fn check_paths(definition: &Definition, fields: &[Field]) -> Result<(), SearchEr
 /// `FT.ALTER name [SKIPINITIALSCAN] SCHEMA ADD field …`
 pub(super) fn alter(call: &mut NodeCall<'_>, if_absent: bool) -> CommandResult {
     let argv = call.argv;
-    let index = call.node.search.find(&argv[1]).ok_or_else(|| no_index(&argv[1]))?;
+    let index = call.node.search.find(&argv[1]).ok_or_else(|| index_not_found(&argv[1]))?;
     check_may_change(call, &index.name)?;
-    let skips = call.is_word(2, "SKIPINITIALSCAN");
-    let at = if skips { 3 } else { 2 };
+    let skip_scan = call.is_word(2, "SKIPINITIALSCAN");
+    let at = if skip_scan { 3 } else { 2 };
     if !call.is_word(at, "SCHEMA") {
         return Err(CmdError::text("ALTER must be followed by SCHEMA"));
     }
@@ -122,7 +122,7 @@ pub(super) fn alter(call: &mut NodeCall<'_>, if_absent: bool) -> CommandResult {
         let known = new.fields.len();
         new.extend(&words).map_err(command_error)?;
         check_paths(&new, &new.fields[known..]).map_err(command_error)?;
-        change(call, &Change::Alter { name: &index.name, words: &words, scans: !skips })?;
+        change(call, &Change::Alter { name: &index.name, words: &words, scans: !skip_scan })?;
     }
     call.reply.ok();
     Ok(())
@@ -137,8 +137,8 @@ pub(super) async fn drop_index(call: &mut NodeCall<'_>) -> CommandResult {
 /// `FT.DROP name [KEEPDOCS]`, which older clients send.
 pub(super) async fn drop_with_documents(call: &mut NodeCall<'_>) -> CommandResult {
     // Those clients send an empty argument for no option.
-    let keeps = !call.is_word(2, "") && has_option(call, "KEEPDOCS")?;
-    remove_index(call, !keeps).await
+    let keep_docs = !call.is_word(2, "") && has_option(call, "KEEPDOCS")?;
+    remove_index(call, !keep_docs).await
 }
 
 /// `FT._DROPIFX name [KEEPDOCS]`
@@ -162,9 +162,9 @@ fn has_option(call: &NodeCall<'_>, word: &str) -> Result<bool, CmdError> {
 
 async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandResult {
     let name = call.arg(1).to_vec();
-    let index = call.node.search.find(&name).ok_or_else(|| no_index(&name))?;
+    let index = call.node.search.find(&name).ok_or_else(|| index_not_found(&name))?;
     check_may_change(call, &index.name)?;
-    if call.held.is_some() && control::shares_functions(call.node) {
+    if call.locked.is_some() && control::shares_functions(call.node) {
         return Err(CmdError::text(
             "ERR The indexes of a cluster cannot be changed inside a transaction",
         ));
@@ -176,7 +176,7 @@ async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandR
     // The name may now belong to an index with different prefixes.
     let check_same = || match node.search.find(&index.name) {
         Some(now) if now.definition().prefixes != index.definition().prefixes => {
-            Err(no_index(&name))
+            Err(index_not_found(&name))
         }
         _ => Ok(()),
     };
@@ -190,7 +190,7 @@ async fn remove_index(call: &mut NodeCall<'_>, with_documents: bool) -> CommandR
         return Ok(());
     }
     let remove = || check_same().and_then(|()| node.search.change(&removal).map_err(command_error));
-    match call.held.is_some() {
+    match call.locked.is_some() {
         true => remove()?,
         false => node.barrier.run(remove).await?,
     }
@@ -213,12 +213,12 @@ pub(super) fn drop_if_exists(call: &mut NodeCall<'_>) -> CommandResult {
 
 /// Drops `TEMPORARY` indexes that have passed their idle timeout. Call periodically.
 pub(crate) async fn drop_unused(node: &Arc<Node>) {
-    let word = node.role.load();
-    let may_write = word.is_master() && node.role.holds_lease(word);
+    let role = node.role.load();
+    let may_write = role.is_master() && node.role.holds_lease(role);
     if !may_write || control::shares_functions(node) {
         return;
     }
-    for name in node.search.unused(clock::boot_now().0) {
+    for name in node.search.expired_indexes(clock::boot_now().0) {
         node.barrier
             .run(|| {
                 let command: OwnedArgs = [&b"FT._DROPINDEXIFX"[..], &name].into_iter().collect();
@@ -243,7 +243,7 @@ pub(super) fn list(call: &mut NodeCall<'_>) -> CommandResult {
 
 /// `FT.ALIASLIST name`
 pub(super) fn list_aliases(call: &mut NodeCall<'_>) -> CommandResult {
-    let index = find(call, call.arg(1))?;
+    let index = find_index(call, call.arg(1))?;
     let aliases = call.node.search.aliases(&index.name);
     call.reply.set(aliases.len());
     aliases.iter().for_each(|alias| call.reply.bulk(alias));

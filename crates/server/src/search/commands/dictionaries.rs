@@ -15,7 +15,7 @@ pub(super) fn edit(call: &mut NodeCall<'_>, adds: bool) -> CommandResult {
     let known = call.node.search.words(&argv[1]).unwrap_or_default();
     words.retain(|word| known.binary_search_by(|one| (**one).cmp(word)).is_err() == adds);
     if !words.is_empty() {
-        change(call, &Change::Words { name: &argv[1], words: &words, adds })?;
+        change(call, &Change::Dictionary { name: &argv[1], words: &words, adds })?;
     }
     call.reply.unsigned(words.len() as u64);
     Ok(())

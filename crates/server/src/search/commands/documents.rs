@@ -13,7 +13,7 @@ use slotward_types::slot_of;
 use super::super::copied::Sources;
 use super::super::execution::{catch_up, command_error};
 use super::fan_out::{IndexRequest, PartialResult};
-use super::find;
+use super::find_index;
 use crate::cluster::fan_out::is_served;
 use crate::execution::call::{CommandResult, NodeCall};
 
@@ -25,13 +25,13 @@ const DB: DbIndex = DbIndex(0);
 
 /// `FT.ADD name key score [REPLACE [PARTIAL] [NOCREATE]] [IF condition] … FIELDS field value …`
 pub(super) async fn add(call: &mut NodeCall<'_>) -> CommandResult {
-    let (argv, definition) = (call.argv, find(call, call.arg(1))?.definition());
+    let (argv, definition) = (call.argv, find_index(call, call.arg(1))?.definition());
     if definition.key_type != KeyType::Hash {
         return Err(CmdError::text("FT.ADD writes hashes, but this index covers JSON documents"));
     }
     let (key, words) = (&argv[2], argv.from(3).iter().collect::<Vec<_>>());
     let request = AddRequest::parse(&words, &definition).map_err(command_error)?;
-    if request.has_condition() && !call.requires(DB, Indirect::Read(key)) {
+    if request.has_condition() && !call.check_access(DB, Indirect::Read(key)) {
         return Err(CmdError::text("NOPERM No permissions to access a key"));
     }
     call.in_slot(slot_of(key), DB, |view, call| {
@@ -54,7 +54,7 @@ pub(super) async fn add(call: &mut NodeCall<'_>) -> CommandResult {
             let command = [&b"HSET"[..], key].into_iter().chain(pairs).collect();
             commands.push(("hset", EventClass::HASH, command));
         }
-        record(call, view, key, commands);
+        propagate_writes(call, view, key, commands);
         call.reply.ok();
         Ok(())
     })
@@ -89,7 +89,7 @@ impl PartialResult for Deleted {
     const KIND: &'static str = "drop-documents";
 
     /// Deletes the documents in the slots that are served here.
-    async fn find(
+    async fn compute(
         call: &mut NodeCall<'_>,
         IndexRequest { index, .. }: IndexRequest<'_>,
     ) -> Result<Deleted, CmdError> {
@@ -99,7 +99,7 @@ impl PartialResult for Deleted {
             if is_served(call.node, slot_of(key)) || !call.node.is_cluster() {
                 delete(call, key, Some(index.definition().key_type)).await?;
             }
-            if number % KEYS_PER_TURN == KEYS_PER_TURN - 1 && call.held.is_none() {
+            if number % KEYS_PER_TURN == KEYS_PER_TURN - 1 && call.locked.is_none() {
                 tokio::task::yield_now().await;
             }
         }
@@ -109,7 +109,7 @@ impl PartialResult for Deleted {
 
 /// `FT.DEL name key`
 pub(super) async fn delete_one(call: &mut NodeCall<'_>) -> CommandResult {
-    find(call, call.arg(1))?;
+    find_index(call, call.arg(1))?;
     let key = call.arg(2).to_vec();
     let is_removed = delete(call, &key, None).await?;
     call.reply.integer(is_removed.into());
@@ -120,14 +120,14 @@ pub(super) async fn delete_one(call: &mut NodeCall<'_>) -> CommandResult {
 async fn delete(
     call: &mut NodeCall<'_>,
     key: &[u8],
-    only: Option<KeyType>,
+    key_type: Option<KeyType>,
 ) -> Result<bool, CmdError> {
     call.in_slot(slot_of(key), DB, |view, call| {
         check_ownership(call, key)?;
         // Another client may have replaced the document since the index listed it.
         let found = view.key(key);
         let is_document = matches!(
-            (only, view.peek(&found)),
+            (key_type, view.peek(&found)),
             (None, _)
                 | (Some(KeyType::Hash), Some(ValueRef::Hash(_)))
                 | (Some(KeyType::Json), Some(ValueRef::Json(_)))
@@ -135,7 +135,7 @@ async fn delete(
         let is_removed = is_document && remove(view, key);
         if is_removed {
             let command = [&b"DEL"[..], key].into_iter().collect();
-            record(call, view, key, vec![("del", EventClass::GENERIC, command)]);
+            propagate_writes(call, view, key, vec![("del", EventClass::GENERIC, command)]);
         }
         Ok(is_removed)
     })
@@ -159,28 +159,28 @@ fn remove(view: &mut Db<'_>, key: &[u8]) -> bool {
 }
 
 /// Propagates a key's writes and publishes their keyspace events. The slot must be locked.
-fn record(
+fn propagate_writes(
     call: &mut NodeCall<'_>,
     view: &mut Db<'_>,
     key: &[u8],
-    done: Vec<(&'static str, EventClass, OwnedArgs)>,
+    writes: Vec<(&'static str, EventClass, OwnedArgs)>,
 ) {
-    if done.is_empty() {
+    if writes.is_empty() {
         return;
     }
     call.worker.stats.changes.add(1);
     // Propagate expirations first: the old key's deletion must not follow the new write.
     call.propagate_expired(view);
-    match &mut call.conn.propagated {
-        Some(buffered) => buffered.extend(done.iter().map(|(.., command)| (DB, command.clone()))),
+    match &mut call.conn.pending_effects {
+        Some(buffered) => buffered.extend(writes.iter().map(|(.., command)| (DB, command.clone()))),
         None => {
             call.node.replication.append_timestamp(call.now);
             let commands: Vec<_> =
-                done.iter().map(|(.., command)| (DB, command.as_args())).collect();
+                writes.iter().map(|(.., command)| (DB, command.as_args())).collect();
             call.conn.last_write = call.node.replication.append(Some(slot_of(key)), &commands);
         }
     }
-    for (name, class, _) in done {
+    for (name, class, _) in writes {
         call.node.pubsub.notify(call.live.data.notify, (class, name), DB, key);
     }
     call.node.tracking.flush();

@@ -27,7 +27,7 @@ pub(super) trait PartialResult: Serialize + DeserializeOwned {
     const KIND: &'static str;
 
     /// Computes the partial result on this node.
-    async fn find(call: &mut NodeCall<'_>, request: IndexRequest<'_>) -> Result<Self, CmdError>;
+    async fn compute(call: &mut NodeCall<'_>, request: IndexRequest<'_>) -> Result<Self, CmdError>;
 }
 
 /// The request to one master.
@@ -61,7 +61,7 @@ pub(super) async fn query_shards<P: PartialResult>(
 /// The prefixes for which the user's permissions were checked. The index may be replaced while a
 /// request waits.
 fn scope(index: &SearchIndex) -> Vec<u8> {
-    postcard::to_extend(&index.definition().prefixes, vec![SCOPE]).expect("plain data")
+    postcard::to_extend(&index.definition().prefixes, vec![SCOPE_SEPARATOR]).expect("plain data")
 }
 
 /// Handles `SLOTWARD ASK` if it is an index request.
@@ -82,7 +82,7 @@ pub(crate) async fn handle_request(call: &mut NodeCall<'_>) -> Option<CommandRes
 struct IndexQuery<P>(OwnedArgs, PhantomData<P>);
 
 const HEADER_ARGS: usize = 3;
-const SCOPE: u8 = b':';
+const SCOPE_SEPARATOR: u8 = b':';
 const PROFILED: &[u8] = b"profiled";
 
 impl<P: PartialResult> ShardQuery for IndexQuery<P> {
@@ -102,20 +102,20 @@ impl<P: PartialResult> ShardQuery for IndexQuery<P> {
         call: &mut NodeCall<'_>,
         slots: &SlotRanges,
     ) -> Result<ShardReply<P>, CmdError> {
-        let nothing = || ShardReply { slots: SlotRanges::new(), parts: Vec::new() };
+        let empty_reply = || ShardReply { slots: SlotRanges::new(), parts: Vec::new() };
         let (words, node) = (self.0.as_args(), call.node.clone());
         let version = slotward_commands::parse_integer(&words[0]).ok_or(CmdError::Syntax)?;
         // If this node's definitions are older than the coordinator's, the coordinator retries.
         let is_current = node.search.cluster_version() >= version as u64;
         let Some(index) = node.search.find(&words[1]).filter(|_| is_current) else {
-            return Ok(nothing());
+            return Ok(empty_reply());
         };
         if words[2]
             .iter()
-            .position(|byte| *byte == SCOPE)
+            .position(|byte| *byte == SCOPE_SEPARATOR)
             .is_some_and(|at| words[2][at..] != scope(&index))
         {
-            return Err(super::no_index(&words[1]));
+            return Err(super::index_not_found(&words[1]));
         }
         let served = served_subset(&node, slots);
         let request = IndexRequest {
@@ -124,10 +124,10 @@ impl<P: PartialResult> ShardQuery for IndexQuery<P> {
             slots: node.is_cluster().then_some(&served),
             is_profiled: words[2].starts_with(PROFILED),
         };
-        let part = P::find(call, request).await?;
+        let part = P::compute(call, request).await?;
         // Counts are not per slot, so every slot must have been served throughout.
         if served_subset(&node, &served) != served {
-            return Ok(nothing());
+            return Ok(empty_reply());
         }
         Ok(ShardReply { slots: served, parts: vec![part] })
     }

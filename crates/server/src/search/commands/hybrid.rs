@@ -13,18 +13,18 @@ use slotward_topology::SlotRanges;
 
 use super::super::SearchIndex;
 use super::super::execution::{command_error, read};
-use super::super::projection::{content, source_of, value_at};
+use super::super::projection::{visible_fields, source_of, value_at};
 use super::aggregate::Pipeline;
 use super::fan_out::{self, IndexRequest, PartialResult};
 use super::lines::{self, ReplyRow, ReplyRows};
 use super::search::{self, Hit};
 use super::settings::{check_timeout, defaults};
 use super::warnings::Warnings;
-use super::{find, profile, wire};
+use super::{find_index, profile, wire};
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// The names of the two searches in replies.
-const SEARCHES: [&str; 2] = ["SEARCH", "VSIM"];
+const SEARCH_NAMES: [&str; 2] = ["SEARCH", "VSIM"];
 
 /// The candidates from the text search and the vector search.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -46,29 +46,29 @@ fn parse(
 
 /// `FT.HYBRID name SEARCH query VSIM @field $vector …`
 pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
-    let (begun, index, words) = (Instant::now(), find(call, call.arg(1))?, call.argv.from(2));
+    let (started, index, words) = (Instant::now(), find_index(call, call.arg(1))?, call.argv.from(2));
     let mut request = parse(call, &index.definition(), words)?;
-    let mut both = HybridHits::default();
+    let mut results = HybridHits::default();
     if call.live.settings.cluster_enabled {
         for partial in fan_out::query_shards::<HybridHits>(call, &index, words, false).await? {
             for (at, found) in partial.found.into_iter().enumerate() {
-                both.found[at].extend(found);
-                both.warnings[at].add(partial.warnings[at]);
+                results.found[at].extend(found);
+                results.warnings[at].add(partial.warnings[at]);
             }
         }
     } else {
-        both = hybrid_search_local(call, &index, &request, None).await?;
+        results = hybrid_search_local(call, &index, &request, None).await?;
     }
-    check_timeout(call, both.warnings.iter().any(|one| one.timed_out))?;
-    request.keep_best(&mut both.found);
+    check_timeout(call, results.warnings.iter().any(|one| one.timed_out))?;
+    request.keep_best(&mut results.found);
     let mut warnings = Vec::new();
-    for (name, own) in SEARCHES.iter().zip(both.warnings) {
+    for (name, own) in SEARCH_NAMES.iter().zip(results.warnings) {
         warnings.extend(own.texts().map(|text| format!("{text} ({name})")));
     }
     if let Some(options) = request.steps.cursor {
-        return reply_cursors(call, (&index, &request), both.found, options, &warnings);
+        return reply_cursors(call, (&index, &request), results.found, options, &warnings);
     }
-    let fused = request.fuse(both.found);
+    let fused = request.fuse(results.found);
     let (total, width) = (fused.len(), request.steps.aggregation.sources().len());
     let mut lines = ReplyRows::new(&request.steps, &index, call.live.data.string_bytes_max);
     let mut batch = Batch::default();
@@ -81,21 +81,21 @@ pub(super) async fn hybrid(call: &mut NodeCall<'_>) -> CommandResult {
     }
     request.steps.aggregation.add(&mut batch).map_err(command_error)?;
     let mut pipeline = Pipeline::new(Some(request.steps.aggregation), lines);
-    let lines = pipeline.next(call, request.rows_max).await?;
+    let lines = pipeline.next_rows(call, request.rows_max).await?;
     call.reply.map(4);
     call.reply.bulk(b"total_results");
     call.reply.unsigned(total as u64);
     reply_results(call.reply, &lines);
     reply_warnings(call.reply, &warnings);
     call.reply.bulk(b"execution_time");
-    call.reply.double(profile::millis(begun.elapsed()));
+    call.reply.double(profile::millis(started.elapsed()));
     Ok(())
 }
 
 impl PartialResult for HybridHits {
     const KIND: &'static str = "hybrid";
 
-    async fn find(
+    async fn compute(
         call: &mut NodeCall<'_>,
         IndexRequest { index, words, slots, .. }: IndexRequest<'_>,
     ) -> Result<HybridHits, CmdError> {
@@ -110,11 +110,11 @@ async fn hybrid_search_local(
     request: &HybridRequest,
     slots: Option<&SlotRanges>,
 ) -> Result<HybridHits, CmdError> {
-    let (definition, mut both) = (index.definition(), HybridHits::default());
+    let (definition, mut results) = (index.definition(), HybridHits::default());
     let mut bytes_left = call.live.data.string_bytes_max;
     for (at, search) in [&request.text, &request.vector].into_iter().enumerate() {
         let found = search::search_local(call, index, (&definition, search), slots, None).await?;
-        both.warnings[at] = found.warnings;
+        results.warnings[at] = found.warnings;
         for hit in found.hits {
             // The document may have been deleted meanwhile.
             let Some(candidate) = load(call, &definition, request, hit).await else { continue };
@@ -122,10 +122,10 @@ async fn hybrid_search_local(
             let fields = candidate.fields.iter().map(|(name, text)| name.len() + text.len() + 48);
             let bytes = values.chain(fields).sum();
             bytes_left = bytes_left.checked_sub(bytes).ok_or(CmdError::ReplyTooLong)?;
-            both.found[at].push(candidate);
+            results.found[at].push(candidate);
         }
     }
-    Ok(both)
+    Ok(results)
 }
 
 /// Loads the document fields that the pipeline needs.
@@ -149,7 +149,7 @@ async fn load(
         let sources = request.steps.aggregation.sources();
         let values = sources.iter().map(|source| value(&source.field)).collect();
         let fields =
-            lines::loads_all(&request.steps).then(|| content(&document, definition, dialect));
+            lines::loads_all(&request.steps).then(|| visible_fields(&document, definition, dialect));
         let fields = fields.into_iter().flatten().map(|(name, text)| (name.into_vec(), text));
         Some((values, fields.collect()))
     })
@@ -173,19 +173,19 @@ fn reply_cursors(
         values: vec![(key.clone(), Value::text(one.key)), (score.clone(), one.score.into())],
         ..ReplyRow::default()
     };
-    let mut numbers = Vec::new();
+    let mut cursor_ids = Vec::new();
     for found in found {
         let mut lines = ReplyRows::new(&request.steps, index, call.live.data.string_bytes_max);
         found.into_iter().try_for_each(|one| lines.push(line(one)))?;
         let (cursors, pipeline) = (&call.node.search.cursors, Pipeline::new(None, lines));
-        numbers.push(if pipeline.is_exhausted() {
+        cursor_ids.push(if pipeline.is_exhausted() {
             0
         } else {
             cursors.insert(index, pipeline, options)?
         });
     }
     call.reply.map(3);
-    for (name, number) in SEARCHES.iter().zip(numbers) {
+    for (name, number) in SEARCH_NAMES.iter().zip(cursor_ids) {
         call.reply.bulk(name.as_bytes());
         call.reply.unsigned(number);
     }

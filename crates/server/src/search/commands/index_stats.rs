@@ -73,7 +73,7 @@ impl IndexingFailures {
 impl PartialResult for IndexStats {
     const KIND: &'static str = "index-info";
 
-    async fn find(
+    async fn compute(
         call: &mut NodeCall<'_>,
         IndexRequest { index, .. }: IndexRequest<'_>,
     ) -> Result<IndexStats, CmdError> {
@@ -110,9 +110,9 @@ impl IndexStats {
     pub(super) fn sum(mut all: Vec<IndexStats>) -> IndexStats {
         all.sort_by(|one, other| one.node.cmp(&other.node));
         all.dedup_by(|one, other| one.node == other.node);
-        let missing: f64 = all.iter().map(|one| 1.0 - one.share).sum();
+        let unscanned: f64 = all.iter().map(|one| 1.0 - one.share).sum();
         let mut sum =
-            IndexStats { share: 1.0 - missing / all.len().max(1) as f64, ..IndexStats::default() };
+            IndexStats { share: 1.0 - unscanned / all.len().max(1) as f64, ..IndexStats::default() };
         for one in all {
             sum.documents += one.documents;
             sum.terms += one.terms;

@@ -7,7 +7,7 @@ use slotward_search::{Definition, Dialect, Field, FieldKind, KeyType, VectorAlgo
 
 use super::super::execution::catch_up;
 use super::index_stats::{IndexStats, IndexingFailures, SIZES};
-use super::{fan_out, find};
+use super::{fan_out, find_index};
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// The fields of Redis's garbage collector statistics. Slotward has no collector: indexes are swept
@@ -75,9 +75,9 @@ fn list<T: AsRef<[u8]>>(reply: &mut Reply, items: &[T]) {
 
 /// `FT.INFO name`. Entries are in Redis's order, because some clients read them by position.
 pub(super) async fn info(call: &mut NodeCall<'_>) -> CommandResult {
-    let index = find(call, call.arg(1))?;
+    let index = find_index(call, call.arg(1))?;
     // A transaction or a script cannot wait for other nodes.
-    let stats = if call.live.settings.cluster_enabled && call.held.is_none() {
+    let stats = if call.live.settings.cluster_enabled && call.locked.is_none() {
         IndexStats::sum(fan_out::query_shards(call, &index, call.argv.from(2), false).await?)
     } else {
         catch_up(call, &index).await;
@@ -198,12 +198,12 @@ fn write_field(reply: &mut Reply, field: &Field) {
                 VectorAlgorithm::Hnsw(hnsw) => Some(hnsw),
             };
             map.text("algorithm", if hnsw.is_some() { b"HNSW" } else { b"FLAT" });
-            map.text("data_type", options.number.name().as_bytes());
+            map.text("data_type", options.element_type.name().as_bytes());
             map.number("dim", options.dimensions as u64);
             map.text("distance_metric", options.metric.name().as_bytes());
             if let Some(hnsw) = hnsw {
                 map.number("M", hnsw.links as u64);
-                map.number("ef_construction", hnsw.build_candidates as u64);
+                map.number("ef_construction", hnsw.ef_construction as u64);
             }
         }
         _ => {}

@@ -8,15 +8,15 @@ use slotward_search::{Dialect, FieldKind, SearchRequest};
 
 use super::super::SearchIndex;
 use super::super::execution::{catch_up, command_error, read};
-use super::super::projection::content;
+use super::super::projection::visible_fields;
 use super::fan_out::{self, IndexRequest, PartialResult};
-use super::find;
+use super::find_index;
 use super::settings::defaults;
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// `FT.EXPLAIN name query …`
 pub(super) fn explain(call: &mut NodeCall<'_>, by_line: bool) -> CommandResult {
-    let index = find(call, call.arg(1))?;
+    let index = find_index(call, call.arg(1))?;
     let words: Vec<&[u8]> = call.argv.from(2).iter().collect();
     let (settings, definition) = (defaults(call), index.definition());
     let request = SearchRequest::parse(&words, &definition, &settings).map_err(command_error)?;
@@ -33,7 +33,7 @@ pub(super) fn explain(call: &mut NodeCall<'_>, by_line: bool) -> CommandResult {
 
 /// `FT.MGET name key…`: the fields of indexed documents.
 pub(super) async fn documents(call: &mut NodeCall<'_>) -> CommandResult {
-    let index = find(call, call.arg(1))?;
+    let index = find_index(call, call.arg(1))?;
     catch_up(call, &index).await;
     let keys: Vec<Vec<u8>> = call.argv.from(2).iter().map(<[u8]>::to_vec).collect();
     call.reply.array(keys.len());
@@ -45,7 +45,7 @@ pub(super) async fn documents(call: &mut NodeCall<'_>) -> CommandResult {
 
 /// `FT.GET name key`
 pub(super) async fn document(call: &mut NodeCall<'_>) -> CommandResult {
-    let (index, argv) = (find(call, call.arg(1))?, call.argv);
+    let (index, argv) = (find_index(call, call.arg(1))?, call.argv);
     catch_up(call, &index).await;
     reply_document(call, &index, &argv[2]).await;
     Ok(())
@@ -55,7 +55,7 @@ async fn reply_document(call: &mut NodeCall<'_>, index: &SearchIndex, key: &[u8]
     let is_indexed = index.read(|indexed| indexed.number(key).is_some());
     let fields = read(call, key, |view| {
         let found = view.key(key);
-        Some(content(&view.peek(&found)?, &index.definition(), Dialect::Two))
+        Some(visible_fields(&view.peek(&found)?, &index.definition(), Dialect::Two))
     })
     .await;
     let Some(fields) = fields.filter(|_| is_indexed) else { return call.reply.null() };
@@ -68,7 +68,7 @@ async fn reply_document(call: &mut NodeCall<'_>, index: &SearchIndex, key: &[u8]
 
 /// `FT.TAGVALS name field`
 pub(super) async fn tag_values(call: &mut NodeCall<'_>) -> CommandResult {
-    let index = find(call, call.arg(1))?;
+    let index = find_index(call, call.arg(1))?;
     let field = call.arg(2).to_vec();
     let definition = index.definition();
     match definition.field(&field).map(|field| &definition.fields[field].kind) {
@@ -90,7 +90,7 @@ pub(super) struct Tags(Vec<Vec<u8>>);
 impl PartialResult for Tags {
     const KIND: &'static str = "tags";
 
-    async fn find(
+    async fn compute(
         call: &mut NodeCall<'_>,
         IndexRequest { index, words, .. }: IndexRequest<'_>,
     ) -> Result<Tags, CmdError> {

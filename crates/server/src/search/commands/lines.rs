@@ -11,7 +11,7 @@ use slotward_search::{
 
 use super::super::SearchIndex;
 use super::super::execution::read;
-use super::super::projection::{content, reply_expanded};
+use super::super::projection::{visible_fields, reply_expanded};
 use super::search::format_name;
 use super::warnings::Warnings;
 use crate::execution::call::{CommandResult, NodeCall};
@@ -46,7 +46,7 @@ pub(super) fn loads_all(request: &AggregateRequest) -> bool {
 }
 
 /// Loads all fields of a document. `None` if it was deleted.
-pub(super) async fn fields_of(
+pub(super) async fn load_fields(
     call: &mut NodeCall<'_>,
     index: &SearchIndex,
     locator: Locator,
@@ -55,7 +55,7 @@ pub(super) async fn fields_of(
     let key: Box<[u8]> = index.read(|content| content.key(locator).map(Box::from))?;
     read(call, &key, |view| {
         let found = view.key(&key);
-        let fields = content(&view.peek(&found)?, &index.definition(), dialect).into_iter();
+        let fields = visible_fields(&view.peek(&found)?, &index.definition(), dialect).into_iter();
         Some(fields.map(|(name, text)| (name.into_vec(), text)).collect())
     })
     .await
@@ -67,7 +67,7 @@ pub(super) struct ReplyRows {
     index: Arc<SearchIndex>,
     /// Per name: the condition for including its value.
     presences: Vec<Presence>,
-    pub(super) form: RowFormat,
+    pub(super) format: RowFormat,
     /// The sort column, if the reply includes sort keys.
     sorted_by: Option<usize>,
     /// `LOAD *`: rows have all fields of their documents.
@@ -75,7 +75,7 @@ pub(super) struct ReplyRows {
     /// Fields already loaded by other nodes, indexed by row locator.
     pub(super) preloaded: Vec<Fields>,
     dialect: Dialect,
-    lines: VecDeque<ReplyRow>,
+    rows: VecDeque<ReplyRow>,
     bytes: usize,
     bytes_max: usize,
 }
@@ -91,12 +91,12 @@ impl ReplyRows {
             names: request.aggregation.names().iter().map(|name| Arc::from(&**name)).collect(),
             index: index.clone(),
             presences: request.aggregation.presences(),
-            form: RowFormat { is_expanded, with_scores, with_sort_keys },
+            format: RowFormat { is_expanded, with_scores, with_sort_keys },
             sorted_by: request.aggregation.sorted_by().filter(|_| with_sort_keys),
             loads_all: loads_all(request),
             preloaded: Vec::new(),
             dialect: request.options.dialect,
-            lines: VecDeque::new(),
+            rows: VecDeque::new(),
             bytes: 0,
             bytes_max,
         }
@@ -104,20 +104,20 @@ impl ReplyRows {
 
     /// The number of rows ready.
     pub(super) fn len(&self) -> usize {
-        self.lines.len()
+        self.rows.len()
     }
 
     /// Removes and returns up to `count` rows.
     pub(super) fn take(&mut self, count: usize) -> Vec<ReplyRow> {
-        let taken: Vec<ReplyRow> = self.lines.drain(..count.min(self.lines.len())).collect();
+        let taken: Vec<ReplyRow> = self.rows.drain(..count.min(self.rows.len())).collect();
         self.bytes -= taken.iter().map(bytes_of).sum::<usize>();
         taken
     }
 
     /// Appends a finished row.
-    pub(super) fn push(&mut self, line: ReplyRow) -> CommandResult {
-        self.bytes += bytes_of(&line);
-        self.lines.push_back(line);
+    pub(super) fn push(&mut self, row: ReplyRow) -> CommandResult {
+        self.bytes += bytes_of(&row);
+        self.rows.push_back(row);
         if self.bytes > self.bytes_max { Err(CmdError::ReplyTooLong) } else { Ok(()) }
     }
 
@@ -134,14 +134,14 @@ impl ReplyRows {
             let mut line = NamedValues::new();
             for ((name, presence), value) in self.names.iter().zip(&self.presences).zip(row.values)
             {
-                let own = fields.iter().position(|(field, _)| field == name);
-                let own = own.map(|at| fields.remove(at));
+                let stored = fields.iter().position(|(field, _)| field == name);
+                let stored = stored.map(|at| fields.remove(at));
                 match presence {
                     Presence::Always => line.push((name.clone(), value)),
                     // Return the stored value, not its normalized sort form.
-                    Presence::IfAny if own.is_some() => line.extend(own),
-                    Presence::IfAny if !value.is_null() => line.push((name.clone(), value)),
-                    Presence::IfAny | Presence::Never => {}
+                    Presence::IfPresent if stored.is_some() => line.extend(stored),
+                    Presence::IfPresent if !value.is_null() => line.push((name.clone(), value)),
+                    Presence::IfPresent | Presence::Never => {}
                 }
             }
             line.append(&mut fields);
@@ -155,9 +155,9 @@ impl ReplyRows {
         let preloaded = self.preloaded.get_mut(locator.0 as usize).map(std::mem::take);
         let fields = match preloaded {
             Some(fields) => fields,
-            None => fields_of(call, &self.index, locator, self.dialect).await?,
+            None => load_fields(call, &self.index, locator, self.dialect).await?,
         };
-        let value = |text: Vec<u8>| match self.form.is_expanded {
+        let value = |text: Vec<u8>| match self.format.is_expanded {
             true => Value::Matches(Matches { first: Value::Null, json: text.into() }.into()),
             false => Value::text(text),
         };
@@ -166,15 +166,15 @@ impl ReplyRows {
 }
 
 /// The approximate memory size of a row.
-fn bytes_of(line: &ReplyRow) -> usize {
-    let values = line.values.iter().map(|(name, value)| name.len() + value.heap_bytes() + 48);
-    size_of::<ReplyRow>() + line.sort_key.as_ref().map_or(0, Vec::len) + values.sum::<usize>()
+fn bytes_of(row: &ReplyRow) -> usize {
+    let values = row.values.iter().map(|(name, value)| name.len() + value.heap_bytes() + 48);
+    size_of::<ReplyRow>() + row.sort_key.as_ref().map_or(0, Vec::len) + values.sum::<usize>()
 }
 
 /// Writes an aggregation reply with these rows and the total row count.
 pub(super) fn reply(
     reply: &mut Reply,
-    lines: &[ReplyRow],
+    rows: &[ReplyRow],
     total: u64,
     warnings: Warnings,
     RowFormat { is_expanded, with_scores, with_sort_keys }: RowFormat,
@@ -195,26 +195,26 @@ pub(super) fn reply(
         reply.bulk(b"format");
         reply.bulk(format_name(is_expanded));
         reply.bulk(b"results");
-        reply.array(lines.len());
+        reply.array(rows.len());
     } else {
-        reply.array(1 + lines.len() * parts);
+        reply.array(1 + rows.len() * parts);
         reply.unsigned(total);
     }
-    for line in lines {
+    for row in rows {
         if is_map {
             reply.map(parts + 1);
         }
         if with_scores {
             name(reply, "score");
-            reply.double(line.score);
+            reply.double(row.score);
         }
         if with_sort_keys {
             name(reply, "sortkey");
-            reply.bulk_or_null(line.sort_key.as_deref());
+            reply.bulk_or_null(row.sort_key.as_deref());
         }
         name(reply, "extra_attributes");
-        reply.map(line.values.len());
-        for (name, value) in &line.values {
+        reply.map(row.values.len());
+        for (name, value) in &row.values {
             reply.bulk(name);
             reply_value(reply, value, is_expanded);
         }

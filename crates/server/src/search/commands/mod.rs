@@ -427,8 +427,8 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 ];
 
 /// Looks up an index, checking that the user may read all keys that it covers.
-fn find(call: &NodeCall<'_>, name: &[u8]) -> Result<Arc<SearchIndex>, CmdError> {
-    let index = call.node.search.find(name).ok_or_else(|| no_index(name))?;
+fn find_index(call: &NodeCall<'_>, name: &[u8]) -> Result<Arc<SearchIndex>, CmdError> {
+    let index = call.node.search.find(name).ok_or_else(|| index_not_found(name))?;
     check_may_read(call, &index.definition().prefixes)?;
     index.uses.fetch_add(1, Ordering::Relaxed);
     index.used_at.store(clock::boot_now().0, Ordering::Relaxed);
@@ -442,7 +442,7 @@ fn check_may_change(call: &NodeCall<'_>, name: &[u8]) -> Result<(), CmdError> {
         .definition()
         .prefixes
         .iter()
-        .all(|prefix| call.requires(DbIndex(0), Indirect::WritePrefix(prefix)))
+        .all(|prefix| call.check_access(DbIndex(0), Indirect::WritePrefix(prefix)))
     {
         return Ok(());
     }
@@ -450,14 +450,14 @@ fn check_may_change(call: &NodeCall<'_>, name: &[u8]) -> Result<(), CmdError> {
 }
 
 fn check_may_read(call: &NodeCall<'_>, prefixes: &[Box<[u8]>]) -> Result<(), CmdError> {
-    if prefixes.iter().all(|prefix| call.requires(DbIndex(0), Indirect::ReadPrefix(prefix))) {
+    if prefixes.iter().all(|prefix| call.check_access(DbIndex(0), Indirect::ReadPrefix(prefix))) {
         return Ok(());
     }
     Err(CmdError::text("NOPERM User does not have the required permissions to query the index"))
 }
 
 /// Combines the messages of all Redis versions, since applications match on one of them.
-fn no_index(name: &[u8]) -> CmdError {
+fn index_not_found(name: &[u8]) -> CmdError {
     let name = String::from_utf8_lossy(name);
     let text = format!(
         "SEARCH_INDEX_NOT_FOUND Index not found: {name}: no such index (Unknown index name)"

@@ -16,7 +16,7 @@ use super::super::SearchIndex;
 use super::super::execution::{QueryTimings, RunningQuery, yield_to_clients};
 use super::collect::collect;
 use super::warnings::Warnings;
-use super::{aggregate, find, search};
+use super::{aggregate, find_index, search};
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// A query's profile on one node.
@@ -42,16 +42,16 @@ struct SubqueryProfile {
 
 /// Measures a query on this node.
 pub(super) struct Profiler {
-    begun: Instant,
+    started: Instant,
     parsing: Duration,
     query: Arc<Query>,
     options: RequestOptions,
 }
 
 impl Profiler {
-    /// Creates a profiler for a query that was parsed between `begun` and now.
-    pub(super) fn new(begun: Instant, query: &Arc<Query>, options: &RequestOptions) -> Profiler {
-        Profiler { begun, parsing: begun.elapsed(), query: query.clone(), options: options.clone() }
+    /// Creates a profiler for a query that was parsed between `started` and now.
+    pub(super) fn new(started: Instant, query: &Arc<Query>, options: &RequestOptions) -> Profiler {
+        Profiler { started, parsing: started.elapsed(), query: query.clone(), options: options.clone() }
     }
 
     /// Reruns the subqueries after the query has finished. They share one timeout, equal to the
@@ -63,15 +63,15 @@ impl Profiler {
         slots: Option<&SlotRanges>,
         (spent, warnings): (QueryTimings, Warnings),
     ) -> Result<Profile, CmdError> {
-        let (total, parsing) = (self.begun.elapsed(), self.parsing);
+        let (total, parsing) = (self.started.elapsed(), self.parsing);
         let mut profile = Profile { total, parsing, spent, warnings, parts: Vec::new() };
         let timeout = self.options.timeout_ms.unwrap_or(call.live.settings.search_timeout);
         let query_options = (self.options.dialect, timeout);
-        for part in self.query.parts() {
+        for part in self.query.subqueries() {
             let run = index.read(|content| Run::new(&content.index, part.query(), &[], None));
             let running = RunningQuery::new(index.clone(), run, &[], query_options, slots);
             let (running, hits) = collect(call, running, Hits::by_score(0, 0)).await?;
-            let (kind, time, documents) = (part.kind.to_owned(), running.spent.index, hits.total());
+            let (kind, time, documents) = (part.kind.to_owned(), running.timings.index, hits.total());
             profile.parts.push(SubqueryProfile {
                 depth: part.depth,
                 kind,
@@ -79,7 +79,7 @@ impl Profiler {
                 time,
                 documents,
             });
-            if timeout > 0 && self.begun.elapsed() - total > Duration::from_millis(timeout) {
+            if timeout > 0 && self.started.elapsed() - total > Duration::from_millis(timeout) {
                 profile.warnings.timed_out = true;
                 break;
             }
@@ -94,7 +94,7 @@ impl Profiler {
 /// `last_stage` names the stage that follows index lookup and document loading.
 pub(super) fn reply(
     reply: &mut Reply,
-    (profiles, begun, last_stage): (&[Profile], Instant, &str),
+    (profiles, started, last_stage): (&[Profile], Instant, &str),
     write_result: impl FnOnce(&mut Reply),
 ) {
     if profiles.is_empty() {
@@ -118,7 +118,7 @@ pub(super) fn reply(
         return reply.map(0);
     }
     reply.map(1);
-    reply_time(reply, "Total Coordinator time", begun.elapsed());
+    reply_time(reply, "Total Coordinator time", started.elapsed());
 }
 
 impl Profile {
@@ -131,7 +131,7 @@ impl Profile {
         reply_time(reply, "Pipeline creation time", Duration::ZERO);
         reply_text(reply, "Warning", self.warnings.texts().next().unwrap_or("None"));
         reply.bulk(b"Iterators profile");
-        reply_part(reply, &self.parts);
+        reply_subquery(reply, &self.parts);
         reply.bulk(b"Result processors profile");
         let other = self.total.saturating_sub(self.parsing + index + loads);
         let stages = [
@@ -152,7 +152,7 @@ impl Profile {
 }
 
 /// Writes the first subquery; the rest are its descendants.
-fn reply_part(reply: &mut Reply, parts: &[SubqueryProfile]) {
+fn reply_subquery(reply: &mut Reply, parts: &[SubqueryProfile]) {
     let Some((part, inner)) = parts.split_first() else { return reply.map(0) };
     reply.map(3 + usize::from(part.term.is_some()) + usize::from(!inner.is_empty()));
     reply_text(reply, "Type", &part.kind);
@@ -165,12 +165,12 @@ fn reply_part(reply: &mut Reply, parts: &[SubqueryProfile]) {
     }
     if !matches!(&*part.kind, "INTERSECT" | "UNION") {
         reply.bulk(b"Child iterator");
-        return reply_part(reply, inner);
+        return reply_subquery(reply, inner);
     }
     let children = inner.chunk_by(|_, next| next.depth > part.depth + 1);
     reply.bulk(b"Child iterators");
     reply.array(children.clone().count());
-    children.for_each(|child| reply_part(reply, child));
+    children.for_each(|child| reply_subquery(reply, child));
 }
 
 fn reply_text(reply: &mut Reply, name: &str, text: &str) {
@@ -189,7 +189,7 @@ pub(super) fn millis(time: Duration) -> f64 {
 
 /// `FT.PROFILE name SEARCH|AGGREGATE [LIMITED] QUERY query …`
 pub(super) async fn profile(call: &mut NodeCall<'_>) -> CommandResult {
-    let index = find(call, call.arg(1))?;
+    let index = find_index(call, call.arg(1))?;
     let is_search = call.is_word(2, "SEARCH");
     if !is_search && !call.is_word(2, "AGGREGATE") {
         return Err(CmdError::text("No `SEARCH` or `AGGREGATE` provided"));

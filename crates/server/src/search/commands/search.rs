@@ -17,13 +17,13 @@ use super::super::SearchIndex;
 use super::super::execution::{
     QueryTimings, RunningQuery, catch_up, command_error, prepare_loads, read,
 };
-use super::super::projection::{ReplyField, content, field_at, reply_expanded};
+use super::super::projection::{ReplyField, visible_fields, field_at, reply_expanded};
 use super::collect::collect;
 use super::fan_out::{self, IndexRequest, PartialResult};
 use super::profile::{self, Profile, Profiler};
 use super::settings::{check_timeout, client_defaults, defaults};
 use super::warnings::Warnings;
-use super::{find, wire};
+use super::{find_index, wire};
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// The result of a search.
@@ -63,7 +63,7 @@ impl Hit {
 
 /// `FT.SEARCH name query …`
 pub(super) async fn search(call: &mut NodeCall<'_>) -> CommandResult {
-    let index = find(call, call.arg(1))?;
+    let index = find_index(call, call.arg(1))?;
     let words = call.argv.from(2);
     run(call, index, words, false).await
 }
@@ -75,7 +75,7 @@ pub(super) async fn run(
     words: Args<'_>,
     is_profiled: bool,
 ) -> CommandResult {
-    let begun = Instant::now();
+    let started = Instant::now();
     let arguments: Vec<&[u8]> = words.iter().collect();
     let settings = client_defaults(call);
     let definition = index.definition();
@@ -85,11 +85,11 @@ pub(super) async fn run(
     let found = if call.live.settings.cluster_enabled {
         merge(&request, fan_out::query_shards(call, &index, words, is_profiled).await?)
     } else {
-        search_local(call, &index, (&definition, &request), None, is_profiled.then_some(begun))
+        search_local(call, &index, (&definition, &request), None, is_profiled.then_some(started))
             .await?
     };
     check_timeout(call, found.warnings.timed_out && !is_profiled)?;
-    let profiles = (&found.profiles[..], begun, "Sorter");
+    let profiles = (&found.profiles[..], started, "Sorter");
     profile::reply(call.reply, profiles, |out| reply(out, &request, &found));
     Ok(())
 }
@@ -98,7 +98,7 @@ impl PartialResult for SearchHits {
     const KIND: &'static str = "search";
 
     /// Returns every local hit that could be in the final page.
-    async fn find(
+    async fn compute(
         call: &mut NodeCall<'_>,
         IndexRequest { index, words, slots, is_profiled }: IndexRequest<'_>,
     ) -> Result<SearchHits, CmdError> {
@@ -158,7 +158,7 @@ pub(super) async fn search_local(
 ) -> Result<SearchHits, CmdError> {
     let profiler = profiled_since.map(|at| Profiler::new(at, &request.query, &request.options));
     catch_up(call, index).await;
-    let marker =
+    let highlighter =
         index.read(|content| request.highlighter(&content.index)).map_err(command_error)?;
     let run = index.read(|content| {
         let mut run = request.run(&content.index);
@@ -175,16 +175,16 @@ pub(super) async fn search_local(
         SearchHits { total: hits.total(), warnings: running.warnings(), ..SearchHits::default() };
     let rows = hits.finish();
     let sorted_at = Instant::now();
-    found.hits = load(call, index, (definition, request), rows, marker, &mut found.total).await?;
+    found.hits = load(call, index, (definition, request), rows, highlighter, &mut found.total).await?;
     if request.options.explain_scores {
         explain(call, index, request, &mut found).await?;
     }
     if let Some(profiler) = profiler {
         let spent = QueryTimings {
             documents: found.total,
-            loads: running.spent.loads + sorted_at.elapsed(),
-            loaded: running.spent.loaded + found.hits.len() as u64,
-            ..running.spent
+            loads: running.timings.loads + sorted_at.elapsed(),
+            loaded: running.timings.loaded + found.hits.len() as u64,
+            ..running.timings
         };
         found.profiles.push(profiler.finish(call, index, slots, (spent, found.warnings)).await?);
     }
@@ -197,7 +197,7 @@ async fn load(
     index: &SearchIndex,
     (definition, request): (&Definition, &SearchRequest),
     rows: Vec<Row>,
-    marker: Option<Highlighter>,
+    highlighter: Option<Highlighter>,
     total: &mut u64,
 ) -> Result<Vec<Hit>, CmdError> {
     let (mut hits, mut bytes) = (Vec::new(), 0);
@@ -209,9 +209,9 @@ async fn load(
             *total -= 1;
             continue;
         };
-        if let Some(marker) = &marker {
+        if let Some(highlighter) = &highlighter {
             for (name, text) in &mut hit.fields {
-                *text = marker.show(name, text).into_owned();
+                *text = highlighter.render(name, text).into_owned();
             }
         }
         bytes += hit.bytes();
@@ -300,7 +300,7 @@ fn fields(
     // Values computed by the query, such as a distance.
     let columns = request.columns();
     let first = usize::from(request.sort_by.is_some());
-    let own: BTreeMap<&[u8], &Value> =
+    let computed: BTreeMap<&[u8], &Value> =
         columns.iter().zip(&row.values).skip(first).map(|(name, value)| (&**name, value)).collect();
     let is_expanded = request.options.is_expanded;
     let text_of = |value: &Value| match value {
@@ -310,7 +310,7 @@ fn fields(
     };
     if let Some(returned) = &request.returned {
         let field = |one: &slotward_search::ReturnField| {
-            let text = match own.get(&*one.source) {
+            let text = match computed.get(&*one.source) {
                 Some(value) => (!value.is_null()).then(|| text_of(value)),
                 None => field_at(key, document, &one.source, dialect),
             };
@@ -329,7 +329,7 @@ fn fields(
         }
     }
     let known = fields.len();
-    for (name, text) in content(document, definition, dialect) {
+    for (name, text) in visible_fields(document, definition, dialect) {
         match fields[..known].iter_mut().find(|(known, _)| *known == name) {
             // Return the stored value, not its normalized sort form.
             Some((_, shown)) => *shown = text,
@@ -342,12 +342,12 @@ fn fields(
 fn reply(reply: &mut Reply, request: &SearchRequest, found: &SearchHits) {
     let options = &request.options;
     if reply.protocol() == Protocol::Resp2 {
-        let each = 1
+        let items_per_hit = 1
             + usize::from(options.with_scores)
             + usize::from(options.with_payloads)
             + usize::from(options.with_sort_keys)
             + usize::from(!options.no_content);
-        reply.array(1 + found.hits.len() * each);
+        reply.array(1 + found.hits.len() * items_per_hit);
         reply.unsigned(found.total);
     } else {
         reply.map(5);
@@ -391,7 +391,7 @@ fn reply_hit(reply: &mut Reply, request: &SearchRequest, hit: &Hit, keys: &BTree
             options.with_sort_keys,
             !options.no_content,
         ];
-        reply.map(2 + parts.into_iter().filter(|is_there| *is_there).count());
+        reply.map(2 + parts.into_iter().filter(|is_included| *is_included).count());
     }
     name(reply, "id");
     reply.bulk(&hit.key);
@@ -439,7 +439,7 @@ fn reply_hit(reply: &mut Reply, request: &SearchRequest, hit: &Hit, keys: &BTree
 /// Writes the first line, with any remaining lines as its nested children.
 fn reply_explanation(reply: &mut Reply, lines: &[&[u8]]) {
     let depth = |line: &[u8]| line.len() - line.trim_ascii_start().len();
-    let (first, rest) = lines.split_first().expect("a part has a line");
+    let (first, rest) = lines.split_first().expect("an explanation is never empty");
     if rest.is_empty() {
         return reply.bulk(first.trim_ascii_start());
     }

@@ -78,7 +78,7 @@ pub(super) fn defaults(call: &NodeCall<'_>) -> Settings {
         scorer: scorer.expect("the setting was checked"),
         search_rows_max: settings.search_max_search_results,
         aggregate_rows_max: Some(settings.search_max_aggregate_results)
-            .filter(|most| *most < UNLIMITED),
+            .filter(|max| *max < UNLIMITED),
         can_expand: true,
         patterns: PatternLimits {
             words_max: settings.search_max_prefix_expansions,
@@ -145,7 +145,7 @@ fn get(call: &mut NodeCall<'_>, pattern: &[u8], with_help: bool) {
             Source::Fixed(value) | Source::Unused(value) => (*value).to_owned(),
             Source::Setting(setting) | Source::Limit(setting) => {
                 let found = call.node.config.lock().get(&[setting.as_bytes()]);
-                found.into_iter().map(|(_, value)| value).next().expect("there is such a setting")
+                found.into_iter().map(|(_, value)| value).next().expect("a known setting")
             }
         };
         let is_unlimited = matches!(source, Source::Limit(_)) && value.parse() == Ok(UNLIMITED);

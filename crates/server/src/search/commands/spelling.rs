@@ -8,12 +8,12 @@ use slotward_search::{Misspelled, SpellCheck};
 use super::super::SearchIndex;
 use super::super::execution::{catch_up, command_error, yield_to_clients};
 use super::fan_out::{self, IndexRequest, PartialResult};
-use super::find;
+use super::find_index;
 use super::settings::defaults;
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// Terms compared per time slice.
-const STEPS: u32 = 4096;
+const TERMS_PER_SLICE: u32 = 4096;
 
 /// One node's spellcheck result.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -38,14 +38,14 @@ fn parse(
 
 /// `FT.SPELLCHECK name query [DISTANCE n] [TERMS INCLUDE|EXCLUDE dictionary]`
 pub(super) async fn check_spelling(call: &mut NodeCall<'_>) -> CommandResult {
-    let (index, words) = (find(call, call.arg(1))?, call.argv.from(2));
+    let (index, words) = (find_index(call, call.arg(1))?, call.argv.from(2));
     let check = parse(call, &index, words)?;
     index.record_dialect(check.dialect);
     let partials = fan_out::query_shards::<SpellCheckResult>(call, &index, words, false).await?;
-    let documents = partials.iter().map(|share| share.documents).sum();
-    let word = |(number, word, suggestions)| Misspelled { number, word, suggestions };
-    let share = |one: SpellCheckResult| (one.documents, one.words.into_iter().map(word).collect());
-    let found = Misspelled::merge_shards(partials.into_iter().map(share).collect());
+    let documents = partials.iter().map(|partial| partial.documents).sum();
+    let word = |(number, word, suggestions)| Misspelled { words_after: number, word, suggestions };
+    let partial = |one: SpellCheckResult| (one.documents, one.words.into_iter().map(word).collect());
+    let found = Misspelled::merge_shards(partials.into_iter().map(partial).collect());
     reply(call.reply, found, check.counts_documents.then_some(documents));
     Ok(())
 }
@@ -54,18 +54,18 @@ impl PartialResult for SpellCheckResult {
     const KIND: &'static str = "spelling";
 
     /// Checks against this node's terms.
-    async fn find(
+    async fn compute(
         call: &mut NodeCall<'_>,
         IndexRequest { index, words, .. }: IndexRequest<'_>,
     ) -> Result<SpellCheckResult, CmdError> {
         catch_up(call, index).await;
         let (mut check, search) = (parse(call, index, words)?, call.node.search.clone());
         while search
-            .with_dictionaries(|all| index.read(|content| check.step(&content.index, all, STEPS)))
+            .with_dictionaries(|all| index.read(|content| check.step(&content.index, all, TERMS_PER_SLICE)))
         {
             yield_to_clients(call).await;
         }
-        let words = check.finish().into_iter().map(|one| (one.number, one.word, one.suggestions));
+        let words = check.finish().into_iter().map(|one| (one.words_after, one.word, one.suggestions));
         let documents = index.read(|content| content.index.len() as u64);
         Ok(SpellCheckResult { documents, words: words.collect() })
     }
@@ -73,9 +73,9 @@ impl PartialResult for SpellCheckResult {
 
 /// If `documents` is given, scores are document counts instead of fractions.
 fn reply(reply: &mut Reply, found: Vec<Misspelled>, documents: Option<u64>) {
-    let (is_map, more) = (reply.protocol() != Protocol::Resp2, usize::from(documents.is_some()));
+    let (is_map, extra) = (reply.protocol() != Protocol::Resp2, usize::from(documents.is_some()));
     if is_map {
-        reply.map(1 + more);
+        reply.map(1 + extra);
         if let Some(documents) = documents {
             reply.bulk(b"total_docs");
             reply.unsigned(documents);
@@ -83,7 +83,7 @@ fn reply(reply: &mut Reply, found: Vec<Misspelled>, documents: Option<u64>) {
         reply.bulk(b"results");
         reply.map(found.len());
     } else {
-        reply.array(found.len() + more);
+        reply.array(found.len() + extra);
         documents.into_iter().for_each(|documents| reply.unsigned(documents));
     }
     for misspelled in found {

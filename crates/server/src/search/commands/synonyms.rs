@@ -5,7 +5,7 @@ use slotward_commands::CmdError;
 use super::super::feed::IndexProgress;
 use super::super::stored::Change;
 use super::definitions::change;
-use super::{find, no_index};
+use super::{find_index, index_not_found};
 use crate::execution::call::{CommandResult, NodeCall};
 
 /// Maximum time slices spent indexing pending documents before a `SKIPINITIALSCAN` update.
@@ -14,31 +14,31 @@ const SLICES_MAX: usize = 20;
 /// `FT.SYNUPDATE name group [SKIPINITIALSCAN] word…`
 pub(super) fn update(call: &mut NodeCall<'_>) -> CommandResult {
     let argv = call.argv;
-    let index = call.node.search.find(&argv[1]).ok_or_else(|| no_index(&argv[1]))?;
-    let for_all = !call.is_word(3, "SKIPINITIALSCAN");
-    let first = if for_all { 3 } else { 4 };
+    let index = call.node.search.find(&argv[1]).ok_or_else(|| index_not_found(&argv[1]))?;
+    let include_existing = !call.is_word(3, "SKIPINITIALSCAN");
+    let first = if include_existing { 3 } else { 4 };
     let words: Vec<&[u8]> = argv.from(first).iter().collect();
     if words.is_empty() {
         return Err(CmdError::WrongArgCount("ft.synupdate"));
     }
-    if !for_all {
+    if !include_existing {
         // Index earlier writes without the new synonyms. This blocks all clients, so the rest of a
         // long queue is treated as written later.
         let search = &call.node.search;
         for _ in 0..SLICES_MAX {
-            if search.feed(call.held.as_deref_mut(), search.watermark()) != IndexProgress::More {
+            if search.index_pending(call.locked.as_deref_mut(), search.watermark()) != IndexProgress::More {
                 break;
             }
         }
     }
-    change(call, &Change::Synonyms { name: &index.name, group: &argv[2], words: &words, for_all })?;
+    change(call, &Change::Synonyms { name: &index.name, group: &argv[2], words: &words, include_existing })?;
     call.reply.ok();
     Ok(())
 }
 
 /// `FT.SYNDUMP name`
 pub(super) fn dump(call: &mut NodeCall<'_>) -> CommandResult {
-    let definition = find(call, call.arg(1))?.definition();
+    let definition = find_index(call, call.arg(1))?.definition();
     let words: Vec<_> = definition.synonyms.words().collect();
     call.reply.map(words.len());
     for (word, groups) in words {

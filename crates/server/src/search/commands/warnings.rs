@@ -30,7 +30,7 @@ impl Warnings {
             (self.is_incomplete, "The index is being built: documents may be missing"),
             (self.is_truncated, "Max prefix expansions limit was reached"),
         ];
-        all.into_iter().filter(|(holds, _)| *holds).map(|(_, text)| text)
+        all.into_iter().filter(|(is_set, _)| *is_set).map(|(_, text)| text)
     }
 
     /// Writes the last part of a reply in RESP3.

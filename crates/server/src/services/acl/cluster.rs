@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use slotward_acl::DEFAULT;
+use slotward_acl::DEFAULT_USER;
 use slotward_commands::CmdError;
 use slotward_topology::{Common, CommonKind};
 use tokio::sync::oneshot;
@@ -35,12 +35,12 @@ pub(super) fn change_local<T>(
     requester: u64,
     edit: impl Fn(&mut Draft<'_>) -> Result<T, CmdError>,
 ) -> Result<T, CmdError> {
-    let _guard = node.acl.changing.lock();
+    let _guard = node.acl.change_lock.lock();
     let mut draft = node.acl.draft();
-    let done = edit(&mut draft)?;
+    let result = edit(&mut draft)?;
     let changes = draft.into_changes();
     node.acl.apply_changes(node.commands.registry(), &node.clients, requester, changes);
-    Ok(done)
+    Ok(result)
 }
 
 /// Changes the users atomically. Clients of deleted users are disconnected; the calling client gets
@@ -53,44 +53,44 @@ pub(super) async fn change<T>(
     edit: impl Fn(&mut Draft<'_>) -> Result<T, CmdError>,
 ) -> Result<T, CmdError> {
     let client = &call.conn.client;
-    change_for(call.node, (client.id, client.user_and_address()), call.held.is_some(), edit).await
+    change_for(call.node, (client.id, client.user_and_address()), call.locked.is_some(), edit).await
 }
 
 /// Like [`change`], for a given client ID (0 for none). The client may be inside the barrier.
 async fn change_for<T>(
     node: &Arc<Node>,
-    (requester, by): (u64, String),
-    is_held: bool,
+    (requester, author): (u64, String),
+    in_transaction: bool,
     edit: impl Fn(&mut Draft<'_>) -> Result<T, CmdError>,
 ) -> Result<T, CmdError> {
     if !control::has_sentinels(node) {
-        let done = change_local(node, requester, edit)?;
-        disconnect_denied_subscribers(node, !is_held).await;
-        return Ok(done);
+        let result = change_local(node, requester, edit)?;
+        disconnect_denied_subscribers(node, !in_transaction).await;
+        return Ok(result);
     }
-    if is_held {
+    if in_transaction {
         return Err(CmdError::text(
             "ERR Cluster-wide users cannot be changed inside a transaction",
         ));
     }
-    change_common(node, by, CommonKind::Users, || {
-        let _guard = node.acl.changing.lock();
+    change_common(node, author, CommonKind::Users, || {
+        let _guard = node.acl.change_lock.lock();
         let mut draft = node.acl.draft();
-        let done = edit(&mut draft)?;
-        if draft.get(DEFAULT).is_some_and(|user| {
+        let result = edit(&mut draft)?;
+        if draft.get(DEFAULT_USER).is_some_and(|user| {
             password_rules(&user) != password_rules(&node.acl.default.user.load())
         }) {
             node.acl.drop_pending(&node.live.load().settings);
         }
         node.acl.requester.store(requester, Ordering::Relaxed);
-        Ok((node.acl.version(), draft.text(), done))
+        Ok((node.acl.version(), draft.text(), result))
     })
     .await
 }
 
 /// Background task that propagates the password from `CONFIG SET requirepass` to all nodes when
 /// due.
-pub(crate) async fn share_password(node: Arc<Node>) {
+pub(crate) async fn propagate_password(node: Arc<Node>) {
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
         if node.acl.is_password_due() {
@@ -104,21 +104,21 @@ pub(crate) async fn share_password(node: Arc<Node>) {
 /// Adds `recovery-password` to the default user and grants it all permissions. This restores access
 /// for an operator who has lost every password but can start a node. Retries until the sentinels,
 /// if any, accept it.
-pub(crate) async fn recover(node: Arc<Node>) {
+pub(crate) async fn apply_recovery_password(node: Arc<Node>) {
     const RETRY_INTERVAL: Duration = Duration::from_millis(500);
     let settings = node.live.load().settings.clone();
     let registry = node.commands.registry();
     let password = [b">", settings.recovery_password.as_slice()].concat();
     let rules: [&[u8]; 6] = [b"on", &password, b"~*", b"&*", b"alldbs", b"+@all"];
-    let admit = |users: &mut Draft<'_>| {
-        let user = users.get(DEFAULT).expect("there is always a default user");
+    let grant_access = |users: &mut Draft<'_>| {
+        let user = users.get(DEFAULT_USER).expect("there is always a default user");
         let user = user.with_rules(registry, super::defaults(&settings), rules);
         let user = user.map_err(|error| CmdError::Other(error.to_string().into()))?;
-        users.insert(DEFAULT, user);
+        users.insert(DEFAULT_USER, user);
         Ok(())
     };
     while let Err(error) =
-        change_for(&node, (0, "the setting recovery-password".to_owned()), false, admit).await
+        change_for(&node, (0, "the setting recovery-password".to_owned()), false, grant_access).await
     {
         tracing::warn!(%error, "the recovery password is not valid yet");
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -142,7 +142,7 @@ pub(crate) async fn apply_cluster_users(node: &Arc<Node>, shared: Common) {
             tracing::error!(%error, "cannot save the cluster's users to disk");
         }
         {
-            let _guard = node.acl.changing.lock();
+            let _guard = node.acl.change_lock.lock();
             node.acl.merge_pending(node.commands.registry(), &settings, &mut users);
             let mut draft = node.acl.draft();
             draft.replace_all(users);
@@ -153,7 +153,7 @@ pub(crate) async fn apply_cluster_users(node: &Arc<Node>, shared: Common) {
         }
         disconnect_denied_subscribers(node, true).await;
         // The receiver is dropped at shutdown.
-        let _unwanted = sender.send(());
+        let _closed = sender.send(());
     });
     let _ended = receiver.await;
 }

@@ -2,7 +2,7 @@
 
 use slotward_acl::{AclRequest, LogEntry, Permissions, User, valid_name};
 use slotward_commands::{
-    Arg, CATEGORIES, CmdError, Command, CommandLookup, Group, Secrets, category,
+    Arg, ACL_CATEGORIES, CmdError, Command, CommandLookup, Group, Secrets, category,
 };
 use slotward_resp::Reply;
 use slotward_types::UnixMillis;
@@ -147,12 +147,12 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[NodeCommand::container(
     ],
 )];
 
-fn other(text: impl Into<String>) -> CmdError {
+fn error_reply(text: impl Into<String>) -> CmdError {
     CmdError::Other(text.into().into())
 }
 
 fn usage_error(call: &NodeCall<'_>) -> CmdError {
-    other(format!(
+    error_reply(format!(
         "ERR unknown subcommand or wrong number of arguments for '{}'. Try ACL HELP.",
         call.text(1)
     ))
@@ -162,12 +162,12 @@ fn cat(call: &mut NodeCall<'_>) -> CommandResult {
     let registry = call.node.commands.registry();
     match call.argv.len() {
         2 => {
-            call.reply.array(CATEGORIES.len());
-            CATEGORIES.iter().for_each(|name| call.reply.bulk(name.as_bytes()));
+            call.reply.array(ACL_CATEGORIES.len());
+            ACL_CATEGORIES.iter().for_each(|name| call.reply.bulk(name.as_bytes()));
         }
         3 => {
             let category = category(call.arg(2))
-                .ok_or_else(|| other(format!("ERR Unknown category '{:.128}'", call.text(2))))?;
+                .ok_or_else(|| error_reply(format!("ERR Unknown category '{:.128}'", call.text(2))))?;
             let ids = registry.ids().filter(|id| registry.is_in_category(*id, category));
             let ids: Vec<_> = ids.collect();
             call.reply.array(ids.len());
@@ -182,14 +182,14 @@ fn cat(call: &mut NodeCall<'_>) -> CommandResult {
 fn edit_user(call: &NodeCall<'_>, users: &mut Draft<'_>) -> CommandResult {
     let name = call.arg(2);
     if !valid_name(name) {
-        return Err(other("ERR Usernames can't contain spaces or null characters"));
+        return Err(error_reply("ERR Usernames can't contain spaces or null characters"));
     }
     let (registry, defaults) = (call.node.commands.registry(), defaults(&call.live.settings));
     let user = users.get(name).unwrap_or_else(|| User::new(registry, defaults));
     let words = call.argv.from(3);
     let user = user
         .with_rules(registry, defaults, words.iter())
-        .map_err(|error| other(format!("ERR {error}")))?;
+        .map_err(|error| error_reply(format!("ERR {error}")))?;
     users.insert(name, user);
     Ok(())
 }
@@ -212,7 +212,7 @@ fn setuser<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
 
 /// Closes the connection after its reply if its user was deleted.
 fn close_if_user_deleted(call: &mut NodeCall<'_>) {
-    if call.conn.account.as_ref().is_some_and(|account| !call.node.acl.has(account)) {
+    if call.conn.account.as_ref().is_some_and(|account| !call.node.acl.has_account(account)) {
         call.conn.closing = true;
     }
 }
@@ -220,8 +220,8 @@ fn close_if_user_deleted(call: &mut NodeCall<'_>) {
 fn deluser<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
     Box::pin(async move {
         let names = call.argv.from(2);
-        if names.iter().any(|name| name == slotward_acl::DEFAULT) {
-            return Err(other("ERR The 'default' user cannot be removed"));
+        if names.iter().any(|name| name == slotward_acl::DEFAULT_USER) {
+            return Err(error_reply("ERR The 'default' user cannot be removed"));
         }
         let removed =
             change(call, |users| Ok(names.iter().filter(|name| users.remove(name)).count()))
@@ -245,10 +245,10 @@ fn load<'a>(call: &'a mut NodeCall<'_>) -> HandlerFuture<'a> {
         }
         let users = files::read(call.node.commands.registry(), &call.live.settings);
         let users = users.map_err(|errors| {
-            other(format!("ERR {errors}WARNING: the users remain as they were before"))
+            error_reply(format!("ERR {errors}WARNING: the users remain as they were before"))
         })?;
-        change(call, |known| {
-            known.replace_all(users.clone());
+        change(call, |draft| {
+            draft.replace_all(users.clone());
             Ok(())
         })
         .await?;
@@ -301,7 +301,7 @@ fn getuser(call: &mut NodeCall<'_>) -> CommandResult {
     };
     let user = account.user.load();
     let reply = &mut *call.reply;
-    reply.map(3 + fields(user.permissions()));
+    reply.map(3 + field_count(user.permissions()));
     reply.bulk(b"flags");
     let flags: Vec<&str> = user.flags().collect();
     reply.set(flags.len());
@@ -313,7 +313,7 @@ fn getuser(call: &mut NodeCall<'_>) -> CommandResult {
     reply.bulk(b"selectors");
     reply.array(user.selectors().len());
     for permissions in user.selectors() {
-        reply.map(fields(permissions));
+        reply.map(field_count(permissions));
         write_permissions(reply, permissions);
     }
     Ok(())
@@ -321,7 +321,7 @@ fn getuser(call: &mut NodeCall<'_>) -> CommandResult {
 
 /// Returns the field count. `databases` is included only if restricted, since Redis has no such
 /// field.
-fn fields(permissions: &Permissions) -> usize {
+fn field_count(permissions: &Permissions) -> usize {
     3 + usize::from(!permissions.databases().is_empty())
 }
 
@@ -346,11 +346,11 @@ fn dryrun(call: &mut NodeCall<'_>) -> CommandResult {
         .node
         .acl
         .account(name)
-        .ok_or_else(|| other(format!("ERR User '{}' not found", call.text(2))))?;
+        .ok_or_else(|| error_reply(format!("ERR User '{}' not found", call.text(2))))?;
     let registry = call.node.commands.registry();
     let argv = call.argv.from(3);
     let CommandLookup::Command(id) = registry.find(argv) else {
-        return Err(other(format!("ERR Command '{}' not found", call.text(3))));
+        return Err(error_reply(format!("ERR Command '{}' not found", call.text(3))));
     };
     if !registry.command(id).arity.accepts(argv.len()) {
         return Err(registry.arity_error(id));
@@ -366,17 +366,17 @@ fn dryrun(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-const PASSWORD_BITS: i64 = 256;
+const DEFAULT_PASSWORD_BITS: i64 = 256;
 const PASSWORD_BITS_MAX: i64 = 4096;
 
 fn genpass(call: &mut NodeCall<'_>) -> CommandResult {
     let bits = match call.argv.len() {
-        2 => PASSWORD_BITS,
+        2 => DEFAULT_PASSWORD_BITS,
         3 => call.int(2)?,
         _ => return Err(usage_error(call)),
     };
     if !(1..=PASSWORD_BITS_MAX).contains(&bits) {
-        return Err(other(format!(
+        return Err(error_reply(format!(
             "ERR ACL GENPASS argument must be the number of bits for the output password, a positive \
              number up to {PASSWORD_BITS_MAX}"
         )));
@@ -384,17 +384,17 @@ fn genpass(call: &mut NodeCall<'_>) -> CommandResult {
     let digits = bits.unsigned_abs().div_ceil(4) as usize;
     let mut bytes = vec![0; digits.div_ceil(2)];
     slotward_system::fill_random(&mut bytes)
-        .map_err(|error| other(format!("ERR cannot generate a random password: {error}")))?;
+        .map_err(|error| error_reply(format!("ERR cannot generate a random password: {error}")))?;
     let text: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     call.reply.bulk(&text.as_bytes()[..digits]);
     Ok(())
 }
 
-const LOG_ENTRIES: i64 = 10;
+const DEFAULT_LOG_COUNT: i64 = 10;
 
 fn log(call: &mut NodeCall<'_>) -> CommandResult {
     let count = match call.argv.len() {
-        2 => LOG_ENTRIES,
+        2 => DEFAULT_LOG_COUNT,
         3 if call.is_word(2, "RESET") => {
             call.node.acl.log.lock().clear();
             call.reply.ok();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::RwLockReadGuard;
-use slotward_acl::{DEFAULT, User, Users};
+use slotward_acl::{DEFAULT_USER, User, Users};
 
 use super::{Account, Acl};
 
@@ -20,7 +20,7 @@ pub(super) struct Draft<'a> {
 }
 
 impl Acl {
-    /// Starts a draft. The caller must hold `changing`.
+    /// Starts a draft. The caller must hold `change_lock`.
     pub(super) fn draft(&self) -> Draft<'_> {
         Draft { accounts: self.accounts.read(), changes: Changes::new() }
     }
@@ -46,7 +46,7 @@ impl Draft<'_> {
             Some(changed) => changed.is_some(),
             None => self.accounts.contains_key(name),
         };
-        if !exists || name == DEFAULT {
+        if !exists || name == DEFAULT_USER {
             return false;
         }
         self.changes.insert(name.into(), None);
@@ -55,9 +55,9 @@ impl Draft<'_> {
 
     /// Replaces all users.
     pub(super) fn replace_all(&mut self, users: Users) {
-        assert!(users.get(DEFAULT).is_some(), "there is always a default user");
-        let gone = self.accounts.keys().filter(|name| users.get(name).is_none());
-        self.changes = gone.map(|name| (name.clone(), None)).collect();
+        assert!(users.get(DEFAULT_USER).is_some(), "there is always a default user");
+        let removed = self.accounts.keys().filter(|name| users.get(name).is_none());
+        self.changes = removed.map(|name| (name.clone(), None)).collect();
         self.changes.extend(users.into_iter().map(|(name, user)| (name, Some(user))));
     }
 

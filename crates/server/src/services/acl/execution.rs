@@ -28,8 +28,8 @@ pub(super) struct AclDenial<'a> {
 }
 
 impl AclDenial<'_> {
-    /// Counts the denial and adds it to the ACL log. `last` is the client's last command.
-    pub(super) fn record(&self, last: CommandId) {
+    /// Counts the denial and adds it to the ACL log.
+    pub(super) fn record(&self, last_command: CommandId) {
         let acl = &self.node.acl;
         let at = REASONS
             .iter()
@@ -42,7 +42,7 @@ impl AclDenial<'_> {
             object: truncated(self.object),
             user: truncated(self.user),
         };
-        let client = self.client.describe(self.now, self.node.commands.registry().full_name(last));
+        let client = self.client.describe(self.now, self.node.commands.registry().full_name(last_command));
         let entries_max = self.node.live.load().settings.acllog_max_len;
         let entries_max = usize::try_from(entries_max).unwrap_or(usize::MAX);
         acl.log.lock().record(self.now, event, client, entries_max);
@@ -73,7 +73,7 @@ pub(super) fn text(
     acl_request: &AclRequest<'_>,
     verbose: bool,
 ) -> String {
-    let user = account.shown_name();
+    let user = account.display_name();
     let (reason, object) = reason_of(denied, acl_request);
     let object = String::from_utf8_lossy(&object);
     match denied {
@@ -136,7 +136,7 @@ impl ExecutionContext<'_> {
     pub(crate) fn reject_if_denied(&mut self, id: CommandId, flags: Flags, argv: Args<'_>) -> bool {
         if self.conn.account.is_none() {
             // The default user may have lost its password since the connection began.
-            self.conn.become_user(self.node.acl.implicit_account());
+            self.conn.set_account(self.node.acl.implicit_account());
         }
         if self.conn.account.is_none() {
             if !flags.has(Flags::NO_AUTH) {
@@ -156,14 +156,14 @@ impl ExecutionContext<'_> {
         }
     }
 
-    /// Returns the error if the connection's user may not run a command. `last` is logged as the
-    /// client's last command.
+    /// Returns the error if the connection's user may not run a command. `last_command` goes into
+    /// the ACL log's client info.
     fn denial(
         &mut self,
         id: CommandId,
         argv: Args<'_>,
         context: Context,
-        last: CommandId,
+        last_command: CommandId,
         recipient: Recipient,
     ) -> Option<String> {
         let acl_request = AclRequest {
@@ -180,7 +180,7 @@ impl ExecutionContext<'_> {
             }),
             Err(denied) => {
                 let account = self.conn.account.as_ref()?;
-                self.record_denial(account, denied, &acl_request, context, last);
+                self.record_denial(account, denied, &acl_request, context, last_command);
                 Some(recipient.text(account, denied, &acl_request))
             }
         }
@@ -193,7 +193,7 @@ impl ExecutionContext<'_> {
         denied: Denied,
         acl_request: &AclRequest<'_>,
         context: Context,
-        last: CommandId,
+        last_command: CommandId,
     ) {
         let (reason, object) = reason_of(denied, acl_request);
         let denial = AclDenial {
@@ -205,7 +205,7 @@ impl ExecutionContext<'_> {
             object: &object,
             user: &account.name,
         };
-        denial.record(last);
+        denial.record(last_command);
     }
 
     /// Rechecks a queued command at `EXEC`. If it is denied, replies with an error and returns
@@ -214,8 +214,8 @@ impl ExecutionContext<'_> {
         if self.conn.is_unlimited() {
             return false;
         }
-        let last = CommandId(self.conn.last_command);
-        let Some(text) = self.denial(id, argv, Context::Multi, last, Recipient::Exec) else {
+        let last_command = CommandId(self.conn.last_command);
+        let Some(text) = self.denial(id, argv, Context::Multi, last_command, Recipient::Exec) else {
             return false;
         };
         self.worker.stats.command(id.index()).rejected.add(1);
@@ -230,8 +230,8 @@ impl ExecutionContext<'_> {
         if self.conn.is_unlimited() {
             return None;
         }
-        let last = CommandId(self.conn.last_command);
-        self.denial(id, argv, Context::Script, last, Recipient::Script)
+        let last_command = CommandId(self.conn.last_command);
+        self.denial(id, argv, Context::Script, last_command, Recipient::Script)
     }
 
     /// Whether the connection's user may run a command (`redis.acl_check_cmd`).
@@ -277,7 +277,7 @@ pub(super) async fn disconnect_denied_subscribers(node: &Arc<Node>, may_wait: bo
         node.spawn_on(worker, |worker| async move {
             let node = &worker.node;
             let forbidden =
-                worker.local.borrow().matching_subscribers(|client, name, is_pattern| {
+                worker.subscribers.borrow().matching_subscribers(|client, name, is_pattern| {
                     let account = client.account.load();
                     let user = account.as_ref().map(|account| account.user.load());
                     user.is_some_and(|user| !user.may_subscribe(name, is_pattern))
@@ -346,7 +346,7 @@ impl NodeCall<'_> {
 
     /// Like [`Self::allows`], for an access that the command requires: a denial is recorded in
     /// `ACL LOG`.
-    pub(crate) fn requires(&self, db: DbIndex, access: Indirect<'_>) -> bool {
+    pub(crate) fn check_access(&self, db: DbIndex, access: Indirect<'_>) -> bool {
         let Some(account) = self.conn.account.as_ref().filter(|_| !self.allows(db, access)) else {
             return true;
         };
@@ -375,12 +375,12 @@ impl NodeCall<'_> {
             .account
             .as_ref()
             .is_some_and(|account| *account.name == *self.live.settings.masteruser);
-        let has_all = |db| {
+        let has_all_keys = |db| {
             [Indirect::ReadPrefix(b""), Indirect::WritePrefix(b"")]
                 .into_iter()
                 .all(|all| self.allows(DbIndex(db), all))
         };
-        match is_member || (0..self.node.keyspace.databases()).all(has_all) {
+        match is_member || (0..self.node.keyspace.databases()).all(has_all_keys) {
             true => Ok(()),
             false => Err(CmdError::text(
                 "NOPERM Only masteruser and users with access to all keys may run this",
@@ -404,13 +404,13 @@ impl Conn {
             return false;
         }
         let is_current = account.version.load(Ordering::Acquire) == self.permissions.version;
-        let known = self.permissions.grants.as_ref().filter(|_| is_current);
-        let shortcuts = known.and_then(|grants| grants.shortcuts.get());
-        !shortcuts.is_some_and(|shortcuts| shortcuts.allow(id, argv))
+        let cached = self.permissions.grants.as_ref().filter(|_| is_current);
+        let fast_path = cached.and_then(|grants| grants.fast_path.get());
+        !fast_path.is_some_and(|fast_path| fast_path.allows(id, argv))
     }
 
     /// Switches the connection to this user.
-    pub(crate) fn become_user(&mut self, account: Option<Arc<Account>>) {
+    pub(crate) fn set_account(&mut self, account: Option<Arc<Account>>) {
         self.client.account.store(account.clone());
         self.account = account;
         self.permissions = CachedPermissions::default();
@@ -423,7 +423,7 @@ impl Conn {
         let version = account.version.load(Ordering::Acquire);
         if self.permissions.version != version {
             let grants = account.user.load_full();
-            grants.shortcuts.get_or_init(|| grants.user.fast_path(registry));
+            grants.fast_path.get_or_init(|| grants.user.fast_path(registry));
             self.permissions = CachedPermissions { version, grants: Some(grants) };
         }
         self.permissions.grants.as_ref().map(|grants| &grants.user)

@@ -5,9 +5,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use slotward_acl::{DEFAULT, User, Users, UsersError};
+use slotward_acl::{DEFAULT_USER, User, Users, UsersError};
 use slotward_commands::Registry;
-use slotward_config::{Lines, Settings, plain_text, text_of};
+use slotward_config::{Lines, Settings, normalize_text, text_of};
 
 use super::{Acl, defaults};
 
@@ -25,7 +25,7 @@ pub(super) fn with_password(registry: &Registry, mut user: User, settings: &Sett
 }
 
 /// The default user as defined by `requirepass` alone.
-pub(super) fn plain_default(registry: &Registry, settings: &Settings) -> User {
+pub(super) fn base_default_user(registry: &Registry, settings: &Settings) -> User {
     with_password(registry, User::unlimited(registry), settings)
 }
 
@@ -45,8 +45,8 @@ pub(super) fn load_initial(registry: &Registry, settings: &Settings) -> anyhow::
             anyhow::anyhow!("Aborting Redis startup because of ACL errors: {error}")
         });
     }
-    let default = plain_default(registry, settings);
-    let users = Users::read(registry, defaults(settings), default, split(&lines))
+    let default = base_default_user(registry, settings);
+    let users = Users::from_rules(registry, defaults(settings), default, split_user_lines(&lines))
         .map_err(UsersError::redacted)
         .context("Error loading the users of the configuration")?;
     for (name, user) in users.iter() {
@@ -66,8 +66,8 @@ pub(super) fn read(registry: &Registry, settings: &Settings) -> Result<Users, St
     let file = &settings.aclfile;
     let bytes = fs::read(file)
         .map_err(|error| format!("Error loading ACLs, opening file '{file}': {error}"))?;
-    let text = plain_text(&bytes).map_err(|error| format!("{file}: {error}"))?;
-    Users::parse(registry, defaults(settings), plain_default(registry, settings), &text, file)
+    let text = normalize_text(&bytes).map_err(|error| format!("{file}: {error}"))?;
+    Users::parse(registry, defaults(settings), base_default_user(registry, settings), &text, file)
 }
 
 /// Writes all users to `aclfile`. A crash leaves the old file or the new one.
@@ -92,9 +92,9 @@ pub(crate) fn lines(
     }
     let defaults = defaults(settings);
     let included: Vec<_> = included.bytes().collect();
-    let (users, changed) = acl.users().without_included(registry, defaults, split(&included));
-    let plain = plain_default(registry, settings);
-    if users.iter().len() == 1 && users.get(DEFAULT) == Some(&plain) {
+    let (users, changed) = acl.users().without_included(registry, defaults, split_user_lines(&included));
+    let base_default = base_default_user(registry, settings);
+    if users.iter().len() == 1 && users.get(DEFAULT_USER) == Some(&base_default) {
         return (Vec::new(), changed);
     }
     let lines = users.iter().map(|(name, user)| {
@@ -105,7 +105,7 @@ pub(crate) fn lines(
 }
 
 /// Splits the configuration's `user` lines into names and rules.
-fn split(lines: &[Vec<Vec<u8>>]) -> impl Iterator<Item = (&[u8], impl Iterator<Item = &[u8]>)> {
+fn split_user_lines(lines: &[Vec<Vec<u8>>]) -> impl Iterator<Item = (&[u8], impl Iterator<Item = &[u8]>)> {
     lines.iter().filter_map(|line| {
         let (name, rules) = line.split_first()?;
         Some((name.as_slice(), rules.iter().map(Vec::as_slice)))
@@ -125,7 +125,7 @@ pub(super) fn load_cached(registry: &Registry, settings: &Settings) -> Option<Us
 
 /// Parses the cluster's users, which another version may have written.
 pub(super) fn parse_cluster_users(registry: &Registry, settings: &Settings, text: &[u8]) -> Users {
-    let default = plain_default(registry, settings);
+    let default = base_default_user(registry, settings);
     let (users, unknown) = Users::parse_lenient(registry, default, text);
     if unknown > 0 {
         tracing::warn!("the cluster's users have {unknown} rules that this version does not know");

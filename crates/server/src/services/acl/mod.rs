@@ -21,13 +21,13 @@ use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use parking_lot::{Mutex, RwLock};
-use slotward_acl::{AclFastPath, DEFAULT, Defaults, Log, User, Users};
+use slotward_acl::{AclFastPath, DEFAULT_USER, Defaults, Log, User, Users};
 use slotward_commands::Registry;
 use slotward_config::Settings;
 
 use crate::services::clients::{Client, Clients};
 
-pub(crate) use cluster::{apply_cluster_users, recover, remove_cached_users, share_password};
+pub(crate) use cluster::{apply_cluster_users, apply_recovery_password, remove_cached_users, propagate_password};
 pub(crate) use commands::COMMANDS;
 use draft::Changes;
 pub(crate) use execution::authenticate_user;
@@ -54,12 +54,12 @@ pub(crate) struct Account {
 #[derive(Debug)]
 struct Grants {
     user: User,
-    shortcuts: OnceLock<AclFastPath>,
+    fast_path: OnceLock<AclFastPath>,
 }
 
 impl From<User> for Grants {
     fn from(user: User) -> Grants {
-        Grants { user, shortcuts: OnceLock::new() }
+        Grants { user, fast_path: OnceLock::new() }
     }
 }
 
@@ -81,7 +81,7 @@ impl Account {
         })
     }
 
-    fn change(&self, user: User) {
+    fn set_user(&self, user: User) {
         let unlimited = user.is_unlimited();
         // The flag must never be set while the permissions are restricted.
         self.unlimited.store(false, Ordering::SeqCst);
@@ -91,12 +91,12 @@ impl Account {
     }
 
     /// The name, lossily converted to UTF-8.
-    pub(crate) fn shown_name(&self) -> String {
+    pub(crate) fn display_name(&self) -> String {
         String::from_utf8_lossy(&self.name).into_owned()
     }
 
     /// Whether this user is enabled and needs no password.
-    fn is_open(&self) -> bool {
+    fn allows_anonymous(&self) -> bool {
         let user = self.user.load();
         user.is_enabled() && user.is_nopass()
     }
@@ -117,16 +117,16 @@ pub(crate) struct Acl {
     /// Always also present in `accounts`.
     default: Arc<Account>,
     /// The internal superuser, used to apply the master's replication stream.
-    node: Arc<Account>,
+    superuser: Arc<Account>,
     log: Mutex<Log>,
     denied: [AtomicU64; REASONS.len()],
     /// Serializes user changes to prevent lost updates.
-    changing: Mutex<()>,
+    change_lock: Mutex<()>,
     /// See [`Acl::version`].
     version: AtomicU64,
     /// ID of the client that requested the pending cluster-wide change.
     requester: AtomicU64,
-    pending: Mutex<Option<requirepass::Pending>>,
+    pending_password: Mutex<Option<requirepass::PendingPassword>>,
 }
 
 impl Acl {
@@ -137,10 +137,10 @@ impl Acl {
         has_sentinels: bool,
     ) -> anyhow::Result<Acl> {
         let cached = has_sentinels.then(|| files::load_cached(registry, settings)).flatten();
-        let pending = cached.as_ref().and_then(|_| requirepass::Pending::read(settings));
+        let pending_password = cached.as_ref().and_then(|_| requirepass::PendingPassword::read(settings));
         let users = match cached {
             Some(mut users) => {
-                pending.iter().for_each(|pending| pending.apply(registry, &mut users));
+                pending_password.iter().for_each(|pending_password| pending_password.apply(registry, &mut users));
                 users
             }
             None => files::load_initial(registry, settings)?,
@@ -150,22 +150,22 @@ impl Acl {
             .map(|(name, user)| (name.clone(), Account::new(&name, user)))
             .collect();
         Ok(Acl {
-            default: accounts[DEFAULT].clone(),
+            default: accounts[DEFAULT_USER].clone(),
             accounts: RwLock::new(accounts),
-            node: Account::new(b"(superuser)", User::unlimited(registry)),
+            superuser: Account::new(b"(superuser)", User::unlimited(registry)),
             log: Mutex::default(),
             denied: Default::default(),
-            changing: Mutex::default(),
+            change_lock: Mutex::default(),
             version: AtomicU64::new(0),
             requester: AtomicU64::new(0),
-            pending: Mutex::new(pending),
+            pending_password: Mutex::new(pending_password),
         })
     }
 
     /// The account of a connection that has not authenticated: the default user, if it needs no
     /// password.
     pub(crate) fn implicit_account(&self) -> Option<Arc<Account>> {
-        self.default.is_open().then(|| self.default.clone())
+        self.default.allows_anonymous().then(|| self.default.clone())
     }
 
     /// The user named by the client certificate, if `tls-auth-clients-user` enables this.
@@ -179,12 +179,12 @@ impl Acl {
     }
 
     /// The internal superuser.
-    pub(crate) fn node(&self) -> Arc<Account> {
-        self.node.clone()
+    pub(crate) fn superuser(&self) -> Arc<Account> {
+        self.superuser.clone()
     }
 
     /// Whether the default user needs no password.
-    pub(crate) fn is_open(&self) -> bool {
+    pub(crate) fn is_default_nopass(&self) -> bool {
         self.default.user.load().is_nopass()
     }
 
@@ -207,7 +207,7 @@ impl Acl {
     }
 
     /// Whether the account still exists.
-    fn has(&self, account: &Arc<Account>) -> bool {
+    fn has_account(&self, account: &Arc<Account>) -> bool {
         self.account(&account.name).is_some_and(|known| Arc::ptr_eq(&known, account))
     }
 
@@ -236,7 +236,7 @@ impl Acl {
     }
 
     /// Updates, creates and deletes users, and disconnects the clients of deleted ones. The caller
-    /// holds `changing`.
+    /// holds `change_lock`.
     fn apply_changes(
         &self,
         registry: &Registry,
@@ -248,9 +248,9 @@ impl Acl {
         let mut accounts = self.accounts.write();
         for (name, change) in changes {
             match (accounts.get(&name), change) {
-                (Some(known), Some(user)) => {
-                    if known.user.load().user != user {
-                        known.change(user);
+                (Some(existing), Some(user)) => {
+                    if existing.user.load().user != user {
+                        existing.set_user(user);
                     }
                 }
                 (None, Some(user)) => {
@@ -269,13 +269,13 @@ impl Acl {
         }
         for account in deleted.values() {
             // Revoke the permissions of in-flight commands too.
-            account.change(User::new(registry, Defaults::default()));
+            account.set_user(User::new(registry, Defaults::default()));
         }
         let has_deleted_user = |client: &Client| {
             let account = client.account.load();
             let account = account.as_ref();
-            account.is_some_and(|of| {
-                deleted.get(&of.name).is_some_and(|deleted| Arc::ptr_eq(of, deleted))
+            account.is_some_and(|current| {
+                deleted.get(&current.name).is_some_and(|deleted| Arc::ptr_eq(current, deleted))
             })
         };
         for client in clients.all() {

@@ -2,7 +2,7 @@
 //!
 //! Scripts written for Redis send it to each node in turn, authenticating with the old password. So
 //! with cluster-wide users it first changes only this node, and is propagated after
-//! [`SHARE_AFTER`].
+//! [`PROPAGATION_DELAY`].
 //!
 //! ```text
 //! slotward-password-PORT   password rules, a line each: those that were replaced, then the pending ones
@@ -12,17 +12,17 @@ use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use slotward_acl::{DEFAULT, Defaults, User, Users};
+use slotward_acl::{DEFAULT_USER, Defaults, User, Users};
 use slotward_commands::Registry;
 use slotward_config::Settings;
 
 use super::{Acl, files};
 
-const SHARE_AFTER: Duration = Duration::from_secs(30);
+const PROPAGATION_DELAY: Duration = Duration::from_secs(30);
 
 /// A password for the default user that has not been propagated yet.
 #[derive(Debug)]
-pub(super) struct Pending {
+pub(super) struct PendingPassword {
     replaced: Vec<String>,
     rules: String,
     since: Instant,
@@ -34,24 +34,24 @@ fn path(settings: &Settings) -> PathBuf {
 
 /// The ACL rules that give a user exactly the passwords of this one.
 pub(super) fn password_rules(user: &User) -> String {
-    let all = String::from_utf8_lossy(&user.describe()).into_owned();
-    let own = all.split(' ').filter(|rule| rule.starts_with('#') || *rule == "nopass");
-    ["resetpass"].into_iter().chain(own).collect::<Vec<_>>().join(" ")
+    let description = String::from_utf8_lossy(&user.describe()).into_owned();
+    let passwords = description.split(' ').filter(|rule| rule.starts_with('#') || *rule == "nopass");
+    ["resetpass"].into_iter().chain(passwords).collect::<Vec<_>>().join(" ")
 }
 
-impl Pending {
-    pub(super) fn read(settings: &Settings) -> Option<Pending> {
+impl PendingPassword {
+    pub(super) fn read(settings: &Settings) -> Option<PendingPassword> {
         let text = fs::read_to_string(path(settings)).ok()?;
         let mut replaced: Vec<String> = text.lines().map(str::to_owned).collect();
-        Some(Pending { rules: replaced.pop()?, replaced, since: Instant::now() })
+        Some(PendingPassword { rules: replaced.pop()?, replaced, since: Instant::now() })
     }
 
     pub(super) fn apply(&self, registry: &Registry, users: &mut Users) {
         let rules = self.rules.split(' ').map(str::as_bytes);
         if let Some(Ok(user)) =
-            users.get(DEFAULT).map(|user| user.with_rules(registry, Defaults::default(), rules))
+            users.get(DEFAULT_USER).map(|user| user.with_rules(registry, Defaults::default(), rules))
         {
-            users.insert(DEFAULT, user);
+            users.insert(DEFAULT_USER, user);
         }
     }
 }
@@ -64,14 +64,14 @@ impl Acl {
         settings: &Settings,
         has_sentinels: bool,
     ) {
-        let _guard = self.changing.lock();
+        let _guard = self.change_lock.lock();
         let old = User::clone(&self.default.user.load());
         let new = files::with_password(registry, old.clone(), settings);
         if has_sentinels
             && new != old
             && (self.version() > 0 || files::cache_path(settings).exists())
         {
-            let (mut pending, rules) = (self.pending.lock(), password_rules(&new));
+            let (mut pending, rules) = (self.pending_password.lock(), password_rules(&new));
             let mut replaced = pending.take().map(|before| before.replaced).unwrap_or_default();
             replaced.push(password_rules(&old));
             replaced.retain(|before| *before != rules);
@@ -79,9 +79,9 @@ impl Acl {
             if let Err(error) = slotward_system::replace_private(&path(settings), text.as_bytes()) {
                 tracing::error!(%error, "cannot save the new password to disk");
             }
-            *pending = Some(Pending { replaced, rules, since: Instant::now() });
+            *pending = Some(PendingPassword { replaced, rules, since: Instant::now() });
         }
-        self.default.change(new);
+        self.default.set_user(new);
     }
 
     /// Applies the pending password on top of the cluster's users, unless they already have it or a
@@ -92,9 +92,9 @@ impl Acl {
         settings: &Settings,
         shared: &mut Users,
     ) {
-        let rules = shared.get(DEFAULT).map(password_rules).unwrap_or_default();
+        let rules = shared.get(DEFAULT_USER).map(password_rules).unwrap_or_default();
         if let Some(pending) =
-            self.pending.lock().as_ref().filter(|pending| pending.replaced.contains(&rules))
+            self.pending_password.lock().as_ref().filter(|pending| pending.replaced.contains(&rules))
         {
             return pending.apply(registry, shared);
         }
@@ -102,12 +102,12 @@ impl Acl {
     }
 
     pub(super) fn drop_pending(&self, settings: &Settings) {
-        if self.pending.lock().take().is_some() {
+        if self.pending_password.lock().take().is_some() {
             let _missing = fs::remove_file(path(settings));
         }
     }
 
     pub(super) fn is_password_due(&self) -> bool {
-        self.pending.lock().as_ref().is_some_and(|pending| pending.since.elapsed() > SHARE_AFTER)
+        self.pending_password.lock().as_ref().is_some_and(|pending| pending.since.elapsed() > PROPAGATION_DELAY)
     }
 }

@@ -24,9 +24,9 @@ const fn with_args(row: Command, args: &'static [Arg]) -> Command {
     Command { args, ..row }
 }
 
-const LOGS: Flags = Flags::ADMIN.and(ANYTIME);
-const KEYS: Flags = Flags::ADMIN.and(Flags::NOSCRIPT);
-const TYPE: Arg = Arg::one_of(
+const LOG_FLAGS: Flags = Flags::ADMIN.and(ANYTIME);
+const HOTKEYS_FLAGS: Flags = Flags::ADMIN.and(Flags::NOSCRIPT);
+const LOG_TYPE: Arg = Arg::one_of(
     "type",
     &[
         Arg::word("slow", "SLOW"),
@@ -72,14 +72,14 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 const SLOWLOG: &[NodeCommand] = &[
     NodeCommand::new(
         with_args(
-            server("get", -2, LOGS, "2.2.12", "Lists the most recent slow commands.")
+            server("get", -2, LOG_FLAGS, "2.2.12", "Lists the most recent slow commands.")
                 .with_tips(&["request_policy:all_nodes", "nondeterministic_output"]),
             &[Arg::integer("count").optional()],
         ),
         Handler::Immediate(slowlog_get),
     ),
     NodeCommand::new(
-        server("len", 2, LOGS, "2.2.12", "Returns the slow log's length.").with_tips(&[
+        server("len", 2, LOG_FLAGS, "2.2.12", "Returns the slow log's length.").with_tips(&[
             "request_policy:all_nodes",
             "response_policy:agg_sum",
             "nondeterministic_output",
@@ -87,7 +87,7 @@ const SLOWLOG: &[NodeCommand] = &[
         Handler::Immediate(|call| log_len(call, Cost::Time)),
     ),
     NodeCommand::new(
-        server("reset", 2, LOGS, "2.2.12", "Clears the slow log.")
+        server("reset", 2, LOG_FLAGS, "2.2.12", "Clears the slow log.")
             .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
         Handler::Immediate(|call| log_reset(call, Cost::Time)),
     ),
@@ -103,30 +103,30 @@ const SLOWLOG: &[NodeCommand] = &[
 const COMMANDLOG: &[NodeCommand] = &[
     NodeCommand::new(
         with_args(
-            server("get", 4, LOGS, "8.1.0", "Lists the most recent entries of a command log.")
+            server("get", 4, LOG_FLAGS, "8.1.0", "Lists the most recent entries of a command log.")
                 .with_tips(&["request_policy:all_nodes", "nondeterministic_output"]),
-            &[Arg::integer("count"), TYPE],
+            &[Arg::integer("count"), LOG_TYPE],
         ),
         Handler::Immediate(commandlog_get),
     ),
     NodeCommand::new(
         with_args(
-            server("len", 3, LOGS, "8.1.0", "Returns a command log's length.").with_tips(&[
+            server("len", 3, LOG_FLAGS, "8.1.0", "Returns a command log's length.").with_tips(&[
                 "request_policy:all_nodes",
                 "response_policy:agg_sum",
                 "nondeterministic_output",
             ]),
-            &[TYPE],
+            &[LOG_TYPE],
         ),
-        Handler::Immediate(|call| named_log(call, 2).and_then(|cost| log_len(call, cost))),
+        Handler::Immediate(|call| parse_log_type(call, 2).and_then(|cost| log_len(call, cost))),
     ),
     NodeCommand::new(
         with_args(
-            server("reset", 3, LOGS, "8.1.0", "Clears a command log.")
+            server("reset", 3, LOG_FLAGS, "8.1.0", "Clears a command log.")
                 .with_tips(&["request_policy:all_nodes", "response_policy:all_succeeded"]),
-            &[TYPE],
+            &[LOG_TYPE],
         ),
-        Handler::Immediate(|call| named_log(call, 2).and_then(|cost| log_reset(call, cost))),
+        Handler::Immediate(|call| parse_log_type(call, 2).and_then(|cost| log_reset(call, cost))),
     ),
     NodeCommand::new(
         server("help", 2, ANYTIME, "8.1.0", "Lists the subcommands."),
@@ -227,7 +227,7 @@ const LATENCY: &[NodeCommand] = &[
 const HOTKEYS: &[NodeCommand] = &[
     NodeCommand::new(
         with_args(
-            server("start", -2, KEYS, "8.6.0", "Starts tracking hot keys."),
+            server("start", -2, HOTKEYS_FLAGS, "8.6.0", "Starts tracking hot keys."),
             &[
                 Arg::block(
                     "metrics",
@@ -249,15 +249,15 @@ const HOTKEYS: &[NodeCommand] = &[
         Handler::Immediate(hotkeys_start),
     ),
     NodeCommand::new(
-        server("stop", 2, KEYS, "8.6.0", "Stops tracking hot keys and keeps the results."),
+        server("stop", 2, HOTKEYS_FLAGS, "8.6.0", "Stops tracking hot keys and keeps the results."),
         Handler::Immediate(hotkeys_stop),
     ),
     NodeCommand::new(
-        server("reset", 2, KEYS, "8.6.0", "Discards the hot key results."),
+        server("reset", 2, HOTKEYS_FLAGS, "8.6.0", "Discards the hot key results."),
         Handler::Immediate(hotkeys_reset),
     ),
     NodeCommand::new(
-        server("get", 2, KEYS, "8.6.0", "Lists the hot keys."),
+        server("get", 2, HOTKEYS_FLAGS, "8.6.0", "Lists the hot keys."),
         Handler::Immediate(hotkeys_get),
     ),
     NodeCommand::new(
@@ -275,11 +275,11 @@ const HOTKEYS: &[NodeCommand] = &[
 ];
 
 fn monitor(call: &mut NodeCall<'_>) -> CommandResult {
-    if call.effects.is_scripted() || call.held.is_some() {
+    if call.effects.is_scripted() || call.locked.is_some() {
         return Err(CmdError::text("ERR MONITOR isn't allowed for DENY BLOCKING client"));
     }
-    call.node.observe.monitor(&call.conn.client);
-    call.conn.listening = true;
+    call.node.observe.add_monitor(&call.conn.client);
+    call.conn.receives_pushes = true;
     call.reply.ok();
     Ok(())
 }
@@ -300,15 +300,15 @@ fn slowlog_get(call: &mut NodeCall<'_>) -> CommandResult {
     Ok(())
 }
 
-fn named_log(call: &NodeCall<'_>, index: usize) -> Result<Cost, CmdError> {
-    Cost::named(call.arg(index)).ok_or(CmdError::text(
+fn parse_log_type(call: &NodeCall<'_>, index: usize) -> Result<Cost, CmdError> {
+    Cost::from_name(call.arg(index)).ok_or(CmdError::text(
         "ERR type should be one of the following: slow, large-request, large-reply",
     ))
 }
 
 fn commandlog_get(call: &mut NodeCall<'_>) -> CommandResult {
     let count = count_of(call.int(2).map_err(|_| BAD_COUNT)?)?;
-    let cost = named_log(call, 3)?;
+    let cost = parse_log_type(call, 3)?;
     call.node.observe.logs[cost as usize].write(count, call.reply);
     Ok(())
 }
@@ -375,15 +375,15 @@ fn latency_doctor(call: &mut NodeCall<'_>) -> CommandResult {
 /// A container command selects all its subcommands.
 fn latency_histogram(call: &mut NodeCall<'_>) -> CommandResult {
     let registry = call.node.commands.registry();
-    let wanted: Vec<String> =
+    let requested: Vec<String> =
         (2..call.argv.len()).map(|index| call.text(index).to_ascii_lowercase()).collect();
-    let is_wanted = |name: &str| {
+    let is_requested = |name: &str| {
         let container = name.split_once('|').map(|(container, _)| container);
-        wanted.is_empty()
-            || wanted.iter().any(|wanted| wanted == name || Some(wanted.as_str()) == container)
+        requested.is_empty()
+            || requested.iter().any(|requested| requested == name || Some(requested.as_str()) == container)
     };
     let mut durations = call.node.stats.durations();
-    durations.retain(|(id, _)| is_wanted(registry.full_name(*id)));
+    durations.retain(|(id, _)| is_requested(registry.full_name(*id)));
     call.reply.map(durations.len());
     for (id, durations) in durations {
         call.reply.bulk(registry.full_name(id).as_bytes());
@@ -391,7 +391,7 @@ fn latency_histogram(call: &mut NodeCall<'_>) -> CommandResult {
         call.reply.bulk(b"calls");
         call.reply.integer(durations.count() as i64);
         call.reply.bulk(b"histogram_usec");
-        let steps = durations.steps();
+        let steps = durations.cumulative_buckets();
         call.reply.map(steps.len());
         for (micros, count) in steps {
             call.reply.integer(micros as i64);
@@ -402,12 +402,12 @@ fn latency_histogram(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 /// Reads the options of `HOTKEYS START`.
-struct Options<'c, 'a> {
+struct OptionParser<'c, 'a> {
     call: &'c NodeCall<'a>,
     at: usize,
 }
 
-impl Options<'_, '_> {
+impl OptionParser<'_, '_> {
     /// The number after an option, if it is in the range.
     fn number(&mut self, low: i64, high: i64, error: &'static str) -> Result<i64, CmdError> {
         let number = self.call.argv.get(self.at).ok_or(CmdError::Syntax)?;
@@ -454,9 +454,9 @@ impl Options<'_, '_> {
         let count = self.number(1, Slot::COUNT.into(), "ERR SLOTS count must be positive")?;
         let mut slots = Vec::new();
         for _ in 0..count {
-            const RANGE: &str = "ERR Invalid or out of range slot";
-            let slot = self.number(0, i64::from(Slot::COUNT) - 1, RANGE)?;
-            slots.push(Slot::new(slot as u64).map_err(|_| CmdError::text(RANGE))?);
+            const BAD_SLOT: &str = "ERR Invalid or out of range slot";
+            let slot = self.number(0, i64::from(Slot::COUNT) - 1, BAD_SLOT)?;
+            slots.push(Slot::new(slot as u64).map_err(|_| CmdError::text(BAD_SLOT))?);
         }
         slots.sort_unstable();
         slots.dedup();
@@ -465,7 +465,7 @@ impl Options<'_, '_> {
 }
 
 fn parse_hotkeys_config(call: &NodeCall<'_>) -> Result<HotKeysConfig, CmdError> {
-    let mut options = Options { call, at: 2 };
+    let mut options = OptionParser { call, at: 2 };
     let mut metrics = None;
     let mut config =
         HotKeysConfig { metrics: [false; 2], count: 10, duration: None, sample: 1, slots: vec![] };
@@ -478,14 +478,14 @@ fn parse_hotkeys_config(call: &NodeCall<'_>) -> Result<HotKeysConfig, CmdError> 
                     options.number(1, 64, "ERR COUNT must be between 1 and 64")? as usize;
             }
             b"DURATION" => {
-                let most = i64::from(u32::MAX);
-                let seconds = options.number(0, most, "ERR DURATION must be non-negative")? as u64;
+                let upper_bound = i64::from(u32::MAX);
+                let seconds = options.number(0, upper_bound, "ERR DURATION must be non-negative")? as u64;
                 config.duration = (seconds > 0).then_some(Millis(seconds * 1000));
             }
             b"SAMPLE" => {
-                let most = i64::from(i32::MAX);
+                let upper_bound = i64::from(i32::MAX);
                 config.sample =
-                    options.number(1, most, "ERR SAMPLE ratio must be positive")? as u64;
+                    options.number(1, upper_bound, "ERR SAMPLE ratio must be positive")? as u64;
             }
             b"SLOTS" if config.slots.is_empty() => config.slots = options.slots()?,
             _ => return Err(CmdError::Syntax),
@@ -499,7 +499,7 @@ fn hotkeys_start(call: &mut NodeCall<'_>) -> CommandResult {
     let config = parse_hotkeys_config(call)?;
     let observe = &call.node.observe;
     let mut session = observe.hot_keys.lock();
-    if session.as_ref().is_some_and(|session| session.until.is_none()) {
+    if session.as_ref().is_some_and(|session| session.stopped_at.is_none()) {
         return Err(CmdError::text("ERR hotkey tracking session already in progress"));
     }
     *session = Some(Session::new(config, call.now, process_cpu_time()));
@@ -511,7 +511,7 @@ fn hotkeys_start(call: &mut NodeCall<'_>) -> CommandResult {
 fn hotkeys_stop(call: &mut NodeCall<'_>) -> CommandResult {
     let observe = &call.node.observe;
     match &mut *observe.hot_keys.lock() {
-        Some(session) if session.until.is_none() => {
+        Some(session) if session.stopped_at.is_none() => {
             observe.stop_session(session, clock::unix_now());
             call.reply.ok();
         }
@@ -522,7 +522,7 @@ fn hotkeys_stop(call: &mut NodeCall<'_>) -> CommandResult {
 
 fn hotkeys_reset(call: &mut NodeCall<'_>) -> CommandResult {
     let mut session = call.node.observe.hot_keys.lock();
-    if session.as_ref().is_some_and(|session| session.until.is_none()) {
+    if session.as_ref().is_some_and(|session| session.stopped_at.is_none()) {
         return Err(CmdError::text("ERR hotkey tracking session in progress, stop tracking first"));
     }
     *session = None;
@@ -565,16 +565,16 @@ fn fields_of(session: &Session, now_ms: i64) -> Vec<(&'static str, Field<'_>)> {
     let sums = session.sums;
     let has_slots = !session.config.slots.is_empty();
     let is_sampled = session.config.sample > 1;
-    let used = match session.until {
+    let cpu_used = match session.stopped_at {
         Some(_) => session.cpu_time,
         None => std::array::from_fn(|at| process_cpu_time()[at] - session.cpu_time[at]),
     };
     let ms = |seconds: f64| Number((seconds.max(0.0) * 1000.0) as u64);
-    let duration_ms = session.until.map_or(now_ms, |until| until.0) - session.since.0;
+    let duration_ms = session.stopped_at.map_or(now_ms, |until| until.0) - session.started_at.0;
     let ranked = |metric| session.ranked(metric).unwrap_or_default();
     let in_micros = |keys: Vec<_>| keys.into_iter().map(|(key, sum)| (key, micros(sum))).collect();
     [
-        (true, "tracking-active", Number(session.until.is_none().into())),
+        (true, "tracking-active", Number(session.stopped_at.is_none().into())),
         (true, "sample-ratio", Number(session.config.sample)),
         (true, "selected-slots", Slots(&session.config.slots)),
         (
@@ -591,10 +591,10 @@ fn fields_of(session: &Session, now_ms: i64) -> Vec<(&'static str, Field<'_>)> {
         ),
         (has_slots, "net-bytes-all-commands-selected-slots", Number(sums.selected[1])),
         (true, "net-bytes-all-commands-all-slots", Number(sums.all[1])),
-        (true, "collection-start-time-unix-ms", Number(session.since.0 as u64)),
+        (true, "collection-start-time-unix-ms", Number(session.started_at.0 as u64)),
         (true, "collection-duration-ms", Number(duration_ms.max(0) as u64)),
-        (cpu, "total-cpu-time-user-ms", ms(used[0])),
-        (cpu, "total-cpu-time-sys-ms", ms(used[1])),
+        (cpu, "total-cpu-time-user-ms", ms(cpu_used[0])),
+        (cpu, "total-cpu-time-sys-ms", ms(cpu_used[1])),
         (net, "total-net-bytes", Number(sums.sampled[1] * session.config.sample)),
         (cpu, "by-cpu-time-us", Keys(in_micros(ranked(Metric::Cpu)))),
         (net, "by-net-bytes", Keys(ranked(Metric::Network))),

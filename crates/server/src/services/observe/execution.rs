@@ -5,7 +5,7 @@ use slotward_config::Settings;
 use slotward_resp::Args;
 use slotward_types::slot_of;
 
-use super::counts_slots;
+use super::slot_stats_enabled;
 use super::logs::{LogLimits, Sender};
 use super::slot_costs::Costs;
 use crate::execution::execute::ExecutionContext;
@@ -31,9 +31,9 @@ impl ExecutionContext<'_> {
         node.observe.record_latency(&live.settings, event, micros / 1000);
         if !info.flags.has(Flags::SKIP_SLOWLOG) {
             let costs = [micros, argv.bytes_total() as u64, reply_bytes as u64];
-            self.log(&live.settings, id, costs, argv);
+            self.record_in_logs(&live.settings, id, costs, argv);
         }
-        if counts_slots(&live.settings) && !self.effects.is_scripted() {
+        if slot_stats_enabled(&live.settings) && !self.effects.is_scripted() {
             let bytes = slotward_resp::encoded_len(argv) as u64;
             self.charge_slot(id, [ticks, bytes, reply_bytes as u64], argv);
         }
@@ -41,8 +41,8 @@ impl ExecutionContext<'_> {
             return;
         }
         // A script was sent to monitors before it ran, and a blocked command when it blocked.
-        let has_waited = self.conn.mailbox.client().id != self.conn.client.id;
-        if !has_waited && !info.flags.has(Flags::SKIP_MONITOR) {
+        let was_blocked = self.conn.mailbox.client().id != self.conn.client.id;
+        if !was_blocked && !info.flags.has(Flags::SKIP_MONITOR) {
             self.feed_monitors(id, argv);
         }
         if !self.effects.is_scripted() {
@@ -51,7 +51,7 @@ impl ExecutionContext<'_> {
     }
 
     /// Adds a command to each log whose threshold it reached.
-    fn log(&self, settings: &Settings, id: CommandId, costs: [u64; 3], argv: Args<'_>) {
+    fn record_in_logs(&self, settings: &Settings, id: CommandId, costs: [u64; 3], argv: Args<'_>) {
         let limits = [
             (settings.slowlog_log_slower_than, settings.slowlog_max_len),
             (settings.commandlog_request_larger_than, settings.commandlog_large_request_max_len),
@@ -84,7 +84,7 @@ impl ExecutionContext<'_> {
         let client = &self.conn.client;
         let from = match self.effects.is_scripted() {
             true => format!("{} lua", self.conn.db.0),
-            false if client.is(mark::UNIX) => {
+            false if client.has_flag(mark::UNIX) => {
                 let path = client.address().strip_suffix(":0").unwrap_or(client.address());
                 format!("{} unix:{path}", self.conn.db.0)
             }
@@ -92,11 +92,11 @@ impl ExecutionContext<'_> {
         };
         self.node.observe.monitors.broadcast(&self.node.pubsub, &from, row.secrets.redacted(argv));
         // Apply backpressure to a client that produces lines faster than monitors read them.
-        self.conn.published = true;
+        self.conn.has_published = true;
     }
 
     /// Returns the indexes of the key arguments; none if the command is malformed.
-    fn keys(&self, id: CommandId, argv: Args<'_>) -> Vec<usize> {
+    fn key_indexes(&self, id: CommandId, argv: Args<'_>) -> Vec<usize> {
         let mut indexes = Vec::new();
         let _ = self.node.commands.registry().keys_of(id, argv, &mut indexes);
         indexes
@@ -104,7 +104,7 @@ impl ExecutionContext<'_> {
 
     /// Charges a command's costs to its slot, if all its keys are in one.
     fn charge_slot(&self, id: CommandId, costs: Costs, argv: Args<'_>) {
-        let mut slots = self.keys(id, argv).into_iter().map(|index| slot_of(&argv[index]));
+        let mut slots = self.key_indexes(id, argv).into_iter().map(|index| slot_of(&argv[index]));
         if let Some(slot) = slots.next()
             && slots.all(|other| other == slot)
         {
@@ -115,10 +115,10 @@ impl ExecutionContext<'_> {
     /// Records a command's keys if hot key tracking is active.
     fn record_hot_keys(&self, id: CommandId, cost: [u64; 2], argv: Args<'_>) {
         let mut hot_keys = self.node.observe.hot_keys.lock();
-        let Some(session) = hot_keys.as_mut().filter(|session| session.until.is_none()) else {
+        let Some(session) = hot_keys.as_mut().filter(|session| session.stopped_at.is_none()) else {
             return;
         };
-        let keys = self.keys(id, argv).into_iter();
+        let keys = self.key_indexes(id, argv).into_iter();
         let keys = keys.map(|index| (&argv[index], slot_of(&argv[index])));
         session.record(cost, keys);
     }

@@ -30,12 +30,12 @@ impl Histogram {
     pub(crate) fn record(&self, ticks: u64) {
         match self.0.get() {
             Some(buckets) => buckets[bucket_of(ticks)].add(1),
-            None => self.begin(ticks),
+            None => self.record_first(ticks),
         }
     }
 
     #[cold]
-    fn begin(&self, ticks: u64) {
+    fn record_first(&self, ticks: u64) {
         let buckets = self.0.get_or_init(|| (0..BUCKETS).map(|_| Counter::default()).collect());
         buckets[bucket_of(ticks)].add(1);
     }
@@ -44,8 +44,8 @@ impl Histogram {
 fn bucket_of(ticks: u64) -> usize {
     let ticks = ticks.clamp(1 << LOWEST_LOG2, (1 << HIGHEST_LOG2) - 1);
     let log2 = ticks.ilog2();
-    let part = (ticks >> (log2 - SUB_BUCKETS_LOG2)) as usize & (SUB_BUCKETS - 1);
-    (log2 - LOWEST_LOG2) as usize * SUB_BUCKETS + part
+    let sub_bucket = (ticks >> (log2 - SUB_BUCKETS_LOG2)) as usize & (SUB_BUCKETS - 1);
+    (log2 - LOWEST_LOG2) as usize * SUB_BUCKETS + sub_bucket
 }
 
 /// Merged histograms.
@@ -76,12 +76,12 @@ impl Durations {
     }
 
     /// The non-empty buckets: upper bound in microseconds, and count.
-    fn filled(&self) -> impl Iterator<Item = (f64, u64)> {
+    fn non_empty_buckets(&self) -> impl Iterator<Item = (f64, u64)> {
         let per_micro = clock::ticks_per_micro();
         self.0.iter().enumerate().filter(|(_, count)| **count > 0).map(move |(index, count)| {
             let log2 = LOWEST_LOG2 + (index / SUB_BUCKETS) as u32;
-            let part = (1u64 << (log2 - SUB_BUCKETS_LOG2)) as f64;
-            let end = (SUB_BUCKETS + index % SUB_BUCKETS + 1) as f64 * part;
+            let width = (1u64 << (log2 - SUB_BUCKETS_LOG2)) as f64;
+            let end = (SUB_BUCKETS + index % SUB_BUCKETS + 1) as f64 * width;
             (end / per_micro, *count)
         })
     }
@@ -91,7 +91,7 @@ impl Durations {
         let rank = ((percent / 100.0 * self.count() as f64).ceil() as u64).max(1);
         let mut seen = 0;
         let mut last = 0.0;
-        for (micros, count) in self.filled() {
+        for (micros, count) in self.non_empty_buckets() {
             seen += count;
             last = micros;
             if seen >= rank {
@@ -103,22 +103,22 @@ impl Durations {
 
     /// Returns cumulative counts for doubling bounds in microseconds, omitting empty buckets. The
     /// bounds match Redis's.
-    pub(crate) fn steps(&self) -> Vec<(u64, u64)> {
-        let mut steps: Vec<(u64, u64)> = Vec::new();
+    pub(crate) fn cumulative_buckets(&self) -> Vec<(u64, u64)> {
+        let mut buckets: Vec<(u64, u64)> = Vec::new();
         let mut sum = 0;
-        for (micros, count) in self.filled() {
+        for (micros, count) in self.non_empty_buckets() {
             let mut bound = 1032.0;
             while micros * 1000.0 >= bound {
                 bound *= 2.0;
             }
             let bound = (bound as u64 - 1) / 1000;
             sum += count;
-            match steps.last_mut().filter(|(last, _)| *last == bound) {
+            match buckets.last_mut().filter(|(last, _)| *last == bound) {
                 Some((_, total)) => *total = sum,
-                None => steps.push((bound, sum)),
+                None => buckets.push((bound, sum)),
             }
         }
-        steps
+        buckets
     }
 }
 
@@ -152,7 +152,7 @@ mod tests {
             let got = durations.percentile(percent);
             assert!((0.999..1.07).contains(&(got / want)), "{percent} %: {got}, not {want}");
         }
-        assert_eq!(durations.steps(), [(16, 99), (8454, 100)]);
+        assert_eq!(durations.cumulative_buckets(), [(16, 99), (8454, 100)]);
         durations.subtract(&durations.clone());
         assert_eq!(durations.count(), 0);
     }

@@ -97,47 +97,47 @@ pub(crate) struct Sums {
 pub(crate) struct Session {
     /// The session's options.
     pub(crate) config: HotKeysConfig,
-    /// When it began.
-    pub(crate) since: UnixMillis,
-    /// When it ended, if it has.
-    pub(crate) until: Option<UnixMillis>,
+    /// The start time.
+    pub(crate) started_at: UnixMillis,
+    /// The stop time; `None` while running.
+    pub(crate) stopped_at: Option<UnixMillis>,
     /// User and system CPU seconds of the process: the baseline while running, the amount used once
     /// stopped.
     pub(crate) cpu_time: [f64; 2],
     /// Totals of the executed commands.
     pub(crate) sums: Sums,
-    tops: [Option<TopKeys>; 2],
+    top_keys: [Option<TopKeys>; 2],
     hasher: RandomState,
-    seen: u64,
+    command_count: u64,
 }
 
 impl Session {
     /// Starts a session.
     pub(crate) fn new(config: HotKeysConfig, now: UnixMillis, cpu_time: [f64; 2]) -> Session {
-        let tops = config.metrics.map(|wanted| wanted.then(|| TopKeys::new(config.count)));
+        let top_keys = config.metrics.map(|enabled| enabled.then(|| TopKeys::new(config.count)));
         Session {
             config,
-            since: now,
-            until: None,
+            started_at: now,
+            stopped_at: None,
             cpu_time,
             sums: Sums::default(),
-            tops,
+            top_keys,
             hasher: RandomState::new(),
-            seen: 0,
+            command_count: 0,
         }
     }
 
     /// Whether the session has stopped or reached its duration.
     pub(crate) fn is_over(&self, now: UnixMillis) -> bool {
-        self.until.is_some()
-            || self.config.duration.is_some_and(|most| now.0 - self.since.0 >= most.0 as i64)
+        self.stopped_at.is_some()
+            || self.config.duration.is_some_and(|duration| now.0 - self.started_at.0 >= duration.0 as i64)
     }
 
     /// Stops the session and keeps its results.
     pub(crate) fn stop(&mut self, now: UnixMillis, cpu_time: [f64; 2]) {
-        if self.until.is_none() {
-            let end = self.config.duration.map_or(now.0, |most| self.since.0 + most.0 as i64);
-            self.until = Some(UnixMillis(end.min(now.0)));
+        if self.stopped_at.is_none() {
+            let end = self.config.duration.map_or(now.0, |duration| self.started_at.0 + duration.0 as i64);
+            self.stopped_at = Some(UnixMillis(end.min(now.0)));
             self.cpu_time = std::array::from_fn(|at| cpu_time[at] - self.cpu_time[at]);
         }
     }
@@ -149,22 +149,22 @@ impl Session {
         keys: impl Iterator<Item = (&'k [u8], Slot)>,
     ) {
         add(&mut self.sums.all, cost);
-        let wanted = &self.config.slots;
+        let slots = &self.config.slots;
         let mut keys = keys
-            .filter(|(_, slot)| wanted.is_empty() || wanted.binary_search(slot).is_ok())
+            .filter(|(_, slot)| slots.is_empty() || slots.binary_search(slot).is_ok())
             .peekable();
         if keys.peek().is_none() {
             return;
         }
         add(&mut self.sums.selected, cost);
-        self.seen += 1;
-        if !self.seen.is_multiple_of(self.config.sample) {
+        self.command_count += 1;
+        if !self.command_count.is_multiple_of(self.config.sample) {
             return;
         }
         add(&mut self.sums.sampled, cost);
         for (key, _) in keys {
             let hash = self.hasher.hash_one(key);
-            for (top, amount) in self.tops.iter_mut().zip(cost) {
+            for (top, amount) in self.top_keys.iter_mut().zip(cost) {
                 if let Some(top) = top {
                     // Scale by the sampling ratio.
                     top.add(key, hash, amount * self.config.sample);
@@ -175,7 +175,7 @@ impl Session {
 
     /// The top keys for a metric, if it is enabled.
     pub(crate) fn ranked(&self, metric: Metric) -> Option<Vec<(&[u8], u64)>> {
-        self.tops[metric as usize].as_ref().map(TopKeys::ranked)
+        self.top_keys[metric as usize].as_ref().map(TopKeys::ranked)
     }
 }
 
@@ -234,6 +234,6 @@ mod tests {
         assert_eq!(session.ranked(Metric::Cpu).unwrap(), [(&b"a"[..], 10)]);
         assert!(!session.is_over(UnixMillis(149)) && session.is_over(UnixMillis(150)));
         session.stop(UnixMillis(500), [3.0, 1.5]);
-        assert_eq!((session.until, session.cpu_time), (Some(UnixMillis(150)), [2.0, 0.5]));
+        assert_eq!((session.stopped_at, session.cpu_time), (Some(UnixMillis(150)), [2.0, 0.5]));
     }
 }

@@ -62,13 +62,13 @@ impl Latency {
 
     /// Clears the given events, or all if none is given. Returns the number cleared.
     pub(crate) fn reset(&self, events: &[&[u8]]) -> usize {
-        let mut known = self.0.lock();
-        let before = known.len();
-        known.retain(|name, _| {
+        let mut by_event = self.0.lock();
+        let before = by_event.len();
+        by_event.retain(|name, _| {
             let is_named = events.iter().any(|event| name.as_bytes().eq_ignore_ascii_case(event));
             !events.is_empty() && !is_named
         });
-        before - known.len()
+        before - by_event.len()
     }
 }
 
@@ -101,7 +101,7 @@ pub(crate) fn graph(event: &str, series: &Series, now_s: i64) -> String {
     }
     out.push('\n');
     let labels: Vec<Vec<char>> =
-        shown.iter().map(|sample| ago(now_s - sample.at_s).chars().collect()).collect();
+        shown.iter().map(|sample| format_age(now_s - sample.at_s).chars().collect()).collect();
     for row in 0..labels.iter().map(Vec::len).max().unwrap_or(0) {
         let line: String =
             labels.iter().map(|label| label.get(row).copied().unwrap_or(' ')).collect();
@@ -111,7 +111,7 @@ pub(crate) fn graph(event: &str, series: &Series, now_s: i64) -> String {
 }
 
 /// A number of seconds in its largest unit.
-fn ago(seconds: i64) -> String {
+fn format_age(seconds: i64) -> String {
     match seconds.max(0) {
         seconds @ ..60 => format!("{seconds}s"),
         seconds @ ..3600 => format!("{}m", seconds / 60),

@@ -32,7 +32,7 @@ impl Cost {
     pub(crate) const ALL: [Cost; 3] = [Cost::Time, Cost::Request, Cost::Reply];
 
     /// Parses a `COMMANDLOG` type name.
-    pub(crate) fn named(name: &[u8]) -> Option<Cost> {
+    pub(crate) fn from_name(name: &[u8]) -> Option<Cost> {
         const NAMES: [&[u8]; 3] = [b"slow", b"large-request", b"large-reply"];
         let index = NAMES.iter().position(|known| known.eq_ignore_ascii_case(name))?;
         Some(Cost::ALL[index])
@@ -142,19 +142,19 @@ impl CommandLog {
 
 fn truncate_args<'a>(args: impl Iterator<Item = &'a [u8]>, limits: LogLimits) -> Vec<Vec<u8>> {
     let shorten = |arg: &[u8]| {
-        let Some((start, more)) = arg.split_at_checked(limits.arg_bytes) else {
+        let Some((start, omitted)) = arg.split_at_checked(limits.arg_bytes) else {
             return arg.to_vec();
         };
-        if more.is_empty() {
+        if omitted.is_empty() {
             return arg.to_vec();
         }
-        [start, format!("... ({} more bytes)", more.len()).as_bytes()].concat()
+        [start, format!("... ({} more bytes)", omitted.len()).as_bytes()].concat()
     };
     let mut args = args.fuse();
     let mut kept: Vec<_> = args.by_ref().take(limits.args).map(shorten).collect();
-    let more = args.count();
-    if more > 0 {
-        kept[limits.args - 1] = format!("... ({} more arguments)", more + 1).into_bytes();
+    let omitted = args.count();
+    if omitted > 0 {
+        kept[limits.args - 1] = format!("... ({} more arguments)", omitted + 1).into_bytes();
     }
     kept
 }
@@ -189,7 +189,7 @@ mod tests {
 
     #[test]
     fn costs_by_name() {
-        assert_eq!(Cost::named(b"LARGE-reply"), Some(Cost::Reply));
-        assert_eq!(Cost::named(b"large"), None);
+        assert_eq!(Cost::from_name(b"LARGE-reply"), Some(Cost::Reply));
+        assert_eq!(Cost::from_name(b"large"), None);
     }
 }

@@ -1,6 +1,6 @@
 //! Command observability: command logs, `MONITOR`, latency monitoring and hot keys.
 //!
-//! Every command ends in `ExecutionContext::settle`, which compares its duration and reply size
+//! Every command ends in `ExecutionContext::finish_command`, which compares its duration and reply size
 //! with the [`LogThresholds`]. Only commands that reach them take the slow path in `execution`;
 //! while `MONITOR` or `HOTKEYS` is active, all do.
 //!
@@ -45,7 +45,7 @@ pub(crate) struct Observe {
     logs: [CommandLog; 3],
     latency: Latency,
     /// Microseconds spent in the current second, by [`BackgroundBurst`].
-    storms: [AtomicU64; 2],
+    burst_micros: [AtomicU64; 2],
     pub(crate) audit: Audit,
     monitors: Monitors,
     notices: Notices,
@@ -74,7 +74,7 @@ impl BackgroundBurst {
     }
 
     /// The latency event for all cycles within a second.
-    fn name(self) -> &'static str {
+    fn storm_event(self) -> &'static str {
         match self {
             BackgroundBurst::Eviction => "eviction-storm",
             BackgroundBurst::Expiry => "expire-storm",
@@ -103,7 +103,7 @@ impl LogThresholds {
         let ticks = micros.map_or(u64::MAX, |micros| (micros as f64 * per_micro) as u64);
         let bytes = |limit: i64| usize::try_from(limit).unwrap_or(usize::MAX);
         LogThresholds {
-            ticks: if counts_slots(settings) { 0 } else { ticks },
+            ticks: if slot_stats_enabled(settings) { 0 } else { ticks },
             reply_bytes: bytes(settings.commandlog_reply_larger_than),
             input_bytes: bytes(settings.commandlog_request_larger_than),
         }
@@ -116,7 +116,7 @@ impl LogThresholds {
 }
 
 /// Whether per-slot statistics are enabled.
-fn counts_slots(settings: &Settings) -> bool {
+fn slot_stats_enabled(settings: &Settings) -> bool {
     settings.cluster_enabled && settings.cluster_slot_stats_enabled
 }
 
@@ -144,23 +144,23 @@ impl Observe {
         }
     }
 
-    /// Records a background cycle that occupied a worker for `took`. It counts both on its own and
-    /// towards the current second's total, because in a storm each cycle is short.
-    pub(crate) fn record_cycle(&self, settings: &Settings, storm: BackgroundBurst, took: Duration) {
-        self.record_latency(settings, storm.cycle_event(), took.as_millis() as u64);
-        self.storms[storm as usize].fetch_add(took.as_micros() as u64, Ordering::Relaxed);
+    /// Records a background cycle that occupied a worker for `elapsed`. It counts both on its own
+    /// and towards the current second's total, because in a burst each cycle is short.
+    pub(crate) fn record_cycle(&self, settings: &Settings, burst: BackgroundBurst, elapsed: Duration) {
+        self.record_latency(settings, burst.cycle_event(), elapsed.as_millis() as u64);
+        self.burst_micros[burst as usize].fetch_add(elapsed.as_micros() as u64, Ordering::Relaxed);
     }
 
     /// Records and resets the per-second totals.
     pub(crate) fn end_second(&self, settings: &Settings) {
-        for storm in [BackgroundBurst::Eviction, BackgroundBurst::Expiry] {
-            let micros = self.storms[storm as usize].swap(0, Ordering::Relaxed);
-            self.record_latency(settings, storm.name(), micros / 1000);
+        for burst in [BackgroundBurst::Eviction, BackgroundBurst::Expiry] {
+            let micros = self.burst_micros[burst as usize].swap(0, Ordering::Relaxed);
+            self.record_latency(settings, burst.storm_event(), micros / 1000);
         }
     }
 
     /// Puts a connection in `MONITOR` mode.
-    fn monitor(&self, client: &Client) {
+    fn add_monitor(&self, client: &Client) {
         if self.monitors.add(client) {
             self.watchers.fetch_add(1, Ordering::Relaxed);
         }
@@ -168,7 +168,7 @@ impl Observe {
 
     /// Takes a closed or reset connection out of `MONITOR` mode.
     pub(crate) fn remove_monitor(&self, client: &Client) {
-        if client.is(mark::MONITOR) && self.monitors.remove(client) {
+        if client.has_flag(mark::MONITOR) && self.monitors.remove(client) {
             self.watchers.fetch_sub(1, Ordering::Relaxed);
         }
     }
@@ -184,7 +184,7 @@ impl Observe {
     }
 
     fn stop_session(&self, session: &mut Session, now: UnixMillis) {
-        if session.until.is_none() {
+        if session.stopped_at.is_none() {
             session.stop(now, process_cpu_time());
             self.watchers.fetch_sub(1, Ordering::Relaxed);
         }
@@ -209,8 +209,8 @@ mod tests {
             (Observe::default(), LogThresholds { ticks: 9, reply_bytes: 8, input_bytes: 7 });
         let client = Clients::default().register(-1, Peer::Named("".into()), UnixMillis(0), 0);
         assert_eq!(observe.thresholds(configured).ticks, 9);
-        observe.monitor(&client);
-        observe.monitor(&client);
+        observe.add_monitor(&client);
+        observe.add_monitor(&client);
         assert_eq!(observe.thresholds(configured).ticks, 0);
         observe.remove_monitor(&client);
         assert_eq!(observe.thresholds(configured).ticks, 9, "it was counted once");

@@ -17,22 +17,22 @@ pub(crate) struct Monitors(RwLock<Vec<(u64, u16)>>);
 impl Monitors {
     /// Adds a monitor. Returns false if the client already is one.
     pub(super) fn add(&self, client: &Client) -> bool {
-        let mut watching = self.0.write();
-        if watching.iter().any(|(id, _)| *id == client.id) {
+        let mut monitors = self.0.write();
+        if monitors.iter().any(|(id, _)| *id == client.id) {
             return false;
         }
-        watching.push((client.id, client.worker));
-        client.mark(mark::MONITOR, true);
+        monitors.push((client.id, client.worker));
+        client.set_flag(mark::MONITOR, true);
         true
     }
 
     /// Removes a monitor. Returns false if the client was not one.
     pub(super) fn remove(&self, client: &Client) -> bool {
-        let mut watching = self.0.write();
-        let before = watching.len();
-        watching.retain(|(id, _)| *id != client.id);
-        client.mark(mark::MONITOR, false);
-        watching.len() < before
+        let mut monitors = self.0.write();
+        let before = monitors.len();
+        monitors.retain(|(id, _)| *id != client.id);
+        client.set_flag(mark::MONITOR, false);
+        monitors.len() < before
     }
 
     /// Sends a command to all monitors. Returns whether there are any.
@@ -42,12 +42,12 @@ impl Monitors {
         from: &str,
         args: impl Iterator<Item = &'a [u8]>,
     ) -> bool {
-        let watching = self.0.read();
-        if watching.is_empty() {
+        let monitors = self.0.read();
+        if monitors.is_empty() {
             return false;
         }
-        let body: Arc<[u8]> = line(clock::unix_micros(), from, args).into();
-        for (client, worker) in watching.iter() {
+        let body: Arc<[u8]> = format_line(clock::unix_micros(), from, args).into();
+        for (client, worker) in monitors.iter() {
             let delivery = Delivery::MonitorLine { client: *client, body: Arc::clone(&body) };
             pubsub.push_queue(usize::from(*worker)).put(delivery);
         }
@@ -56,7 +56,7 @@ impl Monitors {
 }
 
 /// Renders a command's line, without the leading RESP type byte.
-fn line<'a>(micros: i64, from: &str, args: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
+fn format_line<'a>(micros: i64, from: &str, args: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut out = format!("{}.{:06} [{from}]", micros / 1_000_000, micros % 1_000_000).into_bytes();
     for arg in args {
         out.extend_from_slice(b" \"");
@@ -89,11 +89,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_as_in_redis() {
+    fn line_format_matches_redis() {
         let args: [&[u8]; 2] = [b"set", b"a \"b\"\r\n\x00\xff\\"];
-        let line = line(1_339_518_083_107_412, "0 127.0.0.1:60866", args.into_iter());
+        let format_line = format_line(1_339_518_083_107_412, "0 127.0.0.1:60866", args.into_iter());
         assert_eq!(
-            String::from_utf8(line).unwrap(),
+            String::from_utf8(format_line).unwrap(),
             "1339518083.107412 [0 127.0.0.1:60866] \"set\" \"a \\\"b\\\"\\r\\n\\x00\\xff\\\\\"\r\n"
         );
     }

@@ -55,9 +55,9 @@ struct NoticeState {
     /// Error counts at the last notice, by error code.
     refused: BTreeMap<&'static str, u64>,
     /// The ID of the first unreported slow log entry.
-    slow_id: u64,
+    next_slow_id: u64,
     /// When each event was last logged, in Unix seconds.
-    at_s: BTreeMap<String, i64>,
+    logged_at_s: BTreeMap<String, i64>,
 }
 
 impl NoticeState {
@@ -65,10 +65,10 @@ impl NoticeState {
     fn is_due(&mut self, event: &str, now_s: i64) -> bool {
         // A clock that was set back must not suppress notices indefinitely.
         let is_fresh = |at: &i64| (0..REPEAT_INTERVAL_S).contains(&(now_s - at));
-        if self.at_s.get(event).is_some_and(is_fresh) {
+        if self.logged_at_s.get(event).is_some_and(is_fresh) {
             return false;
         }
-        self.at_s.insert(event.to_owned(), now_s);
+        self.logged_at_s.insert(event.to_owned(), now_s);
         true
     }
 }
@@ -76,7 +76,7 @@ impl NoticeState {
 impl Observe {
     /// Logs notices for changes since the last call. `errors` counts error replies by code;
     /// `lagging` yields replica addresses and their lag in bytes.
-    pub(crate) fn notice(
+    pub(crate) fn log_notices(
         &self,
         now_s: i64,
         errors: &BTreeMap<String, u64>,
@@ -85,22 +85,22 @@ impl Observe {
         let mut state = self.notices.0.lock();
         for Refusal { kind, why, advice } in &REFUSALS {
             let count = errors.get(*kind).copied().unwrap_or(0);
-            let known = state.refused.get(kind).copied().unwrap_or(0);
-            if count > known && state.is_due(kind, now_s) {
+            let reported = state.refused.get(kind).copied().unwrap_or(0);
+            if count > reported && state.is_due(kind, now_s) {
                 state.refused.insert(kind, count);
-                let count = count - known;
+                let count = count - reported;
                 tracing::warn!(event = "refused", error = kind, count, advice, "{why}");
-            } else if count < known {
+            } else if count < reported {
                 // The statistics were reset.
                 state.refused.insert(kind, count);
             }
         }
         let slow = &self.logs[Cost::Time as usize];
-        if let Some((id, micros, command)) = slow.slowest_since(state.slow_id)
+        if let Some((id, micros, command)) = slow.slowest_since(state.next_slow_id)
             && state.is_due("slow-command", now_s)
         {
-            let count = id + 1 - state.slow_id;
-            state.slow_id = id + 1;
+            let count = id + 1 - state.next_slow_id;
+            state.next_slow_id = id + 1;
             let advice = "SLOWLOG GET shows the most recent ones; read large keys incrementally: SCAN, HSCAN, LRANGE";
             tracing::warn!(
                 event = "slow-command",

@@ -33,23 +33,23 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(500);
 
 impl Links {
     /// Fans a message out to all nodes that may have subscribers: the whole cluster, or the shard.
-    pub(super) fn send(&self, node: &Arc<Node>, scope: Scope, channel: &[u8], text: &[u8]) {
+    pub(super) fn send(&self, node: &Arc<Node>, scope: Scope, channel: &[u8], payload: &[u8]) {
         let map = node.slot_map.load();
         let Some(me) = map.me() else { return };
         let topology = map.topology();
-        let word: &[u8] = if scope == Scope::Shard { b"spublish" } else { b"publish" };
-        let mut command = Vec::with_capacity(channel.len() + text.len() + 64);
-        encode_command(&mut command, [b"SLOTWARD".as_slice(), word, channel, text]);
-        let to_shard = |id: &NodeId| {
+        let subcommand: &[u8] = if scope == Scope::Shard { b"spublish" } else { b"publish" };
+        let mut command = Vec::with_capacity(channel.len() + payload.len() + 64);
+        encode_command(&mut command, [b"SLOTWARD".as_slice(), subcommand, channel, payload]);
+        let is_in_shard = |id: &NodeId| {
             let shard = topology.owner_of(slot_of(channel));
             shard.is_some_and(|shard| shard.members.contains(id))
         };
         for (id, other) in &topology.nodes {
-            let wanted = match scope {
-                Scope::Shard => to_shard(id),
+            let is_recipient = match scope {
+                Scope::Shard => is_in_shard(id),
                 _ => other.is_cluster() && other.met,
             };
-            if *id != me && wanted {
+            if *id != me && is_recipient {
                 self.send_to(node, *id, &command);
             }
         }
@@ -67,16 +67,16 @@ impl Links {
             0 => SEND_BUFFER_BYTES_MAX,
             bytes => bytes,
         };
-        let mut waiting = peer.send_buffer.lock();
-        if (waiting.len() + command.len()) as u64 > limit {
+        let mut buffer = peer.send_buffer.lock();
+        if (buffer.len() + command.len()) as u64 > limit {
             self.refused.fetch_add(1, Ordering::Relaxed);
             self.count_dropped(1);
             return;
         }
         count(&self.sent, command.len());
-        waiting.extend_from_slice(command);
-        if waiting.len() == command.len() {
-            peer.arrived.notify_one();
+        buffer.extend_from_slice(command);
+        if buffer.len() == command.len() {
+            peer.notify.notify_one();
         }
     }
 }
@@ -86,16 +86,16 @@ async fn run(worker: Rc<Worker>, id: NodeId, peer: Arc<Peer>) {
     let node = worker.node.clone();
     loop {
         if peer.send_buffer.lock().is_empty() {
-            peer.arrived.notified().await;
+            peer.notify.notified().await;
         }
         let Some((host, port)) = address(&node, id) else {
             // A later message to this node creates a new link.
             node.pubsub.links.peers.lock().remove(&id);
             return;
         };
-        let ended = run_connection(&node, &host, port, &peer).await;
-        peer.since_ms.store(0, Ordering::Relaxed);
-        if let Err(error) = ended {
+        let result = run_connection(&node, &host, port, &peer).await;
+        peer.connected_at_ms.store(0, Ordering::Relaxed);
+        if let Err(error) = result {
             tracing::debug!(%error, node = %id, "pub/sub link failed");
             // Drop the backlog, which would be stale when the node returns.
             let lost = std::mem::take(&mut *peer.send_buffer.lock());
@@ -109,24 +109,24 @@ async fn run(worker: Rc<Worker>, id: NodeId, peer: Arc<Peer>) {
 
 fn address(node: &Node, id: NodeId) -> Option<(String, u16)> {
     let map = node.slot_map.load();
-    let secured = node.live.load().settings.tls_cluster;
-    map.topology().nodes.get(&id).map(|other| (other.host.clone(), other.port_for(secured)))
+    let use_tls = node.live.load().settings.tls_cluster;
+    map.topology().nodes.get(&id).map(|other| (other.host.clone(), other.port_for(use_tls)))
 }
 
 async fn run_connection(node: &Node, host: &str, port: u16, peer: &Peer) -> io::Result<()> {
-    let secured = node.live.load().settings.tls_cluster;
-    let stream = timeout(IO_TIMEOUT, node.connect_member(secured, host, port)).await??;
+    let use_tls = node.live.load().settings.tls_cluster;
+    let stream = timeout(IO_TIMEOUT, node.connect_member(use_tls, host, port)).await??;
     let mut client = node.log_in(stream).await?;
     client.send(&["CLIENT", "REPLY", "OFF"]).await?;
     let (stream, _) = client.into_parts();
-    peer.since_ms.store(clock::unix_now().0, Ordering::Relaxed);
+    peer.connected_at_ms.store(clock::unix_now().0, Ordering::Relaxed);
     let mut sending = Vec::new();
     loop {
         std::mem::swap(&mut sending, &mut *peer.send_buffer.lock());
         if sending.is_empty() {
             tokio::select! {
-                () = peer.arrived.notified() => {}
-                ended = ended(&stream) => return ended,
+                () = peer.notify.notified() => {}
+                result = wait_for_close(&stream) => return result,
             }
             continue;
         }
@@ -136,7 +136,7 @@ async fn run_connection(node: &Node, host: &str, port: u16, peer: &Peer) -> io::
 }
 
 /// Returns when the peer closes the connection. No data is expected from it.
-async fn ended(stream: &Stream) -> io::Result<()> {
+async fn wait_for_close(stream: &Stream) -> io::Result<()> {
     loop {
         stream.readable().await?;
         match stream.try_read(&mut [0; 512]) {

@@ -13,10 +13,10 @@ use super::Scope;
 use crate::commands::{ANYTIME, container, help, row};
 use crate::execution::call::{CommandResult, Handler, NodeCall, NodeCommand};
 
-const SUBSCRIBES: Flags =
+const SUBSCRIBE_FLAGS: Flags =
     ANYTIME.and(Flags::PUBSUB).and(Flags::NOSCRIPT).and(Flags::WHILE_SUBSCRIBED);
-const PUBLISHES: Flags = ANYTIME.and(Flags::PUBSUB).and(Flags::FAST).and(Flags::MAY_REPLICATE);
-const INSPECTS: Flags = ANYTIME.and(Flags::PUBSUB);
+const PUBLISH_FLAGS: Flags = ANYTIME.and(Flags::PUBSUB).and(Flags::FAST).and(Flags::MAY_REPLICATE);
+const INSPECT_FLAGS: Flags = ANYTIME.and(Flags::PUBSUB);
 
 const CHANNELS: &[Arg] = &[Arg::string("channel").multiple()];
 const CHANNELS_OR_NONE: &[Arg] = &[Arg::string("channel").optional().multiple()];
@@ -32,7 +32,7 @@ const fn shard_channels(last: i16) -> Keys {
     }
 }
 
-const fn of(
+const fn pubsub_row(
     name: &'static str,
     arity: i16,
     flags: Flags,
@@ -49,10 +49,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             scope: AccessScope::channels(Channels::From(1)),
-            ..of(
+            ..pubsub_row(
                 "subscribe",
                 -2,
-                SUBSCRIBES,
+                SUBSCRIBE_FLAGS,
                 "2.0.0",
                 "Subscribes to channels.",
                 "O(N) in the number of channels",
@@ -62,10 +62,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Handler::Immediate(subscribe),
     ),
     NodeCommand::new(
-        of(
+        pubsub_row(
             "unsubscribe",
             -1,
-            SUBSCRIBES,
+            SUBSCRIBE_FLAGS,
             "2.0.0",
             "Unsubscribes from the given channels, or from all.",
             "O(N) in the number of channels",
@@ -76,10 +76,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             scope: AccessScope::channels(Channels::Patterns(1)),
-            ..of(
+            ..pubsub_row(
                 "psubscribe",
                 -2,
-                SUBSCRIBES,
+                SUBSCRIBE_FLAGS,
                 "2.0.0",
                 "Subscribes to channels that match glob patterns.",
                 "O(N) in the number of patterns",
@@ -89,10 +89,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Handler::Immediate(psubscribe),
     ),
     NodeCommand::new(
-        of(
+        pubsub_row(
             "punsubscribe",
             -1,
-            SUBSCRIBES,
+            SUBSCRIBE_FLAGS,
             "2.0.0",
             "Unsubscribes from the given patterns, or from all.",
             "O(N) in the number of patterns",
@@ -104,10 +104,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Command {
             keys: &[shard_channels(-1)],
             scope: AccessScope::channels(Channels::From(1)),
-            ..of(
+            ..pubsub_row(
                 "ssubscribe",
                 -2,
-                SUBSCRIBES,
+                SUBSCRIBE_FLAGS,
                 "7.0.0",
                 "Subscribes to shard channels.",
                 "O(N) in the number of shard channels",
@@ -119,10 +119,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             keys: &[shard_channels(-1)],
-            ..of(
+            ..pubsub_row(
                 "sunsubscribe",
                 -1,
-                SUBSCRIBES,
+                SUBSCRIBE_FLAGS,
                 "7.0.0",
                 "Unsubscribes from the given shard channels, or from all.",
                 "O(N) in the number of shard channels",
@@ -134,10 +134,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
     NodeCommand::new(
         Command {
             scope: AccessScope::channels(Channels::At(1)),
-            ..of(
+            ..pubsub_row(
                 "publish",
                 3,
-                PUBLISHES,
+                PUBLISH_FLAGS,
                 "2.0.0",
                 "Sends a message to a channel's subscribers.",
                 "O(N+M) in the number of subscribers and of subscribed patterns",
@@ -150,10 +150,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         Command {
             keys: &[shard_channels(0)],
             scope: AccessScope::channels(Channels::At(1)),
-            ..of(
+            ..pubsub_row(
                 "spublish",
                 3,
-                PUBLISHES,
+                PUBLISH_FLAGS,
                 "7.0.0",
                 "Sends a message to a shard channel's subscribers.",
                 "O(N) in the number of subscribers",
@@ -166,10 +166,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
         container("pubsub", Group::PubSub, "2.8.0", "Inspects channels and subscriptions."),
         &[
             NodeCommand::new(
-                of(
+                pubsub_row(
                     "channels",
                     -2,
-                    INSPECTS,
+                    INSPECT_FLAGS,
                     "2.8.0",
                     "Lists the channels that have subscribers.",
                     "O(N) in the number of channels",
@@ -178,10 +178,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Handler::Immediate(channels),
             ),
             NodeCommand::new(
-                of(
+                pubsub_row(
                     "numpat",
                     2,
-                    INSPECTS,
+                    INSPECT_FLAGS,
                     "2.8.0",
                     "Counts the patterns that have subscribers.",
                     "O(1)",
@@ -190,10 +190,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Handler::Immediate(numpat),
             ),
             NodeCommand::new(
-                of(
+                pubsub_row(
                     "numsub",
                     -2,
-                    INSPECTS,
+                    INSPECT_FLAGS,
                     "2.8.0",
                     "Counts the subscribers of each given channel.",
                     "O(N) in the number of channels",
@@ -202,10 +202,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Handler::Immediate(numsub),
             ),
             NodeCommand::new(
-                of(
+                pubsub_row(
                     "shardchannels",
                     -2,
-                    INSPECTS,
+                    INSPECT_FLAGS,
                     "7.0.0",
                     "Lists the shard channels that have subscribers.",
                     "O(N) in the number of shard channels",
@@ -214,10 +214,10 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
                 Handler::Immediate(shardchannels),
             ),
             NodeCommand::new(
-                of(
+                pubsub_row(
                     "shardnumsub",
                     -2,
-                    INSPECTS,
+                    INSPECT_FLAGS,
                     "7.0.0",
                     "Counts the subscribers of each given shard channel.",
                     "O(N) in the number of shard channels",
@@ -238,16 +238,16 @@ pub(crate) const COMMANDS: &[NodeCommand] = &[
 
 /// Writes a confirmation with the connection's subscription count. Shard channels are counted
 /// separately.
-fn confirm(call: &mut NodeCall<'_>, word: &[u8], scope: Scope, name: Option<&[u8]>) {
+fn confirm(call: &mut NodeCall<'_>, kind: &[u8], scope: Scope, name: Option<&[u8]>) {
     let mailbox = &call.conn.mailbox;
     let count = match scope {
-        Scope::Shard => mailbox.subscribed(scope),
-        _ => mailbox.subscribed(Scope::Channel) + mailbox.subscribed(Scope::Pattern),
+        Scope::Shard => mailbox.subscription_count(scope),
+        _ => mailbox.subscription_count(Scope::Channel) + mailbox.subscription_count(Scope::Pattern),
     };
     // A push is not a reply, so it is sent even with `CLIENT REPLY OFF`.
-    call.conn.pushed = true;
+    call.conn.is_push_reply = true;
     call.reply.push(3);
-    call.reply.bulk(word);
+    call.reply.bulk(kind);
     call.reply.bulk_or_null(name);
     call.reply.integer(count as i64);
 }
@@ -256,7 +256,7 @@ fn add_subscriptions(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     let argv = call.argv;
     for name in argv.from(1).iter() {
         call.conn.subscribe(call.worker, scope, name);
-        confirm(call, scope.subscribed(), scope, Some(name));
+        confirm(call, scope.subscribe_kind(), scope, Some(name));
     }
     Ok(())
 }
@@ -267,12 +267,12 @@ fn remove_subscriptions(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult 
     if argv.len() == 1 {
         names = call.conn.mailbox.names(scope);
         if names.is_empty() {
-            confirm(call, scope.unsubscribed(), scope, None);
+            confirm(call, scope.unsubscribe_kind(), scope, None);
         }
     }
     for name in names {
         call.conn.unsubscribe(call.worker, scope, &name);
-        confirm(call, scope.unsubscribed(), scope, Some(&name));
+        confirm(call, scope.unsubscribe_kind(), scope, Some(&name));
     }
     Ok(())
 }
@@ -306,7 +306,7 @@ fn send(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     let (channel, text) = (&argv[1], &argv[2]);
     let is_cluster = call.live.settings.cluster_enabled;
     let conn = &mut *call.conn;
-    conn.published = true;
+    conn.has_published = true;
     // Append under the channel's lock, so that log order matches channel order: replicas publish
     // the message to their own subscribers. In a cluster they get it over the links, like all other
     // nodes.
@@ -314,21 +314,21 @@ fn send(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
         if is_cluster {
             node.pubsub.links.send(node, scope, channel, text);
         } else if node.replication.wants_writes() {
-            let own = node.commands.with_original_name(argv);
-            log(conn, node, db, own.unwrap_or_else(|| argv.into()));
+            let original = node.commands.with_original_name(argv);
+            propagate(conn, node, db, original.unwrap_or_else(|| argv.into()));
         }
     });
     call.reply.integer(receivers as i64);
     Ok(())
 }
 
-fn log(
+fn propagate(
     conn: &mut crate::execution::conn::Conn,
     node: &crate::node::Node,
     db: DbIndex,
     command: OwnedArgs,
 ) {
-    if let Some(buffered) = &mut conn.propagated {
+    if let Some(buffered) = &mut conn.pending_effects {
         buffered.push((db, command));
         return;
     }
@@ -350,7 +350,7 @@ pub(crate) fn relay(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     let (channel, text) = (&call.argv[2], &call.argv[3]);
     call.node.pubsub.links.on_received(encoded_len(call.argv));
     let receivers = call.node.pubsub.publish(scope, channel, text, || ());
-    call.conn.published = true;
+    call.conn.has_published = true;
     call.reply.integer(receivers as i64);
     Ok(())
 }
@@ -361,7 +361,7 @@ fn list(call: &mut NodeCall<'_>, scope: Scope) -> CommandResult {
     }
     let pattern = call.argv.get(2);
     let mut names = Vec::new();
-    call.node.pubsub.each(scope, |name, _| {
+    call.node.pubsub.for_each_name(scope, |name, _| {
         if pattern.is_none_or(|pattern| glob_match(pattern, name)) {
             names.push(Arc::clone(name));
         }

@@ -1,6 +1,6 @@
 //! Keyspace notifications.
 
-use slotward_commands::{EventClass, Removal};
+use slotward_commands::{EventClass, Expiration};
 use slotward_config::Settings;
 use slotward_keyspace::{DbEvent, DbEvents, DbIndex};
 
@@ -32,10 +32,10 @@ impl PubSub {
         if !enabled.intersects(class) || !self.has_subscribers() {
             return;
         }
-        let publish = |kind: &str, of: &[u8], text: &[u8]| {
-            let mut channel = Vec::with_capacity(of.len() + 24);
+        let publish = |kind: &str, suffix: &[u8], text: &[u8]| {
+            let mut channel = Vec::with_capacity(suffix.len() + 24);
             channel.extend_from_slice(format!("__{kind}@{}__:", db.0).as_bytes());
-            channel.extend_from_slice(of);
+            channel.extend_from_slice(suffix);
             self.publish(Scope::Channel, &channel, text, || ());
         };
         if enabled.intersects(EventClass::KEYSPACE) {
@@ -47,7 +47,7 @@ impl PubSub {
     }
 
     /// Publishes the events for an expired key or expired fields.
-    pub(crate) fn notify_removal(&self, enabled: EventClass, removal: &Removal) {
+    pub(crate) fn notify_removal(&self, enabled: EventClass, removal: &Expiration) {
         for event in removal.events() {
             self.notify(enabled, *event, removal.db, removal.key());
         }
@@ -55,19 +55,19 @@ impl PubSub {
 
     /// Publishes the events recorded by a database view. Misses are included only if `reads` is
     /// set.
-    pub(crate) fn notify_notes(&self, enabled: EventClass, notes: DbEvents, reads: bool) {
+    pub(crate) fn notify_db_events(&self, enabled: EventClass, events: DbEvents, reads: bool) {
         let mut last_missed: Option<Box<[u8]>> = None;
-        for (noted, db, key) in notes {
-            let event = match noted {
+        for (db_event, db, key) in events {
+            let event = match db_event {
                 DbEvent::Missed if !reads || last_missed.as_ref() == Some(&key) => continue,
                 DbEvent::Missed => (EventClass::KEY_MISS, "keymiss"),
                 DbEvent::Added => (EventClass::NEW, "new"),
                 DbEvent::Overwritten => (EventClass::OVERWRITTEN, "overwritten"),
-                DbEvent::Retyped => (EventClass::TYPE_CHANGED, "type_changed"),
+                DbEvent::TypeChanged => (EventClass::TYPE_CHANGED, "type_changed"),
             };
             self.notify(enabled, event, db, &key);
             // Repeated lookups by one command count as one miss.
-            last_missed = (noted == DbEvent::Missed).then_some(key);
+            last_missed = (db_event == DbEvent::Missed).then_some(key);
         }
     }
 }

@@ -15,26 +15,26 @@ use crate::services::client_eviction;
 use crate::services::clients::mark;
 
 /// Deliveries per time slice, before yielding so that connections can write.
-const PUTS_PER_TURN: usize = 1024;
+const DELIVERIES_PER_TURN: usize = 1024;
 
 impl Worker {
     fn receiver(&self) -> Receiver<'_> {
         let limit = self.node.live.load().settings.client_output_buffer_limit.pubsub;
-        Receiver { index: self.index, push_queue: &self.post, local: &self.local, limit }
+        Receiver { index: self.index, push_queue: &self.push_queue, local: &self.subscribers, limit }
     }
 }
 
-/// Makes about `puts_max` deliveries. Returns whether the queue is drained.
-fn deliver_some(worker: &Worker, puts_max: usize) -> bool {
-    if !worker.post.has_undelivered(&worker.local) {
+/// Makes about `deliveries_max` deliveries. Returns whether the queue is drained.
+fn deliver_some(worker: &Worker, deliveries_max: usize) -> bool {
+    if !worker.push_queue.has_undelivered(&worker.subscribers) {
         return true;
     }
-    let delivered = worker.receiver().deliver_some(puts_max);
+    let delivered = worker.receiver().deliver_some(deliveries_max);
     let node = &worker.node;
     let limit = node.live.load().client_memory_max;
-    client_eviction::add_mailbox_bytes(&node.clients, &node.stats, limit, delivered.put_bytes);
+    client_eviction::add_mailbox_bytes(&node.clients, &node.stats, limit, delivered.mailbox_bytes);
     if delivered.slots_changed {
-        leave_lost_slots(worker);
+        unsubscribe_moved_slots(worker);
     }
     delivered.is_drained
 }
@@ -48,37 +48,37 @@ pub(crate) fn deliver_pending(worker: &Worker) {
 /// The worker's delivery loop.
 pub(crate) async fn run(worker: Rc<Worker>) {
     loop {
-        worker.post.arrived().await;
-        while !deliver_some(&worker, PUTS_PER_TURN) {
+        worker.push_queue.arrived().await;
+        while !deliver_some(&worker, DELIVERIES_PER_TURN) {
             tokio::task::yield_now().await;
         }
     }
 }
 
 /// Unsubscribes clients from shard channels whose slots have moved away, and notifies them.
-fn leave_lost_slots(worker: &Worker) {
+fn unsubscribe_moved_slots(worker: &Worker) {
     let node = &worker.node;
     let lost: Vec<Arc<[u8]>> = {
-        let local = worker.local.borrow();
+        let local = worker.subscribers.borrow();
         let names = local.names(Scope::Shard);
         names.filter(|name| !node.may_read(slot_of(name))).cloned().collect()
     };
     let receiver = worker.receiver();
     for name in lost {
-        node.pubsub.change(&receiver, Scope::Shard, &name, |names, local| {
-            let left = local.take(Scope::Shard, &name);
+        node.pubsub.update_subscriptions(&receiver, Scope::Shard, &name, |names, local| {
+            let removed = local.take(Scope::Shard, &name);
             let by_worker = names.get_mut(&*name).expect("the channel has a local subscriber");
             let mut none_left = false;
-            for mailbox in left.values() {
+            for mailbox in removed.values() {
                 none_left = by_worker.remove(worker.index);
                 mailbox.remove_subscription(Scope::Shard, &name);
-                let body = message::shard_channel_gone(&name, mailbox.subscribed(Scope::Shard));
+                let body = message::shard_channel_moved(&name, mailbox.subscription_count(Scope::Shard));
                 mailbox.put(&body, &receiver.limit);
             }
             if none_left {
                 names.remove(&*name);
             }
-            node.pubsub.subscriptions.fetch_sub(left.len(), Ordering::SeqCst);
+            node.pubsub.subscriptions.fetch_sub(removed.len(), Ordering::SeqCst);
         });
     }
 }
@@ -92,7 +92,7 @@ impl Conn {
         let name: Arc<[u8]> = name.into();
         worker.node.pubsub.subscribe(&worker.receiver(), scope, &name, &self.mailbox);
         self.mailbox.add_subscription(scope, name);
-        self.listening = true;
+        self.receives_pushes = true;
     }
 
     /// Ends a subscription, if there is one.
@@ -116,6 +116,6 @@ impl Conn {
     /// replies from messages.
     #[cold]
     pub(crate) fn is_in_subscriber_mode(&self) -> bool {
-        self.protocol == Protocol::Resp2 && self.client.is(mark::SUBSCRIBED)
+        self.protocol == Protocol::Resp2 && self.client.has_flag(mark::SUBSCRIBED)
     }
 }

@@ -13,9 +13,9 @@ use tokio::sync::Notify;
 #[derive(Debug, Default)]
 pub(super) struct Peer {
     pub(super) send_buffer: Mutex<Vec<u8>>,
-    pub(super) arrived: Notify,
+    pub(super) notify: Notify,
     /// Connection time in Unix milliseconds; 0 if disconnected.
-    pub(super) since_ms: AtomicI64,
+    pub(super) connected_at_ms: AtomicI64,
 }
 
 /// The connections of a node to all others.
@@ -51,13 +51,13 @@ impl Links {
     pub(crate) fn connected(&self) -> Vec<BusLink> {
         let peers = self.peers.lock();
         let link = |(node, peer): (&NodeId, &Arc<Peer>)| {
-            let since_ms = peer.since_ms.load(Ordering::Relaxed);
+            let connected_at_ms = peer.connected_at_ms.load(Ordering::Relaxed);
             let send_buffer = peer.send_buffer.lock();
-            (since_ms != 0).then(|| BusLink {
+            (connected_at_ms != 0).then(|| BusLink {
                 node: *node,
-                since: UnixMillis(since_ms),
+                since: UnixMillis(connected_at_ms),
                 buffer_bytes: send_buffer.capacity() as u64,
-                waiting_bytes: send_buffer.len() as u64,
+                queued_bytes: send_buffer.len() as u64,
             })
         };
         peers.iter().filter_map(link).collect()
@@ -69,7 +69,7 @@ impl Links {
     }
 
     /// Total capacity of the send buffers.
-    pub(crate) fn waiting_bytes(&self) -> usize {
+    pub(crate) fn buffer_bytes(&self) -> usize {
         self.peers.lock().values().map(|peer| peer.send_buffer.lock().capacity()).sum()
     }
 

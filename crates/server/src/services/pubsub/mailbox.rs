@@ -50,7 +50,7 @@ pub(crate) struct Mailbox {
     client: Arc<Client>,
     waker: Waker,
     queue: RefCell<Queue>,
-    has_mail: Cell<bool>,
+    has_messages: Cell<bool>,
     closed: Cell<bool>,
     /// When the queue first exceeded the soft limit.
     soft_limit_since: Cell<Option<Millis>>,
@@ -65,7 +65,7 @@ impl Mailbox {
             client,
             waker,
             queue: RefCell::default(),
-            has_mail: Cell::new(false),
+            has_messages: Cell::new(false),
             closed: Cell::new(false),
             soft_limit_since: Cell::new(None),
             subscriptions: RefCell::default(),
@@ -91,7 +91,7 @@ impl Mailbox {
     }
 
     /// The number of subscriptions in this scope.
-    pub(super) fn subscribed(&self, scope: Scope) -> usize {
+    pub(super) fn subscription_count(&self, scope: Scope) -> usize {
         self.subscriptions.borrow().as_ref().map_or(0, |all| all[scope.index()].len())
     }
 
@@ -113,29 +113,29 @@ impl Mailbox {
             all[scope.index()].remove(name);
         }
         self.publish_count(scope);
-        if Scope::ALL.iter().all(|scope| self.subscribed(*scope) == 0) {
+        if Scope::ALL.iter().all(|scope| self.subscription_count(*scope) == 0) {
             self.subscriptions.take();
         }
     }
 
     /// Publishes the subscription count to other threads.
     fn publish_count(&self, scope: Scope) {
-        let count = u32::try_from(self.subscribed(scope)).unwrap_or(u32::MAX);
+        let count = u32::try_from(self.subscription_count(scope)).unwrap_or(u32::MAX);
         self.client.subscriptions[scope.index()].store(count, Ordering::Relaxed);
-        let any = Scope::ALL.iter().any(|scope| self.subscribed(*scope) > 0);
-        self.client.mark(mark::SUBSCRIBED, any);
+        let any = Scope::ALL.iter().any(|scope| self.subscription_count(*scope) > 0);
+        self.client.set_flag(mark::SUBSCRIBED, any);
     }
 
     /// Whether any message is queued.
     #[inline]
-    pub(crate) fn has_mail(&self) -> bool {
-        self.has_mail.get()
+    pub(crate) fn has_messages(&self) -> bool {
+        self.has_messages.get()
     }
 
     /// Waits for a message. Await only from the connection's task.
-    pub(crate) async fn arrived(&self) {
+    pub(crate) async fn wait_for_message(&self) {
         // The task's waker is already stored.
-        std::future::poll_fn(|_| if self.has_mail() { Poll::Ready(()) } else { Poll::Pending })
+        std::future::poll_fn(|_| if self.has_messages() { Poll::Ready(()) } else { Poll::Pending })
             .await;
     }
 
@@ -157,19 +157,19 @@ impl Mailbox {
         let message = QueuedMessage { head, body: Arc::clone(body) };
         queue.bytes += message.len() + OVERHEAD;
         queue.messages.push_back(message);
-        self.client.mail_bytes.store(queue.bytes as u64, Ordering::Relaxed);
-        if self.exceeds(queue.bytes as u64, limit) {
+        self.client.mailbox_bytes.store(queue.bytes as u64, Ordering::Relaxed);
+        if self.exceeds_limit(queue.bytes as u64, limit) {
             *queue = Queue::default();
             drop(queue);
             self.disconnect();
             return;
         }
-        if !self.has_mail.replace(true) {
+        if !self.has_messages.replace(true) {
             self.waker.wake_by_ref();
         }
     }
 
-    fn exceeds(&self, bytes: u64, limit: &BufferLimit) -> bool {
+    fn exceeds_limit(&self, bytes: u64, limit: &BufferLimit) -> bool {
         if limit.hard_bytes > 0 && bytes > limit.hard_bytes {
             return true;
         }
@@ -186,7 +186,7 @@ impl Mailbox {
     /// Enforces the soft limit even if no new message arrives.
     pub(crate) fn enforce_soft_limit(&self, limit: &BufferLimit) {
         let bytes = self.queue.borrow().bytes as u64;
-        if !self.closed.get() && self.exceeds(bytes, limit) {
+        if !self.closed.get() && self.exceeds_limit(bytes, limit) {
             *self.queue.borrow_mut() = Queue::default();
             self.disconnect();
         }
@@ -195,9 +195,9 @@ impl Mailbox {
     fn disconnect(&self) {
         tracing::warn!(client = self.client.id, "closing a subscriber: output limit");
         self.closed.set(true);
-        self.client.mail_bytes.store(0, Ordering::Relaxed);
+        self.client.mailbox_bytes.store(0, Ordering::Relaxed);
         // The task must see the disconnect, not pending messages.
-        self.has_mail.set(false);
+        self.has_messages.set(false);
         self.client.kill();
         self.waker.wake_by_ref();
     }
@@ -234,20 +234,20 @@ impl Mailbox {
         }
         if queue.messages.is_empty() {
             *queue = Queue::default();
-            self.has_mail.set(false);
+            self.has_messages.set(false);
         }
         if self.soft_limit_since.get().is_some() && queue.bytes == 0 {
             self.soft_limit_since.set(None);
         }
-        self.client.mail_bytes.store(queue.bytes as u64, Ordering::Relaxed);
+        self.client.mailbox_bytes.store(queue.bytes as u64, Ordering::Relaxed);
     }
 
     /// Drains the queue into `out`, after any replies.
-    pub(crate) fn move_to(&self, out: &mut Vec<u8>) {
+    pub(crate) fn drain_into(&self, out: &mut Vec<u8>) {
         let before = out.len();
         self.copy_to(out, usize::MAX);
         self.advance(out.len() - before);
-        debug_assert!(!self.has_mail(), "the mailbox is drained");
+        debug_assert!(!self.has_messages(), "the mailbox is drained");
     }
 }
 
@@ -279,7 +279,7 @@ mod tests {
             let mailbox = mailbox();
             texts.iter().for_each(|text| mailbox.put(&body(text), &NO_LIMIT));
             let mut seen = Vec::new();
-            while mailbox.has_mail() {
+            while mailbox.has_messages() {
                 let mut out = Vec::new();
                 mailbox.copy_to(&mut out, 10);
                 let taken = portion.min(out.len());
@@ -297,10 +297,10 @@ mod tests {
         let limit = BufferLimit { hard_bytes: 200, ..NO_LIMIT };
         let text = body(&"x".repeat(90));
         mailbox.put(&text, &limit);
-        assert!(mailbox.has_mail() && !mailbox.client.is_killed());
+        assert!(mailbox.has_messages() && !mailbox.client.is_killed());
         mailbox.put(&text, &limit);
         assert!(mailbox.client.is_killed());
-        assert!(!mailbox.has_mail(), "nothing is kept for it");
+        assert!(!mailbox.has_messages(), "nothing is kept for it");
         mailbox.put(&text, &limit);
         assert_eq!(mailbox.queue.borrow().bytes, 0);
     }

@@ -39,7 +39,7 @@ impl Scope {
     }
 
     /// The message type that confirms a subscribe.
-    pub(crate) const fn subscribed(self) -> &'static [u8] {
+    pub(crate) const fn subscribe_kind(self) -> &'static [u8] {
         match self {
             Scope::Channel => b"subscribe",
             Scope::Pattern => b"psubscribe",
@@ -48,7 +48,7 @@ impl Scope {
     }
 
     /// The message type that confirms an unsubscribe.
-    pub(crate) const fn unsubscribed(self) -> &'static [u8] {
+    pub(crate) const fn unsubscribe_kind(self) -> &'static [u8] {
         match self {
             Scope::Channel => b"unsubscribe",
             Scope::Pattern => b"punsubscribe",
@@ -75,12 +75,12 @@ pub(crate) fn message(pattern: Option<&[u8]>, scope: Scope, channel: &[u8], text
 }
 
 /// Renders the `sunsubscribe` for a shard channel that moved to another node.
-pub(crate) fn shard_channel_gone(channel: &[u8], left: usize) -> Body {
+pub(crate) fn shard_channel_moved(channel: &[u8], remaining: usize) -> Body {
     render(channel.len(), |reply| {
         reply.push(3);
-        reply.bulk(Scope::Shard.unsubscribed());
+        reply.bulk(Scope::Shard.unsubscribe_kind());
         reply.bulk(channel);
-        reply.integer(left as i64);
+        reply.integer(remaining as i64);
     })
 }
 
@@ -88,7 +88,7 @@ pub(crate) fn shard_channel_gone(channel: &[u8], left: usize) -> Body {
 pub(crate) const INVALIDATE_CHANNEL: &[u8] = b"__redis__:invalidate";
 
 /// Renders an invalidation message; `None` invalidates all keys.
-pub(crate) fn invalidated(protocol: Protocol, keys: Option<&[Box<[u8]>]>) -> Body {
+pub(crate) fn invalidation(protocol: Protocol, keys: Option<&[Box<[u8]>]>) -> Body {
     let len = keys.map_or(0, |keys| keys.iter().map(|key| key.len() + 16).sum());
     let mut reply = Reply::new(Vec::with_capacity(len + 64), protocol);
     match protocol {
@@ -166,22 +166,22 @@ mod tests {
             (
                 "a slot is lost",
                 three,
-                shard_channel_gone(b"c", 2),
+                shard_channel_moved(b"c", 2),
                 ">3\r\n$12\r\nsunsubscribe\r\n$1\r\nc\r\n:2\r\n",
             ),
             (
                 "a changed key",
                 three,
-                invalidated(three, Some(&keys)),
+                invalidation(three, Some(&keys)),
                 ">2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nk\r\n",
             ),
             (
                 "all keys, without RESP3",
                 two,
-                invalidated(two, None),
+                invalidation(two, None),
                 "*3\r\n$7\r\nmessage\r\n$20\r\n__redis__:invalidate\r\n*-1\r\n",
             ),
-            ("all keys", three, invalidated(three, None), ">2\r\n$10\r\ninvalidate\r\n_\r\n"),
+            ("all keys", three, invalidation(three, None), ">2\r\n$10\r\ninvalidate\r\n_\r\n"),
             (
                 "no redirect target",
                 three,

@@ -47,9 +47,9 @@ const SHARDS: usize = 64;
 
 /// Subscriber counts per worker for one channel or pattern.
 #[derive(Debug, Default)]
-struct ByWorker(SmallVec<[(u16, u32); 2]>);
+struct WorkerCounts(SmallVec<[(u16, u32); 2]>);
 
-impl ByWorker {
+impl WorkerCounts {
     fn add(&mut self, worker: u16) {
         match self.0.iter_mut().find(|(known, _)| *known == worker) {
             Some((_, count)) => *count += 1,
@@ -74,17 +74,17 @@ impl ByWorker {
 }
 
 /// Subscriber counts by channel or pattern.
-type Names = HashMap<Arc<[u8]>, ByWorker>;
+type SubscriptionTable = HashMap<Arc<[u8]>, WorkerCounts>;
 
 /// Channels and shard channels of some slots.
 #[derive(Debug, Default)]
 struct Shard {
-    channels: Names,
-    shard_channels: Names,
+    channels: SubscriptionTable,
+    shard_channels: SubscriptionTable,
 }
 
 impl Shard {
-    fn names(&mut self, scope: Scope) -> &mut Names {
+    fn names(&mut self, scope: Scope) -> &mut SubscriptionTable {
         match scope {
             Scope::Channel => &mut self.channels,
             Scope::Shard => &mut self.shard_channels,
@@ -98,7 +98,7 @@ impl Shard {
 pub(crate) struct PubSub {
     push_queues: Box<[Arc<PushQueue>]>,
     shards: Box<[Mutex<Shard>]>,
-    patterns: RwLock<Names>,
+    patterns: RwLock<SubscriptionTable>,
     /// Total number of subscriptions. Usually 0, which lets publishers skip the lookup.
     subscriptions: AtomicUsize,
     /// The last topology version announced on [`TOPOLOGY_CHANNEL`].
@@ -164,7 +164,7 @@ impl PubSub {
         &self,
         scope: Scope,
         name: &Arc<[u8]>,
-        by_worker: &ByWorker,
+        by_worker: &WorkerCounts,
         pattern: Option<&[u8]>,
         channel: &[u8],
         text: &[u8],
@@ -193,12 +193,12 @@ impl PubSub {
 
     /// Changes the subscriptions to a name, after delivering all earlier messages to the worker's
     /// connections.
-    fn change(
+    fn update_subscriptions(
         &self,
         worker: &Receiver<'_>,
         scope: Scope,
         name: &[u8],
-        change: impl FnOnce(&mut Names, &mut LocalSubscribers),
+        update: impl FnOnce(&mut SubscriptionTable, &mut LocalSubscribers),
     ) {
         let (mut shard, mut patterns);
         let names = if scope == Scope::Pattern {
@@ -210,7 +210,7 @@ impl PubSub {
         };
         let mut local = worker.local.borrow_mut();
         worker.deliver_all(&mut local);
-        change(names, &mut local);
+        update(names, &mut local);
     }
 
     fn subscribe(
@@ -221,7 +221,7 @@ impl PubSub {
         mailbox: &Rc<Mailbox>,
     ) {
         self.subscriptions.fetch_add(1, Ordering::SeqCst);
-        self.change(worker, scope, name, |names, local| {
+        self.update_subscriptions(worker, scope, name, |names, local| {
             // Share one allocation of the name.
             let known = names.get_key_value(&**name).map(|(known, _)| Arc::clone(known));
             let name = known.unwrap_or_else(|| Arc::clone(name));
@@ -231,7 +231,7 @@ impl PubSub {
     }
 
     fn unsubscribe(&self, worker: &Receiver<'_>, scope: Scope, name: &[u8], client: u64) {
-        self.change(worker, scope, name, |names, local| {
+        self.update_subscriptions(worker, scope, name, |names, local| {
             let by_worker = names.get_mut(name).expect("the subscription exists");
             if by_worker.remove(worker.index) {
                 names.remove(name);
@@ -242,7 +242,7 @@ impl PubSub {
     }
 
     /// Visits each subscribed name in this scope, with its subscriber count.
-    fn each(&self, scope: Scope, mut visit: impl FnMut(&Arc<[u8]>, usize)) {
+    fn for_each_name(&self, scope: Scope, mut visit: impl FnMut(&Arc<[u8]>, usize)) {
         if scope == Scope::Pattern {
             let patterns = self.patterns.read();
             return patterns.iter().for_each(|(name, by_worker)| visit(name, by_worker.total()));
@@ -256,7 +256,7 @@ impl PubSub {
     /// The number of subscribers of a channel.
     fn subscribers(&self, scope: Scope, name: &[u8]) -> usize {
         let mut shard = self.shard(name).lock();
-        shard.names(scope).get(name).map_or(0, ByWorker::total)
+        shard.names(scope).get(name).map_or(0, WorkerCounts::total)
     }
 
     /// The number of names in this scope that have subscribers.
@@ -268,7 +268,7 @@ impl PubSub {
     }
 
     /// Call this after a change of the slots served here, or of the topology.
-    pub(crate) fn on_slots(&self, map: &SlotMap) {
+    pub(crate) fn on_slots_changed(&self, map: &SlotMap) {
         if self.has_subscribers() {
             self.push_queues.iter().for_each(|push_queue| push_queue.put(Delivery::SlotsChanged));
         }
@@ -287,7 +287,7 @@ mod tests {
 
     #[test]
     fn counts_are_by_worker() {
-        let mut by_worker = ByWorker::default();
+        let mut by_worker = WorkerCounts::default();
         [3, 1, 3].into_iter().for_each(|worker| by_worker.add(worker));
         assert_eq!(by_worker.total(), 3);
         assert!(!by_worker.remove(3) && !by_worker.remove(3));
@@ -319,11 +319,11 @@ mod tests {
         assert_eq!(pubsub.publish(Scope::Channel, b"news", b"old", || ()), 0);
         pubsub.subscribe(&alone.receiver(), Scope::Channel, &name, &mailbox);
         assert_eq!(pubsub.publish(Scope::Channel, b"news", b"fresh", || ()), 1);
-        assert!(!mailbox.has_mail(), "it is on its way");
+        assert!(!mailbox.has_messages(), "it is on its way");
         let handed_on = alone.receiver().deliver_some(usize::MAX);
-        assert!(handed_on.is_drained && handed_on.put_bytes > 0);
+        assert!(handed_on.is_drained && handed_on.mailbox_bytes > 0);
         let mut out = Vec::new();
-        mailbox.move_to(&mut out);
+        mailbox.drain_into(&mut out);
         let text = String::from_utf8(out).unwrap();
         assert!(text.contains("fresh") && !text.contains("old"), "{text:?}");
         pubsub.unsubscribe(&alone.receiver(), Scope::Channel, b"news", mailbox.client().id);

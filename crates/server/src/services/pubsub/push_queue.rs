@@ -15,7 +15,7 @@ use slotward_resp::Protocol;
 use tokio::sync::Notify;
 
 use super::mailbox::Mailbox;
-use super::message::{Body, Scope, invalidated, redirect_broken};
+use super::message::{Body, Scope, invalidation, redirect_broken};
 use crate::services::clients::{Client, mark};
 
 /// Queued bytes per worker above which publishers get backpressure.
@@ -80,7 +80,7 @@ impl Delivery {
 #[derive(Debug, Default)]
 pub(crate) struct PushQueue {
     deliveries: Mutex<Vec<Delivery>>,
-    waiting: AtomicBool,
+    has_queued: AtomicBool,
     bytes: AtomicU64,
     arrived: Notify,
     capacity_available: Notify,
@@ -92,7 +92,7 @@ impl PushQueue {
         self.bytes.fetch_add(delivery.bytes(), Ordering::Relaxed);
         let mut deliveries = self.deliveries.lock();
         deliveries.push(delivery);
-        let first = !self.waiting.swap(true, Ordering::Release);
+        let first = !self.has_queued.swap(true, Ordering::Release);
         drop(deliveries);
         if first {
             self.arrived.notify_one();
@@ -118,15 +118,15 @@ impl PushQueue {
     }
 
     fn take(&self, out: &mut VecDeque<Delivery>) {
-        if !self.waiting.load(Ordering::Acquire) {
+        if !self.has_queued.load(Ordering::Acquire) {
             return;
         }
         let mut deliveries = self.deliveries.lock();
-        self.waiting.store(false, Ordering::Relaxed);
+        self.has_queued.store(false, Ordering::Relaxed);
         out.extend(deliveries.drain(..));
     }
 
-    fn delivered(&self, bytes: u64) {
+    fn on_delivered(&self, bytes: u64) {
         let before = self.bytes.fetch_sub(bytes, Ordering::Relaxed);
         if before > CONGESTED_BYTES && before - bytes <= CONGESTED_BYTES {
             self.capacity_available.notify_waiters();
@@ -148,12 +148,12 @@ pub(crate) struct LocalSubscribers {
 
 impl LocalSubscribers {
     /// Registers a connection.
-    pub(crate) fn open(&mut self, mailbox: &Rc<Mailbox>) {
+    pub(crate) fn register(&mut self, mailbox: &Rc<Mailbox>) {
         self.mailboxes.insert(mailbox.client().id, Rc::clone(mailbox));
     }
 
     /// Unregisters a connection, which must have no subscriptions left.
-    pub(crate) fn close(&mut self, client: u64) {
+    pub(crate) fn unregister(&mut self, client: u64) {
         self.mailboxes.remove(&client);
     }
 
@@ -195,9 +195,9 @@ impl LocalSubscribers {
                 let protocol = mailbox.protocol();
                 // A RESP2 client receives invalidations only as a subscribed redirect target.
                 let can_receive = protocol == Protocol::Resp3
-                    || (*redirected && mailbox.client().is(mark::SUBSCRIBED));
+                    || (*redirected && mailbox.client().has_flag(mark::SUBSCRIBED));
                 if can_receive {
-                    mailbox.put(&invalidated(protocol, keys.as_deref()), limit);
+                    mailbox.put(&invalidation(protocol, keys.as_deref()), limit);
                 }
                 1
             }
@@ -239,8 +239,8 @@ impl LocalSubscribers {
 
     /// Disconnects clients that have exceeded the soft output limit for too long.
     pub(crate) fn enforce_soft_limits(&self, limit: &BufferLimit) {
-        let with_mail = self.mailboxes.values().filter(|mailbox| mailbox.has_mail());
-        with_mail.for_each(|mailbox| mailbox.enforce_soft_limit(limit));
+        let non_empty = self.mailboxes.values().filter(|mailbox| mailbox.has_messages());
+        non_empty.for_each(|mailbox| mailbox.enforce_soft_limit(limit));
     }
 }
 
@@ -262,31 +262,31 @@ pub(super) struct DeliveryOutcome {
     /// The queue is empty.
     pub(super) is_drained: bool,
     /// Bytes added to mailboxes.
-    pub(super) put_bytes: u64,
+    pub(super) mailbox_bytes: u64,
     /// Shard channel subscriptions need rechecking.
     pub(super) slots_changed: bool,
 }
 
 impl Receiver<'_> {
-    /// Delivers queued items until at least `puts_max` mailbox deliveries are made or the queue is
-    /// empty.
-    pub(super) fn deliver_some(&self, puts_max: usize) -> DeliveryOutcome {
+    /// Delivers queued items until at least `deliveries_max` mailbox deliveries are made or the
+    /// queue is empty.
+    pub(super) fn deliver_some(&self, deliveries_max: usize) -> DeliveryOutcome {
         let mut local = self.local.borrow_mut();
         let mut pending = std::mem::take(&mut local.pending);
         self.push_queue.take(&mut pending);
         let mut delivered =
-            DeliveryOutcome { is_drained: true, put_bytes: 0, slots_changed: false };
-        let (mut puts, mut bytes) = (0, 0);
-        while puts < puts_max
+            DeliveryOutcome { is_drained: true, mailbox_bytes: 0, slots_changed: false };
+        let (mut deliveries, mut bytes) = (0, 0);
+        while deliveries < deliveries_max
             && let Some(delivery) = pending.pop_front()
         {
             let receivers = local.deliver(&delivery, &self.limit);
-            puts += receivers;
+            deliveries += receivers;
             bytes += delivery.bytes();
-            delivered.put_bytes += delivery.bytes() * receivers as u64;
+            delivered.mailbox_bytes += delivery.bytes() * receivers as u64;
             delivered.slots_changed |= matches!(delivery, Delivery::SlotsChanged);
         }
-        self.push_queue.delivered(bytes);
+        self.push_queue.on_delivered(bytes);
         delivered.is_drained = pending.is_empty();
         local.pending = pending;
         delivered
@@ -297,16 +297,16 @@ impl Receiver<'_> {
     pub(super) fn deliver_all(&self, local: &mut LocalSubscribers) {
         let mut pending = std::mem::take(&mut local.pending);
         self.push_queue.take(&mut pending);
-        let (mut bytes, mut later) = (0, false);
+        let (mut bytes, mut slots_changed) = (0, false);
         for delivery in &pending {
             local.deliver(delivery, &self.limit);
             bytes += delivery.bytes();
-            later |= matches!(delivery, Delivery::SlotsChanged);
+            slots_changed |= matches!(delivery, Delivery::SlotsChanged);
         }
-        self.push_queue.delivered(bytes);
+        self.push_queue.on_delivered(bytes);
         pending.clear();
         local.pending = pending;
-        if later {
+        if slots_changed {
             self.push_queue.put(Delivery::SlotsChanged);
         }
     }
@@ -316,13 +316,13 @@ impl PushQueue {
     /// Whether any item awaits delivery.
     #[inline]
     pub(super) fn has_undelivered(&self, local: &RefCell<LocalSubscribers>) -> bool {
-        self.waiting.load(Ordering::Acquire) || !local.borrow().pending.is_empty()
+        self.has_queued.load(Ordering::Acquire) || !local.borrow().pending.is_empty()
     }
 
     /// Whether any item has not been dequeued yet.
     #[cfg(test)]
     pub(crate) fn has_queued(&self) -> bool {
-        self.waiting.load(Ordering::Acquire)
+        self.has_queued.load(Ordering::Acquire)
     }
 
     /// Waits until an item is enqueued.

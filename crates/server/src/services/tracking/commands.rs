@@ -12,7 +12,7 @@ use crate::node::Node;
 use crate::services::clients::mark;
 
 /// All client flags related to tracking.
-const MARKS: u32 = mark::TRACKING | mark::BROADCAST | mark::NO_LOOP | mark::REDIRECT_BROKEN;
+const TRACKING_FLAGS: u32 = mark::TRACKING | mark::BROADCAST | mark::NO_LOOP | mark::REDIRECT_BROKEN;
 
 const BCAST_SWITCH_ERROR: CmdError = CmdError::text(
     "ERR You can't switch BCAST mode on/off before disabling tracking for this client, and then \
@@ -85,8 +85,8 @@ impl Options {
         if !self.broadcast && !self.prefixes.is_empty() {
             return Err(CmdError::text("ERR PREFIX option requires BCAST mode to be enabled"));
         }
-        let before = conn.tracked.as_deref();
-        if before.is_some() && conn.client.is(mark::BROADCAST) != self.broadcast {
+        let before = conn.tracking.as_deref();
+        if before.is_some() && conn.client.has_flag(mark::BROADCAST) != self.broadcast {
             return Err(BCAST_SWITCH_ERROR);
         }
         if self.broadcast && self.opt_mode().is_some() {
@@ -95,16 +95,16 @@ impl Options {
         if self.opt_in && self.opt_out {
             return Err(CmdError::text("ERR You can't specify both OPTIN mode and OPTOUT mode"));
         }
-        let chosen = before.and_then(|before| before.opt_mode);
-        if let (Some(was), Some(is)) = (chosen, self.opt_mode())
-            && was != is
+        let current_mode = before.and_then(|before| before.opt_mode);
+        if let (Some(old), Some(new)) = (current_mode, self.opt_mode())
+            && old != new
         {
             return Err(OPT_MODE_SWITCH_ERROR);
         }
         self.check_prefixes(before.map(|before| &before.prefixes))
     }
 
-    fn check_prefixes(&self, known: Option<&BTreeSet<Box<[u8]>>>) -> CommandResult {
+    fn check_prefixes(&self, existing: Option<&BTreeSet<Box<[u8]>>>) -> CommandResult {
         let overlap = |a: &[u8], b: &[u8]| a.starts_with(b) || b.starts_with(a);
         let collision = |new: &[u8], which: &str, other: &[u8]| {
             let (new, other) = (String::from_utf8_lossy(new), String::from_utf8_lossy(other));
@@ -117,7 +117,7 @@ impl Options {
             ))
         };
         for (at, new) in self.prefixes.iter().enumerate() {
-            if let Some(old) = known.into_iter().flatten().find(|old| overlap(new, old)) {
+            if let Some(old) = existing.into_iter().flatten().find(|old| overlap(new, old)) {
                 return collision(new, "an existing prefix", old);
             }
             if let Some(other) = self.prefixes[at + 1..].iter().find(|other| overlap(new, other)) {
@@ -133,9 +133,9 @@ pub(crate) fn tracking(call: &mut NodeCall<'_>) -> CommandResult {
     let options = Options::parse(call)?;
     if call.is_word(2, "ON") {
         options.check(call.conn)?;
-        call.conn.track(call.node, options);
+        call.conn.enable_tracking(call.node, options);
     } else if call.is_word(2, "OFF") {
-        call.conn.untrack(call.node);
+        call.conn.disable_tracking(call.node);
     } else {
         return Err(CmdError::Syntax);
     }
@@ -144,19 +144,19 @@ pub(crate) fn tracking(call: &mut NodeCall<'_>) -> CommandResult {
 }
 
 impl Conn {
-    fn track(&mut self, node: &Node, options: Options) {
-        if self.tracked.is_none() {
+    fn enable_tracking(&mut self, node: &Node, options: Options) {
+        if self.tracking.is_none() {
             node.tracking.clients.fetch_add(1, Ordering::SeqCst);
         }
         let opt_mode = options.opt_mode();
-        let tracked = self.tracked.get_or_insert_default();
+        let tracked = self.tracking.get_or_insert_default();
         tracked.opt_mode = opt_mode;
         let client = &self.client;
         client.redirect.store(options.redirect, Ordering::Relaxed);
-        client.mark(MARKS, false);
-        client.mark(mark::TRACKING, true);
-        client.mark(mark::BROADCAST, options.broadcast);
-        client.mark(mark::NO_LOOP, options.no_loop);
+        client.set_flag(TRACKING_FLAGS, false);
+        client.set_flag(mark::TRACKING, true);
+        client.set_flag(mark::BROADCAST, options.broadcast);
+        client.set_flag(mark::NO_LOOP, options.no_loop);
         let mut prefixes = options.prefixes;
         if options.broadcast && prefixes.is_empty() {
             prefixes.push(Box::default());
@@ -165,16 +165,16 @@ impl Conn {
             node.tracking.add_prefix(client.id, &prefix);
             tracked.prefixes.insert(prefix);
         }
-        self.listening = true;
+        self.receives_pushes = true;
     }
 
     /// Disables tracking.
-    pub(crate) fn untrack(&mut self, node: &Node) {
-        let Some(tracked) = self.tracked.take() else { return };
+    pub(crate) fn disable_tracking(&mut self, node: &Node) {
+        let Some(tracked) = self.tracking.take() else { return };
         for prefix in &tracked.prefixes {
             node.tracking.remove_prefix(self.client.id, prefix);
         }
-        self.client.mark(MARKS, false);
+        self.client.set_flag(TRACKING_FLAGS, false);
         self.client.redirect.store(0, Ordering::Relaxed);
         if node.tracking.clients.fetch_sub(1, Ordering::SeqCst) == 1 {
             // No tracking clients remain.
@@ -186,7 +186,7 @@ impl Conn {
 
 /// `CLIENT CACHING`.
 pub(crate) fn caching(call: &mut NodeCall<'_>) -> CommandResult {
-    let opt_mode = call.conn.tracked.as_deref().and_then(|tracked| tracked.opt_mode);
+    let opt_mode = call.conn.tracking.as_deref().and_then(|tracked| tracked.opt_mode);
     let Some(opt_mode) = opt_mode else {
         return Err(CmdError::text(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN \
@@ -208,7 +208,7 @@ pub(crate) fn caching(call: &mut NodeCall<'_>) -> CommandResult {
     } else {
         return Err(CmdError::Syntax);
     }
-    if let Some(tracked) = &mut call.conn.tracked {
+    if let Some(tracked) = &mut call.conn.tracking {
         tracked.caching = Caching::JustSet;
     }
     call.reply.ok();
@@ -224,22 +224,22 @@ pub(crate) fn getredir(call: &mut NodeCall<'_>) -> CommandResult {
 /// `CLIENT TRACKINGINFO`.
 pub(crate) fn trackinginfo(call: &mut NodeCall<'_>) -> CommandResult {
     let client = &call.conn.client;
-    let tracked = call.conn.tracked.as_deref();
+    let tracked = call.conn.tracking.as_deref();
     let has_override = tracked.is_some_and(|tracked| tracked.caching != Caching::Unset);
-    let chosen = |opt_mode| tracked.is_some_and(|tracked| tracked.opt_mode == Some(opt_mode));
+    let has_mode = |opt_mode| tracked.is_some_and(|tracked| tracked.opt_mode == Some(opt_mode));
     let flags: Vec<&str> = [
         (tracked.is_none(), "off"),
         (tracked.is_some(), "on"),
-        (client.is(mark::BROADCAST), "bcast"),
-        (chosen(OptMode::In), "optin"),
-        (chosen(OptMode::In) && has_override, "caching-yes"),
-        (chosen(OptMode::Out), "optout"),
-        (chosen(OptMode::Out) && has_override, "caching-no"),
-        (client.is(mark::NO_LOOP), "noloop"),
-        (client.is(mark::REDIRECT_BROKEN), "broken_redirect"),
+        (client.has_flag(mark::BROADCAST), "bcast"),
+        (has_mode(OptMode::In), "optin"),
+        (has_mode(OptMode::In) && has_override, "caching-yes"),
+        (has_mode(OptMode::Out), "optout"),
+        (has_mode(OptMode::Out) && has_override, "caching-no"),
+        (client.has_flag(mark::NO_LOOP), "noloop"),
+        (client.has_flag(mark::REDIRECT_BROKEN), "broken_redirect"),
     ]
     .into_iter()
-    .filter_map(|(is, name)| is.then_some(name))
+    .filter_map(|(is_set, name)| is_set.then_some(name))
     .collect();
     let reply = &mut *call.reply;
     reply.map(3);

@@ -12,9 +12,9 @@ impl ExecutionContext<'_> {
     /// Adds the keys read by a command to the tracking table. Their slots must be locked.
     #[cold]
     pub(crate) fn track_read(&mut self, data: &DataCall<'_>) {
-        let Some(tracked) = &self.conn.tracked else { return };
+        let Some(tracked) = &self.conn.tracking else { return };
         let client = &self.conn.client;
-        if !tracked.tracks_reads() || client.is(mark::BROADCAST) {
+        if !tracked.tracks_reads() || client.has_flag(mark::BROADCAST) {
             return;
         }
         let mut indexes = Vec::new();
@@ -33,7 +33,7 @@ impl ExecutionContext<'_> {
         }
         let keys_max = self.admission.live.settings.tracking_table_max_keys;
         if keys_max > 0 && tracking.table.keys() as u64 > keys_max {
-            tracking.limit(keys_max);
+            tracking.enforce_limit(keys_max);
         }
     }
 }

@@ -31,7 +31,7 @@ use table::{Readers, Table};
 
 /// A connection's tracking state.
 #[derive(Debug, Default)]
-pub(crate) struct Tracked {
+pub(crate) struct TrackingState {
     /// `OPTIN` or `OPTOUT`, if set.
     opt_mode: Option<OptMode>,
     /// The state of the `CLIENT CACHING` override.
@@ -56,7 +56,7 @@ enum Caching {
     Active,
 }
 
-impl Tracked {
+impl TrackingState {
     /// Advances the override after a command. `in_transaction` means that the command was queued or
     /// began a transaction.
     pub(crate) fn after_command(&mut self, in_transaction: bool) {
@@ -86,18 +86,18 @@ type ChangedKeys = BTreeMap<Box<[u8]>, u64>;
 
 /// Unsent invalidations of this thread's current operation.
 #[derive(Default)]
-pub(crate) struct Pending {
+pub(crate) struct PendingInvalidations {
     /// Keys that were in the table.
     keys: Vec<(Box<[u8]>, Readers, u64)>,
     /// By prefix.
     broadcast: BTreeMap<Box<[u8]>, ChangedKeys>,
     /// Slots in which keys were looked up.
     slots: BTreeSet<Slot>,
-    everything: bool,
+    all_keys: bool,
 }
 
 thread_local! {
-    static PENDING: RefCell<Pending> = RefCell::default();
+    static PENDING: RefCell<PendingInvalidations> = RefCell::default();
 }
 
 /// A node's tracking state.
@@ -127,9 +127,9 @@ impl Listener for Tracking {
             let prefixes = self.prefixes.read();
             for prefix in prefixes.keys().filter(|prefix| key.starts_with(prefix)) {
                 let keys = pending.broadcast.entry(prefix.clone()).or_default();
-                let by = keys.entry(key.into()).or_insert(actor);
-                if *by != actor {
-                    *by = 0;
+                let writer = keys.entry(key.into()).or_insert(actor);
+                if *writer != actor {
+                    *writer = 0;
                 }
             }
         });
@@ -140,7 +140,7 @@ impl Listener for Tracking {
         if !self.is_used() {
             return;
         }
-        PENDING.with_borrow_mut(|pending| pending.everything = true);
+        PENDING.with_borrow_mut(|pending| pending.all_keys = true);
     }
 }
 
@@ -190,7 +190,7 @@ impl Tracking {
     fn add_prefix(&self, client: u64, prefix: &[u8]) {
         let mut prefixes = self.prefixes.write();
         prefixes.entry(prefix.into()).or_default().insert(client);
-        self.keyspace.listen_everywhere(true);
+        self.keyspace.listen_all_slots(true);
     }
 
     fn remove_prefix(&self, client: u64, prefix: &[u8]) {
@@ -202,7 +202,7 @@ impl Tracking {
             }
         }
         if prefixes.is_empty() {
-            self.keyspace.listen_everywhere(false);
+            self.keyspace.listen_all_slots(false);
         }
     }
 }
@@ -221,7 +221,7 @@ impl Tracking {
 
     /// Takes this thread's pending invalidations while its operation is suspended and others run.
     /// See [`restore_pending`].
-    pub(crate) fn take_pending(&self) -> Option<Box<Pending>> {
+    pub(crate) fn take_pending(&self) -> Option<Box<PendingInvalidations>> {
         self.is_used().then(|| Box::new(PENDING.take()))
     }
 
@@ -230,19 +230,19 @@ impl Tracking {
     #[inline]
     pub(crate) fn flush(&self) {
         if self.is_used() {
-            self.flush_used();
+            self.flush_pending();
         }
     }
 
     #[cold]
-    fn flush_used(&self) {
+    fn flush_pending(&self) {
         let pending = PENDING.take();
         for (key, readers, actor) in pending.keys {
             let keys: Keys = Some(Arc::new([key]));
             for client in readers.iter().filter_map(|reader| self.connections.get(*reader)) {
                 // A client that switched to `BCAST` must not be notified twice.
                 let skip =
-                    client.is(mark::BROADCAST) || (client.is(mark::NO_LOOP) && client.id == actor);
+                    client.has_flag(mark::BROADCAST) || (client.has_flag(mark::NO_LOOP) && client.id == actor);
                 if !skip {
                     self.send_invalidation(&client, keys.clone());
                 }
@@ -251,7 +251,7 @@ impl Tracking {
         for (prefix, keys) in &pending.broadcast {
             self.broadcast_prefix(prefix, keys);
         }
-        if pending.everything {
+        if pending.all_keys {
             self.connections.all().iter().for_each(|client| self.send_invalidation(client, None));
         }
         for slot in pending.slots {
@@ -263,20 +263,20 @@ impl Tracking {
         let all: Keys = Some(keys.keys().cloned().collect());
         let clients = self.prefixes.read().get(prefix).cloned().unwrap_or_default();
         for client in clients.into_iter().filter_map(|client| self.connections.get(client)) {
-            let mut keys_of_others = all.clone();
-            if client.is(mark::NO_LOOP) && keys.values().any(|actor| *actor == client.id) {
+            let mut to_send = all.clone();
+            if client.has_flag(mark::NO_LOOP) && keys.values().any(|actor| *actor == client.id) {
                 let others = keys.iter().filter(|(_, actor)| **actor != client.id);
-                keys_of_others = Some(others.map(|(key, _)| key.clone()).collect());
+                to_send = Some(others.map(|(key, _)| key.clone()).collect());
             }
-            if keys_of_others.as_ref().is_some_and(|keys| !keys.is_empty()) {
-                self.send_invalidation(&client, keys_of_others);
+            if to_send.as_ref().is_some_and(|keys| !keys.is_empty()) {
+                self.send_invalidation(&client, to_send);
             }
         }
     }
 
     /// Sends an invalidation to a client or its redirect target.
     fn send_invalidation(&self, client: &Arc<Client>, keys: Keys) {
-        if !client.is(mark::TRACKING) {
+        if !client.has_flag(mark::TRACKING) {
             return;
         }
         let redirect = client.redirect.load(Ordering::Relaxed);
@@ -288,7 +288,7 @@ impl Tracking {
                 (recipient.worker, Delivery::Invalidated { client: recipient.id, redirected, keys })
             }
             None => {
-                client.mark(mark::REDIRECT_BROKEN, true);
+                client.set_flag(mark::REDIRECT_BROKEN, true);
                 (client.worker, Delivery::RedirectBroken { client: client.id, redirect })
             }
         };
@@ -297,7 +297,7 @@ impl Tracking {
 
     /// Evicts keys until at most `keys_max` remain (0 means unlimited), and sends invalidations to
     /// their readers.
-    pub(crate) fn limit(&self, keys_max: u64) {
+    pub(crate) fn enforce_limit(&self, keys_max: u64) {
         if keys_max == 0 {
             return;
         }
@@ -314,7 +314,7 @@ impl Tracking {
 
     /// Invalidates the keys of slots that fail `may_read`, since changes on other nodes would go
     /// unnoticed. Call after the served slots change.
-    pub(crate) fn on_slots(&self, may_read: impl Fn(Slot) -> bool) {
+    pub(crate) fn on_slots_changed(&self, may_read: impl Fn(Slot) -> bool) {
         // Pairs with the fence between tracking a key and checking its slot: at least one side sees
         // the other.
         fence(Ordering::SeqCst);
@@ -334,12 +334,12 @@ impl Tracking {
             pending.slots.insert(slot);
             pending.keys.extend(keys.into_iter().map(|(key, readers)| (key, readers, 0)));
         });
-        self.flush_used();
+        self.flush_pending();
     }
 }
 
 /// Restores pending invalidations when the operation resumes.
-pub(crate) fn restore_pending(pending: Option<Box<Pending>>) {
+pub(crate) fn restore_pending(pending: Option<Box<PendingInvalidations>>) {
     if let Some(pending) = pending {
         PENDING.set(*pending);
     }
@@ -363,7 +363,7 @@ mod tests {
         let (connections, pubsub) = (Arc::<Clients>::default(), Arc::new(PubSub::new(1)));
         let tracking = Tracking::new(keyspace, connections.clone(), pubsub.clone());
         let reader = connections.register(-1, Peer::Named("".into()), UnixMillis(0), 0);
-        reader.mark(mark::TRACKING, true);
+        reader.set_flag(mark::TRACKING, true);
         tracking.clients.fetch_add(1, Ordering::Relaxed);
         let slot = slot_of(b"key");
         tracking.track_key(slot, b"key", &reader);
@@ -388,11 +388,11 @@ mod tests {
         for key in [b"a", b"b", b"c"] {
             tracking.track_key(slot_of(key), key, &reader);
         }
-        tracking.limit(0);
+        tracking.enforce_limit(0);
         assert_eq!(tracking.keys(), 3, "there is no limit");
-        tracking.limit(2);
+        tracking.enforce_limit(2);
         assert_eq!(tracking.keys(), 2);
-        tracking.on_slots(|_| false);
+        tracking.on_slots_changed(|_| false);
         assert_eq!(tracking.keys(), 0);
     }
 }

@@ -57,19 +57,19 @@ impl Table {
         self.items.fetch_sub(items, Ordering::Relaxed);
     }
 
-    /// Adds a reader. `exists` reports whether another reader is still connected; `opened` is
-    /// called if the slot had no keys.
+    /// Adds a reader. `is_connected` is used to prune other readers; `on_first_key` is called if
+    /// the slot had no keys.
     pub(super) fn add(
         &self,
         slot: Slot,
         key: &[u8],
         reader: u64,
-        exists: impl Fn(u64) -> bool,
-        opened: impl FnOnce(),
+        is_connected: impl Fn(u64) -> bool,
+        on_first_key: impl FnOnce(),
     ) {
         let mut shard = self.shard(slot).lock();
         let keys = shard.entry(slot).or_insert_with(|| {
-            opened();
+            on_first_key();
             Keys::default()
         });
         if let Some(readers) = keys.get_mut(key) {
@@ -79,7 +79,7 @@ impl Table {
             // Prune only at powers of two, to amortize the cost.
             if readers.len() >= PRUNE_THRESHOLD && readers.len().is_power_of_two() {
                 let before = readers.len();
-                readers.retain(|reader| exists(*reader));
+                readers.retain(|reader| is_connected(*reader));
                 self.subtract_counts(0, before - readers.len());
             }
             readers.push(reader);
@@ -109,8 +109,8 @@ impl Table {
             let mut shard = self.shards[at].lock();
             let Some((slot, keys)) = shard.iter_mut().next() else { continue };
             let slot = *slot;
-            let key = keys.keys().next().expect("a slot is here while it has keys").clone();
-            let readers = keys.remove(&key).expect("it was just seen");
+            let key = keys.keys().next().expect("empty slots are removed").clone();
+            let readers = keys.remove(&key).expect("the key exists");
             if keys.is_empty() {
                 shard.remove(&slot);
             }
@@ -159,9 +159,9 @@ mod tests {
     use super::*;
 
     fn add(table: &Table, slot: Slot, key: &str, reader: u64) -> bool {
-        let mut opened = false;
-        table.add(slot, key.as_bytes(), reader, |reader| reader >= 100, || opened = true);
-        opened
+        let mut on_first_key = false;
+        table.add(slot, key.as_bytes(), reader, |reader| reader >= 100, || on_first_key = true);
+        on_first_key
     }
 
     #[test]

@@ -27,7 +27,7 @@ const CREDENTIAL_SOURCE_SETTINGS: [&str; 8] = [
 
 /// The resolved configuration of a store.
 #[derive(Debug, Default)]
-pub(super) struct S3Access {
+pub(super) struct S3Config {
     /// The endpoint, unless it is AWS.
     pub(super) endpoint: Option<String>,
     /// The region that requests are signed for.
@@ -51,25 +51,25 @@ pub(super) struct Environment<'s> {
     pub(super) file: &'s dyn Fn(&Path) -> io::Result<Vec<u8>>,
 }
 
-impl S3Access {
+impl S3Config {
     /// Resolves the configuration from the options, the environment and the user's files.
-    pub(super) fn find(options: &StoreOptions) -> anyhow::Result<S3Access> {
+    pub(super) fn resolve(options: &StoreOptions) -> anyhow::Result<S3Config> {
         let variable = |name: &str| std::env::var(name).ok();
         let file = |path: &Path| std::fs::read(path);
-        S3Access::resolve_in(options, &Environment { variable: &variable, file: &file })
+        S3Config::resolve_in(options, &Environment { variable: &variable, file: &file })
     }
 
     pub(super) fn resolve_in(
         options: &StoreOptions,
         environment: &Environment<'_>,
-    ) -> anyhow::Result<S3Access> {
+    ) -> anyhow::Result<S3Config> {
         let profile = Profile::find(environment)?;
         let first_var = |names: &[&str]| names.iter().find_map(|name| environment.get(name));
         let ignore_endpoints = first_var(&["AWS_IGNORE_CONFIGURED_ENDPOINT_URLS"])
             .is_some_and(|value| value.eq_ignore_ascii_case("true"));
         let configured = || {
             first_var(&["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"])
-                .or_else(|| profile.service("endpoint_url"))
+                .or_else(|| profile.s3_setting("endpoint_url"))
                 .or_else(|| profile.get("endpoint_url"))
         };
         let endpoint = match options.s3_endpoint.clone().filter(|url| !url.is_empty()) {
@@ -81,13 +81,13 @@ impl S3Access {
         let region = region
             .or_else(|| first_var(&["AWS_REGION", "AWS_DEFAULT_REGION"]))
             .or_else(|| profile.get("region"));
-        let style = match profile.service("addressing_style").as_deref() {
+        let style = match profile.s3_setting("addressing_style").as_deref() {
             Some("path") => Some(UrlStyle::Path),
             Some("virtual") => Some(UrlStyle::VirtualHost),
             _ => None,
         };
         let ca_bundle = first_var(&["AWS_CA_BUNDLE"]).or_else(|| profile.get("ca_bundle"));
-        Ok(S3Access {
+        Ok(S3Config {
             endpoint,
             region: region.unwrap_or_else(|| DEFAULT_REGION.to_owned()),
             keys: keys(environment, &profile)?,
@@ -216,7 +216,7 @@ impl Profile {
     }
 
     /// Returns an S3-specific setting.
-    fn service(&self, name: &str) -> Option<String> {
+    fn s3_setting(&self, name: &str) -> Option<String> {
         let name = format!("s3.{name}");
         self.services.get(&name).cloned().or_else(|| self.get(&name))
     }
@@ -225,7 +225,7 @@ impl Profile {
 /// Parses an INI file. Lines indented below a name without a value are nested under it:
 /// `s3.region`.
 fn sections(text: &str) -> Sections {
-    let mut found = Sections::new();
+    let mut resolved = Sections::new();
     let (mut section, mut parent) = (String::new(), String::new());
     for line in text.trim_start_matches('\u{feff}').lines() {
         let is_indented = line.starts_with([' ', '\t']);
@@ -237,7 +237,7 @@ fn sections(text: &str) -> Sections {
             let words: Vec<&str> = name.split(['"', '\'', ' ', '\t']).collect();
             section = words.into_iter().filter(|w| !w.is_empty()).collect::<Vec<_>>().join(" ");
             parent.clear();
-            found.entry(section.clone()).or_default();
+            resolved.entry(section.clone()).or_default();
             continue;
         }
         let Some((name, value)) = line.split_once('=') else { continue };
@@ -249,9 +249,9 @@ fn sections(text: &str) -> Sections {
         } else {
             parent = if value.is_empty() { name.clone() } else { String::new() };
         }
-        found.entry(section.clone()).or_default().insert(name, value);
+        resolved.entry(section.clone()).or_default().insert(name, value);
     }
-    found
+    resolved
 }
 
 #[cfg(test)]
@@ -266,7 +266,7 @@ mod tests {
         [r2]\naws_access_key_id = ra\naws_secret_access_key = rs=/+\naws_session_token = rt\n";
 
     /// Returns the `endpoint region key secret token` resolved from these variables.
-    fn found(options: &StoreOptions, variables: &[(&str, &str)]) -> Result<String, String> {
+    fn resolved(options: &StoreOptions, variables: &[(&str, &str)]) -> Result<String, String> {
         let variable = |name: &str| {
             let mut all = variables.iter().chain(&[("HOME", "/home/u")]);
             all.find(|(known, _)| *known == name).map(|(_, value)| (*value).to_owned())
@@ -277,8 +277,8 @@ mod tests {
             _ => Err(io::ErrorKind::NotFound.into()),
         };
         let access =
-            S3Access::resolve_in(options, &Environment { variable: &variable, file: &file });
-        let S3Access { endpoint, region, keys, .. } = access.map_err(|e| format!("{e:#}"))?;
+            S3Config::resolve_in(options, &Environment { variable: &variable, file: &file });
+        let S3Config { endpoint, region, keys, .. } = access.map_err(|e| format!("{e:#}"))?;
         let keys = keys.map_or_else(
             || "none".to_owned(),
             |keys| format!("{} {} {}", keys.key(), keys.secret(), keys.token().unwrap_or("-")),
@@ -332,7 +332,7 @@ mod tests {
                 "- us-east-1 da ds -",
             ),
         ] {
-            assert_eq!(found(&no_options(), &variables).unwrap(), want, "{why}");
+            assert_eq!(resolved(&no_options(), &variables).unwrap(), want, "{why}");
         }
         let options = StoreOptions {
             s3_endpoint: Some("o".to_owned()),
@@ -340,13 +340,13 @@ mod tests {
             s3_credentials: None,
         };
         let variables = [("AWS_ENDPOINT_URL_S3", "v"), ("AWS_REGION", "y")];
-        assert_eq!(found(&options, &variables).unwrap(), "o p da ds -", "options come first");
+        assert_eq!(resolved(&options, &variables).unwrap(), "o p da ds -", "options come first");
         for (why, variables, want) in [
             ("half a pair", vec![keys[0]], "AWS_SECRET_ACCESS_KEY is not"),
             ("half a pair in a file", vec![("AWS_PROFILE", "half")], "has only one of"),
             ("a missing profile", vec![("AWS_PROFILE", "lost")], "no profile 'lost'"),
         ] {
-            let error = found(&no_options(), &variables).unwrap_err();
+            let error = resolved(&no_options(), &variables).unwrap_err();
             assert!(error.contains(want), "{why}: {error}");
         }
     }

@@ -25,7 +25,7 @@ use rusty_s3::Credentials;
 use ureq::Agent;
 use ureq::http::{Request, Response};
 
-use super::access::{S3Access, WEB_IDENTITY, credentials};
+use super::access::{S3Config, WEB_IDENTITY, credentials};
 use crate::backup::store::StoreOptions;
 
 /// Reload interval for credentials without an expiry time: an agent may renew the file.
@@ -90,8 +90,8 @@ impl CredentialCache {
     }
 
     fn load(&self, agent: &Agent) -> anyhow::Result<(Option<Credentials>, Option<i64>)> {
-        let access = S3Access::find(&self.options)?;
-        let host = Host { agent: agent.clone(), is_local: self.options.s3_credentials.is_some() };
+        let access = S3Config::resolve(&self.options)?;
+        let host = BlockingIo { agent: agent.clone(), bypass_proxy: self.options.s3_credentials.is_some() };
         let context = Context::new()
             .with_env(OsEnv)
             .with_file_read(host.clone())
@@ -124,8 +124,8 @@ impl CredentialCache {
 type Provider = Box<dyn ProvideCredentialDyn<Credential = Credential>>;
 
 /// The library's default chain is not used: for a profile's role it ignores the configured STS endpoint.
-fn provider(source: &str, access: &S3Access, context: &Context) -> anyhow::Result<Provider> {
-    let S3Access { profile, region, .. } = access;
+fn provider(source: &str, access: &S3Config, context: &Context) -> anyhow::Result<Provider> {
+    let S3Config { profile, region, .. } = access;
     let regional =
         |web: WebIdentity| Box::new(web.with_region(region.clone()).with_regional_sts_endpoint());
     Ok(
@@ -167,31 +167,31 @@ fn provider(source: &str, access: &S3Access, context: &Context) -> anyhow::Resul
 
 /// Files, HTTP, processes and hashes for `reqsign`. The calls block.
 #[derive(Debug, Clone)]
-struct Host {
+struct BlockingIo {
     agent: Agent,
     /// Requests to a metadata service must not go through a proxy.
-    is_local: bool,
+    bypass_proxy: bool,
 }
 
-impl FileRead for Host {
+impl FileRead for BlockingIo {
     async fn file_read(&self, path: &str) -> Result<Vec<u8>, Error> {
         std::fs::read(path)
             .map_err(|error| Error::unexpected(format!("cannot read {path}")).with_source(error))
     }
 }
 
-impl HttpSend for Host {
+impl HttpSend for BlockingIo {
     async fn http_send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, Error> {
         let failure = |error: ureq::Error| Error::unexpected(error.to_string());
         let request =
             self.agent.configure_request(request.map(Vec::from)).timeout_global(Some(TIMEOUT));
-        let request = if self.is_local { request.proxy(None) } else { request };
+        let request = if self.bypass_proxy { request.proxy(None) } else { request };
         let (head, mut body) = self.agent.run(request.build()).map_err(failure)?.into_parts();
         Ok(Response::from_parts(head, body.read_to_vec().map_err(failure)?.into()))
     }
 }
 
-impl CommandExecute for Host {
+impl CommandExecute for BlockingIo {
     async fn command_execute<'a>(
         &'a self,
         program: &'a str,
@@ -212,7 +212,7 @@ fn array<const N: usize>(bytes: impl AsRef<[u8]>) -> Result<[u8; N], Error> {
     bytes.as_ref().try_into().map_err(|_| Error::unexpected("a hash has the wrong length"))
 }
 
-impl CryptoProvider for Host {
+impl CryptoProvider for BlockingIo {
     fn sha1(&self, input: &[u8]) -> Result<[u8; 20], Error> {
         array(digest::digest(&digest::SHA1_FOR_LEGACY_USE_ONLY, input))
     }

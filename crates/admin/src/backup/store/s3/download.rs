@@ -15,19 +15,19 @@ const ATTEMPTS_MAX: u32 = 5;
 pub(super) struct Download {
     session: Arc<Session>,
     key: String,
-    at: u64,
+    offset: u64,
     body: ureq::BodyReader<'static>,
 }
 
 impl Download {
-    /// Opens an object at byte offset `at`. Returns `None` if it does not exist.
+    /// Opens an object at byte `offset`. Returns `None` if it does not exist.
     pub(super) fn open(
         session: &Arc<Session>,
         key: String,
-        at: u64,
+        offset: u64,
     ) -> anyhow::Result<Option<Download>> {
-        let body = connect(session, &key, at)?;
-        Ok(body.map(|body| Download { session: session.clone(), key, at, body }))
+        let body = connect(session, &key, offset)?;
+        Ok(body.map(|body| Download { session: session.clone(), key, offset, body }))
     }
 }
 
@@ -39,7 +39,7 @@ fn connect(
     let what = format!("cannot read {key}");
     let request = Request { from, ..Request::new(&what, Method::Get, Some(key)) };
     let response = match session.open(&request) {
-        Err(refused) if refused.refusal.is_not_found() => return Ok(None),
+        Err(error) if error.refusal.is_not_found() => return Ok(None),
         opened => opened?,
     };
     ensure!(
@@ -54,16 +54,16 @@ impl Read for Download {
         for tries in 1.. {
             match self.body.read(buffer) {
                 Ok(read) => {
-                    self.at += read as u64;
+                    self.offset += read as u64;
                     return Ok(read);
                 }
                 Err(error) if tries == ATTEMPTS_MAX => return Err(error),
                 Err(_) => {
-                    let body = connect(&self.session, &self.key, self.at);
+                    let body = connect(&self.session, &self.key, self.offset);
                     self.body = body.map_err(io::Error::other)?.ok_or(io::ErrorKind::NotFound)?;
                 }
             }
         }
-        unreachable!("the last try returns")
+        unreachable!("the last attempt always returns")
     }
 }

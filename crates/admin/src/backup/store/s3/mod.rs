@@ -17,7 +17,7 @@ use jiff::Timestamp;
 use rusty_s3::Method;
 
 use super::{Store, StoreOptions, StoredObject, Upload};
-use access::S3Access;
+use access::S3Config;
 use credentials::CredentialCache;
 pub(super) use credentials::MetadataService;
 use download::Download;
@@ -40,7 +40,7 @@ impl S3Store {
     ) -> anyhow::Result<S3Store> {
         ensure!(!bucket.is_empty(), "the name of the bucket is missing");
         let session = Arc::new(Session::new(
-            S3Access::find(options)?,
+            S3Config::resolve(options)?,
             CredentialCache::new(options),
             bucket,
         )?);
@@ -72,7 +72,7 @@ fn list(session: &Session, prefix: &str) -> anyhow::Result<Vec<ListedObject>> {
         let request = Request { query: &query, ..Request::new(what, Method::Get, None) };
         let (_, text) = session.call(&request)?;
         let list = Listing::parse(&text).context(what)?;
-        let after = list.next();
+        let after = list.next_cursor();
         ensure!(after.is_none() || after != next, "{what}: pagination does not advance");
         found.extend(list.contents);
         if after.is_none() {

@@ -21,7 +21,7 @@ const TRANSIENT_CODES: [&str; 8] = [
     "TooManyRequests",
 ];
 /// Minimum clock skew to report. Stores reject signatures that are off by more than 15 minutes.
-const SKEW_S: i64 = 600;
+const SKEW_MIN_S: i64 = 600;
 /// Maximum number of characters shown from a non-XML response.
 const SHOWN_CHARS: usize = 200;
 /// Upper bound for `Retry-After`.
@@ -77,17 +77,17 @@ impl Listing {
     }
 
     /// Returns the cursor for the next page, if any.
-    pub(super) fn next(&self) -> Option<ListCursor> {
-        let some = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
+    pub(super) fn next_cursor(&self) -> Option<ListCursor> {
+        let non_empty = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
         if self.is_truncated == Some(false) {
             return None;
         }
-        if let Some(token) = some(&self.next_continuation_token) {
+        if let Some(token) = non_empty(&self.next_continuation_token) {
             return Some(ListCursor::Token(token));
         }
         // Version 1 listings continue after the last key.
         let last = || self.contents.last().map(|object| object.key.clone());
-        let marker = || some(&self.next_marker).or_else(last).map(ListCursor::Marker);
+        let marker = || non_empty(&self.next_marker).or_else(last).map(ListCursor::Marker);
         self.is_truncated.and_then(|_| marker())
     }
 }
@@ -130,7 +130,7 @@ pub(super) struct S3Error {
 
 impl S3Error {
     /// Wraps a transport error: the response is missing or incomplete.
-    pub(super) fn of_connection(error: &dyn std::error::Error) -> S3Error {
+    pub(super) fn from_transport(error: &dyn std::error::Error) -> S3Error {
         S3Error { text: error.to_string(), ..S3Error::default() }
     }
 
@@ -168,25 +168,25 @@ impl S3Error {
     }
 
     /// Detects an error in the body of a 200 response.
-    pub(super) fn in_success(headers: &HeaderMap, body: &str) -> Option<S3Error> {
+    pub(super) fn from_ok_body(headers: &HeaderMap, body: &str) -> Option<S3Error> {
         let refusal = S3Error::read(200, headers, body);
         (!refusal.code.is_empty()).then_some(refusal)
     }
 
     /// Appends a hint for the user.
-    pub(super) fn advise(&mut self, advice: &str) {
+    pub(super) fn add_hint(&mut self, hint: &str) {
         self.text.push_str("; ");
-        self.text.push_str(advice);
+        self.text.push_str(hint);
     }
 
     /// Whether a retry may succeed.
     pub(super) fn is_transient(&self) -> bool {
-        let is_known = TRANSIENT_CODES.contains(&self.code.as_str());
+        let has_transient_code = TRANSIENT_CODES.contains(&self.code.as_str());
         match self.status {
             0 | 408 | 429 => true,
             // Retrying an unsupported operation is pointless.
             501 | 505 => false,
-            status => status >= 500 || is_known,
+            status => status >= 500 || has_transient_code,
         }
     }
 
@@ -201,7 +201,7 @@ fn skew(date: &str, now: Timestamp) -> Option<String> {
     let theirs = rfc2822::DateTimeParser::new().parse_timestamp(date).ok()?;
     let ahead = now.as_second() - theirs.as_second();
     let way = if ahead > 0 { "ahead of" } else { "behind" };
-    (ahead.abs() >= SKEW_S).then(|| {
+    (ahead.abs() >= SKEW_MIN_S).then(|| {
         let minutes = ahead.abs() / 60;
         format!(
             "this machine's clock is {minutes} minutes {way} the store's, which invalidates \
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_of_all_stores_are_read() {
+    fn parses_listings_of_all_stores() {
         let amazon = "<?xml version=\"1.0\"?>\n<ListBucketResult xmlns=\"http://s3.amazonaws.com/doc/2006-03-01/\">\
             <IsTruncated>true</IsTruncated><EncodingType>url</EncodingType><Contents><Key>a+b%2Fc</Key>\
             <LastModified>2026-01-01T00:00:00.000Z</LastModified><Size>5</Size><Owner><ID>x</ID></Owner></Contents>\
@@ -228,19 +228,19 @@ mod tests {
         let list = Listing::parse(amazon).unwrap();
         let names: Vec<_> = list.contents.iter().map(|it| (it.key.as_str(), it.size)).collect();
         assert_eq!(names, [("a b/c", 5), ("d", 6)]);
-        assert_eq!(list.next(), Some(ListCursor::Token("t/=".to_owned())));
+        assert_eq!(list.next_cursor(), Some(ListCursor::Token("t/=".to_owned())));
         let google = "<?xml version='1.0' encoding='UTF-8'?><ListBucketResult \
             xmlns='http://doc.s3.amazonaws.com/2006-03-01'><IsTruncated>true</IsTruncated><Contents><Key>a+b</Key>\
             <Generation>1</Generation><MetaGeneration>1</MetaGeneration><Size>7</Size></Contents></ListBucketResult>";
         let list = Listing::parse(google).unwrap();
         assert_eq!(
-            list.next(),
+            list.next_cursor(),
             Some(ListCursor::Marker("a+b".to_owned())),
             "as the first version does"
         );
         let empty = "<ListBucketResult><IsTruncated>false</IsTruncated><NextContinuationToken/></ListBucketResult>";
         let list = Listing::parse(empty).unwrap();
-        assert!(list.contents.is_empty() && list.next().is_none());
+        assert!(list.contents.is_empty() && list.next_cursor().is_none());
         assert!(Listing::parse("no list").is_err(), "a non-list response is not an empty listing");
     }
 

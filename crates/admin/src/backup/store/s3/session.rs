@@ -20,7 +20,7 @@ use ureq::http::Response;
 use ureq::tls::{PemItem, RootCerts, TlsConfig, parse_pem};
 use ureq::{Agent, Body};
 
-use super::access::S3Access;
+use super::access::S3Config;
 use super::credentials::CredentialCache;
 use super::response::S3Error;
 use crate::stop;
@@ -45,7 +45,7 @@ const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Request<'r> {
     /// Context for error messages.
-    pub(super) what: &'r str,
+    pub(super) context: &'r str,
     pub(super) method: Method,
     /// The object key, or `None` for the bucket itself.
     pub(super) key: Option<&'r str>,
@@ -58,16 +58,16 @@ pub(super) struct Request<'r> {
 
 impl<'r> Request<'r> {
     /// A request without parameters and body.
-    pub(super) fn new(what: &'r str, method: Method, key: Option<&'r str>) -> Request<'r> {
-        Request { what, method, key, query: &[], body: &[], from: 0 }
+    pub(super) fn new(context: &'r str, method: Method, key: Option<&'r str>) -> Request<'r> {
+        Request { context, method, key, query: &[], body: &[], from: 0 }
     }
 }
 
 /// A client for one bucket.
 pub(super) struct Session {
-    access: S3Access,
+    access: S3Config,
     credentials: CredentialCache,
-    name: String,
+    bucket_name: String,
     /// The bucket's current location, updated by redirects.
     location: Mutex<BucketLocation>,
     agent: Agent,
@@ -83,14 +83,14 @@ struct BucketLocation {
 
 /// Whether the name is a single DNS label, as virtual-hosted addressing needs to match the wildcard
 /// certificate.
-fn is_label(name: &str) -> bool {
+fn is_dns_label(name: &str) -> bool {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
     !name.is_empty() && name.len() <= 63 && name.chars().all(is_plain)
 }
 
 impl BucketLocation {
     fn new(
-        access: &S3Access,
+        access: &S3Config,
         name: &str,
         endpoint: Option<String>,
         region: String,
@@ -102,7 +102,7 @@ impl BucketLocation {
         // Stores other than AWS rarely have a host name per bucket.
         let style = match access.style {
             Some(style) => style,
-            None if endpoint.is_none() && is_label(name) => UrlStyle::VirtualHost,
+            None if endpoint.is_none() && is_dns_label(name) => UrlStyle::VirtualHost,
             None => UrlStyle::Path,
         };
         ensure!(
@@ -147,19 +147,19 @@ impl BucketLocation {
 impl Session {
     /// Loads the credentials, but does not contact the store yet.
     pub(super) fn new(
-        access: S3Access,
+        access: S3Config,
         credentials: CredentialCache,
-        name: &str,
+        bucket_name: &str,
     ) -> anyhow::Result<Session> {
         let location =
-            BucketLocation::new(&access, name, access.endpoint.clone(), access.region.clone())?;
+            BucketLocation::new(&access, bucket_name, access.endpoint.clone(), access.region.clone())?;
         let agent = agent(&access)?;
         credentials.get(&agent)?;
-        let (name, location) = (name.to_owned(), Mutex::new(location));
+        let (bucket_name, location) = (bucket_name.to_owned(), Mutex::new(location));
         Ok(Session {
             access,
             credentials,
-            name,
+            bucket_name,
             location,
             agent,
             has_responded: AtomicBool::new(false),
@@ -174,8 +174,8 @@ impl Session {
         self.send_with_retries(request, |response| {
             let (head, body) = response.into_parts();
             let text = body.into_with_config().limit(RESPONSE_BYTES_MAX).read_to_string();
-            let text = text.map_err(|error| S3Error::of_connection(&error))?;
-            match S3Error::in_success(&head.headers, &text) {
+            let text = text.map_err(|error| S3Error::from_transport(&error))?;
+            match S3Error::from_ok_body(&head.headers, &text) {
                 Some(refusal) => Err(refusal),
                 None => Ok((Response::from_parts(head, ()), text)),
             }
@@ -195,18 +195,18 @@ impl Session {
     fn send_with_retries<T>(
         &self,
         request: &Request<'_>,
-        take: impl Fn(Response<Body>) -> Result<T, S3Error>,
+        handle: impl Fn(Response<Body>) -> Result<T, S3Error>,
     ) -> Result<T, RequestError> {
         let checksum =
             (request.method == Method::Put).then(|| BASE64.encode(Md5::digest(request.body)));
         let (mut pause, mut tries, mut redirects) = (BACKOFF_MIN, 0, 0);
         loop {
-            let outcome = self.send(request, checksum.as_deref()).and_then(&take);
+            let outcome = self.send(request, checksum.as_deref()).and_then(&handle);
             let mut refusal = match outcome {
-                Ok(taken) => return Ok(taken),
+                Ok(value) => return Ok(value),
                 Err(refusal) => refusal,
             };
-            if redirects < REDIRECTS_MAX && (self.follow(&refusal) || self.has_new_keys(&refusal)) {
+            if redirects < REDIRECTS_MAX && (self.follow_redirect(&refusal) || self.renew_if_rejected(&refusal)) {
                 redirects += 1;
                 continue;
             }
@@ -215,13 +215,13 @@ impl Session {
             if !refusal.is_transient()
                 || tries >= if retries_fully { ATTEMPTS_MAX } else { FAIL_FAST_ATTEMPTS }
             {
-                self.advise(&mut refusal);
+                self.add_hint(&mut refusal);
                 return Err(RequestError {
-                    what: request.what.to_owned(),
+                    what: request.context.to_owned(),
                     refusal: Box::new(refusal),
                 });
             }
-            wait(refusal.retry_after.unwrap_or(pause));
+            sleep_with_jitter(refusal.retry_after.unwrap_or(pause));
             pause = (pause * 2).min(BACKOFF_MAX);
         }
     }
@@ -236,23 +236,23 @@ impl Session {
             .credentials
             .get(&self.agent)
             .map_err(|error| S3Error { text: format!("{error:#}"), ..S3Error::default() })?;
-        let address = self.address(request, keys.as_ref());
+        let signed_url = self.signed_url(request, keys.as_ref());
         let sent = match request.method {
             Method::Put => {
-                let put = self.agent.put(&address);
+                let put = self.agent.put(&signed_url);
                 // Buckets with Object Lock require a checksum, and all stores support MD5.
                 let put = checksum.into_iter().fold(put, |put, sum| put.header("Content-MD5", sum));
                 put.send(request.body)
             }
-            Method::Post => self.agent.post(&address).send(request.body),
-            Method::Delete => self.agent.delete(&address).call(),
+            Method::Post => self.agent.post(&signed_url).send(request.body),
+            Method::Delete => self.agent.delete(&signed_url).call(),
             _ if request.from > 0 => {
                 let range = format!("bytes={}-", request.from);
-                self.agent.get(&address).header("Range", &range).call()
+                self.agent.get(&signed_url).header("Range", &range).call()
             }
-            _ => self.agent.get(&address).call(),
+            _ => self.agent.get(&signed_url).call(),
         };
-        let response = sent.map_err(|error| S3Error::of_connection(&error))?;
+        let response = sent.map_err(|error| S3Error::from_transport(&error))?;
         let status = response.status();
         if status.is_success() {
             self.has_responded.store(true, Ordering::Relaxed);
@@ -269,11 +269,11 @@ impl Session {
     }
 
     /// Reloads the credentials if the store rejected them. Returns whether they changed recently.
-    fn has_new_keys(&self, refusal: &S3Error) -> bool {
+    fn renew_if_rejected(&self, refusal: &S3Error) -> bool {
         matches!(refusal.status, 400 | 401 | 403) && self.credentials.renew(&self.agent)
     }
 
-    fn address(&self, request: &Request<'_>, keys: Option<&Credentials>) -> String {
+    fn signed_url(&self, request: &Request<'_>, keys: Option<&Credentials>) -> String {
         let BucketLocation { bucket, region, .. } = &*self.location.lock();
         let mut url = match request.key {
             Some(key) => bucket.object_url(key),
@@ -305,26 +305,26 @@ impl Session {
     }
 
     /// Follows a redirect. Returns `false` if the location is unchanged.
-    fn follow(&self, refusal: &S3Error) -> bool {
+    fn follow_redirect(&self, refusal: &S3Error) -> bool {
         let mut location = self.location.lock();
         let Some((endpoint, region)) = location.redirect_target(refusal) else { return false };
-        match BucketLocation::new(&self.access, &self.name, endpoint, region) {
+        match BucketLocation::new(&self.access, &self.bucket_name, endpoint, region) {
             Ok(new) => *location = new,
             Err(_) => return false,
         }
         true
     }
 
-    fn advise(&self, refusal: &mut S3Error) {
+    fn add_hint(&self, refusal: &mut S3Error) {
         if matches!(refusal.status, 401 | 403)
             && matches!(self.credentials.get(&self.agent), Ok(None))
         {
-            refusal.advise(
+            refusal.add_hint(
                 "no keys were given: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, use a \
                  profile, or pass --s3-credentials for a container or instance role",
             );
         } else if let (300..400, Some(location)) = (refusal.status, refusal.location.clone()) {
-            refusal.advise(&format!("redirected to {location}: pass it as --s3-endpoint"));
+            refusal.add_hint(&format!("redirected to {location}: pass it as --s3-endpoint"));
         }
     }
 }
@@ -339,10 +339,10 @@ pub(super) struct RequestError {
 }
 
 /// Sleeps with jitter, returning early if shutdown is requested meanwhile.
-pub(super) fn wait(pause: Duration) {
+pub(super) fn sleep_with_jitter(pause: Duration) {
     // Jitter keeps clients that failed together from retrying together.
-    let spread = pause.mul_f64(f64::from(Timestamp::now().subsec_nanosecond()) / 4e9);
-    let (end, was_stopping) = (Instant::now() + pause + spread, stop::is_requested());
+    let jitter = pause.mul_f64(f64::from(Timestamp::now().subsec_nanosecond()) / 4e9);
+    let (end, was_stopping) = (Instant::now() + pause + jitter, stop::is_requested());
     while Instant::now() < end && stop::is_requested() == was_stopping {
         thread::sleep(Duration::from_millis(50).min(end.saturating_duration_since(Instant::now())));
     }
@@ -350,7 +350,7 @@ pub(super) fn wait(pause: Duration) {
 
 // The provider used throughout the project (it lacks post-quantum algorithms).
 #[allow(deprecated)]
-fn agent(access: &S3Access) -> anyhow::Result<Agent> {
+fn agent(access: &S3Config) -> anyhow::Result<Agent> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut tls = TlsConfig::builder().unversioned_rustls_crypto_provider(provider);
     if let Some(path) = &access.ca_bundle {
@@ -368,7 +368,7 @@ fn agent(access: &S3Access) -> anyhow::Result<Agent> {
     let config = Agent::config_builder()
         .tls_config(tls.build())
         .http_status_as_error(false)
-        // A signature counts for one host only.
+        // A signature is valid for one host only.
         .max_redirects(0)
         .timeout_connect(Some(Duration::from_secs(10)))
         .timeout_per_read(Some(IO_TIMEOUT))
@@ -380,9 +380,9 @@ fn agent(access: &S3Access) -> anyhow::Result<Agent> {
 mod tests {
     use super::*;
 
-    fn access(endpoint: Option<&str>, region: &str) -> S3Access {
+    fn access(endpoint: Option<&str>, region: &str) -> S3Config {
         let (endpoint, region) = (endpoint.map(str::to_owned), region.to_owned());
-        S3Access { endpoint, region, ..S3Access::default() }
+        S3Config { endpoint, region, ..S3Config::default() }
     }
 
     fn location(

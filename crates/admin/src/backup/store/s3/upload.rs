@@ -9,7 +9,7 @@ use rusty_s3::Method;
 
 use super::list;
 use super::response::{CreatedUpload, ListedObject};
-use super::session::{Request, Session, wait};
+use super::session::{Request, Session, sleep_with_jitter};
 use crate::backup::store::Upload;
 
 /// Minimum part size. Large files use larger parts.
@@ -40,7 +40,7 @@ const _: () = assert!(PART_BYTES_MAX * OVERFLOW_PART_FACTOR <= 5 << 30);
 pub(super) struct S3Upload {
     session: Arc<Session>,
     key: String,
-    what: String,
+    context: String,
     bytes_expected: u64,
     bytes: u64,
     part: Vec<u8>,
@@ -52,21 +52,21 @@ pub(super) struct S3Upload {
 impl S3Upload {
     /// Starts an upload with an upper size estimate.
     pub(super) fn new(session: Arc<Session>, key: String, bytes_expected: u64) -> S3Upload {
-        let what = format!("cannot write {key}");
+        let context = format!("cannot write {key}");
         let (part, etags) = (Vec::new(), Vec::new());
-        S3Upload { session, key, what, bytes_expected, bytes: 0, part, id: None, etags }
+        S3Upload { session, key, context, bytes_expected, bytes: 0, part, id: None, etags }
     }
 
     fn request(&self, method: Method) -> Request<'_> {
-        Request::new(&self.what, method, Some(&self.key))
+        Request::new(&self.context, method, Some(&self.key))
     }
 
     fn begin(&self) -> anyhow::Result<String> {
         let begin = Request { query: &[("uploads", "")], ..self.request(Method::Post) };
         let (_, text) = self.session.call(&begin)?;
-        let begun = quick_xml::de::from_str::<CreatedUpload>(&text);
-        Ok(begun
-            .with_context(|| format!("{}: the store returned no upload ID", self.what))?
+        let created = quick_xml::de::from_str::<CreatedUpload>(&text);
+        Ok(created
+            .with_context(|| format!("{}: the store returned no upload ID", self.context))?
             .upload_id)
     }
 
@@ -86,7 +86,7 @@ impl S3Upload {
         let put = Request { query: &query, body: &self.part, ..self.request(Method::Put) };
         let (head, _) = self.session.call(&put)?;
         let etag = head.headers().get("etag").and_then(|etag| etag.to_str().ok());
-        let etag = etag.with_context(|| format!("{}: the store returned no ETag", self.what))?;
+        let etag = etag.with_context(|| format!("{}: the store returned no ETag", self.context))?;
         self.etags.push(etag.to_owned());
         self.part.clear();
         Ok(())
@@ -99,18 +99,18 @@ impl S3Upload {
         let query = [("uploadId", id)];
         let complete =
             Request { query: &query, body: body.as_bytes(), ..self.request(Method::Post) };
-        let Err(refused) = self.session.call(&complete) else { return Ok(()) };
-        if !refused.refusal.is_not_found() {
-            return Err(refused.into());
+        let Err(error) = self.session.call(&complete) else { return Ok(()) };
+        if !error.refusal.is_not_found() {
+            return Err(error.into());
         }
         let is_match = |object: &ListedObject| object.key == self.key && object.size == self.bytes;
         for pause in CHECK_DELAYS {
-            wait(pause);
+            sleep_with_jitter(pause);
             if list(&self.session, &self.key)?.iter().any(is_match) {
                 return Ok(());
             }
         }
-        Err(refused.into())
+        Err(error.into())
     }
 }
 
@@ -150,7 +150,7 @@ impl Upload for S3Upload {
         if !self.part.is_empty() {
             self.send_part()?;
         }
-        let id = self.id.clone().expect("there are parts");
+        let id = self.id.clone().expect("multipart upload has an ID");
         self.complete(&id)?;
         self.id = None;
         Ok(())
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_are_named_in_order() {
+    fn completion_lists_parts_in_order() {
         let etags = ["\"a\"".to_owned(), "b<".to_owned()];
         let want = "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>&quot;a&quot;</ETag></Part>\
             <Part><PartNumber>2</PartNumber><ETag>b&lt;</ETag></Part></CompleteMultipartUpload>";

@@ -9,7 +9,7 @@ const SLOTS: usize = Slot::COUNT as usize;
 
 fn owner(address: &str, weight: f64, slots: impl IntoIterator<Item = u16>) -> Owner {
     let slots = slots.into_iter().collect();
-    Owner { address: address.to_owned(), weight, slots, gives: true, takes: true }
+    Owner { address: address.to_owned(), weight, slots, can_donate: true, can_receive: true }
 }
 
 fn moved(steps: &[Step]) -> Vec<String> {
@@ -57,7 +57,7 @@ fn draining_moves_even_oversized_slots() {
     assert!(steps.iter().any(slots));
     assert!(balance(&mut [owner("a", 0.0, 0..8)], &loads, 0.02).is_err());
     let mut non_receiver = owner("b", 1.0, 8..9);
-    non_receiver.takes = false;
+    non_receiver.can_receive = false;
     assert!(balance(&mut [owner("a", 0.0, 0..8), non_receiver], &loads, 0.02).is_err());
 }
 
@@ -111,19 +111,19 @@ fn cluster() -> Vec<NodeLine> {
 #[test]
 fn slots_are_taken_in_proportion_or_by_name() {
     let owners: Vec<Owner> = masters(&cluster()).map(Owner::new).collect();
-    let steps = take(&owners[..2], "h:3", 100).unwrap();
+    let steps = move_count(&owners[..2], "h:3", 100).unwrap();
     assert_eq!(
         moved(&steps),
         ["49 slots go from h:1 to h:3: 5412-5460", "51 slots go from h:2 to h:3: 10872-10922"]
     );
-    assert!(take(&owners[..1], "h:3", 5462).is_err());
-    let steps = take_slots(&owners, "h:1", &[5460, 5461, 5462]).unwrap();
+    assert!(move_count(&owners[..1], "h:3", 5462).is_err());
+    let steps = move_slots(&owners, "h:1", &[5460, 5461, 5462]).unwrap();
     assert_eq!(moved(&steps), ["2 slots go from h:2 to h:1: 5461-5462"]);
-    assert!(take_slots(&owners[..1], "h:1", &[5461]).is_err());
+    assert!(move_slots(&owners[..1], "h:1", &[5461]).is_err());
 }
 
 #[test]
-fn replicas_go_where_they_are_missing() {
+fn replicas_go_to_masters_lacking_them() {
     let lines = cluster();
     let nowhere = |_: &NodeLine| String::new();
     let steps = add_replica(&lines, "h:6", None, nowhere).unwrap();
@@ -138,7 +138,7 @@ fn replicas_go_where_they_are_missing() {
 }
 
 #[test]
-fn masters_are_upgraded_after_they_have_handed_over() {
+fn masters_are_upgraded_after_failover() {
     let mut lines = cluster();
     assert!(upgrade(&lines, "", false).is_err(), "h:3 has no replica");
     lines.remove(2);

@@ -35,7 +35,7 @@ fn survey(members: Vec<Node>) -> Survey {
         shard((200, 16383), vec![node("y", Some(1)), node("z", None)]),
     ];
     let status = Some(Status { version: 9, shards, ..Status::default() });
-    Survey { stored: vec![stored("x:1", 9, false, true)], status, ..Survey::default() }
+    Survey { topologies: vec![stored("x:1", 9, false, true)], status, ..Survey::default() }
 }
 
 fn lost() -> Survey {
@@ -54,7 +54,7 @@ fn only_recreation(survey: &Survey) -> Recreation {
     }
 }
 
-fn heirs(recreation: &Recreation) -> Vec<(&str, Ranges)> {
+fn new_owners(recreation: &Recreation) -> Vec<(&str, Ranges)> {
     recreation.heirs.iter().map(|heir| (heir.node.id.as_str(), heir.slots.clone())).collect()
 }
 
@@ -71,7 +71,7 @@ fn a_dead_replica_needs_no_recovery() {
 fn the_group_is_rebuilt_from_the_newest_topology_before_anything_else() {
     let mut survey = lost();
     let mut rebuilt_from = |stored| {
-        survey.stored = stored;
+        survey.topologies = stored;
         match &plan(&survey).steps[..] {
             [Step { action: Action::Rebuild { node, .. }, .. }] => Some(node.clone()),
             _ => None,
@@ -88,7 +88,7 @@ fn the_group_is_rebuilt_from_the_newest_topology_before_anything_else() {
 #[test]
 fn an_outdated_status_is_not_acted_on() {
     let mut survey = lost();
-    survey.stored = vec![stored("x:1", 10, false, true)];
+    survey.topologies = vec![stored("x:1", 10, false, true)];
     let found = plan(&survey);
     assert!(found.steps.is_empty() && found.in_flux && !found.is_empty());
 }
@@ -106,7 +106,7 @@ fn the_newest_connected_copy_is_promoted() {
 }
 
 #[test]
-fn a_member_that_runs_or_loads_is_not_given_up() {
+fn running_or_loading_member_is_not_abandoned() {
     let mut running = lost();
     add_probe(&mut running, "b:1", "b", false);
     let mut loading = survey(vec![node("a", None), node("b", Some(1))]);
@@ -126,7 +126,7 @@ fn a_lost_shard_goes_to_the_spare_at_its_masters_address() {
     add_probe(&mut survey, "b:1", "has-keys", false);
     add_probe(&mut survey, "z:1", "new-z", true);
     let found = only_recreation(&survey);
-    assert_eq!(heirs(&found), [("new-a", vec![(0, 99)])]);
+    assert_eq!(new_owners(&found), [("new-a", vec![(0, 99)])]);
     assert_eq!(ids(&found.replicas), ["elsewhere"]);
     assert_eq!(ids(&found.forget), ["b", "a"]);
 }
@@ -135,9 +135,9 @@ fn a_lost_shard_goes_to_the_spare_at_its_masters_address() {
 fn without_spares_its_slots_are_spread() {
     let mut survey = lost();
     let wanted = [("x", vec![(0, 49)]), ("y", vec![(50, 99)])];
-    assert_eq!(heirs(&only_recreation(&survey)), wanted);
+    assert_eq!(new_owners(&only_recreation(&survey)), wanted);
     survey.status.as_mut().unwrap().shards[0].slots.clear();
-    assert_eq!(heirs(&only_recreation(&survey)), wanted, "after an interrupted run");
+    assert_eq!(new_owners(&only_recreation(&survey)), wanted, "after an interrupted run");
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn a_slot_that_was_half_moved_goes_to_its_target() {
     let mut survey = lost();
     add_probe(&mut survey, "a:1", "new", true);
     survey.status.as_mut().unwrap().shards[2].importing = vec![0, 150];
-    assert_eq!(heirs(&only_recreation(&survey)), [("new", vec![(1, 99)]), ("y", vec![(0, 0)])]);
+    assert_eq!(new_owners(&only_recreation(&survey)), [("new", vec![(1, 99)]), ("y", vec![(0, 0)])]);
 }
 
 #[test]

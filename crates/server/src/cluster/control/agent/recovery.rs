@@ -29,8 +29,8 @@ impl Agent {
     }
 
     /// Handles `SLOTWARD TOPOLOGY`.
-    pub(super) fn describe_topology(&self, to: oneshot::Sender<Option<String>>) {
-        let Some(topology) = self.last_topology() else { return drop(to.send(None)) };
+    pub(super) fn describe_topology(&self, reply_tx: oneshot::Sender<Option<String>>) {
+        let Some(topology) = self.last_topology() else { return drop(reply_tx.send(None)) };
         let (sentinels, is_ahead) =
             (self.sentinels_connected_first(), self.machine.is_ahead(clock::boot_now()));
         tokio::task::spawn_local(async move {
@@ -42,13 +42,13 @@ impl Agent {
             });
             let nodes: Vec<_> = nodes.collect();
             let document = json!({"version": topology.version, "ahead": is_ahead, "quorum": quorum, "nodes": nodes});
-            drop(to.send(Some(document.to_string())));
+            drop(reply_tx.send(Some(document.to_string())));
         });
     }
 
     /// Handles `SLOTWARD STATUS`. Sentinels that lost their log cannot report the loss, so the node
     /// adds that flag.
-    pub(super) fn describe_status(&self, to: oneshot::Sender<Option<String>>) {
+    pub(super) fn describe_status(&self, reply_tx: oneshot::Sender<Option<String>>) {
         let (sentinels, is_ahead) =
             (self.sentinels_connected_first(), self.machine.is_ahead(clock::boot_now()));
         tokio::task::spawn_local(async move {
@@ -59,7 +59,7 @@ impl Agent {
                 }
                 document.to_string()
             });
-            drop(to.send(document));
+            drop(reply_tx.send(document));
         });
     }
 
@@ -80,13 +80,13 @@ impl Agent {
     }
 
     /// Handles `SLOTWARD REBUILD`, preferring this node's embedded sentinel.
-    pub(super) fn rebuild(&self, to: oneshot::Sender<Result<(), String>>) {
+    pub(super) fn rebuild(&self, reply_tx: oneshot::Sender<Result<(), String>>) {
         let Some(topology) = self.last_topology() else {
-            return drop(to.send(Err("ERR this node has no topology".to_owned())));
+            return drop(reply_tx.send(Err("ERR this node has no topology".to_owned())));
         };
         let settings = self.node.live.load().settings.clone();
         let own =
-            settings.bus_port().filter(|_| self.node.hosting.is_running()).and_then(|grpc_port| {
+            settings.bus_port().filter(|_| self.node.sentinel_host.is_running()).and_then(|grpc_port| {
                 let address = SentinelAddress {
                     host: self.myself.host.clone(),
                     port: self.myself.port,
@@ -97,7 +97,7 @@ impl Agent {
         let sentinels: Vec<Sentinel> =
             own.into_iter().chain(self.sentinels_connected_first()).collect();
         tokio::task::spawn_local(async move {
-            drop(to.send(streams::rebuild(&sentinels, &topology).await));
+            drop(reply_tx.send(streams::rebuild(&sentinels, &topology).await));
         });
     }
 
